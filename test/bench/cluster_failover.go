@@ -24,14 +24,14 @@ import (
 // NodeLoss is the result of killing one of three nodes. Durations are measured from the kill.
 type NodeLoss struct {
 	Partitions int
-	Victim     string // the killed node's role in the journal
+	Victim     string // whether the killed node led journal streams
 	Led        int    // number of partitions that the killed node led
 
 	Detected time.Duration // until a surviving node declares it dead
 	Assigned time.Duration // until all survivors report a live leader for every partition
 	Serving  time.Duration // until every leader serves requests
 	Fetching time.Duration // until every partition has mirrored a new record
-	Half     time.Duration // until half of the affected partitions have done so
+	Half     time.Duration // until half of the killed node's partitions have mirrored a new record
 	CPU      time.Duration // CPU time of the two survivors
 }
 
@@ -52,12 +52,12 @@ func (all NodeLosses) Write(w io.Writer) {
 	}
 	for _, k := range slices.Sorted(maps.Keys(groups)) {
 		g := groups[k]
-		m := func(of func(NodeLoss) time.Duration) string { return seconds(median(g, of)) }
+		m := func(of func(NodeLoss) time.Duration) string { return formatSeconds(median(g, of)) }
 		slowest := slices.MaxFunc(g, func(a, b NodeLoss) int { return cmp.Compare(a.Fetching, b.Fetching) })
 		fmt.Fprintf(w, "| %d | %d | %s | %d | %s | %s | %s | %s | %s | %s | %s |\n", g[0].Partitions, g[0].Led, g[0].Victim, len(g),
 			m(func(l NodeLoss) time.Duration { return l.Detected }), m(func(l NodeLoss) time.Duration { return l.Assigned }),
 			m(func(l NodeLoss) time.Duration { return l.Serving }), m(func(l NodeLoss) time.Duration { return l.Half }),
-			m(func(l NodeLoss) time.Duration { return l.Fetching }), seconds(slowest.Fetching), m(func(l NodeLoss) time.Duration { return l.CPU }))
+			m(func(l NodeLoss) time.Duration { return l.Fetching }), formatSeconds(slowest.Fetching), m(func(l NodeLoss) time.Duration { return l.CPU }))
 	}
 	fmt.Fprintln(w)
 }
@@ -108,7 +108,7 @@ func (w *recoveryWatcher) run(ctx context.Context, start time.Time) error {
 	return errors.Join(errs...)
 }
 
-func (w *recoveryWatcher) note(f func(l *NodeLoss, since time.Duration)) {
+func (w *recoveryWatcher) updateResult(f func(l *NodeLoss, since time.Duration)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f(w.loss, time.Since(w.start))
@@ -118,7 +118,7 @@ func (w *recoveryWatcher) note(f func(l *NodeLoss, since time.Duration)) {
 func (w *recoveryWatcher) awaitLeaders(ctx context.Context) error {
 	for _, cl := range w.clients {
 		for {
-			left, err := w.ledByDead(ctx, cl)
+			left, err := w.countLeaderless(ctx, cl)
 			if err != nil {
 				return err
 			}
@@ -130,11 +130,11 @@ func (w *recoveryWatcher) awaitLeaders(ctx context.Context) error {
 			}
 		}
 	}
-	w.note(func(l *NodeLoss, since time.Duration) { l.Assigned = since })
+	w.updateResult(func(l *NodeLoss, since time.Duration) { l.Assigned = since })
 	return nil
 }
 
-func (w *recoveryWatcher) ledByDead(ctx context.Context, cl *kgo.Client) (int, error) {
+func (w *recoveryWatcher) countLeaderless(ctx context.Context, cl *kgo.Client) (int, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	for _, topic := range w.topics {
 		t := kmsg.NewMetadataRequestTopic()
@@ -185,7 +185,7 @@ func (w *recoveryWatcher) awaitEndOffsets(ctx context.Context) error {
 				return err
 			}
 		}
-		w.note(func(l *NodeLoss, since time.Duration) {
+		w.updateResult(func(l *NodeLoss, since time.Duration) {
 			if len(unserved) == 0 && l.Serving == 0 {
 				l.Serving = since
 			}

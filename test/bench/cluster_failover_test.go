@@ -24,14 +24,14 @@ import (
 // clusterTimeout bounds one measurement with three nodes.
 const clusterTimeout = 10 * time.Minute
 
-// TestClusterFailover kills one of three nodes and measures how long it takes until every
+// TestClusterNodeLossRecoveryTime kills one of three nodes and measures how long it takes until every
 // partition is mirroring again. It kills either a node that leads no journal stream or the node
 // that leads the metadata stream.
 //
 //	KAGAMI_BENCH_CLUSTER_FAILOVER  partition counts (1000)
 //	KAGAMI_BENCH_CLUSTER_RUNS      runs per case (3)
 //	KAGAMI_BENCH_CLUSTER_VICTIM    "leads no" or "leads journal" (both)
-func TestClusterFailover(t *testing.T) {
+func TestClusterNodeLossRecoveryTime(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	var all NodeLosses
@@ -83,11 +83,11 @@ func clusterProperties(more map[string]string) map[string]string {
 
 func newMirrorCluster(ctx context.Context, t *testing.T, source *failoverSource, props map[string]string) *mirrorCluster {
 	t.Helper()
-	return mirrorWith(ctx, t, source, e2e.StartCluster(t, e2e.ClusterOptions{Properties: clusterProperties(props)}))
+	return startMirroringOn(ctx, t, source, e2e.StartCluster(t, e2e.ClusterOptions{Properties: clusterProperties(props)}))
 }
 
-// mirrorWith starts mirroring all source topics and waits until the nodes have caught up.
-func mirrorWith(ctx context.Context, t *testing.T, source *failoverSource, nodes *e2e.Cluster) *mirrorCluster {
+// startMirroringOn starts mirroring all source topics and waits until the nodes have caught up.
+func startMirroringOn(ctx context.Context, t *testing.T, source *failoverSource, nodes *e2e.Cluster) *mirrorCluster {
 	t.Helper()
 	w := &mirrorCluster{source: source, topics: source.topics, n: source.n, nodes: nodes}
 	var err error
@@ -106,9 +106,9 @@ func mirrorWith(ctx context.Context, t *testing.T, source *failoverSource, nodes
 		require.NoError(t, err)
 		require.NoError(t, res.Err())
 	}
-	t.Logf("start request completed after %s", seconds(time.Since(start)))
+	t.Logf("start request completed after %s", formatSeconds(time.Since(start)))
 	w.awaitCaughtUp(ctx, t)
-	t.Logf("caught up after %s", seconds(time.Since(start)))
+	t.Logf("caught up after %s", formatSeconds(time.Since(start)))
 	return w
 }
 
@@ -119,13 +119,13 @@ func (w *mirrorCluster) awaitCaughtUp(ctx context.Context, t *testing.T) {
 	defer cancel()
 	want, err := sourceEndOffsets(ctx, w.source.node, topicDetails(ctx, t, w.source.side, w.topics))
 	require.NoError(t, err)
-	watch, err := newRecoveryWatcher(w.running(), -2, w.topics, want, &NodeLoss{})
+	watch, err := newRecoveryWatcher(w.runningNodes(), -2, w.topics, want, &NodeLoss{})
 	require.NoError(t, err)
 	defer watch.close()
 	require.NoError(t, watch.run(ctx, time.Now()))
 }
 
-func (w *mirrorCluster) running() []*e2e.Node {
+func (w *mirrorCluster) runningNodes() []*e2e.Node {
 	var out []*e2e.Node
 	for _, id := range w.nodes.Running() {
 		out = append(out, w.nodes.Node(id))
@@ -163,10 +163,10 @@ func (w *mirrorCluster) awaitBalanced(ctx context.Context, t *testing.T, id int)
 }
 
 // busiestStreamLeader returns the node that leads the most journal streams. The metadata stream
-// outweighs all others.
+// counts for more than all other streams together.
 func (w *mirrorCluster) busiestStreamLeader(ctx context.Context, t *testing.T) int {
 	t.Helper()
-	rows, err := w.running()[0].Query(ctx, "journal")
+	rows, err := w.runningNodes()[0].Query(ctx, "journal")
 	require.NoError(t, err)
 	leads, most := map[int]int{}, 0
 	for _, row := range rows {
@@ -191,7 +191,8 @@ func (w *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim
 	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("the run timed out"))
 	defer cancel()
 	const restarted = 3
-	// A clean restart moves the node's stream leaderships away, and they do not move back.
+	// Restart one node to get a node that leads no journal stream. A clean shutdown hands its
+	// streams to other leaders, and they do not move back.
 	require.NoError(t, w.nodes.Node(restarted).Stop())
 	require.NoError(t, w.nodes.Start(ctx, restarted))
 	w.awaitCaughtUp(ctx, t)
@@ -200,8 +201,8 @@ func (w *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim
 		dead = w.busiestStreamLeader(ctx, t)
 	}
 	l := NodeLoss{Partitions: w.n, Victim: victim, Led: w.awaitBalanced(ctx, t, dead)}
-	settle(ctx, t, w.nodes)
-	survivors := slices.DeleteFunc(w.running(), func(n *e2e.Node) bool { return n == w.nodes.Node(dead) })
+	awaitSteadyCPU(ctx, t, w.nodes)
+	survivors := slices.DeleteFunc(w.runningNodes(), func(n *e2e.Node) bool { return n == w.nodes.Node(dead) })
 	topics := topicDetails(ctx, t, w.source.side, w.topics)
 	want, err := sourceEndOffsets(ctx, w.source.node, topics)
 	require.NoError(t, err)
@@ -214,10 +215,10 @@ func (w *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim
 	require.NoError(t, err)
 	defer watch.close()
 	before := cpuOf(t, survivors)
-	profiled := profile(ctx, t, fmt.Sprintf("loss-%d", w.n), "profile?seconds=8", survivors[0])
+	profiled := startProfiles(ctx, t, fmt.Sprintf("loss-%d", w.n), "profile?seconds=8", survivors[0])
 	start := time.Now()
 	require.NoError(t, w.nodes.Node(dead).Kill9())
-	_, err = Probe(ctx, ProbeOptions{Bootstrap: w.source.node.Bootstrap(), Topics: topics, Start: start})
+	_, err = ProbeWritable(ctx, ProbeOptions{Bootstrap: w.source.node.Bootstrap(), Topics: topics, Start: start})
 	require.NoError(t, err)
 	require.NoError(t, watch.run(ctx, start))
 	l.CPU = cpuOf(t, survivors) - before

@@ -50,22 +50,22 @@ func writeClusterIdle(w io.Writer, all []ClusterIdle) {
 			cpuBefore[n], cpu[n] = fmt.Sprintf("%.1f", 100*i.CPUBefore[n]), fmt.Sprintf("%.1f", 100*i.CPU[n])
 		}
 		fmt.Fprintf(w, "| %d | %d | %s | %s | %.1f | %d | %d | %d | %s | %s | %s | %s | %s | %s |\n", i.Partitions, i.Replicas,
-			seconds(i.StartLatency), seconds(i.Mirroring), float64(after-before)/1024/float64(i.Replicas*i.Partitions),
+			formatSeconds(i.StartLatency), formatSeconds(i.Mirroring), float64(after-before)/1024/float64(i.Replicas*i.Partitions),
 			before/3>>20, after/3>>20, heap/3>>20, strings.Join(cpuBefore, ", "), strings.Join(cpu, ", "),
-			seconds(i.Refresh), seconds(i.Describe), seconds(i.Query), seconds(i.Stopped))
+			formatSeconds(i.Refresh), formatSeconds(i.Describe), formatSeconds(i.Query), formatSeconds(i.Stopped))
 	}
 	fmt.Fprintln(w)
 }
 
-// TestClusterIdle measures the memory and CPU usage of three nodes with idle mirror partitions of
-// one record each. The source consists of three stub brokers in the test process.
+// TestClusterIdleMemoryAndCPU measures the memory and CPU usage of three nodes with idle mirror
+// partitions of one record each. The source consists of three stub brokers in the test process.
 //
 //	KAGAMI_BENCH_CLUSTER_IDLE       partition counts (10000)
 //	KAGAMI_BENCH_CLUSTER_RF         replication factors (3)
 //	KAGAMI_BENCH_CLUSTER_PER_TOPIC  partitions per topic (100)
 //	KAGAMI_BENCH_CLUSTER_SECONDS    sampling time; should cover a metadata refresh (35)
 //	KAGAMI_BENCH_CLUSTER_STOP       "none" skips the failover at the end
-func TestClusterIdle(t *testing.T) {
+func TestClusterIdleMemoryAndCPU(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	var all []ClusterIdle
@@ -100,14 +100,14 @@ func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 	adm, err := c.Admin()
 	require.NoError(t, err)
 	defer adm.Close()
-	profiled := profile(ctx, t, fmt.Sprintf("start-%d", i.Partitions), "profile?seconds=30", allNodes(c)...)
-	source.mirror(ctx, t, adm, i)
+	profiled := startProfiles(ctx, t, fmt.Sprintf("start-%d", i.Partitions), "profile?seconds=30", allNodes(c)...)
+	source.measureStart(ctx, t, adm, i)
 	profiled()
-	settle(ctx, t, c)
-	profiled = profile(ctx, t, fmt.Sprintf("idle-%d", i.Partitions), fmt.Sprintf("profile?seconds=%d", int(period.Seconds())), allNodes(c)...)
+	awaitSteadyCPU(ctx, t, c)
+	profiled = startProfiles(ctx, t, fmt.Sprintf("idle-%d", i.Partitions), fmt.Sprintf("profile?seconds=%d", int(period.Seconds())), allNodes(c)...)
 	i.After, i.CPU = sampleUsage(ctx, t, c, period)
 	profiled()
-	profile(ctx, t, fmt.Sprintf("heap-%d", i.Partitions), "heap?gc=1", allNodes(c)...)()
+	startProfiles(ctx, t, fmt.Sprintf("heap-%d", i.Partitions), "heap?gc=1", allNodes(c)...)()
 	start := time.Now()
 	_, err = e2e.Partitions(ctx, adm, failoverMirror)
 	require.NoError(t, err)
@@ -127,13 +127,13 @@ func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 	if os.Getenv("KAGAMI_BENCH_CLUSTER_STOP") == "none" {
 		return
 	}
-	profiled = profile(ctx, t, fmt.Sprintf("stop-%d", i.Partitions), "profile?seconds=10", allNodes(c)...)
-	source.stop(ctx, t, adm, i)
+	profiled = startProfiles(ctx, t, fmt.Sprintf("stop-%d", i.Partitions), "profile?seconds=10", allNodes(c)...)
+	source.measureStop(ctx, t, adm, i)
 	profiled()
 }
 
-// settle waits until CPU usage levels off after the initial checkpoints and flushes.
-func settle(ctx context.Context, t *testing.T, c *e2e.Cluster) {
+// awaitSteadyCPU waits until CPU usage levels off after the initial checkpoints and flushes.
+func awaitSteadyCPU(ctx context.Context, t *testing.T, c *e2e.Cluster) {
 	t.Helper()
 	const samples, tolerance = 10, 0.15 // The tolerance is in cores, summed over all nodes.
 	last := [3]float64{100}
@@ -214,8 +214,8 @@ func newIdleSource(t *testing.T, n, perTopic int) *idleSource {
 	return s
 }
 
-// mirror starts mirroring and waits until every partition has caught up.
-func (s *idleSource) mirror(ctx context.Context, t *testing.T, adm *client.Client, i *ClusterIdle) {
+// measureStart starts mirroring and waits until every partition has caught up.
+func (s *idleSource) measureStart(ctx context.Context, t *testing.T, adm *client.Client, i *ClusterIdle) {
 	t.Helper()
 	bootstrap := s.brokers.Address()
 	require.NoError(t, adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
@@ -224,10 +224,10 @@ func (s *idleSource) mirror(ctx context.Context, t *testing.T, adm *client.Clien
 		// Retry, as an operator would, after a controller change or a timeout.
 		require.NoError(t, kafka.Poll(ctx, func() error {
 			if time.Since(start) > clusterTimeout {
-				return nil // await reports the missing partitions.
+				return nil // Give up; awaitPartitions reports the missing partitions.
 			}
 			res, err := adm.StartMirrorTopics(ctx, failoverMirror, chunk, client.StartOptions{TopicMetadata: s.from})
-			res = slices.DeleteFunc(res, func(r client.TopicResult) bool { return errors.Is(r.Err, messages.ErrTopicInMirror) }) // An earlier attempt started these.
+			res = slices.DeleteFunc(res, func(r client.TopicResult) bool { return errors.Is(r.Err, messages.ErrTopicInMirror) }) // An earlier attempt already started these topics.
 			if err = errors.Join(err, res.Err()); err != nil {
 				t.Logf("retrying the start request: %v", err)
 			}
@@ -235,11 +235,11 @@ func (s *idleSource) mirror(ctx context.Context, t *testing.T, adm *client.Clien
 		}))
 	}
 	i.StartLatency = time.Since(start)
-	t.Logf("start request completed after %s", seconds(i.StartLatency))
-	i.Mirroring = s.await(ctx, t, adm, start, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.LogEnd == 1 })
+	t.Logf("start request completed after %s", formatSeconds(i.StartLatency))
+	i.Mirroring = s.awaitPartitions(ctx, t, adm, start, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.LogEnd == 1 })
 }
 
-func (s *idleSource) stop(ctx context.Context, t *testing.T, adm *client.Client, i *ClusterIdle) {
+func (s *idleSource) measureStop(ctx context.Context, t *testing.T, adm *client.Client, i *ClusterIdle) {
 	t.Helper()
 	start := time.Now()
 	for chunk := range slices.Chunk(s.topics, 100) {
@@ -247,13 +247,13 @@ func (s *idleSource) stop(ctx context.Context, t *testing.T, adm *client.Client,
 		require.NoError(t, err)
 		require.NoError(t, res.Err())
 	}
-	t.Logf("stop request completed after %s", seconds(time.Since(start)))
-	i.Stopped = s.await(ctx, t, adm, start, func(p client.DescribedPartition) bool { return p.State == "STOPPED" })
+	t.Logf("stop request completed after %s", formatSeconds(time.Since(start)))
+	i.Stopped = s.awaitPartitions(ctx, t, adm, start, func(p client.DescribedPartition) bool { return p.State == "STOPPED" })
 }
 
-// await polls until ok holds for every partition. To limit the load of polling, it pauses three
-// times as long as each request took.
-func (s *idleSource) await(ctx context.Context, t *testing.T, adm *client.Client, start time.Time, ok func(client.DescribedPartition) bool) time.Duration {
+// awaitPartitions polls until ok holds for every partition. To limit the load of polling, it pauses
+// three times as long as each request took.
+func (s *idleSource) awaitPartitions(ctx context.Context, t *testing.T, adm *client.Client, start time.Time, ok func(client.DescribedPartition) bool) time.Duration {
 	t.Helper()
 	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("timed out waiting for the partitions"))
 	defer cancel()
@@ -275,12 +275,12 @@ func (s *idleSource) await(ctx context.Context, t *testing.T, adm *client.Client
 		}
 		require.Less(t, time.Since(bestAt), stuck, "no progress: %d of %d, %v, %v", good, s.n, states, err)
 		if err == nil && good == s.n {
-			t.Logf("all %d partitions done after %s", good, seconds(since))
+			t.Logf("all %d partitions done after %s", good, formatSeconds(since))
 			return since
 		}
 		if time.Since(lastLogged) > 5*time.Second {
 			lastLogged = time.Now()
-			t.Logf("%d of %d after %s: %v (error %v, request took %s)", good, s.n, seconds(since), states, err, seconds(time.Since(requested)))
+			t.Logf("%d of %d after %s: %v (error %v, request took %s)", good, s.n, formatSeconds(since), states, err, formatSeconds(time.Since(requested)))
 		}
 		require.NoError(t, pause(ctx, max(50*time.Millisecond, 3*time.Since(requested))))
 	}

@@ -31,10 +31,10 @@ func TestClusterThroughput(t *testing.T) {
 	b := &clusterBench{ctx: ctx}
 	defer func() { b.runs.Write(os.Stdout); b.produced.Write(os.Stdout) }()
 	if sizes := envInts(t, "KAGAMI_BENCH_CLUSTER_PARTITIONS", "1,16,64"); len(sizes) > 0 {
-		t.Run("mirror", func(t *testing.T) { b.mirror(t, sizes, int64(envInt(t, "KAGAMI_BENCH_CLUSTER_MB", 512))<<20) })
+		t.Run("mirror", func(t *testing.T) { b.measureMirroring(t, sizes, int64(envInt(t, "KAGAMI_BENCH_CLUSTER_MB", 512))<<20) })
 	}
 	if sizes := envInts(t, "KAGAMI_BENCH_CLUSTER_PRODUCE", "1,64"); len(sizes) > 0 {
-		t.Run("produce", func(t *testing.T) { b.produce(t, sizes) })
+		t.Run("produce", func(t *testing.T) { b.measureProduce(t, sizes) })
 	}
 }
 
@@ -49,7 +49,7 @@ func setupSelected(setup string) bool {
 	return only == "" || strings.Contains(only, setup)
 }
 
-func (b *clusterBench) mirror(t *testing.T, sizes []int, bytes int64) {
+func (b *clusterBench) measureMirroring(t *testing.T, sizes []int, bytes int64) {
 	t.Helper()
 	source := e2e.StartNode(t, e2e.NodeOptions{})
 	a, err := source.Side()
@@ -66,9 +66,9 @@ func (b *clusterBench) mirror(t *testing.T, sizes []int, bytes int64) {
 				t.Run(fmt.Sprintf("%s/%d", strings.ReplaceAll(setup, " ", "-"), n), func(t *testing.T) {
 					run := Run{Setup: setup, Partitions: n, Bytes: bytes}
 					if setup == rawJournal {
-						b.raw(t, &run)
+						b.measureRawJournal(t, &run)
 					} else {
-						b.copy(t, &run, a, source, topic)
+						b.measureTopicCopy(t, &run, a, source, topic)
 					}
 					b.runs = append(b.runs, run)
 					t.Logf("%d partitions, %s: %.0f MB/s, %.1f CPU s/GB %s", n, setup, run.MBps(), run.CPUPerGB(), run.Note)
@@ -78,15 +78,14 @@ func (b *clusterBench) mirror(t *testing.T, sizes []int, bytes int64) {
 	}
 }
 
-func (b *clusterBench) raw(t *testing.T, run *Run) {
+func (b *clusterBench) measureRawJournal(t *testing.T, run *Run) {
 	t.Helper()
-	const message, inFlight = 256 << 10, 8 // These match the journal proposer's batching.
+	const message, inFlight = 256 << 10, 8 // A node publishes to the journal with the same message size and in-flight limit.
 	var err error
-	run.Time, run.CPU, err = RawJournal(b.ctx, RawOptions{Dir: t.TempDir(), Streams: min(run.Partitions, 16), Bytes: run.Bytes, Message: message, InFlight: inFlight})
+	run.Time, run.CPU, err = MeasureRawJournal(b.ctx, RawOptions{Dir: t.TempDir(), Streams: min(run.Partitions, 16), Bytes: run.Bytes, Message: message, InFlight: inFlight})
 	require.NoError(t, err)
 }
 
-// startNodes starts the nodes for the given setup.
 func startNodes(t *testing.T, setup string) []*e2e.Node {
 	t.Helper()
 	if setup == oneNode {
@@ -108,7 +107,7 @@ func bootstrapOf(nodes []*e2e.Node) string {
 	return strings.Join(all, ",")
 }
 
-func (b *clusterBench) copy(t *testing.T, run *Run, a *e2e.Side, source *e2e.Node, topic string) {
+func (b *clusterBench) measureTopicCopy(t *testing.T, run *Run, a *e2e.Side, source *e2e.Node, topic string) {
 	t.Helper()
 	nodes := startNodes(t, run.Setup)
 	adm, err := client.New(kgo.SeedBrokers(strings.Split(bootstrapOf(nodes), ",")...))
@@ -123,7 +122,7 @@ func (b *clusterBench) copy(t *testing.T, run *Run, a *e2e.Side, source *e2e.Nod
 	require.NoError(t, err)
 	before := cpuOf(t, nodes)
 	for i, n := range nodes {
-		defer profile(b.ctx, t, fmt.Sprintf("copy-%d-%d-of-%d", run.Partitions, i+1, len(nodes)), "profile?seconds=8", n)()
+		defer startProfiles(b.ctx, t, fmt.Sprintf("copy-%d-%d-of-%d", run.Partitions, i+1, len(nodes)), "profile?seconds=8", n)()
 	}
 	start := time.Now()
 	res, err := adm.StartMirrorTopics(b.ctx, "m", []string{topic}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{
@@ -145,7 +144,7 @@ func (b *clusterBench) copy(t *testing.T, run *Run, a *e2e.Side, source *e2e.Nod
 	run.Note = fmt.Sprintf("peak %d MiB", peak>>20)
 }
 
-func (b *clusterBench) produce(t *testing.T, sizes []int) {
+func (b *clusterBench) measureProduce(t *testing.T, sizes []int) {
 	t.Helper()
 	for _, setup := range []string{oneNode, threeNodes} {
 		if !setupSelected(setup) {
@@ -160,7 +159,7 @@ func (b *clusterBench) produce(t *testing.T, sizes []int) {
 				topic := fmt.Sprintf("produce-%d", n)
 				_, err := side.Admin.CreateTopic(b.ctx, int32(n), int16(len(nodes)), nil, topic)
 				require.NoError(t, err)
-				profiled := profile(b.ctx, t, fmt.Sprintf("produce-%d-of-%d", n, len(nodes)), "profile?seconds=8", nodes[0])
+				profiled := startProfiles(b.ctx, t, fmt.Sprintf("produce-%d-of-%d", n, len(nodes)), "profile?seconds=8", nodes[0])
 				p, err := ProduceSmall(b.ctx, bootstrapOf(nodes), topic, func() time.Duration { return cpuOf(t, nodes) })
 				require.NoError(t, err)
 				profiled()

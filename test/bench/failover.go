@@ -48,9 +48,9 @@ func (all Failovers) Write(w io.Writer) {
 	for _, fs := range all.groupBy(func(f Failover) string { return fmt.Sprint(f.Partitions, f.Source) }) {
 		every := func(f Failover) time.Duration { return f.Accepted.All }
 		fmt.Fprintf(w, "| %d | %s | %d | %s | %s | %s | %s | %.1f | %d | %d | %d | %d |\n", fs[0].Partitions, fs[0].Source, len(fs),
-			seconds(median(fs, func(f Failover) time.Duration { return f.StopLatency })),
-			seconds(median(fs, func(f Failover) time.Duration { return f.Accepted.First })),
-			seconds(median(fs, every)), seconds(every(slices.MaxFunc(fs, func(a, b Failover) int { return cmp.Compare(every(a), every(b)) }))),
+			formatSeconds(median(fs, func(f Failover) time.Duration { return f.StopLatency })),
+			formatSeconds(median(fs, func(f Failover) time.Duration { return f.Accepted.First })),
+			formatSeconds(median(fs, every)), formatSeconds(every(slices.MaxFunc(fs, func(a, b Failover) int { return cmp.Compare(every(a), every(b)) }))),
 			median(fs, func(f Failover) time.Duration { return f.CPU }).Seconds(),
 			median(fs, func(f Failover) int64 { return f.RSSBefore })>>20, median(fs, func(f Failover) int64 { return f.RSSPeak })>>20,
 			median(fs, func(f Failover) int64 { return f.HeapBefore })>>20, median(fs, func(f Failover) int64 { return f.HeapAfter })>>20)
@@ -59,10 +59,10 @@ func (all Failovers) Write(w io.Writer) {
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- |")
 	for _, fs := range all.groupBy(func(f Failover) string { return fmt.Sprint(f.Partitions) }) {
 		fmt.Fprintf(w, "| %d | %d | %s | %s | %s | %s |\n", fs[0].Partitions, len(fs),
-			seconds(median(fs, func(f Failover) time.Duration { return f.StartLatency })),
-			seconds(median(fs, func(f Failover) time.Duration { return f.Mirroring })),
-			seconds(median(fs, func(f Failover) time.Duration { return f.Query })),
-			seconds(median(fs, func(f Failover) time.Duration { return f.Closed })))
+			formatSeconds(median(fs, func(f Failover) time.Duration { return f.StartLatency })),
+			formatSeconds(median(fs, func(f Failover) time.Duration { return f.Mirroring })),
+			formatSeconds(median(fs, func(f Failover) time.Duration { return f.Query })),
+			formatSeconds(median(fs, func(f Failover) time.Duration { return f.Closed })))
 	}
 	fmt.Fprintln(w)
 }
@@ -93,4 +93,4 @@ func median[R any, T cmp.Ordered](fs []R, of func(R) T) T {
 	return values[(len(values)-1)/2]
 }
 
-func seconds(d time.Duration) string { return fmt.Sprintf("%.3g s", d.Seconds()) }
+func formatSeconds(d time.Duration) string { return fmt.Sprintf("%.3g s", d.Seconds()) }

@@ -26,14 +26,14 @@ const (
 	failoverTimeout  = 3 * time.Minute // limit for one run
 )
 
-// TestFailover measures the time from a stop request until every partition accepts writes, with
+// TestFailoverTime measures the time from a stop request until every partition accepts writes, with
 // the source running, killed or frozen. The source is a second Kagami node with one record per
 // partition. Each run uses a new destination node.
 //
 //	KAGAMI_BENCH_FAILOVER         partition counts (1,1000,10000)
 //	KAGAMI_BENCH_FAILOVER_RUNS    runs per case (5, or 3 for 5000 partitions and more)
 //	KAGAMI_BENCH_FAILOVER_SOURCE  "live", "killed" or "black hole" (all)
-func TestFailover(t *testing.T) {
+func TestFailoverTime(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	var all Failovers
@@ -52,7 +52,7 @@ func TestFailover(t *testing.T) {
 				}
 				for run := range runs {
 					t.Run(fmt.Sprintf("%s/%d", strings.Fields(string(kind))[0], run), func(t *testing.T) {
-						f := s.failover(ctx, t, kind)
+						f := s.measureFailover(ctx, t, kind)
 						all = append(all, f)
 						t.Logf("%+v", f)
 					})
@@ -83,7 +83,7 @@ func newFailoverSource(ctx context.Context, t *testing.T, n int) *failoverSource
 		_, err := s.side.Admin.CreateTopic(ctx, int32(min(failoverPerTopic, n-created)), 1, nil, topic)
 		require.NoError(t, err)
 	}
-	_, err = Probe(ctx, ProbeOptions{Bootstrap: s.node.Bootstrap(), Topics: topicDetails(ctx, t, s.side, s.topics), Start: time.Now()})
+	_, err = ProbeWritable(ctx, ProbeOptions{Bootstrap: s.node.Bootstrap(), Topics: topicDetails(ctx, t, s.side, s.topics), Start: time.Now()})
 	require.NoError(t, err)
 	return s
 }
@@ -115,7 +115,7 @@ func (s *failoverSource) disrupt(ctx context.Context, t *testing.T, kind SourceS
 	return func() {}
 }
 
-func (s *failoverSource) failover(ctx context.Context, t *testing.T, kind SourceState) Failover {
+func (s *failoverSource) measureFailover(ctx context.Context, t *testing.T, kind SourceState) Failover {
 	t.Helper()
 	ctx, cancel := context.WithTimeoutCause(ctx, failoverTimeout, errors.New("the run timed out"))
 	defer cancel()
@@ -127,19 +127,19 @@ func (s *failoverSource) failover(ctx context.Context, t *testing.T, kind Source
 	side, err := node.Side()
 	require.NoError(t, err)
 	defer side.Close()
-	s.mirror(ctx, t, node, adm, side, &f)
+	s.measureStart(ctx, t, node, adm, side, &f)
 	topics := topicDetails(ctx, t, side, s.topics)
 	defer s.disrupt(ctx, t, kind)()
-	s.settle(ctx, t, node)
-	s.stop(ctx, t, node, adm, topics, &f)
+	s.awaitIdle(ctx, t, node)
+	s.measureStop(ctx, t, node, adm, topics, &f)
 	began := time.Now()
 	require.NoError(t, node.Stop())
 	f.Closed = time.Since(began)
 	return f
 }
 
-// mirror starts the mirror and waits until everything is copied.
-func (s *failoverSource) mirror(ctx context.Context, t *testing.T, node *e2e.Node, adm *client.Client, side *e2e.Side, f *Failover) {
+// measureStart starts the mirror and waits until everything is copied.
+func (s *failoverSource) measureStart(ctx context.Context, t *testing.T, node *e2e.Node, adm *client.Client, side *e2e.Side, f *Failover) {
 	t.Helper()
 	bootstrap := s.node.Bootstrap()
 	require.NoError(t, adm.CreateClusterMirror(ctx, failoverMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
@@ -162,11 +162,11 @@ func (s *failoverSource) mirror(ctx context.Context, t *testing.T, node *e2e.Nod
 	f.Query = time.Since(start)
 }
 
-// settle waits until the node is idle. Every log is flushed a second after its last append, which
+// awaitIdle waits until the node is idle. Every log is flushed a second after its last append, which
 // must not count towards the failover.
-func (s *failoverSource) settle(ctx context.Context, t *testing.T, node *e2e.Node) {
+func (s *failoverSource) awaitIdle(ctx context.Context, t *testing.T, node *e2e.Node) {
 	t.Helper()
-	const quiet, atMost = 20 * time.Millisecond, 15 // CPU time per second, and seconds to wait
+	const quiet, atMost = 20 * time.Millisecond, 15 // The node is idle below this CPU time per second. Wait at most 15 s for that.
 	last, err := node.Process().CPU()
 	require.NoError(t, err)
 	tick := time.NewTicker(time.Second)
@@ -186,19 +186,20 @@ func (s *failoverSource) settle(ctx context.Context, t *testing.T, node *e2e.Nod
 	}
 }
 
-// stop performs the failover and records its measurements in f.
-func (s *failoverSource) stop(ctx context.Context, t *testing.T, node *e2e.Node, adm *client.Client, topics []kadm.TopicDetail, f *Failover) {
+// measureStop performs the failover and records its measurements in f.
+func (s *failoverSource) measureStop(ctx context.Context, t *testing.T, node *e2e.Node, adm *client.Client, topics []kadm.TopicDetail, f *Failover) {
 	t.Helper()
 	p := node.Process()
 	f.HeapBefore = heapBytes(ctx, t, node)
 	var err error
 	f.RSSBefore, err = p.Memory()
 	require.NoError(t, err)
-	// Writing 5 resets the kernel's peak RSS counter, so that it excludes the start.
+	// Writing 5 to clear_refs resets the kernel's peak RSS counter, so that the peak covers only
+	// the failover.
 	require.NoError(t, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", p.Pid()), []byte("5"), 0o600))
 	cpu, err := p.CPU()
 	require.NoError(t, err)
-	profiled := profile(ctx, t, fmt.Sprintf("failover-%d", s.n), "profile?seconds=8", node)
+	profiled := startProfiles(ctx, t, fmt.Sprintf("failover-%d", s.n), "profile?seconds=8", node)
 	start := time.Now()
 	stopped := make(chan error, 1)
 	go func() {
@@ -206,7 +207,7 @@ func (s *failoverSource) stop(ctx context.Context, t *testing.T, node *e2e.Node,
 		f.StopLatency = time.Since(start)
 		stopped <- errors.Join(err, res.Err())
 	}()
-	f.Accepted, err = Probe(ctx, ProbeOptions{Bootstrap: node.Bootstrap(), Topics: topics, Start: start})
+	f.Accepted, err = ProbeWritable(ctx, ProbeOptions{Bootstrap: node.Bootstrap(), Topics: topics, Start: start})
 	require.NoError(t, err)
 	require.NoError(t, <-stopped)
 	after, err := p.CPU()

@@ -91,9 +91,9 @@ func allNodes(c *e2e.Cluster) (nodes []*e2e.Node) {
 	return nodes
 }
 
-// profile saves the output of a pprof endpoint of each node, if KAGAMI_BENCH_PROFILE is set.
+// startProfiles saves the output of a pprof endpoint of each node, if KAGAMI_BENCH_PROFILE is set.
 // It returns a function that waits until the profiles have been written.
-func profile(ctx context.Context, t *testing.T, name, endpoint string, nodes ...*e2e.Node) (wait func()) {
+func startProfiles(ctx context.Context, t *testing.T, name, endpoint string, nodes ...*e2e.Node) (wait func()) {
 	t.Helper()
 	dir := os.Getenv("KAGAMI_BENCH_PROFILE")
 	if dir == "" {

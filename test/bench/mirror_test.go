@@ -29,7 +29,7 @@ const (
 	childDir                   = "KAGAMI_BENCH_FETCH_DIR"
 )
 
-// bench holds the state that the subtests of TestBench share.
+// bench holds the state that the subtests of TestMirrorThroughputAndIdleMemory share.
 type bench struct {
 	t          *testing.T
 	ctx        context.Context
@@ -38,14 +38,14 @@ type bench struct {
 	report     Report
 }
 
-// TestBench measures one node that mirrors from Apache Kafka. It compares throughput with a bare
-// fetch loop and with MirrorMaker 2, and measures memory per idle partition.
+// TestMirrorThroughputAndIdleMemory measures one node that mirrors from Apache Kafka. It compares
+// throughput with a bare fetch loop and with MirrorMaker 2, and measures memory per idle partition.
 //
 //	KAGAMI_BENCH_MB          MiB per topic (1024)
 //	KAGAMI_BENCH_PARTITIONS  partition counts for throughput (1,16,64)
 //	KAGAMI_BENCH_IDLE        partition counts for idle memory (1000,10000)
 //	KAGAMI_BENCH_WHO         "Kagami" or "MirrorMaker 2" (both)
-func TestBench(t *testing.T) {
+func TestMirrorThroughputAndIdleMemory(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	t.Setenv(javaOptions, "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC")
@@ -53,10 +53,10 @@ func TestBench(t *testing.T) {
 	defer func() { b.report.Write(os.Stdout) }()
 	sizes, idle := envInts(t, "KAGAMI_BENCH_PARTITIONS", "1,16,64"), envInts(t, "KAGAMI_BENCH_IDLE", "1000,10000")
 	if len(sizes) > 0 {
-		t.Run("throughput", func(t *testing.T) { b.forSubtest(t).throughput(sizes, envInt(t, "KAGAMI_BENCH_MB", 1024)) })
+		t.Run("throughput", func(t *testing.T) { b.forSubtest(t).measureThroughput(sizes, envInt(t, "KAGAMI_BENCH_MB", 1024)) })
 	}
 	for _, n := range idle {
-		t.Run(fmt.Sprintf("idle %d", n), func(t *testing.T) { b.forSubtest(t).idle(n) })
+		t.Run(fmt.Sprintf("idle %d", n), func(t *testing.T) { b.forSubtest(t).measureIdleMemory(n) })
 	}
 }
 
@@ -75,58 +75,58 @@ func (b *bench) startSource(opts kafka.Options) {
 	b.sourceSide = a
 }
 
-func (b *bench) throughput(sizes []int, megabytes int) {
+func (b *bench) measureThroughput(sizes []int, megabytes int) {
 	b.startSource(kafka.Options{HeapMB: 1024, Properties: map[string]string{"log.retention.ms": "-1"}})
 	setup := os.Getenv("KAGAMI_BENCH_WHO")
 	for _, n := range sizes {
 		topic := fmt.Sprintf("bench-%d", n)
 		_, err := b.sourceSide.Admin.CreateTopic(b.ctx, int32(n), 1, nil, topic)
 		require.NoError(b.t, err)
-		b.fill(topic, megabytes)
-		bytes := b.fetchOnly(topic, n)
-		b.fetchAndWrite(topic, n, bytes)
+		b.fillTopic(topic, megabytes)
+		bytes := b.measureFetchOnly(topic, n)
+		b.measureFetchAndWrite(topic, n, bytes)
 		if setup == "" || strings.Contains(setup, kagami) {
-			b.kagami(topic, n, bytes)
+			b.measureKagami(topic, n, bytes)
 		}
 		if setup == "" || strings.Contains(setup, mirrorMaker) {
-			b.mirrorMaker(topic, n, bytes)
+			b.measureMirrorMaker(topic, n, bytes)
 		}
 		_, err = b.sourceSide.Admin.DeleteTopic(b.ctx, topic)
 		require.NoError(b.t, err)
 	}
 }
 
-// fill produces 1 KiB records of random letters, which compress poorly.
-func (b *bench) fill(topic string, megabytes int) {
+// fillTopic produces 1 KiB records of random letters, which compress poorly.
+func (b *bench) fillTopic(topic string, megabytes int) {
 	b.t.Helper()
 	records := e2e.Records{Count: megabytes << 20 / recordBytes, Size: recordBytes, PerFlush: 20_000}
 	require.NoError(b.t, e2e.Produce(b.ctx, b.source.Bootstrap(), topic, records,
 		kgo.MaxBufferedRecords(100_000), kgo.ProducerLinger(5*time.Millisecond)))
 }
 
-// fetchOnly measures a bare fetch loop. It discards a first run that warms the page cache.
-func (b *bench) fetchOnly(topic string, partitions int) int64 {
+// measureFetchOnly measures a bare fetch loop. It discards a first run that warms the page cache.
+func (b *bench) measureFetchOnly(topic string, partitions int) int64 {
 	b.t.Helper()
-	b.fetch(topic, partitions, fetchOnly, "")
-	run := b.fetch(topic, partitions, fetchOnly, "")
-	b.add(run)
+	b.runFetchProcess(topic, partitions, fetchOnly, "")
+	run := b.runFetchProcess(topic, partitions, fetchOnly, "")
+	b.addResult(run)
 	return run.Bytes
 }
 
-// fetchAndWrite measures an upper bound for any mirror: fetching into files without validation,
+// measureFetchAndWrite measures an upper bound for any mirror: fetching into files without validation,
 // indexes or fsync. On some machines, allocating page cache costs far more than fetching.
-func (b *bench) fetchAndWrite(topic string, partitions int, bytes int64) {
+func (b *bench) measureFetchAndWrite(topic string, partitions int, bytes int64) {
 	b.t.Helper()
 	dir, err := os.MkdirTemp("", "kagami-bench-")
 	require.NoError(b.t, err)
 	defer func() { require.NoError(b.t, os.RemoveAll(dir)) }()
-	b.warm(bytes)
-	b.add(b.fetch(topic, partitions, fetchAndWrite, dir))
+	b.warmMemoryPages(bytes)
+	b.addResult(b.runFetchProcess(topic, partitions, fetchAndWrite, dir))
 }
 
-// warm writes and deletes a file, so that the run reuses its memory pages. In a virtual machine,
-// the first use of a page causes a host page fault that would dominate the result.
-func (b *bench) warm(bytes int64) {
+// warmMemoryPages writes and deletes a file, so that the run reuses its memory pages. In a virtual
+// machine, the first use of a page causes a host page fault that would dominate the result.
+func (b *bench) warmMemoryPages(bytes int64) {
 	b.t.Helper()
 	f, err := os.CreateTemp("", "kagami-bench-")
 	require.NoError(b.t, err)
@@ -139,7 +139,7 @@ func (b *bench) warm(bytes int64) {
 	}
 }
 
-func (b *bench) fetch(topic string, partitions int, setup, dir string) Run {
+func (b *bench) runFetchProcess(topic string, partitions int, setup, dir string) Run {
 	b.t.Helper()
 	start := time.Now()
 	p, err := proc.Start(proc.Spec{Name: "fetch", Path: os.Args[0], Log: b.t.TempDir() + "/fetch.log",
@@ -155,23 +155,23 @@ func (b *bench) fetch(topic string, partitions int, setup, dir string) Run {
 	return run
 }
 
-func (b *bench) add(run Run) {
+func (b *bench) addResult(run Run) {
 	b.report.Runs = append(b.report.Runs, run)
 	b.t.Logf("%d partitions, %s: %.0f MB/s, %.1f CPU s/GB %s", run.Partitions, run.Setup, run.MBps(), run.CPUPerGB(), run.Note)
 }
 
-func (b *bench) kagami(topic string, partitions int, bytes int64) {
+func (b *bench) measureKagami(topic string, partitions int, bytes int64) {
 	b.t.Helper()
 	node := e2e.StartNode(b.t, e2e.NodeOptions{Properties: map[string]string{"kagami.pprof.enable": strconv.FormatBool(os.Getenv("KAGAMI_BENCH_PROFILE") != "")}})
 	defer func() { require.NoError(b.t, node.Kill9()) }()
-	defer profile(b.ctx, b.t, fmt.Sprintf("kagami-%d", partitions), "profile?seconds=4", node)()
+	defer startProfiles(b.ctx, b.t, fmt.Sprintf("kagami-%d", partitions), "profile?seconds=4", node)()
 	side, err := node.Side()
 	require.NoError(b.t, err)
 	defer side.Close()
 	b.createMirror(node)
 	cpu, err := node.Process().CPU()
 	require.NoError(b.t, err)
-	b.warm(bytes)
+	b.warmMemoryPages(bytes)
 	start := time.Now()
 	res, err := node.Mirrors(b.ctx, "--start", "--mirror", "m", "--topics", topic)
 	require.NoError(b.t, err)
@@ -184,7 +184,7 @@ func (b *bench) kagami(topic string, partitions int, bytes int64) {
 	if peak, err := node.Process().MemoryPeak(); err == nil {
 		run.Note += fmt.Sprintf("; peak %d MiB", peak>>20)
 	}
-	b.add(run)
+	b.addResult(run)
 }
 
 func (b *bench) createMirror(node *e2e.Node) {
@@ -196,17 +196,17 @@ func (b *bench) createMirror(node *e2e.Node) {
 	require.Zero(b.t, res.Code, res.Stderr)
 }
 
-// mirrorMaker measures MirrorMaker 2 from its first replicated record to its last, which excludes
-// JVM startup and Connect rebalances.
-func (b *bench) mirrorMaker(topic string, partitions int, bytes int64) {
+// measureMirrorMaker measures MirrorMaker 2 from its first replicated record to its last, which
+// excludes JVM startup and Connect rebalances.
+func (b *bench) measureMirrorMaker(topic string, partitions int, bytes int64) {
 	b.t.Helper()
 	b.t.Run(fmt.Sprintf("mirrormaker %d", partitions), func(t *testing.T) {
 		dest := kafka.Start(t, kafka.Options{HeapMB: 1024})
 		side, err := e2e.NewSide("B", dest.Bootstrap())
 		require.NoError(t, err)
 		defer side.Close()
-		want := b.records(t, b.sourceSide, topic)
-		b.warm(bytes)
+		want := b.countRecords(t, b.sourceSide, topic)
+		b.warmMemoryPages(bytes)
 		mm := kafka.MirrorMaker(t, kafka.MirrorMakerOptions{Source: b.source.Bootstrap(), Destination: dest.Bootstrap(), Topics: topic,
 			Tasks: min(partitions, 4), HeapMB: 1024,
 			Properties: map[string]string{"consumer.max.partition.fetch.bytes": "1048576", "consumer.fetch.max.bytes": "10485760"}})
@@ -221,26 +221,26 @@ func (b *bench) mirrorMaker(topic string, partitions int, bytes int64) {
 		}
 		var first int64
 		require.NoError(t, kafka.Poll(b.ctx, func() error {
-			if first = b.records(t, side, topic); first == 0 {
+			if first = b.countRecords(t, side, topic); first == 0 {
 				return errors.New("no records replicated yet")
 			}
 			return nil
 		}))
 		start, cpu := time.Now(), cpuOf()
 		require.NoError(t, kafka.Poll(b.ctx, func() error {
-			if n := b.records(t, side, topic); n < want {
+			if n := b.countRecords(t, side, topic); n < want {
 				return fmt.Errorf("%d of %d records", n, want)
 			}
 			return nil
 		}))
 		copied := int64(float64(bytes) * float64(want-first) / float64(want))
-		b.add(Run{Setup: mirrorMaker, Partitions: partitions, Bytes: copied, Time: time.Since(start), CPU: cpuOf() - cpu,
+		b.addResult(Run{Setup: mirrorMaker, Partitions: partitions, Bytes: copied, Time: time.Since(start), CPU: cpuOf() - cpu,
 			Note: "timed from the first record; CPU includes the destination broker"})
 	})
 }
 
-// records returns the number of records in a topic, or 0 if it does not exist yet.
-func (b *bench) records(t *testing.T, side *e2e.Side, topic string) int64 {
+// countRecords returns the number of records in a topic, or 0 if it does not exist yet.
+func (b *bench) countRecords(t *testing.T, side *e2e.Side, topic string) int64 {
 	t.Helper()
 	ends, err := side.TopicEnds(b.ctx, topic)
 	if err != nil {
@@ -253,8 +253,8 @@ func (b *bench) records(t *testing.T, side *e2e.Side, topic string) int64 {
 	return n
 }
 
-// idle measures the memory of n mirrored partitions that hold one record each.
-func (b *bench) idle(n int) {
+// measureIdleMemory measures the memory of n mirrored partitions that hold one record each.
+func (b *bench) measureIdleMemory(n int) {
 	const perTopic = 500
 	b.startSource(kafka.Options{HeapMB: 3072, Dir: b.memoryDir(), Properties: map[string]string{
 		"log.index.size.max.bytes": "4096", "log.cleaner.enable": "false",
@@ -310,7 +310,7 @@ func (b *bench) minResidentMemory(node *e2e.Node) int64 {
 	least := int64(1) << 62
 	ctx, cancel := context.WithTimeout(b.ctx, period)
 	defer cancel()
-	_ = kafka.Poll(ctx, func() error { // The timeout is the intended way out.
+	_ = kafka.Poll(ctx, func() error { // Poll samples until the period ends, so its timeout error is expected.
 		if m, err := node.Process().Memory(); err == nil {
 			least = min(least, m)
 		}

@@ -23,17 +23,17 @@ type Accepted struct {
 	Rounds     int           // number of produce rounds
 }
 
-// ProbeOptions configures [Probe].
+// ProbeOptions configures [ProbeWritable].
 type ProbeOptions struct {
 	Bootstrap string // address of the node that leads all partitions
 	Topics    []kadm.TopicDetail
 	Start     time.Time // reference time for the results
 }
 
-// Probe produces one record to every partition, retrying those that are read-only or have no
+// ProbeWritable produces one record to every partition, retrying those that are read-only or have no
 // leader. Between rounds it waits 10 ms plus 25 µs per remaining partition, so that probing does
 // not slow down the node. That pause limits the resolution of the result.
-func Probe(ctx context.Context, o ProbeOptions) (Accepted, error) {
+func ProbeWritable(ctx context.Context, o ProbeOptions) (Accepted, error) {
 	const pause, pauseEach = 10 * time.Millisecond, 25 * time.Microsecond
 	cl, err := kgo.NewClient(kgo.SeedBrokers(o.Bootstrap))
 	if err != nil {

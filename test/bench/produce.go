@@ -114,7 +114,7 @@ func produceLatency(ctx context.Context, bootstrap, topic string) (p50, p99 time
 		if err := cl.ProduceSync(ctx, &kgo.Record{Value: value}).FirstErr(); err != nil {
 			return 0, 0, fmt.Errorf("produce: %w", err)
 		}
-		if i >= 100 { // The first records pay for connections and the producer id.
+		if i >= 100 { // Skip the first records, whose latency includes connecting and obtaining a producer id.
 			took = append(took, time.Since(start))
 		}
 	}

@@ -19,7 +19,7 @@ import (
 	"kagami/messages"
 )
 
-// RawOptions configures [RawJournal].
+// RawOptions configures [MeasureRawJournal].
 type RawOptions struct {
 	Dir      string
 	Streams  int
@@ -28,11 +28,11 @@ type RawOptions struct {
 	InFlight int   // maximum messages in flight per stream
 }
 
-// RawJournal measures JetStream replication alone, as an upper bound for a three-node cluster.
+// MeasureRawJournal measures JetStream replication alone, as an upper bound for a three-node cluster.
 // Three servers in this process consume every stream, and the first one publishes. It returns the
 // elapsed time and the process's CPU time.
-func RawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err error) {
-	servers, err := rawServers(ctx, o.Dir)
+func MeasureRawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err error) {
+	servers, err := startJetStreamServers(ctx, o.Dir)
 	defer func() {
 		for _, s := range servers {
 			s.Close()
@@ -93,7 +93,7 @@ func RawJournal(ctx context.Context, o RawOptions) (took, cpu time.Duration, err
 	return time.Since(start), ownCPU() - before, nil
 }
 
-func rawServers(ctx context.Context, dir string) (servers []*bus.Server, err error) {
+func startJetStreamServers(ctx context.Context, dir string) (servers []*bus.Server, err error) {
 	peers := map[messages.NodeID]string{}
 	for id := messages.NodeID(1); id <= 3; id++ {
 		if peers[id], err = ports.FreeAddr(); err != nil {

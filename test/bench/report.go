@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// These are the values of Run.Setup in TestBench.
+// These are the values of Run.Setup in TestMirrorThroughputAndIdleMemory.
 const (
 	fetchOnly     = "fetch only"
 	fetchAndWrite = "fetch and write"
@@ -44,7 +44,7 @@ type Idle struct {
 	Ready         time.Duration // from the start request until all are MIRRORING
 }
 
-// Report collects the results of TestBench.
+// Report collects the results of TestMirrorThroughputAndIdleMemory.
 type Report struct {
 	Runs []Run
 	Idle []Idle
@@ -53,7 +53,7 @@ type Report struct {
 // Write prints the tables in Markdown.
 func (r *Report) Write(w io.Writer) {
 	fmt.Fprintf(w, "\nMachine: %d cores, %s memory, %s %s/%s, Java %s. 1 KiB records, no compression, one broker as the source, everything on the same machine.\n\n",
-		runtime.NumCPU(), memory(), runtime.Version(), runtime.GOOS, runtime.GOARCH, javaVersion())
+		runtime.NumCPU(), totalMemory(), runtime.Version(), runtime.GOOS, runtime.GOARCH, javaVersion())
 	fmt.Fprintln(w, "| partitions | setup | MB/s | vs fetch only | vs fetch and write | vs MirrorMaker 2 | CPU s/GB | note |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- |")
 	for _, run := range r.Runs {
@@ -81,7 +81,7 @@ func (r *Report) ratio(run Run, to string) string {
 	return "-"
 }
 
-func memory() string {
+func totalMemory() string {
 	b, err := os.ReadFile("/proc/meminfo")
 	if err != nil {
 		return "unknown"

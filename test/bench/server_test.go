@@ -34,13 +34,13 @@ func (s server) cpu(t *testing.T) time.Duration {
 	return cpu
 }
 
-// TestBenchServer compares one Kagami node with one Apache Kafka broker on produce and fetch
-// throughput, produce latency and end-to-end latency. Both use the same clients.
+// TestBrokerPerformanceAgainstKafka compares one Kagami node with one Apache Kafka broker on
+// produce and fetch throughput, produce latency and end-to-end latency. Both use the same clients.
 //
 //	KAGAMI_BENCH_SERVER_MB          MiB per topic (512)
 //	KAGAMI_BENCH_SERVER_PARTITIONS  partition counts (1,16)
 //	KAGAMI_BENCH_SERVER_RUNS        runs per server; only the last is reported (2)
-func TestBenchServer(t *testing.T) {
+func TestBrokerPerformanceAgainstKafka(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	t.Setenv(javaOptions, "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC")

@@ -22,13 +22,13 @@ import (
 
 var mirroredBytes = regexp.MustCompile(`(?m)^kafka_server_broker_topic_metrics_replication_bytes_in_total ([0-9.e+]+)`)
 
-// TestBenchThrottle measures how accurately a node with a backlog keeps to
+// TestThrottleAccuracy measures how accurately a node with a backlog keeps to
 // mirror.replication.throttled.rate.
 //
 //	KAGAMI_BENCH_THROTTLE_RATES       bytes per second (1000000,5000000)
 //	KAGAMI_BENCH_THROTTLE_PARTITIONS  partition counts (1,20)
 //	KAGAMI_BENCH_THROTTLE_WINDOWS     number of ten-second windows (3)
-func TestBenchThrottle(t *testing.T) {
+func TestThrottleAccuracy(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	rows := "| rate, bytes/s | partitions | actual / configured rate per 10 s window |\n| --- | --- | --- |\n"
@@ -37,13 +37,13 @@ func TestBenchThrottle(t *testing.T) {
 	for _, rate := range envInts(t, "KAGAMI_BENCH_THROTTLE_RATES", "1000000,5000000") {
 		for _, partitions := range envInts(t, "KAGAMI_BENCH_THROTTLE_PARTITIONS", "1,20") {
 			t.Run(fmt.Sprintf("rate=%d/partitions=%d", rate, partitions), func(t *testing.T) {
-				rows += fmt.Sprintf("| %d | %d | %s |\n", rate, partitions, throttleRun(ctx, t, rate, partitions, windows))
+				rows += fmt.Sprintf("| %d | %d | %s |\n", rate, partitions, measureThrottle(ctx, t, rate, partitions, windows))
 			})
 		}
 	}
 }
 
-func throttleRun(ctx context.Context, t *testing.T, rate, partitions, windows int) (shares string) {
+func measureThrottle(ctx context.Context, t *testing.T, rate, partitions, windows int) (shares string) {
 	t.Helper()
 	const batchBytes, window = 64 << 10, 10 * time.Second
 	source, err := stub.Start(stub.Options{Brokers: 1})

@@ -21,14 +21,14 @@ import (
 
 const wanMirror = "far"
 
-// TestBenchWAN measures how much of a simulated high-latency link's bandwidth one node uses.
+// TestWANLinkUtilization measures how much of a simulated high-latency link's bandwidth one node uses.
 //
 //	KAGAMI_BENCH_WAN_MB          MiB per topic (256)
 //	KAGAMI_BENCH_WAN_RATES       link bandwidths in MB/s (10,25,50)
 //	KAGAMI_BENCH_WAN_RTT         round-trip time in ms (100)
 //	KAGAMI_BENCH_WAN_PARTITIONS  partition counts (1,50)
 //	KAGAMI_BENCH_WAN_WINDOWS     values of kagami.fetch.window.max.bytes (0,33554432)
-func TestBenchWAN(t *testing.T) {
+func TestWANLinkUtilization(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
 	size := int64(envInt(t, "KAGAMI_BENCH_WAN_MB", 256)) << 20
@@ -40,7 +40,7 @@ func TestBenchWAN(t *testing.T) {
 			for _, window := range envInts(t, "KAGAMI_BENCH_WAN_WINDOWS", "0,33554432") {
 				t.Run(fmt.Sprintf("rate=%d/partitions=%d/window=%d", rate, partitions, window), func(t *testing.T) {
 					bytes := min(size, int64(rate)*20<<20) // Limit a run to about 20 seconds.
-					got := wanRun(ctx, t, roundTrip, int64(rate)*1_000_000, partitions, window, bytes)
+					got := measureWANThroughput(ctx, t, roundTrip, int64(rate)*1_000_000, partitions, window, bytes)
 					rows += fmt.Sprintf("| %s | %d | %d | %d | %.1f | %.2f |\n", roundTrip, rate, partitions, window>>20, got/1e6, got/1e6/float64(rate))
 				})
 			}
@@ -48,8 +48,9 @@ func TestBenchWAN(t *testing.T) {
 	}
 }
 
-// wanRun returns the throughput in bytes per second, excluding the first tenth of the data.
-func wanRun(ctx context.Context, t *testing.T, roundTrip time.Duration, rate int64, partitions, window int, size int64) float64 {
+// measureWANThroughput returns the throughput in bytes per second, excluding the first tenth of the
+// data.
+func measureWANThroughput(ctx context.Context, t *testing.T, roundTrip time.Duration, rate int64, partitions, window int, size int64) float64 {
 	t.Helper()
 	const batchBytes = 64 << 10
 	source, err := stub.Start(stub.Options{Brokers: 1})

@@ -15,26 +15,26 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// TestChaos runs random admin requests and faults on two nodes that alternate as each other's
-// source, and checks invariants after every round.
+// TestInvariantsHoldUnderRandomFaults runs random admin requests and faults on two nodes that
+// alternate as each other's source, and checks invariants after every round.
 //
 // It runs KAGAMI_CHAOS_SEEDS seeds starting at KAGAMI_CHAOS_SEED. Each has KAGAMI_CHAOS_ROUNDS
 // rounds of KAGAMI_CHAOS_OPS operations.
-func TestChaos(t *testing.T) {
+func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	t.Parallel()
 	seeds, first := e2e.EnvInt(t, "KAGAMI_CHAOS_SEEDS", 1), e2e.EnvInt(t, "KAGAMI_CHAOS_SEED", 1)
 	rounds, steps := e2e.EnvInt(t, "KAGAMI_CHAOS_ROUNDS", 2), e2e.EnvInt(t, "KAGAMI_CHAOS_OPS", 5)
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
-			t.Logf("repeat with KAGAMI_CHAOS_SEED=%d KAGAMI_CHAOS_ROUNDS=%d KAGAMI_CHAOS_OPS=%d go test -tags integration -count=1 -run TestChaos ./test/chaos", seed, rounds, steps)
+			t.Logf("repeat with KAGAMI_CHAOS_SEED=%d KAGAMI_CHAOS_ROUNDS=%d KAGAMI_CHAOS_OPS=%d go test -tags integration -count=1 -run TestInvariantsHoldUnderRandomFaults ./test/chaos", seed, rounds, steps)
 			w := newFixture(t, uint64(seed))
 			for range 2 {
 				require.NoError(t, w.newTopic("t", 1+w.rng.Int32N(2)))
 			}
 			for round := range rounds {
-				w.note("=== round %d: %s to %s", round+1, w.source().name, w.dest().name)
-				w.round(steps)
-				w.restartKeepsStates()
+				w.tracef("=== round %d: %s to %s", round+1, w.source().name, w.dest().name)
+				w.runRound(steps)
+				w.checkRestartKeepsStates()
 				w.failover()
 			}
 			w.shutDown()
@@ -45,32 +45,32 @@ func TestChaos(t *testing.T) {
 	}
 }
 
-func (w *fixture) round(steps int) {
+func (w *fixture) runRound(steps int) {
 	w.t.Helper()
 	w.poll(settleWithin, "create the mirror", func(ctx context.Context) error {
-		if err := w.create(ctx); err != nil {
+		if err := w.createMirror(ctx); err != nil {
 			return err
 		}
 		return w.alterBootstrap(ctx, false)
 	})
 	w.mirrorAll()
-	for _, name := range w.names("t") {
-		w.writer(name)
+	for _, name := range w.topicNames("t") {
+		w.startSourceProducer(name)
 	}
-	all := ops()
+	all := allOperations()
 	for range steps {
 		w.runFor(20, 700)
-		o := pick(w, all)
+		o := pickOperation(w, all)
 		o.run(w)
 	}
-	w.settle()
+	w.recoverAndCheckInvariants()
 }
 
-// restartKeepsStates puts topics in different states and checks that they survive a restart or
+// checkRestartKeepsStates puts topics in different states and checks that they survive a restart or
 // crash of the destination.
-func (w *fixture) restartKeepsStates() {
+func (w *fixture) checkRestartKeepsStates() {
 	w.t.Helper()
-	names := w.names("t")
+	names := w.topicNames("t")
 	paused, stopped := names[w.rng.IntN(len(names))], ""
 	want := map[string]string{}
 	for _, name := range names {
@@ -78,11 +78,11 @@ func (w *fixture) restartKeepsStates() {
 	}
 	ctx, cancel := w.requestContext()
 	defer cancel()
-	require.NoError(w.t, w.request(ctx, "pause", paused))
+	require.NoError(w.t, w.sendRequest(ctx, "pause", paused))
 	want[paused] = "PAUSED"
 	if len(names) > 2 {
 		stopped = names[w.rng.IntN(len(names))]
-		require.NoError(w.t, w.request(ctx, "stop", stopped))
+		require.NoError(w.t, w.sendRequest(ctx, "stop", stopped))
 		want[stopped] = "STOPPED"
 	}
 	check := func(ctx context.Context) error {
@@ -108,7 +108,7 @@ func (w *fixture) restartKeepsStates() {
 	} else {
 		w.terminate(w.dest())
 	}
-	w.revive(w.dest())
+	w.ensureRunning(w.dest())
 	w.poll(settleWithin, "states after a restart", check)
 	w.poll(settleWithin, "the same epochs and ends after a restart", func(ctx context.Context) error {
 		after, err := w.partitions(ctx)
@@ -126,14 +126,14 @@ func (w *fixture) restartKeepsStates() {
 		return nil
 	})
 	w.mirrorAll()
-	w.poll(settleWithin, "every partition MIRRORING again", w.mirroring)
+	w.poll(settleWithin, "every partition MIRRORING again", w.checkAllMirroring)
 }
 
 // failover stops all topics while the source is dead, unreachable or healthy, and then swaps
 // the nodes' roles.
 func (w *fixture) failover() {
 	w.t.Helper()
-	names := w.names("t")
+	names := w.topicNames("t")
 	for _, name := range names {
 		w.poll(settleWithin, name+" equal before the failover", func(ctx context.Context) error {
 			return e2e.Compare(ctx, w.source().side, w.dest().side, name, true)
@@ -141,13 +141,13 @@ func (w *fixture) failover() {
 	}
 	loss := w.rng.IntN(3)
 	if loss > 0 { // Write records that the destination never receives.
-		w.fault(proxy.BlackHole)
+		w.setNetworkFault(proxy.BlackHole)
 		for _, name := range names {
-			w.writer(name)
+			w.startSourceProducer(name)
 		}
 		w.runFor(100, 400)
 		for _, name := range names {
-			if err := w.topics[name].end(); err != nil {
+			if err := w.topics[name].stopProducer(); err != nil {
 				w.t.Fatalf("the producer of %s: %v", name, err)
 			}
 		}
@@ -158,18 +158,18 @@ func (w *fixture) failover() {
 	case 1:
 		w.freeze(w.source())
 	case 2:
-		w.fault(proxy.BlackHole)
+		w.setNetworkFault(proxy.BlackHole)
 	default:
 	}
 	w.stopAll(names)
 	lastMirrorEpochs := w.checkStopped(names)
-	w.heal()
-	w.note("last mirror epochs %v", lastMirrorEpochs)
+	w.removeFaults()
+	w.tracef("last mirror epochs %v", lastMirrorEpochs)
 	mirroredTo := w.checkPrefix(names)
 	for _, name := range names {
-		n := w.topics[name].forget(func(p place) bool { return p.offset < mirroredTo[name][p.partition] })
+		n := w.topics[name].forgetRecords(func(p recordPosition) bool { return p.offset < mirroredTo[name][p.partition] })
 		if n > 0 {
-			w.note("%d records of %s were on %s only", n, name, w.source().name)
+			w.tracef("%d records of %s were on %s only", n, name, w.source().name)
 		}
 	}
 	w.checkStored(w.dest(), "t")
@@ -196,7 +196,7 @@ func (w *fixture) stopAll(names []string) {
 		for range 1 + w.rng.IntN(4) { // Later crashes interrupt the resumed stop.
 			w.runFor(0, 60)
 			w.kill(w.dest())
-			w.revive(w.dest())
+			w.ensureRunning(w.dest())
 		}
 		begun = time.Now()
 		w.poll(stopWithin, "stop again", stop)
@@ -206,11 +206,12 @@ func (w *fixture) stopAll(names []string) {
 	w.poll(stopWithin, "STOPPED", func(ctx context.Context) error {
 		return e2e.AwaitStates(ctx, w.dest().adm, mirror, names, 0, "STOPPED")
 	})
-	w.note("stopped in %s", time.Since(begun).Round(time.Millisecond))
+	w.tracef("stopped in %s", time.Since(begun).Round(time.Millisecond))
 }
 
-// checkStopped verifies that each log ends with a control batch above the last mirror epoch,
-// which must be the epoch of the preceding batch. It returns the last mirror epochs.
+// checkStopped verifies that each log ends with a control batch whose leader epoch exceeds the
+// last mirror epoch, and that the batch before it has exactly the last mirror epoch. It returns
+// the last mirror epochs.
 func (w *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 	w.t.Helper()
 	const controlBit = 1 << 5
@@ -221,7 +222,7 @@ func (w *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 	out := map[string]map[int32]int32{}
 	for _, name := range names {
 		out[name] = map[int32]int32{}
-		for n, batches := range w.batches(w.dest(), name) {
+		for n, batches := range w.fetchBatches(w.dest(), name) {
 			p := ps[name][n]
 			out[name][n] = p.LastMirrorEpoch
 			if len(batches) == 0 || batches[len(batches)-1].Attributes&controlBit == 0 {
@@ -248,7 +249,7 @@ func (w *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
 	out := map[string]map[int32]int64{}
 	for _, name := range names {
 		out[name] = map[int32]int64{}
-		from, to := w.batches(w.source(), name), w.batches(w.dest(), name)
+		from, to := w.fetchBatches(w.source(), name), w.fetchBatches(w.dest(), name)
 		for n, batches := range to {
 			reset := batches[len(batches)-1]
 			out[name][n] = reset.Base
@@ -273,10 +274,10 @@ func (w *fixture) deleteMirror() {
 	ctx, cancel := w.requestContext()
 	defer cancel()
 	require.NoError(w.t, w.dest().adm.DeleteClusterMirror(ctx, mirror))
-	w.note("deleted the mirror on %s", w.dest().name)
+	w.tracef("deleted the mirror on %s", w.dest().name)
 	if w.rng.IntN(2) == 0 {
 		w.kill(w.dest())
-		w.revive(w.dest())
+		w.ensureRunning(w.dest())
 		have, err := w.dest().adm.ListClusterMirrors(ctx)
 		require.NoError(w.t, err)
 		require.Empty(w.t, have, "mirrors after a restart")
@@ -286,7 +287,7 @@ func (w *fixture) deleteMirror() {
 // shutDown shuts both nodes down gracefully. A detected data race makes the exit code nonzero.
 func (w *fixture) shutDown() {
 	w.t.Helper()
-	w.heal()
+	w.removeFaults()
 	for _, c := range w.nodes {
 		w.terminate(c)
 	}

@@ -18,7 +18,7 @@ import (
 // newDisposableTopic mirrors a topic that the source may later delete or recreate. Its name
 // does not match the discovery pattern.
 func (w *fixture) newDisposableTopic() {
-	if !w.source().usable() || !w.dest().usable() || len(w.names("v")) >= 3 {
+	if !w.source().usable() || !w.dest().usable() || len(w.topicNames("v")) >= 3 {
 		return
 	}
 	if w.newTopic("v", 1+w.rng.Int32N(2)) != nil {
@@ -28,7 +28,7 @@ func (w *fixture) newDisposableTopic() {
 	ctx, cancel := w.requestContext()
 	defer cancel()
 	err := e2e.Produce(ctx, w.source().node.Bootstrap(), name, e2e.Records{Count: 20}, batchFitsSegment)
-	w.note("disposable topic %s: %v, start: %v", name, err, w.start(ctx, []string{name}))
+	w.tracef("disposable topic %s: %v, start: %v", name, err, w.start(ctx, []string{name}))
 }
 
 func (w *fixture) deleteSourceTopic(again bool) {
@@ -40,13 +40,13 @@ func (w *fixture) deleteSourceTopic(again bool) {
 	defer cancel()
 	adm := w.source().side.Admin
 	_, err := adm.DeleteTopic(ctx, name)
-	w.note("delete %s on %s: %v", name, w.source().name, err)
+	w.tracef("delete %s on %s: %v", name, w.source().name, err)
 	if err != nil || !again {
 		return
 	}
 	w.runFor(0, 1500)
 	_, err = adm.CreateTopic(ctx, 1+w.rng.Int32N(3), 1, nil, name)
-	w.note("recreated %s: %v", name, err)
+	w.tracef("recreated %s: %v", name, err)
 	if err == nil {
 		_ = e2e.Produce(ctx, w.source().node.Bootstrap(), name, e2e.Records{Count: 30, From: 5000}, batchFitsSegment)
 	}
@@ -56,7 +56,7 @@ func (w *fixture) deleteSourceTopic(again bool) {
 // that the others are mirroring. It then deletes all disposable topics.
 func (w *fixture) checkDisposableTopics() {
 	w.t.Helper()
-	for _, name := range w.names("v") {
+	for _, name := range w.topicNames("v") {
 		w.poll(settleWithin, name+" in its expected state", func(ctx context.Context) error { return w.checkDisposableState(ctx, name) })
 		ctx, cancel := w.requestContext()
 		for _, c := range []*cluster{w.dest(), w.source()} {
@@ -135,7 +135,7 @@ func (w *fixture) disableRetention() {
 	ctx, cancel := w.requestContext()
 	defer cancel()
 	value := "-1"
-	res, err := w.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, w.names("t")...)
+	res, err := w.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, w.topicNames("t")...)
 	for _, r := range res {
 		err = errors.Join(err, r.Err)
 	}
@@ -144,8 +144,8 @@ func (w *fixture) disableRetention() {
 	}
 }
 
-// retain sets a random retention.bytes on a source topic.
-func (w *fixture) retain() {
+// setRandomRetention sets a random retention.bytes on a source topic.
+func (w *fixture) setRandomRetention() {
 	name := w.randomTopic("t")
 	if name == "" || !w.source().usable() {
 		return
@@ -154,5 +154,5 @@ func (w *fixture) retain() {
 	defer cancel()
 	value := strconv.Itoa([]int{-1, 1, 70_000, 200_000}[w.rng.IntN(4)])
 	_, err := w.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, name)
-	w.note("retention.bytes of %s: %s: %v", name, value, err)
+	w.tracef("retention.bytes of %s: %s: %v", name, value, err)
 }

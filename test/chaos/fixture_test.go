@@ -155,7 +155,8 @@ func (c *cluster) usable() bool { return c.up && !c.frozen }
 
 // fixture holds two clusters. nodes[src] is the current source.
 type fixture struct {
-	// force is set when the last failover's mirror was deleted, so nothing identifies the failback.
+	// force makes start requests use --force. It is set after a failover whose mirror was deleted,
+	// because the failback then finds no last mirror epochs.
 	force bool
 
 	t       *testing.T
@@ -193,7 +194,7 @@ func newEmptyFixture(t *testing.T, seed uint64) *fixture {
 	})
 	t.Cleanup(func() {
 		for _, tp := range w.topics {
-			tp.abandon()
+			tp.cancelProducer()
 		}
 	})
 	return w
@@ -202,7 +203,7 @@ func newEmptyFixture(t *testing.T, seed uint64) *fixture {
 func (w *fixture) source() *cluster { return w.nodes[w.src] }
 func (w *fixture) dest() *cluster   { return w.nodes[1-w.src] }
 
-func (w *fixture) note(format string, args ...any) {
+func (w *fixture) tracef(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%7.2fs %s", time.Since(w.begun).Seconds(), fmt.Sprintf(format, args...)))
 }
 
@@ -223,7 +224,7 @@ func (w *fixture) poll(within time.Duration, what string, f func(ctx context.Con
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, within)
 	defer cancel()
-	var last error // ignores an attempt that the overall deadline interrupted
+	var last error // error of the last attempt that the overall deadline did not interrupt
 	if err := kafka.Poll(ctx, func() error {
 		one, cancel := context.WithTimeout(ctx, opWithin)
 		defer cancel()
@@ -233,12 +234,12 @@ func (w *fixture) poll(within time.Duration, what string, f func(ctx context.Con
 		}
 		return err
 	}); err != nil {
-		w.note("FAILED: %s: %v", what, last)
+		w.tracef("FAILED: %s: %v", what, last)
 		w.t.Fatalf("%s, within %s: %v", what, within, last)
 	}
 }
 
-func (w *fixture) names(prefix string) []string {
+func (w *fixture) topicNames(prefix string) []string {
 	var out []string
 	for name := range w.topics {
 		if strings.HasPrefix(name, prefix) {
@@ -250,7 +251,7 @@ func (w *fixture) names(prefix string) []string {
 }
 
 func (w *fixture) randomTopic(prefix string) string {
-	names := w.names(prefix)
+	names := w.topicNames(prefix)
 	if len(names) == 0 {
 		return ""
 	}
@@ -264,14 +265,14 @@ func (w *fixture) newTopic(prefix string, partitions int32) error {
 	ctx, cancel := w.requestContext()
 	defer cancel()
 	if _, err := w.source().side.Admin.CreateTopic(ctx, partitions, 1, nil, name); err != nil {
-		w.note("create %s: %v", name, err)
+		w.tracef("create %s: %v", name, err)
 		if errors.Is(err, context.DeadlineExceeded) {
 			_, _ = w.source().side.Admin.DeleteTopic(w.ctx, name)
 		}
 		return err
 	}
 	w.topics[name] = newTopic(name)
-	w.note("created %s with %d partitions on %s", name, partitions, w.source().name)
+	w.tracef("created %s with %d partitions on %s", name, partitions, w.source().name)
 	return nil
 }
 
@@ -303,8 +304,8 @@ func (w *fixture) bootstrap(direct bool) string {
 	return w.source().proxy.Addr()
 }
 
-// create creates the mirror on the destination unless it exists.
-func (w *fixture) create(ctx context.Context) error {
+// createMirror creates the mirror on the destination unless it exists.
+func (w *fixture) createMirror(ctx context.Context) error {
 	have, err := w.dest().adm.ListClusterMirrors(ctx)
 	if err != nil {
 		return err
@@ -318,7 +319,7 @@ func (w *fixture) create(ctx context.Context) error {
 
 func (w *fixture) kill(c *cluster) {
 	w.t.Helper()
-	w.note("kill -9 %s", c.name)
+	w.tracef("kill -9 %s", c.name)
 	require.NoError(w.t, c.node.Kill9())
 	c.up, c.frozen = false, false
 	w.checkLog(c)
@@ -326,21 +327,21 @@ func (w *fixture) kill(c *cluster) {
 
 func (w *fixture) terminate(c *cluster) {
 	w.t.Helper()
-	w.note("stop %s", c.name)
+	w.tracef("stop %s", c.name)
 	require.NoError(w.t, c.node.Stop())
 	c.up = false
 	w.checkLog(c)
 }
 
-func (w *fixture) revive(c *cluster) {
+func (w *fixture) ensureRunning(c *cluster) {
 	w.t.Helper()
 	if c.frozen {
-		w.note("thaw %s", c.name)
+		w.tracef("thaw %s", c.name)
 		require.NoError(w.t, c.node.Process().Signal(syscall.SIGCONT))
 		c.frozen = false
 	}
 	if !c.up {
-		w.note("start %s", c.name)
+		w.tracef("start %s", c.name)
 		ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
 		defer cancel()
 		require.NoError(w.t, c.node.Start(ctx), c.name)
@@ -350,18 +351,18 @@ func (w *fixture) revive(c *cluster) {
 
 func (w *fixture) freeze(c *cluster) {
 	w.t.Helper()
-	w.note("freeze %s", c.name)
+	w.tracef("freeze %s", c.name)
 	require.NoError(w.t, c.node.Process().Signal(syscall.SIGSTOP))
 	c.frozen = true
 }
 
-func (w *fixture) heal() {
+func (w *fixture) removeFaults() {
 	w.t.Helper()
 	for _, c := range w.nodes {
-		w.revive(c)
+		w.ensureRunning(c)
 		c.proxy.Set(proxy.Open)
 	}
-	w.note("healed")
+	w.tracef("healed")
 }
 
 // partitions returns the mirror's partitions by topic and partition number.

@@ -20,15 +20,15 @@ import (
 
 // Slow consumers with huge fetches and 200 connections that send garbage do not interrupt
 // mirroring. Memory stays bounded and resources are released afterwards.
-func TestSlowReadersAndGarbage(t *testing.T) {
+func TestMirroringSurvivesSlowConsumersAndMalformedRequests(t *testing.T) {
 	a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
 	w := newFixtureFor(t, b, a)
 	require.NoError(t, w.newTopic("t", 2))
 	require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: 3000, Size: 10_000}, batchFitsSegment))
-	w.poll(settleWithin, "mirror", w.create)
+	w.poll(settleWithin, "mirror", w.createMirror)
 	w.mirrorAll()
-	w.poll(settleWithin, "mirroring", w.mirroring)
-	w.settle()
+	w.poll(settleWithin, "mirroring", w.checkAllMirroring)
+	w.recoverAndCheckInvariants()
 	before := w.usage[b.node.Process().Pid()]
 
 	var all sync.WaitGroup
@@ -42,19 +42,19 @@ func TestSlowReadersAndGarbage(t *testing.T) {
 		conn := dial(t, b.node.Bootstrap())
 		all.Go(func() { sendGarbage(conn, i, stop) })
 	}
-	w.writer("t-0")
+	w.startSourceProducer("t-0")
 	w.runFor(3000, 3000)
-	require.NoError(t, w.topics["t-0"].end())
+	require.NoError(t, w.topics["t-0"].stopProducer())
 	peak, err := b.node.Process().Memory()
 	require.NoError(t, err)
-	w.poll(settleWithin, "mirroring continues", w.mirroring)
+	w.poll(settleWithin, "mirroring continues", w.checkAllMirroring)
 	require.NoError(t, e2e.AwaitEqual(t.Context(), a.side, b.side, "t-0"))
 	close(stop)
 	all.Wait()
-	w.settle() // This also checks for leaked files and goroutines.
+	w.recoverAndCheckInvariants() // This also checks for leaked files and goroutines.
 	after, err := b.node.Process().Memory()
 	require.NoError(t, err)
-	w.note("before %+v, memory %d MB, afterwards %d MB", before, peak>>20, after>>20)
+	w.tracef("before %+v, memory %d MB, afterwards %d MB", before, peak>>20, after>>20)
 	t.Logf("memory with the flood %d MB, after it %d MB", peak>>20, after>>20)
 	require.Less(t, peak, int64(1500<<20), "memory")
 	w.shutDown()
@@ -73,7 +73,7 @@ func readSlowly(conn net.Conn, partition int32, stop <-chan struct{}) {
 	defer conn.Close()
 	go func() {
 		for i := range int32(50) {
-			if _, err := conn.Write(fetchAll(i, partition)); err != nil {
+			if _, err := conn.Write(largeFetchRequest(i, partition)); err != nil {
 				return
 			}
 		}
@@ -92,8 +92,8 @@ func readSlowly(conn net.Conn, partition int32, stop <-chan struct{}) {
 	}
 }
 
-// fetchAll returns a framed Fetch request for 50 MiB of topic t-0.
-func fetchAll(correlation, partition int32) []byte {
+// largeFetchRequest returns a framed Fetch request for 50 MiB of topic t-0.
+func largeFetchRequest(correlation, partition int32) []byte {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = 11, -1, 100, 1, 50<<20, -1
 	topic := kmsg.NewFetchRequestTopic()

@@ -52,17 +52,17 @@ func TestMirrorRecoversFromFullDisk(t *testing.T) {
 	_, err := b.side.Admin.CreateTopic(w.ctx, 1, 1, nil, "own-0")
 	require.NoError(t, err)
 	w.topics["own-0"] = newTopic("own-0")
-	w.poll(settleWithin, "mirror", w.create)
+	w.poll(settleWithin, "mirror", w.createMirror)
 	w.mirrorAll()
-	w.poll(settleWithin, "mirroring", w.mirroring)
+	w.poll(settleWithin, "mirroring", w.checkAllMirroring)
 
 	for round := range 2 {
-		require.NoError(t, w.topics["own-0"].write(b.node.Bootstrap(), 5*time.Millisecond))
+		require.NoError(t, w.topics["own-0"].startProducer(b.node.Bootstrap(), 5*time.Millisecond))
 		w.runFor(300, 300)
 		ballast := filepath.Join(data, "ballast")
-		fill(t, ballast)
-		w.note("full")
-		w.writer("t-0")
+		fillDisk(t, ballast)
+		w.tracef("full")
+		w.startSourceProducer("t-0")
 		w.poll(settleWithin, "KAFKA_STORAGE_ERROR", func(context.Context) error {
 			if err := w.produceOnce(b, "own-0", -1); !errors.Is(err, kerr.KafkaStorageError) {
 				return fmt.Errorf("produce on a full disk: %w", err)
@@ -81,22 +81,22 @@ func TestMirrorRecoversFromFullDisk(t *testing.T) {
 		if round == 1 { // Also crash while the disk is full.
 			w.kill(b)
 			require.NoError(t, os.Remove(ballast))
-			w.revive(b)
+			w.ensureRunning(b)
 		} else {
 			w.runFor(1000, 1000)
 			require.NoError(t, os.Remove(ballast))
 		}
-		w.note("room")
+		w.tracef("room")
 		w.runFor(500, 500)
-		require.NoError(t, w.topics["own-0"].end())
-		w.settle()
+		require.NoError(t, w.topics["own-0"].stopProducer())
+		w.recoverAndCheckInvariants()
 		w.checkStored(b, "own")
 	}
 	w.shutDown()
 }
 
-// fill appends to file until its file system is completely full.
-func fill(t *testing.T, file string) {
+// fillDisk appends to file until its file system is completely full.
+func fillDisk(t *testing.T, file string) {
 	t.Helper()
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	require.NoError(t, err)
@@ -119,7 +119,7 @@ func TestSecondProcessCannotShareDataDir(t *testing.T) {
 	a := startCluster(t, "A", nil)
 	w := newFixtureFor(t, a, a)
 	require.NoError(t, w.newTopic("t", 2))
-	w.writer("t-0")
+	w.startSourceProducer("t-0")
 	path, err := e2e.Program("kagami")
 	require.NoError(t, err)
 	for range 3 {
@@ -130,7 +130,7 @@ func TestSecondProcessCannotShareDataDir(t *testing.T) {
 		require.Error(t, err)
 		require.Contains(t, string(out), "in use by another process")
 	}
-	require.NoError(t, w.topics["t-0"].end())
+	require.NoError(t, w.topics["t-0"].stopProducer())
 	w.checkStored(a, "t")
 	w.shutDown()
 }
@@ -144,19 +144,19 @@ func TestLiveCopyOfDataDirIsUsable(t *testing.T) {
 	require.NoError(t, w.newTopic("t", 3))
 	for round := range 3 {
 		tp := w.topics["t-0"]
-		w.writer("t-0")
+		w.startSourceProducer("t-0")
 		w.runFor(600, 1200)
 		tp.mu.Lock()
 		before := maps.Clone(tp.acked)
 		tp.mu.Unlock()
 		dir := t.TempDir()
 		w.copyDir(a.node.DataDir(), filepath.Join(dir, "data"))
-		require.NoError(t, tp.end())
+		require.NoError(t, tp.stopProducer())
 		c := startClusterIn(t, fmt.Sprintf("copy %d", round), dir, nil)
-		got, _, err := w.stored(c, "t-0")
+		got, _, err := w.readPositions(c, "t-0")
 		require.NoError(t, err)
 		for v, at := range before {
-			require.Equal(t, []place{at}, got[v], "%.40q", v)
+			require.Equal(t, []recordPosition{at}, got[v], "%.40q", v)
 		}
 		for v, at := range got {
 			require.Len(t, at, 1, "%.40q", v)
@@ -169,38 +169,38 @@ func TestLiveCopyOfDataDirIsUsable(t *testing.T) {
 }
 
 // Repeated crashes under several producers lose or duplicate no records.
-func TestCrashesUnderConcurrentProducers(t *testing.T) {
+func TestCrashesLoseNoRecordsOfConcurrentProducers(t *testing.T) {
 	a := startCluster(t, "A", nil)
 	w := newFixtureFor(t, a, a)
 	for range 3 {
 		require.NoError(t, w.newTopic("t", 2))
 	}
-	for _, name := range w.names("t") {
-		require.NoError(t, w.topics[name].write(a.node.Bootstrap(), time.Millisecond))
+	for _, name := range w.topicNames("t") {
+		require.NoError(t, w.topics[name].startProducer(a.node.Bootstrap(), time.Millisecond))
 	}
 	for range e2e.EnvInt(t, "KAGAMI_CHAOS_KILLS", 4) {
 		w.runFor(50, 900)
 		w.kill(a)
-		w.revive(a)
+		w.ensureRunning(a)
 	}
 	w.runFor(300, 300)
-	for _, name := range w.names("t") {
-		require.NoError(t, w.topics[name].end())
+	for _, name := range w.topicNames("t") {
+		require.NoError(t, w.topics[name].stopProducer())
 	}
 	w.checkStored(a, "t")
 	w.shutDown()
 }
 
 // All partitions reach their desired state after a crash during a large start or stop.
-func TestCrashWhileStartingManyPartitions(t *testing.T) {
+func TestLargeStartAndStopCompleteAfterCrash(t *testing.T) {
 	topics, partitions := e2e.EnvInt(t, "KAGAMI_CHAOS_TOPICS", 30), e2e.EnvInt(t, "KAGAMI_CHAOS_PARTITIONS", 5)
 	a, b := startCluster(t, "A", nil), startCluster(t, "B", nil)
 	w := newFixtureFor(t, b, a)
 	for range topics {
 		require.NoError(t, w.newTopic("t", int32(partitions)))
 	}
-	w.poll(settleWithin, "mirror", w.create)
-	names := w.names("t")
+	w.poll(settleWithin, "mirror", w.createMirror)
+	names := w.topicNames("t")
 	for round := range 3 {
 		done := make(chan error, 1)
 		go func() {
@@ -210,10 +210,10 @@ func TestCrashWhileStartingManyPartitions(t *testing.T) {
 		}()
 		w.runFor(0, 40*(1+topics/30))
 		w.kill(b)
-		w.note("round %d: start: %v", round, <-done)
-		w.revive(b)
+		w.tracef("round %d: start: %v", round, <-done)
+		w.ensureRunning(b)
 		w.poll(settleWithin, "started", func(ctx context.Context) error { return w.startMissing(ctx, names) })
-		w.poll(settleWithin, "mirroring", w.mirroring)
+		w.poll(settleWithin, "mirroring", w.checkAllMirroring)
 		w.stopWithCrash(names)
 	}
 	w.shutDown()
@@ -247,7 +247,7 @@ func (w *fixture) stopWithCrash(names []string) {
 	}()
 	w.runFor(0, 200)
 	w.kill(w.dest())
-	w.revive(w.dest())
+	w.ensureRunning(w.dest())
 	w.poll(settleWithin, "stop again", func(ctx context.Context) error {
 		res, err := w.dest().adm.StopMirrorTopics(ctx, mirror, names, pattern)
 		return errors.Join(err, res.Err())
@@ -256,7 +256,7 @@ func (w *fixture) stopWithCrash(names []string) {
 	w.poll(settleWithin, "STOPPED", func(ctx context.Context) error {
 		return e2e.AwaitStates(ctx, w.dest().adm, mirror, names, 0, "STOPPED")
 	})
-	w.note("%d topics stopped in %s", len(names), time.Since(begun).Round(time.Millisecond))
+	w.tracef("%d topics stopped in %s", len(names), time.Since(begun).Round(time.Millisecond))
 }
 
 // The node skips a corrupt metadata snapshot and recovers from an older one or from the log.
@@ -291,11 +291,11 @@ func TestNodeSkipsCorruptSnapshots(t *testing.T) {
 		text, err := os.ReadFile(newest)
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(newest, damage(text), 0o644))
-		w.revive(a)
-		w.note("%s: %s", name, newest)
+		w.ensureRunning(a)
+		w.tracef("%s: %s", name, newest)
 		w.poll(settleWithin, "all topics are there", func(ctx context.Context) error { // The client may have cached metadata.
 			list, err := a.side.Admin.ListTopics(ctx)
-			for _, topic := range w.names("t") {
+			for _, topic := range w.topicNames("t") {
 				if !list.Has(topic) {
 					return fmt.Errorf("%s is gone: %w", topic, err)
 				}
@@ -315,7 +315,7 @@ func (w *fixture) triggerSnapshot() {
 		"retention.ms", "retention.bytes", "segment.bytes", "segment.ms", "flush.ms",
 		"delete.retention.ms", "file.delete.delay.ms", "max.message.bytes", "index.interval.bytes", "segment.jitter.ms",
 	}
-	names := w.names("t")
+	names := w.topicNames("t")
 	for i := range 10_000/(len(names)*len(keys)) + 1 {
 		var alter []kadm.AlterConfig
 		for _, key := range keys {

@@ -32,25 +32,26 @@ func (w *fixture) checkLog(c *cluster) {
 	}
 }
 
-// settle removes all faults, resumes mirroring of every topic and checks all invariants.
-func (w *fixture) settle() {
+// recoverAndCheckInvariants removes all faults, resumes mirroring of every topic and checks all
+// invariants.
+func (w *fixture) recoverAndCheckInvariants() {
 	w.t.Helper()
-	w.heal()
+	w.removeFaults()
 	w.mirrorAll()
-	for _, name := range w.names("t") {
-		if err := w.topics[name].end(); err != nil {
-			w.note("writer of %s: %v", name, err)
+	for _, name := range w.topicNames("t") {
+		if err := w.topics[name].stopProducer(); err != nil {
+			w.tracef("writer of %s: %v", name, err)
 			w.t.Fatalf("the producer of %s on %s: %v", name, w.source().name, err)
 		}
 	}
 	w.disableRetention()
-	w.poll(settleWithin, "every partition MIRRORING and healthy", w.mirroring)
-	for _, name := range w.names("t") {
+	w.poll(settleWithin, "every partition MIRRORING and healthy", w.checkAllMirroring)
+	for _, name := range w.topicNames("t") {
 		w.poll(settleWithin, name+" equal on both sides", func(ctx context.Context) error {
 			return e2e.Compare(ctx, w.source().side, w.dest().side, name, true)
 		})
 	}
-	w.note("equal")
+	w.tracef("equal")
 	w.checkDisposableTopics()
 	w.checkStored(w.source(), "t")
 	w.checkStored(w.dest(), "t")
@@ -59,7 +60,7 @@ func (w *fixture) settle() {
 		w.checkLog(c)
 		w.checkUsage(c)
 	}
-	w.note("settled")
+	w.tracef("settled")
 }
 
 // mirrorAll starts or resumes every topic that is not being mirrored.
@@ -67,7 +68,7 @@ func (w *fixture) mirrorAll() {
 	w.t.Helper()
 	adm := w.dest().adm
 	w.poll(settleWithin, "start or resume every topic", func(ctx context.Context) error {
-		if err := w.create(ctx); err != nil {
+		if err := w.createMirror(ctx); err != nil {
 			return err
 		}
 		if err := w.alterBootstrap(ctx, false); err != nil {
@@ -78,7 +79,7 @@ func (w *fixture) mirrorAll() {
 			return err
 		}
 		var errs []error
-		for _, name := range w.names("t") {
+		for _, name := range w.topicNames("t") {
 			m, member := members[name]
 			switch {
 			case !member || m.Desired.String() == "stopped":
@@ -92,12 +93,12 @@ func (w *fixture) mirrorAll() {
 	})
 }
 
-func (w *fixture) mirroring(ctx context.Context) error {
+func (w *fixture) checkAllMirroring(ctx context.Context) error {
 	ps, err := w.partitions(ctx)
 	if err != nil {
 		return err
 	}
-	for _, name := range w.names("t") {
+	for _, name := range w.topicNames("t") {
 		detail, err := w.source().side.Topic(ctx, name)
 		if err != nil {
 			return err
@@ -114,8 +115,8 @@ func (w *fixture) mirroring(ctx context.Context) error {
 	return nil
 }
 
-// stored returns all positions of each value in a topic, and the partitions' offset ranges.
-func (w *fixture) stored(c *cluster, name string) (map[string][]place, map[int32]e2e.Ends, error) {
+// readPositions returns all positions of each value in a topic, and the partitions' offset ranges.
+func (w *fixture) readPositions(c *cluster, name string) (map[string][]recordPosition, map[int32]e2e.Ends, error) {
 	ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
 	defer cancel()
 	ends, err := c.side.TopicEnds(ctx, name)
@@ -128,7 +129,7 @@ func (w *fixture) stored(c *cluster, name string) (map[string][]place, map[int32
 			parts[p] = kgo.NewOffset().At(e.Start)
 		}
 	}
-	got := map[string][]place{}
+	got := map[string][]recordPosition{}
 	if len(parts) == 0 {
 		return got, ends, nil
 	}
@@ -149,7 +150,7 @@ func (w *fixture) stored(c *cluster, name string) (map[string][]place, map[int32
 		}
 		fs.EachRecord(func(r *kgo.Record) {
 			if !r.Attrs.IsControl() {
-				got[string(r.Value)] = append(got[string(r.Value)], place{r.Partition, r.Offset})
+				got[string(r.Value)] = append(got[string(r.Value)], recordPosition{r.Partition, r.Offset})
 			}
 			if r.Offset >= ends[r.Partition].End-1 {
 				delete(parts, r.Partition)
@@ -164,8 +165,8 @@ func (w *fixture) stored(c *cluster, name string) (map[string][]place, map[int32
 func (w *fixture) checkStored(c *cluster, prefix string) {
 	w.t.Helper()
 	total := 0
-	for _, name := range w.names(prefix) {
-		got, ends, err := w.stored(c, name)
+	for _, name := range w.topicNames(prefix) {
+		got, ends, err := w.readPositions(c, name)
 		if err != nil {
 			w.t.Fatal(err)
 		}
@@ -187,7 +188,7 @@ func (w *fixture) checkStored(c *cluster, prefix string) {
 			}
 		}
 	}
-	w.note("%s: %d acknowledged records are in place", c.name, total)
+	w.tracef("%s: %d acknowledged records are in place", c.name, total)
 	if w.t.Failed() {
 		w.t.FailNow()
 	}
@@ -203,8 +204,8 @@ func (w *fixture) checkEpochs() {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	for _, name := range w.names("t") {
-		for p, batches := range w.batches(w.dest(), name) {
+	for _, name := range w.topicNames("t") {
+		for p, batches := range w.fetchBatches(w.dest(), name) {
 			last := int32(-1)
 			for _, b := range batches {
 				if b.Epoch < last {
@@ -222,7 +223,7 @@ func (w *fixture) checkEpochs() {
 	}
 }
 
-func (w *fixture) batches(c *cluster, name string) map[int32][]e2e.Batch {
+func (w *fixture) fetchBatches(c *cluster, name string) map[int32][]e2e.Batch {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
 	defer cancel()
@@ -288,7 +289,7 @@ func (w *fixture) checkUsage(c *cluster) {
 	if _, known := w.usage[pid]; !known {
 		w.usage[pid] = now
 	}
-	w.note("%s: %+v", c.name, now)
+	w.tracef("%s: %+v", c.name, now)
 }
 
 // openFiles counts a process's file descriptors. It excludes existing data files, which a

@@ -29,38 +29,38 @@ type op struct {
 	run    func(w *fixture)
 }
 
-func ops() []op {
+func allOperations() []op {
 	return []op{
-		{"pause", 4, func(w *fixture) { w.mirrorRequest("pause") }},
-		{"resume", 4, func(w *fixture) { w.mirrorRequest("resume") }},
-		{"recover", 2, func(w *fixture) { w.mirrorRequest("recover") }},
-		{"start", 3, func(w *fixture) { w.mirrorRequest("start") }},
-		{"stop", 3, (*fixture).stopOne},
+		{"pause", 4, func(w *fixture) { w.requestForRandomTopic("pause") }},
+		{"resume", 4, func(w *fixture) { w.requestForRandomTopic("resume") }},
+		{"recover", 2, func(w *fixture) { w.requestForRandomTopic("recover") }},
+		{"start", 3, func(w *fixture) { w.requestForRandomTopic("start") }},
+		{"stop", 3, (*fixture).stopRandomTopic},
 		{"request and kill", 5, (*fixture).requestAndKill},
 		{"new topic", 3, func(w *fixture) { w.newTopicAndWriter(1 + w.rng.Int32N(3)) }},
-		{"grow", 3, (*fixture).grow},
+		{"grow", 3, (*fixture).addSourcePartition},
 		{"delete records", 4, (*fixture).deleteRecords},
 		{"delete mirror topic", 1, (*fixture).deleteMirrorTopic},
 		{"new disposable topic", 3, (*fixture).newDisposableTopic},
 		{"delete source topic", 3, func(w *fixture) { w.deleteSourceTopic(false) }},
 		{"recreate source topic", 3, func(w *fixture) { w.deleteSourceTopic(true) }},
-		{"retention", 3, (*fixture).retain},
+		{"retention", 3, (*fixture).setRandomRetention},
 		{"check read-only", 4, (*fixture).checkReadOnly},
 		{"bootstrap", 3, (*fixture).moveBootstrap},
-		{"black hole", 4, func(w *fixture) { w.fault(proxy.BlackHole) }},
-		{"reset", 4, func(w *fixture) { w.fault(proxy.Reset) }},
-		{"slow", 2, func(w *fixture) { w.fault(proxy.Slow) }},
-		{"open", 5, func(w *fixture) { w.fault(proxy.Open) }},
-		{"kill source", 3, func(w *fixture) { w.crash(w.source(), true) }},
-		{"kill destination", 4, func(w *fixture) { w.crash(w.dest(), true) }},
-		{"restart source", 1, func(w *fixture) { w.crash(w.source(), false) }},
-		{"restart destination", 2, func(w *fixture) { w.crash(w.dest(), false) }},
+		{"black hole", 4, func(w *fixture) { w.setNetworkFault(proxy.BlackHole) }},
+		{"reset", 4, func(w *fixture) { w.setNetworkFault(proxy.Reset) }},
+		{"slow", 2, func(w *fixture) { w.setNetworkFault(proxy.Slow) }},
+		{"open", 5, func(w *fixture) { w.setNetworkFault(proxy.Open) }},
+		{"kill source", 3, func(w *fixture) { w.restartNode(w.source(), true) }},
+		{"kill destination", 4, func(w *fixture) { w.restartNode(w.dest(), true) }},
+		{"restart source", 1, func(w *fixture) { w.restartNode(w.source(), false) }},
+		{"restart destination", 2, func(w *fixture) { w.restartNode(w.dest(), false) }},
 		{"freeze source", 2, func(w *fixture) { w.freezeBriefly(w.source()) }},
 		{"freeze destination", 2, func(w *fixture) { w.freezeBriefly(w.dest()) }},
 	}
 }
 
-func pick(w *fixture, all []op) op {
+func pickOperation(w *fixture, all []op) op {
 	total := 0
 	for _, o := range all {
 		total += o.weight
@@ -74,32 +74,33 @@ func pick(w *fixture, all []op) op {
 	return all[0]
 }
 
-func (w *fixture) fault(f proxy.Fault) {
-	w.note("network to %s: %s", w.source().name, f)
+func (w *fixture) setNetworkFault(f proxy.Fault) {
+	w.tracef("network to %s: %s", w.source().name, f)
 	w.source().proxy.Set(f)
 }
 
-// crash kills or gracefully stops a node and restarts it after a random delay.
-func (w *fixture) crash(c *cluster, hard bool) {
-	w.revive(c)
+// restartNode kills or gracefully stops a node and restarts it after a random delay.
+func (w *fixture) restartNode(c *cluster, hard bool) {
+	w.ensureRunning(c)
 	if hard {
 		w.kill(c)
 	} else {
 		w.terminate(c)
 	}
 	w.runFor(0, 600)
-	w.revive(c)
+	w.ensureRunning(c)
 }
 
 func (w *fixture) freezeBriefly(c *cluster) {
-	w.revive(c)
+	w.ensureRunning(c)
 	w.freeze(c)
 	w.runFor(200, 2500)
-	w.revive(c)
+	w.ensureRunning(c)
 }
 
-// request sends one request for a topic.
-func (w *fixture) request(ctx context.Context, what, name string) error {
+// sendRequest sends a pause, resume, recover, stop or start request for one topic to the
+// destination.
+func (w *fixture) sendRequest(ctx context.Context, what, name string) error {
 	var res client.TopicResults
 	var err error
 	adm, list := w.dest().adm, []string{name}
@@ -121,45 +122,45 @@ func (w *fixture) request(ctx context.Context, what, name string) error {
 	return errors.Join(err, res.Err())
 }
 
-func (w *fixture) mirrorRequest(what string) {
+func (w *fixture) requestForRandomTopic(what string) {
 	name := w.randomTopic("t")
 	if name == "" || !w.dest().usable() {
 		return
 	}
 	ctx, cancel := w.requestContext()
 	defer cancel()
-	err := w.request(ctx, what, name)
-	w.note("%s %s: %v", what, name, err)
+	err := w.sendRequest(ctx, what, name)
+	w.tracef("%s %s: %v", what, name, err)
 	if errors.Is(err, context.DeadlineExceeded) {
 		w.t.Fatalf("%s of %s took longer than %s", what, name, opWithin)
 	}
 }
 
-// stopOne stops a random topic, which must become writable regardless of the source's
+// stopRandomTopic stops a random topic, which must become writable regardless of the source's
 // condition.
-func (w *fixture) stopOne() {
+func (w *fixture) stopRandomTopic() {
 	name := w.randomTopic("t")
 	if name == "" || !w.dest().usable() {
 		return
 	}
 	ctx, cancel := w.requestContext()
 	defer cancel()
-	err := w.request(ctx, "stop", name)
-	w.note("stop %s: %v", name, err)
+	err := w.sendRequest(ctx, "stop", name)
+	w.tracef("stop %s: %v", name, err)
 	if err != nil {
 		return // The topic does not exist or is not in the mirror.
 	}
 	w.poll(stopWithin, name+" STOPPED", func(ctx context.Context) error {
 		return e2e.AwaitStates(ctx, w.dest().adm, mirror, []string{name}, 1, "STOPPED")
 	})
-	w.note("%s is stopped", name)
+	w.tracef("%s is stopped", name)
 	if err := w.produceOnce(w.dest(), name, -1); err != nil {
 		w.t.Fatalf("%s is STOPPED but rejects writes: %v", name, err)
 	}
 }
 
-// probeCounter makes the values written by produceOnce unique.
-var probeCounter atomic.Int64
+// valueCounter makes the values written by produceOnce unique.
+var valueCounter atomic.Int64
 
 // produceOnce writes one record without retries.
 func (w *fixture) produceOnce(c *cluster, name string, acks int16) error {
@@ -177,7 +178,7 @@ func (w *fixture) produceOnce(c *cluster, name string, acks int16) error {
 	defer cl.Close()
 	ctx, cancel := w.requestContext()
 	defer cancel()
-	return cl.ProduceSync(ctx, &kgo.Record{Topic: name, Value: fmt.Appendf(nil, "intruder %d %d", acks, probeCounter.Add(1))}).FirstErr()
+	return cl.ProduceSync(ctx, &kgo.Record{Topic: name, Value: fmt.Appendf(nil, "intruder %d %d", acks, valueCounter.Add(1))}).FirstErr()
 }
 
 // requestAndKill kills the destination in the middle of a request.
@@ -190,34 +191,34 @@ func (w *fixture) requestAndKill() {
 	ctx, cancel := w.requestContext()
 	defer cancel()
 	done := make(chan error, 1)
-	go func() { done <- w.request(ctx, what, name) }()
+	go func() { done <- w.sendRequest(ctx, what, name) }()
 	w.runFor(0, 120)
 	w.kill(w.dest())
 	cancel()
-	w.note("%s %s before the kill: %v", what, name, <-done)
+	w.tracef("%s %s before the kill: %v", what, name, <-done)
 	w.runFor(0, 300)
-	w.revive(w.dest())
+	w.ensureRunning(w.dest())
 }
 
 func (w *fixture) newTopicAndWriter(partitions int32) {
-	if !w.source().usable() || len(w.names("t")) >= 8 {
+	if !w.source().usable() || len(w.topicNames("t")) >= 8 {
 		return
 	}
 	if w.newTopic("t", partitions) != nil {
 		return
 	}
 	name := fmt.Sprintf("t-%d", w.created-1)
-	w.writer(name)
+	w.startSourceProducer(name)
 }
 
-func (w *fixture) writer(name string) {
+func (w *fixture) startSourceProducer(name string) {
 	w.t.Helper()
-	if err := w.topics[name].write(w.source().node.Bootstrap(), time.Duration(10+w.rng.IntN(60))*time.Millisecond); err != nil {
+	if err := w.topics[name].startProducer(w.source().node.Bootstrap(), time.Duration(10+w.rng.IntN(60))*time.Millisecond); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
-func (w *fixture) grow() {
+func (w *fixture) addSourcePartition() {
 	name := w.randomTopic("t")
 	if name == "" || !w.source().usable() {
 		return
@@ -228,7 +229,7 @@ func (w *fixture) grow() {
 	if err == nil {
 		err = res.Error()
 	}
-	w.note("one more partition of %s: %v", name, err)
+	w.tracef("one more partition of %s: %v", name, err)
 }
 
 func (w *fixture) deleteRecords() {
@@ -252,7 +253,7 @@ func (w *fixture) deleteRecords() {
 	if err == nil {
 		err = res.Error()
 	}
-	w.note("delete records of %s %v: %v", name, offsets[name], err)
+	w.tracef("delete records of %s %v: %v", name, offsets[name], err)
 }
 
 // deleteMirrorTopic deletes a topic on the destination. Discovery must mirror it again from
@@ -265,7 +266,7 @@ func (w *fixture) deleteMirrorTopic() {
 	ctx, cancel := w.requestContext()
 	defer cancel()
 	_, err := w.dest().side.Admin.DeleteTopic(ctx, name)
-	w.note("delete %s on %s: %v", name, w.dest().name, err)
+	w.tracef("delete %s on %s: %v", name, w.dest().name, err)
 }
 
 // checkReadOnly tries to modify each topic that is not stopped and fails the test if that
@@ -310,7 +311,7 @@ func (w *fixture) checkReadOnly() {
 		if err == nil && after[name] != m {
 			w.t.Fatalf("%s was %v and is %v", name, m, after[name])
 		}
-		w.note("%s is read-only", name)
+		w.tracef("%s is read-only", name)
 	}
 }
 
@@ -321,7 +322,7 @@ func (w *fixture) moveBootstrap() {
 	direct := w.rng.IntN(2) == 0
 	ctx, cancel := w.requestContext()
 	defer cancel()
-	w.note("bootstrap direct=%t: %v", direct, w.alterBootstrap(ctx, direct))
+	w.tracef("bootstrap direct=%t: %v", direct, w.alterBootstrap(ctx, direct))
 }
 
 // alterBootstrap points the mirror at the source itself or at its proxy.

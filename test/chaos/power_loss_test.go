@@ -18,9 +18,10 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// The source loses unsynced records that were already mirrored, and reuses their offsets. The
-// destination must hold the partition, and must match the source after a forced recovery.
-func TestSourcePowerLossHoldsPartition(t *testing.T) {
+// The source loses records that were mirrored but not yet flushed to its disk, and reuses their
+// offsets. The destination must stop fetching and keep its records until a forced recovery, after
+// which it must match the source.
+func TestSourcePowerLossNeedsForcedRecovery(t *testing.T) {
 	t.Parallel()
 	for name, more := range map[string]int{"fewer records than before": 5, "more records than before": 60} {
 		t.Run(name, func(t *testing.T) {
@@ -32,21 +33,21 @@ func TestSourcePowerLossHoldsPartition(t *testing.T) {
 				require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), "t-0", e2e.Records{Count: count, From: from, PerFlush: 1}, batchFitsSegment))
 			}
 			put(0, 20)
-			w.poll(settleWithin, "mirror", w.create)
+			w.poll(settleWithin, "mirror", w.createMirror)
 			w.mirrorAll()
-			w.settle()
+			w.recoverAndCheckInvariants()
 
 			old := filepath.Join(t.TempDir(), "old")
 			w.copyDir(a.node.DataDir(), old)
 			put(1000, 30)
-			w.settle()
-			w.fault(proxy.BlackHole)
+			w.recoverAndCheckInvariants()
+			w.setNetworkFault(proxy.BlackHole)
 			w.kill(a)
 			require.NoError(t, os.RemoveAll(a.node.DataDir()))
 			w.copyDir(old, a.node.DataDir())
-			w.revive(a)
+			w.ensureRunning(a)
 			put(2000, more)
-			w.fault(proxy.Open)
+			w.setNetworkFault(proxy.Open)
 			w.poll(settleWithin, "held", func(ctx context.Context) error {
 				ps, err := w.partitions(ctx)
 				if p := ps["t-0"][0]; err == nil && (p.Hold != messages.HoldSourceDiverged || p.LogEnd != 50) {

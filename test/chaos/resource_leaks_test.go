@@ -16,14 +16,14 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-var heapObjects = regexp.MustCompile(`(?m)^# HeapInuse = (\d+)`)
+var heapInUse = regexp.MustCompile(`(?m)^# HeapInuse = (\d+)`)
 
-// heap returns a node's heap usage in bytes after a garbage collection.
-func (w *fixture) heap(c *cluster) int64 {
+// heapBytes returns a node's heap usage in bytes after a garbage collection.
+func (w *fixture) heapBytes(c *cluster) int64 {
 	w.t.Helper()
 	body, err := c.node.Get(w.ctx, "/debug/pprof/heap?gc=1&debug=1")
 	require.NoError(w.t, err)
-	m := heapObjects.FindSubmatch(body)
+	m := heapInUse.FindSubmatch(body)
 	require.NotNil(w.t, m, "%s", body)
 	n, err := strconv.ParseInt(string(m[1]), 10, 64)
 	require.NoError(w.t, err)
@@ -39,27 +39,27 @@ func TestMirrorLifecycleLeaksNothing(t *testing.T) {
 	for range 4 {
 		require.NoError(t, w.newTopic("t", 5))
 	}
-	names := w.names("t")
+	names := w.topicNames("t")
 	cycle := func() {
-		w.poll(settleWithin, "mirror", w.create)
+		w.poll(settleWithin, "mirror", w.createMirror)
 		w.mirrorAll()
 		for _, name := range names {
 			require.NoError(t, e2e.Produce(t.Context(), a.node.Bootstrap(), name, e2e.Records{Count: 20}, batchFitsSegment))
 		}
-		w.poll(settleWithin, "mirroring", w.mirroring)
-		w.fault(proxy.Reset)
-		w.fault(proxy.Open)
+		w.poll(settleWithin, "mirroring", w.checkAllMirroring)
+		w.setNetworkFault(proxy.Reset)
+		w.setNetworkFault(proxy.Open)
 		for _, what := range []string{"pause", "resume"} {
 			for _, name := range names {
 				ctx, cancel := w.requestContext()
-				require.NoError(t, w.request(ctx, what, name))
+				require.NoError(t, w.sendRequest(ctx, what, name))
 				cancel()
 			}
 		}
 		ctx, cancel := w.requestContext()
 		defer cancel()
 		require.NoError(t, w.alterBootstrap(ctx, true))
-		w.poll(settleWithin, "mirroring", w.mirroring)
+		w.poll(settleWithin, "mirroring", w.checkAllMirroring)
 		w.poll(stopWithin, "stopped", func(ctx context.Context) error {
 			res, err := b.adm.StopMirrorTopics(ctx, mirror, names, pattern)
 			return errors.Join(err, res.Err(), e2e.AwaitStates(ctx, b.adm, mirror, names, 20, "STOPPED"))
@@ -72,7 +72,7 @@ func TestMirrorLifecycleLeaksNothing(t *testing.T) {
 		cycle()
 	}
 	w.checkUsage(b)
-	before := w.heap(b)
+	before := w.heapBytes(b)
 	cycles := e2e.EnvInt(t, "KAGAMI_CHAOS_CYCLES", 6)
 	for range cycles {
 		cycle()
@@ -80,11 +80,11 @@ func TestMirrorLifecycleLeaksNothing(t *testing.T) {
 	w.checkUsage(b)
 	w.checkUsage(a)
 	w.poll(settleWithin, "heap as before", func(context.Context) error {
-		if now := w.heap(b); now > before+heapSlack {
+		if now := w.heapBytes(b); now > before+heapSlack {
 			return fmt.Errorf("%d KB before %d cycles, %d KB after", before>>10, cycles, now>>10)
 		}
 		return nil
 	})
-	t.Logf("heap %d KB before %d cycles, %d KB after", before>>10, cycles, w.heap(b)>>10)
+	t.Logf("heap %d KB before %d cycles, %d KB after", before>>10, cycles, w.heapBytes(b)>>10)
 	w.shutDown()
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-type place struct {
+type recordPosition struct {
 	partition int32
 	offset    int64
 }
@@ -24,7 +24,7 @@ type topic struct {
 	generation int // counts producer restarts, to keep values unique
 
 	mu    sync.Mutex
-	acked map[string]place
+	acked map[string]recordPosition
 	sent  int
 	errs  []error
 
@@ -32,10 +32,10 @@ type topic struct {
 	done chan struct{}
 }
 
-func newTopic(name string) *topic { return &topic{name: name, acked: map[string]place{}} }
+func newTopic(name string) *topic { return &topic{name: name, acked: map[string]recordPosition{}} }
 
-// write starts an idempotent producer in the background.
-func (tp *topic) write(bootstrap string, pause time.Duration) error {
+// startProducer starts an idempotent producer in the background.
+func (tp *topic) startProducer(bootstrap string, pause time.Duration) error {
 	cl, err := kgo.NewClient(retryingProducer(bootstrap)...)
 	if err != nil {
 		return err
@@ -89,11 +89,11 @@ func (tp *topic) recordResult(r *kgo.Record, err error) {
 		tp.errs = append(tp.errs, err)
 		return
 	}
-	tp.acked[string(r.Value)] = place{r.Partition, r.Offset}
+	tp.acked[string(r.Value)] = recordPosition{r.Partition, r.Offset}
 }
 
-// end flushes and stops the producer and returns its errors.
-func (tp *topic) end() error {
+// stopProducer flushes and stops the producer and returns its errors.
+func (tp *topic) stopProducer() error {
 	if tp.stop == nil {
 		return nil
 	}
@@ -107,16 +107,16 @@ func (tp *topic) end() error {
 	return err
 }
 
-// abandon stops the producer without waiting for it.
-func (tp *topic) abandon() {
+// cancelProducer stops the producer without waiting for it.
+func (tp *topic) cancelProducer() {
 	if tp.stop != nil {
 		tp.stop()
 	}
 }
 
-// forget stops tracking the records that keep rejects and returns their number. A failback is
-// expected to truncate them.
-func (tp *topic) forget(keep func(place) bool) int {
+// forgetRecords stops tracking the acknowledged records for which keep returns false, and returns
+// how many there were. Use it for records that a failback is expected to truncate.
+func (tp *topic) forgetRecords(keep func(recordPosition) bool) int {
 	tp.mu.Lock()
 	defer tp.mu.Unlock()
 	n := 0

@@ -24,8 +24,7 @@ import (
 
 const standardAuthorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
-// binding is an ACL binding.
-type binding struct {
+type aclBinding struct {
 	kind      kmsg.ACLResourceType
 	pattern   kmsg.ACLResourcePatternType
 	name      string
@@ -35,11 +34,11 @@ type binding struct {
 	perm      kmsg.ACLPermissionType
 }
 
-func (b binding) String() string {
+func (b aclBinding) String() string {
 	return fmt.Sprintf("%s %s %s %s %s %s %s", b.perm, b.principal, b.op, b.kind, b.pattern, b.name, b.host)
 }
 
-func addACLs(ctx context.Context, s *Side, bindings ...binding) error {
+func addACLs(ctx context.Context, s *Side, bindings ...aclBinding) error {
 	req := kmsg.NewPtrCreateACLsRequest()
 	for _, b := range bindings {
 		req.Creations = append(req.Creations, kmsg.CreateACLsRequestCreation{
@@ -57,7 +56,7 @@ func addACLs(ctx context.Context, s *Side, bindings ...binding) error {
 	return errors.Join(errs...)
 }
 
-func dropACL(ctx context.Context, s *Side, b binding) error {
+func deleteACL(ctx context.Context, s *Side, b aclBinding) error {
 	req := kmsg.NewPtrDeleteACLsRequest()
 	req.Filters = []kmsg.DeleteACLsRequestFilter{{
 		ResourceType: b.kind, ResourcePatternType: b.pattern, ResourceName: &b.name, Principal: &b.principal, Host: &b.host, Operation: b.op, PermissionType: b.perm,
@@ -83,15 +82,15 @@ func listACLs(ctx context.Context, s *Side) ([]string, error) {
 	var out []string
 	for _, r := range resp.Resources {
 		for _, a := range r.ACLs {
-			out = append(out, binding{r.ResourceType, r.ResourcePatternType, r.ResourceName, a.Principal, a.Host, a.Operation, a.PermissionType}.String())
+			out = append(out, aclBinding{r.ResourceType, r.ResourcePatternType, r.ResourceName, a.Principal, a.Host, a.Operation, a.PermissionType}.String())
 		}
 	}
 	slices.Sort(out)
 	return out, kerr.ErrorForCode(resp.ErrorCode)
 }
 
-// sameACLs returns an error unless both clusters have the same ACLs.
-func sameACLs(ctx context.Context, a, b *Side) error {
+// compareACLs returns an error unless both clusters have the same ACLs.
+func compareACLs(ctx context.Context, a, b *Side) error {
 	want, err := listACLs(ctx, a)
 	if err != nil {
 		return err
@@ -123,9 +122,9 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 	}})
 	const topic, literal, prefixed = kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, kmsg.ACLResourcePatternTypePrefixed
 	const read, allow = kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow
-	payroll := binding{topic, literal, "payroll", "User:alice", "*", read, kmsg.ACLPermissionTypeDeny}
-	later := binding{kmsg.ACLResourceTypeGroup, prefixed, "team-", "User:erin", "*", read, allow}
-	theirs := []binding{
+	payroll := aclBinding{topic, literal, "payroll", "User:alice", "*", read, kmsg.ACLPermissionTypeDeny}
+	later := aclBinding{kmsg.ACLResourceTypeGroup, prefixed, "team-", "User:erin", "*", read, allow}
+	theirs := []aclBinding{
 		{topic, prefixed, "pay", "User:alice", "*", read, allow},
 		payroll,
 		{topic, literal, "*", "User:*", "*", kmsg.ACLOperationDescribe, allow},
@@ -133,13 +132,13 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 		{topic, literal, "pay1", "User:carol", "10.0.0.5", kmsg.ACLOperationWrite, allow},
 		{kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", "User:dave", "*", kmsg.ACLOperationIdempotentWrite, allow},
 	}
-	own := []binding{
+	own := []aclBinding{
 		{topic, literal, "own", "User:erin", "*", read, allow},
 		{8, literal, "m", "User:erin", "*", kmsg.ACLOperationAlter, allow}, // Resource type 8 is CLUSTER_MIRROR.
 	}
 	require.NoError(t, addACLs(w.ctx, w.a, theirs...))
 	require.NoError(t, addACLs(w.ctx, w.b, own...))
-	await := func(want ...binding) {
+	await := func(want ...aclBinding) {
 		t.Helper()
 		all := make([]string, 0, len(want))
 		for _, b := range want {
@@ -156,7 +155,7 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 	}
 	for _, name := range []string{"pay1", "payroll", "foo"} {
 		w.createTopic(name, 1, 1)
-		w.load(name, Records{Count: 10})
+		w.produceToSource(name, Records{Count: 10})
 	}
 	w.createMirror("m")
 	w.start("m", "pay1", "payroll", "foo")
@@ -193,16 +192,16 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 
 	// The source deletes one ACL and adds another. A copied ACL that is deleted on the destination
 	// is restored.
-	require.NoError(t, dropACL(w.ctx, w.a, payroll))
+	require.NoError(t, deleteACL(w.ctx, w.a, payroll))
 	require.NoError(t, addACLs(w.ctx, w.a, later))
-	require.NoError(t, dropACL(w.ctx, w.b, theirs[0]))
-	now := slices.Concat(theirs[:1], theirs[2:], own, []binding{later})
+	require.NoError(t, deleteACL(w.ctx, w.b, theirs[0]))
+	now := slices.Concat(theirs[:1], theirs[2:], own, []aclBinding{later})
 	await(now...)
 	require.NoError(t, reads("alice", "payroll"))
 
 	// All ACLs survive the loss of the source and the failover.
 	require.NoError(t, source.Kill(source.IDs()[0]))
-	w.run("--stop", "--mirror", "m", "--topics", "pay1,payroll,foo")
+	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", "pay1,payroll,foo")
 	w.awaitState("m", "STOPPED", "pay1", "payroll", "foo")
 	await(now...)
 	require.NoError(t, reads("alice", "pay1"))

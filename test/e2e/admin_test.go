@@ -15,8 +15,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// Kafka's unmodified admin tools work against a node.
-func TestAdminJavaTools(t *testing.T) {
+func TestKafkaAdminToolsWorkAgainstNode(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

@@ -100,12 +100,12 @@ func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 		require.NoError(t, node.Kill9())
 		require.NoError(t, node.Start(ctx), "after kill %d", kill+1)
 	}
-	require.NoError(t, kafka.Poll(ctx, func() error { return auditsAgree(ctx, node, adm) }))
+	require.NoError(t, kafka.Poll(ctx, func() error { return compareAuditsWithLiveState(ctx, node, adm) }))
 }
 
-// auditsAgree compares the live partition states with an audit of the files and an audit over
-// the protocol.
-func auditsAgree(ctx context.Context, node *Node, adm *client.Client) error {
+// compareAuditsWithLiveState compares the live partition states with an audit of the files and an
+// audit over the protocol.
+func compareAuditsWithLiveState(ctx context.Context, node *Node, adm *client.Client) error {
 	live, err := Partitions(ctx, adm, "m")
 	if err != nil {
 		return err

@@ -21,7 +21,7 @@ func TestClientsAutoCreateTopics(t *testing.T) {
 	kafka.RequireProgram(t, "javac")
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	host := toolHost(t, kafka.V44)
+	host := startToolHost(t, kafka.V44)
 	n := StartNode(t, NodeOptions{Properties: map[string]string{"auto.create.topics.enable": "true", "num.partitions": "3", "group.initial.rebalance.delay.ms": "0"}})
 	side, err := n.Side()
 	require.NoError(t, err)

@@ -77,8 +77,8 @@ func (w *tlsFixture) clientTLS(certificate string) *tls.Config {
 	return c
 }
 
-// client returns a new client for the TLS listener.
-func (w *tlsFixture) client(certificate string, opts ...kgo.Opt) *kgo.Client {
+// newClient returns a new client for the TLS listener.
+func (w *tlsFixture) newClient(certificate string, opts ...kgo.Opt) *kgo.Client {
 	w.t.Helper()
 	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.address), kgo.DialTLSConfig(w.clientTLS(certificate))}, opts...)...)
 	require.NoError(w.t, err)
@@ -89,14 +89,13 @@ func (w *tlsFixture) client(certificate string, opts ...kgo.Opt) *kgo.Client {
 // tryConnect opens a new connection and returns the error, if any.
 func (w *tlsFixture) tryConnect(certificate string) error {
 	w.t.Helper()
-	cl := w.client(certificate, kgo.RequestRetries(0), kgo.RetryTimeout(5*time.Second))
+	cl := w.newClient(certificate, kgo.RequestRetries(0), kgo.RetryTimeout(5*time.Second))
 	defer cl.Close()
 	ctx, cancel := context.WithTimeout(w.ctx, 10*time.Second)
 	defer cancel()
 	return cl.Ping(ctx)
 }
 
-// awaitLog waits until the node's log contains line.
 func (w *tlsFixture) awaitLog(line string) {
 	w.t.Helper()
 	b := func() bool {
@@ -117,11 +116,11 @@ type tlsLoad struct {
 	read   map[string]int
 }
 
-func (w *tlsFixture) load(topic string) *tlsLoad {
+func (w *tlsFixture) startLoad(topic string) *tlsLoad {
 	w.t.Helper()
 	l := &tlsLoad{stop: make(chan struct{}), read: map[string]int{}}
-	producer := w.client("old", kgo.DefaultProduceTopic(topic))
-	consumer := w.client("old", kgo.ConsumeTopics(topic), kgo.FetchMaxWait(200*time.Millisecond))
+	producer := w.newClient("old", kgo.DefaultProduceTopic(topic))
+	consumer := w.newClient("old", kgo.ConsumeTopics(topic), kgo.FetchMaxWait(200*time.Millisecond))
 	l.ended.Go(func() {
 		for n := 0; ; n++ {
 			select {
@@ -160,7 +159,7 @@ func (w *tlsFixture) load(topic string) *tlsLoad {
 	return l
 }
 
-func (l *tlsLoad) count() int {
+func (l *tlsLoad) consumedCount() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.read)
@@ -170,17 +169,18 @@ func (l *tlsLoad) count() int {
 // records.
 func (w *tlsFixture) awaitProgress(l *tlsLoad, j *kafka.Java) {
 	w.t.Helper()
-	acked, read := l.acked.Load(), l.count()
+	acked, read := l.acked.Load(), l.consumedCount()
 	javaAcked, javaRead := len(j.Events("p", "acked")), len(j.Events("c", "record"))
 	require.Eventually(w.t, func() bool {
-		return l.acked.Load() > acked+20 && l.count() > read+20 && len(j.Events("p", "acked")) > javaAcked+20 && len(j.Events("c", "record")) > javaRead+20
+		return l.acked.Load() > acked+20 && l.consumedCount() > read+20 && len(j.Events("p", "acked")) > javaAcked+20 && len(j.Events("c", "record")) > javaRead+20
 	}, convergeTimeout, 20*time.Millisecond, "%v", j.Tail(10))
 	require.Empty(w.t, j.Events("p", "failed", "error"))
 	require.Empty(w.t, j.Events("c", "error"))
 }
 
-// expire installs a short-lived server certificate and waits until it expires.
-func (w *tlsFixture) expire() {
+// expireServerCertificate installs a short-lived server certificate and waits until new
+// connections fail because it has expired.
+func (w *tlsFixture) expireServerCertificate() {
 	w.t.Helper()
 	for life := 2 * time.Second; ; life *= 2 { // Retry with a longer lifetime on a slow machine.
 		pki.Put(w.t, w.path("server.pem"), w.servers.Issue(w.t, "short", time.Now().Add(life)).PEM(w.t))
@@ -222,10 +222,10 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "c", Bootstrap: w.address, Topic: "java", Settings: settings("assign=0:0"), Client: java})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, j.Kill()) })
-	l := w.load("go")
+	l := w.startLoad("go")
 	w.awaitProgress(l, j)
 
-	w.expire()
+	w.expireServerCertificate()
 	w.awaitLog("certificate_expired_at")
 	_, err = w.node.Get(ctx, "/healthz")
 	require.ErrorContains(t, err, "certificate has expired", "the admin port must use the same certificate")
@@ -268,7 +268,7 @@ func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	close(l.stop)
 	l.ended.Wait()
 	require.NoError(t, l.failed)
-	require.Eventually(t, func() bool { return int64(l.count()) == l.acked.Load() }, convergeTimeout, 20*time.Millisecond)
+	require.Eventually(t, func() bool { return int64(l.consumedCount()) == l.acked.Load() }, convergeTimeout, 20*time.Millisecond)
 	for value, times := range l.read {
 		require.Equal(t, 1, times, value)
 	}

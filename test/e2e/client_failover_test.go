@@ -16,30 +16,30 @@ import (
 
 // Idempotent producers, transactional producers and consumer groups continue on the destination
 // after a failover. Only their bootstrap address changes.
-func TestClientFailover(t *testing.T) {
+func TestClientLibrariesContinueAfterFailover(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
 	clients := append(javaClients(t, ""), goClients(t, t.TempDir())...)
-	w := newFixture(t, NodeOptions{Properties: quickGroups(map[string]string{"transaction.state.log.num.partitions": "5"})})
+	w := newFixture(t, NodeOptions{Properties: fastRebalanceProperties(map[string]string{"transaction.state.log.num.partitions": "5"})})
 	m := &clientMatrix{node: w.node, side: w.b}
 	uses := []*clientFailover{}
 	for _, c := range clients {
 		if c.version == string(kafka.V44) || c.name == "franz-go" {
-			uses = append(uses, &clientFailover{clientRun: clientRun{clientMatrix: m, ctx: w.ctx, c: c, prefix: "over-" + plainName(c)}, w: w})
+			uses = append(uses, &clientFailover{clientRun: clientRun{clientMatrix: m, ctx: w.ctx, c: c, prefix: "over-" + sanitizedName(c)}, w: w})
 		}
 	}
 	require.Len(t, uses, 2)
 	var topics []string
 	for _, u := range uses {
-		topics = append(topics, u.before(t)...)
+		topics = append(topics, u.runOnSource(t)...)
 	}
 	w.createMirror("m")
 	w.start("m", topics...)
 	w.awaitEqual(topics...)
-	w.run("--stop", "--mirror", "m", "--topics", strings.Join(topics, ","))
+	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", strings.Join(topics, ","))
 	w.awaitState("m", "STOPPED", topics...)
 	for _, u := range uses {
-		t.Run(u.c.name, u.after)
+		t.Run(u.c.name, u.runOnDestination)
 	}
 }
 
@@ -52,14 +52,14 @@ type clientFailover struct {
 
 const groupParts = 4
 
-func (u *clientFailover) names() (produce, transact, input, group string) {
+func (u *clientFailover) topicNames() (produce, transact, input, group string) {
 	return u.prefix + "-produce", u.prefix + "-transact", u.prefix + "-input", u.prefix + "-group"
 }
 
-// before runs the client against the source and returns the topics it used.
-func (u *clientFailover) before(t *testing.T) []string {
+// runOnSource runs the client against the source and returns the topics it used.
+func (u *clientFailover) runOnSource(t *testing.T) []string {
 	t.Helper()
-	produce, transact, input, group := u.names()
+	produce, transact, input, group := u.topicNames()
 	a := u.w.source.Bootstrap()
 	for topic, partitions := range map[string]int32{produce: 2, transact: 1, input: 1, group: groupParts} {
 		u.w.createTopic(topic, partitions, 1)
@@ -74,29 +74,29 @@ func (u *clientFailover) before(t *testing.T) []string {
 		}
 		require.NoError(t, cl.ProduceSync(u.ctx, &kgo.Record{Topic: topic, Partition: int32(partition), Value: fmt.Appendf(nil, "v%d", i)}).FirstErr())
 	}
-	u.acked = parseAcks(t, u.c.job(u.ctx, t, "produce", u.args("bootstrap="+a, "topic="+produce, "mode=idempotent", "codec=none", "count=40")...))
-	u.transactions(t, a, "a")
+	u.acked = parseAcks(t, u.c.job(u.ctx, t, "produce", u.jobArgs("bootstrap="+a, "topic="+produce, "mode=idempotent", "codec=none", "count=40")...))
+	u.runTransactions(t, a, "a")
 	return []string{produce, transact, input, group}
 }
 
-// transactions runs the transactional job against one cluster. Each cluster has a separate
-// group, so that the job reads its input from the beginning.
-func (u *clientFailover) transactions(t *testing.T, bootstrap, side string) {
+// runTransactions runs the transactional job against one cluster. The job uses a different
+// consumer group on each cluster, so that it reads its input from the beginning both times.
+func (u *clientFailover) runTransactions(t *testing.T, bootstrap, side string) {
 	t.Helper()
-	_, transact, input, _ := u.names()
-	out := u.c.job(u.ctx, t, "transact", u.args("bootstrap="+bootstrap, "topic="+transact, "input="+input, "group="+u.prefix+"-copy-"+side, "id="+u.prefix)...)
+	_, transact, input, _ := u.topicNames()
+	out := u.c.job(u.ctx, t, "transact", u.jobArgs("bootstrap="+bootstrap, "topic="+transact, "input="+input, "group="+u.prefix+"-copy-"+side, "id="+u.prefix)...)
 	require.Contains(t, strings.Join(out, "\n"), "\nfenced ")
 }
 
-// after runs the client against the destination after the failover.
-func (u *clientFailover) after(t *testing.T) {
-	produce, transact, _, group := u.names()
-	acks := parseAcks(t, u.c.job(u.ctx, t, "produce", u.args("topic="+produce, "mode=idempotent", "codec=none", "from=40", "count=40")...))
+// runOnDestination runs the client against the destination after the failover.
+func (u *clientFailover) runOnDestination(t *testing.T) {
+	produce, transact, _, group := u.topicNames()
+	acks := parseAcks(t, u.c.job(u.ctx, t, "produce", u.jobArgs("topic="+produce, "mode=idempotent", "codec=none", "from=40", "count=40")...))
 	maps.Copy(acks, u.acked)
 	u.checkProduced(t, produce, 80, acks)
 
-	u.transactions(t, u.address(), "b")
-	require.NoError(t, kafka.Poll(u.ctx, func() error { return u.side.lsoAtEnd(u.ctx, transact) }))
+	u.runTransactions(t, u.address(), "b")
+	require.NoError(t, kafka.Poll(u.ctx, func() error { return u.side.checkNoOpenTransaction(u.ctx, transact) }))
 	var seen []string
 	for _, r := range u.readBack(t, transact, committed) {
 		seen = append(seen, r.value)
@@ -105,7 +105,7 @@ func (u *clientFailover) after(t *testing.T) {
 	require.Equal(t, append(append([]string{}, once...), once...), seen)
 
 	m, _ := u.joinAndLeave(t, group, u.prefix+"-members", "classic", groupParts)
-	records, _, err := m.since(0)
+	records, _, err := m.recordsAfter(0)
 	require.NoError(t, err)
 	read := map[seenRecord]bool{}
 	for _, r := range records {

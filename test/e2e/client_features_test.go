@@ -27,8 +27,8 @@ type clientRun struct {
 	prefix string
 }
 
-// args prepends the common job arguments to pairs.
-func (u clientRun) args(pairs ...string) []string {
+// jobArgs prepends the common job arguments to pairs.
+func (u clientRun) jobArgs(pairs ...string) []string {
 	return append([]string{"bootstrap=" + u.address(), "name=" + u.prefix}, pairs...)
 }
 
@@ -141,13 +141,13 @@ func (u clientRun) checkProduced(t *testing.T, topic string, count int, acks map
 
 const perCodec = 20
 
-func (u clientRun) produce(t *testing.T) string {
+func (u clientRun) testProduce(t *testing.T) string {
 	t.Helper()
 	topic := u.prefix + "-produce"
-	u.topic(u.ctx, t, topic, 2)
+	u.createTopic(u.ctx, t, topic, 2)
 	var out []string
 	for i, codec := range u.c.codecs {
-		out = append(out, u.c.job(u.ctx, t, "produce", u.args("topic="+topic, "mode=plain", "codec="+codec,
+		out = append(out, u.c.job(u.ctx, t, "produce", u.jobArgs("topic="+topic, "mode=plain", "codec="+codec,
 			fmt.Sprintf("from=%d", i*perCodec), fmt.Sprintf("count=%d", perCodec))...)...)
 	}
 	acks := parseAcks(t, out)
@@ -158,14 +158,14 @@ func (u clientRun) produce(t *testing.T) string {
 	return works + ": " + strings.Join(u.c.codecs, ", ")
 }
 
-func (u clientRun) idempotent(t *testing.T) string {
+func (u clientRun) testIdempotentProduce(t *testing.T) string {
 	t.Helper()
 	topic := u.prefix + "-idempotent"
-	u.topic(u.ctx, t, topic, 2)
+	u.createTopic(u.ctx, t, topic, 2)
 	const count = 40
 	u.proxy.dropNext(u.prefix, produceKey, 2)
-	acks := parseAcks(t, u.c.job(u.ctx, t, "produce", u.args("topic="+topic, "mode=idempotent", "codec=none", fmt.Sprintf("count=%d", count))...))
-	require.Equal(t, 2, u.proxy.dropped(u.prefix, produceKey), "dropped responses")
+	acks := parseAcks(t, u.c.job(u.ctx, t, "produce", u.jobArgs("topic="+topic, "mode=idempotent", "codec=none", fmt.Sprintf("count=%d", count))...))
+	require.Equal(t, 2, u.proxy.droppedCount(u.prefix, produceKey), "dropped responses")
 	if u.c.name == "kcat" {
 		acks = nil
 	}
@@ -182,26 +182,26 @@ func (u clientRun) idempotent(t *testing.T) string {
 	return works
 }
 
-func (u clientRun) transact(t *testing.T) string {
+func (u clientRun) testTransactions(t *testing.T) string {
 	t.Helper()
 	topic, input, group := u.prefix+"-transact", u.prefix+"-input", u.prefix+"-copy"
-	u.topic(u.ctx, t, topic, 1)
-	u.topic(u.ctx, t, input, 1)
-	u.fill(u.ctx, t, input, 20)
-	before := u.proxy.dropped(u.prefix, produceKey)
+	u.createTopic(u.ctx, t, topic, 1)
+	u.createTopic(u.ctx, t, input, 1)
+	u.fillTopic(u.ctx, t, input, 20)
+	before := u.proxy.droppedCount(u.prefix, produceKey)
 	for _, key := range u.c.retriedKeys {
 		u.proxy.dropNext(u.prefix, key, 1)
 	}
-	out := u.c.job(u.ctx, t, "transact", u.args("topic="+topic, "input="+input, "group="+group, "id="+u.prefix)...)
+	out := u.c.job(u.ctx, t, "transact", u.jobArgs("topic="+topic, "input="+input, "group="+group, "id="+u.prefix)...)
 	acks := parseAcks(t, out)
 	if len(u.c.retriedKeys) > 0 {
-		require.Equal(t, before+1, u.proxy.dropped(u.prefix, produceKey), "dropped Produce responses")
+		require.Equal(t, before+1, u.proxy.droppedCount(u.prefix, produceKey), "dropped Produce responses")
 	}
 	if slices.Contains(u.c.retriedKeys, endTxnKey) {
-		require.Equal(t, 1, u.proxy.dropped(u.prefix, endTxnKey), "dropped EndTxn responses")
+		require.Equal(t, 1, u.proxy.droppedCount(u.prefix, endTxnKey), "dropped EndTxn responses")
 	}
 	require.True(t, slices.ContainsFunc(out, func(line string) bool { return strings.HasPrefix(line, "fenced ") }), "%v", out)
-	require.NoError(t, kafka.Poll(u.ctx, func() error { return u.side.lsoAtEnd(u.ctx, topic) }), "a transaction is still open")
+	require.NoError(t, kafka.Poll(u.ctx, func() error { return u.side.checkNoOpenTransaction(u.ctx, topic) }), "a transaction is still open")
 	values := func(records []seenRecord) []string {
 		var all []string
 		for _, r := range records {
@@ -214,15 +214,16 @@ func (u clientRun) transact(t *testing.T) string {
 	require.Equal(t, []string{"c0", "c1", "c2", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "c5"}, seen)
 	all := values(u.readBack(t, topic, uncommitted))
 	require.Equal(t, []string{"c0", "c1", "c2", "a0", "a1", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "pv5", "pv6", "pv7", "pv8", "pv9", "f0", "c5"}, all)
-	require.Equal(t, map[int32]int64{0: 5}, u.committed(u.ctx, t, group, input), "only the committed transaction may advance the group")
+	require.Equal(t, map[int32]int64{0: 5}, u.committedOffsets(u.ctx, t, group, input), "only the committed transaction may advance the group")
 	if u.c.retryNote != "" {
 		return works + "; " + u.c.retryNote
 	}
 	return works
 }
 
-// The API keys whose responses are dropped: Produce, AddOffsetsToTxn, EndTxn and TxnOffsetCommit.
-// The longer list adds InitProducerId and AddPartitionsToTxn.
+// transactKeys lists the APIs whose responses the transaction test drops: Produce,
+// AddOffsetsToTxn, EndTxn and TxnOffsetCommit. transactAllKeys adds InitProducerId and
+// AddPartitionsToTxn.
 var (
 	transactKeys    = []int16{produceKey, 25, endTxnKey, 28}
 	transactAllKeys = append([]int16{22, 24}, transactKeys...)
@@ -230,10 +231,10 @@ var (
 
 const endTxnKey = int16(26)
 
-func (u clientRun) admin(t *testing.T) string {
+func (u clientRun) testAdmin(t *testing.T) string {
 	t.Helper()
 	topic, records, group := u.prefix+"-admin", u.prefix+"-produce", u.prefix+"-classic"
-	settings := u.args("topic="+topic, "records="+records, "group="+group)
+	settings := u.jobArgs("topic="+topic, "records="+records, "group="+group)
 	did, lacks := map[string]string{}, []string{}
 	for _, line := range u.c.job(u.ctx, t, "admin", append(settings, "phase=make")...) {
 		f := strings.SplitN(line, " ", 3)
@@ -261,12 +262,12 @@ func (u clientRun) admin(t *testing.T) string {
 	require.NoError(t, err)
 	require.Len(t, detail.Partitions, 3)
 	w := &fixture{t: t, ctx: u.ctx}
-	retention, _ := w.config(u.side, topic, "retention.ms")
+	retention, _ := w.topicConfig(u.side, topic, "retention.ms")
 	require.Equal(t, "7200000", retention)
 	ends, err := u.side.TopicEnds(u.ctx, records)
 	require.NoError(t, err)
 	require.Equal(t, start, ends[0].Start)
-	require.Equal(t, int64(4), u.committed(u.ctx, t, group, records)[0])
+	require.Equal(t, int64(4), u.committedOffsets(u.ctx, t, group, records)[0])
 
 	u.c.job(u.ctx, t, "admin", append(settings, "phase=remove")...)
 	require.NoError(t, kafka.Poll(u.ctx, func() error { // The client's metadata cache may be slightly stale.

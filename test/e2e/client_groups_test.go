@@ -58,14 +58,14 @@ func (m *membership) parseLine(line string) {
 	}
 }
 
-// since returns the consumed records after the first n, and the total count.
-func (m *membership) since(n int) ([]memberRecord, int, error) {
+// recordsAfter returns the consumed records after the first n, and the total count.
+func (m *membership) recordsAfter(n int) ([]memberRecord, int, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return append([]memberRecord(nil), m.records[n:]...), len(m.records), m.err
 }
 
-func (m *membership) hasLeft(name string) error {
+func (m *membership) checkLeft(name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.left[name] {
@@ -94,9 +94,9 @@ func (w *lineWriter) Write(b []byte) (int, error) {
 	}
 }
 
-// programMembers starts a process that hosts group members and reads join and leave commands
+// startMemberProcess starts a process that hosts group members and reads join and leave commands
 // from standard input. The process exits when its input is closed.
-func programMembers(t *testing.T, command ...string) *membership {
+func startMemberProcess(t *testing.T, command ...string) *membership {
 	t.Helper()
 	m := &membership{left: map[string]bool{}}
 	cmd := exec.Command(command[0], command[1:]...)
@@ -128,22 +128,22 @@ func programMembers(t *testing.T, command ...string) *membership {
 	return m
 }
 
-func (u clientRun) classicGroup(t *testing.T) string {
+func (u clientRun) testClassicGroup(t *testing.T) string {
 	t.Helper()
-	return u.group(t, "classic")
+	return u.testGroup(t, "classic")
 }
 
-func (u clientRun) consumerGroup(t *testing.T) string {
+func (u clientRun) testConsumerProtocolGroup(t *testing.T) string {
 	t.Helper()
-	return u.group(t, "consumer")
+	return u.testGroup(t, "consumer")
 }
 
-// group checks that a consumer group skips no records during rebalances.
-func (u clientRun) group(t *testing.T, protocol string) string {
+// testGroup checks that a consumer group skips no records during rebalances.
+func (u clientRun) testGroup(t *testing.T, protocol string) string {
 	t.Helper()
 	const partitions = 4
 	topic, group := u.prefix+"-group-"+protocol, u.prefix+"-"+protocol
-	u.topic(u.ctx, t, topic, partitions)
+	u.createTopic(u.ctx, t, topic, partitions)
 	m, ends := u.joinAndLeave(t, topic, group, protocol, partitions)
 	u.checkAllConsumed(t, m, ends)
 	return works
@@ -153,9 +153,10 @@ func (u clientRun) group(t *testing.T, protocol string) string {
 // It returns their output and the log end offsets, which the group must have committed.
 func (u clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, partitions int) (*membership, map[int32]int64) {
 	t.Helper()
-	quiet, stop := u.feed(t, topic, partitions)
-	m := u.c.members(t, u.args("topic="+topic, "group="+group, "protocol="+protocol)...)
-	// read waits until the records consumed since its previous call satisfy enough.
+	quiet, stop := u.startProducer(t, topic, partitions)
+	m := u.c.members(t, u.jobArgs("topic="+topic, "group="+group, "protocol="+protocol)...)
+	// read waits until the predicate accepts the records that were consumed since the previous
+	// read.
 	at := 0
 	read := func(what string, enough func([]memberRecord) bool) {
 		t.Helper()
@@ -163,7 +164,7 @@ func (u clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 		defer cancel()
 		var all int
 		require.NoError(t, kafka.Poll(ctx, func() error {
-			records, n, err := m.since(at)
+			records, n, err := m.recordsAfter(at)
 			if err != nil {
 				return err
 			}
@@ -195,19 +196,19 @@ func (u clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 		u.awaitCaughtUp(t, m, topic)
 	}
 	require.NoError(t, m.leave("a"))
-	require.NoError(t, kafka.Poll(u.ctx, func() error { return m.hasLeft("a") }))
+	require.NoError(t, kafka.Poll(u.ctx, func() error { return m.checkLeft("a") }))
 	if u.c.name == "kcat" {
 		quiet.Unlock()
 	}
-	_, at, _ = m.since(0)
+	_, at, _ = m.recordsAfter(0)
 	read("b has all partitions", owns("b", partitions))
 	ends := stop()
 	u.awaitCaughtUp(t, m, topic)
 	require.NoError(t, m.leave("b"))
-	require.NoError(t, kafka.Poll(u.ctx, func() error { return m.hasLeft("b") }))
+	require.NoError(t, kafka.Poll(u.ctx, func() error { return m.checkLeft("b") }))
 	require.NoError(t, m.close())
 	u.awaitEmptyGroup(t, group)
-	require.Equal(t, ends, u.committed(u.ctx, t, group, topic), "the group must have committed the log end offsets")
+	require.Equal(t, ends, u.committedOffsets(u.ctx, t, group, topic), "the group must have committed the log end offsets")
 	return m, ends
 }
 
@@ -216,7 +217,7 @@ func (u clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 // processes.
 func (u clientRun) checkAllConsumed(t *testing.T, m *membership, ends map[int32]int64) {
 	t.Helper()
-	records, _, err := m.since(0)
+	records, _, err := m.recordsAfter(0)
 	require.NoError(t, err)
 	type place struct {
 		partition int32
@@ -264,9 +265,9 @@ func (u clientRun) awaitCaughtUp(t *testing.T, m *membership, topic string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(u.ctx, convergeTimeout)
 	defer cancel()
-	ends := u.ends(t, topic)
+	ends := u.endOffsets(t, topic)
 	require.NoError(t, kafka.Poll(ctx, func() error {
-		records, _, err := m.since(0)
+		records, _, err := m.recordsAfter(0)
 		next := map[int32]int64{}
 		for _, r := range records {
 			next[r.partition] = max(next[r.partition], r.offset+1)
@@ -280,8 +281,8 @@ func (u clientRun) awaitCaughtUp(t *testing.T, m *membership, topic string) {
 	}))
 }
 
-// ends returns the log end offset of each partition.
-func (u clientRun) ends(t *testing.T, topic string) map[int32]int64 {
+// endOffsets returns the log end offset of each partition.
+func (u clientRun) endOffsets(t *testing.T, topic string) map[int32]int64 {
 	t.Helper()
 	bounds, err := u.side.TopicEnds(u.ctx, topic)
 	require.NoError(t, err)
@@ -292,9 +293,9 @@ func (u clientRun) ends(t *testing.T, topic string) map[int32]int64 {
 	return ends
 }
 
-// feed produces to all partitions in the background. Locking quiet pauses it. Calling stop
-// ends it and returns the log end offsets.
-func (u clientRun) feed(t *testing.T, topic string, partitions int) (quiet *sync.Mutex, stop func() map[int32]int64) {
+// startProducer produces to all partitions in the background. The producer pauses while the
+// returned mutex is locked. The stop function ends the producer and returns the log end offsets.
+func (u clientRun) startProducer(t *testing.T, topic string, partitions int) (quiet *sync.Mutex, stop func() map[int32]int64) {
 	t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(u.node.Bootstrap()), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
@@ -310,7 +311,7 @@ func (u clientRun) feed(t *testing.T, topic string, partitions int) (quiet *sync
 		t.Helper()
 		cancel()
 		require.NoError(t, <-done)
-		return u.ends(t, topic)
+		return u.endOffsets(t, topic)
 	}
 }
 

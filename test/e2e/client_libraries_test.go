@@ -31,7 +31,8 @@ var allCodecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
 // classicOnly is the report entry for clients that lack KIP-848.
 const classicOnly = "the client has the classic protocol only"
 
-// goClientsBuild serializes builds, so that the second one hits the build cache.
+// goClientsBuild keeps two tests from compiling the Go clients at once, so that the second test
+// hits the build cache.
 var goClientsBuild sync.Mutex
 
 // goClients builds the Go clients, which are a separate module.
@@ -51,10 +52,10 @@ func goClients(t *testing.T, dir string) []matrixClient {
 	newClients := func(name, shown string, survives []int16, lacks map[string]string) matrixClient {
 		require.NotEmpty(t, versions[name], name)
 		return matrixClient{
-			name: shown, version: versions[name], codecs: allCodecs, lacks: lacks, retriedKeys: survives, job: program(file, name),
+			name: shown, version: versions[name], codecs: allCodecs, lacks: lacks, retriedKeys: survives, job: jobRunner(file, name),
 			members: func(t *testing.T, args ...string) *membership {
 				t.Helper()
-				return programMembers(t, append([]string{file, name, "members"}, args...)...)
+				return startMemberProcess(t, append([]string{file, name, "members"}, args...)...)
 			},
 		}
 	}
@@ -88,10 +89,10 @@ func nodeClients(t *testing.T, dir string) []matrixClient {
 	_, version, _ := strings.Cut(strings.TrimSpace(runIn(ctx, t, ".", "node", file, "versions")), " ")
 	return []matrixClient{{
 		name: "kafkajs", version: version, codecs: []string{"none", "gzip"}, lacks: map[string]string{featConsumer: classicOnly},
-		retriedKeys: []int16{produceKey}, retryNote: "the client retries only lost Produce responses", job: program("node", file),
+		retriedKeys: []int16{produceKey}, retryNote: "the client retries only lost Produce responses", job: jobRunner("node", file),
 		members: func(t *testing.T, args ...string) *membership {
 			t.Helper()
-			return programMembers(t, append([]string{"node", file, "members"}, args...)...)
+			return startMemberProcess(t, append([]string{"node", file, "members"}, args...)...)
 		},
 	}}
 }
@@ -103,7 +104,7 @@ func javaClients(t *testing.T, _ string) []matrixClient {
 	kafka.Require(t, kafka.V44, kafka.V39)
 	var out []matrixClient
 	for _, v := range []kafka.Version{kafka.V44, kafka.V39} {
-		host := toolHost(t, v)
+		host := startToolHost(t, v)
 		out = append(out, matrixClient{
 			name: "Java kafka-clients", version: string(v), codecs: allCodecs, host: host, throttled: true, retriedKeys: transactAllKeys,
 			job: func(ctx context.Context, t *testing.T, job string, args ...string) []string {
@@ -117,16 +118,16 @@ func javaClients(t *testing.T, _ string) []matrixClient {
 				t.Helper()
 				command, err := kafka.MatrixCommand(t.Context(), v, append([]string{"members"}, args...)...)
 				require.NoError(t, err)
-				return programMembers(t, command...)
+				return startMemberProcess(t, command...)
 			},
 		})
 	}
 	return out
 }
 
-// toolHost starts a dedicated JVM for a test that inspects the tools' log output. The
+// startToolHost starts a dedicated JVM for a test that inspects the tools' log output. The
 // JVM outlives the calling subtest and exits with the test process.
-func toolHost(t *testing.T, v kafka.Version) *kafka.Host {
+func startToolHost(t *testing.T, v kafka.Version) *kafka.Host {
 	t.Helper()
 	h, err := kafka.StartHost(t.Context(), v)
 	require.NoError(t, err)
@@ -165,7 +166,7 @@ func kcatJob(ctx context.Context, t *testing.T, job string, args ...string) []st
 	from, count := 0, 0
 	_, err := fmt.Sscan(s["count"], &count)
 	require.NoError(t, err)
-	_, _ = fmt.Sscan(s["from"], &from) // The setting is optional.
+	_, _ = fmt.Sscan(s["from"], &from) // If the "from" setting is missing, the records start at index 0.
 	var in strings.Builder
 	for i := from; i < from+count; i++ {
 		fmt.Fprintf(&in, "k%d:v%d\n", i%7, i)

@@ -68,7 +68,7 @@ type clientMatrix struct {
 func newClientMatrix(t *testing.T) *clientMatrix {
 	t.Helper()
 	m := &clientMatrix{proxy: newResponseDropper(t), report: newClientReport(), complete: true}
-	m.node = StartNode(t, NodeOptions{Properties: quickGroups(map[string]string{
+	m.node = StartNode(t, NodeOptions{Properties: fastRebalanceProperties(map[string]string{
 		"transaction.state.log.num.partitions": "5", "quota.window.num": "2", "advertised.listeners": "PLAINTEXT://" + m.proxy.Addr(),
 	})})
 	m.proxy.serve(m.node.Bootstrap())
@@ -87,15 +87,15 @@ func (m *clientMatrix) address() string {
 	return m.proxy.Addr()
 }
 
-func (m *clientMatrix) topic(ctx context.Context, t *testing.T, name string, partitions int32) {
+func (m *clientMatrix) createTopic(ctx context.Context, t *testing.T, name string, partitions int32) {
 	t.Helper()
 	resp, err := m.side.Admin.CreateTopic(ctx, partitions, 1, nil, name)
 	require.NoError(t, err)
 	require.NoError(t, resp.Err)
 }
 
-// fill writes records v0, v1, ... to partition 0.
-func (m *clientMatrix) fill(ctx context.Context, t *testing.T, topic string, count int) {
+// fillTopic writes records v0, v1, ... to partition 0.
+func (m *clientMatrix) fillTopic(ctx context.Context, t *testing.T, topic string, count int) {
 	t.Helper()
 	var records []*kgo.Record
 	for i := range count {
@@ -111,22 +111,23 @@ func (m *clientMatrix) fill(ctx context.Context, t *testing.T, topic string, cou
 // results with the published compatibility table.
 func TestClientMatrix(t *testing.T) {
 	t.Parallel()
-	kafka.RequireProgram(t, "kcat") // kcat is the independent reader.
+	kafka.RequireProgram(t, "kcat") // kcat reads back what each client has produced.
 	m := newClientMatrix(t)
 	makers := []func(*testing.T, string) []matrixClient{javaClients, kcatClients, nodeClients, goClients}
 	ok := t.Run("clients", func(t *testing.T) {
 		for _, newClients := range makers {
-			m.clients(t, newClients)
+			m.testClientFamily(t, newClients)
 		}
 	})
 	if ok {
-		m.report.check(t, m.complete)
+		m.report.checkPage(t, m.complete)
 	}
 }
 
-// clients tests one family of clients. If its toolchain is missing, it is skipped and its rows
-// are not compared.
-func (m *clientMatrix) clients(t *testing.T, newClients func(*testing.T, string) []matrixClient) {
+// testClientFamily tests the clients that share a toolchain, such as all Go libraries. If the
+// toolchain is missing, they are skipped and their rows in the compatibility table are not
+// checked.
+func (m *clientMatrix) testClientFamily(t *testing.T, newClients func(*testing.T, string) []matrixClient) {
 	t.Helper()
 	var made []matrixClient
 	dir := t.TempDir() // The directory must outlive the setup subtest.
@@ -141,35 +142,35 @@ func (m *clientMatrix) clients(t *testing.T, newClients func(*testing.T, string)
 		m.mu.Unlock()
 	})
 	for _, c := range made {
-		m.report.expect(c.name, c.version)
-		t.Run(plainName(c), func(t *testing.T) {
+		m.report.reserveRows(c.name, c.version)
+		t.Run(sanitizedName(c), func(t *testing.T) {
 			t.Parallel()
 			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			defer cancel()
-			m.client(ctx, t, c)
+			m.testClient(ctx, t, c)
 		})
 	}
 }
 
-// plainName returns the client's name in a form that is valid in topic, group and test names.
-func plainName(c matrixClient) string {
+// sanitizedName returns the client's name in a form that is valid in topic, group and test names.
+func sanitizedName(c matrixClient) string {
 	return regexp.MustCompile(`[^a-zA-Z0-9.]+`).ReplaceAllString(strings.TrimRight(c.name+"-"+c.version, ")"), "-")
 }
 
-// client tests all features of one client. The order matters, because later features reuse
+// testClient tests all features of one client. The order matters, because later features reuse
 // topics and groups.
-func (m *clientMatrix) client(ctx context.Context, t *testing.T, c matrixClient) {
+func (m *clientMatrix) testClient(ctx context.Context, t *testing.T, c matrixClient) {
 	t.Helper()
-	prefix := plainName(c)
+	prefix := sanitizedName(c)
 	use := clientRun{clientMatrix: m, ctx: ctx, c: c, prefix: prefix}
 	var rows []clientRow
 	features := []clientFeature{
-		{featProduce, use.produce}, {featIdempotent, use.idempotent}, {featTransact, use.transact},
-		{featGroup, use.classicGroup}, {featConsumer, use.consumerGroup},
-		{featAdmin, use.admin},
+		{featProduce, use.testProduce}, {featIdempotent, use.testIdempotentProduce}, {featTransact, use.testTransactions},
+		{featGroup, use.testClassicGroup}, {featConsumer, use.testConsumerProtocolGroup},
+		{featAdmin, use.testAdmin},
 	}
 	if c.throttled {
-		features = append(features, clientFeature{featThrottled, use.throttled})
+		features = append(features, clientFeature{featThrottled, use.testQuota})
 	}
 	for _, f := range append(features, use.toolFeatures()...) {
 		result, lacks := c.lacks[f.name]
@@ -194,8 +195,8 @@ func lines(out string) []string {
 // jobTimeout bounds one client job, which normally takes about a second.
 const jobTimeout = 90 * time.Second
 
-// program returns a job runner that appends the job name and its arguments to command.
-func program(command ...string) func(context.Context, *testing.T, string, ...string) []string {
+// jobRunner returns a job runner that appends the job name and its arguments to command.
+func jobRunner(command ...string) func(context.Context, *testing.T, string, ...string) []string {
 	return func(ctx context.Context, t *testing.T, job string, args ...string) []string {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(ctx, jobTimeout)
@@ -215,8 +216,8 @@ func runIn(ctx context.Context, t *testing.T, dir, name string, args ...string) 
 	return out.String()
 }
 
-// committed returns a group's committed offsets for a topic.
-func (m *clientMatrix) committed(ctx context.Context, t *testing.T, group, topic string) map[int32]int64 {
+// committedOffsets returns a group's committed offsets for a topic.
+func (m *clientMatrix) committedOffsets(ctx context.Context, t *testing.T, group, topic string) map[int32]int64 {
 	t.Helper()
 	offsets, err := m.side.Admin.FetchOffsets(ctx, group)
 	require.NoError(t, err)
@@ -230,5 +231,4 @@ func (m *clientMatrix) committed(ctx context.Context, t *testing.T, group, topic
 	return out
 }
 
-// produceKey is the API key of Produce.
 const produceKey = int16(0)

@@ -13,12 +13,12 @@ import (
 // quotaRate is the produce and fetch quota in bytes per second.
 const quotaRate = 50_000
 
-// throttled checks that a quota limits the client's throughput and shows up in its metrics.
-func (u clientRun) throttled(t *testing.T) string {
+// testQuota checks that a quota limits the client's throughput and shows up in its metrics.
+func (u clientRun) testQuota(t *testing.T) string {
 	t.Helper()
 	const count, size = 25, 10_000 // about five seconds of data at the quota
 	topic, name := u.prefix+"-throttled", u.prefix+"-slow"
-	u.topic(u.ctx, t, topic, 1)
+	u.createTopic(u.ctx, t, topic, 1)
 	res, err := u.side.Admin.AlterClientQuotas(u.ctx, []kadm.AlterClientQuotaEntry{{
 		Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: &name}},
 		Ops:    []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: quotaRate}, {Key: "consumer_byte_rate", Value: quotaRate}},
@@ -26,7 +26,7 @@ func (u clientRun) throttled(t *testing.T) string {
 	require.NoError(t, err)
 	require.NoError(t, res[0].Err)
 	output := map[string][2]int64{}
-	for _, line := range u.c.job(u.ctx, t, "throttle", u.args("topic="+topic, "name="+name, fmt.Sprint("count=", count), fmt.Sprint("size=", size))...) {
+	for _, line := range u.c.job(u.ctx, t, "throttle", u.jobArgs("topic="+topic, "name="+name, fmt.Sprint("count=", count), fmt.Sprint("size=", size))...) {
 		var what string
 		var millis, longest int64
 		_, err := fmt.Sscanf(line, "throttled %s %d %d", &what, &millis, &longest)

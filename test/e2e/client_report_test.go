@@ -58,8 +58,8 @@ type clientReport struct {
 
 func newClientReport() *clientReport { return &clientReport{rows: map[string][]clientRow{}} }
 
-// expect reserves a client's position in the table.
-func (r *clientReport) expect(client, version string) {
+// reserveRows reserves a client's position in the table.
+func (r *clientReport) reserveRows(client, version string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.keys = append(r.keys, client+" "+version)
@@ -79,8 +79,8 @@ func (r *clientReport) complete() bool {
 	return len(r.rows) == len(r.keys)
 }
 
-// seen returns all rows in table order.
-func (r *clientReport) seen() []clientRow {
+// allRows returns all rows in table order.
+func (r *clientReport) allRows() []clientRow {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var out []clientRow
@@ -90,7 +90,7 @@ func (r *clientReport) seen() []clientRow {
 	return out
 }
 
-// parseClients parses the table in the page.
+// parseClients parses the compatibility table in the generated Markdown page.
 func parseClients(page string) []clientRow {
 	_, table, _ := strings.Cut(page, clientsTable)
 	var rows []clientRow
@@ -107,16 +107,16 @@ func parseClients(page string) []clientRow {
 	return rows
 }
 
-// installed reports whether a client's version depends on the machine instead of being pinned.
-func installed(client string) bool { return client == "kcat" }
+// hasUnpinnedVersion reports whether a client's version depends on the machine instead of being pinned.
+func hasUnpinnedVersion(client string) bool { return client == "kcat" }
 
-// differences compares the page with the results. Unless complete is set, it ignores clients
-// that did not run.
-func differences(page, seen []clientRow, complete bool) []string {
+// diffClientRows lists the differences between the published compatibility table and the results
+// of this run. For an incomplete run, it ignores the clients that were skipped.
+func diffClientRows(page, seen []clientRow, complete bool) []string {
 	same := func(rows []clientRow) []string {
 		var out []string
 		for _, r := range rows {
-			if installed(r.client) {
+			if hasUnpinnedVersion(r.client) {
 				r.version = "*"
 			}
 			out = append(out, r.String())
@@ -144,10 +144,11 @@ func differences(page, seen []clientRow, complete bool) []string {
 	return out
 }
 
-// check compares the page with the results, or rewrites it if KAGAMI_CLIENTS_WRITE is set.
-func (r *clientReport) check(t *testing.T, complete bool) {
+// checkPage compares the published compatibility page with the results of this run. If
+// KAGAMI_CLIENTS_WRITE is set, it rewrites the page instead.
+func (r *clientReport) checkPage(t *testing.T, complete bool) {
 	t.Helper()
-	seen := r.seen()
+	seen := r.allRows()
 	complete = complete && r.complete()
 	if os.Getenv("KAGAMI_CLIENTS_WRITE") != "" {
 		require.True(t, complete, "writing the page requires results from all clients")
@@ -162,7 +163,7 @@ func (r *clientReport) check(t *testing.T, complete bool) {
 	b, err := os.ReadFile(clientsPage)
 	require.NoError(t, err)
 	require.True(t, strings.HasPrefix(string(b), clientsHead+clientsTable), "the introduction of %s is out of date: regenerate it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
-	require.Empty(t, differences(parseClients(string(b)), seen, complete), "%s: write it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
+	require.Empty(t, diffClientRows(parseClients(string(b)), seen, complete), "%s: write it with KAGAMI_CLIENTS_WRITE=1", clientsPage)
 }
 
 func TestClientReportDetectsStalePage(t *testing.T) {
@@ -174,15 +175,15 @@ func TestClientReportDetectsStalePage(t *testing.T) {
 	}
 	parsed := parseClients(page.String())
 	require.Equal(t, rows, parsed)
-	require.Empty(t, differences(parsed, rows, true))
-	require.Empty(t, differences(parsed, rows[:1], false), "partial run")
-	require.Len(t, differences(parsed, rows[:1], true), 2)
-	require.Len(t, differences(parsed, rows[:2], false), 1, "kcat's admin wasn't run")
+	require.Empty(t, diffClientRows(parsed, rows, true))
+	require.Empty(t, diffClientRows(parsed, rows[:1], false), "partial run")
+	require.Len(t, diffClientRows(parsed, rows[:1], true), 2)
+	require.Len(t, diffClientRows(parsed, rows[:2], false), 1, "kcat's admin wasn't run")
 	newer := slices.Clone(rows)
 	newer[1].version, newer[2].version = "1.8", "1.8"
-	require.Empty(t, differences(parsed, newer, true), "the version of kcat is ignored")
+	require.Empty(t, diffClientRows(parsed, newer, true), "the version of kcat is ignored")
 	newer[0].version = "v2"
-	require.Len(t, differences(parsed, newer, true), 2)
+	require.Len(t, diffClientRows(parsed, newer, true), 2)
 	newer[0] = clientRow{"sarama", "v1", "produce", "not offered"}
-	require.Len(t, differences(parsed, newer, true), 2)
+	require.Len(t, diffClientRows(parsed, newer, true), 2)
 }

@@ -30,9 +30,9 @@ func (u clientRun) toolFeatures() []clientFeature {
 	}
 	x := toolsRun{u, u.c.host, u.prefix + "-tools", u.prefix + "-tools-group"}
 	return []clientFeature{
-		{"kafka-topics", x.topics}, {"kafka-configs", x.configs}, {"kafka-console-producer", x.consoleProducer}, {"kafka-console-consumer", x.consoleConsumer},
-		{"kafka-consumer-groups", x.consumerGroups}, {"kafka-verifiable-producer", x.verifiableProducer}, {"kafka-verifiable-consumer", x.verifiableConsumer},
-		{"kafka-producer-perf-test", x.producerPerf}, {"kafka-transactions", x.transactions},
+		{"kafka-topics", x.testTopics}, {"kafka-configs", x.testConfigs}, {"kafka-console-producer", x.testConsoleProducer}, {"kafka-console-consumer", x.testConsoleConsumer},
+		{"kafka-consumer-groups", x.testConsumerGroups}, {"kafka-verifiable-producer", x.testVerifiableProducer}, {"kafka-verifiable-consumer", x.testVerifiableConsumer},
+		{"kafka-producer-perf-test", x.testProducerPerf}, {"kafka-transactions", x.testTransactionsTool},
 	}
 }
 
@@ -49,22 +49,22 @@ func (x toolsRun) run(t *testing.T, in, class string, args ...string) string {
 	return res.Stdout
 }
 
-// tool is like run but adds --bootstrap-server.
-func (x toolsRun) tool(t *testing.T, in, class string, args ...string) string {
+// runAgainstNode is like run but adds --bootstrap-server.
+func (x toolsRun) runAgainstNode(t *testing.T, in, class string, args ...string) string {
 	t.Helper()
 	return x.run(t, in, class, append([]string{"--bootstrap-server", x.address()}, args...)...)
 }
 
-func (x toolsRun) topics(t *testing.T) string {
+func (x toolsRun) testTopics(t *testing.T) string {
 	t.Helper()
 	other := x.topic + "-gone"
 	for _, topic := range []string{x.topic, other} {
-		require.Contains(t, x.tool(t, "", kafka.Topics, "--create", "--topic", topic, "--partitions", "2", "--config", "retention.ms=3600000"), "Created topic "+topic)
+		require.Contains(t, x.runAgainstNode(t, "", kafka.Topics, "--create", "--topic", topic, "--partitions", "2", "--config", "retention.ms=3600000"), "Created topic "+topic)
 	}
-	x.tool(t, "", kafka.Topics, "--alter", "--topic", x.topic, "--partitions", "3")
-	require.Regexp(t, `PartitionCount: 3\s+ReplicationFactor: 1\s+Configs: retention.ms=3600000`, x.tool(t, "", kafka.Topics, "--describe", "--topic", x.topic))
-	x.tool(t, "", kafka.Topics, "--delete", "--topic", other)
-	list := lines(x.tool(t, "", kafka.Topics, "--list"))
+	x.runAgainstNode(t, "", kafka.Topics, "--alter", "--topic", x.topic, "--partitions", "3")
+	require.Regexp(t, `PartitionCount: 3\s+ReplicationFactor: 1\s+Configs: retention.ms=3600000`, x.runAgainstNode(t, "", kafka.Topics, "--describe", "--topic", x.topic))
+	x.runAgainstNode(t, "", kafka.Topics, "--delete", "--topic", other)
+	list := lines(x.runAgainstNode(t, "", kafka.Topics, "--list"))
 	require.Contains(t, list, x.topic)
 	require.NotContains(t, list, other)
 	detail, err := x.side.Topic(x.ctx, x.topic)
@@ -73,26 +73,26 @@ func (x toolsRun) topics(t *testing.T) string {
 	return works
 }
 
-func (x toolsRun) configs(t *testing.T) string {
+func (x toolsRun) testConfigs(t *testing.T) string {
 	t.Helper()
 	entity := []string{"--entity-type", "topics", "--entity-name", x.topic}
-	x.tool(t, "", kafka.Configs, append(entity, "--alter", "--add-config", "retention.ms=7200000,segment.bytes=2097152")...)
-	x.tool(t, "", kafka.Configs, append(entity, "--alter", "--delete-config", "segment.bytes")...)
-	require.Contains(t, x.tool(t, "", kafka.Configs, append(entity, "--describe")...), "retention.ms=7200000")
+	x.runAgainstNode(t, "", kafka.Configs, append(entity, "--alter", "--add-config", "retention.ms=7200000,segment.bytes=2097152")...)
+	x.runAgainstNode(t, "", kafka.Configs, append(entity, "--alter", "--delete-config", "segment.bytes")...)
+	require.Contains(t, x.runAgainstNode(t, "", kafka.Configs, append(entity, "--describe")...), "retention.ms=7200000")
 	w := &fixture{t: t, ctx: x.ctx}
-	retention, _ := w.config(x.side, x.topic, "retention.ms")
+	retention, _ := w.topicConfig(x.side, x.topic, "retention.ms")
 	require.Equal(t, "7200000", retention)
-	segment, _ := w.config(x.side, x.topic, "segment.bytes")
+	segment, _ := w.topicConfig(x.side, x.topic, "segment.bytes")
 	require.Equal(t, "1073741824", segment)
 	client := []string{"--entity-type", "clients", "--entity-name", x.prefix + "-nobody"}
-	x.tool(t, "", kafka.Configs, append(client, "--alter", "--add-config", "consumer_byte_rate=100000")...)
-	require.Contains(t, x.tool(t, "", kafka.Configs, append(client, "--describe")...), "consumer_byte_rate=100000")
+	x.runAgainstNode(t, "", kafka.Configs, append(client, "--alter", "--add-config", "consumer_byte_rate=100000")...)
+	require.Contains(t, x.runAgainstNode(t, "", kafka.Configs, append(client, "--describe")...), "consumer_byte_rate=100000")
 	return works
 }
 
 const consoleRecords = 30
 
-func (x toolsRun) consoleProducer(t *testing.T) string {
+func (x toolsRun) testConsoleProducer(t *testing.T) string {
 	t.Helper()
 	property := "--reader-property"
 	if x.c.version < "4" {
@@ -105,7 +105,7 @@ func (x toolsRun) consoleProducer(t *testing.T) string {
 		fmt.Fprintf(&in, "%s:%s\n", key, value)
 		want[key] = append(want[key], value)
 	}
-	x.tool(t, in.String(), kafka.ConsoleProducer, "--topic", x.topic, property, "parse.key=true", property, "key.separator=:")
+	x.runAgainstNode(t, in.String(), kafka.ConsoleProducer, "--topic", x.topic, property, "parse.key=true", property, "key.separator=:")
 	got, partitions := map[string][]string{}, map[string]int32{}
 	for _, r := range x.readBack(t, x.topic, uncommitted) {
 		got[r.key] = append(got[r.key], r.value)
@@ -118,20 +118,20 @@ func (x toolsRun) consoleProducer(t *testing.T) string {
 	return works
 }
 
-func (x toolsRun) consoleConsumer(t *testing.T) string {
+func (x toolsRun) testConsoleConsumer(t *testing.T) string {
 	t.Helper()
-	out := x.tool(t, "", kafka.ConsoleConsumer, "--topic", x.topic, "--group", x.group, "--from-beginning", "--max-messages", fmt.Sprint(consoleRecords), "--timeout-ms", "60000")
+	out := x.runAgainstNode(t, "", kafka.ConsoleConsumer, "--topic", x.topic, "--group", x.group, "--from-beginning", "--max-messages", fmt.Sprint(consoleRecords), "--timeout-ms", "60000")
 	var want []string
 	for i := range consoleRecords {
 		want = append(want, fmt.Sprint("line ", i))
 	}
 	require.ElementsMatch(t, want, lines(out))
 	x.awaitEmptyGroup(t, x.group)
-	require.Equal(t, int64(consoleRecords), sum(x.committed(x.ctx, t, x.group, x.topic)), "it has committed what it read")
+	require.Equal(t, int64(consoleRecords), sumOffsets(x.committedOffsets(x.ctx, t, x.group, x.topic)), "it has committed what it read")
 	return works
 }
 
-func sum(offsets map[int32]int64) int64 {
+func sumOffsets(offsets map[int32]int64) int64 {
 	var all int64
 	for _, o := range offsets {
 		all += o
@@ -139,11 +139,11 @@ func sum(offsets map[int32]int64) int64 {
 	return all
 }
 
-func (x toolsRun) consumerGroups(t *testing.T) string {
+func (x toolsRun) testConsumerGroups(t *testing.T) string {
 	t.Helper()
 	groups := func(args ...string) string {
 		t.Helper()
-		return x.tool(t, "", kafka.ConsumerGroups, args...)
+		return x.runAgainstNode(t, "", kafka.ConsumerGroups, args...)
 	}
 	require.Contains(t, groups("--list"), x.group)
 	lag := func() int64 {
@@ -162,7 +162,7 @@ func (x toolsRun) consumerGroups(t *testing.T) string {
 	require.Zero(t, lag())
 	groups("--reset-offsets", "--group", x.group, "--topic", x.topic, "--to-earliest", "--execute")
 	require.Equal(t, int64(consoleRecords), lag())
-	require.Zero(t, sum(x.committed(x.ctx, t, x.group, x.topic)))
+	require.Zero(t, sumOffsets(x.committedOffsets(x.ctx, t, x.group, x.topic)))
 	require.Regexp(t, `Empty\s+0`, groups("--describe", "--group", x.group, "--state"))
 	require.Contains(t, groups("--delete", "--group", x.group), "successful")
 	require.NotContains(t, groups("--list"), x.group)
@@ -179,7 +179,7 @@ type verifiableEvent struct {
 	Success   bool   `json:"success"`
 }
 
-func verifiedLines(t *testing.T, out, name string) []verifiableEvent {
+func parseVerifiableEvents(t *testing.T, out, name string) []verifiableEvent {
 	t.Helper()
 	var all []verifiableEvent
 	for _, line := range lines(out) {
@@ -194,13 +194,13 @@ func verifiedLines(t *testing.T, out, name string) []verifiableEvent {
 
 const verifiableRecords = 100
 
-func (x toolsRun) verifiableProducer(t *testing.T) string {
+func (x toolsRun) testVerifiableProducer(t *testing.T) string {
 	t.Helper()
 	topic := x.topic + "-verifiable"
-	x.clientMatrix.topic(x.ctx, t, topic, 2)
-	out := x.tool(t, "", kafka.VerifiableProducer, "--topic", topic, "--max-messages", fmt.Sprint(verifiableRecords), "--acks", "-1")
+	x.clientMatrix.createTopic(x.ctx, t, topic, 2)
+	out := x.runAgainstNode(t, "", kafka.VerifiableProducer, "--topic", topic, "--max-messages", fmt.Sprint(verifiableRecords), "--acks", "-1")
 	var acks, stored []verifiableEvent
-	for _, v := range verifiedLines(t, out, "producer_send_success") {
+	for _, v := range parseVerifiableEvents(t, out, "producer_send_success") {
 		acks = append(acks, verifiableEvent{Value: v.Value, Partition: v.Partition, Offset: v.Offset})
 	}
 	require.Len(t, acks, verifiableRecords)
@@ -211,24 +211,24 @@ func (x toolsRun) verifiableProducer(t *testing.T) string {
 	return works
 }
 
-func (x toolsRun) verifiableConsumer(t *testing.T) string {
+func (x toolsRun) testVerifiableConsumer(t *testing.T) string {
 	t.Helper()
 	topic := x.topic + "-verifiable"
-	out := x.tool(t, "", kafka.VerifiableConsumer, "--topic", topic, "--group-id", x.group+"-v", "--max-messages", fmt.Sprint(verifiableRecords), "--reset-policy", "earliest")
+	out := x.runAgainstNode(t, "", kafka.VerifiableConsumer, "--topic", topic, "--group-id", x.group+"-v", "--max-messages", fmt.Sprint(verifiableRecords), "--reset-policy", "earliest")
 	var read int64
-	for _, v := range verifiedLines(t, out, "records_consumed") {
+	for _, v := range parseVerifiableEvents(t, out, "records_consumed") {
 		read += v.Count
 	}
 	require.Equal(t, int64(verifiableRecords), read)
-	require.False(t, slices.ContainsFunc(verifiedLines(t, out, "offsets_committed"), func(v verifiableEvent) bool { return !v.Success }), out)
-	require.Equal(t, int64(verifiableRecords), sum(x.committed(x.ctx, t, x.group+"-v", topic)))
+	require.False(t, slices.ContainsFunc(parseVerifiableEvents(t, out, "offsets_committed"), func(v verifiableEvent) bool { return !v.Success }), out)
+	require.Equal(t, int64(verifiableRecords), sumOffsets(x.committedOffsets(x.ctx, t, x.group+"-v", topic)))
 	return works
 }
 
-func (x toolsRun) producerPerf(t *testing.T) string {
+func (x toolsRun) testProducerPerf(t *testing.T) string {
 	t.Helper()
 	topic := x.topic + "-perf"
-	x.clientMatrix.topic(x.ctx, t, topic, 2)
+	x.clientMatrix.createTopic(x.ctx, t, topic, 2)
 	server := []string{"--bootstrap-server", x.address()}
 	if x.c.version < "4" {
 		server = []string{"--producer-props", "bootstrap.servers=" + x.address()}
@@ -244,10 +244,10 @@ func (x toolsRun) producerPerf(t *testing.T) string {
 	return works
 }
 
-func (x toolsRun) transactions(t *testing.T) string {
+func (x toolsRun) testTransactionsTool(t *testing.T) string {
 	t.Helper()
-	require.Regexp(t, regexp.QuoteMeta(x.topic)+`\s+\d+\s+\d+\s+CompleteCommit`, x.tool(t, "", kafka.TransactionsCommand, "list"))
-	require.Regexp(t, regexp.QuoteMeta(x.topic)+`\s+\d+\s+\d+\s+CompleteCommit\s+\d+`, x.tool(t, "", kafka.TransactionsCommand, "describe", "--transactional-id", x.topic))
-	require.NotContains(t, x.tool(t, "", kafka.TransactionsCommand, "find-hanging", "--broker-id", "1"), x.topic)
+	require.Regexp(t, regexp.QuoteMeta(x.topic)+`\s+\d+\s+\d+\s+CompleteCommit`, x.runAgainstNode(t, "", kafka.TransactionsCommand, "list"))
+	require.Regexp(t, regexp.QuoteMeta(x.topic)+`\s+\d+\s+\d+\s+CompleteCommit\s+\d+`, x.runAgainstNode(t, "", kafka.TransactionsCommand, "describe", "--transactional-id", x.topic))
+	require.NotContains(t, x.runAgainstNode(t, "", kafka.TransactionsCommand, "find-hanging", "--broker-id", "1"), x.topic)
 	return works
 }

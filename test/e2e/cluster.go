@@ -31,7 +31,8 @@ type ClusterOptions struct {
 	Net *Namespaces
 	// Env, if set, returns extra environment variables for the node in dir.
 	Env func(dir string) []string
-	// Alone configures the nodes without peers and does not start them. See [Cluster.Join].
+	// Alone configures each node as a standalone server without peers, and leaves starting the
+	// nodes to the test. [Cluster.Join] adds the peers later.
 	Alone bool
 }
 
@@ -77,13 +78,13 @@ func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 		maps.Copy(props, opts.Properties)
 		maps.Copy(props, propertiesFromEnv())
 		if !opts.Alone {
-			maps.Copy(props, c.peers(id))
+			maps.Copy(props, c.peerProperties(id))
 		}
 		node := NodeOptions{Dir: dir, Properties: props, Program: opts.Program}
 		if opts.Env != nil {
 			node.Env = opts.Env(dir)
 		}
-		if err := c.placeIn(&node, id); err != nil {
+		if err := c.configureNamespace(&node, id); err != nil {
 			return nil, err
 		}
 		if c.nodes[id], err = PrepareNode(node); err != nil {
@@ -106,8 +107,8 @@ func propertiesFromEnv() map[string]string {
 	return out
 }
 
-// placeIn configures a node for its network namespace, if it has one.
-func (c *Cluster) placeIn(node *NodeOptions, id int) (err error) {
+// configureNamespace configures a node for its network namespace, if it has one.
+func (c *Cluster) configureNamespace(node *NodeOptions, id int) (err error) {
 	if c.net == nil {
 		return nil
 	}
@@ -127,7 +128,8 @@ func (c *Cluster) placeIn(node *NodeOptions, id int) (err error) {
 	return err
 }
 
-// Isolate disconnects a node from its peers. With namespaces, clients lose access to it too.
+// Isolate disconnects a node from its peers. If the cluster runs in network namespaces, clients
+// cannot reach the node either.
 func (c *Cluster) Isolate(id int) error {
 	if c.net != nil {
 		return c.net.Isolate(id)
@@ -151,8 +153,8 @@ func (c *Cluster) closeProxies() {
 	}
 }
 
-// route returns a node's listen address and advertised address for peer traffic.
-func (c *Cluster) route(id int) (listen, advertised string) {
+// peerAddresses returns a node's listen address and advertised address for peer traffic.
+func (c *Cluster) peerAddresses(id int) (listen, advertised string) {
 	if c.net != nil {
 		at := net.JoinHostPort(c.net.Addr(id), strconv.Itoa(c.routes[id]))
 		return at, at
@@ -160,14 +162,14 @@ func (c *Cluster) route(id int) (listen, advertised string) {
 	return proc.Addr(c.routes[id]), c.proxies.Addr(id)
 }
 
-// peers returns the properties that make a node a cluster member.
-func (c *Cluster) peers(id int) map[string]string {
+// peerProperties returns the properties that make a node a cluster member.
+func (c *Cluster) peerProperties(id int) map[string]string {
 	var peers []string
 	for _, other := range slices.Sorted(maps.Keys(c.routes)) {
-		_, at := c.route(other)
+		_, at := c.peerAddresses(other)
 		peers = append(peers, fmt.Sprintf("%d@%s", other, at))
 	}
-	listen, advertised := c.route(id)
+	listen, advertised := c.peerAddresses(id)
 	return map[string]string{
 		"cluster.peers": strings.Join(peers, ","), "cluster.listen": listen, "cluster.advertised.listen": advertised,
 	}
@@ -175,7 +177,7 @@ func (c *Cluster) peers(id int) map[string]string {
 
 // Join adds the peer list to a standalone node's configuration. It takes effect at the next
 // start.
-func (c *Cluster) Join(id int) error { return c.nodes[id].Configure(c.peers(id)) }
+func (c *Cluster) Join(id int) error { return c.nodes[id].Configure(c.peerProperties(id)) }
 
 // StartCluster runs a cluster for the duration of a test and waits until all nodes are ready.
 func StartCluster(tb testing.TB, opts ClusterOptions) *Cluster {

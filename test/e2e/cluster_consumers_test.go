@@ -25,7 +25,7 @@ type mirrorReaders struct {
 	kcat   *proc.Process
 }
 
-// The group ids. The Java group's id is also its job name.
+// These are the ids of the two consumer groups. The Java group's id is also the name of its job.
 const (
 	javaReaders = "cf-java"
 	kcatReaders = "cf-kcat"
@@ -46,7 +46,7 @@ func (w *fixture) startReaders(topics ...string) *mirrorReaders {
 	require.NoError(w.t, err)
 	w.t.Cleanup(func() {
 		if w.t.Failed() {
-			w.t.Logf("--- Java:\n%s\n%s", r.java.Tail(15), strings.Join(last(40, r.java.ClientLog(javaReaders, "INFO|WARN|ERROR")), "\n"))
+			w.t.Logf("--- Java:\n%s\n%s", r.java.Tail(15), strings.Join(lastLines(40, r.java.ClientLog(javaReaders, "INFO|WARN|ERROR")), "\n"))
 		}
 		_ = r.java.Kill()
 	})
@@ -65,12 +65,12 @@ func (w *fixture) startReaders(topics ...string) *mirrorReaders {
 	return r
 }
 
-func last(n int, lines []string) []string { return lines[max(0, len(lines)-n):] }
+func lastLines(n int, lines []string) []string { return lines[max(0, len(lines)-n):] }
 
 var kcatLine = regexp.MustCompile(`(?m)^@(\S+) (\d+)$`)
 
-// seen returns the consumed offsets by group and partition.
-func (r *mirrorReaders) seen() map[string]map[string]map[int64]bool {
+// consumedOffsets returns the consumed offsets by group and partition.
+func (r *mirrorReaders) consumedOffsets() map[string]map[string]map[int64]bool {
 	out := map[string]map[string]map[int64]bool{javaReaders: {}, kcatReaders: {}}
 	add := func(group, partition string, offset int64) {
 		if out[group][partition] == nil {
@@ -134,7 +134,7 @@ func (r *mirrorReaders) awaitAllConsumed() {
 		if !r.kcat.Running() {
 			require.True(r.w.t, r.kcat.Running(), "kcat exited: %s", r.kcat.Tail(3))
 		}
-		seen := r.seen()
+		seen := r.consumedOffsets()
 		for group, of := range seen {
 			for topic, es := range ends {
 				for p, e := range es {

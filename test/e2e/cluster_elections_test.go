@@ -12,7 +12,7 @@ import (
 // The source elects new leaders before, during and after the restart of a destination leader. All
 // replicas must end up identical to the source, and the destination's leader epochs must never
 // decrease or fall behind the source's. KAGAMI_CLUSTER_ELECTIONS sets the number of rounds.
-func TestElectionsOnBothClusters(t *testing.T) {
+func TestReplicasConvergeAfterLeaderChangesOnBothClusters(t *testing.T) {
 	t.Parallel()
 	times := EnvInt(t, "KAGAMI_CLUSTER_ELECTIONS", 1)
 	w := newClusterFixture(t, ClusterOptions{})

@@ -18,8 +18,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// clusterRounds returns the number of the first fault and how many to inject. Four rounds
-// cover every role, and twelve cover every combination of role and fault.
+// clusterRounds returns the first round to run, counting from 1, and the number of rounds. Each
+// round injects one fault. Four rounds cover every node role, and twelve cover every combination
+// of role and fault.
 func clusterRounds(t *testing.T) (first, rounds int) {
 	t.Helper()
 	return EnvInt(t, "KAGAMI_CLUSTER_FIRST", 1), EnvInt(t, "KAGAMI_CLUSTER_ROUNDS", 2)
@@ -105,8 +106,9 @@ func (w *fixture) surviveFault(fault string, id int, mirror string, mirrored, wr
 	return out
 }
 
-// recoveryTimes holds the time from a fault until partitions had leaders, fetched again and
-// were described as MIRRORING, and the time from its end until the node was in sync.
+// recoveryTimes measures the recovery from a node fault. The first three durations start at the
+// fault and end when all partitions have a leader, fetch again and are described as MIRRORING.
+// inSync starts when the fault is undone and ends when the node is back in every ISR.
 type recoveryTimes struct{ led, fetching, described, inSync time.Duration }
 
 func (h recoveryTimes) String() string {
@@ -114,8 +116,8 @@ func (h recoveryTimes) String() string {
 	return fmt.Sprintf("new leaders after %v, fetching after %v, MIRRORING after %v; in sync %v after the fault ended", ms(h.led), ms(h.fetching), ms(h.described), ms(h.inSync))
 }
 
-// awaitLeadersAmong waits until each of the nodes reports that all partitions have leaders
-// among ids.
+// awaitLeadersAmong waits until the given nodes lead all partitions of the topics, according to
+// the metadata of each of those nodes.
 func (w *fixture) awaitLeadersAmong(ids []int, topics ...string) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
@@ -138,8 +140,8 @@ func (w *fixture) awaitLeadersAmong(ids []int, topics ...string) {
 	}
 }
 
-// awaitFetchingOn waits until every partition has a leader among ids and its log end offset
-// advances. The source must be under load.
+// awaitFetchingOn waits until every partition is led by one of the given nodes and has mirrored
+// new records. A producer must be writing to the source.
 func (w *fixture) awaitFetchingOn(mirror string, ids []int, topics ...string) {
 	w.t.Helper()
 	first := map[string]int64{}
@@ -184,7 +186,7 @@ func (w *fixture) viaNodes(ids []int, f func(w *fixture)) {
 	f(&some)
 }
 
-// awaitISR waits until the ISR of every partition has as many members as ids.
+// awaitISR waits until the ISR size of every partition equals the number of given nodes.
 func (w *fixture) awaitISR(topics []string, ids ...int) {
 	w.t.Helper()
 	w.eventually(recoveryTimeout, func(ctx context.Context) error {
@@ -203,15 +205,15 @@ func (w *fixture) awaitISR(topics []string, ids ...int) {
 	})
 }
 
-// TestClusterFaults kills, pauses and isolates nodes in each role, with two rolling restarts
-// halfway through. Meanwhile Java and librdkafka groups consume mirror topics, and other
-// clients produce to a STOPPED topic. Afterwards all replicas must be identical and consistent
-// with everything that clients observed.
-func TestClusterFaults(t *testing.T) {
+// TestClusterSurvivesNodeFaultsUnderLoad kills, pauses and isolates nodes in each role, with two
+// rolling restarts halfway through. Meanwhile Java and librdkafka groups consume mirror topics, and
+// other clients produce to a STOPPED topic. Afterwards all replicas must be identical and
+// consistent with everything that clients observed.
+func TestClusterSurvivesNodeFaultsUnderLoad(t *testing.T) {
 	t.Parallel()
 	first, rounds := clusterRounds(t)
 	seed := killSeed(t)
-	t.Logf("repeat with KAGAMI_CLUSTER_FIRST=%d KAGAMI_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestClusterFaults ./test/e2e", first, rounds, seed)
+	t.Logf("repeat with KAGAMI_CLUSTER_FIRST=%d KAGAMI_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestClusterSurvivesNodeFaultsUnderLoad ./test/e2e", first, rounds, seed)
 	rng := rand.New(rand.NewPCG(seed, 9))
 	w := newClusterFixture(t, ClusterOptions{})
 	mirrored, written := []string{"cf-a", "cf-b"}, []string{"cf-stopped"}
@@ -220,7 +222,7 @@ func TestClusterFaults(t *testing.T) {
 	}
 	w.createMirror("m")
 	w.start("m", slices.Concat(mirrored, written)...)
-	w.run("--stop", "--mirror", "m", "--topics", written[0])
+	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", written[0])
 	w.awaitState("m", "STOPPED", written...)
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: mirrored, Size: 300, Pause: 20 * time.Millisecond, Burst: 6})
 	require.NoError(t, err)
@@ -229,7 +231,7 @@ func TestClusterFaults(t *testing.T) {
 	defer epochs.stop()
 	detail, err := w.b.Topic(w.ctx, written[0])
 	require.NoError(t, err)
-	history, err := StartHistory(w.nodes, detail)
+	history, err := StartProduceHistory(w.nodes, detail)
 	require.NoError(t, err)
 	defer history.Stop()
 	for i := first - 1; i < first-1+rounds; i++ {
@@ -241,8 +243,8 @@ func TestClusterFaults(t *testing.T) {
 		role, fault := clusterRoles[i%len(clusterRoles)], clusterFaults[(i+i/len(clusterRoles))%len(clusterFaults)]
 		id := w.nodeWithRole(role, "m", mirrored[0])
 		t.Logf("round %d: %s of the %s, node %d", i+1, fault, role, id)
-		history.Gap()
-		t.Logf("round %d: %v, a producer waited for %v; %s", i+1, w.surviveFault(fault, id, "m", mirrored, written), history.Gap(), history.Counts())
+		history.TakeLongestStall()
+		t.Logf("round %d: %v, longest producer stall %v; %s", i+1, w.surviveFault(fault, id, "m", mirrored, written), history.TakeLongestStall(), history.Counts())
 		w.checkLeadership()
 		readers.checkCommits()
 	}
@@ -256,23 +258,24 @@ func TestClusterFaults(t *testing.T) {
 	t.Log(history.Counts())
 	w.awaitReplicas(3, slices.Concat([]string{messages.MirrorStateTopic}, mirrored, written)...)
 	w.checkLeadership()
-	w.run("--stop", "--mirror", "m", "--topics", strings.Join(mirrored, ","))
+	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", strings.Join(mirrored, ","))
 	w.awaitState("m", "STOPPED", mirrored...)
 }
 
-// rollingRestart performs the given number of rolling restarts.
-func (w *fixture) rollingRestart(times int, history *History, topics ...string) {
+// rollingRestart restarts the nodes one by one and waits for each to rejoin the ISRs. It repeats
+// this the given number of times.
+func (w *fixture) rollingRestart(times int, history *ProduceHistory, topics ...string) {
 	w.t.Helper()
 	for range times {
 		for _, id := range w.nodes.IDs() {
-			history.Gap()
+			history.TakeLongestStall()
 			began := time.Now()
 			require.NoError(w.t, w.nodes.Node(id).Stop(), "node %d", id)
 			stopped := time.Since(began)
 			require.NoError(w.t, w.nodes.Start(w.ctx, id))
 			serves := time.Since(began)
 			w.awaitISR(topics, w.nodes.IDs()...)
-			w.t.Logf("rolling restart of node %d: exited after %v, ready after %v, in sync after %v, longest producer stall %v", id, stopped.Round(time.Millisecond), serves.Round(time.Millisecond), time.Since(began).Round(time.Millisecond), history.Gap())
+			w.t.Logf("rolling restart of node %d: exited after %v, ready after %v, in sync after %v, longest producer stall %v", id, stopped.Round(time.Millisecond), serves.Round(time.Millisecond), time.Since(began).Round(time.Millisecond), history.TakeLongestStall())
 		}
 	}
 }

@@ -24,7 +24,7 @@ func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 	topics := []string{"grow-active", "grow-stopped"}
 	for _, topic := range topics {
 		w.createTopic(topic, 3, 1)
-		w.load(topic, Records{Count: 200})
+		w.produceToSource(topic, Records{Count: 200})
 	}
 	w.createMirror("m")
 	w.start("m", topics...)
@@ -41,7 +41,7 @@ func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 	w.awaitState("m", "MIRRORING", topics[0])
 	w.awaitState("m", "STOPPED", topics[1])
 	require.Equal(t, before, w.allEnds(topics), "growing the cluster must not change the logs")
-	w.load(topics[0], Records{Count: 100, From: 200, Seed: 2})
+	w.produceToSource(topics[0], Records{Count: 100, From: 200, Seed: 2})
 	w.awaitEqual(topics[0])
 	require.NoError(t, Produce(w.ctx, nodes.Bootstrap(), topics[1], Records{Count: 100, Seed: 3}))
 	all := append([]string{messages.MirrorStateTopic}, topics...)

@@ -15,9 +15,10 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// The node in each role is isolated in turn by dropping its packets, including those of clients.
-// The test needs root and KAGAMI_CLUSTER_NAMESPACES=1.
-func TestClusterNamespaces(t *testing.T) {
+// The test isolates a partition leader, the mirror's coordinator, the controller and a journal
+// stream leader in turn, by dropping all packets of the node. It needs root and
+// KAGAMI_CLUSTER_NAMESPACES=1.
+func TestClusterSurvivesNetworkIsolation(t *testing.T) {
 	if os.Getenv("KAGAMI_CLUSTER_NAMESPACES") == "" {
 		t.Skip("set KAGAMI_CLUSTER_NAMESPACES=1 to run; requires root and ip(8)")
 	}
@@ -27,23 +28,23 @@ func TestClusterNamespaces(t *testing.T) {
 	nodes := StartCluster(t, ClusterOptions{Net: network})
 	s := withStubSource(t, nodes, network.Host())
 	mirrored, written := []string{"ns-a", "ns-b"}, []string{"ns-stopped"}
-	s.topics(5, map[string]int{"ns-a": 3, "ns-b": 3})
-	s.topics(0, map[string]int{"ns-stopped": 3}) // The history check expects an initially empty topic.
+	s.createStubTopics(5, map[string]int{"ns-a": 3, "ns-b": 3})
+	s.createStubTopics(0, map[string]int{"ns-stopped": 3}) // The history check expects an initially empty topic.
 	s.createStubMirror(scriptMirror)
 	s.start(scriptMirror, "ns-a", "ns-b", "ns-stopped")
-	s.run("--stop", "--mirror", scriptMirror, "--topics", written[0])
+	s.runMirrorsTool("--stop", "--mirror", scriptMirror, "--topics", written[0])
 	s.awaitState(scriptMirror, "STOPPED", written...)
-	load := s.fill(mirrored...)
+	load := s.startSourceLoad(mirrored...)
 	detail, err := s.b.Topic(s.ctx, written[0])
 	require.NoError(t, err)
-	history, err := StartHistory(nodes, detail)
+	history, err := StartProduceHistory(nodes, detail)
 	require.NoError(t, err)
 	defer history.Stop()
 	for i, role := range clusterRoles {
 		id := s.nodeWithRole(role, scriptMirror, mirrored[0])
 		t.Logf("round %d: isolating the %s, node %d", i+1, role, id)
-		history.Gap()
-		t.Logf("round %d: %v, a producer waited for %v; %s", i+1, s.surviveFault("isolation", id, scriptMirror, mirrored, written), history.Gap(), history.Counts())
+		history.TakeLongestStall()
+		t.Logf("round %d: %v, longest producer stall %v; %s", i+1, s.surviveFault("isolation", id, scriptMirror, mirrored, written), history.TakeLongestStall(), history.Counts())
 		s.checkLeadership()
 		healing := time.Now()
 		s.awaitJournalCaughtUp()
@@ -57,8 +58,8 @@ func TestClusterNamespaces(t *testing.T) {
 	s.checkLeadership()
 }
 
-// fill appends records to source topics until stop is called.
-func (s *stubFixture) fill(topics ...string) (stop func()) {
+// startSourceLoad appends records to source topics until stop is called.
+func (s *stubFixture) startSourceLoad(topics ...string) (stop func()) {
 	end, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)

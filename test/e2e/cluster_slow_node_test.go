@@ -25,38 +25,38 @@ const (
 
 // A node that is first starved of CPU and then suspended does not block mirroring or producing on
 // the other nodes.
-func TestClusterSlowNode(t *testing.T) {
+func TestSlowNodeDoesNotBlockCluster(t *testing.T) {
 	t.Parallel()
 	w := startSlowNodeMirror(t)
 	ctx := w.ctx
 	slow := w.nodes.IDs()[len(w.nodes.IDs())-1]
 	others := w.nodes.Others(slow)
 
-	stop := w.starve(slow)
+	stop := w.starveOfCPU(slow)
 	w.script.Update(appendSlowStep)
-	w.awaitEnd(others, 2*slowStep, func(r MirrorRow) bool { return r.Leader != slow })
+	w.awaitEndOffset(others, 2*slowStep, func(r MirrorRow) bool { return r.Leader != slow })
 	stop()
 
 	require.NoError(t, w.nodes.Pause(slow))
 	w.script.Update(appendSlowStep)
-	w.awaitEnd(others, 3*slowStep, func(r MirrorRow) bool { return r.Leader != slow })
+	w.awaitEndOffset(others, 3*slowStep, func(r MirrorRow) bool { return r.Leader != slow })
 	for _, id := range others {
 		require.NoError(t, Produce(ctx, w.nodes.Node(id).Bootstrap(), "plain", Records{Count: slowStep}, kgo.RequiredAcks(kgo.AllISRAcks())))
 	}
 	require.NoError(t, w.nodes.Continue(slow))
-	w.awaitEnd(w.nodes.IDs(), 3*slowStep, func(MirrorRow) bool { return true })
+	w.awaitEndOffset(w.nodes.IDs(), 3*slowStep, func(MirrorRow) bool { return true })
 	w.awaitReplicas(3, slowTopic, "plain")
 }
 
 func startSlowNodeMirror(t *testing.T) *stubFixture {
 	t.Helper()
 	w := withStubSource(t, StartCluster(t, ClusterOptions{}), "")
-	w.topics(slowStep, map[string]int{slowTopic: slowPartitions})
+	w.createStubTopics(slowStep, map[string]int{slowTopic: slowPartitions})
 	w.createStubMirror(slowMirror)
 	w.start(slowMirror, slowTopic)
 	_, err := w.b.Admin.CreateTopic(w.ctx, slowPartitions, 3, nil, "plain")
 	require.NoError(t, err)
-	w.awaitEnd(w.nodes.IDs(), slowStep, func(MirrorRow) bool { return true })
+	w.awaitEndOffset(w.nodes.IDs(), slowStep, func(MirrorRow) bool { return true })
 	led := map[int]int{}
 	rows, err := w.nodes.Node(1).MirrorRows(w.ctx, slowMirror)
 	require.NoError(t, err)
@@ -74,11 +74,11 @@ func appendSlowStep(s *stub.State) {
 	}
 }
 
-// awaitEnd waits until the given nodes report end as the log end offset of the selected
-// partitions.
-func (w *stubFixture) awaitEnd(nodes []int, end int64, which func(MirrorRow) bool) {
+// awaitEndOffset waits until each of the given nodes reports endOffset for all partitions that the
+// filter selects.
+func (w *stubFixture) awaitEndOffset(nodes []int, endOffset int64, filter func(MirrorRow) bool) {
 	w.t.Helper()
-	defer func(begun time.Time) { w.t.Logf("mirrored up to %d after %v", end, time.Since(begun)) }(time.Now())
+	defer func(begun time.Time) { w.t.Logf("mirrored up to %d after %v", endOffset, time.Since(begun)) }(time.Now())
 	for _, id := range nodes {
 		require.NoError(w.t, kafka.Poll(w.ctx, func() error {
 			rows, err := w.nodes.Node(id).MirrorRows(w.ctx, slowMirror)
@@ -87,12 +87,12 @@ func (w *stubFixture) awaitEnd(nodes []int, end int64, which func(MirrorRow) boo
 			}
 			found := 0
 			for _, r := range rows {
-				if !which(r) {
+				if !filter(r) {
 					continue
 				}
 				found++
-				if r.End != end {
-					return fmt.Errorf("node %d: partition %d of node %d is %s and ends at %d, not at %d", id, r.Partition, r.Leader, r.State, r.End, end)
+				if r.End != endOffset {
+					return fmt.Errorf("node %d: partition %d of node %d is %s and ends at %d, not at %d", id, r.Partition, r.Leader, r.State, r.End, endOffset)
 				}
 			}
 			if found == 0 {
@@ -103,9 +103,9 @@ func (w *stubFixture) awaitEnd(nodes []int, end int64, which func(MirrorRow) boo
 	}
 }
 
-// starve lets a node run only a tenth of the time until stop is called. Each pause is shorter
+// starveOfCPU lets a node run only a tenth of the time until stop is called. Each pause is shorter
 // than the node timeout.
-func (w *stubFixture) starve(id int) (stop func()) {
+func (w *stubFixture) starveOfCPU(id int) (stop func()) {
 	ctx, cancel := context.WithCancel(w.ctx)
 	var work sync.WaitGroup
 	var failed error

@@ -17,12 +17,12 @@ import (
 
 // A node is suspended while more metadata and records are written than the journal retains. The
 // other nodes continue without it, and it copies the missing data when it resumes.
-func TestClusterSmallJournal(t *testing.T) {
+func TestSuspendedNodeCatchesUpBeyondJournalRetention(t *testing.T) {
 	t.Parallel()
 	nodes := StartCluster(t, ClusterOptions{Properties: map[string]string{
 		"kagami.journal.max.bytes": "1048576", "kagami.journal.checkpoint.interval.ms": "1000",
 	}})
-	listensOnly(t, nodes)
+	checkNoExtraListeners(t, nodes)
 	w := newClusterFixtureFor(t, nil, nodes)
 	_, err := w.b.Admin.CreateTopic(w.ctx, 6, 3, nil, "small")
 	require.NoError(t, err)

@@ -24,7 +24,7 @@ func TestClusterRestartsDuringSourceOutage(t *testing.T) {
 	}})
 	w := newClusterFixtureFor(t, source, nodes)
 	w.createTopic("outage", 6, 1)
-	w.load("outage", Records{Count: 600, Size: 100, Seed: 1})
+	w.produceToSource("outage", Records{Count: 600, Size: 100, Seed: 1})
 	w.createMirror("m")
 	w.start("m", "outage")
 	w.awaitEqual("outage")
@@ -60,7 +60,7 @@ func TestClusterRestartsDuringSourceOutage(t *testing.T) {
 	every("out of retries", func(p client.DescribedPartition) bool { return p.State == "FAILED" && p.RetryAttempt == limit })
 
 	require.NoError(t, source.Restart(w.ctx, 1))
-	w.load("outage", Records{Count: 600, Size: 100, From: 600, Seed: 2})
+	w.produceToSource("outage", Records{Count: 600, Size: 100, From: 600, Seed: 2})
 	every("mirrored again", func(p client.DescribedPartition) bool {
 		return p.State == "MIRRORING" && p.RetryAttempt == 0 && p.TruncatedRecords == 0
 	})

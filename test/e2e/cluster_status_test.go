@@ -14,10 +14,10 @@ import (
 	"kagami/client"
 )
 
-func TestClusterStatusWhenSourceHangs(t *testing.T) {
+func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 	t.Parallel()
 	s := withStubSource(t, StartCluster(t, ClusterOptions{}), "")
-	s.topics(20, map[string]int{"t": 3})
+	s.createStubTopics(20, map[string]int{"t": 3})
 	s.createStubMirror("m")
 	s.start("m", "t")
 	awaitAll := func(ok func(client.DescribedPartition) bool) {
@@ -41,11 +41,11 @@ func TestClusterStatusWhenSourceHangs(t *testing.T) {
 
 	s.script.Broker(0).BlackHole(true)
 	awaitAll(func(p client.DescribedPartition) bool { return p.Stale && p.Lag == -1 && p.SourceOffset == -1 })
-	table, err := s.mirrors("--describe")
+	table, err := s.tryMirrorsTool("--describe")
 	require.NoError(t, err)
 	require.Regexp(t, `t +0 +- +20 +- +MIRRORING`, table.Stdout)
 	require.Contains(t, table.Stderr, "the lag of t-0 in mirror m is unknown")
-	require.Regexp(t, `"lastKnownSourceOffset":20,"lastKnownLag":0,"lastKnownAgeMs":\d{5}`, s.run("--describe", "--json"))
+	require.Regexp(t, `"lastKnownSourceOffset":20,"lastKnownLag":0,"lastKnownAgeMs":\d{5}`, s.runMirrorsTool("--describe", "--json"))
 	require.Contains(t, get("/api/mirrors"), `"lag":-1`)
 	require.NotContains(t, get("/api/partitions"), `"lag":0`)
 	metrics := get("/metrics")
@@ -59,17 +59,18 @@ func TestClusterStatusWhenSourceHangs(t *testing.T) {
 		require.ErrorContains(t, err, "503")
 	}
 
-	// The next leader of t-0 never hears from the source, yet records the lag.
+	// The next leader of t-0 never gets a response from the source. When the topic is stopped,
+	// that leader must still record the last known lag.
 	require.NoError(t, s.nodes.Node(leader).Kill9())
 	rest := s.nodes.Others(leader)
 	s.awaitLeaders([]string{"t"}, rest...)
-	s.run("--stop", "--mirror", "m", "--topics", "t")
+	s.runMirrorsTool("--stop", "--mirror", "m", "--topics", "t")
 	awaitAll(func(p client.DescribedPartition) bool { return p.State == "STOPPED" })
 	const recorded = `t-0 .*last known lag 0 \(.+ old\), local writes begin at offset 21`
-	table, err = s.mirrors("--describe")
+	table, err = s.tryMirrorsTool("--describe")
 	require.NoError(t, err)
 	require.Regexp(t, recorded, table.Stderr)
-	require.Regexp(t, `"partition":0[^}]*"stop":{"lag":0,"lagAgeMs":\d{5,},"localWritesFrom":21}`, s.run("--describe", "--json"))
+	require.Regexp(t, `"partition":0[^}]*"stop":{"lag":0,"lagAgeMs":\d{5,},"localWritesFrom":21}`, s.runMirrorsTool("--describe", "--json"))
 
 	require.NoError(t, s.nodes.Node(rest[0]).Kill9())
 	require.NoError(t, s.poll(s.ctx, func() error {

@@ -31,7 +31,8 @@ type stubFixture struct {
 	fifos  map[int]string // by node id, the path of a FIFO that blocks log truncation while it exists
 }
 
-// The mirror names. The last mirror epoch lookup for failMirror can be made to fail.
+// The fixture has two mirrors. A test can make the source return an error when failMirror looks up
+// its last mirror epochs.
 const (
 	scriptMirror = "m"
 	failMirror   = "failing"
@@ -64,9 +65,9 @@ func withStubSource(t *testing.T, nodes *Cluster, host string) *stubFixture {
 	return &stubFixture{fixture: newClusterFixtureFor(t, nil, nodes), script: source, fifos: map[int]string{}}
 }
 
-// topics creates source topics from a map of partition counts, and fills each partition with
+// createStubTopics creates source topics from a map of partition counts, and fills each partition with
 // records.
-func (s *stubFixture) topics(records int, partitions map[string]int) {
+func (s *stubFixture) createStubTopics(records int, partitions map[string]int) {
 	s.script.Update(func(st *stub.State) {
 		for name, n := range partitions {
 			for _, p := range st.NewTopic(name, messages.NewTopicID(), n).Partitions {
@@ -89,7 +90,7 @@ func (s *stubFixture) setSourceMirrors(lastMirrorEpochs map[messages.TopicPartit
 
 func (s *stubFixture) createStubMirror(mirror string) {
 	s.t.Helper()
-	s.run("--create", "--mirror", mirror, "--mirror-config", s.mirrorFile("bootstrap.servers="+s.script.Address()))
+	s.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", s.writeMirrorConfig("bootstrap.servers="+s.script.Address()))
 }
 
 // awaitRows polls one node until all partitions of a topic satisfy a condition, and returns
@@ -131,9 +132,9 @@ func (s *stubFixture) checkStaysIn(by int, mirror, topic string, state messages.
 	}
 }
 
-// hold makes a node block at its next log truncation. held waits until the node is blocked,
-// and release unblocks it.
-func (s *stubFixture) hold(id int) (held, release func()) {
+// blockNextTruncation makes a node block at its next log truncation. Of the returned functions,
+// the first waits until the node is blocked and the second unblocks it.
+func (s *stubFixture) blockNextTruncation(id int) (held, release func()) {
 	s.t.Helper()
 	require.NoError(s.t, syscall.Mkfifo(s.fifos[id], 0o600))
 	var pipe *os.File
@@ -191,7 +192,7 @@ func (s *stubFixture) restart(id int, topics ...string) {
 func TestTransitionsSurviveNodeLoss(t *testing.T) {
 	t.Parallel()
 	s := newStubFixture(t)
-	s.topics(5, map[string]int{"lagging": 1, "min-isr": 1, "all-replicas": 1, "plain": 1, "failover": 12, "unclean": 6, "retrying": 1})
+	s.createStubTopics(5, map[string]int{"lagging": 1, "min-isr": 1, "all-replicas": 1, "plain": 1, "failover": 12, "unclean": 6, "retrying": 1})
 	s.setSourceMirrors(map[messages.TopicPartition]int32{{Topic: "lagging"}: 0}, 0)
 	topics := []string{"lagging", "min-isr", "all-replicas", "plain", "failover", "unclean"}
 	s.createStubMirror(scriptMirror)
@@ -202,9 +203,9 @@ func TestTransitionsSurviveNodeLoss(t *testing.T) {
 		s.awaitRows(1, scriptMirror, topic, func(r MirrorRow) bool { return r.End == 5 })
 	}
 	stopped := []string{"lagging", "min-isr", "all-replicas", "plain"}
-	s.run("--stop", "--mirror", scriptMirror, "--topics", strings.Join(stopped, ","))
+	s.runMirrorsTool("--stop", "--mirror", scriptMirror, "--topics", strings.Join(stopped, ","))
 	s.awaitState(scriptMirror, "STOPPED", stopped...)
-	s.run("--stop", "--mirror", failMirror, "--topics", "retrying")
+	s.runMirrorsTool("--stop", "--mirror", failMirror, "--topics", "retrying")
 	s.awaitState(failMirror, "STOPPED", "retrying")
 	s.alterTopic(s.b, "min-isr", map[string]*string{"min.insync.replicas": new("3")})
 	s.alterTopic(s.b, "all-replicas", map[string]*string{"mirror.support.unclean.leader.election": new("true")})
@@ -214,7 +215,7 @@ func TestTransitionsSurviveNodeLoss(t *testing.T) {
 		name string
 		f    func(s *stubFixture)
 	}{
-		{"lagging follower", (*stubFixture).laggingFollower},
+		{"lagging follower", (*stubFixture).checkTruncationWaitsForFollower},
 		{"leader dies while FAILED", (*stubFixture).killLeaderWhileFailed},
 		{"coordinator dies during stop", (*stubFixture).killCoordinatorDuringStop},
 	} {
@@ -231,14 +232,14 @@ func TestTransitionsSurviveNodeLoss(t *testing.T) {
 	s.checkLeadership()
 }
 
-// laggingFollower checks that a partition stays in LOG_TRUNCATION until its followers have
-// truncated too.
-func (s *stubFixture) laggingFollower() {
+// checkTruncationWaitsForFollower checks that a partition stays in LOG_TRUNCATION until its
+// followers have truncated too.
+func (s *stubFixture) checkTruncationWaitsForFollower() {
 	require.NoError(s.t, Produce(s.ctx, s.nodes.Bootstrap(), "lagging", Records{Count: 20}))
 	leader := s.awaitRows(1, scriptMirror, "lagging", inState(messages.StateStopped))[0].Leader
 	follower := s.nodes.Others(leader)[0]
-	held, release := s.hold(follower)
-	s.run("--start", "--mirror", scriptMirror, "--topics", "lagging", "--force")
+	held, release := s.blockNextTruncation(follower)
+	s.runMirrorsTool("--start", "--mirror", scriptMirror, "--topics", "lagging", "--force")
 	held()
 	truncated := func(r MirrorRow) bool { return r.State == messages.StateLogTruncation.String() && r.End == 5 }
 	s.awaitRows(leader, scriptMirror, "lagging", truncated)
@@ -261,7 +262,7 @@ func (s *stubFixture) laggingFollower() {
 func (s *stubFixture) killLeaderWhileFailed() {
 	const unknownServerError = -1
 	s.setSourceMirrors(nil, unknownServerError)
-	s.run("--start", "--mirror", failMirror, "--topics", "retrying", "--force")
+	s.runMirrorsTool("--start", "--mirror", failMirror, "--topics", "retrying", "--force")
 	s.awaitRows(1, failMirror, "retrying", inState(messages.StateFailed))
 	fourth := s.awaitRows(1, failMirror, "retrying", func(r MirrorRow) bool { return r.State == messages.StateFailed.String() && r.Attempt == 4 })[0]
 	require.NoError(s.t, s.nodes.Node(fourth.Leader).Kill9())
@@ -278,7 +279,7 @@ func (s *stubFixture) killLeaderWhileFailed() {
 	s.setSourceMirrors(nil, 0)
 	s.awaitRows(by, failMirror, "retrying", func(r MirrorRow) bool { return r.State == messages.StateMirroring.String() && r.Attempt <= 0 })
 
-	s.run("--start", "--mirror", scriptMirror, "--topics", "min-isr,all-replicas,plain")
+	s.runMirrorsTool("--start", "--mirror", scriptMirror, "--topics", "min-isr,all-replicas,plain")
 	s.awaitRows(by, scriptMirror, "plain", inState(messages.StateMirroring))
 	for _, topic := range []string{"min-isr", "all-replicas"} {
 		s.awaitRows(by, scriptMirror, topic, inState(messages.StateLogTruncation))
@@ -328,7 +329,7 @@ func (s *stubFixture) killCoordinatorDuringStop() {
 	})
 	s.restart(dead, "failover", "unclean")
 	s.awaitMatchesSource("unclean")
-	for _, id := range s.nodes.IDs() { // Every node must report the same epochs.
+	for _, id := range s.nodes.IDs() { // Every node must report the same last mirror epochs.
 		for _, r := range s.awaitRows(id, scriptMirror, "failover", inState(messages.StateStopped)) {
 			require.Zero(s.t, r.LastMirrorEpoch, "%+v", r)
 		}

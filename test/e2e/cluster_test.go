@@ -39,7 +39,8 @@ func newClusterFixtureFor(t *testing.T, source *kafka.Cluster, nodes *Cluster) *
 
 const clusterTestTimeout = 20 * time.Minute
 
-// awaitReplicas waits until the topics have want identical replicas.
+// awaitReplicas waits until every partition of the topics has the given number of replicas and
+// their logs are identical.
 func (w *fixture) awaitReplicas(want int, topics ...string) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
@@ -118,9 +119,9 @@ func (w *fixture) checkLeadership() {
 	require.NoError(w.t, w.nodes.CompareMetadata(w.nodes.IDs()...))
 }
 
-// kill9 kills a node, waits until the other nodes mirror all partitions of the topics, and
-// returns the elapsed time.
-func (w *fixture) kill9(mirror string, id int, topics ...string) time.Duration {
+// killAndAwaitRecovery kills a node, waits until the other nodes mirror all partitions of the
+// topics, and returns the elapsed time.
+func (w *fixture) killAndAwaitRecovery(mirror string, id int, topics ...string) time.Duration {
 	w.t.Helper()
 	began := time.Now()
 	require.NoError(w.t, w.nodes.Node(id).Kill9())
@@ -192,7 +193,7 @@ func (w *fixture) awaitFetching(mirror string, topics ...string) {
 
 // Three nodes mirror Apache Kafka under load, and one of them is killed. The survivors serve three
 // kinds of consumers and complete a failover. After the node returns, all replicas are identical.
-func TestClusterMirror(t *testing.T) {
+func TestClusterMirrorsAndFailsOverAfterNodeLoss(t *testing.T) {
 	t.Parallel()
 	w := newClusterFixture(t, ClusterOptions{})
 	topics := []string{"cm-a", "cm-b"}
@@ -206,8 +207,8 @@ func TestClusterMirror(t *testing.T) {
 	w.awaitFetching("m", topics...)
 	leaders := w.awaitLeaders(topics, w.nodes.IDs()...)
 	dead := int(leaders[topics[0]][0])
-	t.Logf("leaders %v, node %d is killed", leaders, dead)
-	t.Logf("mirroring resumed after %v", w.kill9("m", dead, topics...))
+	t.Logf("partition leaders are %v; killing node %d", leaders, dead)
+	t.Logf("mirroring resumed after %v", w.killAndAwaitRecovery("m", dead, topics...))
 	require.NoError(t, load.Stop())
 	w.awaitStateAndLag("m", "MIRRORING", 0, topics...)
 	w.awaitEqual(topics...)
@@ -215,16 +216,16 @@ func TestClusterMirror(t *testing.T) {
 	t.Run("kcat", func(t *testing.T) {
 		kafka.RequireProgram(t, "kcat")
 		for _, topic := range topics {
-			w.checkSame("kcat "+topic, w.kcat(w.source.Bootstrap(), topic, "read_committed"), w.kcat(alive, topic, "read_committed"))
+			w.checkSame("kcat "+topic, w.readWithKcat(w.source.Bootstrap(), topic, "read_committed"), w.readWithKcat(alive, topic, "read_committed"))
 		}
 	})
 	for _, topic := range topics {
-		w.checkSame("kgo "+topic, w.kgoRead(w.source.Bootstrap(), topic, kgo.ReadCommitted()), w.kgoRead(alive, topic, kgo.ReadCommitted()))
+		w.checkSame("kgo "+topic, w.readWithKgo(w.source.Bootstrap(), topic, kgo.ReadCommitted()), w.readWithKgo(alive, topic, kgo.ReadCommitted()))
 	}
-	count := len(w.kgoRead(alive, topics[0], kgo.ReadCommitted())[0])
-	w.checkSame("console", w.console(w.source.Bootstrap(), topics[0], 0, "read_committed", count), w.console(alive, topics[0], 0, "read_committed", count))
+	count := len(w.readWithKgo(alive, topics[0], kgo.ReadCommitted())[0])
+	w.checkSame("console", w.readWithConsoleConsumer(w.source.Bootstrap(), topics[0], 0, "read_committed", count), w.readWithConsoleConsumer(alive, topics[0], 0, "read_committed", count))
 
-	w.run("--stop", "--mirror", "m", "--topics", strings.Join(topics, ","))
+	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", strings.Join(topics, ","))
 	w.awaitState("m", "STOPPED", topics...)
 	require.NoError(t, Produce(w.ctx, alive, topics[0], Records{Count: 100, Seed: 3}))
 	require.NoError(t, w.nodes.Start(w.ctx, dead))

@@ -10,11 +10,12 @@ import (
 	"kagami/test/kafka"
 )
 
-// kafka-cluster prints the cluster id and cannot unregister an unknown or live node.
-func TestKafkaClusterTool(t *testing.T) {
+// kafka-cluster prints the cluster id, and fails to unregister a node that is unknown or still
+// running.
+func TestKafkaClusterToolWorksAgainstNode(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
-	ctx, n := groupNode(t)
+	ctx, n := startGroupNode(t)
 	res, err := JavaTool(ctx, kafka.ClusterTool, "cluster-id", "--bootstrap-server", n.Bootstrap())
 	require.NoError(t, err)
 	require.Contains(t, res.Stdout, "Cluster ID: ")

@@ -13,11 +13,11 @@ import (
 
 // `kagami verify` accepts identical logs and detects diverged ones. `kagami query` lists
 // partitions, mirrors and actors.
-func TestVerifyAndQuery(t *testing.T) {
+func TestVerifyDetectsDivergenceAndQueryListsState(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, NodeOptions{})
 	w.createTopic("verified", 3, 1)
-	w.load("verified", Records{Count: 300, Headers: 1})
+	w.produceToSource("verified", Records{Count: 300, Headers: 1})
 	w.createMirror("m")
 	w.start("m", "verified")
 	w.awaitEqual("verified")
@@ -35,7 +35,7 @@ func TestVerifyAndQuery(t *testing.T) {
 	}
 	w.stop("m", "verified")
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), "verified", Records{Count: 30, From: 1000}))
-	w.load("verified", Records{Count: 60, From: 2000})
+	w.produceToSource("verified", Records{Count: 60, From: 2000})
 	res, err := Run(w.ctx, "kagami", "verify", "--bootstrap-server", w.node.Bootstrap(), "--mirror", "m")
 	require.NoError(t, err)
 	require.Equal(t, 1, res.Code, "%s%s", res.Stdout, res.Stderr)

@@ -34,17 +34,19 @@ func TestCompactionMatchesKafka(t *testing.T) {
 	require.NoError(t, a.write(w.ctx, 400))
 	require.NoError(t, b.write(w.ctx, 400))
 	require.Equal(t, a.want, b.want)
-	w.waitFor("the last transaction markers", func() error { return errors.Join(w.a.lsoAtEnd(w.ctx, topic), w.b.lsoAtEnd(w.ctx, topic)) })
-	end := w.end(w.a, topic, 0)
-	require.Equal(t, end, w.end(w.b, topic, 0))
+	w.waitFor("the last transaction markers", func() error {
+		return errors.Join(w.a.checkNoOpenTransaction(w.ctx, topic), w.b.checkNoOpenTransaction(w.ctx, topic))
+	})
+	end := w.endOffset(w.a, topic, 0)
+	require.Equal(t, end, w.endOffset(w.b, topic, 0))
 
 	var ours []survivor
 	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
 	defer cancel()
 	require.NoError(t, kafka.Poll(ctx, func() error {
-		theirs, err := survivors(ctx, w.source.Bootstrap(), topic, end)
+		theirs, err := readSurvivors(ctx, w.source.Bootstrap(), topic, end)
 		if err == nil {
-			ours, err = survivors(ctx, w.node.Bootstrap(), topic, end)
+			ours, err = readSurvivors(ctx, w.node.Bootstrap(), topic, end)
 		}
 		switch {
 		case err != nil:
@@ -58,8 +60,8 @@ func TestCompactionMatchesKafka(t *testing.T) {
 		}
 		return nil
 	}))
-	t.Logf("%d of %d offsets are left on both", len(ours), end)
-	committed, err := survivors(w.ctx, w.node.Bootstrap(), topic, end, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	t.Logf("both log cleaners kept %d of %d records", len(ours), end)
+	committed, err := readSurvivors(w.ctx, w.node.Bootstrap(), topic, end, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	require.NoError(t, err)
 	require.Equal(t, b.want, lastValues(committed))
 	checkDump(t, w.ctx, w.node, topic+"-0", 2)
@@ -75,10 +77,10 @@ func TestCompactionMatchesKafka(t *testing.T) {
 	}
 	require.Equal(t, keys, out.Lines())
 
-	// The same holds after a crash.
+	// The compacted log must be unchanged after a crash.
 	require.NoError(t, w.node.Kill9())
 	require.NoError(t, w.node.Start(w.ctx))
-	again, err := survivors(w.ctx, w.node.Bootstrap(), topic, end)
+	again, err := readSurvivors(w.ctx, w.node.Bootstrap(), topic, end)
 	require.NoError(t, err)
 	require.Equal(t, ours, again)
 }
@@ -113,13 +115,13 @@ func firstDifference(a, b []survivor) string {
 	return "the lengths differ"
 }
 
-// checkDump validates a partition's segments and indexes with kafka-dump-log. least is the
-// minimum number of segments.
-func checkDump(t *testing.T, ctx context.Context, node *Node, dirName string, least int) {
+// checkDump validates a partition's segments and indexes with kafka-dump-log. The partition must
+// have at least minSegments segments.
+func checkDump(t *testing.T, ctx context.Context, node *Node, dirName string, minSegments int) {
 	t.Helper()
 	files, err := node.segmentFiles(dirName)
 	require.NoError(t, err)
-	require.GreaterOrEqual(t, len(files), least)
+	require.GreaterOrEqual(t, len(files), minSegments)
 	left, err := filepath.Glob(filepath.Join(node.DataDir(), dirName, "*.cleaned"))
 	require.NoError(t, err)
 	require.Empty(t, left)

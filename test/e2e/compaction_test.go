@@ -49,7 +49,7 @@ func newCompactionWriter(tb testing.TB, bootstrap, topic string) *compactionWrit
 	return w
 }
 
-func (w *compactionWriter) record() *kgo.Record {
+func (w *compactionWriter) nextRecord() *kgo.Record {
 	r := &kgo.Record{Topic: w.topic, Key: fmt.Appendf(nil, "key-%d", w.rng.IntN(23)), Timestamp: loadStart.Add(time.Duration(w.next) * time.Millisecond)}
 	if w.rng.IntN(9) > 0 {
 		r.Value = make([]byte, 8000)
@@ -62,7 +62,7 @@ func (w *compactionWriter) record() *kgo.Record {
 	return r
 }
 
-func (w *compactionWriter) stored(r *kgo.Record) {
+func (w *compactionWriter) trackCommitted(r *kgo.Record) {
 	w.want[string(r.Key)] = string(r.Value)
 	if r.Value == nil {
 		delete(w.want, string(r.Key))
@@ -72,11 +72,11 @@ func (w *compactionWriter) stored(r *kgo.Record) {
 // write produces n records individually, with a transaction after every tenth.
 func (w *compactionWriter) write(ctx context.Context, n int) error {
 	for i := range n {
-		r := w.record()
+		r := w.nextRecord()
 		if err := w.plain.ProduceSync(ctx, r).FirstErr(); err != nil {
 			return fmt.Errorf("produce: %w", err)
 		}
-		if w.stored(r); i%10 != 9 {
+		if w.trackCommitted(r); i%10 != 9 {
 			continue
 		}
 		if err := w.transact(ctx, i%20 == 9); err != nil {
@@ -91,12 +91,12 @@ func (w *compactionWriter) transact(ctx context.Context, commit bool) error {
 		return fmt.Errorf("begin: %w", err)
 	}
 	for range 3 {
-		r := w.record()
+		r := w.nextRecord()
 		if err := w.txn.ProduceSync(ctx, r).FirstErr(); err != nil {
 			return fmt.Errorf("produce in a transaction: %w", err)
 		}
 		if commit {
-			w.stored(r)
+			w.trackCommitted(r)
 		}
 	}
 	if err := w.txn.EndTransaction(ctx, kgo.TransactionEndTry(commit)); err != nil {
@@ -113,8 +113,8 @@ type survivor struct {
 	control bool
 }
 
-// survivors reads partition 0 up to offset end.
-func survivors(ctx context.Context, bootstrap, topic string, end int64, opts ...kgo.Opt) ([]survivor, error) {
+// readSurvivors returns the records of partition 0 below endOffset that compaction has kept.
+func readSurvivors(ctx context.Context, bootstrap, topic string, endOffset int64, opts ...kgo.Opt) ([]survivor, error) {
 	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.KeepControlRecords(), kgo.FetchMaxPartitionBytes(64<<20), kgo.FetchMaxBytes(64<<20),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().AtStart()}}))...)
 	if err != nil {
@@ -122,14 +122,15 @@ func survivors(ctx context.Context, bootstrap, topic string, end int64, opts ...
 	}
 	defer cl.Close()
 	var out []survivor
-	// The record before end is never delivered if its ABORT marker was written after end was read.
-	for next := int64(0); next < end; {
+	// Any record at or after endOffset-1 ends the loop. The record at endOffset-1 itself may
+	// belong to an aborted transaction, and a read_committed consumer then never receives it.
+	for next := int64(0); next < endOffset; {
 		f := cl.PollFetches(ctx)
 		if err := f.Err0(); err != nil {
 			return nil, err
 		}
 		f.EachRecord(func(r *kgo.Record) {
-			if next = r.Offset + 1; r.Offset < end {
+			if next = r.Offset + 1; r.Offset < endOffset {
 				out = append(out, survivor{r.Offset, string(r.Key), string(r.Value), r.Attrs.IsControl()})
 			}
 		})
@@ -162,13 +163,13 @@ var compactionPoints = []string{
 
 // After a crash during compaction, the node still has the latest value of every key and finishes
 // compacting. The test uses half of the fault points unless KAGAMI_CRASHPOINTS is set.
-func TestCrashDuringCompaction(t *testing.T) {
+func TestCrashDuringCompactionKeepsLatestValues(t *testing.T) {
 	t.Parallel()
 	server, err := FaultServer()
 	require.NoError(t, err)
 	points := compactionPoints
 	if os.Getenv("KAGAMI_CRASHPOINTS") == "" {
-		points = spread(points, len(points)/2)
+		points = sampleEvenly(points, len(points)/2)
 	}
 	for _, point := range points {
 		t.Run(point, func(t *testing.T) {
@@ -195,7 +196,7 @@ func TestCrashDuringCompaction(t *testing.T) {
 			}
 			node.SetEnv()
 			require.NoError(t, node.Start(ctx))
-			ours, err := survivors(ctx, node.Bootstrap(), "t", ends[0].End, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+			ours, err := readSurvivors(ctx, node.Bootstrap(), "t", ends[0].End, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 			require.NoError(t, err)
 			require.True(t, slices.IsSortedFunc(ours, func(a, b survivor) int { return int(a.offset - b.offset) }))
 			require.Equal(t, w.want, lastValues(ours))

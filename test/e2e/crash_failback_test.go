@@ -30,7 +30,7 @@ type crashPair struct {
 
 // Failover and failback survive a crash of either cluster. Mirrored records are kept, records that
 // were never mirrored are truncated, and both logs end up identical.
-func TestCrashDuringFailoverAndFailback(t *testing.T) {
+func TestFailoverAndFailbackSurviveCrashes(t *testing.T) {
 	for i, side := range []string{"A", "B"} {
 		t.Run(side, func(t *testing.T) {
 			list := filepath.Join(t.TempDir(), "points")
@@ -38,7 +38,7 @@ func TestCrashDuringFailoverAndFailback(t *testing.T) {
 			envs[i] = [][]string{{"KAGAMI_FAULT_LIST=" + list}}
 			base, err := runPair(t, envs[0], envs[1])
 			require.NoError(t, err)
-			require.NoError(t, base.verify(base))
+			require.NoError(t, base.compareWithBaseline(base))
 			b, err := os.ReadFile(list)
 			require.NoError(t, err)
 			cases := chooseCases(strings.Fields(string(b)), 6, os.Getenv("KAGAMI_CRASHPOINTS"))
@@ -47,7 +47,7 @@ func TestCrashDuringFailoverAndFailback(t *testing.T) {
 				envs[i] = c.envs()
 				p, err := runPair(t, envs[0], envs[1])
 				if err == nil {
-					err = p.verify(base)
+					err = p.compareWithBaseline(base)
 				}
 				if p == nil {
 					return 0, err
@@ -59,7 +59,8 @@ func TestCrashDuringFailoverAndFailback(t *testing.T) {
 	}
 }
 
-// runPair runs the scenario once.
+// runPair runs the failover and failback once. envsA and envsB hold the extra environment
+// variables for each successive process of the two nodes.
 func runPair(t *testing.T, envsA, envsB [][]string) (p *crashPair, err error) {
 	t.Helper()
 	ctx, cancel := crashContext(t)
@@ -88,7 +89,7 @@ func (p *crashPair) run() error {
 		return err
 	}
 	follow := func(n, from *crashNode) func() error {
-		return func() error { return p.follow(n, from, id) }
+		return func() error { return p.startMirroring(n, from, id) }
 	}
 	for _, s := range []crashStep{
 		{"first writes", func() error { return a.write("a 1", "a 2", "a 3") }},
@@ -104,9 +105,9 @@ func (p *crashPair) run() error {
 		{"B mirrors again", follow(b, a)},
 		{"a last write", func() error { return errors.Join(a.write("a 6"), p.awaitCaughtUp(b, a)) }},
 		{"B is read-only", b.checkReadOnly},
-		{"epochs", p.epochs},
-		{"audit of A", a.auditAgrees},
-		{"audit of B", b.auditAgrees},
+		{"epochs", p.checkLeaderEpochs},
+		{"audit of A", a.checkAudit},
+		{"audit of B", b.checkAudit},
 	} {
 		if err := s.do(); err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
@@ -117,7 +118,7 @@ func (p *crashPair) run() error {
 
 // createTopic creates the topic as a regular topic and returns its id.
 func (n *crashNode) createTopic() (id messages.TopicID, err error) {
-	err = n.try("create topic", func(ctx context.Context) error {
+	err = n.retry("create topic", func(ctx context.Context) error {
 		req := kmsg.NewPtrCreateTopicsRequest()
 		req.TimeoutMillis = int32(crashTryTimeout.Milliseconds())
 		t := kmsg.NewCreateTopicsRequestTopic()
@@ -132,7 +133,7 @@ func (n *crashNode) createTopic() (id messages.TopicID, err error) {
 	if err != nil {
 		return id, err
 	}
-	err = n.try("topic id", func(ctx context.Context) error {
+	err = n.retry("topic id", func(ctx context.Context) error {
 		req := kmsg.NewPtrMetadataRequest()
 		t := kmsg.NewMetadataRequestTopic()
 		t.Topic = new(crashTopic)
@@ -157,22 +158,23 @@ func (n *crashNode) write(values ...string) error {
 	return nil
 }
 
-// follow starts mirroring on n and waits until it has caught up.
-func (p *crashPair) follow(n, from *crashNode, id messages.TopicID) error {
+// startMirroring starts mirroring the topic on node n and waits until n has caught up with its
+// source.
+func (p *crashPair) startMirroring(n, from *crashNode, id messages.TopicID) error {
 	if err := n.startTopic(id, 1, false); err != nil {
 		return err
 	}
 	if err := p.awaitCaughtUp(n, from); err != nil {
 		return err
 	}
-	d, err := n.await("MIRRORING")
+	d, err := n.awaitState("MIRRORING")
 	p.snapshots = append(p.snapshots, crashSnapshot{"start", d})
 	return err
 }
 
 // awaitCaughtUp waits until n has caught up with its source.
 func (p *crashPair) awaitCaughtUp(n, from *crashNode) error {
-	return n.try("catch up", func(ctx context.Context) error {
+	return n.retry("catch up", func(ctx context.Context) error {
 		end, err := from.listOffset(ctx, -1)
 		if err != nil {
 			return err
@@ -191,9 +193,9 @@ func (p *crashPair) stop(name string, n *crashNode) error {
 	return err
 }
 
-// epochs checks that the destination's leader epoch is not below the source's.
-func (p *crashPair) epochs() error {
-	return p.b.try("epochs", func(context.Context) error {
+// checkLeaderEpochs checks that the destination's leader epoch is not below the source's.
+func (p *crashPair) checkLeaderEpochs() error {
+	return p.b.retry("epochs", func(context.Context) error {
 		a, err := p.a.leaderEpoch()
 		if err != nil {
 			return err
@@ -209,9 +211,9 @@ func (p *crashPair) epochs() error {
 // pairLog is the expected final content of both logs.
 var pairLog = []string{"a 1", "a 2", "a 3", "a 4", "MIRROR_PID_RESET", "b 1", "b 2", "b 3", "MIRROR_PID_RESET", "a 5", "a 6"}
 
-// verify compares a run with the crash-free baseline. Last mirror epochs may be higher,
+// compareWithBaseline compares a run with the crash-free baseline. Last mirror epochs may be higher,
 // because every crash bumps the leader epoch.
-func (p *crashPair) verify(base *crashPair) error {
+func (p *crashPair) compareWithBaseline(base *crashPair) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
@@ -233,7 +235,7 @@ func (p *crashPair) verify(base *crashPair) error {
 	var logs [2][]byte
 	for i, n := range []*crashNode{p.a, p.b} {
 		name, lastMirrorEpochs := [...]string{"A", "B"}[i], [...][]int{{1}, {1}}[i]
-		states, _, err := mirrorStates(n.node.DataDir())
+		states, _, err := readMirrorStates(n.node.DataDir())
 		check(err == nil && slices.Equal(lastMirrorEpochs, epochRecordsPerStop(states)), "last mirror epoch records per stop of %s: %v, states %v, %v", name, epochRecordsPerStop(states), states, err)
 		if logs[i], err = readLog(filepath.Join(n.node.DataDir(), crashTopic+"-0")); err != nil {
 			return errors.Join(append(errs, err)...)

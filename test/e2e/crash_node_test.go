@@ -39,9 +39,9 @@ const (
 	crashTryTimeout = 5 * time.Second
 	// crashRunTimeout bounds one run, which takes about three seconds without a crash.
 	crashRunTimeout = 2 * time.Minute
-	// lateWait gives a fetcher that should have stopped enough time to expose itself by appending
-	// new source records.
-	lateWait = 100 * time.Millisecond
+	// strayFetchWait is how long a test watches for new records after fetching should have
+	// stopped. A fetcher that is wrongly still running would append them within this time.
+	strayFetchWait = 100 * time.Millisecond
 )
 
 // crashNode is a node that kills itself at fault points and is restarted automatically. Its
@@ -51,12 +51,12 @@ type crashNode struct {
 	node *Node
 	adm  *client.Client
 	cl   *kgo.Client
-	fifo string // path of the FIFO that hold uses to block the node
+	fifo string // path of the FIFO on which whileBlocked makes the node wait
 
 	baseEnv    []string   // base environment of the next process
 	restartEnv []string   // base environment after the first process
 	envs       [][]string // additional variables for each remaining start
-	crashes    int        // owned by watch until ended is closed
+	crashes    int        // written by restartAfterCrashes; read it only after the ended channel is closed
 	failed     error      // a failure other than an injected crash
 	stop       context.CancelFunc
 	ended      chan struct{}
@@ -70,14 +70,14 @@ type ackedRecord struct {
 	offset int64
 }
 
-// crashNodeOptions configures a crashNode. hold lists the fault points at which the node can
-// be blocked (see package invariant). holdAgain overrides them after a restart, because a
-// starting node that blocks with a replica locked never becomes ready.
+// crashNodeOptions configures a crashNode. blockAt lists the fault points at which a test can
+// block the node (see package invariant). blockAtAfterRestart, if set, replaces that list after a
+// crash, because a node that blocks during startup with a replica locked never becomes ready.
 type crashNodeOptions struct {
-	dir             string
-	hold, holdAgain string
-	props           map[string]string
-	envs            [][]string
+	dir                          string
+	blockAt, blockAtAfterRestart string
+	props                        map[string]string
+	envs                         [][]string
 }
 
 // newCrashNode starts a node. Each successive process uses the next entry of o.envs.
@@ -87,9 +87,9 @@ func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 		return nil, err
 	}
 	n := &crashNode{ctx: ctx, ended: make(chan struct{}), envs: o.envs, fifo: filepath.Join(o.dir, "fifo")}
-	if o.hold != "" {
-		n.baseEnv = []string{"KAGAMI_FAULT_HOLD=" + o.hold + "=" + n.fifo}
-		n.restartEnv = []string{"KAGAMI_FAULT_HOLD=" + gocmp.Or(o.holdAgain, o.hold) + "=" + n.fifo}
+	if o.blockAt != "" {
+		n.baseEnv = []string{"KAGAMI_FAULT_HOLD=" + o.blockAt + "=" + n.fifo}
+		n.restartEnv = []string{"KAGAMI_FAULT_HOLD=" + gocmp.Or(o.blockAtAfterRestart, o.blockAt) + "=" + n.fifo}
 	}
 	props := map[string]string{"mirror.state.topic.num.partitions": "1", "mirror.metadata.refresh.interval.ms": "300"}
 	maps.Copy(props, o.props)
@@ -108,13 +108,13 @@ func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 	}
 	watching, stop := context.WithCancel(ctx)
 	n.stop = stop
-	n.nextEnv()
-	go n.watch(watching)
+	n.setNextEnv()
+	go n.restartAfterCrashes(watching)
 	return n, nil
 }
 
-// nextEnv sets the environment of the next process.
-func (n *crashNode) nextEnv() {
+// setNextEnv sets the environment of the next process.
+func (n *crashNode) setNextEnv() {
 	env := n.baseEnv
 	if len(n.envs) > 0 {
 		env, n.envs = append(slices.Clone(env), n.envs[0]...), n.envs[1:]
@@ -123,8 +123,9 @@ func (n *crashNode) nextEnv() {
 	n.baseEnv = n.restartEnv
 }
 
-// watch restarts the node after every crash.
-func (n *crashNode) watch(ctx context.Context) {
+// restartAfterCrashes runs the node until ctx ends or the node fails for a reason other than an
+// injected crash.
+func (n *crashNode) restartAfterCrashes(ctx context.Context) {
 	defer close(n.ended)
 	for {
 		err := n.node.Start(ctx)
@@ -144,7 +145,7 @@ func (n *crashNode) watch(ctx context.Context) {
 			n.failed = fmt.Errorf("the node exited unexpectedly: %w\n%s", n.node.process.Err(), n.node.process.Tail(40))
 			return
 		}
-		n.nextEnv()
+		n.setNextEnv()
 	}
 }
 
@@ -177,9 +178,9 @@ func (n *crashNode) shutDown() error {
 	return n.node.Stop()
 }
 
-// try retries f until it succeeds. On a retry, the errors in done also count as success,
-// because they show that an earlier attempt took effect.
-func (n *crashNode) try(what string, f func(ctx context.Context) error, done ...error) error {
+// retry calls f until it succeeds. From the second attempt on, the errors in alreadyDone count as
+// success, because they show that an earlier attempt took effect.
+func (n *crashNode) retry(what string, f func(ctx context.Context) error, alreadyDone ...error) error {
 	retried := false
 	var last error
 	for {
@@ -189,7 +190,7 @@ func (n *crashNode) try(what string, f func(ctx context.Context) error, done ...
 		if err == nil {
 			return nil
 		}
-		if retried && slices.ContainsFunc(done, func(d error) bool { return errors.Is(err, d) }) {
+		if retried && slices.ContainsFunc(alreadyDone, func(d error) bool { return errors.Is(err, d) }) {
 			return nil
 		}
 		last, retried = err, true
@@ -203,17 +204,17 @@ func (n *crashNode) try(what string, f func(ctx context.Context) error, done ...
 	}
 }
 
-// hold calls begin, waits until the node blocks at a configured fault point, and runs f before
-// releasing it. A restarted node blocks again.
-func (n *crashNode) hold(begin, f func() error) error {
+// whileBlocked calls trigger, waits until the node blocks at a configured fault point, runs f and
+// then releases the node. If the node crashes in the meantime, the new process blocks again.
+func (n *crashNode) whileBlocked(trigger, f func() error) error {
 	if err := syscall.Mkfifo(n.fifo, 0o600); err != nil {
 		return fmt.Errorf("create FIFO: %w", err)
 	}
-	if err := begin(); err != nil {
+	if err := trigger(); err != nil {
 		return err
 	}
 	var pipe *os.File
-	err := n.try("wait for a held point", func(context.Context) (err error) {
+	err := n.retry("wait for a held point", func(context.Context) (err error) {
 		pipe, err = os.OpenFile(n.fifo, os.O_WRONLY|syscall.O_NONBLOCK, 0)
 		return err
 	})
@@ -224,22 +225,22 @@ func (n *crashNode) hold(begin, f func() error) error {
 	return errors.Join(err, os.Remove(n.fifo), pipe.Close())
 }
 
-// topics is like try for requests that return per-topic results.
-func (n *crashNode) topics(what string, f func(context.Context, string, []string) (client.TopicResults, error), done ...error) error {
-	return n.try(what, func(ctx context.Context) error {
+// retryTopicRequest is like retry, for requests that return per-topic results.
+func (n *crashNode) retryTopicRequest(what string, f func(context.Context, string, []string) (client.TopicResults, error), alreadyDone ...error) error {
+	return n.retry(what, func(ctx context.Context) error {
 		res, err := f(ctx, crashMirror, []string{crashTopic})
 		return errors.Join(err, res.Err())
-	}, done...)
+	}, alreadyDone...)
 }
 
 func (n *crashNode) createMirror(bootstrap string) error {
-	return n.try("create mirror", func(ctx context.Context) error {
+	return n.retry("create mirror", func(ctx context.Context) error {
 		return n.adm.CreateClusterMirror(ctx, crashMirror, map[string]*string{"bootstrap.servers": &bootstrap})
 	}, messages.ErrMirrorExists)
 }
 
 func (n *crashNode) startTopic(id messages.TopicID, partitions int32, force bool) error {
-	return n.topics("start", func(ctx context.Context, mirror string, topics []string) (client.TopicResults, error) {
+	return n.retryTopicRequest("start", func(ctx context.Context, mirror string, topics []string) (client.TopicResults, error) {
 		return n.adm.StartMirrorTopics(ctx, mirror, topics, client.StartOptions{
 			TopicMetadata: map[string]client.TopicMetadata{crashTopic: {ID: id, Partitions: partitions}}, Force: force,
 		})
@@ -247,7 +248,7 @@ func (n *crashNode) startTopic(id messages.TopicID, partitions int32, force bool
 }
 
 func (n *crashNode) requestStop() error {
-	return n.topics("stop", func(ctx context.Context, m string, t []string) (client.TopicResults, error) {
+	return n.retryTopicRequest("stop", func(ctx context.Context, m string, t []string) (client.TopicResults, error) {
 		return n.adm.StopMirrorTopics(ctx, m, t)
 	})
 }
@@ -258,7 +259,7 @@ func (n *crashNode) requestStopAndConfirm() error {
 	if err := n.requestStop(); err != nil {
 		return err
 	}
-	return n.try("wait for desired state stopped", func(ctx context.Context) error {
+	return n.retry("wait for desired state stopped", func(ctx context.Context) error {
 		rows, err := n.node.Query(ctx, "partitions")
 		if err == nil && (len(rows) == 0 || rows[0]["desired"] != "stopped") {
 			err = fmt.Errorf("partitions are %v", rows)
@@ -271,28 +272,28 @@ func (n *crashNode) stopTopic() (client.DescribedPartition, error) {
 	if err := n.requestStop(); err != nil {
 		return client.DescribedPartition{}, err
 	}
-	return n.await("STOPPED")
+	return n.awaitState("STOPPED")
 }
 
 func (n *crashNode) requestPause() error {
-	return n.topics("pause", n.adm.PauseMirrorTopics, messages.ErrAlreadyPaused)
+	return n.retryTopicRequest("pause", n.adm.PauseMirrorTopics, messages.ErrAlreadyPaused)
 }
 
 func (n *crashNode) pauseTopic() error {
 	if err := n.requestPause(); err != nil {
 		return err
 	}
-	_, err := n.await("PAUSED")
+	_, err := n.awaitState("PAUSED")
 	return err
 }
 
 func (n *crashNode) resumeTopic() error {
-	return n.topics("resume", n.adm.ResumeMirrorTopics, messages.ErrNotPaused)
+	return n.retryTopicRequest("resume", n.adm.ResumeMirrorTopics, messages.ErrNotPaused)
 }
 
 // awaitPartition waits until ok accepts the description of partition 0.
 func (n *crashNode) awaitPartition(ok func(client.DescribedPartition) error) (found client.DescribedPartition, err error) {
-	err = n.try("describe", func(ctx context.Context) error {
+	err = n.retry("describe", func(ctx context.Context) error {
 		ps, err := Partitions(ctx, n.adm, crashMirror)
 		if err != nil {
 			return err
@@ -308,7 +309,7 @@ func (n *crashNode) awaitPartition(ok func(client.DescribedPartition) error) (fo
 	return found, err
 }
 
-func (n *crashNode) await(states ...string) (client.DescribedPartition, error) {
+func (n *crashNode) awaitState(states ...string) (client.DescribedPartition, error) {
 	return n.awaitPartition(func(p client.DescribedPartition) error {
 		if !slices.Contains(states, p.State) {
 			return fmt.Errorf("it is %s (%s), want %v", p.State, p.ErrorText, states)
@@ -317,11 +318,12 @@ func (n *crashNode) await(states ...string) (client.DescribedPartition, error) {
 	})
 }
 
-// awaitEnd waits until the partition is MIRRORING at offset end with no failed attempts.
-func (n *crashNode) awaitEnd(end int64) (client.DescribedPartition, error) {
+// awaitEndOffset waits until the partition is MIRRORING, its log ends at endOffset and its retry
+// count is zero.
+func (n *crashNode) awaitEndOffset(endOffset int64) (client.DescribedPartition, error) {
 	return n.awaitPartition(func(p client.DescribedPartition) error {
-		if p.State != "MIRRORING" || p.DestinationOffset != end || p.RetryAttempt != 0 {
-			return fmt.Errorf("it is %s (%s) at %d after %d failures, the source at %d", p.State, p.ErrorText, p.DestinationOffset, p.RetryAttempt, end)
+		if p.State != "MIRRORING" || p.DestinationOffset != endOffset || p.RetryAttempt != 0 {
+			return fmt.Errorf("it is %s (%s) at %d after %d failures, the source at %d", p.State, p.ErrorText, p.DestinationOffset, p.RetryAttempt, endOffset)
 		}
 		return nil
 	})
@@ -338,7 +340,7 @@ func (n *crashNode) produceOnce(ctx context.Context, spec stub.Spec) (int64, err
 	p.Records = stub.Build(spec)
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := req.RequestWith(ctx, n.cl) // A kgo producer would wait ten seconds after a lost connection.
+	resp, err := req.RequestWith(ctx, n.cl) // Send a raw request, because a kgo producer waits ten seconds after a lost connection.
 	if err != nil {
 		return 0, err
 	}
@@ -348,7 +350,7 @@ func (n *crashNode) produceOnce(ctx context.Context, spec stub.Spec) (int64, err
 
 // produce writes one record idempotently, so retries cannot duplicate it.
 func (n *crashNode) produce(value string, pid int64, sequence int32) error {
-	return n.try("produce "+value, func(ctx context.Context) error {
+	return n.retry("produce "+value, func(ctx context.Context) error {
 		offset, err := n.produceOnce(ctx, stub.Spec{
 			Producer: true, ProducerID: pid, BaseSequence: sequence, Records: []stub.Record{{Value: []byte(value)}},
 		})
@@ -361,7 +363,7 @@ func (n *crashNode) produce(value string, pid int64, sequence int32) error {
 
 // checkReadOnly checks that the topic rejects writes.
 func (n *crashNode) checkReadOnly() error {
-	return n.try("a write that must be refused", func(ctx context.Context) error {
+	return n.retry("a write that must be refused", func(ctx context.Context) error {
 		_, err := n.produceOnce(ctx, stub.Spec{Records: []stub.Record{{Value: []byte("refused")}}})
 		if !errors.Is(err, kerr.PolicyViolation) {
 			return errors.Join(errors.New("want POLICY_VIOLATION"), err)
@@ -387,9 +389,9 @@ func (n *crashNode) listOffset(ctx context.Context, timestamp int64) (int64, err
 	return got.Offset, kerr.ErrorForCode(got.ErrorCode)
 }
 
-// logStart waits until the log start offset equals want.
-func (n *crashNode) logStart(want int64) error {
-	return n.try("log start", func(ctx context.Context) error {
+// awaitLogStart waits until the log start offset equals want.
+func (n *crashNode) awaitLogStart(want int64) error {
+	return n.retry("log start", func(ctx context.Context) error {
 		got, err := n.listOffset(ctx, -2)
 		if err == nil && got != want {
 			err = fmt.Errorf("it is %d, want %d", got, want)
@@ -400,12 +402,12 @@ func (n *crashNode) logStart(want int64) error {
 
 // leaderEpoch returns the partition's leader epoch from Metadata.
 func (n *crashNode) leaderEpoch() (epoch int32, err error) {
-	err = n.try("metadata", func(ctx context.Context) error {
+	err = n.retry("metadata", func(ctx context.Context) error {
 		req := kmsg.NewPtrMetadataRequest()
 		t := kmsg.NewMetadataRequestTopic()
 		t.Topic = new(crashTopic)
 		req.Topics = append(req.Topics, t)
-		resp, err := req.RequestWith(ctx, n.cl) // kadm could return cached metadata.
+		resp, err := req.RequestWith(ctx, n.cl) // Send a raw request, because kadm could return cached metadata.
 		if err != nil {
 			return err
 		}
@@ -419,9 +421,9 @@ func (n *crashNode) leaderEpoch() (epoch int32, err error) {
 	return epoch, err
 }
 
-// auditAgrees checks that `kagami audit --at` on the node's files matches the live
+// checkAudit checks that `kagami audit --at` on the node's files matches the live
 // description.
-func (n *crashNode) auditAgrees() error {
+func (n *crashNode) checkAudit() error {
 	type row struct {
 		Topic           string
 		Partition       int32
@@ -433,7 +435,7 @@ func (n *crashNode) auditAgrees() error {
 		CutFrom, CutTo  int64
 		GapFrom, GapTo  int64
 	}
-	return n.try("audit", func(ctx context.Context) error {
+	return n.retry("audit", func(ctx context.Context) error {
 		live, err := Partitions(ctx, n.adm, crashMirror)
 		if err != nil {
 			return err

@@ -23,8 +23,8 @@ import (
 // crashOutcome is the final state of a scenario run.
 type crashOutcome struct {
 	Snapshots   []crashSnapshot
-	Copied      []Batch  // mirrored batches, which precede mirroredTo
-	Tail        []string // local records after them, as values or control record types
+	Copied      []Batch  // batches that were mirrored before the last stop
+	Tail        []string // records written locally after the mirrored batches, as values or control record types
 	TailEpochs  []int32
 	States      []string           // contents of __mirror_state, in order
 	LeaderEpoch int32              // the destination's final leader epoch
@@ -43,8 +43,8 @@ func (l crashSnapshot) summary() string {
 		l.LastMirrorEpoch, l.RetryAttempt, l.OpenTransactions, l.TruncatedRecords, l.TruncatedFrom, l.TruncatedTo, l.GapFrom, l.GapTo)
 }
 
-// read completes the outcome from the stopped node's files.
-func (w *crashRun) read() error {
+// readOutcome completes the outcome from the stopped node's files.
+func (w *crashRun) readOutcome() error {
 	var start int64
 	w.source.Read(func(s *stub.State) { start = s.Topics[crashTopic].Partitions[0].LogStart })
 	log, err := readLog(filepath.Join(w.node.DataDir(), crashTopic+"-0"))
@@ -76,7 +76,7 @@ func (w *crashRun) read() error {
 			}
 		}
 	}
-	end.States, _, err = mirrorStates(w.node.DataDir())
+	end.States, _, err = readMirrorStates(w.node.DataDir())
 	return err
 }
 
@@ -125,9 +125,9 @@ func readLog(dirName string) ([]byte, error) {
 	return out, nil
 }
 
-// mirrorStates lists the records of __mirror_state, with states by name and last mirror epochs
+// readMirrorStates lists the records of __mirror_state, with states by name and last mirror epochs
 // as "LME n". It also counts the keys that are not deleted.
-func mirrorStates(data string) (list []string, live int, err error) {
+func readMirrorStates(data string) (list []string, live int, err error) {
 	log, err := readLog(filepath.Join(data, messages.MirrorStateTopic+"-0"))
 	if err != nil {
 		return nil, 0, err
@@ -191,8 +191,8 @@ func stateText(r batch.Record) (string, error) {
 	}
 }
 
-// epochRecordsPerStop counts the last mirror epoch records that each stop wrote. A stop that
-// resumes after a crash must not write another.
+// epochRecordsPerStop counts how many last mirror epoch records each stop wrote to __mirror_state.
+// A stop that resumes after a crash must not write its record a second time.
 func epochRecordsPerStop(states []string) (counts []int) {
 	stopping := false
 	for _, s := range states {
@@ -209,9 +209,9 @@ func epochRecordsPerStop(states []string) (counts []int) {
 	return counts
 }
 
-// verify compares a run with the crash-free baseline. Only the leader epoch may differ,
+// compareWithBaseline compares a run with the crash-free baseline. Only the leader epoch may differ,
 // because a crash can add or avoid an epoch bump.
-func (w *crashRun) verify(s *crashScenario, base crashOutcome) error {
+func (w *crashRun) compareWithBaseline(s *crashScenario, base crashOutcome) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
@@ -247,8 +247,9 @@ func (w *crashRun) verify(s *crashScenario, base crashOutcome) error {
 	return errors.Join(errs...)
 }
 
-// withoutRetries removes the states that depend on crash timing: repeats, FAILED and
-// EPOCH_FENCING. A restarted node may bump the epoch before any batch requires it.
+// withoutRetries removes the states that depend on crash timing: repeated states, FAILED and
+// EPOCH_FENCING. A restarted node may skip EPOCH_FENCING by bumping its leader epoch before a
+// batch requires it.
 func withoutRetries(states []string) []string {
 	return slices.Compact(slices.DeleteFunc(slices.Clone(states), func(s string) bool {
 		return s == messages.StateEpochFencing.String() || strings.HasPrefix(s, messages.StateFailed.String())

@@ -40,15 +40,15 @@ func (c crashCase) envs() [][]string {
 	return envs
 }
 
-// TestCrashPoints kills the node between two side effects and requires the same outcome as
-// without a crash. By default it samples the fault points. Set KAGAMI_CRASHPOINTS to "all" or
-// to a comma-separated list of name substrings to choose them.
-func TestCrashPoints(t *testing.T) {
+// TestCrashAtFaultPointDoesNotChangeOutcome kills the node between two side effects and requires
+// the same outcome as without a crash. By default it samples the fault points. Set
+// KAGAMI_CRASHPOINTS to "all" or to a comma-separated list of name substrings to choose them.
+func TestCrashAtFaultPointDoesNotChangeOutcome(t *testing.T) {
 	for _, row := range []struct {
 		crashScenario
 		sample int // default number of cases, a third of which crash twice
 	}{
-		{scenarioLife, 18},
+		{scenarioLifecycle, 18},
 		{scenarioFencing, 6},
 		{scenarioPausing, 6},
 		{scenarioEpochLookup, 6},
@@ -59,13 +59,14 @@ func TestCrashPoints(t *testing.T) {
 		{scenarioAudit, 5},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			base, points := baseline(t, &row.crashScenario)
-			tryAll(t, &row.crashScenario, base, chooseCases(points, row.sample, os.Getenv("KAGAMI_CRASHPOINTS")))
+			base, points := runBaseline(t, &row.crashScenario)
+			checkCrashCases(t, &row.crashScenario, base, chooseCases(points, row.sample, os.Getenv("KAGAMI_CRASHPOINTS")))
 		})
 	}
 }
 
-// baselineRuns caches the baseline of each scenario. The tests that use it are not parallel.
+// baselineRuns caches the crash-free run of each scenario. It needs no lock, because the tests
+// that use it are not parallel.
 var baselineRuns = map[string]baselineRun{}
 
 type baselineRun struct {
@@ -73,19 +74,19 @@ type baselineRun struct {
 	points []string
 }
 
-// baseline runs a scenario without crashes and returns its outcome and the fault points it
+// runBaseline runs a scenario without crashes and returns its outcome and the fault points it
 // passed.
-func baseline(t *testing.T, s *crashScenario) (end crashOutcome, points []string) {
+func runBaseline(t *testing.T, s *crashScenario) (end crashOutcome, points []string) {
 	t.Helper()
 	if r, ok := baselineRuns[s.name]; ok {
 		return r.end, slices.Clone(r.points)
 	}
 	list := filepath.Join(t.TempDir(), "points")
-	w, err := runCrash(t, s, []string{"KAGAMI_FAULT_LIST=" + list})
+	w, err := runScenario(t, s, []string{"KAGAMI_FAULT_LIST=" + list})
 	require.NoError(t, err)
 	require.Zero(t, w.crashes)
-	require.NoError(t, w.verify(s, w.outcome))
-	require.Contains(t, strings.Join(slices.Compact(slices.Clone(w.outcome.States)), " "), strings.Join(s.through, " "))
+	require.NoError(t, w.compareWithBaseline(s, w.outcome))
+	require.Contains(t, strings.Join(slices.Compact(slices.Clone(w.outcome.States)), " "), strings.Join(s.stateSequence, " "))
 	b, err := os.ReadFile(list)
 	require.NoError(t, err)
 	points = strings.Split(strings.TrimSpace(string(b)), "\n")
@@ -93,13 +94,14 @@ func baseline(t *testing.T, s *crashScenario) (end crashOutcome, points []string
 	return w.outcome, slices.Clone(points)
 }
 
-// tryAll runs the cases and compares each with the baseline.
-func tryAll(t *testing.T, s *crashScenario, base crashOutcome, cases []crashCase) {
+// checkCrashCases runs the scenario once per crash case and compares each outcome with that of the
+// crash-free run.
+func checkCrashCases(t *testing.T, s *crashScenario, base crashOutcome, cases []crashCase) {
 	t.Helper()
 	missed := runCases(t, cases, func(c crashCase) (int, error) {
-		w, err := runCrash(t, s, c.envs()...)
+		w, err := runScenario(t, s, c.envs()...)
 		if err == nil {
-			err = w.verify(s, base)
+			err = w.compareWithBaseline(s, base)
 		}
 		if w == nil {
 			return 0, err
@@ -143,45 +145,45 @@ func runCases(t *testing.T, cases []crashCase, run func(c crashCase) (crashes in
 	return missed
 }
 
-// chooseCases selects cases from the baseline's fault points. which is the value of
-// KAGAMI_CRASHPOINTS.
-func chooseCases(points []string, sample int, which string) []crashCase {
+// chooseCases selects crash cases from the fault points that the crash-free run passed. The filter
+// is the value of KAGAMI_CRASHPOINTS. An empty filter selects an evenly spaced sample.
+func chooseCases(points []string, sample int, filter string) []crashCase {
 	stops := stopPoints(points)
 	var cases []crashCase
-	if which == "" {
-		for _, p := range spread(points, sample-sample/3) {
+	if filter == "" {
+		for _, p := range sampleEvenly(points, sample-sample/3) {
 			cases = append(cases, crashCase{point: p})
 		}
-		for _, p := range spread(stops, sample/3) {
-			cases = append(cases, crashCase{point: p, then: nameOf(p)})
+		for _, p := range sampleEvenly(stops, sample/3) {
+			cases = append(cases, crashCase{point: p, then: faultPointName(p)})
 		}
 		return cases
 	}
 	for _, p := range points {
-		if wanted(p, which) {
+		if isPointSelected(p, filter) {
 			cases = append(cases, crashCase{point: p})
 		}
 	}
 	for _, p := range stops {
-		if wanted(p, which) {
-			cases = append(cases, crashCase{point: p, then: nameOf(p)})
+		if isPointSelected(p, filter) {
+			cases = append(cases, crashCase{point: p, then: faultPointName(p)})
 		}
 	}
 	return cases
 }
 
-// wanted reports whether KAGAMI_CRASHPOINTS selects a point.
-func wanted(point, which string) bool {
-	return which == "all" || slices.ContainsFunc(strings.Split(which, ","), func(part string) bool { return strings.Contains(point, part) })
+// isPointSelected reports whether KAGAMI_CRASHPOINTS selects a point.
+func isPointSelected(point, filter string) bool {
+	return filter == "all" || slices.ContainsFunc(strings.Split(filter, ","), func(part string) bool { return strings.Contains(point, part) })
 }
 
-func nameOf(point string) string {
+func faultPointName(point string) string {
 	name, _, _ := strings.Cut(point, ":")
 	return name
 }
 
-// spread returns n evenly spaced points.
-func spread(points []string, n int) (some []string) {
+// sampleEvenly returns n evenly spaced points.
+func sampleEvenly(points []string, n int) (some []string) {
 	n = min(n, len(points))
 	for i := range n {
 		some = append(some, points[(2*i+1)*len(points)/(2*n)])
@@ -196,7 +198,7 @@ func stopPoints(points []string) (out []string) {
 	end := "partition.PersistWrite(" + messages.StateStopped.String() + ").after"
 	stopping := false
 	for _, p := range points {
-		name := nameOf(p)
+		name := faultPointName(p)
 		stopping = stopping || name == begin
 		if stopping && slices.ContainsFunc([]string{"partition.", "journal.data.", "coordinator."}, func(prefix string) bool { return strings.HasPrefix(p, prefix) }) {
 			out = append(out, p)

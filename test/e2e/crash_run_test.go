@@ -19,18 +19,19 @@ import (
 // crashScenario is a sequence of operations that must have the same outcome with and without
 // crashes.
 type crashScenario struct {
-	name      string
-	props     map[string]string // node properties
-	hold      string            // see crashNodeOptions.hold
-	holdAgain string            // see crashNodeOptions.holdAgain
-	audit     bool              // compare the audit with the live state after each step
-	run       func(w *crashRun) error
+	name                string
+	props               map[string]string // node properties
+	blockAt             string            // fault points at which the scenario can block the node
+	blockAtAfterRestart string            // if set, replaces blockAt after a crash
+	audit               bool              // compare the audit with the live state after each step
+	run                 func(w *crashRun) error
 
-	// The expected outcome: the local records after the mirrored ones, the number of last mirror
-	// epoch records per stop, and a sequence of states that must occur.
-	tail         []string
-	epochRecords []int
-	through      []string
+	// These fields describe the expected outcome. tail lists the local records that follow the
+	// mirrored ones, epochRecords counts the last mirror epoch records of each stop, and
+	// stateSequence lists states that the partition must pass through consecutively.
+	tail          []string
+	epochRecords  []int
+	stateSequence []string
 	// epochSlack is the allowed difference between the final leader epochs of two runs, in
 	// addition to one per crash.
 	epochSlack int32
@@ -47,8 +48,9 @@ type crashRun struct {
 	audit      bool
 }
 
-// runCrash runs a scenario once.
-func runCrash(t *testing.T, s *crashScenario, envs ...[]string) (w *crashRun, err error) {
+// runScenario runs a scenario once. envs holds the extra environment variables, such as a fault
+// point, for each successive process of the node.
+func runScenario(t *testing.T, s *crashScenario, envs ...[]string) (w *crashRun, err error) {
 	t.Helper()
 	ctx, cancel := crashContext(t)
 	defer cancel()
@@ -57,7 +59,7 @@ func runCrash(t *testing.T, s *crashScenario, envs ...[]string) (w *crashRun, er
 		return nil, err
 	}
 	w.source.Update(func(st *stub.State) { st.NewTopic(crashTopic, w.id, 1) })
-	w.crashNode, err = newCrashNode(ctx, crashNodeOptions{dir: t.TempDir(), hold: s.hold, holdAgain: s.holdAgain, props: s.props, envs: envs})
+	w.crashNode, err = newCrashNode(ctx, crashNodeOptions{dir: t.TempDir(), blockAt: s.blockAt, blockAtAfterRestart: s.blockAtAfterRestart, props: s.props, envs: envs})
 	if err != nil {
 		return nil, errors.Join(err, w.source.Close())
 	}
@@ -65,7 +67,7 @@ func runCrash(t *testing.T, s *crashScenario, envs ...[]string) (w *crashRun, er
 		w.outcome.LeaderEpoch, err = w.leaderEpoch()
 	}
 	if err = errors.Join(err, w.close(), w.source.Close()); err == nil {
-		err = w.read()
+		err = w.readOutcome()
 	}
 	if err != nil && w.node.process != nil {
 		err = fmt.Errorf("%w\n--- kagami:\n%s", err, w.node.process.Tail(60))
@@ -73,13 +75,13 @@ func runCrash(t *testing.T, s *crashScenario, envs ...[]string) (w *crashRun, er
 	return w, err
 }
 
-func (w *crashRun) steps(all ...crashStep) error {
+func (w *crashRun) runSteps(all ...crashStep) error {
 	for _, s := range all {
 		if err := s.do(); err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
 		if w.audit {
-			if err := w.auditAgrees(); err != nil {
+			if err := w.checkAudit(); err != nil {
 				return fmt.Errorf("after %s: %w", s.name, err)
 			}
 		}
@@ -92,8 +94,9 @@ type crashStep struct {
 	do   func() error
 }
 
-// snapshot records a description for comparison with the baseline and passes err through.
-func (w *crashRun) snapshot(name string, p client.DescribedPartition, err error) error {
+// recordSnapshot saves the partition's description for comparison with the crash-free run. It
+// returns err unchanged.
+func (w *crashRun) recordSnapshot(name string, p client.DescribedPartition, err error) error {
 	w.outcome.Snapshots = append(w.outcome.Snapshots, crashSnapshot{name, p})
 	return err
 }
@@ -110,11 +113,12 @@ func (w *crashRun) sourceEnd() (end int64) {
 
 // awaitCopied waits until the node has caught up with the source.
 func (w *crashRun) awaitCopied() (client.DescribedPartition, error) {
-	return w.awaitEnd(w.sourceEnd())
+	return w.awaitEndOffset(w.sourceEnd())
 }
 
-// awaitTruncated waits until the node has caught up and reports the given truncated record
-// count and gap end (-1 for no gap). These can be reported after the records arrive.
+// awaitTruncated waits until the node has caught up and reports the given number of truncated
+// records. gapTo is the expected end of the offset range that was lost to source retention, or -1
+// if there is none. The node may report both values after it has caught up.
 func (w *crashRun) awaitTruncated(records, gapTo int64) (client.DescribedPartition, error) {
 	if p, err := w.awaitCopied(); err != nil {
 		return p, err
@@ -127,12 +131,12 @@ func (w *crashRun) awaitTruncated(records, gapTo int64) (client.DescribedPartiti
 	})
 }
 
-// mirror starts mirroring four source records and waits for them.
-func (w *crashRun) mirror() error {
+// mirrorInitialRecords starts mirroring four source records and waits for them.
+func (w *crashRun) mirrorInitialRecords() error {
 	w.updateSource(func(p *stub.Partition) { p.Fill(4) })
 	err := w.createMirror(w.source.Address())
 	if err == nil {
-		err = w.start()
+		err = w.forceStart()
 	}
 	if err == nil {
 		_, err = w.awaitCopied()
@@ -140,8 +144,9 @@ func (w *crashRun) mirror() error {
 	return err
 }
 
-// start is forced, because the scenarios discard local writes. The grant must survive a crash.
-func (w *crashRun) start() error { return w.startTopic(w.id, 1, true) }
+// forceStart starts mirroring with --force, because the scenarios discard local writes. The
+// permission to truncate those writes must survive a crash.
+func (w *crashRun) forceStart() error { return w.startTopic(w.id, 1, true) }
 
 // setLastMirrorEpoch makes the source report a last mirror epoch.
 func (w *crashRun) setLastMirrorEpoch(lastMirrorEpoch int32) {
@@ -162,7 +167,7 @@ func (w *crashRun) failover(name string) error {
 // fetched. Two producers write to the node, one starting in the middle of its sequence and one
 // at zero.
 func (w *crashRun) writeAfterStop(name string, p client.DescribedPartition, err error) error {
-	if err := w.snapshot(name, p, err); err != nil {
+	if err := w.recordSnapshot(name, p, err); err != nil {
 		return err
 	}
 	w.mirroredTo = w.sourceEnd()
@@ -170,17 +175,18 @@ func (w *crashRun) writeAfterStop(name string, p client.DescribedPartition, err 
 	if err := errors.Join(w.produce("kept 1", 5, 9), w.produce("kept 2", 5, 10), w.produce("kept other", 6, 0)); err != nil {
 		return err
 	}
-	time.Sleep(lateWait)
-	_, err = w.await("STOPPED")
+	time.Sleep(strayFetchWait)
+	_, err = w.awaitState("STOPPED")
 	return err
 }
 
 // stoppedTail lists the records that a failover and the subsequent writes append.
 var stoppedTail = []string{"MIRROR_PID_RESET", "kept 1", "kept 2", "kept other"}
 
-// followUncleanElections lets the copy follow a source that loses records, without a hold.
-func (w *crashRun) followUncleanElections() error {
-	return w.try("alter topic config", func(ctx context.Context) error {
+// allowUncleanElections configures the mirror topic to truncate automatically when the source
+// loses records, instead of waiting for an operator.
+func (w *crashRun) allowUncleanElections() error {
+	return w.retry("alter topic config", func(ctx context.Context) error {
 		set := []kadm.AlterConfig{{Name: "mirror.support.unclean.leader.election", Value: new("true")}}
 		res, err := kadm.NewClient(w.cl).AlterTopicConfigs(ctx, set, crashTopic)
 		if err != nil {

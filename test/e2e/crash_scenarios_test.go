@@ -14,18 +14,18 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// scenarioLife covers a mirror's full lifecycle: failover, failback with truncation, epoch
+// scenarioLifecycle covers a mirror's full lifecycle: failover, failback with truncation, epoch
 // fencing, failure, pause, failover with open transactions, a failed start, and deletion.
-var scenarioLife = crashScenario{
+var scenarioLifecycle = crashScenario{
 	name:         "life",
 	tail:         append([]string{"ABORT of 5", "ABORT of 6"}, append(stoppedTail, "MIRROR_PID_RESET", "kept last")...),
 	epochRecords: []int{1, 1, 0},
 	epochSlack:   1, // Both the fetcher and the metadata refresh may request an epoch bump.
 	run: func(w *crashRun) error {
-		err := w.steps(
-			crashStep{"mirror", w.mirror},
+		err := w.runSteps(
+			crashStep{"mirror", w.mirrorInitialRecords},
 			crashStep{"pause before a failover", w.pauseTopic},
-			crashStep{"failover out of a pause", func() error { p, err := w.stopTopic(); return w.snapshot("first stop", p, err) }},
+			crashStep{"failover out of a pause", func() error { p, err := w.stopTopic(); return w.recordSnapshot("first stop", p, err) }},
 			crashStep{"first writes", func() error { return errors.Join(w.produce("lost 1", 5, 0), w.produce("lost 2", 5, 1)) }},
 			crashStep{"failback", w.failback},
 			crashStep{"fencing", func() error {
@@ -33,22 +33,22 @@ var scenarioLife = crashScenario{
 				_, err := w.awaitCopied()
 				return err
 			}},
-			crashStep{"failure", w.failure},
-			crashStep{"pause", w.pause},
-			crashStep{"second failover", w.failoverOpen},
-			crashStep{"failover out of a failed start", w.stopUnaligned},
-			crashStep{"audit", w.auditAgrees},
+			crashStep{"failure", w.failAndRecover},
+			crashStep{"pause", w.pauseAndResume},
+			crashStep{"second failover", w.failOverWithOpenTransactions},
+			crashStep{"failover out of a failed start", w.stopAfterFailedEpochLookup},
+			crashStep{"audit", w.checkAudit},
 		)
 		if err == nil {
-			err = w.endMirror()
+			err = w.deleteMirror()
 		}
 		return err
 	},
 }
 
-// scenarioAudit is scenarioLife with an audit after every step.
+// scenarioAudit is scenarioLifecycle with an audit after every step.
 var scenarioAudit = crashScenario{
-	name: "audit after each step", audit: true, tail: scenarioLife.tail, epochRecords: scenarioLife.epochRecords, epochSlack: scenarioLife.epochSlack, run: scenarioLife.run,
+	name: "audit after each step", audit: true, tail: scenarioLifecycle.tail, epochRecords: scenarioLifecycle.epochRecords, epochSlack: scenarioLifecycle.epochSlack, run: scenarioLifecycle.run,
 }
 
 // failback restarts mirroring from a source that reports last mirror epoch 0 and has new
@@ -56,27 +56,27 @@ var scenarioAudit = crashScenario{
 func (w *crashRun) failback() error {
 	w.setLastMirrorEpoch(0)
 	w.updateSource(func(p *stub.Partition) { p.Epoch = 1; p.Fill(2) })
-	if err := w.start(); err != nil {
+	if err := w.forceStart(); err != nil {
 		return err
 	}
 	p, err := w.awaitTruncated(3, -1) // two local records and the MIRROR_PID_RESET
 	if err == nil {
 		err = w.checkReadOnly()
 	}
-	return w.snapshot("failback", p, err)
+	return w.recordSnapshot("failback", p, err)
 }
 
-// failure makes the source partition temporarily leaderless and recovers from the resulting
+// failAndRecover makes the source partition temporarily leaderless and recovers from the resulting
 // failure.
-func (w *crashRun) failure() error {
+func (w *crashRun) failAndRecover() error {
 	const notLeader = 6
 	w.updateSource(func(p *stub.Partition) { p.Leader, p.Code, p.NoHint = -1, notLeader, true; p.Fill(1) })
-	if _, err := w.await("FAILED"); err != nil {
+	if _, err := w.awaitState("FAILED"); err != nil {
 		return err
 	}
 	w.updateSource(func(p *stub.Partition) { p.Leader, p.Code = 0, 0 })
 	// The partition may already have left FAILED through a retry or a restart.
-	err := w.topics("recover", func(ctx context.Context, m string, t []string) (client.TopicResults, error) {
+	err := w.retryTopicRequest("recover", func(ctx context.Context, m string, t []string) (client.TopicResults, error) {
 		res, err := w.adm.RecoverMirrorTopics(ctx, m, t)
 		if errors.Is(res.Err(), messages.ErrInvalidMirrorStates) {
 			return nil, err
@@ -90,7 +90,7 @@ func (w *crashRun) failure() error {
 	return err
 }
 
-func (w *crashRun) pause() error {
+func (w *crashRun) pauseAndResume() error {
 	if err := w.pauseTopic(); err != nil {
 		return err
 	}
@@ -102,8 +102,9 @@ func (w *crashRun) pause() error {
 	return err
 }
 
-// failoverOpen stops with two open transactions.
-func (w *crashRun) failoverOpen() error {
+// failOverWithOpenTransactions mirrors two open transactions, then stops the topic and writes to
+// it.
+func (w *crashRun) failOverWithOpenTransactions() error {
 	w.updateSource(func(p *stub.Partition) {
 		for pid := range int64(2) {
 			p.Put(stub.Build(stub.Spec{
@@ -118,31 +119,32 @@ func (w *crashRun) failoverOpen() error {
 	return w.failover("second stop")
 }
 
-// stopUnaligned stops a partition that failed to look up the last mirror epoch on the source.
-func (w *crashRun) stopUnaligned() error {
+// stopAfterFailedEpochLookup stops a partition that failed to look up the last mirror epoch on the
+// source.
+func (w *crashRun) stopAfterFailedEpochLookup() error {
 	const unknownServerError = -1
 	w.source.Update(func(s *stub.State) { s.Mirrors[0][0].ErrorCode = unknownServerError })
-	if err := w.start(); err != nil {
+	if err := w.forceStart(); err != nil {
 		return err
 	}
-	if _, err := w.await("FAILED"); err != nil {
+	if _, err := w.awaitState("FAILED"); err != nil {
 		return err
 	}
 	p, err := w.stopTopic()
-	return w.snapshot("third stop", p, err)
+	return w.recordSnapshot("third stop", p, err)
 }
 
-// endMirror deletes the mirror and checks that the topic remains writable.
-func (w *crashRun) endMirror() error {
-	err := w.try("delete mirror", func(ctx context.Context) error { return w.adm.DeleteClusterMirror(ctx, crashMirror) }, messages.ErrUnknownMirror)
+// deleteMirror deletes the mirror and checks that the topic remains writable.
+func (w *crashRun) deleteMirror() error {
+	err := w.retry("delete mirror", func(ctx context.Context) error { return w.adm.DeleteClusterMirror(ctx, crashMirror) }, messages.ErrUnknownMirror)
 	if err != nil {
 		return err
 	}
 	if err := w.produce("kept last", 5, 11); err != nil {
 		return err
 	}
-	return w.try("wait for tombstones", func(context.Context) error {
-		_, live, err := mirrorStates(w.node.DataDir())
+	return w.retry("wait for tombstones", func(context.Context) error {
+		_, live, err := readMirrorStates(w.node.DataDir())
 		if err == nil && live > 0 {
 			err = fmt.Errorf("%d keys of the mirror are left", live)
 		}
@@ -150,13 +152,13 @@ func (w *crashRun) endMirror() error {
 	})
 }
 
-// scenarioFencing stops while the leader epoch is being raised.
+// scenarioFencing stops the topic in EPOCH_FENCING, while its leader epoch is being bumped.
 var scenarioFencing = crashScenario{
-	name: "stop out of EPOCH_FENCING", hold: "partition.RaiseEpoch.begun,mirror.bump.before",
-	tail: stoppedTail, epochRecords: []int{1}, through: []string{"MIRRORING", "EPOCH_FENCING", "STOPPING", "LME 0", "STOPPED"},
+	name: "stop out of EPOCH_FENCING", blockAt: "partition.RaiseEpoch.begun,mirror.bump.before",
+	tail: stoppedTail, epochRecords: []int{1}, stateSequence: []string{"MIRRORING", "EPOCH_FENCING", "STOPPING", "LME 0", "STOPPED"},
 	epochSlack: 30, // The metadata refresh may or may not adopt the source's epoch before the stop.
 	run: func(w *crashRun) error {
-		if err := w.mirror(); err != nil {
+		if err := w.mirrorInitialRecords(); err != nil {
 			return err
 		}
 		begin := func() error {
@@ -167,10 +169,11 @@ var scenarioFencing = crashScenario{
 			})
 			return nil
 		}
-		err := w.hold(begin, func() error {
-			// If the node crashed just before storing EPOCH_FENCING, its blocked first refresh
-			// leads to FAILED. The final outcome is the same.
-			if _, err := w.await("EPOCH_FENCING", "FAILED"); err != nil {
+		err := w.whileBlocked(begin, func() error {
+			// If the node crashed just before storing EPOCH_FENCING, the first metadata refresh
+			// after the restart is blocked and the partition becomes FAILED instead. The final
+			// outcome is the same.
+			if _, err := w.awaitState("EPOCH_FENCING", "FAILED"); err != nil {
 				return err
 			}
 			return w.requestStopAndConfirm()
@@ -178,26 +181,27 @@ var scenarioFencing = crashScenario{
 		if err != nil {
 			return err
 		}
-		p, err := w.await("STOPPED")
-		if err = w.snapshot("stop", p, err); err != nil {
+		p, err := w.awaitState("STOPPED")
+		if err = w.recordSnapshot("stop", p, err); err != nil {
 			return err
 		}
 		err = errors.Join(w.produce("kept 1", 5, 9), w.produce("kept 2", 5, 10), w.produce("kept other", 6, 0))
-		time.Sleep(lateWait)
-		return errors.Join(err, w.auditAgrees())
+		time.Sleep(strayFetchWait)
+		return errors.Join(err, w.checkAudit())
 	},
 }
 
-// scenarioPausing stops while the fetcher is being removed.
+// scenarioPausing stops the topic in PAUSING, while its partition is being removed from the
+// fetcher.
 var scenarioPausing = crashScenario{
-	name: "stop out of PAUSING", hold: "partition.Unfetch.begun",
-	tail: stoppedTail, epochRecords: []int{1}, through: []string{"MIRRORING", "PAUSING", "STOPPING", "LME 0", "STOPPED"},
+	name: "stop out of PAUSING", blockAt: "partition.Unfetch.begun",
+	tail: stoppedTail, epochRecords: []int{1}, stateSequence: []string{"MIRRORING", "PAUSING", "STOPPING", "LME 0", "STOPPED"},
 	run: func(w *crashRun) error {
-		if err := w.mirror(); err != nil {
+		if err := w.mirrorInitialRecords(); err != nil {
 			return err
 		}
-		err := w.hold(w.requestPause, func() error {
-			if _, err := w.await("PAUSING"); err != nil {
+		err := w.whileBlocked(w.requestPause, func() error {
+			if _, err := w.awaitState("PAUSING"); err != nil {
 				return err
 			}
 			return w.requestStopAndConfirm()
@@ -205,19 +209,20 @@ var scenarioPausing = crashScenario{
 		if err != nil {
 			return err
 		}
-		p, err := w.await("STOPPED")
-		return errors.Join(w.writeAfterStop("stop", p, err), w.auditAgrees())
+		p, err := w.awaitState("STOPPED")
+		return errors.Join(w.writeAfterStop("stop", p, err), w.checkAudit())
 	},
 }
 
-// stopInTruncation fails over, then calls stop to start a failback and stop it in
-// LOG_TRUNCATION. The previous last mirror epoch must be kept.
-func stopInTruncation(w *crashRun, stop func() error) error {
-	if err := w.mirror(); err != nil {
+// stopInTruncation fails the topic over and then calls startAndStop, which must restart mirroring
+// and stop the topic while it is in LOG_TRUNCATION. The partition must keep the last mirror epoch
+// of the first stop.
+func stopInTruncation(w *crashRun, startAndStop func() error) error {
+	if err := w.mirrorInitialRecords(); err != nil {
 		return err
 	}
 	p, err := w.stopTopic()
-	if err = w.snapshot("first stop", p, err); err != nil {
+	if err = w.recordSnapshot("first stop", p, err); err != nil {
 		return err
 	}
 	if err := errors.Join(w.produce("ours 1", 5, 0), w.produce("ours 2", 5, 1)); err != nil {
@@ -226,33 +231,33 @@ func stopInTruncation(w *crashRun, stop func() error) error {
 	w.setLastMirrorEpoch(0)
 	w.mirroredTo = w.sourceEnd()
 	w.updateSource(func(p *stub.Partition) { p.Epoch = 1; p.Fill(2) })
-	if err := stop(); err != nil {
+	if err := startAndStop(); err != nil {
 		return err
 	}
-	p, err = w.await("STOPPED")
-	if err = w.snapshot("stop out of LOG_TRUNCATION", p, err); err != nil {
+	p, err = w.awaitState("STOPPED")
+	if err = w.recordSnapshot("stop out of LOG_TRUNCATION", p, err); err != nil {
 		return err
 	}
 	err = errors.Join(w.produce("kept 1", 5, 9), w.produce("kept 2", 5, 10), w.produce("kept other", 6, 0))
-	time.Sleep(lateWait)
-	return errors.Join(err, w.auditAgrees())
+	time.Sleep(strayFetchWait)
+	return errors.Join(err, w.checkAudit())
 }
 
-// scenarioEpochLookup stops while the last mirror epoch lookup on the source hangs.
+// scenarioEpochLookup stops the topic while its request for the source's last mirror epoch hangs.
 var scenarioEpochLookup = crashScenario{
 	name:         "stop out of LOG_TRUNCATION",
 	tail:         append([]string{"MIRROR_PID_RESET", "ours 1", "ours 2"}, stoppedTail...),
-	epochRecords: []int{1, 0}, through: []string{"STOPPED", "LOG_TRUNCATION", "STOPPING", "STOPPED"},
+	epochRecords: []int{1, 0}, stateSequence: []string{"STOPPED", "LOG_TRUNCATION", "STOPPING", "STOPPED"},
 	run: func(w *crashRun) error {
 		return stopInTruncation(w, func() error {
 			w.source.Intercept(wire.KeyDescribeClusterMirrors, func(*stub.Request) stub.Reply {
-				states, _, _ := mirrorStates(w.node.DataDir()) // Validating the start sends the same request, which must not hang.
+				states, _, _ := readMirrorStates(w.node.DataDir()) // The node also sends this request to validate the start, so hang only in LOG_TRUNCATION.
 				return stub.Reply{Hang: len(states) > 0 && states[len(states)-1] == "LOG_TRUNCATION"}
 			})
-			if err := w.start(); err != nil {
+			if err := w.forceStart(); err != nil {
 				return err
 			}
-			if _, err := w.await("LOG_TRUNCATION"); err != nil {
+			if _, err := w.awaitState("LOG_TRUNCATION"); err != nil {
 				return err
 			}
 			return w.requestStop()
@@ -260,12 +265,13 @@ var scenarioEpochLookup = crashScenario{
 	},
 }
 
-// scenarioMidTruncation stops after a truncation is checkpointed but before it is applied.
+// scenarioMidTruncation stops the topic after a log truncation is checkpointed but before it is
+// applied.
 var scenarioMidTruncation = crashScenario{
-	name: "stop during a truncation", hold: "journal.data.Truncate.checkpointed", holdAgain: "partition.Align.after",
-	tail: stoppedTail, epochRecords: []int{1, 0}, through: []string{"STOPPED", "LOG_TRUNCATION", "STOPPING", "STOPPED"},
+	name: "stop during a truncation", blockAt: "journal.data.Truncate.checkpointed", blockAtAfterRestart: "partition.Align.after",
+	tail: stoppedTail, epochRecords: []int{1, 0}, stateSequence: []string{"STOPPED", "LOG_TRUNCATION", "STOPPING", "STOPPED"},
 	run: func(w *crashRun) error {
-		return stopInTruncation(w, func() error { return w.hold(w.start, w.requestStopAndConfirm) })
+		return stopInTruncation(w, func() error { return w.whileBlocked(w.forceStart, w.requestStopAndConfirm) })
 	},
 }
 
@@ -274,17 +280,17 @@ var scenarioMidTruncation = crashScenario{
 var scenarioTruncations = crashScenario{
 	name: "truncations while mirroring", tail: stoppedTail, epochRecords: []int{1},
 	run: func(w *crashRun) error {
-		return w.steps(
-			crashStep{"mirror", w.mirror},
-			crashStep{"follow unclean elections", w.followUncleanElections},
+		return w.runSteps(
+			crashStep{"mirror", w.mirrorInitialRecords},
+			crashStep{"follow unclean elections", w.allowUncleanElections},
 			crashStep{"divergence", func() error {
 				w.updateSource(func(p *stub.Partition) { p.Truncate(2); p.Epoch = 1; p.Fill(4) })
 				p, err := w.awaitTruncated(2, -1)
-				return w.snapshot("divergence", p, err)
+				return w.recordSnapshot("divergence", p, err)
 			}},
 			crashStep{"trim", func() error {
 				w.updateSource(func(p *stub.Partition) { p.Trim(3) })
-				return w.logStart(3)
+				return w.awaitLogStart(3)
 			}},
 			crashStep{"pause", w.pauseTopic},
 			crashStep{"retention", func() error {
@@ -294,12 +300,12 @@ var scenarioTruncations = crashScenario{
 				}
 				p, err := w.awaitTruncated(2, w.sourceEnd()-2)
 				if err == nil {
-					err = w.logStart(w.sourceEnd() - 2)
+					err = w.awaitLogStart(w.sourceEnd() - 2)
 				}
-				return w.snapshot("retention", p, err)
+				return w.recordSnapshot("retention", p, err)
 			}},
 			crashStep{"failover", func() error { return w.failover("stop") }},
-			crashStep{"audit", w.auditAgrees},
+			crashStep{"audit", w.checkAudit},
 		)
 	},
 }
@@ -309,23 +315,23 @@ var scenarioTruncations = crashScenario{
 var scenarioOtherCluster = crashScenario{
 	name: "another source cluster", tail: stoppedTail, epochRecords: []int{1},
 	run: func(w *crashRun) error {
-		return w.steps(
-			crashStep{"mirror", w.mirror},
+		return w.runSteps(
+			crashStep{"mirror", w.mirrorInitialRecords},
 			crashStep{"wrong cluster while MIRRORING", w.switchClusterID},
 			crashStep{"back", func() error {
 				p, err := w.awaitCopied()
-				return w.snapshot("mirroring again", p, err)
+				return w.recordSnapshot("mirroring again", p, err)
 			}},
 			crashStep{"pause", w.pauseTopic},
 			crashStep{"wrong cluster while PAUSED", w.switchClusterID},
 			crashStep{"back", func() error {
-				p, err := w.await("PAUSED")
-				return w.snapshot("paused again", p, err)
+				p, err := w.awaitState("PAUSED")
+				return w.recordSnapshot("paused again", p, err)
 			}},
 			crashStep{"resume", w.resumeTopic},
 			crashStep{"copy", func() error { _, err := w.awaitCopied(); return err }},
 			crashStep{"failover", func() error { return w.failover("stop") }},
-			crashStep{"audit", w.auditAgrees},
+			crashStep{"audit", w.checkAudit},
 		)
 	},
 }
@@ -334,14 +340,14 @@ var scenarioOtherCluster = crashScenario{
 // fetches nothing. It then restores the id and appends a record.
 func (w *crashRun) switchClusterID() error {
 	w.source.Update(func(s *stub.State) { s.ClusterID = "another" })
-	was, err := w.await("FAILED")
+	was, err := w.awaitState("FAILED")
 	if err != nil {
 		return err
 	}
 	end := w.sourceEnd()
 	w.updateSource(func(p *stub.Partition) { p.Fill(2) })
-	time.Sleep(lateWait)
-	now, err := w.await("FAILED")
+	time.Sleep(strayFetchWait)
+	now, err := w.awaitState("FAILED")
 	if err == nil && now.DestinationOffset != was.DestinationOffset {
 		err = fmt.Errorf("%d records were fetched from another cluster", now.DestinationOffset-was.DestinationOffset)
 	}
@@ -380,10 +386,10 @@ var scenarioFiles = crashScenario{
 				return nil
 			}
 		}
-		return w.steps(
-			crashStep{"mirror", w.mirror},
+		return w.runSteps(
+			crashStep{"mirror", w.mirrorInitialRecords},
 			crashStep{"more", fill(8)},
-			crashStep{"first stop", func() error { p, err := w.stopTopic(); return w.snapshot("first stop", p, err) }},
+			crashStep{"first stop", func() error { p, err := w.stopTopic(); return w.recordSnapshot("first stop", p, err) }},
 			crashStep{"writes", func() (err error) {
 				for i := range int32(2) {
 					err = errors.Join(err, w.produce(fmt.Sprintf("lost %d", i), 5, i))
@@ -392,18 +398,18 @@ var scenarioFiles = crashScenario{
 			}},
 			crashStep{"failback", w.failback},
 			crashStep{"more", fill(4)},
-			crashStep{"follow unclean elections", w.followUncleanElections},
+			crashStep{"follow unclean elections", w.allowUncleanElections},
 			crashStep{"divergence", func() error {
 				w.updateSource(func(p *stub.Partition) { p.Truncate(6); p.Epoch = 2; p.Fill(16) })
 				p, err := w.awaitTruncated(3+12, -1)
-				return w.snapshot("divergence", p, err)
+				return w.recordSnapshot("divergence", p, err)
 			}},
 			crashStep{"trim", func() error {
 				w.updateSource(func(p *stub.Partition) { p.Trim(8) })
-				return w.logStart(8)
+				return w.awaitLogStart(8)
 			}},
 			crashStep{"failover", func() error { return w.failover("stop") }},
-			crashStep{"audit", w.auditAgrees},
+			crashStep{"audit", w.checkAudit},
 		)
 	},
 }

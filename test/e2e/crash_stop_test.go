@@ -23,7 +23,7 @@ import (
 // is set.
 func sampleCases(points []string, sample int) (cases []crashCase) {
 	if os.Getenv("KAGAMI_CRASHPOINTS") == "" {
-		points = spread(points, sample)
+		points = sampleEvenly(points, sample)
 	}
 	for _, p := range points {
 		cases = append(cases, crashCase{point: p})
@@ -33,33 +33,33 @@ func sampleCases(points []string, sample int) (cases []crashCase) {
 
 // A stop that is interrupted after any step completes after the restart and writes the original
 // last mirror epoch once.
-func TestCrashAfterEachStopStep(t *testing.T) {
-	base, points := baseline(t, &scenarioLife)
+func TestStopCompletesAfterCrashAtEachStep(t *testing.T) {
+	base, points := runBaseline(t, &scenarioLifecycle)
 	after := slices.DeleteFunc(stopPoints(points), func(p string) bool {
 		step := strings.HasPrefix(p, "partition.RunStep(") || strings.HasPrefix(p, "partition.PersistWrite(")
-		return !step || !strings.HasSuffix(nameOf(p), ".after")
+		return !step || !strings.HasSuffix(faultPointName(p), ".after")
 	})
 	require.GreaterOrEqual(t, len(after), 3*5, "expected three stops with five steps each")
-	tryAll(t, &scenarioLife, base, sampleCases(after, 6))
+	checkCrashCases(t, &scenarioLifecycle, base, sampleCases(after, 6))
 }
 
 // A stop from LOG_TRUNCATION keeps the previous last mirror epoch, even if the node crashes.
-func TestCrashWhileStoppingFromTruncation(t *testing.T) {
+func TestStopDuringTruncationKeepsEpochAcrossCrash(t *testing.T) {
 	for _, s := range []crashScenario{scenarioEpochLookup, scenarioMidTruncation} {
 		t.Run(s.name, func(t *testing.T) {
-			base, points := baseline(t, &s)
+			base, points := runBaseline(t, &s)
 			require.Equal(t, base.Snapshots[0].LastMirrorEpoch, base.Snapshots[1].LastMirrorEpoch)
 			stop := stopPoints(points)
 			second := slices.IndexFunc(stop, func(p string) bool { return strings.HasPrefix(p, "partition.PersistWrite(STOPPING).before:2") })
 			require.Positive(t, second)
-			tryAll(t, &s, base, sampleCases(stop[second:], 6))
+			checkCrashCases(t, &s, base, sampleCases(stop[second:], 6))
 		})
 	}
 }
 
 // Two partitions are stopped for the second time, and the node is killed after storing the last
 // mirror epoch of only one. Epochs from the two stops must never be mixed.
-func TestCrashBetweenLastMirrorEpochWrites(t *testing.T) {
+func TestCrashDoesNotMixLastMirrorEpochsOfTwoStops(t *testing.T) {
 	ctx, cancel := crashContext(t)
 	defer cancel()
 	source, err := stub.Start(stub.Options{ClusterID: "the-source"})
@@ -80,12 +80,13 @@ func TestCrashBetweenLastMirrorEpochWrites(t *testing.T) {
 			map[messages.TopicPartition]int32{{Topic: crashTopic}: 1, {Topic: crashTopic, Partition: 1}: 1}))
 	})
 	fill(1)
-	// The first stop writes two epochs, so the fourth write is the last one of the second stop.
-	n, err := newCrashNode(ctx, crashNodeOptions{dir: t.TempDir(), hold: "partition.PersistWrite(LME).before:4"})
+	// Each stop writes one last mirror epoch per partition. Blocking the fourth write therefore
+	// interrupts the second stop between its two partitions.
+	n, err := newCrashNode(ctx, crashNodeOptions{dir: t.TempDir(), blockAt: "partition.PersistWrite(LME).before:4"})
 	require.NoError(t, err)
 	both := func(what string, ok func(p client.DescribedPartition) bool) {
 		t.Helper()
-		require.NoError(t, n.try(what, func(ctx context.Context) error {
+		require.NoError(t, n.retry(what, func(ctx context.Context) error {
 			ps, err := Partitions(ctx, n.adm, crashMirror)
 			if err == nil && (len(ps) != 2 || !ok(ps[0]) || !ok(ps[1])) {
 				err = fmt.Errorf("partitions are %+v", ps)
@@ -112,13 +113,13 @@ func TestCrashBetweenLastMirrorEpochWrites(t *testing.T) {
 	both("second copy", copied(6))
 
 	lastMirrorEpochs := func() (found []string) {
-		states, _, err := mirrorStates(n.node.DataDir())
+		states, _, err := readMirrorStates(n.node.DataDir())
 		require.NoError(t, err)
 		return slices.DeleteFunc(states, func(s string) bool { return !strings.HasPrefix(s, "LME") })
 	}
 	before := len(lastMirrorEpochs())
-	require.NoError(t, n.hold(n.requestStop, func() error {
-		err := n.try("the first epoch record of the second stop", func(context.Context) error {
+	require.NoError(t, n.whileBlocked(n.requestStop, func() error {
+		err := n.retry("the first epoch record of the second stop", func(context.Context) error {
 			if got := lastMirrorEpochs(); len(got) == before {
 				return fmt.Errorf("last mirror epochs are %v", got)
 			}
@@ -131,17 +132,16 @@ func TestCrashBetweenLastMirrorEpochWrites(t *testing.T) {
 	require.Len(t, got, 2, "the second stop must write each epoch once: %v", got)
 	require.NotContains(t, got[0], " 1", "a stale epoch must not be stored with the new one")
 	require.Equal(t, "LME 7 7", got[1])
-	require.NoError(t, n.auditAgrees())
+	require.NoError(t, n.checkAudit())
 	require.NoError(t, n.close())
 	require.Equal(t, 1, n.crashes)
 	require.NoError(t, source.Close())
 }
 
-// The node crashes a second time while it recovers from the first crash.
-func TestCrashInRecovery(t *testing.T) {
+func TestNodeSurvivesSecondCrashDuringRecovery(t *testing.T) {
 	const reached = 40 // how many initial fault points count as recovery
 	s := &scenarioFiles
-	base, points := baseline(t, s)
+	base, points := runBaseline(t, s)
 	firsts, seconds := 2, 5
 	which := os.Getenv("KAGAMI_CRASHPOINTS")
 	if which != "" {
@@ -149,22 +149,22 @@ func TestCrashInRecovery(t *testing.T) {
 	}
 	points = slices.DeleteFunc(points, func(p string) bool { return !strings.HasPrefix(p, "file.") && !strings.HasPrefix(p, "journal.") })
 	var cases []crashCase
-	for _, first := range spread(points, firsts) {
+	for _, first := range sampleEvenly(points, firsts) {
 		list := filepath.Join(t.TempDir(), "points")
-		w, err := runCrash(t, s, []string{"KAGAMI_FAULT_POINT=" + first}, []string{"KAGAMI_FAULT_LIST=" + list})
+		w, err := runScenario(t, s, []string{"KAGAMI_FAULT_POINT=" + first}, []string{"KAGAMI_FAULT_LIST=" + list})
 		require.NoError(t, err)
-		require.NoError(t, w.verify(s, base))
+		require.NoError(t, w.compareWithBaseline(s, base))
 		b, err := os.ReadFile(list)
 		if errors.Is(err, os.ErrNotExist) {
 			continue // This run did not reach the first fault point.
 		}
 		require.NoError(t, err)
 		then := strings.Fields(string(b))
-		for _, p := range spread(then[:min(reached, len(then))], seconds) {
-			if wanted(first, which) {
+		for _, p := range sampleEvenly(then[:min(reached, len(then))], seconds) {
+			if isPointSelected(first, which) {
 				cases = append(cases, crashCase{point: first, then: p})
 			}
 		}
 	}
-	tryAll(t, s, base, cases)
+	checkCrashCases(t, s, base, cases)
 }

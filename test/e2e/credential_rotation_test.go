@@ -41,8 +41,8 @@ const (
 	livePartitions       = 3
 )
 
-// change replaces all configs of mirror "live" in one request.
-func (w *rotationFixture) change(configs map[string]string) {
+// replaceMirrorConfigs replaces all configs of mirror "live" in one request.
+func (w *rotationFixture) replaceMirrorConfigs(configs map[string]string) {
 	w.t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(w.nodes.Bootstrap(), ",")...), client.MaxVersions())
 	require.NoError(w.t, err)
@@ -122,21 +122,23 @@ func (w *rotationFixture) awaitAuthFailure(want string) {
 		require.Empty(w.t, p.ErrorText)
 	}
 	for _, args := range [][]string{{"--describe", "--mirror", "live"}, {"--describe", "--mirror", "live", "--failed"}, {"--describe", "--json"}} {
-		w.noSecret(w.run(args...))
+		w.requireNoSecret(w.runMirrorsTool(args...))
 	}
 }
 
-func (w *rotationFixture) noSecret(text string) {
+func (w *rotationFixture) requireNoSecret(text string) {
 	w.t.Helper()
-	// Include the preceding character, because a port or a duration can contain the same digits.
+	// The test's secrets end in these digits. Match the preceding character too, because a port or
+	// a duration can contain the same digits.
 	for _, secret := range []string{"-4711", ">4711", "-0815"} {
 		require.NotContains(w.t, text, secret)
 	}
 }
 
-// faultyEndpoint proxies an OAuth token endpoint. Storing an expected error text in the
-// returned value injects the matching fault.
-func faultyEndpoint(t *testing.T, target string) (string, *atomic.Value) {
+// startFaultyTokenEndpoint starts a proxy for an OAuth token endpoint and returns its URL and a
+// fault selector. To inject a fault, store the error text that the mirror should report, such as
+// "HTTP status 500", in the selector.
+func startFaultyTokenEndpoint(t *testing.T, target string) (string, *atomic.Value) {
 	t.Helper()
 	mode := new(atomic.Value)
 	mode.Store("")
@@ -204,8 +206,8 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 		Env:        func(string) []string { return []string{"KRB5_CONFIG=" + source.kdc.Config} },
 	})
 	w := &rotationFixture{fixture: newClusterFixtureFor(t, source.Cluster, nodes), secured: source}
-	source.allow(w.ctx, t)
-	endpoint, mode := faultyEndpoint(t, source.valid["OAUTH"]["sasl.oauthbearer.token.endpoint.url"])
+	source.createMirrorUser(w.ctx, t)
+	endpoint, mode := startFaultyTokenEndpoint(t, source.valid["OAUTH"]["sasl.oauthbearer.token.endpoint.url"])
 	source.valid["OAUTH"]["sasl.oauthbearer.token.endpoint.url"] = endpoint
 	right := func(name string) map[string]string { return source.valid[name] }
 	wrong := func(name string) map[string]string {
@@ -229,17 +231,17 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 	require.NoError(t, err)
 	w.awaitProgress("PLAIN")
 
-	w.change(right("SCRAM"))
+	w.replaceMirrorConfigs(right("SCRAM"))
 	w.awaitProgress("SCRAM")
-	w.change(wrong("SCRAM"))
+	w.replaceMirrorConfigs(wrong("SCRAM"))
 	w.awaitAuthFailure("SASL_AUTHENTICATION_FAILED")
-	w.change(right("MTLS"))
+	w.replaceMirrorConfigs(right("MTLS"))
 	w.awaitProgress("mTLS")
 	if long {
-		w.change(wrong("MTLS"))
+		w.replaceMirrorConfigs(wrong("MTLS"))
 		w.awaitAuthFailure("certificate")
 	}
-	w.change(right("OAUTH"))
+	w.replaceMirrorConfigs(right("OAUTH"))
 	w.awaitProgress("OAUTHBEARER")
 	faults := []string{"HTTP status 500"}
 	if long {
@@ -252,11 +254,11 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 		w.awaitProgress("OAUTHBEARER after " + fault)
 	}
 	if long {
-		w.change(wrong("OAUTH"))
+		w.replaceMirrorConfigs(wrong("OAUTH"))
 		w.awaitAuthFailure("HTTP status 401")
 	}
 
-	w.change(right("GSSAPI"))
+	w.replaceMirrorConfigs(right("GSSAPI"))
 	w.awaitProgress("GSSAPI")
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
@@ -285,7 +287,7 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 	for _, row := range deaths {
 		id := w.nodeWithRole(row.role, "live", liveTopic)
 		require.NoError(t, nodes.Node(id).Kill9())
-		w.change(right(row.login))
+		w.replaceMirrorConfigs(right(row.login))
 		w.awaitLeadersAmong(nodes.Others(id), liveTopic, calmTopic)
 		w.awaitProgress(row.login + " while the " + row.role + "'s node died")
 		require.NoError(t, nodes.Start(w.ctx, id))
@@ -296,13 +298,13 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 	w.awaitEqual(liveTopic, calmTopic)
 	w.awaitStateAndLag("live", "MIRRORING", 0, liveTopic)
 	w.awaitStateAndLag("calm", "MIRRORING", 0, calmTopic)
-	require.NoError(t, kafka.Poll(w.ctx, func() error { return sameACLs(w.ctx, w.a, w.b) }))
+	require.NoError(t, kafka.Poll(w.ctx, func() error { return compareACLs(w.ctx, w.a, w.b) }))
 	for _, id := range nodes.IDs() {
-		w.noSecret(nodes.Node(id).Process().Log())
+		w.requireNoSecret(nodes.Node(id).Process().Log())
 		for _, path := range []string{"/metrics", "/api/mirrors", "/api/partitions?" + url.Values{"mirror": {"live"}}.Encode(), "/api/actors"} {
 			body, err := nodes.Node(id).Get(w.ctx, path)
 			require.NoError(t, err)
-			w.noSecret(string(body))
+			w.requireNoSecret(string(body))
 		}
 	}
 }

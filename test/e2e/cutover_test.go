@@ -44,7 +44,7 @@ func (g *migratingGroup) consume(ctx context.Context, bootstrap string) {
 	for n := 0; ctx.Err() == nil; n++ {
 		records := cl.PollRecords(ctx, 200).Records()
 		for _, r := range records {
-			g.note(r)
+			g.markConsumed(r)
 		}
 		if n%3 == 2 || len(records) == 0 || cl.CommitRecords(ctx, records...) != nil {
 			continue
@@ -55,7 +55,7 @@ func (g *migratingGroup) consume(ctx context.Context, bootstrap string) {
 	}
 }
 
-func (g *migratingGroup) note(r *kgo.Record) {
+func (g *migratingGroup) markConsumed(r *kgo.Record) {
 	g.read[r.Partition] = max(g.read[r.Partition], r.Offset+1)
 	if g.seen[r.Partition] == nil {
 		g.seen[r.Partition] = map[int64]bool{}
@@ -63,9 +63,10 @@ func (g *migratingGroup) note(r *kgo.Record) {
 	g.seen[r.Partition][r.Offset] = true
 }
 
-// resume consumes from the destination up to ends. It returns the first offset consumed from
-// each partition and the number of duplicates.
-func (g *migratingGroup) resume(ctx context.Context, bootstrap string, ends map[int32]int64) (first map[int32]int64, repeated int, err error) {
+// resumeOnDestination consumes from the destination up to the given end offsets. It returns the
+// first offset consumed from each partition and the number of records that the group had already
+// consumed.
+func (g *migratingGroup) resumeOnDestination(ctx context.Context, bootstrap string, ends map[int32]int64) (first map[int32]int64, repeated int, err error) {
 	cl, err := kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.KeepControlRecords(),
@@ -100,7 +101,7 @@ func (g *migratingGroup) resume(ctx context.Context, bootstrap string, ends map[
 			if g.seen[r.Partition][r.Offset] {
 				repeated++
 			}
-			g.note(r)
+			g.markConsumed(r)
 		})
 	}
 	return first, repeated, nil
@@ -112,7 +113,7 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
 	source := kafka.Start(t, kafka.Options{})
-	w := newFixtureFor(t, source, NodeOptions{Properties: quickGroups(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
+	w := newFixtureFor(t, source, NodeOptions{Properties: fastRebalanceProperties(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
 	w.createTopic("cutover", 4, 1)
 	w.createMirror("m")
 	w.start("m", "cutover")
@@ -133,7 +134,7 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 	// Wait until every group's offsets have been synced at least once.
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
 		for _, g := range all {
-			got, err := committedOn(w.ctx, w.b, g.name)
+			got, err := fetchCommittedOffsets(w.ctx, w.b, g.name)
 			if err != nil || len(got) == 0 {
 				return fmt.Errorf("group %s has no offsets on B: %w", g.name, errors.Join(err, errNothingYet))
 			}
@@ -164,7 +165,7 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 	total, most := 0, 0
 	for _, g := range all {
 		require.NoError(t, g.err)
-		first, repeated, err := g.resume(w.ctx, w.node.Bootstrap(), ends)
+		first, repeated, err := g.resumeOnDestination(w.ctx, w.node.Bootstrap(), ends)
 		require.NoError(t, err)
 		for p, end := range ends {
 			if c, ok := g.committed[p]; ok {

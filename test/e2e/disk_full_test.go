@@ -20,9 +20,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// smallDisk mounts a tmpfs of the given size at dir. This needs root, so it skips the test
+// mountSmallDisk mounts a tmpfs of the given size at dir. This needs root, so it skips the test
 // unless KAGAMI_DISK_FULL is set.
-func smallDisk(t *testing.T, dir string, bytes int) string {
+func mountSmallDisk(t *testing.T, dir string, bytes int) string {
 	t.Helper()
 	if os.Getenv("KAGAMI_DISK_FULL") == "" {
 		t.Skip("set KAGAMI_DISK_FULL=1 to fill small disks; mounting them needs root")
@@ -49,9 +49,9 @@ type zeroReader struct{}
 
 func (zeroReader) Read(b []byte) (int, error) { clear(b); return len(b), nil }
 
-// put produces one 4 KiB record without retries.
-func put(ctx context.Context, bootstrap, topic string) error {
-	cl, err := producer(bootstrap, kgo.RecordRetries(0), kgo.RequestRetries(0), kgo.DisableIdempotentWrite())
+// produceWithoutRetry produces one 4 KiB record without retries.
+func produceWithoutRetry(ctx context.Context, bootstrap, topic string) error {
+	cl, err := newProducer(bootstrap, kgo.RecordRetries(0), kgo.RequestRetries(0), kgo.DisableIdempotentWrite())
 	if err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func put(ctx context.Context, bootstrap, topic string) error {
 // available, also for topics created in the meantime.
 func TestProduceRecoversFromFullDisk(t *testing.T) {
 	t.Parallel()
-	dir := smallDisk(t, filepath.Join(t.TempDir(), "disk"), 48<<20)
+	dir := mountSmallDisk(t, filepath.Join(t.TempDir(), "disk"), 48<<20)
 	node := StartNode(t, NodeOptions{Dir: dir})
 	side, err := NewSide("B", node.Bootstrap())
 	require.NoError(t, err)
@@ -73,22 +73,23 @@ func TestProduceRecoversFromFullDisk(t *testing.T) {
 	ctx := t.Context()
 	_, err = side.Admin.CreateTopic(ctx, 1, 1, nil, "full")
 	require.NoError(t, err)
-	require.NoError(t, kafka.Poll(ctx, func() error { return put(ctx, node.Bootstrap(), "full") }))
+	require.NoError(t, kafka.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "full") }))
 	free := fillDisk(t, dir)
-	require.ErrorIs(t, put(ctx, node.Bootstrap(), "full"), kerr.KafkaStorageError)
+	require.ErrorIs(t, produceWithoutRetry(ctx, node.Bootstrap(), "full"), kerr.KafkaStorageError)
 	before, err := side.TopicEnds(ctx, "full")
 	require.NoError(t, err)
-	// The metadata record may still fit, but the partition's files do not.
+	// Creating a topic may succeed if its metadata record still fits on the disk, but writing to
+	// it must fail.
 	_, made := side.Admin.CreateTopic(ctx, 1, 1, nil, "made-meanwhile")
 	if made == nil {
-		require.Error(t, put(ctx, node.Bootstrap(), "made-meanwhile"))
+		require.Error(t, produceWithoutRetry(ctx, node.Bootstrap(), "made-meanwhile"))
 	}
-	require.ErrorIs(t, put(ctx, node.Bootstrap(), "full"), kerr.KafkaStorageError)
+	require.ErrorIs(t, produceWithoutRetry(ctx, node.Bootstrap(), "full"), kerr.KafkaStorageError)
 	free()
 	if made == nil {
-		require.NoError(t, kafka.Poll(ctx, func() error { return put(ctx, node.Bootstrap(), "made-meanwhile") }))
+		require.NoError(t, kafka.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "made-meanwhile") }))
 	}
-	require.NoError(t, kafka.Poll(ctx, func() error { return put(ctx, node.Bootstrap(), "full") }))
+	require.NoError(t, kafka.Poll(ctx, func() error { return produceWithoutRetry(ctx, node.Bootstrap(), "full") }))
 	after, err := side.TopicEnds(ctx, "full")
 	require.NoError(t, err)
 	require.Equal(t, before[0].End+1, after[0].End, "rejected records must not be stored")
@@ -109,11 +110,11 @@ func TestProduceRecoversFromFullDisk(t *testing.T) {
 
 // When the disk of one node fills up, the other two continue. The node catches up automatically
 // once space is available.
-func TestClusterDiskFull(t *testing.T) {
+func TestClusterSurvivesFullDiskOnOneNode(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	const small = 3
-	disk := smallDisk(t, filepath.Join(dir, fmt.Sprintf("node-%d", small)), 96<<20)
+	disk := mountSmallDisk(t, filepath.Join(dir, fmt.Sprintf("node-%d", small)), 96<<20)
 	nodes := StartCluster(t, ClusterOptions{Dir: dir})
 	w := newClusterFixtureFor(t, nil, nodes)
 	_, err := w.b.Admin.CreateTopic(w.ctx, 6, 3, nil, "full")
@@ -126,7 +127,7 @@ func TestClusterDiskFull(t *testing.T) {
 	for n := range 20 {
 		require.NoError(t, Produce(w.ctx, nodes.Bootstrap(), "full", Records{Count: 100, Size: 10_000, From: 100 * (n + 1), Seed: uint64(n)}))
 	}
-	t.Logf("20 times 1 MB took %v", time.Since(began).Round(time.Millisecond))
+	t.Logf("producing 20 MB with one full disk took %v", time.Since(began).Round(time.Millisecond))
 	w.awaitLeaders([]string{"full"}, nodes.Others(small)...)
 	_, err = w.b.Admin.CreateTopic(w.ctx, 1, 3, nil, "made-meanwhile")
 	require.NoError(t, err)

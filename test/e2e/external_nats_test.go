@@ -47,7 +47,7 @@ jetstream { store_dir: "%s", max_file_store: 1TB }
 	return urls
 }
 
-func externalNATS() bool { return os.Getenv("KAGAMI_TXN_NATS") == "external" }
+func usesExternalNATS() bool { return os.Getenv("KAGAMI_TXN_NATS") == "external" }
 
 // startTxnNodes starts three nodes with fault points enabled. With KAGAMI_TXN_NATS=external,
 // they use external NATS servers.
@@ -56,7 +56,7 @@ func startTxnNodes(t *testing.T, props map[string]string) *Cluster {
 	program, err := FaultServer()
 	require.NoError(t, err)
 	opts := ClusterOptions{Program: program, Properties: props}
-	if !externalNATS() {
+	if !usesExternalNATS() {
 		return StartCluster(t, opts)
 	}
 	opts.Alone = true

@@ -12,32 +12,32 @@ import (
 	"kagami/messages"
 )
 
-// Apache Kafka reports no last mirror epoch. A restart keeps the common
-// prefix, and needs --force only if clients wrote to the copy. An unrelated topic of the same
-// name is refused and left untouched.
-func TestOneWayFromKafka(t *testing.T) {
+// Apache Kafka reports no last mirror epoch. Starting a stopped topic again keeps the records that
+// both logs share, and needs --force only if clients wrote to the destination. A start is rejected
+// if the destination has an unrelated topic of the same name.
+func TestRestartedMirrorOfKafkaKeepsCommonPrefix(t *testing.T) {
 	t.Parallel()
 	const line = "the source has no mirror API: mirroring is one-way, failback into it is not available"
 	w := newFixture(t, NodeOptions{})
 	const topic, foreign = "oneway", "oneway-foreign"
 	w.createTopic(topic, 2, 1)
 	w.createTopic(foreign, 1, 1)
-	w.load(topic, Records{Count: 60})
+	w.produceToSource(topic, Records{Count: 60})
 	_, err := w.b.Admin.CreateTopic(w.ctx, 1, 1, nil, foreign)
 	require.NoError(t, err)
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), foreign, Records{Count: 7}))
 	w.createMirror("m")
 	w.start("m", topic)
 	w.awaitEqual(topic)
-	w.run("--stop", "--mirror", "m", "--topics", topic, "--wait")
-	w.load(topic, Records{Count: 10, From: 500})
+	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", topic, "--wait")
+	w.produceToSource(topic, Records{Count: 10, From: 500})
 	w.start("m", topic)
 	w.awaitEqual(topic)
 	shared, err := w.b.TopicEnds(w.ctx, topic)
 	require.NoError(t, err)
 	w.stop("m", topic)
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 20, From: 1000}))
-	w.load(topic, Records{Count: 30, From: 60})
+	w.produceToSource(topic, Records{Count: 30, From: 60})
 	had, err := w.b.TopicEnds(w.ctx, topic)
 	require.NoError(t, err)
 
@@ -45,7 +45,7 @@ func TestOneWayFromKafka(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1, refused.Code)
 	require.Contains(t, refused.Stderr, "would remove 20 record(s)")
-	w.run("--start", "--mirror", "m", "--topics", topic, "--force", "--wait")
+	w.runMirrorsTool("--start", "--mirror", "m", "--topics", topic, "--force", "--wait")
 	w.awaitEqual(topic)
 	ps, err := Partitions(w.ctx, w.adm, "m")
 	require.NoError(t, err)
@@ -65,6 +65,6 @@ func TestOneWayFromKafka(t *testing.T) {
 	require.NoError(t, err)
 	require.ErrorContains(t, res.Err(), foreign)
 	require.ErrorContains(t, res.Err(), "delete the topic here and start again")
-	require.Equal(t, int64(7), w.end(w.b, foreign, 0))
+	require.Equal(t, int64(7), w.endOffset(w.b, foreign, 0))
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), foreign, Records{Count: 1}), "it stays an ordinary topic")
 }

@@ -39,7 +39,7 @@ type cluster struct {
 // truncation describes the data that a truncation removed.
 type truncation struct{ Records, Bytes, From, To int64 }
 
-// failback is the state of TestFailbackRounds.
+// failback is the state of TestRepeatedFailbacksConvergeAndReportTruncations.
 type failback struct {
 	t       *testing.T
 	ctx     context.Context
@@ -52,43 +52,43 @@ type failback struct {
 // Two clusters repeatedly fail over to each other and accept conflicting writes each time. After
 // every failback their logs must be identical, and describe and audit must report exactly what was
 // truncated. The initial data includes open transactions from a stub source.
-func TestFailbackRounds(t *testing.T) {
+func TestRepeatedFailbacksConvergeAndReportTruncations(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	f := &failback{t: t, ctx: ctx, created: map[*cluster]bool{}}
-	source, dest := f.start("A"), f.start("B")
-	f.takeOver(source)
-	f.keep(f.write(source, 30))
-	f.mirror(source, dest)
+	source, dest := f.startCluster("A"), f.startCluster("B")
+	f.seedTopic(source)
+	f.expectKept(f.write(source, 30))
+	f.startMirroring(source, dest)
 	for round := range rounds {
-		f.keep(f.write(source, 30))
-		f.caughtUp(source, dest)
-		common := f.ends(source)
+		f.expectKept(f.write(source, 30))
+		f.awaitCaughtUp(source, dest)
+		common := f.offsetRanges(source)
 		f.stop(dest)
 
 		// Both clusters accept writes, first in their current epochs and then in an epoch with the
 		// same number but different records.
-		f.lose(f.write(source, 7+round))
-		f.keep(f.write(dest, 11+round))
+		f.expectLost(f.write(source, 7+round))
+		f.expectKept(f.write(dest, 11+round))
 		epoch := f.bumpEpochs(source, dest)
-		f.lose(f.write(source, 9))
-		f.keep(f.write(dest, 13))
+		f.expectLost(f.write(source, 9))
+		f.expectKept(f.write(dest, 13))
 
-		want := f.divergentSuffix(source, common, epoch)
-		f.divergentSuffix(dest, common, epoch)
-		before := f.described(source)
-		f.mirror(dest, source)
-		f.verify(round, source, before, want)
+		want := f.measureDivergentSuffix(source, common, epoch)
+		f.measureDivergentSuffix(dest, common, epoch)
+		before := f.describeMirror(source)
+		f.startMirroring(dest, source)
+		f.checkReportedTruncations(round, source, before, want)
 		source, dest = dest, source
 	}
 	f.verifyValues(source)
 	f.verifyValues(dest)
 	f.stop(dest)
-	require.NoError(t, dest.side.lsoAtEnd(ctx, roundsTopic))
+	require.NoError(t, dest.side.checkNoOpenTransaction(ctx, roundsTopic))
 }
 
-func (f *failback) start(name string) *cluster {
+func (f *failback) startCluster(name string) *cluster {
 	f.t.Helper()
 	c := &cluster{node: StartNode(f.t, NodeOptions{})}
 	var err error
@@ -101,9 +101,9 @@ func (f *failback) start(name string) *cluster {
 	return c
 }
 
-// takeOver seeds c by mirroring and stopping a topic with a committed, an aborted and an open
-// transaction in each partition.
-func (f *failback) takeOver(c *cluster) {
+// seedTopic creates the topic on cluster c by mirroring it from a stub source and stopping it.
+// Each partition has a committed, an aborted and an open transaction.
+func (f *failback) seedTopic(c *cluster) {
 	f.t.Helper()
 	origin, err := stub.Start(stub.Options{ClusterID: "origin"})
 	require.NoError(f.t, err)
@@ -114,7 +114,7 @@ func (f *failback) takeOver(c *cluster) {
 			for pid := range int64(3) { // The last transaction stays open.
 				f.written++
 				value := fmt.Sprintf("record %d", f.written)
-				f.keep([]string{value})
+				f.expectKept([]string{value})
 				p.Put(stub.Build(stub.Spec{
 					Base: p.End(), Epoch: int32(n), Producer: true, ProducerID: pid, Transactional: true, Timestamp: time.Now().UnixMilli(),
 					Records: []stub.Record{{Value: []byte(value)}},
@@ -142,18 +142,18 @@ func (f *failback) takeOver(c *cluster) {
 		}
 		return err
 	}))
-	require.Error(f.t, c.side.lsoAtEnd(f.ctx, roundsTopic), "a transaction is open")
+	require.Error(f.t, c.side.checkNoOpenTransaction(f.ctx, roundsTopic), "a transaction is open")
 	res, err = c.adm.StopMirrorTopics(f.ctx, "origin", topics)
 	require.NoError(f.t, err)
 	require.NoError(f.t, res.Err())
 	require.NoError(f.t, AwaitStates(f.ctx, c.adm, "origin", topics, roundsPartitions, "STOPPED"))
-	require.NoError(f.t, c.side.lsoAtEnd(f.ctx, roundsTopic))
+	require.NoError(f.t, c.side.checkNoOpenTransaction(f.ctx, roundsTopic))
 }
 
 // write spreads n unique records over the partitions and returns their values.
 func (f *failback) write(c *cluster, n int) []string {
 	f.t.Helper()
-	cl, err := producer(c.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl, err := newProducer(c.node.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(f.t, err)
 	defer cl.Close()
 	var values []string
@@ -167,11 +167,11 @@ func (f *failback) write(c *cluster, n int) []string {
 	return values
 }
 
-func (f *failback) keep(values []string) { f.kept = append(f.kept, values...) }
-func (f *failback) lose(values []string) { f.lost = append(f.lost, values...) }
+func (f *failback) expectKept(values []string) { f.kept = append(f.kept, values...) }
+func (f *failback) expectLost(values []string) { f.lost = append(f.lost, values...) }
 
-// mirror starts mirroring and waits until both logs are identical.
-func (f *failback) mirror(from, to *cluster) {
+// startMirroring starts mirroring and waits until both logs are identical.
+func (f *failback) startMirroring(from, to *cluster) {
 	f.t.Helper()
 	if !f.created[to] {
 		f.created[to] = true
@@ -184,10 +184,10 @@ func (f *failback) mirror(from, to *cluster) {
 	}})
 	require.NoError(f.t, err)
 	require.NoError(f.t, res.Err())
-	f.caughtUp(from, to)
+	f.awaitCaughtUp(from, to)
 }
 
-func (f *failback) caughtUp(from, to *cluster) {
+func (f *failback) awaitCaughtUp(from, to *cluster) {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.ctx, convergeTimeout)
 	defer cancel()
@@ -203,7 +203,7 @@ func (f *failback) stop(c *cluster) {
 	require.NoError(f.t, AwaitStates(f.ctx, c.adm, "m", []string{roundsTopic}, roundsPartitions, "STOPPED"))
 }
 
-func (f *failback) ends(c *cluster) map[int32]Ends {
+func (f *failback) offsetRanges(c *cluster) map[int32]Ends {
 	f.t.Helper()
 	ends, err := c.side.TopicEnds(f.ctx, roundsTopic)
 	require.NoError(f.t, err)
@@ -215,14 +215,14 @@ func (f *failback) bumpEpochs(cs ...*cluster) int32 {
 	f.t.Helper()
 	highest := int32(0)
 	for _, c := range cs {
-		for _, p := range f.topic(c).Partitions {
+		for _, p := range f.describeTopic(c).Partitions {
 			highest = max(highest, p.LeaderEpoch)
 		}
 	}
 	for _, c := range cs {
 		req := wire.NewPtrBumpLeaderEpochsRequest()
 		rt := wire.NewBumpLeaderEpochsRequestTopicBump()
-		rt.TopicID = messages.TopicID(f.topic(c).ID)
+		rt.TopicID = messages.TopicID(f.describeTopic(c).ID)
 		for p := range int32(roundsPartitions) {
 			rp := wire.NewBumpLeaderEpochsRequestPartitionBump()
 			rp.PartitionIndex, rp.MinLeaderEpoch = p, highest+4
@@ -238,7 +238,7 @@ func (f *failback) bumpEpochs(cs ...*cluster) int32 {
 		require.NoError(f.t, err)
 		require.Zero(f.t, raw.(*wire.BumpLeaderEpochsResponse).ErrorCode)
 		require.NoError(f.t, kafka.Poll(f.ctx, func() error {
-			for _, p := range f.topic(c).Partitions {
+			for _, p := range f.describeTopic(c).Partitions {
 				if p.LeaderEpoch != highest+5 {
 					return fmt.Errorf("%s-%d has epoch %d, want %d", roundsTopic, p.Partition, p.LeaderEpoch, highest+5)
 				}
@@ -249,8 +249,8 @@ func (f *failback) bumpEpochs(cs ...*cluster) int32 {
 	return highest + 5
 }
 
-// topic looks up the topic with a new client to avoid cached metadata.
-func (f *failback) topic(c *cluster) kadm.TopicDetail {
+// describeTopic looks up the topic with a new client to avoid cached metadata.
+func (f *failback) describeTopic(c *cluster) kadm.TopicDetail {
 	f.t.Helper()
 	s, err := NewSide(c.side.Name, c.node.Bootstrap())
 	require.NoError(f.t, err)
@@ -260,12 +260,12 @@ func (f *failback) topic(c *cluster) kadm.TopicDetail {
 	return d
 }
 
-// divergentSuffix measures the data after the common prefix and requires some of it to have
-// the given epoch.
-func (f *failback) divergentSuffix(c *cluster, common map[int32]Ends, epoch int32) map[int32]truncation {
+// measureDivergentSuffix returns, for each partition, the extent of the data that cluster c wrote
+// after the logs diverged. At least one of those batches must have the given leader epoch.
+func (f *failback) measureDivergentSuffix(c *cluster, common map[int32]Ends, epoch int32) map[int32]truncation {
 	f.t.Helper()
 	out := map[int32]truncation{}
-	ends, detail, some := f.ends(c), f.topic(c), false
+	ends, detail, some := f.offsetRanges(c), f.describeTopic(c), false
 	for p, e := range ends {
 		batches, err := c.side.Batches(f.ctx, detail, p, common[p].End, e.End)
 		require.NoError(f.t, err)
@@ -302,8 +302,8 @@ func (s *describeRow) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// described returns the output of --describe --json by partition.
-func (f *failback) described(c *cluster) map[int32]describeRow {
+// describeMirror returns the output of --describe --json by partition.
+func (f *failback) describeMirror(c *cluster) map[int32]describeRow {
 	f.t.Helper()
 	out := map[int32]describeRow{}
 	if !f.created[c] {
@@ -325,9 +325,9 @@ func (f *failback) described(c *cluster) map[int32]describeRow {
 	return out
 }
 
-// audited returns the truncations that the audit has gained since the previous call, by
-// partition.
-func (f *failback) audited(c *cluster) map[int32][]truncation {
+// newAuditedTruncations returns, by partition, the truncations that have appeared in `kagami
+// audit` since the previous call.
+func (f *failback) newAuditedTruncations(c *cluster) map[int32][]truncation {
 	f.t.Helper()
 	res, err := Run(f.ctx, "kagami", "audit", "--bootstrap-server", c.node.Bootstrap(), "--mirror", "m", "--json")
 	require.NoError(f.t, err)
@@ -347,12 +347,12 @@ func (f *failback) audited(c *cluster) map[int32][]truncation {
 	return out
 }
 
-// verify compares the truncations that describe and audit report with want.
-func (f *failback) verify(round int, c *cluster, before map[int32]describeRow, want map[int32]truncation) {
+// checkReportedTruncations compares the truncations that describe and audit report with want.
+func (f *failback) checkReportedTruncations(round int, c *cluster, before map[int32]describeRow, want map[int32]truncation) {
 	f.t.Helper()
 	for p, w := range want {
-		require.NoError(f.t, kafka.Poll(f.ctx, func() error { // A truncation is recorded after it is applied.
-			now := f.described(c)[p]
+		require.NoError(f.t, kafka.Poll(f.ctx, func() error { // Poll, because the node reports a truncation only after applying it.
+			now := f.describeMirror(c)[p]
 			got := truncation{now.Records - before[p].Records, now.Bytes - before[p].Bytes, now.From, w.To}
 			if got != w {
 				return fmt.Errorf("round %d: describe of %s-%d: truncated %+v, want %+v", round, c.side.Name, p, got, w)
@@ -360,7 +360,7 @@ func (f *failback) verify(round int, c *cluster, before map[int32]describeRow, w
 			return nil
 		}))
 	}
-	reported := f.audited(c)
+	reported := f.newAuditedTruncations(c)
 	for p, w := range want {
 		var got truncation
 		for i, x := range reported[p] {
@@ -380,7 +380,7 @@ func (f *failback) verify(round int, c *cluster, before map[int32]describeRow, w
 func (f *failback) verifyValues(c *cluster) {
 	f.t.Helper()
 	count := map[string]int{}
-	for p, e := range f.ends(c) {
+	for p, e := range f.offsetRanges(c) {
 		starts := map[string]map[int32]kgo.Offset{roundsTopic: {p: kgo.NewOffset().AtStart()}}
 		cl, err := kgo.NewClient(kgo.SeedBrokers(c.node.Bootstrap()), kgo.ConsumePartitions(starts), kgo.KeepControlRecords())
 		require.NoError(f.t, err)

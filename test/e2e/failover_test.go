@@ -24,7 +24,7 @@ func TestNewProducersWriteAfterFailover(t *testing.T) {
 	const topic = "first-writes"
 	w.createTopic(topic, 1, 1)
 	for range 6 { // Each call uses a new producer id.
-		w.load(topic, Records{Count: 2})
+		w.produceToSource(topic, Records{Count: 2})
 	}
 	w.createMirror("m")
 	w.start("m", topic)
@@ -32,18 +32,18 @@ func TestNewProducersWriteAfterFailover(t *testing.T) {
 	w.stop("m", topic)
 	write := func(i int) {
 		t.Helper()
-		cl, err := producer(w.node.Bootstrap())
+		cl, err := newProducer(w.node.Bootstrap())
 		require.NoError(t, err)
 		defer cl.Close()
 		value := fmt.Sprintf("fresh %d", i)
-		end := w.end(w.b, topic, 0)
+		end := w.endOffset(w.b, topic, 0)
 		rec, err := cl.ProduceSync(w.ctx, &kgo.Record{Topic: topic, Value: []byte(value)}).First()
 		require.NoError(t, err)
 		require.Equal(t, end, rec.Offset, "acknowledged at the log end")
-		got := w.values(w.node.Bootstrap(), topic, 0, Ends{Start: rec.Offset, End: rec.Offset + 1})
+		got := w.readValues(w.node.Bootstrap(), topic, 0, Ends{Start: rec.Offset, End: rec.Offset + 1})
 		require.Equal(t, []offsetValue{{rec.Offset, value}}, got)
 	}
-	require.Equal(t, int64(13), w.end(w.b, topic, 0), "twelve records and the reset")
+	require.Equal(t, int64(13), w.endOffset(w.b, topic, 0), "twelve records and the reset")
 	for i := range 8 {
 		write(i)
 	}
@@ -57,7 +57,7 @@ func TestNewProducersWriteAfterFailover(t *testing.T) {
 	require.Equal(t, 20, strings.Count(res.Stdout, `"name":"producer_send_success"`), "%s", res.Stdout)
 	require.NoError(t, w.node.Stop())
 	w.dumpBatches(partitionFiles(t, w.node.DataDir(), topic+"-0", ".log"))
-	w.dumpSideFiles(topic + "-0")
+	w.checkIndexesAndSnapshots(topic + "-0")
 }
 
 // A stop aborts the source's open transactions, which would otherwise block read_committed
@@ -68,32 +68,32 @@ func TestStopAbortsOpenKafkaTransaction(t *testing.T) {
 	w := newFixture(t, NodeOptions{})
 	const topic = "open-txn"
 	w.createTopic(topic, 1, 1)
-	end, err := Transactions(w.ctx, w.source.Bootstrap(), topic, 3, true)
+	end, err := ProduceTransactions(w.ctx, w.source.Bootstrap(), topic, 3, true)
 	require.NoError(t, err)
 	t.Cleanup(end)
 	w.createMirror("m")
 	w.start("m", topic)
 	w.awaitEqual(topic)
-	before := w.end(w.b, topic, 0)
-	committedBefore := w.kcat(w.node.Bootstrap(), topic, committed)
-	require.Error(t, w.b.lsoAtEnd(w.ctx, topic), "one transaction is open")
+	before := w.endOffset(w.b, topic, 0)
+	committedBefore := w.readWithKcat(w.node.Bootstrap(), topic, committed)
+	require.Error(t, w.b.checkNoOpenTransaction(w.ctx, topic), "one transaction is open")
 	w.stop("m", topic)
-	require.Equal(t, before+2, w.end(w.b, topic, 0), "one ABORT marker, one reset")
-	require.NoError(t, w.b.lsoAtEnd(w.ctx, topic))
+	require.Equal(t, before+2, w.endOffset(w.b, topic, 0), "one ABORT marker, one reset")
+	require.NoError(t, w.b.checkNoOpenTransaction(w.ctx, topic))
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 1}))
-	require.Len(t, w.kcat(w.node.Bootstrap(), topic, committed), len(committedBefore)+1)
-	w.console(w.node.Bootstrap(), topic, 0, committed, len(committedBefore)+1)
+	require.Len(t, w.readWithKcat(w.node.Bootstrap(), topic, committed), len(committedBefore)+1)
+	w.readWithConsoleConsumer(w.node.Bootstrap(), topic, 0, committed, len(committedBefore)+1)
 }
 
 // Stopping, producing and shutting down do not wait for the socket timeout of an unresponsive
 // source.
-func TestStopWithSuspendedKafka(t *testing.T) {
+func TestStopDoesNotWaitForSuspendedKafka(t *testing.T) {
 	t.Parallel()
 	const within = 40 * time.Second
 	source := kafka.Start(t, kafka.Options{})
 	w := newFixtureFor(t, source, NodeOptions{Properties: map[string]string{"replica.socket.timeout.ms": "60000"}})
 	w.createTopic("suspended", 2, 1)
-	w.load("suspended", Records{Count: 50})
+	w.produceToSource("suspended", Records{Count: 50})
 	w.createMirror("m")
 	w.start("m", "suspended")
 	w.awaitEqual("suspended")
@@ -102,7 +102,7 @@ func TestStopWithSuspendedKafka(t *testing.T) {
 		ctx, cancel := context.WithTimeout(w.ctx, within)
 		sub := *w
 		sub.ctx = ctx
-		sub.run("--stop", "--mirror", "m", "--topics", "suspended")
+		sub.runMirrorsTool("--stop", "--mirror", "m", "--topics", "suspended")
 		sub.awaitState("m", "STOPPED", "suspended")
 		require.NoError(t, Produce(ctx, w.node.Bootstrap(), "suspended", Records{Count: 5}))
 		cancel()
@@ -118,7 +118,7 @@ func TestMirroringSurvivesKafkaCrash(t *testing.T) {
 	source := kafka.Start(t, kafka.Options{})
 	w := newFixtureFor(t, source, NodeOptions{})
 	w.createTopic("outage", 2, 1)
-	w.load("outage", Records{Count: 50})
+	w.produceToSource("outage", Records{Count: 50})
 	w.createMirror("m")
 	w.start("m", "outage")
 	w.awaitEqual("outage")
@@ -132,14 +132,14 @@ func TestMirroringSurvivesKafkaCrash(t *testing.T) {
 		}
 	}
 	require.NoError(t, source.Restart(w.ctx, 1))
-	w.load("outage", Records{Count: 50, From: 50})
+	w.produceToSource("outage", Records{Count: 50, From: 50})
 	w.awaitState("m", "MIRRORING", "outage")
 	w.awaitEqual("outage")
 }
 
 // After a failover, each cluster has records that the other lacks. The failback truncates the old
 // source and copies only the difference.
-func TestFailbackBetweenProcesses(t *testing.T) {
+func TestFailbackTruncatesOldSourceAndCopiesDifference(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
@@ -173,7 +173,7 @@ func TestFailbackBetweenProcesses(t *testing.T) {
 		t.Helper()
 		if create {
 			w := &fixture{t: t}
-			run(to, "--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+nodes[from].Bootstrap()))
+			run(to, "--create", "--mirror", "m", "--mirror-config", w.writeMirrorConfig("bootstrap.servers="+nodes[from].Bootstrap()))
 		}
 		run(to, "--start", "--mirror", "m", "--topics", topic)
 		await(to, "MIRRORING")

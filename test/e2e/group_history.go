@@ -49,20 +49,20 @@ const (
 	memberLifetime = 4 * time.Second
 )
 
-// StartGroupHistory starts the clients on an existing topic. Set compacted if
-// __consumer_offsets is being compacted, which disables the KIP-848 ownership check. The
-// caller must call Stop or Check.
+// StartGroupHistory starts the clients on an existing topic. If __consumer_offsets is compacted,
+// set the compacted flag: the log then lacks the history needed to check partition ownership in
+// the KIP-848 group. The caller must call Stop or Check.
 func StartGroupHistory(bootstrap string, partitions int32, compacted bool) (*GroupHistory, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	h := &GroupHistory{bootstrap: bootstrap, compacted: compacted, cancel: cancel, commits: map[groupPart]int64{}}
-	feeder, err := producer(bootstrap, append(slices.Clone(historyClient), kgo.RecordRetries(1<<20))...)
+	feeder, err := newProducer(bootstrap, append(slices.Clone(historyClient), kgo.RecordRetries(1<<20))...)
 	if err != nil {
 		cancel()
 		return nil, err
 	}
 	h.running.Go(func() {
-		if err := feed(ctx, feeder, groupIn, partitions, func(*kgo.Record) {}); err != nil {
-			h.violation("produce input: %v", err)
+		if err := producePeriodically(ctx, feeder, groupIn, partitions, func(*kgo.Record) {}); err != nil {
+			h.addViolation("produce input: %v", err)
 		}
 	})
 	for i := range groupMembers {
@@ -72,7 +72,7 @@ func StartGroupHistory(bootstrap string, partitions int32, compacted bool) (*Gro
 		} {
 			h.running.Go(func() {
 				for n := i; ctx.Err() == nil; n++ {
-					h.member(ctx, group, n, opts)
+					h.runMember(ctx, group, n, opts)
 				}
 			})
 		}
@@ -80,14 +80,14 @@ func StartGroupHistory(bootstrap string, partitions int32, compacted bool) (*Gro
 	return h, nil
 }
 
-func (h *GroupHistory) violation(format string, args ...any) {
+func (h *GroupHistory) addViolation(format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.violations = append(h.violations, fmt.Sprintf(format, args...))
 }
 
-// member joins a group, consumes for a few seconds and leaves.
-func (h *GroupHistory) member(ctx context.Context, group string, n int, opts []kgo.Opt) {
+// runMember joins a group, consumes for a few seconds and leaves.
+func (h *GroupHistory) runMember(ctx context.Context, group string, n int, opts []kgo.Opt) {
 	ctx, cancel := context.WithTimeout(ctx, memberLifetime+time.Duration(n%groupMembers)*time.Second)
 	defer cancel()
 	var mu sync.Mutex
@@ -108,7 +108,7 @@ func (h *GroupHistory) member(ctx context.Context, group string, n int, opts []k
 		}),
 	}, opts...)...)
 	if err != nil {
-		h.violation("create a member of %s: %v", group, err)
+		h.addViolation("create a member of %s: %v", group, err)
 		return
 	}
 	for ctx.Err() == nil {
@@ -129,7 +129,7 @@ func (h *GroupHistory) commitOnce(ctx context.Context, cl *kgo.Client, group str
 	fetches.EachRecord(func(r *kgo.Record) {
 		if at, first := begins[r.Partition]; first {
 			if r.Offset < at {
-				h.violation("a member of %s started partition %d at %d, before committed offset %d", group, r.Partition, r.Offset, at)
+				h.addViolation("a member of %s started partition %d at %d, before committed offset %d", group, r.Partition, r.Offset, at)
 			}
 			delete(begins, r.Partition)
 		}
@@ -172,11 +172,11 @@ func (h *GroupHistory) Check(ctx context.Context, side *Side) error {
 	err := reader.readAll(ctx, side, func(r *kgo.Record) {
 		rec, err := wire.DecodeGroupRecord(r.Key, r.Value)
 		if err != nil {
-			h.violation("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
+			h.addViolation("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
 			return
 		}
 		if rec.Group == groupClassic || rec.Group == groupConsumer && !(h.compacted && rec.Kind == groups.KindCurrent) {
-			j.record(rec)
+			j.checkRecord(rec)
 		}
 	}, messages.ConsumerOffsetsTopic)
 	if err != nil {
@@ -184,7 +184,7 @@ func (h *GroupHistory) Check(ctx context.Context, side *Side) error {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	violations := slices.Concat(h.violations, j.violations, j.lost(h.commits))
+	violations := slices.Concat(h.violations, j.violations, j.findLostCommits(h.commits))
 	if len(violations) > 0 {
 		return fmt.Errorf("%d violations:\n%s", len(violations), strings.Join(violations[:min(len(violations), 20)], "\n"))
 	}
@@ -209,44 +209,44 @@ func newGroupChecker() *groupChecker {
 	return &groupChecker{offsets: map[groupPart]int64{}, classic: map[string]int32{}, next: map[string]int32{}, owners: map[string]map[string]*groups.Current{}}
 }
 
-func (j *groupChecker) violation(format string, args ...any) {
+func (j *groupChecker) addViolation(format string, args ...any) {
 	j.violations = append(j.violations, fmt.Sprintf(format, args...))
 }
 
-func (j *groupChecker) record(r groups.Record) {
+func (j *groupChecker) checkRecord(r groups.Record) {
 	switch r.Kind {
 	case groups.KindOffset:
 		at := groupPart{r.Group, r.Partition}
 		switch {
 		case r.Tombstone:
-			j.violation("%s: the offset of %d is gone", r.Group, r.Partition)
+			j.addViolation("%s: the offset of %d is gone", r.Group, r.Partition)
 		case r.Offset.Offset < j.offsets[at]:
-			j.violation("%s: the offset of %d goes back from %d to %d", r.Group, r.Partition, j.offsets[at], r.Offset.Offset)
+			j.addViolation("%s: the offset of %d goes back from %d to %d", r.Group, r.Partition, j.offsets[at], r.Offset.Offset)
 		default:
 			j.offsets[at] = r.Offset.Offset
 		}
 	case groups.KindGroup:
 		if !r.Tombstone {
-			j.generation(r.Group, r.State)
+			j.checkGeneration(r.Group, r.State)
 		}
 	case groups.KindConsumer:
 		switch {
 		case r.Tombstone:
 		case r.Consumer.Epoch < j.next[r.Group]:
-			j.violation("%s: epoch %d after %d", r.Group, r.Consumer.Epoch, j.next[r.Group])
+			j.addViolation("%s: epoch %d after %d", r.Group, r.Consumer.Epoch, j.next[r.Group])
 		default:
 			j.epochs++
 			j.next[r.Group] = r.Consumer.Epoch
 		}
 	case groups.KindCurrent:
-		j.current(r)
+		j.checkCurrentAssignment(r)
 	case groups.KindConsumerPartitions, groups.KindConsumerMember, groups.KindTargetEpoch, groups.KindTarget, groups.KindRegex:
 	}
 }
 
-func (j *groupChecker) generation(group string, s *groups.State) {
+func (j *groupChecker) checkGeneration(group string, s *groups.State) {
 	if s.Generation < j.classic[group] {
-		j.violation("%s: generation %d after %d", group, s.Generation, j.classic[group])
+		j.addViolation("%s: generation %d after %d", group, s.Generation, j.classic[group])
 	}
 	j.classic[group] = s.Generation
 	j.generations++
@@ -254,12 +254,12 @@ func (j *groupChecker) generation(group string, s *groups.State) {
 	for _, m := range s.Members {
 		assigned, ok := wire.DecodeAssignment(m.Assignment)
 		if !ok {
-			j.violation("%s: member %s has an assignment of %d bytes", group, m.Member, len(m.Assignment))
+			j.addViolation("%s: member %s has an assignment of %d bytes", group, m.Member, len(m.Assignment))
 		}
 		for _, t := range assigned {
 			for _, p := range t.Partitions {
 				if other := owner[p]; other != "" {
-					j.violation("%s: in generation %d %d belongs to %s and %s", group, s.Generation, p, other, m.Member)
+					j.addViolation("%s: in generation %d %d belongs to %s and %s", group, s.Generation, p, other, m.Member)
 				}
 				owner[p] = m.Member
 			}
@@ -267,7 +267,7 @@ func (j *groupChecker) generation(group string, s *groups.State) {
 	}
 }
 
-func (j *groupChecker) current(r groups.Record) {
+func (j *groupChecker) checkCurrentAssignment(r groups.Record) {
 	of := j.owners[r.Group]
 	if of == nil {
 		of = map[string]*groups.Current{}
@@ -278,7 +278,7 @@ func (j *groupChecker) current(r groups.Record) {
 		return
 	}
 	if before := of[r.Member]; before != nil && r.Current.Epoch < before.Epoch && r.Current.Epoch > 0 {
-		j.violation("%s: member %s has epoch %d after %d", r.Group, r.Member, r.Current.Epoch, before.Epoch)
+		j.addViolation("%s: member %s has epoch %d after %d", r.Group, r.Member, r.Current.Epoch, before.Epoch)
 	}
 	of[r.Member] = r.Current
 	owner := map[int32]string{}
@@ -286,7 +286,7 @@ func (j *groupChecker) current(r groups.Record) {
 		for _, t := range slices.Concat(c.Assigned, c.Revoking) {
 			for _, p := range t.Partitions {
 				if other := owner[p]; other != "" {
-					j.violation("%s: at epoch %d %d belongs to %s and %s", r.Group, j.next[r.Group], p, other, member)
+					j.addViolation("%s: at epoch %d %d belongs to %s and %s", r.Group, j.next[r.Group], p, other, member)
 				}
 				owner[p] = member
 			}
@@ -294,8 +294,8 @@ func (j *groupChecker) current(r groups.Record) {
 	}
 }
 
-// lost reports acknowledged commits that are missing from the log.
-func (j *groupChecker) lost(commits map[groupPart]int64) []string {
+// findLostCommits reports acknowledged commits that are missing from the log.
+func (j *groupChecker) findLostCommits(commits map[groupPart]int64) []string {
 	var violations []string
 	for at, offset := range commits {
 		if j.offsets[at] < offset {

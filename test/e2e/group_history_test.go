@@ -52,9 +52,9 @@ func TestGroupHistoryDetectsViolations(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			j := newGroupChecker()
 			for _, r := range row.records {
-				j.record(r)
+				j.checkRecord(r)
 			}
-			violations := strings.Join(append(j.violations, j.lost(row.commits)...), "\n")
+			violations := strings.Join(append(j.violations, j.findLostCommits(row.commits)...), "\n")
 			if row.want == "" {
 				require.Empty(t, violations)
 				return

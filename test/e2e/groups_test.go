@@ -19,8 +19,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// groupNode starts a node with a two-partition topic "g" that holds 100 records.
-func groupNode(t *testing.T) (context.Context, *Node) {
+// startGroupNode starts a node with a two-partition topic "g" that holds 100 records.
+func startGroupNode(t *testing.T) (context.Context, *Node) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
@@ -37,8 +37,9 @@ func groupNode(t *testing.T) (context.Context, *Node) {
 	return ctx, n
 }
 
-// quickGroups returns node properties for fast rebalances, merged with more.
-func quickGroups(more map[string]string) map[string]string {
+// fastRebalanceProperties returns node properties that make consumer groups rebalance quickly,
+// with the given overrides applied.
+func fastRebalanceProperties(more map[string]string) map[string]string {
 	out := map[string]string{
 		"group.initial.rebalance.delay.ms": "0", "offsets.topic.num.partitions": "5",
 		"group.consumer.heartbeat.interval.ms": "200", "group.consumer.session.timeout.ms": "6000",
@@ -48,10 +49,10 @@ func quickGroups(more map[string]string) map[string]string {
 }
 
 // Kafka's console consumer, kafka-consumer-groups and kafka-dump-log work with a classic group.
-func TestGroupsJavaTools(t *testing.T) {
+func TestKafkaToolsManageClassicGroup(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
-	ctx, n := groupNode(t)
+	ctx, n := startGroupNode(t)
 	read := func(count int) []string {
 		res, err := n.JavaTool(ctx, kafka.ConsoleConsumer, "--topic", "g", "--group", "java", "--from-beginning",
 			"--max-messages", fmt.Sprint(count), "--timeout-ms", "60000")
@@ -73,12 +74,12 @@ func TestGroupsJavaTools(t *testing.T) {
 
 	require.Contains(t, groups("--list"), "java")
 	require.Contains(t, groups("--list", "--state", "empty"), "Empty")
-	require.Equal(t, []string{"50 50 0", "50 50 0"}, described(groups("--describe", "--group", "java")))
+	require.Equal(t, []string{"50 50 0", "50 50 0"}, parseGroupOffsets(groups("--describe", "--group", "java")))
 	require.Contains(t, groups("--describe", "--group", "java", "--state"), "Empty")
 	groups("--reset-offsets", "--to-offset", "10", "--topic", "g", "--group", "java", "--execute")
-	require.Equal(t, []string{"10 50 40", "10 50 40"}, described(groups("--describe", "--group", "java")))
+	require.Equal(t, []string{"10 50 40", "10 50 40"}, parseGroupOffsets(groups("--describe", "--group", "java")))
 	groups("--delete-offsets", "--topic", "g:1", "--group", "java")
-	require.Equal(t, []string{"10 50 40"}, described(groups("--describe", "--group", "java")))
+	require.Equal(t, []string{"10 50 40"}, parseGroupOffsets(groups("--describe", "--group", "java")))
 
 	shard := messages.CoordinatorShard("java", 5)
 	files := partitionFiles(t, n.DataDir(), fmt.Sprintf("%s-%d", messages.ConsumerOffsetsTopic, shard), ".log")
@@ -94,10 +95,10 @@ func TestGroupsJavaTools(t *testing.T) {
 }
 
 // kafka-consumer-groups manages a KIP-848 group, and kafka-dump-log decodes its records.
-func TestGroupsConsumerProtocolTools(t *testing.T) {
+func TestKafkaToolsManageConsumerProtocolGroup(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
-	ctx, n := groupNode(t)
+	ctx, n := startGroupNode(t)
 	member := func(opts ...kgo.Opt) *kgo.Client {
 		cl, err := kgo.NewClient(append([]kgo.Opt{
 			kgo.SeedBrokers(n.Bootstrap()), kgo.ConsumerGroup("java"), kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer()),
@@ -125,9 +126,9 @@ func TestGroupsConsumerProtocolTools(t *testing.T) {
 	a.CloseAllowingRebalance()
 	require.Contains(t, groups("--list", "--state", "empty", "--type", "consumer"), "Empty")
 	groups("--reset-offsets", "--to-offset", "10", "--topic", "g", "--group", "java", "--execute")
-	require.Equal(t, []string{"10 50 40", "10 50 40"}, described(groups("--describe", "--group", "java")))
+	require.Equal(t, []string{"10 50 40", "10 50 40"}, parseGroupOffsets(groups("--describe", "--group", "java")))
 	groups("--delete-offsets", "--topic", "g:1", "--group", "java")
-	require.Equal(t, []string{"10 50 40"}, described(groups("--describe", "--group", "java")))
+	require.Equal(t, []string{"10 50 40"}, parseGroupOffsets(groups("--describe", "--group", "java")))
 
 	shard := messages.CoordinatorShard("java", 5)
 	files := partitionFiles(t, n.DataDir(), fmt.Sprintf("%s-%d", messages.ConsumerOffsetsTopic, shard), ".log")
@@ -142,9 +143,9 @@ func TestGroupsConsumerProtocolTools(t *testing.T) {
 	require.NotContains(t, groups("--list"), "java")
 }
 
-// described extracts the current offset, log end offset and lag from each row of
+// parseGroupOffsets extracts the current offset, log end offset and lag from each row of
 // kafka-consumer-groups --describe.
-func described(out string) []string {
+func parseGroupOffsets(out string) []string {
 	var rows []string
 	for line := range strings.Lines(out) {
 		f := strings.Fields(line)
@@ -156,11 +157,10 @@ func described(out string) []string {
 	return rows
 }
 
-// A librdkafka consumer resumes from its committed offsets.
-func TestGroupsKcat(t *testing.T) {
+func TestKcatResumesFromCommittedOffsets(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
-	ctx, n := groupNode(t)
+	ctx, n := startGroupNode(t)
 	read := func(count int) []string {
 		res, err := kafka.Kcat(ctx, nil, "-b", n.Bootstrap(), "-q", "-c", fmt.Sprint(count), "-X", "auto.offset.reset=earliest", "-G", "kcat", "g")
 		require.NoError(t, err)

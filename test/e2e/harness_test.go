@@ -56,7 +56,7 @@ func TestCompareDetectsDifferences(t *testing.T) {
 	require.ErrorContains(t, Compare(ctx, a, b, topic, false), "compared-0: batch 0")
 }
 
-func TestTransactionsInterleave(t *testing.T) {
+func TestProduceTransactionsCanLeaveOneOpen(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	source := sharedKafka(t)
@@ -66,7 +66,7 @@ func TestTransactionsInterleave(t *testing.T) {
 	const topic = "compared-tx"
 	_, err = a.Admin.CreateTopic(ctx, 1, 1, nil, topic)
 	require.NoError(t, err)
-	end, err := Transactions(ctx, source.Bootstrap(), topic, 4, true)
+	end, err := ProduceTransactions(ctx, source.Bootstrap(), topic, 4, true)
 	require.NoError(t, err)
 	committed, err := a.Admin.ListCommittedOffsets(ctx, topic)
 	require.NoError(t, err)
@@ -75,5 +75,5 @@ func TestTransactionsInterleave(t *testing.T) {
 	require.NoError(t, err)
 	require.Less(t, lso.Offset, ends[0].End, "a transaction must be open")
 	end()
-	require.NoError(t, kafka.Poll(ctx, func() error { return a.lsoAtEnd(ctx, topic) }))
+	require.NoError(t, kafka.Poll(ctx, func() error { return a.checkNoOpenTransaction(ctx, topic) }))
 }

@@ -27,8 +27,9 @@ type epochWatch struct {
 	done                   chan struct{}
 }
 
-// watchEpochs monitors partition 0 for the rest of the test. It reads the source first, so the
-// destination's epoch must never be lower.
+// watchEpochs checks for the rest of the test that the leader epoch of partition 0 is never lower
+// on the destination than on the source. Each sample reads the source first, so an election
+// between the two reads cannot cause a false alarm.
 func (w *fixture) watchEpochs(topic string) *epochWatch {
 	w.t.Helper()
 	e := &epochWatch{violation: make(chan string, 1), done: make(chan struct{})}
@@ -41,11 +42,11 @@ func (w *fixture) watchEpochs(topic string) *epochWatch {
 		defer close(e.done)
 		var last int32
 		for ; ctx.Err() == nil; wait(ctx, 2*time.Millisecond) {
-			sourceEpoch, err := w.a.epoch(ctx, topic)
+			sourceEpoch, err := w.a.leaderEpoch(ctx, topic)
 			if err != nil {
 				continue
 			}
-			destEpoch, err := w.b.epoch(ctx, topic)
+			destEpoch, err := w.b.leaderEpoch(ctx, topic)
 			if err != nil {
 				continue // The node is down.
 			}
@@ -64,8 +65,8 @@ func (w *fixture) watchEpochs(topic string) *epochWatch {
 	return e
 }
 
-// epoch returns the leader epoch of partition 0, bypassing kadm's metadata cache.
-func (s *Side) epoch(ctx context.Context, topic string) (int32, error) {
+// leaderEpoch returns the leader epoch of partition 0, bypassing kadm's metadata cache.
+func (s *Side) leaderEpoch(ctx context.Context, topic string) (int32, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	rt := kmsg.NewMetadataRequestTopic()
 	rt.Topic = &topic
@@ -89,18 +90,18 @@ func (e *epochWatch) check(t *testing.T) {
 	}
 }
 
-// electUntil moves the source leader of partition 0 until its epoch reaches least. It calls
-// each after every election.
-func (w *fixture) electUntil(topic string, least int32, each func()) {
+// electUntil moves the source leader of partition 0 back and forth until its leader epoch reaches
+// minEpoch. It calls afterElection after every move.
+func (w *fixture) electUntil(topic string, minEpoch int32, afterElection func()) {
 	w.t.Helper()
 	for {
 		id, epoch, err := w.source.Leader(w.ctx, topic, 0)
 		require.NoError(w.t, err)
-		if epoch >= least {
+		if epoch >= minEpoch {
 			return
 		}
 		require.NoError(w.t, w.source.ElectLeader(w.ctx, topic, 0, 3-id))
-		each()
+		afterElection()
 	}
 }
 
@@ -125,8 +126,8 @@ func (w *fixture) epochEnd(topic string, epoch int32) (int32, int64) {
 	return p.LeaderEpoch, p.EndOffset
 }
 
-// strict returns consumer configs that turn an offset reset into an error.
-func strict(protocol string) map[string]string {
+// noResetConfigs returns consumer configs that turn an offset reset into an error.
+func noResetConfigs(protocol string) map[string]string {
 	return settings("auto.offset.reset=none", "group.protocol="+protocol)
 }
 
@@ -136,14 +137,15 @@ func strict(protocol string) map[string]string {
 // it rejects all metadata as stale.
 func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	kafka.RequireJava(t)
-	// With the default refresh interval, only the fetcher can keep the destination's epoch ahead.
+	// The long metadata refresh interval leaves it to the fetcher to keep the destination's leader
+	// epoch ahead of the source's.
 	w := newFixture(t, NodeOptions{Properties: settings("mirror.metadata.refresh.interval.ms=30000")})
 	const topic, old, killed, young = "epochs", 12, 19, 25
 	w.createTopic(topic, 1, 2)
 	w.electUntil(topic, old, func() {})
 	_, epoch, err := w.source.Leader(w.ctx, topic, 0)
 	require.NoError(t, err)
-	w.load(topic, Records{Count: 50})
+	w.produceToSource(topic, Records{Count: 50})
 	w.createMirror("m")
 	w.start("m", topic)
 	w.awaitEqual(topic)
@@ -152,11 +154,11 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	job := func(name, protocol, assign string, more ...string) kafka.JavaJob {
 		return kafka.JavaJob{
 			Kind: kafka.JavaConsume, Name: name, Bootstrap: w.node.Bootstrap(), Topic: topic,
-			Settings: settings(append(more, "assign="+assign)...), Client: strict(protocol),
+			Settings: settings(append(more, "assign="+assign)...), Client: noResetConfigs(protocol),
 		}
 	}
 	committed := fmt.Sprintf("0:40:%d", epoch)
-	j := w.java(job("classic", "classic", committed), job("async", "consumer", committed),
+	j := w.startJavaJobs(job("classic", "classic", committed), job("async", "consumer", committed),
 		job("control", "consumer", "0:40:1000", "millis=15000"))
 	readers := []string{"classic", "async"}
 	next := int64(50) // log end offset
@@ -170,7 +172,7 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	end, endOffset := w.epochEnd(topic, epoch)
 	require.Equal(t, []int64{int64(epoch), 50}, []int64{int64(end), endOffset})
 
-	writer, err := producer(w.source.Bootstrap(), kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }))
+	writer, err := newProducer(w.source.Bootstrap(), kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }))
 	require.NoError(t, err)
 	defer writer.Close()
 	record := func() {
@@ -200,7 +202,8 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	end, endOffset = w.epochEnd(topic, epoch)
 	require.Equal(t, []int64{int64(epoch), 50}, []int64{int64(end), endOffset}, "as before")
 	w.awaitEqual(topic)
-	// Elect without producing, more often than a single epoch bump allows for.
+	// Run more source elections than one epoch bump on the destination covers. No records are
+	// produced, so no batch carries the new epochs.
 	w.electUntil(topic, young+13, func() { w.runFor(200 * time.Millisecond) })
 	_, sourceEpoch, err := w.source.Leader(w.ctx, topic, 0)
 	require.NoError(t, err)
@@ -209,7 +212,7 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	own := func() {
 		t.Helper()
 		require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 3, From: int(next)}))
-		next = w.end(w.b, topic, 0)
+		next = w.endOffset(w.b, topic, 0)
 		all()
 	}
 	mirrored := next
@@ -219,7 +222,7 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 
 	// These consumers arrive after the failover with the last record's epoch, an old epoch, and
 	// the source's newest epoch, which no record has.
-	late := w.java(job("late-last", "classic", fmt.Sprintf("0:%d:%d", mirrored, young)), job("late-old", "consumer", committed),
+	late := w.startJavaJobs(job("late-last", "classic", fmt.Sprintf("0:%d:%d", mirrored, young)), job("late-old", "consumer", committed),
 		job("late-newest", "classic", fmt.Sprintf("0:%d:%d", mirrored, sourceEpoch)))
 	for _, reader := range []string{"late-last", "late-old", "late-newest"} {
 		w.awaitConsumed(late, reader, next-1)
@@ -228,13 +231,13 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	require.NoError(t, w.node.Start(w.ctx))
 	own()
 	own()
-	want := w.values(w.node.Bootstrap(), topic, 0, Ends{Start: 40, End: next})
+	want := w.readValues(w.node.Bootstrap(), topic, 0, Ends{Start: 40, End: next})
 	samples := watch.samples.Load()
 	require.Positive(t, samples)
 	watch.check(t)
 	t.Logf("%d epoch samples; final epochs: source %d, destination %d", samples, watch.sourceEpoch.Load(), watch.destEpoch.Load())
 	for _, reader := range readers {
-		w.sameOffsets(j, reader, want)
+		w.requireConsumedOffsets(j, reader, want)
 		w.checkConsumerStable(j, reader, 1, 0)
 	}
 	for _, reader := range []string{"late-last", "late-old", "late-newest"} {
@@ -243,8 +246,8 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	}
 }
 
-// sameOffsets requires that a job has consumed exactly the offsets in want.
-func (w *fixture) sameOffsets(j *kafka.Java, job string, want []offsetValue) {
+// requireConsumedOffsets requires that a job has consumed exactly the offsets in want.
+func (w *fixture) requireConsumedOffsets(j *kafka.Java, job string, want []offsetValue) {
 	w.t.Helper()
 	got := w.awaitConsumed(j, job, want[len(want)-1].offset)
 	require.Len(w.t, got, len(want))

@@ -26,8 +26,9 @@ type javaFailover struct {
 	shown  map[string]map[string]client.DescribedPartition // last status before the failover, by node and partition
 }
 
-// The source dies under Java producers and consumers. They switch to one node that was caught up,
-// and to another that was lagging and also crashes after the stop.
+// The source is killed while Java producers and consumers use it. The clients then fail over to
+// each of two independent destinations: one that had caught up, and one that was lagging and also
+// crashes after the stop.
 func TestJavaClientsFailOver(t *testing.T) {
 	kafka.RequireJava(t)
 	f := &javaFailover{source: kafka.Start(t, kafka.Options{}), shown: map[string]map[string]client.DescribedPartition{}}
@@ -40,7 +41,7 @@ func TestJavaClientsFailOver(t *testing.T) {
 		w.start("m", "orders", "payments")
 	}
 	at := f.source.Bootstrap()
-	f.load = inStep.java(
+	f.load = inStep.startJavaJobs(
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "load", Bootstrap: at, Topic: "orders", Settings: settings("rate=400")},
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "idem", Bootstrap: at, Topic: "payments", Settings: settings("rate=200")},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "orders", Settings: settings("assign=0:0,1:0,2:0")},
@@ -50,12 +51,12 @@ func TestJavaClientsFailOver(t *testing.T) {
 	acked := len(f.load.Events("load", "acked"))
 	inStep.awaitEvents(f.load, "load", "acked", acked+400)
 	inStep.awaitEvents(f.load, "reader", "record", acked+300) // The consumer has now read records that the suspended node lacks.
-	f.shown["caught up"] = inStep.described()
+	f.shown["caught up"] = inStep.describePartitions()
 	require.NoError(t, f.source.Kill(1))
 	f.killed = time.Now()
 	require.NoError(t, f.load.Kill()) // Switch the application over without waiting for timeouts.
 	require.NoError(t, behind.node.Process().Signal(syscall.SIGCONT))
-	f.shown["behind"] = behind.described()
+	f.shown["behind"] = behind.describePartitions()
 
 	for _, row := range []struct {
 		name    string
@@ -69,13 +70,13 @@ func TestJavaClientsFailOver(t *testing.T) {
 			if row.restart {
 				require.Positive(t, lost, "this node was behind")
 			}
-			w.sameProducerID()
-			w.killedWhileProducing()
+			w.checkReusedProducerID()
+			w.checkCrashesWhileProducing()
 		})
 	}
 }
 
-func (w *fixture) described() map[string]client.DescribedPartition {
+func (w *fixture) describePartitions() map[string]client.DescribedPartition {
 	w.t.Helper()
 	ps, err := Partitions(w.ctx, w.adm, "m")
 	require.NoError(w.t, err)
@@ -102,14 +103,14 @@ func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	at := w.node.Bootstrap()
 	const writes = 600
 	begun := time.Now()
-	j := w.java(
+	j := w.startJavaJobs(
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "orders-b", Bootstrap: at, Topic: "orders", Settings: settings("await=true", fmt.Sprintf("count=%d", writes), "rate=1000")},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader-b", Bootstrap: at, Topic: "orders", Settings: settings("assign=" + strings.Join(assign, ",")), Client: settings("auto.offset.reset=earliest")},
 	)
 	refused := w.awaitEvents(j, "orders-b", "refused", 1)
 	require.Contains(w.t, strings.Join(refused[0].Fields, " "), "READ_ONLY_TOPIC: ")
 	stop := time.Now()
-	w.run("--stop", "--mirror", "m", "--topics", "orders,payments")
+	w.runMirrorsTool("--stop", "--mirror", "m", "--topics", "orders,payments")
 	w.awaitState("m", "STOPPED", "orders", "payments")
 	stopped := time.Now()
 	acked := w.awaitEvents(j, "orders-b", "acked", 1)
@@ -119,8 +120,8 @@ func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	}
 	written := w.awaitProducer(j, "orders-b")
 	require.Len(w.t, written, writes)
-	records := f.consumed(w, j, writes)
-	lost := f.lost(w, name)
+	records := f.awaitNewRecordsConsumed(w, j, writes)
+	lost := f.countLostRecords(w, name)
 	w.t.Logf("%s: stop called %v after the source died (including %v of client startup), STOPPED %v later; "+
 		"first accepted produce %v after the stop was called; the consumer read its first record of B %v after the kill, %v after the stop; "+
 		"lost %d of %d records acknowledged by A",
@@ -134,9 +135,9 @@ func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	return lost
 }
 
-// consumed waits until the consumer has read every record produced after the failover, once
-// and in order.
-func (f *javaFailover) consumed(w *fixture, j *kafka.Java, count int) []kafka.JavaEvent {
+// awaitNewRecordsConsumed waits until the consumer has read every record produced after the
+// failover, once and in order.
+func (f *javaFailover) awaitNewRecordsConsumed(w *fixture, j *kafka.Java, count int) []kafka.JavaEvent {
 	w.t.Helper()
 	mine := func() []kafka.JavaEvent {
 		return slices.DeleteFunc(j.Events("reader-b", "record"), func(e kafka.JavaEvent) bool { return !strings.HasPrefix(e.Fields[0], "orders-b-") })
@@ -161,9 +162,9 @@ func (f *javaFailover) consumed(w *fixture, j *kafka.Java, count int) []kafka.Ja
 	return j.Events("reader-b", "record")
 }
 
-// lost counts the acknowledged source records that the destination lacks. They must form a
+// countLostRecords counts the acknowledged source records that the destination lacks. They must form a
 // suffix no longer than the reported lag plus the records written after the last fetch.
-func (f *javaFailover) lost(w *fixture, name string) int {
+func (f *javaFailover) countLostRecords(w *fixture, name string) int {
 	w.t.Helper()
 	total := 0
 	for topic, job := range map[string]string{"orders": "load", "payments": "idem"} {
@@ -176,8 +177,8 @@ func (f *javaFailover) lost(w *fixture, name string) int {
 			acked[p][e.Int(2)] = e.Fields[0]
 		}
 		for p, values := range acked {
-			end := w.resetAt(topic, p)
-			held := w.values(w.node.Bootstrap(), topic, p, Ends{End: end})
+			end := w.pidResetOffset(topic, p)
+			held := w.readValues(w.node.Bootstrap(), topic, p, Ends{End: end})
 			lost := 0
 			for offset, value := range values {
 				if offset >= end {
@@ -195,23 +196,23 @@ func (f *javaFailover) lost(w *fixture, name string) int {
 	return total
 }
 
-// sameProducerID checks that sequence 0 from a producer id that occurs in the mirrored log is
+// checkReusedProducerID checks that sequence 0 from a producer id that occurs in the mirrored log is
 // stored instead of being treated as a duplicate. The test forces the id, because the
 // destination allocates from a different range.
-func (w *fixture) sameProducerID() {
+func (w *fixture) checkReusedProducerID() {
 	w.t.Helper()
 	mirrored := w.producedBatches(w.b, "payments", 0, 0)
 	pid := mirrored[0].pid
 	require.GreaterOrEqual(w.t, pid, int64(0))
-	end := w.end(w.b, "payments", 0)
+	end := w.endOffset(w.b, "payments", 0)
 	at := w.node.Bootstrap()
-	j := w.java(
+	j := w.startJavaJobs(
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "first", Bootstrap: at, Topic: "payments", Settings: settings("count=1", "prefix=b", fmt.Sprintf("pid=%d", pid))},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments", Settings: settings("count=1", fmt.Sprintf("assign=0:%d", end))},
 	)
 	acked := w.awaitProducer(j, "first")
 	require.Equal(w.t, end, acked[0].Int(2), "acknowledged at the log end")
-	require.Equal(w.t, end+1, w.end(w.b, "payments", 0))
+	require.Equal(w.t, end+1, w.endOffset(w.b, "payments", 0))
 	stored := w.producedBatches(w.b, "payments", 0, end)
 	require.Len(w.t, stored, 1)
 	require.Equal(w.t, producedBatch{base: end, pid: pid, records: 1, leaderEpoch: stored[0].leaderEpoch}, stored[0], "want the source's producer id with sequence 0")
@@ -219,13 +220,13 @@ func (w *fixture) sameProducerID() {
 	require.Equal(w.t, []offsetValue{{end, "b-0"}}, w.awaitConsumed(j, "reader", end))
 }
 
-// killedWhileProducing crashes the node three times under an idempotent producer. Every record
+// checkCrashesWhileProducing crashes the node three times under an idempotent producer. Every record
 // must be stored once and in order.
-func (w *fixture) killedWhileProducing() {
+func (w *fixture) checkCrashesWhileProducing() {
 	w.t.Helper()
 	const count = 6000
-	at, from := w.node.Bootstrap(), w.end(w.b, "payments", 0)
-	j := w.java(
+	at, from := w.node.Bootstrap(), w.endOffset(w.b, "payments", 0)
+	j := w.startJavaJobs(
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "again", Bootstrap: at, Topic: "payments", Settings: settings("from=1", fmt.Sprintf("count=%d", count), "prefix=b", "rate=2000")},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments", Settings: settings(fmt.Sprintf("assign=0:%d", from)), Client: settings("auto.offset.reset=none")},
 	)
@@ -244,7 +245,7 @@ func (w *fixture) killedWhileProducing() {
 		i := e.Int(2) - from
 		require.True(w.t, i >= 0 && i < count && want[i].value == e.Fields[0], "acknowledged %s at %d", e.Fields[0], e.Int(2))
 	}
-	w.requireRecords("the stored log", want, w.values(at, "payments", 0, Ends{Start: from, End: w.end(w.b, "payments", 0)}))
+	w.requireRecords("the stored log", want, w.readValues(at, "payments", 0, Ends{Start: from, End: w.endOffset(w.b, "payments", 0)}))
 	w.requireRecords("Java's consumer", want, w.awaitConsumed(j, "reader", from+count-1))
 	w.checkConsumerStable(j, "reader", 1, 0)
 }

@@ -42,7 +42,7 @@ func newJavaGroup(t *testing.T, bootstrap string) *javaGroup {
 	return &javaGroup{fixture: &fixture{t: t, ctx: ctx}, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl), members: map[string]*kafka.Java{}}
 }
 
-func (w *javaGroup) topic(name string, partitions int32) {
+func (w *javaGroup) createInputTopic(name string, partitions int32) {
 	w.t.Helper()
 	resp, err := w.adm.CreateTopic(w.ctx, partitions, -1, nil, name)
 	require.NoError(w.t, err)
@@ -87,8 +87,8 @@ func (w *javaGroup) join(name string, pairs ...string) {
 	})
 }
 
-// owns returns the partitions currently assigned to a member.
-func (w *javaGroup) owns(name string) []string {
+// assignedPartitions returns the partitions currently assigned to a member.
+func (w *javaGroup) assignedPartitions(name string) []string {
 	has := map[string]bool{}
 	for _, e := range w.members[name].Events(name, "given", "revoked", "lost") {
 		for _, p := range e.Fields {
@@ -116,7 +116,7 @@ func (w *javaGroup) awaitAssignment(want []int, names ...string) {
 			if broken := w.members[name].Events(name, "error"); len(broken) > 0 {
 				return fmt.Errorf("member %s failed: %v", name, broken[0].Fields)
 			}
-			owns := w.owns(name)
+			owns := w.assignedPartitions(name)
 			all = append(all, owns...)
 			counts = append(counts, len(owns))
 		}
@@ -219,8 +219,8 @@ func (w *javaGroup) checkExclusiveOwnership(dead ...string) {
 	}
 }
 
-// tool runs kafka-consumer-groups.
-func (w *javaGroup) tool(args ...string) string {
+// runGroupsTool runs kafka-consumer-groups.
+func (w *javaGroup) runGroupsTool(args ...string) string {
 	w.t.Helper()
 	res, err := JavaTool(w.ctx, kafka.ConsumerGroups, append([]string{"--bootstrap-server", w.bootstrap}, args...)...)
 	require.NoError(w.t, err)
@@ -232,11 +232,11 @@ const newProtocol = "set.group.protocol=consumer"
 
 // Java consumers with group.protocol=consumer (KIP-848) join, leave and crash, and one subscribes
 // by regular expression. The group consumes and commits every record.
-func TestGroupsConsumerProtocol(t *testing.T) {
+func TestJavaConsumerProtocolGroupSurvivesMemberChanges(t *testing.T) {
 	t.Parallel()
-	n := StartNode(t, NodeOptions{Properties: quickGroups(nil)})
+	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(nil)})
 	w := newJavaGroup(t, n.Bootstrap())
-	w.topic("g", 6)
+	w.createInputTopic("g", 6)
 	w.produce("g", 6, 60)
 	w.join("a", "topics=g", newProtocol)
 	w.join("b", "topics=g", newProtocol)
@@ -246,18 +246,18 @@ func TestGroupsConsumerProtocol(t *testing.T) {
 	w.awaitAssignment([]int{2, 2, 2}, "a", "b", "c")
 	w.awaitAllConsumed("g")
 
-	require.Contains(t, w.tool("--list", "--type", "consumer"), "java")
-	state := w.tool("--describe", "--group", "java", "--state", "--verbose")
+	require.Contains(t, w.runGroupsTool("--list", "--type", "consumer"), "java")
+	state := w.runGroupsTool("--describe", "--group", "java", "--state", "--verbose")
 	require.Contains(t, state, "Stable")
 	require.Contains(t, state, "uniform")
-	members := w.tool("--describe", "--group", "java", "--members", "--verbose")
+	members := w.runGroupsTool("--describe", "--group", "java", "--members", "--verbose")
 	require.Contains(t, members, "g:")
-	require.Len(t, described(w.tool("--describe", "--group", "java")), 6)
+	require.Len(t, parseGroupOffsets(w.runGroupsTool("--describe", "--group", "java")), 6)
 
-	w.topic("g2", 2) // Only the regular expression subscription matches this topic.
+	w.createInputTopic("g2", 2) // Only the regular expression subscription matches this topic.
 	w.produce("g2", 2, 20)
 	w.waitFor("the new topic is c's", func() error {
-		if owns := w.owns("c"); !slices.Contains(owns, "g2-0") || !slices.Contains(owns, "g2-1") {
+		if owns := w.assignedPartitions("c"); !slices.Contains(owns, "g2-0") || !slices.Contains(owns, "g2-1") {
 			return fmt.Errorf("it has %v", owns)
 		}
 		return nil
@@ -275,25 +275,25 @@ func TestGroupsConsumerProtocol(t *testing.T) {
 	w.awaitAllConsumed("g", "g2")
 	w.checkExclusiveOwnership("a")
 	w.leave("c")
-	require.Contains(t, w.tool("--describe", "--group", "java", "--state"), "Empty")
-	require.Contains(t, w.tool("--delete", "--group", "java"), "successful")
-	require.NotContains(t, w.tool("--list"), "java")
+	require.Contains(t, w.runGroupsTool("--describe", "--group", "java", "--state"), "Empty")
+	require.Contains(t, w.runGroupsTool("--delete", "--group", "java"), "successful")
+	require.NotContains(t, w.runGroupsTool("--list"), "java")
 }
 
-// longGroups reports whether KAGAMI_GROUPS_LONG enables the slow group tests.
-func longGroups() bool { return os.Getenv("KAGAMI_GROUPS_LONG") != "" }
+// slowGroupTestsEnabled reports whether KAGAMI_GROUPS_LONG enables the slow group tests.
+func slowGroupTestsEnabled() bool { return os.Getenv("KAGAMI_GROUPS_LONG") != "" }
 
 // Java consumers with the classic protocol join, leave, crash and rejoin as static members.
 // KAGAMI_GROUPS_LONG adds more assignors.
-func TestGroupsClassicAssignors(t *testing.T) {
+func TestJavaClassicGroupSurvivesMemberChanges(t *testing.T) {
 	t.Parallel()
-	n := StartNode(t, NodeOptions{Properties: quickGroups(map[string]string{"group.min.session.timeout.ms": "3000"})})
+	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(map[string]string{"group.min.session.timeout.ms": "3000"})})
 	w := newJavaGroup(t, n.Bootstrap())
-	w.topic("g", 6)
+	w.createInputTopic("g", 6)
 	const assignors = "org.apache.kafka.clients.consumer."
 	classic := []string{"topics=g", "set.group.protocol=classic", "set.session.timeout.ms=20000", "set.heartbeat.interval.ms=200"}
 	names := []string{"CooperativeStickyAssignor"}
-	if longGroups() {
+	if slowGroupTestsEnabled() {
 		names = append(names, "RangeAssignor", "StickyAssignor")
 	}
 	for _, assignor := range names {
@@ -308,16 +308,16 @@ func TestGroupsClassicAssignors(t *testing.T) {
 			w.awaitAllConsumed("g")
 			w.join(name("c"), settings...)
 			w.awaitAssignment([]int{2, 2, 2}, name("a"), name("b"), name("c"))
-			before := w.owns(name("b"))
+			before := w.assignedPartitions(name("b"))
 			w.crash(name("b")) // A static member keeps its assignment until its session expires.
 			w.join(name("b2"), append([]string{"set.group.instance.id=i"}, settings...)...)
 			w.awaitAssignment([]int{2, 2, 2}, name("a"), name("b2"), name("c"))
-			require.Equal(t, before, w.owns(name("b2")), "a static member must keep its assignment")
+			require.Equal(t, before, w.assignedPartitions(name("b2")), "a static member must keep its assignment")
 			w.crash(name("c"))
 			w.awaitAssignment([]int{3, 3}, name("a"), name("b2"))
 			w.produce("g", 6, 30)
 			w.awaitAllConsumed("g")
-			members := w.tool("--describe", "--group", assignor, "--members", "--verbose")
+			members := w.runGroupsTool("--describe", "--group", assignor, "--members", "--verbose")
 			require.Contains(t, members, "g:")
 			w.leave(name("a"))
 			w.awaitAssignment([]int{6}, name("b2"))
@@ -329,13 +329,13 @@ func TestGroupsClassicAssignors(t *testing.T) {
 
 // A group migrates member by member from the classic protocol to KIP-848 and back. No partition
 // has two owners, and committed offsets are preserved.
-func TestGroupsUpgrade(t *testing.T) {
+func TestJavaGroupMigratesBetweenProtocols(t *testing.T) {
 	t.Parallel()
-	n := StartNode(t, NodeOptions{Properties: quickGroups(nil)})
+	n := StartNode(t, NodeOptions{Properties: fastRebalanceProperties(nil)})
 	w := newJavaGroup(t, n.Bootstrap())
-	w.topic("g", 4)
+	w.createInputTopic("g", 4)
 	kind := func() string {
-		for line := range strings.Lines(w.tool("--list", "--type")) {
+		for line := range strings.Lines(w.runGroupsTool("--list", "--type")) {
 			if f := strings.Fields(line); len(f) >= 2 && f[0] == "java" {
 				return f[1]
 			}
@@ -351,7 +351,7 @@ func TestGroupsUpgrade(t *testing.T) {
 	w.join("new1", next...)
 	w.awaitAssignment([]int{1, 1, 2}, "old1", "old2", "new1")
 	require.Equal(t, "Consumer", kind())
-	require.Contains(t, w.tool("--describe", "--group", "java", "--members", "--verbose"), "g:")
+	require.Contains(t, w.runGroupsTool("--describe", "--group", "java", "--members", "--verbose"), "g:")
 	w.produce("g", 4, 40)
 	w.leave("old1")
 	w.join("new2", next...)
@@ -375,13 +375,13 @@ func TestGroupsUpgrade(t *testing.T) {
 // A KIP-848 group keeps consuming and accepts a new member after its coordinator's node is killed.
 func TestJavaGroupSurvivesCoordinatorLoss(t *testing.T) {
 	t.Parallel()
-	if !longGroups() {
+	if !slowGroupTestsEnabled() {
 		t.Skip("set KAGAMI_GROUPS_LONG=1 to run")
 	}
 	kafka.RequireJava(t)
-	c := StartCluster(t, ClusterOptions{Properties: quickGroups(map[string]string{"group.consumer.session.timeout.ms": "20000"})})
+	c := StartCluster(t, ClusterOptions{Properties: fastRebalanceProperties(map[string]string{"group.consumer.session.timeout.ms": "20000"})})
 	w := newJavaGroup(t, c.Bootstrap())
-	w.topic("g", 6)
+	w.createInputTopic("g", 6)
 	w.produce("g", 6, 60)
 	w.join("a", "topics=g", newProtocol)
 	w.join("b", "regex=g", newProtocol)

@@ -25,8 +25,8 @@ func settings(pairs ...string) map[string]string {
 	return m
 }
 
-// java runs Java client jobs for the duration of the test.
-func (w *fixture) java(jobs ...kafka.JavaJob) *kafka.Java {
+// startJavaJobs runs Java client jobs for the duration of the test.
+func (w *fixture) startJavaJobs(jobs ...kafka.JavaJob) *kafka.Java {
 	w.t.Helper()
 	kafka.RequireJava(w.t)
 	j, err := kafka.StartJava(w.ctx, w.t.TempDir(), jobs...)
@@ -90,16 +90,17 @@ func (w *fixture) requireRecords(what string, want, got []offsetValue) {
 	require.Len(w.t, got, len(want), "%s", what)
 }
 
-// checkConsumerStable checks a consumer's log for metadata refresh loops, stale epoch
-// complaints, and more than moved offset resets or truncations.
-func (w *fixture) checkConsumerStable(j *kafka.Java, job string, partitions, moved int) {
+// checkConsumerStable fails the test if a Java consumer's log shows a metadata refresh loop,
+// metadata with a stale leader epoch, or more than maxResets offset resets and truncations after
+// startup.
+func (w *fixture) checkConsumerStable(j *kafka.Java, job string, partitions, maxResets int) {
 	w.t.Helper()
 	lines := j.ClientLog(job, metadataRefreshLog)
 	w.t.Logf("job %s has refreshed its metadata %d times", job, len(lines))
 	require.LessOrEqual(w.t, len(lines), metadataRefreshesMax, "job %s refreshes its metadata in a loop", job)
 	require.Empty(w.t, j.ClientLog(job, staleEpochLog))
 	lines = j.ClientLog(job, offsetResetLog)
-	require.LessOrEqual(w.t, len(lines), partitions+moved, "job %s: %v", job, lines) // Each partition is reset once at startup.
+	require.LessOrEqual(w.t, len(lines), partitions+maxResets, "job %s: %v", job, lines) // Each partition is reset once at startup.
 }
 
 // producedBatch holds the batch header fields that matter for producer state.
@@ -122,12 +123,12 @@ const (
 	attrControl      = 0x20
 )
 
-// producedBatches fetches a partition's batch headers, starting at offset from.
+// producedBatches fetches a partition's batch headers from the given offset to the log end.
 func (w *fixture) producedBatches(side *Side, topic string, partition int32, from int64) []producedBatch {
 	w.t.Helper()
 	detail, err := side.Topic(w.ctx, topic)
 	require.NoError(w.t, err)
-	end := w.end(side, topic, partition)
+	end := w.endOffset(side, topic, partition)
 	var out []producedBatch
 	for from < end {
 		raw, err := side.fetch(w.ctx, detail, partition, detail.Partitions[partition].Leader, from)
@@ -151,9 +152,9 @@ func (w *fixture) producedBatches(side *Side, topic string, partition int32, fro
 	return out
 }
 
-// resetAt returns the offset of the first control record. In a log without transactions, that
+// pidResetOffset returns the offset of the first control record. In a log without transactions, that
 // is the stop's MIRROR_PID_RESET.
-func (w *fixture) resetAt(topic string, partition int32) int64 {
+func (w *fixture) pidResetOffset(topic string, partition int32) int64 {
 	w.t.Helper()
 	for _, b := range w.producedBatches(w.b, topic, partition, 0) {
 		if b.control {
@@ -164,8 +165,7 @@ func (w *fixture) resetAt(topic string, partition int32) int64 {
 	return -1
 }
 
-// The harness attributes events to the right job and reports a failed job.
-func TestJavaHarness(t *testing.T) {
+func TestJavaHarnessReportsEventsAndFailuresPerJob(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
 	source := sharedKafka(t)
@@ -177,7 +177,7 @@ func TestJavaHarness(t *testing.T) {
 	require.NoError(t, err)
 	defer w.a.Close()
 	w.createTopic("harness", 1, 1)
-	j := w.java(
+	j := w.startJavaJobs(
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "p", Bootstrap: source.Bootstrap(), Topic: "harness", Settings: settings("count=3", "prefix=v")},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "c", Bootstrap: source.Bootstrap(), Topic: "harness", Settings: settings("count=3")},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "broken", Bootstrap: source.Bootstrap(), Topic: "harness", Settings: settings("assign=0:99"), Client: settings("auto.offset.reset=none")},

@@ -16,7 +16,7 @@ import (
 // A Java transaction is open on the source at the failover. read_committed consumers block at it
 // until the stop aborts it, and never see aborted records, even after a crash. Kafka's tools can
 // then write, read and dump the topic.
-func TestJavaTransactionOpenAtFailover(t *testing.T) {
+func TestFailoverAbortsOpenJavaTransaction(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
 	w := newFixture(t, NodeOptions{})
@@ -31,16 +31,16 @@ func TestJavaTransactionOpenAtFailover(t *testing.T) {
 			Client: settings("isolation.level="+isolation, "auto.offset.reset=none", "group.protocol="+protocol),
 		}
 	}
-	source := w.java(kafka.JavaJob{
+	source := w.startJavaJobs(kafka.JavaJob{
 		Kind: kafka.JavaTransact, Name: "tx", Bootstrap: w.source.Bootstrap(), Topic: topic,
 		Settings: settings("steps=commit:5,abort:5,open:5"), Client: settings("transactional.id="+topic, "transaction.timeout.ms=600000"),
 	})
-	readers := w.java(reader("classic", "classic", committed), reader("async", "consumer", committed), reader("all", "classic", uncommitted))
+	readers := w.startJavaJobs(reader("classic", "classic", committed), reader("async", "consumer", committed), reader("all", "classic", uncommitted))
 	stable := []string{"classic", "async"} // the read_committed consumers
 	w.awaitEvents(source, "tx", "open", 1)
 	w.awaitEqual(topic)
 	const mirrored = 17 // three transactions of five records, and two markers
-	require.Equal(t, int64(mirrored), w.end(w.b, topic, 0))
+	require.Equal(t, int64(mirrored), w.endOffset(w.b, topic, 0))
 	var want []offsetValue
 	for i := range 5 {
 		want = append(want, offsetValue{int64(i), fmt.Sprintf("commit-0-%d", i)})
@@ -53,8 +53,8 @@ func TestJavaTransactionOpenAtFailover(t *testing.T) {
 	}
 
 	w.stop("m", topic)
-	require.Equal(t, int64(mirrored+2), w.end(w.b, topic, 0), "one ABORT marker, one reset")
-	require.NoError(t, w.b.lsoAtEnd(w.ctx, topic))
+	require.Equal(t, int64(mirrored+2), w.endOffset(w.b, topic, 0), "one ABORT marker, one reset")
+	require.NoError(t, w.b.checkNoOpenTransaction(w.ctx, topic))
 	stopBatches := w.producedBatches(w.b, topic, 0, mirrored)
 	open := w.producedBatches(w.b, topic, 0, 12)[0]
 	require.Equal(t, []bool{true, true}, []bool{stopBatches[0].control, stopBatches[0].transactional})
@@ -65,7 +65,7 @@ func TestJavaTransactionOpenAtFailover(t *testing.T) {
 	}
 	own := func(job string, count int, more ...kafka.JavaJob) *kafka.Java {
 		t.Helper()
-		j := w.java(append(more, kafka.JavaJob{Kind: kafka.JavaProduce, Name: job, Bootstrap: at, Topic: topic, Settings: settings(fmt.Sprintf("count=%d", count))})...)
+		j := w.startJavaJobs(append(more, kafka.JavaJob{Kind: kafka.JavaProduce, Name: job, Bootstrap: at, Topic: topic, Settings: settings(fmt.Sprintf("count=%d", count))})...)
 		for _, e := range w.awaitProducer(j, job) {
 			want = append(want, offsetValue{e.Int(2), e.Fields[0]})
 		}
@@ -82,7 +82,7 @@ func TestJavaTransactionOpenAtFailover(t *testing.T) {
 	for _, name := range append(stable, "all") {
 		w.checkConsumerStable(readers, name, 1, 0)
 	}
-	w.toolsOnStopped(topic, len(want))
+	w.checkToolsOnStoppedTopic(topic, len(want))
 }
 
 // awaitPosition waits until a consumer job's position equals offset.
@@ -97,9 +97,9 @@ func (w *fixture) awaitPosition(j *kafka.Java, job string, offset int64) {
 	}))
 }
 
-// toolsOnStopped runs Kafka's tools on a stopped topic that holds count committed records and
+// checkToolsOnStoppedTopic runs Kafka's tools on a stopped topic that holds count committed records and
 // the stop's control records. It leaves the node shut down.
-func (w *fixture) toolsOnStopped(topic string, count int) {
+func (w *fixture) checkToolsOnStoppedTopic(topic string, count int) {
 	w.t.Helper()
 	at := w.node.Bootstrap()
 	_, err := kafka.ToolInput(w.ctx, strings.NewReader("key-a:console-1\nkey-b:console-2\n"), kafka.ConsoleProducer,
@@ -108,7 +108,7 @@ func (w *fixture) toolsOnStopped(topic string, count int) {
 	res, err := w.node.JavaTool(w.ctx, kafka.VerifiableProducer, "--topic", topic, "--max-messages", "500", "--acks", "-1")
 	require.NoError(w.t, err)
 	require.Equal(w.t, 500, strings.Count(res.Stdout, `"name":"producer_send_success"`), "%.2000s", res.Stdout)
-	lines := w.console(at, topic, 0, committed, count+2+500)
+	lines := w.readWithConsoleConsumer(at, topic, 0, committed, count+2+500)
 	for _, line := range lines {
 		require.NotContains(w.t, line, "abort-")
 		require.NotContains(w.t, line, "open-")
@@ -128,5 +128,5 @@ func (w *fixture) toolsOnStopped(topic string, count int) {
 	require.Contains(w.t, markers[2], "offset: 17 ")
 	require.Contains(w.t, markers[2], "endTxnMarker: ABORT")
 	require.Contains(w.t, markers[3], "offset: 18 ")
-	w.dumpSideFiles(topic + "-0")
+	w.checkIndexesAndSnapshots(topic + "-0")
 }

@@ -19,7 +19,7 @@ import (
 
 // Java transactions survive a crash of the node, and kafka-dump-log can decode the transaction
 // log.
-func TestTxnJavaProducer(t *testing.T) {
+func TestJavaTransactionsSurviveNodeCrash(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
@@ -72,7 +72,7 @@ func TestTxnJavaProducer(t *testing.T) {
 }
 
 // The list, describe, find-hanging and abort commands of kafka-transactions work.
-func TestTxnJavaTools(t *testing.T) {
+func TestKafkaTransactionsToolWorksAgainstNode(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)

@@ -32,11 +32,11 @@ func TestMirroringSurvivesCrashes(t *testing.T) {
 		w.createTopic(topic, 3, 1, "segment.bytes=1048576")
 	}
 	w.createTopic("kill-paused", 1, 1)
-	w.load("kill-paused", Records{Count: 20})
+	w.produceToSource("kill-paused", Records{Count: 20})
 	w.createMirror("m")
 	w.start("m", append(topics, "kill-paused")...)
 	w.awaitEqual("kill-paused")
-	w.run("--pause", "--mirror", "m", "--topics", "kill-paused")
+	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", "kill-paused")
 	w.awaitState("m", "PAUSED", "kill-paused")
 
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: topics, Size: 500, Pause: 6 * time.Millisecond})
@@ -56,13 +56,13 @@ func TestMirroringSurvivesCrashes(t *testing.T) {
 	w.awaitState("m", "MIRRORING", topics...)
 	w.awaitEqual(topics...)
 	w.awaitState("m", "PAUSED", "kill-paused")
-	w.load("kill-paused", Records{Count: 20, Seed: 1})
-	require.Equal(t, int64(20), w.end(w.b, "kill-paused", 0), "still paused")
-	w.run("--resume", "--mirror", "m", "--topics", "kill-paused")
+	w.produceToSource("kill-paused", Records{Count: 20, Seed: 1})
+	require.Equal(t, int64(20), w.endOffset(w.b, "kill-paused", 0), "still paused")
+	w.runMirrorsTool("--resume", "--mirror", "m", "--topics", "kill-paused")
 	w.awaitEqual("kill-paused")
 	require.NoError(t, w.node.Stop())
 	for _, topic := range topics {
-		w.dumpAgrees(topic, 0)
+		w.checkDumpMatchesSource(topic, 0)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestAcknowledgedWritesSurviveCrashes(t *testing.T) {
 	for p := range 3 {
 		dirName := fmt.Sprintf("own-%d", p)
 		w.dumpBatches(partitionFiles(t, w.node.DataDir(), dirName, ".log"))
-		w.dumpSideFiles(dirName)
+		w.checkIndexesAndSnapshots(dirName)
 	}
 }
 
@@ -125,7 +125,7 @@ func (w *fixture) checkStoredOnce(topic string, load *Load) {
 	ends, err := w.b.TopicEnds(w.ctx, topic)
 	require.NoError(w.t, err)
 	for p := range ends {
-		for _, r := range w.values(w.node.Bootstrap(), topic, p, ends[p]) {
+		for _, r := range w.readValues(w.node.Bootstrap(), topic, p, ends[p]) {
 			places[r.value] = append(places[r.value], fmt.Sprintf("%d:%d", p, r.offset))
 		}
 	}

@@ -28,8 +28,8 @@ func productDefaults() map[string]string {
 	return out
 }
 
-// recordsOnB is the sum of a topic's log end offsets on the destination.
-func (w *fixture) recordsOnB(ctx context.Context, topic string) (n int64, err error) {
+// destinationRecordCount is the sum of a topic's log end offsets on the destination.
+func (w *fixture) destinationRecordCount(ctx context.Context, topic string) (n int64, err error) {
 	ends, err := w.b.TopicEnds(ctx, topic)
 	for _, e := range ends {
 		n += e.End
@@ -41,7 +41,7 @@ func (w *fixture) recordsOnB(ctx context.Context, topic string) (n int64, err er
 func (w *fixture) failOverAndWrite(mirror, topic string, partitions int32) {
 	w.t.Helper()
 	w.stop(mirror, topic)
-	cl, err := producer(w.nodes.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl, err := newProducer(w.nodes.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(w.t, err)
 	defer cl.Close()
 	w.eventually(testTimeout, func(ctx context.Context) error {
@@ -60,11 +60,11 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 	kafka.Require(t)
 	w := newClusterFixtureFor(t, kafka.Start(t, kafka.Options{}), StartCluster(t, ClusterOptions{Properties: productDefaults()}))
 	w.createTopic(topic, partitions, 1)
-	w.load(topic, Records{Count: records, Size: 1 << 10, Random: true, PerFlush: 8000})
+	w.produceToSource(topic, Records{Count: records, Size: 1 << 10, Random: true, PerFlush: 8000})
 	w.createMirror("m")
 	awaitRecords := func(least int64) (n int64) {
 		w.eventually(testTimeout, func(ctx context.Context) (err error) {
-			if n, err = w.recordsOnB(ctx, topic); err == nil && n < least {
+			if n, err = w.destinationRecordCount(ctx, topic); err == nil && n < least {
 				err = fmt.Errorf("%d of %d records are copied", n, least)
 			}
 			return err
@@ -94,21 +94,21 @@ func TestClusterCopiesOneGiB(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 	w.failOverAndWrite("m", topic, partitions)
-	awaitRecords(records + 2*partitions) // MIRROR_PID_RESET and the new record
+	awaitRecords(records + 2*partitions) // Each partition gains MIRROR_PID_RESET and one new record.
 	w.awaitReplicas(3, topic)
 	for _, id := range w.nodes.IDs() {
 		peak, err := w.nodes.Node(id).Process().MemoryPeak()
 		if err != nil || os.Getenv("KAGAMI_E2E_RACE") != "" {
-			break // no /proc, or the race detector's memory is included
+			break // Memory cannot be measured without /proc, and the race detector inflates it.
 		}
 		t.Logf("node %d: peak resident memory %d MiB", id, peak>>20)
 		require.Less(t, peak, int64(2<<30))
 	}
 }
 
-// A batch at the limit is replicated, also to a node that was
-// down. A larger one fails its partition with the cause and blocks nothing else.
-func TestClusterBatchSizeLimit(t *testing.T) {
+// A batch at the cluster's size limit is replicated, even to a node that was down when it arrived.
+// A larger batch fails only its own partition, with an error that names the cause.
+func TestClusterReplicatesBatchesUpToSizeLimit(t *testing.T) {
 	const fits, exceeds, limit = "batch-fits", "batch-exceeds", 20 << 20
 	w := newClusterFixture(t, ClusterOptions{})
 	write := func(bootstrap, topic string, size int) error {
@@ -139,7 +139,7 @@ func TestClusterBatchSizeLimit(t *testing.T) {
 	w.awaitReplicas(3, fits)
 }
 
-func TestMorePartitionsThanOpenFiles(t *testing.T) {
+func TestMirrorsMorePartitionsThanOpenFileLimit(t *testing.T) {
 	const topic, partitions, records = "wide", 1200, 20_000
 	limited := LimitedServer(t, "-n 1024")
 	source := StartNode(t, NodeOptions{Program: limited})
@@ -159,7 +159,7 @@ func TestMorePartitionsThanOpenFiles(t *testing.T) {
 			if nodes == 1 {
 				require.NoError(t, w.nodes.Start(w.ctx, 1))
 			}
-			w.run("--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+source.Bootstrap()))
+			w.runMirrorsTool("--create", "--mirror", "m", "--mirror-config", w.writeMirrorConfig("bootstrap.servers="+source.Bootstrap()))
 			w.start("m", topic)
 			w.eventually(testTimeout, func(ctx context.Context) error { return AwaitEnds(ctx, a, w.b, topic) })
 			w.failOverAndWrite("m", topic, partitions)

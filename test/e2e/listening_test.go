@@ -18,8 +18,8 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// listening returns the TCP addresses that a process listens on, according to /proc.
-func listening(t *testing.T, pid int) []string {
+// listeningAddresses returns the TCP addresses that a process listens on, according to /proc.
+func listeningAddresses(t *testing.T, pid int) []string {
 	t.Helper()
 	own := map[string]bool{} // inodes of the process's sockets
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
@@ -64,8 +64,8 @@ func socketAddress(t *testing.T, text string) string {
 	return net.JoinHostPort(net.IP(raw).String(), fmt.Sprint(n))
 }
 
-// A node listens only on its configured addresses, even with pprof enabled.
-func TestListeningSockets(t *testing.T) {
+// Enabling pprof must not open another port.
+func TestNodeListensOnlyOnConfiguredAddresses(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		t.Skip("reads /proc of Linux")
@@ -77,21 +77,21 @@ func TestListeningSockets(t *testing.T) {
 	alone := StartNode(t, NodeOptions{Properties: more, Listeners: []string{"CLIENTS://" + clients}})
 	want := []string{alone.Bootstrap(), alone.AdminAddr(), clients}
 	slices.Sort(want)
-	require.Equal(t, want, listening(t, alone.Process().Pid()))
+	require.Equal(t, want, listeningAddresses(t, alone.Process().Pid()))
 }
 
-// listensOnly verifies that cluster nodes open no extra ports, such as NATS client or
+// checkNoExtraListeners verifies that cluster nodes open no extra ports, such as NATS client or
 // monitoring ports.
-func listensOnly(t *testing.T, c *Cluster) {
+func checkNoExtraListeners(t *testing.T, c *Cluster) {
 	t.Helper()
 	if runtime.GOOS != "linux" {
 		return
 	}
 	for _, id := range c.IDs() {
 		n := c.Node(id)
-		listen, _ := c.route(id)
+		listen, _ := c.peerAddresses(id)
 		want := []string{n.Bootstrap(), n.AdminAddr(), listen}
 		slices.Sort(want)
-		require.Equal(t, want, listening(t, n.Process().Pid()), "node %d", id)
+		require.Equal(t, want, listeningAddresses(t, n.Process().Pid()), "node %d", id)
 	}
 }

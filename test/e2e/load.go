@@ -35,8 +35,8 @@ type Records struct {
 // are reproducible.
 var loadStart = time.Now().Add(-time.Hour)
 
-// record generates record i. Values are moderately compressible unless Random is set.
-func (r Records) record(topic string, i int, rng *rand.Rand) *kgo.Record {
+// generate generates record i. Values are moderately compressible unless Random is set.
+func (r Records) generate(topic string, i int, rng *rand.Rand) *kgo.Record {
 	rec := &kgo.Record{Topic: topic, Timestamp: loadStart.Add(time.Duration(i) * time.Millisecond)}
 	key := i
 	if r.Keys > 0 {
@@ -72,7 +72,7 @@ func (r Records) record(topic string, i int, rng *rand.Rand) *kgo.Record {
 
 // Produce writes records in several batches and waits until all are stored.
 func Produce(ctx context.Context, bootstrap, topic string, records Records, opts ...kgo.Opt) error {
-	cl, err := producer(bootstrap, opts...)
+	cl, err := newProducer(bootstrap, opts...)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func Produce(ctx context.Context, bootstrap, topic string, records Records, opts
 	return produce(ctx, cl, topic, records)
 }
 
-func producer(bootstrap string, opts ...kgo.Opt) (*kgo.Client, error) {
+func newProducer(bootstrap string, opts ...kgo.Opt) (*kgo.Client, error) {
 	all := []kgo.Opt{
 		kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
 		kgo.ProducerBatchMaxBytes(1_000_000),
@@ -105,7 +105,7 @@ func produce(ctx context.Context, cl *kgo.Client, topic string, records Records)
 	var first error
 	var once sync.Once
 	for i := range records.Count {
-		cl.Produce(ctx, records.record(topic, records.From+i, rng), func(_ *kgo.Record, err error) {
+		cl.Produce(ctx, records.generate(topic, records.From+i, rng), func(_ *kgo.Record, err error) {
 			if err != nil {
 				once.Do(func() { first = err })
 			}
@@ -125,10 +125,10 @@ func produce(ctx context.Context, cl *kgo.Client, topic string, records Records)
 	return nil
 }
 
-// Transactions writes count pairs of interleaved transactions, mixed with plain records, and
-// aborts every third one. If open is set, it leaves a final transaction open until the caller
-// calls end.
-func Transactions(ctx context.Context, bootstrap, topic string, count int, open bool, opts ...kgo.Opt) (end func(), err error) {
+// ProduceTransactions writes count pairs of interleaved transactions, mixed with plain records,
+// and aborts every third transaction. If leaveOpen is set, one more transaction stays open until
+// the caller calls the returned function.
+func ProduceTransactions(ctx context.Context, bootstrap, topic string, count int, leaveOpen bool, opts ...kgo.Opt) (end func(), err error) {
 	var cls [2]*kgo.Client
 	closeAll := func() {
 		for _, cl := range cls {
@@ -138,13 +138,13 @@ func Transactions(ctx context.Context, bootstrap, topic string, count int, open 
 		}
 	}
 	defer func() {
-		if err != nil || !open {
+		if err != nil || !leaveOpen {
 			closeAll()
 		}
 	}()
 	for i := range cls {
 		o := append([]kgo.Opt{kgo.TransactionalID(fmt.Sprintf("%s-tx-%d", topic, i)), kgo.TransactionTimeout(10 * time.Minute)}, opts...)
-		if cls[i], err = producer(bootstrap, o...); err != nil {
+		if cls[i], err = newProducer(bootstrap, o...); err != nil {
 			return nil, err
 		}
 	}
@@ -169,10 +169,10 @@ func Transactions(ctx context.Context, bootstrap, topic string, count int, open 
 	}
 	// Kafka acknowledges EndTxn before it writes the markers.
 	side := &Side{Name: bootstrap, Admin: kadm.NewClient(cls[0]), cl: cls[0]}
-	if err := kafka.Poll(ctx, func() error { return side.lsoAtEnd(ctx, topic) }); err != nil {
+	if err := kafka.Poll(ctx, func() error { return side.checkNoOpenTransaction(ctx, topic) }); err != nil {
 		return nil, err
 	}
-	if !open {
+	if !leaveOpen {
 		return func() {}, nil
 	}
 	if err := cls[0].BeginTransaction(); err != nil {
@@ -209,7 +209,7 @@ type LoadOptions struct {
 
 // StartLoad starts an idempotent producer in the background. The caller must stop it.
 func StartLoad(bootstrap string, opts LoadOptions) (*Load, error) {
-	cl, err := producer(bootstrap, append([]kgo.Opt{kgo.RecordRetries(1 << 20)}, opts.Client...)...)
+	cl, err := newProducer(bootstrap, append([]kgo.Opt{kgo.RecordRetries(1 << 20)}, opts.Client...)...)
 	if err != nil {
 		return nil, err
 	}
@@ -254,7 +254,7 @@ func (l *Load) run(ctx context.Context, cl *kgo.Client, opts LoadOptions) error 
 		}
 		for _, topic := range opts.Topics {
 			for b := range opts.Burst {
-				cl.Produce(context.WithoutCancel(ctx), records.record(topic, i*opts.Burst+b, rng), func(r *kgo.Record, err error) {
+				cl.Produce(context.WithoutCancel(ctx), records.generate(topic, i*opts.Burst+b, rng), func(r *kgo.Record, err error) {
 					if err != nil {
 						failed.CompareAndSwap(nil, &err)
 						return

@@ -37,7 +37,7 @@ func (n *Node) eachBatch(dirName string, f func(b Batch, raw []byte) error) erro
 		if err != nil {
 			return fmt.Errorf("read segment: %w", err)
 		}
-		for len(raw) >= headerSize && !zeros(raw[:headerSize]) { // Segments may be preallocated with zeros.
+		for len(raw) >= headerSize && !allZero(raw[:headerSize]) { // Segments may be preallocated with zeros.
 			batches, err := splitBatches(raw)
 			if err != nil {
 				return fmt.Errorf("read segment %s: %w", file, err)
@@ -56,7 +56,7 @@ func (n *Node) eachBatch(dirName string, f func(b Batch, raw []byte) error) erro
 	return nil
 }
 
-func zeros(b []byte) bool { return !slices.ContainsFunc(b, func(c byte) bool { return c != 0 }) }
+func allZero(b []byte) bool { return !slices.ContainsFunc(b, func(c byte) bool { return c != 0 }) }
 
 // FileBatches returns the batches in a partition directory. It fails if offsets or epochs go
 // backwards.
@@ -81,9 +81,9 @@ func batchesFrom(batches []Batch, offset int64) []Batch {
 	return batches[i:]
 }
 
-// CompareReplicas returns an error unless all replicas of a topic hold the same batches from
-// their highest log start offset to the leader's log end offset. If want is positive, it also
-// checks the number of replicas.
+// CompareReplicas returns an error unless all replicas of a topic hold the same batches, from the
+// highest log start offset among them to the leader's log end offset. If want is positive, each
+// partition must also have that many replicas.
 func (c *Cluster) CompareReplicas(ctx context.Context, side *Side, topic string, want int) error {
 	detail, err := side.Topic(ctx, topic)
 	if err != nil {

@@ -126,7 +126,7 @@ func (w *fixture) eventually(timeout time.Duration, check func(context.Context) 
 	require.NoError(w.t, w.poll(ctx, func() error { return check(ctx) }), msgAndArgs...)
 }
 
-// waitFor is eventually with the default timeout.
+// waitFor polls check until it succeeds, and fails the test after convergeTimeout.
 func (w *fixture) waitFor(what string, check func() error) {
 	w.t.Helper()
 	w.eventually(convergeTimeout, func(context.Context) error { return check() }, what)
@@ -154,21 +154,21 @@ func (w *fixture) awaitSourceTopic(name string, partitions int32) {
 	w.waitFor("leaders of "+name, func() error { _, err := w.a.TopicEnds(w.ctx, name); return err })
 }
 
-// load produces records to a source topic.
-func (w *fixture) load(topic string, records Records) {
+// produceToSource produces records to a source topic.
+func (w *fixture) produceToSource(topic string, records Records) {
 	w.t.Helper()
 	require.NoError(w.t, Produce(w.ctx, w.source.Bootstrap(), topic, records))
 }
 
-// mirrors runs kafka-cluster-mirrors against the destination.
-func (w *fixture) mirrors(args ...string) (kafka.Result, error) {
+// tryMirrorsTool runs kafka-cluster-mirrors against the destination.
+func (w *fixture) tryMirrorsTool(args ...string) (kafka.Result, error) {
 	return Run(w.ctx, "kafka-cluster-mirrors", append([]string{"--bootstrap-server", w.bootstrap()}, args...)...)
 }
 
-// run runs kafka-cluster-mirrors, requires success and returns its output.
-func (w *fixture) run(args ...string) string {
+// runMirrorsTool runs kafka-cluster-mirrors, requires success and returns its output.
+func (w *fixture) runMirrorsTool(args ...string) string {
 	w.t.Helper()
-	res, err := w.mirrors(args...)
+	res, err := w.tryMirrorsTool(args...)
 	require.NoError(w.t, err)
 	require.Zero(w.t, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
 	return strings.TrimRight(res.Stdout, "\n")
@@ -178,14 +178,14 @@ func (w *fixture) run(args ...string) string {
 // error.
 func (w *fixture) runExpectingError(text string, args ...string) {
 	w.t.Helper()
-	res, err := w.mirrors(args...)
+	res, err := w.tryMirrorsTool(args...)
 	require.NoError(w.t, err)
 	require.Equal(w.t, 1, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
 	require.Contains(w.t, res.Stderr, text, "%v", args)
 }
 
-// mirrorFile writes a mirror's properties file and returns its path.
-func (w *fixture) mirrorFile(lines ...string) string {
+// writeMirrorConfig writes a mirror's properties file and returns its path.
+func (w *fixture) writeMirrorConfig(lines ...string) string {
 	w.t.Helper()
 	file := filepath.Join(w.t.TempDir(), "mirror.properties")
 	require.NoError(w.t, os.WriteFile(file, []byte(strings.Join(lines, "\n")+"\n"), 0o644))
@@ -195,14 +195,14 @@ func (w *fixture) mirrorFile(lines ...string) string {
 // createMirror creates a mirror of the source with additional key=value configs.
 func (w *fixture) createMirror(mirror string, lines ...string) {
 	w.t.Helper()
-	file := w.mirrorFile(append([]string{"bootstrap.servers=" + w.source.Bootstrap()}, lines...)...)
-	require.Equal(w.t, "Created mirror "+mirror, w.run("--create", "--mirror", mirror, "--mirror-config", file))
+	file := w.writeMirrorConfig(append([]string{"bootstrap.servers=" + w.source.Bootstrap()}, lines...)...)
+	require.Equal(w.t, "Created mirror "+mirror, w.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", file))
 }
 
 // start starts topics and waits until all their partitions are MIRRORING.
 func (w *fixture) start(mirror string, topics ...string) {
 	w.t.Helper()
-	out := w.run("--start", "--mirror", mirror, "--topics", strings.Join(topics, ","))
+	out := w.runMirrorsTool("--start", "--mirror", mirror, "--topics", strings.Join(topics, ","))
 	require.Contains(w.t, out, fmt.Sprintf("Started %d mirror topic(s) in mirror %s: [", len(topics), mirror))
 	w.awaitState(mirror, "MIRRORING", topics...)
 }
@@ -210,7 +210,7 @@ func (w *fixture) start(mirror string, topics ...string) {
 // stop fails a topic over and waits until all its partitions are STOPPED.
 func (w *fixture) stop(mirror, topic string) {
 	w.t.Helper()
-	w.run("--stop", "--mirror", mirror, "--topics", topic)
+	w.runMirrorsTool("--stop", "--mirror", mirror, "--topics", topic)
 	w.awaitState(mirror, "STOPPED", topic)
 }
 
@@ -238,8 +238,8 @@ func (w *fixture) awaitEqual(topics ...string) {
 	}
 }
 
-// config returns a topic's effective config value and whether it has one.
-func (w *fixture) config(side *Side, topic, key string) (string, bool) {
+// topicConfig returns a topic's effective config value and whether it has one.
+func (w *fixture) topicConfig(side *Side, topic, key string) (string, bool) {
 	w.t.Helper()
 	rc, err := side.Admin.DescribeTopicConfigs(w.ctx, topic)
 	require.NoError(w.t, err)
@@ -254,7 +254,7 @@ func (w *fixture) config(side *Side, topic, key string) (string, bool) {
 	return "", false
 }
 
-func (w *fixture) end(side *Side, topic string, partition int32) int64 {
+func (w *fixture) endOffset(side *Side, topic string, partition int32) int64 {
 	w.t.Helper()
 	ends, err := side.TopicEnds(w.ctx, topic)
 	require.NoError(w.t, err)

@@ -18,8 +18,8 @@ const (
 	committed   = "read_committed"
 )
 
-// matrixRow describes one kind of topic to mirror.
-type matrixRow struct {
+// topicKind describes one kind of topic to mirror.
+type topicKind struct {
 	name       string // topic name without the "mx-" prefix
 	partitions int32
 	configs    []string
@@ -28,41 +28,41 @@ type matrixRow struct {
 	txn        bool // read with both isolation levels
 }
 
-func filled(records Records, opts ...kgo.Opt) func(*fixture, string) {
+func fillWith(records Records, opts ...kgo.Opt) func(*fixture, string) {
 	return func(w *fixture, topic string) {
 		require.NoError(w.t, Produce(w.ctx, w.source.Bootstrap(), topic, records, opts...))
 	}
 }
 
-func codec(c kgo.CompressionCodec) func(*fixture, string) {
-	return filled(Records{Count: 400, Headers: 2}, kgo.ProducerBatchCompression(c))
+func fillWithCodec(c kgo.CompressionCodec) func(*fixture, string) {
+	return fillWith(Records{Count: 400, Headers: 2}, kgo.ProducerBatchCompression(c))
 }
 
-func matrix() []matrixRow {
-	return []matrixRow{
-		{name: "none", partitions: 1, fill: codec(kgo.NoCompression()), java: true},
-		{name: "gzip", partitions: 1, fill: codec(kgo.GzipCompression()), java: true},
-		{name: "snappy", partitions: 1, fill: codec(kgo.SnappyCompression()), java: true},
-		{name: "lz4", partitions: 1, fill: codec(kgo.Lz4Compression()), java: true},
-		{name: "zstd", partitions: 1, fill: codec(kgo.ZstdCompression()), java: true},
-		{name: "nulls", partitions: 1, fill: filled(Records{Count: 300, Headers: 3, NullKeys: true, NullValues: true}), java: true},
-		{name: "big", partitions: 1, configs: []string{"segment.bytes=2097152"}, fill: filled(Records{Count: 8, Size: 900_000})},
+func topicKinds() []topicKind {
+	return []topicKind{
+		{name: "none", partitions: 1, fill: fillWithCodec(kgo.NoCompression()), java: true},
+		{name: "gzip", partitions: 1, fill: fillWithCodec(kgo.GzipCompression()), java: true},
+		{name: "snappy", partitions: 1, fill: fillWithCodec(kgo.SnappyCompression()), java: true},
+		{name: "lz4", partitions: 1, fill: fillWithCodec(kgo.Lz4Compression()), java: true},
+		{name: "zstd", partitions: 1, fill: fillWithCodec(kgo.ZstdCompression()), java: true},
+		{name: "nulls", partitions: 1, fill: fillWith(Records{Count: 300, Headers: 3, NullKeys: true, NullValues: true}), java: true},
+		{name: "big", partitions: 1, configs: []string{"segment.bytes=2097152"}, fill: fillWith(Records{Count: 8, Size: 900_000})},
 		{name: "txn", partitions: 1, fill: fillTransactions, java: true, txn: true},
 		{name: "compacted", partitions: 1, configs: []string{"cleanup.policy=compact", "segment.ms=50", "min.cleanable.dirty.ratio=0.01", "min.compaction.lag.ms=0", "max.compaction.lag.ms=1000", "delete.retention.ms=0"}, fill: fillCompacted, java: true},
 		{name: "prefix-deleted", partitions: 1, configs: []string{"segment.ms=100"}, fill: fillAndDeletePrefix, java: true},
 		{name: "all-deleted", partitions: 1, fill: func(w *fixture, topic string) {
-			w.load(topic, Records{Count: 50})
+			w.produceToSource(topic, Records{Count: 50})
 			w.deleteRecords(topic, 0, -1)
 		}},
-		{name: "appendtime", partitions: 1, configs: []string{"message.timestamp.type=LogAppendTime"}, fill: filled(Records{Count: 200}), java: true},
-		{name: "twelve", partitions: 12, fill: filled(Records{Count: 1200, Headers: 1}, kgo.ProducerBatchCompression(kgo.Lz4Compression()))},
+		{name: "appendtime", partitions: 1, configs: []string{"message.timestamp.type=LogAppendTime"}, fill: fillWith(Records{Count: 200}), java: true},
+		{name: "twelve", partitions: 12, fill: fillWith(Records{Count: 1200, Headers: 1}, kgo.ProducerBatchCompression(kgo.Lz4Compression()))},
 		{name: "empty", partitions: 2, fill: func(*fixture, string) {}},
-		{name: "grows", partitions: 3, fill: filled(Records{Count: 100})},
+		{name: "grows", partitions: 3, fill: fillWith(Records{Count: 100})},
 	}
 }
 
 func fillTransactions(w *fixture, topic string) {
-	end, err := Transactions(w.ctx, w.source.Bootstrap(), topic, 6, true)
+	end, err := ProduceTransactions(w.ctx, w.source.Bootstrap(), topic, 6, true)
 	require.NoError(w.t, err)
 	w.t.Cleanup(end) // The last transaction stays open during the test.
 }
@@ -71,7 +71,7 @@ func fillTransactions(w *fixture, topic string) {
 // disables compaction to keep both logs stable.
 func fillCompacted(w *fixture, topic string) {
 	for round := range 3 {
-		w.load(topic, Records{Count: 400, From: 400 * round, Keys: 30, NullValues: true})
+		w.produceToSource(topic, Records{Count: 400, From: 400 * round, Keys: 30, NullValues: true})
 	}
 	detail, err := w.a.Topic(w.ctx, topic)
 	require.NoError(w.t, err)
@@ -93,7 +93,7 @@ func fillCompacted(w *fixture, topic string) {
 	_, err = w.a.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: "cleanup.policy", Value: &policy}}, topic)
 	require.NoError(w.t, err)
 	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
-		if got, _ := w.config(w.a, topic, "cleanup.policy"); got != policy {
+		if got, _ := w.topicConfig(w.a, topic, "cleanup.policy"); got != policy {
 			return fmt.Errorf("cleanup.policy is %s", got)
 		}
 		return nil
@@ -102,7 +102,7 @@ func fillCompacted(w *fixture, topic string) {
 
 // fillAndDeletePrefix moves the log start offset into the middle of a batch.
 func fillAndDeletePrefix(w *fixture, topic string) {
-	w.load(topic, Records{Count: 400})
+	w.produceToSource(topic, Records{Count: 400})
 	detail, err := w.a.Topic(w.ctx, topic)
 	require.NoError(w.t, err)
 	batches, err := w.a.Batches(w.ctx, detail, 0, 0, 400)
@@ -122,7 +122,7 @@ func TestMirrorMatchesKafkaForAllTopicKinds(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")
 	w := newFixture(t, NodeOptions{})
-	rows := matrix()
+	rows := topicKinds()
 	var topics []string
 	for _, row := range rows {
 		topic := "mx-" + row.name
@@ -131,15 +131,15 @@ func TestMirrorMatchesKafkaForAllTopicKinds(t *testing.T) {
 		row.fill(w, topic)
 	}
 	w.createMirror("m")
-	w.run("--start", "--mirror", "m", "--topics", "mx-.*")
+	w.runMirrorsTool("--start", "--mirror", "m", "--topics", "mx-.*")
 	w.awaitState("m", "MIRRORING", topics...)
 
 	// While mirroring, one topic grows and a new matching topic appears.
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{"mx-grows"}})
 	require.NoError(t, err)
 	w.createTopic("mx-late", 2, 1)
-	w.load("mx-late", Records{Count: 100})
-	rows, topics = append(rows, matrixRow{name: "late"}), append(topics, "mx-late")
+	w.produceToSource("mx-late", Records{Count: 100})
+	rows, topics = append(rows, topicKind{name: "late"}), append(topics, "mx-late")
 	w.awaitState("m", "MIRRORING", "mx-late")
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
 		if n := load.Acked(); n < 2000 {
@@ -158,13 +158,13 @@ func TestMirrorMatchesKafkaForAllTopicKinds(t *testing.T) {
 			if row.txn {
 				isolations = append(isolations, uncommitted)
 			}
-			sub.readersAgree("mx-"+row.name, row.java, isolations...)
+			sub.checkConsumersAgree("mx-"+row.name, row.java, isolations...)
 		})
 	}
 	t.Run("get offsets", func(t *testing.T) {
 		sub := *w
 		sub.t = t
-		sub.offsetsAgree("mx-.*")
+		sub.checkOffsetsAgree("mx-.*")
 	})
 	require.NoError(t, w.node.Stop())
 	for _, row := range rows {
@@ -174,7 +174,7 @@ func TestMirrorMatchesKafkaForAllTopicKinds(t *testing.T) {
 			}
 			sub := *w
 			sub.t = t
-			sub.dumpAgrees("mx-"+row.name, 0)
+			sub.checkDumpMatchesSource("mx-"+row.name, 0)
 		})
 	}
 	t.Run("after restart", func(t *testing.T) {
@@ -182,7 +182,7 @@ func TestMirrorMatchesKafkaForAllTopicKinds(t *testing.T) {
 		sub.t = t
 		require.NoError(t, sub.node.Start(sub.ctx))
 		sub.awaitState("m", "MIRRORING", topics...)
-		sub.load("mx-none", Records{Count: 10})
+		sub.produceToSource("mx-none", Records{Count: 10})
 		sub.awaitEqual(topics...)
 	})
 }
@@ -192,7 +192,7 @@ func TestMirrorOfKafkaIsReadOnly(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, NodeOptions{})
 	w.createTopic("readonly", 2, 1)
-	w.load("readonly", Records{Count: 100})
+	w.produceToSource("readonly", Records{Count: 100})
 	boot := w.source.Bootstrap()
 	require.NoError(t, w.adm.CreateClusterMirror(w.ctx, "m", map[string]*string{"bootstrap.servers": &boot}))
 	startByAPI(w, "m", "readonly")

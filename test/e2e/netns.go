@@ -34,7 +34,7 @@ func NewNamespaces(dir string, ids ...int) (*Namespaces, error) {
 		"link set " + n.name + " up",
 	}
 	for _, id := range ids {
-		ns, end := n.of(id), n.link(id)
+		ns, end := n.namespaceName(id), n.linkName(id)
 		commands = append(commands,
 			"netns add "+ns,
 			"link add "+end+" type veth peer name eth0 netns "+ns,
@@ -45,15 +45,15 @@ func NewNamespaces(dir string, ids ...int) (*Namespaces, error) {
 		)
 	}
 	for _, c := range commands {
-		if err := ip(c); err != nil {
+		if err := runIP(c); err != nil {
 			return nil, errors.Join(err, n.Close())
 		}
 	}
 	return n, nil
 }
 
-func (n *Namespaces) of(id int) string   { return fmt.Sprintf("%s-%d", n.name, id) }
-func (n *Namespaces) link(id int) string { return fmt.Sprintf("%sv%d", n.name, id) }
+func (n *Namespaces) namespaceName(id int) string { return fmt.Sprintf("%s-%d", n.name, id) }
+func (n *Namespaces) linkName(id int) string      { return fmt.Sprintf("%sv%d", n.name, id) }
 
 // Host returns the address at which nodes reach the test process.
 func (n *Namespaces) Host() string { return n.prefix + "254" }
@@ -64,7 +64,7 @@ func (n *Namespaces) Addr(id int) string { return fmt.Sprintf("%s%d", n.prefix, 
 // Program writes a script that executes program in a node's namespace, and returns its path.
 func (n *Namespaces) Program(id int, program string) (string, error) {
 	path := filepath.Join(n.wrap, fmt.Sprintf("in-%d.sh", id))
-	text := fmt.Sprintf("#!/bin/sh\nexec ip netns exec %s %s \"$@\"\n", n.of(id), program)
+	text := fmt.Sprintf("#!/bin/sh\nexec ip netns exec %s %s \"$@\"\n", n.namespaceName(id), program)
 	if err := os.WriteFile(path, []byte(text), 0o755); err != nil {
 		return "", fmt.Errorf("write start script: %w", err)
 	}
@@ -72,26 +72,26 @@ func (n *Namespaces) Program(id int, program string) (string, error) {
 }
 
 // Isolate takes a node's link down.
-func (n *Namespaces) Isolate(id int) error { return ip("link set " + n.link(id) + " down") }
+func (n *Namespaces) Isolate(id int) error { return runIP("link set " + n.linkName(id) + " down") }
 
 // Reconnect brings a node's link up.
-func (n *Namespaces) Reconnect(id int) error { return ip("link set " + n.link(id) + " up") }
+func (n *Namespaces) Reconnect(id int) error { return runIP("link set " + n.linkName(id) + " up") }
 
 // Close deletes the namespaces and the bridge. It is idempotent.
 func (n *Namespaces) Close() error {
 	var errs []error
 	for _, id := range n.ids {
-		if _, err := os.Stat("/run/netns/" + n.of(id)); err == nil {
-			errs = append(errs, ip("netns del "+n.of(id)))
+		if _, err := os.Stat("/run/netns/" + n.namespaceName(id)); err == nil {
+			errs = append(errs, runIP("netns del "+n.namespaceName(id)))
 		}
 	}
 	if _, err := os.Stat("/sys/class/net/" + n.name); err == nil {
-		errs = append(errs, ip("link del "+n.name))
+		errs = append(errs, runIP("link del "+n.name))
 	}
 	return errors.Join(errs...)
 }
 
-func ip(command string) error {
+func runIP(command string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), ipTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, "ip", strings.Fields(command)...).CombinedOutput()

@@ -128,13 +128,13 @@ func (n *Node) Configure(more map[string]string) error {
 	for _, k := range slices.Sorted(maps.Keys(n.settings)) {
 		fmt.Fprintf(&text, "%s=%s\n", k, n.settings[k])
 	}
-	if err := os.WriteFile(n.file(), []byte(text.String()), 0o600); err != nil {
+	if err := os.WriteFile(n.configFile(), []byte(text.String()), 0o600); err != nil {
 		return fmt.Errorf("write node properties: %w", err)
 	}
 	return nil
 }
 
-func (n *Node) file() string { return filepath.Join(n.dir, "server.properties") }
+func (n *Node) configFile() string { return filepath.Join(n.dir, "server.properties") }
 
 // DataDir returns the node's log.dirs.
 func (n *Node) DataDir() string { return filepath.Join(n.dir, "data") }
@@ -152,7 +152,7 @@ func (n *Node) Process() *proc.Process { return n.process }
 func (n *Node) Start(ctx context.Context) error {
 	var err error
 	n.process, err = proc.Start(proc.Spec{
-		Name: "kagami", Path: n.program, Args: []string{"server", "--config", n.file()}, Env: n.env,
+		Name: "kagami", Path: n.program, Args: []string{"server", "--config", n.configFile()}, Env: n.env,
 		Log: filepath.Join(n.dir, "kagami.log"),
 	})
 	if err != nil {

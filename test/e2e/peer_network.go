@@ -53,12 +53,12 @@ func NewPeerNetwork(targets map[int]string) (*PeerNetwork, error) {
 func (c *PeerNetwork) Addr(node int) string { return c.proxies[node].Addr() }
 
 // Isolate blocks all traffic between a node and its peers.
-func (c *PeerNetwork) Isolate(node int) { c.set(node, true) }
+func (c *PeerNetwork) Isolate(node int) { c.setIsolated(node, true) }
 
 // Reconnect unblocks a node's traffic.
-func (c *PeerNetwork) Reconnect(node int) { c.set(node, false) }
+func (c *PeerNetwork) Reconnect(node int) { c.setIsolated(node, false) }
 
-func (c *PeerNetwork) set(node int, isolated bool) {
+func (c *PeerNetwork) setIsolated(node int, isolated bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.isolated[node] = isolated

@@ -19,10 +19,10 @@ import (
 	"kagami/test/kafka"
 )
 
-// History runs producers and consumers during faults and records what they observe. It uses
-// idempotent producers, a non-idempotent one, and one pinned to each node. Check compares the
-// observations with the final log.
-type History struct {
+// ProduceHistory runs producers and consumers during faults and records what they observe. It uses
+// two idempotent producers, a non-idempotent one, and for each node a pinned producer that writes
+// only to that node. Check compares the observations with the final log.
+type ProduceHistory struct {
 	cluster    *Cluster
 	topic      string
 	id         [16]byte
@@ -37,8 +37,8 @@ type History struct {
 	violations []string                  // violations detected while running
 	counts     map[string]int            // acknowledgements by producer kind
 
-	lastAck map[int32]time.Time // latest acknowledgement to an idempotent producer, by partition
-	gap     time.Duration       // longest time between such acknowledgements since the last call to Gap
+	lastAck      map[int32]time.Time // latest acknowledgement to an idempotent producer, by partition
+	longestStall time.Duration       // longest time between two such acknowledgements since the last call to TakeLongestStall
 }
 
 type recordPosition struct {
@@ -64,16 +64,16 @@ var historyClient = []kgo.Opt{
 // historyPause is the interval at which a producer writes to each partition.
 const historyPause = 15 * time.Millisecond
 
-// StartHistory starts the clients on a writable topic. The caller must call Stop or Check.
-func StartHistory(c *Cluster, topic kadm.TopicDetail) (*History, error) {
+// StartProduceHistory starts the clients on a writable topic. The caller must call Stop or Check.
+func StartProduceHistory(c *Cluster, topic kadm.TopicDetail) (*ProduceHistory, error) {
 	ctx, cancel := context.WithCancel(context.Background())
-	h := &History{
+	h := &ProduceHistory{
 		cluster: c, topic: topic.Topic, id: topic.ID, partitions: int32(len(topic.Partitions)), cancel: cancel, acked: map[string]recordPosition{},
 		read: map[recordPosition]string{}, counts: map[string]int{}, lastAck: map[int32]time.Time{},
 	}
 	var clients []*kgo.Client
 	start := func(opts ...kgo.Opt) (*kgo.Client, error) {
-		cl, err := producer(c.Bootstrap(), append(slices.Clone(historyClient), opts...)...)
+		cl, err := newProducer(c.Bootstrap(), append(slices.Clone(historyClient), opts...)...)
 		if err == nil {
 			clients = append(clients, cl)
 		}
@@ -86,24 +86,24 @@ func StartHistory(c *Cluster, topic kadm.TopicDetail) (*History, error) {
 		}
 		cl, err := start(opts...)
 		if err != nil {
-			return nil, h.abandon(err, clients)
+			return nil, h.abortStart(err, clients)
 		}
 		h.running.Go(func() { h.produce(ctx, cl, kind, i) })
 	}
 	for range 2 {
 		cl, err := start(h.readFromStart()...)
 		if err != nil {
-			return nil, h.abandon(err, clients)
+			return nil, h.abortStart(err, clients)
 		}
 		h.running.Go(func() { h.consume(ctx, cl) })
 	}
 	for _, id := range c.IDs() {
-		h.running.Go(func() { h.pin(ctx, id) })
+		h.running.Go(func() { h.produceToNode(ctx, id) })
 	}
 	return h, nil
 }
 
-func (h *History) abandon(err error, clients []*kgo.Client) error {
+func (h *ProduceHistory) abortStart(err error, clients []*kgo.Client) error {
 	h.cancel()
 	for _, cl := range clients {
 		cl.Close()
@@ -111,14 +111,14 @@ func (h *History) abandon(err error, clients []*kgo.Client) error {
 	return err
 }
 
-func (h *History) violation(format string, args ...any) {
+func (h *ProduceHistory) addViolation(format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.violations = append(h.violations, fmt.Sprintf(format, args...))
 }
 
-// acknowledge records an acknowledgement. A second one for the same value is a violation.
-func (h *History) acknowledge(kind, value string, at recordPosition) {
+// recordAck records an acknowledgement. A second one for the same value is a violation.
+func (h *ProduceHistory) recordAck(kind, value string, at recordPosition) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if before, twice := h.acked[value]; twice {
@@ -131,13 +131,13 @@ func (h *History) acknowledge(kind, value string, at recordPosition) {
 	}
 	now := time.Now()
 	if last, ok := h.lastAck[at.partition]; ok {
-		h.gap = max(h.gap, now.Sub(last))
+		h.longestStall = max(h.longestStall, now.Sub(last))
 	}
 	h.lastAck[at.partition] = now
 }
 
 // produce writes numbered values to every partition until ctx ends, then flushes.
-func (h *History) produce(ctx context.Context, cl *kgo.Client, kind string, number int) {
+func (h *ProduceHistory) produce(ctx context.Context, cl *kgo.Client, kind string, number int) {
 	defer cl.Close()
 	tick := time.NewTicker(historyPause)
 	defer tick.Stop()
@@ -148,10 +148,10 @@ func (h *History) produce(ctx context.Context, cl *kgo.Client, kind string, numb
 			// Produce blocks when the buffer is full, which bounds the backlog.
 			cl.Produce(all, &kgo.Record{Topic: h.topic, Partition: p, Value: []byte(value)}, func(r *kgo.Record, err error) {
 				if err != nil {
-					h.violation("%s wasn't acknowledged: %v", value, err)
+					h.addViolation("%s wasn't acknowledged: %v", value, err)
 					return
 				}
-				h.acknowledge(kind, value, recordPosition{r.Partition, r.Offset})
+				h.recordAck(kind, value, recordPosition{r.Partition, r.Offset})
 			})
 		}
 		select {
@@ -162,30 +162,30 @@ func (h *History) produce(ctx context.Context, cl *kgo.Client, kind string, numb
 	flush, cancel := context.WithTimeoutCause(all, 2*time.Minute, errors.New("flush timed out"))
 	defer cancel()
 	if err := cl.Flush(flush); err != nil {
-		h.violation("%s-%d: %v: %v", kind, number, err, context.Cause(flush))
+		h.addViolation("%s-%d: %v: %v", kind, number, err, context.Cause(flush))
 	}
 }
 
-func (h *History) readFromStart() []kgo.Opt {
+func (h *ProduceHistory) readFromStart() []kgo.Opt {
 	// An automatic offset reset would hide data loss.
 	return []kgo.Opt{kgo.ConsumeTopics(h.topic), kgo.ConsumeStartOffset(kgo.NewOffset().At(0)), kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchMaxWait(200 * time.Millisecond)}
 }
 
 // consume reads until ctx ends. It checks that offsets increase and that all consumers see the
 // same value at an offset.
-func (h *History) consume(ctx context.Context, cl *kgo.Client) {
+func (h *ProduceHistory) consume(ctx context.Context, cl *kgo.Client) {
 	defer cl.Close()
 	next := map[int32]int64{}
 	for ctx.Err() == nil {
 		fetches := cl.PollFetches(ctx)
 		fetches.EachError(func(_ string, p int32, err error) {
 			if lost := (*kgo.ErrDataLoss)(nil); errors.As(err, &lost) || errors.Is(err, kerr.OffsetOutOfRange) {
-				h.violation("a reader of partition %d: %v", p, err)
+				h.addViolation("a reader of partition %d: %v", p, err)
 			}
 		})
 		fetches.EachRecord(func(r *kgo.Record) {
 			if r.Offset < next[r.Partition] {
-				h.violation("a reader of partition %d goes back from %d to %d", r.Partition, next[r.Partition], r.Offset)
+				h.addViolation("a reader of partition %d goes back from %d to %d", r.Partition, next[r.Partition], r.Offset)
 			}
 			next[r.Partition] = r.Offset + 1
 			h.mu.Lock()
@@ -199,12 +199,12 @@ func (h *History) consume(ctx context.Context, cl *kgo.Client) {
 	}
 }
 
-// pin produces to one node regardless of leadership, to catch a deposed leader that still
+// produceToNode produces to one node regardless of leadership, to catch a deposed leader that still
 // acknowledges writes. It never retries.
-func (h *History) pin(ctx context.Context, id int) {
-	cl, err := producer(h.cluster.Node(id).Bootstrap(), historyClient...)
+func (h *ProduceHistory) produceToNode(ctx context.Context, id int) {
+	cl, err := newProducer(h.cluster.Node(id).Bootstrap(), historyClient...)
 	if err != nil {
-		h.violation("pin to node %d: %v", id, err)
+		h.addViolation("pin to node %d: %v", id, err)
 		return
 	}
 	defer cl.Close()
@@ -217,7 +217,7 @@ func (h *History) pin(ctx context.Context, id int) {
 		offset, err := h.produceRaw(one, cl.Broker(id), p, value)
 		cancel()
 		if err == nil {
-			h.acknowledge(kindPinned, value, recordPosition{p, offset})
+			h.recordAck(kindPinned, value, recordPosition{p, offset})
 		}
 		select {
 		case <-tick.C:
@@ -226,11 +226,11 @@ func (h *History) pin(ctx context.Context, id int) {
 	}
 }
 
-func (h *History) produceRaw(ctx context.Context, b *kgo.Broker, partition int32, value string) (int64, error) {
+func (h *ProduceHistory) produceRaw(ctx context.Context, b *kgo.Broker, partition int32, value string) (int64, error) {
 	req := kmsg.NewPtrProduceRequest()
 	req.Acks, req.TimeoutMillis = -1, 3000
 	t, p := kmsg.NewProduceRequestTopic(), kmsg.NewProduceRequestTopicPartition()
-	t.Topic, t.TopicID, p.Partition = h.topic, h.id, partition // The request version decides between name and id.
+	t.Topic, t.TopicID, p.Partition = h.topic, h.id, partition // Set both the topic name and its id, because the negotiated version decides which is sent.
 	p.Records = batch.Append(nil, batch.Plain(), batch.Record{Value: []byte(value)})
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
@@ -247,13 +247,13 @@ func (h *History) produceRaw(ctx context.Context, b *kgo.Broker, partition int32
 }
 
 // Stop flushes the producers and stops all clients.
-func (h *History) Stop() {
+func (h *ProduceHistory) Stop() {
 	h.cancel()
 	h.running.Wait()
 }
 
 // Counts summarizes how many records were acknowledged and consumed.
-func (h *History) Counts() string {
+func (h *ProduceHistory) Counts() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	var out []string
@@ -263,20 +263,20 @@ func (h *History) Counts() string {
 	return fmt.Sprintf("acknowledged: %s; read: %d", strings.Join(out, ", "), len(h.read))
 }
 
-// Gap returns the longest time since the previous call that a partition acknowledged nothing
-// to the idempotent producers.
-func (h *History) Gap() time.Duration {
+// TakeLongestStall returns the longest time for which a partition acknowledged no record of the
+// idempotent producers, and resets that measurement.
+func (h *ProduceHistory) TakeLongestStall() time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	gap := h.gap
-	h.gap = 0
+	gap := h.longestStall
+	h.longestStall = 0
 	return gap.Round(time.Millisecond)
 }
 
 // Check stops the clients and verifies that every acknowledged or consumed record is still at
 // its offset, that each producer's records are in order, and that only the non-idempotent
 // producer wrote duplicates.
-func (h *History) Check(ctx context.Context, side *Side) error {
+func (h *ProduceHistory) Check(ctx context.Context, side *Side) error {
 	h.Stop()
 	log, err := h.finalLog(ctx, side)
 	if err != nil {
@@ -300,7 +300,7 @@ func (h *History) Check(ctx context.Context, side *Side) error {
 }
 
 // finalLog reads all values of the topic.
-func (h *History) finalLog(ctx context.Context, side *Side) (map[recordPosition]string, error) {
+func (h *ProduceHistory) finalLog(ctx context.Context, side *Side) (map[recordPosition]string, error) {
 	var ends map[int32]Ends
 	err := kafka.Poll(ctx, func() (err error) {
 		ends, err = side.TopicEnds(ctx, h.topic)
@@ -309,7 +309,7 @@ func (h *History) finalLog(ctx context.Context, side *Side) (map[recordPosition]
 	if err != nil {
 		return nil, err
 	}
-	cl, err := producer(h.cluster.Bootstrap(), h.readFromStart()...)
+	cl, err := newProducer(h.cluster.Bootstrap(), h.readFromStart()...)
 	if err != nil {
 		return nil, err
 	}
@@ -366,7 +366,7 @@ func checkHistory(acked map[string]recordPosition, read, log map[recordPosition]
 		i := strings.LastIndex(value, "-")
 		var number int
 		if _, err := fmt.Sscan(value[i+1:], &number); err != nil || kind == kindPinned {
-			continue // Skip foreign records, and pinned producers, whose timed-out writes may be reordered.
+			continue // Check no order for other clients' records, or for pinned producers, whose timed-out writes may be reordered.
 		}
 		first := slices.MinFunc(at, func(a, b recordPosition) int { return int(a.offset - b.offset) })
 		byProducer[value[:i]] = append(byProducer[value[:i]], series{value[:i], number, first.offset})

@@ -16,8 +16,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// quarantine runs kagami quarantine and requires an exit code.
-func (w *fixture) quarantine(bootstrap string, code int, args ...string) kafka.Result {
+// runQuarantineTool runs kagami quarantine and requires an exit code.
+func (w *fixture) runQuarantineTool(bootstrap string, code int, args ...string) kafka.Result {
 	w.t.Helper()
 	res, err := Run(w.ctx, "kagami", append([]string{"quarantine", "--bootstrap-server", bootstrap}, args...)...)
 	require.NoError(w.t, err)
@@ -59,8 +59,8 @@ func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
 	w := newFixture(t, NodeOptions{})
 	b := w.node.Bootstrap()
 	w.createTopic(topic, 1, 1, "retention.ms=-1")
-	w.load(topic, Records{Count: 3000, Size: 1500, Random: true, Headers: 2, NullKeys: true, NullValues: true})
-	_, err := Transactions(w.ctx, w.source.Bootstrap(), topic, 3, false)
+	w.produceToSource(topic, Records{Count: 3000, Size: 1500, Random: true, Headers: 2, NullKeys: true, NullValues: true})
+	_, err := ProduceTransactions(w.ctx, w.source.Bootstrap(), topic, 3, false)
 	require.NoError(t, err)
 	want := w.committedContent(w.source.Bootstrap(), topic, committed)
 	w.createMirror("m")
@@ -69,20 +69,20 @@ func TestMistakenRetentionOnTheSourceIsRestorable(t *testing.T) {
 
 	_, err = w.a.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Name: "retention.ms", Value: new("1")}}, topic)
 	require.NoError(t, err)
-	w.awaitLogStart(topic, w.end(w.b, topic, 0))
+	w.awaitLogStart(topic, w.endOffset(w.b, topic, 0))
 	require.NoError(t, w.node.Kill9())
 	require.NoError(t, w.node.Start(w.ctx))
 
-	require.Contains(t, w.quarantine(b, 0, "list").Stdout, "source-deleted")
-	require.Equal(t, committed+10, strings.Count(w.quarantine(b, 0, "export", "--topic", topic, "--uncommitted").Stdout, "\n"))
-	require.Contains(t, w.quarantine(b, 1, "restore", "--topic", topic, "--to-topic", topic).Stderr, "must be writable")
-	require.Contains(t, w.quarantine(b, 1, "restore", "--topic", topic, "--to-topic", "restored").Stderr, "must exist")
+	require.Contains(t, w.runQuarantineTool(b, 0, "list").Stdout, "source-deleted")
+	require.Equal(t, committed+10, strings.Count(w.runQuarantineTool(b, 0, "export", "--topic", topic, "--uncommitted").Stdout, "\n"))
+	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", topic).Stderr, "must be writable")
+	require.Contains(t, w.runQuarantineTool(b, 1, "restore", "--topic", topic, "--to-topic", "restored").Stderr, "must exist")
 	_, err = w.b.Admin.CreateTopic(w.ctx, 1, 1, map[string]*string{"retention.ms": new("-1")}, "restored")
 	require.NoError(t, err)
-	require.Equal(t, "Restored 3026 record(s) to topic restored\n", w.quarantine(b, 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout)
+	require.Equal(t, "Restored 3026 record(s) to topic restored\n", w.runQuarantineTool(b, 0, "restore", "--topic", topic, "--to-topic", "restored").Stdout)
 	require.Equal(t, want, w.committedContent(b, "restored", committed))
-	w.quarantine(b, 0, "drop", "--topic", topic)
-	require.Equal(t, "[]\n", w.quarantine(b, 0, "list", "--json").Stdout)
+	w.runQuarantineTool(b, 0, "drop", "--topic", topic)
+	require.Equal(t, "[]\n", w.runQuarantineTool(b, 0, "list", "--json").Stdout)
 }
 
 func TestOrdinaryRetentionOnTheSourceIsNotQuarantined(t *testing.T) {
@@ -92,22 +92,22 @@ func TestOrdinaryRetentionOnTheSourceIsNotQuarantined(t *testing.T) {
 	w.createTopic(bySize, 1, 1, "retention.ms=-1", "retention.bytes=2000000", "segment.bytes=1048576")
 	w.createMirror("m")
 	w.start("m", byTime, bySize)
-	w.load(byTime, Records{Count: 100})
+	w.produceToSource(byTime, Records{Count: 100})
 	for range 3 { // Produce in steps, so that retention cannot overtake the mirror.
-		w.load(bySize, Records{Count: 1500, Size: 1000, Random: true})
+		w.produceToSource(bySize, Records{Count: 1500, Size: 1000, Random: true})
 		require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, bySize))
 	}
 	w.awaitLogStart(byTime, 100)
 	w.awaitLogStart(bySize, 1)
-	require.Equal(t, "[]\n", w.quarantine(w.node.Bootstrap(), 0, "list", "--json").Stdout)
+	require.Equal(t, "[]\n", w.runQuarantineTool(w.node.Bootstrap(), 0, "list", "--json").Stdout)
 }
 
-func TestQuarantineOutlivesANode(t *testing.T) {
+func TestQuarantinedRecordsSurviveNodeLoss(t *testing.T) {
 	t.Parallel()
 	const topic = "quarantine-deleted"
 	w := newClusterFixture(t, ClusterOptions{})
 	w.createTopic(topic, 1, 1, "retention.ms=-1")
-	w.load(topic, Records{Count: 100})
+	w.produceToSource(topic, Records{Count: 100})
 	w.createMirror("m")
 	w.start("m", topic)
 	w.awaitEqual(topic)
@@ -133,8 +133,8 @@ func TestQuarantineOutlivesANode(t *testing.T) {
 	require.EqualValues(t, 57, next)
 
 	b := w.nodes.BootstrapOf(w.nodes.Others(lost)...)
-	require.Contains(t, w.quarantine(b, 1, "drop", "--id", entry.ID).Stderr, "keep their copies")
+	require.Contains(t, w.runQuarantineTool(b, 1, "drop", "--id", entry.ID).Stderr, "keep their copies")
 	var left []client.QuarantineEntry
-	require.NoError(t, json.Unmarshal([]byte(w.quarantine(b, 0, "list", "--json").Stdout), &left))
+	require.NoError(t, json.Unmarshal([]byte(w.runQuarantineTool(b, 0, "list", "--json").Stdout), &left))
 	require.Empty(t, left)
 }

@@ -25,8 +25,8 @@ import (
 // lengths.
 const kcatFormat = `%p %o %T %K %k %S %h %s\n`
 
-// kcat consumes an entire topic and returns one line per record, sorted.
-func (w *fixture) kcat(bootstrap, topic, isolation string) []string {
+// readWithKcat consumes an entire topic and returns one line per record, sorted.
+func (w *fixture) readWithKcat(bootstrap, topic, isolation string) []string {
 	w.t.Helper()
 	res, err := kafka.Kcat(w.ctx, nil, "-C", "-b", bootstrap, "-t", topic, "-o", "beginning", "-e", "-q",
 		"-f", kcatFormat, "-X", "isolation.level="+isolation, "-X", "check.crcs=true")
@@ -36,8 +36,8 @@ func (w *fixture) kcat(bootstrap, topic, isolation string) []string {
 	return lines
 }
 
-// console reads count records of a partition with the Java console consumer.
-func (w *fixture) console(bootstrap, topic string, partition int32, isolation string, count int) []string {
+// readWithConsoleConsumer reads count records of a partition with the Java console consumer.
+func (w *fixture) readWithConsoleConsumer(bootstrap, topic string, partition int32, isolation string, count int) []string {
 	w.t.Helper()
 	if count == 0 {
 		return nil
@@ -52,9 +52,9 @@ func (w *fixture) console(bootstrap, topic string, partition int32, isolation st
 	return res.Lines()
 }
 
-// kgoRead consumes an entire topic with franz-go and returns one line per record, by
+// readWithKgo consumes an entire topic with franz-go and returns one line per record, by
 // partition.
-func (w *fixture) kgoRead(bootstrap, topic string, isolation kgo.IsolationLevel) map[int32][]string {
+func (w *fixture) readWithKgo(bootstrap, topic string, isolation kgo.IsolationLevel) map[int32][]string {
 	w.t.Helper()
 	side, err := NewSide("reader", bootstrap)
 	require.NoError(w.t, err)
@@ -79,8 +79,8 @@ func (w *fixture) kgoRead(bootstrap, topic string, isolation kgo.IsolationLevel)
 		}
 	}
 	out := map[int32][]string{}
-	// A log that ends in aborted records yields nothing for them, so a long idle poll also ends
-	// the loop.
+	// A read_committed consumer receives nothing for aborted records at the end of a log, so a
+	// long poll without records also ends the loop.
 	for len(left) > 0 {
 		quiet, cancel := context.WithTimeout(w.ctx, 20*time.Second)
 		fetches := cl.PollFetches(quiet)
@@ -101,24 +101,24 @@ func (w *fixture) kgoRead(bootstrap, topic string, isolation kgo.IsolationLevel)
 	return out
 }
 
-// readersAgree checks that franz-go, kcat and optionally the Java console consumer read the
+// checkConsumersAgree checks that franz-go, kcat and optionally the Java console consumer read the
 // same records from both clusters.
-func (w *fixture) readersAgree(topic string, java bool, isolations ...string) {
+func (w *fixture) checkConsumersAgree(topic string, java bool, isolations ...string) {
 	w.t.Helper()
 	for _, isolation := range isolations {
 		level := kgo.ReadUncommitted()
 		if isolation == "read_committed" {
 			level = kgo.ReadCommitted()
 		}
-		ga, gb := w.kgoRead(w.source.Bootstrap(), topic, level), w.kgoRead(w.node.Bootstrap(), topic, level)
+		ga, gb := w.readWithKgo(w.source.Bootstrap(), topic, level), w.readWithKgo(w.node.Bootstrap(), topic, level)
 		w.checkSame("kgo "+isolation, ga, gb)
-		ka, kb := w.kcat(w.source.Bootstrap(), topic, isolation), w.kcat(w.node.Bootstrap(), topic, isolation)
+		ka, kb := w.readWithKcat(w.source.Bootstrap(), topic, isolation), w.readWithKcat(w.node.Bootstrap(), topic, isolation)
 		w.checkSame("kcat "+isolation, ka, kb)
 		if total := len(slices.Concat(slices.Collect(maps.Values(ga))...)); total != len(ka) {
 			w.t.Errorf("%s: kgo sees %d records, kcat %d", isolation, total, len(ka))
 		}
 		if java {
-			w.checkSame("console "+isolation, w.console(w.source.Bootstrap(), topic, 0, isolation, len(ga[0])), w.console(w.node.Bootstrap(), topic, 0, isolation, len(ga[0])))
+			w.checkSame("console "+isolation, w.readWithConsoleConsumer(w.source.Bootstrap(), topic, 0, isolation, len(ga[0])), w.readWithConsoleConsumer(w.node.Bootstrap(), topic, 0, isolation, len(ga[0])))
 		}
 	}
 }
@@ -131,8 +131,8 @@ func (w *fixture) checkSame(what string, a, b any) {
 	}
 }
 
-// offsetsAgree checks that kafka-get-offsets prints the same for both clusters.
-func (w *fixture) offsetsAgree(topics string) {
+// checkOffsetsAgree checks that kafka-get-offsets prints the same for both clusters.
+func (w *fixture) checkOffsetsAgree(topics string) {
 	w.t.Helper()
 	for _, at := range []string{"earliest", "latest", "max-timestamp", fmt.Sprint(loadStart.UnixMilli() + 7)} {
 		args := []string{"--topic-partitions", topics, "--time", at}
@@ -190,9 +190,9 @@ func (w *fixture) dumpBatches(files []string) []string {
 	return lines
 }
 
-// dumpAgrees checks with kafka-dump-log that a partition has valid indexes and the same
+// checkDumpMatchesSource checks with kafka-dump-log that a partition has valid indexes and the same
 // batches as on the source. The node must be stopped.
-func (w *fixture) dumpAgrees(topic string, partition int32) {
+func (w *fixture) checkDumpMatchesSource(topic string, partition int32) {
 	w.t.Helper()
 	dirName := fmt.Sprintf("%s-%d", topic, partition)
 	detail, err := w.a.Topic(w.ctx, topic)
@@ -205,7 +205,7 @@ func (w *fixture) dumpAgrees(topic string, partition int32) {
 		theirs = theirs[extra:]
 	}
 	w.checkSame("kafka-dump-log "+dirName, theirs, ours)
-	w.dumpSideFiles(dirName)
+	w.checkIndexesAndSnapshots(dirName)
 }
 
 // needsIndex reports whether a segment is large enough to require index entries.
@@ -219,8 +219,8 @@ func (w *fixture) needsIndex(file string) bool {
 	return len(batches) > 4 && len(b)-batches[len(batches)-1].Size > 4*sparse
 }
 
-// dumpSideFiles validates a partition's indexes and producer snapshots with kafka-dump-log.
-func (w *fixture) dumpSideFiles(dirName string) {
+// checkIndexesAndSnapshots validates a partition's indexes and producer snapshots with kafka-dump-log.
+func (w *fixture) checkIndexesAndSnapshots(dirName string) {
 	w.t.Helper()
 	for _, ext := range []string{".index", ".timeindex"} {
 		files := partitionFiles(w.t, w.node.DataDir(), dirName, ext)
@@ -268,8 +268,8 @@ type offsetValue struct {
 	value  string
 }
 
-// values consumes an offset range of a partition.
-func (w *fixture) values(bootstrap, topic string, partition int32, ends Ends) []offsetValue {
+// readValues consumes an offset range of a partition.
+func (w *fixture) readValues(bootstrap, topic string, partition int32, ends Ends) []offsetValue {
 	w.t.Helper()
 	if ends.Start >= ends.End {
 		return nil

@@ -47,14 +47,14 @@ func (p *responseDropper) dropNext(client string, key int16, count int) {
 	p.armed[requestKind{client, key}] = count
 }
 
-// dropped returns how many responses have been dropped.
-func (p *responseDropper) dropped(client string, key int16) int {
+// droppedCount returns how many responses have been dropped.
+func (p *responseDropper) droppedCount(client string, key int16) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.lost[requestKind{client, key}]
 }
 
-func (p *responseDropper) take(a requestKind) bool {
+func (p *responseDropper) claimDrop(a requestKind) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.armed[a] == 0 {
@@ -75,7 +75,7 @@ func (p *responseDropper) serve(target string) {
 			return true
 		}), copyFrames(func(response []byte) bool {
 			kind, ok := inFlight.LoadAndDelete(binary.BigEndian.Uint32(response[4:]))
-			return !ok || !p.take(kind.(requestKind))
+			return !ok || !p.claimDrop(kind.(requestKind))
 		}))
 	})
 }

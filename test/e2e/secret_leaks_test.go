@@ -68,9 +68,9 @@ type leakFixture struct {
 	misplaced map[string]string
 }
 
-// secret generates and registers a secret. It contains characters that encodings escape, and
+// newSecret generates and registers a secret. It contains characters that encodings escape, and
 // is ASCII because properties files are Latin-1.
-func (w *leakFixture) secret(name string) string {
+func (w *leakFixture) newSecret(name string) string {
 	s := fmt.Sprintf("%s&s3cret/%d+x=~", strings.ReplaceAll(name, " ", "-"), 1000+len(w.secrets))
 	w.secrets[name] = s
 	return s
@@ -78,7 +78,7 @@ func (w *leakFixture) secret(name string) string {
 
 func (w *leakFixture) path(name string) string { return filepath.Join(w.dir, name) }
 
-func (w *leakFixture) write(name, text string) string {
+func (w *leakFixture) writeFile(name, text string) string {
 	w.t.Helper()
 	require.NoError(w.t, os.WriteFile(w.path(name), []byte(text), 0o600))
 	return w.path(name)
@@ -113,7 +113,7 @@ func newLeakFixture(t *testing.T) *leakFixture {
 	w.tls = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
 	w.tls.RootCAs.AddCert(ca.Cert)
 	var keys string
-	keys, w.sign = signer(t)
+	keys, w.sign = newTokenSigner(t)
 	for _, name := range []string{"key of dst", "key of src"} {
 		w.secrets[name], err = secrets.NewKey()
 		require.NoError(t, err)
@@ -121,14 +121,14 @@ func newLeakFixture(t *testing.T) *leakFixture {
 	users := func(module string) string {
 		return fmt.Sprintf(`%s required user_admin="%s" user_mirror="%s";`, module, w.secrets["password of admin"], w.secrets["password of mirror"])
 	}
-	w.secret("password of admin")
-	w.secret("password of mirror")
+	w.newSecret("password of admin")
+	w.newSecret("password of mirror")
 	all := map[string]string{
 		"kagami.log.level": "debug", "kagami.pprof.enable": "true", "super.users": "User:admin;User:first;User:ANONYMOUS;User:svc;User:mirror",
 		"authorizer.class.name":              "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
 		"sasl.enabled.mechanisms":            "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER",
-		"sasl.oauthbearer.jwks.endpoint.url": "file://" + keys, "kagami.admin.user": "boss", "kagami.admin.password": w.secret("password of the admin port"),
-		"kagami.bootstrap.scram":                     "SCRAM-SHA-512=[name=first,password=" + strings.ReplaceAll(w.secret("password of first"), "=", "") + "]",
+		"sasl.oauthbearer.jwks.endpoint.url": "file://" + keys, "kagami.admin.user": "boss", "kagami.admin.password": w.newSecret("password of the admin port"),
+		"kagami.bootstrap.scram":                     "SCRAM-SHA-512=[name=first,password=" + strings.ReplaceAll(w.newSecret("password of first"), "=", "") + "]",
 		"connection.failed.authentication.delay.ms":  "1",
 		"listener.name.clear.plain.sasl.jaas.config": users(plainModule),
 	}
@@ -144,9 +144,9 @@ func newLeakFixture(t *testing.T) *leakFixture {
 	})
 	w.dst = StartNode(t, NodeOptions{
 		Properties: set(map[string]string{
-			"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLEAR:SASL_PLAINTEXT,SECURE:SASL_SSL", "kagami.secrets.key.file": w.write("keys", w.secrets["key of dst"]+"\n"),
+			"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLEAR:SASL_PLAINTEXT,SECURE:SASL_SSL", "kagami.secrets.key.file": w.writeFile("keys", w.secrets["key of dst"]+"\n"),
 			"listener.name.secure.plain.sasl.jaas.config": users(plainModule),
-			"listener.name.secure.ssl.keystore.type":      "PEM", "listener.name.secure.ssl.keystore.location": w.write("node.pem", string(pair)),
+			"listener.name.secure.ssl.keystore.type":      "PEM", "listener.name.secure.ssl.keystore.location": w.writeFile("node.pem", string(pair)),
 		}),
 		Listeners: []string{"CLEAR://" + w.clear, "SECURE://" + w.secure},
 	})
@@ -160,25 +160,25 @@ func TestNoOutputContainsSecrets(t *testing.T) {
 	t.Parallel()
 	w := newLeakFixture(t)
 	w.authenticate()
-	w.mirrors()
-	w.alterations()
-	w.scramUsers()
-	w.tools()
-	w.pages()
+	w.createMirrors()
+	w.alterConfigs()
+	w.createSCRAMUsers()
+	w.runTools()
+	w.requestAdminPages()
 	w.crashAndMisconfigure()
 	for who, node := range map[string]*Node{"src": w.src, "dst": w.dst} {
 		w.add("log of "+who, []byte(node.Process().Log()))
 	}
-	w.verify()
+	w.checkNoLeaks()
 }
 
-// verify scans all captured output and the data directories for secrets.
-func (w *leakFixture) verify() {
+// checkNoLeaks scans all captured output and the data directories for secrets.
+func (w *leakFixture) checkNoLeaks() {
 	w.t.Helper()
 	everywhere := maps.Clone(w.secrets)
 	maps.Copy(everywhere, w.misplaced)
 	scanner, own := leak.New(w.t, everywhere), leak.New(w.t, w.secrets)
-	output := w.all()
+	output := w.capturedOutput()
 	require.Subset(w.t, slices.Collect(maps.Keys(output)), []string{"responses", "pages", "tools", "log of src", "log of dst"})
 	for who, b := range output {
 		h := scanner
@@ -203,12 +203,12 @@ func (w *leakFixture) verify() {
 // authenticate authenticates with valid and invalid credentials for every mechanism.
 func (w *leakFixture) authenticate() {
 	w.t.Helper()
-	wrong := w.secret("a wrong password")
+	wrong := w.newSecret("a wrong password")
 	good, ended := w.sign("svc", time.Hour), w.sign("svc", -time.Hour)
 	forged := good[:len(good)-12] + "AAAAAAAAAAAA"
 	w.secrets["token"], w.secrets["expired token"] = good[len(good)-40:], ended[len(ended)-40:]
 	w.secrets["forged token"] = forged[len(forged)-40:]
-	junk := w.secret("malformed token")
+	junk := w.newSecret("malformed token")
 	admin, first := w.secrets["password of admin"], w.secrets["password of first"]
 	token := func(t string) kgo.Opt { return kgo.SASL(oauth.Auth{Token: t}.AsMechanism()) }
 	for name, c := range map[string]struct {
@@ -253,14 +253,14 @@ func (w *leakFixture) sendMalformed(wrong string) {
 	}
 }
 
-// mirrors creates mirrors with valid and invalid credentials.
-func (w *leakFixture) mirrors() {
+// createMirrors creates mirrors with valid and invalid credentials.
+func (w *leakFixture) createMirrors() {
 	w.t.Helper()
 	source := kadm.NewClient(w.client(w.src.Bootstrap(), nil))
 	_, err := source.CreateTopic(w.ctx, 1, 1, nil, leakMarker)
 	require.NoError(w.t, err)
 	adm := client.Wrap(w.client(w.dst.Bootstrap(), nil))
-	clientSecret := w.secret("client secret")
+	clientSecret := w.newSecret("client secret")
 	endpoint := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { // The endpoint echoes the credentials.
 		user, password, _ := r.BasicAuth()
 		body, _ := io.ReadAll(r.Body)
@@ -275,12 +275,12 @@ func (w *leakFixture) mirrors() {
 	keyPair := pki.SelfSigned(w.t, pki.NewAuthority(w.t).Cert.Subject).PEM(w.t)
 	w.registerKey("key of the mirror", keyPair)
 	key, chain, _ := strings.Cut(string(keyPair), "-----BEGIN CERTIFICATE")
-	storePassword := w.secret("password of a store")
-	store := w.write("broken.jks", "this is no store")
+	storePassword := w.newSecret("password of a store")
+	store := w.writeFile("broken.jks", "this is no store")
 	for name, more := range map[string]map[string]string{
 		leakMarker:    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+w.secrets["password of mirror"]+`"`)},
-		"wrong":       {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+w.secret("wrong password of a mirror")+`"`)},
-		"scram":       {"sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": credentials(scramModule, `username="mirror" password="`+w.secret("wrong scram of a mirror")+`"`)},
+		"wrong":       {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+w.newSecret("wrong password of a mirror")+`"`)},
+		"scram":       {"sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": credentials(scramModule, `username="mirror" password="`+w.newSecret("wrong scram of a mirror")+`"`)},
 		"oauth":       {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": credentials(oauthModule, `clientId="quiet" clientSecret="`+clientSecret+`"`)},
 		"talkative":   {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": credentials(oauthModule, `clientId="talkative" clientSecret="`+clientSecret+`"`)},
 		"no login":    {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": "http://127.0.0.1:1/token", "sasl.jaas.config": credentials(oauthModule, `clientId="c" clientSecret="`+clientSecret+`"`)},
@@ -297,7 +297,7 @@ func (w *leakFixture) mirrors() {
 		require.NoError(w.t, adm.CreateClusterMirror(w.ctx, strings.ReplaceAll(name, " ", "-"), configs), name)
 	}
 	// Validation errors must not quote the secret.
-	bad := w.secret("password of a bad login")
+	bad := w.newSecret("password of a bad login")
 	for name, more := range map[string]map[string]string{
 		"unfinished": {"sasl.mechanism": "PLAIN", "sasl.jaas.config": plainModule + ` required username="u" password="` + bad},
 		"no module":  {"sasl.mechanism": "PLAIN", "sasl.jaas.config": bad},
@@ -341,11 +341,11 @@ func (w *leakFixture) mirrors() {
 	}))
 }
 
-// alterations sends valid and invalid config changes that contain passwords.
-func (w *leakFixture) alterations() {
+// alterConfigs sends valid and invalid config changes that contain passwords.
+func (w *leakFixture) alterConfigs() {
 	w.t.Helper()
 	cl := w.client(w.secure, w.tls, kgo.SASL(plain.Auth{User: "admin", Pass: w.secrets["password of admin"]}.AsMechanism()))
-	secret, misplaced := w.secret("password of a change"), "misplaced-s3cret/4711"
+	secret, misplaced := w.newSecret("password of a change"), "misplaced-s3cret/4711"
 	w.misplaced["misplaced secret"] = misplaced
 	mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
 	for _, c := range []struct {
@@ -389,11 +389,11 @@ func (w *leakFixture) alterations() {
 	}
 }
 
-// scramUsers creates SCRAM users and registers their derived keys as secrets.
-func (w *leakFixture) scramUsers() {
+// createSCRAMUsers creates SCRAM users and registers their derived keys as secrets.
+func (w *leakFixture) createSCRAMUsers() {
 	w.t.Helper()
 	cl := w.client(w.clear, nil, kgo.SASL(scram.Auth{User: "first", Pass: w.secrets["password of first"]}.AsSha512Mechanism()))
-	password, salt := w.secret("password of a scram user"), []byte("salt-for-the-test")
+	password, salt := w.newSecret("password of a scram user"), []byte("salt-for-the-test")
 	for mechanism, h := range map[int8]func() hash.Hash{1: sha256.New, 2: sha512.New} {
 		salted, err := pbkdf2.Key(h, password, salt, 4096, h().Size())
 		require.NoError(w.t, err)
@@ -427,14 +427,14 @@ func (w *leakFixture) scramUsers() {
 	require.NoError(w.t, err)
 }
 
-// tools runs Kagami's command-line tools with valid, wrong and malformed credentials.
-func (w *leakFixture) tools() {
+// runTools runs Kagami's command-line tools with valid, wrong and malformed credentials.
+func (w *leakFixture) runTools() {
 	w.t.Helper()
 	plainConfig := func(name, password string) string {
-		return w.write(name, "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+plainModule+` required username="admin" password="`+password+"\";\n")
+		return w.writeFile(name, "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+plainModule+` required username="admin" password="`+password+"\";\n")
 	}
 	config, wrong := plainConfig("admin.properties", w.secrets["password of admin"]), plainConfig("wrong.properties", w.secrets["a wrong password"])
-	broken := w.write("broken.properties", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+w.secrets["a wrong password"]+"\n")
+	broken := w.writeFile("broken.properties", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+w.secrets["a wrong password"]+"\n")
 	for _, c := range []string{config, wrong, broken} {
 		at := []string{"--bootstrap-server", w.clear, "--command-config", c}
 		for _, args := range [][]string{
@@ -444,33 +444,33 @@ func (w *leakFixture) tools() {
 			{"--alter", "--entity-type", "cluster-mirrors", "--entity-name", "store", "--add-config", "sasl.jaas.config=[" + w.secrets["a wrong password"] + "]"},
 			{"--alter", "--entity-type", "users", "--entity-name", leakMarker, "--add-config", "SCRAM-SHA-512=[iterations=1,password=" + strings.ReplaceAll(w.secrets["a wrong password"], "=", "") + "]"},
 		} {
-			w.tool(w.ctx, "kafka-configs", append(slices.Clone(at), args...)...)
+			w.runTool(w.ctx, "kafka-configs", append(slices.Clone(at), args...)...)
 		}
-		w.tool(w.ctx, "kafka-acls", append(slices.Clone(at), "--list")...)
+		w.runTool(w.ctx, "kafka-acls", append(slices.Clone(at), "--list")...)
 		for _, args := range [][]string{{"--list"}, {"--describe"}, {"--describe", "--json"}, {"--create", "--mirror", "by-tool", "--mirror-config", c}} {
-			w.tool(w.ctx, "kafka-cluster-mirrors", append(slices.Clone(at), args...)...)
+			w.runTool(w.ctx, "kafka-cluster-mirrors", append(slices.Clone(at), args...)...)
 		}
-		w.tool(w.ctx, "kagami", append([]string{"audit", "--mirror", leakMarker}, at...)...)
-		w.tool(w.ctx, "kagami", "verify", "--bootstrap-server", w.dst.Bootstrap(), "--mirror", leakMarker, "--source-config", c, "--timeout", "20s")
+		w.runTool(w.ctx, "kagami", append([]string{"audit", "--mirror", leakMarker}, at...)...)
+		w.runTool(w.ctx, "kagami", "verify", "--bootstrap-server", w.dst.Bootstrap(), "--mirror", leakMarker, "--source-config", c, "--timeout", "20s")
 	}
 	for name, password := range map[string]string{"right": w.secrets["password of the admin port"], "wrong": w.secrets["a wrong password"]} {
-		credentials := w.write(name+".login", "boss:"+password)
+		credentials := w.writeFile(name+".login", "boss:"+password)
 		for _, what := range []string{"mirrors", "partitions", "actors", "nodes", "groups", "journal"} {
-			w.tool(w.ctx, "kagami", "query", what, "--admin", w.dst.AdminAddr(), "--credentials", credentials)
+			w.runTool(w.ctx, "kagami", "query", what, "--admin", w.dst.AdminAddr(), "--credentials", credentials)
 		}
 	}
-	w.tool(w.ctx, "kagami", "query", "mirrors", "--admin", w.dst.AdminAddr(), "--credentials", w.write("no.login", w.secrets["a wrong password"]))
+	w.runTool(w.ctx, "kagami", "query", "mirrors", "--admin", w.dst.AdminAddr(), "--credentials", w.writeFile("no.login", w.secrets["a wrong password"]))
 }
 
-// pages requests every admin endpoint with a valid, a wrong and no password.
-func (w *leakFixture) pages() {
+// requestAdminPages requests every admin endpoint with a valid, a wrong and no password.
+func (w *leakFixture) requestAdminPages() {
 	w.t.Helper()
 	for _, credentials := range [][2]string{{"boss", w.secrets["password of the admin port"]}, {"boss", w.secrets["a wrong password"]}, {"", ""}} {
 		for _, path := range []string{
 			"/", "/metrics", "/loglevel", "/healthz", "/healthz/mirrors", "/readyz", "/api/mirrors", "/api/partitions", "/api/actors", "/api/nodes", "/api/groups", "/api/journal", "/api/nothing",
 			"/debug/pprof/", "/debug/pprof/heap?debug=1", "/debug/pprof/goroutine?debug=2", "/debug/pprof/cmdline", "/debug/pprof/heap", "/debug/pprof/trace?seconds=0.1", "/debug/vars",
 		} {
-			w.page(w.ctx, http.MethodGet, "http://"+w.dst.AdminAddr()+path, credentials[0], credentials[1])
+			w.requestPage(w.ctx, http.MethodGet, "http://"+w.dst.AdminAddr()+path, credentials[0], credentials[1])
 		}
 	}
 }
@@ -485,18 +485,18 @@ func (w *leakFixture) crashAndMisconfigure() {
 	require.Contains(w.t, w.dst.Process().Log(), "goroutine 1 ", "SIGQUIT must dump the goroutines")
 	wrong := w.secrets["a wrong password"]
 	for _, more := range [][]string{
-		{"kagami.secrets.key.file="}, {"kagami.secrets.key.file=" + w.write("other keys", wrong)}, {"kagami.bootstrap.scram=" + wrong}, {"kagami.bootstrap.scram=SCRAM-SHA-512=[name=x,pass=" + wrong + "]"},
+		{"kagami.secrets.key.file="}, {"kagami.secrets.key.file=" + w.writeFile("other keys", wrong)}, {"kagami.bootstrap.scram=" + wrong}, {"kagami.bootstrap.scram=SCRAM-SHA-512=[name=x,pass=" + wrong + "]"},
 		{"listener.name.clear.plain.sasl.jaas.config=" + wrong}, {"ssl.keystore.location=/nowhere", "ssl.keystore.password=" + wrong}, {"listener.name.secure.ssl.keystore.key=" + wrong},
 		{"nats.password=" + wrong, "nats.url=nats://u:" + url.QueryEscape(wrong) + "@127.0.0.1:1"}, {"cluster.password=" + wrong, "cluster.peers=1@127.0.0.1:1"}, {"kagami.admin.user=", "kagami.admin.password=" + wrong},
 	} {
-		args := []string{"server", "--config", w.dst.file()}
+		args := []string{"server", "--config", w.dst.configFile()}
 		for _, m := range more {
 			args = append(args, "--set", m)
 		}
-		require.Contains(w.t, w.tool(w.ctx, "kagami", args...), "exit status", "%s", strings.SplitN(more[0], "=", 2)[0])
+		require.Contains(w.t, w.runTool(w.ctx, "kagami", args...), "exit status", "%s", strings.SplitN(more[0], "=", 2)[0])
 	}
-	w.tool(w.ctx, "kagami", "audit", "--mirror", leakMarker, "--data", w.dst.DataDir())
+	w.runTool(w.ctx, "kagami", "audit", "--mirror", leakMarker, "--data", w.dst.DataDir())
 	logs, err := filepath.Glob(filepath.Join(w.dst.DataDir(), "__cluster_metadata-0", "*.log"))
 	require.NoError(w.t, err)
-	w.tool(w.ctx, "kafka-dump-log", "--files", strings.Join(logs, ","), "--print-data-log")
+	w.runTool(w.ctx, "kafka-dump-log", "--files", strings.Join(logs, ","), "--print-data-log")
 }

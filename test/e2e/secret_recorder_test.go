@@ -43,8 +43,8 @@ func (r *recorder) add(who string, b []byte) {
 	r.output[who].Write(b)
 }
 
-// all returns a copy of the captured output.
-func (r *recorder) all() map[string][]byte {
+// capturedOutput returns a copy of the captured output.
+func (r *recorder) capturedOutput() map[string][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	out := make(map[string][]byte, len(r.output))
@@ -94,8 +94,8 @@ func (r *recorder) client(address string, config *tls.Config, opts ...kgo.Opt) *
 	return cl
 }
 
-// tool runs a tool and records its output, whether or not it succeeds.
-func (r *recorder) tool(ctx context.Context, name string, args ...string) string {
+// runTool runs a tool and records its output, whether or not it succeeds.
+func (r *recorder) runTool(ctx context.Context, name string, args ...string) string {
 	r.t.Helper()
 	path, err := Program(name)
 	require.NoError(r.t, err)
@@ -107,8 +107,8 @@ func (r *recorder) tool(ctx context.Context, name string, args ...string) string
 	return text
 }
 
-// page records an admin server response. An empty user sends no credentials.
-func (r *recorder) page(ctx context.Context, method, url, user, password string) {
+// requestPage records an admin server response. An empty user sends no credentials.
+func (r *recorder) requestPage(ctx context.Context, method, url, user, password string) {
 	r.t.Helper()
 	req, err := http.NewRequestWithContext(ctx, method, url, nil)
 	require.NoError(r.t, err)

@@ -37,7 +37,7 @@ type secureNode struct {
 	address string // address of the SASL_SSL listener
 }
 
-func startSecure(ctx context.Context, t *testing.T, more map[string]string) *secureNode {
+func startSecureNode(ctx context.Context, t *testing.T, more map[string]string) *secureNode {
 	t.Helper()
 	n := &secureNode{t: t, ctx: ctx, dir: t.TempDir()}
 	store, trust, cert := n.path("server.jks"), n.path("trust.jks"), n.path("server.pem")
@@ -82,11 +82,11 @@ sasl.jaas.config=org.apache.kafka.common.security.%s required username="%s" pass
 	return file
 }
 
-func (n *secureNode) plain(user, password string) string {
+func (n *secureNode) plainConfig(user, password string) string {
 	return n.clientConfig("PLAIN", "plain.PlainLoginModule", user, password)
 }
 
-func (n *secureNode) scram(user, password string) string {
+func (n *secureNode) scramConfig(user, password string) string {
 	return n.clientConfig("SCRAM-SHA-512", "scram.ScramLoginModule", user, password)
 }
 
@@ -102,8 +102,8 @@ func (n *secureNode) mustRun(class string, args ...string) string {
 	return res.Stdout
 }
 
-// signer returns the path of a JWKS file and a function that signs tokens with its key.
-func signer(t *testing.T) (keys string, sign func(user string, life time.Duration) string) {
+// newTokenSigner returns the path of a JWKS file and a function that signs tokens with its key.
+func newTokenSigner(t *testing.T) (keys string, sign func(user string, life time.Duration) string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -125,23 +125,23 @@ func signer(t *testing.T) (keys string, sign func(user string, life time.Duratio
 
 // Kafka's tools manage users and ACLs, produce and consume over SASL_SSL. KAGAMI_REAUTH_SECONDS
 // sets how long the producer runs.
-func TestSecurityJavaTools(t *testing.T) {
+func TestKafkaToolsWorkOverSASLAndTLS(t *testing.T) {
 	kafka.Require(t)
 	kafka.RequireProgram(t, "keytool")
 	ctx, cancel := context.WithTimeout(t.Context(), 2*testTimeout)
 	defer cancel()
-	keys, sign := signer(t)
+	keys, sign := newTokenSigner(t)
 	token := filepath.Join(t.TempDir(), "token.jwt")
 	require.NoError(t, os.WriteFile(token, []byte(sign("svc", time.Hour)), 0o600))
-	n := startSecure(ctx, t, map[string]string{
+	n := startSecureNode(ctx, t, map[string]string{
 		"sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-512,OAUTHBEARER", "sasl.oauthbearer.jwks.endpoint.url": "file://" + keys,
 		"connections.max.reauth.ms": "1500", // The producer must reauthenticate several times.
 	})
-	admin := n.plain("admin", "admin-4711")
+	admin := n.plainConfig("admin", "admin-4711")
 	require.Contains(t, n.mustRun(kafka.Configs, "--command-config", admin, "--alter", "--add-config", "SCRAM-SHA-512=[iterations=8192,password=sam-4711]", "--entity-type", "users", "--entity-name", "sam"), "Completed updating config for user sam")
 	reported := n.mustRun(kafka.Configs, "--command-config", admin, "--describe", "--entity-type", "users", "--entity-name", "sam")
 	require.Contains(t, reported, "SCRAM-SHA-512=iterations=8192")
-	sam, pat := n.scram("sam", "sam-4711"), n.plain("pat", "pat-4711")
+	sam, pat := n.scramConfig("sam", "sam-4711"), n.plainConfig("pat", "pat-4711")
 	refused, err := n.run(kafka.Topics, "--command-config", sam, "--create", "--topic", "t", "--partitions", "1")
 	require.Error(t, err)
 	require.Contains(t, refused.Stdout+refused.Stderr, "TopicAuthorizationException")
@@ -185,7 +185,7 @@ sasl.jaas.config=org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginMo
 	listed := n.mustRun(kafka.ACLs, "--command-config", admin, "--list")
 	require.Contains(t, listed, "resourceType=GROUP, name=g, patternType=PREFIXED")
 	require.NotContains(t, listed, "User:sam")
-	bad, err := n.run(kafka.ACLs, "--command-config", n.scram("sam", "wrong-0815"), "--list")
+	bad, err := n.run(kafka.ACLs, "--command-config", n.scramConfig("sam", "wrong-0815"), "--list")
 	require.Error(t, err)
 	require.Contains(t, bad.Stdout+bad.Stderr, "invalid credentials with SASL mechanism SCRAM-SHA-512")
 	for _, secret := range []string{"-4711", "-0815"} {

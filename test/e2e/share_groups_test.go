@@ -16,8 +16,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// shareStarts returns a share group's start offsets by partition.
-func shareStarts(ctx context.Context, side *Side, group string) (map[string]int64, error) {
+// shareStartOffsets returns a share group's start offsets by partition.
+func shareStartOffsets(ctx context.Context, side *Side, group string) (map[string]int64, error) {
 	described, err := side.Admin.DescribeShareGroupOffsets(ctx, group)
 	if err != nil {
 		return nil, err
@@ -38,8 +38,8 @@ func shareStarts(ctx context.Context, side *Side, group string) (map[string]int6
 	return out, nil
 }
 
-// setShare sets a share group's start offsets. It retries while the coordinator loads.
-func (w *fixture) setShare(side *Side, group, topic string, starts ...int64) {
+// setShareOffsets sets a share group's start offsets. It retries while the coordinator loads.
+func (w *fixture) setShareOffsets(side *Side, group, topic string, starts ...int64) {
 	w.t.Helper()
 	var offsets kadm.Offsets
 	for p, o := range starts {
@@ -54,10 +54,10 @@ func (w *fixture) setShare(side *Side, group, topic string, starts ...int64) {
 	})
 }
 
-func (w *fixture) awaitShare(group string, want map[string]int64) {
+func (w *fixture) awaitShareOffsets(group string, want map[string]int64) {
 	w.t.Helper()
 	w.eventually(convergeTimeout, func(ctx context.Context) error {
-		got, err := shareStarts(ctx, w.b, group)
+		got, err := shareStartOffsets(ctx, w.b, group)
 		if err == nil && !maps.Equal(got, want) {
 			err = fmt.Errorf("share group %s begins at %v, want %v", group, got, want)
 		}
@@ -69,21 +69,21 @@ func (w *fixture) awaitShare(group string, want map[string]int64) {
 // read them from the node and from its files.
 func TestShareGroupOffsetsFollowKafka(t *testing.T) {
 	t.Parallel()
-	w := newFixture(t, NodeOptions{Properties: quickGroups(map[string]string{
+	w := newFixture(t, NodeOptions{Properties: fastRebalanceProperties(map[string]string{
 		"mirror.metadata.refresh.interval.ms": "1000", "share.coordinator.state.topic.num.partitions": "3",
 	})})
 	w.createTopic("queue", 2, 1)
-	w.load("queue", Records{Count: 100})
+	w.produceToSource("queue", Records{Count: 100})
 	w.createMirror("m", "mirror.groups.include=queue-.*")
 	w.start("m", "queue")
 	w.awaitEqual("queue")
-	end := w.end(w.a, "queue", 1)
-	w.setShare(w.a, "queue-shares", "queue", 7, 0)
-	w.setShare(w.a, "other", "queue", 1, 1)
-	w.awaitShare("queue-shares", map[string]int64{"queue-0": 7, "queue-1": 0})
-	w.setShare(w.a, "queue-shares", "queue", 3, end)
+	end := w.endOffset(w.a, "queue", 1)
+	w.setShareOffsets(w.a, "queue-shares", "queue", 7, 0)
+	w.setShareOffsets(w.a, "other", "queue", 1, 1)
+	w.awaitShareOffsets("queue-shares", map[string]int64{"queue-0": 7, "queue-1": 0})
+	w.setShareOffsets(w.a, "queue-shares", "queue", 3, end)
 	want := map[string]int64{"queue-0": 3, "queue-1": end}
-	w.awaitShare("queue-shares", want)
+	w.awaitShareOffsets("queue-shares", want)
 
 	shares := func(args ...string) string {
 		res, err := w.node.JavaTool(w.ctx, kafka.ShareGroups, args...)
@@ -97,12 +97,12 @@ func TestShareGroupOffsetsFollowKafka(t *testing.T) {
 	require.Contains(t, strings.Join(offsets, " "), "queue-shares queue 0 3")
 	require.NoError(t, w.node.Kill9())
 	require.NoError(t, w.node.Start(w.ctx))
-	w.awaitShare("queue-shares", want)
+	w.awaitShareOffsets("queue-shares", want)
 
 	w.stop("m", "queue")
-	w.setShare(w.b, "queue-shares", "queue", 20, 21)
+	w.setShareOffsets(w.b, "queue-shares", "queue", 20, 21)
 	want = map[string]int64{"queue-0": 20, "queue-1": 21}
-	w.awaitShare("queue-shares", want)
+	w.awaitShareOffsets("queue-shares", want)
 	var files []string
 	for p := range 3 {
 		files = append(files, partitionFiles(t, w.node.DataDir(), fmt.Sprintf("%s-%d", messages.ShareGroupStateTopic, p), ".log")...)

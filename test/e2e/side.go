@@ -235,8 +235,8 @@ func (b Batch) String() string {
 	return fmt.Sprintf("[%d..%d epoch %d attributes %#x records %d size %d sum %x]", b.Base, b.Last, b.Epoch, b.Attributes, b.Count, b.Size, b.Sum[:4])
 }
 
-// lsoAtEnd returns an error if the topic has an open transaction.
-func (s *Side) lsoAtEnd(ctx context.Context, topic string) error {
+// checkNoOpenTransaction returns an error if the topic has an open transaction.
+func (s *Side) checkNoOpenTransaction(ctx context.Context, topic string) error {
 	committed, err := s.Admin.ListCommittedOffsets(ctx, topic)
 	if err == nil {
 		err = committed.Error()

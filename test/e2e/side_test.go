@@ -17,7 +17,7 @@ func rawBatch(base int64, records int32, fill byte) []byte {
 	return b
 }
 
-func TestSplitBatches(t *testing.T) {
+func TestSplitBatchesReturnsOnlyCompleteBatches(t *testing.T) {
 	two := append(rawBatch(5, 3, 1), rawBatch(8, 1, 1)...)
 	rows := []struct {
 		name string

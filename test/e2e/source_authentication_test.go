@@ -34,26 +34,26 @@ func keytool(t *testing.T, args ...string) {
 	require.NoError(t, err, "%s", out)
 }
 
-// keyStore creates a key store with a self-signed certificate.
-func keyStore(t *testing.T, typ, dname string) string {
+// createKeyStore creates a key store with a self-signed certificate.
+func createKeyStore(t *testing.T, typ, dname string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "key")
 	keytool(t, "-genkeypair", "-keystore", file, "-storetype", typ, "-alias", "a", "-keyalg", "EC", "-dname", dname, "-ext", "SAN=ip:127.0.0.1", "-storepass", "store-4711", "-keypass", "store-4711")
 	return file
 }
 
-// storePair creates a key store and a trust store that contains its certificate.
-func storePair(t *testing.T, typ, dname string) (key, trust string) {
+// createKeyAndTrustStores creates a key store and a trust store that contains its certificate.
+func createKeyAndTrustStores(t *testing.T, typ, dname string) (key, trust string) {
 	t.Helper()
-	key = keyStore(t, typ, dname)
+	key = createKeyStore(t, typ, dname)
 	trust, cert := key+"-trust", key+"-cert"
 	keytool(t, "-exportcert", "-rfc", "-keystore", key, "-alias", "a", "-file", cert, "-storepass", "store-4711")
 	keytool(t, "-importcert", "-keystore", trust, "-storetype", typ, "-alias", "ca", "-file", cert, "-noprompt", "-storepass", "store-4711")
 	return key, trust
 }
 
-// tokenEndpoint starts an OAuth endpoint that issues short-lived tokens and counts them.
-func tokenEndpoint(t *testing.T, token func() string) (url string, count *atomic.Int64) {
+// startTokenEndpoint starts an OAuth endpoint that issues short-lived tokens and counts them.
+func startTokenEndpoint(t *testing.T, token func() string) (url string, count *atomic.Int64) {
 	t.Helper()
 	count = new(atomic.Int64)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -96,11 +96,11 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 		s.address[name] = proc.Addr(ports[i])
 		listeners = append(listeners, name+"://"+s.address[name])
 	}
-	serverKey, serverTrust := storePair(t, "PKCS12", "CN=broker")
-	clientKey, clientTrust := storePair(t, "JKS", "CN=mirror,OU=users")
-	strangerKey := keyStore(t, "JKS", "CN=mirror,OU=users")
-	keys, sign := signer(t)
-	url, count := tokenEndpoint(t, func() string { return sign("mirror", tokenSeconds*time.Second) })
+	serverKey, serverTrust := createKeyAndTrustStores(t, "PKCS12", "CN=broker")
+	clientKey, clientTrust := createKeyAndTrustStores(t, "JKS", "CN=mirror,OU=users")
+	strangerKey := createKeyStore(t, "JKS", "CN=mirror,OU=users")
+	keys, sign := newTokenSigner(t)
+	url, count := startTokenEndpoint(t, func() string { return sign("mirror", tokenSeconds*time.Second) })
 	s.tokens = count
 	s.kdc = kafka.StartKDC(t, "mirror", "stranger", "kafka/127.0.0.1")
 	flags := strings.Fields("-Djava.security.krb5.conf=" + s.kdc.Config + " -Dorg.apache.kafka.sasl.oauthbearer.allowed.files=" + keys + " -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://" + keys)
@@ -119,7 +119,7 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 		"listener.name.oauth.oauthbearer.sasl.server.callback.handler.class": "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler",
 		"listener.name.gssapi.sasl.enabled.mechanisms":                       "GSSAPI",
 		"listener.name.gssapi.sasl.kerberos.service.name":                    "kafka",
-		"listener.name.gssapi.gssapi.sasl.jaas.config":                       s.krb5("kafka/127.0.0.1", "kafka/127.0.0.1"),
+		"listener.name.gssapi.gssapi.sasl.jaas.config":                       s.kerberosJAAS("kafka/127.0.0.1", "kafka/127.0.0.1"),
 		"sasl.oauthbearer.jwks.endpoint.url":                                 "file://" + keys,
 		"sasl.oauthbearer.expected.audience":                                 "kafka", "sasl.oauthbearer.expected.issuer": "idp",
 		"connections.max.reauth.ms": "4000",
@@ -139,7 +139,7 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 			"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="mirror-4711" scope="all"`),
 		},
 		"GSSAPI": {
-			"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI", "sasl.kerberos.service.name": "kafka", "sasl.jaas.config": s.krb5("mirror", "mirror"),
+			"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "GSSAPI", "sasl.kerberos.service.name": "kafka", "sasl.jaas.config": s.kerberosJAAS("mirror", "mirror"),
 		},
 	}
 	for name, configs := range s.valid {
@@ -153,19 +153,20 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 		"SCRAM":  {"sasl.jaas.config": credentials("scram.ScramLoginModule", `username="mirror" password="wrong-0815"`)},
 		"MTLS":   {"ssl.keystore.location": strangerKey},
 		"OAUTH":  {"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="wrong-0815"`)},
-		"GSSAPI": {"sasl.jaas.config": s.krb5("nobody", "stranger")},
+		"GSSAPI": {"sasl.jaas.config": s.kerberosJAAS("nobody", "stranger")},
 	}
 	return s
 }
 
-// krb5 returns a JAAS entry for principal that uses the keytab of keytabOf.
-func (s *securedKafka) krb5(principal, keytabOf string) string {
-	return `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab="` + s.kdc.Keytabs[keytabOf] + `" principal="` + principal + "@" + kafka.Realm + `";`
+// kerberosJAAS returns a JAAS entry that authenticates as principal with the keytab of
+// keytabOwner.
+func (s *securedKafka) kerberosJAAS(principal, keytabOwner string) string {
+	return `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true keyTab="` + s.kdc.Keytabs[keytabOwner] + `" principal="` + principal + "@" + kafka.Realm + `";`
 }
 
-// allow creates the SCRAM credentials of user "mirror" and grants it the minimum ACLs for
+// createMirrorUser creates the SCRAM credentials of user "mirror" and grants it the minimum ACLs for
 // mirroring.
-func (s *securedKafka) allow(ctx context.Context, t *testing.T) {
+func (s *securedKafka) createMirrorUser(ctx context.Context, t *testing.T) {
 	t.Helper()
 	cl, err := s.Client()
 	require.NoError(t, err)
@@ -204,8 +205,8 @@ func (w *fixture) alterMirror(mirror string, configs map[string]string) {
 	require.NoError(w.t, kerr.ErrorForCode(resp.Resources[0].ErrorCode), "%v", resp.Resources[0].ErrorMessage)
 }
 
-// errorOf returns the error text of a mirror's only partition.
-func (w *fixture) errorOf(mirror string) (string, error) {
+// partitionError returns the error text of a mirror's only partition.
+func (w *fixture) partitionError(mirror string) (string, error) {
 	ps, err := Partitions(w.ctx, w.adm, mirror)
 	if err != nil {
 		return "", err
@@ -216,9 +217,9 @@ func (w *fixture) errorOf(mirror string) (string, error) {
 	return ps[0].ErrorText, nil
 }
 
-// copied returns the destination's log end offset of partition 0, or zero if the topic does
+// mirroredEndOffset returns the destination's log end offset of partition 0, or zero if the topic does
 // not exist yet.
-func (w *fixture) copied(topic string) int64 {
+func (w *fixture) mirroredEndOffset(topic string) int64 {
 	w.t.Helper()
 	ends, err := w.b.TopicEnds(w.ctx, topic)
 	if errors.Is(err, kerr.UnknownTopicOrPartition) {
@@ -236,7 +237,7 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 	kafka.RequireProgram(t, "keytool")
 	source := startSecuredKafka(t)
 	w := newFixtureFor(t, source.Cluster, NodeOptions{Env: []string{"KRB5_CONFIG=" + source.kdc.Config}})
-	source.allow(w.ctx, t)
+	source.createMirrorUser(w.ctx, t)
 	wants := map[string]string{
 		"PLAIN": "SASL_AUTHENTICATION_FAILED", "SCRAM": "SASL_AUTHENTICATION_FAILED", "MTLS": "certificate",
 		"OAUTH": "HTTP status 401, invalid_client", "GSSAPI": "KRB",
@@ -245,7 +246,7 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 	loaded := 0
 	loadAll := func() {
 		for name := range source.valid {
-			w.load(topicOf(name), Records{Count: 20, From: loaded})
+			w.produceToSource(topicOf(name), Records{Count: 20, From: loaded})
 		}
 		loaded += 20
 	}
@@ -272,19 +273,19 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 		w.alterMirror(broken, source.wrong[broken])
 		var reported string
 		require.NoError(t, kafka.Poll(w.ctx, func() (err error) {
-			if reported, err = w.errorOf(broken); err == nil && !strings.Contains(strings.ToUpper(reported), strings.ToUpper(wants[broken])) {
+			if reported, err = w.partitionError(broken); err == nil && !strings.Contains(strings.ToUpper(reported), strings.ToUpper(wants[broken])) {
 				err = fmt.Errorf("%s reports %q, want %q", broken, reported, wants[broken])
 			}
 			return err
 		}))
-		before := w.copied(topicOf(broken))
+		before := w.mirroredEndOffset(topicOf(broken))
 		loadAll()
 		for name := range source.valid {
 			if name != broken {
 				w.awaitEqual(topicOf(name))
 			}
 		}
-		require.Equal(t, before, w.copied(topicOf(broken)), "%s must copy nothing with wrong credentials", broken)
+		require.Equal(t, before, w.mirroredEndOffset(topicOf(broken)), "%s must copy nothing with wrong credentials", broken)
 		w.alterMirror(broken, source.valid[broken])
 		w.awaitEqual(topicOf(broken))
 		t.Logf("%s: %s", broken, reported)
@@ -292,7 +293,7 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 	// Mirroring continues across a token renewal.
 	for given, until := source.tokens.Load(), time.Now().Add(time.Minute); source.tokens.Load() == given; {
 		require.True(t, time.Now().Before(until), "tokens are renewed")
-		w.load(topicOf("OAUTH"), Records{Count: 1, From: loaded})
+		w.produceToSource(topicOf("OAUTH"), Records{Count: 1, From: loaded})
 		loaded++
 		w.awaitEqual(topicOf("OAUTH"))
 	}

@@ -22,15 +22,15 @@ import (
 func (w *fixture) awaitFailure(text string) {
 	w.t.Helper()
 	w.waitFor("a failed partition", func() error {
-		if out := w.run("--describe", "--mirror", "m", "--failed", "--json"); !strings.Contains(out, text) {
+		if out := w.runMirrorsTool("--describe", "--mirror", "m", "--failed", "--json"); !strings.Contains(out, text) {
 			return fmt.Errorf("no %q in %s", text, out)
 		}
 		return nil
 	})
 }
 
-// verified runs kagami verify on mirror m.
-func (w *fixture) verified() error {
+// runVerify runs kagami verify on mirror m.
+func (w *fixture) runVerify() error {
 	res, err := Run(w.ctx, "kagami", "verify", "--bootstrap-server", w.node.Bootstrap(), "--mirror", "m", "--deep")
 	if err == nil && res.Code != 0 {
 		err = errors.New(res.Stdout + res.Stderr)
@@ -38,8 +38,8 @@ func (w *fixture) verified() error {
 	return err
 }
 
-// sourceRemoved reports whether the source's partition 0 has no record left below offset.
-func (w *fixture) sourceRemoved(topic string, offset int64) error {
+// checkCompactedBelow returns an error if source partition 0 still has a record below offset.
+func (w *fixture) checkCompactedBelow(topic string, offset int64) error {
 	detail, err := w.a.Topic(w.ctx, topic)
 	if err != nil {
 		return err
@@ -55,7 +55,7 @@ func TestCopySurvivesLossOfSourceDirectory(t *testing.T) {
 	t.Parallel()
 	w := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
 	w.createTopic("t", 1, 1)
-	w.load("t", Records{Count: 20})
+	w.produceToSource("t", Records{Count: 20})
 	w.createMirror("m")
 	w.start("m", "t")
 	w.awaitEqual("t")
@@ -64,10 +64,10 @@ func TestCopySurvivesLossOfSourceDirectory(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(w.source.LogDir(1), "t-0")))
 	require.NoError(t, w.source.Restart(w.ctx, 1))
 	w.awaitFailure("diverges from the copy at offset 0 ")
-	require.EqualValues(t, 20, w.end(w.b, "t", 0))
+	require.EqualValues(t, 20, w.endOffset(w.b, "t", 0))
 
-	w.load("t", Records{Count: 30, From: 100})
-	w.run("--recover", "--force", "--mirror", "m", "--topics", "t")
+	w.produceToSource("t", Records{Count: 30, From: 100})
+	w.runMirrorsTool("--recover", "--force", "--mirror", "m", "--topics", "t")
 	w.awaitEqual("t")
 }
 
@@ -76,27 +76,27 @@ func TestUncleanElectionOnOldKafkaIsDetected(t *testing.T) {
 	t.Parallel()
 	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Version: kafka.V26, Brokers: 2}), NodeOptions{})
 	w.createTopic("t", 1, 2, "unclean.leader.election.enable=true")
-	w.load("t", Records{Count: 20})
+	w.produceToSource("t", Records{Count: 20})
 	require.NoError(t, w.source.Stop(2))
-	w.load("t", Records{Count: 5, From: 20, PerFlush: 1})
+	w.produceToSource("t", Records{Count: 5, From: 20, PerFlush: 1})
 	w.createMirror("m")
 	w.start("m", "t")
 	require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, "t"))
-	w.run("--pause", "--mirror", "m", "--topics", "t")
+	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", "t")
 	w.awaitState("m", "PAUSED", "t")
 
 	require.NoError(t, w.source.Stop(1))
 	require.NoError(t, w.source.Restart(w.ctx, 2))
-	w.load("t", Records{Count: 7, From: 100, PerFlush: 1})
-	w.run("--resume", "--mirror", "m", "--topics", "t")
+	w.produceToSource("t", Records{Count: 7, From: 100, PerFlush: 1})
+	w.runMirrorsTool("--resume", "--mirror", "m", "--topics", "t")
 	w.awaitFailure("diverges from the copy at offset 20 ")
-	require.EqualValues(t, 25, w.end(w.b, "t", 0))
+	require.EqualValues(t, 25, w.endOffset(w.b, "t", 0))
 
-	w.run("--recover", "--force", "--mirror", "m", "--topics", "t")
+	w.runMirrorsTool("--recover", "--force", "--mirror", "m", "--topics", "t")
 	w.waitFor("equal logs", func() error { return Compare(w.ctx, w.a, w.b, "t", false) })
 }
 
-func TestPauseBeyondDeleteRetentionIsHeld(t *testing.T) {
+func TestPauseBeyondDeleteRetentionNeedsForcedRecovery(t *testing.T) {
 	t.Parallel()
 	const topic = "missed-compaction"
 	w := newFixture(t, NodeOptions{})
@@ -113,25 +113,27 @@ func TestPauseBeyondDeleteRetentionIsHeld(t *testing.T) {
 	w.createMirror("m")
 	w.start("m", topic)
 	w.awaitEqual(topic)
-	w.run("--pause", "--mirror", "m", "--topics", topic)
+	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", topic)
 	w.awaitState("m", "PAUSED", topic)
 
 	require.NoError(t, plain.ProduceSync(w.ctx, &kgo.Record{Key: []byte("deleted")}).FirstErr())
 	require.NoError(t, txn.EndTransaction(w.ctx, kgo.TryAbort))
 	w.waitFor("compaction on the source", func() error { // The cleaner needs new segments for each of its passes.
-		return errors.Join(plain.ProduceSync(w.ctx, kgo.KeyStringRecord("filler", "v")).FirstErr(), w.sourceRemoved(topic, 4))
+		return errors.Join(plain.ProduceSync(w.ctx, kgo.KeyStringRecord("filler", "v")).FirstErr(), w.checkCompactedBelow(topic, 4))
 	})
 	require.NoError(t, w.node.Restart(w.ctx))
-	w.run("--resume", "--mirror", "m", "--topics", topic)
+	w.runMirrorsTool("--resume", "--mirror", "m", "--topics", topic)
 	w.awaitFailure("delete.retention.ms")
-	require.EqualValues(t, 2, w.end(w.b, topic, 0))
+	require.EqualValues(t, 2, w.endOffset(w.b, topic, 0))
 
-	w.run("--recover", "--force", "--mirror", "m", "--topics", topic)
-	w.waitFor("kagami verify", w.verified)
+	w.runMirrorsTool("--recover", "--force", "--mirror", "m", "--topics", topic)
+	w.waitFor("kagami verify", w.runVerify)
 }
 
-// A hold ends only by an operator's request, so a copy that catches up was never held.
-func TestRoutineSourceOperationsCauseNoHold(t *testing.T) {
+// Broker restarts, leader elections, retention and compaction on the source must not be mistaken
+// for data loss. A partition that suspects data loss stays FAILED until an operator recovers it,
+// so catching up proves that there was no false alarm.
+func TestRoutineSourceOperationsAreNotMistakenForDataLoss(t *testing.T) {
 	t.Parallel()
 	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Brokers: 3}), NodeOptions{})
 	topics := []string{"busy", "idle", "expiring", "compacted"}
@@ -139,7 +141,7 @@ func TestRoutineSourceOperationsCauseNoHold(t *testing.T) {
 	w.createTopic("idle", 3, 3)
 	w.createTopic("expiring", 3, 3, "retention.ms=2000", "segment.ms=500", "message.timestamp.type=LogAppendTime")
 	w.createTopic("compacted", 1, 3, "cleanup.policy=compact", "segment.ms=10", "min.cleanable.dirty.ratio=0")
-	w.load("idle", Records{Count: 30})
+	w.produceToSource("idle", Records{Count: 30})
 	w.createMirror("m")
 	w.start("m", topics...)
 	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{"busy", "expiring"}, Pause: 50 * time.Millisecond})
@@ -147,7 +149,7 @@ func TestRoutineSourceOperationsCauseNoHold(t *testing.T) {
 	defer func() { require.NoError(t, load.Stop()) }()
 
 	for _, id := range w.source.IDs() {
-		w.load("compacted", Records{Count: 200, From: 200 * id, Keys: 7, NullValues: true})
+		w.produceToSource("compacted", Records{Count: 200, From: 200 * id, Keys: 7, NullValues: true})
 		require.NoError(t, w.source.Restart(w.ctx, id))
 		for _, topic := range topics {
 			require.NoError(t, w.source.ElectLeader(w.ctx, topic, 0, id))
@@ -155,15 +157,16 @@ func TestRoutineSourceOperationsCauseNoHold(t *testing.T) {
 	}
 	require.NoError(t, load.Stop())
 
-	// The source compacts the last mirrored batch away before it can be compared.
-	w.run("--pause", "--mirror", "m", "--topics", "compacted")
+	// While the topic is paused, compaction on the source removes the last mirrored batch. On
+	// resume, the mirror cannot use that batch to check for divergence.
+	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", "compacted")
 	w.awaitState("m", "PAUSED", "compacted")
-	w.load("compacted", Records{Count: 200, From: 1000, Keys: 7})
-	w.waitFor("compaction on the source", func() error { return w.sourceRemoved("compacted", 640) })
-	w.run("--resume", "--mirror", "m", "--topics", "compacted")
+	w.produceToSource("compacted", Records{Count: 200, From: 1000, Keys: 7})
+	w.waitFor("compaction on the source", func() error { return w.checkCompactedBelow("compacted", 640) })
+	w.runMirrorsTool("--resume", "--mirror", "m", "--topics", "compacted")
 
-	w.load("idle", Records{Count: 30, From: 30})
-	w.waitFor("kagami verify", w.verified)
+	w.produceToSource("idle", Records{Count: 30, From: 30})
+	w.waitFor("kagami verify", w.runVerify)
 	w.awaitState("m", "MIRRORING", topics...)
 	ends, err := w.b.TopicEnds(w.ctx, "expiring")
 	require.NoError(t, err)

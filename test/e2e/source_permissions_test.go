@@ -33,8 +33,8 @@ const (
 )
 
 // mirrorACL returns an ALLOW binding for user "mirror". Topic names are treated as prefixes.
-func mirrorACL(kind kmsg.ACLResourceType, name string, op kmsg.ACLOperation) binding {
-	b := binding{kind, kmsg.ACLResourcePatternTypeLiteral, name, "User:mirror", "*", op, kmsg.ACLPermissionTypeAllow}
+func mirrorACL(kind kmsg.ACLResourceType, name string, op kmsg.ACLOperation) aclBinding {
+	b := aclBinding{kind, kmsg.ACLResourcePatternTypeLiteral, name, "User:mirror", "*", op, kmsg.ACLPermissionTypeAllow}
 	if kind == kmsg.ACLResourceTypeTopic {
 		b.pattern = kmsg.ACLResourcePatternTypePrefixed
 	}
@@ -58,27 +58,27 @@ func newPermissionsFixture(t *testing.T, version kafka.Version) *permissionsFixt
 		"authorizer.class.name":                       authorizer, "super.users": "User:ANONYMOUS",
 	}
 	source := kafka.Start(t, kafka.Options{Version: version, Listeners: []string{"USERS://" + address}, Properties: set})
-	w := &permissionsFixture{fixture: newFixtureFor(t, source, NodeOptions{Properties: quickGroups(map[string]string{
+	w := &permissionsFixture{fixture: newFixtureFor(t, source, NodeOptions{Properties: fastRebalanceProperties(map[string]string{
 		"mirror.metadata.refresh.interval.ms": "1000", "authorizer.class.name": standardAuthorizer, "super.users": "User:ANONYMOUS",
 	})}), shares: version == kafka.V44}
 	w.createTopic(permissionsTopic, 1, 1)
 	w.createTopic("sr-gone", 1, 1)
-	w.load("sr-gone", Records{Count: 10})
-	w.load(permissionsTopic, Records{Count: 200}) // Enough records to keep all committed offsets in range.
+	w.produceToSource("sr-gone", Records{Count: 10})
+	w.produceToSource(permissionsTopic, Records{Count: 200}) // Enough records to keep all committed offsets in range.
 	w.createMirror("m", "bootstrap.servers="+address, "security.protocol=SASL_PLAINTEXT", "mirror.topics.include=sr-.*",
 		`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror" password="mirror-4711";`)
 	return w
 }
 
-func (w *permissionsFixture) grant(bindings ...binding) {
+func (w *permissionsFixture) grant(bindings ...aclBinding) {
 	w.t.Helper()
 	require.NoError(w.t, addACLs(w.ctx, w.a, bindings...))
 }
 
-func (w *permissionsFixture) revoke(bindings ...binding) {
+func (w *permissionsFixture) revoke(bindings ...aclBinding) {
 	w.t.Helper()
 	for _, r := range bindings {
-		require.NoError(w.t, dropACL(w.ctx, w.a, r))
+		require.NoError(w.t, deleteACL(w.ctx, w.a, r))
 	}
 	w.waitFor("ACL deletion on the source", func() error {
 		now, err := listACLs(w.ctx, w.a)
@@ -91,21 +91,22 @@ func (w *permissionsFixture) revoke(bindings ...binding) {
 	})
 }
 
-// syncKinds returns a function for each kind of synced data. It changes that data on the
-// source and returns a check that succeeds once the destination has the change.
-func (w *permissionsFixture) syncKinds() map[string]func() func() error {
+// sourceChanges returns one function for each kind of data that a mirror syncs. Each function
+// changes that data on the source and returns a check that succeeds once the destination has the
+// change.
+func (w *permissionsFixture) sourceChanges() map[string]func() func() error {
 	out := map[string]func() func() error{
-		"data": w.data, "configs": w.configs, "group": w.group, "ACLs": w.entries, "discovery": w.discovery,
+		"data": w.appendRecords, "configs": w.changeTopicConfig, "group": w.changeGroupOffset, "ACLs": w.changeACLs, "discovery": w.createDiscoverableTopic,
 	}
 	if w.shares {
-		out["share group"] = w.share
+		out["share group"] = w.changeShareOffset
 	}
 	return out
 }
 
-func (w *permissionsFixture) data() func() error {
+func (w *permissionsFixture) appendRecords() func() error {
 	w.t.Helper()
-	w.load(permissionsTopic, Records{Count: 5})
+	w.produceToSource(permissionsTopic, Records{Count: 5})
 	return func() error {
 		want, err := w.a.TopicEnds(w.ctx, permissionsTopic)
 		if err != nil {
@@ -119,13 +120,13 @@ func (w *permissionsFixture) data() func() error {
 	}
 }
 
-func (w *permissionsFixture) configs() func() error {
+func (w *permissionsFixture) changeTopicConfig() func() error {
 	w.t.Helper()
 	w.value++
 	want := strconv.FormatInt(3_600_000_000+w.value, 10)
 	w.alterTopic(w.a, permissionsTopic, map[string]*string{"retention.ms": &want})
 	return func() error {
-		got, err := overrides(w.ctx, w.b, permissionsTopic)
+		got, err := topicOverrides(w.ctx, w.b, permissionsTopic)
 		if err == nil && got["retention.ms"] != want {
 			err = fmt.Errorf("%v, want %s", got, want)
 		}
@@ -133,7 +134,7 @@ func (w *permissionsFixture) configs() func() error {
 	}
 }
 
-func (w *permissionsFixture) group() func() error {
+func (w *permissionsFixture) changeGroupOffset() func() error {
 	w.t.Helper()
 	w.value++
 	want := w.value
@@ -141,7 +142,7 @@ func (w *permissionsFixture) group() func() error {
 	offsets.AddOffset(permissionsTopic, 0, want, -1)
 	require.NoError(w.t, kafka.Poll(w.ctx, func() error { return w.a.Admin.CommitAllOffsets(w.ctx, permissionsGroup, offsets) }))
 	return func() error {
-		got, err := committedOn(w.ctx, w.b, permissionsGroup)
+		got, err := fetchCommittedOffsets(w.ctx, w.b, permissionsGroup)
 		if err == nil && got[permissionsTopic+"-0"].At != want {
 			err = fmt.Errorf("%v, want %d", got, want)
 		}
@@ -149,13 +150,13 @@ func (w *permissionsFixture) group() func() error {
 	}
 }
 
-func (w *permissionsFixture) share() func() error {
+func (w *permissionsFixture) changeShareOffset() func() error {
 	w.t.Helper()
 	w.value++
 	want := w.value
-	w.setShare(w.a, permissionsShareGroup, permissionsTopic, want)
+	w.setShareOffsets(w.a, permissionsShareGroup, permissionsTopic, want)
 	return func() error {
-		got, err := shareStarts(w.ctx, w.b, permissionsShareGroup)
+		got, err := shareStartOffsets(w.ctx, w.b, permissionsShareGroup)
 		if err == nil && got[permissionsTopic+"-0"] != want {
 			err = fmt.Errorf("%v, want %d", got, want)
 		}
@@ -163,19 +164,20 @@ func (w *permissionsFixture) share() func() error {
 	}
 }
 
-// entries adds an unrelated ACL on the source, and deletes it again if the counter is even.
-func (w *permissionsFixture) entries() func() error {
+// changeACLs adds an unrelated ACL on the source, and on some calls deletes it again. It returns a
+// check that both clusters have the same ACLs.
+func (w *permissionsFixture) changeACLs() func() error {
 	w.t.Helper()
 	w.value++
-	other := binding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "others", "User:other", fmt.Sprint("10.0.0.", w.value), kmsg.ACLOperationRead, kmsg.ACLPermissionTypeDeny}
+	other := aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "others", "User:other", fmt.Sprint("10.0.0.", w.value), kmsg.ACLOperationRead, kmsg.ACLPermissionTypeDeny}
 	w.grant(other)
 	if w.value%2 == 0 {
 		w.revoke(other)
 	}
-	return func() error { return sameACLs(w.ctx, w.a, w.b) }
+	return func() error { return compareACLs(w.ctx, w.a, w.b) }
 }
 
-func (w *permissionsFixture) discovery() func() error {
+func (w *permissionsFixture) createDiscoverableTopic() func() error {
 	w.t.Helper()
 	w.value++
 	name := fmt.Sprint("sr-new-", w.value)
@@ -186,13 +188,13 @@ func (w *permissionsFixture) discovery() func() error {
 	}
 }
 
-// change changes every kind of synced data except the named ones, and returns a function that
+// changeAllExcept changes every kind of synced data except the named ones, and returns a function that
 // waits for the changes to arrive.
-func (w *permissionsFixture) change(but ...string) (come func()) {
+func (w *permissionsFixture) changeAllExcept(except ...string) (awaitSynced func()) {
 	w.t.Helper()
 	waits := map[string]func() error{}
-	for name, change := range w.syncKinds() {
-		if !slices.Contains(but, name) {
+	for name, change := range w.sourceChanges() {
+		if !slices.Contains(except, name) {
 			waits[name] = change()
 		}
 	}
@@ -226,8 +228,8 @@ func (w *permissionsFixture) awaitError(topic, want string) {
 	})
 }
 
-// counter returns the value of a sync error metric.
-func (w *permissionsFixture) counter(of string) (int64, error) {
+// syncErrorCount returns the value of a sync error metric.
+func (w *permissionsFixture) syncErrorCount(of string) (int64, error) {
 	text, err := w.node.Get(w.ctx, "/metrics")
 	if err != nil {
 		return 0, err
@@ -243,10 +245,10 @@ func (w *permissionsFixture) counter(of string) (int64, error) {
 // awaitSyncError waits until a sync error metric increases.
 func (w *permissionsFixture) awaitSyncError(of string) {
 	w.t.Helper()
-	before, err := w.counter(of)
+	before, err := w.syncErrorCount(of)
 	require.NoError(w.t, err)
 	w.waitFor(of, func() error {
-		now, err := w.counter(of)
+		now, err := w.syncErrorCount(of)
 		if err == nil && now == before {
 			err = fmt.Errorf("%d after %d", now, before)
 		}
@@ -276,7 +278,7 @@ func (w *permissionsFixture) awaitRefreshes() {
 // Revoking one of the mirror user's ACLs on the source interrupts only the corresponding sync and
 // is reported. Nothing is truncated, stopped or deleted, and the sync catches up when the ACL is
 // restored. KAGAMI_SOURCE_PERMISSIONS=old adds Kafka 3.9 and 2.8.
-func TestRevokedSourcePermissions(t *testing.T) {
+func TestRevokedSourcePermissionInterruptsOnlyItsSync(t *testing.T) {
 	t.Parallel()
 	versions := []kafka.Version{kafka.V44}
 	if os.Getenv("KAGAMI_SOURCE_PERMISSIONS") != "" {
@@ -300,14 +302,14 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 		_, err := w.b.Topic(w.ctx, "sr-gone")
 		return err
 	})
-	w.change()()
+	w.changeAllExcept()()
 
 	// Without READ, fetching stops and the other syncs continue.
 	w.grant(describe)
 	w.revoke(read)
-	others := w.change("data")
+	others := w.changeAllExcept("data")
 	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED") // Wait first, because a fetch in flight could still return data.
-	missed := w.data()
+	missed := w.appendRecords()
 	others()
 	require.Error(t, missed(), "no data without READ")
 	w.grant(read)
@@ -318,14 +320,14 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	// counts as a sync error.
 	for _, row := range []struct {
 		part, counter string
-		right         binding
+		right         aclBinding
 	}{{"configs", "topic_config", configs}, {"group", "consumer_group_offset", group}, {"share group", "share_group_offset", shares}} {
-		change := w.syncKinds()[row.part]
+		change := w.sourceChanges()[row.part]
 		if change == nil {
 			continue
 		}
 		w.revoke(row.right)
-		missed, others := change(), w.change(row.part)
+		missed, others := change(), w.changeAllExcept(row.part)
 		w.awaitSyncError(row.counter)
 		others()
 		require.Error(t, missed(), row.part)
@@ -335,11 +337,11 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 
 	// Without DESCRIBE on the cluster, ACL sync stops and unauthorized groups are not even listed.
 	w.revoke(cluster, group)
-	missed, missedGroup, others := w.entries(), w.group(), w.change("ACLs", "group")
+	missed, missedGroup, others := w.changeACLs(), w.changeGroupOffset(), w.changeAllExcept("ACLs", "group")
 	before, err := listACLs(w.ctx, w.b)
 	require.NoError(t, err)
 	w.awaitSyncError("acl")
-	failed, err := w.counter("consumer_group_offset")
+	failed, err := w.syncErrorCount("consumer_group_offset")
 	require.NoError(t, err)
 	others()
 	w.awaitSyncError("acl")
@@ -348,7 +350,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	require.Equal(t, before, now, "nothing is removed")
 	require.Contains(t, now, cluster.String())
 	require.Error(t, missedGroup())
-	after, err := w.counter("consumer_group_offset")
+	after, err := w.syncErrorCount("consumer_group_offset")
 	require.NoError(t, err)
 	require.Equal(t, failed, after, "invisible groups must not count as errors")
 	w.grant(cluster, group)
@@ -363,7 +365,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED")
 	_, err = w.a.Admin.DeleteTopic(w.ctx, "sr-gone")
 	require.NoError(t, err)
-	missed = w.data()
+	missed = w.appendRecords()
 	w.awaitRefreshes()
 	for _, topic := range []string{permissionsTopic, "sr-gone"} {
 		w.awaitError(topic, "failed on the source with")
@@ -381,6 +383,6 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	require.NoError(t, err)
 	require.Zero(t, ends[0].Start)
 	require.GreaterOrEqual(t, ends[0].End, int64(10), "the data is kept")
-	w.change()()
+	w.changeAllExcept()()
 	require.NotContains(t, w.node.Process().Log(), "-4711")
 }

@@ -19,9 +19,9 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// startBehind starts a Kafka broker whose MIRROR listener advertises the proxy's address. It
+// startKafkaBehindProxy starts a Kafka broker whose MIRROR listener advertises the proxy's address. It
 // also returns the listener's real address.
-func startBehind(t *testing.T, s *proxy.Faulty, version kafka.Version, id string) (*kafka.Cluster, string) {
+func startKafkaBehindProxy(t *testing.T, s *proxy.Faulty, version kafka.Version, id string) (*kafka.Cluster, string) {
 	t.Helper()
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
@@ -35,27 +35,27 @@ func startBehind(t *testing.T, s *proxy.Faulty, version kafka.Version, id string
 // The source address is redirected to a different Kafka cluster with the same topic names. Nothing
 // may be copied from it, even after a crash. When the address is restored, each topic returns to
 // its previous state. KAGAMI_OTHER_CLUSTER=old adds Kafka 2.8 and 2.1, which fetch by topic name.
-func TestSourceAddressSwitchesToOtherKafka(t *testing.T) {
+func TestNothingIsCopiedFromWrongKafkaCluster(t *testing.T) {
 	t.Parallel()
 	versions := []kafka.Version{kafka.V44}
 	if os.Getenv("KAGAMI_OTHER_CLUSTER") != "" {
 		versions = append(versions, kafka.V28, kafka.V21)
 	}
 	for _, v := range versions {
-		t.Run(string(v), func(t *testing.T) { clusterSwitched(t, v) })
+		t.Run(string(v), func(t *testing.T) { testSourceSwitch(t, v) })
 	}
 }
 
-func clusterSwitched(t *testing.T, version kafka.Version) {
+func testSourceSwitch(t *testing.T, version kafka.Version) {
 	t.Helper()
 	kafka.Require(t, version)
 	s, err := proxy.NewFaulty(proxy.AnyPort, "")
 	require.NoError(t, err)
 	t.Cleanup(s.Close)
-	right, rightAddr := startBehind(t, s, version, "")
-	other, otherAddr := startBehind(t, s, version, "anotherTestCluster000w")
+	right, rightAddr := startKafkaBehindProxy(t, s, version, "")
+	other, otherAddr := startKafkaBehindProxy(t, s, version, "anotherTestCluster000w")
 	s.SetTarget(rightAddr)
-	w := newFixtureFor(t, right, NodeOptions{Properties: quickGroups(nil)})
+	w := newFixtureFor(t, right, NodeOptions{Properties: fastRebalanceProperties(nil)})
 	o := &fixture{t: t, ctx: w.ctx, source: other}
 	o.a, err = NewSide("other", other.Bootstrap())
 	require.NoError(t, err)
@@ -63,14 +63,14 @@ func clusterSwitched(t *testing.T, version kafka.Version) {
 	for _, topic := range []string{"switched", "switched-paused"} {
 		w.createTopic(topic, 2, 1)
 		o.createTopic(topic, 2, 1)
-		w.load(topic, Records{Count: 100})
-		o.load(topic, Records{Count: 300, Seed: 7})
+		w.produceToSource(topic, Records{Count: 100})
+		o.produceToSource(topic, Records{Count: 300, Seed: 7})
 	}
 	o.createTopic("switched-foreign", 1, 1)
 	w.createMirror("m", "bootstrap.servers="+s.Addr(), "mirror.topics.include=switched.*")
 	require.NoError(t, AwaitStates(w.ctx, w.adm, "m", []string{"switched", "switched-paused"}, 4, "MIRRORING"))
 	w.awaitEqualFor(version, "switched", "switched-paused")
-	w.run("--pause", "--mirror", "m", "--topics", "switched-paused")
+	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", "switched-paused")
 	w.awaitState("m", "PAUSED", "switched-paused")
 	ends, pausedEnds := w.destinationEnds("switched"), w.destinationEnds("switched-paused")
 
@@ -78,8 +78,8 @@ func clusterSwitched(t *testing.T, version kafka.Version) {
 	var offsets kadm.Offsets
 	offsets.AddOffset("switched", 0, 3, -1)
 	require.NoError(t, kafka.Poll(w.ctx, func() error { return o.a.Admin.CommitAllOffsets(w.ctx, "switched-foreign", offsets) }))
-	w.load("switched", Records{Count: 50, From: 100})
-	w.load("switched-paused", Records{Count: 50, From: 100})
+	w.produceToSource("switched", Records{Count: 50, From: 100})
+	w.produceToSource("switched-paused", Records{Count: 50, From: 100})
 	ids := func(topics ...string) {
 		t.Helper()
 		w.awaitState("m", "FAILED", topics...)
@@ -100,7 +100,7 @@ func clusterSwitched(t *testing.T, version kafka.Version) {
 		_, err := w.b.Topic(w.ctx, "switched-foreign")
 		require.Error(t, err, "topics of the wrong cluster must not be discovered")
 		require.NoError(t, kafka.Poll(w.ctx, func() error { // The group coordinator may still be loading.
-			got, err := committedOn(w.ctx, w.b, "switched-foreign")
+			got, err := fetchCommittedOffsets(w.ctx, w.b, "switched-foreign")
 			require.Empty(t, got)
 			return err
 		}))
@@ -117,7 +117,7 @@ func clusterSwitched(t *testing.T, version kafka.Version) {
 	w.awaitState("m", "PAUSED", "switched-paused")
 	w.awaitEqualFor(version, "switched")
 	require.Equal(t, pausedEnds, w.destinationEnds("switched-paused"))
-	w.run("--resume", "--mirror", "m", "--topics", "switched-paused")
+	w.runMirrorsTool("--resume", "--mirror", "m", "--topics", "switched-paused")
 	w.awaitEqualFor(version, "switched-paused")
 	w.checkManyGroupsSync("switched")
 }

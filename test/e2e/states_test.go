@@ -13,12 +13,12 @@ import (
 	"kagami/test/kafka"
 )
 
-// mirrored returns a fixture in which mirror "m" has caught up on one topic.
-func mirrored(t *testing.T, topic string) *fixture {
+// newCaughtUpFixture returns a fixture in which mirror "m" has caught up on one topic.
+func newCaughtUpFixture(t *testing.T, topic string) *fixture {
 	t.Helper()
 	w := newFixture(t, NodeOptions{})
 	w.createTopic(topic, 2, 1)
-	w.load(topic, Records{Count: 100})
+	w.produceToSource(topic, Records{Count: 100})
 	w.createMirror("m")
 	w.start("m", topic)
 	w.awaitEqual(topic)
@@ -27,10 +27,10 @@ func mirrored(t *testing.T, topic string) *fixture {
 
 // The tool moves a topic through its states. Invalid commands return specific errors and change
 // nothing.
-func TestCLIPauseResumeStop(t *testing.T) {
+func TestCLIPausesResumesAndStopsTopic(t *testing.T) {
 	t.Parallel()
 	const topic = "states"
-	w := mirrored(t, topic)
+	w := newCaughtUpFixture(t, topic)
 	only := []string{topic}
 
 	// Resuming an active topic fails.
@@ -40,7 +40,7 @@ func TestCLIPauseResumeStop(t *testing.T) {
 	w.runExpectingError(topic+": ", "--resume", "--mirror", "m", "--topics", topic)
 
 	// Pausing succeeds once and fails the second time.
-	require.Equal(t, "Paused mirroring for 1 topic(s) in mirror m: [states]", w.run("--pause", "--mirror", "m", "--topics", topic))
+	require.Equal(t, "Paused mirroring for 1 topic(s) in mirror m: [states]", w.runMirrorsTool("--pause", "--mirror", "m", "--topics", topic))
 	w.awaitState("m", "PAUSED", topic)
 	res, err = w.adm.PauseMirrorTopics(w.ctx, "m", only)
 	require.NoError(t, err)
@@ -50,10 +50,10 @@ func TestCLIPauseResumeStop(t *testing.T) {
 	require.Error(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 1}), "a paused topic is read-only")
 
 	// Resuming continues from the log end offset without truncation.
-	before := w.end(w.b, topic, 0)
-	w.load(topic, Records{Count: 100})
-	require.Equal(t, before, w.end(w.b, topic, 0))
-	require.Equal(t, "Resumed mirroring for 1 topic(s) in mirror m: [states]", w.run("--resume", "--mirror", "m", "--topics", topic))
+	before := w.endOffset(w.b, topic, 0)
+	w.produceToSource(topic, Records{Count: 100})
+	require.Equal(t, before, w.endOffset(w.b, topic, 0))
+	require.Equal(t, "Resumed mirroring for 1 topic(s) in mirror m: [states]", w.runMirrorsTool("--resume", "--mirror", "m", "--topics", topic))
 	w.awaitState("m", "MIRRORING", topic)
 	w.awaitEqual(topic)
 	ps, err := Partitions(w.ctx, w.adm, "m")
@@ -63,14 +63,14 @@ func TestCLIPauseResumeStop(t *testing.T) {
 	}
 
 	// After a stop, pausing fails and another stop succeeds.
-	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]", w.run("--stop", "--mirror", "m", "--topics", topic))
+	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]", w.runMirrorsTool("--stop", "--mirror", "m", "--topics", topic))
 	w.awaitState("m", "STOPPED", topic)
 	res, err = w.adm.PauseMirrorTopics(w.ctx, "m", only)
 	require.NoError(t, err)
 	require.ErrorIs(t, res.Err(), messages.ErrBeingStopped)
-	end := w.end(w.b, topic, 0)
-	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]", w.run("--stop", "--mirror", "m", "--topics", topic))
-	require.Equal(t, end, w.end(w.b, topic, 0), "the second stop changes nothing")
+	end := w.endOffset(w.b, topic, 0)
+	require.Equal(t, "Stopped mirroring for 1 topic(s) in mirror m: [states]", w.runMirrorsTool("--stop", "--mirror", "m", "--topics", topic))
+	require.Equal(t, end, w.endOffset(w.b, topic, 0), "the second stop changes nothing")
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 5}))
 	ps, err = Partitions(w.ctx, w.adm, "m")
 	require.NoError(t, err)
@@ -81,7 +81,7 @@ func TestCLIPauseResumeStop(t *testing.T) {
 
 func TestCLIRejectsTopicInTwoMirrors(t *testing.T) {
 	t.Parallel()
-	w := mirrored(t, "claimed")
+	w := newCaughtUpFixture(t, "claimed")
 	w.createMirror("m2")
 	w.runExpectingError("claimed: ", "--start", "--mirror", "m2", "--topics", "claimed")
 	detail, err := w.a.Topic(w.ctx, "claimed")
@@ -90,26 +90,26 @@ func TestCLIRejectsTopicInTwoMirrors(t *testing.T) {
 	w.stop("m", "claimed")
 	w.start("m2", "claimed")
 	w.awaitEqual("claimed")
-	name, _ := w.config(w.b, "claimed", "mirror.name")
+	name, _ := w.topicConfig(w.b, "claimed", "mirror.name")
 	require.Equal(t, "m2", name)
 }
 
 func TestCLIDeletesOnlyStoppedMirror(t *testing.T) {
 	t.Parallel()
 	const topic = "released"
-	w := mirrored(t, topic)
+	w := newCaughtUpFixture(t, topic)
 	require.ErrorIs(t, w.adm.DeleteClusterMirror(w.ctx, "m"), messages.ErrMirrorNotEmpty)
 	w.runExpectingError("", "--delete", "--mirror", "m")
 	require.ErrorIs(t, w.adm.DeleteClusterMirror(w.ctx, "none"), messages.ErrUnknownMirror)
-	name, _ := w.config(w.b, topic, "mirror.name")
+	name, _ := w.topicConfig(w.b, topic, "mirror.name")
 	require.Equal(t, "m", name)
 
 	w.stop("m", topic)
-	name, _ = w.config(w.b, topic, "mirror.name")
+	name, _ = w.topicConfig(w.b, topic, "mirror.name")
 	require.Equal(t, "m.stopped", name)
-	require.Equal(t, "Deleted mirror m", w.run("--delete", "--mirror", "m"))
+	require.Equal(t, "Deleted mirror m", w.runMirrorsTool("--delete", "--mirror", "m"))
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
-		if name, set := w.config(w.b, topic, "mirror.name"); set && name != "" {
+		if name, set := w.topicConfig(w.b, topic, "mirror.name"); set && name != "" {
 			return fmt.Errorf("mirror.name is still %q", name)
 		}
 		return nil
@@ -136,7 +136,7 @@ func TestCLIRejectsInvalidMirrorNames(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, NodeOptions{})
 	boot := w.source.Bootstrap()
-	file := w.mirrorFile("bootstrap.servers=" + boot)
+	file := w.writeMirrorConfig("bootstrap.servers=" + boot)
 	for _, row := range []struct{ what, name string }{
 		{"stopped", "a.stopped"}, {"paused", "a.paused"}, {"empty", ""}, {"long", strings.Repeat("x", 250)}, {"slash", "a/b"},
 	} {
@@ -150,7 +150,7 @@ func TestCLIRejectsInvalidMirrorNames(t *testing.T) {
 			}
 		})
 	}
-	require.Equal(t, "No mirrors found", w.run("--list"))
+	require.Equal(t, "No mirrors found", w.runMirrorsTool("--list"))
 }
 
 func TestCLIRejectsDuplicateMirror(t *testing.T) {
@@ -159,6 +159,6 @@ func TestCLIRejectsDuplicateMirror(t *testing.T) {
 	w.createMirror("m")
 	boot := w.source.Bootstrap()
 	require.ErrorIs(t, w.adm.CreateClusterMirror(w.ctx, "m", map[string]*string{"bootstrap.servers": &boot}), messages.ErrMirrorExists)
-	w.runExpectingError("", "--create", "--mirror", "m", "--mirror-config", w.mirrorFile("bootstrap.servers="+boot))
-	require.Len(t, strings.Split(w.run("--list"), "\n"), 2)
+	w.runExpectingError("", "--create", "--mirror", "m", "--mirror-config", w.writeMirrorConfig("bootstrap.servers="+boot))
+	require.Len(t, strings.Split(w.runMirrorsTool("--list"), "\n"), 2)
 }

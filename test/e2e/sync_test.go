@@ -38,8 +38,8 @@ func (w *fixture) alterTopic(side *Side, topic string, configs map[string]*strin
 	}
 }
 
-// overrides returns a topic's dynamic configs, except mirror.name.
-func overrides(ctx context.Context, side *Side, topic string) (map[string]string, error) {
+// topicOverrides returns a topic's dynamic configs, except mirror.name.
+func topicOverrides(ctx context.Context, side *Side, topic string) (map[string]string, error) {
 	rc, err := side.Admin.DescribeTopicConfigs(ctx, topic)
 	if err != nil {
 		return nil, err
@@ -62,7 +62,7 @@ func overrides(ctx context.Context, side *Side, topic string) (map[string]string
 func (w *fixture) awaitOverrides(topic string, want map[string]string) {
 	w.t.Helper()
 	w.eventually(convergeTimeout, func(ctx context.Context) error {
-		got, err := overrides(ctx, w.b, topic)
+		got, err := topicOverrides(ctx, w.b, topic)
 		maps.DeleteFunc(got, func(key, _ string) bool {
 			return want[key] == "" && (config.ControlsCleanup(key) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes)
 		})
@@ -79,7 +79,7 @@ func TestTopicConfigsFollowKafka(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, NodeOptions{Properties: map[string]string{"mirror.metadata.refresh.interval.ms": "1000"}})
 	w.createTopic("configs", 1, 1, "retention.ms=3600000000", "cleanup.policy=compact", "min.insync.replicas=2", "compression.type=zstd")
-	w.load("configs", Records{Count: 20})
+	w.produceToSource("configs", Records{Count: 20})
 	w.createMirror("m")
 	w.start("m", "configs")
 	w.awaitOverrides("configs", map[string]string{"retention.ms": "3600000000", "cleanup.policy": "compact", "compression.type": "zstd"})
@@ -87,7 +87,7 @@ func TestTopicConfigsFollowKafka(t *testing.T) {
 	w.alterTopic(w.a, "configs", map[string]*string{"retention.ms": new("7200000000"), "min.insync.replicas": new("1"), "compression.type": nil, "max.message.bytes": new("2000000")})
 	w.awaitOverrides("configs", map[string]string{"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152", "max.message.bytes": "2000000"})
 	w.awaitEqual("configs")
-	w.run("--pause", "--mirror", "m", "--topics", "configs")
+	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", "configs")
 	w.awaitState("m", "PAUSED", "configs")
 	w.alterTopic(w.a, "configs", map[string]*string{"retention.ms": new("1")})
 	w.createTopic("configs-later", 1, 1, "retention.ms=5000000000")
@@ -122,8 +122,8 @@ func consumeGroup(ctx context.Context, bootstrap, group, topic string, n int, op
 	return out, nil
 }
 
-// committedOn returns a group's committed offsets by partition.
-func committedOn(ctx context.Context, side *Side, group string) (map[string]kadm.Offset, error) {
+// fetchCommittedOffsets returns a group's committed offsets by partition.
+func fetchCommittedOffsets(ctx context.Context, side *Side, group string) (map[string]kadm.Offset, error) {
 	fetched, err := side.Admin.FetchOffsets(ctx, group)
 	if err != nil {
 		return nil, err
@@ -138,17 +138,17 @@ func committedOn(ctx context.Context, side *Side, group string) (map[string]kadm
 	return out, nil
 }
 
-// awaitGroup waits until a group has the same committed offsets on both clusters.
-func (w *fixture) awaitGroup(group string) map[string]kadm.Offset {
+// awaitGroupSynced waits until a group has the same committed offsets on both clusters.
+func (w *fixture) awaitGroupSynced(group string) map[string]kadm.Offset {
 	w.t.Helper()
 	var want map[string]kadm.Offset
 	w.eventually(convergeTimeout, func(ctx context.Context) error {
 		var err error
-		want, err = committedOn(ctx, w.a, group)
+		want, err = fetchCommittedOffsets(ctx, w.a, group)
 		if err != nil {
 			return err
 		}
-		got, err := committedOn(ctx, w.b, group)
+		got, err := fetchCommittedOffsets(ctx, w.b, group)
 		if err == nil && (!maps.Equal(got, want) || len(want) == 0) {
 			err = fmt.Errorf("group %s: %v, want %v", group, got, want)
 		}
@@ -161,9 +161,9 @@ func (w *fixture) awaitGroup(group string) map[string]kadm.Offset {
 // protocol can resume from them. A group with members on the destination is not overwritten.
 func TestGroupOffsetsFollowKafka(t *testing.T) {
 	t.Parallel()
-	w := newFixture(t, NodeOptions{Properties: quickGroups(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
+	w := newFixture(t, NodeOptions{Properties: fastRebalanceProperties(map[string]string{"mirror.metadata.refresh.interval.ms": "1000"})})
 	w.createTopic("offsets", 2, 1)
-	w.load("offsets", Records{Count: 100})
+	w.produceToSource("offsets", Records{Count: 100})
 	w.createMirror("m", "mirror.groups.include=offsets-.*", "mirror.groups.exclude=offsets-not.*")
 	w.start("m", "offsets")
 	w.awaitEqual("offsets")
@@ -178,7 +178,7 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 		seen[g.name] = values
 	}
 	for group, opts := range map[string][]kgo.Opt{"offsets-classic": byServer, "offsets-consumer": nil} {
-		w.awaitGroup(group)
+		w.awaitGroupSynced(group)
 		rest, err := consumeGroup(w.ctx, w.node.Bootstrap(), group, "offsets", 60, opts...)
 		require.NoError(t, err, "an empty group must accept either protocol")
 		all := map[string]bool{}
@@ -189,7 +189,7 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 		require.Len(t, all, 100)
 	}
 	for _, group := range []string{"offsets-not", "other-offsets"} {
-		got, err := committedOn(w.ctx, w.b, group)
+		got, err := fetchCommittedOffsets(w.ctx, w.b, group)
 		require.NoError(t, err)
 		require.Empty(t, got)
 	}
@@ -206,21 +206,21 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 		some = append(some, f.Records()...)
 	}
 	require.NoError(t, cl.CommitRecords(w.ctx, some...))
-	before, err := committedOn(w.ctx, w.b, "offsets-live")
+	before, err := fetchCommittedOffsets(w.ctx, w.b, "offsets-live")
 	require.NoError(t, err)
 	for _, group := range []string{"offsets-live", "offsets-marker"} {
 		var offsets kadm.Offsets
 		offsets.AddOffset("offsets", 0, 7, -1)
 		require.NoError(t, w.a.Admin.CommitAllOffsets(w.ctx, group, offsets))
 	}
-	w.awaitGroup("offsets-marker") // This proves that a sync cycle has run.
-	after, err := committedOn(w.ctx, w.b, "offsets-live")
+	w.awaitGroupSynced("offsets-marker") // This proves that a sync cycle has run.
+	after, err := fetchCommittedOffsets(w.ctx, w.b, "offsets-live")
 	require.NoError(t, err)
 	require.Equal(t, before, after)
 }
 
-// streamsGroup creates an empty streams group (KIP-1071) on the source.
-func (w *fixture) streamsGroup(group, topic string) {
+// createStreamsGroup creates an empty streams group (KIP-1071) on the source.
+func (w *fixture) createStreamsGroup(group, topic string) {
 	w.t.Helper()
 	join := kmsg.NewPtrStreamsGroupHeartbeatRequest()
 	join.Group, join.MemberID, join.ProcessID, join.RebalanceTimeoutMillis = group, "member", new("process"), 60_000
@@ -252,15 +252,15 @@ func (w *fixture) streamsGroup(group, topic string) {
 
 // Whichever node receives a stop, the destination has the source's latest group offsets before the
 // command returns.
-func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
+func TestClusterSyncsGroupOffsetsAtStopAndRewindsAtRestart(t *testing.T) {
 	t.Parallel()
 	w := newClusterFixture(t, ClusterOptions{})
 	topics, groups := []string{"final-0", "final-1", "final-2"}, []string{"final-streams", "final-a", "final-b", "final-c"}
 	for _, topic := range topics {
 		w.createTopic(topic, 1, 1)
-		w.load(topic, Records{Count: 20})
+		w.produceToSource(topic, Records{Count: 20})
 	}
-	w.streamsGroup(groups[0], topics[0])
+	w.createStreamsGroup(groups[0], topics[0])
 	commit := func(topic string, at int64) {
 		var offsets kadm.Offsets
 		offsets.AddOffset(topic, 0, at, -1)
@@ -273,7 +273,7 @@ func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
 	w.start("m", topics...)
 	w.awaitEqual(topics...)
 	for _, group := range groups {
-		w.awaitGroup(group)
+		w.awaitGroupSynced(group)
 	}
 	for i, address := range strings.Split(w.nodes.Bootstrap(), ",") {
 		commit(topics[i], 17)
@@ -281,17 +281,18 @@ func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, res.Stderr, "Group offsets of 1 topic(s) were copied at the stop")
 		for _, group := range groups {
-			got, err := committedOn(w.ctx, w.b, group)
+			got, err := fetchCommittedOffsets(w.ctx, w.b, group)
 			require.NoError(t, err)
 			require.EqualValues(t, 17, got[topics[i]+"-0"].At, group)
 		}
-		got, err := overrides(w.ctx, w.b, topics[i])
+		got, err := topicOverrides(w.ctx, w.b, topics[i])
 		require.NoError(t, err)
 		require.Equal(t, "delete", got[config.CleanupPolicy], "a default of A's brokers")
 		require.NotContains(t, got, config.MirrorConfigsPending)
 	}
 
-	// A restart truncates the stop's marker; local groups that read past it must not skip a record.
+	// Restarting the mirror truncates the MIRROR_PID_RESET record of the stop. Local groups that
+	// committed past that record must be rewound, or they would skip the next mirrored record.
 	w.awaitState("m", "STOPPED", topics[0])
 	var past kadm.Offsets
 	past.AddOffset(topics[0], 0, 21, -1)
@@ -301,7 +302,7 @@ func TestClusterGroupOffsetsAtStopAndRestart(t *testing.T) {
 	w.start("m", topics[0])
 	w.awaitState("m", "MIRRORING", topics[0])
 	for _, group := range groups {
-		got, err := committedOn(w.ctx, w.b, "local-"+group)
+		got, err := fetchCommittedOffsets(w.ctx, w.b, "local-"+group)
 		require.NoError(t, err)
 		require.EqualValues(t, 20, got[topics[0]+"-0"].At, group)
 	}

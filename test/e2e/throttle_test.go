@@ -18,11 +18,11 @@ var slowRecords = Records{Count: 6000, Size: 1000}
 // requireLagging fails if the topic has already caught up.
 func (w *fixture) requireLagging(topic string) {
 	w.t.Helper()
-	require.Less(w.t, w.end(w.b, topic, 0), w.end(w.a, topic, 0), "%s is not throttled", topic)
+	require.Less(w.t, w.endOffset(w.b, topic, 0), w.endOffset(w.a, topic, 0), "%s is not throttled", topic)
 }
 
-// brokerConfig sets a cluster-wide dynamic config, or deletes it if value is nil.
-func (w *fixture) brokerConfig(key string, value *string) {
+// setBrokerConfig sets a cluster-wide dynamic config, or deletes it if value is nil.
+func (w *fixture) setBrokerConfig(key string, value *string) {
 	w.t.Helper()
 	op := kadm.SetConfig
 	if value == nil {
@@ -42,7 +42,7 @@ func TestThrottleLimitsOnlyListedTopics(t *testing.T) {
 	w := newFixture(t, NodeOptions{})
 	w.createTopic("throttle-slow", 1, 1)
 	w.createTopic("throttle-free", 1, 1)
-	w.brokerConfig("mirror.replication.throttled.rate", new(fmt.Sprint(slowRate)))
+	w.setBrokerConfig("mirror.replication.throttled.rate", new(fmt.Sprint(slowRate)))
 	w.createMirror("m")
 	w.start("m", "throttle-slow", "throttle-free")
 	res, err := w.b.Admin.AlterTopicConfigs(w.ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "mirror.replication.throttled.replicas", Value: new("*")}}, "throttle-slow")
@@ -50,12 +50,12 @@ func TestThrottleLimitsOnlyListedTopics(t *testing.T) {
 	for _, r := range res {
 		require.NoError(t, r.Err)
 	}
-	w.load("throttle-slow", slowRecords)
-	w.load("throttle-free", slowRecords)
+	w.produceToSource("throttle-slow", slowRecords)
+	w.produceToSource("throttle-free", slowRecords)
 	w.awaitEqual("throttle-free")
 	w.requireLagging("throttle-slow")
 	w.awaitState("m", "MIRRORING", "throttle-slow")
-	w.brokerConfig("mirror.replication.throttled.rate", nil)
+	w.setBrokerConfig("mirror.replication.throttled.rate", nil)
 	w.awaitEqual("throttle-slow")
 }
 
@@ -79,8 +79,8 @@ func TestMirrorHonorsKafkaQuota(t *testing.T) {
 	}
 	quota(false)
 	t.Cleanup(func() { quota(true) })
-	w.load("quota-slow", slowRecords)
-	w.load("quota-free", slowRecords)
+	w.produceToSource("quota-slow", slowRecords)
+	w.produceToSource("quota-free", slowRecords)
 	w.createMirror("limited")
 	w.createMirror("unlimited")
 	startByAPI(w, "limited", "quota-slow")

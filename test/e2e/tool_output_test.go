@@ -210,7 +210,7 @@ func TestToolOutputMatchesKafka(t *testing.T) {
 	defer cancel()
 	real := kafka.Start(t, kafka.Options{Properties: map[string]string{"log.segment.delete.delay.ms": "60000"}})
 	n := StartNode(t, NodeOptions{Properties: map[string]string{"group.initial.rebalance.delay.ms": "0", "transaction.state.log.num.partitions": "4"}})
-	host := toolHost(t, kafka.V44)
+	host := startToolHost(t, kafka.V44)
 	dir := t.TempDir()
 	for name, text := range toolFiles {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))

@@ -48,8 +48,8 @@ var txnClusterFaults = []string{
 	"kill -9 of all",
 }
 
-// txnRounds returns the number of the first fault and how many to inject. The default is one
-// random fault.
+// txnRounds returns the position in txnClusterFaults of the first fault to inject, counting from
+// 1, and the number of faults. The default is one random fault.
 func txnRounds(t *testing.T, seed uint64) (first, rounds int) {
 	t.Helper()
 	return EnvInt(t, "KAGAMI_TXN_CLUSTER_FIRST", 1+int(seed%uint64(len(txnClusterFaults)))), EnvInt(t, "KAGAMI_TXN_CLUSTER_ROUNDS", 1)
@@ -67,10 +67,10 @@ type txnFixture struct {
 // groups. Every transaction must be atomic, none may hang, and all replicas must be identical.
 // KAGAMI_TXN_PROTOCOL=consumer selects KIP-848, and KAGAMI_TXN_NATS=external uses external NATS
 // servers.
-func TestClusterTransactions(t *testing.T) {
+func TestTransactionsStayAtomicUnderClusterFaults(t *testing.T) {
 	seed := killSeed(t)
 	first, rounds := txnRounds(t, seed)
-	t.Logf("repeat with KAGAMI_TXN_CLUSTER_FIRST=%d KAGAMI_TXN_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestClusterTransactions ./test/e2e", first, rounds, seed)
+	t.Logf("repeat with KAGAMI_TXN_CLUSTER_FIRST=%d KAGAMI_TXN_CLUSTER_ROUNDS=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestTransactionsStayAtomicUnderClusterFaults ./test/e2e", first, rounds, seed)
 	rng := rand.New(rand.NewPCG(seed, 11))
 	nodes := startTxnNodes(t, map[string]string{
 		"transaction.state.log.num.partitions": "3", "offsets.topic.num.partitions": "3", "group.initial.rebalance.delay.ms": "100",
@@ -96,7 +96,7 @@ func TestClusterTransactions(t *testing.T) {
 	}
 	require.NoError(t, w.groups.Check(w.ctx, w.b))
 	require.NoError(t, w.history.Check(w.ctx, w.b))
-	t.Logf("%s; %d offsets of groups", w.history.Counts(), w.groups.Acked())
+	t.Logf("%s; %d group offset commits", w.history.Counts(), w.groups.Acked())
 	w.awaitReplicas(3, w.topics...)
 	w.checkLeadership()
 }
@@ -133,8 +133,8 @@ func (w *txnFixture) surviveTxnFault(fault string, n int) string {
 	kind, role, _ := strings.Cut(fault, " of the ")
 	switch point, dies := strings.CutPrefix(fault, "die at "); {
 	case dies:
-		return w.dieAt(point, n)
-	case kind == "isolation" && externalNATS():
+		return w.crashAtFaultPoint(point, n)
+	case kind == "isolation" && usesExternalNATS():
 		return "skipped: nodes on external NATS cannot be isolated"
 	case fault == "move leaders":
 		w.moveLeaders(n)
@@ -161,7 +161,7 @@ func (w *txnFixture) surviveTxnFault(fault string, n int) string {
 		w.awaitProgress()
 		undo()
 		w.awaitISR(w.topics, w.nodes.IDs()...)
-		w.elect()
+		w.electPreferredLeaders()
 		return fmt.Sprintf("node %d", id)
 	}
 }
@@ -216,11 +216,11 @@ func (w *txnFixture) restart(id int, env ...string) {
 	w.nodes.Node(id).SetEnv(env...)
 	require.NoError(w.t, w.nodes.Start(w.ctx, id))
 	w.awaitISR(w.topics, w.nodes.IDs()...)
-	w.elect()
+	w.electPreferredLeaders()
 }
 
-// dieAt makes a node crash the nth time it reaches a fault point, then restores it.
-func (w *txnFixture) dieAt(point string, n int) string {
+// crashAtFaultPoint makes a node crash the nth time it reaches a fault point, then restores it.
+func (w *txnFixture) crashAtFaultPoint(point string, n int) string {
 	w.t.Helper()
 	role := "leader"
 	switch {
@@ -239,7 +239,7 @@ func (w *txnFixture) dieAt(point string, n int) string {
 	}
 	w.eventually(recoveryTimeout, func(context.Context) error {
 		if node.process.Running() {
-			w.elect() // The node reaches the point only as a leader.
+			w.electPreferredLeaders() // The node reaches the fault point only while it leads partitions.
 			return fmt.Errorf("node %d hasn't reached %s", id, point)
 		}
 		return nil
@@ -249,12 +249,12 @@ func (w *txnFixture) dieAt(point string, n int) string {
 	node.SetEnv()
 	require.NoError(w.t, w.nodes.Start(w.ctx, id))
 	w.awaitISR(w.topics, w.nodes.IDs()...)
-	w.elect()
+	w.electPreferredLeaders()
 	return fmt.Sprintf("node %d, time %d", id, n)
 }
 
-// elect runs a best-effort preferred leader election.
-func (w *txnFixture) elect() {
+// electPreferredLeaders runs a best-effort preferred leader election.
+func (w *txnFixture) electPreferredLeaders() {
 	ctx, cancel := context.WithTimeout(w.ctx, 10*time.Second)
 	defer cancel()
 	var set kadm.TopicsSet
@@ -282,7 +282,7 @@ func (w *txnFixture) moveLeaders(times int) {
 		got, err := w.b.Admin.AlterPartitionAssignments(w.ctx, req)
 		require.NoError(w.t, err)
 		require.NoError(w.t, got.Error())
-		w.elect()
+		w.electPreferredLeaders()
 		w.runFor(700 * time.Millisecond)
 	}
 }

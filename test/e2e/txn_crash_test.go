@@ -24,9 +24,9 @@ var txnPoints = []string{"transactions.", "groups.", "marker.", "file.internal."
 
 // A single node crashes at random fault points under transactional and consumer group workloads.
 // KAGAMI_TXN_CRASHES sets the number of crashes.
-func TestTxnCrashPoints(t *testing.T) {
+func TestTransactionsStayAtomicAcrossNodeCrashes(t *testing.T) {
 	seed, crashes := killSeed(t), EnvInt(t, "KAGAMI_TXN_CRASHES", 3)
-	t.Logf("repeat with KAGAMI_TXN_CRASHES=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestTxnCrashPoints ./test/e2e", crashes, seed)
+	t.Logf("repeat with KAGAMI_TXN_CRASHES=%d KAGAMI_KILL_SEED=%d go test -tags integration -run TestTransactionsStayAtomicAcrossNodeCrashes ./test/e2e", crashes, seed)
 	rng := rand.New(rand.NewPCG(seed, 12))
 	program, err := FaultServer()
 	require.NoError(t, err)
@@ -81,7 +81,7 @@ func TestTxnCrashPoints(t *testing.T) {
 	awaitTxns(ctx, t, history, 10)
 	require.NoError(t, groups.Check(ctx, side))
 	require.NoError(t, history.Check(ctx, side))
-	t.Logf("%s; %d offsets of groups; %d points of %d weren't reached", history.Counts(), groups.Acked(), missed, crashes)
+	t.Logf("%s; %d group offset commits; %d points of %d weren't reached", history.Counts(), groups.Acked(), missed, crashes)
 }
 
 // awaitTxns waits until the given number of additional transactions have committed.

@@ -40,8 +40,8 @@ type TxnHistoryOptions struct {
 	Transformers, Writers int
 	// ConsumerProtocol selects the KIP-848 group protocol.
 	ConsumerProtocol bool
-	// Compacted must be set if __transaction_state is being compacted. It disables counting stored
-	// commits.
+	// Compacted must be set if __transaction_state is being compacted. Check then does not expect
+	// that topic to contain a record of every commit.
 	Compacted bool
 	// Timeout is the transaction timeout. It must exceed the time to recover from a node failure.
 	Timeout time.Duration
@@ -80,8 +80,8 @@ type txnAttempt struct {
 
 func (a *txnAttempt) name() string { return fmt.Sprintf("%s|%d", a.id, a.number) }
 
-// txnClient returns client options with timeouts short enough to get past a suspended node.
-func (h *TxnHistory) txnClient(opts ...kgo.Opt) []kgo.Opt {
+// clientOptions returns client options with timeouts short enough to get past a suspended node.
+func (h *TxnHistory) clientOptions(opts ...kgo.Opt) []kgo.Opt {
 	all := []kgo.Opt{
 		kgo.SeedBrokers(strings.Split(h.bootstrap, ",")...), kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second),
 		kgo.RetryTimeout(5 * time.Second), kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second),
@@ -96,18 +96,18 @@ func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, err
 	feeding, stopFeed := context.WithCancel(context.Background())
 	working, stopWork := context.WithCancel(context.Background())
 	h.stopFeed, h.stopWork = stopFeed, stopWork
-	feeder, err := producer(bootstrap, append(slices.Clone(historyClient), kgo.RecordRetries(1<<20))...)
+	feeder, err := newProducer(bootstrap, append(slices.Clone(historyClient), kgo.RecordRetries(1<<20))...)
 	if err != nil {
 		return nil, err
 	}
 	h.feeders.Go(func() {
-		err := feed(feeding, feeder, txnIn, opts.Partitions, func(r *kgo.Record) {
+		err := producePeriodically(feeding, feeder, txnIn, opts.Partitions, func(r *kgo.Record) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			h.fed[r.Partition]++
 		})
 		if err != nil {
-			h.violation("produce input: %v", err)
+			h.addViolation("produce input: %v", err)
 		}
 	})
 	for i := range opts.Transformers {
@@ -119,7 +119,7 @@ func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, err
 	for range 2 {
 		seen := map[txnPosition]string{}
 		h.reads = append(h.reads, seen)
-		cl, err := kgo.NewClient(h.txnClient(h.committedReader(txnOut, txnWide)...)...)
+		cl, err := kgo.NewClient(h.clientOptions(h.readCommittedOptions(txnOut, txnWide)...)...)
 		if err != nil {
 			h.Stop()
 			return nil, fmt.Errorf("create consumer: %w", err)
@@ -129,22 +129,22 @@ func StartTxnHistory(bootstrap string, opts TxnHistoryOptions) (*TxnHistory, err
 	return h, nil
 }
 
-func (h *TxnHistory) committedReader(topics ...string) []kgo.Opt {
+func (h *TxnHistory) readCommittedOptions(topics ...string) []kgo.Opt {
 	return []kgo.Opt{
 		kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeStartOffset(kgo.NewOffset().At(0)),
 		kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 	}
 }
 
-func (h *TxnHistory) violation(format string, args ...any) {
+func (h *TxnHistory) addViolation(format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.violations = append(h.violations, fmt.Sprintf(format, args...))
 }
 
-// feed writes one record to each partition at a fixed interval until ctx ends. It then
+// producePeriodically writes one record to each partition at a fixed interval until ctx ends. It then
 // flushes and closes cl. It calls acked for every acknowledged record.
-func feed(ctx context.Context, cl *kgo.Client, topic string, partitions int32, acked func(*kgo.Record)) error {
+func producePeriodically(ctx context.Context, cl *kgo.Client, topic string, partitions int32, acked func(*kgo.Record)) error {
 	defer cl.Close()
 	tick := time.NewTicker(40 * time.Millisecond)
 	defer tick.Stop()
@@ -168,8 +168,8 @@ func feed(ctx context.Context, cl *kgo.Client, topic string, partitions int32, a
 	return *failed.Load()
 }
 
-// begin records a new transaction with an unknown outcome.
-func (h *TxnHistory) begin(id string) *txnAttempt {
+// recordBegin records a new transaction with an unknown outcome.
+func (h *TxnHistory) recordBegin(id string) *txnAttempt {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.next++
@@ -178,7 +178,7 @@ func (h *TxnHistory) begin(id string) *txnAttempt {
 	return a
 }
 
-func (h *TxnHistory) ended(a *txnAttempt, outcome txnOutcome) {
+func (h *TxnHistory) recordOutcome(a *txnAttempt, outcome txnOutcome) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	a.outcome = outcome
@@ -192,10 +192,10 @@ func (h *TxnHistory) transform(ctx context.Context, id string) {
 		protocol = []kgo.Opt{kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer())}
 	}
 	for ctx.Err() == nil {
-		s, err := kgo.NewGroupTransactSession(h.txnClient(append(protocol, kgo.TransactionalID(id), kgo.ConsumerGroup(txnGroup), kgo.ConsumeTopics(txnIn),
+		s, err := kgo.NewGroupTransactSession(h.clientOptions(append(protocol, kgo.TransactionalID(id), kgo.ConsumerGroup(txnGroup), kgo.ConsumeTopics(txnIn),
 			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.TransactionTimeout(h.opts.Timeout))...)...)
 		if err != nil {
-			h.violation("create %s: %v", id, err)
+			h.addViolation("create %s: %v", id, err)
 			return
 		}
 		for n := 0; ctx.Err() == nil && h.transformOnce(ctx, s, id, n%5 != 4); n++ {
@@ -213,7 +213,7 @@ func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSess
 	if err := s.Begin(); err != nil {
 		return false
 	}
-	a, written := h.begin(id), kgo.AbortingFirstErrPromise(s.Client())
+	a, written := h.recordBegin(id), kgo.AbortingFirstErrPromise(s.Client())
 	all := context.WithoutCancel(ctx)
 	fetches.EachRecord(func(r *kgo.Record) {
 		a.records++
@@ -221,7 +221,7 @@ func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSess
 	})
 	commit = written.Err() == nil && commit
 	if !commit {
-		h.ended(a, txnAborted)
+		h.recordOutcome(a, txnAborted)
 	}
 	end, cancel := context.WithTimeout(all, 30*time.Second)
 	defer cancel()
@@ -230,9 +230,9 @@ func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSess
 	case err != nil:
 		return false
 	case done:
-		h.ended(a, txnCommitted)
+		h.recordOutcome(a, txnCommitted)
 	default:
-		h.ended(a, txnAborted)
+		h.recordOutcome(a, txnAborted)
 	}
 	return true
 }
@@ -241,9 +241,9 @@ func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSess
 // another.
 func (h *TxnHistory) write(ctx context.Context, id string, number int) {
 	for n := number; ctx.Err() == nil; {
-		cl, err := kgo.NewClient(h.txnClient(kgo.TransactionalID(id), kgo.TransactionTimeout(h.opts.Timeout))...)
+		cl, err := kgo.NewClient(h.clientOptions(kgo.TransactionalID(id), kgo.TransactionTimeout(h.opts.Timeout))...)
 		if err != nil {
-			h.violation("create %s: %v", id, err)
+			h.addViolation("create %s: %v", id, err)
 			return
 		}
 		for going := true; going && ctx.Err() == nil; n++ {
@@ -257,7 +257,7 @@ func (h *TxnHistory) writeOnce(ctx context.Context, cl *kgo.Client, id string, n
 	if cl.BeginTransaction() != nil {
 		return false
 	}
-	a, written := h.begin(id), kgo.AbortingFirstErrPromise(cl)
+	a, written := h.recordBegin(id), kgo.AbortingFirstErrPromise(cl)
 	all, cancel := context.WithTimeout(context.WithoutCancel(ctx), 40*time.Second)
 	defer cancel()
 	for i := range 1 + n%7 {
@@ -266,7 +266,7 @@ func (h *TxnHistory) writeOnce(ctx context.Context, cl *kgo.Client, id string, n
 	}
 	commit := written.Err() == nil && n%8 != 5
 	if !commit || n%8 == 7 {
-		h.ended(a, txnAborted)
+		h.recordOutcome(a, txnAborted)
 	}
 	if n%8 == 7 {
 		return false
@@ -275,7 +275,7 @@ func (h *TxnHistory) writeOnce(ctx context.Context, cl *kgo.Client, id string, n
 	case err != nil:
 		return false
 	case commit:
-		h.ended(a, txnCommitted)
+		h.recordOutcome(a, txnCommitted)
 	}
 	return true
 }
@@ -288,7 +288,7 @@ func (h *TxnHistory) read(ctx context.Context, cl *kgo.Client, seen map[txnPosit
 		fetches := cl.PollFetches(ctx)
 		fetches.EachError(func(topic string, p int32, err error) {
 			if lost := (*kgo.ErrDataLoss)(nil); errors.As(err, &lost) || errors.Is(err, kerr.OffsetOutOfRange) {
-				h.violation("a reader of %s-%d: %v", topic, p, err)
+				h.addViolation("a reader of %s-%d: %v", topic, p, err)
 			}
 		})
 		h.mu.Lock()
@@ -305,9 +305,9 @@ func (h *TxnHistory) read(ctx context.Context, cl *kgo.Client, seen map[txnPosit
 }
 
 // Committed returns the number of acknowledged commits.
-func (h *TxnHistory) Committed() int { return h.count()[txnCommitted] }
+func (h *TxnHistory) Committed() int { return h.countByOutcome()[txnCommitted] }
 
-func (h *TxnHistory) count() map[txnOutcome]int {
+func (h *TxnHistory) countByOutcome() map[txnOutcome]int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	out := map[txnOutcome]int{}
@@ -319,7 +319,7 @@ func (h *TxnHistory) count() map[txnOutcome]int {
 
 // Counts summarizes the transactions by outcome.
 func (h *TxnHistory) Counts() string {
-	n := h.count()
+	n := h.countByOutcome()
 	return fmt.Sprintf("%d committed, %d aborted, %d of unknown outcome", n[txnCommitted], n[txnAborted], n[txnUnknown])
 }
 
@@ -357,9 +357,9 @@ func checkTxns(attempts map[string]*txnAttempt, log map[txnPosition]string, read
 			violations = append(violations, fmt.Sprintf("%s: %d of %d records are there, outcome %d", name, n, a.records, a.outcome))
 		}
 	}
-	violations = append(violations, txnOrder(attempts, log)...)
+	violations = append(violations, checkTxnOrder(attempts, log)...)
 	for i, seen := range reads {
-		violations = append(violations, txnReads(i, log, seen)...)
+		violations = append(violations, checkTxnReads(i, log, seen)...)
 	}
 	return violations
 }
@@ -374,8 +374,8 @@ func compareTxnPositions(a, b txnPosition) int {
 	return int(a.offset - b.offset)
 }
 
-// txnOrder reports transactions of one producer that are out of order within a partition.
-func txnOrder(attempts map[string]*txnAttempt, log map[txnPosition]string) []string {
+// checkTxnOrder reports transactions of one producer that are out of order within a partition.
+func checkTxnOrder(attempts map[string]*txnAttempt, log map[txnPosition]string) []string {
 	var violations []string
 	last := map[string]int{}
 	for _, at := range slices.SortedFunc(maps.Keys(log), compareTxnPositions) {
@@ -392,9 +392,9 @@ func txnOrder(attempts map[string]*txnAttempt, log map[txnPosition]string) []str
 	return violations
 }
 
-// txnReads reports records that a consumer skipped, or consumed although they are not in the
+// checkTxnReads reports records that a consumer skipped, or consumed although they are not in the
 // final log.
-func txnReads(reader int, log, seen map[txnPosition]string) []string {
+func checkTxnReads(reader int, log, seen map[txnPosition]string) []string {
 	var violations []string
 	type part struct {
 		topic     string

@@ -25,12 +25,12 @@ const txnCheckTimeout = 90 * time.Second
 func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	h.stopFeed()
 	h.feeders.Wait()
-	if err := h.drained(ctx, side); err != nil {
+	if err := h.awaitInputConsumed(ctx, side); err != nil {
 		h.Stop()
 		return err
 	}
 	h.Stop()
-	if err := h.settled(ctx, side); err != nil {
+	if err := h.awaitNoOpenTransactions(ctx, side); err != nil {
 		return err
 	}
 	log := map[txnPosition]string{}
@@ -42,7 +42,7 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	err = h.readAll(ctx, side, func(r *kgo.Record) {
 		rec, err := txns.Decode(r.Key, r.Value)
 		if err != nil {
-			h.violation("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
+			h.addViolation("%s-%d at %d: %v", r.Topic, r.Partition, r.Offset, err)
 		} else if rec.State != nil {
 			stored[rec.ID] = append(stored[rec.ID], *rec.State)
 		}
@@ -59,8 +59,8 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	return nil
 }
 
-// drained waits until the group has committed all of the input.
-func (h *TxnHistory) drained(ctx context.Context, side *Side) error {
+// awaitInputConsumed waits until the group has committed all of the input.
+func (h *TxnHistory) awaitInputConsumed(ctx context.Context, side *Side) error {
 	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout)
 	defer cancel()
 	return kafka.Poll(ctx, func() error {
@@ -83,8 +83,8 @@ func (h *TxnHistory) drained(ctx context.Context, side *Side) error {
 	})
 }
 
-// settled waits until no transaction is open. Abandoned ones have to time out first.
-func (h *TxnHistory) settled(ctx context.Context, side *Side) error {
+// awaitNoOpenTransactions waits until no transaction is open. Abandoned ones have to time out first.
+func (h *TxnHistory) awaitNoOpenTransactions(ctx context.Context, side *Side) error {
 	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout+h.opts.Timeout)
 	defer cancel()
 	return kafka.Poll(ctx, func() error {
@@ -133,7 +133,7 @@ func (h *TxnHistory) readAll(ctx context.Context, side *Side, f func(r *kgo.Reco
 		}
 	}
 	// Keep control records, because a log can end with a transaction marker.
-	cl, err := kgo.NewClient(h.txnClient(append(h.committedReader(topics...), kgo.KeepControlRecords())...)...)
+	cl, err := kgo.NewClient(h.clientOptions(append(h.readCommittedOptions(topics...), kgo.KeepControlRecords())...)...)
 	if err != nil {
 		return fmt.Errorf("create consumer: %w", err)
 	}

@@ -11,9 +11,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// AwaitStates waits until every partition of the topics is in one of the states. Each topic
-// must have a partition, and there must be at least want in total.
-func AwaitStates(ctx context.Context, adm *client.Client, mirror string, topics []string, want int, states ...string) error {
+// AwaitStates waits until every partition of the topics is in one of the states. The mirror must
+// report at least one partition of each topic, and at least minPartitions in total.
+func AwaitStates(ctx context.Context, adm *client.Client, mirror string, topics []string, minPartitions int, states ...string) error {
 	return kafka.Poll(ctx, func() error {
 		ps, err := Partitions(ctx, adm, mirror)
 		if err != nil {
@@ -36,8 +36,8 @@ func AwaitStates(ctx context.Context, adm *client.Client, mirror string, topics 
 				return fmt.Errorf("%s isn't in mirror %s", topic, mirror)
 			}
 		}
-		if seen < want {
-			return fmt.Errorf("%d partitions, want %d", seen, want)
+		if seen < minPartitions {
+			return fmt.Errorf("%d partitions, want %d", seen, minPartitions)
 		}
 		return nil
 	})

@@ -41,15 +41,15 @@ func (c *Cluster) Client(opts ...kgo.Opt) (*kgo.Client, error) {
 	return kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(c.Seeds()...), kgo.MetadataMinAge(metadataMinAge)}, opts...)...)
 }
 
-// awaitReady waits until each of the given brokers reports a controller and at least want
+// awaitReady waits until each of the given brokers reports a controller and at least minBrokers
 // brokers.
-func (c *Cluster) awaitReady(ctx context.Context, ids []int, want int) error {
+func (c *Cluster) awaitReady(ctx context.Context, ids []int, minBrokers int) error {
 	for _, id := range ids {
 		err := Poll(ctx, func() error {
 			if p := c.Process(id); !p.Running() {
 				return nil // The exit is reported below.
 			}
-			return probeBroker(ctx, c.Addr(id), want)
+			return probeBroker(ctx, c.Addr(id), minBrokers)
 		})
 		if err != nil {
 			return fmt.Errorf("wait for broker %d: %w", id, err)
@@ -79,10 +79,10 @@ func probeBroker(ctx context.Context, addr string, want int) error {
 	return nil
 }
 
-// ElectLeader moves the leadership of a partition to broker to, by reordering the replicas and
+// ElectLeader makes the broker newLeader the leader of a partition, by reordering the replicas and
 // running a preferred election. It returns once all running brokers report the new leader. It
 // requires Kafka 2.4 or later.
-func (c *Cluster) ElectLeader(ctx context.Context, topic string, partition int32, to int) error {
+func (c *Cluster) ElectLeader(ctx context.Context, topic string, partition int32, newLeader int) error {
 	cl, err := c.Client()
 	if err != nil {
 		return err
@@ -93,12 +93,12 @@ func (c *Cluster) ElectLeader(ctx context.Context, topic string, partition int32
 	if err != nil {
 		return err
 	}
-	if !slices.Contains(now.Replicas, int32(to)) {
-		return fmt.Errorf("elect leader of %s-%d: broker %d is not in %v", topic, partition, to, now.Replicas)
+	if !slices.Contains(now.Replicas, int32(newLeader)) {
+		return fmt.Errorf("elect leader of %s-%d: broker %d is not in %v", topic, partition, newLeader, now.Replicas)
 	}
-	replicas := []int32{int32(to)}
+	replicas := []int32{int32(newLeader)}
 	for _, r := range now.Replicas {
-		if r != int32(to) {
+		if r != int32(newLeader) {
 			replicas = append(replicas, r)
 		}
 	}
@@ -120,8 +120,8 @@ func (c *Cluster) ElectLeader(ctx context.Context, topic string, partition int32
 			return r.Err
 		}
 		now, err := c.awaitPartition(ctx, topic, partition)
-		if err == nil && now.Leader != int32(to) {
-			err = fmt.Errorf("leader of %s-%d is %d, not %d", topic, partition, now.Leader, to)
+		if err == nil && now.Leader != int32(newLeader) {
+			err = fmt.Errorf("leader of %s-%d is %d, not %d", topic, partition, now.Leader, newLeader)
 		}
 		return err
 	})

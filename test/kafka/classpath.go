@@ -36,7 +36,7 @@ func ClassPath(ctx context.Context, v Version) (string, error) {
 	file := filepath.Join(dir, string(v)+"-"+hex.EncodeToString(sum[:6])+".classpath")
 	cp, ok := readClassPath(file)
 	if !ok {
-		if cp, err = resolve(ctx, dir, file, v, pom); err != nil {
+		if cp, err = resolveClassPath(ctx, dir, file, v, pom); err != nil {
 			return "", err
 		}
 	}
@@ -71,7 +71,7 @@ func readClassPath(file string) (string, bool) {
 	return cp, true
 }
 
-func resolve(ctx context.Context, dir, file string, v Version, pom []byte) (string, error) {
+func resolveClassPath(ctx context.Context, dir, file string, v Version, pom []byte) (string, error) {
 	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
 		return "", fmt.Errorf("open class path lock: %w", err)
@@ -80,7 +80,7 @@ func resolve(ctx context.Context, dir, file string, v Version, pom []byte) (stri
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
 		return "", fmt.Errorf("lock class paths: %w", err)
 	}
-	if cp, ok := readClassPath(file); ok { // Another process resolved it while this one waited for the lock.
+	if cp, ok := readClassPath(file); ok { // Another process resolved the class path while this one waited for the lock.
 		return cp, nil
 	}
 	tmp, err := os.MkdirTemp(dir, "resolve-")

@@ -65,7 +65,7 @@ type Cluster struct {
 	ownDir    bool
 	classPath string
 
-	classList string // if set, broker 1 records its loaded classes here for the CDS archive
+	classList string // if set, the file in which broker 1 lists its loaded classes for buildClassArchive
 	zkPort    int
 	zk        *proc.Process
 
@@ -127,15 +127,15 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	if err := c.writeConfigs(); err != nil {
 		return nil, err
 	}
-	if opts.Version.zookeeper() {
+	if opts.Version.usesZooKeeper() {
 		if err := c.startZooKeeper(); err != nil {
 			return nil, err
 		}
-	} else if err := c.format(ctx); err != nil {
+	} else if err := c.formatStorage(ctx); err != nil {
 		return nil, err
 	}
 	for _, id := range c.IDs() {
-		if err := c.launch(id); err != nil {
+		if err := c.launchBroker(id); err != nil {
 			return nil, err
 		}
 	}
@@ -160,7 +160,7 @@ func (c *Cluster) writeConfigs() error {
 		b := &broker{id: i + 1, port: ports[1+2*i]}
 		// A quorum of two cannot survive the loss of either node, so a two-broker cluster has one
 		// controller.
-		if !c.opts.Version.zookeeper() && (i == 0 || c.opts.Brokers >= 3) {
+		if !c.opts.Version.usesZooKeeper() && (i == 0 || c.opts.Brokers >= 3) {
 			b.controllerPort = ports[2+2*i]
 		}
 		c.brokers[b.id] = b
@@ -178,7 +178,7 @@ func (c *Cluster) writeConfigs() error {
 
 func (c *Cluster) path(name string) string { return filepath.Join(c.dir, name) }
 
-func (c *Cluster) java(name, class string, heapMB int, args ...string) (*proc.Process, error) {
+func (c *Cluster) startJVM(name, class string, heapMB int, args ...string) (*proc.Process, error) {
 	all := jvmFlags(c.classPath, c.opts.JVMFlags...)
 	if name == "broker-1" && c.classList != "" {
 		all = append(all, "-XX:DumpLoadedClassList="+c.classList)
@@ -193,15 +193,15 @@ func (c *Cluster) java(name, class string, heapMB int, args ...string) (*proc.Pr
 
 func (c *Cluster) startZooKeeper() (err error) {
 	const heapMB = 128
-	c.zk, err = c.java("zookeeper", "org.apache.zookeeper.server.ZooKeeperServerMain", heapMB, fmt.Sprint(c.zkPort), c.path("zookeeper"))
+	c.zk, err = c.startJVM("zookeeper", "org.apache.zookeeper.server.ZooKeeperServerMain", heapMB, fmt.Sprint(c.zkPort), c.path("zookeeper"))
 	return err
 }
 
-// format runs kafka-storage to format each node's KRaft storage.
-func (c *Cluster) format(ctx context.Context) error {
+// formatStorage runs kafka-storage to format each node's KRaft storage.
+func (c *Cluster) formatStorage(ctx context.Context) error {
 	for _, id := range c.IDs() {
 		const heapMB = 128
-		p, err := c.java(fmt.Sprintf("format-%d", id), "kafka.tools.StorageTool", heapMB,
+		p, err := c.startJVM(fmt.Sprintf("format-%d", id), "kafka.tools.StorageTool", heapMB,
 			"format", "-t", c.opts.ClusterID, "-c", c.path(fmt.Sprintf("broker-%d.properties", id)))
 		if err != nil {
 			return err
@@ -218,8 +218,8 @@ func (c *Cluster) format(ctx context.Context) error {
 	return nil
 }
 
-func (c *Cluster) launch(id int) error {
-	p, err := c.java(fmt.Sprintf("broker-%d", id), "kafka.Kafka", c.opts.HeapMB, c.path(fmt.Sprintf("broker-%d.properties", id)))
+func (c *Cluster) launchBroker(id int) error {
+	p, err := c.startJVM(fmt.Sprintf("broker-%d", id), "kafka.Kafka", c.opts.HeapMB, c.path(fmt.Sprintf("broker-%d.properties", id)))
 	if err != nil {
 		return err
 	}
@@ -274,7 +274,7 @@ func (c *Cluster) Restart(ctx context.Context, id int) error {
 			return err
 		}
 	}
-	if err := c.launch(id); err != nil {
+	if err := c.launchBroker(id); err != nil {
 		return err
 	}
 	return c.awaitReady(ctx, []int{id}, 1)

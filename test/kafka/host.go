@@ -120,8 +120,8 @@ func StartHost(ctx context.Context, v Version) (*Host, error) {
 	return h, nil
 }
 
-// Run runs a tool or [Matrix] with in as its standard input. A nonzero exit code is reported
-// in the result, not as an error. If ctx ends first, Run kills the JVM.
+// Run runs a tool or [Matrix] with the given standard input. A nonzero exit code is reported in
+// the result, not as an error. If ctx ends first, Run kills the JVM.
 func (h *Host) Run(ctx context.Context, in, class string, args ...string) (Result, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

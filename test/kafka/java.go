@@ -171,7 +171,7 @@ func compileJava(ctx context.Context, v Version, classes map[string][]byte) (str
 	if err != nil {
 		return "", fmt.Errorf("compile Java clients: %w\n%s", err, output)
 	}
-	if err := os.Rename(tmp, dir); err != nil && !isFile(filepath.Join(dir, names[0]+".class")) { // Losing the race to another process is fine.
+	if err := os.Rename(tmp, dir); err != nil && !isFile(filepath.Join(dir, names[0]+".class")) { // The rename fails harmlessly if another process has already cached the classes.
 		return "", fmt.Errorf("cache Java clients: %w", err)
 	}
 	return dir, nil
@@ -231,19 +231,19 @@ func (j *Java) Await(ctx context.Context, job, kind string, count int) ([]JavaEv
 	err := Poll(ctx, func() error {
 		ended := !j.Running()
 		got = j.Events(job, kind)
-		over = len(got) < count && j.failure(job, ended) != nil
+		over = len(got) < count && j.jobError(job, ended) != nil
 		if over || len(got) >= count {
 			return nil
 		}
 		return fmt.Errorf("job %s: %d of %d events %s", job, len(got), count, kind)
 	})
 	if over {
-		err = j.failure(job, true)
+		err = j.jobError(job, true)
 	}
 	return got, err
 }
 
-func (j *Java) failure(job string, ended bool) error {
+func (j *Java) jobError(job string, ended bool) error {
 	if broken := j.Events(job, "error"); len(broken) > 0 {
 		return fmt.Errorf("job %s failed: %s", job, strings.Join(broken[0].Fields, " "))
 	}

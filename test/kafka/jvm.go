@@ -11,8 +11,9 @@ import (
 	"sync/atomic"
 )
 
-// jvmFlags returns options that minimize startup time, which dominates the cost of a
-// JVM in these tests, followed by extra. The JVM's class path must begin with classPath.
+// jvmFlags returns JVM options that minimize startup time, which dominates the cost of a JVM in
+// these tests, and appends the extra options. The JVM's class path must begin with classPath, or
+// the class archive is not used.
 func jvmFlags(classPath string, extra ...string) []string {
 	flags := []string{
 		"-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Xshare:auto", "-Xlog:disable",
@@ -34,7 +35,7 @@ func classArchive(classPath string) string {
 	return filepath.Join(dir, fmt.Sprintf("%.6x.jsa", sha256.Sum256([]byte(classPath))))
 }
 
-// archiveClaimed ensures that only one cluster per process builds the archive.
+// archiveClaimed ensures that only one cluster per process builds the class data sharing archive.
 var archiveClaimed atomic.Bool
 
 // buildClassArchive archives the classes that a broker has recorded in classList.

@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-func deadline(t *testing.T) context.Context {
+func contextWithDeadline(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	t.Cleanup(cancel)
@@ -42,7 +42,7 @@ func roundTrip(ctx context.Context, t *testing.T, c *Cluster, topic string) {
 	require.Equal(t, []string{"0", "1", "2"}, got)
 }
 
-func create(ctx context.Context, t *testing.T, c *Cluster, partitions int32, replicas int16, topic string) {
+func createTopic(ctx context.Context, t *testing.T, c *Cluster, partitions int32, replicas int16, topic string) {
 	t.Helper()
 	cl, err := c.Client()
 	require.NoError(t, err)
@@ -58,9 +58,9 @@ func TestEveryVersionServesClients(t *testing.T) {
 			if testing.Short() && v != Latest {
 				t.Skip("only the latest release with -short")
 			}
-			ctx := deadline(t)
+			ctx := contextWithDeadline(t)
 			c := Start(t, Options{Version: v})
-			create(ctx, t, c, 1, 1, "t")
+			createTopic(ctx, t, c, 1, 1, "t")
 			roundTrip(ctx, t, c, "t")
 			files, err := filepath.Glob(filepath.Join(c.LogDir(1), "t-0", "*.log"))
 			require.NoError(t, err)
@@ -73,7 +73,7 @@ func TestEveryVersionServesClients(t *testing.T) {
 
 func TestKafkaToolsRun(t *testing.T) {
 	t.Parallel()
-	ctx := deadline(t)
+	ctx := contextWithDeadline(t)
 	c := Start(t, Options{Properties: map[string]string{"message.max.bytes": "2000000"}})
 
 	res, err := c.Tool(ctx, Topics, "--create", "--topic", "t", "--partitions", "2")
@@ -107,11 +107,11 @@ func TestKafkaToolsRun(t *testing.T) {
 	require.Contains(t, res.Stdout, "baseOffset: 0")
 }
 
-func TestKillRestartAndElection(t *testing.T) {
+func TestKafkaLeaderMovesOnElectionAndBrokerKill(t *testing.T) {
 	t.Parallel()
-	ctx := deadline(t)
+	ctx := contextWithDeadline(t)
 	c := Start(t, Options{Brokers: 2})
-	create(ctx, t, c, 1, 2, "t")
+	createTopic(ctx, t, c, 1, 2, "t")
 	require.NoError(t, c.ElectLeader(ctx, "t", 0, 2))
 	require.NoError(t, c.ElectLeader(ctx, "t", 0, 1))
 	_, before, err := c.Leader(ctx, "t", 0)
@@ -144,9 +144,9 @@ func TestMirrorMakerCopies(t *testing.T) {
 	if testing.Short() {
 		t.Skip("three JVMs")
 	}
-	ctx := deadline(t)
+	ctx := contextWithDeadline(t)
 	a, b := Start(t, Options{}), Start(t, Options{})
-	create(ctx, t, a, 1, 1, "orders")
+	createTopic(ctx, t, a, 1, 1, "orders")
 	roundTrip(ctx, t, a, "orders")
 	MirrorMaker(t, MirrorMakerOptions{Source: a.Bootstrap(), Destination: b.Bootstrap(), Topics: "orders"})
 	cl, err := b.Client()
@@ -172,7 +172,7 @@ func TestClassPathResolvesConcurrently(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 4 {
 		wg.Go(func() {
-			cp, err := resolve(deadline(t), dir, filepath.Join(dir, "x.classpath"), Latest, pom)
+			cp, err := resolveClassPath(contextWithDeadline(t), dir, filepath.Join(dir, "x.classpath"), Latest, pom)
 			if err != nil || !strings.Contains(cp, "kafka_2.13-4.4.0.jar") {
 				t.Errorf("class path %q, error %v", cp, err)
 			}

@@ -15,7 +15,8 @@ import (
 //go:embed java/Kdc.java
 var kdcSource []byte
 
-// kerby selects the pom of the KDC.
+// kerby is not a Kafka release. It selects poms/kerby.xml, which lists the jars of the Kerberos
+// server.
 const kerby Version = "kerby"
 
 // Realm is the Kerberos realm that a [KDC] serves.

@@ -44,7 +44,7 @@ func (c *Cluster) properties(id int) string {
 		"share.coordinator.state.topic.min.isr":            "1",
 		"share.coordinator.state.topic.replication.factor": "1",
 	}
-	if c.opts.Version.zookeeper() {
+	if c.opts.Version.usesZooKeeper() {
 		maps.Copy(all, map[string]string{
 			"broker.id":                       fmt.Sprint(id),
 			"listeners":                       "PLAINTEXT://" + proc.Addr(b.port),
@@ -53,13 +53,13 @@ func (c *Cluster) properties(id int) string {
 			"zookeeper.connection.timeout.ms": "60000", // ZooKeeper starts concurrently with the broker.
 		})
 	} else {
-		maps.Copy(all, c.kraft(b))
+		maps.Copy(all, c.kraftProperties(b))
 	}
 	for _, l := range c.opts.Listeners {
 		all["listeners"] += "," + l
 	}
 	if len(c.opts.Advertised) > 0 {
-		all["advertised.listeners"] = c.advertised(all["listeners"])
+		all["advertised.listeners"] = c.advertisedListeners(all["listeners"])
 	}
 	maps.Copy(all, c.opts.Properties)
 	if c.opts.BrokerProperties != nil {
@@ -72,8 +72,8 @@ func (c *Cluster) properties(id int) string {
 	return out.String()
 }
 
-// advertised builds advertised.listeners, which must not include the controller listener.
-func (c *Cluster) advertised(listeners string) string {
+// advertisedListeners builds advertised.listeners, which must not include the controller listener.
+func (c *Cluster) advertisedListeners(listeners string) string {
 	var out []string
 	for l := range strings.SplitSeq(listeners, ",") {
 		name, address, _ := strings.Cut(l, "://")
@@ -87,7 +87,7 @@ func (c *Cluster) advertised(listeners string) string {
 	return strings.Join(out, ",")
 }
 
-func (c *Cluster) kraft(b *broker) map[string]string {
+func (c *Cluster) kraftProperties(b *broker) map[string]string {
 	var voters []string
 	for _, id := range c.IDs() {
 		if port := c.brokers[id].controllerPort; port != 0 {

@@ -29,7 +29,7 @@ func Require(tb testing.TB, versions ...Version) {
 	defer cancel()
 	for _, v := range versions {
 		if _, err := ClassPath(ctx, v); err != nil {
-			missing(tb, err.Error())
+			skipOrFail(tb, err.Error())
 		}
 	}
 }
@@ -38,11 +38,11 @@ func Require(tb testing.TB, versions ...Version) {
 func RequireProgram(tb testing.TB, name string) {
 	tb.Helper()
 	if _, err := exec.LookPath(name); err != nil {
-		missing(tb, name+" is not installed")
+		skipOrFail(tb, name+" is not installed")
 	}
 }
 
-func missing(tb testing.TB, what string) {
+func skipOrFail(tb testing.TB, what string) {
 	tb.Helper()
 	if os.Getenv("CI") == "true" {
 		tb.Fatalf("needed in CI: %s", what)

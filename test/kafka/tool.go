@@ -62,7 +62,7 @@ func Tool(ctx context.Context, class string, args ...string) (Result, error) {
 	return ToolInput(ctx, nil, class, args...)
 }
 
-// ToolInput is like [Tool] with in as standard input.
+// ToolInput is like [Tool] but also supplies the tool's standard input.
 func ToolInput(ctx context.Context, in io.Reader, class string, args ...string) (Result, error) {
 	cp, err := ClassPath(ctx, Latest)
 	if err != nil {

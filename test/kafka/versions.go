@@ -38,5 +38,5 @@ func (v Version) pom() ([]byte, error) {
 	return b, nil
 }
 
-// zookeeper reports whether the release runs with ZooKeeper.
-func (v Version) zookeeper() bool { return v == V30 || v == V28 || v == V26 || v == V21 }
+// usesZooKeeper reports whether the release runs with ZooKeeper.
+func (v Version) usesZooKeeper() bool { return v == V30 || v == V28 || v == V26 || v == V21 }

@@ -24,13 +24,13 @@ func compactionProperties(more ...string) []string {
 	}, more...)
 }
 
-// stateRecords returns the timestamp of each __mirror_state record by offset, and which
-// records a later one supersedes.
+// stateRecords returns two maps keyed by offset in __mirror_state: the timestamp of each record,
+// and whether a later record supersedes it.
 func (w *fixture) stateRecords() (times map[int64]time.Time, superseded map[int64]bool) {
 	w.t.Helper()
 	times, superseded = map[int64]time.Time{}, map[int64]bool{}
 	last := map[string]int64{}
-	for b := w.bytes(messages.MirrorStateTopic, 0); len(b) > 0; {
+	for b := w.logBytes(messages.MirrorStateTopic, 0); len(b) > 0; {
 		_, raw, rest, err := batch.Next(b)
 		require.NoError(w.t, err)
 		for r, err := range batch.Records(raw) {
@@ -57,7 +57,7 @@ func (w *fixture) stateRecords() (times map[int64]time.Time, superseded map[int6
 func TestCompactionKeepsEveryPartitionState(t *testing.T) {
 	const partitions = 100
 	w := onDedicatedNode(t, compactionProperties("mirror.state.audit.retention.ms=0")...)
-	topic := w.topic("t", partitions, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", partitions, func(tp *stub.Topic) {
 		for _, p := range tp.Partitions {
 			p.Epoch = 5
 			p.Fill(2)
@@ -85,7 +85,7 @@ func TestCompactionKeepsEveryPartitionState(t *testing.T) {
 	known()
 	w.restart()
 	known()
-	w.kill()
+	w.killAndRestart()
 	known()
 }
 
@@ -93,8 +93,8 @@ func TestCompactionKeepsEveryPartitionState(t *testing.T) {
 func TestCompactionHonorsAuditRetention(t *testing.T) {
 	const audit = 3 * time.Second
 	w := onDedicatedNode(t, compactionProperties(fmt.Sprint("mirror.state.audit.retention.ms=", audit.Milliseconds()))...)
-	topic := w.topic("t", 20, nil)
-	w.create()
+	topic := w.createSourceTopic("t", 20, nil)
+	w.createMirror()
 	w.start(topic)
 	first, _ := w.stateRecords()
 	require.NotEmpty(t, first)
@@ -116,7 +116,7 @@ func TestCompactionHonorsAuditRetention(t *testing.T) {
 				gone++
 			}
 		}
-		if gone > len(first)/2 { // The rest may still be in the active segment.
+		if gone > len(first)/2 { // The remaining records may be in the active segment, which is not compacted.
 			return
 		}
 		require.NoError(t, w.ctx.Err(), "after %d rounds %d of the first %d records are gone", round, gone, len(first))
@@ -128,20 +128,20 @@ func TestCompactionHonorsAuditRetention(t *testing.T) {
 func TestMirrorTopicsAreCompactedLocally(t *testing.T) {
 	w := onDedicatedNode(t, compactionProperties("log.cleanup.policy=compact")...)
 	const n = 400
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		for i := range n {
 			b := batch.Single(time.Now().UnixMilli(), fmt.Appendf(nil, "key %d", i%5), fmt.Appendf(nil, "value %d", i))
 			batch.SetOffsetAndEpoch(b, int64(i), 0)
 			tp.Partitions[0].Put(b)
 		}
 	})
-	w.create()
+	w.createMirror()
 	w.start(topic)
 	w.awaitEnd(topic, 0, n)
 	var rs []int64
 	w.await(func() error {
 		rs = nil
-		for _, h := range headers(t, w.bytes(topic, 0)) {
+		for _, h := range parseHeaders(t, w.logBytes(topic, 0)) {
 			for r, err := range batch.Records(h.raw) {
 				require.NoError(t, err)
 				require.Equal(t, fmt.Sprintf("value %d", r.Offset), string(r.Value))
@@ -153,24 +153,24 @@ func TestMirrorTopicsAreCompactedLocally(t *testing.T) {
 		}
 		return nil
 	})
-	require.Equal(t, int64(n), w.end(topic, 0))
+	require.Equal(t, int64(n), w.endOffset(topic, 0))
 	require.Equal(t, []int64{395, 396, 397, 398, 399}, rs[len(rs)-5:])
 	require.Equal(t, int64(0), w.logStart(topic, 0))
-	w.kill()
+	w.killAndRestart()
 	w.awaitState("MIRRORING", topic)
-	require.Equal(t, int64(n), w.end(topic, 0))
+	require.Equal(t, int64(n), w.endOffset(topic, 0))
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(3) })
 	w.awaitEnd(topic, 0, n+3)
 }
 
 func TestSlowInitialCopyLeavesLastingWarning(t *testing.T) {
 	w := onDedicatedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Configs["delete.retention.ms"] = "0"
 		tp.Partitions[0].Fill(5)
-		tp.Partitions[0].EndAt = 10 // The rest is not served yet.
+		tp.Partitions[0].EndAt = 10 // The source reports end offset 10 but serves only five records, so the initial copy cannot finish.
 	})
-	w.create()
+	w.createMirror()
 	w.start(topic)
 	w.awaitEnd(topic, 0, 5)
 	w.restart()

@@ -14,14 +14,14 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// divergedTopic gives the node a stopped topic with four mirrored records, MIRROR_PID_RESET
+// createDivergedTopic gives the node a stopped topic with four mirrored records, MIRROR_PID_RESET
 // and one local record. It then switches to a new source that has different records in that
 // topic.
-func (w *fixture) divergedTopic(prepare func(*stub.State)) (topic string) {
+func (w *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string) {
 	w.t.Helper()
 	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
 	id := messages.NewTopicID()
-	topic = w.topic("t", 1, func(tp *stub.Topic) {
+	topic = w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.ID = id
 		tp.Partitions[0].Fill(4)
 	})
@@ -29,7 +29,7 @@ func (w *fixture) divergedTopic(prepare func(*stub.State)) (topic string) {
 	w.stop(topic)
 	w.write(topic, "mine", 5)
 	require.NoError(w.t, w.adm.DeleteClusterMirror(w.ctx, w.mirror))
-	w.src = source(w.t, stub.Options{ClusterID: "peer-of-" + w.mirror})
+	w.src = startSource(w.t, stub.Options{ClusterID: "peer-of-" + w.mirror})
 	w.src.Update(func(s *stub.State) {
 		p := s.NewTopic(topic, id, 1).Partitions[0]
 		for range 9 {
@@ -37,14 +37,14 @@ func (w *fixture) divergedTopic(prepare func(*stub.State)) (topic string) {
 		}
 		prepare(s)
 	})
-	w.create()
+	w.createMirror()
 	return topic
 }
 
 const oneWay = "the source has no mirror API: mirroring is one-way, failback into it is not available"
 
 // Without a last mirror epoch on the source, replacing an unrelated log needs --force.
-func TestStartWithoutLastMirrorEpoch(t *testing.T) {
+func TestStartWithoutLastMirrorEpochNeedsForce(t *testing.T) {
 	mirror := func(w *fixture, f func(*wire.DescribeClusterMirrorsResponseDescribedMirror)) func(*stub.State) {
 		return func(s *stub.State) {
 			s.Versions = stub.VersionsWithMirrors()
@@ -78,13 +78,13 @@ func TestStartWithoutLastMirrorEpoch(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			w := onSharedNode(t)
-			topic := w.divergedTopic(row.peer(w))
+			topic := w.createDivergedTopic(row.peer(w))
 			require.ErrorContains(t, w.tryStart(topic), "would remove 5 record(s)")
 			w.forceStart(topic)
 			w.awaitEqual(topic)
 			p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.Lag == 0 })
 			require.Equal(t, []int64{6, 0, 6}, []int64{p.TruncatedRecords, p.TruncatedFrom, p.TruncatedTo})
-			require.NotZero(t, w.produce(topic, plain("x")).ErrorCode)
+			require.NotZero(t, w.produce(topic, plainBatch("x")).ErrorCode)
 			want := 0
 			if row.oneWay {
 				want = 1
@@ -113,8 +113,8 @@ func TestUncleanSourceElectionNeedsForcedRecovery(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			w := onSharedNode(t)
-			w.src = source(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
-			topic := w.topic("t", 2, func(tp *stub.Topic) {
+			w.src = startSource(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
+			topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) {
 				tp.Configs["unclean.leader.election.enable"] = "true"
 				tp.Partitions[0].Epoch = 1
 				tp.Partitions[0].Fill(25)
@@ -128,7 +128,7 @@ func TestUncleanSourceElectionNeedsForcedRecovery(t *testing.T) {
 					p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: 2, Records: []stub.Record{{Value: []byte("after the election")}}}))
 				}
 			})
-			w.followDivergedSource(topic, 25)
+			w.recoverFromDivergence(topic, 25)
 			w.awaitEqual(topic)
 			p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" && p.TruncatedRecords > 0 })
 			require.Equal(t, []int64{row.truncated, 25 - row.truncated}, []int64{p.TruncatedRecords, p.TruncatedFrom})

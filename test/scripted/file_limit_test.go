@@ -65,13 +65,13 @@ func largeBatch(p *stub.Partition, size int) []byte {
 	})
 }
 
-// nearlyFull fills a source partition until its mirror is room bytes below the file size
-// limit.
-func nearlyFull(p *stub.Partition, room int) {
+// fillNearFileLimit fills a source partition so that its segment file on the destination ends
+// freeBytes below the file size limit.
+func fillNearFileLimit(p *stub.Partition, freeBytes int) {
 	for len(p.Bytes())+2*bulk < fileBytesMax {
 		p.Put(largeBatch(p, bulk))
 	}
-	left := fileBytesMax - len(p.Bytes()) - room
+	left := fileBytesMax - len(p.Bytes()) - freeBytes
 	last := largeBatch(p, left)
 	p.Put(largeBatch(p, left-(len(last)-left)))
 }
@@ -91,7 +91,7 @@ func (s storedState) String() string {
 func (w *fixture) storedStates(topic string, partition int32) []storedState {
 	w.t.Helper()
 	var out []storedState
-	for b := w.bytes(messages.MirrorStateTopic, 0); len(b) > 0; {
+	for b := w.logBytes(messages.MirrorStateTopic, 0); len(b) > 0; {
 		h, raw, rest, err := batch.Next(b)
 		require.NoError(w.t, err)
 		for r, err := range batch.Records(raw) {
@@ -112,9 +112,9 @@ func (w *fixture) storedStates(topic string, partition int32) []storedState {
 	return out
 }
 
-// awaitStored waits until the latest state record of partition 0 equals want, formatted as
+// awaitStoredState waits until the latest state record of partition 0 equals want, formatted as
 // state/previous/attempt.
-func (w *fixture) awaitStored(topic, want string) {
+func (w *fixture) awaitStoredState(topic, want string) {
 	w.t.Helper()
 	w.await(func() error {
 		all := w.storedStates(topic, 0)
@@ -125,14 +125,14 @@ func (w *fixture) awaitStored(topic, want string) {
 	})
 }
 
-// served counts the record bytes that the source has sent, by topic.
-type served struct {
+// servedBytes counts the record bytes that the source has sent, by topic.
+type servedBytes struct {
 	mu    sync.Mutex
 	bytes map[messages.TopicID]int
 }
 
-func (w *fixture) count() *served {
-	s := &served{bytes: map[messages.TopicID]int{}}
+func (w *fixture) countServedBytes() *servedBytes {
+	s := &servedBytes{bytes: map[messages.TopicID]int{}}
 	w.src.Edit(keyFetch, func(_ *stub.Request, resp kmsg.Response) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -145,15 +145,15 @@ func (w *fixture) count() *served {
 	return s
 }
 
-func (s *served) of(id messages.TopicID) int {
+func (s *servedBytes) forTopic(id messages.TopicID) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.bytes[id]
 }
 
-// attempts returns the attempt number of each FAILED record and the delay until the next
+// retryAttempts returns the attempt number of each FAILED record and the delay until the next
 // record.
-func attempts(all []storedState) (counts []int16, waits []time.Duration) {
+func retryAttempts(all []storedState) (counts []int16, waits []time.Duration) {
 	for i, s := range all {
 		if s.State != messages.StateFailed {
 			continue
@@ -166,7 +166,7 @@ func attempts(all []storedState) (counts []int16, waits []time.Duration) {
 	return counts, waits
 }
 
-func states(all []storedState) []messages.State {
+func stateSequence(all []storedState) []messages.State {
 	var out []messages.State
 	for _, s := range all {
 		out = append(out, s.State)

@@ -29,8 +29,8 @@ import (
 
 const (
 	testTimeout = 4 * time.Minute
-	// waitTimeout allows for a loaded machine but must stay below the 60 s socket timeout that the
-	// stop tests use.
+	// waitTimeout bounds one wait. It allows for a loaded machine, but must stay below the 60 s
+	// socket timeout of the stop tests, so that they detect a stop that waits for the source.
 	waitTimeout = 45 * time.Second
 )
 
@@ -77,7 +77,7 @@ func newFixture(t *testing.T, n *e2e.Node) *fixture {
 	var cancel context.CancelFunc
 	w.ctx, cancel = context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
-	w.src = source(t, stub.Options{ClusterID: "source-of-" + w.mirror})
+	w.src = startSource(t, stub.Options{ClusterID: "source-of-" + w.mirror})
 	var err error
 	w.adm, err = n.Admin()
 	require.NoError(t, err)
@@ -85,8 +85,8 @@ func newFixture(t *testing.T, n *e2e.Node) *fixture {
 	return w
 }
 
-// source runs a stub source for the duration of the test.
-func source(t *testing.T, o stub.Options) *stub.Cluster {
+// startSource runs a stub source for the duration of the test.
+func startSource(t *testing.T, o stub.Options) *stub.Cluster {
 	t.Helper()
 	c, err := stub.Start(o)
 	require.NoError(t, err)
@@ -94,23 +94,24 @@ func source(t *testing.T, o stub.Options) *stub.Cluster {
 	return c
 }
 
-// sub returns a copy of the fixture for a subtest.
-func (w *fixture) sub(t *testing.T) *fixture {
+// forSubtest returns a copy of the fixture for a subtest.
+func (w *fixture) forSubtest(t *testing.T) *fixture {
 	t.Helper()
 	s := *w
 	s.t = t
 	return &s
 }
 
-// topic creates a source topic and returns its name, which is prefixed with the mirror's name.
-func (w *fixture) topic(name string, partitions int, fill func(*stub.Topic)) string {
+// createSourceTopic creates a source topic and returns its name, which is prefixed with the
+// mirror's name.
+func (w *fixture) createSourceTopic(name string, partitions int, fill func(*stub.Topic)) string {
 	w.t.Helper()
 	name = w.mirror + "-" + name
-	w.topicNamed(name, partitions, fill)
+	w.createSourceTopicNamed(name, partitions, fill)
 	return name
 }
 
-func (w *fixture) topicNamed(name string, partitions int, fill func(*stub.Topic)) {
+func (w *fixture) createSourceTopicNamed(name string, partitions int, fill func(*stub.Topic)) {
 	w.t.Helper()
 	w.src.Update(func(s *stub.State) {
 		t := s.NewTopic(name, messages.NewTopicID(), partitions)
@@ -125,8 +126,8 @@ func (w *fixture) updateSource(topic string, partition int32, f func(*stub.Parti
 	w.src.Update(func(s *stub.State) { f(s.Topics[topic].Partitions[partition]) })
 }
 
-// create creates the mirror with additional key=value configs.
-func (w *fixture) create(configs ...string) {
+// createMirror creates the mirror with additional key=value configs.
+func (w *fixture) createMirror(configs ...string) {
 	w.t.Helper()
 	require.NoError(w.t, w.tryCreate(w.mirror, configs...))
 }
@@ -172,7 +173,7 @@ func (w *fixture) start(topics ...string) {
 // mirrorAndAwait creates the mirror, starts the topics and waits until they are copied.
 func (w *fixture) mirrorAndAwait(topics ...string) {
 	w.t.Helper()
-	w.create()
+	w.createMirror()
 	w.start(topics...)
 	for _, t := range topics {
 		w.awaitEqual(t)
@@ -191,11 +192,12 @@ func (w *fixture) pause(topics ...string) {
 	w.awaitState("PAUSED", topics...)
 }
 
-// followDivergedSource waits until partition 0 is held with its records, and forces a recovery.
-func (w *fixture) followDivergedSource(topic string, end int64) {
+// recoverFromDivergence waits until partition 0 is FAILED because the source has diverged, checks
+// that its log still ends at endOffset, and forces a recovery.
+func (w *fixture) recoverFromDivergence(topic string, endOffset int64) {
 	w.t.Helper()
 	w.awaitFailed(topic, 0, "diverges from the copy")
-	require.Equal(w.t, end, w.end(topic, 0))
+	require.Equal(w.t, endOffset, w.endOffset(topic, 0))
 	w.requireOK(w.adm.ForceRecoverMirrorTopics(w.ctx, w.mirror, []string{topic}))
 }
 
@@ -214,10 +216,10 @@ func (w *fixture) requireOK(res client.TopicResults, err error) {
 // await polls until f returns nil.
 func (w *fixture) await(f func() error) {
 	w.t.Helper()
-	w.awaitIn(waitTimeout, f)
+	w.awaitWithin(waitTimeout, f)
 }
 
-func (w *fixture) awaitIn(limit time.Duration, f func() error) {
+func (w *fixture) awaitWithin(limit time.Duration, f func() error) {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.ctx, limit)
 	defer cancel()
@@ -271,8 +273,8 @@ func (w *fixture) awaitFailed(topic string, partition int32, texts ...string) cl
 	})
 }
 
-// detail returns the partition's row from `kagami query partitions`.
-func (w *fixture) detail(topic string, partition int32) map[string]any {
+// queryPartition returns the partition's row from `kagami query partitions`.
+func (w *fixture) queryPartition(topic string, partition int32) map[string]any {
 	w.t.Helper()
 	body, err := w.node.Get(w.ctx, "/api/partitions?topic="+url.QueryEscape(topic))
 	require.NoError(w.t, err)
@@ -308,7 +310,7 @@ const (
 	maxTime  = -3
 )
 
-func (w *fixture) end(topic string, partition int32) int64 {
+func (w *fixture) endOffset(topic string, partition int32) int64 {
 	w.t.Helper()
 	p := w.listOffset(topic, partition, latest, 0)
 	require.Zero(w.t, p.ErrorCode)
@@ -343,29 +345,29 @@ func (w *fixture) fetch(topic string, partition int32, offset int64, isolation i
 	return resp.Topics[0].Partitions[0]
 }
 
-// bytes fetches the partition's entire log from the node.
-func (w *fixture) bytes(topic string, partition int32) []byte {
+// logBytes fetches the partition's entire log from the node.
+func (w *fixture) logBytes(topic string, partition int32) []byte {
 	w.t.Helper()
-	out, err := w.tryBytes(topic, partition)
+	out, err := w.tryLogBytes(topic, partition)
 	require.NoError(w.t, err)
 	return out
 }
 
-// tryBytes fetches the entire log and returns an error if it is truncated concurrently.
-func (w *fixture) tryBytes(topic string, partition int32) ([]byte, error) {
+// tryLogBytes fetches the entire log and returns an error if it is truncated concurrently.
+func (w *fixture) tryLogBytes(topic string, partition int32) ([]byte, error) {
 	w.t.Helper()
 	var out []byte
-	for at, end := w.logStart(topic, partition), w.end(topic, partition); at < end; {
+	for at, end := w.logStart(topic, partition), w.endOffset(topic, partition); at < end; {
 		p := w.fetch(topic, partition, at, 0)
 		if p.ErrorCode != 0 {
 			return nil, fmt.Errorf("fetch at %d: %w", at, kerr.ErrorForCode(p.ErrorCode))
 		}
-		hs := headers(w.t, p.RecordBatches)
+		hs := parseHeaders(w.t, p.RecordBatches)
 		if len(hs) == 0 {
 			return nil, fmt.Errorf("nothing at %d of %d", at, end)
 		}
 		out = append(out, p.RecordBatches...)
-		at = hs[len(hs)-1].last() + 1
+		at = hs[len(hs)-1].lastOffset() + 1
 	}
 	return out, nil
 }
@@ -381,10 +383,10 @@ type header struct {
 	raw   []byte
 }
 
-func (h header) last() int64   { return h.base + int64(h.delta) }
-func (h header) control() bool { return h.attrs&0x20 != 0 }
+func (h header) lastOffset() int64 { return h.base + int64(h.delta) }
+func (h header) isControl() bool   { return h.attrs&0x20 != 0 }
 
-func headers(t *testing.T, b []byte) []header {
+func parseHeaders(t *testing.T, b []byte) []header {
 	t.Helper()
 	var out []header
 	for len(b) > 0 {
@@ -401,8 +403,8 @@ func headers(t *testing.T, b []byte) []header {
 	return out
 }
 
-// equal returns an error unless the partition is identical on the node and the source.
-func (w *fixture) equal(topic string, partition int32) error {
+// compareWithSource returns an error unless the partition is identical on the node and the source.
+func (w *fixture) compareWithSource(topic string, partition int32) error {
 	w.t.Helper()
 	var start, end int64
 	var want []byte
@@ -415,7 +417,7 @@ func (w *fixture) equal(topic string, partition int32) error {
 			return fmt.Errorf("%s-%d: ListOffsets %d gives %d (code %d), want %d", topic, partition, ts, p.Offset, p.ErrorCode, o)
 		}
 	}
-	got, err := w.tryBytes(topic, partition)
+	got, err := w.tryLogBytes(topic, partition)
 	if err != nil {
 		return err
 	}
@@ -432,7 +434,7 @@ func (w *fixture) awaitEqual(topic string) {
 	w.src.Read(func(s *stub.State) { n = len(s.Topics[topic].Partitions) })
 	w.await(func() error {
 		for p := range int32(n) {
-			if err := w.equal(topic, p); err != nil {
+			if err := w.compareWithSource(topic, p); err != nil {
 				return err
 			}
 		}
@@ -447,7 +449,7 @@ func (w *fixture) produce(topic string, b []byte) kmsg.ProduceResponseTopicParti
 	return resp.Topics[0].Partitions[0]
 }
 
-func plain(values ...string) []byte {
+func plainBatch(values ...string) []byte {
 	var s stub.Spec
 	for _, v := range values {
 		s.Records = append(s.Records, stub.Record{Value: []byte(v)})
@@ -456,18 +458,19 @@ func plain(values ...string) []byte {
 	return stub.Build(s)
 }
 
-// write produces one record and requires it at offset, unless offset is -1.
+// write produces one record and checks that it is stored at the given offset. An offset of -1
+// skips that check.
 func (w *fixture) write(topic, value string, offset int64) {
 	w.t.Helper()
-	p := w.produce(topic, plain(value))
-	require.Zero(w.t, p.ErrorCode, "produce to %s: %v %v", topic, kerr.ErrorForCode(p.ErrorCode), text(p.ErrorMessage))
+	p := w.produce(topic, plainBatch(value))
+	require.Zero(w.t, p.ErrorCode, "produce to %s: %v %v", topic, kerr.ErrorForCode(p.ErrorCode), stringOrEmpty(p.ErrorMessage))
 	if offset >= 0 {
 		require.Equal(w.t, offset, p.BaseOffset)
 	}
 }
 
-// kgo returns a new franz-go client for the node.
-func (w *fixture) kgo(opts ...kgo.Opt) *kgo.Client {
+// newClient returns a new franz-go client for the node.
+func (w *fixture) newClient(opts ...kgo.Opt) *kgo.Client {
 	w.t.Helper()
 	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.node.Bootstrap())}, opts...)...)
 	require.NoError(w.t, err)
@@ -475,12 +478,12 @@ func (w *fixture) kgo(opts ...kgo.Opt) *kgo.Client {
 	return cl
 }
 
-func (w *fixture) kadm() *kadm.Client { return kadm.NewClient(w.kgo()) }
+func (w *fixture) newAdminClient() *kadm.Client { return kadm.NewClient(w.newClient()) }
 
-// consume reads n records of partition 0, starting at offset from.
-func (w *fixture) consume(topic string, from int64, n int, opts ...kgo.Opt) []*kgo.Record {
+// consume reads n records of partition 0, starting at startOffset.
+func (w *fixture) consume(topic string, startOffset int64, n int, opts ...kgo.Opt) []*kgo.Record {
 	w.t.Helper()
-	cl := w.kgo(append(opts, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(from)}}))...)
+	cl := w.newClient(append(opts, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(startOffset)}}))...)
 	ctx, cancel := context.WithTimeout(w.ctx, waitTimeout)
 	defer cancel()
 	var out []*kgo.Record
@@ -500,7 +503,7 @@ func offsets(rs []*kgo.Record) []int64 {
 	return out
 }
 
-func committed() kgo.Opt { return kgo.FetchIsolationLevel(kgo.ReadCommitted()) }
+func readCommitted() kgo.Opt { return kgo.FetchIsolationLevel(kgo.ReadCommitted()) }
 
 // restart gracefully restarts a dedicated node.
 func (w *fixture) restart() {
@@ -509,18 +512,18 @@ func (w *fixture) restart() {
 	require.NoError(w.t, w.node.Restart(w.ctx))
 }
 
-// kill kills a dedicated node and starts it again.
-func (w *fixture) kill() {
+// killAndRestart kills a dedicated node and starts it again.
+func (w *fixture) killAndRestart() {
 	w.t.Helper()
 	require.True(w.t, w.dedicated, "the shared node must not be killed")
 	require.NoError(w.t, w.node.Kill9())
 	require.NoError(w.t, w.node.Start(w.ctx))
 }
 
-// config returns a topic's effective config value on the node and whether it has one.
-func (w *fixture) config(topic, key string) (string, bool) {
+// topicConfig returns a topic's effective config value on the node and whether it has one.
+func (w *fixture) topicConfig(topic, key string) (string, bool) {
 	w.t.Helper()
-	rc, err := w.kadm().DescribeTopicConfigs(w.ctx, topic)
+	rc, err := w.newAdminClient().DescribeTopicConfigs(w.ctx, topic)
 	require.NoError(w.t, err)
 	r, err := rc.On(topic, nil)
 	require.NoError(w.t, err)
@@ -532,7 +535,7 @@ func (w *fixture) config(topic, key string) (string, bool) {
 	return "", false
 }
 
-func text(s *string) string {
+func stringOrEmpty(s *string) string {
 	if s == nil {
 		return ""
 	}

@@ -9,23 +9,23 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// group returns the test's consumer group id.
-func (w *fixture) group() string { return "group-of-" + w.mirror }
+// groupID returns the test's consumer group id.
+func (w *fixture) groupID() string { return "group-of-" + w.mirror }
 
-// groupCommits commits an offset for the group on the source.
-func (w *fixture) groupCommits(topic string, partition int32, offset int64) {
+// commitOnSource commits an offset for the group on the source.
+func (w *fixture) commitOnSource(topic string, partition int32, offset int64) {
 	w.src.Update(func(s *stub.State) {
-		g := s.Groups[w.group()]
+		g := s.Groups[w.groupID()]
 		if g == nil {
 			g = &stub.Group{Type: "classic", State: "Empty", Offsets: map[messages.TopicPartition]stub.GroupOffset{}}
-			s.Groups[w.group()] = g
+			s.Groups[w.groupID()] = g
 		}
 		g.Offsets[messages.TopicPartition{Topic: topic, Partition: partition}] = stub.GroupOffset{Offset: offset, Epoch: -1}
 	})
 }
 
-// groupAt returns the group's committed offset on the node, or -1 if there is none.
-func (w *fixture) groupAt(topic string, partition int32) (at int64) {
+// committedOffset returns the group's committed offset on the node, or -1 if there is none.
+func (w *fixture) committedOffset(topic string, partition int32) (at int64) {
 	w.t.Helper()
 	w.await(func() (err error) {
 		at, err = w.fetchGroupOffset(topic, partition)
@@ -37,7 +37,7 @@ func (w *fixture) groupAt(topic string, partition int32) (at int64) {
 // fetchGroupOffset fetches the committed offset once. It fails while the coordinator is
 // loading.
 func (w *fixture) fetchGroupOffset(topic string, partition int32) (int64, error) {
-	fetched, err := w.kadm().FetchOffsets(w.ctx, w.group())
+	fetched, err := w.newAdminClient().FetchOffsets(w.ctx, w.groupID())
 	if err != nil {
 		return 0, err
 	}
@@ -47,7 +47,7 @@ func (w *fixture) fetchGroupOffset(topic string, partition int32) (int64, error)
 	return -1, nil
 }
 
-func (w *fixture) awaitGroup(topic string, partition int32, want int64) {
+func (w *fixture) awaitCommittedOffset(topic string, partition int32, want int64) {
 	w.t.Helper()
 	w.await(func() error {
 		at, err := w.fetchGroupOffset(topic, partition)

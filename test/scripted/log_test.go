@@ -35,18 +35,18 @@ func TestCompactionGapsAreMirrored(t *testing.T) {
 		return stub.Build(stub.Spec{Base: base, Records: []stub.Record{{Key: []byte("k"), Value: fmt.Appendf(nil, "v%d", base)}}})
 	}
 	empty := stub.Build(stub.Spec{Base: 8, LastOffsetDelta: 4, Payload: []byte{}, Producer: true, ProducerID: 7, BaseSequence: 12})
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Configs["cleanup.policy"] = "compact"
 		tp.Partitions[0].Put(one(0), one(2),
 			stub.Build(stub.Spec{Base: 4, LastOffsetDelta: 3, Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 1, Value: []byte("b")}}}), empty)
 	})
 	w.mirrorAndAwait(topic)
 	check := func() {
-		require.Equal(t, int64(13), w.end(topic, 0))
+		require.Equal(t, int64(13), w.endOffset(topic, 0))
 		p := w.fetch(topic, 0, 0, 0)
 		require.Equal(t, int64(13), p.HighWatermark)
-		require.Equal(t, int64(2), headers(t, w.fetch(topic, 0, 1, 0).RecordBatches)[0].base)
-		require.Contains(t, []int64{4, 8}, headers(t, w.fetch(topic, 0, 6, 0).RecordBatches)[0].base)
+		require.Equal(t, int64(2), parseHeaders(t, w.fetch(topic, 0, 1, 0).RecordBatches)[0].base)
+		require.Contains(t, []int64{4, 8}, parseHeaders(t, w.fetch(topic, 0, 6, 0).RecordBatches)[0].base)
 		require.Equal(t, empty, w.fetch(topic, 0, 8, 0).RecordBatches)
 	}
 	check()
@@ -60,11 +60,11 @@ func TestCompactionGapsAreMirrored(t *testing.T) {
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.Lag == 0 && p.DestinationOffset == 14 })
 }
 
-// The log start offset follows the source even if it stays below the offset at which fetching
-// resumed.
+// The destination adopts the source's log start offset even if that offset is below the position
+// at which fetching resumed.
 func TestLogStartFollowsSourceAfterResume(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3382) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3382) })
 	w.mirrorAndAwait(topic)
 	w.pause(topic)
 	w.resume(topic) // Resuming creates a new fetcher.
@@ -75,11 +75,11 @@ func TestLogStartFollowsSourceAfterResume(t *testing.T) {
 		}
 		return nil
 	})
-	require.Equal(t, int64(3382), w.end(topic, 0))
-	require.Equal(t, int64(1000), headers(t, w.fetch(topic, 0, 1000, 0).RecordBatches)[0].base)
+	require.Equal(t, int64(3382), w.endOffset(topic, 0))
+	require.Equal(t, int64(1000), parseHeaders(t, w.fetch(topic, 0, 1000, 0).RecordBatches)[0].base)
 	require.Equal(t, codeOffsetOutOfRange, w.fetch(topic, 0, 999, 0).ErrorCode)
-	require.Len(t, headers(t, w.bytes(topic, 0)), 2382)
-	require.NoError(t, w.equal(topic, 0))
+	require.Len(t, parseHeaders(t, w.logBytes(topic, 0)), 2382)
+	require.NoError(t, w.compareWithSource(topic, 0))
 }
 
 // When the source topic is recreated, the partition fails and copies no records or offsets from
@@ -91,11 +91,11 @@ func TestRecreatedSourceTopicIsNotCopied(t *testing.T) {
 	}{{"more records", 15}, {"fewer records", 5}} {
 		t.Run(row.name, func(t *testing.T) {
 			w := onSharedNode(t)
-			topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
-			other := w.topic("other", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
-			w.groupCommits(topic, 0, 6)
+			topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
+			other := w.createSourceTopic("other", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+			w.commitOnSource(topic, 0, 6)
 			w.mirrorAndAwait(topic, other)
-			w.awaitGroup(topic, 0, 6)
+			w.awaitCommittedOffset(topic, 0, 6)
 			var oldID, newID messages.TopicID
 			w.src.Update(func(s *stub.State) {
 				oldID = s.Topics[topic].ID
@@ -104,20 +104,20 @@ func TestRecreatedSourceTopicIsNotCopied(t *testing.T) {
 				n.Partitions[0].Fill(row.n)
 				newID = n.ID
 			})
-			w.groupCommits(topic, 0, 12)
-			w.groupCommits(other, 0, 2)
+			w.commitOnSource(topic, 0, 12)
+			w.commitOnSource(other, 0, 2)
 			w.awaitFailed(topic, 0, oldID.String(), newID.String())
 			before := len(w.src.Seen())
 			w.awaitRefreshes(3)
 			require.Less(t, len(w.src.Seen())-before, 100, "requests in three refresh intervals")
 			w.awaitFailed(topic, 0, oldID.String(), newID.String())
-			require.Equal(t, int64(10), w.end(topic, 0))
-			w.awaitGroup(other, 0, 2)
-			require.Equal(t, int64(6), w.groupAt(topic, 0))
-			list, err := w.kadm().ListTopics(w.ctx, topic)
+			require.Equal(t, int64(10), w.endOffset(topic, 0))
+			w.awaitCommittedOffset(other, 0, 2)
+			require.Equal(t, int64(6), w.committedOffset(topic, 0))
+			list, err := w.newAdminClient().ListTopics(w.ctx, topic)
 			require.NoError(t, err)
 			require.Equal(t, oldID, messages.TopicID(list[topic].ID))
-			require.NotZero(t, w.produce(topic, plain("x")).ErrorCode, "still read-only")
+			require.NotZero(t, w.produce(topic, plainBatch("x")).ErrorCode, "still read-only")
 			w.updateSource(other, 0, func(p *stub.Partition) { p.Fill(4) })
 			w.awaitEnd(other, 0, 7)
 		})
@@ -139,14 +139,14 @@ func (w *fixture) awaitRefreshes(n int) {
 	})
 }
 
-// When source retention passes a paused mirror's position, the mirror skips ahead and reports the
-// gap.
+// When source retention deletes records that a paused mirror has not copied, the mirror skips
+// ahead and reports the missing offset range.
 func TestRetentionGapIsSkippedAndReported(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(50) })
-	w.groupCommits(topic, 0, 30)
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(50) })
+	w.commitOnSource(topic, 0, 30)
 	w.mirrorAndAwait(topic)
-	w.awaitGroup(topic, 0, 30)
+	w.awaitCommittedOffset(topic, 0, 30)
 	w.pause(topic)
 	w.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Fill(100)
@@ -154,9 +154,9 @@ func TestRetentionGapIsSkippedAndReported(t *testing.T) {
 	})
 	w.resume(topic)
 	w.awaitEqual(topic)
-	w.awaitGroup(topic, 0, 100)
+	w.awaitCommittedOffset(topic, 0, 100)
 	require.Equal(t, int64(100), w.logStart(topic, 0))
-	require.Equal(t, int64(150), w.end(topic, 0))
+	require.Equal(t, int64(150), w.endOffset(topic, 0))
 	require.Equal(t, codeOffsetOutOfRange, w.fetch(topic, 0, 20, 0).ErrorCode)
 	require.Equal(t, codeOffsetOutOfRange, w.fetch(topic, 0, 70, 0).ErrorCode)
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.GapTo >= 0 })
@@ -164,30 +164,30 @@ func TestRetentionGapIsSkippedAndReported(t *testing.T) {
 	require.Contains(t, []int64{99, 100}, p.GapTo)
 }
 
-// After two quick elections, the truncation point must follow KIP-279 instead of the end of the
-// last local epoch.
-func TestTruncationAfterTwoFastElections(t *testing.T) {
+// After two quick source elections, the log must be truncated to the end of the last epoch that
+// both logs share (KIP-279).
+func TestTwoFastElectionsTruncateToCommonEpoch(t *testing.T) {
 	w := onSharedNode(t)
 	epoch := func(tp *stub.Partition, e int32, n int) {
 		tp.Epoch = e
 		tp.Fill(n)
 	}
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Configs["unclean.leader.election.enable"] = "true"
 		epoch(tp.Partitions[0], 1, 20)
 		epoch(tp.Partitions[0], 2, 5)
 	})
 	w.mirrorAndAwait(topic)
-	require.Equal(t, int64(25), w.end(topic, 0))
+	require.Equal(t, int64(25), w.endOffset(topic, 0))
 	w.pause(topic)
 	w.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Truncate(18)
 		epoch(p, 3, 12)
 	})
 	w.requireOK(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, []string{topic}))
-	w.followDivergedSource(topic, 25)
+	w.recoverFromDivergence(topic, 25)
 	w.awaitEqual(topic)
-	for _, h := range headers(t, w.bytes(topic, 0)) {
+	for _, h := range parseHeaders(t, w.logBytes(topic, 0)) {
 		want := int32(1)
 		if h.base >= 18 {
 			want = 3
@@ -236,7 +236,7 @@ func TestRewrittenOffsetsLeaveNoStaleIndexes(t *testing.T) {
 			}))
 		}
 	}
-	topic := w.topic("t", 1, func(tp *stub.Topic) { fill(tp.Partitions[0], 1, 25) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { fill(tp.Partitions[0], 1, 25) })
 	w.mirrorAndAwait(topic)
 	refill := func(truncateTo int64, epoch int32, to int64) {
 		w.pause(topic)
@@ -244,16 +244,16 @@ func TestRewrittenOffsetsLeaveNoStaleIndexes(t *testing.T) {
 			p.Truncate(truncateTo)
 			fill(p, epoch, to)
 		})
-		end := w.end(topic, 0)
+		end := w.endOffset(topic, 0)
 		w.requireOK(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, []string{topic}))
-		w.followDivergedSource(topic, end)
+		w.recoverFromDivergence(topic, end)
 		w.awaitEqual(topic)
 		w.restart()
 		w.awaitState("MIRRORING", topic)
-		require.NoError(t, w.equal(topic, 0))
-		for _, h := range headers(t, w.bytes(topic, 0)) {
+		require.NoError(t, w.compareWithSource(topic, 0))
+		for _, h := range parseHeaders(t, w.logBytes(topic, 0)) {
 			p := w.fetch(topic, 0, h.base, 0)
-			require.Equal(t, h.raw, headers(t, p.RecordBatches)[0].raw, "fetch at offset %d", h.base)
+			require.Equal(t, h.raw, parseHeaders(t, p.RecordBatches)[0].raw, "fetch at offset %d", h.base)
 			o := w.listOffset(topic, 0, int64(h.epoch)*1_000_000+h.base, 0)
 			require.Equal(t, h.base, o.Offset, "lookup by timestamp")
 		}
@@ -273,15 +273,15 @@ func TestRewrittenOffsetsLeaveNoStaleIndexes(t *testing.T) {
 // Source timestamps are preserved even if they are far in the past or future.
 func TestSourceTimestampsArePreserved(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		p := tp.Partitions[0]
-		p.Put(brokerTime(),
+		p.Put(logAppendTimeBatch(),
 			stub.Build(stub.Spec{Base: 3, Timestamp: 1, Records: []stub.Record{{Value: []byte("1970")}}}),
 			stub.Build(stub.Spec{Base: 4, Timestamp: 4102444800000, Records: []stub.Record{{Value: []byte("2100")}}}),
 			stub.Build(stub.Spec{Base: 5, Timestamp: -1, Records: []stub.Record{{Value: []byte("none")}}}))
 	})
 	// Local timestamp limits must not apply to mirrored records.
-	w.create()
+	w.createMirror()
 	w.start(topic)
 	w.alterTopic(topic, "message.timestamp.before.max.ms", "3600000")
 	w.alterTopic(topic, "message.timestamp.after.max.ms", "3600000")
@@ -299,9 +299,9 @@ func TestSourceTimestampsArePreserved(t *testing.T) {
 	require.Zero(t, w.logStart(topic, 0))
 }
 
-// brokerTime returns a three-record LogAppendTime batch with base timestamp 1000 and broker
+// logAppendTimeBatch returns a three-record LogAppendTime batch with base timestamp 1000 and broker
 // timestamp 5000.
-func brokerTime() []byte {
+func logAppendTimeBatch() []byte {
 	payload := []byte{}
 	for i := range byte(3) {
 		payload = append(payload, 14, 0, i*2, i*2, 1, 2, 'v', 0)
@@ -313,12 +313,12 @@ func brokerTime() []byte {
 
 func (w *fixture) alterTopic(topic, key, value string) {
 	w.t.Helper()
-	_, code, msg := w.alter(kmsg.ConfigResourceTypeTopic, topic, key, value)
+	_, code, msg := w.alterConfig(kmsg.ConfigResourceTypeTopic, topic, key, value)
 	require.Zero(w.t, code, msg)
 }
 
-// alter sets one config with IncrementalAlterConfigs.
-func (w *fixture) alter(kind kmsg.ConfigResourceType, name, key, value string) (*kmsg.IncrementalAlterConfigsResponse, int16, string) {
+// alterConfig sets one config with IncrementalAlterConfigs.
+func (w *fixture) alterConfig(kind kmsg.ConfigResourceType, name, key, value string) (*kmsg.IncrementalAlterConfigsResponse, int16, string) {
 	w.t.Helper()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	r := kmsg.NewIncrementalAlterConfigsRequestResource()
@@ -344,22 +344,22 @@ func TestHugeBatchesAreMirrored(t *testing.T) {
 		require.NoError(t, err)
 		return b
 	}
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		for i, n := range []int{3_000_000, 10, 9_000_000} {
 			tp.Partitions[0].Put(stub.Build(stub.Spec{Base: int64(i), Records: []stub.Record{{Value: random(n)}}}))
 		}
 	})
 	w.src.Update(func(s *stub.State) { s.PartialLastBatch = true })
 	w.mirrorAndAwait(topic)
-	require.Equal(t, int64(3), w.end(topic, 0))
+	require.Equal(t, int64(3), w.endOffset(topic, 0))
 	rs := w.consume(topic, 0, 3, kgo.FetchMaxBytes(1024), kgo.FetchMaxPartitionBytes(1024), kgo.BrokerMaxReadBytes(64<<20))
 	require.Equal(t, []int64{0, 1, 2}, offsets(rs))
 	require.Len(t, rs[2].Value, 9_000_000)
 
-	_, err := w.kadm().CreateTopic(w.ctx, 1, 1, nil, "ordinary")
+	_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, "ordinary")
 	require.NoError(t, err)
-	require.Equal(t, codeTooLarge, w.produce("ordinary", plain(string(random(3_000_000)))).ErrorCode)
-	require.Zero(t, w.end("ordinary", 0))
+	require.Equal(t, codeTooLarge, w.produce("ordinary", plainBatch(string(random(3_000_000)))).ErrorCode)
+	require.Zero(t, w.endOffset("ordinary", 0))
 }
 
 // Topics whose names differ only in case, punctuation or the last character keep separate logs.
@@ -370,7 +370,7 @@ func TestSimilarTopicNamesDoNotCollide(t *testing.T) {
 	var names []string
 	for name, n := range counts {
 		names = append(names, name)
-		w.topicNamed(name, 1, func(tp *stub.Topic) {
+		w.createSourceTopicNamed(name, 1, func(tp *stub.Topic) {
 			for i := range n {
 				tp.Partitions[0].Put(stub.Build(stub.Spec{Base: int64(i), Records: []stub.Record{{Value: fmt.Appendf(nil, "%s %d", name, i)}}}))
 			}
@@ -379,16 +379,16 @@ func TestSimilarTopicNamesDoNotCollide(t *testing.T) {
 	w.mirrorAndAwait(names...)
 	check := func() {
 		t.Helper()
-		list, err := w.kadm().ListTopics(w.ctx)
+		list, err := w.newAdminClient().ListTopics(w.ctx)
 		require.NoError(t, err)
 		for name, n := range counts {
 			require.True(t, list.Has(name), name)
-			require.Equal(t, int64(n), w.end(name, 0), name)
-			require.NoError(t, w.equal(name, 0))
+			require.Equal(t, int64(n), w.endOffset(name, 0), name)
+			require.NoError(t, w.compareWithSource(name, 0))
 		}
 	}
 	check()
-	_, err := w.kadm().DeleteTopic(w.ctx, "a_b")
+	_, err := w.newAdminClient().DeleteTopic(w.ctx, "a_b")
 	require.NoError(t, err)
 	w.src.Update(func(s *stub.State) { delete(s.Topics, "a_b") })
 	delete(counts, "a_b")
@@ -409,7 +409,6 @@ func TestSimilarTopicNamesDoNotCollide(t *testing.T) {
 	}
 }
 
-// Batches are copied verbatim and never re-encoded.
 func TestBatchesAreMirroredVerbatim(t *testing.T) {
 	w := onSharedNode(t)
 	nulls := []stub.Record{
@@ -421,7 +420,7 @@ func TestBatchesAreMirroredVerbatim(t *testing.T) {
 		b := append([]byte{0x82, 'S', 'N', 'A', 'P', 'P', 'Y', 0}, order...)
 		return append(b, bytes.Repeat([]byte{7}, 40)...)
 	}
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		p := tp.Partitions[0]
 		p.Epoch = 9
 		add := func(s stub.Spec) {
@@ -437,7 +436,7 @@ func TestBatchesAreMirroredVerbatim(t *testing.T) {
 		}
 	})
 	w.mirrorAndAwait(topic)
-	for _, h := range headers(t, w.bytes(topic, 0)) {
+	for _, h := range parseHeaders(t, w.logBytes(topic, 0)) {
 		require.Equal(t, int32(9), h.epoch)
 	}
 	require.Equal(t, "MIRRORING", w.describe(topic, 0).State)

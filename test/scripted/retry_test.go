@@ -21,11 +21,11 @@ import (
 func TestPersistentStorageErrorExhaustsRetries(t *testing.T) {
 	const limit, initial, most = 6, 100 * time.Millisecond, 700 * time.Millisecond
 	w := withFileLimit(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=100", "mirror.failed.retry.max.backoff.ms=700")
-	bad := w.topic("bad", 1, func(tp *stub.Topic) { nearlyFull(tp.Partitions[0], 1000) })
-	good := w.topic("good", 3, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
-	sent := w.count()
+	bad := w.createSourceTopic("bad", 1, func(tp *stub.Topic) { fillNearFileLimit(tp.Partitions[0], 1000) })
+	good := w.createSourceTopic("good", 3, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	sent := w.countServedBytes()
 	w.mirrorAndAwait(bad, good)
-	end := w.end(bad, 0)
+	end := w.endOffset(bad, 0)
 	w.updateSource(bad, 0, func(p *stub.Partition) { p.Put(largeBatch(p, bulk)) })
 
 	// The healthy topic keeps mirroring between the failures.
@@ -42,15 +42,15 @@ func TestPersistentStorageErrorExhaustsRetries(t *testing.T) {
 		require.Zero(t, w.describe(good, i).RetryAttempt)
 		size += len(w.sourceBytes(good, i))
 	}
-	require.Equal(t, size, sent.of(w.metadata(good)[good].ID), "healthy partitions must not be fetched twice")
-	require.Equal(t, end, w.end(bad, 0))
+	require.Equal(t, size, sent.forTopic(w.sourceMetadata(good)[good].ID), "healthy partitions must not be fetched twice")
+	require.Equal(t, end, w.endOffset(bad, 0))
 
 	before := w.awaitPartition(bad, 0, func(p client.DescribedPartition) bool { return p.State == "FAILED" && p.RetryAttempt >= 3 }).RetryAttempt
-	w.kill()
+	w.killAndRestart()
 	require.GreaterOrEqual(t, w.awaitPartition(bad, 0, func(p client.DescribedPartition) bool { return p.State != "UNKNOWN" }).RetryAttempt, before)
-	w.awaitStored(bad, fmt.Sprintf("FAILED/MIRRORING/%d", limit))
+	w.awaitStoredState(bad, fmt.Sprintf("FAILED/MIRRORING/%d", limit))
 	all := w.storedStates(bad, 0)
-	counts, waits := attempts(all)
+	counts, waits := retryAttempts(all)
 	require.Equal(t, []int16{1, 2, 3, 4, 5, 6}, counts, "%v", all)
 	for i, wait := range waits {
 		least := min(most, initial<<(i+1)) * 8 / 10
@@ -59,114 +59,114 @@ func TestPersistentStorageErrorExhaustsRetries(t *testing.T) {
 	}
 
 	// The failure is permanent even after its cause is gone.
-	require.NotContains(t, w.detail(bad, 0), "nextRetry")
-	require.NotZero(t, w.produce(bad, plain("x")).ErrorCode)
+	require.NotContains(t, w.queryPartition(bad, 0), "nextRetry")
+	require.NotZero(t, w.produce(bad, plainBatch("x")).ErrorCode)
 	w.restart()
 	w.removeFileLimit()
 	w.awaitState("FAILED", bad)
 	w.awaitRefreshes(1)
-	w.awaitStored(bad, fmt.Sprintf("FAILED/MIRRORING/%d", limit))
+	w.awaitStoredState(bad, fmt.Sprintf("FAILED/MIRRORING/%d", limit))
 	w.requireOK(w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{bad}))
 	w.awaitEqual(bad)
-	w.awaitStored(bad, "MIRRORING/MIRRORING/0")
+	w.awaitStoredState(bad, "MIRRORING/MIRRORING/0")
 	require.Zero(t, w.describe(bad, 0).TruncatedRecords)
-	require.NotContains(t, states(w.storedStates(bad, 0))[1:], messages.StateLogTruncation)
+	require.NotContains(t, stateSequence(w.storedStates(bad, 0))[1:], messages.StateLogTruncation)
 	w.awaitEqual(good)
 }
 
 // A successful retry resets the retry count.
 func TestTransientStorageErrorIsRetried(t *testing.T) {
 	w := withFileLimit(t, "mirror.failed.retry.initial.backoff.ms=100")
-	topic := w.topic("t", 1, func(tp *stub.Topic) { nearlyFull(tp.Partitions[0], 1000) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { fillNearFileLimit(tp.Partitions[0], 1000) })
 	w.mirrorAndAwait(topic)
 	for range 2 {
 		w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(largeBatch(p, bulk)) })
 		w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.RetryAttempt >= 2 })
 		w.await(func() error {
-			if next, ok := w.detail(topic, 0)["nextRetry"].(string); !ok || !strings.HasPrefix(next, "20") {
+			if next, ok := w.queryPartition(topic, 0)["nextRetry"].(string); !ok || !strings.HasPrefix(next, "20") {
 				return fmt.Errorf("no next retry: %q", next)
 			}
 			return nil
 		})
 		w.removeFileLimit()
 		w.awaitEqual(topic)
-		w.awaitStored(topic, "MIRRORING/UNKNOWN/0")
+		w.awaitStoredState(topic, "MIRRORING/UNKNOWN/0")
 		w.setFileLimit(new(uint64(len(w.sourceBytes(topic, 0)) + 1000)))
 	}
-	counts, _ := attempts(w.storedStates(topic, 0))
+	counts, _ := retryAttempts(w.storedStates(topic, 0))
 	require.Contains(t, counts[1:], int16(1), "the second series begins at 1: %v", counts)
 	require.Zero(t, w.describe(topic, 0).TruncatedRecords)
 }
 
 func TestStopAndStartAfterPermanentFailure(t *testing.T) {
 	w := withFileLimit(t, "mirror.failed.retry.max.attempts=1")
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Partitions[0].Epoch = 3
-		nearlyFull(tp.Partitions[0], 1000)
+		fillNearFileLimit(tp.Partitions[0], 1000)
 	})
 	w.mirrorAndAwait(topic)
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(largeBatch(p, bulk)) })
-	w.awaitStored(topic, "FAILED/MIRRORING/1")
-	before := w.end(topic, 0)
+	w.awaitStoredState(topic, "FAILED/MIRRORING/1")
+	before := w.endOffset(topic, 0)
 	w.stop(topic)
-	w.awaitStored(topic, "STOPPED/UNKNOWN/0")
+	w.awaitStoredState(topic, "STOPPED/UNKNOWN/0")
 	require.Equal(t, int32(3), w.describe(topic, 0).LastMirrorEpoch)
 	w.write(topic, "mine", before+1)
 	w.removeFileLimit()
 	from := len(w.storedStates(topic, 0))
 	w.forceStart(topic)
 	w.awaitEqual(topic)
-	require.Equal(t, []messages.State{messages.StateLogTruncation, messages.StateMirroring}, states(w.storedStates(topic, 0)[from:]))
+	require.Equal(t, []messages.State{messages.StateLogTruncation, messages.StateMirroring}, stateSequence(w.storedStates(topic, 0)[from:]))
 }
 
 // Stopping a FAILED partition cancels its pending retry and stores the last mirror epoch.
 func TestStopCancelsPendingRetry(t *testing.T) {
 	w := withFileLimit(t, "mirror.failed.retry.initial.backoff.ms=1000", "mirror.failed.retry.max.backoff.ms=300000")
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Partitions[0].Epoch = 3
-		nearlyFull(tp.Partitions[0], 1000)
+		fillNearFileLimit(tp.Partitions[0], 1000)
 	})
 	w.mirrorAndAwait(topic)
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(largeBatch(p, bulk)) })
-	w.awaitStored(topic, "FAILED/MIRRORING/1")
-	end := w.end(topic, 0)
+	w.awaitStoredState(topic, "FAILED/MIRRORING/1")
+	end := w.endOffset(topic, 0)
 	w.stop(topic)
-	require.Equal(t, "STOPPED/UNKNOWN/0", last(w.storedStates(topic, 0)).String())
+	require.Equal(t, "STOPPED/UNKNOWN/0", lastState(w.storedStates(topic, 0)).String())
 	require.Equal(t, int32(3), w.describe(topic, 0).LastMirrorEpoch)
 	w.write(topic, "mine", end+1)
 	w.awaitRefreshes(3) // This takes longer than the retry delay.
 	require.Equal(t, "STOPPED", w.describe(topic, 0).State)
-	require.Equal(t, end+2, w.end(topic, 0))
+	require.Equal(t, end+2, w.endOffset(topic, 0))
 	w.restart()
 	w.awaitState("STOPPED", topic)
 	require.Equal(t, int32(3), w.describe(topic, 0).LastMirrorEpoch)
 }
 
-func last(all []storedState) storedState { return all[len(all)-1] }
+func lastState(all []storedState) storedState { return all[len(all)-1] }
 
 // A stop that cannot write an ABORT marker is retried and then fails permanently. --recover
 // resumes it with the last mirror epoch that was stored originally.
 func TestRecoverResumesFailedStop(t *testing.T) {
 	const limit = 3
 	w := withFileLimit(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=100")
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		p := tp.Partitions[0]
 		p.Epoch = 3
 		p.Put(stub.Build(stub.Spec{
 			Epoch: 3, Producer: true, ProducerID: 7, Transactional: true, Timestamp: time.Now().UnixMilli(), Records: []stub.Record{{Value: []byte("open")}},
 		}))
-		nearlyFull(p, 10)
+		fillNearFileLimit(p, 10)
 	})
-	other := w.topic("other", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	other := w.createSourceTopic("other", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 	w.mirrorAndAwait(topic, other)
-	end := w.end(topic, 0)
+	end := w.endOffset(topic, 0)
 	stop := func() {
 		t.Helper()
 		w.requireOK(w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{topic}))
 	}
 	stop()
-	w.awaitStored(topic, fmt.Sprintf("FAILED/STOPPING/%d", limit))
-	counts, waits := attempts(w.storedStates(topic, 0))
+	w.awaitStoredState(topic, fmt.Sprintf("FAILED/STOPPING/%d", limit))
+	counts, waits := retryAttempts(w.storedStates(topic, 0))
 	require.Equal(t, []int16{1, 2, 3}, counts)
 	for i, wait := range waits {
 		require.GreaterOrEqual(t, wait, 160*time.Millisecond<<i, "the retry came too early")
@@ -175,15 +175,15 @@ func TestRecoverResumesFailedStop(t *testing.T) {
 	stop() // A second stop has no effect.
 	w.restart()
 	w.awaitState("FAILED", topic)
-	require.Equal(t, codePolicyViolation, w.produce(topic, plain("x")).ErrorCode, "the topic must remain read-only")
-	require.Equal(t, end, w.end(topic, 0))
+	require.Equal(t, codePolicyViolation, w.produce(topic, plainBatch("x")).ErrorCode, "the topic must remain read-only")
+	require.Equal(t, end, w.endOffset(topic, 0))
 	w.removeFileLimit()
 	w.awaitRefreshes(1)
-	w.awaitStored(topic, fmt.Sprintf("FAILED/STOPPING/%d", limit))
+	w.awaitStoredState(topic, fmt.Sprintf("FAILED/STOPPING/%d", limit))
 	w.updateSource(other, 0, func(p *stub.Partition) { p.Fill(5) })
 	w.awaitEqual(other)
 	w.requireOK(w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{topic}))
-	w.awaitStored(topic, "STOPPED/UNKNOWN/0")
+	w.awaitStoredState(topic, "STOPPED/UNKNOWN/0")
 	require.Equal(t, int32(3), w.describe(topic, 0).LastMirrorEpoch)
 	w.write(topic, "mine", end+2) // The record follows ABORT and MIRROR_PID_RESET.
 	require.Equal(t, end+3, w.listOffset(topic, 0, latest, 1).Offset, "no transaction is open")
@@ -193,12 +193,12 @@ func TestRecoverResumesFailedStop(t *testing.T) {
 // without entering FAILED.
 func TestStopRetriesPIDResetIndefinitely(t *testing.T) {
 	w := withFileLimit(t, "mirror.failed.retry.max.attempts=1")
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Partitions[0].Epoch = 3
-		nearlyFull(tp.Partitions[0], 10)
+		fillNearFileLimit(tp.Partitions[0], 10)
 	})
 	w.mirrorAndAwait(topic)
-	end := w.end(topic, 0)
+	end := w.endOffset(topic, 0)
 	w.requireOK(w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{topic}))
 	for range 2 {
 		w.await(func() error {
@@ -208,8 +208,8 @@ func TestStopRetriesPIDResetIndefinitely(t *testing.T) {
 			return nil
 		})
 		require.Equal(t, "STOPPING", w.describe(topic, 0).State)
-		require.Equal(t, codePolicyViolation, w.produce(topic, plain("x")).ErrorCode)
-		require.Equal(t, end, w.end(topic, 0))
+		require.Equal(t, codePolicyViolation, w.produce(topic, plainBatch("x")).ErrorCode)
+		require.Equal(t, end, w.endOffset(topic, 0))
 		w.restart()
 	}
 	w.removeFileLimit()
@@ -223,8 +223,8 @@ func TestStopRetriesPIDResetIndefinitely(t *testing.T) {
 func TestFailedEpochLookupTruncatesNothing(t *testing.T) {
 	const limit, unknownServerError = 3, -1
 	w := onDedicatedNode(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=50", "mirror.state.topic.num.partitions=1")
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(5) })
-	other := w.topic("other", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(5) })
+	other := w.createSourceTopic("other", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 	w.mirrorAndAwait(topic, other)
 	w.stop(topic)
 	w.write(topic, "mine", 6)
@@ -239,22 +239,22 @@ func TestFailedEpochLookupTruncatesNothing(t *testing.T) {
 	require.ErrorContains(t, w.tryStart(topic), "cannot tell")
 	w.forceStart(topic)
 	for range 2 {
-		w.awaitStored(topic, fmt.Sprintf("FAILED/LOG_TRUNCATION/%d", limit))
+		w.awaitStoredState(topic, fmt.Sprintf("FAILED/LOG_TRUNCATION/%d", limit))
 		w.updateSource(other, 0, func(p *stub.Partition) { p.Fill(4) })
 		w.awaitEqual(other)
 		require.Zero(t, w.describe(other, 0).RetryAttempt)
-		require.Equal(t, int64(7), w.end(topic, 0), "nothing may be truncated")
+		require.Equal(t, int64(7), w.endOffset(topic, 0), "nothing may be truncated")
 		w.restart()
 		w.awaitState("MIRRORING", other)
 	}
-	counts, _ := attempts(w.storedStates(topic, 0))
+	counts, _ := retryAttempts(w.storedStates(topic, 0))
 	require.Equal(t, []int16{1, 2, 3}, counts)
 	fails(0)
 	w.awaitRefreshes(1)
 	require.Equal(t, "FAILED", w.describe(topic, 0).State)
 	w.requireOK(w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{topic}))
 	w.awaitEqual(topic)
-	w.awaitStored(topic, "MIRRORING/LOG_TRUNCATION/0")
+	w.awaitStoredState(topic, "MIRRORING/LOG_TRUNCATION/0")
 	require.Equal(t, int64(2), w.describe(topic, 0).TruncatedRecords, "MIRROR_PID_RESET and the local record")
 }
 
@@ -262,7 +262,7 @@ func TestFailedEpochLookupTruncatesNothing(t *testing.T) {
 // partition alternates between EPOCH_FENCING and FAILED. Afterwards the batch is appended once.
 func TestBlockedEpochBumpDelaysBatch(t *testing.T) {
 	w := onDedicatedNode(t, "mirror.failed.retry.initial.backoff.ms=50", "mirror.state.topic.num.partitions=1", "replica.socket.timeout.ms=1000")
-	topic := w.topic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 	w.mirrorAndAwait(topic)
 	var blocked hangSwitch
 	w.src.Intercept(keyMetadata, func(*stub.Request) stub.Reply {
@@ -270,28 +270,28 @@ func TestBlockedEpochBumpDelaysBatch(t *testing.T) {
 		defer blocked.mu.Unlock()
 		return stub.Reply{Close: blocked.on}
 	})
-	blocked.begin(0)
+	blocked.hangAfter(0)
 	w.awaitRefreshes(1) // Let any refresh in flight finish.
 	w.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: aheadEpoch, Records: []stub.Record{{Value: []byte("ahead")}}}))
 	})
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.RetryAttempt >= 3 })
 	w.updateSource(topic, 1, func(p *stub.Partition) { p.Fill(5) })
-	w.await(func() error { return w.equal(topic, 1) })
-	require.Equal(t, int64(3), w.end(topic, 0))
+	w.await(func() error { return w.compareWithSource(topic, 1) })
+	require.Equal(t, int64(3), w.endOffset(topic, 0))
 	require.Less(t, w.describe(topic, 0).LeaderEpoch, aheadEpoch)
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Epoch = aheadEpoch })
 	blocked.mu.Lock()
 	blocked.on = false
 	blocked.mu.Unlock()
 	w.awaitEqual(topic)
-	w.awaitStored(topic, "MIRRORING/UNKNOWN/0")
-	require.Len(t, headers(t, w.bytes(topic, 0)), 4, "appended once")
+	w.awaitStoredState(topic, "MIRRORING/UNKNOWN/0")
+	require.Len(t, parseHeaders(t, w.logBytes(topic, 0)), 4, "appended once")
 	require.Greater(t, w.describe(topic, 0).LeaderEpoch, aheadEpoch)
 	for _, s := range w.storedStates(topic, 0) {
 		if s.State == messages.StateFailed {
 			require.Equal(t, messages.StateEpochFencing, s.Previous)
 		}
 	}
-	require.NotContains(t, states(w.storedStates(topic, 0))[1:], messages.StateLogTruncation)
+	require.NotContains(t, stateSequence(w.storedStates(topic, 0))[1:], messages.StateLogTruncation)
 }

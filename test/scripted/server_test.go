@@ -33,24 +33,24 @@ const (
 )
 
 // The leader epoch that clients see never decreases and is never below an epoch in the log.
-func TestAdvertisedEpochCoversLog(t *testing.T) {
+func TestAdvertisedEpochIsNeverBelowLogEpoch(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Partitions[0].Epoch = 12
 		tp.Partitions[0].Fill(50)
 	})
-	w.create()
+	w.createMirror()
 	require.NoError(t, w.tryStart(topic))
 	last := int32(-1)
 	watch := func() {
 		t.Helper()
-		end := w.end(topic, 0)
+		end := w.endOffset(topic, 0)
 		highest := int32(-1)
 		if end > 0 {
-			hs := headers(t, w.fetch(topic, 0, end-1, 0).RecordBatches)
+			hs := parseHeaders(t, w.fetch(topic, 0, end-1, 0).RecordBatches)
 			highest = hs[len(hs)-1].epoch
 		}
-		l, err := w.kadm().ListTopics(w.ctx, topic)
+		l, err := w.newAdminClient().ListTopics(w.ctx, topic)
 		require.NoError(t, err)
 		e := l[topic].Partitions[0].LeaderEpoch
 		require.GreaterOrEqual(t, e, highest)
@@ -59,21 +59,21 @@ func TestAdvertisedEpochCoversLog(t *testing.T) {
 	}
 	w.await(func() error {
 		watch()
-		return w.equal(topic, 0)
+		return w.compareWithSource(topic, 0)
 	})
 	e, end := w.epochEnd(topic, 0, 12)
 	require.Equal(t, []int64{12, 50}, []int64{int64(e), end})
 	from := time.Now()
-	cl := w.kgo(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(40).WithEpoch(12)}}))
+	cl := w.newClient(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(40).WithEpoch(12)}}))
 	rs := cl.PollFetches(w.ctx)
 	require.NoError(t, rs.Err())
 	require.Equal(t, int64(40), rs.Records()[0].Offset)
 	require.Less(t, time.Since(from), waitTimeout)
 	for range 13 {
-		w.elect(topic, 1)
+		w.simulateSourceElections(topic, 1)
 		w.await(func() error {
 			watch()
-			return w.equal(topic, 0)
+			return w.compareWithSource(topic, 0)
 		})
 	}
 	require.GreaterOrEqual(t, last, int32(25))
@@ -109,7 +109,7 @@ func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
 	} {
 		t.Run(row.state, func(t *testing.T) {
 			w := onSharedNode(t)
-			topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
+			topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
 			w.mirrorAndAwait(topic)
 			row.enter(w, topic)
 			w.checkReadOnly(topic, 10)
@@ -123,12 +123,12 @@ func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
 		var hangs atomic.Bool
 		w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
 		w.src.Intercept(keyDescribeMirrors, func(*stub.Request) stub.Reply { return stub.Reply{Hang: hangs.Load()} })
-		topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
+		topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
 		w.mirrorAndAwait(topic)
 		w.stop(topic)
 		w.write(topic, "open", 11)
 		hangs.Store(true)
-		w.forceStart(topic) // The start's check for mirror loops times out.
+		w.forceStart(topic) // The start succeeds after its check for mirror loops has timed out.
 		w.awaitState("LOG_TRUNCATION", topic)
 		w.checkReadOnly(topic, 12)
 		w.stop(topic)
@@ -142,12 +142,12 @@ func (w *fixture) checkReadOnly(topic string, end int64) {
 	t := w.t
 	t.Helper()
 	plainTopic := topic + "-u"
-	_, err := w.kadm().CreateTopic(w.ctx, 1, 1, nil, plainTopic)
+	_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, plainTopic)
 	require.NoError(t, err)
 	id := [16]byte(w.topicID(topic))
 	for version := int16(3); version <= 13; version++ {
 		for _, acks := range []int16{1, -1} {
-			req := produceRequest(acks, map[string][]byte{topic: plain("x")})
+			req := produceRequest(acks, map[string][]byte{topic: plainBatch("x")})
 			if version >= 13 {
 				req.Topics[0].Topic, req.Topics[0].TopicID = "", id
 			}
@@ -161,11 +161,11 @@ func (w *fixture) checkReadOnly(topic string, end int64) {
 		}
 	}
 	c := dial(t, w.node.Bootstrap())
-	require.NoError(t, c.send(produceRequest(0, map[string][]byte{topic: plain("x")})))
+	require.NoError(t, c.send(produceRequest(0, map[string][]byte{topic: plainBatch("x")})))
 	_, err = c.receive()
 	require.True(t, errors.Is(err, io.EOF) || strings.Contains(err.Error(), "reset"), "acks=0 closes the connection: %v", err)
 
-	mixed := roundTrip[*kmsg.ProduceResponse](w, produceRequest(-1, map[string][]byte{topic: plain("x"), plainTopic: plain("u")}), 9)
+	mixed := roundTrip[*kmsg.ProduceResponse](w, produceRequest(-1, map[string][]byte{topic: plainBatch("x"), plainTopic: plainBatch("u")}), 9)
 	for _, pt := range mixed.Topics {
 		want := codePolicyViolation
 		if pt.Topic == plainTopic {
@@ -173,7 +173,7 @@ func (w *fixture) checkReadOnly(topic string, end int64) {
 		}
 		require.Equal(t, want, pt.Partitions[0].ErrorCode, pt.Topic)
 	}
-	require.Equal(t, int64(1), w.end(plainTopic, 0))
+	require.Equal(t, int64(1), w.endOffset(plainTopic, 0))
 
 	del := kmsg.NewPtrDeleteRecordsRequest()
 	dt := kmsg.NewDeleteRecordsRequestTopic()
@@ -188,10 +188,10 @@ func (w *fixture) checkReadOnly(topic string, end int64) {
 	grow.Topics, grow.TimeoutMillis = append(grow.Topics, gt), 5000
 	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.CreatePartitionsResponse](w, grow, 3).Topics[0].ErrorCode)
 
-	name, _ := w.config(topic, "mirror.name")
+	name, _ := w.topicConfig(topic, "mirror.name")
 	w.alterTopic(topic, "retention.ms", "123456789")
 	for _, value := range []string{"other", ""} {
-		_, code, _ := w.alter(kmsg.ConfigResourceTypeTopic, topic, "mirror.name", value)
+		_, code, _ := w.alterConfig(kmsg.ConfigResourceTypeTopic, topic, "mirror.name", value)
 		require.Equal(t, codeInvalidConfig, code)
 	}
 	made := kmsg.NewPtrCreateTopicsRequest()
@@ -201,23 +201,23 @@ func (w *fixture) checkReadOnly(topic string, end int64) {
 	made.Topics = append(made.Topics, ct)
 	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.CreateTopicsResponse](w, made, 5).Topics[0].ErrorCode)
 
-	replace := kmsg.NewPtrAlterConfigsRequest() // This API resets all configs that it does not list.
+	replace := kmsg.NewPtrAlterConfigsRequest() // AlterConfigs resets all configs that the request does not list.
 	r := kmsg.NewAlterConfigsRequestResource()
 	r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, topic
 	r.Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "retention.ms", Value: new("987654321")}}
 	replace.Resources = append(replace.Resources, r)
 	require.Zero(t, roundTrip[*kmsg.AlterConfigsResponse](w, replace, 2).Resources[0].ErrorCode)
-	got, _ := w.config(topic, "mirror.name")
+	got, _ := w.topicConfig(topic, "mirror.name")
 	require.Equal(t, name, got)
 	replace.Resources[0].Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "mirror.name", Value: new("other")}}
 	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.AlterConfigsResponse](w, replace, 2).Resources[0].ErrorCode)
-	got, _ = w.config(topic, "mirror.name")
+	got, _ = w.topicConfig(topic, "mirror.name")
 	require.Equal(t, name, got)
-	got, _ = w.config(topic, "retention.ms")
+	got, _ = w.topicConfig(topic, "retention.ms")
 	require.Equal(t, "987654321", got)
 
-	require.Equal(t, []int64{0, end}, []int64{w.logStart(topic, 0), w.end(topic, 0)})
-	require.Equal(t, 1, w.partitions(topic))
+	require.Equal(t, []int64{0, end}, []int64{w.logStart(topic, 0), w.endOffset(topic, 0)})
+	require.Equal(t, 1, w.partitionCount(topic))
 	require.NotEmpty(t, w.consume(topic, 0, 1), "reading works")
 }
 
@@ -227,7 +227,7 @@ func TestNodeServesIncrementalFetches(t *testing.T) {
 	var topics []string
 	for _, n := range []string{"a", "b", "c"} {
 		topic := w.mirror + "-" + n
-		_, err := w.kadm().CreateTopic(w.ctx, 1, 1, nil, topic)
+		_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, topic)
 		require.NoError(t, err)
 		w.write(topic, "first", 0)
 		topics = append(topics, topic)
@@ -304,7 +304,7 @@ func TestNodeRejectsTooNewAPIVersions(t *testing.T) {
 
 // A topic with compression.type=zstd rejects Fetch versions below 10. With
 // compression.type=producer, zstd batches are returned unchanged.
-func TestZstdWithOldFetchVersions(t *testing.T) {
+func TestOnlyZstdTopicsRejectOldFetchVersions(t *testing.T) {
 	w := onSharedNode(t)
 	for _, row := range []struct {
 		compression string
@@ -312,13 +312,13 @@ func TestZstdWithOldFetchVersions(t *testing.T) {
 		want        int16
 	}{{"zstd", 9, codeUnsupportedCompress}, {"producer", 4, 0}} {
 		topic := w.mirror + "-" + row.compression
-		_, err := w.kadm().CreateTopic(w.ctx, 1, 1, map[string]*string{"compression.type": new(row.compression)}, topic)
+		_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, map[string]*string{"compression.type": new(row.compression)}, topic)
 		require.NoError(t, err)
-		cl := w.kgo(kgo.ProducerBatchCompression(kgo.ZstdCompression()), kgo.DefaultProduceTopic(topic))
+		cl := w.newClient(kgo.ProducerBatchCompression(kgo.ZstdCompression()), kgo.DefaultProduceTopic(topic))
 		require.NoError(t, cl.ProduceSync(w.ctx, kgo.StringRecord(strings.Repeat("value ", 500))).FirstErr())
 		newer := roundTrip[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), 10).Topics[0].Partitions[0]
 		require.Zero(t, newer.ErrorCode)
-		require.Equal(t, int16(4), headers(t, newer.RecordBatches)[0].attrs&7)
+		require.Equal(t, int16(4), parseHeaders(t, newer.RecordBatches)[0].attrs&7)
 		older := roundTrip[*kmsg.FetchResponse](w, fetchRequest(topic, 0, 0), row.old).Topics[0].Partitions[0]
 		require.Equal(t, row.want, older.ErrorCode)
 		if row.want == 0 {
@@ -329,7 +329,6 @@ func TestZstdWithOldFetchVersions(t *testing.T) {
 	}
 }
 
-// The node responds to every API version that it advertises.
 func TestNodeServesEveryAdvertisedVersion(t *testing.T) {
 	w := onSharedNode(t)
 	list := roundTrip[*kmsg.ApiVersionsResponse](w, kmsg.NewPtrApiVersionsRequest(), 0)
@@ -357,7 +356,7 @@ func TestNodeServesEveryAdvertisedVersion(t *testing.T) {
 func TestSelfMirroringIsRejected(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.mirror + "-t"
-	_, err := w.kadm().CreateTopic(w.ctx, 1, 1, nil, topic)
+	_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, topic)
 	require.NoError(t, err)
 	w.write(topic, "ours", 0)
 	own := strings.Replace(w.node.Bootstrap(), "127.0.0.1", "localhost", 1)
@@ -367,7 +366,7 @@ func TestSelfMirroringIsRejected(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.ErrorIs(t, res.Err(), kerr.InvalidRequest)
-	require.Equal(t, int64(1), w.end(topic, 0))
+	require.Equal(t, int64(1), w.endOffset(topic, 0))
 	w.write(topic, "still ours", 1)
 	// A pattern must not start the topic either.
 	res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{w.mirror + ".*"}})
@@ -387,7 +386,7 @@ func TestLoopBetweenNodesIsRejected(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(a.adm.Close)
 	topic := b.mirror + "-t"
-	_, err = a.kadm().CreateTopic(a.ctx, 1, 1, nil, topic)
+	_, err = a.newAdminClient().CreateTopic(a.ctx, 1, 1, nil, topic)
 	require.NoError(t, err)
 	a.write(topic, "one", 0)
 	meta := map[string]client.TopicMetadata{topic: {ID: a.topicID(topic), Partitions: 1}}
@@ -404,7 +403,7 @@ func TestLoopBetweenNodesIsRejected(t *testing.T) {
 	require.ErrorIs(t, res.Err(), kerr.InvalidRequest)
 	a.write(topic, "two", 1)
 	b.awaitEnd(topic, 0, 2)
-	require.Equal(t, a.bytes(topic, 0), b.bytes(topic, 0), "no record twice")
+	require.Equal(t, a.logBytes(topic, 0), b.logBytes(topic, 0), "no record twice")
 	b.stop(topic)
 }
 
@@ -412,12 +411,12 @@ func TestLoopBetweenNodesIsRejected(t *testing.T) {
 func TestWildcardSkipsInternalTopics(t *testing.T) {
 	w := onDedicatedNode(t)
 	for _, n := range []string{"__consumer_offsets", "__transaction_state", "__mirror_state", "__anything", "_schemas", "t"} {
-		w.topicNamed(n, 1, func(tp *stub.Topic) {
+		w.createSourceTopicNamed(n, 1, func(tp *stub.Topic) {
 			tp.Internal = n == "__consumer_offsets" || n == "__transaction_state"
 			tp.Partitions[0].Fill(2)
 		})
 	}
-	w.create()
+	w.createMirror()
 	res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{".*"}})
 	w.requireOK(res, err)
 	w.await(func() error {
@@ -437,20 +436,20 @@ func TestWildcardSkipsInternalTopics(t *testing.T) {
 // A second mirror cannot claim an active mirror topic, by name or by pattern.
 func TestSecondMirrorCannotClaimTopic(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
 	w.mirrorAndAwait(topic)
-	second := w.sub(t)
+	second := w.forSubtest(t)
 	second.mirror = w.mirror + "-second"
-	second.src = source(t, stub.Options{ClusterID: "another"})
-	second.topicNamed(topic, 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
-	second.create()
+	second.src = startSource(t, stub.Options{ClusterID: "another"})
+	second.createSourceTopicNamed(topic, 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
+	second.createMirror()
 	require.ErrorIs(t, second.tryStart(topic), messages.ErrTopicInMirror)
 	res, err := second.adm.StartMirrorTopics(w.ctx, second.mirror, nil, client.StartOptions{IncludePatterns: []string{topic}})
 	second.requireOK(res, err)
 	second.awaitRefreshes(2)
-	name, _ := w.config(topic, "mirror.name")
+	name, _ := w.topicConfig(topic, "mirror.name")
 	require.Equal(t, w.mirror, name)
-	require.Equal(t, int64(2), w.end(topic, 0))
+	require.Equal(t, int64(2), w.endOffset(topic, 0))
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
 	w.awaitEqual(topic)
 }
@@ -458,12 +457,12 @@ func TestSecondMirrorCannotClaimTopic(t *testing.T) {
 // Invalid patterns are rejected and leave existing mirrors unchanged.
 func TestInvalidPatternsChangeNothing(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
 	w.mirrorAndAwait(topic)
 	long := strings.Repeat("x", 40_000)
 	for _, bad := range []string{"(", long} {
 		require.ErrorIs(t, w.tryCreate(w.mirror+"-bad", "mirror.topics.include="+bad), kerr.InvalidConfig)
-		_, code, _ := w.alter(resourceMirror, w.mirror, "mirror.topics.include", bad)
+		_, code, _ := w.alterConfig(resourceMirror, w.mirror, "mirror.topics.include", bad)
 		require.Equal(t, codeInvalidConfig, code)
 		_, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{bad}})
 		require.Error(t, err)

@@ -25,17 +25,17 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// tlsPeer returns a server TLS config for 127.0.0.1 and its PEM certificate.
-func tlsPeer(t *testing.T) (settings *tls.Config, trust string) {
+// newServerTLS returns a server TLS config for 127.0.0.1 and its PEM certificate.
+func newServerTLS(t *testing.T) (settings *tls.Config, trust string) {
 	t.Helper()
 	s := httptest.NewTLSServer(http.NotFoundHandler())
 	defer s.Close()
 	return &tls.Config{Certificates: s.TLS.Certificates}, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}))
 }
 
-// fullBacklog listens on addr and fills the accept queue, so that the kernel drops further SYN
-// packets.
-func fullBacklog(t *testing.T, addr string) {
+// listenWithFullBacklog listens on addr and fills the accept queue, so that the kernel drops
+// further SYN packets.
+func listenWithFullBacklog(t *testing.T, addr string) {
 	t.Helper()
 	to, err := net.ResolveTCPAddr("tcp4", addr)
 	require.NoError(t, err)
@@ -61,7 +61,7 @@ func fullBacklog(t *testing.T, addr string) {
 // unavailable.
 func (c *stopCase) connections() []string {
 	c.t.Helper()
-	own, err := sockets(c.node.Process().Pid())
+	own, err := socketInodes(c.node.Process().Pid())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -85,8 +85,8 @@ func (c *stopCase) connections() []string {
 	return slices.Collect(maps.Values(out))
 }
 
-// sockets returns the inodes of a process's sockets.
-func sockets(pid int) (map[string]bool, error) {
+// socketInodes returns the inodes of a process's sockets.
+func socketInodes(pid int) (map[string]bool, error) {
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	files, err := os.ReadDir(dir)
 	if err != nil {

@@ -31,7 +31,7 @@ func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
 		}
 		return b
 	}
-	topic := w.topic("t", 5, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 5, func(tp *stub.Topic) {
 		bad := five(5)
 		bad[70] ^= 4
 		tp.Partitions[0].Put(five(0))
@@ -41,7 +41,7 @@ func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
 		tp.Partitions[3].PutRaw(0, 4, 0, length(-1))
 		tp.Partitions[4].Put(stub.Build(stub.Spec{Payload: make([]byte, 80-61), Count: 1_000_000, LastOffsetDelta: 999_999}))
 	})
-	w.create()
+	w.createMirror()
 	require.NoError(t, w.tryStart(topic))
 	w.awaitEnd(topic, 0, 5)
 	w.awaitFailed(topic, 0, "5")
@@ -55,11 +55,11 @@ func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
 		if p >= 2 {
 			d := w.awaitPartition(topic, p, func(d client.DescribedPartition) bool { return d.State == "FAILED" && d.RetryAttempt == limit })
 			require.NotEmpty(t, d.ErrorText)
-			require.Zero(t, w.end(topic, p))
+			require.Zero(t, w.endOffset(topic, p))
 			continue
 		}
 		w.awaitPartition(topic, p, func(d client.DescribedPartition) bool { return d.State == "MIRRORING" && d.RetryAttempt == 0 })
-		require.NoError(t, w.equal(topic, p))
+		require.NoError(t, w.compareWithSource(topic, p))
 	}
 	moves := len(w.stateHistory(topic))
 	w.awaitRefreshes(2)
@@ -73,8 +73,8 @@ func TestCorruptSourceBatchFailsOnePartition(t *testing.T) {
 // it resumes.
 func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 2, nil)
-	paused := w.topic("paused", 2, nil)
+	topic := w.createSourceTopic("t", 2, nil)
+	paused := w.createSourceTopic("paused", 2, nil)
 	w.mirrorAndAwait(topic, paused)
 	w.pause(paused)
 
@@ -116,9 +116,9 @@ func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 		grow(s, topic)
 		grow(s, paused)
 	})
-	w.groupCommits(topic, 2, 3)
+	w.commitOnSource(topic, 2, 3)
 	w.await(func() error {
-		if n := w.partitions(topic); n != 4 {
+		if n := w.partitionCount(topic); n != 4 {
 			return fmt.Errorf("%d partitions", n)
 		}
 		return nil
@@ -128,23 +128,23 @@ func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 	load.Wait()
 	w.awaitState("MIRRORING", topic)
 	w.awaitEqual(topic)
-	w.awaitGroup(topic, 2, 3)
+	w.awaitCommittedOffset(topic, 2, 3)
 	require.Zero(t, w.logStart(topic, 2))
-	require.Zero(t, w.end(topic, 3))
+	require.Zero(t, w.endOffset(topic, 3))
 	mu.Lock()
 	require.Less(t, gap, 10*time.Second, "existing partitions must keep fetching")
 	mu.Unlock()
-	require.Equal(t, 2, w.partitions(paused), "no metadata sync while PAUSED")
+	require.Equal(t, 2, w.partitionCount(paused), "no metadata sync while PAUSED")
 
 	w.stop(topic)
 	for p := range int32(4) {
-		req := produceRequest(-1, map[string][]byte{topic: plain("x")})
+		req := produceRequest(-1, map[string][]byte{topic: plainBatch("x")})
 		req.Topics[0].Partitions[0].Partition = p
 		require.Zero(t, roundTrip[*kmsg.ProduceResponse](w, req, 9).Topics[0].Partitions[0].ErrorCode, "p%d", p)
 	}
 	w.resume(paused)
 	w.await(func() error {
-		if n := w.partitions(paused); n != 4 {
+		if n := w.partitionCount(paused); n != 4 {
 			return fmt.Errorf("%d partitions", n)
 		}
 		return nil
@@ -153,9 +153,9 @@ func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 	w.awaitState("MIRRORING", paused)
 }
 
-func (w *fixture) partitions(topic string) int {
+func (w *fixture) partitionCount(topic string) int {
 	w.t.Helper()
-	l, err := w.kadm().ListTopics(w.ctx, topic)
+	l, err := w.newAdminClient().ListTopics(w.ctx, topic)
 	require.NoError(w.t, err)
 	return len(l[topic].Partitions)
 }
@@ -164,24 +164,24 @@ func (w *fixture) partitions(topic string) int {
 // fails. The data is left untouched.
 func TestExtraLocalPartitionsAreRejected(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 4, func(tp *stub.Topic) { tp.Partitions[0].Fill(5) })
-	_, err := w.kadm().CreateTopic(w.ctx, 5, 1, nil, topic)
+	topic := w.createSourceTopic("t", 4, func(tp *stub.Topic) { tp.Partitions[0].Fill(5) })
+	_, err := w.newAdminClient().CreateTopic(w.ctx, 5, 1, nil, topic)
 	require.NoError(t, err)
 	w.write(topic, "ours", 0)
-	w.create()
+	w.createMirror()
 	w.src.Update(func(s *stub.State) { s.Topics[topic].ID = messages.TopicID{} }) // Without a topic id, only the partition count conflicts.
 	require.ErrorIs(t, w.tryStart(topic), kerr.InvalidRequest)
-	require.Equal(t, int64(1), w.end(topic, 0))
+	require.Equal(t, int64(1), w.endOffset(topic, 0))
 	w.write(topic, "still ours", 1)
 
-	later := w.topic("later", 3, func(tp *stub.Topic) { tp.Partitions[0].Fill(5) })
+	later := w.createSourceTopic("later", 3, func(tp *stub.Topic) { tp.Partitions[0].Fill(5) })
 	w.start(later)
 	w.awaitEqual(later)
 	w.src.Update(func(s *stub.State) { s.Topics[later].Partitions = s.Topics[later].Partitions[:2] })
 	for p := range int32(3) {
 		w.awaitFailed(later, p, "3 partitions here, 2 on the source")
 	}
-	require.Equal(t, int64(5), w.end(later, 0))
+	require.Equal(t, int64(5), w.endOffset(later, 0))
 }
 
 // A partition leaves the fetch session, is truncated and rejoins at its new offset. Session errors
@@ -189,8 +189,8 @@ func TestExtraLocalPartitionsAreRejected(t *testing.T) {
 func TestSourceFetchSessionRecovers(t *testing.T) {
 	w := onSharedNode(t)
 	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
-	two := w.topic("two", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	two := w.createSourceTopic("two", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		p := tp.Partitions[0]
 		p.Epoch = 1
 		p.Fill(10)
@@ -228,7 +228,7 @@ func TestSourceFetchSessionRecovers(t *testing.T) {
 	w.forceStart(topic)
 	w.awaitEqual(topic)
 	var positions []int64
-	id := w.metadata(topic)[topic].ID
+	id := w.sourceMetadata(topic)[topic].ID
 	for _, s := range w.src.Seen(keyFetch)[before:] {
 		for _, ft := range s.Body.(*kmsg.FetchRequest).Topics {
 			if messages.TopicID(ft.TopicID) == id {
@@ -261,7 +261,7 @@ func TestSourceFetchSessionRecovers(t *testing.T) {
 func TestOldSourceGetsOnlySupportedRequests(t *testing.T) {
 	w := onDedicatedNode(t)
 	w.src.Update(func(s *stub.State) { s.Versions = stub.Versions21() })
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.ID = messages.TopicID{}
 		tp.Partitions[0].Epoch = 2
 		tp.Partitions[0].Fill(100)
@@ -280,7 +280,7 @@ func TestOldSourceGetsOnlySupportedRequests(t *testing.T) {
 	require.Empty(t, w.src.Seen(23), "OffsetForLeaderEpoch")
 
 	// Without topic ids, a recreated topic can be detected only from its log.
-	again := w.topic("again", 1, func(tp *stub.Topic) {
+	again := w.createSourceTopic("again", 1, func(tp *stub.Topic) {
 		tp.ID = messages.TopicID{}
 		tp.Partitions[0].Epoch = 2
 		tp.Partitions[0].Fill(10)
@@ -294,12 +294,12 @@ func TestOldSourceGetsOnlySupportedRequests(t *testing.T) {
 	w.awaitFailed(again, 0, "the source at 5")
 	w.awaitRefreshes(2)
 	w.awaitFailed(again, 0, "the source at 5")
-	require.Equal(t, int64(10), w.end(again, 0), "the mirrored records must be kept")
+	require.Equal(t, int64(10), w.endOffset(again, 0), "the mirrored records must be kept")
 }
 
 func (w *fixture) topicID(topic string) messages.TopicID {
 	w.t.Helper()
-	l, err := w.kadm().ListTopics(w.ctx, topic)
+	l, err := w.newAdminClient().ListTopics(w.ctx, topic)
 	require.NoError(w.t, err)
 	return messages.TopicID(l[topic].ID)
 }
@@ -308,7 +308,7 @@ func (w *fixture) topicID(topic string) messages.TopicID {
 // error or as zero lag.
 func TestSourceThrottleDelaysFetches(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
 	var mu sync.Mutex
 	throttled := 0
 	w.src.Intercept(keyFetch, func(r *stub.Request) stub.Reply {
@@ -322,7 +322,7 @@ func TestSourceThrottleDelaysFetches(t *testing.T) {
 		resp.Version, resp.ThrottleMillis = r.Version, 500
 		return stub.Reply{Response: resp}
 	})
-	w.create()
+	w.createMirror()
 	w.start(topic)
 	w.await(func() error {
 		p := w.describe(topic, 0)
@@ -351,11 +351,11 @@ func TestThrottleAdmitsBatchAboveRate(t *testing.T) {
 	batch := func(base int64, size int) []byte {
 		return stub.Build(stub.Spec{Base: base, Records: []stub.Record{{Value: make([]byte, size-61-12)}}})
 	}
-	topic := w.topic("slow", 1, nil)
-	free := w.topic("free", 1, nil)
+	topic := w.createSourceTopic("slow", 1, nil)
+	free := w.createSourceTopic("free", 1, nil)
 	w.mirrorAndAwait(topic, free)
 	w.alterTopic(topic, "mirror.replication.throttled.replicas", "*")
-	_, code, msg := w.alter(kmsg.ConfigResourceTypeBroker, "1", "mirror.replication.throttled.rate", "1000")
+	_, code, msg := w.alterConfig(kmsg.ConfigResourceTypeBroker, "1", "mirror.replication.throttled.rate", "1000")
 	require.Zero(t, code, msg)
 	from := time.Now()
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(batch(0, 5000)) })
@@ -364,14 +364,14 @@ func TestThrottleAdmitsBatchAboveRate(t *testing.T) {
 			p.Put(batch(p.End(), 10_000))
 		}
 	})
-	w.awaitIn(20*time.Second, func() error {
-		if w.end(topic, 0) < 1 {
+	w.awaitWithin(20*time.Second, func() error {
+		if w.endOffset(topic, 0) < 1 {
 			return fmt.Errorf("nothing yet")
 		}
-		return w.equal(free, 0)
+		return w.compareWithSource(free, 0)
 	})
 	seconds := 0
-	w.awaitIn(40*time.Second, func() error { // Append 1000 bytes per second for 20 seconds.
+	w.awaitWithin(40*time.Second, func() error { // Append 1000 bytes per second for 20 seconds.
 		d := time.Since(from)
 		for seconds < 20 && d > time.Duration(seconds)*time.Second {
 			w.updateSource(topic, 0, func(p *stub.Partition) { p.Put(batch(p.End(), 1000)) })
@@ -383,7 +383,7 @@ func TestThrottleAdmitsBatchAboveRate(t *testing.T) {
 		return nil
 	})
 	var stored int
-	for _, h := range headers(t, w.bytes(topic, 0)) {
+	for _, h := range parseHeaders(t, w.logBytes(topic, 0)) {
 		stored += len(h.raw)
 	}
 	rate := float64(stored) / time.Since(from).Seconds()
@@ -396,18 +396,18 @@ func TestThrottleAdmitsBatchAboveRate(t *testing.T) {
 // error.
 func TestUnreachableSourceBrokerIsReported(t *testing.T) {
 	w := onSharedNode(t)
-	w.src = source(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
-	topic := w.topic("t", 2, func(tp *stub.Topic) {
+	w.src = startSource(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
+	topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) {
 		tp.Partitions[0].Fill(3)
 		tp.Partitions[1].Leader = 1
 		tp.Partitions[1].Fill(4)
 	})
 	w.src.Broker(1).Advertise("internal.invalid:9092")
-	w.create()
+	w.createMirror()
 	require.NoError(t, w.tryStart(topic))
 	w.awaitEnd(topic, 0, 3)
 	w.await(func() error {
-		row := w.detail(topic, 1)
+		row := w.queryPartition(topic, 1)
 		if text := fmt.Sprint(row["error"]); !strings.Contains(text, "internal.invalid:9092") {
 			return fmt.Errorf("%v: %s", row["state"], text)
 		}

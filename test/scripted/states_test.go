@@ -30,9 +30,9 @@ func (w *fixture) requireTopicError(want error, res client.TopicResults, err err
 }
 
 // A topic moves through its states. Invalid commands return specific errors and change nothing.
-func TestPauseResumeStopRequests(t *testing.T) {
+func TestPauseResumeAndStopValidateTopicState(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
+	topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
 	w.mirrorAndAwait(topic)
 	only := []string{topic}
 
@@ -44,7 +44,7 @@ func TestPauseResumeStopRequests(t *testing.T) {
 	require.Equal(t, "PAUSED", w.describe(topic, 0).State)
 
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(5) })
-	require.Equal(t, int64(10), w.end(topic, 0))
+	require.Equal(t, int64(10), w.endOffset(topic, 0))
 	before := len(w.src.Seen(keyFetch))
 	w.resume(topic)
 	w.awaitEqual(topic)
@@ -62,12 +62,12 @@ func TestPauseResumeStopRequests(t *testing.T) {
 	w.requireTopicError(messages.ErrBeingStopped, res, err)
 	res, err = w.adm.ResumeMirrorTopics(w.ctx, w.mirror, only)
 	w.requireTopicError(messages.ErrNotPaused, res, err)
-	end := w.end(topic, 0)
+	end := w.endOffset(topic, 0)
 	w.stop(topic)
-	require.Equal(t, end, w.end(topic, 0), "the second stop changes nothing")
+	require.Equal(t, end, w.endOffset(topic, 0), "the second stop changes nothing")
 
 	// Commands fail for an unknown topic, a regular topic and another mirror's topic.
-	_, err = w.kadm().CreateTopic(w.ctx, 1, 1, nil, topic+"-plain")
+	_, err = w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, topic+"-plain")
 	require.NoError(t, err)
 	require.NoError(t, w.tryCreate(w.mirror+"-2"))
 	for _, row := range []struct {
@@ -100,24 +100,24 @@ func TestPauseResumeStopRequests(t *testing.T) {
 
 func TestStoppedTopicCanChangeMirror(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 	w.mirrorAndAwait(topic)
 	w.mirror += "-2"
-	w.create()
+	w.createMirror()
 	require.ErrorIs(t, w.tryStart(topic), messages.ErrTopicInMirror)
 	w.mirror = strings.TrimSuffix(w.mirror, "-2")
 	w.stop(topic)
 	w.mirror += "-2"
 	w.start(topic)
 	w.awaitEqual(topic)
-	name, _ := w.config(topic, "mirror.name")
+	name, _ := w.topicConfig(topic, "mirror.name")
 	require.Equal(t, w.mirror, name)
 }
 
 func TestDeleteRequiresStoppedTopics(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
-	paused := w.topic("paused", 1, nil)
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	paused := w.createSourceTopic("paused", 1, nil)
 	w.mirrorAndAwait(topic, paused)
 	require.ErrorIs(t, w.adm.DeleteClusterMirror(w.ctx, w.mirror+"-none"), messages.ErrUnknownMirror)
 	require.ErrorIs(t, w.adm.DeleteClusterMirror(w.ctx, w.mirror), messages.ErrMirrorNotEmpty)
@@ -126,12 +126,12 @@ func TestDeleteRequiresStoppedTopics(t *testing.T) {
 	require.ErrorIs(t, w.adm.DeleteClusterMirror(w.ctx, w.mirror), messages.ErrMirrorNotEmpty)
 	w.stop(paused)
 	require.NoError(t, w.adm.DeleteClusterMirror(w.ctx, w.mirror))
-	name, set := w.config(topic, "mirror.name")
+	name, set := w.topicConfig(topic, "mirror.name")
 	require.False(t, set && name != "", "mirror.name %q", name)
 	w.write(topic, "x", 4)
 	seen := len(w.src.Seen())
 
-	// Both record types have tombstones.
+	// Deleting the mirror writes tombstones to __mirror_state.
 	w.await(func() error {
 		res, err := w.node.Tool(w.ctx, "kafka-dump-log", "--mirror-state-decoder")
 		if err != nil {
@@ -148,7 +148,7 @@ func TestDeleteRequiresStoppedTopics(t *testing.T) {
 		}
 		return nil
 	})
-	w.create() // The name can be reused.
+	w.createMirror() // The name can be reused.
 	ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
 	require.NoError(t, err)
 	require.Empty(t, ps)
@@ -168,15 +168,15 @@ func TestCreateValidatesMirrorName(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, list)
 	require.NoError(t, w.tryCreate(strings.Repeat("x", 249)))
-	w.create()
+	w.createMirror()
 	require.ErrorIs(t, w.tryCreate(w.mirror), messages.ErrMirrorExists)
 	list, err = w.adm.ListClusterMirrors(w.ctx)
 	require.NoError(t, err)
 	require.Len(t, list, 2)
 }
 
-// elect simulates n source elections on partition 0, each followed by one record.
-func (w *fixture) elect(topic string, n int) {
+// simulateSourceElections simulates n source elections on partition 0, each followed by one record.
+func (w *fixture) simulateSourceElections(topic string, n int) {
 	for range n {
 		w.updateSource(topic, 0, func(p *stub.Partition) {
 			p.Epoch++
@@ -188,7 +188,7 @@ func (w *fixture) elect(topic string, n int) {
 // An epoch bump sets the destination's leader epoch to max(source epoch + 10, current epoch) + 1.
 func TestLeaderEpochStaysAheadOfSource(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Partitions[0].Epoch = 5
 		tp.Partitions[0].Fill(1)
 	})
@@ -196,15 +196,15 @@ func TestLeaderEpochStaysAheadOfSource(t *testing.T) {
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.LeaderEpoch == 16 })
 	last := int32(16)
 	for range 9 {
-		w.elect(topic, 1)
+		w.simulateSourceElections(topic, 1)
 		w.awaitEqual(topic)
 		p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" })
 		require.GreaterOrEqual(t, p.LeaderEpoch, last, "it never goes down")
 		require.Zero(t, p.RetryAttempt, "no FAILED")
 		last = p.LeaderEpoch
 	}
-	// Source epoch 14 is less than 3 below 16, which triggers a bump to 25. The result is 26 if
-	// both the metadata refresh and the fetcher request a bump.
+	// The source's epoch is now 14, less than 3 below the destination's 16, which triggers a bump
+	// to 25. The result is 26 if both the metadata refresh and the fetcher request a bump.
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.LeaderEpoch > 16 })
 	require.Contains(t, []int32{25, 26}, p.LeaderEpoch)
 	require.NotContains(t, w.node.Process().Log(), `"topic": "`+topic+`", "partition": 0, "from": "MIRRORING", "state": "FAILED"`)
@@ -214,7 +214,7 @@ func TestLeaderEpochStaysAheadOfSource(t *testing.T) {
 // once.
 func TestHigherBatchEpochCausesFencing(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
 	w.mirrorAndAwait(topic)
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.LeaderEpoch == 11 })
 	w.updateSource(topic, 0, func(p *stub.Partition) {
@@ -227,16 +227,16 @@ func TestHigherBatchEpochCausesFencing(t *testing.T) {
 	require.GreaterOrEqual(t, p.LeaderEpoch, int32(51))
 	require.LessOrEqual(t, p.LeaderEpoch, int32(54))
 	require.Contains(t, w.stateHistory(topic), "EPOCH_FENCING")
-	require.Len(t, headers(t, w.bytes(topic, 0)), 4)
+	require.Len(t, parseHeaders(t, w.logBytes(topic, 0)), 4)
 }
 
 // Start and stop store their patterns in mirror.topics.include and mirror.topics.exclude.
 func TestStartAndStopStorePatterns(t *testing.T) {
 	w := onSharedNode(t)
-	in := w.topic("orders-1", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
-	out := w.topic("orders-internal", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
+	in := w.createSourceTopic("orders-1", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
+	out := w.createSourceTopic("orders-internal", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
 	pre := w.mirror + "-orders-"
-	w.create()
+	w.createMirror()
 	res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{pre + ".*"}, ExcludePatterns: []string{out}})
 	w.requireOK(res, err)
 	w.awaitState("MIRRORING", in)
@@ -254,7 +254,7 @@ func TestStartAndStopStorePatterns(t *testing.T) {
 	require.Equal(t, pre+".*", list("include"))
 	require.Equal(t, "__.*,"+out+",.*", list("exclude"))
 	require.ErrorIs(t, w.tryStart(out), kerr.InvalidRequest, "it matches a configured exclude")
-	res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{in}, client.StartOptions{IncludePatterns: []string{".*"}, TopicMetadata: w.metadata(in)})
+	res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, []string{in}, client.StartOptions{IncludePatterns: []string{".*"}, TopicMetadata: w.sourceMetadata(in)})
 	w.requireOK(res, err)
 	require.Equal(t, pre+".*,.*", list("include"))
 	require.Equal(t, "__.*,"+out, list("exclude"))
@@ -264,12 +264,12 @@ func TestStartAndStopStorePatterns(t *testing.T) {
 
 func (w *fixture) localTopics() []string {
 	w.t.Helper()
-	l, err := w.kadm().ListTopics(w.ctx)
+	l, err := w.newAdminClient().ListTopics(w.ctx)
 	require.NoError(w.t, err)
 	return l.Names()
 }
 
-func (w *fixture) metadata(topics ...string) map[string]client.TopicMetadata {
+func (w *fixture) sourceMetadata(topics ...string) map[string]client.TopicMetadata {
 	out := map[string]client.TopicMetadata{}
 	w.src.Read(func(s *stub.State) {
 		for _, name := range topics {
@@ -301,7 +301,7 @@ const resourceMirror kmsg.ConfigResourceType = 64
 // A source outage does not fail a running partition, even if it outlasts all retry delays.
 func TestSourceOutageKeepsMirroringState(t *testing.T) {
 	w := onDedicatedNode(t, "mirror.failed.retry.max.attempts=2", "mirror.failed.retry.initial.backoff.ms=10")
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 	w.mirrorAndAwait(topic)
 	w.src.Broker(0).Down()
 	from := time.Now()
@@ -335,8 +335,8 @@ func (w *fixture) stateHistory(topic string) []string {
 // A pause right after a start takes effect only after LOG_TRUNCATION completes.
 func TestEarlyPauseWaitsForTruncation(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
-	w.create()
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	w.createMirror()
 	require.NoError(t, w.tryStart(topic))
 	w.pause(topic)
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING", "PAUSING", "PAUSED"}, w.stateHistory(topic))
@@ -346,7 +346,7 @@ func TestEarlyPauseWaitsForTruncation(t *testing.T) {
 
 func TestListCountsTopicsInAllStates(t *testing.T) {
 	w := onSharedNode(t)
-	a, b, c := w.topic("a", 1, nil), w.topic("b", 2, nil), w.topic("c", 3, nil)
+	a, b, c := w.createSourceTopic("a", 1, nil), w.createSourceTopic("b", 2, nil), w.createSourceTopic("c", 3, nil)
 	w.mirrorAndAwait(a, b, c)
 	w.pause(b)
 	w.stop(c)
@@ -358,8 +358,8 @@ func TestListCountsTopicsInAllStates(t *testing.T) {
 	}, list[i])
 }
 
-// corrupt appends a batch with a bad CRC to source partition 0.
-func (w *fixture) corrupt(topic string) {
+// appendCorruptBatch appends a batch with a bad CRC to source partition 0.
+func (w *fixture) appendCorruptBatch(topic string) {
 	w.updateSource(topic, 0, func(p *stub.Partition) {
 		b := stub.Build(stub.Spec{Base: p.End(), Epoch: p.Epoch, Records: []stub.Record{{Value: []byte("good")}}})
 		b[len(b)-1] ^= 1
@@ -367,8 +367,8 @@ func (w *fixture) corrupt(topic string) {
 	})
 }
 
-// repair replaces the corrupt batch with a valid one.
-func (w *fixture) repair(topic string) {
+// repairCorruptBatch replaces the corrupt batch with a valid one.
+func (w *fixture) repairCorruptBatch(topic string) {
 	w.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Batches = p.Batches[:len(p.Batches)-1]
 		p.Fill(1)
@@ -376,14 +376,14 @@ func (w *fixture) repair(topic string) {
 }
 
 // A partition that failed in LOG_TRUNCATION completes the truncation before it pauses.
-func TestPauseWhileFailedInTruncation(t *testing.T) {
+func TestFailedTruncationCompletesBeforePause(t *testing.T) {
 	w := onSharedNode(t)
 	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
 	var fails atomic.Bool
 	fails.Store(true)
 	w.src.Intercept(keyDescribeMirrors, func(*stub.Request) stub.Reply { return stub.Reply{Close: fails.Load()} })
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
-	w.create()
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	w.createMirror()
 	require.NoError(t, w.tryStart(topic))
 	w.awaitFailed(topic, 0)
 	w.requireOK(w.adm.PauseMirrorTopics(w.ctx, w.mirror, []string{topic}))
@@ -398,11 +398,11 @@ const keyDescribeMirrors = 2099
 // --recover restores the previous state without truncation and resets the retry count.
 func TestRecoverClearsPermanentFailure(t *testing.T) {
 	w := onDedicatedNode(t, "mirror.failed.retry.max.attempts=3", "mirror.failed.retry.initial.backoff.ms=10")
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 	w.mirrorAndAwait(topic)
-	w.corrupt(topic)
+	w.appendCorruptBatch(topic)
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "FAILED" && p.RetryAttempt == 3 })
-	w.repair(topic)
+	w.repairCorruptBatch(topic)
 	w.awaitRefreshes(2)
 	require.Equal(t, "FAILED", w.describe(topic, 0).State, "it is permanent")
 	res, err := w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{topic})
@@ -418,12 +418,12 @@ func TestRecoverClearsPermanentFailure(t *testing.T) {
 // --describe --failed lists only FAILED partitions and adds the RETRY and ERROR columns.
 func TestDescribeFiltersFailedPartitions(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 2, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) {
 		tp.Partitions[0].Fill(3)
 		tp.Partitions[1].Fill(3)
 	})
 	w.mirrorAndAwait(topic)
-	w.corrupt(topic)
+	w.appendCorruptBatch(topic)
 	w.awaitFailed(topic, 0)
 	w.await(func() error {
 		res, err := w.node.Mirrors(w.ctx, "--describe", "--mirror", w.mirror, "--failed")
@@ -448,11 +448,11 @@ func TestDescribeFiltersFailedPartitions(t *testing.T) {
 // A source topic created later is mirrored if it matches an include pattern.
 func TestLaterSourceTopicIsDiscovered(t *testing.T) {
 	w := onSharedNode(t)
-	w.create()
+	w.createMirror()
 	res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{w.mirror + "-new.*"}})
 	w.requireOK(res, err)
-	other := w.topic("old", 1, nil)
-	topic := w.topic("new1", 3, func(tp *stub.Topic) { tp.Partitions[2].Fill(4) })
+	other := w.createSourceTopic("old", 1, nil)
+	topic := w.createSourceTopic("new1", 3, func(tp *stub.Topic) { tp.Partitions[2].Fill(4) })
 	w.await(func() error {
 		if !slices.Contains(w.localTopics(), topic) {
 			return fmt.Errorf("not there yet")
@@ -461,9 +461,9 @@ func TestLaterSourceTopicIsDiscovered(t *testing.T) {
 	})
 	w.awaitState("MIRRORING", topic)
 	w.awaitEqual(topic)
-	l, err := w.kadm().ListTopics(w.ctx, topic)
+	l, err := w.newAdminClient().ListTopics(w.ctx, topic)
 	require.NoError(t, err)
-	require.Equal(t, w.metadata(topic)[topic].ID, messages.TopicID(l[topic].ID))
+	require.Equal(t, w.sourceMetadata(topic)[topic].ID, messages.TopicID(l[topic].ID))
 	require.NotContains(t, w.localTopics(), other)
 }
 
@@ -471,15 +471,15 @@ func TestLaterSourceTopicIsDiscovered(t *testing.T) {
 // it is stopped.
 func TestDeletedSourceTopicStaysReadOnly(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
+	topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
 	w.mirrorAndAwait(topic)
 	w.src.Update(func(s *stub.State) { delete(s.Topics, topic) })
 	w.awaitFailed(topic, 0, "no longer lists")
-	require.NotZero(t, w.produce(topic, plain("x")).ErrorCode)
+	require.NotZero(t, w.produce(topic, plainBatch("x")).ErrorCode)
 	w.stop(topic)
 	require.Equal(t, []int64{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}, offsets(w.consume(topic, 0, 10)))
 	w.write(topic, "x", 11)
-	name, _ := w.config(topic, "mirror.name")
+	name, _ := w.topicConfig(topic, "mirror.name")
 	require.Equal(t, w.mirror+".stopped", name)
 }
 
@@ -487,8 +487,8 @@ func TestDeletedSourceTopicStaysReadOnly(t *testing.T) {
 // PAUSED when the original cluster is back.
 func TestChangedClusterIDSuspendsMirror(t *testing.T) {
 	w := onSharedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
-	paused := w.topic("paused", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
+	paused := w.createSourceTopic("paused", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })
 	w.mirrorAndAwait(topic, paused)
 	w.pause(paused)
 	w.src.Update(func(s *stub.State) { s.ClusterID = "somebody-else" })
@@ -499,7 +499,7 @@ func TestChangedClusterIDSuspendsMirror(t *testing.T) {
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(5) })
 	w.awaitRefreshes(2)
 	require.LessOrEqual(t, len(w.src.Seen(keyFetch))-fetched, 1, "at most one fetch may have been in flight")
-	require.Equal(t, int64(10), w.end(topic, 0))
+	require.Equal(t, int64(10), w.endOffset(topic, 0))
 	w.src.Update(func(s *stub.State) { s.ClusterID = "source-of-" + w.mirror })
 	w.awaitState("MIRRORING", topic)
 	w.awaitState("PAUSED", paused)
@@ -509,13 +509,13 @@ func TestChangedClusterIDSuspendsMirror(t *testing.T) {
 // Changing bootstrap.servers to another broker of the same cluster causes no truncation.
 func TestBootstrapServersCanChange(t *testing.T) {
 	w := onSharedNode(t)
-	w.src = source(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	w.src = startSource(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Partitions[0].Leader = 1
 		tp.Partitions[0].Fill(10)
 	})
 	w.mirrorAndAwait(topic)
-	_, code, msg := w.alter(resourceMirror, w.mirror, "bootstrap.servers", w.src.Broker(1).Address())
+	_, code, msg := w.alterConfig(resourceMirror, w.mirror, "bootstrap.servers", w.src.Broker(1).Address())
 	require.Zero(t, code, msg)
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(10) })
 	w.awaitEqual(topic)
@@ -527,11 +527,11 @@ func TestBootstrapServersCanChange(t *testing.T) {
 }
 
 // Neither a stop nor a shutdown waits for the socket timeout of an unresponsive source.
-func TestStopWithUnresponsiveSource(t *testing.T) {
+func TestStopDoesNotWaitForUnresponsiveSource(t *testing.T) {
 	w := onDedicatedNode(t, "replica.socket.timeout.ms=60000")
 	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
-	late := w.topic("late", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	late := w.createSourceTopic("late", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 	w.mirrorAndAwait(topic)
 	w.src.Intercept(keyDescribeMirrors, func(*stub.Request) stub.Reply { return stub.Reply{Hang: true} })
 	require.NoError(t, w.tryStart(late))
@@ -544,9 +544,9 @@ func TestStopWithUnresponsiveSource(t *testing.T) {
 		require.Less(t, time.Since(from), waitTimeout, what)
 	}
 	step("stop", func() { w.stop(topic, late) })
-	require.Equal(t, int64(4), w.end(topic, 0))
+	require.Equal(t, int64(4), w.endOffset(topic, 0))
 	step("stop again", func() { w.stop(topic, late) })
-	require.Equal(t, int64(4), w.end(topic, 0), "a clean no-op")
+	require.Equal(t, int64(4), w.endOffset(topic, 0), "a clean no-op")
 	step("produce", func() {
 		w.write(topic, "x", 4)
 		w.write(late, "x", -1)
@@ -559,7 +559,7 @@ func TestStopWithUnresponsiveSource(t *testing.T) {
 func TestNodeRestartsDuringSourceOutage(t *testing.T) {
 	const limit = 3
 	w := onDedicatedNode(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=10")
-	topic := w.topic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
 	w.mirrorAndAwait(topic)
 	w.src.Broker(0).Down()
 	w.restart()

@@ -21,13 +21,14 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-func corruptSource(c *stopCase) { c.corrupt(c.name) }
+func corruptSource(c *stopCase) { c.appendCorruptBatch(c.name) }
 
 const (
 	stopEpoch  int32 = 3  // leader epoch of the source's records
 	aheadEpoch int32 = 40 // high enough to require an epoch bump
-	// connectionsMax limits a mirror's connections to one broker. Metadata, config and ACL sync,
-	// offset sync and the fetcher each have one, and each may be reconnecting.
+	// connectionsMax is the most connections that a mirror may have to one source broker. The
+	// mirror has four clients (metadata, config and ACL sync, offset sync, fetcher), and each may
+	// have a second connection while it reconnects.
 	connectionsMax = 8
 )
 
@@ -46,7 +47,7 @@ type hangSwitch struct {
 	pass int // number of requests to let through first
 }
 
-func (h *hangSwitch) begin(pass int) {
+func (h *hangSwitch) hangAfter(pass int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.on, h.pass = true, pass
@@ -80,7 +81,7 @@ func sourceFaults() []sourceFault {
 		{"SYN dropped", false, func(c *stopCase) {
 			c.proxy.StopListening()
 			c.proxy.Set(proxy.BlackHole)
-			fullBacklog(c.t, c.proxy.Addr())
+			listenWithFullBacklog(c.t, c.proxy.Addr())
 		}},
 		{"half response", false, fault(proxy.HalfResponse)},
 		{"drip", false, fault(proxy.Drip)},
@@ -99,11 +100,11 @@ func sourceFaults() []sourceFault {
 // stopState describes a state from which the partition is stopped.
 type stopState struct {
 	name string
-	// state must be reached before the fault is injected.
+	// state is the partition state in which the fault is injected.
 	state string
-	// permanent selects the node that does not retry failures.
+	// permanent runs the case on the node whose first failure exhausts the retries.
 	permanent bool
-	// reach, if set, moves a caught-up MIRRORING partition to state.
+	// reach, if set, moves a caught-up MIRRORING partition into the state under test.
 	reach func(c *stopCase)
 	// beforeStop, if set, runs between the fault and the stop.
 	beforeStop func(c *stopCase)
@@ -111,8 +112,8 @@ type stopState struct {
 	concurrent bool
 }
 
-// from returns the states that may directly precede STOPPING.
-func (s stopState) from() []string {
+// statesBeforeStopping returns the states that may directly precede STOPPING.
+func (s stopState) statesBeforeStopping() []string {
 	switch {
 	case s.beforeStop != nil: // The pause may already have completed.
 		return []string{"PAUSING", "PAUSED"}
@@ -130,11 +131,11 @@ func stopStates() []stopState {
 		{name: "LOG_TRUNCATION", state: "LOG_TRUNCATION", reach: func(c *stopCase) {
 			c.requireOK(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 			c.awaitState("STOPPED", c.name)
-			c.hang[keyDescribeMirrors].begin(1) // Let the start's check for mirror loops pass.
+			c.hang[keyDescribeMirrors].hangAfter(1) // Let one request through, which the start uses to check for mirror loops.
 			require.NoError(c.t, c.tryStart(c.name))
 		}},
 		{name: "EPOCH_FENCING", state: "EPOCH_FENCING", reach: func(c *stopCase) {
-			c.hang[keyMetadata].begin(0)
+			c.hang[keyMetadata].hangAfter(0)
 			c.updateSource(c.name, 0, func(p *stub.Partition) {
 				p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: aheadEpoch, Records: []stub.Record{{Value: []byte("ahead")}}}))
 			})
@@ -159,12 +160,12 @@ func stopStates() []stopState {
 // makes the topic writable and leaks no source connections.
 func TestStopFromEveryStateUnderNetworkFaults(t *testing.T) {
 	t.Parallel()
-	retrying, nonRetrying := stopNode(t, "5"), stopNode(t, "1")
+	retrying, nonRetrying := startNodeWithMaxAttempts(t, "5"), startNodeWithMaxAttempts(t, "1")
 	t.Run("faults", func(t *testing.T) {
 		for _, f := range sourceFaults() {
 			t.Run(f.name, func(t *testing.T) {
 				t.Parallel()
-				stopAll(t, f, retrying, nonRetrying)
+				stopFromEveryState(t, f, retrying, nonRetrying)
 			})
 		}
 	})
@@ -191,7 +192,7 @@ func checkNoSourceClients(t *testing.T, n *e2e.Node) {
 // A topic can be stopped even if its source was never reachable.
 func TestStopBeforeSourceWasReached(t *testing.T) {
 	t.Parallel()
-	n := stopNode(t, "0")
+	n := startNodeWithMaxAttempts(t, "0")
 	faults := sourceFaults()
 	cases := make([]*stopCase, len(faults))
 	var all sync.WaitGroup
@@ -202,7 +203,7 @@ func TestStopBeforeSourceWasReached(t *testing.T) {
 	}
 	errs := make([]error, len(faults))
 	for i, c := range cases {
-		all.Go(func() { errs[i] = c.tryStart(c.name) }) // The check for mirror loops takes seconds to time out.
+		all.Go(func() { errs[i] = c.tryStart(c.name) }) // Start concurrently, because each start waits seconds for its mirror loop check to time out.
 	}
 	all.Wait()
 	var stops sync.WaitGroup
@@ -211,9 +212,9 @@ func TestStopBeforeSourceWasReached(t *testing.T) {
 			t.Run(f.name, func(t *testing.T) {
 				require.NoError(t, errs[i])
 				c := *cases[i]
-				c.fixture = c.sub(t)
+				c.fixture = c.forSubtest(t)
 				c.stopAndWrite(1, func(client.DescribedPartition) {
-					require.Equal(t, int64(1), c.end(c.name, 0), "the reset record")
+					require.Equal(t, int64(1), c.endOffset(c.name, 0), "the reset record")
 				})
 			})
 		})
@@ -225,7 +226,7 @@ func TestStopBeforeSourceWasReached(t *testing.T) {
 // A node can shut down, restart and stop its topics while their sources are unreachable.
 func TestStopAfterRestartWithoutSource(t *testing.T) {
 	t.Parallel()
-	n := stopNode(t, "0")
+	n := startNodeWithMaxAttempts(t, "0")
 	faults := sourceFaults()
 	cases := make([]*stopCase, len(faults))
 	for i, f := range faults {
@@ -246,10 +247,10 @@ func TestStopAfterRestartWithoutSource(t *testing.T) {
 		stops.Go(func() {
 			t.Run(f.name, func(t *testing.T) {
 				c := *cases[i]
-				c.fixture = c.sub(t)
+				c.fixture = c.forSubtest(t)
 				c.stopAndWrite(1, func(p client.DescribedPartition) {
 					require.Equal(t, stopEpoch, p.LastMirrorEpoch)
-					require.Equal(t, int64(6), c.end(c.name, 0), "five records and the reset")
+					require.Equal(t, int64(6), c.endOffset(c.name, 0), "five records and the reset")
 				})
 			})
 		})
@@ -258,7 +259,7 @@ func TestStopAfterRestartWithoutSource(t *testing.T) {
 	checkNoSourceClients(t, n)
 }
 
-func stopNode(t *testing.T, attempts string) *e2e.Node {
+func startNodeWithMaxAttempts(t *testing.T, attempts string) *e2e.Node {
 	t.Helper()
 	all := nodeProperties()
 	maps.Copy(all, map[string]string{
@@ -271,8 +272,8 @@ func stopNode(t *testing.T, attempts string) *e2e.Node {
 	return e2e.StartNode(t, e2e.NodeOptions{Properties: all})
 }
 
-// stopAll tests one fault against all states concurrently.
-func stopAll(t *testing.T, f sourceFault, retrying, nonRetrying *e2e.Node) {
+// stopFromEveryState tests one fault against all states concurrently.
+func stopFromEveryState(t *testing.T, f sourceFault, retrying, nonRetrying *e2e.Node) {
 	t.Helper()
 	states := stopStates()
 	cases := make([]*stopCase, len(states))
@@ -301,8 +302,8 @@ func stopAll(t *testing.T, f sourceFault, retrying, nonRetrying *e2e.Node) {
 		stops.Go(func() {
 			t.Run(s.name, func(t *testing.T) {
 				c := *cases[i]
-				c.fixture = c.sub(t)
-				c.check(f, s)
+				c.fixture = c.forSubtest(t)
+				c.checkStopUnderFault(f, s)
 			})
 		})
 	}
@@ -316,8 +317,8 @@ func newStopCase(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCas
 	c := &stopCase{fixture: w, hang: map[int16]*hangSwitch{keyDescribeMirrors: {}, keyMetadata: {}}}
 	var configs []string
 	if f.tls {
-		settings, trust := tlsPeer(t)
-		c.src = source(t, stub.Options{ClusterID: w.mirror, TLS: settings})
+		settings, trust := newServerTLS(t)
+		c.src = startSource(t, stub.Options{ClusterID: w.mirror, TLS: settings})
 		configs = append(configs, "security.protocol=SSL", "ssl.truststore.type=PEM", "ssl.truststore.certificates="+trust)
 	}
 	var err error
@@ -329,18 +330,18 @@ func newStopCase(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCas
 		c.src.Intercept(key, h.reply)
 	}
 	c.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
-	c.name = c.topic("t", 1, func(tp *stub.Topic) {
+	c.name = c.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.Partitions[0].Epoch = stopEpoch
 		tp.Partitions[0].Fill(5)
 	})
-	c.create(append(configs, "bootstrap.servers="+c.proxy.Addr())...)
+	c.createMirror(append(configs, "bootstrap.servers="+c.proxy.Addr())...)
 	return c
 }
 
-// check injects the fault, stops the topic and verifies the result.
-func (c *stopCase) check(f sourceFault, s stopState) {
+// checkStopUnderFault injects the fault, stops the topic and verifies the result.
+func (c *stopCase) checkStopUnderFault(f sourceFault, s stopState) {
 	before := c.describe(c.name, 0)
-	end := c.end(c.name, 0)
+	end := c.endOffset(c.name, 0)
 	f.do(c)
 	if s.beforeStop != nil {
 		s.beforeStop(c)
@@ -350,12 +351,12 @@ func (c *stopCase) check(f sourceFault, s stopState) {
 		times = 4
 	}
 	if s.name == "MIRRORING" { // Test the command-line tools once per fault.
-		c.tools()
+		c.checkTools()
 	}
 	c.stopAndWrite(times, func(p client.DescribedPartition) {
 		require.Equal(c.t, stopEpoch, p.LastMirrorEpoch)
 		path := slices.DeleteFunc(c.stateHistory(c.name), func(s string) bool { return s == "" })
-		require.Contains(c.t, s.from(), path[max(0, len(path)-3)], "unexpected state before STOPPING: %v", path)
+		require.Contains(c.t, s.statesBeforeStopping(), path[max(0, len(path)-3)], "unexpected state before STOPPING: %v", path)
 		c.checkLog(s, before, p, end)
 	})
 }
@@ -382,13 +383,13 @@ func (c *stopCase) stopAndWrite(times int, check func(client.DescribedPartition)
 	p := c.describe(c.name, 0)
 	require.Zero(t, p.RetryAttempt)
 	check(p)
-	end := c.end(c.name, 0)
+	end := c.endOffset(c.name, 0)
 	c.write(c.name, "first", end)
 	rs := c.consume(c.name, end, 1)
 	require.Equal(t, []int64{end}, offsets(rs))
 	require.Equal(t, "first", string(rs[0].Value))
 	c.requireOK(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
-	require.Equal(t, end+1, c.end(c.name, 0), "one more stop changes nothing")
+	require.Equal(t, end+1, c.endOffset(c.name, 0), "one more stop changes nothing")
 	links := c.connections()
 	require.LessOrEqual(t, len(links), connectionsMax, "connections to the source: %v", links)
 	require.NoError(t, c.adm.DeleteClusterMirror(c.ctx, c.mirror))
@@ -406,8 +407,8 @@ func (c *stopCase) stopAndWrite(times int, check func(client.DescribedPartition)
 func (c *stopCase) checkLog(s stopState, before, after client.DescribedPartition, end int64) {
 	t := c.t
 	t.Helper()
-	got := c.bytes(c.name, 0)
-	hs := headers(t, got)
+	got := c.logBytes(c.name, 0)
+	hs := parseHeaders(t, got)
 	var copied []byte
 	c.src.Read(func(st *stub.State) {
 		for _, b := range st.Topics[c.name].Partitions[0].Batches[:5] {
@@ -416,13 +417,13 @@ func (c *stopCase) checkLog(s stopState, before, after client.DescribedPartition
 	})
 	require.Equal(t, copied, got[:len(copied)], "mirrored batches must be kept")
 	last := hs[len(hs)-1]
-	require.True(t, last.control(), "the reset record")
+	require.True(t, last.isControl(), "the reset record")
 	require.Greater(t, last.epoch, stopEpoch)
 	switch s.name {
 	case "STOPPED":
 		require.Equal(t, before.LeaderEpoch, after.LeaderEpoch)
 		require.Len(t, hs, 6, "a second stop changes nothing")
-		require.Equal(t, end, c.end(c.name, 0))
+		require.Equal(t, end, c.endOffset(c.name, 0))
 	case "LOG_TRUNCATION": // The log also holds the MIRROR_PID_RESET of the earlier stop.
 		require.GreaterOrEqual(t, after.LeaderEpoch, last.epoch)
 	default:
@@ -432,8 +433,8 @@ func (c *stopCase) checkLog(s stopState, before, after client.DescribedPartition
 	}
 }
 
-// tools checks that the command-line tools can describe the mirror.
-func (c *stopCase) tools() {
+// checkTools checks that the command-line tools can describe the mirror.
+func (c *stopCase) checkTools() {
 	c.t.Helper()
 	res, err := c.node.Mirrors(c.ctx, "--describe", "--mirror", c.mirror)
 	require.NoError(c.t, err)
@@ -451,7 +452,7 @@ func (c *stopCase) queryStatus() time.Duration {
 	c.t.Helper()
 	begun := time.Now()
 	c.describe(c.name, 0)
-	require.Equal(c.t, c.name, c.detail(c.name, 0)["topic"])
+	require.Equal(c.t, c.name, c.queryPartition(c.name, 0)["topic"])
 	rows, err := c.node.Query(c.ctx, "mirrors")
 	require.NoError(c.t, err)
 	require.True(c.t, slices.ContainsFunc(rows, func(r map[string]any) bool { return r["mirror"] == c.mirror || r["name"] == c.mirror }), "%v", rows)

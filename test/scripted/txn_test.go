@@ -15,8 +15,8 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// fromProducer builds a one-record batch from an idempotent producer.
-func fromProducer(base, pid int64, seq int32, value string) []byte {
+// idempotentBatch builds a one-record batch from an idempotent producer.
+func idempotentBatch(base, pid int64, seq int32, value string) []byte {
 	return stub.Build(stub.Spec{Base: base, Producer: true, ProducerID: pid, BaseSequence: seq, Timestamp: 1_700_000_000_000, Records: []stub.Record{{Value: []byte(value)}}})
 }
 
@@ -30,7 +30,7 @@ func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
 		{"plain", func(w *fixture, topic string) { w.stop(topic) }},
 		{"killed between stop and produce", func(w *fixture, topic string) {
 			w.stop(topic)
-			w.kill()
+			w.killAndRestart()
 		}},
 		{"source down before the node started", func(w *fixture, topic string) {
 			w.src.Broker(0).Down()
@@ -43,15 +43,15 @@ func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			w := onDedicatedNode(t)
-			topic := w.topic("t", 1, func(tp *stub.Topic) {
+			topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 				for i := range int64(4) {
-					tp.Partitions[0].Put(fromProducer(i, 0, int32(i), fmt.Sprint(i)))
+					tp.Partitions[0].Put(idempotentBatch(i, 0, int32(i), fmt.Sprint(i)))
 				}
 			})
 			w.mirrorAndAwait(topic)
 			row.prep(w, topic)
 			w.await(func() error { // Writes are rejected until the partition is STOPPED.
-				p := w.produce(topic, fromProducer(0, 0, 0, "new"))
+				p := w.produce(topic, idempotentBatch(0, 0, 0, "new"))
 				if p.ErrorCode == codePolicyViolation {
 					return fmt.Errorf("still read-only")
 				}
@@ -59,23 +59,23 @@ func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
 				require.Equal(t, int64(5), p.BaseOffset)
 				return nil
 			})
-			cl := w.kgo(kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			cl := w.newClient(kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 			r, err := cl.ProduceSync(w.ctx, kgo.StringRecord("fresh")).First()
 			require.NoError(t, err)
 			require.Equal(t, int64(6), r.Offset)
-			require.Equal(t, int64(7), w.end(topic, 0))
+			require.Equal(t, int64(7), w.endOffset(topic, 0))
 			rs := w.consume(topic, 5, 2)
 			require.Equal(t, []int64{5, 6}, offsets(rs))
 			require.Equal(t, []string{"new", "fresh"}, []string{string(rs[0].Value), string(rs[1].Value)})
-			require.True(t, headers(t, w.fetch(topic, 0, 4, 0).RecordBatches)[0].control(), "the reset record")
+			require.True(t, parseHeaders(t, w.fetch(topic, 0, 4, 0).RecordBatches)[0].isControl(), "the reset record")
 		})
 	}
 }
 
-// transactions appends a transactional record of producer 1, a plain record, a record of
+// appendTransactions appends a transactional record of producer 1, a plain record, a record of
 // producer 2, an ABORT for producer 1 and a COMMIT for producer 2. It then appends the given
 // number of open transactions.
-func transactions(p *stub.Partition, open int) {
+func appendTransactions(p *stub.Partition, open int) {
 	in := func(base, pid int64) []byte {
 		return stub.Build(stub.Spec{
 			Base: base, Producer: true, ProducerID: pid, Transactional: true, Timestamp: 1_700_000_000_000,
@@ -95,7 +95,7 @@ func TestStopAbortsTransactionsInNewEpoch(t *testing.T) {
 	for open := range 3 {
 		t.Run(fmt.Sprintf("%d open", open), func(t *testing.T) {
 			w := onSharedNode(t)
-			topic := w.topic("t", 1, func(tp *stub.Topic) { transactions(tp.Partitions[0], open) })
+			topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { appendTransactions(tp.Partitions[0], open) })
 			w.mirrorAndAwait(topic)
 			require.Equal(t, int64(5), w.listOffset(topic, 0, latest, 1).Offset, "last stable offset")
 			before := w.describe(topic, 0).LeaderEpoch
@@ -106,17 +106,17 @@ func TestStopAbortsTransactionsInNewEpoch(t *testing.T) {
 			require.Greater(t, p.LeaderEpoch, before)
 			mirrored := int64(5 + open)
 			end := mirrored + int64(open) + 1
-			require.Equal(t, end, w.end(topic, 0))
+			require.Equal(t, end, w.endOffset(topic, 0))
 			w.write(topic, "after", end)
 			require.Equal(t, end+1, w.listOffset(topic, 0, latest, 1).Offset, "last stable offset")
-			require.Equal(t, []int64{1, 2, end}, offsets(w.consume(topic, 0, 3, committed())))
-			hs := headers(t, w.bytes(topic, 0))
+			require.Equal(t, []int64{1, 2, end}, offsets(w.consume(topic, 0, 3, readCommitted())))
+			hs := parseHeaders(t, w.logBytes(topic, 0))
 			aborted := map[int64]bool{}
 			for _, h := range hs {
 				if h.base < mirrored || h.base == end {
 					continue
 				}
-				require.True(t, h.control())
+				require.True(t, h.isControl())
 				require.Equal(t, p.LeaderEpoch, h.epoch, "offset %d", h.base)
 				if h.base < end-1 {
 					aborted[h.pid] = true
@@ -124,7 +124,7 @@ func TestStopAbortsTransactionsInNewEpoch(t *testing.T) {
 			}
 			require.Len(t, aborted, open)
 			require.Equal(t, p.LeaderEpoch, hs[len(hs)-1].epoch)
-			require.Equal(t, w.sourceBytes(topic, 0), w.bytes(topic, 0)[:len(w.sourceBytes(topic, 0))])
+			require.Equal(t, w.sourceBytes(topic, 0), w.logBytes(topic, 0)[:len(w.sourceBytes(topic, 0))])
 		})
 	}
 }
@@ -138,7 +138,7 @@ func (w *fixture) sourceBytes(topic string, partition int32) (b []byte) {
 // restarts and log start offset changes.
 func TestReadCommittedOnMirrorTopic(t *testing.T) {
 	w := onDedicatedNode(t)
-	topic := w.topic("t", 1, func(tp *stub.Topic) { transactions(tp.Partitions[0], 1) })
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { appendTransactions(tp.Partitions[0], 1) })
 	w.mirrorAndAwait(topic)
 	aborted := []kmsg.FetchResponseTopicPartitionAbortedTransaction{{ProducerID: 1, FirstOffset: 0}}
 	check := func(from []int64) {
@@ -151,15 +151,15 @@ func TestReadCommittedOnMirrorTopic(t *testing.T) {
 			require.Len(t, p.AbortedTransactions, 1, "from %d", at)
 			require.Equal(t, aborted[0].ProducerID, p.AbortedTransactions[0].ProducerID)
 			require.Equal(t, aborted[0].FirstOffset, p.AbortedTransactions[0].FirstOffset)
-			hs := headers(t, p.RecordBatches)
-			require.Less(t, hs[len(hs)-1].last(), int64(5))
-			require.Equal(t, []int64{1, 2}, offsets(w.consume(topic, at, 2, committed())))
+			hs := parseHeaders(t, p.RecordBatches)
+			require.Less(t, hs[len(hs)-1].lastOffset(), int64(5))
+			require.Equal(t, []int64{1, 2}, offsets(w.consume(topic, at, 2, readCommitted())))
 
 			p = w.fetch(topic, 0, at, 0)
 			require.Empty(t, p.AbortedTransactions)
 			var data []int64
-			for _, h := range headers(t, p.RecordBatches) {
-				if !h.control() {
+			for _, h := range parseHeaders(t, p.RecordBatches) {
+				if !h.isControl() {
 					data = append(data, h.base)
 				}
 			}
@@ -190,18 +190,18 @@ func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 	w := onSharedNode(t)
 	id := messages.NewTopicID()
 	// Give the node offsets 0 to 9 in epoch 3.
-	topic := w.topic("t", 1, func(tp *stub.Topic) {
+	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.ID = id
 		tp.Partitions[0].Epoch = 3
 		tp.Partitions[0].Fill(10)
 	})
 	w.mirrorAndAwait(topic)
 	w.stop(topic)
-	require.Equal(t, int64(11), w.end(topic, 0))
+	require.Equal(t, int64(11), w.endOffset(topic, 0))
 	require.NoError(t, w.adm.DeleteClusterMirror(w.ctx, w.mirror))
 
 	// B has offsets 0 to 7, MIRROR_PID_RESET at 8, and two new records.
-	b := source(t, stub.Options{ClusterID: "B-of-" + w.mirror})
+	b := startSource(t, stub.Options{ClusterID: "B-of-" + w.mirror})
 	tp0 := messages.TopicPartition{Topic: topic}
 	b.Update(func(s *stub.State) {
 		s.Versions = stub.VersionsWithMirrors()
@@ -214,20 +214,20 @@ func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 		p.Fill(2)
 	})
 	w.src = b
-	w.create()
+	w.createMirror()
 	require.ErrorContains(t, w.tryStart(topic), "would remove 2 record(s)", "equal last mirror epochs do not show who took over")
 	w.forceStart(topic)
 	w.awaitEqual(topic)
 	w.awaitState("MIRRORING", topic)
-	require.Equal(t, int64(11), w.end(topic, 0))
+	require.Equal(t, int64(11), w.endOffset(topic, 0))
 	p := w.describe(topic, 0)
 	require.Equal(t, []int64{8, 11}, []int64{p.TruncatedFrom, p.TruncatedTo}, "the last truncation")
 	require.Equal(t, int64(3), p.TruncatedRecords, "A's own reset record, and 8 and 9")
-	require.NotZero(t, w.produce(topic, plain("x")).ErrorCode)
+	require.NotZero(t, w.produce(topic, plainBatch("x")).ErrorCode)
 
 	// Repeating the failback truncates only the new stop's control record.
 	w.stop(topic)
-	end := w.end(topic, 0)
+	end := w.endOffset(topic, 0)
 	b.Update(func(s *stub.State) {
 		s.Mirrors[0][0] = stub.Mirror(w.mirror, messages.StateStopped, map[messages.TopicPartition]int32{tp0: 14})
 	})

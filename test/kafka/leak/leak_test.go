@@ -11,7 +11,7 @@ import (
 )
 
 // Every encoding must match inside other text, and must not match when its first byte is missing.
-func TestFind(t *testing.T) {
+func TestScannerFindsSecretInEveryEncoding(t *testing.T) {
 	const secret = `pa"ss=w/ö&rd-4711`
 	h := New(t, map[string]string{"a password": secret})
 	for form, b := range encodings(secret) {

@@ -83,19 +83,20 @@ func (a Authority) CA() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.Cert.Raw})
 }
 
-// Issue returns a pair for server and client authentication that expires at until.
-func (a Authority) Issue(tb testing.TB, name string, until time.Time) Pair {
+// Issue returns a key and a certificate for server and client authentication. The certificate
+// expires at notAfter.
+func (a Authority) Issue(tb testing.TB, name string, notAfter time.Time) Pair {
 	tb.Helper()
-	return a.IssueSubject(tb, pkix.Name{CommonName: name}, until)
+	return a.IssueSubject(tb, pkix.Name{CommonName: name}, notAfter)
 }
 
 // IssueSubject is like Issue, but takes a full distinguished name.
-func (a Authority) IssueSubject(tb testing.TB, subject pkix.Name, until time.Time) Pair {
+func (a Authority) IssueSubject(tb testing.TB, subject pkix.Name, notAfter time.Time) Pair {
 	tb.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(tb, err)
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: subject, NotBefore: time.Now().Add(-23 * time.Hour), NotAfter: until,
+		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: subject, NotBefore: time.Now().Add(-23 * time.Hour), NotAfter: notAfter,
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}, DNSNames: []string{"localhost"}, KeyUsage: x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 	}, a.Cert, key.Public(), a.Key)

@@ -118,8 +118,8 @@ func (p *Process) Kill() error {
 	return err
 }
 
-// Stop sends SIGTERM and waits for the process to exit. After grace, it kills the process and
-// returns an error. It does nothing if the process has already exited.
+// Stop sends SIGTERM and waits for the process to exit. If the grace period passes first, Stop
+// kills the process and returns an error. It does nothing if the process has already exited.
 func (p *Process) Stop(grace time.Duration) error {
 	p.stop.Lock()
 	defer p.stop.Unlock()
@@ -183,12 +183,12 @@ func (p *Process) CPU() (time.Duration, error) {
 }
 
 // Memory returns the resident set size in bytes. It requires Linux.
-func (p *Process) Memory() (int64, error) { return p.status("VmRSS:") }
+func (p *Process) Memory() (int64, error) { return p.readStatusBytes("VmRSS:") }
 
 // MemoryPeak returns the peak resident set size in bytes. It requires Linux.
-func (p *Process) MemoryPeak() (int64, error) { return p.status("VmHWM:") }
+func (p *Process) MemoryPeak() (int64, error) { return p.readStatusBytes("VmHWM:") }
 
-func (p *Process) status(key string) (int64, error) {
+func (p *Process) readStatusBytes(key string) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
 	if err != nil {
 		return 0, fmt.Errorf("read memory of %s: %w", p.spec.Name, err)

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestProcess(t *testing.T) {
+func TestProcessReportsExitErrorAndOutput(t *testing.T) {
 	rows := []struct {
 		name   string
 		script string
@@ -54,7 +54,7 @@ func TestStopKillsAfterGrace(t *testing.T) {
 	require.False(t, p.Running())
 }
 
-func TestPorts(t *testing.T) {
+func TestPortsAreDistinctAndFree(t *testing.T) {
 	ports, err := Ports(20)
 	require.NoError(t, err)
 	seen := map[int]bool{}

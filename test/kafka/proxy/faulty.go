@@ -79,7 +79,7 @@ func (p *Faulty) Close() {
 }
 
 func (p *Faulty) serve(client net.Conn) {
-	if p.pass() == Reset {
+	if p.waitWhileBlackHole() == Reset {
 		reset(client)
 		return
 	}
@@ -88,29 +88,30 @@ func (p *Faulty) serve(client net.Conn) {
 	p.mu.Unlock()
 	var stalled atomic.Bool
 	p.Forward(client, target,
-		func(dst, src net.Conn) { p.pump(dst, src, &stalled, false) },
-		func(dst, src net.Conn) { p.pump(dst, src, &stalled, true) })
+		func(dst, src net.Conn) { p.copyWithFaults(dst, src, &stalled, false) },
+		func(dst, src net.Conn) { p.copyWithFaults(dst, src, &stalled, true) })
 }
 
-// pass blocks while the fault is BlackHole and returns the current fault.
-func (p *Faulty) pass() Fault { return p.passUnless(BlackHole) }
+// waitWhileBlackHole blocks while the fault is BlackHole and returns the current fault.
+func (p *Faulty) waitWhileBlackHole() Fault { return p.waitWhile(BlackHole) }
 
-// passUnless blocks while the fault is hold and returns the current fault.
-func (p *Faulty) passUnless(hold Fault) Fault {
+// waitWhile blocks as long as the given fault is active, and returns the fault that is active
+// afterwards.
+func (p *Faulty) waitWhile(blocking Fault) Fault {
 	for {
 		p.mu.Lock()
 		f, changed := p.fault, p.changed
 		p.mu.Unlock()
-		if f != hold {
+		if f != blocking {
 			return f
 		}
 		<-changed
 	}
 }
 
-// pump copies one direction of a connection. It sets stalled after forwarding half a response,
-// which also blocks the other direction.
-func (p *Faulty) pump(dst, src net.Conn, stalled *atomic.Bool, responses bool) {
+// copyWithFaults copies one direction of a connection. It sets stalled after forwarding half a
+// response, which also blocks the other direction.
+func (p *Faulty) copyWithFaults(dst, src net.Conn, stalled *atomic.Bool, responses bool) {
 	defer func() { _ = dst.Close(); _ = src.Close() }()
 	buf := make([]byte, chunk)
 	for {
@@ -118,10 +119,10 @@ func (p *Faulty) pump(dst, src net.Conn, stalled *atomic.Bool, responses bool) {
 		for b := buf[:n]; len(b) > 0; {
 			part := b
 			if stalled.Load() {
-				p.passUnless(HalfResponse)
+				p.waitWhile(HalfResponse)
 				stalled.Store(false)
 			}
-			switch p.pass() {
+			switch p.waitWhileBlackHole() {
 			case Reset:
 				return
 			case Slow:

@@ -99,7 +99,7 @@ func (c *Cluster) Close() error {
 	c.mu.Lock()
 	c.closed = true
 	brokers := c.brokers
-	c.touchLocked()
+	c.notifyChangeLocked()
 	c.mu.Unlock()
 	for _, b := range brokers {
 		b.Down()
@@ -124,7 +124,7 @@ func (c *Cluster) Update(f func(*State)) {
 	defer c.mu.Unlock()
 	f(&c.state)
 	c.state.ids = nil
-	c.touchLocked()
+	c.notifyChangeLocked()
 }
 
 // Read calls f with the state locked. f must not modify the state.
@@ -134,7 +134,7 @@ func (c *Cluster) Read(f func(*State)) {
 	f(&c.state)
 }
 
-func (c *Cluster) touchLocked() {
+func (c *Cluster) notifyChangeLocked() {
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
@@ -200,8 +200,9 @@ func (c *Cluster) Wait(ctx context.Context, ok func(*State, []Seen) bool) error 
 	}
 }
 
-// record records a request without waking pending fetches.
-func (c *Cluster) record(r Request) {
+// recordRequest adds a request to the list that Seen returns. It wakes Wait but not pending
+// fetches.
+func (c *Cluster) recordRequest(r Request) {
 	c.mu.Lock()
 	c.seen = append(c.seen, Seen{Request: r, At: clock.Wall{}.Now()})
 	close(c.requested)

@@ -82,7 +82,7 @@ func (b *Broker) fetch(req *Request) kmsg.Response {
 	defer stop()
 	for last := false; ; {
 		b.c.mu.Lock()
-		resp, ready := b.collectLocked(body, session, incremental, last)
+		resp, ready := b.buildFetchResponseLocked(body, session, incremental, last)
 		wake, closed := b.c.changed, b.c.closed
 		b.c.mu.Unlock()
 		if ready || last || closed {
@@ -145,9 +145,9 @@ func (b *Broker) openSession(req *kmsg.FetchRequest) (s *fetchSession, increment
 	return s, incremental, 0
 }
 
-// collectLocked builds a Fetch response and reports whether it is ready to send without
+// buildFetchResponseLocked builds a Fetch response and reports whether it is ready to send without
 // waiting for more data.
-func (b *Broker) collectLocked(req *kmsg.FetchRequest, s *fetchSession, incremental, last bool) (*kmsg.FetchResponse, bool) {
+func (b *Broker) buildFetchResponseLocked(req *kmsg.FetchRequest, s *fetchSession, incremental, last bool) (*kmsg.FetchResponse, bool) {
 	resp := kmsg.NewPtrFetchResponse()
 	resp.Version, resp.SessionID = req.Version, s.id
 	room, total, ready := int(req.MaxBytes), 0, false
@@ -160,7 +160,7 @@ func (b *Broker) collectLocked(req *kmsg.FetchRequest, s *fetchSession, incremen
 	hasData := make(map[fetchKey]bool)
 	for _, k := range s.order {
 		sp := s.partitions[k]
-		kp, urgent := b.partitionLocked(resp, k, sp.req, room, total == 0)
+		kp, urgent := b.fetchPartitionLocked(resp, k, sp.req, room, total == 0)
 		n := len(kp.RecordBatches)
 		room -= n
 		total += n
@@ -190,22 +190,22 @@ func (b *Broker) collectLocked(req *kmsg.FetchRequest, s *fetchSession, incremen
 			u.sp.sent, u.sp.sentHW, u.sp.sentStart = true, u.hw, u.start
 		}
 		if len(hasData) > 0 { // Like Kafka, move partitions that returned data to the end for fairness.
-			slices.SortStableFunc(s.order, func(x, y fetchKey) int { return rank(hasData[x]) - rank(hasData[y]) })
+			slices.SortStableFunc(s.order, func(x, y fetchKey) int { return fairnessRank(hasData[x]) - fairnessRank(hasData[y]) })
 		}
 	}
 	return resp, ready
 }
 
-func rank(hasData bool) int {
+func fairnessRank(hasData bool) int {
 	if hasData {
 		return 1
 	}
 	return 0
 }
 
-// partitionLocked builds one partition's response. If urgent is true, the fetch must complete
+// fetchPartitionLocked builds one partition's response. If urgent is true, the fetch must complete
 // immediately.
-func (b *Broker) partitionLocked(resp *kmsg.FetchResponse, k fetchKey, req kmsg.FetchRequestTopicPartition, room int, first bool) (kp kmsg.FetchResponseTopicPartition, urgent bool) {
+func (b *Broker) fetchPartitionLocked(resp *kmsg.FetchResponse, k fetchKey, req kmsg.FetchRequestTopicPartition, room int, first bool) (kp kmsg.FetchResponseTopicPartition, urgent bool) {
 	kp = kmsg.NewFetchResponseTopicPartition()
 	kp.Partition, kp.HighWatermark, kp.LastStableOffset = k.partition, -1, -1
 	refuse := func(code int16) (kmsg.FetchResponseTopicPartition, bool) {

@@ -303,14 +303,14 @@ func (b *Broker) describeConfigs(req *kmsg.DescribeConfigsRequest) kmsg.Response
 				r.ErrorCode = t.Code
 			default:
 				for name, value := range t.Configs {
-					r.Configs = append(r.Configs, config(name, value, kmsg.ConfigSourceDynamicTopicConfig))
+					r.Configs = append(r.Configs, configEntry(name, value, kmsg.ConfigSourceDynamicTopicConfig))
 				}
 				for name, value := range s.TopicDefaults {
 					if _, set := t.Configs[name]; !set {
-						r.Configs = append(r.Configs, config(name, value, kmsg.ConfigSourceStaticBrokerConfig))
+						r.Configs = append(r.Configs, configEntry(name, value, kmsg.ConfigSourceStaticBrokerConfig))
 					}
 				}
-				r.Configs = append(r.Configs, config("segment.jitter.ms", "0", kmsg.ConfigSourceDefaultConfig))
+				r.Configs = append(r.Configs, configEntry("segment.jitter.ms", "0", kmsg.ConfigSourceDefaultConfig))
 			}
 			resp.Resources = append(resp.Resources, r)
 		}
@@ -318,7 +318,7 @@ func (b *Broker) describeConfigs(req *kmsg.DescribeConfigsRequest) kmsg.Response
 	return resp
 }
 
-func config(name, value string, source kmsg.ConfigSource) kmsg.DescribeConfigsResponseResourceConfig {
+func configEntry(name, value string, source kmsg.ConfigSource) kmsg.DescribeConfigsResponseResourceConfig {
 	c := kmsg.NewDescribeConfigsResponseResourceConfig()
 	c.Name, c.Value, c.Source = name, new(value), source
 	c.IsDefault = source == kmsg.ConfigSourceDefaultConfig

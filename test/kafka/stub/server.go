@@ -45,7 +45,7 @@ func (b *Broker) serve(conn net.Conn) {
 		b.mu.Unlock()
 	}()
 	for hung := false; ; {
-		req, corr, err := b.read(conn)
+		req, corr, err := b.readRequest(conn)
 		if err != nil {
 			if errors.Is(err, errDrop) {
 				b.c.mu.Lock()
@@ -54,7 +54,7 @@ func (b *Broker) serve(conn net.Conn) {
 			}
 			return
 		}
-		b.c.record(*req)
+		b.c.recordRequest(*req)
 		b.mu.Lock()
 		hole := b.blackHole
 		b.mu.Unlock()
@@ -72,7 +72,7 @@ func (b *Broker) serve(conn net.Conn) {
 			}
 			return
 		}
-		if err := write(conn, resp, corr, req); err != nil {
+		if err := writeResponse(conn, resp, corr, req); err != nil {
 			return
 		}
 	}
@@ -106,7 +106,7 @@ func (b *Broker) respond(req *Request) (resp kmsg.Response, keepOpen bool) {
 	return resp, true
 }
 
-func (b *Broker) read(conn net.Conn) (*Request, int32, error) {
+func (b *Broker) readRequest(conn net.Conn) (*Request, int32, error) {
 	var size [4]byte
 	if _, err := io.ReadFull(conn, size[:]); err != nil {
 		return nil, 0, err
@@ -122,7 +122,7 @@ func (b *Broker) read(conn net.Conn) (*Request, int32, error) {
 	r := kbin.Reader{Src: frame}
 	key, version, corr := r.Int16(), r.Int16(), r.Int32()
 	client := r.NullableString()
-	offered, ok := b.offered(key)
+	offered, ok := b.supportedVersions(key)
 	if key == keyAPIVersions && ok && (version < offered.Min || version > offered.Max) {
 		// Version -1 selects a v0 response with UNSUPPORTED_VERSION (KIP-511).
 		return &Request{Broker: b.ID, Key: key, Version: -1, Body: kmsg.NewPtrApiVersionsRequest()}, corr, nil
@@ -148,14 +148,14 @@ func (b *Broker) read(conn net.Conn) (*Request, int32, error) {
 	return req, corr, nil
 }
 
-func (b *Broker) offered(key int16) (Range, bool) {
+func (b *Broker) supportedVersions(key int16) (Range, bool) {
 	b.c.mu.Lock()
 	defer b.c.mu.Unlock()
 	r, ok := b.c.state.Versions[key]
 	return r, ok
 }
 
-func write(conn net.Conn, resp kmsg.Response, corr int32, req *Request) error {
+func writeResponse(conn net.Conn, resp kmsg.Response, corr int32, req *Request) error {
 	buf := make([]byte, 4, 1<<12)
 	buf = binary.BigEndian.AppendUint32(buf, uint32(corr))
 	if resp.IsFlexible() && req.Key != keyAPIVersions {

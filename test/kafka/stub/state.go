@@ -129,8 +129,9 @@ func (p *Partition) Truncate(offset int64) {
 	}
 }
 
-// epochEnd returns the largest leader epoch that is at most epoch, and its end offset. For an
-// epoch older than the whole log, it returns that epoch and the first offset, like Kafka.
+// epochEnd returns the largest leader epoch in the log that does not exceed the requested one, and
+// its end offset. If the requested epoch is older than the whole log, epochEnd returns the
+// requested epoch and the first offset, like Kafka.
 func (p *Partition) epochEnd(epoch int32) (e int32, end int64) {
 	e, end = -1, -1
 	for _, b := range p.Batches {

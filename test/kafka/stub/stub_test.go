@@ -56,7 +56,7 @@ func TestClientNegotiatesOldVersions(t *testing.T) {
 	require.Zero(t, c.Dropped())
 }
 
-func TestBuildIsValid(t *testing.T) {
+func TestBuildEncodesValidBatch(t *testing.T) {
 	b := stub.Build(stub.Spec{Base: 7, Epoch: 9, Records: []stub.Record{{Value: []byte("a")}, {OffsetDelta: 3, Key: []byte{}}}})
 	require.NoError(t, batch.CheckCRC(b))
 	h, err := batch.ParseHeader(b)

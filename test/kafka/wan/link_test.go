@@ -11,7 +11,7 @@ import (
 	"kagami/test/kafka/wan"
 )
 
-func TestLinkCarriesBothWays(t *testing.T) {
+func TestLinkDeliversDataWithLatencyAndBandwidthLimit(t *testing.T) {
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
