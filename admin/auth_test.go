@@ -14,7 +14,6 @@ import (
 	"go.uber.org/zap"
 )
 
-// No path, method or header trick gets past authentication.
 func TestAuthenticationCannotBeBypassed(t *testing.T) {
 	metrics := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "THE METRICS") })
 	s, err := Start(Config{Listen: "127.0.0.1:0", User: "u", Password: "p", Metrics: metrics, Pprof: true}, fakeQueries{}, zap.NewNop())

@@ -18,9 +18,10 @@ const (
 	writeTimeout = 5 * time.Minute // long enough for a CPU profile
 	idleTimeout  = 2 * time.Minute
 	headerBytes  = 64 << 10
-	// connectionsMax limits all connections, and silentMax those that have not sent a request yet.
-	// Above a limit, the oldest silent connection is closed, or else the oldest idle one. Health
-	// probes therefore still get through during a connection flood.
+	// connectionsMax limits all connections. silentMax limits silent connections, which have not
+	// sent a request yet. When a limit is exceeded, the oldest silent connection is closed, or
+	// else the oldest idle one. Health probes therefore still get through during a connection
+	// flood.
 	connectionsMax = 1024
 	silentMax      = 256
 )
@@ -59,15 +60,15 @@ func (c *connections) track(nc net.Conn, state http.ConnState) {
 		return
 	}
 	for c.silent.Len() > c.silentMax || len(c.all) > c.max && c.silent.Len() > 1 {
-		c.closeLocked(c.silent)
+		c.closeOldestLocked(c.silent)
 	}
 	if len(c.all) > c.max && c.idle.Len() > 0 {
-		c.closeLocked(c.idle)
+		c.closeOldestLocked(c.idle)
 	}
 }
 
-// closeLocked closes the oldest connection in a list.
-func (c *connections) closeLocked(queue *list.List) {
+// closeOldestLocked closes the oldest connection in a list.
+func (c *connections) closeOldestLocked(queue *list.List) {
 	e := queue.Front()
 	queue.Remove(e)
 	nc := e.Value.(net.Conn)
@@ -84,12 +85,12 @@ func (c *connections) closeSilent() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.silent.Len() > 0 {
-		c.closeLocked(c.silent)
+		c.closeOldestLocked(c.silent)
 	}
 }
 
 // errorLog forwards the connection errors of net/http, mostly failed TLS handshakes, to zap. It is
-// sampled, because any client can cause an unlimited number of them.
+// rate-limited, because any client can cause an unlimited number of errors.
 type errorLog struct{ log *zap.Logger }
 
 const logLinesPerMinute = 20

@@ -16,7 +16,7 @@ import (
 // Sample is a snapshot of a node's metric values. Counters start at zero when the node starts.
 // Only partitions that the node leads are included, so values can be summed across nodes.
 type Sample struct {
-	OffsetSyncAges map[string]time.Duration // for the mirrors that this node coordinates
+	OffsetSyncAges map[string]time.Duration // time since group offsets were last synced, for each mirror that this node coordinates
 
 	States        map[messages.State]int // partitions by state
 	RefreshErrors int64                  // failed refreshes of source metadata
@@ -99,7 +99,7 @@ func stateMetric(name string, state messages.State) metric {
 	}
 }
 
-func metrics() []metric {
+func allMetrics() []metric {
 	return slices.Concat(mirrorMetrics(), healthMetrics(), fetcherMetrics(), trafficMetrics(), authMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), secretMetrics(), quarantineMetrics())
 }
 
@@ -113,11 +113,11 @@ func mirrorMetrics() []metric {
 		stateMetric("stopping_partition_state", messages.StateStopping),
 		stateMetric("stopped_partition_state", messages.StateStopped),
 		stateMetric("failed_partition_state", messages.StateFailed),
-		scalar(manager+"topic_metadata_refresh_error_total", "Failed refreshes of source topic metadata.", prometheus.CounterValue,
+		unlabeledMetric(manager+"topic_metadata_refresh_error_total", "Failed refreshes of source topic metadata.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.RefreshErrors) }),
-		scalar(manager+"topic_config_sync_error_total", "Failed syncs of topic configs.", prometheus.CounterValue,
+		unlabeledMetric(manager+"topic_config_sync_error_total", "Failed syncs of topic configs.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.ConfigErrors) }),
-		scalar(manager+"consumer_group_offset_sync_error_total", "Syncs of consumer group offsets that failed for at least one group.", prometheus.CounterValue,
+		unlabeledMetric(manager+"consumer_group_offset_sync_error_total", "Syncs of consumer group offsets that failed for at least one group.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.GroupErrors) }),
 		{
 			name: "kagami_mirror_group_offset_sync_age_seconds", kind: prometheus.GaugeValue, labels: []string{"mirror"},
@@ -128,15 +128,15 @@ func mirrorMetrics() []metric {
 				}
 			},
 		},
-		scalar(manager+"share_group_offset_sync_error_total", "Syncs of share group offsets that failed for at least one group.", prometheus.CounterValue,
+		unlabeledMetric(manager+"share_group_offset_sync_error_total", "Syncs of share group offsets that failed for at least one group.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.ShareErrors) }),
-		scalar(manager+"acl_sync_error_total", "Failed syncs of ACLs.", prometheus.CounterValue,
+		unlabeledMetric(manager+"acl_sync_error_total", "Failed syncs of ACLs.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.ACLErrors) }),
-		scalar(fetcher+"max_lag", "Largest lag of any MIRRORING partition, in records. NaN instead of 0 if the lag of any partition is unknown.", prometheus.GaugeValue,
+		unlabeledMetric(fetcher+"max_lag", "Largest lag of any MIRRORING partition, in records. NaN instead of 0 if the lag of any partition is unknown.", prometheus.GaugeValue,
 			func(s *Sample) float64 { return maxLag(s.Partitions) }),
-		scalar(fetcher+"failed_partitions_count", "Mirror partitions in state FAILED.", prometheus.GaugeValue,
+		unlabeledMetric(fetcher+"failed_partitions_count", "Mirror partitions in state FAILED.", prometheus.GaugeValue,
 			func(s *Sample) float64 { return float64(s.States[messages.StateFailed]) }),
-		scalar(fetcher+"fetchers", "Running fetchers. There is one per mirror, source broker and fetcher ID.", prometheus.GaugeValue,
+		unlabeledMetric(fetcher+"fetchers", "Running fetchers. There is one per mirror, source broker and fetcher ID.", prometheus.GaugeValue,
 			func(s *Sample) float64 { return float64(s.Fetchers) }),
 		{
 			name: "kafka_server_fetcher_lag_metrics_consumer_lag", help: "Lag of a MIRRORING partition, in records. Absent while it is unknown or stale.", kind: prometheus.GaugeValue,
@@ -152,7 +152,8 @@ func mirrorMetrics() []metric {
 	}
 }
 
-// maxLag never claims that all partitions are caught up while the lag of one is unknown.
+// maxLag returns the largest lag of the partitions. It returns NaN instead of 0 if any lag is
+// unknown, because 0 would claim that all partitions are caught up.
 func maxLag(partitions []PartitionSample) float64 {
 	largest, unknown := int64(0), false
 	for _, p := range partitions {
@@ -214,7 +215,7 @@ type collector struct {
 }
 
 func newCollector(sample func() Sample) *collector {
-	c := &collector{sample: sample, rows: metrics()}
+	c := &collector{sample: sample, rows: allMetrics()}
 	for _, m := range c.rows {
 		c.descs = append(c.descs, prometheus.NewDesc(m.name, m.help, m.labels, nil))
 	}
@@ -238,7 +239,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// scalar defines a metric without labels.
-func scalar(name, help string, kind prometheus.ValueType, value func(s *Sample) float64) metric {
+// unlabeledMetric defines a metric without labels.
+func unlabeledMetric(name, help string, kind prometheus.ValueType, value func(s *Sample) float64) metric {
 	return metric{name: name, help: help, kind: kind, values: func(s *Sample, add func(float64, ...string)) { add(value(s)) }}
 }

@@ -6,7 +6,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// HealthSample is the health of the partitions of one mirror that the node leads.
+// HealthSample describes the health of one mirror, considering only the partitions that this node
+// leads.
 type HealthSample struct {
 	Mirror   string
 	Active   bool // some partition is neither paused nor stopped

@@ -18,7 +18,7 @@ func TestMetricsReferenceIsUpToDate(t *testing.T) {
 		"`process_*` metrics. Counters reset when the node restarts. Partitions are reported by their leader, and groups\n" +
 		"and transactions by their coordinator, so you can sum values across nodes.\n\n" +
 		"| Name | Kind | Labels | Meaning |\n| --- | --- | --- | --- |\n")
-	for _, m := range metrics() {
+	for _, m := range allMetrics() {
 		kind := "gauge"
 		if m.kind == prometheus.CounterValue {
 			kind = "counter"

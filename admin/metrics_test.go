@@ -19,7 +19,7 @@ import (
 var update = flag.Bool("update", false, "rewrite the golden files")
 
 // Dashboards and alerts depend on this output, so a change must be deliberate.
-func TestMetricsGolden(t *testing.T) {
+func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 	h := MetricsHandler(func() Sample {
 		return Sample{
 			States:        map[messages.State]int{messages.StateMirroring: 2, messages.StateFailed: 1},

@@ -35,7 +35,7 @@ func fetcherMetrics() []metric {
 				add(least)
 			},
 		},
-		scalar(fetcher+"dead_thread_count", "Fetchers that stopped because their connection settings are unusable.", prometheus.GaugeValue,
+		unlabeledMetric(fetcher+"dead_thread_count", "Fetchers that stopped because their connection settings are unusable.", prometheus.GaugeValue,
 			func(s *Sample) float64 { return float64(s.DeadFetchers) }),
 	}
 }

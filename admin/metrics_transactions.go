@@ -12,7 +12,7 @@ type TxnSample struct {
 type TxnCounts struct {
 	TimedOut                         int64 // transactions aborted by their timeout
 	Pending                          int64 // markers not yet written, one per partition
-	Loads, LoadMillis, LoadMillisMax int64 // loads of __transaction_state partitions
+	Loads, LoadMillis, LoadMillisMax int64 // count, total time and longest time of loading __transaction_state partitions
 }
 
 func txnMetrics() []metric {
@@ -26,15 +26,15 @@ func txnMetrics() []metric {
 				}
 			},
 		},
-		scalar(txnCoordinator+"timed_out_total", "Transactions aborted because they exceeded the producer's transaction timeout.", prometheus.CounterValue,
+		unlabeledMetric(txnCoordinator+"timed_out_total", "Transactions aborted because they exceeded the producer's transaction timeout.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.Txns.Counts.TimedOut) }),
-		scalar("kafka_coordinator_transaction_transaction_marker_channel_manager_pending_markers", "Commit and abort markers waiting to be written, one per partition.", prometheus.GaugeValue,
+		unlabeledMetric("kafka_coordinator_transaction_transaction_marker_channel_manager_pending_markers", "Commit and abort markers waiting to be written, one per partition.", prometheus.GaugeValue,
 			func(s *Sample) float64 { return float64(s.Txns.Counts.Pending) }),
-		scalar(txnCoordinator+"partition_loads_total", "Partitions of __transaction_state that were loaded.", prometheus.CounterValue,
+		unlabeledMetric(txnCoordinator+"partition_loads_total", "Partitions of __transaction_state that were loaded.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.Txns.Counts.Loads) }),
-		scalar(txnCoordinator+"partition_load_time_ms_total", "Total time spent loading __transaction_state partitions, in milliseconds.", prometheus.CounterValue,
+		unlabeledMetric(txnCoordinator+"partition_load_time_ms_total", "Total time spent loading __transaction_state partitions, in milliseconds.", prometheus.CounterValue,
 			func(s *Sample) float64 { return float64(s.Txns.Counts.LoadMillis) }),
-		scalar(txnCoordinator+"partition_load_time_max", "Longest time spent loading one __transaction_state partition, in milliseconds.", prometheus.GaugeValue,
+		unlabeledMetric(txnCoordinator+"partition_load_time_max", "Longest time spent loading one __transaction_state partition, in milliseconds.", prometheus.GaugeValue,
 			func(s *Sample) float64 { return float64(s.Txns.Counts.LoadMillisMax) }),
 	}
 }

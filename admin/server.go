@@ -30,7 +30,7 @@ type Queries interface {
 	Live(ctx context.Context) error
 	// Ready returns nil when the node can serve clients, whatever the state of its mirrors.
 	Ready(ctx context.Context) error
-	// MirrorHealth returns nil when every mirror in the cluster is close to its source.
+	// MirrorHealth returns nil when every mirror in the cluster is keeping up with its source.
 	MirrorHealth(ctx context.Context) error
 	// Query runs the query "partitions", "mirrors", "actors", "nodes", "journal" or "groups",
 	// filtered by the URL parameters in args. The result is encoded as JSON. An unknown name
@@ -42,8 +42,8 @@ type Queries interface {
 type Config struct {
 	// Listen is the host:port to bind. Port 0 picks a free port.
 	Listen string
-	// LoopbackOnly makes Start fail unless the bound address is a loopback address. Even
-	// "localhost" can resolve to another one.
+	// LoopbackOnly makes Start fail unless the bound address is a loopback address. The check
+	// happens after binding, because even "localhost" can resolve to an external address.
 	LoopbackOnly bool
 	// QueryTimeout bounds one query. Zero means 10 s.
 	QueryTimeout time.Duration
@@ -55,7 +55,7 @@ type Config struct {
 	// TLS enables HTTPS if it is not nil.
 	TLS *tls.Config
 	// ClientCertificate requires a verified client certificate for all paths except /healthz and
-	// /readyz. TLS must therefore request a certificate without requiring it.
+	// /readyz. To keep those two reachable, TLS.ClientAuth must be tls.VerifyClientCertIfGiven.
 	ClientCertificate bool
 	// User and Password enable basic authentication for all paths except /healthz and /readyz. An
 	// empty User disables it.
@@ -150,7 +150,7 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 		defer cancel()
 		result, err := q.Query(ctx, r.PathValue("what"), r.URL.Query())
 		if err != nil {
-			http.Error(w, err.Error(), statusOf(err))
+			http.Error(w, err.Error(), httpStatusOf(err))
 			return
 		}
 		b, err := json.Marshal(result)
@@ -164,7 +164,7 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), cfg.QueryTimeout)
 		defer cancel()
-		s.statusPage(ctx, w, q)
+		s.serveStatusPage(ctx, w, q)
 	})
 	if cfg.Metrics != nil {
 		mux.Handle("GET /metrics", cfg.Metrics)
@@ -181,7 +181,7 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 	return mux
 }
 
-func statusOf(err error) int {
+func httpStatusOf(err error) int {
 	switch {
 	case errors.Is(err, messages.ErrInvalidRequest):
 		return http.StatusBadRequest
@@ -214,7 +214,7 @@ var statusTemplate = template.Must(template.New("status").Parse(`<!doctype html>
 {{range .}}<h2>{{.Title}}</h2><pre>{{.Text}}</pre>{{end}}</body></html>
 `))
 
-func (s *Server) statusPage(ctx context.Context, w http.ResponseWriter, q Queries) {
+func (s *Server) serveStatusPage(ctx context.Context, w http.ResponseWriter, q Queries) {
 	var rows []statusSection
 	for _, what := range []string{"mirrors", "partitions"} {
 		row := statusSection{Title: what}

@@ -33,7 +33,7 @@ func (fakeQueries) Query(_ context.Context, what string, args url.Values) (any, 
 	}
 }
 
-func TestRoutes(t *testing.T) {
+func TestRoutesServeHealthQueriesAndStatusPage(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	s, err := Start(Config{Listen: "127.0.0.1:0"}, fakeQueries{readyErr: errors.New("shutting down")}, zap.NewNop())
 	require.NoError(t, err)

@@ -62,8 +62,7 @@ func awaitClosed(t *testing.T, nc net.Conn) {
 	}
 }
 
-// The server closes connections that send garbage or stall in the handshake or the request.
-func TestSlowHandshakes(t *testing.T) {
+func TestStalledAndInvalidConnectionsAreClosed(t *testing.T) {
 	core, logs := observer.New(zap.DebugLevel)
 	// The timeout leaves time for a valid handshake on a busy machine.
 	s, c := startTLS(t, Config{HeaderTimeout: 2 * time.Second}, zap.New(core))
@@ -88,7 +87,7 @@ func TestSlowHandshakes(t *testing.T) {
 
 // A flood of half-open connections evicts the oldest ones. It neither blocks health probes nor
 // floods the log.
-func TestConnectionFlood(t *testing.T) {
+func TestConnectionFloodDoesNotBlockHealthProbes(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
 	s, c := startTLS(t, Config{}, zap.New(core))
 	var held []net.Conn
@@ -107,7 +106,7 @@ func TestConnectionFlood(t *testing.T) {
 	requireLive(t, s, c)
 }
 
-func TestLoopbackOnly(t *testing.T) {
+func TestLoopbackOnlyRejectsExternalAddress(t *testing.T) {
 	_, err := Start(Config{Listen: "0.0.0.0:0", LoopbackOnly: true}, fakeQueries{}, zap.NewNop())
 	require.ErrorIs(t, err, ErrNotLoopback)
 	s, err := Start(Config{Listen: "localhost:0", LoopbackOnly: true}, fakeQueries{}, zap.NewNop())

@@ -56,8 +56,8 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 	img := s.image()
 	hints := map[messages.NodeID]bool{}
 	var failed error
-	tx := s.joinTxn(ctx, r, req)
-	defer tx.release()
+	tx := s.prepareTxnProduce(ctx, r, req)
+	defer tx.releaseGuards()
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		rt := kmsg.NewProduceResponseTopic()
@@ -66,10 +66,10 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 			p := &t.Partitions[j]
 			rp := kmsg.NewProduceResponseTopicPartition()
 			rp.Partition, rp.BaseOffset = p.Partition, messages.NoOffset
-			topic, err := topicOf(img, keyOf(t.Topic, t.TopicID, p.Partition, req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
+			topic, err := lookUpTopic(img, newPartitionRef(t.Topic, t.TopicID, p.Partition, req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
 			at := [2]int{i, j}
 			switch {
-			case tx.forbidden:
+			case tx.unauthorized:
 				err = messages.ErrTxnNotAuthorized
 			case err != nil:
 				err = s.missingTopicError(r, OpWrite, t.Topic, err)
@@ -77,15 +77,15 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 				err = tx.errs[at]
 			}
 			if err == nil {
-				err = s.produceOne(ctx, r, req, topic, p, tx.guards[at], &rp)
+				err = s.producePartition(ctx, r, req, topic, p, tx.guards[at], &rp)
 			}
 			if err != nil {
 				failed = fmt.Errorf("topic %q partition %d: %w", t.Topic, p.Partition, err)
-				rp.ErrorCode, rp.ErrorMessage = r.code(err), errorText(err)
+				rp.ErrorCode, rp.ErrorMessage = r.errorCode(err), errorText(err)
 				if bad, ok := errors.AsType[*recordError](err); ok && bad.index >= 0 {
 					rp.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{RelativeOffset: bad.index, ErrorMessage: errorText(bad.err)}}
 				}
-				hintLeader(&rp, topic, hints)
+				addProduceLeaderHint(&rp, topic, hints)
 			}
 			rt.Partitions = append(rt.Partitions, rp)
 		}
@@ -98,16 +98,16 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 		}
 		return reply{silent: true}
 	}
-	s.addHintNodes(r, resp, hints)
+	s.addLeaderHintNodes(r, resp, hints)
 	return respond(resp)
 }
 
-// produceOne validates and appends the batch for one partition.
-func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRequest, t *metadata.Topic, p *kmsg.ProduceRequestTopicPartition, guard *persistence.TxnGuard, rp *kmsg.ProduceResponseTopicPartition) error {
+// producePartition validates and appends the batch for one partition.
+func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.ProduceRequest, t *metadata.Topic, p *kmsg.ProduceRequestTopicPartition, guard *persistence.TxnGuard, rp *kmsg.ProduceResponseTopicPartition) error {
 	if err := s.checkProduce(r, req, t); err != nil {
 		return err
 	}
-	part, err := s.checkPartition(t, p.Partition, messages.NoEpoch)
+	part, err := s.leaderReplica(t, p.Partition, messages.NoEpoch)
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRe
 		return err
 	}
 	rules := s.produceRules(t, req.Version)
-	records, err := rules.check(p.Records, s.decompressSlots)
+	records, err := rules.validateAndRecompress(p.Records, s.decompressSlots)
 	if err != nil {
 		if _, ok := errors.AsType[*recordError](err); ok {
 			rp.LogStartOffset = part.State().LogStart
@@ -151,7 +151,7 @@ func (s *Server) produceOne(ctx context.Context, r *request, req *kmsg.ProduceRe
 		rp.LogAppendTime = rules.now
 	}
 	if dup != nil {
-		rp.LogAppendTime = dup.Timestamp // Kafka does this regardless of message.timestamp.type
+		rp.LogAppendTime = dup.Timestamp // for a duplicate, Kafka returns the original timestamp regardless of message.timestamp.type
 	}
 	return nil
 }
@@ -192,7 +192,7 @@ func (s *Server) awaitWritable(ctx context.Context, t *metadata.Topic, partition
 		if !s.leadershipMoving(t, partition) {
 			return s.readOnlyError(t, partition)
 		}
-		if _, err := s.checkPartition(t, partition, messages.NoEpoch); err != nil {
+		if _, err := s.leaderReplica(t, partition, messages.NoEpoch); err != nil {
 			return err // this node lost leadership while waiting
 		}
 		select {
@@ -221,7 +221,7 @@ func (s *Server) readOnlyError(t *metadata.Topic, partition int32) error {
 		messages.ErrReadOnlyTopic, t.Name, partition, t.Mirror, state, messages.StateStopped)
 }
 
-func hintLeader(rp *kmsg.ProduceResponseTopicPartition, t *metadata.Topic, hints map[messages.NodeID]bool) {
+func addProduceLeaderHint(rp *kmsg.ProduceResponseTopicPartition, t *metadata.Topic, hints map[messages.NodeID]bool) {
 	if t == nil || rp.ErrorCode != kerr.NotLeaderForPartition.Code {
 		return
 	}
@@ -231,21 +231,21 @@ func hintLeader(rp *kmsg.ProduceResponseTopicPartition, t *metadata.Topic, hints
 	}
 }
 
-func (s *Server) addHintNodes(r *request, resp *kmsg.ProduceResponse, hints map[messages.NodeID]bool) {
+func (s *Server) addLeaderHintNodes(r *request, resp *kmsg.ProduceResponse, hints map[messages.NodeID]bool) {
 	if resp.Version < produceLeaderHints {
 		return
 	}
 	for id := range hints {
 		n := s.image().Node(id)
 		if e, ok := s.endpointOf(n, r.listener); ok {
-			resp.Brokers = append(resp.Brokers, kmsg.ProduceResponseBroker{NodeID: int32(id), Host: e.Host, Port: e.Port, Rack: nullable(n.Rack)})
+			resp.Brokers = append(resp.Brokers, kmsg.ProduceResponseBroker{NodeID: int32(id), Host: e.Host, Port: e.Port, Rack: nilIfEmpty(n.Rack)})
 		}
 	}
 }
 
-// guardProduce checks the array lengths in a Produce body before it is decoded, because kmsg
+// checkProduceArrayLengths checks the array lengths in a Produce body before it is decoded, because kmsg
 // allocates whatever length the client claims.
-func guardProduce(body []byte, version int16) error {
+func checkProduceArrayLengths(body []byte, version int16) error {
 	r := kbin.Reader{Src: body}
 	flex := version >= produceFlexible
 	items := 0

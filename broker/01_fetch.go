@@ -60,13 +60,13 @@ type fetchTarget struct {
 	logStart  int64
 	diverging *persistence.EpochEntry // StartOffset holds the epoch's end offset
 	leader    *metadata.Partition     // leader hint to send with an error
-	committed bool                    // read_committed: encode aborted as a list, not as null
+	committed bool                    // true for read_committed, where an empty list of aborted transactions must not be encoded as null
 	aborted   []persistence.AbortedTxn
 	chunk     persistence.Chunk
 }
 
-// targetsOf returns the requested partitions. For duplicates, the last entry wins.
-func targetsOf(req *kmsg.FetchRequest, useIDs bool) []*fetchTarget {
+// requestedFetchTargets returns the requested partitions. For duplicates, the last entry wins.
+func requestedFetchTargets(req *kmsg.FetchRequest, useIDs bool) []*fetchTarget {
 	var out []*fetchTarget
 	at := map[partitionRef]int{}
 	for i := range req.Topics {
@@ -74,7 +74,7 @@ func targetsOf(req *kmsg.FetchRequest, useIDs bool) []*fetchTarget {
 		for j := range t.Partitions {
 			p := &t.Partitions[j]
 			target := &fetchTarget{
-				key: keyOf(t.Topic, t.TopicID, p.Partition, useIDs), offset: p.FetchOffset, maxBytes: p.PartitionMaxBytes,
+				key: newPartitionRef(t.Topic, t.TopicID, p.Partition, useIDs), offset: p.FetchOffset, maxBytes: p.PartitionMaxBytes,
 				currentEpoch: p.CurrentLeaderEpoch, lastEpoch: p.LastFetchedEpoch,
 			}
 			if n, again := at[target.key]; again {
@@ -100,11 +100,11 @@ type pendingFetch struct {
 
 func (s *Server) handleFetch(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.FetchRequest)
-	p, err := s.sessions.plan(req, r.requester.Principal)
+	p, err := s.sessions.planFetch(req, r.requester.Principal)
 	if err != nil {
 		resp := kmsg.NewPtrFetchResponse()
 		resp.Version = req.Version
-		resp.ErrorCode = r.code(err)
+		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}
 	f := &pendingFetch{
@@ -118,10 +118,10 @@ func (s *Server) handleFetch(ctx context.Context, r *request) reply {
 		}
 	}()
 	f.run(ctx)
-	out.targets = p.filter()
+	out.targets = p.selectResponsePartitions()
 	s.traffic.recordFetch(out)
 	if req.Version >= fetchLeaderHints {
-		out.nodes = s.hintNodes(r.listener, out.targets)
+		out.nodes = s.leaderHintNodes(r.listener, out.targets)
 	}
 	rep := reply{fetch: out}
 	out = nil
@@ -131,7 +131,7 @@ func (s *Server) handleFetch(ctx context.Context, r *request) reply {
 // run reads the partitions until the response is ready or MaxWait expires.
 func (f *pendingFetch) run(ctx context.Context) {
 	wait := min(millis(f.req.MaxWaitMillis), f.s.cfg.FetchWaitMax)
-	if f.readAll() || wait <= 0 || len(f.targets) == 0 {
+	if f.readAllPartitions() || wait <= 0 || len(f.targets) == 0 {
 		return
 	}
 	wake := make(chan struct{}, 1)
@@ -151,31 +151,31 @@ func (f *pendingFetch) run(ctx context.Context) {
 	defer stop()
 	for {
 		// Check before sleeping, to catch appends between the first read and Watch.
-		if f.changed() && f.readAll() {
+		if f.anyPartitionChanged() && f.readAllPartitions() {
 			return
 		}
-		if !f.sleep(ctx, wake, expired) {
+		if !f.waitForChange(ctx, wake, expired) {
 			return
 		}
 	}
 }
 
-// sleep waits for a partition to change. It returns false if the long poll must end.
-func (f *pendingFetch) sleep(ctx context.Context, wake <-chan struct{}, expired <-chan struct{}) bool {
+// waitForChange waits for a partition to change. It returns false if the long poll must end.
+func (f *pendingFetch) waitForChange(ctx context.Context, wake <-chan struct{}, expired <-chan struct{}) bool {
 	since := f.s.clock.Now()
-	defer func() { f.r.waited += f.s.clock.Now().Sub(since) }()
+	defer func() { f.r.idleTime += f.s.clock.Now().Sub(since) }()
 	select {
 	case <-wake:
 		return true
 	case <-expired:
-	case <-f.r.gone:
+	case <-f.r.disconnected:
 	case <-f.s.stopping:
 	case <-ctx.Done():
 	}
 	return false
 }
 
-func (f *pendingFetch) changed() bool {
+func (f *pendingFetch) anyPartitionChanged() bool {
 	for _, t := range f.targets {
 		if t.part != nil && t.part.State() != t.state {
 			return true
@@ -184,13 +184,13 @@ func (f *pendingFetch) changed() bool {
 	return false
 }
 
-// readAll rereads every partition and reports whether the response is ready to send.
-func (f *pendingFetch) readAll() (due bool) {
+// readAllPartitions rereads every partition and reports whether the response is ready to send.
+func (f *pendingFetch) readAllPartitions() (due bool) {
 	img := f.s.image()
 	total := 0
 	for _, t := range f.targets {
 		t.reset()
-		if err := f.read(img, t, f.maxBytes-total, total == 0); err != nil {
+		if err := f.readPartition(img, t, f.maxBytes-total, total == 0); err != nil {
 			t.fail(f.r, err)
 			f.addLeaderHint(img, t)
 		}
@@ -219,11 +219,11 @@ func (t *fetchTarget) reset() {
 func (t *fetchTarget) fail(r *request, err error) {
 	part := t.part
 	t.reset()
-	t.part, t.code = part, r.code(err)
+	t.part, t.code = part, r.errorCode(err)
 }
 
-// topicOf looks up a topic by ID or by name.
-func topicOf(img *metadata.Image, k partitionRef, useIDs bool) (*metadata.Topic, error) {
+// lookUpTopic looks up a topic by ID or by name.
+func lookUpTopic(img *metadata.Image, k partitionRef, useIDs bool) (*metadata.Topic, error) {
 	if useIDs {
 		if t := img.TopicByID(k.id); t != nil {
 			return t, nil
@@ -236,17 +236,17 @@ func topicOf(img *metadata.Image, k partitionRef, useIDs bool) (*metadata.Topic,
 	return nil, messages.ErrUnknownTopicOrPartition
 }
 
-// read fills in the result for one partition with at most limit bytes. If first is true, it
-// returns at least one full batch regardless of limit.
-func (f *pendingFetch) read(img *metadata.Image, t *fetchTarget, limit int, first bool) error {
-	topic, err := topicOf(img, t.key, f.req.Version >= fetchTopicIDs)
+// readPartition fills in the result for one partition with at most limit bytes. If atLeastOneBatch
+// is true, the first batch is included even if it exceeds the limit.
+func (f *pendingFetch) readPartition(img *metadata.Image, t *fetchTarget, limit int, atLeastOneBatch bool) error {
+	topic, err := lookUpTopic(img, t.key, f.req.Version >= fetchTopicIDs)
 	if err != nil {
 		return f.s.missingTopicError(f.r, OpRead, t.key.topic, err)
 	}
 	if !f.s.allowed(f.r, OpRead, KindTopic, topic.Name) {
 		return messages.ErrTopicNotAuthorized
 	}
-	if t.part, err = f.s.checkPartition(topic, t.key.partition, t.currentEpoch); err != nil {
+	if t.part, err = f.s.leaderReplica(topic, t.key.partition, t.currentEpoch); err != nil {
 		return err
 	}
 	if f.fromFollower() {
@@ -261,7 +261,7 @@ func (f *pendingFetch) read(img *metadata.Image, t *fetchTarget, limit int, firs
 		t.lso = min(t.lso, open)
 	}
 	t.committed = f.committed
-	if t.diverging = divergence(log, t.lastEpoch, t.offset); t.diverging != nil {
+	if t.diverging = findDivergingEpoch(log, t.lastEpoch, t.offset); t.diverging != nil {
 		return nil
 	}
 	if t.offset < t.logStart || t.offset > t.state.End {
@@ -275,10 +275,10 @@ func (f *pendingFetch) read(img *metadata.Image, t *fetchTarget, limit int, firs
 		upTo = t.lso
 	}
 	limit = min(limit, int(t.maxBytes))
-	if t.offset >= upTo || limit <= 0 && !first {
+	if t.offset >= upTo || limit <= 0 && !atLeastOneBatch {
 		return nil
 	}
-	if t.chunk, err = log.Read(t.offset, max(limit, 0), upTo, first); err != nil {
+	if t.chunk, err = log.Read(t.offset, max(limit, 0), upTo, atLeastOneBatch); err != nil {
 		return err
 	}
 	if f.committed && t.chunk.Len > 0 {
@@ -287,13 +287,13 @@ func (f *pendingFetch) read(img *metadata.Image, t *fetchTarget, limit int, firs
 	return err
 }
 
-// divergence returns the epoch and offset to which the client must truncate, or nil if its log
+// findDivergingEpoch returns the epoch and offset to which the client must truncate, or nil if its log
 // matches this one (KIP-595).
 //
 // Kafka rejects an epoch newer than the log's latest with OFFSET_OUT_OF_RANGE. Kagami returns the
 // latest epoch instead, because a mirror topic's leader epoch is higher than all epochs in its log
 // until it is stopped.
-func divergence(log persistence.Log, lastEpoch int32, offset int64) *persistence.EpochEntry {
+func findDivergingEpoch(log persistence.Log, lastEpoch int32, offset int64) *persistence.EpochEntry {
 	if lastEpoch < 0 {
 		return nil
 	}
@@ -316,15 +316,16 @@ func (f *pendingFetch) addLeaderHint(img *metadata.Image, t *fetchTarget) {
 	if f.req.Version < fetchLeaderHints || t.code != kerr.NotLeaderForPartition.Code && t.code != kerr.FencedLeaderEpoch.Code {
 		return
 	}
-	if topic, err := topicOf(img, t.key, true); err == nil {
+	if topic, err := lookUpTopic(img, t.key, true); err == nil {
 		if p, ok := topic.Partition(t.key.partition); ok {
 			t.leader = &p
 		}
 	}
 }
 
-// hintNodes returns the addresses of the hinted leaders.
-func (s *Server) hintNodes(listener string, targets []*fetchTarget) []hintNode {
+// leaderHintNodes returns the addresses of the current leaders to which the targets' errors
+// redirect the client (KIP-951).
+func (s *Server) leaderHintNodes(listener string, targets []*fetchTarget) []hintNode {
 	var out []hintNode
 	seen := map[messages.NodeID]bool{}
 	img := s.image()
@@ -335,7 +336,7 @@ func (s *Server) hintNodes(listener string, targets []*fetchTarget) []hintNode {
 		seen[t.leader.Leader] = true
 		n := img.Node(t.leader.Leader)
 		if e, ok := s.endpointOf(n, listener); ok {
-			out = append(out, hintNode{id: n.ID, host: e.Host, port: e.Port, rack: nullable(n.Rack)})
+			out = append(out, hintNode{id: n.ID, host: e.Host, port: e.Port, rack: nilIfEmpty(n.Rack)})
 		}
 	}
 	return out

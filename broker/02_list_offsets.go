@@ -50,7 +50,7 @@ func (s *Server) handleListOffsets(_ context.Context, r *request) reply {
 			rp.Partition = p.Partition
 			tp := messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}
 			if times[tp] == 0 {
-				continue // report a duplicate only once
+				continue // a partition that the request lists more than once gets only one result
 			}
 			var found persistence.TimestampOffset
 			err := fmt.Errorf("%w: %s is named %d times", messages.ErrInvalidRequest, tp, times[tp])
@@ -59,7 +59,7 @@ func (s *Server) handleListOffsets(_ context.Context, r *request) reply {
 			}
 			times[tp] = 0
 			if err != nil {
-				rp.ErrorCode = r.code(err)
+				rp.ErrorCode = r.errorCode(err)
 				found = noOffset
 			}
 			rp.Offset, rp.Timestamp, rp.LeaderEpoch = found.Offset, found.Timestamp, found.Epoch
@@ -83,7 +83,7 @@ func (s *Server) listOffset(r *request, req *kmsg.ListOffsetsRequest, topic stri
 	if err := checkSpecialTimestamp(p.Timestamp, req.Version); err != nil {
 		return noOffset, err
 	}
-	part, err := s.checkPartition(t, p.Partition, p.CurrentLeaderEpoch)
+	part, err := s.leaderReplica(t, p.Partition, p.CurrentLeaderEpoch)
 	if err != nil {
 		return noOffset, err
 	}

@@ -34,11 +34,11 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	img := s.image()
 	all := req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
 	if !all && (req.Version < 4 || req.AllowAutoTopicCreation) {
-		if created := s.autoCreate(ctx, r, img, req); created {
+		if created := s.autoCreateTopics(ctx, r, img, req); created {
 			img = s.image()
 		}
 	}
-	if malformedMetadata(req) {
+	if usesUnsupportedTopicIDs(req) {
 		return invalidMetadataResponse(r, req)
 	}
 	resp := kmsg.NewPtrMetadataResponse()
@@ -48,17 +48,17 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	resp.ControllerID = int32(s.advertisedController(img, r.listener))
 	resp.AuthorizedOperations = noOperations
 	if req.IncludeClusterAuthorizedOperations {
-		resp.AuthorizedOperations = s.clusterOperations(r)
+		resp.AuthorizedOperations = s.authorizedClusterOperations(r)
 	}
 	for _, n := range img.Nodes() {
 		if e, ok := s.endpointOf(&n, r.listener); ok {
-			resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: nullable(n.Rack)})
+			resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: nilIfEmpty(n.Rack)})
 		}
 	}
 	if all {
 		for _, t := range img.Topics() {
 			if s.allowed(r, OpDescribe, KindTopic, t.Name) {
-				resp.Topics = append(resp.Topics, s.metadataTopic(r, img, t, req.IncludeTopicAuthorizedOperations))
+				resp.Topics = append(resp.Topics, s.topicMetadata(r, img, t, req.IncludeTopicAuthorizedOperations))
 			}
 		}
 		return respond(resp)
@@ -66,25 +66,25 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	handled := map[partitionRef]bool{}
 	for i := range req.Topics {
 		t := &req.Topics[i]
-		if k := namedTopic(t.Topic, t.TopicID); !handled[k] {
+		if k := topicKey(t.Topic, t.TopicID); !handled[k] {
 			handled[k] = true
-			resp.Topics = append(resp.Topics, s.metadataNamed(r, img, req, t))
+			resp.Topics = append(resp.Topics, s.requestedTopicMetadata(r, img, req, t))
 		}
 	}
 	return respond(resp)
 }
 
-// namedTopic returns a map key for a topic that a request identifies by name or by ID.
-func namedTopic(name *string, id messages.TopicID) partitionRef {
+// topicKey returns a map key for a topic that a request identifies by name or by ID.
+func topicKey(name *string, id messages.TopicID) partitionRef {
 	if name != nil && (*name != "" || id == messages.TopicID{}) {
 		return partitionRef{topic: *name}
 	}
 	return partitionRef{id: id}
 }
 
-// malformedMetadata reports whether the request uses topic IDs too early. The field exists from
-// v10 but is valid only from v12.
-func malformedMetadata(req *kmsg.MetadataRequest) bool {
+// usesUnsupportedTopicIDs reports whether a request older than v12 identifies a topic by ID. The
+// field exists from v10 but is valid only from v12.
+func usesUnsupportedTopicIDs(req *kmsg.MetadataRequest) bool {
 	return req.Version < metadataByID && slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool {
 		return t.Topic == nil || messages.TopicID(t.TopicID) != messages.TopicID{}
 	})
@@ -97,16 +97,17 @@ func invalidMetadataResponse(r *request, req *kmsg.MetadataRequest) reply {
 		rt := kmsg.NewMetadataResponseTopic()
 		rt.Topic, rt.TopicID, rt.AuthorizedOperations = t.Topic, t.TopicID, noOperations
 		if rt.Topic == nil {
-			rt.Topic = new(string) // not nullable in these versions
+			rt.Topic = new(string) // the topic name is not nullable before v12
 		}
-		rt.ErrorCode = r.code(messages.ErrInvalidRequest)
+		rt.ErrorCode = r.errorCode(messages.ErrInvalidRequest)
 		resp.Topics = append(resp.Topics, rt)
 	}
 	return respond(resp)
 }
 
-// advertisedController returns the node that clients should send admin requests to. Every node
-// forwards them, so this node stands in if the controller is unreachable on the listener.
+// advertisedController returns the node that clients should send admin requests to. If the
+// controller is down or lacks the listener, it returns this node, because any node can forward
+// those requests.
 func (s *Server) advertisedController(img *metadata.Image, listener string) messages.NodeID {
 	if _, ok := s.endpointOf(img.Node(img.Controller()), listener); ok {
 		return img.Controller()
@@ -114,8 +115,8 @@ func (s *Server) advertisedController(img *metadata.Image, listener string) mess
 	return s.cfg.NodeID
 }
 
-// metadataNamed returns the metadata for one explicitly requested topic.
-func (s *Server) metadataNamed(r *request, img *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
+// requestedTopicMetadata returns the metadata for one explicitly requested topic.
+func (s *Server) requestedTopicMetadata(r *request, img *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
 	out.Topic, out.TopicID = wanted.Topic, wanted.TopicID
 	out.AuthorizedOperations = noOperations
@@ -136,10 +137,10 @@ func (s *Server) metadataNamed(r *request, img *metadata.Image, req *kmsg.Metada
 		}
 	}
 	if err != nil {
-		out.ErrorCode = r.code(err)
+		out.ErrorCode = r.errorCode(err)
 		return out
 	}
-	return s.metadataTopic(r, img, t, req.IncludeTopicAuthorizedOperations)
+	return s.topicMetadata(r, img, t, req.IncludeTopicAuthorizedOperations)
 }
 
 // requestedByID reports whether a topic is identified by its ID. The Java client then sends an
@@ -148,20 +149,20 @@ func requestedByID(t *kmsg.MetadataRequestTopic) bool {
 	return t.Topic == nil || *t.Topic == "" && t.TopicID != messages.TopicID{}
 }
 
-func (s *Server) metadataTopic(r *request, img *metadata.Image, t *metadata.Topic, operations bool) kmsg.MetadataResponseTopic {
+func (s *Server) topicMetadata(r *request, img *metadata.Image, t *metadata.Topic, operations bool) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
 	out.Topic, out.TopicID, out.IsInternal = &t.Name, t.ID, messages.IsInternalTopic(t.Name)
 	out.AuthorizedOperations = noOperations
 	if operations {
-		out.AuthorizedOperations = s.operations(r, KindTopic, t.Name)
+		out.AuthorizedOperations = s.authorizedOperations(r, KindTopic, t.Name)
 	}
-	inSync := s.inSync()
+	inSync := s.isrLookup()
 	out.Partitions = make([]kmsg.MetadataResponseTopicPartition, 0, len(t.Partitions))
 	for n := range t.Partitions {
 		p := &t.Partitions[n]
 		mp := kmsg.NewMetadataResponseTopicPartition()
 		mp.Partition, mp.LeaderEpoch = int32(n), p.LeaderEpoch
-		mp.Replicas, mp.ISR, mp.OfflineReplicas = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n))), s.offline(p.Replicas)
+		mp.Replicas, mp.ISR, mp.OfflineReplicas = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n))), s.offlineReplicas(p.Replicas)
 		mp.Leader = int32(s.advertisedLeader(img, p, r.listener))
 		if mp.Leader == int32(messages.NoNode) {
 			mp.ErrorCode = kerr.LeaderNotAvailable.Code
@@ -179,9 +180,9 @@ func (s *Server) advertisedLeader(img *metadata.Image, p *metadata.Partition, li
 	return messages.NoNode
 }
 
-// offline returns the nodes among ids that are down. The result is never nil, which would be
+// offlineReplicas returns the nodes among ids that are down. The result is never nil, which would be
 // encoded as null.
-func (s *Server) offline(ids []messages.NodeID) []int32 {
+func (s *Server) offlineReplicas(ids []messages.NodeID) []int32 {
 	out := []int32{}
 	for _, id := range ids {
 		if s.cfg.Live != nil && !s.cfg.Live(id) {
@@ -191,10 +192,10 @@ func (s *Server) offline(ids []messages.NodeID) []int32 {
 	return out
 }
 
-// inSync returns a function that computes a partition's ISR: the live replicas that have no gaps.
-// The ISR is informational and is not updated in the metadata log, because the journal's quorum
-// decides what is committed.
-func (s *Server) inSync() func(*metadata.Partition, messages.PartitionKey) []int32 {
+// isrLookup returns a function that computes a partition's ISR: the replicas that are alive and
+// are not missing any records. The ISR is only informational and is not updated in the metadata
+// log, because a write is committed by the replicated journal, not by the ISR.
+func (s *Server) isrLookup() func(*metadata.Partition, messages.PartitionKey) []int32 {
 	if s.cfg.InSync == nil {
 		return func(p *metadata.Partition, _ messages.PartitionKey) []int32 { return nodeIDs(p.ISR) }
 	}
@@ -218,9 +219,9 @@ func nodeIDs(ids []messages.NodeID) []int32 {
 	return out
 }
 
-// autoCreate creates missing topics if auto.create.topics.enable and the ACLs allow it. The client
+// autoCreateTopics creates missing topics if auto.create.topics.enable and the ACLs allow it. The client
 // sees a failed creation as an unknown topic.
-func (s *Server) autoCreate(ctx context.Context, r *request, img *metadata.Image, req *kmsg.MetadataRequest) bool {
+func (s *Server) autoCreateTopics(ctx context.Context, r *request, img *metadata.Image, req *kmsg.MetadataRequest) bool {
 	if s.brokerConfig(configAutoCreate) != "true" {
 		return false
 	}
@@ -239,10 +240,10 @@ func (s *Server) autoCreate(ctx context.Context, r *request, img *metadata.Image
 	if len(cmd.Topics) == 0 {
 		return false
 	}
-	out := s.submit(ctx, r, 0, cmd)
+	out := s.submitToController(ctx, r, 0, cmd)
 	for _, item := range out.Items {
 		if item.Err != nil && !errors.Is(item.Err, messages.ErrTopicExists) {
-			r.code(item.Err)
+			r.errorCode(item.Err)
 		}
 	}
 	return out.Err == nil

@@ -31,24 +31,24 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrOffsetCommitResponse()
 	resp.Version = req.Version
 	commit := groups.Commit{
-		Sender:          groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID)},
+		Sender:          groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID)},
 		RetentionMillis: -1, PreMemberEpoch: req.Version < commitMemberEpochSince,
 	}
 	if req.Version <= commitRetentionVersion {
 		commit.RetentionMillis = req.RetentionTimeMillis
 	}
 	img := s.image()
-	errs := map[[2]int]error{} // locally rejected partitions, by topic and partition index
+	errs := map[[2]int]error{} // errors found before calling the coordinator, keyed by the topic's and partition's positions in the request
 	for i := range req.Topics {
 		t := &req.Topics[i]
-		topic := s.groupTopic(r, img, OpRead, t.Topic, t.TopicID, req.Version >= groupTopicIDSince)
+		topic := s.resolveTopic(r, img, OpRead, t.Topic, t.TopicID, req.Version >= groupTopicIDSince)
 		for n, p := range t.Partitions {
-			if rejected := topic.check(p.Partition); rejected != nil {
+			if rejected := topic.checkPartition(p.Partition); rejected != nil {
 				errs[[2]int{i, n}] = rejected
 				continue
 			}
 			commit.Positions = append(commit.Positions, groups.Position{
-				Topic: topic.name, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: textOf(p.Metadata),
+				Topic: topic.name, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: stringOrEmpty(p.Metadata),
 			})
 		}
 	}
@@ -74,7 +74,7 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 				stored++
 			}
 			rp := kmsg.NewOffsetCommitResponseTopicPartition()
-			rp.Partition, rp.ErrorCode = p.Partition, r.code(rejected)
+			rp.Partition, rp.ErrorCode = p.Partition, r.errorCode(rejected)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

@@ -37,7 +37,7 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 			if groupsSeen.exceeded(g.Group) {
 				continue
 			}
-			resp.Groups = append(resp.Groups, s.fetchOffsets(ctx, r, g, req))
+			resp.Groups = append(resp.Groups, s.fetchGroupOffsets(ctx, r, g, req))
 		}
 		return respond(resp)
 	}
@@ -48,7 +48,7 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 	for _, t := range req.Topics {
 		g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: t.Topic, Partitions: t.Partitions})
 	}
-	out := s.fetchOffsets(ctx, r, &g, req)
+	out := s.fetchGroupOffsets(ctx, r, &g, req)
 	resp.ErrorCode = out.ErrorCode
 	if req.Version < fetchTopErrorsSince && out.ErrorCode != 0 {
 		out.Topics = topicsWithError(g.Topics, out.ErrorCode)
@@ -78,17 +78,17 @@ func limitPartitionRepeats(g *kmsg.OffsetFetchRequestGroup) {
 	}
 }
 
-// fetchOffsets builds the response for one group.
-func (s *Server) fetchOffsets(ctx context.Context, r *request, g *kmsg.OffsetFetchRequestGroup, req *kmsg.OffsetFetchRequest) kmsg.OffsetFetchResponseGroup {
+// fetchGroupOffsets builds the response for one group.
+func (s *Server) fetchGroupOffsets(ctx context.Context, r *request, g *kmsg.OffsetFetchRequestGroup, req *kmsg.OffsetFetchRequest) kmsg.OffsetFetchResponseGroup {
 	all, byID := g.Topics == nil, req.Version >= groupTopicIDSince
 	out := kmsg.NewOffsetFetchResponseGroup()
 	out.Group = g.Group
 	img := s.image()
-	fetch := groups.Fetch{Group: g.Group, All: all, Member: textOf(g.MemberID), Epoch: g.MemberEpoch, RequireStable: req.RequireStable}
+	fetch := groups.Fetch{Group: g.Group, All: all, Member: stringOrEmpty(g.MemberID), Epoch: g.MemberEpoch, RequireStable: req.RequireStable}
 	topics := make([]resolvedTopic, len(g.Topics))
 	limitPartitionRepeats(g)
 	for i, t := range g.Topics {
-		topics[i] = s.groupTopic(r, img, OpDescribe, t.Topic, t.TopicID, byID)
+		topics[i] = s.resolveTopic(r, img, OpDescribe, t.Topic, t.TopicID, byID)
 		if errors.Is(topics[i].err, messages.ErrUnknownTopicOrPartition) {
 			topics[i].err = nil // an unknown topic simply has no offsets
 		}
@@ -101,11 +101,11 @@ func (s *Server) fetchOffsets(ctx context.Context, r *request, g *kmsg.OffsetFet
 		err = a.Err
 	}
 	if err != nil {
-		out.ErrorCode = r.code(err)
+		out.ErrorCode = r.errorCode(err)
 		return out
 	}
 	if all {
-		out.Topics = s.allOffsets(r, img, a.Positions, byID)
+		out.Topics = s.groupOffsetsByTopic(r, img, a.Positions, byID)
 		return out
 	}
 	next := 0
@@ -113,9 +113,9 @@ func (s *Server) fetchOffsets(ctx context.Context, r *request, g *kmsg.OffsetFet
 		rt := kmsg.NewOffsetFetchResponseGroupTopic()
 		rt.Topic, rt.TopicID = t.Topic, t.TopicID
 		for _, n := range t.Partitions {
-			rp := noCommit(n, r.code(topics[i].err))
+			rp := noOffsetResult(n, r.errorCode(topics[i].err))
 			if topics[i].err == nil {
-				rp = r.offsetOf(a.Positions[next])
+				rp = r.offsetResultWithError(a.Positions[next])
 				next++
 			}
 			rt.Partitions = append(rt.Partitions, rp)
@@ -125,9 +125,9 @@ func (s *Server) fetchOffsets(ctx context.Context, r *request, g *kmsg.OffsetFet
 	return out
 }
 
-// allOffsets groups positions by topic, omitting topics that the client may not describe. With
-// byID it also omits deleted topics, which have no ID.
-func (s *Server) allOffsets(r *request, img *metadata.Image, positions []groups.Position, byID bool) []kmsg.OffsetFetchResponseGroupTopic {
+// groupOffsetsByTopic converts committed offsets to response topics, omitting topics that the
+// client may not describe. If byID is true, it also omits deleted topics, which have no ID.
+func (s *Server) groupOffsetsByTopic(r *request, img *metadata.Image, positions []groups.Position, byID bool) []kmsg.OffsetFetchResponseGroupTopic {
 	out := []kmsg.OffsetFetchResponseGroupTopic{}
 	for _, p := range positions {
 		t := img.Topic(p.Topic)
@@ -142,25 +142,25 @@ func (s *Server) allOffsets(r *request, img *metadata.Image, positions []groups.
 			out = append(out, rt)
 		}
 		rt := &out[len(out)-1]
-		rt.Partitions = append(rt.Partitions, r.offsetOf(p))
+		rt.Partitions = append(rt.Partitions, r.offsetResultWithError(p))
 	}
 	return out
 }
 
-func (r *request) offsetOf(p groups.Position) kmsg.OffsetFetchResponseGroupTopicPartition {
-	rp := offsetOf(p)
-	rp.ErrorCode = r.code(p.Err)
+func (r *request) offsetResultWithError(p groups.Position) kmsg.OffsetFetchResponseGroupTopicPartition {
+	rp := offsetResult(p)
+	rp.ErrorCode = r.errorCode(p.Err)
 	return rp
 }
 
-func offsetOf(p groups.Position) kmsg.OffsetFetchResponseGroupTopicPartition {
+func offsetResult(p groups.Position) kmsg.OffsetFetchResponseGroupTopicPartition {
 	rp := kmsg.NewOffsetFetchResponseGroupTopicPartition()
 	rp.Partition, rp.Offset, rp.LeaderEpoch, rp.Metadata = p.Partition, p.Offset, p.LeaderEpoch, &p.Metadata
 	return rp
 }
 
-func noCommit(partition int32, code int16) kmsg.OffsetFetchResponseGroupTopicPartition {
-	rp := offsetOf(groups.Position{Partition: partition, Offset: messages.NoOffset, LeaderEpoch: messages.NoEpoch})
+func noOffsetResult(partition int32, code int16) kmsg.OffsetFetchResponseGroupTopicPartition {
+	rp := offsetResult(groups.Position{Partition: partition, Offset: messages.NoOffset, LeaderEpoch: messages.NoEpoch})
 	rp.ErrorCode = code
 	return rp
 }
@@ -171,7 +171,7 @@ func topicsWithError(topics []kmsg.OffsetFetchRequestGroupTopic, code int16) []k
 		rt := kmsg.NewOffsetFetchResponseGroupTopic()
 		rt.Topic = t.Topic
 		for _, n := range t.Partitions {
-			rt.Partitions = append(rt.Partitions, noCommit(n, code))
+			rt.Partitions = append(rt.Partitions, noOffsetResult(n, code))
 		}
 		out = append(out, rt)
 	}

@@ -39,9 +39,9 @@ func (s *Server) handleFindCoordinator(ctx context.Context, r *request) reply {
 	for _, key := range keys {
 		c := kmsg.NewFindCoordinatorResponseCoordinator()
 		c.Key, c.NodeID, c.Port = key, int32(messages.NoNode), -1
-		node, err := s.coordinator(ctx, r, req, key)
+		node, err := s.findCoordinator(ctx, r, req, key)
 		if err != nil {
-			c.ErrorCode, c.ErrorMessage = r.code(err), errorText(err)
+			c.ErrorCode, c.ErrorMessage = r.errorCode(err), errorText(err)
 		} else {
 			e, _ := s.endpointOf(node, r.listener)
 			c.NodeID, c.Host, c.Port = int32(node.ID), e.Host, e.Port
@@ -54,18 +54,18 @@ func (s *Server) handleFindCoordinator(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func (s *Server) coordinator(ctx context.Context, r *request, req *kmsg.FindCoordinatorRequest, key string) (*messages.Node, error) {
+func (s *Server) findCoordinator(ctx context.Context, r *request, req *kmsg.FindCoordinatorRequest, key string) (*messages.Node, error) {
 	switch {
 	case req.CoordinatorType == coordinatorGroup:
 		if !s.allowed(r, OpDescribe, KindGroup, key) {
 			return nil, messages.ErrGroupNotAuthorized
 		}
-		return s.leaderOf(ctx, r, messages.ConsumerOffsetsTopic, config.OffsetsTopicPartitions, key)
+		return s.coordinatorForKey(ctx, r, messages.ConsumerOffsetsTopic, config.OffsetsTopicPartitions, key)
 	case req.CoordinatorType == coordinatorTransaction:
 		if !s.allowed(r, OpDescribe, KindTxn, key) {
 			return nil, messages.ErrTxnNotAuthorized
 		}
-		return s.leaderOf(ctx, r, messages.TransactionStateTopic, config.TransactionTopicPartitions, key)
+		return s.coordinatorForKey(ctx, r, messages.TransactionStateTopic, config.TransactionTopicPartitions, key)
 	case req.CoordinatorType != wire.CoordinatorTypeClusterMirror:
 		return nil, fmt.Errorf("%w: coordinator type %d", messages.ErrInvalidRequest, req.CoordinatorType)
 	case req.Version < coordinatorMirrorSince:
@@ -76,16 +76,16 @@ func (s *Server) coordinator(ctx context.Context, r *request, req *kmsg.FindCoor
 	if err := messages.CheckMirrorName(key); err != nil {
 		return nil, fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err)
 	}
-	return s.leaderOf(ctx, r, messages.MirrorStateTopic, config.MirrorStateTopicPartitions, key)
+	return s.coordinatorForKey(ctx, r, messages.MirrorStateTopic, config.MirrorStateTopicPartitions, key)
 }
 
-// leaderOf returns the leader of the key's partition in an internal topic, creating the topic if
+// coordinatorForKey returns the leader of the key's partition in an internal topic, creating the topic if
 // necessary.
-func (s *Server) leaderOf(ctx context.Context, r *request, topic, partitions, key string) (*messages.Node, error) {
+func (s *Server) coordinatorForKey(ctx context.Context, r *request, topic, partitionCountConfig, key string) (*messages.Node, error) {
 	img := s.image()
 	t := img.Topic(topic)
 	if t == nil || len(t.Partitions) == 0 {
-		s.createInternal(ctx, r, topic, partitions)
+		s.createInternalTopic(ctx, r, topic, partitionCountConfig)
 		return nil, fmt.Errorf("%w: %s doesn't exist yet", messages.ErrCoordinatorNotAvailable, topic)
 	}
 	p := t.Partitions[messages.CoordinatorShard(key, int32(len(t.Partitions)))]
@@ -96,15 +96,15 @@ func (s *Server) leaderOf(ctx context.Context, r *request, topic, partitions, ke
 	return n, nil
 }
 
-// createInternal creates an internal topic. partitions names the broker config that holds its
-// partition count. Losing a race to create it is not an error.
-func (s *Server) createInternal(ctx context.Context, r *request, topic, partitions string) {
-	shards := int32(-1)
-	if n, err := strconv.ParseInt(s.brokerConfig(partitions), 10, 32); err == nil {
-		shards = int32(n)
+// createInternalTopic creates an internal topic with the partition count given by the broker
+// config partitionCountConfig. It is not an error if another request creates the topic first.
+func (s *Server) createInternalTopic(ctx context.Context, r *request, topic, partitionCountConfig string) {
+	partitionCount := int32(-1)
+	if n, err := strconv.ParseInt(s.brokerConfig(partitionCountConfig), 10, 32); err == nil {
+		partitionCount = int32(n)
 	}
-	out := s.submit(ctx, r, 0, messages.CreateTopics{Topics: []messages.NewTopic{{Name: topic, Partitions: shards, ReplicationFactor: -1}}})
+	out := s.submitToController(ctx, r, 0, messages.CreateTopics{Topics: []messages.NewTopic{{Name: topic, Partitions: partitionCount, ReplicationFactor: -1}}})
 	if out.Err != nil {
-		r.code(out.Err)
+		r.errorCode(out.Err)
 	}
 }

@@ -29,7 +29,7 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrJoinGroupResponse()
 	resp.Version = req.Version
 	join := groups.Join{
-		Group: req.Group, Member: req.MemberID, Instance: textOf(req.InstanceID),
+		Group: req.Group, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID),
 		SessionMillis: req.SessionTimeoutMillis, RebalanceMillis: req.RebalanceTimeoutMillis,
 		ProtocolType: req.ProtocolType, ClientID: r.requester.ClientID, ClientHost: "/" + r.requester.Host,
 		NeedsID: req.Version >= joinMemberIDSince, SupportsSkipAssignment: req.Version >= joinSkipAssignmentSince,
@@ -44,18 +44,18 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 	if err != nil {
 		a = &groups.Joined{Err: err, Generation: -1, Member: req.MemberID}
 	}
-	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID, resp.SkipAssignment = r.code(a.Err), a.Generation, a.Leader, a.Member, a.SkipAssignment
+	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID, resp.SkipAssignment = r.errorCode(a.Err), a.Generation, a.Leader, a.Member, a.SkipAssignment
 	if errors.Is(a.Err, messages.ErrGroupNotAuthorized) {
-		resp.MemberID = "" // as in Kafka
+		resp.MemberID = "" // Kafka does not echo the member ID to an unauthorized client
 	}
-	resp.ProtocolType, resp.Protocol = nullable(a.ProtocolType), nullable(a.Protocol)
+	resp.ProtocolType, resp.Protocol = nilIfEmpty(a.ProtocolType), nilIfEmpty(a.Protocol)
 	if resp.Protocol == nil && req.Version < joinNullProtocolSince {
 		resp.Protocol = new("")
 	}
 	resp.Members = []kmsg.JoinGroupResponseMember{}
 	for _, m := range a.Members {
 		rm := kmsg.NewJoinGroupResponseMember()
-		rm.MemberID, rm.InstanceID, rm.ProtocolMetadata = m.Member, nullable(m.Instance), m.Metadata
+		rm.MemberID, rm.InstanceID, rm.ProtocolMetadata = m.Member, nilIfEmpty(m.Instance), m.Metadata
 		resp.Members = append(resp.Members, rm)
 	}
 	return respond(resp)

@@ -17,11 +17,11 @@ func (s *Server) handleHeartbeat(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrHeartbeatResponse()
 	resp.Version = req.Version
 	a, err := callGroupCoordinator[*groups.Done](ctx, s, r, OpRead, groups.Heartbeat{Sender: groups.Sender{
-		Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID),
+		Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID),
 	}})
 	if err == nil {
 		err = a.Err
 	}
-	resp.ErrorCode = r.code(err)
+	resp.ErrorCode = r.errorCode(err)
 	return respond(resp)
 }

@@ -24,7 +24,7 @@ func (s *Server) handleLeaveGroup(ctx context.Context, r *request) reply {
 		leave.Members = []groups.LeavingMember{{Member: req.MemberID}}
 	}
 	for _, m := range req.Members {
-		leave.Members = append(leave.Members, groups.LeavingMember{Member: m.MemberID, Instance: textOf(m.InstanceID)})
+		leave.Members = append(leave.Members, groups.LeavingMember{Member: m.MemberID, Instance: stringOrEmpty(m.InstanceID)})
 	}
 	a, err := callGroupCoordinator[*groups.Left](ctx, s, r, OpRead, leave)
 	if err == nil {
@@ -32,13 +32,13 @@ func (s *Server) handleLeaveGroup(ctx context.Context, r *request) reply {
 	}
 	switch {
 	case err != nil:
-		resp.ErrorCode = r.code(err)
+		resp.ErrorCode = r.errorCode(err)
 	case req.Version < leaveMembersSince:
-		resp.ErrorCode = r.code(a.Members[0])
+		resp.ErrorCode = r.errorCode(a.Members[0])
 	default:
 		for i, m := range req.Members {
 			rm := kmsg.NewLeaveGroupResponseMember()
-			rm.MemberID, rm.InstanceID, rm.ErrorCode = m.MemberID, m.InstanceID, r.code(a.Members[i])
+			rm.MemberID, rm.InstanceID, rm.ErrorCode = m.MemberID, m.InstanceID, r.errorCode(a.Members[i])
 			resp.Members = append(resp.Members, rm)
 		}
 	}

@@ -20,7 +20,7 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrSyncGroupResponse()
 	resp.Version = req.Version
 	sync := groups.Sync{
-		Sender:      groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID)},
+		Sender:      groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID)},
 		Assignments: make(map[string][]byte, len(req.GroupAssignment)),
 	}
 	if req.Version >= syncProtocolSince {
@@ -34,9 +34,9 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 		err = a.Err
 	}
 	if err != nil {
-		resp.ErrorCode = r.code(err)
+		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}
-	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = nullable(a.ProtocolType), nullable(a.Protocol), a.Assignment
+	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = nilIfEmpty(a.ProtocolType), nilIfEmpty(a.Protocol), a.Assignment
 	return respond(resp)
 }

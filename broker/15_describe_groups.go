@@ -34,16 +34,16 @@ func (s *Server) handleDescribeGroups(ctx context.Context, r *request) reply {
 			err = nil
 		}
 		if err != nil {
-			g.ErrorCode, g.ErrorMessage = r.code(err), errorText(err)
+			g.ErrorCode, g.ErrorMessage = r.errorCode(err), errorText(err)
 			resp.Groups = append(resp.Groups, g)
 			continue
 		}
 		if req.IncludeAuthorizedOperations {
-			g.AuthorizedOperations = s.operations(r, KindGroup, id)
+			g.AuthorizedOperations = s.authorizedOperations(r, KindGroup, id)
 		}
 		for _, m := range a.Members {
 			gm := kmsg.NewDescribeGroupsResponseGroupMember()
-			gm.MemberID, gm.InstanceID, gm.ClientID, gm.ClientHost = m.Member, nullable(m.Instance), m.ClientID, m.ClientHost
+			gm.MemberID, gm.InstanceID, gm.ClientID, gm.ClientHost = m.Member, nilIfEmpty(m.Instance), m.ClientID, m.ClientHost
 			gm.ProtocolMetadata, gm.MemberAssignment = m.Metadata, m.Assignment
 			g.Members = append(g.Members, gm)
 		}

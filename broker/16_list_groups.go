@@ -21,12 +21,12 @@ func (s *Server) handleListGroups(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	listed, err := s.deps.Groups.List(ctx)
 	if err != nil {
-		resp.ErrorCode = r.code(err)
+		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}
 	slices.SortFunc(listed, func(a, b groups.Listed) int { return strings.Compare(a.Group, b.Group) })
 	all := s.allowedCluster(r, OpDescribe)
-	states, types := filterOf(req.StatesFilter), filterOf(req.TypesFilter)
+	states, types := newNameFilter(req.StatesFilter), newNameFilter(req.TypesFilter)
 	for _, g := range listed {
 		if !states.matches(g.State) || !types.matches(g.Type) || !all && !s.allowed(r, OpDescribe, KindGroup, g.Group) {
 			continue
@@ -42,7 +42,7 @@ func (s *Server) handleListGroups(ctx context.Context, r *request) reply {
 // matching cheap even if a request lists millions of names.
 type nameFilter map[string]bool
 
-func filterOf(names []string) nameFilter {
+func newNameFilter(names []string) nameFilter {
 	if len(names) == 0 {
 		return nil
 	}

@@ -27,7 +27,7 @@ func (s *Server) handleSASLHandshake(ctx context.Context, r *request) reply {
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 		return respond(resp)
 	}
-	resp.SupportedMechanisms = ses.cfg.names()
+	resp.SupportedMechanisms = ses.cfg.mechanismNames()
 	if !slices.Contains(resp.SupportedMechanisms, req.Mechanism) {
 		resp.ErrorCode = kerr.UnsupportedSaslMechanism.Code
 		err := fmt.Errorf("%w: mechanism %.32q is not enabled", errAuthentication, req.Mechanism)
@@ -40,7 +40,7 @@ func (s *Server) handleSASLHandshake(ctx context.Context, r *request) reply {
 		r.conn.failAuthentication(ctx, err)
 		return reply{resp: resp, closeAfter: err}
 	}
-	ses.mechanism = ses.cfg.mechanism(req.Mechanism)
+	ses.mechanism = ses.cfg.mechanismByName(req.Mechanism)
 	ses.exchange, ses.raw = ses.mechanism.Start(), req.Version == 0
 	return respond(resp)
 }

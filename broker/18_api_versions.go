@@ -32,15 +32,15 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 	resp := kmsg.NewPtrApiVersionsResponse()
 	resp.Version = req.Version
 	if req.Version >= apiVersionsSoftware && !(softwareName.MatchString(req.ClientSoftwareName) && softwareName.MatchString(req.ClientSoftwareVersion)) {
-		resp.ErrorCode = r.code(messages.ErrInvalidRequest)
+		resp.ErrorCode = r.errorCode(messages.ErrInvalidRequest)
 		return respond(resp)
 	}
 	if err := s.checkExpectedNode(req); err != nil {
-		resp.ErrorCode = r.code(err)
+		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}
 	for _, a := range apis() {
-		resp.ApiKeys = append(resp.ApiKeys, apiKey(a))
+		resp.ApiKeys = append(resp.ApiKeys, apiVersionsEntry(a))
 	}
 	img := s.image()
 	lowest := int16(0)
@@ -71,18 +71,18 @@ func (s *Server) checkExpectedNode(req *kmsg.ApiVersionsRequest) error {
 	return nil
 }
 
-func apiKey(a api) kmsg.ApiVersionsResponseApiKey {
+func apiVersionsEntry(a api) kmsg.ApiVersionsResponseApiKey {
 	return kmsg.ApiVersionsResponseApiKey{ApiKey: a.key, MinVersion: a.min, MaxVersion: a.max}
 }
 
-// tooNewAPIVersions builds the response to an unsupported ApiVersions version.
-func tooNewAPIVersions() kmsg.Response {
+// unsupportedAPIVersionsResponse builds the response to an unsupported ApiVersions version.
+func unsupportedAPIVersionsResponse() kmsg.Response {
 	resp := kmsg.NewPtrApiVersionsResponse()
 	resp.Version = 0
 	resp.ErrorCode = kerr.UnsupportedVersion.Code
 	for _, a := range apis() {
 		if a.key == keyAPIVersions {
-			resp.ApiKeys = append(resp.ApiKeys, apiKey(a))
+			resp.ApiKeys = append(resp.ApiKeys, apiVersionsEntry(a))
 		}
 	}
 	return resp

@@ -33,9 +33,9 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 	}
 	for i := range req.Topics {
 		t := &req.Topics[i]
-		nt, err := s.newTopic(r, t, seen[t.Topic])
+		nt, err := s.validateNewTopic(r, t, seen[t.Topic])
 		if err == nil && !req.ValidateOnly {
-			err = s.chargeMutations(r, s.partitionsOf(nt), req.Version >= createTopicsThrottled)
+			err = s.chargeMutations(r, s.newTopicPartitionCount(nt), req.Version >= createTopicsThrottled)
 		}
 		if err != nil {
 			items[i].Err = err
@@ -45,20 +45,20 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 		sent = append(sent, i)
 	}
 	if len(sent) > 0 {
-		mergeResults(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
+		mergeResults(items, sent, s.submitToController(ctx, r, millis(req.TimeoutMillis), cmd))
 	}
 	for i := range req.Topics {
 		if seen[req.Topics[i].Topic] == 0 {
-			continue // report a duplicate only once
+			continue // a topic that the request lists more than once gets only one result
 		}
 		seen[req.Topics[i].Topic] = 0
 		rt := kmsg.NewCreateTopicsResponseTopic()
 		rt.Topic = req.Topics[i].Topic
-		rt.ErrorCode, rt.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
+		rt.ErrorCode, rt.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
 		rt.NumPartitions, rt.ReplicationFactor = -1, -1
 		if items[i].Err == nil {
 			rt.TopicID, rt.NumPartitions, rt.ReplicationFactor = items[i].TopicID, items[i].Partitions, items[i].Replication
-			s.createdConfigs(r, &req.Topics[i], &rt)
+			s.addCreatedTopicConfigs(r, &req.Topics[i], &rt)
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
@@ -68,8 +68,8 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 // createTopicsThrottled is the first version that supports THROTTLING_QUOTA_EXCEEDED (KIP-599).
 const createTopicsThrottled = 6
 
-// partitionsOf returns the number of partitions that a new topic will have.
-func (s *Server) partitionsOf(t messages.NewTopic) int {
+// newTopicPartitionCount returns the number of partitions that a new topic will have.
+func (s *Server) newTopicPartitionCount(t messages.NewTopic) int {
 	switch {
 	case len(t.Assignment) > 0:
 		return len(t.Assignment)
@@ -80,7 +80,7 @@ func (s *Server) partitionsOf(t messages.NewTopic) int {
 	return n
 }
 
-func (s *Server) newTopic(r *request, t *kmsg.CreateTopicsRequestTopic, times int) (messages.NewTopic, error) {
+func (s *Server) validateNewTopic(r *request, t *kmsg.CreateTopicsRequestTopic, times int) (messages.NewTopic, error) {
 	nt := messages.NewTopic{Name: t.Topic, Partitions: t.NumPartitions, ReplicationFactor: t.ReplicationFactor}
 	switch {
 	case times > 1:
@@ -119,9 +119,9 @@ func (s *Server) newTopic(r *request, t *kmsg.CreateTopicsRequestTopic, times in
 	return nt, nil
 }
 
-// createdConfigs adds the new topic's configs to the response. Without DESCRIBE_CONFIGS, the
+// addCreatedTopicConfigs adds the new topic's configs to the response. Without DESCRIBE_CONFIGS, the
 // partition and replica counts are hidden as well.
-func (s *Server) createdConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt *kmsg.CreateTopicsResponseTopic) {
+func (s *Server) addCreatedTopicConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt *kmsg.CreateTopicsResponseTopic) {
 	if !s.allowed(r, OpDescribeConfigs, KindTopic, t.Topic) {
 		rt.ConfigErrorCode, rt.NumPartitions, rt.ReplicationFactor = kerr.TopicAuthorizationFailed.Code, -1, -1
 		return
@@ -132,9 +132,9 @@ func (s *Server) createdConfigs(r *request, t *kmsg.CreateTopicsRequestTopic, rt
 			own[c.Name] = *c.Value
 		}
 	}
-	d := resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: own}}, node: s.nodeLayers(s.image())}
+	d := resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: own}}, node: s.brokerConfigLayers(s.image())}
 	rt.Configs = []kmsg.CreateTopicsResponseTopicConfig{}
-	for _, c := range d.list(&kmsg.DescribeConfigsRequest{}, nil) {
+	for _, c := range d.describe(&kmsg.DescribeConfigsRequest{}, nil) {
 		rt.Configs = append(rt.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: c.Name, Value: c.Value, ReadOnly: c.ReadOnly, Source: int8(c.Source), IsSensitive: c.IsSensitive})
 	}
 }

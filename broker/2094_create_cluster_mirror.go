@@ -17,7 +17,7 @@ func (s *Server) handleCreateClusterMirror(ctx context.Context, r *request) repl
 	req := r.body.(*wire.CreateClusterMirrorRequest)
 	resp := wire.NewPtrCreateClusterMirrorResponse()
 	err := s.createMirror(ctx, r, req)
-	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	return respond(resp)
 }
 
@@ -38,6 +38,6 @@ func (s *Server) createMirror(ctx context.Context, r *request, req *wire.CreateC
 	for _, c := range req.Config {
 		cmd.Configs = append(cmd.Configs, messages.ConfigChange{Name: c.Name, Op: messages.ConfigSet, Value: c.Value})
 	}
-	out := s.submit(ctx, r, 0, cmd)
+	out := s.submitToController(ctx, r, 0, cmd)
 	return firstError(out)
 }

@@ -32,7 +32,7 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	if err := s.checkMirrorChange(r, req.MirrorName, topics); err != nil {
 		return nil, err
 	}
-	if err := s.checkForce(r, req.Force, topics); err != nil {
+	if err := s.checkForcePermission(r, req.Force, topics); err != nil {
 		return nil, err
 	}
 	if err := checkNoDuplicates(topics); err != nil {
@@ -73,7 +73,7 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	if len(cmd.Exclude) > 0 { // an exclude pattern stops the active topics that it matches
 		s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
 	}
-	out := s.submit(ctx, r, 0, cmd)
+	out := s.submitToController(ctx, r, 0, cmd)
 	if out.Err != nil {
 		return nil, out.Err
 	}

@@ -24,7 +24,7 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	if s.checkMirrorChange(r, req.MirrorName, topics) == nil {
 		offsets = s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
 	}
-	items, err := s.changeTopics(ctx, r, req.MirrorName, topics, messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns})
+	items, err := s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, messages.StopMirrorTopics{Mirror: req.MirrorName, Topics: topics, Patterns: req.Patterns})
 	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrStopMirrorTopicsResponse()
 	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror

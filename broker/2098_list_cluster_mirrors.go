@@ -16,7 +16,7 @@ func (s *Server) handleListClusterMirrors(_ context.Context, r *request) reply {
 	resp := wire.NewPtrListClusterMirrorsResponse()
 	resp.Mirrors = []wire.ListClusterMirrorsResponseListedMirror{}
 	if err := s.checkMirroringEnabled(); err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	img := s.image()

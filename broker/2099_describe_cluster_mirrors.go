@@ -23,7 +23,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 	resp := wire.NewPtrDescribeClusterMirrorsResponse()
 	resp.Mirrors = []wire.DescribeClusterMirrorsResponseDescribedMirror{}
 	if err := s.checkMirroringEnabled(); err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	img := s.image()
@@ -47,13 +47,13 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 			err = fmt.Errorf("%w: %q", messages.ErrUnknownMirror, name)
 		default:
 			if req.IncludeAuthorizedOperations {
-				m.AuthorizedOperations = s.operations(r, KindClusterMirror, name)
+				m.AuthorizedOperations = s.authorizedOperations(r, KindClusterMirror, name)
 			}
 			m.SourceClusterID = img.Mirror(name).Configs[config.MirrorSourceClusterID]
 			m.Conflicts = slices.DeleteFunc(s.deps.Mirrors.Conflicts(name), func(topic string) bool { return !s.allowed(r, OpDescribe, KindTopic, topic) })
 			m.Topics, err = s.describeMirror(ctx, name)
 		}
-		m.ErrorCode = r.code(err)
+		m.ErrorCode = r.errorCode(err)
 		resp.Mirrors = append(resp.Mirrors, m)
 	}
 	return respond(resp)

@@ -35,11 +35,11 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 	var sent []int
 	times := map[partitionRef]int{}
 	for _, t := range req.Topics {
-		times[namedTopic(t.Topic, t.TopicID)]++
+		times[topicKey(t.Topic, t.TopicID)]++
 	}
 	seen := map[string]bool{}
 	for i := range req.Topics {
-		k := namedTopic(req.Topics[i].Topic, req.Topics[i].TopicID)
+		k := topicKey(req.Topics[i].Topic, req.Topics[i].TopicID)
 		t, err := s.topicToDelete(r, img, &req.Topics[i])
 		switch {
 		case times[k] > 1:
@@ -59,12 +59,12 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 		sent = append(sent, i)
 	}
 	if len(sent) > 0 {
-		mergeResults(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
+		mergeResults(items, sent, s.submitToController(ctx, r, millis(req.TimeoutMillis), cmd))
 	}
 	for i := range req.Topics {
 		wanted := &req.Topics[i]
-		if k := namedTopic(wanted.Topic, wanted.TopicID); times[k] == 0 {
-			continue // report a duplicate only once
+		if k := topicKey(wanted.Topic, wanted.TopicID); times[k] == 0 {
+			continue // a topic that the request lists more than once gets only one result
 		} else {
 			times[k] = 0
 		}
@@ -75,7 +75,7 @@ func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 		} else if wanted.Topic != nil && items[i].Err == nil {
 			rt.TopicID = img.Topic(*wanted.Topic).ID
 		}
-		rt.ErrorCode, rt.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
+		rt.ErrorCode, rt.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
 		resp.Topics = append(resp.Topics, rt)
 	}
 	return respond(resp)

@@ -16,8 +16,8 @@ import (
 func (s *Server) handleReadMirrorStates(ctx context.Context, r *request) reply {
 	req := r.body.(*wire.ReadMirrorStatesRequest)
 	resp := wire.NewPtrReadMirrorStatesResponse()
-	if err := s.checkInternalAPI(r); err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+	if err := s.checkInterBrokerAccess(r); err != nil {
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
@@ -35,7 +35,7 @@ func (s *Server) handleReadMirrorStates(ctx context.Context, r *request) reply {
 		rt.Name = t.Name
 		for _, p := range t.Partitions {
 			rp := wire.NewReadMirrorStatesResponsePartitionStateData()
-			rp.PartitionIndex, rp.State, rp.ErrorCode = p.PartitionIndex, int8(messages.StateUnknown), r.code(err)
+			rp.PartitionIndex, rp.State, rp.ErrorCode = p.PartitionIndex, int8(messages.StateUnknown), r.errorCode(err)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
@@ -43,8 +43,8 @@ func (s *Server) handleReadMirrorStates(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-// checkInternalAPI requires that mirroring is enabled and that the client has CLUSTER_ACTION.
-func (s *Server) checkInternalAPI(r *request) error {
+// checkInterBrokerAccess requires that mirroring is enabled and that the client has CLUSTER_ACTION.
+func (s *Server) checkInterBrokerAccess(r *request) error {
 	if err := s.checkMirroringEnabled(); err != nil {
 		return err
 	}

@@ -17,8 +17,8 @@ import (
 func (s *Server) handleWriteMirrorStates(ctx context.Context, r *request) reply {
 	req := r.body.(*wire.WriteMirrorStatesRequest)
 	resp := wire.NewPtrWriteMirrorStatesResponse()
-	if err := s.checkInternalAPI(r); err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+	if err := s.checkInterBrokerAccess(r); err != nil {
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, adminTimeoutDefault, messages.ErrTimedOut)
@@ -36,7 +36,7 @@ func (s *Server) handleWriteMirrorStates(ctx context.Context, r *request) reply 
 		rt.Name = t.Name
 		for _, p := range t.Partitions {
 			rp := wire.NewWriteMirrorStatesResponsePartitionResult()
-			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, r.code(err)
+			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, r.errorCode(err)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

@@ -17,7 +17,7 @@ func (s *Server) handleResumeMirrorTopics(ctx context.Context, r *request) reply
 	for _, t := range req.Topics {
 		topics = append(topics, messages.MirrorTopic{Name: t.TopicName, ID: t.TopicID})
 	}
-	items, err := s.changeTopics(ctx, r, req.MirrorName, topics, messages.ResumeMirrorTopics{Mirror: req.MirrorName, Topics: topics})
+	items, err := s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, messages.ResumeMirrorTopics{Mirror: req.MirrorName, Topics: topics})
 	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
 	resp := wire.NewPtrResumeMirrorTopicsResponse()
 	resp.ErrorCode, resp.ErrorMessage, resp.MirrorName = a.code, a.message, a.mirror

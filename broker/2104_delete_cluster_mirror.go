@@ -17,7 +17,7 @@ func (s *Server) handleDeleteClusterMirror(ctx context.Context, r *request) repl
 	req := r.body.(*wire.DeleteClusterMirrorRequest)
 	resp := wire.NewPtrDeleteClusterMirrorResponse()
 	err := s.deleteMirror(ctx, r, req.MirrorName)
-	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	return respond(resp)
 }
 
@@ -36,5 +36,5 @@ func (s *Server) deleteMirror(ctx context.Context, r *request, mirror string) er
 	if err != nil {
 		return err
 	}
-	return firstError(s.submit(ctx, r, 0, messages.DeleteMirror{Name: mirror, LastEpochs: epochs}))
+	return firstError(s.submitToController(ctx, r, 0, messages.DeleteMirror{Name: mirror, LastEpochs: epochs}))
 }

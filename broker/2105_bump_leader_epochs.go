@@ -15,8 +15,8 @@ import (
 func (s *Server) handleBumpLeaderEpochs(ctx context.Context, r *request) reply {
 	req := r.body.(*wire.BumpLeaderEpochsRequest)
 	resp := wire.NewPtrBumpLeaderEpochsResponse()
-	if err := s.checkInternalAPI(r); err != nil {
-		resp.ErrorCode = r.code(err)
+	if err := s.checkInterBrokerAccess(r); err != nil {
+		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}
 	var cmd messages.BumpLeaderEpochs
@@ -31,9 +31,9 @@ func (s *Server) handleBumpLeaderEpochs(ctx context.Context, r *request) reply {
 	}
 	items := make([]messages.Item, len(cmd.Bumps))
 	if len(cmd.Bumps) > 0 {
-		out := s.submit(ctx, r, 0, cmd)
+		out := s.submitToController(ctx, r, 0, cmd)
 		if out.Err != nil {
-			resp.ErrorCode = r.code(out.Err)
+			resp.ErrorCode = r.errorCode(out.Err)
 			return respond(resp)
 		}
 		mergeResults(items, sent, out)
@@ -46,7 +46,7 @@ func (s *Server) handleBumpLeaderEpochs(ctx context.Context, r *request) reply {
 		}
 		for _, p := range t.Partitions {
 			rp := wire.NewBumpLeaderEpochsResponsePartitionResult()
-			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, r.code(items[0].Err)
+			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, r.errorCode(items[0].Err)
 			items = items[1:]
 			rt.Partitions = append(rt.Partitions, rp)
 		}

@@ -33,7 +33,7 @@ func (s *Server) recoverTopics(ctx context.Context, r *request, req *wire.Recove
 	if err := s.checkMirrorChange(r, mirror, topics); err != nil {
 		return nil, err
 	}
-	if err := s.checkForce(r, req.Force, topics); err != nil {
+	if err := s.checkForcePermission(r, req.Force, topics); err != nil {
 		return nil, err
 	}
 	if err := checkNoDuplicates(topics); err != nil {
@@ -44,7 +44,7 @@ func (s *Server) recoverTopics(ctx context.Context, r *request, req *wire.Recove
 	var names []string
 	var sent []int
 	for i, t := range topics {
-		if items[i].Err = checkMembership(img, mirror, t); items[i].Err == nil {
+		if items[i].Err = checkTopicInMirror(img, mirror, t); items[i].Err == nil {
 			names, sent = append(names, t.Name), append(sent, i)
 		}
 	}

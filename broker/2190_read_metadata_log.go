@@ -23,7 +23,7 @@ func (s *Server) handleReadMetadataLog(_ context.Context, r *request) reply {
 	resp.Batches = []byte{}
 	page, err := s.readMetadataLog(r, req)
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	resp.LogStart, resp.End, resp.Batches = page.LogStart, page.End, page.Batches

@@ -20,7 +20,7 @@ func (s *Server) handlePlanMirrorStart(ctx context.Context, r *request) reply {
 	resp.Topics = []wire.PlanMirrorStartResponsePlannedTopic{}
 	plans, err := s.planStart(ctx, r, req)
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	for _, p := range plans {

@@ -2,9 +2,9 @@ package broker
 
 // ListQuarantine: served version 0, specific to Kagami.
 //
-// Lists the entries on this node; a client merges the responses of all nodes. Needs
-// DESCRIBE on the topic. Without a topic, entries that the client may not describe are
-// omitted.
+// It lists this node's quarantine entries, which hold records that mirroring removed from a
+// partition. The client merges the responses of all nodes. It requires DESCRIBE on the topic. If
+// the request names no topic, it covers all topics that the client may describe.
 
 import (
 	"context"
@@ -17,7 +17,7 @@ func (s *Server) handleListQuarantine(_ context.Context, r *request) reply {
 	req, resp := r.body.(*wire.ListQuarantineRequest), wire.NewPtrListQuarantineResponse()
 	if req.Topic != "" {
 		if err := s.checkQuarantineAccess(r, OpDescribe, req.Topic); err != nil {
-			resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+			resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 			return respond(resp)
 		}
 	}

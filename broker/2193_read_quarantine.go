@@ -1,8 +1,8 @@
 package broker
 
-// ReadQuarantine: served version 0, specific to Kagami.
+// ReadQuarantine: served version 0, specific to Kagami. Requires READ on the topic.
 //
-// Returns about 1 MiB of this node's copy of an entry. Needs READ on the topic.
+// It returns the next page, about 1 MiB, of the records in this node's copy of a quarantine entry.
 
 import (
 	"context"
@@ -18,7 +18,7 @@ func (s *Server) handleReadQuarantine(_ context.Context, r *request) reply {
 	if err == nil {
 		page, err = s.deps.Quarantine.Read(req.Topic, req.EntryID, quarantine.Cursor{Offset: req.Offset, Position: req.Position}, req.CommittedOnly)
 	}
-	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	resp.Batches, resp.StartOffset, resp.EndOffset = page.Batches, page.From, page.To
 	resp.NextOffset, resp.NextPosition = page.Next.Offset, page.Next.Position
 	return respond(resp)

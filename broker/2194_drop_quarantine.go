@@ -1,9 +1,8 @@
 package broker
 
-// DropQuarantine: served version 0, specific to Kagami.
+// DropQuarantine: served version 0, specific to Kagami. Requires DELETE on the topic.
 //
-// Deletes this node's copy of an entry; an unknown entry is not an error. Needs DELETE on
-// the topic.
+// It deletes this node's copy of a quarantine entry. Deleting an unknown entry succeeds.
 
 import (
 	"context"
@@ -17,6 +16,6 @@ func (s *Server) handleDropQuarantine(_ context.Context, r *request) reply {
 	if err == nil {
 		err = s.deps.Quarantine.Drop(req.Topic, req.EntryID, r.requester.Principal)
 	}
-	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	return respond(resp)
 }

@@ -37,7 +37,7 @@ func (s *Server) handleDeleteRecords(ctx context.Context, r *request) reply {
 			rp := kmsg.NewDeleteRecordsResponseTopicPartition()
 			rp.Partition = p.Partition
 			low, err := s.deleteRecords(ctx, r, t.Topic, p.Partition, p.Offset)
-			rp.LowWatermark, rp.ErrorCode = low, r.code(err)
+			rp.LowWatermark, rp.ErrorCode = low, r.errorCode(err)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		slices.Reverse(rt.Partitions)
@@ -56,7 +56,7 @@ func (s *Server) deleteRecords(ctx context.Context, r *request, topic string, pa
 	case messages.IsInternalTopic(topic):
 		return messages.NoOffset, fmt.Errorf("%w: %s is internal", messages.ErrInvalidTopic, topic)
 	}
-	part, err := s.checkPartition(t, partition, messages.NoEpoch)
+	part, err := s.leaderReplica(t, partition, messages.NoEpoch)
 	if err != nil {
 		return messages.NoOffset, err
 	}

@@ -36,12 +36,12 @@ func (s *Server) handleInitProducerID(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	if req.TransactionalID != nil {
 		p, err := s.initTxn(ctx, r, req)
-		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = txnCode(r, err, initProducerFenced, 0), p.ID, p.Epoch
+		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = txnErrorCode(r, err, initProducerFenced, 0), p.ID, p.Epoch
 		return respond(resp)
 	}
 	id, err := s.newProducerID(ctx, r)
 	if err != nil {
-		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = r.code(err), -1, -1
+		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = r.errorCode(err), -1, -1
 		return respond(resp)
 	}
 	resp.ProducerID, resp.ProducerEpoch = id, 0
@@ -78,7 +78,7 @@ func (s *Server) newProducerID(ctx context.Context, r *request) (int64, error) {
 	s.pids.mu.Lock()
 	defer s.pids.mu.Unlock()
 	if s.pids.next == s.pids.end {
-		out := s.submit(ctx, r, 0, messages.AllocateProducerIDs{Count: producerIDBlock})
+		out := s.submitToController(ctx, r, 0, messages.AllocateProducerIDs{Count: producerIDBlock})
 		switch {
 		case out.Err != nil:
 			return 0, out.Err

@@ -28,8 +28,8 @@ func (s *Server) handleOffsetForLeaderEpoch(_ context.Context, r *request) reply
 		for _, p := range t.Partitions {
 			rp := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
 			rp.Partition = p.Partition
-			epoch, end, err := s.epochEnd(r, t.Topic, p)
-			rp.LeaderEpoch, rp.EndOffset, rp.ErrorCode = epoch, end, r.code(err)
+			epoch, end, err := s.epochEndOffset(r, t.Topic, p)
+			rp.LeaderEpoch, rp.EndOffset, rp.ErrorCode = epoch, end, r.errorCode(err)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
@@ -37,7 +37,7 @@ func (s *Server) handleOffsetForLeaderEpoch(_ context.Context, r *request) reply
 	return respond(resp)
 }
 
-func (s *Server) epochEnd(r *request, topic string, wanted kmsg.OffsetForLeaderEpochRequestTopicPartition) (epoch int32, end int64, err error) {
+func (s *Server) epochEndOffset(r *request, topic string, wanted kmsg.OffsetForLeaderEpochRequestTopicPartition) (epoch int32, end int64, err error) {
 	t := s.image().Topic(topic)
 	if !s.allowed(r, OpDescribe, KindTopic, topic) {
 		return messages.NoEpoch, messages.NoOffset, messages.ErrTopicNotAuthorized
@@ -45,7 +45,7 @@ func (s *Server) epochEnd(r *request, topic string, wanted kmsg.OffsetForLeaderE
 	if t == nil {
 		return messages.NoEpoch, messages.NoOffset, messages.ErrUnknownTopicOrPartition
 	}
-	part, err := s.checkPartition(t, wanted.Partition, wanted.CurrentLeaderEpoch)
+	part, err := s.leaderReplica(t, wanted.Partition, wanted.CurrentLeaderEpoch)
 	if err != nil {
 		return messages.NoEpoch, messages.NoOffset, err
 	}

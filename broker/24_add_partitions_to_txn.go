@@ -31,7 +31,7 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 	resp.Version = req.Version
 	if req.Version >= addPartitionsBatched {
 		if !s.allowedCluster(r, OpClusterAction) {
-			resp.ErrorCode = r.code(messages.ErrClusterNotAuthorized)
+			resp.ErrorCode = r.errorCode(messages.ErrClusterNotAuthorized)
 			return respond(resp)
 		}
 		for _, t := range req.Transactions {
@@ -41,7 +41,7 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 			for i := range t.Topics {
 				add.Partitions = appendPartitions(add.Partitions, t.Topics[i].Topic, t.Topics[i].Partitions)
 			}
-			codes := s.addPartitions(ctx, r, add)
+			codes := s.addPartitionsToTxn(ctx, r, add)
 			for i := range t.Topics {
 				out := kmsg.NewAddPartitionsToTxnResponseTransactionTopic()
 				out.Topic = t.Topics[i].Topic
@@ -59,7 +59,7 @@ func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply
 	for i := range req.Topics {
 		add.Partitions = appendPartitions(add.Partitions, req.Topics[i].Topic, req.Topics[i].Partitions)
 	}
-	codes := s.addPartitions(ctx, r, add)
+	codes := s.addPartitionsToTxn(ctx, r, add)
 	for i := range req.Topics {
 		out := kmsg.NewAddPartitionsToTxnResponseTopic()
 		out.Topic = req.Topics[i].Topic
@@ -79,11 +79,12 @@ func appendPartitions(dst []messages.TopicPartition, topic string, partitions []
 	return dst
 }
 
-// addPartitions returns one error code per partition.
-func (s *Server) addPartitions(ctx context.Context, r *request, add txns.Add) []int16 {
+// addPartitionsToTxn validates the partitions, passes them to the transaction coordinator, and
+// returns one error code per partition.
+func (s *Server) addPartitionsToTxn(ctx context.Context, r *request, add txns.Add) []int16 {
 	codes := make([]int16, len(add.Partitions))
 	all := func(err error) []int16 {
-		code := txnCode(r, err, addPartitionsFenced, addPartitionsBatched)
+		code := txnErrorCode(r, err, addPartitionsFenced, addPartitionsBatched)
 		for i := range codes {
 			codes[i] = code
 		}
@@ -96,7 +97,7 @@ func (s *Server) addPartitions(ctx context.Context, r *request, add txns.Add) []
 	img := s.image()
 	bad := false
 	for i, p := range add.Partitions {
-		if codes[i] = r.code(s.checkTxnPartition(r, img, p, client)); codes[i] != 0 {
+		if codes[i] = r.errorCode(s.checkTxnPartition(r, img, p, client)); codes[i] != 0 {
 			bad = true
 		}
 	}
@@ -117,7 +118,7 @@ func (s *Server) addPartitions(ctx context.Context, r *request, add txns.Add) []
 		return all(out.Err)
 	}
 	for i, err := range out.Partitions {
-		codes[i] = txnCode(r, err, addPartitionsFenced, addPartitionsBatched)
+		codes[i] = txnErrorCode(r, err, addPartitionsFenced, addPartitionsBatched)
 	}
 	return codes
 }

@@ -25,11 +25,11 @@ func (s *Server) handleAddOffsetsToTxn(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.AddOffsetsToTxnRequest)
 	resp := kmsg.NewPtrAddOffsetsToTxnResponse()
 	resp.Version = req.Version
-	resp.ErrorCode = txnCode(r, s.addOffsets(ctx, r, req), addOffsetsFenced, addOffsetsAbortable)
+	resp.ErrorCode = txnErrorCode(r, s.addOffsetsToTxn(ctx, r, req), addOffsetsFenced, addOffsetsAbortable)
 	return respond(resp)
 }
 
-func (s *Server) addOffsets(ctx context.Context, r *request, req *kmsg.AddOffsetsToTxnRequest) error {
+func (s *Server) addOffsetsToTxn(ctx context.Context, r *request, req *kmsg.AddOffsetsToTxnRequest) error {
 	if !s.allowed(r, OpWrite, KindTxn, req.TransactionalID) {
 		return messages.ErrTxnNotAuthorized
 	}

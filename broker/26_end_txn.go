@@ -33,7 +33,7 @@ func (s *Server) handleEndTxn(ctx context.Context, r *request) reply {
 	if err == nil {
 		err = out.Err
 	}
-	resp.ErrorCode = txnCode(r, err, endTxnFenced, endTxnAbortable)
+	resp.ErrorCode = txnErrorCode(r, err, endTxnFenced, endTxnAbortable)
 	if err == nil {
 		resp.ProducerID, resp.ProducerEpoch = out.Producer.ID, out.Epoch
 	}

@@ -32,25 +32,25 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	producer := txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}
 	commit := groups.Commit{
-		Sender:          groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: textOf(req.InstanceID)},
+		Sender:          groups.Sender{Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID)},
 		RetentionMillis: -1, Txn: &producer,
 	}
 	img := s.image()
-	errs := map[[2]int]error{} // locally rejected partitions, by topic and partition index
+	errs := map[[2]int]error{} // errors found before calling the coordinator, keyed by the topic's and partition's positions in the request
 	for i := range req.Topics {
 		t := &req.Topics[i]
-		topic := s.groupTopic(r, img, OpRead, t.Topic, t.TopicID, req.Version >= txnCommitTopicIDs)
+		topic := s.resolveTopic(r, img, OpRead, t.Topic, t.TopicID, req.Version >= txnCommitTopicIDs)
 		for n, p := range t.Partitions {
 			if topic.err != nil {
 				errs[[2]int{i, n}] = topic.err
 				continue
 			}
 			commit.Positions = append(commit.Positions, groups.Position{
-				Topic: topic.name, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: textOf(p.Metadata),
+				Topic: topic.name, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: stringOrEmpty(p.Metadata),
 			})
 		}
 	}
-	out, err := s.commitTxn(ctx, r, req, commit)
+	out, err := s.commitTxnOffsets(ctx, r, req, commit)
 	stored := 0
 	for i := range req.Topics {
 		t := &req.Topics[i]
@@ -70,7 +70,7 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 				rejected = fmt.Errorf("%w: %w", messages.ErrIllegalGeneration, rejected)
 			}
 			rp := kmsg.NewTxnOffsetCommitResponseTopicPartition()
-			rp.Partition, rp.ErrorCode = p.Partition, txnCode(r, rejected, 0, txnCommitAbortable)
+			rp.Partition, rp.ErrorCode = p.Partition, txnErrorCode(r, rejected, 0, txnCommitAbortable)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
@@ -78,9 +78,9 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-// commitTxn confirms with the transaction coordinator that the group's offsets partition is in the
+// commitTxnOffsets confirms with the transaction coordinator that the group's offsets partition is in the
 // transaction, and then passes the commit to the group coordinator.
-func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetCommitRequest, commit groups.Commit) (*groups.Committed, error) {
+func (s *Server) commitTxnOffsets(ctx context.Context, r *request, req *kmsg.TxnOffsetCommitRequest, commit groups.Commit) (*groups.Committed, error) {
 	if !s.allowed(r, OpWrite, KindTxn, req.TransactionalID) {
 		return nil, messages.ErrTxnNotAuthorized
 	}
@@ -98,7 +98,7 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 	if err != nil {
 		return nil, err
 	}
-	part, err := s.checkPartition(img.Topic(tp.Topic), tp.Partition, messages.NoEpoch)
+	part, err := s.leaderReplica(img.Topic(tp.Topic), tp.Partition, messages.NoEpoch)
 	if err != nil {
 		return nil, messages.ErrNotCoordinator
 	}
@@ -110,13 +110,13 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 	defer part.ReleaseTxn(add.Producer.ID, guard)
 	commit.TxnValid = func() bool { return part.HoldsTxn(add.Producer, guard) }
 	if guard != nil && !(add.VerifyOnly && s.brokerConfig(config.TransactionVerification) == "false") {
-		joined := s.join(ctx, add)
+		joined := s.addToTxnWithRetry(ctx, add)
 		err := joined.Err
 		if err == nil && len(joined.Partitions) > 0 {
 			err = joined.Partitions[0]
 		}
 		if err != nil {
-			return nil, txnCommitError(err, add.Version)
+			return nil, txnOffsetCommitError(err, add.Version)
 		}
 	}
 	out, err := callGroupCoordinator[*groups.Committed](ctx, s, r, OpRead, commit)
@@ -129,11 +129,11 @@ func (s *Server) commitTxn(ctx context.Context, r *request, req *kmsg.TxnOffsetC
 	return out, err
 }
 
-// txnCommitError translates a transaction coordinator's error for TxnOffsetCommit. Transient
+// txnOffsetCommitError translates a transaction coordinator's error for TxnOffsetCommit. Transient
 // errors become COORDINATOR_LOAD_IN_PROGRESS, which producers retry without rediscovering the
 // group coordinator.
-func txnCommitError(err error, v txns.Version) error {
-	if transientTxnError(err, v) {
+func txnOffsetCommitError(err error, v txns.Version) error {
+	if isTransientTxnError(err, v) {
 		return messages.ErrCoordinatorLoading
 	}
 	return txnProduceError(err, true, v)

@@ -25,7 +25,7 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 		err = rejected
 	}
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	resp.Resources = []kmsg.DescribeACLsResponseResource{}

@@ -29,10 +29,10 @@ func (s *Server) handleCreateACLs(ctx context.Context, r *request) reply {
 				Principal: c.Principal, Host: c.Host, Operation: messages.ACLOperation(c.Operation), Permission: messages.ACLPermission(c.PermissionType),
 			})
 		}
-		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
 	}
 	for _, item := range items {
-		resp.Results = append(resp.Results, kmsg.CreateACLsResponseResult{ErrorCode: r.code(item.Err), ErrorMessage: errorText(item.Err)})
+		resp.Results = append(resp.Results, kmsg.CreateACLsResponseResult{ErrorCode: r.errorCode(item.Err), ErrorMessage: errorText(item.Err)})
 	}
 	return respond(resp)
 }

@@ -29,11 +29,11 @@ func (s *Server) handleDeleteACLs(ctx context.Context, r *request) reply {
 				Principal: f.Principal, Host: f.Host, Operation: messages.ACLOperation(f.Operation), Permission: messages.ACLPermission(f.PermissionType),
 			})
 		}
-		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
 	}
 	for _, item := range items {
 		rr := kmsg.NewDeleteACLsResponseResult()
-		rr.ErrorCode, rr.ErrorMessage = r.code(item.Err), errorText(item.Err)
+		rr.ErrorCode, rr.ErrorMessage = r.errorCode(item.Err), errorText(item.Err)
 		for _, a := range item.ACLs {
 			m := kmsg.NewDeleteACLsResponseResultMatchingACL()
 			m.ResourceType, m.ResourceName, m.ResourcePatternType = kmsg.ACLResourceType(a.Type), a.Name, kmsg.ACLResourcePatternType(a.Pattern)

@@ -36,11 +36,11 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 		}
 		rr := kmsg.NewDescribeConfigsResponseResource()
 		rr.ResourceType, rr.ResourceName = res.ResourceType, res.ResourceName
-		d, err := s.configsOf(r, res)
+		d, err := s.lookUpResourceConfigs(r, res)
 		if err != nil {
-			rr.ErrorCode, rr.ErrorMessage = r.code(err), errorText(err)
+			rr.ErrorCode, rr.ErrorMessage = r.errorCode(err), errorText(err)
 		} else {
-			rr.Configs, rr.ErrorMessage = d.list(req, res.ConfigNames), new(string) // Kafka sends an empty message on success
+			rr.Configs, rr.ErrorMessage = d.describe(req, res.ConfigNames), new(string) // Kafka sends an empty message on success
 		}
 		resp.Resources = append(resp.Resources, rr)
 	}
@@ -52,10 +52,10 @@ type resourceConfigs struct {
 	set              *config.Set
 	own, node        []config.Layer
 	setOnly          bool // omit configs that have their default value
-	noBrokerDefaults bool // no broker config backs the defaults, so they are not listed as synonyms
+	noBrokerDefaults bool // the defaults do not come from broker configs, so they are not listed as synonyms
 }
 
-func (s *Server) configsOf(r *request, res *kmsg.DescribeConfigsRequestResource) (resourceConfigs, error) {
+func (s *Server) lookUpResourceConfigs(r *request, res *kmsg.DescribeConfigsRequestResource) (resourceConfigs, error) {
 	img := s.image()
 	switch messages.ResourceType(res.ResourceType) {
 	case messages.ResourceTopic:
@@ -69,7 +69,7 @@ func (s *Server) configsOf(r *request, res *kmsg.DescribeConfigsRequestResource)
 		if t == nil {
 			return resourceConfigs{}, fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, res.ResourceName)
 		}
-		return resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: t.Configs}}, node: s.nodeLayers(img)}, nil
+		return resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: t.Configs}}, node: s.brokerConfigLayers(img)}, nil
 	case messages.ResourceBroker:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
 			return resourceConfigs{}, messages.ErrClusterNotAuthorized
@@ -78,7 +78,7 @@ func (s *Server) configsOf(r *request, res *kmsg.DescribeConfigsRequestResource)
 		case "":
 			return resourceConfigs{set: config.Broker(), own: []config.Layer{{Source: config.SourceBrokerDefault, Values: img.BrokerDefaultConfig()}}, setOnly: true}, nil
 		case strconv.Itoa(int(s.cfg.NodeID)):
-			return resourceConfigs{set: config.Broker(), own: s.nodeLayers(img)}, nil
+			return resourceConfigs{set: config.Broker(), own: s.brokerConfigLayers(img)}, nil
 		default:
 			return resourceConfigs{}, fmt.Errorf("%w: node %d cannot describe the configs of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, res.ResourceName)
 		}
@@ -103,7 +103,7 @@ func (s *Server) configsOf(r *request, res *kmsg.DescribeConfigsRequestResource)
 		if res.ResourceName == "" {
 			return resourceConfigs{}, fmt.Errorf("%w: empty group name", messages.ErrInvalidRequest)
 		}
-		return resourceConfigs{set: config.Group(), own: []config.Layer{{Source: config.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}}, node: s.nodeLayers(img)}, nil
+		return resourceConfigs{set: config.Group(), own: []config.Layer{{Source: config.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}}, node: s.brokerConfigLayers(img)}, nil
 	case messages.ResourceClientMetrics:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
 			return resourceConfigs{}, messages.ErrClusterNotAuthorized
@@ -131,8 +131,8 @@ func (s *Server) loggerConfigs(r *request, name string) (resourceConfigs, error)
 	return resourceConfigs{set: config.Logger(), own: []config.Layer{{Source: config.SourceLogger, Values: map[string]string{config.RootLogger: level}}}, setOnly: true}, nil
 }
 
-// list describes the named configs, or all configs if names is empty.
-func (d resourceConfigs) list(req *kmsg.DescribeConfigsRequest, names []string) []kmsg.DescribeConfigsResponseResourceConfig {
+// describe describes the named configs, or all configs if names is empty.
+func (d resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := []kmsg.DescribeConfigsResponseResourceConfig{}
 	wanted := make(map[string]bool, len(names))
 	for _, name := range names {
@@ -149,14 +149,15 @@ func (d resourceConfigs) list(req *kmsg.DescribeConfigsRequest, names []string) 
 			continue // for example, mirror.name on a topic that is not mirrored
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
-		c.Name, c.Value, c.Source = name, redacted(def, all[0].Value), kmsg.ConfigSource(all[0].Source)
+		c.Name, c.Value, c.Source = name, redactIfSensitive(def, all[0].Value), kmsg.ConfigSource(all[0].Source)
 		c.ReadOnly, c.IsDefault, c.IsSensitive = def.ReadOnly(), unset, def.Sensitive()
 		c.ConfigType = kmsg.ConfigType(def.Type)
 		if req.IncludeSynonyms {
 			for _, syn := range all {
-				// As in Kafka, a default is listed as a synonym only if a broker config backs it.
+				// As in Kafka, a default value is listed as a synonym only if it comes from a
+				// broker config.
 				if syn.Written != nil && (!d.noBrokerDefaults && len(d.node) == 0 || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
-					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: syn.Name, Value: redacted(def, syn.Written), Source: kmsg.ConfigSource(syn.Source)})
+					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: syn.Name, Value: redactIfSensitive(def, syn.Written), Source: kmsg.ConfigSource(syn.Source)})
 				}
 			}
 		}
@@ -168,7 +169,7 @@ func (d resourceConfigs) list(req *kmsg.DescribeConfigsRequest, names []string) 
 	return out
 }
 
-func redacted(d *config.Def, value *string) *string {
+func redactIfSensitive(d *config.Def, value *string) *string {
 	if d.Sensitive() {
 		return nil
 	}

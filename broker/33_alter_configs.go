@@ -34,7 +34,7 @@ func (s *Server) handleAlterConfigs(ctx context.Context, r *request) reply {
 	for i, res := range req.Resources {
 		rr := kmsg.NewAlterConfigsResponseResource()
 		rr.ResourceType, rr.ResourceName = res.ResourceType, res.ResourceName
-		rr.ErrorCode, rr.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
+		rr.ErrorCode, rr.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
 		resp.Resources = append(resp.Resources, rr)
 	}
 	return respond(resp)
@@ -66,7 +66,7 @@ func (s *Server) alterConfigs(ctx context.Context, r *request, cmd messages.Alte
 		}
 	}
 	if len(sent) > 0 {
-		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
 	}
 	return items
 }

@@ -40,7 +40,7 @@ func (s *Server) handleAlterReplicaLogDirs(_ context.Context, r *request) reply 
 				case d.Dir != own:
 					rp.ErrorCode = kerr.LogDirNotFound.Code
 				case topic == nil || p < 0 || int(p) >= len(topic.Partitions):
-					rp.ErrorCode = r.code(messages.ErrUnknownTopicOrPartition)
+					rp.ErrorCode = r.errorCode(messages.ErrUnknownTopicOrPartition)
 				}
 				resp.Topics[n].Partitions = append(resp.Topics[n].Partitions, rp)
 			}

@@ -40,7 +40,7 @@ func (s *Server) handleDescribeLogDirs(_ context.Context, r *request) reply {
 	resp := kmsg.NewPtrDescribeLogDirsResponse()
 	resp.Version = req.Version
 	if !s.allowedCluster(r, OpDescribe) {
-		resp.ErrorCode = r.code(messages.ErrClusterNotAuthorized)
+		resp.ErrorCode = r.errorCode(messages.ErrClusterNotAuthorized)
 		return respond(resp)
 	}
 	var requested map[messages.TopicPartition]bool

@@ -29,7 +29,7 @@ func (s *Server) handleSASLAuthenticate(ctx context.Context, r *request) reply {
 		}
 		return respond(resp)
 	}
-	token, err := r.conn.token(ctx, req.SASLAuthBytes)
+	token, err := r.conn.handleSASLToken(ctx, req.SASLAuthBytes)
 	if err != nil {
 		text := kerr.SaslAuthenticationFailed.Description
 		if errors.Is(err, sasl.ErrAuthenticationFailed) {

@@ -58,16 +58,16 @@ func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 		}
 	}
 	if len(sent) > 0 {
-		mergeResults(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
+		mergeResults(items, sent, s.submitToController(ctx, r, millis(req.TimeoutMillis), cmd))
 	}
 	for i := range req.Topics {
 		if times[req.Topics[i].Topic] == 0 {
-			continue // report a duplicate only once
+			continue // a topic that the request lists more than once gets only one result
 		}
 		times[req.Topics[i].Topic] = 0
 		rt := kmsg.NewCreatePartitionsResponseTopic()
 		rt.Topic = req.Topics[i].Topic
-		rt.ErrorCode, rt.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
+		rt.ErrorCode, rt.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
 		resp.Topics = append(resp.Topics, rt)
 	}
 	return respond(resp)

@@ -23,7 +23,7 @@ func (s *Server) handleDeleteGroups(ctx context.Context, r *request) reply {
 		g := kmsg.NewDeleteGroupsResponseGroup()
 		g.Group = id
 		err := s.deleteGroup(ctx, r, id)
-		g.ErrorCode, g.ErrorMessage = r.code(err), errorText(err)
+		g.ErrorCode, g.ErrorMessage = r.errorCode(err), errorText(err)
 		resp.Groups = append(resp.Groups, g)
 	}
 	return respond(resp)

@@ -32,7 +32,7 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrElectLeadersResponse()
 	resp.Version = req.Version
 	if !s.allowedCluster(r, OpAlter) {
-		resp.ErrorCode = r.code(messages.ErrClusterNotAuthorized)
+		resp.ErrorCode = r.errorCode(messages.ErrClusterNotAuthorized)
 		return respond(resp)
 	}
 	if req.ElectionType != electPreferred && req.ElectionType != electUnclean {
@@ -50,14 +50,14 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 			req.Topics = append(req.Topics, rt)
 		}
 	}
-	e := &election{s: s, img: img, preferred: req.ElectionType == electPreferred, inSync: s.replicaInSync()}
+	e := &leaderElections{s: s, img: img, preferred: req.ElectionType == electPreferred, inSync: s.inSyncChecker()}
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
-			e.add(t.Topic, p)
+			e.addPartition(t.Topic, p)
 		}
 	}
 	if len(e.cmd.Elections) > 0 {
-		mergeResults(e.items, e.sent, s.submit(ctx, r, millis(req.TimeoutMillis), e.cmd))
+		mergeResults(e.items, e.sent, s.submitToController(ctx, r, millis(req.TimeoutMillis), e.cmd))
 	}
 	n := 0
 	for _, t := range req.Topics {
@@ -67,7 +67,7 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 			err := e.items[n].Err
 			n++
 			rp := kmsg.NewElectLeadersResponseTopicPartition()
-			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p, r.code(err), errorText(err)
+			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p, r.errorCode(err), errorText(err)
 			if !all || rp.ErrorCode != kerr.ElectionNotNeeded.Code {
 				rt.Partitions = append(rt.Partitions, rp)
 			}
@@ -81,20 +81,21 @@ func invalidElectionResponse(r *request, req *kmsg.ElectLeadersRequest) reply {
 	resp := kmsg.NewPtrElectLeadersResponse()
 	resp.Version = req.Version
 	err := fmt.Errorf("%w: election type %d", messages.ErrInvalidRequest, req.ElectionType)
-	resp.ErrorCode = r.code(err)
+	resp.ErrorCode = r.errorCode(err)
 	for _, t := range req.Topics {
 		rt := kmsg.NewElectLeadersResponseTopic()
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
-			rt.Partitions = append(rt.Partitions, kmsg.ElectLeadersResponseTopicPartition{Partition: p, ErrorCode: r.code(err), ErrorMessage: errorText(err)})
+			rt.Partitions = append(rt.Partitions, kmsg.ElectLeadersResponseTopicPartition{Partition: p, ErrorCode: r.errorCode(err), ErrorMessage: errorText(err)})
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}
 	return respond(resp)
 }
 
-// election collects the controller command and the results for one request.
-type election struct {
+// leaderElections collects the controller command and the per-partition results of one
+// ElectLeaders request.
+type leaderElections struct {
 	s         *Server
 	img       *metadata.Image
 	preferred bool
@@ -104,7 +105,7 @@ type election struct {
 	cmd       messages.ElectLeaders
 }
 
-func (e *election) add(topic string, partition int32) {
+func (e *leaderElections) addPartition(topic string, partition int32) {
 	e.items = append(e.items, messages.Item{Name: topic, Partition: partition})
 	item := &e.items[len(e.items)-1]
 	t := e.img.Topic(topic)
@@ -133,8 +134,8 @@ func (e *election) add(topic string, partition int32) {
 	}
 }
 
-// replicaInSync returns a function that reports whether a replica is alive and caught up.
-func (s *Server) replicaInSync() func(messages.NodeID, messages.PartitionKey) bool {
+// inSyncChecker returns a function that reports whether a replica is alive and caught up.
+func (s *Server) inSyncChecker() func(messages.NodeID, messages.PartitionKey) bool {
 	if s.cfg.InSync == nil {
 		return func(messages.NodeID, messages.PartitionKey) bool { return true }
 	}

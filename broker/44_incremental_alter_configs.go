@@ -28,7 +28,7 @@ func (s *Server) handleIncrementalAlterConfigs(ctx context.Context, r *request) 
 	for i, res := range req.Resources {
 		rr := kmsg.NewIncrementalAlterConfigsResponseResource()
 		rr.ResourceType, rr.ResourceName = res.ResourceType, res.ResourceName
-		rr.ErrorCode, rr.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
+		rr.ErrorCode, rr.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
 		resp.Resources = append(resp.Resources, rr)
 	}
 	return respond(resp)

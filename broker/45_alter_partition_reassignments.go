@@ -25,10 +25,10 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 	resp.Version, resp.AllowReplicationFactorChange = req.Version, req.AllowReplicationFactorChange
 	if !s.allowedCluster(r, OpAlter) {
 		err := messages.ErrClusterNotAuthorized
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
-	img, isInSync := s.image(), s.replicaInSync()
+	img, isInSync := s.image(), s.inSyncChecker()
 	mayResize := req.Version < 1 || req.AllowReplicationFactorChange
 	var items []messages.Item
 	var sent []int
@@ -60,7 +60,7 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 		}
 	}
 	if len(sent) > 0 {
-		mergeResults(items, sent, s.submit(ctx, r, millis(req.TimeoutMillis), cmd))
+		mergeResults(items, sent, s.submitToController(ctx, r, millis(req.TimeoutMillis), cmd))
 	}
 	n := 0
 	for _, t := range req.Topics {
@@ -68,7 +68,7 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
 			rp := kmsg.NewAlterPartitionAssignmentsResponseTopicPartition()
-			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p.Partition, r.code(items[n].Err), errorText(items[n].Err)
+			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p.Partition, r.errorCode(items[n].Err), errorText(items[n].Err)
 			n++
 			rt.Partitions = append(rt.Partitions, rp)
 		}

@@ -21,10 +21,10 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 	resp.Version = req.Version
 	if !s.allowedCluster(r, OpDescribe) {
 		err := messages.ErrClusterNotAuthorized
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
-	isInSync := s.replicaInSync()
+	isInSync := s.inSyncChecker()
 	img := s.image()
 	add := func(t *metadata.Topic, only []int32) {
 		rt := kmsg.NewListPartitionReassignmentsResponseTopic()

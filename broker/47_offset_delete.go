@@ -22,10 +22,10 @@ func (s *Server) handleOffsetDelete(ctx context.Context, r *request) reply {
 	img := s.image()
 	topics := make([]resolvedTopic, len(req.Topics))
 	for i, t := range req.Topics {
-		topics[i] = s.groupTopic(r, img, OpRead, t.Topic, messages.TopicID{}, false)
+		topics[i] = s.resolveTopic(r, img, OpRead, t.Topic, messages.TopicID{}, false)
 		p := groups.Partitions{Topic: t.Topic}
 		for _, n := range t.Partitions {
-			if topics[i].check(n.Partition) == nil {
+			if topics[i].checkPartition(n.Partition) == nil {
 				p.Partitions = append(p.Partitions, n.Partition)
 			}
 		}
@@ -36,7 +36,7 @@ func (s *Server) handleOffsetDelete(ctx context.Context, r *request) reply {
 		err = a.Err
 	}
 	if err != nil {
-		resp.ErrorCode = r.code(err)
+		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}
 	next := 0
@@ -44,13 +44,13 @@ func (s *Server) handleOffsetDelete(ctx context.Context, r *request) reply {
 		rt := kmsg.NewOffsetDeleteResponseTopic()
 		rt.Topic = t.Topic
 		for _, n := range t.Partitions {
-			rejected := topics[i].check(n.Partition)
+			rejected := topics[i].checkPartition(n.Partition)
 			if rejected == nil {
 				rejected = a.Positions[next]
 				next++
 			}
 			rp := kmsg.NewOffsetDeleteResponseTopicPartition()
-			rp.Partition, rp.ErrorCode = n.Partition, r.code(rejected)
+			rp.Partition, rp.ErrorCode = n.Partition, r.errorCode(rejected)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

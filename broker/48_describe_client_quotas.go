@@ -24,7 +24,7 @@ func (s *Server) handleDescribeClientQuotas(_ context.Context, r *request) reply
 		err = messages.ErrClusterNotAuthorized
 	}
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	resp.Entries = []kmsg.DescribeClientQuotasResponseEntry{}

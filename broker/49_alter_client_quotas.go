@@ -22,7 +22,7 @@ func (s *Server) handleAlterClientQuotas(ctx context.Context, r *request) reply 
 	var sent []int
 	cmd := messages.AlterClientQuotas{ValidateOnly: req.ValidateOnly}
 	for i, e := range req.Entries {
-		entry, err := quotaEntry(e)
+		entry, err := parseQuotaEntry(e)
 		if !s.allowedCluster(r, OpAlterConfigs) {
 			err = messages.ErrClusterNotAuthorized
 		}
@@ -32,11 +32,11 @@ func (s *Server) handleAlterClientQuotas(ctx context.Context, r *request) reply 
 		}
 	}
 	if len(sent) > 0 {
-		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
 	}
 	for i, e := range req.Entries {
 		re := kmsg.NewAlterClientQuotasResponseEntry()
-		re.ErrorCode, re.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
+		re.ErrorCode, re.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
 		for _, d := range e.Entity {
 			re.Entity = append(re.Entity, kmsg.AlterClientQuotasResponseEntryEntity{Type: d.Type, Name: d.Name})
 		}
@@ -45,7 +45,7 @@ func (s *Server) handleAlterClientQuotas(ctx context.Context, r *request) reply 
 	return respond(resp)
 }
 
-func quotaEntry(e kmsg.AlterClientQuotasRequestEntry) (messages.QuotaEntry, error) {
+func parseQuotaEntry(e kmsg.AlterClientQuotasRequestEntry) (messages.QuotaEntry, error) {
 	var out messages.QuotaEntry
 	for _, d := range e.Entity {
 		part := out.Entity.Part(d.Type)

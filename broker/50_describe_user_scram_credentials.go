@@ -19,7 +19,7 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 	resp := kmsg.NewPtrDescribeUserSCRAMCredentialsResponse()
 	resp.Version = req.Version
 	if !s.allowedCluster(r, OpDescribe) {
-		resp.ErrorCode, resp.ErrorMessage = r.code(messages.ErrClusterNotAuthorized), errorText(messages.ErrClusterNotAuthorized)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(messages.ErrClusterNotAuthorized), errorText(messages.ErrClusterNotAuthorized)
 		for _, u := range req.Users {
 			rr := kmsg.NewDescribeUserSCRAMCredentialsResponseResult()
 			rr.User, rr.ErrorCode, rr.ErrorMessage = u.Name, resp.ErrorCode, resp.ErrorMessage
@@ -55,7 +55,7 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 		case len(has[name]) == 0:
 			err = fmt.Errorf("%w: Attempt to describe a user credential that does not exist: %s", messages.ErrResourceNotFound, name)
 		}
-		rr.ErrorCode, rr.ErrorMessage = r.code(err), errorText(err)
+		rr.ErrorCode, rr.ErrorMessage = r.errorCode(err), errorText(err)
 		if err == nil {
 			for _, u := range has[name] {
 				c, _ := img.ScramCredential(u)

@@ -27,7 +27,7 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 	}
 	for _, u := range req.Upsertions {
 		c := messages.ScramChange{User: u.Name, Mechanism: messages.ScramMechanism(u.Mechanism)}
-		c.Set = scramCredential(c.Mechanism, u.SaltedPassword, u.Salt, u.Iterations)
+		c.Set = deriveScramCredential(c.Mechanism, u.SaltedPassword, u.Salt, u.Iterations)
 		cmd.Changes = append(cmd.Changes, c)
 	}
 	items := make([]messages.Item, len(cmd.Changes))
@@ -39,7 +39,7 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 	case !s.allowedCluster(r, OpAlter):
 		failAll(items, messages.ErrClusterNotAuthorized)
 	case len(sent) > 0:
-		mergeResults(items, sent, s.submit(ctx, r, 0, cmd))
+		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
 	}
 	// Return one result per user, with that user's first error.
 	at := make(map[string]int)
@@ -53,15 +53,15 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 			resp.Results = append(resp.Results, rr)
 		}
 		if rr := &resp.Results[n]; rr.ErrorCode == 0 {
-			rr.ErrorCode, rr.ErrorMessage = r.code(items[i].Err), errorText(items[i].Err)
+			rr.ErrorCode, rr.ErrorMessage = r.errorCode(items[i].Err), errorText(items[i].Err)
 		}
 	}
 	return respond(resp)
 }
 
-// scramCredential derives StoredKey and ServerKey from a salted password (RFC 5802, section 3).
+// deriveScramCredential derives StoredKey and ServerKey from a salted password (RFC 5802, section 3).
 // Invalid input leaves them empty, which the controller rejects.
-func scramCredential(m messages.ScramMechanism, salted, salt []byte, iterations int32) messages.ScramCredential {
+func deriveScramCredential(m messages.ScramMechanism, salted, salt []byte, iterations int32) messages.ScramCredential {
 	out := messages.ScramCredential{Salt: salt, Iterations: iterations}
 	var h func() hash.Hash
 	switch m {

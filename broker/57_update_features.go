@@ -35,7 +35,7 @@ func (s *Server) handleUpdateFeatures(ctx context.Context, r *request) reply {
 		err = messages.ErrClusterNotAuthorized
 	case len(cmd.Updates) == 0:
 	default:
-		out := s.submit(ctx, r, millis(req.TimeoutMillis), cmd)
+		out := s.submitToController(ctx, r, millis(req.TimeoutMillis), cmd)
 		if err = out.Err; err == nil {
 			copy(items, out.Items)
 		}
@@ -45,7 +45,7 @@ func (s *Server) handleUpdateFeatures(ctx context.Context, r *request) reply {
 			err = item.Err
 		}
 	}
-	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	for _, u := range req.FeatureUpdates {
 		if err != nil {
 			break

@@ -29,18 +29,18 @@ func (s *Server) handleDescribeCluster(_ context.Context, r *request) reply {
 		if req.EndpointType == endpointControllers {
 			err = kafkaError(kerr.MismatchedEndpointType, "this is a broker listener")
 		}
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	img := s.image()
 	resp.ClusterID = img.ClusterID()
 	resp.ControllerID = int32(s.advertisedController(img, r.listener))
 	if req.IncludeClusterAuthorizedOperations {
-		resp.ClusterAuthorizedOperations = s.clusterOperations(r)
+		resp.ClusterAuthorizedOperations = s.authorizedClusterOperations(r)
 	}
 	for _, n := range img.Nodes() {
 		if e, ok := s.endpointOf(&n, r.listener); ok {
-			resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: nullable(n.Rack)})
+			resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: nilIfEmpty(n.Rack)})
 		}
 	}
 	return respond(resp)

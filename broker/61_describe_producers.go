@@ -29,8 +29,8 @@ func (s *Server) handleDescribeProducers(_ context.Context, r *request) reply {
 			}
 			rp := kmsg.NewDescribeProducersResponseTopicPartition()
 			rp.Partition = p
-			producers, err := s.producersOf(r, img.Topic(t.Topic), t.Topic, p)
-			rp.ErrorCode, rp.ErrorMessage, rp.ActiveProducers = r.code(err), errorText(err), producers
+			producers, err := s.activeProducers(r, img.Topic(t.Topic), t.Topic, p)
+			rp.ErrorCode, rp.ErrorMessage, rp.ActiveProducers = r.errorCode(err), errorText(err), producers
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)
@@ -38,14 +38,14 @@ func (s *Server) handleDescribeProducers(_ context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func (s *Server) producersOf(r *request, t *metadata.Topic, name string, partition int32) ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, error) {
+func (s *Server) activeProducers(r *request, t *metadata.Topic, name string, partition int32) ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, error) {
 	if !s.allowed(r, OpRead, KindTopic, name) {
 		return nil, messages.ErrTopicNotAuthorized
 	}
 	if t == nil {
 		return nil, messages.ErrUnknownTopicOrPartition
 	}
-	part, err := s.checkPartition(t, partition, messages.NoEpoch)
+	part, err := s.leaderReplica(t, partition, messages.NoEpoch)
 	if err != nil {
 		return nil, err
 	}

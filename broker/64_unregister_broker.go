@@ -20,8 +20,8 @@ func (s *Server) handleUnregisterBroker(ctx context.Context, r *request) reply {
 	resp.Version = req.Version
 	err := fmt.Errorf("%w: %s", messages.ErrClusterNotAuthorized, r.requester.Principal)
 	if s.allowed(r, OpAlter, KindCluster, ClusterResourceName) {
-		err = s.submit(ctx, r, 0, messages.UnregisterNode{ID: messages.NodeID(req.BrokerID)}).Err
+		err = s.submitToController(ctx, r, 0, messages.UnregisterNode{ID: messages.NodeID(req.BrokerID)}).Err
 	}
-	resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	return respond(resp)
 }

@@ -23,7 +23,7 @@ func (s *Server) handleDescribeTransactions(ctx context.Context, r *request) rep
 		state := kmsg.NewDescribeTransactionsResponseTransactionState()
 		state.TransactionalID = id
 		out, err := s.lookUpTxn(ctx, r, id)
-		if state.ErrorCode = r.code(err); err == nil {
+		if state.ErrorCode = r.errorCode(err); err == nil {
 			s.describeTxn(r, &state, out)
 		}
 		resp.TransactionStates = append(resp.TransactionStates, state)

@@ -16,7 +16,8 @@ import (
 	"kagami/messages/txns"
 )
 
-// listTransactionsPattern is the first version with a pattern.
+// listTransactionsPattern is the first version that can filter transactional IDs by a regular
+// expression.
 const listTransactionsPattern = 2
 
 func (s *Server) handleListTransactions(ctx context.Context, r *request) reply {
@@ -34,12 +35,12 @@ func (s *Server) handleListTransactions(ctx context.Context, r *request) reply {
 	for _, id := range req.ProducerIDFilters {
 		ids[id] = true
 	}
-	matches, err := listPattern(req)
+	matches, err := compileTxnIDFilter(req)
 	var list []txns.Listed
 	if err == nil {
 		list, err = s.deps.Transactions.List(ctx)
 	}
-	if resp.ErrorCode = r.code(err); err != nil {
+	if resp.ErrorCode = r.errorCode(err); err != nil {
 		return respond(resp)
 	}
 	slices.SortFunc(list, func(a, b txns.Listed) int { return strings.Compare(a.ID, b.ID) })
@@ -59,8 +60,8 @@ func (s *Server) handleListTransactions(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-func listPattern(req *kmsg.ListTransactionsRequest) (func(id string) bool, error) {
-	text := textOf(req.TransactionalIDPattern)
+func compileTxnIDFilter(req *kmsg.ListTransactionsRequest) (func(id string) bool, error) {
+	text := stringOrEmpty(req.TransactionalIDPattern)
 	if req.Version < listTransactionsPattern || text == "" {
 		return func(string) bool { return true }, nil
 	}

@@ -26,7 +26,7 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 	resp := kmsg.NewPtrConsumerGroupHeartbeatResponse()
 	resp.Version = req.Version
 	heartbeat := groups.ConsumerHeartbeat{
-		Group: req.Group, Member: req.MemberID, Epoch: req.MemberEpoch, Instance: textOf(req.InstanceID), Rack: textOf(req.RackID),
+		Group: req.Group, Member: req.MemberID, Epoch: req.MemberEpoch, Instance: stringOrEmpty(req.InstanceID), Rack: stringOrEmpty(req.RackID),
 		RebalanceMillis: req.RebalanceTimeoutMillis, Topics: req.SubscribedTopicNames, Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor,
 		ClientID: r.requester.ClientID, ClientHost: "/" + r.requester.Host,
 	}
@@ -59,7 +59,7 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 		err = a.Err
 	}
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = &a.Member, a.Epoch, a.IntervalMillis

@@ -44,9 +44,9 @@ func (s *Server) handleConsumerGroupDescribe(ctx context.Context, r *request) re
 			g.Members, err = s.describedMembers(r, img, a.Members)
 		}
 		if err != nil {
-			g.ErrorCode, g.ErrorMessage = r.code(err), errorText(err)
+			g.ErrorCode, g.ErrorMessage = r.errorCode(err), errorText(err)
 		} else if req.IncludeAuthorizedOperations {
-			g.AuthorizedOperations = s.operations(r, KindGroup, id)
+			g.AuthorizedOperations = s.authorizedOperations(r, KindGroup, id)
 		}
 		resp.Groups = append(resp.Groups, g)
 	}
@@ -57,9 +57,9 @@ func (s *Server) describedMembers(r *request, img *metadata.Image, members []gro
 	var out []kmsg.ConsumerGroupDescribeResponseGroupMember
 	for _, m := range members {
 		gm := kmsg.NewConsumerGroupDescribeResponseGroupMember()
-		gm.MemberID, gm.InstanceID, gm.RackID, gm.MemberEpoch = m.Member, nullable(m.Instance), nullable(m.Rack), m.Epoch
+		gm.MemberID, gm.InstanceID, gm.RackID, gm.MemberEpoch = m.Member, nilIfEmpty(m.Instance), nilIfEmpty(m.Rack), m.Epoch
 		gm.ClientID, gm.ClientHost, gm.SubscribedTopics, gm.SubscribedTopicRegex = m.ClientID, m.ClientHost, m.Topics, &m.Regex
-		gm.Assignment, gm.TargetAssignment = namedAssignment(img, m.Assigned), namedAssignment(img, m.Target)
+		gm.Assignment, gm.TargetAssignment = assignmentWithTopicNames(img, m.Assigned), assignmentWithTopicNames(img, m.Target)
 		gm.MemberType = memberConsumer
 		if m.Classic != nil {
 			gm.MemberType = memberClassic
@@ -78,7 +78,7 @@ func (s *Server) describedMembers(r *request, img *metadata.Image, members []gro
 	return out, nil
 }
 
-func namedAssignment(img *metadata.Image, partitions []groups.TopicPartitions) kmsg.Assignment {
+func assignmentWithTopicNames(img *metadata.Image, partitions []groups.TopicPartitions) kmsg.Assignment {
 	out := kmsg.NewAssignment()
 	for _, p := range partitions {
 		if t := img.TopicByID(p.Topic); t != nil {

@@ -25,7 +25,7 @@ func (s *Server) handleDescribeTopicPartitions(_ context.Context, r *request) re
 	if c := req.Cursor; c != nil && (c.Partition < 0 || len(req.Topics) > 0 && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == c.Topic })) {
 		for _, t := range req.Topics {
 			rt := kmsg.NewDescribeTopicPartitionsResponseTopic()
-			rt.Topic, rt.AuthorizedOperations, rt.ErrorCode = &t.Topic, noOperations, r.code(messages.ErrInvalidRequest)
+			rt.Topic, rt.AuthorizedOperations, rt.ErrorCode = &t.Topic, noOperations, r.errorCode(messages.ErrInvalidRequest)
 			resp.Topics = append(resp.Topics, rt)
 		}
 		return respond(resp)
@@ -85,18 +85,18 @@ func (s *Server) describeTopic(r *request, name string, from int32, limit int) (
 	t := img.Topic(name)
 	switch err := messages.CheckTopicName(name); {
 	case !s.allowed(r, OpDescribe, KindTopic, name):
-		out.ErrorCode = r.code(messages.ErrTopicNotAuthorized)
+		out.ErrorCode = r.errorCode(messages.ErrTopicNotAuthorized)
 		return out, next
 	case err != nil:
-		out.ErrorCode = r.code(err)
+		out.ErrorCode = r.errorCode(err)
 		return out, next
 	case t == nil:
-		out.ErrorCode = r.code(messages.ErrUnknownTopicOrPartition)
+		out.ErrorCode = r.errorCode(messages.ErrUnknownTopicOrPartition)
 		return out, next
 	}
 	out.TopicID, out.IsInternal = t.ID, messages.IsInternalTopic(name)
-	out.AuthorizedOperations = s.operations(r, KindTopic, name)
-	inSync := s.inSync()
+	out.AuthorizedOperations = s.authorizedOperations(r, KindTopic, name)
+	inSync := s.isrLookup()
 	for n := int(from); n < len(t.Partitions); n++ {
 		if len(out.Partitions) == limit {
 			return out, int32(n)
@@ -105,8 +105,8 @@ func (s *Server) describeTopic(r *request, name string, from int32, limit int) (
 		dp := kmsg.NewDescribeTopicPartitionsResponseTopicPartition()
 		dp.Partition, dp.LeaderEpoch = int32(n), p.LeaderEpoch
 		dp.Replicas, dp.ISR = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n)))
-		// Empty, not null: the Java admin client fails on null.
-		dp.EligibleLeaderReplicas, dp.LastKnownELR, dp.OfflineReplicas = []int32{}, []int32{}, s.offline(p.Replicas)
+		// Send empty lists, because the Java admin client fails if these fields are null.
+		dp.EligibleLeaderReplicas, dp.LastKnownELR, dp.OfflineReplicas = []int32{}, []int32{}, s.offlineReplicas(p.Replicas)
 		dp.LeaderID = int32(s.advertisedLeader(img, p, r.listener))
 		if dp.LeaderID == int32(messages.NoNode) {
 			dp.ErrorCode = kerr.LeaderNotAvailable.Code

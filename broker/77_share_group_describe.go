@@ -32,11 +32,11 @@ func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply
 			err = messages.ErrInvalidGroupID
 		}
 		if err != nil {
-			g.ErrorCode, g.ErrorMessage = r.code(err), errorText(err)
+			g.ErrorCode, g.ErrorMessage = r.errorCode(err), errorText(err)
 		} else {
 			g.GroupState, g.GroupEpoch, g.AssignmentEpoch, g.Assignor = a.State, a.Epoch, a.Epoch, shareAssignor
 			if req.IncludeAuthorizedOperations {
-				g.AuthorizedOperations = s.operations(r, KindGroup, id)
+				g.AuthorizedOperations = s.authorizedOperations(r, KindGroup, id)
 			}
 		}
 		resp.Groups = append(resp.Groups, g)

@@ -28,16 +28,16 @@ func (s *Server) handleDescribeShareGroupOffsets(ctx context.Context, r *request
 		}
 		g := kmsg.NewDescribeShareGroupOffsetsResponseGroup()
 		g.GroupID = req.Groups[i].GroupID
-		topics, err := s.shareOffsets(ctx, r, img, &req.Groups[i])
+		topics, err := s.describeShareGroupOffsets(ctx, r, img, &req.Groups[i])
 		if g.Topics = topics; err != nil {
-			g.Topics, g.ErrorCode, g.ErrorMessage = nil, r.code(err), errorText(err)
+			g.Topics, g.ErrorCode, g.ErrorMessage = nil, r.errorCode(err), errorText(err)
 		}
 		resp.Groups = append(resp.Groups, g)
 	}
 	return respond(resp)
 }
 
-func (s *Server) shareOffsets(ctx context.Context, r *request, img *metadata.Image, g *kmsg.DescribeShareGroupOffsetsRequestGroup) ([]kmsg.DescribeShareGroupOffsetsResponseGroupTopic, error) {
+func (s *Server) describeShareGroupOffsets(ctx context.Context, r *request, img *metadata.Image, g *kmsg.DescribeShareGroupOffsetsRequestGroup) ([]kmsg.DescribeShareGroupOffsetsResponseGroupTopic, error) {
 	if !s.allowed(r, OpDescribe, KindGroup, g.GroupID) {
 		return nil, messages.ErrGroupNotAuthorized
 	}
@@ -60,7 +60,7 @@ func (s *Server) shareOffsets(ctx context.Context, r *request, img *metadata.Ima
 	for _, t := range requested {
 		rt := kmsg.NewDescribeShareGroupOffsetsResponseGroupTopic()
 		rt.Topic = t.Topic
-		topic := s.groupTopic(r, img, OpDescribe, t.Topic, messages.TopicID{}, false)
+		topic := s.resolveTopic(r, img, OpDescribe, t.Topic, messages.TopicID{}, false)
 		if local := img.Topic(t.Topic); local != nil {
 			rt.TopicID = local.ID
 		}
@@ -70,7 +70,7 @@ func (s *Server) shareOffsets(ctx context.Context, r *request, img *metadata.Ima
 			st, ok := states[groups.ShareKey{Group: g.GroupID, Topic: rt.TopicID, Partition: n}]
 			switch err := topic.err; {
 			case err != nil && !errors.Is(err, messages.ErrUnknownTopicOrPartition):
-				rp.ErrorCode, rp.ErrorMessage = r.code(err), errorText(err)
+				rp.ErrorCode, rp.ErrorMessage = r.errorCode(err), errorText(err)
 				if errors.Is(err, messages.ErrTopicNotAuthorized) {
 					rt.TopicID = [16]byte{}
 				}

@@ -24,15 +24,15 @@ func (s *Server) handleAlterShareGroupOffsets(ctx context.Context, r *request) r
 		t := &req.Topics[i]
 		rt := kmsg.NewAlterShareGroupOffsetsResponseTopic()
 		rt.Topic = t.Topic
-		topic := s.groupTopic(r, img, OpRead, t.Topic, messages.TopicID{}, false)
+		topic := s.resolveTopic(r, img, OpRead, t.Topic, messages.TopicID{}, false)
 		if local := img.Topic(t.Topic); local != nil && topic.err == nil {
 			rt.TopicID = local.ID
 		}
 		for _, p := range t.Partitions {
 			rp := kmsg.NewAlterShareGroupOffsetsResponseTopicPartition()
 			rp.Partition = p.Partition
-			if err := topic.check(p.Partition); err != nil {
-				rp.ErrorCode, rp.ErrorMessage = r.code(err), errorText(err)
+			if err := topic.checkPartition(p.Partition); err != nil {
+				rp.ErrorCode, rp.ErrorMessage = r.errorCode(err), errorText(err)
 			} else {
 				set = append(set, groups.ShareSet{Key: groups.ShareKey{Group: req.GroupID, Topic: rt.TopicID, Partition: p.Partition}, Start: p.StartOffset})
 			}
@@ -45,7 +45,7 @@ func (s *Server) handleAlterShareGroupOffsets(ctx context.Context, r *request) r
 		err = s.deps.Shares.Alter(ctx, req.GroupID, set)
 	}
 	if err != nil {
-		resp.Topics, resp.ErrorCode, resp.ErrorMessage = nil, r.code(err), errorText(err)
+		resp.Topics, resp.ErrorCode, resp.ErrorMessage = nil, r.errorCode(err), errorText(err)
 	}
 	return respond(resp)
 }

@@ -22,7 +22,7 @@ func (s *Server) handleDeleteShareGroupOffsets(ctx context.Context, r *request) 
 	topics := make([]resolvedTopic, len(req.Topics))
 	var ids []messages.TopicID
 	for i, t := range req.Topics {
-		topics[i] = s.groupTopic(r, img, OpRead, t.Topic, messages.TopicID{}, false)
+		topics[i] = s.resolveTopic(r, img, OpRead, t.Topic, messages.TopicID{}, false)
 		if topics[i].err == nil {
 			ids = append(ids, img.Topic(t.Topic).ID)
 		}
@@ -33,7 +33,7 @@ func (s *Server) handleDeleteShareGroupOffsets(ctx context.Context, r *request) 
 		had, err = s.deps.Shares.DeleteOffsets(ctx, req.GroupID, ids)
 	}
 	if err != nil {
-		resp.ErrorCode, resp.ErrorMessage = r.code(err), errorText(err)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	for i, t := range req.Topics {
@@ -47,7 +47,7 @@ func (s *Server) handleDeleteShareGroupOffsets(ctx context.Context, r *request) 
 				rejected = fmt.Errorf("%w: group %s has no offsets for topic %s", messages.ErrUnknownTopicOrPartition, req.GroupID, t.Topic)
 			}
 		}
-		rt.ErrorCode, rt.ErrorMessage = r.code(rejected), errorText(rejected)
+		rt.ErrorCode, rt.ErrorMessage = r.errorCode(rejected), errorText(rejected)
 		resp.Topics = append(resp.Topics, rt)
 	}
 	return respond(resp)

@@ -37,10 +37,10 @@ func TestTopicNameValidation(t *testing.T) {
 	require.ElementsMatch(t, names[1:], list.Names())
 }
 
-func TestCreateAndDeleteTopics(t *testing.T) {
+func TestCreateAndDeleteTopicsReportErrorsPerTopic(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("old", 1, nil)
-	w.topic(messages.MirrorStateTopic, 1, nil)
+	w.createTopic("old", 1, nil)
+	w.createTopic(messages.MirrorStateTopic, 1, nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
 		return op == OpCreate && (on.Kind == KindCluster || strings.HasPrefix(on.Name, "denied")) || op == OpDelete && on.Name == "denied"
 	}
@@ -82,15 +82,15 @@ func TestCreateAndDeleteTopics(t *testing.T) {
 
 func TestMirrorTopicRejectsDeleteRecordsAndCreatePartitions(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, map[string]string{"mirror.name": "m"})
-	w.topic("u", 1, nil)
-	w.topic("compact", 1, map[string]string{"cleanup.policy": "compact"})
+	w.createTopic("t", 1, map[string]string{"mirror.name": "m"})
+	w.createTopic("u", 1, nil)
+	w.createTopic("compact", 1, map[string]string{"cleanup.policy": "compact"})
 	for _, name := range []string{"t", "u", "compact"} {
 		for i := range int64(10) {
-			w.part(name, 0).mirror(t, storedBatch(i, 0, "v"))
+			w.partition(name, 0).appendMirrored(t, storedBatch(i, 0, "v"))
 		}
 	}
-	w.part("t", 0).change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
+	w.partition("t", 0).updateState(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	c := w.dial()
 	for _, row := range []struct {
 		topic     string
@@ -115,7 +115,7 @@ func TestMirrorTopicRejectsDeleteRecordsAndCreatePartitions(t *testing.T) {
 		got := c.call(req).(*kmsg.DeleteRecordsResponse).Topics[0].Partitions[0]
 		require.Equal(t, []int64{int64(row.code), row.low}, []int64{int64(got.ErrorCode), got.LowWatermark}, "%+v", row)
 	}
-	require.Zero(t, w.part("t", 0).State().LogStart)
+	require.Zero(t, w.partition("t", 0).State().LogStart)
 
 	req := kmsg.NewPtrCreatePartitionsRequest()
 	req.Version = 3
@@ -139,13 +139,13 @@ func describeConfigs(c *rawConn, kind kmsg.ConfigResourceType, name string, keys
 	return res.ErrorCode, out
 }
 
-func TestDescribeConfigs(t *testing.T) {
+func TestDescribeConfigsReportsSourcesAndHidesSecrets(t *testing.T) {
 	w := newFakeNode(t, func(_ *fakeNode, c *Config) {
 		c.StaticConfigs["log.retention.hours"] = "2"
 		c.StaticConfigs["log.dirs"] = "/data"
 	})
-	w.topic("t", 1, map[string]string{"mirror.name": "m.stopped", "max.message.bytes": "77"})
-	w.topic("u", 1, nil)
+	w.createTopic("t", 1, map[string]string{"mirror.name": "m.stopped", "max.message.bytes": "77"})
+	w.createTopic("u", 1, nil)
 	w.createMirror("m", map[string]string{"bootstrap.servers": "h:1", "sasl.jaas.config": "the secret"})
 	one := "1000"
 	w.apply(metadata.ConfigRecord(messages.ResourceBroker, "", "mirror.replication.throttled.rate", &one))
@@ -192,9 +192,9 @@ func TestDescribeConfigs(t *testing.T) {
 	}
 }
 
-func TestAlterConfigs(t *testing.T) {
+func TestAlterConfigsRejectsMirrorNameAndUnknownResources(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, map[string]string{"mirror.name": "m"})
+	w.createTopic("t", 1, map[string]string{"mirror.name": "m"})
 	w.createMirror("m", nil)
 	c := w.dial()
 	for _, row := range []struct {
@@ -225,10 +225,10 @@ func TestAlterConfigs(t *testing.T) {
 	require.False(t, last.Internal)
 }
 
-func TestDescribeTopicPartitionsPages(t *testing.T) {
+func TestDescribeTopicPartitionsPaginatesWithCursor(t *testing.T) {
 	w := newFakeNode(t)
 	for _, name := range []string{"a", "b", "c"} {
-		w.topic(name, 3, nil)
+		w.createTopic(name, 3, nil)
 	}
 	c := w.dial()
 	req := kmsg.NewPtrDescribeTopicPartitionsRequest()
@@ -252,7 +252,7 @@ func TestDescribeTopicPartitionsPages(t *testing.T) {
 	require.Equal(t, 3, pages)
 }
 
-func TestDescribeCluster(t *testing.T) {
+func TestDescribeClusterServesOnlyBrokerEndpoints(t *testing.T) {
 	w := newFakeNode(t)
 	c := w.dial()
 	req := kmsg.NewPtrDescribeClusterRequest()
@@ -266,7 +266,7 @@ func TestDescribeCluster(t *testing.T) {
 	require.Equal(t, int16(115), c.call(req).(*kmsg.DescribeClusterResponse).ErrorCode)
 }
 
-func TestFindCoordinator(t *testing.T) {
+func TestFindCoordinatorCreatesInternalTopicOnFirstUse(t *testing.T) {
 	w := newFakeNode(t)
 	c := w.dial()
 	find := func(version int16, kind int8, key string) *kmsg.FindCoordinatorResponse {

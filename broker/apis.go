@@ -26,9 +26,9 @@ type api struct {
 	name     string
 	min, max int16
 	handle   func(*Server, context.Context, *request) reply
-	// guard, if set, validates a body before decoding, so that a forged length cannot cause a huge
+	// checkBody, if set, validates a body before decoding, so that a forged length cannot cause a huge
 	// allocation.
-	guard func(body []byte, version int16) error
+	checkBody func(body []byte, version int16) error
 }
 
 func (a *api) newRequest() kmsg.Request {
@@ -40,12 +40,12 @@ func (a *api) newRequest() kmsg.Request {
 
 // apis returns every supported API in key order. A request for any other key closes the
 // connection.
-func apis() []api { return append(dataAPIs(), otherAPIs()...) }
+func apis() []api { return append(dataAPIs(), adminAndMirrorAPIs()...) }
 
 // dataAPIs returns keys 0 to 28, which cover producers, consumers and topics.
 func dataAPIs() []api {
 	return []api{
-		{0, "Produce", 0, 13, (*Server).handleProduce, guardProduce},
+		{0, "Produce", 0, 13, (*Server).handleProduce, checkProduceArrayLengths},
 		{1, "Fetch", 4, 18, (*Server).handleFetch, nil},
 		{2, "ListOffsets", 1, 11, (*Server).handleListOffsets, nil},
 		{3, "Metadata", 0, 13, (*Server).handleMetadata, nil},
@@ -73,8 +73,8 @@ func dataAPIs() []api {
 	}
 }
 
-// otherAPIs returns the remaining Kafka APIs and the mirror APIs.
-func otherAPIs() []api {
+// adminAndMirrorAPIs returns the remaining Kafka APIs and the mirror APIs.
+func adminAndMirrorAPIs() []api {
 	return []api{
 		{29, "DescribeAcls", 1, 3, (*Server).handleDescribeACLs, nil},
 		{30, "CreateAcls", 1, 3, (*Server).handleCreateACLs, nil},

@@ -31,9 +31,9 @@ func produceRequest(version, acks int16, t string, id messages.TopicID, partitio
 // All requests share one connection, so the test fails if any of them closes it.
 func TestEveryAdvertisedVersionIsServed(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
-	w.topic("grow", 1, nil)
-	w.topic(messages.MirrorStateTopic, 3, nil)
+	w.createTopic("t", 1, nil)
+	w.createTopic("grow", 1, nil)
+	w.createTopic(messages.MirrorStateTopic, 3, nil)
 	w.createMirror("m", nil)
 	c := w.dial()
 	n := 0
@@ -42,7 +42,7 @@ func TestEveryAdvertisedVersionIsServed(t *testing.T) {
 			t.Run(fmt.Sprintf("%s v%d", a.name, v), func(t *testing.T) {
 				c.t = t
 				n++
-				req := sample(w, a.key, v, n)
+				req := sampleRequest(w, a.key, v, n)
 				req.SetVersion(v)
 				c.call(req)
 			})
@@ -54,7 +54,7 @@ func TestAPIVersionsMatchesAPITable(t *testing.T) {
 	w := newFakeNode(t)
 	c := w.dial()
 	for v := int16(0); v <= apiVersionsMax; v++ {
-		req := sample(w, keyAPIVersions, v, 0)
+		req := sampleRequest(w, keyAPIVersions, v, 0)
 		resp := c.call(req).(*kmsg.ApiVersionsResponse)
 		require.Zero(t, resp.ErrorCode)
 		got := map[int16][2]int16{}

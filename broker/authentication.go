@@ -23,7 +23,8 @@ import (
 const (
 	// saslReceiveDefault is the default of sasl.server.max.receive.size.
 	saslReceiveDefault = 512 << 10
-	// requestsBeforeAuth is the number of requests within which a client must authenticate.
+	// requestsBeforeAuth is the maximum number of requests that a client may send before it is
+	// authenticated.
 	requestsBeforeAuth = 32
 	// preAuthBytesMax is a separate memory budget for unauthenticated clients, so that they cannot
 	// starve authenticated ones.
@@ -54,7 +55,7 @@ type saslSession struct {
 func (c *conn) authenticate(ctx context.Context, r *bufio.Reader) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			c.log.Error("authentication panicked", zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
+			c.log.Error("authentication panicked; closing the connection", zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
 			err = fmt.Errorf("%w: %v", errHandlerPanic, p)
 		}
 	}()
@@ -64,8 +65,8 @@ func (c *conn) authenticate(ctx context.Context, r *bufio.Reader) (err error) {
 	}
 	deadline := c.s.clock.Now().Add(min(c.s.cfg.FrameTimeout, c.s.cfg.IdleTimeout))
 	if t, ok := c.nc.(*tls.Conn); ok {
-		if err := c.handshake(ctx, t, deadline); err != nil {
-			c.handshakeFailed(err)
+		if err := c.handshakeTLS(ctx, t, deadline); err != nil {
+			c.recordHandshakeFailure(err)
 			return fmt.Errorf("%w: %w", errHandshake, err)
 		}
 	}
@@ -97,8 +98,8 @@ func (c *conn) authenticate(ctx context.Context, r *bufio.Reader) (err error) {
 	return nil
 }
 
-func (c *conn) handshake(ctx context.Context, t *tls.Conn, deadline time.Time) error {
-	if err := c.deadline(deadline); err != nil {
+func (c *conn) handshakeTLS(ctx context.Context, t *tls.Conn, deadline time.Time) error {
+	if err := c.setAuthDeadline(deadline); err != nil {
 		return err
 	}
 	if err := t.HandshakeContext(ctx); err != nil {
@@ -118,8 +119,8 @@ func (c *conn) handshake(ctx context.Context, t *tls.Conn, deadline time.Time) e
 
 const userPrefix = "User:"
 
-// deadline sets the socket deadline for authentication. It fails if the server is closing.
-func (c *conn) deadline(deadline time.Time) error {
+// setAuthDeadline sets the socket deadline for authentication. It fails if the server is closing.
+func (c *conn) setAuthDeadline(deadline time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.stopped {
@@ -135,14 +136,14 @@ func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, deadline t
 	if limit == 0 {
 		limit = saslReceiveDefault
 	}
-	if err := c.deadline(deadline); err != nil {
+	if err := c.setAuthDeadline(deadline); err != nil {
 		return err
 	}
 	if c.session.raw {
-		return c.rawToken(ctx, r, limit, deadline)
+		return c.handleRawSASLToken(ctx, r, limit, deadline)
 	}
 	f, err := readFrame(r, frameLimits{largest: limit, small: limit}, c.preAuthHooks(ctx, deadline))
-	defer func() { c.s.preAuthBudget.release(f.held) }()
+	defer func() { c.s.preAuthBudget.release(f.reservedBytes) }()
 	switch {
 	case err != nil && c.isStopped():
 		return ErrServerClosed
@@ -161,21 +162,21 @@ func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, deadline t
 func (c *conn) preAuthHooks(ctx context.Context, deadline time.Time) frameHooks {
 	stall := &stallDetector{c: c, budget: c.s.preAuthBudget}
 	return frameHooks{
-		before: func(bool) {},
+		beforeHeaderRead: func(bool) {},
 		// readBody retries reads that time out, so the deadline must be checked here.
-		body: func(got int, held int64) error {
+		beforeBodyRead: func(got int, held int64) error {
 			if !c.s.clock.Now().Before(deadline) {
 				return os.ErrDeadlineExceeded
 			}
 			return stall.check(got, held)
 		},
-		grow: func(n int, held int64) (int64, error) { return c.s.preAuthBudget.swap(ctx, held, n) },
+		grow: func(n int, held int64) (int64, error) { return c.s.preAuthBudget.resize(ctx, held, n) },
 	}
 }
 
-// rawToken handles a length-prefixed token, as sent after SaslHandshake v0. That format has no
+// handleRawSASLToken handles a length-prefixed token, as sent after SaslHandshake v0. That format has no
 // error response, so a failure only closes the connection.
-func (c *conn) rawToken(ctx context.Context, r io.Reader, limit int, deadline time.Time) error {
+func (c *conn) handleRawSASLToken(ctx context.Context, r io.Reader, limit int, deadline time.Time) error {
 	var size [4]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {
 		return fmt.Errorf("read token: %w", err)
@@ -185,21 +186,21 @@ func (c *conn) rawToken(ctx context.Context, r io.Reader, limit int, deadline ti
 		return fmt.Errorf("%w: token of %d bytes", errFrameSize, n)
 	}
 	var f frame
-	defer func() { c.s.preAuthBudget.release(f.held) }()
+	defer func() { c.s.preAuthBudget.release(f.reservedBytes) }()
 	if err := f.readBody(r, n, c.preAuthHooks(ctx, deadline)); err != nil {
 		return fmt.Errorf("read token: %w", err)
 	}
-	response, err := c.token(ctx, f.body)
+	response, err := c.handleSASLToken(ctx, f.body)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errAuthentication, err)
 	}
 	return c.w.write(append(kbin.AppendInt32(nil, int32(len(response))), response...))
 }
 
-// token processes a client token, records the result and, on success, sets the principal.
-func (c *conn) token(ctx context.Context, token []byte) ([]byte, error) {
+// handleSASLToken processes a client token, records the result and, on success, sets the principal.
+func (c *conn) handleSASLToken(ctx context.Context, token []byte) ([]byte, error) {
 	reauth := c.session.user != ""
-	response, err := c.session.token(ctx, c.s.clock.Now, token)
+	response, err := c.session.advanceExchange(ctx, c.s.clock.Now, token)
 	switch {
 	case err != nil:
 		c.failAuthentication(ctx, err)
@@ -214,8 +215,8 @@ func (c *conn) token(ctx context.Context, token []byte) ([]byte, error) {
 
 var errPrincipalChanged = fmt.Errorf("%w: Cannot change principals during re-authentication", sasl.ErrAuthenticationFailed)
 
-// token advances the exchange. On success it sets the user and the session's expiry time.
-func (s *saslSession) token(ctx context.Context, now func() time.Time, token []byte) ([]byte, error) {
+// advanceExchange advances the exchange. On success it sets the user and the session's expiry time.
+func (s *saslSession) advanceExchange(ctx context.Context, now func() time.Time, token []byte) ([]byte, error) {
 	response, done, err := s.exchange.Next(ctx, token)
 	if err != nil || !done {
 		return response, err

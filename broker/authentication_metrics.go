@@ -52,8 +52,8 @@ func (s *Server) AuthStats() []AuthStats {
 	out := make([]AuthStats, 0, len(listeners))
 	for _, l := range listeners {
 		one := AuthStats{
-			Listener: l.Name, Successful: l.auth.successful.count(now), Failed: l.auth.failed.count(now),
-			Reauthenticated: l.auth.reauthenticated.count(now), FailedReauths: l.auth.failedReauths.count(now),
+			Listener: l.Name, Successful: l.auth.successful.totalAndRate(now), Failed: l.auth.failed.totalAndRate(now),
+			Reauthenticated: l.auth.reauthenticated.totalAndRate(now), FailedReauths: l.auth.failedReauths.totalAndRate(now),
 			ExpiredKilled: l.auth.expiredKilled.Load(), HandshakeFailures: l.auth.handshakeFailures.Load(),
 		}
 		if l.Expires != nil {
@@ -87,7 +87,7 @@ func (c *rateCounter) add(now time.Time) {
 	}
 }
 
-func (c *rateCounter) count(now time.Time) AuthCount {
+func (c *rateCounter) totalAndRate(now time.Time) AuthCount {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var recent int64
@@ -99,8 +99,8 @@ func (c *rateCounter) count(now time.Time) AuthCount {
 	return AuthCount{Total: c.total, Rate: float64(recent) / rateSeconds}
 }
 
-// logLinesPerMinute limits each log message that clients can trigger, so that they cannot fill the
-// disk.
+// logLinesPerMinute limits how often each client-triggered message is logged, so that clients
+// cannot fill the disk.
 const logLinesPerMinute = 20
 
 // sampledLogger is a logger limited to logLinesPerMinute per message.
@@ -135,7 +135,7 @@ func (s *sampledLogger) warn(message string, fields ...zap.Field) {
 	e.Write(fields...)
 }
 
-// loggedUserBytesMax truncates client-supplied user names in the log.
+// loggedUserBytesMax is the length to which a client-supplied user name is truncated in the log.
 const loggedUserBytesMax = 128
 
 // failAuthentication records a failure and then waits for
@@ -163,11 +163,11 @@ func (c *conn) recordAuthFailure(err error) {
 		}
 	}
 	s.failed = true
-	l.auth.log.warn("authentication failed", c.clientField(), zap.String("listener", l.Name), zap.String("mechanism", mechanism),
+	l.auth.log.warn("authentication failed", c.clientLogField(), zap.String("listener", l.Name), zap.String("mechanism", mechanism),
 		zap.String("user", user[:min(len(user), loggedUserBytesMax)]), zap.Bool("reauthentication", s.user != ""), zap.Error(err))
 }
 
-func (c *conn) clientField() zap.Field { return zap.String("client", c.nc.RemoteAddr().String()) }
+func (c *conn) clientLogField() zap.Field { return zap.String("client", c.nc.RemoteAddr().String()) }
 
 func (c *conn) recordAuthSuccess(reauth bool) {
 	counter := &c.listener.auth.successful
@@ -177,11 +177,11 @@ func (c *conn) recordAuthSuccess(reauth bool) {
 	counter.add(c.s.clock.Now())
 }
 
-// handshakeFailed counts a failed TLS handshake. It logs a warning unless the client merely
+// recordHandshakeFailure counts a failed TLS handshake. It logs a warning unless the client merely
 // disconnected or timed out.
-func (c *conn) handshakeFailed(err error) {
+func (c *conn) recordHandshakeFailure(err error) {
 	if errors.Is(err, io.EOF) || c.isStopped() {
-		return // a port probe, or the server closed the connection
+		return // the client only checked that the port is open, or the server closed the connection
 	}
 	l := c.listener
 	l.auth.handshakeFailures.Add(1)
@@ -189,8 +189,8 @@ func (c *conn) handshakeFailed(err error) {
 		c.log.Debug("TLS handshake aborted", zap.Error(err))
 		return
 	}
-	l.auth.failed.add(c.s.clock.Now()) // as in Kafka
-	fields := []zap.Field{c.clientField(), zap.String("listener", l.Name), zap.Error(err)}
+	l.auth.failed.add(c.s.clock.Now()) // Kafka also counts a rejected handshake as a failed authentication
+	fields := []zap.Field{c.clientLogField(), zap.String("listener", l.Name), zap.Error(err)}
 	if l.Expires != nil {
 		if end := l.Expires(); end.Before(c.s.clock.Now()) {
 			fields = append(fields, zap.Time("certificate_expired_at", end))

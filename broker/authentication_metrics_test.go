@@ -45,17 +45,17 @@ func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 	require.Equal(t, kerr.UnsupportedSaslMechanism.Code, w.dial().handshake(1, "GSSAPI").ErrorCode)
 	wrong := w.dial()
 	wrong.handshake(1, "PLAIN")
-	require.Equal(t, kerr.SaslAuthenticationFailed.Code, wrong.token(1, "\x00mallory\x00wrong-0815").ErrorCode)
+	require.Equal(t, kerr.SaslAuthenticationFailed.Code, wrong.sendSASLToken(1, "\x00mallory\x00wrong-0815").ErrorCode)
 	scram := w.dial()
 	scram.handshake(1, "SCRAM-SHA-256")
-	first := scram.token(1, "n,,n=eve,r=abc")
+	first := scram.sendSASLToken(1, "n,,n=eve,r=abc")
 	nonce, _, _ := strings.Cut(string(first.SASLAuthBytes), ",")
-	require.Equal(t, kerr.SaslAuthenticationFailed.Code, scram.token(1, "c=biws,"+nonce+",p=AAAA").ErrorCode)
+	require.Equal(t, kerr.SaslAuthenticationFailed.Code, scram.sendSASLToken(1, "c=biws,"+nonce+",p=AAAA").ErrorCode)
 	early := w.dial()
 	early.send(kmsg.NewPtrMetadataRequest())
 	early.requireClosed()
 	c.handshake(1, "PLAIN")
-	require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.token(1, plainToken("bob")).ErrorCode)
+	require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.sendSASLToken(1, plainToken("bob")).ErrorCode)
 	clk.add(2 * time.Hour)
 	idle.send(kmsg.NewPtrMetadataRequest())
 	idle.requireClosed()
@@ -85,7 +85,7 @@ func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 		require.NotContains(t, line, "-0815")
 	}
 	require.Equal(t, 5, logs.FilterMessage("authentication failed").Len())
-	require.Equal(t, 1, logs.FilterMessage("connection closed").Len(), "the expired session is logged")
+	require.Equal(t, 1, logs.FilterMessage("closed client connection because of an error").Len(), "the expired session is logged")
 }
 
 func TestAuthenticationFailureLogIsSampled(t *testing.T) {
@@ -95,7 +95,7 @@ func TestAuthenticationFailureLogIsSampled(t *testing.T) {
 	for range flood {
 		c := w.dial()
 		c.handshake(1, "PLAIN")
-		require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.token(1, "\x00mallory\x00wrong").ErrorCode)
+		require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.sendSASLToken(1, "\x00mallory\x00wrong").ErrorCode)
 		require.NoError(t, c.Close())
 	}
 	for range flood {
@@ -119,21 +119,21 @@ func TestSampledLoggerReportsSuppressedLines(t *testing.T) {
 	require.EqualValues(t, 5, logs.All()[logs.Len()-1].ContextMap()["suppressed_lines"])
 }
 
-func TestRateCounter(t *testing.T) {
+func TestRateCounterExcludesOldEventsFromRate(t *testing.T) {
 	var c rateCounter
 	at := time.Unix(1000, 0)
 	for range 60 {
 		c.add(at)
 	}
-	require.Equal(t, AuthCount{60, 2}, c.count(at.Add((rateSeconds-1)*time.Second)))
-	require.Equal(t, AuthCount{60, 0}, c.count(at.Add(rateSeconds*time.Second)))
+	require.Equal(t, AuthCount{60, 2}, c.totalAndRate(at.Add((rateSeconds-1)*time.Second)))
+	require.Equal(t, AuthCount{60, 0}, c.totalAndRate(at.Add(rateSeconds*time.Second)))
 	c.add(at.Add(rateSeconds * time.Second)) // reuses the first bucket
-	require.Equal(t, AuthCount{61, 1. / rateSeconds}, c.count(at.Add((rateSeconds+1)*time.Second)))
+	require.Equal(t, AuthCount{61, 1. / rateSeconds}, c.totalAndRate(at.Add((rateSeconds+1)*time.Second)))
 }
 
 // A rejected handshake counts as a failed authentication, but a port probe does not. The log must
 // point out an expired server certificate.
-func TestHandshakesCounted(t *testing.T) {
+func TestFailedTLSHandshakesAreCountedAndLogged(t *testing.T) {
 	cert := selfSigned(t)
 	var logs *observer.ObservedLogs
 	w := newFakeNode(t, withLogs(&logs), func(_ *fakeNode, c *Config) {
@@ -184,7 +184,7 @@ func (c *delayClock) AfterFunc(d time.Duration, f func()) func() bool {
 	return func() bool { return false }
 }
 
-func (c *delayClock) taken() []time.Duration {
+func (c *delayClock) takeDelays() []time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	out := c.waits
@@ -199,19 +199,19 @@ func TestFailedAuthenticationIsDelayed(t *testing.T) {
 		w.clk, cfg.Listeners[0].SASL.FailureDelay = clk, delay
 	})
 	w.dial().authenticate("alice")
-	require.NotContains(t, clk.taken(), delay)
+	require.NotContains(t, clk.takeDelays(), delay)
 	c := w.dial()
 	c.handshake(1, "PLAIN")
-	require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.token(1, "\x00alice\x00wrong").ErrorCode)
-	require.Contains(t, clk.taken(), delay, "a wrong password")
+	require.Equal(t, kerr.SaslAuthenticationFailed.Code, c.sendSASLToken(1, "\x00alice\x00wrong").ErrorCode)
+	require.Contains(t, clk.takeDelays(), delay, "a wrong password")
 	require.Equal(t, kerr.UnsupportedSaslMechanism.Code, w.dial().handshake(1, "GSSAPI").ErrorCode)
-	require.Contains(t, clk.taken(), delay, "a mechanism that isn't offered")
+	require.Contains(t, clk.takeDelays(), delay, "a mechanism that isn't offered")
 	c = w.dial()
 	c.handshake(0, "PLAIN")
 	_, err := c.Write(append(kbin.AppendInt32(nil, 3), 0, 0, 0))
 	require.NoError(t, err)
 	c.requireClosed()
-	require.Contains(t, clk.taken(), delay, "a raw token")
+	require.Contains(t, clk.takeDelays(), delay, "a raw token")
 }
 
 // Connections in the failure delay must be evicted for new clients, even if they have pipelined
@@ -225,7 +225,7 @@ func TestDelayedConnectionsCanBeEvicted(t *testing.T) {
 	for range 5 * limit {
 		c := w.dial()
 		c.handshake(1, "PLAIN")
-		for range 5 { // the first one fails
+		for range 5 { // the first request fails, and the others wait behind its failure delay
 			req := kmsg.NewPtrSASLAuthenticateRequest()
 			req.Version, req.SASLAuthBytes = 1, []byte("\x00alice\x00wrong")
 			c.send(req)

@@ -81,7 +81,7 @@ func (c *rawConn) handshake(version int16, mechanism string) *kmsg.SASLHandshake
 	return c.call(req).(*kmsg.SASLHandshakeResponse)
 }
 
-func (c *rawConn) token(version int16, token string) *kmsg.SASLAuthenticateResponse {
+func (c *rawConn) sendSASLToken(version int16, token string) *kmsg.SASLAuthenticateResponse {
 	c.t.Helper()
 	req := kmsg.NewPtrSASLAuthenticateRequest()
 	req.Version, req.SASLAuthBytes = version, []byte(token)
@@ -93,19 +93,19 @@ func plainToken(user string) string { return "\x00" + user + "\x00" + user + "-4
 func (c *rawConn) authenticate(user string) *kmsg.SASLAuthenticateResponse {
 	c.t.Helper()
 	require.Zero(c.t, c.handshake(1, "PLAIN").ErrorCode)
-	resp := c.token(2, plainToken(user))
+	resp := c.sendSASLToken(2, plainToken(user))
 	require.Zero(c.t, resp.ErrorCode, "%v", resp.ErrorMessage)
 	return resp
 }
 
-func (c *rawConn) metadata() {
+func (c *rawConn) requireMetadataResponse() {
 	c.t.Helper()
 	req := kmsg.NewPtrMetadataRequest()
 	req.Version = 12
 	c.call(req)
 }
 
-func TestSASLAuthentication(t *testing.T) {
+func TestSASLAcceptsWrappedAndRawTokens(t *testing.T) {
 	w := newFakeNode(t, withSASL(0))
 	t.Run("SaslAuthenticate requests", func(t *testing.T) {
 		c := w.dial()
@@ -113,13 +113,13 @@ func TestSASLAuthentication(t *testing.T) {
 		c.call(versions)
 		resp := c.authenticate("alice")
 		require.Zero(t, resp.SessionLifetimeMillis)
-		c.metadata()
+		c.requireMetadataResponse()
 		require.Equal(t, kerr.IllegalSaslState.Code, c.handshake(1, "PLAIN").ErrorCode, "a session that never expires cannot re-authenticate")
-		require.Equal(t, kerr.IllegalSaslState.Code, c.token(1, plainToken("bob")).ErrorCode)
+		require.Equal(t, kerr.IllegalSaslState.Code, c.sendSASLToken(1, plainToken("bob")).ErrorCode)
 		create := kmsg.NewPtrCreateTopicsRequest()
 		create.Version, create.Topics = 7, []kmsg.CreateTopicsRequestTopic{{Topic: "t", NumPartitions: 1, ReplicationFactor: 1}}
 		c.call(create)
-		require.Equal(t, "User:alice", w.requester().Principal)
+		require.Equal(t, "User:alice", w.lastRequester().Principal)
 	})
 	t.Run("raw tokens", func(t *testing.T) {
 		c := w.dial()
@@ -127,15 +127,15 @@ func TestSASLAuthentication(t *testing.T) {
 		token := plainToken("alice")
 		_, err := c.Write(append(kbin.AppendInt32(nil, int32(len(token))), token...))
 		require.NoError(t, err)
-		response, err := c.frame()
+		response, err := c.readFrame()
 		require.NoError(t, err)
 		require.Empty(t, response)
-		c.metadata()
+		c.requireMetadataResponse()
 	})
 }
 
-// requester returns the sender of the last controller command.
-func (w *fakeNode) requester() messages.Requester {
+// lastRequester returns the sender of the last controller command.
+func (w *fakeNode) lastRequester() messages.Requester {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.who
@@ -151,7 +151,7 @@ func TestSASLFailureClosesConnection(t *testing.T) {
 			c.send(req)
 		},
 		"token before handshake": func(c *rawConn) {
-			require.Equal(c.t, kerr.IllegalSaslState.Code, c.token(1, plainToken("alice")).ErrorCode)
+			require.Equal(c.t, kerr.IllegalSaslState.Code, c.sendSASLToken(1, plainToken("alice")).ErrorCode)
 		},
 		"an unknown mechanism": func(c *rawConn) {
 			resp := c.handshake(1, "GSSAPI")
@@ -160,28 +160,28 @@ func TestSASLFailureClosesConnection(t *testing.T) {
 		},
 		"a wrong password": func(c *rawConn) {
 			c.handshake(1, "PLAIN")
-			resp := c.token(1, "\x00alice\x00wrong-0815")
+			resp := c.sendSASLToken(1, "\x00alice\x00wrong-0815")
 			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, resp.ErrorCode)
 			require.Equal(c.t, "Authentication failed: Invalid username or password", *resp.ErrorMessage)
 		},
 		"authorization ID of another user": func(c *rawConn) {
 			c.handshake(1, "PLAIN")
-			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.token(1, "bob"+plainToken("alice")).ErrorCode)
+			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.sendSASLToken(1, "bob"+plainToken("alice")).ErrorCode)
 		},
 		"garbage for PLAIN": func(c *rawConn) {
 			c.handshake(1, "PLAIN")
-			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.token(1, "\xff\x00\x00").ErrorCode)
+			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.sendSASLToken(1, "\xff\x00\x00").ErrorCode)
 		},
 		"garbage for SCRAM": func(c *rawConn) {
 			c.handshake(1, "SCRAM-SHA-256")
-			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.token(1, "n,,n=alice").ErrorCode)
+			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.sendSASLToken(1, "n,,n=alice").ErrorCode)
 		},
 		"no proof for SCRAM": func(c *rawConn) {
 			c.handshake(1, "SCRAM-SHA-256")
-			first := c.token(1, "n,,n=alice,r=abc")
+			first := c.sendSASLToken(1, "n,,n=alice,r=abc")
 			require.Zero(c.t, first.ErrorCode)
 			nonce, _, _ := strings.Cut(string(first.SASLAuthBytes), ",")
-			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.token(1, "c=biws,"+nonce+",p=AAAA").ErrorCode)
+			require.Equal(c.t, kerr.SaslAuthenticationFailed.Code, c.sendSASLToken(1, "c=biws,"+nonce+",p=AAAA").ErrorCode)
 		},
 		"handshake during an exchange": func(c *rawConn) {
 			c.handshake(1, "PLAIN")
@@ -221,12 +221,12 @@ func TestSASLFailureClosesConnection(t *testing.T) {
 	}
 	c := w.dial()
 	c.authenticate("alice")
-	c.metadata()
+	c.requireMetadataResponse()
 }
 
 // An expired session closes the connection unless the client re-authenticates with the same user
 // and mechanism.
-func TestSASLSessionExpiry(t *testing.T) {
+func TestExpiredSASLSessionRequiresReauthentication(t *testing.T) {
 	w := newFakeNode(t, withSASL(time.Hour))
 	clk := w.clk.(*stepClock)
 	c, idle, other := w.dial(), w.dial(), w.dial()
@@ -238,11 +238,11 @@ func TestSASLSessionExpiry(t *testing.T) {
 	clk.add(50 * time.Minute)
 	c.authenticate("alice")
 	clk.add(20 * time.Minute)
-	c.metadata()
+	c.requireMetadataResponse()
 	idle.send(kmsg.NewPtrMetadataRequest())
 	idle.requireClosed()
 	require.Zero(t, other.handshake(1, "PLAIN").ErrorCode, "an expired session may still re-authenticate")
-	resp := other.token(1, plainToken("bob"))
+	resp := other.sendSASLToken(1, plainToken("bob"))
 	require.Equal(t, kerr.SaslAuthenticationFailed.Code, resp.ErrorCode)
 	require.Contains(t, *resp.ErrorMessage, "Cannot change principals")
 	other.requireClosed()
@@ -273,7 +273,7 @@ func FuzzSASL(f *testing.F) {
 			return // the server has already closed the connection
 		}
 		for total := 0; ; {
-			b, err := c.frame()
+			b, err := c.readFrame()
 			if err != nil {
 				break
 			}
@@ -300,9 +300,9 @@ func (c *rawConn) closeWrite() error {
 type authStep byte
 
 const (
-	stepHandshake authStep = iota // PLAIN, version 1
+	stepHandshake authStep = iota // SaslHandshake v1 for PLAIN
 	stepHandshakeScram
-	stepHandshakeBare // version 0
+	stepHandshakeBare // SaslHandshake v0, after which tokens have no request header
 	stepAlice
 	stepBob
 	stepWrong
@@ -323,7 +323,7 @@ func FuzzAuthenticationOrder(f *testing.F) {
 	f.Add([]byte{0, 3, 10, 0, 9, 3, 9, 2, 7, 9})
 	f.Add([]byte{1, 4, 9, 0, 3, 9, 1, 3, 9})
 	w := newFakeNode(f, withSASL(time.Hour))
-	w.topic("t", 1, nil) // exists already, so stepCreate changes nothing
+	w.createTopic("t", 1, nil) // create the topic first, so that stepCreate changes nothing
 	clk := w.clk.(*stepClock)
 	plain := func(mechanism string, version int16) kmsg.Request {
 		req := kmsg.NewPtrSASLHandshakeRequest()
@@ -365,7 +365,7 @@ func FuzzAuthenticationOrder(f *testing.F) {
 				}
 				text := plainToken(who)
 				_, _ = c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...))
-				if response, err := c.frame(); err != nil || len(response) > 0 {
+				if response, err := c.readFrame(); err != nil || len(response) > 0 {
 					return
 				}
 				if bare = false; user != "" && user != who {
@@ -391,7 +391,7 @@ func FuzzAuthenticationOrder(f *testing.F) {
 			if _, err := c.Write(encodeRequest(req, int32(correlation), "fuzz")); err != nil {
 				return
 			}
-			response, err := c.frame()
+			response, err := c.readFrame()
 			if err != nil {
 				return
 			}
@@ -418,7 +418,7 @@ func FuzzAuthenticationOrder(f *testing.F) {
 					user = who
 				}
 			case *kmsg.CreateTopicsResponse:
-				if requested := w.requester().Principal; user == "" || requested != userPrefix+user {
+				if requested := w.lastRequester().Principal; user == "" || requested != userPrefix+user {
 					t.Fatalf("user %q has principal %s", user, requested)
 				}
 			}

@@ -22,8 +22,9 @@ func (s *Server) allowedAny(r *request, op Operation, kind ResourceKind) bool {
 	return s.deps.Authorizer.AllowedAny(r.requester, op, kind)
 }
 
-// missingTopicError returns err, or an authorization error if the client lacks op on the topic, so
-// that it cannot probe which topics exist. name is empty for lookups by ID.
+// missingTopicError returns the error to report for a topic that does not exist. That is err,
+// unless the client lacks permission for op on the topic name. Such a client gets an authorization
+// error, so it cannot discover which topics exist. name is empty for lookups by ID.
 func (s *Server) missingTopicError(r *request, op Operation, name string, err error) error {
 	if name != "" && !s.allowed(r, op, KindTopic, name) {
 		return messages.ErrTopicNotAuthorized
@@ -34,17 +35,17 @@ func (s *Server) missingTopicError(r *request, op Operation, name string, err er
 // noOperations is the value of an AuthorizedOperations field that was not requested.
 const noOperations = -2147483648
 
-// clusterOperations returns the client's authorized operations on the cluster, or 0 if it lacks
+// authorizedClusterOperations returns the client's authorized operations on the cluster, or 0 if it lacks
 // DESCRIBE.
-func (s *Server) clusterOperations(r *request) int32 {
+func (s *Server) authorizedClusterOperations(r *request) int32 {
 	if !s.allowedCluster(r, OpDescribe) {
 		return 0
 	}
-	return s.operations(r, KindCluster, ClusterResourceName)
+	return s.authorizedOperations(r, KindCluster, ClusterResourceName)
 }
 
-// operations returns the client's authorized operations on a resource as a bit field.
-func (s *Server) operations(r *request, kind ResourceKind, name string) int32 {
+// authorizedOperations returns the client's authorized operations on a resource as a bit field.
+func (s *Server) authorizedOperations(r *request, kind ResourceKind, name string) int32 {
 	var bits int32
 	for _, op := range messages.ACLOperations(kind) {
 		if s.allowed(r, op, kind, name) {

@@ -24,26 +24,25 @@ func kcat(t *testing.T, w *fakeNode, stdin string, args ...string) string {
 	return res.Stdout
 }
 
-// TestBrokerWithKcat lists, produces and consumes with librdkafka, using every codec.
-func TestBrokerWithKcat(t *testing.T) {
+func TestKcatProducesAndConsumesWithEveryCodec(t *testing.T) {
 	w := newFakeNode(t, onDisk)
 	for _, codec := range []string{"none", "gzip", "snappy", "lz4", "zstd"} {
 		t.Run(codec, func(t *testing.T) {
 			topic := "words-" + codec
-			w.topic(topic, 1, nil)
+			w.createTopic(topic, 1, nil)
 			lines := strings.Repeat("key:the same words again and again\n", 500)
 			kcat(t, w, lines, "-P", "-t", topic, "-p", "0", "-K", ":", "-z", codec, "-X", "enable.idempotence=true")
-			require.Equal(t, int64(500), w.part(topic, 0).log.End())
+			require.Equal(t, int64(500), w.partition(topic, 0).log.End())
 			require.Equal(t, lines, kcat(t, w, "", "-C", "-t", topic, "-p", "0", "-o", "beginning", "-e", "-K", ":", "-q"))
 			if codec != "none" {
-				require.Less(t, w.part(topic, 0).log.SizeBytes(), int64(len(lines)/2), "the log is compressed")
+				require.Less(t, w.partition(topic, 0).log.SizeBytes(), int64(len(lines)/2), "the log is compressed")
 			}
 			require.Contains(t, kcat(t, w, "", "-Q", "-t", topic+":0:0"), "[0] offset 0")
 		})
 	}
 	for _, codec := range []string{"uncompressed", "gzip", "snappy", "lz4", "zstd"} {
 		topic := "to-" + codec
-		w.topic(topic, 1, map[string]string{"compression.type": codec})
+		w.createTopic(topic, 1, map[string]string{"compression.type": codec})
 		lines := strings.Repeat("our own compression\n", 500)
 		kcat(t, w, lines, "-P", "-t", topic, "-p", "0", "-z", "gzip")
 		require.Equal(t, lines, kcat(t, w, "", "-C", "-t", topic, "-p", "0", "-o", "beginning", "-e", "-q"))
@@ -51,7 +50,7 @@ func TestBrokerWithKcat(t *testing.T) {
 	require.Contains(t, kcat(t, w, "", "-L"), `topic "words-gzip" with 1 partitions`)
 }
 
-func TestBrokerWithJavaTools(t *testing.T) {
+func TestJavaToolsManageProduceAndConsumeTopics(t *testing.T) {
 	kafka.Require(t)
 	w := newFakeNode(t, onDisk)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
@@ -67,9 +66,9 @@ func TestBrokerWithJavaTools(t *testing.T) {
 	require.Contains(t, described, "PartitionCount: 2")
 	require.Contains(t, described, "retention.ms=3600000")
 	tool(kafka.ConsoleProducer, "a\nb\nc\n", "--topic", "orders", "--compression-codec", "zstd")
-	require.Equal(t, int64(3), w.part("orders", 0).log.End()+w.part("orders", 1).log.End())
+	require.Equal(t, int64(3), w.partition("orders", 0).log.End()+w.partition("orders", 1).log.End())
 	partition := "0"
-	if w.part("orders", 0).log.End() == 0 {
+	if w.partition("orders", 0).log.End() == 0 {
 		partition = "1"
 	}
 	require.Equal(t, "a\nb\nc\n", tool(kafka.ConsoleConsumer, "", "--topic", "orders", "--partition", partition, "--offset", "0", "--max-messages", "3", "--timeout-ms", "60000"))
@@ -79,7 +78,7 @@ func TestBrokerWithJavaTools(t *testing.T) {
 	require.Contains(t, tool(kafka.Configs, "", "--entity-type", "brokers", "--entity-name", "1", "--describe", "--all"), "node.id=")
 	require.Contains(t, tool(kafka.BrokerAPIVersions, ""), "Fetch(1): 4 to 18")
 	for _, codec := range []string{"snappy", "lz4", "zstd", "gzip"} {
-		w.topic("to-"+codec, 1, map[string]string{"compression.type": codec})
+		w.createTopic("to-"+codec, 1, map[string]string{"compression.type": codec})
 		tool(kafka.ConsoleProducer, "a\nb\n", "--topic", "to-"+codec)
 		require.Equal(t, "a\nb\n", tool(kafka.ConsoleConsumer, "", "--topic", "to-"+codec, "--partition", "0", "--offset", "0", "--max-messages", "2", "--timeout-ms", "60000"))
 	}
@@ -89,7 +88,7 @@ func TestBrokerWithJavaTools(t *testing.T) {
 	require.Nil(t, w.Image().Topic("orders"))
 }
 
-func TestKcatAndJavaIsolationAfterFailover(t *testing.T) {
+func TestKcatAndJavaHonorIsolationLevelAfterFailover(t *testing.T) {
 	w := failedOverNode(t)
 	for isolation, want := range map[string]string{"read_committed": "1 2 8 ", "read_uncommitted": "0 1 2 5 8 "} {
 		t.Run("kcat "+isolation, func(t *testing.T) {

@@ -18,8 +18,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// offsetsOf consumes at least n records and returns their offsets.
-func offsetsOf(t *testing.T, cl *kgo.Client, n int) []int64 {
+// consumeOffsets consumes at least n records and returns their offsets.
+func consumeOffsets(t *testing.T, cl *kgo.Client, n int) []int64 {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -33,20 +33,20 @@ func offsetsOf(t *testing.T, cl *kgo.Client, n int) []int64 {
 	return out
 }
 
-// failedOverNode has a mirrored log that ended inside a transaction. Failover closed it with
-// an abort marker and MIRROR_PID_RESET, neither of which consumers may see.
+// failedOverNode returns a node whose mirrored log ended inside a transaction. The failover then
+// appended an abort marker and a MIRROR_PID_RESET batch, neither of which consumers may see.
 func failedOverNode(t *testing.T) *fakeNode {
 	t.Helper()
 	w := newFakeNode(t, onDisk)
-	w.topic("t", 1, nil)
-	w.part("t", 0).mirror(t,
+	w.createTopic("t", 1, nil)
+	w.partition("t", 0).appendMirrored(t,
 		txnBatch(0, 1, batch.AttrTransactional), storedBatch(1, 0, "plain"), txnBatch(2, 2, batch.AttrTransactional),
 		atOffset(batch.AbortMarker(1, 0, 0, 1), 3), atOffset(batch.CommitMarker(2, 0, 0, 1), 4), txnBatch(5, 3, batch.AttrTransactional),
 		atOffset(batch.AbortMarker(3, 0, 0, 1), 6), atOffset(batch.MirrorPIDReset(1, 1, "source"), 7), storedBatch(8, 1, "after"))
 	return w
 }
 
-func TestConsumerIsolationAfterFailover(t *testing.T) {
+func TestConsumerHonorsIsolationLevelAfterFailover(t *testing.T) {
 	w := failedOverNode(t)
 	for _, row := range []struct {
 		name string
@@ -58,46 +58,46 @@ func TestConsumerIsolationAfterFailover(t *testing.T) {
 	} {
 		t.Run("kgo "+row.name, func(t *testing.T) {
 			cl := w.client(kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), row.opt)
-			require.Equal(t, row.want, offsetsOf(t, cl, len(row.want)))
+			require.Equal(t, row.want, consumeOffsets(t, cl, len(row.want)))
 		})
 	}
 }
 
-// A consumer whose position has a source epoch must keep reading while the local leader epoch is
-// higher and increases.
+// A consumer remembers the leader epoch of the last batch it read, which on a mirror topic is the
+// source's. It must keep its position although the destination's leader epoch is higher and
+// changes.
 func TestConsumerKeepsPositionWithSourceEpoch(t *testing.T) { consumeAcrossSourceEpochs(t) }
 
 func consumeAcrossSourceEpochs(t *testing.T) *fakeNode {
 	t.Helper()
 	w := newFakeNode(t, onDisk)
-	topic := w.topic("t", 1, nil)
-	p := w.part("t", 0)
+	topic := w.createTopic("t", 1, nil)
+	p := w.partition("t", 0)
 	lead := func(epoch int32) {
 		w.apply(metadata.PartitionRecord(topic.ID, 0, metadata.Partition{Leader: 1, LeaderEpoch: epoch, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1}}))
-		p.change(func(s *persistence.ReplicaState) { s.LeaderEpoch = epoch })
+		p.updateState(func(s *persistence.ReplicaState) { s.LeaderEpoch = epoch })
 	}
 	lead(22)
 	for i := range int64(50) {
-		p.mirror(t, storedBatch(i, 12, "v"))
+		p.appendMirrored(t, storedBatch(i, 12, "v"))
 	}
 	cl := w.client(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"t": {0: kgo.NewOffset().At(40).WithEpoch(12)}}))
-	require.Equal(t, int64(40), offsetsOf(t, cl, 10)[0])
+	require.Equal(t, int64(40), consumeOffsets(t, cl, 10)[0])
 	for epoch := int32(13); epoch <= 25; epoch++ {
 		if epoch > 22 {
 			lead(epoch + 10)
 		}
-		p.mirror(t, storedBatch(p.log.End(), epoch, "v"))
+		p.appendMirrored(t, storedBatch(p.log.End(), epoch, "v"))
 	}
-	got := offsetsOf(t, cl, 13)
+	got := consumeOffsets(t, cl, 13)
 	require.Equal(t, int64(62), got[len(got)-1])
 	return w
 }
 
-// With concurrent idempotent producers, every consumer must receive each record once and in order.
-func TestConcurrentClients(t *testing.T) {
+func TestConcurrentConsumersReceiveEachRecordOnceInOrder(t *testing.T) {
 	const partitions, perProducer, producers, consumers = 4, 3000, 2, 3
 	w := newFakeNode(t, onDisk)
-	w.topic("t", partitions, nil)
+	w.createTopic("t", partitions, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
@@ -123,14 +123,14 @@ func TestConcurrentClients(t *testing.T) {
 	}
 	for range consumers {
 		cl := w.client(kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.FetchMaxBytes(64<<10), kgo.FetchMaxPartitionBytes(16<<10))
-		g.Go(func() error { return readAll(ctx, cl, producers*perProducer) })
+		g.Go(func() error { return consumeInOrder(ctx, cl, producers*perProducer) })
 	}
 	require.NoError(t, g.Wait())
 }
 
-// readAll consumes n records and checks that offsets are contiguous and that each producer's
+// consumeInOrder consumes n records and checks that offsets are contiguous and that each producer's
 // values are in order.
-func readAll(ctx context.Context, cl *kgo.Client, n int) error {
+func consumeInOrder(ctx context.Context, cl *kgo.Client, n int) error {
 	next, last := map[int32]int64{}, map[string]int{}
 	for got := 0; got < n; {
 		fs := cl.PollFetches(ctx)

@@ -45,8 +45,8 @@ type Config struct {
 	// configs override them.
 	StaticConfigs map[string]string
 
-	// Live reports whether a node is up. Other nodes are hidden from clients, which would
-	// otherwise time out on them. If nil, all nodes are live.
+	// Live reports whether a node is up. Nodes that are down are omitted from metadata, so that
+	// clients do not time out connecting to them. If Live is nil, all nodes count as up.
 	Live func(messages.NodeID) bool
 	// InSync takes a snapshot of replica health and returns a function that reports whether a
 	// replica is alive and caught up. If nil, the ISR comes from the metadata image.

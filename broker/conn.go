@@ -42,20 +42,20 @@ type conn struct {
 	id       int64
 	log      *zap.Logger
 	w        *frameWriter
-	requests int64 // number of requests decoded; handler goroutine only
+	requests int64 // number of requests decoded; accessed only by the handler goroutine
 
-	principal string       // handler goroutine only
-	session   *saslSession // nil without SASL; handler goroutine only
+	principal string       // accessed only by the handler goroutine
+	session   *saslSession // nil without SASL; accessed only by the handler goroutine
 
 	evictionEntry *list.Element // entry in Server.unauthenticated; guarded by Server.mu
 
-	queue    chan frame
-	gone     chan struct{} // closed when the reader exits
-	goneOnce sync.Once
-	cancel   context.CancelCauseFunc // guarded by mu
-	mu       sync.Mutex
-	stopped  bool
-	pending  atomic.Int32 // requests read but not yet completed
+	queue          chan frame
+	disconnected   chan struct{} // closed when the reader exits
+	disconnectOnce sync.Once
+	cancel         context.CancelCauseFunc // guarded by mu
+	mu             sync.Mutex
+	stopped        bool
+	pending        atomic.Int32 // requests read but not yet completed
 }
 
 func newConn(s *Server, l *listener, nc net.Conn, host string, id int64) *conn {
@@ -64,9 +64,9 @@ func newConn(s *Server, l *listener, nc net.Conn, host string, id int64) *conn {
 	}
 	c := &conn{
 		s: s, listener: l, nc: nc, host: host, id: id,
-		log:   s.log.With(zap.String("client", nc.RemoteAddr().String()), zap.Int64("connection", id)),
-		queue: make(chan frame, requestsAhead),
-		gone:  make(chan struct{}),
+		log:          s.log.With(zap.String("client", nc.RemoteAddr().String()), zap.Int64("connection", id)),
+		queue:        make(chan frame, requestsAhead),
+		disconnected: make(chan struct{}),
 	}
 	c.w = newFrameWriter(nc, !s.cfg.NoSendfile, &s.copyBuffers, func() {
 		_ = nc.SetWriteDeadline(s.clock.Now().Add(s.cfg.WriteTimeout))
@@ -94,7 +94,7 @@ func (c *conn) run(ctx context.Context) {
 	c.s.exemptFromEviction(c)
 	readerDone := make(chan error, 1)
 	quit := make(chan struct{})
-	go func() { readerDone <- c.read(ctx, r, quit) }()
+	go func() { readerDone <- c.readRequests(ctx, r, quit) }()
 
 	err := c.serveRequests(ctx)
 	close(quit)
@@ -104,7 +104,7 @@ func (c *conn) run(ctx context.Context) {
 		err = readErr
 	}
 	for f := range c.queue { // free the requests that will not be handled
-		c.s.requestBudget.release(f.held)
+		c.s.requestBudget.release(f.reservedBytes)
 	}
 	c.logClose(err)
 }
@@ -117,29 +117,31 @@ func (c *conn) logClose(err error) {
 	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameTruncated), errors.Is(err, net.ErrClosed), errors.Is(err, ErrServerClosed):
 		c.log.Debug("connection closed")
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		c.log.Debug("idle connection closed", zap.Error(err))
+		c.log.Debug("closed client connection after a read or write timeout", zap.Error(err))
 	case errors.Is(err, syscall.EPIPE), errors.Is(err, syscall.ECONNRESET):
 		c.log.Debug("connection closed by client", zap.Error(err))
 	case errors.Is(err, errHandshake), errors.Is(err, errAuthentication), errors.Is(err, errRequestBeforeAuth):
-		c.log.Debug("connection closed", zap.Error(err)) // already logged as an authentication failure
+		c.log.Debug("closed client connection that failed to authenticate", zap.Error(err)) // already logged as an authentication failure
 	default:
-		c.s.connLog.warn("connection closed", c.clientField(), zap.Int64("connection", c.id), zap.String("listener", c.listener.Name), zap.Error(err))
+		c.s.connLog.warn("closed client connection because of an error", c.clientLogField(), zap.Int64("connection", c.id), zap.String("listener", c.listener.Name), zap.Error(err))
 	}
 }
 
-// read queues request frames until reading fails or quit is closed.
-func (c *conn) read(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) error {
+// readRequests queues request frames until reading fails or quit is closed.
+func (c *conn) readRequests(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) error {
 	defer close(c.queue)
-	defer c.goneOnce.Do(func() { close(c.gone) })
+	defer c.disconnectOnce.Do(func() { close(c.disconnected) })
 	limits := frameLimits{largest: c.s.cfg.RequestBytesMax, small: c.s.cfg.SmallRequestBytesMax}
 	for {
 		f, err := readFrame(r, limits, frameHooks{
-			before: c.extendRead,
-			body:   (&stallDetector{c: c, budget: c.s.requestBudget}).check,
-			grow:   func(n int, held int64) (int64, error) { return c.s.requestBudget.swap(ctx, held, n) },
+			beforeHeaderRead: c.resetReadDeadline,
+			beforeBodyRead:   (&stallDetector{c: c, budget: c.s.requestBudget}).check,
+			grow: func(n int, reservedBytes int64) (int64, error) {
+				return c.s.requestBudget.resize(ctx, reservedBytes, n)
+			},
 		})
 		if err != nil {
-			c.s.requestBudget.release(f.held)
+			c.s.requestBudget.release(f.reservedBytes)
 		}
 		switch {
 		case err == nil:
@@ -154,19 +156,19 @@ func (c *conn) read(ctx context.Context, r *bufio.Reader, quit <-chan struct{}) 
 		select {
 		case c.queue <- f:
 		case <-quit:
-			c.s.requestBudget.release(f.held)
+			c.s.requestBudget.release(f.reservedBytes)
 			return nil
 		}
 	}
 }
 
-// extendRead resets the read deadline. The timeout is shorter within a frame, because a partial
+// resetReadDeadline resets the read deadline. The timeout is shorter within a frame, because a partial
 // frame holds memory.
-func (c *conn) extendRead(begun bool) {
+func (c *conn) resetReadDeadline(midFrame bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	timeout := c.s.cfg.IdleTimeout
-	if begun {
+	if midFrame {
 		timeout = min(timeout, c.s.cfg.FrameTimeout)
 	}
 	if !c.stopped {
@@ -191,7 +193,7 @@ const (
 )
 
 // check sets the next read deadline, or returns an error if the request has stalled.
-func (p *stallDetector) check(got int, held int64) error {
+func (p *stallDetector) check(got int, reservedBytes int64) error {
 	now := p.c.s.clock.Now()
 	if p.since.IsZero() {
 		p.since, p.progress, p.got = now, now, got
@@ -201,7 +203,7 @@ func (p *stallDetector) check(got int, held int64) error {
 		if received > 0 {
 			p.progress = now
 		}
-		if held > 0 && received < stallBytesMin && p.budget.waiting.Load() > 0 {
+		if reservedBytes > 0 && received < stallBytesMin && p.budget.waiting.Load() > 0 {
 			return fmt.Errorf("%d bytes in %s: %w", received, now.Sub(p.since), errOverloaded)
 		}
 		if now.Sub(p.progress) >= p.c.s.cfg.FrameTimeout {
@@ -262,7 +264,7 @@ func (c *conn) evict() {
 func (c *conn) serveRequests(ctx context.Context) error {
 	for f := range c.queue {
 		err := c.serveRequest(ctx, f)
-		c.s.requestBudget.release(f.held)
+		c.s.requestBudget.release(f.reservedBytes)
 		c.pending.Add(-1)
 		if err != nil {
 			return err
@@ -280,7 +282,7 @@ func (c *conn) serveRequest(ctx context.Context, f frame) error {
 	}
 	if f.version < a.min || f.version > a.max {
 		if f.key == keyAPIVersions {
-			return c.w.writeResponse(tooNewAPIVersions(), f.correlation, false)
+			return c.w.writeResponse(unsupportedAPIVersionsResponse(), f.correlation, false)
 		}
 		return fmt.Errorf("%w: %s version %d, supported versions are %d to %d", errAPIVersion, a.name, f.version, a.min, a.max)
 	}
@@ -289,8 +291,8 @@ func (c *conn) serveRequest(ctx context.Context, f frame) error {
 		c.listener.auth.expiredKilled.Add(1)
 		return errSessionExpired
 	}
-	r, decoded, err := c.decode(ctx, a, f)
-	defer decoded()
+	r, releaseDecoding, err := c.decode(ctx, a, f)
+	defer releaseDecoding()
 	if err != nil {
 		return err
 	}
@@ -300,12 +302,12 @@ func (c *conn) serveRequest(ctx context.Context, f frame) error {
 	}
 	defer release()
 	rep := c.handle(ctx, r)
-	decoded()
+	releaseDecoding()
 	if rep.fetch != nil {
 		defer rep.fetch.release()
 	}
-	throttle := c.s.throttle(r, len(f.body), &rep, c.s.clock.Now().Sub(began))
-	if err := c.reply(ctx, a, f, rep, throttle, release); err != nil {
+	throttle := c.s.chargeQuotas(r, len(f.body), &rep, c.s.clock.Now().Sub(began))
+	if err := c.writeReply(ctx, a, f, rep, throttle, release); err != nil {
 		return err
 	}
 	if rep.closeAfter != nil {
@@ -315,9 +317,9 @@ func (c *conn) serveRequest(ctx context.Context, f frame) error {
 	return nil
 }
 
-// reply writes the response with its throttle time. It calls encoded once the response is encoded
-// and has been charged to the memory budget.
-func (c *conn) reply(ctx context.Context, a *api, f frame, rep reply, throttle time.Duration, encoded func()) error {
+// writeReply writes the response with its throttle time. It calls onEncoded after a response other
+// than Fetch has been encoded and charged to the memory budget.
+func (c *conn) writeReply(ctx context.Context, a *api, f frame, rep reply, throttle time.Duration, onEncoded func()) error {
 	ms := int32((throttle + time.Millisecond - 1) / time.Millisecond)
 	switch {
 	case rep.drop != nil:
@@ -332,12 +334,12 @@ func (c *conn) reply(ctx context.Context, a *api, f frame, rep reply, throttle t
 		t.SetThrottle(ms)
 	}
 	buf := c.w.encode(rep.resp, f.correlation, rep.resp.IsFlexible() && f.key != keyAPIVersions)
-	held, err := c.s.responseBudget.acquire(ctx, len(buf))
-	encoded()
+	reservedBytes, err := c.s.responseBudget.acquire(ctx, len(buf))
+	onEncoded()
 	if err != nil {
 		return fmt.Errorf("%s: %w", a.name, err)
 	}
-	defer c.s.responseBudget.release(held)
+	defer c.s.responseBudget.release(reservedBytes)
 	return c.w.write(buf)
 }
 
@@ -351,31 +353,32 @@ func (c *conn) mute(ctx context.Context, d time.Duration) {
 	defer stop()
 	select {
 	case <-expired:
-	case <-c.gone:
+	case <-c.disconnected:
 	case <-c.s.stopping:
 	case <-ctx.Done():
 	}
 }
 
-// decodeBytesMax limits the total size of large requests that are in progress. Decoding a
-// malicious frame can allocate about 100 times its size, and so can its response. Requests up to
-// decodeBytesSmall are exempt.
+// decodeBytesMax limits the total size of large requests that are in progress. A malicious request
+// can take about 100 times its size in memory to decode, and as much again to respond to. Requests
+// up to decodeBytesSmall are exempt.
 const (
 	decodeBytesMax   = 8 << 20
 	decodeBytesSmall = 64 << 10
 )
 
 // waitsForOtherClients reports whether an API blocks until another client acts. Such a request
-// must not hold the decode semaphore, which that client may need.
+// must release the Server.decoding semaphore first, because the other client's request may need
+// it.
 func waitsForOtherClients(key int16) bool {
 	return key == keyFetch || key == keyJoinGroup || key == keySyncGroup
 }
 
-// decode parses a frame. The caller must call done, which is idempotent, when it no longer needs
-// the request.
+// decode parses a frame. A large frame acquires the Server.decoding semaphore. The caller releases
+// it by calling the returned function, which is idempotent, once the request is no longer needed.
 func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, done func(), err error) {
 	done = func() {}
-	if n := int64(min(len(f.body), decodeBytesMax)); n > decodeBytesSmall && a.guard == nil {
+	if n := int64(min(len(f.body), decodeBytesMax)); n > decodeBytesSmall && a.checkBody == nil {
 		if err := c.s.decoding.Acquire(ctx, n); err != nil {
 			return nil, done, fmt.Errorf("decode %s: %w", a.name, err)
 		}
@@ -395,8 +398,8 @@ func (c *conn) decodeBody(a *api, f frame) (*request, error) {
 	if err != nil {
 		return nil, fmt.Errorf("decode %s version %d: %w", a.name, f.version, err)
 	}
-	if a.guard != nil {
-		if err := a.guard(rest, f.version); err != nil {
+	if a.checkBody != nil {
+		if err := a.checkBody(rest, f.version); err != nil {
 			return nil, fmt.Errorf("decode %s version %d: %w", a.name, f.version, err)
 		}
 	}
@@ -404,19 +407,19 @@ func (c *conn) decodeBody(a *api, f frame) (*request, error) {
 		return nil, fmt.Errorf("decode %s version %d: %w: %w", a.name, f.version, errFrameMalformed, err)
 	}
 	return &request{
-		api: a, version: f.version, body: body, listener: c.listener.Name, conn: c, gone: c.gone, log: c.log,
+		api: a, version: f.version, body: body, listener: c.listener.Name, conn: c, disconnected: c.disconnected, log: c.log,
 		requester: messages.Requester{
 			Principal: c.principal,
 			ClientID:  clientID,
 			Host:      c.host,
-			RequestID: c.requestID(),
+			RequestID: c.nextRequestID(),
 		},
 	}, nil
 }
 
-// requestID returns a cluster-wide unique ID made of the node ID, server start time, connection
+// nextRequestID returns a cluster-wide unique ID made of the node ID, server start time, connection
 // number and request number.
-func (c *conn) requestID() string {
+func (c *conn) nextRequestID() string {
 	c.requests++
 	return fmt.Sprintf("%d-%s-%d-%d", c.s.cfg.NodeID, strconv.FormatInt(c.s.started, 36), c.id, c.requests)
 }
@@ -428,7 +431,7 @@ const anonymous = "User:ANONYMOUS"
 func (c *conn) handle(ctx context.Context, r *request) (rep reply) {
 	defer func() {
 		if p := recover(); p != nil {
-			c.log.Error("handler panicked", zap.String("api", r.api.name), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
+			c.log.Error("request handler panicked; closing the connection", zap.String("api", r.api.name), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
 			rep = reply{drop: fmt.Errorf("%w: %v", errHandlerPanic, p)}
 		}
 	}()

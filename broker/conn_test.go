@@ -25,9 +25,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func sized(b []byte) []byte { return append(kbin.AppendInt32(nil, int32(len(b))), b...) }
+func withSizePrefix(b []byte) []byte { return append(kbin.AppendInt32(nil, int32(len(b))), b...) }
 
-func header(key, version int16) []byte {
+func requestHeader(key, version int16) []byte {
 	b := kbin.AppendInt16(nil, key)
 	b = kbin.AppendInt16(b, version)
 	b = kbin.AppendInt32(b, 1)
@@ -36,7 +36,7 @@ func header(key, version int16) []byte {
 
 func TestMalformedFrameClosesOnlyItsConnection(t *testing.T) {
 	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.RequestBytesMax, c.SmallRequestBytesMax = 1<<20, 64<<10 })
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	good := w.dial()
 	big := kbin.AppendInt32(nil, 100<<10)
 	for _, row := range []struct {
@@ -48,22 +48,22 @@ func TestMalformedFrameClosesOnlyItsConnection(t *testing.T) {
 		{"negative size", kbin.AppendInt32(nil, -1)},
 		{"smallest size", kbin.AppendInt32(nil, math.MinInt32)},
 		{"size zero", kbin.AppendInt32(nil, 0)},
-		{"size seven", sized(make([]byte, 7))},
+		{"size seven", withSizePrefix(make([]byte, 7))},
 		{"size above the limit", kbin.AppendInt32(nil, 1<<20+1)},
-		{"size above the limit of the key", append(big, header(3, 9)...)},
-		{"unknown key", sized(header(999, 0))},
-		{"negative key", sized(header(-1, 0))},
-		{"group key", sized(header(11, 0))},
-		{"version above", sized(header(3, 99))},
-		{"version below", sized(header(1, 3))},
-		{"negative version", sized(header(3, -1))},
-		{"client id longer than the frame", sized(append(header(3, 9)[:8], 0x7f, 0xff))},
-		{"negative client id", sized(append(header(3, 9)[:8], 0x80, 0))},
-		{"huge tag count", sized(append(header(3, 9), 0xff, 0xff, 0xff, 0xff, 0x0f))},
-		{"empty body", sized(header(19, 5))},
-		{"array of 2 billion", sized(append(header(3, 1), 0x7f, 0xff, 0xff, 0xff))},
-		{"produce with a million topics", sized(append(append(header(0, 3), 0xff, 0xff, 0, 1, 0, 0, 0, 0, 0, 0x0f, 0, 0), make([]byte, 700_000)...))},
-		{"garbage body", sized(append(header(44, 1), bytes.Repeat([]byte{0xff}, 1000)...))},
+		{"size above the limit of the key", append(big, requestHeader(3, 9)...)},
+		{"unknown key", withSizePrefix(requestHeader(999, 0))},
+		{"negative key", withSizePrefix(requestHeader(-1, 0))},
+		{"group key", withSizePrefix(requestHeader(11, 0))},
+		{"version above", withSizePrefix(requestHeader(3, 99))},
+		{"version below", withSizePrefix(requestHeader(1, 3))},
+		{"negative version", withSizePrefix(requestHeader(3, -1))},
+		{"client id longer than the frame", withSizePrefix(append(requestHeader(3, 9)[:8], 0x7f, 0xff))},
+		{"negative client id", withSizePrefix(append(requestHeader(3, 9)[:8], 0x80, 0))},
+		{"huge tag count", withSizePrefix(append(requestHeader(3, 9), 0xff, 0xff, 0xff, 0xff, 0x0f))},
+		{"empty body", withSizePrefix(requestHeader(19, 5))},
+		{"array of 2 billion", withSizePrefix(append(requestHeader(3, 1), 0x7f, 0xff, 0xff, 0xff))},
+		{"produce with a million topics", withSizePrefix(append(append(requestHeader(0, 3), 0xff, 0xff, 0, 1, 0, 0, 0, 0, 0, 0x0f, 0, 0), make([]byte, 700_000)...))},
+		{"garbage body", withSizePrefix(append(requestHeader(44, 1), bytes.Repeat([]byte{0xff}, 1000)...))},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			c := w.dial()
@@ -71,7 +71,7 @@ func TestMalformedFrameClosesOnlyItsConnection(t *testing.T) {
 			_, err := c.Write(row.bytes)
 			require.NoError(t, err)
 			c.requireClosed()
-			require.Zero(t, good.call(sample(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode, "other connections are unaffected")
+			require.Zero(t, good.call(sampleRequest(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode, "other connections are unaffected")
 		})
 	}
 }
@@ -83,15 +83,15 @@ func TestMalformedFramesAreLogged(t *testing.T) {
 		bytes []byte
 		want  string
 	}{
-		{"unknown key", sized(header(999, 0)), "api key not served: key 999"},
-		{"version", sized(header(3, 99)), "Metadata version 99, supported versions are 0 to 13"},
-		{"truncated", sized(header(3, 9))[:9], "truncated frame"},
+		{"unknown key", withSizePrefix(requestHeader(999, 0)), "api key not served: key 999"},
+		{"version", withSizePrefix(requestHeader(3, 99)), "Metadata version 99, supported versions are 0 to 13"},
+		{"truncated", withSizePrefix(requestHeader(3, 9))[:9], "truncated frame"},
 		{"ordinary end", nil, ""},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			logs.TakeAll()
 			client, server := net.Pipe()
-			s := bareServer(t, zap.New(core))
+			s := newUnstartedServer(t, zap.New(core))
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
@@ -114,8 +114,8 @@ func TestMalformedFramesAreLogged(t *testing.T) {
 	}
 }
 
-// bareServer returns a server that does not listen. Tests create its connections directly.
-func bareServer(tb testing.TB, log *zap.Logger) *Server {
+// newUnstartedServer returns a server that does not listen. Tests create its connections directly.
+func newUnstartedServer(tb testing.TB, log *zap.Logger) *Server {
 	tb.Helper()
 	w := &fakeNode{t: tb, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}, nextPID: 1, groups: newFakeGroups()}
 	cfg := Config{NodeID: 1, Listeners: []Listener{{Name: "PLAINTEXT", Protocol: ProtocolPlaintext}}, RequestBytesMax: 1 << 20, SmallRequestBytesMax: 256 << 10, FetchWaitMax: time.Millisecond}
@@ -126,7 +126,7 @@ func bareServer(tb testing.TB, log *zap.Logger) *Server {
 
 func TestHandlerPanicClosesOnlyItsConnection(t *testing.T) {
 	core, logs := observer.New(zapcore.WarnLevel)
-	s := bareServer(t, zap.New(core))
+	s := newUnstartedServer(t, zap.New(core))
 	s.byKey[3] = &api{key: 3, name: "Metadata", max: 13, handle: nil}
 	client, server := net.Pipe()
 	done := make(chan struct{})
@@ -139,20 +139,20 @@ func TestHandlerPanicClosesOnlyItsConnection(t *testing.T) {
 	_, err = client.Read(make([]byte, 1))
 	require.ErrorIs(t, err, io.EOF)
 	<-done
-	require.Equal(t, 1, logs.FilterMessage("handler panicked").Len())
+	require.Equal(t, 1, logs.FilterMessage("request handler panicked; closing the connection").Len())
 }
 
 // FuzzFrame checks that readFrame never panics, returns the declared number of bytes, and
 // allocates at most four times the input plus frameChunk.
 func FuzzFrame(f *testing.F) {
-	f.Add(sized(header(3, 9)))
+	f.Add(withSizePrefix(requestHeader(3, 9)))
 	f.Add(encodeRequest(&kmsg.MetadataRequest{Version: 12}, 7, "client"))
 	f.Add([]byte{0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0})
 	f.Add([]byte{0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 1})
 	limits := frameLimits{largest: 100 << 20, small: 8 << 20}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fr, err := readFrame(bytes.NewReader(b), limits, frameHooks{
-			before: func(bool) {}, body: func(int, int64) error { return nil }, grow: func(int, int64) (int64, error) { return 0, nil },
+			beforeHeaderRead: func(bool) {}, beforeBodyRead: func(int, int64) error { return nil }, grow: func(int, int64) (int64, error) { return 0, nil },
 		})
 		if err != nil {
 			return
@@ -173,13 +173,13 @@ func FuzzFrame(f *testing.F) {
 // response.
 func FuzzRequest(f *testing.F) {
 	seed := &fakeNode{t: f, img: metadata.EmptyImage(), parts: map[messages.TopicPartition]*fakePartition{}}
-	seed.topic("t", 1, nil)
-	seed.topic("grow", 1, nil)
+	seed.createTopic("t", 1, nil)
+	seed.createTopic("grow", 1, nil)
 	n := 0
 	for _, a := range apis() {
 		for v := a.min; v <= a.max; v++ {
 			n++
-			req := sample(seed, a.key, v, n)
+			req := sampleRequest(seed, a.key, v, n)
 			req.SetVersion(v)
 			f.Add(a.key, v, encodeRequest(req, 1, "fuzz")[12:])
 		}
@@ -193,7 +193,7 @@ func FuzzRequest(f *testing.F) {
 		client, server := net.Pipe()
 		defer client.Close()
 		c := newConn(s, &listener{Listener: Listener{Name: "PLAINTEXT"}}, server, "fuzz", 1)
-		close(c.gone)
+		close(c.disconnected)
 		r, _, err := c.decode(t.Context(), a, frame{key: key, version: version, body: body})
 		if err != nil {
 			return
@@ -225,15 +225,15 @@ func FuzzRequest(f *testing.F) {
 
 func fuzzServer(t *testing.T) *Server {
 	t.Helper()
-	s := bareServer(t, zap.NewNop())
+	s := newUnstartedServer(t, zap.NewNop())
 	w := s.deps.Images.(*fakeNode)
-	w.topic("t", 1, nil)
-	w.topic("grow", 1, nil)
-	w.topic(messages.MirrorStateTopic, 2, nil)
+	w.createTopic("t", 1, nil)
+	w.createTopic("grow", 1, nil)
+	w.createTopic(messages.MirrorStateTopic, 2, nil)
 	return s
 }
 
-func TestConnectionCloseLogLevel(t *testing.T) {
+func TestOnlyAbnormalDisconnectsAreLoggedAsWarnings(t *testing.T) {
 	for _, row := range []struct {
 		name string
 		err  error

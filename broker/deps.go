@@ -77,7 +77,7 @@ type Controller interface {
 }
 
 // Mirrors gives access to mirror partitions. Describe and State cover only partitions that this
-// node leads. The checks and Recover contact other nodes.
+// node leads. CheckStart, CheckDelete and Recover contact other nodes.
 type Mirrors interface {
 	// Describe lists the partitions of a mirror that this node leads, in any order.
 	// It doesn't block on the network.
@@ -85,10 +85,12 @@ type Mirrors interface {
 	// State returns the state of a partition that this node leads, or StateUnknown if it has not
 	// been loaded.
 	State(tp messages.TopicPartition) messages.State
-	// FinalOffsetSync makes a last, time-limited attempt to copy group offsets before a
-	// stop. It returns their freshness for the topics where that is known.
+	// FinalOffsetSync makes a last, time-limited attempt to copy consumer group offsets from the
+	// source before a failover. It returns how recently each topic's offsets were synced, omitting
+	// topics for which that is unknown.
 	FinalOffsetSync(ctx context.Context, mirror string) map[string]messages.OffsetSync
-	// Conflicts lists source topics that discovery skipped because their names are taken.
+	// Conflicts lists source topics that match the mirror's patterns but are not mirrored, because
+	// a local topic has the same name.
 	Conflicts(mirror string) []string
 	// CheckStart reports, for each topic of cmd in order, whether it may start.
 	CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck
@@ -123,20 +125,21 @@ type History interface {
 type MirrorPartition struct {
 	Topic     string
 	Partition int32
-	// Offsets and Lag are -1 without a fetcher. SourceOffset and Lag are also -1 when stale.
+	// SourceOffset, DestinationOffset and Lag are -1 while the partition is not being fetched.
+	// SourceOffset and Lag are also -1 while Stale is true.
 	SourceOffset      int64
 	DestinationOffset int64
 	Lag               int64
 	LeaderEpoch       int32 // -1 if unknown
 	OpenTransactions  int32 // -1 if unknown
-	LogEnd            int64 // set in every state; -1 if unknown
+	LogEnd            int64 // local log end offset, reported in every mirror state; -1 if unknown
 	// SeenSourceOffset is the last high watermark received from the source, and SeenSourceAge is
 	// its age. Both are set in every state, and are -1 if the source has never responded.
 	SeenSourceOffset int64
 	SeenSourceAge    time.Duration
 	SeenLag          int64
-	Stale, Stalled   bool // State.Error has the cause
-	CompactionRisk   bool // messages.CompactionRiskWarning applies
+	Stale, Stalled   bool // the source offset is out of date, or mirroring makes no progress; State.Error has the cause
+	CompactionRisk   bool // true if the operator should be shown messages.CompactionRiskWarning
 	State            messages.PartitionState
 }
 
@@ -150,10 +153,10 @@ type Bus interface {
 
 // Groups gives access to the group coordinators on this node.
 type Groups interface {
-	// Handle sends req to the group's coordinator and waits for the matching response type, which can
-	// take a full rebalance. It gives up when ctx ends or gone is closed. Errors such as
-	// ErrNotCoordinator are returned inside the response.
-	Handle(ctx context.Context, gone <-chan struct{}, req groups.Request) groups.Response
+	// Handle sends req to the group's coordinator and waits for the response, which can take a
+	// full rebalance. It gives up when ctx ends or the disconnected channel is closed. Errors such
+	// as ErrNotCoordinator are returned inside the response.
+	Handle(ctx context.Context, disconnected <-chan struct{}, req groups.Request) groups.Response
 	// List returns the groups that this node coordinates, in any order.
 	List(ctx context.Context) ([]groups.Listed, error)
 }

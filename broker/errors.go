@@ -133,7 +133,7 @@ var codes = []struct {
 }
 
 // errorCode maps err to a Kafka error code. Unrecognized errors become UNKNOWN_SERVER_ERROR.
-// Handlers call request.code, which also logs those.
+// Handlers use request.errorCode instead, which also logs unrecognized errors.
 func errorCode(err error) int16 {
 	if err == nil {
 		return 0
@@ -149,8 +149,8 @@ func errorCode(err error) int16 {
 	return kerr.UnknownServerError.Code
 }
 
-// errorText returns the client-facing message for err, or nil. Unrecognized errors get a generic
-// message, because theirs may contain local file paths.
+// errorText returns the client-facing message for err, or nil. An unrecognized error gets a
+// generic message, because its own text may contain local file paths.
 func errorText(err error) *string {
 	if err == nil {
 		return nil

@@ -87,20 +87,20 @@ func (f *fakeGroups) submit(req groups.Request, reply chan groups.Response) erro
 	f.ticket++
 	f.waiting[f.ticket] = reply
 	now := time.Now().UnixMilli()
-	f.perform(now, f.core.Handle(now, f.ticket, fmt.Sprintf("id-%d", f.ticket), req))
+	f.applyEffects(now, f.core.Handle(now, f.ticket, fmt.Sprintf("id-%d", f.ticket), req))
 	if at, ok := f.core.Wake(); ok && at <= now { // with no initial rebalance delay, the first generation starts immediately
-		f.perform(now, f.core.Tick(now))
+		f.applyEffects(now, f.core.Tick(now))
 	}
 	return nil
 }
 
-func (f *fakeGroups) perform(now int64, e group.Effects) {
+func (f *fakeGroups) applyEffects(now int64, e group.Effects) {
 	for _, r := range e.Replies {
 		f.waiting[r.Ticket] <- r.Response
 		delete(f.waiting, r.Ticket)
 	}
 	for _, w := range e.Writes {
-		f.perform(now, f.core.Stored(now, w.ID))
+		f.applyEffects(now, f.core.Stored(now, w.ID))
 	}
 }
 

@@ -122,11 +122,11 @@ func (w *fakeNode) apply(records ...metadata.Record) int64 {
 }
 
 func (w *fakeNode) applyLocked(records ...metadata.Record) int64 {
-	require.NoError(w.t, w.tryLocked(records...))
+	require.NoError(w.t, w.tryApplyLocked(records...))
 	return w.img.Offset()
 }
 
-func (w *fakeNode) tryLocked(records ...metadata.Record) error {
+func (w *fakeNode) tryApplyLocked(records ...metadata.Record) error {
 	d, err := w.img.Apply(w.img.Offset()+1, records)
 	if err != nil {
 		return fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err)
@@ -135,17 +135,17 @@ func (w *fakeNode) tryLocked(records ...metadata.Record) error {
 	return nil
 }
 
-// partitionsMax keeps fuzzed counts small.
+// partitionsMax stops fuzzed requests from creating a huge number of partitions.
 const partitionsMax = 100
 
-// topic creates a topic with one replica on node 1 per partition.
-func (w *fakeNode) topic(name string, partitions int32, configs map[string]string) *metadata.Topic {
+// createTopic creates a topic with one replica on node 1 per partition.
+func (w *fakeNode) createTopic(name string, partitions int32, configs map[string]string) *metadata.Topic {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.topicLocked(name, messages.TopicID{}, partitions, configs)
+	return w.addTopicLocked(name, messages.TopicID{}, partitions, configs)
 }
 
-func (w *fakeNode) topicLocked(name string, id messages.TopicID, partitions int32, configs map[string]string) *metadata.Topic {
+func (w *fakeNode) addTopicLocked(name string, id messages.TopicID, partitions int32, configs map[string]string) *metadata.Topic {
 	if id.IsZero() {
 		id = messages.NewTopicID()
 	}
@@ -188,7 +188,7 @@ func (w *fakeNode) createMirror(name string, configs map[string]string) {
 	w.apply(records...)
 }
 
-func (w *fakeNode) part(topic string, n int32) *fakePartition {
+func (w *fakeNode) partition(topic string, n int32) *fakePartition {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.parts[messages.TopicPartition{Topic: topic, Partition: n}]
@@ -253,7 +253,7 @@ func (w *fakeNode) Submit(_ context.Context, who messages.Requester, cmd message
 	switch c := cmd.(type) {
 	case messages.CreateTopics:
 		for _, t := range c.Topics {
-			out.Items = append(out.Items, w.createLocked(t, c.ValidateOnly))
+			out.Items = append(out.Items, w.applyCreateTopicLocked(t, c.ValidateOnly))
 		}
 	case messages.DeleteTopics:
 		for _, name := range c.Names {
@@ -264,14 +264,14 @@ func (w *fakeNode) Submit(_ context.Context, who messages.Requester, cmd message
 		}
 	case messages.CreatePartitions:
 		for _, t := range c.Topics {
-			out.Items = append(out.Items, messages.Item{Name: t.Topic, Err: w.growLocked(t)})
+			out.Items = append(out.Items, messages.Item{Name: t.Topic, Err: w.addPartitionsLocked(t)})
 		}
 	case messages.AlterConfigs:
 		for _, r := range c.Resources {
 			item := messages.Item{Name: r.Name}
 			for _, ch := range r.Changes {
 				if !c.ValidateOnly && item.Err == nil {
-					item.Err = w.tryLocked(metadata.ConfigRecord(r.Type, r.Name, ch.Name, ch.Value))
+					item.Err = w.tryApplyLocked(metadata.ConfigRecord(r.Type, r.Name, ch.Name, ch.Value))
 				}
 			}
 			out.Items = append(out.Items, item)
@@ -293,16 +293,16 @@ func (w *fakeNode) Submit(_ context.Context, who messages.Requester, cmd message
 	case messages.ResumeMirrorTopics:
 		out.Items = w.setMirrorNameLocked(c.Topics, c.Mirror)
 	case messages.BumpLeaderEpochs:
-		out.Items = w.bumpLocked(c)
+		out.Items = w.bumpLeaderEpochsLocked(c)
 	case messages.AllocateProducerIDs:
 		out.Items = []messages.Item{{FirstProducerID: w.nextPID, Count: c.Count}}
 		w.nextPID += int64(c.Count)
 	default:
 		var ok bool
-		if out.Items, ok = w.securityLocked(cmd); ok {
+		if out.Items, ok = w.applySecurityCommandLocked(cmd); ok {
 			break
 		}
-		if out.Items, ok = w.adminLocked(cmd); !ok {
+		if out.Items, ok = w.applyAdminCommandLocked(cmd); !ok {
 			out.Err = fmt.Errorf("%w: %T", errFake, cmd)
 		}
 	}
@@ -310,7 +310,7 @@ func (w *fakeNode) Submit(_ context.Context, who messages.Requester, cmd message
 	return out
 }
 
-func (w *fakeNode) createLocked(t messages.NewTopic, validateOnly bool) messages.Item {
+func (w *fakeNode) applyCreateTopicLocked(t messages.NewTopic, validateOnly bool) messages.Item {
 	if w.img.Topic(t.Name) != nil {
 		return messages.Item{Name: t.Name, Err: fmt.Errorf("%w: %q", messages.ErrTopicExists, t.Name)}
 	}
@@ -326,12 +326,12 @@ func (w *fakeNode) createLocked(t messages.NewTopic, validateOnly bool) messages
 	}
 	item := messages.Item{Name: t.Name, Partitions: n, Replication: 1}
 	if !validateOnly {
-		item.TopicID = w.topicLocked(t.Name, t.ID, n, configs).ID
+		item.TopicID = w.addTopicLocked(t.Name, t.ID, n, configs).ID
 	}
 	return item
 }
 
-func (w *fakeNode) growLocked(c messages.PartitionCount) error {
+func (w *fakeNode) addPartitionsLocked(c messages.PartitionCount) error {
 	t := w.img.Topic(c.Topic)
 	if t.Mirror != "" && t.Desired != messages.DesiredStopped {
 		return fmt.Errorf("%w: topic %s belongs to mirror %s", messages.ErrReadOnlyTopic, t.Name, t.Mirror)
@@ -356,7 +356,7 @@ func (w *fakeNode) setMirrorNameLocked(topics []messages.MirrorTopic, value stri
 		case w.img.TopicByID(t.ID) != nil || t.NumPartitions > partitionsMax:
 			item.Err = messages.ErrTopicExists
 		case t.NumPartitions > 0:
-			w.topicLocked(t.Name, t.ID, t.NumPartitions, map[string]string{messages.MirrorNameConfig: value})
+			w.addTopicLocked(t.Name, t.ID, t.NumPartitions, map[string]string{messages.MirrorNameConfig: value})
 		default:
 			item.Err = messages.ErrUnknownTopicOrPartition
 		}
@@ -365,7 +365,7 @@ func (w *fakeNode) setMirrorNameLocked(topics []messages.MirrorTopic, value stri
 	return items
 }
 
-func (w *fakeNode) bumpLocked(c messages.BumpLeaderEpochs) []messages.Item {
+func (w *fakeNode) bumpLeaderEpochsLocked(c messages.BumpLeaderEpochs) []messages.Item {
 	var items []messages.Item
 	for _, b := range c.Bumps {
 		t := w.img.TopicByID(b.TopicID)
@@ -504,8 +504,8 @@ func (w *fakeNode) lastCommand() messages.Command {
 	return w.commands[len(w.commands)-1]
 }
 
-// adminLocked applies quota, feature and replica commands. ok is false for other commands.
-func (w *fakeNode) adminLocked(cmd messages.Command) (items []messages.Item, ok bool) {
+// applyAdminCommandLocked applies quota, feature and replica commands. ok is false for other commands.
+func (w *fakeNode) applyAdminCommandLocked(cmd messages.Command) (items []messages.Item, ok bool) {
 	switch c := cmd.(type) {
 	case messages.AlterClientQuotas:
 		for _, e := range c.Entries {
@@ -536,8 +536,8 @@ func (w *fakeNode) adminLocked(cmd messages.Command) (items []messages.Item, ok 
 	return items, true
 }
 
-// securityLocked applies ACL and SCRAM commands. ok is false for other commands.
-func (w *fakeNode) securityLocked(cmd messages.Command) (items []messages.Item, ok bool) {
+// applySecurityCommandLocked applies ACL and SCRAM commands. ok is false for other commands.
+func (w *fakeNode) applySecurityCommandLocked(cmd messages.Command) (items []messages.Item, ok bool) {
 	switch c := cmd.(type) {
 	case messages.CreateACLs:
 		for _, a := range c.Entries {

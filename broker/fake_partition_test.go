@@ -61,18 +61,18 @@ func (p *fakePartition) AppendClient(_ context.Context, b []byte, opts persisten
 	return info, err
 }
 
-// mirror appends batches with their original offsets and epochs.
-func (p *fakePartition) mirror(tb testing.TB, batches ...[]byte) {
+// appendMirrored appends batches with their original offsets and epochs.
+func (p *fakePartition) appendMirrored(tb testing.TB, batches ...[]byte) {
 	tb.Helper()
 	for _, b := range batches {
 		if _, err := p.log.Append(b, persistence.AppendOptions{}); err != nil {
 			tb.Fatal(err)
 		}
 	}
-	p.change(func(s *persistence.ReplicaState) { s.End, s.HighWatermark = p.log.End(), p.log.End() })
+	p.updateState(func(s *persistence.ReplicaState) { s.End, s.HighWatermark = p.log.End(), p.log.End() })
 }
 
-func (p *fakePartition) change(f func(*persistence.ReplicaState)) {
+func (p *fakePartition) updateState(f func(*persistence.ReplicaState)) {
 	p.mu.Lock()
 	f(&p.state)
 	p.mu.Unlock()
@@ -95,7 +95,7 @@ func (p *fakePartition) RaiseLogStart(_ context.Context, offset int64) error {
 	if err := p.log.RaiseLogStart(offset); err != nil {
 		return err
 	}
-	p.change(func(s *persistence.ReplicaState) { s.LogStart = offset })
+	p.updateState(func(s *persistence.ReplicaState) { s.LogStart = offset })
 	return nil
 }
 
@@ -112,7 +112,7 @@ func (p *fakePartition) Watch(f func()) (cancel func()) {
 	}
 }
 
-func (p *fakePartition) watched() int {
+func (p *fakePartition) watcherCount() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.watchers)

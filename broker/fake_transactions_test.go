@@ -19,7 +19,7 @@ type fakeTxns struct {
 	core      *txn.Core
 	ticket    txn.Ticket
 	responses map[txn.Ticket]txns.Response
-	hold      bool // delay markers until release is called
+	hold      bool // delay markers until writeDelayedMarkers is called
 	held      []txn.Marking
 	err       error // if set, every request fails with it
 	joins     []txns.Add
@@ -38,22 +38,22 @@ func (f *fakeTxns) Handle(_ context.Context, req txns.Request) txns.Response {
 	}
 	f.ticket++
 	now := time.Now().UnixMilli()
-	f.perform(now, f.core.Handle(now, f.ticket, req))
+	f.applyEffects(now, f.core.Handle(now, f.ticket, req))
 	a := f.responses[f.ticket]
 	delete(f.responses, f.ticket)
 	return a
 }
 
-func (f *fakeTxns) perform(now int64, e txn.Effects) {
+func (f *fakeTxns) applyEffects(now int64, e txn.Effects) {
 	for _, r := range e.Replies {
 		f.responses[r.Ticket] = r.Response
 	}
 	for _, w := range e.Writes {
-		f.perform(now, f.core.Stored(now, w.ID))
+		f.applyEffects(now, f.core.Stored(now, w.ID))
 	}
 	if e.NeedID {
 		f.next++
-		f.perform(now, f.core.Supply(now, f.next))
+		f.applyEffects(now, f.core.Supply(now, f.next))
 	}
 	for _, m := range e.Markers {
 		if f.hold {
@@ -66,11 +66,10 @@ func (f *fakeTxns) perform(now int64, e txn.Effects) {
 
 func (f *fakeTxns) writeMarker(now int64, m txn.Marking) {
 	f.w.writeMarkers([]txns.Marker{m.Marker})
-	f.perform(now, f.core.Marked(now, m.Txn, m.Number, m.Marker.Partitions...))
+	f.applyEffects(now, f.core.Marked(now, m.Txn, m.Number, m.Marker.Partitions...))
 }
 
-// release writes the markers that were held.
-func (f *fakeTxns) release() {
+func (f *fakeTxns) writeDelayedMarkers() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, m := range f.held {
@@ -103,7 +102,7 @@ func (w *fakeNode) writeMarkers(markers []txns.Marker) []error {
 		for _, tp := range m.Partitions {
 			p, err := w.Partition(tp, messages.TopicID{})
 			if fake, ok := p.(*fakePartition); ok && err == nil {
-				err = fake.mark(m)
+				err = fake.appendMarker(m)
 			}
 			errs = append(errs, err)
 		}
@@ -111,8 +110,8 @@ func (w *fakeNode) writeMarkers(markers []txns.Marker) []error {
 	return errs
 }
 
-// mark appends a commit or abort marker.
-func (p *fakePartition) mark(m txns.Marker) error {
+// appendMarker appends a commit or abort marker.
+func (p *fakePartition) appendMarker(m txns.Marker) error {
 	b := batch.AbortMarker(m.ID, m.Epoch, m.CoordinatorEpoch, 1)
 	if m.Commit {
 		b = batch.CommitMarker(m.ID, m.Epoch, m.CoordinatorEpoch, 1)

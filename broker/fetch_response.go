@@ -18,7 +18,8 @@ type fetchReply struct {
 	all       []*fetchTarget // every partition that was read and must be released
 }
 
-// hintNode is the address of a hinted leader (KIP-951).
+// hintNode is the address of a partition's current leader, sent so that the client can reconnect
+// without a Metadata request (KIP-951).
 type hintNode struct {
 	id   messages.NodeID
 	host string
@@ -39,8 +40,8 @@ func (f *fetchReply) release() {
 	}
 }
 
-// bytes returns the total size of the records in the response.
-func (f *fetchReply) bytes() (n int) {
+// recordBytes returns the total size of the records in the response.
+func (f *fetchReply) recordBytes() (n int) {
 	for _, t := range f.targets {
 		n += t.chunk.Len
 	}

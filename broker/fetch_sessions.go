@@ -48,15 +48,16 @@ type sessionPartition struct {
 	sentStart    int64
 }
 
-// fetchSession is one client's session. Only the principal that opened it can use or close it. mu
-// is not held during the long poll; the epoch check detects a client that reuses an epoch.
+// fetchSession is one client's incremental fetch session. Only the principal that opened it can
+// use or close it. mu is not held while a fetch waits for data. A concurrent request that repeats
+// the session epoch is rejected.
 type fetchSession struct {
 	id     int32
-	owner  string // principal
+	owner  string // principal that opened the session
 	useIDs bool
 
 	mu    sync.Mutex
-	epoch int32 // expected in the next request
+	epoch int32 // session epoch that the next request must carry
 	parts map[partitionRef]*list.Element
 	order *list.List // *sessionPartition values; those that returned data move to the back, for fairness
 
@@ -151,9 +152,9 @@ func (c *sessionCache) newIDLocked() int32 {
 	}
 }
 
-// resized updates the cache's count of a session's partitions. It evicts a session that has
+// updatePartitionCount updates the cache's count of a session's partitions. It evicts a session that has
 // outgrown the cache; its client then falls back to full fetches.
-func (c *sessionCache) resized(s *fetchSession, size int) {
+func (c *sessionCache) updatePartitionCount(s *fetchSession, size int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.byID[s.id] != s {
@@ -180,11 +181,11 @@ type fetchPlan struct {
 	incremental bool
 }
 
-// plan opens, updates or closes the request's session. An error fails the whole request.
-func (c *sessionCache) plan(req *kmsg.FetchRequest, owner string) (fetchPlan, error) {
+// planFetch opens, updates or closes the request's session. An error fails the whole request.
+func (c *sessionCache) planFetch(req *kmsg.FetchRequest, owner string) (fetchPlan, error) {
 	useIDs := req.Version >= fetchTopicIDs
 	if req.Version < fetchSessions || req.SessionEpoch == sessionEpochFinal || req.SessionEpoch == sessionEpochInitial {
-		p := fetchPlan{targets: targetsOf(req, useIDs)}
+		p := fetchPlan{targets: requestedFetchTargets(req, useIDs)}
 		if req.Version < fetchSessions {
 			return p, nil
 		}
@@ -216,12 +217,12 @@ func (c *sessionCache) plan(req *kmsg.FetchRequest, owner string) (fetchPlan, er
 		return fetchPlan{}, kafkaError(kerr.FetchSessionTopicIDError, "")
 	}
 	s.nextEpochLocked()
-	for _, t := range targetsOf(req, useIDs) {
+	for _, t := range requestedFetchTargets(req, useIDs) {
 		s.putLocked(t)
 	}
 	for _, t := range req.ForgottenTopics {
 		for _, n := range t.Partitions {
-			s.forgetLocked(keyOf(t.Topic, t.TopicID, n, useIDs))
+			s.forgetLocked(newPartitionRef(t.Topic, t.TopicID, n, useIDs))
 		}
 	}
 	p := fetchPlan{session: s, sessionID: s.id, incremental: true, targets: s.targetsLocked()}
@@ -229,11 +230,11 @@ func (c *sessionCache) plan(req *kmsg.FetchRequest, owner string) (fetchPlan, er
 		c.remove(s.id, owner)
 		return fetchPlan{}, nil
 	}
-	c.resized(s, len(p.targets))
+	c.updatePartitionCount(s, len(p.targets))
 	return p, nil
 }
 
-func keyOf(topic string, id messages.TopicID, partition int32, useIDs bool) partitionRef {
+func newPartitionRef(topic string, id messages.TopicID, partition int32, useIDs bool) partitionRef {
 	if useIDs {
 		return partitionRef{id: id, partition: partition}
 	}
@@ -274,10 +275,10 @@ func (s *fetchSession) targetsLocked() []*fetchTarget {
 	return out
 }
 
-// filter returns the partitions to include in the response and records their offsets in the
+// selectResponsePartitions returns the partitions to include in the response and records their offsets in the
 // session. An incremental response includes only those with data, an error, divergence or changed
 // offsets.
-func (p *fetchPlan) filter() []*fetchTarget {
+func (p *fetchPlan) selectResponsePartitions() []*fetchTarget {
 	if p.session == nil {
 		return p.targets
 	}

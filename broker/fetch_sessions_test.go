@@ -42,11 +42,11 @@ func partitionsOf(resp *kmsg.FetchResponse) []int32 {
 	return out
 }
 
-func TestIncrementalFetchSessions(t *testing.T) {
+func TestFetchSessionReturnsOnlyChangedPartitions(t *testing.T) {
 	for _, version := range []int16{7, 12, 13, 18} {
 		t.Run(fmt.Sprintf("v%d", version), func(t *testing.T) {
 			w := newFakeNode(t)
-			topic := w.topic("t", 3, nil)
+			topic := w.createTopic("t", 3, nil)
 			c := w.dial()
 			call := func(session, epoch int32, offsets map[int32]int64, forget ...int32) *kmsg.FetchResponse {
 				req := sessionRequest(version, session, epoch, "t", topic.ID, offsets)
@@ -64,15 +64,15 @@ func TestIncrementalFetchSessions(t *testing.T) {
 			require.Equal(t, id, idle.SessionID)
 			require.Empty(t, partitionsOf(idle), "nothing has changed")
 
-			w.part("t", 1).mirror(t, storedBatch(0, 0, "a"))
+			w.partition("t", 1).appendMirrored(t, storedBatch(0, 0, "a"))
 			require.Equal(t, []int32{1}, partitionsOf(call(id, 2, nil)))
 			require.Equal(t, []int32{1}, partitionsOf(call(id, 3, nil)), "data that the client hasn't moved past is sent again")
 			require.Empty(t, partitionsOf(call(id, 4, map[int32]int64{1: 1})), "moved past, and the high watermark is known")
 
-			w.part("t", 2).mirror(t, storedBatch(0, 0, "a"))
+			w.partition("t", 2).appendMirrored(t, storedBatch(0, 0, "a"))
 			require.Empty(t, partitionsOf(call(id, 5, nil, 2)), "forgotten")
 
-			w.part("t", 0).change(func(s *persistence.ReplicaState) { s.LogStart = 1; s.End, s.HighWatermark = 1, 1 })
+			w.partition("t", 0).updateState(func(s *persistence.ReplicaState) { s.LogStart = 1; s.End, s.HighWatermark = 1, 1 })
 			r := call(id, 6, map[int32]int64{0: 1})
 			require.Equal(t, []int32{0}, partitionsOf(r), "log start moved")
 
@@ -97,7 +97,7 @@ func TestIncrementalFetchSessions(t *testing.T) {
 // clears.
 func TestFetchSessionRepeatsErrors(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	c := w.dial()
 	first := c.call(sessionRequest(12, 0, 0, "t", messages.TopicID{}, map[int32]int64{0: 0, 1: 0})).(*kmsg.FetchResponse)
 	require.Equal(t, []int32{0, 1}, partitionsOf(first))
@@ -106,7 +106,7 @@ func TestFetchSessionRepeatsErrors(t *testing.T) {
 	require.Equal(t, []int32{1}, partitionsOf(again))
 	topic := w.Image().Topic("t")
 	w.mu.Lock()
-	w.growLocked(messages.PartitionCount{Topic: "t", Count: 2})
+	w.addPartitionsLocked(messages.PartitionCount{Topic: "t", Count: 2})
 	w.mu.Unlock()
 	require.NotNil(t, topic)
 	healed := c.call(sessionRequest(12, first.SessionID, 2, "t", messages.TopicID{}, nil)).(*kmsg.FetchResponse)
@@ -114,15 +114,14 @@ func TestFetchSessionRepeatsErrors(t *testing.T) {
 	require.Zero(t, healed.Topics[0].Partitions[0].ErrorCode)
 }
 
-// A session that refers to a deleted topic's ID must not return data from a recreated topic.
-func TestFetchSessionWithRecreatedTopic(t *testing.T) {
+func TestFetchSessionDoesNotReadRecreatedTopic(t *testing.T) {
 	w := newFakeNode(t)
-	old := w.topic("t", 1, nil)
+	old := w.createTopic("t", 1, nil)
 	c := w.dial()
 	first := c.call(sessionRequest(13, 0, 0, "", old.ID, map[int32]int64{0: 0})).(*kmsg.FetchResponse)
 	w.Submit(t.Context(), messages.Requester{}, messages.DeleteTopics{Names: []string{"t"}})
-	w.topic("t", 1, nil)
-	w.part("t", 0).mirror(t, storedBatch(0, 0, "new"))
+	w.createTopic("t", 1, nil)
+	w.partition("t", 0).appendMirrored(t, storedBatch(0, 0, "new"))
 	r := c.call(sessionRequest(13, first.SessionID, 1, "", old.ID, nil)).(*kmsg.FetchResponse)
 	require.Equal(t, int16(100), r.Topics[0].Partitions[0].ErrorCode)
 	require.Empty(t, r.Topics[0].Partitions[0].RecordBatches)
@@ -135,8 +134,7 @@ type stoppedClock struct {
 
 func (c *stoppedClock) Now() time.Time { return c.now }
 
-// A full cache evicts only sessions that have been idle for the minimum age.
-func TestFetchSessionEviction(t *testing.T) {
+func TestFullFetchSessionCacheEvictsOnlyIdleSessions(t *testing.T) {
 	clk := &stoppedClock{now: time.Unix(1000, 0)}
 	c := newSessionCache(2, time.Minute, clk)
 	a, b := c.add("u", false, 1), c.add("u", false, 1)
@@ -150,19 +148,19 @@ func TestFetchSessionEviction(t *testing.T) {
 	require.Nil(t, c.add("u", false, 0))
 	require.Nil(t, c.add("u", false, sessionPartitionsMax+1))
 	require.Equal(t, 2, c.len())
-	c.resized(a, 10)
+	c.updatePartitionCount(a, 10)
 	require.Equal(t, 11, c.total)
 	c.remove(a.id, "u")
 	c.remove(a.id, "u")
 	require.Equal(t, 1, c.total)
-	c.resized(d, sessionPartitionsMax+1)
+	c.updatePartitionCount(d, sessionPartitionsMax+1)
 	require.Zero(t, c.len(), "a session cannot grow past the limit")
 }
 
 // Another user must not be able to guess, use or close a fetch session.
-func TestSessionsBelongToOneUser(t *testing.T) {
+func TestFetchSessionBelongsToOneUser(t *testing.T) {
 	w := newFakeNode(t, withSASL(0))
-	w.topic("secret", 1, nil)
+	w.createTopic("secret", 1, nil)
 	alice, bob := w.dial(), w.dial()
 	alice.authenticate("alice")
 	bob.authenticate("bob")

@@ -35,7 +35,7 @@ func fetchRequest(version int16, parts ...fetchPart) *kmsg.FetchRequest {
 	return req
 }
 
-func onlyPart(tb testing.TB, resp kmsg.Response) kmsg.FetchResponseTopicPartition {
+func onlyPartition(tb testing.TB, resp kmsg.Response) kmsg.FetchResponseTopicPartition {
 	tb.Helper()
 	r := resp.(*kmsg.FetchResponse)
 	require.Zero(tb, r.ErrorCode)
@@ -68,7 +68,7 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 	for v := int16(4); v <= 18; v++ {
 		t.Run(fmt.Sprintf("v%d", v), func(t *testing.T) {
 			id := messages.TopicID{1}
-			key := func(topic string, p int32) partitionRef { return keyOf(topic, id, p, v >= fetchTopicIDs) }
+			key := func(topic string, p int32) partitionRef { return newPartitionRef(topic, id, p, v >= fetchTopicIDs) }
 			targets := []*fetchTarget{
 				{key: key("a", 0), hw: 10, lso: 9, logStart: 2, committed: true, aborted: []persistence.AbortedTxn{{ProducerID: 7, FirstOffset: 3}}, chunk: persistence.Chunk{Bytes: []byte("records"), Len: 7}},
 				{key: key("a", 1), code: 6, hw: -1, lso: -1, logStart: -1, committed: true},
@@ -116,11 +116,11 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 	}
 }
 
-func TestFetchIsolationLevels(t *testing.T) {
+func TestReadCommittedFetchStopsAtLastStableOffset(t *testing.T) {
 	w := newFakeNode(t, onDisk)
-	w.topic("t", 1, nil)
-	p := w.part("t", 0)
-	p.mirror(t,
+	w.createTopic("t", 1, nil)
+	p := w.partition("t", 0)
+	p.appendMirrored(t,
 		txnBatch(0, 1, batch.AttrTransactional), storedBatch(1, 0, "plain"), txnBatch(2, 2, batch.AttrTransactional),
 		atOffset(batch.AbortMarker(1, 0, 0, 1), 3), atOffset(batch.CommitMarker(2, 0, 0, 1), 4), txnBatch(5, 3, batch.AttrTransactional))
 	c := w.dial()
@@ -138,7 +138,7 @@ func TestFetchIsolationLevels(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			req := fetchRequest(12, fetchPart{"t", messages.TopicID{}, 0, row.offset})
 			req.IsolationLevel = row.committed
-			got := onlyPart(t, c.call(req))
+			got := onlyPartition(t, c.call(req))
 			require.Zero(t, got.ErrorCode)
 			require.Equal(t, int64(6), got.HighWatermark)
 			require.Equal(t, int64(5), got.LastStableOffset)
@@ -146,8 +146,8 @@ func TestFetchIsolationLevels(t *testing.T) {
 			require.Equal(t, row.last, lastOffset(t, got.RecordBatches))
 		})
 	}
-	require.Equal(t, int64(5), listOne(t, c, "t", -1, 1).Offset)
-	require.Equal(t, int64(6), listOne(t, c, "t", -1, 0).Offset)
+	require.Equal(t, int64(5), listOffset(t, c, "t", -1, 1).Offset)
+	require.Equal(t, int64(6), listOffset(t, c, "t", -1, 0).Offset)
 }
 
 func lastOffset(tb testing.TB, b []byte) int64 {
@@ -163,39 +163,42 @@ func lastOffset(tb testing.TB, b []byte) int64 {
 
 // Compaction leaves offset gaps and empty batches. A fetch inside a gap must return the next
 // batch, even an empty one.
-func TestFetchAcrossOffsetGaps(t *testing.T) {
+func TestFetchAtCompactedOffsetReturnsNextBatch(t *testing.T) {
 	w := newFakeNode(t, onDisk)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	four := storedBatch(4, 0, "x", "y")
-	setDelta(four, 3)
+	setLastOffsetDelta(four, 3)
 	tail := storedBatch(8, 0, "z")[:batch.HeaderSize]
-	setEmpty(tail, 4)
-	p := w.part("t", 0)
-	p.mirror(t, storedBatch(0, 0, "a"), storedBatch(2, 0, "b"), four, tail)
+	makeBatchEmpty(tail, 4)
+	p := w.partition("t", 0)
+	p.appendMirrored(t, storedBatch(0, 0, "a"), storedBatch(2, 0, "b"), four, tail)
 	require.Equal(t, int64(13), p.log.End())
 	c := w.dial()
 	for _, row := range []struct {
 		offset, first int64
 	}{{0, 0}, {1, 2}, {3, 4}, {6, 4}, {8, 8}, {12, 8}} {
 		t.Run(fmt.Sprintf("at %d", row.offset), func(t *testing.T) {
-			got := onlyPart(t, c.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, row.offset})))
+			got := onlyPartition(t, c.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, row.offset})))
 			h, _, _, err := batch.Next(got.RecordBatches)
 			require.NoError(t, err)
 			require.Equal(t, row.first, h.BaseOffset)
 			require.Equal(t, int64(12), lastOffset(t, got.RecordBatches))
 		})
 	}
-	got := onlyPart(t, c.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 13})))
+	got := onlyPartition(t, c.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 13})))
 	require.Empty(t, got.RecordBatches)
 	require.Zero(t, got.ErrorCode)
 }
 
-func setDelta(b []byte, delta int32) { copy(b[23:], kbin.AppendInt32(nil, delta)); stampCRC(b) }
+func setLastOffsetDelta(b []byte, delta int32) {
+	copy(b[23:], kbin.AppendInt32(nil, delta))
+	recomputeCRC(b)
+}
 
-func setEmpty(b []byte, delta int32) {
+func makeBatchEmpty(b []byte, delta int32) {
 	copy(b[8:], kbin.AppendInt32(nil, batch.HeaderSize-batch.Overhead))
 	copy(b[57:], kbin.AppendInt32(nil, 0))
-	setDelta(b, delta)
+	setLastOffsetDelta(b, delta)
 }
 
 func TestFirstBatchIgnoresFetchSizeLimits(t *testing.T) {
@@ -206,10 +209,10 @@ func TestFirstBatchIgnoresFetchSizeLimits(t *testing.T) {
 					onDisk(w, c)
 				}
 			})
-			w.topic("t", 2, nil)
+			w.createTopic("t", 2, nil)
 			big := storedBatch(0, 0, string(make([]byte, 3_000_000)))
-			w.part("t", 0).mirror(t, big, storedBatch(1, 0, "small"))
-			w.part("t", 1).mirror(t, storedBatch(0, 0, "other"))
+			w.partition("t", 0).appendMirrored(t, big, storedBatch(1, 0, "small"))
+			w.partition("t", 1).appendMirrored(t, storedBatch(0, 0, "other"))
 			req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}, fetchPart{"t", messages.TopicID{}, 1, 0})
 			req.MaxBytes = 1024
 			req.Topics[0].Partitions[0].PartitionMaxBytes = 1024
@@ -221,18 +224,18 @@ func TestFirstBatchIgnoresFetchSizeLimits(t *testing.T) {
 	}
 }
 
-func TestFetchErrors(t *testing.T) {
+func TestInvalidFetchReturnsPartitionErrorImmediately(t *testing.T) {
 	w := newFakeNode(t)
-	topic := w.topic("t", 1, nil)
-	w.topic("moved", 1, nil)
+	topic := w.createTopic("t", 1, nil)
+	w.createTopic("moved", 1, nil)
 	moved := w.Image().Topic("moved")
 	w.apply(metadata.PartitionRecord(moved.ID, 0, metadata.Partition{Leader: 2, LeaderEpoch: 3, Replicas: []messages.NodeID{2}}))
-	w.topic("denied", 1, nil)
+	w.createTopic("denied", 1, nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool { return op == OpRead && on.Name == "denied" }
-	p := w.part("t", 0)
-	p.mirror(t, storedBatch(10, 2, "a"))
+	p := w.partition("t", 0)
+	p.appendMirrored(t, storedBatch(10, 2, "a"))
 	require.NoError(t, p.RaiseLogStart(t.Context(), 10))
-	p.change(func(s *persistence.ReplicaState) { s.LeaderEpoch = 5 })
+	p.updateState(func(s *persistence.ReplicaState) { s.LeaderEpoch = 5 })
 	c := w.dial()
 	for _, row := range []struct {
 		name    string
@@ -262,7 +265,7 @@ func TestFetchErrors(t *testing.T) {
 			if row.want == 0 {
 				req.MaxWaitMillis = 0
 			}
-			got := onlyPart(t, c.call(req))
+			got := onlyPartition(t, c.call(req))
 			require.Equal(t, row.want, got.ErrorCode)
 			if row.want == 6 {
 				require.Equal(t, kmsg.FetchResponseTopicPartitionCurrentLeader{LeaderID: 2, LeaderEpoch: 3}, got.CurrentLeader)
@@ -272,16 +275,16 @@ func TestFetchErrors(t *testing.T) {
 }
 
 // A cluster that mirrors this one relies on the diverging epoch to truncate its copy.
-func TestFetchDivergingEpoch(t *testing.T) {
+func TestFetchReportsDivergingEpoch(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
-	w.topic("empty", 1, nil)
-	p := w.part("t", 0)
+	w.createTopic("t", 1, nil)
+	w.createTopic("empty", 1, nil)
+	p := w.partition("t", 0)
 	for i := range int64(18) {
-		p.mirror(t, storedBatch(i, 1, "a"))
+		p.appendMirrored(t, storedBatch(i, 1, "a"))
 	}
 	for i := int64(18); i < 30; i++ {
-		p.mirror(t, storedBatch(i, 3, "b"))
+		p.appendMirrored(t, storedBatch(i, 3, "b"))
 	}
 	c := w.dial()
 	none := kmsg.NewFetchResponseTopicPartitionDivergingEpoch()
@@ -308,7 +311,7 @@ func TestFetchDivergingEpoch(t *testing.T) {
 			if row.want.Epoch >= 0 {
 				req.MaxWaitMillis, req.MinBytes = 30_000, 1 // divergence must end the long poll immediately
 			}
-			got := onlyPart(t, c.call(req))
+			got := onlyPartition(t, c.call(req))
 			require.Zero(t, got.ErrorCode)
 			require.Equal(t, row.want, got.DivergingEpoch)
 			if row.want.Epoch >= 0 {
@@ -320,13 +323,13 @@ func TestFetchDivergingEpoch(t *testing.T) {
 
 func TestZstdTopicRequiresFetchV10(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("z", 1, map[string]string{"compression.type": "zstd"})
-	w.topic("p", 1, nil)
+	w.createTopic("z", 1, map[string]string{"compression.type": "zstd"})
+	w.createTopic("p", 1, nil)
 	b := storedBatch(0, 0, "v")
 	b[22] |= 4 // mark as zstd without compressing; Fetch must not decode it
-	stampCRC(b)
+	recomputeCRC(b)
 	for _, topic := range []string{"z", "p"} {
-		w.part(topic, 0).mirror(t, b)
+		w.partition(topic, 0).appendMirrored(t, b)
 	}
 	c := w.dial()
 	for _, row := range []struct {
@@ -335,7 +338,7 @@ func TestZstdTopicRequiresFetchV10(t *testing.T) {
 		code    int16
 	}{{"z", 9, 76}, {"z", 10, 0}, {"p", 4, 0}, {"p", 10, 0}} {
 		t.Run(fmt.Sprintf("%s v%d", row.topic, row.version), func(t *testing.T) {
-			got := onlyPart(t, c.call(fetchRequest(row.version, fetchPart{row.topic, messages.TopicID{}, 0, 0})))
+			got := onlyPartition(t, c.call(fetchRequest(row.version, fetchPart{row.topic, messages.TopicID{}, 0, 0})))
 			require.Equal(t, row.code, got.ErrorCode)
 			if row.code == 0 {
 				require.Equal(t, b, got.RecordBatches)
@@ -344,34 +347,33 @@ func TestZstdTopicRequiresFetchV10(t *testing.T) {
 	}
 }
 
-// A long poll must end when enough data arrives, MaxWait expires or the client disconnects.
-func TestFetchLongPoll(t *testing.T) {
+func TestLongPollEndsOnDataTimeoutOrDisconnect(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
-	p := w.part("t", 0)
+	w.createTopic("t", 1, nil)
+	p := w.partition("t", 0)
 	c := w.dial()
 	waitWatched := func(n int) {
-		require.Eventually(t, func() bool { return p.watched() == n }, 10*time.Second, time.Millisecond)
+		require.Eventually(t, func() bool { return p.watcherCount() == n }, 10*time.Second, time.Millisecond)
 	}
 
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
 	req.MaxWaitMillis, req.MinBytes = 60_000, 1
 	correlation := c.send(req)
 	waitWatched(1)
-	p.mirror(t, storedBatch(0, 0, "a"))
-	require.NotEmpty(t, onlyPart(t, c.receive(req, correlation)).RecordBatches)
+	p.appendMirrored(t, storedBatch(0, 0, "a"))
+	require.NotEmpty(t, onlyPartition(t, c.receive(req, correlation)).RecordBatches)
 	waitWatched(0)
 
 	req.Topics[0].Partitions[0].FetchOffset, req.MaxWaitMillis = 1, 20
-	require.Empty(t, onlyPart(t, c.call(req)).RecordBatches)
+	require.Empty(t, onlyPartition(t, c.call(req)).RecordBatches)
 
 	req.MaxWaitMillis, req.MinBytes = 60_000, 1000
 	correlation = c.send(req)
 	waitWatched(1)
 	for i := int64(1); i < 20; i++ { // each append wakes the fetch, which keeps waiting for MinBytes
-		p.mirror(t, storedBatch(i, 0, "a"))
+		p.appendMirrored(t, storedBatch(i, 0, "a"))
 	}
-	require.GreaterOrEqual(t, len(onlyPart(t, c.receive(req, correlation)).RecordBatches), 1000)
+	require.GreaterOrEqual(t, len(onlyPartition(t, c.receive(req, correlation)).RecordBatches), 1000)
 
 	gone := w.dial()
 	req.Topics[0].Partitions[0].FetchOffset = 20
@@ -384,8 +386,8 @@ func TestFetchLongPoll(t *testing.T) {
 // Revoking READ must also affect a pending long poll and an existing fetch session.
 func TestRevokedReadAppliesToPendingFetch(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
-	p := w.part("t", 0)
+	w.createTopic("t", 1, nil)
+	p := w.partition("t", 0)
 	forbid := func(on bool) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -395,17 +397,17 @@ func TestRevokedReadAppliesToPendingFetch(t *testing.T) {
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
 	req.MaxWaitMillis, req.MinBytes, req.SessionEpoch = 60_000, 1, 0
 	correlation := c.send(req)
-	require.Eventually(t, func() bool { return p.watched() == 1 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return p.watcherCount() == 1 }, 10*time.Second, time.Millisecond)
 	forbid(true)
-	p.mirror(t, storedBatch(0, 0, "secret"))
+	p.appendMirrored(t, storedBatch(0, 0, "secret"))
 	resp := c.receive(req, correlation)
-	got := onlyPart(t, resp)
+	got := onlyPartition(t, resp)
 	require.Equal(t, kerr.TopicAuthorizationFailed.Code, got.ErrorCode)
 	require.Empty(t, got.RecordBatches)
 	next := fetchRequest(11)
 	next.SessionID, next.SessionEpoch = resp.(*kmsg.FetchResponse).SessionID, 1
-	require.Equal(t, kerr.TopicAuthorizationFailed.Code, onlyPart(t, c.call(next)).ErrorCode)
+	require.Equal(t, kerr.TopicAuthorizationFailed.Code, onlyPartition(t, c.call(next)).ErrorCode)
 	forbid(false)
 	next.SessionEpoch = 2
-	require.NotEmpty(t, onlyPart(t, c.call(next)).RecordBatches)
+	require.NotEmpty(t, onlyPartition(t, c.call(next)).RecordBatches)
 }

@@ -43,11 +43,11 @@ const (
 
 // frame is an undecoded request.
 type frame struct {
-	key         int16
-	version     int16
-	correlation int32
-	body        []byte // after the correlation id
-	held        int64  // bytes reserved from the memory budget
+	key           int16
+	version       int16
+	correlation   int32
+	body          []byte // the rest of the frame, starting at the client ID
+	reservedBytes int64  // bytes reserved from the memory budget
 }
 
 // frameLimits holds the maximum frame sizes in bytes.
@@ -56,7 +56,7 @@ type frameLimits struct {
 	small   int // for all other APIs
 }
 
-func (l frameLimits) of(key int16) int {
+func (l frameLimits) maxSizeFor(key int16) int {
 	if key == keyProduce {
 		return l.largest
 	}
@@ -65,22 +65,23 @@ func (l frameLimits) of(key int16) int {
 
 // frameHooks lets a connection apply deadlines and memory limits while a frame is read.
 type frameHooks struct {
-	// before is called before reading the size (begun is false) and the header (begun is true).
-	before func(begun bool)
-	// body is called before each read of the body, with the bytes received and reserved so far.
-	// Reads that time out are retried until body returns an error.
-	body func(got int, held int64) error
-	// grow replaces the reservation held with one for the given size, and returns the bytes now
-	// reserved.
-	grow func(bytes int, held int64) (int64, error)
+	// beforeHeaderRead is called before reading the frame size, with midFrame false, and again
+	// before reading the header, with midFrame true.
+	beforeHeaderRead func(midFrame bool)
+	// beforeBodyRead is called before each read of the body, with the bytes received and reserved
+	// so far. Reads that time out are retried until this hook returns an error.
+	beforeBodyRead func(got int, reservedBytes int64) error
+	// grow resizes the frame's memory reservation to the given number of bytes, and returns the
+	// number now reserved.
+	grow func(bytes int, reservedBytes int64) (int64, error)
 }
 
 // readFrame reads one frame, or returns io.EOF if the client closed the connection between frames.
 // The buffer grows as data arrives, so a forged size cannot cause a large allocation. The caller
-// must release frame.held, even after an error.
+// must return frame.reservedBytes to the memory budget, even after an error.
 func readFrame(r io.Reader, limits frameLimits, hooks frameHooks) (frame, error) {
 	var fixed [4 + frameHeaderMin]byte
-	hooks.before(false)
+	hooks.beforeHeaderRead(false)
 	if n, err := io.ReadFull(r, fixed[:4]); err != nil {
 		if n == 0 {
 			return frame{}, err
@@ -91,7 +92,7 @@ func readFrame(r io.Reader, limits frameLimits, hooks frameHooks) (frame, error)
 	if size < frameHeaderMin || size > max(limits.largest, limits.small) {
 		return frame{}, fmt.Errorf("%w: %d bytes", errFrameSize, size)
 	}
-	hooks.before(true)
+	hooks.beforeHeaderRead(true)
 	if n, err := io.ReadFull(r, fixed[4:]); err != nil {
 		return frame{}, fmt.Errorf("%w after %d of %d bytes: %w", errFrameTruncated, n, size, err)
 	}
@@ -100,7 +101,7 @@ func readFrame(r io.Reader, limits frameLimits, hooks frameHooks) (frame, error)
 		version:     int16(binary.BigEndian.Uint16(fixed[6:])),
 		correlation: int32(binary.BigEndian.Uint32(fixed[8:])),
 	}
-	if limit := limits.of(f.key); size > limit {
+	if limit := limits.maxSizeFor(f.key); size > limit {
 		return f, fmt.Errorf("%w: %d bytes for key %d, at most %d are allowed", errFrameSize, size, f.key, limit)
 	}
 	err := f.readBody(r, size-frameHeaderMin, hooks)
@@ -113,14 +114,14 @@ func (f *frame) readBody(r io.Reader, size int, hooks frameHooks) error {
 		if len(buf) == cap(buf) {
 			next := min(size, 4*cap(buf))
 			var err error
-			if f.held, err = hooks.grow(next, f.held); err != nil {
+			if f.reservedBytes, err = hooks.grow(next, f.reservedBytes); err != nil {
 				return err
 			}
 			grown := make([]byte, len(buf), next)
 			copy(grown, buf)
 			buf = grown
 		}
-		if err := hooks.body(len(buf), f.held); err != nil {
+		if err := hooks.beforeBodyRead(len(buf), f.reservedBytes); err != nil {
 			return fmt.Errorf("%w after %d of %d bytes: %w", errFrameTruncated, len(buf), size, err)
 		}
 		n, err := r.Read(buf[len(buf):cap(buf)])

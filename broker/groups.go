@@ -14,7 +14,7 @@ import (
 func callGroupCoordinator[A groups.Response](ctx context.Context, s *Server, r *request, op Operation, req groups.Request) (A, error) {
 	var a groups.Response
 	if s.allowed(r, op, KindGroup, req.GroupID()) {
-		a = s.deps.Groups.Handle(ctx, r.gone, req)
+		a = s.deps.Groups.Handle(ctx, r.disconnected, req)
 	} else {
 		a = groups.ErrorResponse(req, fmt.Errorf("%w: group %q", messages.ErrGroupNotAuthorized, req.GroupID()))
 	}
@@ -32,16 +32,16 @@ type resolvedTopic struct {
 	err        error // applies to all of the topic's partitions
 }
 
-// check returns the topic's error, or an error if the partition does not exist.
-func (n resolvedTopic) check(partition int32) error {
+// checkPartition returns the topic's error, or an error if the partition does not exist.
+func (n resolvedTopic) checkPartition(partition int32) error {
 	if n.err == nil && (partition < 0 || partition >= n.partitions) {
 		return fmt.Errorf("%w: %s-%d", messages.ErrUnknownTopicOrPartition, n.name, partition)
 	}
 	return n.err
 }
 
-// groupTopic looks up a topic by name or ID and authorizes op on it.
-func (s *Server) groupTopic(r *request, img *metadata.Image, op Operation, name string, id messages.TopicID, byID bool) resolvedTopic {
+// resolveTopic looks up a topic by name or ID and authorizes op on it.
+func (s *Server) resolveTopic(r *request, img *metadata.Image, op Operation, name string, id messages.TopicID, byID bool) resolvedTopic {
 	t := img.Topic(name)
 	if byID {
 		if t = img.TopicByID(id); t == nil {

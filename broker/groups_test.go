@@ -10,12 +10,12 @@ import (
 	"kagami/messages"
 )
 
-// TestConsumerGroupRequests covers the validation and error mapping that the broker adds on top of
+// TestConsumerGroupRequestsAreValidated covers the validation and error mapping that the broker adds on top of
 // the group coordinator.
-func TestConsumerGroupRequests(t *testing.T) {
+func TestConsumerGroupRequestsAreValidated(t *testing.T) {
 	w := newFakeNode(t)
 	w.groups.image = w.Image
-	id := w.topic("t", 2, nil).ID
+	id := w.createTopic("t", 2, nil).ID
 	c := w.dial()
 	heartbeat := func(version int16, change func(r *kmsg.ConsumerGroupHeartbeatRequest)) *kmsg.ConsumerGroupHeartbeatResponse {
 		r := kmsg.NewPtrConsumerGroupHeartbeatRequest()
@@ -64,11 +64,10 @@ func TestConsumerGroupRequests(t *testing.T) {
 	require.Equal(t, kerr.IllegalGeneration.Code, commit(8, "nobody", "m", 2, 0))
 }
 
-// TestShareGroups creates, describes and deletes a share group. An invalid entry must not fail the
-// rest of its request.
-func TestShareGroups(t *testing.T) {
+// An invalid topic or partition must not fail the rest of its request.
+func TestShareGroupOffsetsCanBeAlteredDescribedAndDeleted(t *testing.T) {
 	w := newFakeNode(t)
-	id := w.topic("t", 2, nil).ID
+	id := w.createTopic("t", 2, nil).ID
 	c := w.dial()
 	alter := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 	alter.GroupID = "s"

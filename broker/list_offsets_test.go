@@ -11,7 +11,7 @@ import (
 	"kagami/persistence"
 )
 
-func listRequest(version int16, topic string, ts int64, isolation int8) *kmsg.ListOffsetsRequest {
+func listOffsetsRequest(version int16, topic string, ts int64, isolation int8) *kmsg.ListOffsetsRequest {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.Version, req.IsolationLevel = version, isolation
 	p := kmsg.NewListOffsetsRequestTopicPartition()
@@ -20,9 +20,9 @@ func listRequest(version int16, topic string, ts int64, isolation int8) *kmsg.Li
 	return req
 }
 
-func listOne(tb testing.TB, c *rawConn, topic string, ts int64, isolation int8) kmsg.ListOffsetsResponseTopicPartition {
+func listOffset(tb testing.TB, c *rawConn, topic string, ts int64, isolation int8) kmsg.ListOffsetsResponseTopicPartition {
 	tb.Helper()
-	return c.call(listRequest(11, topic, ts, isolation)).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
+	return c.call(listOffsetsRequest(11, topic, ts, isolation)).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
 }
 
 func timestampedBatch(base int64, attributes int16, maxTime int64, times ...int64) []byte {
@@ -42,13 +42,13 @@ func timestampedBatch(base int64, attributes int16, maxTime int64, times ...int6
 // A batch's log append time overrides the timestamps of all of its records.
 func TestListOffsetsByTimestamp(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
-	w.topic("empty", 1, nil)
-	p := w.part("t", 0)
-	p.mirror(t,
+	w.createTopic("t", 1, nil)
+	w.createTopic("empty", 1, nil)
+	p := w.partition("t", 0)
+	p.appendMirrored(t,
 		timestampedBatch(0, batch.AttrLogAppendTime, 5000, 1000, 1001, 1002),
 		timestampedBatch(3, 0, 0, 1), timestampedBatch(4, 0, 0, 4102444800000), timestampedBatch(5, 0, 0, -1))
-	p.change(func(s *persistence.ReplicaState) { s.LeaderEpoch = 9 })
+	p.updateState(func(s *persistence.ReplicaState) { s.LeaderEpoch = 9 })
 	c := w.dial()
 	for _, row := range []struct {
 		topic             string
@@ -70,7 +70,7 @@ func TestListOffsetsByTimestamp(t *testing.T) {
 		{"empty", 0, -1, -1, -1},
 	} {
 		t.Run(fmt.Sprintf("%s %d", row.topic, row.ts), func(t *testing.T) {
-			got := listOne(t, c, row.topic, row.ts, 0)
+			got := listOffset(t, c, row.topic, row.ts, 0)
 			require.Zero(t, got.ErrorCode)
 			require.Equal(t, []int64{row.offset, row.found, int64(row.epoch)}, []int64{got.Offset, got.Timestamp, int64(got.LeaderEpoch)})
 		})
@@ -81,12 +81,12 @@ func TestListOffsetsByTimestamp(t *testing.T) {
 		code    int16
 	}{{6, -3, 35}, {7, -3, 0}, {7, -4, 35}, {8, -5, 35}, {10, -6, 35}, {11, -7, 35}} {
 		t.Run(fmt.Sprintf("v%d %d", row.version, row.ts), func(t *testing.T) {
-			require.Equal(t, row.code, c.call(listRequest(row.version, "t", row.ts, 0)).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].ErrorCode)
+			require.Equal(t, row.code, c.call(listOffsetsRequest(row.version, "t", row.ts, 0)).(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].ErrorCode)
 		})
 	}
 }
 
-func epochEnd(c *rawConn, topic string, current, epoch int32) kmsg.OffsetForLeaderEpochResponseTopicPartition {
+func queryEpochEndOffset(c *rawConn, topic string, current, epoch int32) kmsg.OffsetForLeaderEpochResponseTopicPartition {
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.Version = 4
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
@@ -98,13 +98,13 @@ func epochEnd(c *rawConn, topic string, current, epoch int32) kmsg.OffsetForLead
 // Both the source's epoch and the higher local leader epoch must return a valid end offset.
 func TestOffsetForLeaderEpochOnMirroredData(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
-	w.topic("empty", 1, nil)
-	p := w.part("t", 0)
+	w.createTopic("t", 1, nil)
+	w.createTopic("empty", 1, nil)
+	p := w.partition("t", 0)
 	for i := range int64(50) {
-		p.mirror(t, storedBatch(i, 12, "v"))
+		p.appendMirrored(t, storedBatch(i, 12, "v"))
 	}
-	p.change(func(s *persistence.ReplicaState) { s.LeaderEpoch = 22 })
+	p.updateState(func(s *persistence.ReplicaState) { s.LeaderEpoch = 22 })
 	c := w.dial()
 	for _, row := range []struct {
 		name           string
@@ -124,7 +124,7 @@ func TestOffsetForLeaderEpochOnMirroredData(t *testing.T) {
 		{"unknown topic", "nope", -1, 12, -1, -1, 3},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			got := epochEnd(c, row.topic, row.current, row.epoch)
+			got := queryEpochEndOffset(c, row.topic, row.current, row.epoch)
 			require.Equal(t, []int64{int64(row.code), int64(row.wantEpoch), row.wantEnd}, []int64{int64(got.ErrorCode), int64(got.LeaderEpoch), got.EndOffset})
 		})
 	}

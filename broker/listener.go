@@ -56,7 +56,7 @@ type Mechanism struct {
 	MaxReauth time.Duration
 }
 
-func (s *SASL) mechanism(name string) *Mechanism {
+func (s *SASL) mechanismByName(name string) *Mechanism {
 	for i := range s.Mechanisms {
 		if s.Mechanisms[i].Name() == name {
 			return &s.Mechanisms[i]
@@ -65,7 +65,7 @@ func (s *SASL) mechanism(name string) *Mechanism {
 	return nil
 }
 
-func (s *SASL) names() []string {
+func (s *SASL) mechanismNames() []string {
 	out := make([]string, 0, len(s.Mechanisms))
 	for _, m := range s.Mechanisms {
 		out = append(out, m.Name())

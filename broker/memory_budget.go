@@ -15,8 +15,8 @@ import (
 // errOverloaded closes a connection that could not get memory from a budget.
 var errOverloaded = errors.New("memory limit for queued requests or responses reached")
 
-// budgetWait is how long a connection waits for memory. It is then closed, which frees its own
-// memory for others.
+// budgetWait is how long a connection waits for memory. After that the connection is closed, which
+// frees its memory for other connections.
 const budgetWait = 5 * time.Second
 
 // memoryBudget limits the buffer memory that all connections hold together. Buffers up to
@@ -59,19 +59,19 @@ func (b *memoryBudget) acquire(ctx context.Context, n int) (taken int64, err err
 	return taken, nil
 }
 
-// swap replaces a reservation of held bytes with one of n bytes. It returns the bytes that the
-// caller now holds, also on error.
-func (b *memoryBudget) swap(ctx context.Context, held int64, n int) (int64, error) {
-	if b.sem != nil && held+int64(n) > b.limit {
-		// Both reservations can never fit together, so extend the existing one.
-		more, err := b.acquire(ctx, int(min(int64(n), b.limit)-held))
-		return held + more, err
+// resize changes a reservation from reservedBytes to n bytes. It returns the size of the caller's
+// reservation, even on error.
+func (b *memoryBudget) resize(ctx context.Context, reservedBytes int64, n int) (int64, error) {
+	if b.sem != nil && reservedBytes+int64(n) > b.limit {
+		// The old and new reservations together exceed the limit, so acquire only the difference.
+		more, err := b.acquire(ctx, int(min(int64(n), b.limit)-reservedBytes))
+		return reservedBytes + more, err
 	}
 	taken, err := b.acquire(ctx, n)
 	if err != nil {
-		return held, err
+		return reservedBytes, err
 	}
-	b.release(held)
+	b.release(reservedBytes)
 	return taken, nil
 }
 
@@ -81,9 +81,10 @@ func (b *memoryBudget) release(taken int64) {
 	}
 }
 
-// hasLargeResponse reports whether an API's response grows with the cluster. The response budget
-// applies only after encoding, so these APIs also have a concurrency limit. APIs that wait for
-// other nodes must not be listed, because they would hold a slot while waiting.
+// hasLargeResponse reports whether an API's response size grows with the size of the cluster. A
+// response is charged to the memory budget only after it is built, so Server.responseSlots limits
+// how many of these are built at once. Do not list APIs that wait for other nodes, because they
+// would occupy a slot while waiting.
 func hasLargeResponse(key int16) bool {
 	switch key {
 	case 3, 32, 35, 46, 48, 60, 74, 75, wire.KeyListClusterMirrors, wire.KeyDescribeClusterMirrors, wire.KeyReadMetadataLog:
@@ -96,7 +97,8 @@ func hasLargeResponse(key int16) bool {
 // responseSlotsPerCPU limits how many large responses are built concurrently.
 const responseSlotsPerCPU = 4
 
-// acquireResponseSlot waits for a slot if the API needs one. release is idempotent.
+// acquireResponseSlot limits how many large responses are built at once: if the API has one, it
+// waits for a free slot. The returned function frees the slot and is idempotent.
 func (s *Server) acquireResponseSlot(ctx context.Context, key int16) (release func(), err error) {
 	if !hasLargeResponse(key) {
 		return func() {}, nil

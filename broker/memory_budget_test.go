@@ -24,8 +24,8 @@ func heapBytes() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// attack sends b on a new connection and never reads from it.
-func (w *fakeNode) attack(b []byte) {
+// sendWithoutReading sends b on a new connection and never reads from it.
+func (w *fakeNode) sendWithoutReading(b []byte) {
 	w.t.Helper()
 	var d net.Dialer
 	c, err := d.DialContext(w.t.Context(), "tcp", w.addr)
@@ -35,21 +35,21 @@ func (w *fakeNode) attack(b []byte) {
 	go func() { _, _ = c.Write(b) }() // returns when the connection closes
 }
 
-func TestBudget(t *testing.T) {
+func TestMemoryBudgetLimitsOnlyLargeBuffers(t *testing.T) {
 	b := newBudget("requests", 100<<10)
 	held, err := b.acquire(t.Context(), 60<<10)
 	require.NoError(t, err)
 	small, err := b.acquire(t.Context(), 1000)
 	require.NoError(t, err)
 	require.Zero(t, small, "small buffers are exempt")
-	held, err = b.swap(t.Context(), held, 30<<10)
+	held, err = b.resize(t.Context(), held, 30<<10)
 	require.NoError(t, err)
 	require.Equal(t, int64(30<<10), held)
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(errOverloaded)
 	_, err = b.acquire(ctx, 90<<10)
 	require.ErrorIs(t, err, errOverloaded)
-	held, err = b.swap(t.Context(), held, 90<<10)
+	held, err = b.resize(t.Context(), held, 90<<10)
 	require.NoError(t, err, "a growing request does not wait for its own reservation")
 	b.release(held)
 	all, err := b.acquire(ctx, 1<<30)
@@ -67,7 +67,7 @@ func TestBudget(t *testing.T) {
 func TestRequestAmplificationIsBounded(t *testing.T) {
 	w := newFakeNode(t)
 	for i := range 200 {
-		w.topic("t"+strings.Repeat("x", i), 1, nil)
+		w.createTopic("t"+strings.Repeat("x", i), 1, nil)
 	}
 	const many = 1 << 20
 	c := w.dial()
@@ -106,7 +106,7 @@ func TestRequestAmplificationIsBounded(t *testing.T) {
 // A large request must hold the decode semaphore until its handler returns.
 func TestLargeRequestHoldsDecodeSemaphore(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	requested, resume := make(chan struct{}), make(chan struct{})
 	var later atomic.Bool
 	w.deny = func(messages.Requester, Operation, Resource) bool {
@@ -127,7 +127,7 @@ func TestLargeRequestHoldsDecodeSemaphore(t *testing.T) {
 	correlation := c.send(big)
 	<-requested
 	require.False(t, w.srv.decoding.TryAcquire(decodeBytesMax/2), "the blocked request holds most of the semaphore")
-	w.dial().metadata() // small requests are exempt
+	w.dial().requireMetadataResponse() // small requests are exempt
 	close(resume)
 	c.receive(big, correlation)
 	require.Eventually(t, func() bool {

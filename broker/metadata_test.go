@@ -11,11 +11,11 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestMetadata(t *testing.T) {
+func TestMetadataOmitsUnauthorizedTopicsAndUnreachableNodes(t *testing.T) {
 	w := newFakeNode(t)
-	topic := w.topic("t", 2, nil)
-	w.topic("secret", 1, nil)
-	w.topic(messages.MirrorStateTopic, 1, nil)
+	topic := w.createTopic("t", 2, nil)
+	w.createTopic("secret", 1, nil)
+	w.createTopic(messages.MirrorStateTopic, 1, nil)
 	w.apply(
 		metadata.PartitionRecord(topic.ID, 1, metadata.Partition{Leader: 9, LeaderEpoch: 4, Replicas: []messages.NodeID{9}, ISR: []messages.NodeID{9}}),
 		metadata.NodeRecord(messages.Node{ID: 3, Rack: "r", Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "::1", Port: 9}}}),
@@ -58,7 +58,7 @@ func TestMetadata(t *testing.T) {
 
 func TestDeadNodesAreNotAdvertised(t *testing.T) {
 	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.Live = func(id messages.NodeID) bool { return id != 3 } })
-	topic := w.topic("t", 2, nil)
+	topic := w.createTopic("t", 2, nil)
 	w.apply(
 		metadata.NodeRecord(messages.Node{ID: 3, Endpoints: []messages.Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "x", Port: 9}}}),
 		metadata.PartitionRecord(topic.ID, 1, metadata.Partition{Leader: 3, LeaderEpoch: 4, Replicas: []messages.NodeID{3, 1}, ISR: []messages.NodeID{3, 1}}),
@@ -77,7 +77,7 @@ func TestDeadNodesAreNotAdvertised(t *testing.T) {
 	require.Len(t, c.call(wanted).(*kmsg.DescribeClusterResponse).Brokers, 1)
 }
 
-func TestAutoCreate(t *testing.T) {
+func TestMetadataAutoCreatesTopicOnlyIfClientAllows(t *testing.T) {
 	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.StaticConfigs["auto.create.topics.enable"] = "true" })
 	c := w.dial()
 	req := kmsg.NewPtrMetadataRequest()
@@ -90,10 +90,10 @@ func TestAutoCreate(t *testing.T) {
 }
 
 // A lookup by ID may have a null name or, from the Java client, an empty one.
-func TestMetadataByID(t *testing.T) {
+func TestMetadataLooksUpTopicsByID(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("a", 1, nil)
-	w.topic("b", 2, nil)
+	w.createTopic("a", 1, nil)
+	w.createTopic("b", 2, nil)
 	c := w.dial()
 	for _, name := range []*string{nil, new("")} {
 		req := kmsg.NewPtrMetadataRequest()
@@ -125,7 +125,7 @@ func TestISRListsLiveCaughtUpReplicas(t *testing.T) {
 			}
 		}
 	})
-	topic := w.topic("t", 2, nil)
+	topic := w.createTopic("t", 2, nil)
 	all := []messages.NodeID{1, 2, 3}
 	for n := range int32(2) {
 		w.apply(metadata.PartitionRecord(topic.ID, n, metadata.Partition{Leader: 1, LeaderEpoch: 4, Replicas: all, ISR: all}))

@@ -39,8 +39,8 @@ func (s *Server) checkMirrorChange(r *request, mirror string, topics []messages.
 	return nil
 }
 
-// checkForce requires DELETE on every topic of a forced request, which can remove records.
-func (s *Server) checkForce(r *request, force bool, topics []messages.MirrorTopic) error {
+// checkForcePermission requires DELETE on every topic of a forced request, which can remove records.
+func (s *Server) checkForcePermission(r *request, force bool, topics []messages.MirrorTopic) error {
 	for _, t := range topics {
 		if force && !s.allowed(r, OpDelete, KindTopic, t.Name) {
 			return fmt.Errorf("%w: topic %q: --force needs DELETE on it", messages.ErrTopicNotAuthorized, t.Name)
@@ -57,17 +57,17 @@ type topicsResponse struct {
 	topics  []wire.StartMirrorTopicsResponseTopicResult
 }
 
-// newTopicsResponse builds the response from per-topic results. These have no message field on the
-// wire, so the top-level message gets a "<topic>: <error>" line for each failure.
+// newTopicsResponse builds the response from per-topic results. The wire format has no per-topic
+// error message, so the top-level message gets a "<topic>: <error>" line for each failure.
 func newTopicsResponse(r *request, mirror string, topics []messages.MirrorTopic, items []messages.Item, err error) topicsResponse {
 	a := topicsResponse{mirror: mirror, topics: []wire.StartMirrorTopicsResponseTopicResult{}}
 	if err != nil {
-		a.code, a.message = r.code(err), errorText(err)
+		a.code, a.message = r.errorCode(err), errorText(err)
 		return a
 	}
 	var lines []string
 	for i, t := range topics {
-		res := wire.StartMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: r.code(items[i].Err), RemovedRecords: items[i].RemovedRecords}
+		res := wire.StartMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: r.errorCode(items[i].Err), RemovedRecords: items[i].RemovedRecords}
 		if items[i].Err != nil {
 			lines = append(lines, t.Name+": "+*errorText(items[i].Err))
 		}
@@ -80,25 +80,25 @@ func newTopicsResponse(r *request, mirror string, topics []messages.MirrorTopic,
 	return a
 }
 
-// changeTopics validates and submits a command for a mirror's topics. An error fails the whole
+// submitMirrorTopicChange validates and submits a command for a mirror's topics. An error fails the whole
 // request.
-func (s *Server) changeTopics(ctx context.Context, r *request, mirror string, topics []messages.MirrorTopic, cmd messages.Command) ([]messages.Item, error) {
+func (s *Server) submitMirrorTopicChange(ctx context.Context, r *request, mirror string, topics []messages.MirrorTopic, cmd messages.Command) ([]messages.Item, error) {
 	if err := s.checkMirrorChange(r, mirror, topics); err != nil {
 		return nil, err
 	}
 	if err := checkNoDuplicates(topics); err != nil {
 		return nil, err
 	}
-	out := s.submit(ctx, r, 0, cmd)
+	out := s.submitToController(ctx, r, 0, cmd)
 	if out.Err != nil {
 		return nil, out.Err
 	}
-	return itemsOf(topics, out), nil
+	return namedTopicResults(topics, out), nil
 }
 
-// itemsOf returns the results for the named topics. It drops the trailing results that a stop adds
-// for topics matched only by a pattern.
-func itemsOf(topics []messages.MirrorTopic, out messages.Outcome) []messages.Item {
+// namedTopicResults returns the results for the topics that the request named. It drops the extra
+// results that StopMirrorTopics returns for topics matched only by a pattern.
+func namedTopicResults(topics []messages.MirrorTopic, out messages.Outcome) []messages.Item {
 	items := make([]messages.Item, len(topics))
 	for i := range topics {
 		if i < len(out.Items) {
@@ -121,8 +121,8 @@ func checkNoDuplicates(topics []messages.MirrorTopic) error {
 	return nil
 }
 
-// checkMembership returns an error unless the topic belongs to the mirror.
-func checkMembership(img *metadata.Image, mirror string, wanted messages.MirrorTopic) error {
+// checkTopicInMirror returns an error unless the topic belongs to the mirror.
+func checkTopicInMirror(img *metadata.Image, mirror string, wanted messages.MirrorTopic) error {
 	t := img.Topic(wanted.Name)
 	switch {
 	case t == nil:

@@ -23,7 +23,7 @@ func startRequest(mirror string, topics ...string) *wire.StartMirrorTopicsReques
 	return req
 }
 
-func TestCreateMirrorRequest(t *testing.T) {
+func TestCreateMirrorRejectsInvalidAndDuplicateNames(t *testing.T) {
 	w := newFakeNode(t)
 	w.createMirror("there", nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool { return on.Name == "denied" }
@@ -42,13 +42,13 @@ func TestCreateMirrorRequest(t *testing.T) {
 
 // A topic that cannot start must not fail the others, and its error must appear in the top-level
 // message.
-func TestStartMirrorTopicsRequest(t *testing.T) {
+func TestStartMirrorTopicsReportsErrorsPerTopic(t *testing.T) {
 	w := newFakeNode(t)
 	w.createMirror("m", nil)
-	w.topic("active", 1, map[string]string{"mirror.name": "other"})
-	w.topic("paused", 1, map[string]string{"mirror.name": "m.paused"})
-	w.topic("stopped", 2, map[string]string{"mirror.name": "m.stopped"})
-	w.topic("busy", 1, map[string]string{"mirror.name": "m.stopped"})
+	w.createTopic("active", 1, map[string]string{"mirror.name": "other"})
+	w.createTopic("paused", 1, map[string]string{"mirror.name": "m.paused"})
+	w.createTopic("stopped", 2, map[string]string{"mirror.name": "m.stopped"})
+	w.createTopic("busy", 1, map[string]string{"mirror.name": "m.stopped"})
 	w.startErrs = map[string]error{
 		"busy": fmt.Errorf("%w: partition 0 is STOPPING", messages.ErrInvalidMirrorStates),
 		"loop": fmt.Errorf("%w: the source mirrors it from here", messages.ErrInvalidRequest),
@@ -82,10 +82,10 @@ func TestStartMirrorTopicsRequest(t *testing.T) {
 	require.Equal(t, int16(2144), c.call(startRequest("m", "y")).(*wire.StartMirrorTopicsResponse).ErrorCode)
 }
 
-func TestStopPauseResumeRequests(t *testing.T) {
+func TestStopPauseAndResumeSetDesiredState(t *testing.T) {
 	w := newFakeNode(t)
 	w.createMirror("m", nil)
-	w.topic("t", 1, map[string]string{"mirror.name": "m"})
+	w.createTopic("t", 1, map[string]string{"mirror.name": "m"})
 	c := w.dial()
 	for _, row := range []struct {
 		req  kmsg.Request
@@ -106,10 +106,10 @@ func TestStopPauseResumeRequests(t *testing.T) {
 	require.Equal(t, []string{".*"}, w.lastCommand().(messages.StopMirrorTopics).Patterns)
 }
 
-func TestDeleteMirrorRequest(t *testing.T) {
+func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
 	w := newFakeNode(t)
 	w.createMirror("m", nil)
-	w.topic("t", 1, map[string]string{"mirror.name": "m.paused"})
+	w.createTopic("t", 1, map[string]string{"mirror.name": "m.paused"})
 	c := w.dial()
 	del := func(name string) int16 {
 		return c.call(&wire.DeleteClusterMirrorRequest{MirrorName: name}).(*wire.DeleteClusterMirrorResponse).ErrorCode
@@ -130,13 +130,13 @@ func TestDeleteMirrorRequest(t *testing.T) {
 	require.Nil(t, w.Image().Mirror("m"))
 }
 
-func TestRecoverMirrorTopicsRequest(t *testing.T) {
+func TestRecoverRejectsTopicsOutsideTheMirror(t *testing.T) {
 	w := newFakeNode(t)
 	w.createMirror("m", nil)
-	topic := w.topic("t", 1, map[string]string{"mirror.name": "m"})
-	w.topic("fine", 1, map[string]string{"mirror.name": "m"})
-	w.topic("other", 1, map[string]string{"mirror.name": "n"})
-	w.topic("free", 1, nil)
+	topic := w.createTopic("t", 1, map[string]string{"mirror.name": "m"})
+	w.createTopic("fine", 1, map[string]string{"mirror.name": "m"})
+	w.createTopic("other", 1, map[string]string{"mirror.name": "n"})
+	w.createTopic("free", 1, nil)
 	w.recoverErr = map[string]error{"fine": fmt.Errorf("%w: no partition is FAILED", messages.ErrInvalidMirrorStates)}
 	req := wire.NewPtrRecoverMirrorTopicsRequest()
 	req.MirrorName = "m"
@@ -161,8 +161,8 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	w.createMirror("m", map[string]string{"bootstrap.servers": "h:1,h:2", "mirror.source.cluster.id": "src"})
 	w.createMirror("empty", nil)
 	w.createMirror("secret", nil)
-	w.topic("a", 2, map[string]string{"mirror.name": "m"})
-	w.topic("b", 1, map[string]string{"mirror.name": "m.stopped"})
+	w.createTopic("a", 2, map[string]string{"mirror.name": "m"})
+	w.createTopic("b", 1, map[string]string{"mirror.name": "m.stopped"})
 	failed := messages.UnknownPartitionState()
 	failed.State, failed.Error, failed.RetryAttempt, failed.GapFrom, failed.GapTo, failed.GapAtMillis = messages.StateFailed, "no such host", 3, 50, 100, 7
 	stopped := messages.UnknownPartitionState()
@@ -198,13 +198,13 @@ func TestListAndDescribeMirrors(t *testing.T) {
 	require.Positive(t, named.Mirrors[0].AuthorizedOperations)
 }
 
-func TestInternalMirrorRequests(t *testing.T) {
+func TestInterBrokerMirrorRequestsAreAuthorizedAndForwarded(t *testing.T) {
 	w := newFakeNode(t)
 	w.createMirror("m", nil)
-	topic := w.topic("t", 2, nil)
+	topic := w.createTopic("t", 2, nil)
 	c := w.dial()
-	read := mirrorSample(wire.KeyReadMirrorStates).(*wire.ReadMirrorStatesRequest)
-	write := mirrorSample(wire.KeyWriteMirrorStates).(*wire.WriteMirrorStatesRequest)
+	read := sampleMirrorRequest(wire.KeyReadMirrorStates).(*wire.ReadMirrorStatesRequest)
+	write := sampleMirrorRequest(wire.KeyWriteMirrorStates).(*wire.WriteMirrorStatesRequest)
 	require.Equal(t, int8(messages.StateMirroring), c.call(read).(*wire.ReadMirrorStatesResponse).Topics[0].Partitions[0].State)
 	require.Zero(t, c.call(write).(*wire.WriteMirrorStatesResponse).Topics[0].Partitions[0].ErrorCode)
 	w.busErr = messages.ErrCoordinatorNotAvailable
@@ -241,14 +241,14 @@ func TestMirrorVersionZeroDisablesMirrorAPIs(t *testing.T) {
 		}
 		t.Run(wire.KeyName(key), func(t *testing.T) {
 			c.t = t
-			code := kerrCode(t, c.call(mirrorSample(key)))
+			code := topLevelErrorCode(t, c.call(sampleMirrorRequest(key)))
 			require.Equal(t, int16(35), code)
 		})
 	}
 }
 
-// kerrCode returns the top-level error code, which follows the throttle time.
-func kerrCode(t *testing.T, resp kmsg.Response) int16 {
+// topLevelErrorCode returns the top-level error code, which follows the throttle time.
+func topLevelErrorCode(t *testing.T, resp kmsg.Response) int16 {
 	t.Helper()
 	b := resp.AppendTo(nil)
 	require.Greater(t, len(b), 5)
@@ -256,7 +256,7 @@ func kerrCode(t *testing.T, resp kmsg.Response) int16 {
 }
 
 // kgo sends only APIs that the server advertises, so this also covers ApiVersions.
-func TestMirrorRequestsWithClient(t *testing.T) {
+func TestKgoClientCanSendMirrorRequests(t *testing.T) {
 	w := newFakeNode(t)
 	cl := w.client()
 	create := wire.NewPtrCreateClusterMirrorRequest()

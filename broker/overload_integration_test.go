@@ -12,9 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestOverloadIsBounded attacks the server with partial requests, unread responses and garbage.
+// TestHostileClientsCannotExhaustBrokerMemory attacks the server with partial requests, unread responses and garbage.
 // Memory must stay within the configured limits, and a well-behaved client must still be served.
-func TestOverloadIsBounded(t *testing.T) {
+func TestHostileClientsCannotExhaustBrokerMemory(t *testing.T) {
 	const (
 		clients  = 2000
 		budget   = 16 << 20
@@ -25,7 +25,7 @@ func TestOverloadIsBounded(t *testing.T) {
 	w := newFakeNode(t, onDisk, func(_ *fakeNode, cfg *Config) {
 		cfg.RequestBytesMax, cfg.RequestBytesQueued, cfg.ResponseBytesQueued = 8<<20, budget, budget
 	})
-	topic := w.topic("t", 1, nil)
+	topic := w.createTopic("t", 1, nil)
 	good := w.dial()
 	value := string(make([]byte, 500_000))
 	for range 20 {
@@ -38,7 +38,7 @@ func TestOverloadIsBounded(t *testing.T) {
 	binary.BigEndian.PutUint16(half[4:], uint16(keyProduce))
 	binary.BigEndian.PutUint16(half[6:], 9)
 	for range clients {
-		w.attack(half)
+		w.sendWithoutReading(half)
 	}
 	metadata := kmsg.NewPtrMetadataRequest()
 	metadata.Version = 9
@@ -54,8 +54,8 @@ func TestOverloadIsBounded(t *testing.T) {
 		greedy = append(greedy, encodeRequest(fetch, 1, "greedy")...)
 	}
 	for range 20 {
-		w.attack(many)
-		w.attack(greedy)
+		w.sendWithoutReading(many)
+		w.sendWithoutReading(greedy)
 	}
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 100 {
@@ -63,32 +63,32 @@ func TestOverloadIsBounded(t *testing.T) {
 		for i := range garbage {
 			garbage[i] = byte(rng.IntN(256))
 		}
-		w.attack(garbage)
-		w.attack([]byte{0x7f, 0xff, 0xff, 0xff, 0, 3, 0, 9})
+		w.sendWithoutReading(garbage)
+		w.sendWithoutReading([]byte{0x7f, 0xff, 0xff, 0xff, 0, 3, 0, 9})
 	}
 
 	for range 10 {
 		resp := good.call(produceRequest(9, 1, "t", topic.ID, 0, oneBatch("v"))).(*kmsg.ProduceResponse)
 		require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode)
-		require.Zero(t, good.call(sample(w, 3, 9, 0)).(*kmsg.MetadataResponse).Topics[0].ErrorCode)
+		require.Zero(t, good.call(sampleRequest(w, 3, 9, 0)).(*kmsg.MetadataResponse).Topics[0].ErrorCode)
 		require.Less(t, heapBytes()-before, int64(memBound), "bytes of memory for the hostile clients")
 	}
 	// A large request succeeds once the stalled connections have been closed.
 	require.Eventually(t, func() bool {
-		resp, ok := w.try(produceRequest(9, 1, "t", topic.ID, 0, oneBatch(value)))
+		resp, ok := w.tryRequest(produceRequest(9, 1, "t", topic.ID, 0, oneBatch(value)))
 		return ok && resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode == 0
 	}, time.Minute, 50*time.Millisecond)
 }
 
-// try sends one request on a new connection. ok is false if the server closed it.
-func (w *fakeNode) try(req kmsg.Request) (resp kmsg.Response, ok bool) {
+// tryRequest sends one request on a new connection. ok is false if the server closed it.
+func (w *fakeNode) tryRequest(req kmsg.Request) (resp kmsg.Response, ok bool) {
 	w.t.Helper()
 	c := w.dial()
 	defer c.Close()
 	if _, err := c.Write(encodeRequest(req, 1, "try")); err != nil {
 		return nil, false
 	}
-	b, err := c.frame()
+	b, err := c.readFrame()
 	if err != nil {
 		return nil, false
 	}

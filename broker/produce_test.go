@@ -22,7 +22,7 @@ func produceOne(tb testing.TB, c *rawConn, req *kmsg.ProduceRequest) kmsg.Produc
 	return resp.Topics[0].Partitions[0]
 }
 
-func idempotent(pid int64, epoch int16, sequence int32, attributes int16, values ...string) []byte {
+func idempotentBatch(pid int64, epoch int16, sequence int32, attributes int16, values ...string) []byte {
 	props := batch.Plain()
 	props.ProducerID, props.ProducerEpoch, props.BaseSequence, props.Attributes = pid, epoch, sequence, attributes
 	var records []batch.Record
@@ -32,22 +32,22 @@ func idempotent(pid int64, epoch int16, sequence int32, attributes int16, values
 	return batch.Append(nil, props, records...)
 }
 
-func changed(b []byte, f func(b []byte)) []byte { f(b); return b }
+func modifyBatch(b []byte, f func(b []byte)) []byte { f(b); return b }
 
-func changedWithCRC(b []byte, f func(b []byte)) []byte { f(b); stampCRC(b); return b }
+func modifyBatchAndCRC(b []byte, f func(b []byte)) []byte { f(b); recomputeCRC(b); return b }
 
-func TestProduceValidation(t *testing.T) {
+func TestProduceRejectsInvalidBatches(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
-	w.topic("compact", 1, map[string]string{"cleanup.policy": "compact"})
-	w.topic("strict", 1, map[string]string{"message.timestamp.before.max.ms": "1000", "message.timestamp.after.max.ms": "1000"})
-	w.topic("safe", 1, map[string]string{"min.insync.replicas": "2"})
-	w.topic("broker time", 1, map[string]string{"message.timestamp.before.max.ms": "1000", "message.timestamp.type": "LogAppendTime"})
-	w.topic("small", 1, map[string]string{"max.message.bytes": "2000"})
-	w.topic("small, opened", 1, map[string]string{"max.message.bytes": "2000", "compression.type": "uncompressed"})
-	w.topic("both", 1, map[string]string{"cleanup.policy": "compact,delete"})
-	w.topic(messages.MirrorStateTopic, 1, nil)
-	w.topic("denied", 1, nil)
+	w.createTopic("t", 1, nil)
+	w.createTopic("compact", 1, map[string]string{"cleanup.policy": "compact"})
+	w.createTopic("strict", 1, map[string]string{"message.timestamp.before.max.ms": "1000", "message.timestamp.after.max.ms": "1000"})
+	w.createTopic("safe", 1, map[string]string{"min.insync.replicas": "2"})
+	w.createTopic("broker time", 1, map[string]string{"message.timestamp.before.max.ms": "1000", "message.timestamp.type": "LogAppendTime"})
+	w.createTopic("small", 1, map[string]string{"max.message.bytes": "2000"})
+	w.createTopic("small, opened", 1, map[string]string{"max.message.bytes": "2000", "compression.type": "uncompressed"})
+	w.createTopic("both", 1, map[string]string{"cleanup.policy": "compact,delete"})
+	w.createTopic(messages.MirrorStateTopic, 1, nil)
+	w.createTopic("denied", 1, nil)
 	w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
 		return op == OpWrite && on.Name == "denied"
 	}
@@ -76,21 +76,21 @@ func TestProduceValidation(t *testing.T) {
 		{"enough for acks 1", 9, 1, "safe", oneBatch("v"), 0},
 		{"no batch", 9, 1, "t", []byte{}, 87},
 		{"truncated", 9, 1, "t", oneBatch("value")[:70], 87},
-		{"CRC", 9, 1, "t", changed(oneBatch("v"), func(b []byte) { b[len(b)-1] ^= 1 }), 2},
-		{"magic 1", 9, 1, "t", changed(oneBatch("v"), func(b []byte) { b[16] = 1 }), 87},
+		{"CRC", 9, 1, "t", modifyBatch(oneBatch("v"), func(b []byte) { b[len(b)-1] ^= 1 }), 2},
+		{"magic 1", 9, 1, "t", modifyBatch(oneBatch("v"), func(b []byte) { b[16] = 1 }), 87},
 		{"two batches", 9, 1, "t", append(oneBatch("v"), oneBatch("w")...), 87},
-		{"negative length", 9, 1, "t", changed(oneBatch("v"), func(b []byte) { b[8] = 0x80 }), 2},
-		{"count is not delta + 1", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { setDelta(b, 5) }), 87},
-		{"more records than bytes", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { setDelta(b, 999); copy(b[57:], []byte{0, 0, 3, 0xe8}) }), 2},
-		{"no records", 9, 1, "t", changed(oneBatch("v")[:61], func(b []byte) { setEmpty(b, 0) }), 87},
-		{"garbage records", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[61] = 0x7f }), 2},
-		{"invalid gzip data", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[22] |= 1 }), 2},
-		{"unknown codec", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[22] |= 7 }), 76},
-		{"zstd below v7", 6, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[22] |= 4 }), 76},
+		{"negative length", 9, 1, "t", modifyBatch(oneBatch("v"), func(b []byte) { b[8] = 0x80 }), 2},
+		{"count is not delta + 1", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { setLastOffsetDelta(b, 5) }), 87},
+		{"more records than bytes", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { setLastOffsetDelta(b, 999); copy(b[57:], []byte{0, 0, 3, 0xe8}) }), 2},
+		{"no records", 9, 1, "t", modifyBatch(oneBatch("v")[:61], func(b []byte) { makeBatchEmpty(b, 0) }), 87},
+		{"garbage records", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { b[61] = 0x7f }), 2},
+		{"invalid gzip data", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { b[22] |= 1 }), 2},
+		{"unknown codec", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { b[22] |= 7 }), 76},
+		{"zstd below v7", 6, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { b[22] |= 4 }), 76},
 		{"control batch", 9, 1, "t", batch.AbortMarker(1, 0, 0, 1), 87},
-		{"transactional batch without an id", 9, 1, "t", idempotent(1, 0, 0, batch.AttrTransactional, "v"), 53},
-		{"producer without sequence", 9, 1, "t", idempotent(1, 0, -1, 0, "v"), 87},
-		{"log append time by client", 9, 1, "t", changedWithCRC(oneBatch("v"), func(b []byte) { b[22] |= batch.AttrLogAppendTime }), 32},
+		{"transactional batch without an id", 9, 1, "t", idempotentBatch(1, 0, 0, batch.AttrTransactional, "v"), 53},
+		{"producer without sequence", 9, 1, "t", idempotentBatch(1, 0, -1, 0, "v"), 87},
+		{"log append time by client", 9, 1, "t", modifyBatchAndCRC(oneBatch("v"), func(b []byte) { b[22] |= batch.AttrLogAppendTime }), 32},
 		{"3 MB exceeds the default limit", 9, 1, "t", oneBatch(string(make([]byte, 3_000_000))), 10},
 		{"no key on compacted topic", 9, 1, "compact", noKey, 87},
 		{"key on compacted topic", 9, 1, "compact", oneBatch("v"), 0},
@@ -120,18 +120,18 @@ func TestProduceValidation(t *testing.T) {
 
 func TestTopicLimitAllowsLargeBatch(t *testing.T) {
 	w := newFakeNode(t, onDisk)
-	w.topic("t", 1, map[string]string{"max.message.bytes": "20000000"})
+	w.createTopic("t", 1, map[string]string{"max.message.bytes": "20000000"})
 	c := w.dial()
 	b := oneBatch(string(make([]byte, 17_000_000)))
 	require.Zero(t, produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, b)).ErrorCode)
-	got := onlyPart(t, c.call(fetchRequest(12, fetchPart{"t", messages.TopicID{}, 0, 0}))).RecordBatches
+	got := onlyPartition(t, c.call(fetchRequest(12, fetchPart{"t", messages.TopicID{}, 0, 0}))).RecordBatches
 	require.Equal(t, b, got)
 }
 
 // A retried batch must return its original offset, and a sequence gap must be rejected.
-func TestProduceIdempotent(t *testing.T) {
+func TestIdempotentProduceDeduplicatesAndChecksSequence(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	c := w.dial()
 	for _, row := range []struct {
 		name     string
@@ -149,23 +149,23 @@ func TestProduceIdempotent(t *testing.T) {
 		{"old epoch", -1, 4, []string{"e"}, 87, -1},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, idempotent(77, row.epoch, row.sequence, 0, row.values...)))
+			got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, idempotentBatch(77, row.epoch, row.sequence, 0, row.values...)))
 			require.Equal(t, row.want, got.ErrorCode)
 			require.Equal(t, row.offset, got.BaseOffset)
 		})
 	}
-	require.Equal(t, int64(4), w.part("t", 0).log.End())
+	require.Equal(t, int64(4), w.partition("t", 0).log.End())
 }
 
-func TestProduceLogAppendTime(t *testing.T) {
+func TestProduceSetsLogAppendTime(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, map[string]string{"message.timestamp.type": "LogAppendTime"})
+	w.createTopic("t", 1, map[string]string{"message.timestamp.type": "LogAppendTime"})
 	c := w.dial()
 	before := time.Now().UnixMilli()
 	got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, storedBatch(0, 0, "v")))
 	require.Zero(t, got.ErrorCode)
 	require.GreaterOrEqual(t, got.LogAppendTime, before)
-	read := onlyPart(t, c.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))).RecordBatches
+	read := onlyPartition(t, c.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))).RecordBatches
 	require.NoError(t, batch.CheckCRC(read))
 	h, err := batch.ParseHeader(read)
 	require.NoError(t, err)
@@ -174,13 +174,13 @@ func TestProduceLogAppendTime(t *testing.T) {
 
 func TestMirrorTopicRejectsProduce(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, map[string]string{"mirror.name": "m"})
-	w.topic("u", 1, nil)
+	w.createTopic("t", 1, map[string]string{"mirror.name": "m"})
+	w.createTopic("u", 1, nil)
 	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateMirroring
 	for i := range int64(10) {
-		w.part("t", 0).mirror(t, storedBatch(i, 0, "v"))
+		w.partition("t", 0).appendMirrored(t, storedBatch(i, 0, "v"))
 	}
-	w.part("t", 0).change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
+	w.partition("t", 0).updateState(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	c := w.dial()
 	for v := int16(3); v <= 12; v++ {
 		for _, acks := range []int16{1, -1} {
@@ -195,41 +195,40 @@ func TestMirrorTopicRejectsProduce(t *testing.T) {
 	mixed.Topics = append(mixed.Topics, produceRequest(9, -1, "u", messages.TopicID{}, 0, oneBatch("v")).Topics...)
 	resp := c.call(mixed).(*kmsg.ProduceResponse)
 	require.Equal(t, []int16{44, 0}, []int16{resp.Topics[0].Partitions[0].ErrorCode, resp.Topics[1].Partitions[0].ErrorCode})
-	require.Equal(t, int64(1), w.part("u", 0).log.End())
+	require.Equal(t, int64(1), w.partition("u", 0).log.End())
 
 	// The partition can also become read-only between the check and the append.
-	w.part("t", 0).change(func(s *persistence.ReplicaState) { s.ReadOnly = false })
-	w.part("t", 0).appendErr = messages.ErrReadOnlyTopic
+	w.partition("t", 0).updateState(func(s *persistence.ReplicaState) { s.ReadOnly = false })
+	w.partition("t", 0).appendErr = messages.ErrReadOnlyTopic
 	require.Equal(t, int16(44), produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode)
 
 	c.send(produceRequest(9, 0, "t", messages.TopicID{}, 0, oneBatch("v")))
 	c.requireClosed()
-	require.Equal(t, int64(10), w.part("t", 0).log.End())
+	require.Equal(t, int64(10), w.partition("t", 0).log.End())
 
 	// Check the error that a real client reports.
 	cl := w.client(kgo.DefaultProduceTopic("t"))
 	err := cl.ProduceSync(t.Context(), &kgo.Record{Value: []byte("v")}).FirstErr()
 	require.ErrorContains(t, err, "POLICY_VIOLATION")
 
-	w.part("t", 0).appendErr = nil
+	w.partition("t", 0).appendErr = nil
 	require.Zero(t, produceOne(t, w.dial(), produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode, "a writable partition accepts records")
 }
 
-// With acks=0, a successful produce sends no response and keeps the connection open.
-func TestProduceAcksZero(t *testing.T) {
+func TestProduceWithAcksZeroStoresRecordsWithoutResponding(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	c := w.dial()
 	for range 5 {
 		c.send(produceRequest(9, 0, "t", messages.TopicID{}, 0, oneBatch("v")))
 	}
-	require.Zero(t, c.call(sample(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode)
-	require.Equal(t, int64(5), w.part("t", 0).log.End())
+	require.Zero(t, c.call(sampleRequest(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode)
+	require.Equal(t, int64(5), w.partition("t", 0).log.End())
 
 	// The record must be stored even if the client disconnects immediately.
 	c.send(produceRequest(9, 0, "t", messages.TopicID{}, 0, oneBatch("v")))
 	require.NoError(t, c.Close())
-	require.Eventually(t, func() bool { return w.part("t", 0).log.End() == 6 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return w.partition("t", 0).log.End() == 6 }, 10*time.Second, time.Millisecond)
 }
 
 func TestProducerIDsAreUnique(t *testing.T) {
@@ -237,7 +236,7 @@ func TestProducerIDsAreUnique(t *testing.T) {
 	c := w.dial()
 	seen := map[int64]bool{}
 	for range producerIDBlock + 10 {
-		r := c.call(sample(w, 22, 4, 0)).(*kmsg.InitProducerIDResponse)
+		r := c.call(sampleRequest(w, 22, 4, 0)).(*kmsg.InitProducerIDResponse)
 		require.Zero(t, r.ErrorCode)
 		require.False(t, seen[r.ProducerID])
 		seen[r.ProducerID] = true
@@ -247,7 +246,7 @@ func TestProducerIDsAreUnique(t *testing.T) {
 
 func TestProduceMapsReplicaErrors(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	c := w.dial()
 	for _, row := range []struct {
 		err  error
@@ -263,7 +262,7 @@ func TestProduceMapsReplicaErrors(t *testing.T) {
 		{errFake, -1},
 	} {
 		t.Run(row.err.Error(), func(t *testing.T) {
-			w.part("t", 0).appendErr = fmt.Errorf("append: %w", row.err)
+			w.partition("t", 0).appendErr = fmt.Errorf("append: %w", row.err)
 			got := produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v")))
 			require.Equal(t, row.want, got.ErrorCode)
 			if row.want == -1 {
@@ -274,7 +273,7 @@ func TestProduceMapsReplicaErrors(t *testing.T) {
 }
 
 // The topic's compression.type overrides the producer's codec without changing the records.
-func TestProduceRecompresses(t *testing.T) {
+func TestProduceRecompressesToTopicCodec(t *testing.T) {
 	codecs := map[string]batch.Codec{"uncompressed": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
 	values := []string{strings.Repeat("compress me ", 5000), "b", ""}
 	plain := oneBatch(values...)
@@ -283,7 +282,7 @@ func TestProduceRecompresses(t *testing.T) {
 	w := newFakeNode(t)
 	c := w.dial()
 	for to, want := range codecs {
-		w.topic("to-"+to, 1, map[string]string{"compression.type": to})
+		w.createTopic("to-"+to, 1, map[string]string{"compression.type": to})
 		for from, codec := range codecs {
 			t.Run(from+" to "+to, func(t *testing.T) {
 				sent, err := recompress(plain, h, compression{codec: codec, level: 3})
@@ -291,7 +290,7 @@ func TestProduceRecompresses(t *testing.T) {
 				require.NoError(t, batch.CheckCRC(sent))
 				got := produceOne(t, c, produceRequest(9, -1, "to-"+to, messages.TopicID{}, 0, sent))
 				require.Zero(t, got.ErrorCode)
-				stored := onlyPart(t, c.call(fetchRequest(12, fetchPart{"to-" + to, messages.TopicID{}, 0, got.BaseOffset}))).RecordBatches
+				stored := onlyPartition(t, c.call(fetchRequest(12, fetchPart{"to-" + to, messages.TopicID{}, 0, got.BaseOffset}))).RecordBatches
 				require.NoError(t, batch.CheckCRC(stored))
 				sh, err := batch.ParseHeader(stored)
 				require.NoError(t, err)
@@ -310,11 +309,11 @@ func TestProduceRecompresses(t *testing.T) {
 
 // During a leadership change, a stopped mirror partition must delay writes or fail them with a
 // retriable error.
-func TestProduceWaitsForState(t *testing.T) {
+func TestProduceWaitsForMirrorStateDuringLeaderChange(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, map[string]string{"mirror.name": "m.stopped"})
-	p := w.part("t", 0)
-	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
+	w.createTopic("t", 1, map[string]string{"mirror.name": "m.stopped"})
+	p := w.partition("t", 0)
+	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	c := w.dial()
 	shortTimeout := produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))
 	shortTimeout.TimeoutMillis = 10
@@ -322,18 +321,18 @@ func TestProduceWaitsForState(t *testing.T) {
 	req := produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))
 	req.TimeoutMillis = 60_000
 	correlation := c.send(req)
-	require.Eventually(t, func() bool { return p.watched() > 0 }, 10*time.Second, time.Millisecond)
-	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = false })
+	require.Eventually(t, func() bool { return p.watcherCount() > 0 }, 10*time.Second, time.Millisecond)
+	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = false })
 	got := c.receive(req, correlation).(*kmsg.ProduceResponse)
 	require.Zero(t, got.Topics[0].Partitions[0].ErrorCode)
 	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopped // leadership is moving away
-	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
+	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	require.Equal(t, int16(7), produceOne(t, c, shortTimeout).ErrorCode)
-	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = false })
+	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = false })
 	p.appendErr = messages.ErrReadOnlyTopic
 	require.Equal(t, int16(6), produceOne(t, c, req).ErrorCode, "the partition became read-only just before the append")
 	p.appendErr = nil
 	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopping
-	p.change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
+	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	require.Equal(t, int16(44), produceOne(t, c, req).ErrorCode)
 }

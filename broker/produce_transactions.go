@@ -28,9 +28,9 @@ type txnProduce struct {
 	guards map[[2]int]*persistence.TxnGuard
 	errs   map[[2]int]error
 	end    []func()
-	// forbidden means that the client lacks WRITE on the transactional ID, which fails every
-	// partition.
-	forbidden bool
+	// unauthorized is true if the client lacks WRITE on the transactional ID. Every partition of
+	// the request then fails.
+	unauthorized bool
 }
 
 func (t *txnProduce) fail(at [2]int, err error) {
@@ -40,16 +40,17 @@ func (t *txnProduce) fail(at [2]int, err error) {
 	t.errs[at] = err
 }
 
-func (t *txnProduce) release() {
+func (t *txnProduce) releaseGuards() {
 	for _, f := range t.end {
 		f()
 	}
 }
 
-// joinTxn finds the partitions that this request is the transaction's first write to. It has the
-// coordinator add them or, for older clients, verify that they were added. It skips invalid
-// partitions, which produceOne reports.
-func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceRequest) *txnProduce {
+// prepareTxnProduce handles the partitions to which a transaction is writing for the first time.
+// It asks the transaction coordinator to add them to the transaction or, before Produce v12, to
+// verify that the client has added them. It skips invalid partitions, which producePartition
+// reports.
+func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.ProduceRequest) *txnProduce {
 	out := &txnProduce{}
 	add := txns.Add{Producer: txns.None(), Version: txns.V2}
 	if add.VerifyOnly = req.Version < produceJoins; add.VerifyOnly {
@@ -69,7 +70,7 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 			producer := txns.Producer{ID: h.ProducerID, Epoch: h.ProducerEpoch}
 			switch {
 			case req.TransactionID == nil || !s.allowed(r, OpWrite, KindTxn, *req.TransactionID):
-				out.forbidden = true
+				out.unauthorized = true
 				return out
 			case h.ProducerID < 0:
 				continue // batch validation rejects this
@@ -78,11 +79,11 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 				continue
 			}
 			add.Txn, add.Producer = txns.Txn(*req.TransactionID), producer
-			topic, err := topicOf(img, keyOf(t.Topic, t.TopicID, p.Partition, req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
+			topic, err := lookUpTopic(img, newPartitionRef(t.Topic, t.TopicID, p.Partition, req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
 			if err != nil || s.checkProduce(r, req, topic) != nil {
 				continue
 			}
-			part, err := s.checkPartition(topic, p.Partition, messages.NoEpoch)
+			part, err := s.leaderReplica(topic, p.Partition, messages.NoEpoch)
 			if err != nil || s.awaitWritable(ctx, topic, p.Partition, part) != nil {
 				continue
 			}
@@ -102,7 +103,7 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 	if len(places) == 0 || add.VerifyOnly && s.brokerConfig(config.TransactionVerification) == "false" {
 		return out
 	}
-	added := s.join(ctx, add)
+	added := s.addToTxnWithRetry(ctx, add)
 	for n, at := range places {
 		err := added.Err
 		if err == nil && n < len(added.Partitions) {
@@ -115,16 +116,17 @@ func (s *Server) joinTxn(ctx context.Context, r *request, req *kmsg.ProduceReque
 	return out
 }
 
-// joinPauseMin is the initial retry backoff. It is short because most transactions complete within
-// a few milliseconds.
-const joinPauseMin = time.Millisecond
+// addToTxnBackoffMin is the first retry delay of addToTxnWithRetry. It is short because the
+// producer's previous transaction usually completes within a few milliseconds.
+const addToTxnBackoffMin = time.Millisecond
 
-// join sends add to the coordinator. For KIP-890 clients it retries with exponential backoff while
-// the previous transaction is still completing.
-func (s *Server) join(ctx context.Context, add txns.Add) *txns.Added {
-	left := s.brokerMillis(config.TransactionAddBackoffMax)
-	longest := s.brokerMillis(config.TransactionAddBackoff)
-	for pause := min(joinPauseMin, longest); ; pause = min(2*pause, longest) {
+// addToTxnWithRetry asks the coordinator to add partitions to a transaction, or to verify them.
+// For KIP-890 clients it retries with exponential backoff while the previous transaction is still
+// completing.
+func (s *Server) addToTxnWithRetry(ctx context.Context, add txns.Add) *txns.Added {
+	left := s.brokerConfigDuration(config.TransactionAddBackoffMax)
+	longest := s.brokerConfigDuration(config.TransactionAddBackoff)
+	for pause := min(addToTxnBackoffMin, longest); ; pause = min(2*pause, longest) {
 		out := s.deps.Transactions.Join(ctx, add)
 		if !errors.Is(out.Err, messages.ErrConcurrentTransactions) || !add.Version.Bumps() || left < pause {
 			return out
@@ -140,7 +142,7 @@ func (s *Server) join(ctx context.Context, add txns.Add) *txns.Added {
 // become NOT_ENOUGH_REPLICAS, which producers retry without refreshing metadata.
 func txnProduceError(err error, abortable bool, v txns.Version) error {
 	switch {
-	case transientTxnError(err, v):
+	case isTransientTxnError(err, v):
 		return kafkaError(kerr.NotEnoughReplicas, "can't verify that the partition is in the transaction: "+err.Error())
 	case errors.Is(err, messages.ErrProducerFenced):
 		return kafkaError(kerr.InvalidProducerEpoch, err.Error())

@@ -1,19 +1,5 @@
 package broker
 
-// Produce: served versions 3-13. Versions 0-2 are advertised but return an error for each
-// partition, because librdkafka disables compression if the minimum version is not 0
-// (KAFKA-18659).
-//
-// v5 adds the log start offset, v7 zstd, v8 error messages, v10 leader hints (KIP-951), v11
-// TRANSACTION_ABORTABLE, v12 implicit AddPartitionsToTxn (KIP-890), v13 topic IDs (KIP-516).
-//
-// Every acks setting waits until the append is committed to the journal. With acks=0 there is no
-// response, so an error closes the connection.
-//
-// Each partition must carry exactly one batch, which produce_validation.go checks. A mirror
-// partition that is not STOPPED returns POLICY_VIOLATION with a message that starts with
-// READ_ONLY_TOPIC.
-
 import (
 	"fmt"
 	"strings"
@@ -60,9 +46,9 @@ func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
 	}
 }
 
-// check validates that b is exactly one well-formed batch and returns it, recompressed if
+// validateAndRecompress validates that b is exactly one well-formed batch and returns it, recompressed if
 // compression.type requires that. slots limits concurrent decompression.
-func (p produceRules) check(b []byte, slots chan struct{}) ([]byte, error) {
+func (p produceRules) validateAndRecompress(b []byte, slots chan struct{}) ([]byte, error) {
 	h, err := p.checkBatch(b)
 	if err != nil {
 		return nil, err

@@ -58,8 +58,8 @@ func (c *rawConn) send(req kmsg.Request) (correlation int32) {
 	return c.seq
 }
 
-// frame reads one response frame without its size.
-func (c *rawConn) frame() ([]byte, error) {
+// readFrame reads one response frame without its size.
+func (c *rawConn) readFrame() ([]byte, error) {
 	var size [4]byte
 	if _, err := io.ReadFull(c, size[:]); err != nil {
 		return nil, err
@@ -71,7 +71,7 @@ func (c *rawConn) frame() ([]byte, error) {
 
 func (c *rawConn) receive(req kmsg.Request, correlation int32) kmsg.Response {
 	c.t.Helper()
-	b, err := c.frame()
+	b, err := c.readFrame()
 	require.NoError(c.t, err, "connection closed after %s version %d", kmsg.NameForKey(req.Key()), req.GetVersion())
 	require.Equal(c.t, correlation, int32(binary.BigEndian.Uint32(b)))
 	b = b[4:]
@@ -103,7 +103,7 @@ func (c *rawConn) requireClosed() {
 	}
 }
 
-// stampCRC recomputes the CRC of a modified batch.
-func stampCRC(b []byte) {
+// recomputeCRC recomputes the CRC of a modified batch.
+func recomputeCRC(b []byte) {
 	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
 }

@@ -23,14 +23,14 @@ type request struct {
 	listener  string
 	conn      *conn
 
-	// Handlers set throttle to a quota delay, and add to waited any idle time that must not count
-	// toward request_percentage.
-	throttle, waited time.Duration
+	// throttle is a quota delay that the handler imposes on the client. idleTime is how long the
+	// handler waited for data, which does not count toward the request_percentage quota.
+	throttle, idleTime time.Duration
 
-	// gone is closed when the client disconnects or the server shuts down. It ends long polls but
-	// does not cancel writes.
-	gone <-chan struct{}
-	log  *zap.Logger
+	// disconnected is closed when the client disconnects or the server shuts down. Closing it ends
+	// long polls but does not cancel writes.
+	disconnected <-chan struct{}
+	log          *zap.Logger
 }
 
 // reply is a handler's result. Exactly one of the first four fields is set.
@@ -44,20 +44,21 @@ type reply struct {
 
 func respond(resp kmsg.Response) reply { return reply{resp: resp} }
 
-// code returns errorCode(err) and logs errors that map to UNKNOWN_SERVER_ERROR.
-func (r *request) code(err error) int16 {
+// errorCode returns the Kafka error code for err, and logs errors that map to
+// UNKNOWN_SERVER_ERROR.
+func (r *request) errorCode(err error) int16 {
 	c := errorCode(err)
 	if c == kerr.UnknownServerError.Code {
-		r.log.Error("request failed", zap.String("api", r.api.name), zap.Error(err))
+		r.log.Error("unexpected error while handling a request", zap.String("api", r.api.name), zap.Error(err))
 	}
 	return c
 }
 
 func (s *Server) image() *metadata.Image { return s.deps.Images.Image() }
 
-// submit sends cmd to the controller and waits until this node has applied the change, so that the
+// submitToController sends cmd to the controller and waits until this node has applied the change, so that the
 // client can read its own write.
-func (s *Server) submit(ctx context.Context, r *request, timeout time.Duration, cmd messages.Command) messages.Outcome {
+func (s *Server) submitToController(ctx context.Context, r *request, timeout time.Duration, cmd messages.Command) messages.Outcome {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(timeout), messages.ErrTimedOut)
 	defer cancel()
 	out := s.deps.Controller.Submit(ctx, r.requester, cmd)
@@ -103,9 +104,9 @@ func (s *Server) endpointOf(n *messages.Node, listener string) (e messages.Endpo
 	return messages.Endpoint{}, false
 }
 
-// checkPartition returns the leader replica after validating the client's leader epoch (KIP-320).
+// leaderReplica returns the leader replica after validating the client's leader epoch (KIP-320).
 // A negative epoch skips the validation.
-func (s *Server) checkPartition(t *metadata.Topic, partition, epoch int32) (Partition, error) {
+func (s *Server) leaderReplica(t *metadata.Topic, partition, epoch int32) (Partition, error) {
 	if _, ok := t.Partition(partition); !ok {
 		return nil, messages.ErrUnknownTopicOrPartition
 	}
@@ -126,17 +127,18 @@ func (s *Server) checkPartition(t *metadata.Topic, partition, epoch int32) (Part
 	}
 }
 
-// mergeResults copies the controller's result i to items[sent[i]]. If the whole command failed,
-// every submitted item gets that error.
-func mergeResults(items []messages.Item, sent []int, out messages.Outcome) {
-	for i, at := range sent {
+// mergeResults copies the controller's results into items. Only some items were submitted to the
+// controller, and submitted holds their indexes in order. If the whole command failed, each of
+// them gets that error.
+func mergeResults(items []messages.Item, submitted []int, out messages.Outcome) {
+	for i, at := range submitted {
 		switch {
 		case out.Err != nil:
 			items[at].Err = out.Err
 		case i < len(out.Items):
 			items[at] = out.Items[i]
 		default:
-			items[at].Err = fmt.Errorf("controller returned %d of %d items", len(out.Items), len(sent))
+			items[at].Err = fmt.Errorf("controller returned %d of %d items", len(out.Items), len(submitted))
 		}
 	}
 }
@@ -160,24 +162,25 @@ func firstError(out messages.Outcome) error {
 	return nil
 }
 
-// textOf converts null to "".
-func textOf(s *string) string {
+// stringOrEmpty returns *s, or "" if s is nil.
+func stringOrEmpty(s *string) string {
 	if s == nil {
 		return ""
 	}
 	return *s
 }
 
-// nullable converts "" to null.
-func nullable(s string) *string {
+// nilIfEmpty returns a pointer to s, or nil if s is empty.
+func nilIfEmpty(s string) *string {
 	if s == "" {
 		return nil
 	}
 	return &s
 }
 
-// repeatsMax limits how many duplicates of a name in one request get a result. Otherwise a million
-// one-byte names could each produce kilobytes of response. Kafka has no such limit.
+// repeatsMax limits how many results a request gets for a name that it lists repeatedly. Otherwise
+// a request could repeat a one-byte name a million times and get kilobytes of response for each.
+// Kafka has no such limit.
 const repeatsMax = 16
 
 // repeats counts the occurrences of each name in a request.

@@ -19,15 +19,15 @@ const (
 
 // frameWriter writes responses to a connection. Only the handler goroutine uses it.
 type frameWriter struct {
-	nc     net.Conn
-	tcp    *net.TCPConn // non-nil if sendfile can be used
-	extend func()       // resets the write deadline
-	buf    []byte
-	copies *sync.Pool // *[]byte buffers for copying records when sendfile is unavailable
+	nc            net.Conn
+	tcp           *net.TCPConn // non-nil if sendfile can be used
+	resetDeadline func()       // resets the write deadline
+	buf           []byte
+	copies        *sync.Pool // *[]byte buffers for copying records when sendfile is unavailable
 }
 
 func newFrameWriter(nc net.Conn, sendfile bool, copies *sync.Pool, extend func()) *frameWriter {
-	w := &frameWriter{nc: nc, copies: copies, extend: extend}
+	w := &frameWriter{nc: nc, copies: copies, resetDeadline: extend}
 	if sendfile && haveSendfile {
 		w.tcp, _ = nc.(*net.TCPConn)
 	}
@@ -42,11 +42,11 @@ func (w *frameWriter) writeResponse(resp kmsg.Response, correlation int32, flexi
 func (w *frameWriter) encode(resp kmsg.Response, correlation int32, flexibleHeader bool) []byte {
 	buf := resp.AppendTo(beginResponse(w.buf[:0], correlation, flexibleHeader))
 	endResponse(buf, 0)
-	w.keep(buf)
+	w.keepBufferIfSmall(buf)
 	return buf
 }
 
-func (w *frameWriter) keep(buf []byte) {
+func (w *frameWriter) keepBufferIfSmall(buf []byte) {
 	if cap(buf) <= writeBufferKeep {
 		w.buf = buf
 	} else {
@@ -63,7 +63,7 @@ func (w *frameWriter) writeFetch(f *fetchReply, correlation int32) error {
 		extra += c.chunk.Len
 	}
 	endResponse(buf, extra)
-	w.keep(buf)
+	w.keepBufferIfSmall(buf)
 	var pending net.Buffers
 	at := 0
 	for _, c := range splices {
@@ -90,7 +90,7 @@ func (w *frameWriter) flush(b *net.Buffers) error {
 	if len(*b) == 0 {
 		return nil
 	}
-	w.extend()
+	w.resetDeadline()
 	if _, err := b.WriteTo(w.nc); err != nil {
 		return fmt.Errorf("write response: %w", err)
 	}
@@ -99,7 +99,7 @@ func (w *frameWriter) flush(b *net.Buffers) error {
 }
 
 func (w *frameWriter) write(b []byte) error {
-	w.extend()
+	w.resetDeadline()
 	if _, err := w.nc.Write(b); err != nil {
 		return fmt.Errorf("write response: %w", err)
 	}
@@ -121,7 +121,7 @@ func (w *frameWriter) writeFile(c *persistence.Chunk) error {
 	for pos, end := c.Pos, c.Pos+int64(c.Len); pos < end; {
 		part := (*buf)[:min(copyBufferSize, end-pos)]
 		if n, err := c.File.ReadAt(part, pos); n < len(part) {
-			return fmt.Errorf("read %s at %d: %w", c.File.Name(), pos, orShort(err))
+			return fmt.Errorf("read %s at %d: %w", c.File.Name(), pos, shortReadError(err))
 		}
 		if err := w.write(part); err != nil {
 			return err
@@ -131,7 +131,7 @@ func (w *frameWriter) writeFile(c *persistence.Chunk) error {
 	return nil
 }
 
-func orShort(err error) error {
+func shortReadError(err error) error {
 	if err == nil || err == io.EOF { //nolint:errorlint // ReadAt returns io.EOF unwrapped
 		return io.ErrUnexpectedEOF
 	}

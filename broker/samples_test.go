@@ -9,8 +9,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// sample returns a valid request for any supported API. n makes resource names unique.
-func sample(w *fakeNode, key, version int16, n int) kmsg.Request {
+// sampleRequest returns a valid request for any supported API. n makes resource names unique.
+func sampleRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 	topic := w.Image().Topic("t")
 	name := fmt.Sprintf("new-%d", n)
 	switch key {
@@ -37,7 +37,7 @@ func sample(w *fakeNode, key, version int16, n int) kmsg.Request {
 		req.CoordinatorType = 3
 		return req
 	case 8, 9, 11, 12, 13, 14, 15, 16, 42, 47, 68, 69:
-		return groupSample(w, key, version, n)
+		return sampleGroupRequest(w, key, version, n)
 	case 18:
 		req := kmsg.NewPtrApiVersionsRequest()
 		req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = version, "tests", "1.0"
@@ -48,7 +48,7 @@ func sample(w *fakeNode, key, version int16, n int) kmsg.Request {
 		req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: 1, ReplicationFactor: 1}}
 		return req
 	case 20:
-		w.topic(name, 1, nil)
+		w.createTopic(name, 1, nil)
 		req := kmsg.NewPtrDeleteTopicsRequest()
 		req.Version, req.TopicNames, req.Topics = version, []string{name}, []kmsg.DeleteTopicsRequestTopic{{Topic: &name}}
 		return req
@@ -100,19 +100,19 @@ func sample(w *fakeNode, key, version int16, n int) kmsg.Request {
 		req.Topics = []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: "t"}}
 		return req
 	}
-	if req := txnSample(key, version); req != nil {
+	if req := sampleTxnRequest(key, version); req != nil {
 		return req
 	}
-	if req := securitySample(key); req != nil {
+	if req := sampleSecurityRequest(key); req != nil {
 		return req
 	}
-	if req := adminSample(key); req != nil {
+	if req := sampleAdminRequest(key); req != nil {
 		return req
 	}
-	return mirrorSample(key)
+	return sampleMirrorRequest(key)
 }
 
-func mirrorSample(key int16) kmsg.Request {
+func sampleMirrorRequest(key int16) kmsg.Request {
 	req := wire.RequestForKey(key)
 	switch req := req.(type) {
 	case *wire.CreateClusterMirrorRequest:
@@ -145,8 +145,8 @@ func mirrorSample(key int16) kmsg.Request {
 	return req
 }
 
-// groupSample returns a valid request for a group API.
-func groupSample(w *fakeNode, key, version int16, n int) kmsg.Request {
+// sampleGroupRequest returns a valid request for a group API.
+func sampleGroupRequest(w *fakeNode, key, version int16, n int) kmsg.Request {
 	id := w.Image().Topic("t").ID
 	name := fmt.Sprintf("g-%d", n)
 	var req kmsg.Request
@@ -207,8 +207,8 @@ func groupSample(w *fakeNode, key, version int16, n int) kmsg.Request {
 	return req
 }
 
-// txnSample returns a valid request for a transaction API, or nil for other keys.
-func txnSample(key, version int16) kmsg.Request {
+// sampleTxnRequest returns a valid request for a transaction API, or nil for other keys.
+func sampleTxnRequest(key, version int16) kmsg.Request {
 	switch key {
 	case 24:
 		req := kmsg.NewPtrAddPartitionsToTxnRequest()
@@ -250,8 +250,8 @@ func txnSample(key, version int16) kmsg.Request {
 	return nil
 }
 
-// adminSample returns a valid request for an admin API, or nil for other keys.
-func adminSample(key int16) kmsg.Request {
+// sampleAdminRequest returns a valid request for an admin API, or nil for other keys.
+func sampleAdminRequest(key int16) kmsg.Request {
 	switch key {
 	case 34:
 		req := kmsg.NewPtrAlterReplicaLogDirsRequest()
@@ -308,8 +308,8 @@ func adminSample(key int16) kmsg.Request {
 	}
 }
 
-// securitySample returns a valid request for a security API, or nil for other keys.
-func securitySample(key int16) kmsg.Request {
+// sampleSecurityRequest returns a valid request for a security API, or nil for other keys.
+func sampleSecurityRequest(key int16) kmsg.Request {
 	switch key {
 	case 17:
 		req := kmsg.NewPtrSASLHandshakeRequest()

@@ -12,9 +12,9 @@ import (
 
 const haveSendfile = true
 
-// sendfile sends a chunk from the page cache to the socket. It passes the
-// offset explicitly: the file is shared by all readers of the segment, so its
-// position can't be used (net.TCPConn.ReadFrom would).
+// sendfile sends a chunk from the page cache to the socket. It passes the file offset explicitly,
+// because all readers of a segment share one open file. That rules out net.TCPConn.ReadFrom, which
+// uses the file's current position.
 func (w *frameWriter) sendfile(c *persistence.Chunk) error {
 	out, err := w.tcp.SyscallConn()
 	if err != nil {
@@ -26,7 +26,7 @@ func (w *frameWriter) sendfile(c *persistence.Chunk) error {
 	}
 	pos, end := c.Pos, c.Pos+int64(c.Len)
 	for pos < end {
-		w.extend()
+		w.resetDeadline()
 		var n int
 		var sendErr error
 		// Control keeps the file open for the call; Write waits for the socket and

@@ -40,9 +40,9 @@ type Server struct {
 	requestBudget, responseBudget *memoryBudget
 	preAuthBudget                 *memoryBudget
 	responseSlots                 chan struct{}
-	copyBuffers                   sync.Pool // see frameWriter
+	copyBuffers                   sync.Pool // buffers for sending records when sendfile is unavailable
 
-	started  int64         // Unix time in milliseconds
+	started  int64         // when the server was created, in Unix milliseconds
 	stopping chan struct{} // closed when Close begins
 	connSeq  atomic.Int64
 	wg       sync.WaitGroup // accept loops and connections
@@ -52,11 +52,11 @@ type Server struct {
 	conns           map[*conn]struct{}
 	perIP           map[string]int
 	unauthenticated *list.List // *conn values that have yet to authenticate, oldest first
-	throttled       int        // connections held by throttleConnection
+	throttled       int        // number of connections that throttleConnection is waiting to close
 	closed          bool
 }
 
-// listener is a bound Listener.
+// listener is a configured Listener together with its open socket.
 type listener struct {
 	Listener
 	socket net.Listener
@@ -158,7 +158,7 @@ func (s *Server) Serve(ctx context.Context) error {
 	}
 	errs := make(chan error, len(listeners))
 	for _, l := range listeners {
-		s.wg.Go(func() { errs <- s.accept(ctx, l) })
+		s.wg.Go(func() { errs <- s.acceptLoop(ctx, l) })
 	}
 	s.mu.Unlock()
 	var all error
@@ -168,12 +168,12 @@ func (s *Server) Serve(ctx context.Context) error {
 	return all
 }
 
-func (s *Server) accept(ctx context.Context, l *listener) error {
-	s.log.Info("listening", zap.String("listener", l.Name), zap.Stringer("address", l.socket.Addr()))
+func (s *Server) acceptLoop(ctx context.Context, l *listener) error {
+	s.log.Info("listening for Kafka clients", zap.String("listener", l.Name), zap.Stringer("address", l.socket.Addr()))
 	for {
 		nc, err := l.socket.Accept()
 		if err == nil {
-			s.open(ctx, l, nc)
+			s.admitConnection(ctx, l, nc)
 			continue
 		}
 		select {
@@ -192,8 +192,8 @@ func (s *Server) accept(ctx context.Context, l *listener) error {
 	}
 }
 
-// open starts serving a connection, or closes it if a limit is reached.
-func (s *Server) open(ctx context.Context, l *listener, nc net.Conn) {
+// admitConnection starts serving a connection, or closes it if a limit is reached.
+func (s *Server) admitConnection(ctx context.Context, l *listener, nc net.Conn) {
 	host, _, err := net.SplitHostPort(nc.RemoteAddr().String())
 	if err != nil {
 		host = nc.RemoteAddr().String()
@@ -213,7 +213,7 @@ func (s *Server) open(ctx context.Context, l *listener, nc net.Conn) {
 	}
 	if reason != "" {
 		s.mu.Unlock()
-		s.connLog.warn("connection refused", zap.String("client", host), zap.String("reason", reason))
+		s.connLog.warn("rejected a new client connection", zap.String("client", host), zap.String("reason", reason))
 		_ = nc.Close()
 		return
 	}
@@ -239,7 +239,7 @@ func (s *Server) evictUnauthenticatedLocked() bool {
 	}
 	c := oldest.Value.(*conn)
 	s.exemptFromEvictionLocked(c)
-	s.connLog.warn("connection limit reached; closing the oldest unauthenticated connection", c.clientField())
+	s.connLog.warn("connection limit reached; closing the oldest unauthenticated connection", c.clientLogField())
 	c.evict()
 	return true
 }

@@ -79,19 +79,19 @@ func TestProduceAndConsumeWithClient(t *testing.T) {
 				got += fs.NumRecords()
 			}
 			require.Equal(t, n, got)
-			require.Equal(t, int64(100), w.part("orders", 2).log.End())
+			require.Equal(t, int64(100), w.partition("orders", 2).log.End())
 		})
 	}
 }
 
 func TestPipelinedResponsesKeepOrder(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	c := w.dial()
 	var all []byte
 	var reqs []kmsg.Request
 	for i := range 200 {
-		req := sample(w, keyAPIVersions, 3, 0)
+		req := sampleRequest(w, keyAPIVersions, 3, 0)
 		if i%2 == 0 {
 			req = produceRequest(9, 1, "t", messages.TopicID{}, 0, oneBatch("v"))
 		}
@@ -107,15 +107,15 @@ func TestPipelinedResponsesKeepOrder(t *testing.T) {
 	}
 }
 
-func TestConnectionLimits(t *testing.T) {
+func TestConnectionOverPerIPLimitIsClosed(t *testing.T) {
 	w := newFakeNode(t, func(_ *fakeNode, c *Config) { c.ConnectionsMax, c.ConnectionsPerIPMax = 3, 2 })
 	a, b := w.dial(), w.dial()
-	a.call(sample(w, keyAPIVersions, 3, 0))
-	b.call(sample(w, keyAPIVersions, 3, 0))
+	a.call(sampleRequest(w, keyAPIVersions, 3, 0))
+	b.call(sampleRequest(w, keyAPIVersions, 3, 0))
 	w.dial().requireClosed()
 	require.NoError(t, a.Close())
 	require.Eventually(t, func() bool { return w.srv.Connections() == 1 }, 10*time.Second, time.Millisecond)
-	w.dial().call(sample(w, keyAPIVersions, 3, 0))
+	w.dial().call(sampleRequest(w, keyAPIVersions, 3, 0))
 }
 
 // A connection with a pending long poll must not count as idle.
@@ -129,13 +129,13 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 		{"silent from the start", nil, idle},
 		{"half a frame", []byte{0, 0, 0, 20, 0, 3}, frame},
 		{"half a body", []byte{0, 0, 0, 20, 0, 3, 0, 0, 0, 0, 0, 1, 0}, frame},
-		{"after a long poll", longPoll(poll), poll + idle},
+		{"after a long poll", encodeLongPollFetch(poll), poll + idle},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := bareServer(t, zap.NewNop())
+				s := newUnstartedServer(t, zap.NewNop())
 				s.cfg.IdleTimeout, s.cfg.FetchWaitMax = idle, time.Hour
-				s.deps.Images.(*fakeNode).topic("t", 1, nil)
+				s.deps.Images.(*fakeNode).createTopic("t", 1, nil)
 				client, server := net.Pipe()
 				done := make(chan struct{})
 				start := time.Now()
@@ -148,8 +148,8 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 				_, err = io.Copy(io.Discard, client)
 				require.NoError(t, err)
 				<-done
-				// The idle deadline is not reset when the poll returns, so the connection may
-				// close early.
+				// The idle deadline is not reset when a long poll returns, so the connection may
+				// close less than a full idle timeout after the response.
 				require.GreaterOrEqual(t, time.Since(start), row.want-min(idle, row.want)/2)
 				require.LessOrEqual(t, time.Since(start), row.want+stallInterval)
 				require.NoError(t, client.Close())
@@ -158,7 +158,7 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 	}
 }
 
-func longPoll(wait time.Duration) []byte {
+func encodeLongPollFetch(wait time.Duration) []byte {
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
 	req.MaxWaitMillis, req.MinBytes = int32(wait.Milliseconds()), 1
 	return encodeRequest(req, 1, "poll")
@@ -167,17 +167,17 @@ func longPoll(wait time.Duration) []byte {
 // Close must complete pending long polls and reject new requests and connections.
 func TestCloseIsGraceful(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	idle, polling := w.dial(), w.dial()
-	idle.call(sample(w, keyAPIVersions, 3, 0))
+	idle.call(sampleRequest(w, keyAPIVersions, 3, 0))
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
 	req.MaxWaitMillis, req.MinBytes = 200_000, 1
 	correlation := polling.send(req)
-	require.Eventually(t, func() bool { return w.part("t", 0).watched() == 1 }, 10*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return w.partition("t", 0).watcherCount() == 1 }, 10*time.Second, time.Millisecond)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	require.NoError(t, w.srv.Close(ctx))
-	require.Empty(t, onlyPart(t, polling.receive(req, correlation)).RecordBatches)
+	require.Empty(t, onlyPartition(t, polling.receive(req, correlation)).RecordBatches)
 	polling.requireClosed()
 	idle.requireClosed()
 	require.Zero(t, w.srv.Connections())
@@ -189,9 +189,9 @@ func TestCloseIsGraceful(t *testing.T) {
 
 func TestCloseAbortsStuckConnections(t *testing.T) {
 	w := newFakeNode(t, onDisk)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	for i := range int64(40) {
-		w.part("t", 0).mirror(t, storedBatch(i, 0, string(make([]byte, 1_000_000))))
+		w.partition("t", 0).appendMirrored(t, storedBatch(i, 0, string(make([]byte, 1_000_000))))
 	}
 	c := w.dial()
 	req := fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0})
@@ -207,7 +207,7 @@ func TestCloseAbortsStuckConnections(t *testing.T) {
 	require.Zero(t, w.srv.Connections())
 }
 
-func TestConfigValidation(t *testing.T) {
+func TestInvalidConfigIsRejected(t *testing.T) {
 	ok := Config{Listeners: []Listener{{Name: "A", Protocol: ProtocolPlaintext}}}
 	require.NoError(t, ok.Validate())
 	for _, row := range []struct {
@@ -237,19 +237,19 @@ func TestConfigValidation(t *testing.T) {
 }
 
 // TLS cannot use sendfile, so this covers copying records through memory.
-func TestTLSListener(t *testing.T) {
+func TestFetchOverTLSReturnsLargeBatchIntact(t *testing.T) {
 	cert := selfSigned(t)
 	w := newFakeNode(t, onDisk, func(_ *fakeNode, c *Config) {
 		c.Listeners[0].Protocol, c.Listeners[0].TLS = ProtocolSSL, &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
 	})
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	big := storedBatch(0, 0, string(make([]byte, 3<<20)))
-	w.part("t", 0).mirror(t, big)
+	w.partition("t", 0).appendMirrored(t, big)
 	plain := w.dial()
 	pool := x509.NewCertPool()
 	pool.AddCert(cert.Leaf)
 	secure := &rawConn{Conn: tls.Client(plain.Conn, &tls.Config{RootCAs: pool, ServerName: "127.0.0.1"}), t: t}
-	require.Equal(t, big, onlyPart(t, secure.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))).RecordBatches)
+	require.Equal(t, big, onlyPartition(t, secure.call(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))).RecordBatches)
 }
 
 func selfSigned(t *testing.T) tls.Certificate {
@@ -286,15 +286,15 @@ func (l truncatingLog) Read(offset int64, maxBytes int, upTo int64, minOne bool)
 func TestTruncationDuringFetchClosesConnection(t *testing.T) {
 	for _, noSendfile := range []bool{false, true} {
 		w := newFakeNode(t, onDisk, func(_ *fakeNode, c *Config) { c.NoSendfile = noSendfile })
-		w.topic("t", 1, nil)
-		p := w.part("t", 0)
-		p.mirror(t, storedBatch(0, 0, "value"))
+		w.createTopic("t", 1, nil)
+		p := w.partition("t", 0)
+		p.appendMirrored(t, storedBatch(0, 0, "value"))
 		p.log = truncatingLog{p.log, filepath.Join(w.disk.Dir(), "t-0", "00000000000000000000.log")}
 		c := w.dial()
 		c.send(fetchRequest(11, fetchPart{"t", messages.TopicID{}, 0, 0}))
-		_, err := c.frame()
+		_, err := c.readFrame()
 		require.ErrorIs(t, err, io.ErrUnexpectedEOF)
-		require.Zero(t, w.dial().call(sample(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode)
+		require.Zero(t, w.dial().call(sampleRequest(w, keyAPIVersions, 3, 0)).(*kmsg.ApiVersionsResponse).ErrorCode)
 	}
 }
 
@@ -311,9 +311,9 @@ func BenchmarkFetch(b *testing.B) {
 		for _, size := range []int{16 << 10, 1 << 20} {
 			b.Run(fmt.Sprintf("%s/batch=%dKiB", row.name, size>>10), func(b *testing.B) {
 				w := newFakeNode(b, row.opt)
-				w.topic("t", 1, nil)
+				w.createTopic("t", 1, nil)
 				for i := range int64(64) {
-					w.part("t", 0).mirror(b, storedBatch(i, 0, string(make([]byte, size))))
+					w.partition("t", 0).appendMirrored(b, storedBatch(i, 0, string(make([]byte, size))))
 				}
 				c := w.dial()
 				require.NoError(b, c.SetDeadline(time.Time{}))
@@ -353,7 +353,7 @@ func BenchmarkProduce(b *testing.B) {
 	for _, size := range []int{1 << 10, 64 << 10} {
 		b.Run(fmt.Sprintf("batch=%dKiB", size>>10), func(b *testing.B) {
 			w := newFakeNode(b)
-			w.topic("t", 1, nil)
+			w.createTopic("t", 1, nil)
 			c := w.dial()
 			require.NoError(b, c.SetDeadline(time.Time{}))
 			frame := encodeRequest(produceRequest(9, 1, "t", messages.TopicID{}, 0, oneBatch(string(make([]byte, size)))), 1, "bench")
@@ -362,7 +362,7 @@ func BenchmarkProduce(b *testing.B) {
 			for b.Loop() {
 				_, err := c.Write(frame)
 				require.NoError(b, err)
-				_, err = c.frame()
+				_, err = c.readFrame()
 				require.NoError(b, err)
 			}
 		})
@@ -376,7 +376,7 @@ func BenchmarkFetchIdle(b *testing.B) {
 	for _, session := range []bool{false, true} {
 		b.Run(fmt.Sprintf("partitions=%d/session=%v", partitions, session), func(b *testing.B) {
 			w := newFakeNode(b)
-			topic := w.topic("t", partitions, nil)
+			topic := w.createTopic("t", partitions, nil)
 			c := w.dial()
 			require.NoError(b, c.SetDeadline(time.Time{}))
 			req := fetchRequest(13)

@@ -22,54 +22,54 @@ func countsAsRequestTime(key int16) bool {
 	}
 }
 
-// throttle charges a request to the client's quotas and returns the longest throttle time. The
+// chargeQuotas charges a request to the client's quotas and returns the longest throttle time. The
 // response is sent immediately, and the connection is then muted for that long (KIP-219).
 //
 // Unlike Kafka, a fetch that exceeds the remaining quota still returns its records, so a batch
 // larger than the quota cannot starve a consumer.
-func (s *Server) throttle(r *request, frameBytes int, rep *reply, took time.Duration) time.Duration {
+func (s *Server) chargeQuotas(r *request, frameBytes int, rep *reply, took time.Duration) time.Duration {
 	img, now, out := s.image(), s.clock.Now(), r.throttle
 	if len(img.Quotas()) == 0 {
 		return out
 	}
 	if r.api.key == keyProduce {
-		if sh, ok := quota.ForClient(img, r.requester, messages.QuotaProduceRate); ok {
-			out = max(out, s.quotas.Take(now, sh, float64(frameBytes)))
+		if limit, ok := quota.ForClient(img, r.requester, messages.QuotaProduceRate); ok {
+			out = max(out, s.quotas.Take(now, limit, float64(frameBytes)))
 		}
 	}
 	if rep.fetch != nil {
-		if sh, ok := quota.ForClient(img, r.requester, messages.QuotaFetchRate); ok {
-			if s.quotas.Delay(now, sh) > 0 {
+		if limit, ok := quota.ForClient(img, r.requester, messages.QuotaFetchRate); ok {
+			if s.quotas.Delay(now, limit) > 0 {
 				rep.fetch.dropRecords() // another connection has exhausted the shared quota
 			}
-			out = max(out, s.quotas.Take(now, sh, float64(rep.fetch.bytes())))
+			out = max(out, s.quotas.Take(now, limit, float64(rep.fetch.recordBytes())))
 		}
 	}
 	if countsAsRequestTime(r.api.key) {
-		if sh, ok := quota.ForClient(img, r.requester, messages.QuotaRequests); ok {
-			sh.Rate /= 100
-			out = max(out, min(requestThrottleMax, s.quotas.Take(now, sh, (took-r.waited).Seconds())))
+		if limit, ok := quota.ForClient(img, r.requester, messages.QuotaRequests); ok {
+			limit.Rate /= 100
+			out = max(out, min(requestThrottleMax, s.quotas.Take(now, limit, (took-r.idleTime).Seconds())))
 		}
 	}
 	return out
 }
 
-// chargeMutations charges created or deleted partitions to controller_mutation_rate (KIP-599).
-// With strict, an exhausted quota fails the request. Older clients do not know that error and are
-// throttled afterwards instead.
+// chargeMutations charges created or deleted partitions to controller_mutation_rate (KIP-599). If
+// strict is true, an exhausted quota returns THROTTLING_QUOTA_EXCEEDED. It is false for older
+// clients, which do not know that error and are throttled after the request instead.
 func (s *Server) chargeMutations(r *request, partitions int, strict bool) error {
-	sh, ok := quota.ForClient(s.image(), r.requester, messages.QuotaMutationRate)
+	limit, ok := quota.ForClient(s.image(), r.requester, messages.QuotaMutationRate)
 	if !ok {
 		return nil
 	}
 	now := s.clock.Now()
 	if strict {
-		if due := s.quotas.Delay(now, sh); due > 0 {
+		if due := s.quotas.Delay(now, limit); due > 0 {
 			r.throttle = max(r.throttle, due)
 			return messages.ErrThrottled
 		}
 	}
-	due := s.quotas.Take(now, sh, float64(partitions))
+	due := s.quotas.Take(now, limit, float64(partitions))
 	if !strict {
 		r.throttle = max(r.throttle, due)
 	}
@@ -84,11 +84,11 @@ const throttledConnectionsMax = 1000
 // if so takes ownership of nc. Like Kafka, it holds the connection for the throttle time before
 // closing it, to slow down clients that reconnect immediately.
 func (s *Server) throttleConnection(nc net.Conn, host string) bool {
-	sh, ok := quota.ForIP(s.image(), host)
+	limit, ok := quota.ForIP(s.image(), host)
 	if !ok {
 		return false
 	}
-	pause := s.quotas.TryTake(s.clock.Now(), sh)
+	pause := s.quotas.TryTake(s.clock.Now(), limit)
 	if pause == 0 {
 		return false
 	}

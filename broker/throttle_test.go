@@ -94,11 +94,10 @@ func withClock(clk *manualClock) nodeOption {
 	return func(w *fakeNode, _ *Config) { w.clk = clk }
 }
 
-// A producer over its quota gets a throttle time and is muted, while other connections continue.
-func TestProduceQuota(t *testing.T) {
+func TestProduceOverQuotaMutesOnlyItsConnection(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
-	topic := w.topic("t", 1, nil)
+	topic := w.createTopic("t", 1, nil)
 	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Name: "raw"}}, messages.QuotaProduceRate, new(1000.0)))
 	c, other := w.dial(), w.dial()
 	records := oneBatch(string(make([]byte, 12_000)))
@@ -112,7 +111,7 @@ func TestProduceQuota(t *testing.T) {
 	create.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: "late", NumPartitions: 1, ReplicationFactor: 1}}
 	n := c.send(create)
 	for range 20 {
-		other.call(sample(w, 3, 9, 0))
+		other.call(sampleRequest(w, 3, 9, 0))
 	}
 	require.Nil(t, w.Image().Topic("late"), "the connection is muted")
 	clk.awaitTimers(t, 1)
@@ -120,10 +119,10 @@ func TestProduceQuota(t *testing.T) {
 	require.Zero(t, c.receive(create, n).(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
 }
 
-func TestFetchQuota(t *testing.T) {
+func TestFetchQuotaIsSharedAcrossConnections(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
-	topic := w.topic("t", 1, nil)
+	topic := w.createTopic("t", 1, nil)
 	c, other := w.dial(), w.dial()
 	c.call(produceRequest(9, 1, "t", topic.ID, 0, oneBatch(string(make([]byte, 20_000)))))
 	w.apply(metadata.QuotaRecord(messages.QuotaEntity{User: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaFetchRate, new(1000.0)))
@@ -140,7 +139,7 @@ func TestFetchQuota(t *testing.T) {
 	require.NotEmpty(t, other.call(fetch).(*kmsg.FetchResponse).Topics[0].Partitions[0].RecordBatches)
 }
 
-func TestMutationQuota(t *testing.T) {
+func TestCreateTopicsOverMutationQuotaIsThrottled(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
 	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaMutationRate, new(1.0)))
@@ -161,11 +160,10 @@ func TestMutationQuota(t *testing.T) {
 	require.NotNil(t, w.Image().Topic("c"))
 }
 
-// Time spent waiting in a long poll must not count toward request_percentage.
-func TestRequestTimeQuota(t *testing.T) {
+func TestRequestTimeQuotaExcludesLongPollWait(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
-	topic := w.topic("t", 1, nil)
+	topic := w.createTopic("t", 1, nil)
 	w.apply(metadata.QuotaRecord(messages.QuotaEntity{ClientID: messages.QuotaPart{Set: true, Default: true}}, messages.QuotaRequests, new(1.0)))
 	c := w.dial()
 	poll := fetchRequest(12, fetchPart{"t", topic.ID, 0, 0})
@@ -178,18 +176,18 @@ func TestRequestTimeQuota(t *testing.T) {
 	require.True(t, ok)
 	s.Rate /= 100
 	w.srv.quotas.Take(clk.Now(), s, 50) // simulate 50 s of request handling
-	require.Equal(t, int32(1000), c.call(sample(w, 3, 9, 0)).(*kmsg.MetadataResponse).ThrottleMillis, "the throttle time is capped at one second")
+	require.Equal(t, int32(1000), c.call(sampleRequest(w, 3, 9, 0)).(*kmsg.MetadataResponse).ThrottleMillis, "the throttle time is capped at one second")
 }
 
 // A connection over the quota is held for the throttle time and then closed. A per-IP quota
 // overrides the default (KIP-612).
-func TestConnectionRateQuota(t *testing.T) {
+func TestConnectionOverRateQuotaIsDelayedThenClosed(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))
 	set := func(ip messages.QuotaPart, rate float64) {
 		w.apply(metadata.QuotaRecord(messages.QuotaEntity{IP: ip}, messages.QuotaConnections, &rate))
 	}
-	works := func() { w.dial().call(sample(w, 3, 9, 0)) }
+	works := func() { w.dial().call(sampleRequest(w, 3, 9, 0)) }
 	works()
 	set(messages.QuotaPart{Set: true, Default: true}, 1000)
 	works()

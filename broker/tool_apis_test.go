@@ -16,7 +16,7 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-func TestReadMetadataLog(t *testing.T) {
+func TestReadMetadataLogClampsPageSizeAndChecksACLs(t *testing.T) {
 	w := newFakeNode(t)
 	c := w.dial()
 	req := wire.NewPtrReadMetadataLogRequest()
@@ -44,7 +44,7 @@ func TestReadMetadataLog(t *testing.T) {
 	}
 }
 
-func TestPlanMirrorStart(t *testing.T) {
+func TestPlanMirrorStartReturnsPlansForAuthorizedTopics(t *testing.T) {
 	w := newFakeNode(t)
 	w.createMirror("m", nil)
 	c := w.dial()
@@ -90,7 +90,7 @@ func (fakeQuarantine) Drop(string, string, string) error { return nil }
 func TestQuarantineChecksTheTopicsACLs(t *testing.T) {
 	for _, denied := range []Operation{OpDescribe, OpRead, OpDelete} {
 		w := newFakeNode(t)
-		w.topic("t", 1, nil)
+		w.createTopic("t", 1, nil)
 		w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
 			return op == denied && on == Resource{KindTopic, "t"}
 		}

@@ -56,7 +56,7 @@ func (t *traffic) recordProduce(req *kmsg.ProduceRequest, resp *kmsg.ProduceResp
 
 func (t *traffic) recordFetch(f *fetchReply) {
 	t.fetch.Add(1)
-	t.bytesOut.Add(int64(f.bytes()))
+	t.bytesOut.Add(int64(f.recordBytes()))
 	var failed int64
 	for _, target := range f.targets {
 		if target.code != 0 {

@@ -9,7 +9,7 @@ import (
 
 func TestTrafficIsCounted(t *testing.T) {
 	w := newFakeNode(t, onDisk)
-	topic := w.topic("t", 1, nil)
+	topic := w.createTopic("t", 1, nil)
 	c := w.dial()
 	sent := oneBatch("a", "b", "c")
 	require.Zero(t, produceOne(t, c, produceRequest(9, 1, "t", topic.ID, 0, sent)).ErrorCode)

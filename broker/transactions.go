@@ -42,10 +42,11 @@ func callTxnCoordinator[A txns.Response](ctx context.Context, s *Server, r *requ
 	return out, nil
 }
 
-// txnCode returns the error code for err, substituting older codes for PRODUCER_FENCED before
-// version fencedSince and for TRANSACTION_ABORTABLE before abortableSince.
-func txnCode(r *request, err error, fencedSince, abortableSince int16) int16 {
-	switch code := r.code(err); {
+// txnErrorCode returns the Kafka error code for err, replacing codes that the client does not
+// know. Request versions below fencedSince get INVALID_PRODUCER_EPOCH instead of PRODUCER_FENCED,
+// and those below abortableSince get INVALID_TXN_STATE instead of TRANSACTION_ABORTABLE.
+func txnErrorCode(r *request, err error, fencedSince, abortableSince int16) int16 {
+	switch code := r.errorCode(err); {
 	case code == kerr.ProducerFenced.Code && r.version < fencedSince:
 		return kerr.InvalidProducerEpoch.Code
 	case code == kerr.TransactionAbortable.Code && r.version < abortableSince:
@@ -55,9 +56,9 @@ func txnCode(r *request, err error, fencedSince, abortableSince int16) int16 {
 	}
 }
 
-// transientTxnError reports whether a coordinator error must be replaced by one that
+// isTransientTxnError reports whether a coordinator error must be replaced by one that
 // producers retry. KIP-890 clients retry CONCURRENT_TRANSACTIONS by themselves.
-func transientTxnError(err error, v txns.Version) bool {
+func isTransientTxnError(err error, v txns.Version) bool {
 	return errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
 		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||
 		errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps()

@@ -21,7 +21,7 @@ type txnClient struct {
 	txns.Producer
 }
 
-func (p *txnClient) init(version int16) int16 {
+func (p *txnClient) initProducerID(version int16) int16 {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.Version, req.TransactionalID, req.TransactionTimeoutMillis = version, &p.id, 60_000
 	resp := p.c.call(req).(*kmsg.InitProducerIDResponse)
@@ -29,7 +29,7 @@ func (p *txnClient) init(version int16) int16 {
 	return resp.ErrorCode
 }
 
-func (p *txnClient) add(version int16, topics ...string) []int16 {
+func (p *txnClient) addPartitions(version int16, topics ...string) []int16 {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
 	req.Version, req.TransactionalID, req.ProducerID, req.ProducerEpoch = version, p.id, p.ID, p.Epoch
 	for _, name := range topics {
@@ -47,12 +47,12 @@ func (p *txnClient) add(version int16, topics ...string) []int16 {
 }
 
 func (p *txnClient) produce(version int16, topic string, sequence int32, value string) int16 {
-	req := produceRequest(version, -1, topic, messages.TopicID{}, 0, idempotent(p.ID, p.Epoch, sequence, batch.AttrTransactional, value))
+	req := produceRequest(version, -1, topic, messages.TopicID{}, 0, idempotentBatch(p.ID, p.Epoch, sequence, batch.AttrTransactional, value))
 	req.TransactionID = &p.id
 	return produceOne(p.t, p.c, req).ErrorCode
 }
 
-func (p *txnClient) end(version int16, commit bool) int16 {
+func (p *txnClient) endTxn(version int16, commit bool) int16 {
 	req := kmsg.NewPtrEndTxnRequest()
 	req.Version, req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = version, p.id, p.ID, p.Epoch, commit
 	resp := p.c.call(req).(*kmsg.EndTxnResponse)
@@ -63,45 +63,45 @@ func (p *txnClient) end(version int16, commit bool) int16 {
 }
 
 // Before Produce v12, a client must add a partition before writing to it.
-func TestTransactionWithExplicitAdd(t *testing.T) {
+func TestOlderProducerMustAddPartitionToTransaction(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	p := &txnClient{t: t, c: w.dial(), id: "x"}
-	require.Zero(t, p.init(4))
+	require.Zero(t, p.initProducerID(4))
 	require.Equal(t, int16(0), p.Epoch)
 	require.Equal(t, kerr.InvalidTxnState.Code, p.produce(9, "t", 0, "early"), "not added; this client doesn't know TRANSACTION_ABORTABLE")
 	require.Equal(t, kerr.TransactionAbortable.Code, p.produce(11, "t", 0, "early"))
-	require.Equal(t, []int16{0}, p.add(3, "t"))
+	require.Equal(t, []int16{0}, p.addPartitions(3, "t"))
 	require.Zero(t, p.produce(11, "t", 0, "a"))
 	require.Zero(t, p.produce(11, "t", 1, "b"))
 	require.Len(t, w.txns.joins, 3, "the second batch needs no verification")
-	require.Zero(t, p.end(4, true))
-	require.Equal(t, kerr.InvalidTxnState.Code, p.end(4, false))
-	require.Zero(t, p.end(4, true), "a repetition")
+	require.Zero(t, p.endTxn(4, true))
+	require.Equal(t, kerr.InvalidTxnState.Code, p.endTxn(4, false))
+	require.Zero(t, p.endTxn(4, true), "a repetition")
 	log := w.parts[messages.TopicPartition{Topic: "t"}].log
 	require.Equal(t, int64(3), log.End())
 	require.Empty(t, log.OpenTransactions())
 
-	require.Equal(t, []int16{kerr.UnknownTopicOrPartition.Code, kerr.OperationNotAttempted.Code}, p.add(3, "none", "t"))
+	require.Equal(t, []int16{kerr.UnknownTopicOrPartition.Code, kerr.OperationNotAttempted.Code}, p.addPartitions(3, "none", "t"))
 	old := *p
-	require.Zero(t, p.init(4))
-	require.Equal(t, []int16{kerr.ProducerFenced.Code}, old.add(3, "t"))
-	require.Equal(t, []int16{kerr.InvalidProducerEpoch.Code}, old.add(1, "t"))
+	require.Zero(t, p.initProducerID(4))
+	require.Equal(t, []int16{kerr.ProducerFenced.Code}, old.addPartitions(3, "t"))
+	require.Equal(t, []int16{kerr.InvalidProducerEpoch.Code}, old.addPartitions(1, "t"))
 	require.Equal(t, kerr.InvalidProducerEpoch.Code, old.produce(11, "t", 2, "fenced"))
-	require.Equal(t, kerr.ProducerFenced.Code, old.end(4, true))
-	require.Equal(t, kerr.InvalidProducerEpoch.Code, old.end(1, true))
+	require.Equal(t, kerr.ProducerFenced.Code, old.endTxn(4, true))
+	require.Equal(t, kerr.InvalidProducerEpoch.Code, old.endTxn(1, true))
 }
 
 // From Produce v12, writing adds the partition, and every transaction gets a new epoch.
-func TestTransactionWithImplicitAdd(t *testing.T) {
+func TestProduceV12AddsPartitionToTransaction(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("t", 1, nil)
+	w.createTopic("t", 1, nil)
 	p := &txnClient{t: t, c: w.dial(), id: "x"}
-	require.Zero(t, p.init(5))
+	require.Zero(t, p.initProducerID(5))
 	for n := range int16(3) {
 		require.Equal(t, n, p.Epoch)
 		require.Zero(t, p.produce(12, "t", 0, "v"))
-		require.Zero(t, p.end(5, n != 1))
+		require.Zero(t, p.endTxn(5, n != 1))
 	}
 	aborted, err := w.parts[messages.TopicPartition{Topic: "t"}].log.AbortedTxns(0, 6)
 	require.NoError(t, err)
@@ -110,33 +110,33 @@ func TestTransactionWithImplicitAdd(t *testing.T) {
 
 	w.txns.hold = true
 	require.Zero(t, p.produce(12, "t", 0, "v"))
-	require.Zero(t, p.end(5, true))
+	require.Zero(t, p.endTxn(5, true))
 	require.Equal(t, kerr.ConcurrentTransactions.Code, p.produce(12, "t", 0, "too soon"), "returned once the retries are exhausted")
-	w.txns.release()
+	w.txns.writeDelayedMarkers()
 	require.Zero(t, p.produce(12, "t", 0, "v"))
 }
 
 func TestMirrorTopicRejectsTransactions(t *testing.T) {
 	w := newFakeNode(t)
-	w.topic("u", 1, nil)
+	w.createTopic("u", 1, nil)
 	w.createMirror("m", nil)
-	w.topic("t", 1, map[string]string{"mirror.name": "m"})
-	w.part("t", 0).change(func(s *persistence.ReplicaState) { s.ReadOnly = true })
+	w.createTopic("t", 1, map[string]string{"mirror.name": "m"})
+	w.partition("t", 0).updateState(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	p := &txnClient{t: t, c: w.dial(), id: "x"}
-	require.Zero(t, p.init(4))
-	require.Equal(t, []int16{kerr.OperationNotAttempted.Code, kerr.PolicyViolation.Code}, p.add(3, "u", "t"))
+	require.Zero(t, p.initProducerID(4))
+	require.Equal(t, []int16{kerr.OperationNotAttempted.Code, kerr.PolicyViolation.Code}, p.addPartitions(3, "u", "t"))
 	require.Equal(t, kerr.PolicyViolation.Code, p.produce(12, "t", 0, "v"))
 	require.Empty(t, w.txns.joins)
 }
 
 // The expected codes are those that Kafka 4.4 returns in test/diff.
-func TestTransactionErrors(t *testing.T) {
+func TestTransactionErrorCodesMatchKafka(t *testing.T) {
 	w := newFakeNode(t)
 	w.groups.image = w.Image
-	w.topic("t", 2, nil)
-	w.topic(messages.ConsumerOffsetsTopic, 1, nil)
+	w.createTopic("t", 2, nil)
+	w.createTopic(messages.ConsumerOffsetsTopic, 1, nil)
 	p := &txnClient{t: t, c: w.dial(), id: "x"}
-	require.Zero(t, p.init(4))
+	require.Zero(t, p.initProducerID(4))
 	join := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	join.Version, join.Group, join.MemberID, join.RebalanceTimeoutMillis = 1, "g", "m", 1000
 	join.SubscribedTopicNames, join.Topics = []string{"t"}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}

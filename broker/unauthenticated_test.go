@@ -24,7 +24,7 @@ func TestUnauthenticatedMemoryIsBounded(t *testing.T) {
 		cfg.Listeners[0].SASL.ReceiveBytesMax = tokenBytes
 		cfg.RequestBytesMax, cfg.RequestBytesQueued = 8<<20, 8<<20
 	})
-	topic := w.topic("t", 1, nil)
+	topic := w.createTopic("t", 1, nil)
 	good := w.dial()
 	good.authenticate("alice")
 	before := heapBytes()
@@ -37,8 +37,8 @@ func TestUnauthenticatedMemoryIsBounded(t *testing.T) {
 	binary.BigEndian.PutUint32(framed, tokenBytes)
 	binary.BigEndian.PutUint16(framed[4:], uint16(keySASLAuthenticate))
 	for range clients / 2 {
-		w.attack(bare)
-		w.attack(framed)
+		w.sendWithoutReading(bare)
+		w.sendWithoutReading(framed)
 	}
 	require.Eventually(t, func() bool { return w.srv.preAuthBudget.waiting.Load() > 0 }, time.Minute, 10*time.Millisecond, "the budget is exhausted")
 	large := oneBatch(string(make([]byte, 500<<10)))
@@ -68,13 +68,13 @@ func TestConnectionLimitEvictsOnlyUnauthenticated(t *testing.T) {
 	require.Eventually(t, func() bool { return w.srv.Connections() == 3 }, 10*time.Second, time.Millisecond)
 	w.dial().requireClosed() // no unauthenticated connection is left to evict
 	for _, c := range []*rawConn{known, bob, carol} {
-		c.metadata()
+		c.requireMetadataResponse()
 	}
 	_ = carol.Close()
 	require.Eventually(t, func() bool { return w.srv.Connections() == 2 }, 10*time.Second, time.Millisecond)
 	next := w.dial()
 	next.authenticate("alice")
-	next.metadata()
+	next.requireMetadataResponse()
 }
 
 func withTLS(config *tls.Config) nodeOption {
@@ -83,8 +83,7 @@ func withTLS(config *tls.Config) nodeOption {
 	}
 }
 
-// Invalid or incomplete TLS handshakes must not lock out later clients.
-func TestHostileTLS(t *testing.T) {
+func TestInvalidTLSHandshakesDoNotBlockOtherClients(t *testing.T) {
 	p := pki.NewAuthority(t)
 	node := p.Issue(t, "node", time.Now().Add(time.Hour))
 	config := &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{{Certificate: [][]byte{node.Cert.Raw}, PrivateKey: node.Key}}}
@@ -95,7 +94,7 @@ func TestHostileTLS(t *testing.T) {
 		t.Helper()
 		raw := w.dial()
 		raw.Conn = tls.Client(raw.Conn, &tls.Config{RootCAs: roots, ServerName: "localhost", MinVersion: tls.VersionTLS12})
-		raw.metadata()
+		raw.requireMetadataResponse()
 		_ = raw.Close()
 	}
 	bytesOf := func(text string) []byte {
@@ -118,14 +117,14 @@ func TestHostileTLS(t *testing.T) {
 			c := w.dial()
 			_, err := c.Write(input)
 			require.NoError(t, err)
-			for err == nil { // an alert may come first
+			for err == nil { // the server may send a TLS alert before it closes the connection
 				_, err = c.Read(make([]byte, 1024))
 			}
 			good()
 		})
 	}
 	for range 50 {
-		w.attack(hello) // never completes the handshake
+		w.sendWithoutReading(hello) // never completes the handshake
 	}
 	for range 5 {
 		good()

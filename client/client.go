@@ -20,7 +20,8 @@ import (
 const (
 	// responseTimeout limits how long a node may take to handle an admin request.
 	responseTimeout = 30 * time.Second
-	// These limit the retries while a coordinator or the controller is unavailable.
+	// attemptsMax and retryBackoff control the retries while a coordinator or the controller is
+	// unavailable.
 	attemptsMax  = 20
 	retryBackoff = 250 * time.Millisecond
 )
@@ -67,24 +68,25 @@ func (c *Client) Close() {
 	}
 }
 
-// request sends req to any node, with retries. code extracts the top-level error.
-func (c *Client) request(ctx context.Context, req kmsg.Request, code func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
-	return c.retry(ctx, req, func() (kmsg.Response, error) { return c.kgo.Request(ctx, req) }, code)
+// request sends req to any node, with retries. extractError returns a response's top-level error
+// code and message.
+func (c *Client) request(ctx context.Context, req kmsg.Request, extractError func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
+	return c.retry(ctx, req, func() (kmsg.Response, error) { return c.kgo.Request(ctx, req) }, extractError)
 }
 
 // retry calls send until the top-level error code is not retriable or the attempts are exhausted.
-func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.Response, error), code func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
+func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.Response, error), extractError func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
 	for attempt := 1; ; attempt++ {
 		resp, err := send()
 		if err != nil {
 			return nil, fmt.Errorf("send %s: %w", wire.KeyName(req.Key()), err)
 		}
-		n, text := code(resp)
+		n, text := extractError(resp)
 		if !retriable(n) || attempt == attemptsMax {
-			return resp, topError(n, text)
+			return resp, topLevelError(n, text)
 		}
 		if err := c.clock.Sleep(ctx, retryBackoff); err != nil {
-			return resp, errors.Join(topError(n, text), err)
+			return resp, errors.Join(topLevelError(n, text), err)
 		}
 	}
 }
@@ -93,7 +95,7 @@ func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.
 // NOT_COORDINATOR or NOT_CONTROLLER.
 func retriable(code int16) bool { return code == 14 || code == 15 || code == 16 || code == 41 }
 
-func topError(code int16, text *string) error {
+func topLevelError(code int16, text *string) error {
 	if text == nil {
 		return wire.ErrorForCode(code, "")
 	}
@@ -167,9 +169,9 @@ type TopicResult struct {
 	// Offsets says how recently the topic's group offsets were synced. It is nil unless this
 	// request stopped the topic and the server reports it.
 	Offsets *messages.OffsetSync
-	// RemovedRecords is the number of local records that an accepted start moves to quarantine, as
-	// counted when the request was validated. It is -1 if a forced start could not compare the
-	// logs.
+	// RemovedRecords is the number of local records that StartMirrorTopics will move to
+	// quarantine, as counted when the request was validated. It is -1 if StartOptions.Force was
+	// set and the local log could not be compared with the source's.
 	RemovedRecords int64
 }
 
@@ -208,9 +210,9 @@ func (rs TopicResults) Err() error {
 	return errors.Join(all...)
 }
 
-// topicMessage extracts a topic's error message. The responses have no per-topic message field, so
+// topicErrorMessage extracts a topic's error message. The responses have no per-topic message field, so
 // the server puts "topic: text" lines in the top-level message.
-func topicMessage(message *string, topic string) string {
+func topicErrorMessage(message *string, topic string) string {
 	if message == nil {
 		return ""
 	}

@@ -15,7 +15,7 @@ import (
 	"kagami/messages/wire/wiretest"
 )
 
-func newTest(t *testing.T, nodes int) (*wiretest.Cluster, *Client) {
+func newFakeClusterAndClient(t *testing.T, nodes int) (*wiretest.Cluster, *Client) {
 	t.Helper()
 	cluster, err := wiretest.NewCluster(nodes)
 	require.NoError(t, err)
@@ -27,7 +27,7 @@ func newTest(t *testing.T, nodes int) (*wiretest.Cluster, *Client) {
 }
 
 func TestCreateSendsConfigsSorted(t *testing.T) {
-	cluster, cl := newTest(t, 1)
+	cluster, cl := newFakeClusterAndClient(t, 1)
 	cluster.Handle(wire.KeyCreateClusterMirror, func(int32, kmsg.Request) kmsg.Response {
 		return wire.NewPtrCreateClusterMirrorResponse()
 	})
@@ -41,7 +41,7 @@ func TestCreateSendsConfigsSorted(t *testing.T) {
 }
 
 func TestErrorsCarryCodeAndText(t *testing.T) {
-	cluster, cl := newTest(t, 1)
+	cluster, cl := newFakeClusterAndClient(t, 1)
 	cluster.Handle(wire.KeyDeleteClusterMirror, func(int32, kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrDeleteClusterMirrorResponse()
 		resp.ErrorCode = wire.CodeClusterMirrorNotEmpty
@@ -56,8 +56,8 @@ func TestErrorsCarryCodeAndText(t *testing.T) {
 	require.Equal(t, "CLUSTER_MIRROR_NOT_EMPTY", e.Name)
 }
 
-func TestTopicResultsTakeTextFromTheMessage(t *testing.T) {
-	cluster, cl := newTest(t, 1)
+func TestTopicErrorsAreParsedFromTopLevelMessage(t *testing.T) {
+	cluster, cl := newFakeClusterAndClient(t, 1)
 	cluster.Handle(wire.KeyStartMirrorTopics, func(int32, kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrStartMirrorTopicsResponse()
 		resp.ErrorMessage = new("b: matches the exclude entry b.*\nc: other")
@@ -96,7 +96,7 @@ func TestUnavailableCoordinatorIsRetried(t *testing.T) {
 		"always": {1000, attemptsMax - 1, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cluster, cl := newTest(t, 1)
+			cluster, cl := newFakeClusterAndClient(t, 1)
 			clk := &instantClock{}
 			cl.clock = clk
 			n := 0
@@ -114,7 +114,7 @@ func TestUnavailableCoordinatorIsRetried(t *testing.T) {
 	}
 }
 
-func detail(partition int32, state string, epoch int32) wire.DescribeClusterMirrorsResponsePartitionDetail {
+func partitionDetail(partition int32, state string, epoch int32) wire.DescribeClusterMirrorsResponsePartitionDetail {
 	p := wire.NewDescribeClusterMirrorsResponsePartitionDetail()
 	p.PartitionIndex, p.State, p.LeaderEpoch = partition, state, epoch
 	return p
@@ -129,13 +129,13 @@ func describeResponse(mirror, topic string, ps ...wire.DescribeClusterMirrorsRes
 	return resp
 }
 
-func TestDescribeMergesNodes(t *testing.T) {
-	cluster, cl := newTest(t, 2)
+func TestDescribeMergesResponsesOfAllNodes(t *testing.T) {
+	cluster, cl := newFakeClusterAndClient(t, 2)
 	cluster.Handle(wire.KeyDescribeClusterMirrors, func(node int32, _ kmsg.Request) kmsg.Response {
 		if node == 0 {
-			return describeResponse("m", "t", detail(2, "MIRRORING", 4), detail(1, "STOPPING", 3))
+			return describeResponse("m", "t", partitionDetail(2, "MIRRORING", 4), partitionDetail(1, "STOPPING", 3))
 		}
-		return describeResponse("m", "t", detail(0, "PAUSED", 9), detail(1, "STOPPED", 5))
+		return describeResponse("m", "t", partitionDetail(0, "PAUSED", 9), partitionDetail(1, "STOPPED", 5))
 	})
 	d, err := cl.DescribeClusterMirrors(t.Context(), []string{"m"}, DescribeOptions{IncludeAuthorizedOperations: true})
 	require.NoError(t, err)
@@ -151,9 +151,9 @@ func TestDescribeMergesNodes(t *testing.T) {
 }
 
 func TestDescribeListsUnreachableNodes(t *testing.T) {
-	cluster, cl := newTest(t, 2)
+	cluster, cl := newFakeClusterAndClient(t, 2)
 	cluster.SetTopic("t", wiretest.Topic{Leaders: []int32{0, 1, -1}})
-	oneMirrorTopic(cluster)
+	serveOneMirrorTopic(cluster)
 	cluster.Down(1)
 	d, err := cl.DescribeClusterMirrors(t.Context(), nil, DescribeOptions{})
 	require.NoError(t, err)
@@ -167,10 +167,10 @@ func TestDescribeListsUnreachableNodes(t *testing.T) {
 }
 
 // During a leader change neither node reports the partition, but it must still be listed.
-func TestDescribeShowsPartitionsThatMove(t *testing.T) {
-	cluster, cl := newTest(t, 2)
+func TestDescribeListsPartitionDuringLeaderChange(t *testing.T) {
+	cluster, cl := newFakeClusterAndClient(t, 2)
 	cluster.SetTopic("t", wiretest.Topic{Leaders: []int32{0, 1}})
-	oneMirrorTopic(cluster)
+	serveOneMirrorTopic(cluster)
 	d, err := cl.DescribeClusterMirrors(t.Context(), nil, DescribeOptions{})
 	require.NoError(t, err)
 	require.Empty(t, d.Unreachable)
@@ -179,25 +179,25 @@ func TestDescribeShowsPartitionsThatMove(t *testing.T) {
 	require.Equal(t, []string{"MIRRORING", "-"}, []string{ps[0].State, ps[1].State})
 }
 
-// oneMirrorTopic puts topic t in mirror m and reports only its partition 0. It also adds a topic
+// serveOneMirrorTopic puts topic t in mirror m and reports only its partition 0. It also adds a topic
 // that is not mirrored.
-func oneMirrorTopic(cluster *wiretest.Cluster) {
+func serveOneMirrorTopic(cluster *wiretest.Cluster) {
 	cluster.SetTopic("other", wiretest.Topic{Leaders: []int32{1}})
 	cluster.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
-		return describeResponse("m", "t", detail(0, "MIRRORING", 4))
+		return describeResponse("m", "t", partitionDetail(0, "MIRRORING", 4))
 	})
 	serveMirrorNames(cluster, map[string]string{"t": "m.paused", "other": ""})
 }
 
-func TestDescribeWithoutAnyNode(t *testing.T) {
-	cluster, cl := newTest(t, 1)
+func TestDescribeFailsIfNoNodeResponds(t *testing.T) {
+	cluster, cl := newFakeClusterAndClient(t, 1)
 	cluster.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response { return nil })
 	_, err := cl.DescribeClusterMirrors(t.Context(), nil, DescribeOptions{})
 	require.ErrorContains(t, err, "no node responded")
 }
 
-func TestDescribeTopLevelError(t *testing.T) {
-	cluster, cl := newTest(t, 1)
+func TestDescribeReturnsTopLevelError(t *testing.T) {
+	cluster, cl := newFakeClusterAndClient(t, 1)
 	cluster.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrDescribeClusterMirrorsResponse()
 		resp.ErrorCode = 35
@@ -209,12 +209,12 @@ func TestDescribeTopLevelError(t *testing.T) {
 	require.Equal(t, "UNSUPPORTED_VERSION", e.Name)
 }
 
-func TestMirrorTopics(t *testing.T) {
-	_, none := newTest(t, 1)
+func TestMirrorTopicsReturnsMirrorAndDesiredState(t *testing.T) {
+	_, none := newFakeClusterAndClient(t, 1)
 	rs, err := none.MirrorTopics(t.Context())
 	require.NoError(t, err)
 	require.Empty(t, rs)
-	cluster, cl := newTest(t, 1)
+	cluster, cl := newFakeClusterAndClient(t, 1)
 	for _, name := range []string{"a", "b", "c", "d", "__mirror_state"} {
 		cluster.SetTopic(name, wiretest.Topic{Leaders: []int32{0}})
 	}

@@ -68,13 +68,13 @@ type DescribedPartition struct {
 	LeaderEpoch       int32  // The destination's leader epoch, or -1 if unknown.
 
 	RetryAttempt               int16         // The number of consecutive failures.
-	Hold                       messages.Hold // Why a FAILED partition is not retried; empty if not held.
+	Hold                       messages.Hold // Why a FAILED partition waits for an operator instead of retrying, or empty.
 	ErrorText                  string        // The most recent error, if any.
 	TruncatedRecords           int64         // The total number of records that this mirror truncated.
 	TruncatedBytes             int64
 	TruncatedFrom, TruncatedTo int64     // The offset range [from, to) of the last truncation, or -1.
 	GapFrom, GapTo             int64     // The last range that the source deleted before it was mirrored, or -1.
-	GapAt                      time.Time // When that gap was detected, or the zero time.
+	GapAt                      time.Time // When the range from GapFrom to GapTo was found missing, or the zero time.
 	OpenTransactions           int32     // The number of open transactions, or -1 if unknown.
 
 	LogEnd int64 // Like DestinationOffset, but reported in every state.
@@ -115,7 +115,7 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 		case a.err != nil:
 			d.Unreachable = append(d.Unreachable, NodeError{a.broker.NodeID, fmt.Sprintf("%s:%d", a.broker.Host, a.broker.Port), a.err})
 		case a.resp.ErrorCode != 0:
-			topErr = topError(a.resp.ErrorCode, a.resp.ErrorMessage)
+			topErr = topLevelError(a.resp.ErrorCode, a.resp.ErrorMessage)
 		default:
 			d.merge(a.broker.NodeID, a.resp)
 		}
@@ -126,8 +126,8 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	if len(d.Unreachable) == len(responses) {
 		return nil, fmt.Errorf("describe mirrors: no node responded: %w", d.Unreachable[0].Err)
 	}
-	if len(meta.Brokers) > 1 || len(d.Unreachable) > 0 || leaderless(meta) {
-		if err := d.addMissing(ctx, c, meta, names); err != nil {
+	if len(meta.Brokers) > 1 || len(d.Unreachable) > 0 || hasLeaderlessPartition(meta) {
+		if err := d.addUnreportedPartitions(ctx, c, meta, names); err != nil {
 			return nil, err
 		}
 	}
@@ -175,7 +175,7 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 			existing = &DescribedMirror{Name: m.MirrorName, Err: err, AuthorizedOperations: m.AuthorizedOperations}
 			d.Mirrors[m.MirrorName] = existing
 		}
-		if err == nil { // Prefer a success, because another node's metadata may lag.
+		if err == nil { // A success overrides another node's error, because that node's metadata may be out of date.
 			existing.Err, existing.AuthorizedOperations = nil, m.AuthorizedOperations
 		}
 		existing.Conflicts = slices.Compact(slices.Sorted(slices.Values(append(existing.Conflicts, m.Conflicts...))))
@@ -226,7 +226,7 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 	return out
 }
 
-func leaderless(meta kadm.Metadata) bool {
+func hasLeaderlessPartition(meta kadm.Metadata) bool {
 	live := map[int32]bool{}
 	for _, b := range meta.Brokers {
 		live[b.NodeID] = true
@@ -241,9 +241,9 @@ func leaderless(meta kadm.Metadata) bool {
 	return false
 }
 
-// addMissing adds placeholders for the mirror partitions that no node reported.
-func (d *Description) addMissing(ctx context.Context, c *Client, meta kadm.Metadata, names []string) error {
-	members, err := c.members(ctx, d.unreported(meta.Topics))
+// addUnreportedPartitions adds placeholders for the mirror partitions that no node reported.
+func (d *Description) addUnreportedPartitions(ctx context.Context, c *Client, meta kadm.Metadata, names []string) error {
+	members, err := c.lookUpMemberships(ctx, d.incompleteTopics(meta.Topics))
 	if err != nil {
 		return err
 	}
@@ -263,9 +263,9 @@ func (d *Description) addMissing(ctx context.Context, c *Client, meta kadm.Metad
 	return nil
 }
 
-// unreported returns the topics that have unreported partitions. Only their configs need to be
-// fetched.
-func (d *Description) unreported(topics kadm.TopicDetails) kadm.TopicDetails {
+// incompleteTopics returns the topics with at least one partition that no node reported. Only for
+// these must the client look up whether they belong to a mirror.
+func (d *Description) incompleteTopics(topics kadm.TopicDetails) kadm.TopicDetails {
 	reported := map[string]int{}
 	for _, m := range d.Mirrors {
 		for _, p := range m.Partitions {

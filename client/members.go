@@ -26,10 +26,10 @@ func (c *Client) MirrorTopics(ctx context.Context) (map[string]Membership, error
 	if err != nil {
 		return nil, fmt.Errorf("list topics: %w", err)
 	}
-	return c.members(ctx, meta.Topics)
+	return c.lookUpMemberships(ctx, meta.Topics)
 }
 
-func (c *Client) members(ctx context.Context, topics kadm.TopicDetails) (map[string]Membership, error) {
+func (c *Client) lookUpMemberships(ctx context.Context, topics kadm.TopicDetails) (map[string]Membership, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	names := topics.Names()
 	slices.Sort(names)

@@ -61,7 +61,7 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 			plan.Unreachable = append(plan.Unreachable, NodeError{b.NodeID, fmt.Sprintf("%s:%d", b.Host, b.Port), a.err})
 			continue
 		}
-		if err := topError(a.resp.ErrorCode, a.resp.ErrorMessage); err != nil {
+		if err := topLevelError(a.resp.ErrorCode, a.resp.ErrorMessage); err != nil {
 			refused = err
 			continue
 		}
@@ -82,8 +82,8 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	return plan, nil
 }
 
-// mergePlan adds one node's response. Every node reports partitions that it does not know locally,
-// so the entry with the highest log end offset wins.
+// mergePlan adds one node's response to rows. A node that does not have a partition may still
+// report it, so among duplicate entries the one with the highest log end offset wins.
 func mergePlan(rows map[messages.TopicPartition]messages.PlannedStart, resp *wire.PlanMirrorStartResponse) {
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {

@@ -21,7 +21,7 @@ import (
 const (
 	// listTimeout bounds the wait for one node's list of entries.
 	listTimeout = 10 * time.Second
-	// decompressedBytesMax bounds the records of one quarantined batch.
+	// decompressedBytesMax limits the decompressed size of one quarantined batch.
 	decompressedBytesMax = 1 << 30
 )
 
@@ -29,7 +29,8 @@ const (
 // recovery, and the nodes that have a copy of it.
 type QuarantineEntry struct {
 	messages.QuarantineEntry
-	// Nodes has the most complete copy first. The copy of a node that was down may be partial.
+	// Nodes lists the nodes that have a copy of the entry, the most complete copy first. A node
+	// that was down may have only some of the records.
 	Nodes []int32 `json:"nodes"`
 
 	copies []messages.QuarantineEntry // In the same order as Nodes.
@@ -51,7 +52,7 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 		if err != nil {
 			return nil, err
 		}
-		return resp, topError(resp.ErrorCode, resp.ErrorMessage)
+		return resp, topLevelError(resp.ErrorCode, resp.ErrorMessage)
 	}
 	// Metadata omits nodes that are down, so the node list comes from the first response.
 	first, err := list(ctx, c.kgo)
@@ -88,8 +89,8 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 	return q, nil
 }
 
-// retryingBroker repeats a request once. That replaces a stale connection without waiting
-// long for a node that is down.
+// retryingBroker retries a failed request once. One retry is enough to replace a stale connection,
+// and does not wait long for a node that is down.
 type retryingBroker struct{ broker *kgo.Broker }
 
 // Request implements kmsg.Requestor.
@@ -109,7 +110,7 @@ func (e QuarantineEntry) withCopy(node int32, add messages.QuarantineEntry) Quar
 	e.QuarantineEntry = e.copies[0]
 	for _, c := range e.copies {
 		e.StartOffset, e.EndOffset = min(e.StartOffset, c.StartOffset), max(e.EndOffset, c.EndOffset)
-		if c.Time.Before(e.Time) { // A node that was down applied the removal late.
+		if c.Time.Before(e.Time) { // Report the earliest time, because a node that was down quarantined the records later.
 			e.Time = c.Time
 		}
 	}
@@ -132,7 +133,7 @@ const (
 func (c *Client) ExportQuarantine(ctx context.Context, e QuarantineEntry, isolation Isolation, visit func(*kgo.Record) error) error {
 	failed := make([]error, len(e.copies))
 	for next := e.StartOffset; next < e.EndOffset; {
-		i := e.copyWith(next, failed)
+		i := e.findCopy(next, failed)
 		if i < 0 {
 			return errors.Join(fmt.Errorf("export quarantine entry %s: no node can serve offset %d", e.ID, next), errors.Join(failed...))
 		}
@@ -141,7 +142,7 @@ func (c *Client) ExportQuarantine(ctx context.Context, e QuarantineEntry, isolat
 		for req.Offset < e.copies[i].EndOffset {
 			page, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(e.Nodes[i]))})
 			if err == nil {
-				err = topError(page.ErrorCode, page.ErrorMessage)
+				err = topLevelError(page.ErrorCode, page.ErrorMessage)
 			}
 			if err != nil {
 				failed[i] = fmt.Errorf("node %d: %w", e.Nodes[i], err)
@@ -163,9 +164,10 @@ func (c *Client) ExportQuarantine(ctx context.Context, e QuarantineEntry, isolat
 	return nil
 }
 
-// copyWith returns the best working copy that has the first quarantined offset at or above
-// offset, or -1.
-func (e QuarantineEntry) copyWith(offset int64, failed []error) int {
+// findCopy returns the index of the most complete copy that contains the next quarantined record
+// at or after offset. It skips copies whose node has already failed, and returns -1 if none is
+// left.
+func (e QuarantineEntry) findCopy(offset int64, failed []error) int {
 	first := e.EndOffset
 	for _, c := range e.copies {
 		if offset < c.EndOffset {
@@ -211,7 +213,7 @@ func (c *Client) DropQuarantine(ctx context.Context, e QuarantineEntry) error {
 	for _, node := range e.Nodes {
 		resp, err := (&wire.DropQuarantineRequest{Topic: e.Topic, EntryID: e.ID}).RequestWith(ctx, retryingBroker{c.kgo.Broker(int(node))})
 		if err == nil {
-			err = topError(resp.ErrorCode, resp.ErrorMessage)
+			err = topLevelError(resp.ErrorCode, resp.ErrorMessage)
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("drop quarantine entry %s on node %d: %w", e.ID, node, err))

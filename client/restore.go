@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// restoreChunkBytes is how much is produced at a time. It keeps batches below Kafka's
-	// default message size limit; a larger record is sent alone.
+	// restoreChunkBytes is how many bytes of records RestoreQuarantine produces at a time. It
+	// keeps batches below Kafka's default message size limit. A larger record is sent alone.
 	restoreChunkBytes = 512 << 10
 	// recordOverheadBytes is an upper bound for the framing of a record or a header.
 	recordOverheadBytes   = 32
@@ -74,7 +74,8 @@ func (c *Client) RestoreQuarantine(ctx context.Context, topic string, entries ..
 func produceChunk(ctx context.Context, producer *kgo.Client, records []*kgo.Record) (acknowledged int64, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, restoreChunkTimeout)
 	defer cancel()
-	// An idempotent producer ignores the context of records that are in flight.
+	// An idempotent producer does not cancel records that are in flight, so close the producer
+	// when ctx ends.
 	defer context.AfterFunc(ctx, producer.Close)()
 	results := producer.ProduceSync(ctx, records...)
 	for _, r := range results {

@@ -13,12 +13,12 @@ import (
 	"kagami/messages/wire"
 )
 
-// sendTriesMin is the minimum number of attempts before send gives up.
+// sendTriesMin is the minimum number of attempts before sendToAnyNode gives up.
 const sendTriesMin = 4
 
-// send tries the known nodes in turn until one responds. resent reports that an earlier attempt
+// sendToAnyNode tries the known nodes in turn until one responds. resent reports that an earlier attempt
 // may have been executed although its response was lost.
-func (c *Client) send(ctx context.Context, req kmsg.Request) (resp kmsg.Response, resent bool, err error) {
+func (c *Client) sendToAnyNode(ctx context.Context, req kmsg.Request) (resp kmsg.Response, resent bool, err error) {
 	for try := 0; ; try++ {
 		nodes := append(c.kgo.SeedBrokers(), c.kgo.DiscoveredBrokers()...)
 		resp, err = nodes[try%len(nodes)].Request(ctx, req)
@@ -46,9 +46,9 @@ type topicGoal struct {
 	alreadyErr error // The error for a topic that is already in that state, if any.
 }
 
-// resolveDuplicates clears errors such as "already paused" after a request was resent, if the
+// clearErrorsCausedByResend clears errors such as "already paused" after a request was resent, if the
 // topic is in the requested mirror and state. The first attempt presumably succeeded.
-func (c *Client) resolveDuplicates(ctx context.Context, goal topicGoal, results TopicResults) (TopicResults, error) {
+func (c *Client) clearErrorsCausedByResend(ctx context.Context, goal topicGoal, results TopicResults) (TopicResults, error) {
 	var ambiguous []string
 	for _, r := range results {
 		if goal.alreadyErr != nil && errors.Is(r.Err, goal.alreadyErr) {
@@ -71,10 +71,10 @@ func (c *Client) resolveDuplicates(ctx context.Context, goal topicGoal, results 
 	return results, nil
 }
 
-func (c *Client) topicRequest(ctx context.Context, goal topicGoal, req kmsg.Request) (TopicResults, error) {
+func (c *Client) changeTopicStates(ctx context.Context, goal topicGoal, req kmsg.Request) (TopicResults, error) {
 	resent := false
 	raw, err := c.retry(ctx, req, func() (kmsg.Response, error) {
-		resp, repeated, err := c.send(ctx, req)
+		resp, repeated, err := c.sendToAnyNode(ctx, req)
 		resent = resent || repeated
 		return resp, err
 	}, func(r kmsg.Response) (int16, *string) {
@@ -87,10 +87,10 @@ func (c *Client) topicRequest(ctx context.Context, goal topicGoal, req kmsg.Requ
 	a := toTopicResponse(raw)
 	var out TopicResults
 	for _, t := range a.topics {
-		out = append(out, TopicResult{Topic: t.name, Err: wire.ErrorForCode(t.code, topicMessage(a.message, t.name)), Offsets: t.offsets, RemovedRecords: t.removed})
+		out = append(out, TopicResult{Topic: t.name, Err: wire.ErrorForCode(t.code, topicErrorMessage(a.message, t.name)), Offsets: t.offsets, RemovedRecords: t.removed})
 	}
 	if resent {
-		return c.resolveDuplicates(ctx, goal, out)
+		return c.clearErrorsCausedByResend(ctx, goal, out)
 	}
 	return out, nil
 }

@@ -42,7 +42,7 @@ func TestRetryAfterLostResponseSucceeds(t *testing.T) {
 		{"unrelated error", wire.KeyStartMirrorTopics, 42, map[string]string{"a": "m", "b": "m", "c": "m"}, 1, start, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			cluster, cl := newTest(t, 1)
+			cluster, cl := newFakeClusterAndClient(t, 1)
 			cl.clock = &instantClock{}
 			for _, name := range []string{"a", "b", "c"} {
 				cluster.SetTopic(name, wiretest.Topic{Leaders: []int32{0}})
@@ -83,7 +83,7 @@ func TestRetryAfterLostResponseSucceeds(t *testing.T) {
 }
 
 func TestRequestSkipsUnreachableNode(t *testing.T) {
-	cluster, _ := newTest(t, 1)
+	cluster, _ := newFakeClusterAndClient(t, 1)
 	cl, err := New(kgo.SeedBrokers("127.0.0.1:1", cluster.Addr(0)))
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)

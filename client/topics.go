@@ -23,8 +23,9 @@ type StartOptions struct {
 	// TopicMetadata describes the source topics, keyed by name. A topic without an entry must
 	// already exist on the destination.
 	TopicMetadata map[string]TopicMetadata
-	// Force starts topics even if local records that the source lacks must be
-	// quarantined. It needs DELETE on the topics. A failback does not need it.
+	// Force starts mirroring a topic even if it has local records that the source lacks. Those
+	// records are moved to quarantine. Force requires DELETE on the topics, and is not needed for
+	// a failback.
 	Force bool
 }
 
@@ -41,7 +42,7 @@ func (c *Client) StartMirrorTopics(ctx context.Context, mirror string, topics []
 		d.TopicName, d.TopicID, d.NumPartitions = topic, opts.TopicMetadata[topic].ID, opts.TopicMetadata[topic].Partitions
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, topicGoal{mirror, messages.DesiredActive, messages.ErrTopicInMirror}, req)
+	return c.changeTopicStates(ctx, topicGoal{mirror, messages.DesiredActive, messages.ErrTopicInMirror}, req)
 }
 
 // StopMirrorTopics fails topics over to the destination, even if the source is unreachable. Each
@@ -56,7 +57,7 @@ func (c *Client) StopMirrorTopics(ctx context.Context, mirror string, topics []s
 		d.TopicName = topic
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, topicGoal{mirror, messages.DesiredStopped, nil}, req)
+	return c.changeTopicStates(ctx, topicGoal{mirror, messages.DesiredStopped, nil}, req)
 }
 
 // PauseMirrorTopics suspends fetching for topics, which stay read-only. A topic that is already
@@ -69,7 +70,7 @@ func (c *Client) PauseMirrorTopics(ctx context.Context, mirror string, topics []
 		d.TopicName = topic
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, topicGoal{mirror, messages.DesiredPaused, messages.ErrAlreadyPaused}, req)
+	return c.changeTopicStates(ctx, topicGoal{mirror, messages.DesiredPaused, messages.ErrAlreadyPaused}, req)
 }
 
 // ResumeMirrorTopics resumes fetching for paused topics where it left off. An active topic fails
@@ -82,22 +83,23 @@ func (c *Client) ResumeMirrorTopics(ctx context.Context, mirror string, topics [
 		d.TopicName = topic
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, topicGoal{mirror, messages.DesiredActive, messages.ErrNotPaused}, req)
+	return c.changeTopicStates(ctx, topicGoal{mirror, messages.DesiredActive, messages.ErrNotPaused}, req)
 }
 
 // RecoverMirrorTopics resets the retry attempts of the topics' FAILED partitions and retries them
 // immediately. Other partitions are not affected.
 func (c *Client) RecoverMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
-	return c.recover(ctx, mirror, topics, false)
+	return c.recoverTopics(ctx, mirror, topics, false)
 }
 
-// ForceRecoverMirrorTopics is [Client.RecoverMirrorTopics] for held partitions: they follow
-// the source and quarantine the local records that differ. It needs DELETE on the topics.
+// ForceRecoverMirrorTopics is like [Client.RecoverMirrorTopics], but also recovers partitions that
+// wait for an operator (see DescribedPartition.Hold). They move the local records that differ from
+// the source to quarantine and resume mirroring. It requires DELETE on the topics.
 func (c *Client) ForceRecoverMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
-	return c.recover(ctx, mirror, topics, true)
+	return c.recoverTopics(ctx, mirror, topics, true)
 }
 
-func (c *Client) recover(ctx context.Context, mirror string, topics []string, force bool) (TopicResults, error) {
+func (c *Client) recoverTopics(ctx context.Context, mirror string, topics []string, force bool) (TopicResults, error) {
 	req := wire.NewPtrRecoverMirrorTopicsRequest()
 	req.MirrorName, req.Force = mirror, force
 	for _, topic := range topics {
@@ -105,7 +107,7 @@ func (c *Client) recover(ctx context.Context, mirror string, topics []string, fo
 		d.TopicName = topic
 		req.Topics = append(req.Topics, d)
 	}
-	return c.topicRequest(ctx, topicGoal{mirror: mirror}, req)
+	return c.changeTopicStates(ctx, topicGoal{mirror: mirror}, req)
 }
 
 // topicResponse holds the fields that the start, stop, pause, resume and recover responses share.

@@ -34,7 +34,7 @@ func deny(a messages.ACL) messages.ACL {
 	return a
 }
 
-func from(a messages.ACL, host string) messages.ACL {
+func withHost(a messages.ACL, host string) messages.ACL {
 	a.Host = host
 	return a
 }
@@ -48,11 +48,11 @@ const (
 	describe = messages.ACLDescribe
 )
 
-func TestDenyPrefixWildcardAndHost(t *testing.T) {
+func TestACLsMatchByPrefixWildcardAndHost(t *testing.T) {
 	payroll := deny(allow("alice", read, topic, literal, "payroll"))
 	entries := []messages.ACL{
 		allow("alice", read, topic, prefixed, "pay"), payroll, allow("*", describe, topic, literal, "*"), allow("bob", read, topic, prefixed, "*"),
-		from(allow("carol", write, topic, literal, "pay1"), "10.0.0.5"), allow("dave", messages.ACLIdempotentWrite, messages.ACLCluster, literal, messages.ACLClusterName),
+		withHost(allow("carol", write, topic, literal, "pay1"), "10.0.0.5"), allow("dave", messages.ACLIdempotentWrite, messages.ACLCluster, literal, messages.ACLClusterName),
 	}
 	img := imageWith(t, entries...)
 	a := New(Options{Image: func() *metadata.Image { return img }})
@@ -64,7 +64,7 @@ func TestDenyPrefixWildcardAndHost(t *testing.T) {
 	}{
 		{user("alice", "1.1.1.1"), read, "pay1", true},
 		{user("alice", "1.1.1.1"), read, "payroll", false},
-		{user("alice", "1.1.1.1"), describe, "payroll", true}, // read is denied, not describe
+		{user("alice", "1.1.1.1"), describe, "payroll", true}, // the DENY covers only READ, so DESCRIBE is still allowed
 		{user("alice", "1.1.1.1"), write, "pay1", false},
 		{user("bob", "1.1.1.1"), read, "foo", false},
 		{user("bob", "1.1.1.1"), read, "*foo", true},
@@ -84,7 +84,7 @@ func TestDenyPrefixWildcardAndHost(t *testing.T) {
 	require.True(t, a.Allowed(user("alice", "1.1.1.1"), read, topic, "payroll"), "the index is rebuilt when the image changes")
 }
 
-func TestAllowed(t *testing.T) {
+func TestAllowedAppliesDenyPrecedenceAndImpliedOperations(t *testing.T) {
 	for name, tc := range map[string]struct {
 		entries []messages.ACL
 		op      messages.ACLOperation
@@ -121,7 +121,7 @@ func TestAllowed(t *testing.T) {
 }
 
 // KIP-679 allows idempotent writes to any user who may write to at least one topic.
-func TestAllowedAny(t *testing.T) {
+func TestAllowedAnyRequiresAllowNotCoveredByDeny(t *testing.T) {
 	for name, tc := range map[string]struct {
 		entries []messages.ACL
 		want    bool
@@ -162,7 +162,7 @@ func BenchmarkAllowed(b *testing.B) {
 }
 
 func TestAllowedDoesNotAllocate(t *testing.T) {
-	img := imageWith(t, allow("a", read, topic, prefixed, "cd"), from(deny(allow("a", read, topic, literal, "*")), "10.0.0.2"))
+	img := imageWith(t, allow("a", read, topic, prefixed, "cd"), withHost(deny(allow("a", read, topic, literal, "*")), "10.0.0.2"))
 	a := New(Options{Image: func() *metadata.Image { return img }})
 	who := user("a", "10.0.0.1")
 	require.True(t, a.Allowed(who, read, topic, "cdefgh"))

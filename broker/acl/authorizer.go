@@ -36,7 +36,7 @@ func New(o Options) *Authorizer {
 
 func (a *Authorizer) currentIndex() *index {
 	acls := a.image().ACLs()
-	if x := a.index.Load(); x.current(acls) {
+	if x := a.index.Load(); x.builtFrom(acls) {
 		return x
 	}
 	x := newIndex(acls)
@@ -44,17 +44,18 @@ func (a *Authorizer) currentIndex() *index {
 	return x
 }
 
-// Allowed reports whether who may perform op on a resource. Super users always may. Otherwise any
-// matching DENY wins, and access requires a matching ALLOW unless AllowIfNone applies.
-func (a *Authorizer) Allowed(who messages.Requester, op messages.ACLOperation, on messages.ACLResourceType, name string) bool {
-	if a.super[who.Principal] {
+// Allowed reports whether the requester may perform op on a resource. Super users always may.
+// Otherwise any matching DENY wins, and access requires a matching ALLOW unless AllowIfNone
+// applies.
+func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType, name string) bool {
+	if a.super[requester.Principal] {
 		return true
 	}
 	x := a.currentIndex()
-	if on <= 0 || int(on) >= len(x.byType) {
+	if resourceType <= 0 || int(resourceType) >= len(x.byType) {
 		return false
 	}
-	v := x.byType[on].evaluate(who, op, name)
+	v := x.byType[resourceType].evaluate(requester, op, name)
 	switch {
 	case v.deny:
 		return false
@@ -65,30 +66,31 @@ func (a *Authorizer) Allowed(who messages.Requester, op messages.ACLOperation, o
 	}
 }
 
-// anyName is an arbitrary resource name, the same one that Kafka uses to probe for blanket access.
+// anyName is an arbitrary resource name. Like Kafka, AllowedAny first checks access to this name,
+// which succeeds for super users and wildcard ACLs.
 const anyName = "hardcode"
 
-// AllowedAny reports whether who may perform op on at least one resource of the type. That
-// requires an ALLOW that is not completely covered by a DENY.
-func (a *Authorizer) AllowedAny(who messages.Requester, op messages.ACLOperation, on messages.ACLResourceType) bool {
-	if a.Allowed(who, op, on, anyName) {
+// AllowedAny reports whether the requester may perform op on at least one resource of the type.
+// That requires an ALLOW that is not completely covered by a DENY.
+func (a *Authorizer) AllowedAny(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType) bool {
+	if a.Allowed(requester, op, resourceType, anyName) {
 		return true
 	}
 	x := a.currentIndex()
-	if on <= 0 || int(on) >= len(x.byType) {
+	if resourceType <= 0 || int(resourceType) >= len(x.byType) {
 		return false
 	}
-	k := &x.byType[on]
-	if k.hasRule(k.literal[messages.ACLWildcard], who, op, true) {
+	k := &x.byType[resourceType]
+	if k.hasRule(k.literal[messages.ACLWildcard], requester, op, true) {
 		return false
 	}
 	for name, entries := range k.literal {
-		if k.hasRule(entries, who, op, false) && (name == messages.ACLWildcard || !k.denied(who, op, name, k.literal[name])) {
+		if k.hasRule(entries, requester, op, false) && (name == messages.ACLWildcard || !k.isNameDenied(requester, op, name, k.literal[name])) {
 			return true
 		}
 	}
 	for prefix, entries := range k.prefixed {
-		if k.hasRule(entries, who, op, false) && !k.denied(who, op, prefix, nil) {
+		if k.hasRule(entries, requester, op, false) && !k.isNameDenied(requester, op, prefix, nil) {
 			return true
 		}
 	}
@@ -97,22 +99,22 @@ func (a *Authorizer) AllowedAny(who messages.Requester, op messages.ACLOperation
 
 // hasRule reports whether entries contain an ALLOW (or a DENY, if deny is set) for op or ALL.
 // Implied operations do not count.
-func (*typeIndex) hasRule(entries []entry, who messages.Requester, op messages.ACLOperation, deny bool) bool {
+func (*typeIndex) hasRule(entries []entry, requester messages.Requester, op messages.ACLOperation, deny bool) bool {
 	for i := range entries {
-		if e := &entries[i]; e.deny == deny && (e.op == op || e.op == messages.ACLAll) && e.appliesTo(who) {
+		if e := &entries[i]; e.deny == deny && (e.op == op || e.op == messages.ACLAll) && e.appliesTo(requester) {
 			return true
 		}
 	}
 	return false
 }
 
-// denied reports whether name is denied by the given literal entries or by a prefixed ACL.
-func (k *typeIndex) denied(who messages.Requester, op messages.ACLOperation, name string, literal []entry) bool {
-	if k.hasRule(literal, who, op, true) {
+// isNameDenied reports whether name is denied by the given literal entries or by a prefixed ACL.
+func (k *typeIndex) isNameDenied(requester messages.Requester, op messages.ACLOperation, name string, literal []entry) bool {
+	if k.hasRule(literal, requester, op, true) {
 		return true
 	}
 	for _, n := range k.lengths {
-		if n <= len(name) && k.hasRule(k.prefixed[name[:n]], who, op, true) {
+		if n <= len(name) && k.hasRule(k.prefixed[name[:n]], requester, op, true) {
 			return true
 		}
 	}

@@ -63,9 +63,9 @@ func newIndex(acls []metadata.StoredACL) *index {
 	return x
 }
 
-// current reports whether the index was built from acls. Images are immutable, so comparing slice
+// builtFrom reports whether the index was built from acls. Images are immutable, so comparing slice
 // identity is enough.
-func (x *index) current(acls []metadata.StoredACL) bool {
+func (x *index) builtFrom(acls []metadata.StoredACL) bool {
 	return x != nil && len(x.source) == len(acls) && (len(acls) == 0 || &x.source[0] == &acls[0])
 }
 

@@ -13,7 +13,7 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-func TestServerSettings(t *testing.T) {
+func TestTLSSettingsAreValidatedAndApplied(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{CommonName: "node"})
 	key := keystore.Store{Type: "PEM", Key: string(p.PEM(t)), Chain: string(p.PEM(t))}
 	s, err := NewServer(Settings{Protocols: []string{"TLSv1.2"}, Ciphers: []string{"TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"}, ClientAuth: "requested", Key: key}, zap.NewNop())
@@ -54,7 +54,7 @@ func TestConflictingStoreSettingsAreRejected(t *testing.T) {
 }
 
 // The expected values come from Kafka's SslPrincipalMapper.
-func TestRules(t *testing.T) {
+func TestPrincipalMappingRulesMatchKafka(t *testing.T) {
 	const dn = "CN=Duke,OU=ServiceUsers,O=Unknown,C=US"
 	for rules, want := range map[string]string{
 		"":                                      dn,
@@ -85,7 +85,7 @@ func TestRules(t *testing.T) {
 }
 
 // The expected value is the output of Java's X500Principal.getName.
-func TestSubject(t *testing.T) {
+func TestSubjectIsFormattedAsInJava(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{
 		CommonName: "a, b", Organization: []string{`#Org "x"`}, OrganizationalUnit: []string{"u1"}, Country: []string{"US"},
 		ExtraNames: []pkix.AttributeTypeAndValue{

@@ -11,9 +11,9 @@ import (
 	"unicode/utf8"
 )
 
-// attributesOf splits an RFC 2253 name into unescaped attributes, each with its trailing
+// splitAttributes splits an RFC 2253 name into unescaped attributes, each with its trailing
 // separator.
-func attributesOf(name string) (out []string) {
+func splitAttributes(name string) (out []string) {
 	var b strings.Builder
 	for i := 0; i < len(name); i++ {
 		switch c := name[i]; {
@@ -61,7 +61,7 @@ func FuzzSubject(f *testing.F) {
 		if err != nil {
 			t.Fatalf("%q: %v", values, err)
 		}
-		got := attributesOf(name)
+		got := splitAttributes(name)
 		want := []string{"O=" + o + ",", "OU=" + ou + ",", "CN=" + cn}
 		if together {
 			want = []string{"O=" + o + ",", "CN=" + cn + "+", "OU=" + ou}

@@ -30,10 +30,10 @@ func TestListenerLoadsKeytoolStores(t *testing.T) {
 		}
 		s, err := NewServer(Settings{ClientAuth: "required", Key: keystore.Store{Type: typ, File: store, Password: "storepass"}, Trust: keystore.Store{Type: typ, File: trust, Password: "storepass"}}, zap.NewNop())
 		require.NoError(t, err)
-		leaf, err := x509.ParseCertificate(s.current().Certificates[0].Certificate[0])
+		leaf, err := x509.ParseCertificate(s.currentConfig().Certificates[0].Certificate[0])
 		require.NoError(t, err)
 		require.Equal(t, "node", leaf.Subject.CommonName)
-		_, err = leaf.Verify(x509.VerifyOptions{Roots: s.current().ClientCAs, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+		_, err = leaf.Verify(x509.VerifyOptions{Roots: s.currentConfig().ClientCAs, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 		require.NoError(t, err)
 	}
 }

@@ -22,9 +22,9 @@ type Rules []rule
 
 type rule struct {
 	anchored    *regexp.Regexp // decides whether the rule applies; nil for DEFAULT
-	pattern     *regexp.Regexp // every match is replaced
+	pattern     *regexp.Regexp // each match of this pattern in the subject is replaced
 	replacement string
-	toCase      byte // 'L', 'U' or 0
+	toCase      byte // 'L' converts the result to lower case, 'U' to upper case, and 0 leaves it unchanged
 }
 
 var (
@@ -57,7 +57,7 @@ func ParseRules(text string) (Rules, error) {
 		if err != nil {
 			return nil, fmt.Errorf("ssl.principal.mapping.rules: pattern %q: %w", m[2], err)
 		}
-		r := rule{anchored: anchored, pattern: pattern, replacement: goReplacement(m[3], pattern.NumSubexp())}
+		r := rule{anchored: anchored, pattern: pattern, replacement: toGoReplacement(m[3], pattern.NumSubexp())}
 		if m[4] != "" {
 			r.toCase = m[4][0]
 		}
@@ -66,10 +66,10 @@ func ParseRules(text string) (Rules, error) {
 	return out, nil
 }
 
-// goReplacement converts a Java replacement string to Go syntax: $1 becomes ${1} and \x becomes x.
-// A reference uses the longest run of digits that names an existing group. If there is none, it
-// stays literal.
-func goReplacement(replacement string, groups int) string {
+// toGoReplacement converts a Java replacement string to Go syntax: $1 becomes ${1} and \x becomes
+// x. A group reference uses the longest run of digits that names an existing group. A reference to
+// a missing group is kept as literal text.
+func toGoReplacement(replacement string, groups int) string {
 	return groupForm.ReplaceAllStringFunc(replacement, func(ref string) string {
 		if c, ok := strings.CutPrefix(ref, `\`); ok {
 			return strings.ReplaceAll(c, "$", "$$")
@@ -173,11 +173,11 @@ func (a rawAttribute) String() string {
 		}
 		return name + "=#" + hex.EncodeToString(a.Value.FullBytes)
 	}
-	return name + "=" + escape(text)
+	return name + "=" + escapeAttributeValue(text)
 }
 
-// escape escapes an attribute value (RFC 2253, section 2.4).
-func escape(s string) string {
+// escapeAttributeValue escapes an attribute value (RFC 2253, section 2.4).
+func escapeAttributeValue(s string) string {
 	var b strings.Builder
 	for i, r := range s {
 		switch {

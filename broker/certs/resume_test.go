@@ -50,7 +50,7 @@ func TestUntrustedCACannotResumeSession(t *testing.T) {
 			go func() {
 				err := server.HandshakeContext(t.Context())
 				if err == nil {
-					_, err = server.Write([]byte{1}) // reading this byte makes the client receive the ticket
+					_, err = server.Write([]byte{1}) // the client receives the session ticket while it reads this byte
 				}
 				done <- err
 				_ = far.Close()

@@ -81,9 +81,9 @@ func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 	if err := errors.Join(errs...); err != nil {
 		return nil, err
 	}
-	out.seen = out.stamps()
+	out.seen = out.statStoreFiles()
 	var err error
-	if out.config, err = out.load(); err != nil {
+	if out.config, err = out.loadStores(); err != nil {
 		return nil, err
 	}
 	return out, nil
@@ -114,7 +114,7 @@ func checkStores(key, trust keystore.Store) (errs []error) {
 	return errs
 }
 
-func (s *Server) load() (*tls.Config, error) {
+func (s *Server) loadStores() (*tls.Config, error) {
 	pair, err := s.settings.Key.KeyPair()
 	if err != nil {
 		return nil, fmt.Errorf("ssl.keystore: %w", err)
@@ -136,7 +136,7 @@ func (s *Server) load() (*tls.Config, error) {
 	}, nil
 }
 
-func (s *Server) stamps() (out fileStamps) {
+func (s *Server) statStoreFiles() (out fileStamps) {
 	for i, file := range []string{s.settings.Key.File, s.settings.Trust.File} {
 		if file == "" {
 			continue
@@ -153,19 +153,19 @@ func (s *Server) stamps() (out fileStamps) {
 func (s *Server) Config() *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS12,
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return s.current(), nil },
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return s.currentConfig(), nil },
 	}
 }
 
-func (s *Server) current() *tls.Config {
+func (s *Server) currentConfig() *tls.Config {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	at := s.stamps()
+	at := s.statStoreFiles()
 	if at.same(s.seen) && s.loadErr == "" {
 		return s.config
 	}
 	s.seen = at
-	next, err := s.load()
+	next, err := s.loadStores()
 	if err != nil {
 		// Retry on every handshake: the file may be half written, or an operator may fix its
 		// permissions, which fileStamps does not detect. Log each error only once.

@@ -39,7 +39,8 @@ type Limiter struct {
 	buckets map[bucketKey]*bucket
 }
 
-// NewLimiter returns a Limiter whose buckets hold at most window's worth of tokens.
+// NewLimiter returns a Limiter that allows bursts: unused quota accumulates for at most the given
+// window.
 func NewLimiter(window time.Duration) *Limiter {
 	return &Limiter{window: window, buckets: make(map[bucketKey]*bucket)}
 }
@@ -50,9 +51,9 @@ type Quota struct {
 	Rate float64
 }
 
-// ForClient returns the most specific quota named limit that applies to a client, using Kafka's
-// order of precedence. ok is false if there is none.
-func ForClient(img *metadata.Image, who messages.Requester, limit string) (s Quota, ok bool) {
+// ForClient returns the most specific quota that applies to a client, using Kafka's order of
+// precedence. quotaName is, for example, producer_byte_rate. ok is false if no such quota is set.
+func ForClient(img *metadata.Image, who messages.Requester, quotaName string) (s Quota, ok bool) {
 	if len(img.Quotas()) == 0 {
 		return Quota{}, false
 	}
@@ -65,11 +66,11 @@ func ForClient(img *metadata.Image, who messages.Requester, limit string) (s Quo
 		{User: byDefault, ClientID: named(who.ClientID)}, {User: byDefault, ClientID: byDefault}, {User: byDefault, ClientID: none},
 		{ClientID: named(who.ClientID)}, {ClientID: byDefault},
 	} {
-		rate, set := img.QuotaOf(e)[limit]
+		rate, set := img.QuotaOf(e)[quotaName]
 		if !set {
 			continue
 		}
-		k := bucketKey{limit: limit, byUser: e.User.Set, byClient: e.ClientID.Set}
+		k := bucketKey{limit: quotaName, byUser: e.User.Set, byClient: e.ClientID.Set}
 		if k.byUser {
 			k.user = user
 		}
@@ -156,8 +157,8 @@ func ForIP(img *metadata.Image, host string) (s Quota, ok bool) {
 	return Quota{}, false
 }
 
-// TryTake consumes one token and returns 0. If none is available, it consumes nothing and returns
-// the time until one is, at most the window.
+// TryTake consumes one token and returns 0. If no token is available, it consumes nothing and
+// returns the wait for the next token, capped at the Limiter's window.
 func (q *Limiter) TryTake(now time.Time, s Quota) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestQuotaPrecedence(t *testing.T) {
+func TestMostSpecificQuotaApplies(t *testing.T) {
 	all := []struct {
 		user, client string
 		rate         float64
@@ -36,7 +36,7 @@ func TestQuotaPrecedence(t *testing.T) {
 	require.Equal(t, bucketKey{limit: messages.QuotaFetchRate, user: "v", client: "d", byUser: true, byClient: true}, other.key)
 }
 
-func TestQuotaBuckets(t *testing.T) {
+func TestLimiterThrottlesUntilBucketRefills(t *testing.T) {
 	q := NewLimiter(10 * time.Second)
 	now := time.Unix(1000, 0)
 	s := Quota{key: bucketKey{limit: "x", user: "u"}, Rate: 100}

@@ -117,12 +117,12 @@ func newIDP(tb testing.TB) *idp {
 
 func TestInvalidTokensAreRejected(t *testing.T) {
 	p := newIDP(t)
-	who, err := p.mechanism.check(t.Context(), p.good)
+	who, err := p.mechanism.validateToken(t.Context(), p.good)
 	require.NoError(t, err)
 	require.Equal(t, "alice", who.User)
 	for name, token := range p.bad {
 		t.Run(name, func(t *testing.T) {
-			_, err := p.mechanism.check(t.Context(), token)
+			_, err := p.mechanism.validateToken(t.Context(), token)
 			require.Error(t, err)
 			if len(token) > 100 {
 				require.NotContains(t, err.Error(), token[len(token)-20:])
@@ -142,7 +142,7 @@ func FuzzBearerToken(f *testing.F) {
 	}
 	signed := p.good[:strings.LastIndexByte(p.good, '.')]
 	f.Fuzz(func(t *testing.T, token string) {
-		if who, err := p.mechanism.check(t.Context(), token); err == nil && (who.User != "alice" || !strings.HasPrefix(strings.TrimSpace(token), signed)) {
+		if who, err := p.mechanism.validateToken(t.Context(), token); err == nil && (who.User != "alice" || !strings.HasPrefix(strings.TrimSpace(token), signed)) {
 			t.Fatalf("token %q was accepted for %s", token, who.User)
 		}
 	})

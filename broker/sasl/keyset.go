@@ -44,18 +44,18 @@ type KeySet struct {
 	loading     chan struct{} // non-nil during a load, and closed when it ends
 }
 
-// NewKeySet returns a key set that is loaded lazily from a file:// or https:// URL and is stale
-// after refresh. http:// is allowed only for loopback hosts.
+// NewKeySet returns a key set that is loaded on first use from a file:// or https:// URL, and
+// reloaded once it is older than the refresh interval. http:// is allowed only for loopback hosts.
 func NewKeySet(address string, refresh time.Duration, now func() time.Time, log *zap.Logger) (*KeySet, error) {
 	u, err := url.Parse(address)
 	if err != nil {
 		return nil, fmt.Errorf("invalid URL %q: %w", address, err)
 	}
-	if !trustedAddress(u) && (u.Scheme != "file" || u.Host != "" || u.Path == "") {
+	if !isSecureURL(u) && (u.Scheme != "file" || u.Host != "" || u.Path == "") {
 		return nil, fmt.Errorf("%q is neither file:///path nor https://host/path", address)
 	}
 	client := &http.Client{Timeout: keySetTimeout, CheckRedirect: func(to *http.Request, via []*http.Request) error {
-		if !trustedAddress(to.URL) || to.URL.Scheme != u.Scheme || len(via) > keySetRedirects {
+		if !isSecureURL(to.URL) || to.URL.Scheme != u.Scheme || len(via) > keySetRedirects {
 			return fmt.Errorf("refusing to follow redirect to %s", to.URL.Redacted())
 		}
 		return nil
@@ -79,15 +79,15 @@ func (k *KeySet) CheckFile() error {
 	return nil
 }
 
-// trustedAddress reports whether responses from u are safe from tampering in transit.
-func trustedAddress(u *url.URL) bool {
+// isSecureURL reports whether responses from u are safe from tampering in transit.
+func isSecureURL(u *url.URL) bool {
 	ip := net.ParseIP(u.Hostname())
 	local := u.Hostname() == "localhost" || ip != nil && ip.IsLoopback()
 	return u.Scheme == "https" && u.Host != "" || u.Scheme == "http" && local
 }
 
-// find returns the keys with the given ID, or all keys if id is empty.
-func (k *KeySet) find(ctx context.Context, id string) ([]jose.JSONWebKey, error) {
+// findKeys returns the keys with the given ID, or all keys if id is empty.
+func (k *KeySet) findKeys(ctx context.Context, id string) ([]jose.JSONWebKey, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	missing := k.lastSuccess.IsZero() || id != "" && len(k.set.Key(id)) == 0
@@ -126,14 +126,14 @@ func (k *KeySet) loadLocked(ctx context.Context) {
 	k.mu.Lock()
 	k.lastAttempt = k.now()
 	if err != nil {
-		k.log.Error("cannot load OAuth key set", zap.String("address", k.url.Redacted()), zap.Error(err))
+		k.log.Error("cannot load the OAuth key set; any previously loaded keys stay in use", zap.String("address", k.url.Redacted()), zap.Error(err))
 		return
 	}
 	k.set, k.lastSuccess = set, k.lastAttempt
 }
 
 func (k *KeySet) fetch(ctx context.Context) (jose.JSONWebKeySet, error) {
-	b, err := k.bytes(ctx)
+	b, err := k.readDocument(ctx)
 	if err != nil {
 		return jose.JSONWebKeySet{}, err
 	}
@@ -164,7 +164,7 @@ func (k *KeySet) decode(b []byte) (set jose.JSONWebKeySet, err error) {
 	return set, nil
 }
 
-func (k *KeySet) bytes(ctx context.Context) ([]byte, error) {
+func (k *KeySet) readDocument(ctx context.Context) ([]byte, error) {
 	if k.url.Scheme == "file" {
 		return readFile(k.url.Path)
 	}

@@ -17,7 +17,7 @@ import (
 )
 
 // Keys must reload only when stale or when an ID is unknown, and must survive a failed reload.
-func TestKeySet(t *testing.T) {
+func TestKeySetReloadsOnlyWhenStaleOrKeyIsUnknown(t *testing.T) {
 	var body atomic.Value
 	var requests atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -46,15 +46,15 @@ func TestKeySet(t *testing.T) {
 	require.NoError(t, err)
 	find := func(id string, want int) {
 		t.Helper()
-		keys, err := k.find(t.Context(), id)
+		keys, err := k.findKeys(t.Context(), id)
 		require.NoError(t, err)
 		require.Len(t, keys, want)
 	}
 	body.Store("")
-	_, err = k.find(t.Context(), "a")
+	_, err = k.findKeys(t.Context(), "a")
 	require.Error(t, err)
 	serve("a", "b")
-	_, err = k.find(t.Context(), "a")
+	_, err = k.findKeys(t.Context(), "a")
 	require.Error(t, err, "no retry before keySetRetry has passed")
 	now = now.Add(keySetRetry)
 	find("a", 1)
@@ -112,7 +112,7 @@ func TestKeySetRejectsInsecureRedirects(t *testing.T) {
 		k, err := NewKeySet(at.URL, time.Hour, time.Now, zap.NewNop())
 		require.NoError(t, err)
 		k.client.Transport = at.Client().Transport
-		_, err = k.bytes(t.Context())
+		_, err = k.readDocument(t.Context())
 		require.Equal(t, followed, err == nil, "%s: %v", to, err)
 		at.Close()
 	}
@@ -137,7 +137,7 @@ func TestSlowReloadDoesNotBlockCachedKeys(t *testing.T) {
 	k, err := NewKeySet(server.URL, time.Hour, func() time.Time { return time.Unix(now.Load(), 0) }, zap.NewNop())
 	require.NoError(t, err)
 	find := func(id string) int {
-		keys, err := k.find(t.Context(), id)
+		keys, err := k.findKeys(t.Context(), id)
 		require.NoError(t, err)
 		return len(keys)
 	}
@@ -159,7 +159,7 @@ func TestSlowReloadDoesNotBlockCachedKeys(t *testing.T) {
 	require.Empty(t, requests, "both lookups share one reload")
 }
 
-func TestKeySetAddresses(t *testing.T) {
+func TestKeySetAcceptsOnlyFileHTTPSAndLoopbackURLs(t *testing.T) {
 	for address, ok := range map[string]bool{
 		"file:///keys.json": true, "https://idp.example/keys": true, "http://127.0.0.1:1/keys": true, "http://localhost/keys": true, "http://[::1]:1/": true,
 		"http://idp.example/keys": false, "ftp://x/y": false, "/keys.json": false, "file://host/keys": false, "": false,
@@ -176,7 +176,7 @@ func FuzzBearer(f *testing.F) {
 	f.Add([]byte("\x01\x01"))
 	f.Add([]byte("n,,"))
 	f.Fuzz(func(t *testing.T, message []byte) {
-		_, token, ok := bearer(message)
+		_, token, ok := parseBearerMessage(message)
 		if ok && token == "" {
 			t.Fatal("accepted an empty token")
 		}

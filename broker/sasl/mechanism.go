@@ -44,11 +44,11 @@ type Identity struct {
 	Expires time.Time // when the credentials expire; zero means never
 }
 
-// invalid returns Kafka's generic error for wrong credentials.
-func invalid(mechanism string) error {
+// invalidCredentialsError returns Kafka's generic error for wrong credentials.
+func invalidCredentialsError(mechanism string) error {
 	return fmt.Errorf("%w during authentication due to invalid credentials with SASL mechanism %s", ErrAuthenticationFailed, mechanism)
 }
 
-func malformed(mechanism string) error {
+func malformedMessageError(mechanism string) error {
 	return fmt.Errorf("%w: malformed %s message", ErrAuthenticationFailed, mechanism)
 }

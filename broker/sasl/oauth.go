@@ -17,7 +17,7 @@ type OAuth struct {
 	Keys      *KeySet
 	Issuer    string        // sasl.oauthbearer.expected.issuer; empty accepts any
 	Audience  []string      // sasl.oauthbearer.expected.audience; one must match, empty accepts any
-	UserClaim string        // sasl.oauthbearer.sub.claim.name; "" = sub
+	UserClaim string        // sasl.oauthbearer.sub.claim.name; empty means "sub"
 	ClockSkew time.Duration // sasl.oauthbearer.clock.skew.seconds
 	Now       func() time.Time
 }
@@ -57,13 +57,13 @@ const invalidToken = `{"status":"invalid_token"}` //nolint:gosec // an error res
 // Next validates the token. The client never learns why a token was rejected.
 func (e *oauthExchange) Next(ctx context.Context, message []byte) ([]byte, bool, error) {
 	if e.refused != nil {
-		return nil, false, invalid(OAuthBearer)
+		return nil, false, invalidCredentialsError(OAuthBearer)
 	}
-	authzID, token, ok := bearer(message)
+	authzID, token, ok := parseBearerMessage(message)
 	if !ok {
-		return nil, false, malformed(OAuthBearer)
+		return nil, false, malformedMessageError(OAuthBearer)
 	}
-	who, err := e.m.check(ctx, token)
+	who, err := e.m.validateToken(ctx, token)
 	if err == nil && authzID != "" && authzID != who.User {
 		err = errors.New("authorization id differs from the token's user")
 	}
@@ -81,10 +81,10 @@ func (e *oauthExchange) Claim() (string, error) { return e.who.User, e.refused }
 // Identity returns the user and the token's expiry time.
 func (e *oauthExchange) Identity() Identity { return e.who }
 
-// bearer extracts the authorization ID and the token from the client's message:
+// parseBearerMessage extracts the authorization ID and the token from the client's message:
 //
 //	n,a=id,^Aauth=Bearer token^Akey=value^A^A
-func bearer(message []byte) (authzID, token string, ok bool) {
+func parseBearerMessage(message []byte) (authzID, token string, ok bool) {
 	header, rest, ok := bytes.Cut(message, []byte{1})
 	parts := strings.Split(string(header), ",")
 	if !ok || len(parts) != 3 || parts[0] != "n" || parts[2] != "" || !bytes.HasSuffix(rest, []byte{1, 1}) {
@@ -113,9 +113,9 @@ func bearer(message []byte) (authzID, token string, ok bool) {
 // expiryYearMax is the latest accepted year in an exp claim.
 const expiryYearMax = 9999
 
-// check validates a token and returns its identity. Errors are logged, so they must not contain
+// validateToken validates a token and returns its identity. Errors are logged, so they must not contain
 // any part of the token.
-func (m *oauthMechanism) check(ctx context.Context, token string) (Identity, error) {
+func (m *oauthMechanism) validateToken(ctx context.Context, token string) (Identity, error) {
 	parsed, err := jwt.ParseSigned(token, signatures)
 	if err != nil || len(parsed.Headers) != 1 {
 		return Identity{}, errors.New("token is not a JWT with an asymmetric signature")
@@ -123,7 +123,7 @@ func (m *oauthMechanism) check(ctx context.Context, token string) (Identity, err
 	var claims jwt.Claims
 	var all map[string]any
 	verified := false
-	keys, err := m.Keys.find(ctx, parsed.Headers[0].KeyID)
+	keys, err := m.Keys.findKeys(ctx, parsed.Headers[0].KeyID)
 	if err != nil {
 		return Identity{}, err
 	}

@@ -40,7 +40,7 @@ type plainExchange struct {
 func (e *plainExchange) Next(_ context.Context, token []byte) ([]byte, bool, error) {
 	parts := bytes.Split(token, []byte{0})
 	if len(parts) != 3 || !utf8.Valid(token) || len(parts[1]) == 0 || len(parts[2]) == 0 {
-		return nil, false, malformed(Plain)
+		return nil, false, malformedMessageError(Plain)
 	}
 	authzID, user, password := string(parts[0]), string(parts[1]), sha256.Sum256(parts[2])
 	e.claim = user

@@ -29,7 +29,7 @@ type scramMechanism struct {
 	mechanism messages.ScramMechanism
 	users     ScramUsers
 	server    *scram.Server
-	secret    [32]byte // seeds decoy salts while there are no users
+	secret    [32]byte // seeds the fake salts sent to unknown users, if no real credential exists to seed them
 }
 
 // NewScram returns the SCRAM-SHA-256 or SCRAM-SHA-512 mechanism (RFC 5802, RFC 7677).
@@ -59,7 +59,7 @@ func NewScram(mechanism messages.ScramMechanism, users ScramUsers) (Mechanism, e
 func (m *scramMechanism) credentials(user string) (scram.StoredCredentials, error) {
 	c, ok := m.users.Credential(user)
 	if !ok {
-		c = m.decoy(user)
+		c = m.decoyCredential(user)
 	}
 	return scram.StoredCredentials{
 		KeyFactors: scram.KeyFactors{Salt: string(c.Salt), Iters: int(c.Iterations)},
@@ -67,38 +67,38 @@ func (m *scramMechanism) credentials(user string) (scram.StoredCredentials, erro
 	}, nil
 }
 
-// shape holds the properties of a credential that an unauthenticated client can observe.
-type shape struct {
+// visibleParams holds the properties of a credential that an unauthenticated client can observe.
+type visibleParams struct {
 	salt       int // length in bytes
 	text       bool
 	iterations int32
 }
 
-func shapeOf(c messages.ScramCredential) shape {
+func visibleParamsOf(c messages.ScramCredential) visibleParams {
 	other := func(r rune) bool { return !strings.ContainsRune(saltText, r) }
-	return shape{salt: len(c.Salt), text: strings.IndexFunc(string(c.Salt), other) < 0, iterations: c.Iterations}
+	return visibleParams{salt: len(c.Salt), text: strings.IndexFunc(string(c.Salt), other) < 0, iterations: c.Iterations}
 }
 
 // saltText is the alphabet of the salts that Kafka's Java tools generate.
 const saltText = "0123456789abcdefghijklmnopqrstuvwxyz"
 
-// decoy returns a credential for an unknown user, with the shape of a real one. Its salt is
-// derived from the user name and a stored server key, so that, like a real salt, it is the same on
-// all nodes and across restarts.
-func (m *scramMechanism) decoy(user string) messages.ScramCredential {
-	secret, shapes := m.secret[:], []shape(nil)
+// decoyCredential returns a fake credential for an unknown user, with the salt format and
+// iteration count of a real one. The salt is derived from the user name and a stored server key,
+// so that, like a real salt, it is the same on all nodes and across restarts.
+func (m *scramMechanism) decoyCredential(user string) messages.ScramCredential {
+	secret, shapes := m.secret[:], []visibleParams(nil)
 	for i, c := range m.users.Credentials() {
 		if i == 0 {
 			secret = c.ServerKey
 		}
-		if s := shapeOf(c); !slices.Contains(shapes, s) {
+		if s := visibleParamsOf(c); !slices.Contains(shapes, s) {
 			shapes = append(shapes, s)
 		}
 	}
 	if len(shapes) == 0 {
-		shapes = []shape{{salt: sha256.Size, iterations: messages.ScramIterationsMin}}
+		shapes = []visibleParams{{salt: sha256.Size, iterations: messages.ScramIterationsMin}}
 	}
-	slices.SortFunc(shapes, func(a, b shape) int {
+	slices.SortFunc(shapes, func(a, b visibleParams) int {
 		return cmp.Or(cmp.Compare(a.iterations, b.iterations), cmp.Compare(a.salt, b.salt), strings.Compare(fmt.Sprint(a.text), fmt.Sprint(b.text)))
 	})
 	var salt []byte
@@ -137,9 +137,9 @@ type scramExchange struct {
 	sent         string // combined client and server nonce
 }
 
-// nonceTwice reports whether the final message repeats the client nonce before the combined nonce.
+// repeatsClientNonce reports whether the final message repeats the client nonce before the combined nonce.
 // Kafka 3 accepted that, but Kafka 4 and Kagami require an exact match (CVE-2024-56128).
-func (e *scramExchange) nonceTwice(final string) bool {
+func (e *scramExchange) repeatsClientNonce(final string) bool {
 	_, rest, _ := strings.Cut(final, ",r=")
 	nonce, _, _ := strings.Cut(rest, ",")
 	again, ok := strings.CutSuffix(nonce, e.sent)
@@ -160,18 +160,18 @@ func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	}
 	authzID := e.conversation.AuthzID()
 	switch {
-	case err != nil && e.nonceTwice(string(token)):
+	case err != nil && e.repeatsClientNonce(string(token)):
 		return nil, false, fmt.Errorf("%w: the client repeated its nonce, a bug in librdkafka before 2.6.1 that Kafka 4 also rejects; upgrade the client library", ErrAuthenticationFailed)
 	case err != nil:
-		return nil, false, invalid(e.mechanism.Name())
+		return nil, false, invalidCredentialsError(e.mechanism.Name())
 	case authzID != "" && authzID != e.conversation.Username():
 		return nil, false, fmt.Errorf("%w: Client requested an authorization id that is different from username", ErrAuthenticationFailed)
 	case e.conversation.Done() && !e.conversation.Valid():
-		return nil, false, invalid(e.mechanism.Name())
+		return nil, false, invalidCredentialsError(e.mechanism.Name())
 	case e.conversation.Done():
 		// The user may have been deleted during the exchange.
 		if _, ok := e.mechanism.users.Credential(e.conversation.Username()); !ok {
-			return nil, false, invalid(e.mechanism.Name())
+			return nil, false, invalidCredentialsError(e.mechanism.Name())
 		}
 	}
 	return []byte(response), e.conversation.Done(), nil

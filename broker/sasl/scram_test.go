@@ -56,18 +56,18 @@ func TestScramPreventsUserEnumeration(t *testing.T) {
 			nodes[i], err = NewScram(messages.ScramSHA256, all)
 			require.NoError(t, err)
 		}
-		shapes := map[shape]bool{}
+		shapes := map[visibleParams]bool{}
 		for _, c := range all {
-			shapes[shapeOf(c)] = true
+			shapes[visibleParamsOf(c)] = true
 		}
-		seen, salts := map[shape]bool{}, map[string]bool{}
+		seen, salts := map[visibleParams]bool{}, map[string]bool{}
 		for i := range 200 {
 			user := fmt.Sprint("nobody", i)
 			salt, iterations := challengeFor(t, nodes[0], user)
 			var n int32
 			_, err := fmt.Sscanf(iterations, "i=%d", &n)
 			require.NoError(t, err)
-			seen[shapeOf(messages.ScramCredential{Salt: []byte(salt), Iterations: n})] = true
+			seen[visibleParamsOf(messages.ScramCredential{Salt: []byte(salt), Iterations: n})] = true
 			salts[salt] = true
 			if len(all) > 0 {
 				again, _ := challengeFor(t, nodes[1], user)
@@ -83,7 +83,7 @@ func TestScramPreventsUserEnumeration(t *testing.T) {
 
 // librdkafka before 2.6.1 repeats its nonce and must get an explanatory error. Any other bad nonce
 // must look like a wrong password.
-func TestScramNonceTwice(t *testing.T) {
+func TestScramExplainsRepeatedClientNonce(t *testing.T) {
 	one, err := NewCredential(messages.ScramSHA256, "u0", "4711", messages.ScramIterationsMin)
 	require.NoError(t, err)
 	m, err := NewScram(messages.ScramSHA256, users{one})

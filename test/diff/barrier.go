@@ -41,9 +41,10 @@ func newKafkaSide(addr, prefix string) *side {
 	return s
 }
 
-// before is called ahead of every step. Consecutive writes need no barrier, because the
-// controller handles them in order.
-func (b *metadataBarrier) before(key int16) error {
+// beforeStep waits for Kafka's broker to apply pending metadata changes before a request with the
+// given API key is sent. It does not wait before another metadata change, because the controller
+// handles those in order.
+func (b *metadataBarrier) beforeStep(key int16) error {
 	switch {
 	case b == nil:
 	case slices.Contains(metadataWrites, kmsg.Key(key)):
@@ -64,19 +65,19 @@ func (b *metadataBarrier) wait() error {
 	if b == nil {
 		return nil
 	}
-	defer b.admin.close() // a test may restart the broker
-	steps := []step{{name: "create the topic", exact: new(int16(7)), req: fixed(func() kmsg.Request { return create(newTopic(barrierTopic, 1, 1)) })}}
+	defer b.admin.close() // reconnect on the next call, because a test may restart the broker
+	steps := []step{{name: "create the topic", exactVersion: new(int16(7)), req: fixedRequest(func() kmsg.Request { return createTopicsRequest(newTopic(barrierTopic, 1, 1)) })}}
 	for range 2 {
 		b.marker++
 		value := strconv.FormatInt(b.marker, 10)
 		steps = append(steps, step{
-			name: "write the marker", exact: new(int16(1)),
-			req: fixed(func() kmsg.Request {
+			name: "write the marker", exactVersion: new(int16(1)),
+			req: fixedRequest(func() kmsg.Request {
 				return alterConfigsRequest(kmsg.ConfigResourceTypeTopic, barrierTopic, configChange{barrierConfig, kmsg.IncrementalAlterConfigOpSet, &value})
 			}),
 		}, step{
-			name: "read the marker", exact: new(int16(4)),
-			req: fixed(func() kmsg.Request {
+			name: "read the marker", exactVersion: new(int16(4)),
+			req: fixedRequest(func() kmsg.Request {
 				return describeConfigsRequest(kmsg.ConfigResourceTypeTopic, barrierTopic, barrierConfig)
 			}),
 			until: func(resp kmsg.Response) bool {
@@ -85,8 +86,8 @@ func (b *metadataBarrier) wait() error {
 			},
 		})
 	}
-	for _, st := range append(steps, coordinatorsLoaded()...) {
-		if _, err := b.admin.runStep(st, *st.exact); err != nil {
+	for _, st := range append(steps, awaitCoordinatorsSteps()...) {
+		if _, err := b.admin.runStep(st, *st.exactVersion); err != nil {
 			return fmt.Errorf("metadata barrier: %w", err)
 		}
 	}
@@ -94,15 +95,16 @@ func (b *metadataBarrier) wait() error {
 	return nil
 }
 
-// coordinatorsLoaded polls the two APIs that fail while any coordinator shard is loading.
-func coordinatorsLoaded() []step {
+// awaitCoordinatorsSteps returns steps that poll ListGroups and ListTransactions until the group
+// and transaction coordinators have finished loading.
+func awaitCoordinatorsSteps() []step {
 	loading := kerr.CoordinatorLoadInProgress.Code
 	return []step{{
-		name: "load group coordinators", exact: new(int16(0)), req: listGroups(nil, nil),
+		name: "load group coordinators", exactVersion: new(int16(0)), req: listGroups(nil, nil),
 		until: func(resp kmsg.Response) bool { return resp.(*kmsg.ListGroupsResponse).ErrorCode != loading },
 	}, {
-		name: "load transaction coordinators", exact: new(int16(0)),
-		req:   fixed(func() kmsg.Request { return kmsg.NewPtrListTransactionsRequest() }),
+		name: "load transaction coordinators", exactVersion: new(int16(0)),
+		req:   fixedRequest(func() kmsg.Request { return kmsg.NewPtrListTransactionsRequest() }),
 		until: func(resp kmsg.Response) bool { return resp.(*kmsg.ListTransactionsResponse).ErrorCode != loading },
 	}}
 }

@@ -29,15 +29,15 @@ const (
 	onlyEnv   = "KAGAMI_DIFF_ONLY" // report only APIs whose name contains this value
 )
 
-// TestDifferences runs the script against Kafka and Kagami and fails on any difference that
+// TestResponsesMatchKafka runs the script against Kafka and Kagami and fails on any difference that
 // knownDifferences does not explain.
-func TestDifferences(t *testing.T) {
-	checkDifferences(t, runSteps(t, startSides(t), script()), knownDifferences(), true)
+func TestResponsesMatchKafka(t *testing.T) {
+	checkDifferences(t, runSteps(t, startKafkaAndKagami(t), script()), knownDifferences(), true)
 }
 
-// startSides starts both clusters. In every pair in this package, index 0 is Kafka and index 1 is
+// startKafkaAndKagami starts both clusters. In every pair in this package, index 0 is Kafka and index 1 is
 // Kagami.
-func startSides(t *testing.T) [2]*side {
+func startKafkaAndKagami(t *testing.T) [2]*side {
 	t.Helper()
 	prefix := "d" + strconv.FormatInt(time.Now().UnixNano(), 36) + "-"
 	kafkaAddr, kagamiAddr := os.Getenv(kafkaEnv), os.Getenv(kagamiEnv)
@@ -79,7 +79,7 @@ func supportedVersions(t *testing.T, s *side) map[int16][2]int16 {
 	req.Version, req.ClientSoftwareName, req.ClientSoftwareVersion = 4, "diff", "1"
 	o, err := s.call(req, nil)
 	require.NoError(t, err)
-	require.Empty(t, o.end, s.name)
+	require.Empty(t, o.failure, s.name)
 	out := map[int16][2]int16{}
 	for _, k := range o.resp.(*kmsg.ApiVersionsResponse).ApiKeys {
 		out[k.ApiKey] = [2]int16{k.MinVersion, k.MaxVersion}
@@ -89,18 +89,18 @@ func supportedVersions(t *testing.T, s *side) map[int16][2]int16 {
 
 // versionsOf returns the API versions in which a step is sent.
 func versionsOf(st step, supported [2]map[int16][2]int16) []int16 {
-	if st.exact != nil {
-		return []int16{*st.exact}
+	if st.exactVersion != nil {
+		return []int16{*st.exactVersion}
 	}
-	k := key(st)
+	k := apiKeyOf(st)
 	a, inA := supported[0][k]
 	b, inB := supported[1][k]
 	if !inA || !inB {
 		return nil
 	}
-	lo, hi := max(a[0], b[0], st.from), min(a[1], b[1], requestOf(k).MaxVersion())
-	if st.to > 0 {
-		hi = min(hi, st.to)
+	lo, hi := max(a[0], b[0], st.minVersion), min(a[1], b[1], requestOf(k).MaxVersion())
+	if st.maxVersion > 0 {
+		hi = min(hi, st.maxVersion)
 	}
 	if st.once {
 		lo = max(lo, hi)
@@ -120,9 +120,9 @@ func runSteps(t *testing.T, sides [2]*side, steps []step) (found []difference) {
 		for _, version := range versionsOf(st, supported) {
 			began := time.Now()
 			responses, err := sendToBoth(sides, st, version)
-			require.NoError(t, err, "%s v%d, %s", apiName(key(st)), version, st.name)
+			require.NoError(t, err, "%s v%d, %s", apiName(apiKeyOf(st)), version, st.name)
 			if took := time.Since(began); took > time.Second {
-				t.Logf("slow step (%s): %s v%d, %s", took, apiName(key(st)), version, st.name)
+				t.Logf("slow step (%s): %s v%d, %s", took, apiName(apiKeyOf(st)), version, st.name)
 			}
 			found = append(found, stepDifferences(responses, st, version)...)
 		}
@@ -133,7 +133,7 @@ func runSteps(t *testing.T, sides [2]*side, steps []step) (found []difference) {
 func stepDifferences(responses [2]flatResponse, st step, version int16) []difference {
 	found := compare(responses[0], responses[1])
 	for i := range found {
-		found[i].key, found[i].step, found[i].version = key(st), st.name, version
+		found[i].key, found[i].step, found[i].version = apiKeyOf(st), st.name, version
 	}
 	return found
 }

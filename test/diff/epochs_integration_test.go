@@ -14,9 +14,9 @@ import (
 	"kagami/test/e2e"
 )
 
-// TestEpochDifferences sends past, current and future leader epochs for a partition whose leader
-// was killed between its two batches.
-func TestEpochDifferences(t *testing.T) {
+// The leader is killed between two batches, so that they have different leader epochs. The
+// requests then use past, current and future epochs.
+func TestLeaderEpochResponsesMatchKafka(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	k := startKafka(t, sharedSettings())
@@ -28,7 +28,7 @@ func TestEpochDifferences(t *testing.T) {
 	runSteps(t, sides, epochTopicSteps())
 	require.NoError(t, k.Kill(1))
 	require.NoError(t, k.Restart(ctx, 1))
-	for range 2 { // Kafka also bumps the epoch when the partition becomes leaderless
+	for range 2 { // restart Kagami twice to reach the same epoch, because Kafka also bumps it when the partition becomes leaderless
 		require.NoError(t, n.Kill9())
 		require.NoError(t, n.Start(ctx))
 	}
@@ -36,7 +36,7 @@ func TestEpochDifferences(t *testing.T) {
 		s.close()
 	}
 	require.NoError(t, sides[0].barrier.wait())
-	runSteps(t, sides, []step{epochOfLeader()})
+	runSteps(t, sides, []step{saveLeaderEpochStep()})
 	for _, s := range sides {
 		require.Positive(t, s.saved[epochNow], "%s: no new leader epoch after a kill", s.name)
 	}
@@ -56,17 +56,19 @@ const epochNow = "leader epoch"
 // epochTopicSteps creates a topic and writes three records in its first leader epoch.
 func epochTopicSteps() []step {
 	return []step{
-		{name: "a topic", once: true, req: func(s *side, _ int16) kmsg.Request { return create(newTopic(s.scoped("epochs"), 1, 1)) }},
-		{name: "topic ids", once: true, req: metadataOf("epochs"), until: hasLeader, save: learnIDs},
+		{name: "a topic", once: true, req: func(s *side, _ int16) kmsg.Request {
+			return createTopicsRequest(newTopic(s.scopedName("epochs"), 1, 1))
+		}},
+		{name: "topic ids", once: true, req: metadataRequest("epochs"), until: hasLeader, save: saveTopicIDs},
 		{name: "first batch", once: true, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, "epochs", 0, plainBatch(3, 5)) }},
 	}
 }
 
-func metadataOf(topic string) func(s *side, v int16) kmsg.Request {
+func metadataRequest(topic string) func(s *side, v int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrMetadataRequest()
 		mt := kmsg.NewMetadataRequestTopic()
-		mt.Topic = new(s.scoped(topic))
+		mt.Topic = new(s.scopedName(topic))
 		r.Topics = append(r.Topics, mt)
 		return r
 	}
@@ -77,15 +79,15 @@ func hasLeader(resp kmsg.Response) bool {
 	return len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0
 }
 
-func learnIDs(s *side, resp kmsg.Response) {
+func saveTopicIDs(s *side, resp kmsg.Response) {
 	for _, t := range resp.(*kmsg.MetadataResponse).Topics {
-		s.learn(*t.Topic, t.TopicID)
+		s.saveTopicID(*t.Topic, t.TopicID)
 	}
 }
 
-// epochOfLeader saves the current leader epoch for later steps.
-func epochOfLeader() step {
-	return step{name: "leader epoch", once: true, req: metadataOf("epochs"), until: hasLeader, save: func(s *side, resp kmsg.Response) {
+// saveLeaderEpochStep returns a step that saves the current leader epoch for later steps.
+func saveLeaderEpochStep() step {
+	return step{name: "leader epoch", once: true, req: metadataRequest("epochs"), until: hasLeader, save: func(s *side, resp kmsg.Response) {
 		if hasLeader(resp) {
 			s.saved[epochNow] = resp.(*kmsg.MetadataResponse).Topics[0].Partitions[0].LeaderEpoch
 		}
@@ -96,7 +98,7 @@ func leaderEpochSteps() []step {
 	now := func(s *side) int32 { e, _ := s.saved[epochNow].(int32); return e }
 	steps := []step{
 		{name: "second batch", once: true, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, "epochs", 0, plainBatch(2, 5)) }},
-		{name: "leader epochs", req: metadataOf("epochs")},
+		{name: "leader epochs", req: metadataRequest("epochs")},
 	}
 	epochs := map[string]func(s *side) int32{
 		"first":    func(*side) int32 { return 0 },
@@ -108,22 +110,22 @@ func leaderEpochSteps() []step {
 	for _, name := range []string{"first", "previous", "current", "future", "unset"} {
 		epoch := epochs[name]
 		for _, offset := range []int64{0, 3, 5, 6} {
-			steps = append(steps, step{name: fmt.Sprintf("fetch from %d, epoch %s", offset, name), from: 9, req: func(s *side, v int16) kmsg.Request {
+			steps = append(steps, step{name: fmt.Sprintf("fetch from %d, epoch %s", offset, name), minVersion: 9, req: func(s *side, v int16) kmsg.Request {
 				r := fetchRequest(s, v, "epochs", 0, offset)
 				r.Topics[0].Partitions[0].CurrentLeaderEpoch = epoch(s)
 				return r
-			}}, step{name: fmt.Sprintf("fetch from %d, last fetched epoch %s", offset, name), from: 12, req: func(s *side, v int16) kmsg.Request {
+			}}, step{name: fmt.Sprintf("fetch from %d, last fetched epoch %s", offset, name), minVersion: 12, req: func(s *side, v int16) kmsg.Request {
 				r := fetchRequest(s, v, "epochs", 0, offset)
 				r.Topics[0].Partitions[0].LastFetchedEpoch = epoch(s)
 				return r
 			}})
 		}
 		for _, timestamp := range []int64{-1, -2, -3, 5} {
-			steps = append(steps, step{name: fmt.Sprintf("offset of time %d, epoch %s", timestamp, name), from: 4, req: func(s *side, _ int16) kmsg.Request {
+			steps = append(steps, step{name: fmt.Sprintf("offset of time %d, epoch %s", timestamp, name), minVersion: 4, req: func(s *side, _ int16) kmsg.Request {
 				r := kmsg.NewPtrListOffsetsRequest()
 				r.ReplicaID, r.TimeoutMillis = -1, 5000
 				lt := kmsg.NewListOffsetsRequestTopic()
-				lt.Topic = s.scoped("epochs")
+				lt.Topic = s.scopedName("epochs")
 				p := kmsg.NewListOffsetsRequestTopicPartition()
 				p.Timestamp, p.CurrentLeaderEpoch = timestamp, epoch(s)
 				lt.Partitions = append(lt.Partitions, p)
@@ -136,7 +138,7 @@ func leaderEpochSteps() []step {
 				r := kmsg.NewPtrOffsetForLeaderEpochRequest()
 				r.ReplicaID = -1
 				et := kmsg.NewOffsetForLeaderEpochRequestTopic()
-				et.Topic = s.scoped("epochs")
+				et.Topic = s.scopedName("epochs")
 				p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 				p.CurrentLeaderEpoch, p.LeaderEpoch = epoch(s), epochs[requested](s)
 				et.Partitions = append(et.Partitions, p)

@@ -31,23 +31,23 @@ var identityFields = []string{
 // flatten converts an outcome to its comparable form, using s to resolve IDs to names.
 func flatten(s *side, o outcome) flatResponse {
 	out := flatResponse{}
-	if o.end != "" {
-		out["response"] = o.end
+	if o.failure != "" {
+		out["response"] = o.failure
 		return out
 	}
 	out["response"] = "received"
-	s.walk(out, "", reflect.ValueOf(o.resp).Elem())
+	s.flattenStruct(out, "", reflect.ValueOf(o.resp).Elem())
 	return out
 }
 
-func join(path, name string) string {
+func joinPath(path, name string) string {
 	if path == "" {
 		return name
 	}
 	return path + "." + name
 }
 
-func (s *side) walk(out flatResponse, path string, v reflect.Value) {
+func (s *side) flattenStruct(out flatResponse, path string, v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Struct:
 		t := v.Type()
@@ -56,15 +56,15 @@ func (s *side) walk(out flatResponse, path string, v reflect.Value) {
 			if !f.IsExported() || f.Name == "Version" || f.Name == "UnknownTags" {
 				continue
 			}
-			s.field(out, join(path, f.Name), f.Name, v.Field(i))
+			s.flattenField(out, joinPath(path, f.Name), f.Name, v.Field(i))
 		}
 	default:
-		s.field(out, path, "", v)
+		s.flattenField(out, path, "", v)
 	}
 }
 
-func (s *side) field(out flatResponse, path, name string, v reflect.Value) {
-	if text, ok := s.normalize(path, name, v); ok {
+func (s *side) flattenField(out flatResponse, path, name string, v reflect.Value) {
+	if text, ok := s.normalize(name, v); ok {
 		out[path] = text
 		return
 	}
@@ -74,17 +74,17 @@ func (s *side) field(out flatResponse, path, name string, v reflect.Value) {
 			out[path] = "null"
 			return
 		}
-		s.field(out, path, name, v.Elem())
+		s.flattenField(out, path, name, v.Elem())
 	case reflect.Struct:
-		s.walk(out, path, v)
+		s.flattenStruct(out, path, v)
 	case reflect.Slice:
-		s.list(out, path, v)
+		s.flattenList(out, path, v)
 	default:
 		out[path] = fmt.Sprint(v.Interface())
 	}
 }
 
-func (s *side) list(out flatResponse, path string, v reflect.Value) {
+func (s *side) flattenList(out flatResponse, path string, v reflect.Value) {
 	if v.Len() == 0 {
 		out[path] = "no elements"
 		return
@@ -103,7 +103,7 @@ func (s *side) list(out flatResponse, path string, v reflect.Value) {
 	}
 	seen := map[string]int{}
 	for i := range v.Len() {
-		label := s.label(v.Index(i))
+		label := s.elementLabel(v.Index(i))
 		if label == "" {
 			label = fmt.Sprint(i)
 		}
@@ -112,19 +112,19 @@ func (s *side) list(out flatResponse, path string, v reflect.Value) {
 		}
 		at := fmt.Sprintf("%s[%s]", path, label)
 		out[at] = "present"
-		s.walk(out, at, v.Index(i))
+		s.flattenStruct(out, at, v.Index(i))
 	}
 }
 
-// label returns the identity of a list element, or "" if it has none.
-func (s *side) label(v reflect.Value) string {
+// elementLabel returns the identity of a list element, or "" if it has none.
+func (s *side) elementLabel(v reflect.Value) string {
 	var parts []string
 	for _, name := range identityFields {
 		f := v.FieldByName(name)
 		if !f.IsValid() {
 			continue
 		}
-		if text, ok := s.normalize("", name, f); ok {
+		if text, ok := s.normalize(name, f); ok {
 			if text != "none" && text != "some id" {
 				parts = append(parts, text)
 			}
@@ -143,7 +143,7 @@ func (s *side) label(v reflect.Value) string {
 	}
 	if f := v.FieldByName("Entity"); f.IsValid() && f.Kind() == reflect.Slice {
 		for i := range f.Len() {
-			parts = append(parts, s.label(f.Index(i)))
+			parts = append(parts, s.elementLabel(f.Index(i)))
 		}
 		slices.Sort(parts)
 	}
@@ -152,7 +152,7 @@ func (s *side) label(v reflect.Value) string {
 
 // normalize formats values that legitimately differ between clusters, such as IDs, timestamps and
 // error messages. It returns false for values that are compared as they are.
-func (s *side) normalize(path, name string, v reflect.Value) (string, bool) {
+func (s *side) normalize(name string, v reflect.Value) (string, bool) {
 	switch x := v.Interface().(type) {
 	case [16]byte:
 		switch known, ok := s.names[x]; {
@@ -164,19 +164,19 @@ func (s *side) normalize(path, name string, v reflect.Value) (string, bool) {
 			return "some id", true
 		}
 	case string:
-		return s.text(name, x), true
+		return s.normalizeString(name, x), true
 	case *string:
 		if x == nil {
 			return "null", true
 		}
-		return s.text(name, *x), true
+		return s.normalizeString(name, *x), true
 	case int16:
 		if strings.HasSuffix(name, "ErrorCode") {
-			return code(x), true
+			return formatErrorCode(x), true
 		}
 	case []byte:
 		if name == "RecordBatches" {
-			return records(x), true
+			return summarizeBatches(x), true
 		}
 		if x == nil {
 			return "null", true
@@ -187,10 +187,10 @@ func (s *side) normalize(path, name string, v reflect.Value) (string, bool) {
 		case "Port":
 			return "a port", true
 		case "SessionID":
-			return sign(int64(x)), true
+			return normalizePositive(int64(x)), true
 		}
 	case int64:
-		if slices.Contains([]string{"ProducerID", "FinalizedFeaturesEpoch", "TotalBytes", "UsableBytes", "LogAppendTime", "Timestamp", "LastTimestamp", "StartTimestamp"}, name) && !strings.HasPrefix(path, "exact") {
+		if slices.Contains([]string{"ProducerID", "FinalizedFeaturesEpoch", "TotalBytes", "UsableBytes", "LogAppendTime", "Timestamp", "LastTimestamp", "StartTimestamp"}, name) {
 			if strings.HasSuffix(name, "Timestamp") || name == "LogAppendTime" {
 				return normalizeTime(x), true
 			}
@@ -200,13 +200,13 @@ func (s *side) normalize(path, name string, v reflect.Value) (string, bool) {
 				}
 				return "an id", true
 			}
-			return sign(x), true
+			return normalizePositive(x), true
 		}
 	}
 	return "", false
 }
 
-func (s *side) text(name, x string) string {
+func (s *side) normalizeString(name, x string) string {
 	switch name {
 	case "ErrorMessage", "Documentation":
 		if x == "" {
@@ -215,7 +215,7 @@ func (s *side) text(name, x string) string {
 		return "a message"
 	case "MemberID":
 		if len(x) == len("m1") {
-			return fmt.Sprintf("%q", x) // chosen by the script, so equal on both sides
+			return fmt.Sprintf("%q", x) // the script chose this member ID, so it must be equal on both clusters
 		}
 	}
 	switch name {
@@ -235,7 +235,7 @@ func (s *side) baseName(name string) string {
 	return versionSuffix.ReplaceAllString(strings.ReplaceAll(name, s.prefix, ""), "")
 }
 
-func sign(x int64) string {
+func normalizePositive(x int64) string {
 	switch {
 	case x < 0:
 		return fmt.Sprint(x)
@@ -255,7 +255,7 @@ func normalizeTime(x int64) string {
 	return fmt.Sprint(x)
 }
 
-func code(x int16) string {
+func formatErrorCode(x int16) string {
 	if x == 0 {
 		return "0"
 	}
@@ -268,8 +268,8 @@ func code(x int16) string {
 	return fmt.Sprint(x)
 }
 
-// records summarizes each batch of a fetched record set, ignoring its leader epoch.
-func records(b []byte) string {
+// summarizeBatches summarizes each batch of a fetched record set, ignoring its leader epoch.
+func summarizeBatches(b []byte) string {
 	if b == nil {
 		return "null"
 	}
@@ -331,7 +331,7 @@ func compare(kafka, kagami flatResponse) []difference {
 			gone = append(gone, path)
 		}
 		if inA != inB && (a == "no elements" || b == "no elements") {
-			continue // the other side's elements are reported instead
+			continue // the elements in the other cluster's list are reported individually
 		}
 		out = append(out, difference{path: path, kafka: a, kagami: b})
 	}

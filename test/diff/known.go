@@ -20,7 +20,7 @@ type knownDifference struct {
 }
 
 func (k knownDifference) explains(d difference) bool {
-	return (k.key == d.key || k.key == anyKey) && match(k.step, d.step) && match(k.path, d.path) && match(k.kafka, d.kafka) && match(k.kagami, d.kagami)
+	return (k.key == d.key || k.key == anyKey) && matchesPattern(k.step, d.step) && matchesPattern(k.path, d.path) && matchesPattern(k.kafka, d.kafka) && matchesPattern(k.kagami, d.kagami)
 }
 
 // anyKey makes a knownDifference apply to every API.
@@ -28,7 +28,7 @@ const anyKey = -1
 
 var patterns = map[string]*regexp.Regexp{}
 
-func match(pattern, text string) bool {
+func matchesPattern(pattern, text string) bool {
 	if pattern == "" || pattern == "*" {
 		return true
 	}

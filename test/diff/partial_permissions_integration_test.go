@@ -35,7 +35,7 @@ func allowAll(kind messages.ACLResourceType, op messages.ACLOperation) kmsg.Crea
 	return c
 }
 
-func denied(c kmsg.CreateACLsRequestCreation) kmsg.CreateACLsRequestCreation {
+func asDeny(c kmsg.CreateACLsRequestCreation) kmsg.CreateACLsRequestCreation {
 	c.PermissionType = kmsg.ACLPermissionTypeDeny
 	return c
 }
@@ -61,8 +61,8 @@ func aclSets() []aclSet {
 	read, write, all := allowAll(messages.ACLTopic, messages.ACLRead), allowAll(messages.ACLTopic, messages.ACLWrite), allowAll(messages.ACLTopic, messages.ACLAll)
 	group, txn := allowAll(messages.ACLGroup, messages.ACLRead), allowAll(messages.ACLTransactionalID, messages.ACLWrite)
 	return append(out,
-		aclSet{name: "denied over allowed", acls: []kmsg.CreateACLsRequestCreation{all, denied(read), denied(allowAll(messages.ACLTopic, messages.ACLDescribe))}},
-		aclSet{name: "denied to everybody", acls: []kmsg.CreateACLsRequestCreation{all, group, forUser("User:*", denied(write))}},
+		aclSet{name: "denied over allowed", acls: []kmsg.CreateACLsRequestCreation{all, asDeny(read), asDeny(allowAll(messages.ACLTopic, messages.ACLDescribe))}},
+		aclSet{name: "denied to everybody", acls: []kmsg.CreateACLsRequestCreation{all, group, forUser("User:*", asDeny(write))}},
 		aclSet{name: "from another host", acls: []kmsg.CreateACLsRequestCreation{fromHost("10.9.8.7", all), fromHost("127.0.0.1", group)}},
 		aclSet{name: "consumer", acls: []kmsg.CreateACLsRequestCreation{read, group}},
 		aclSet{name: "transactional producer", acls: []kmsg.CreateACLsRequestCreation{write, txn, group}},
@@ -92,7 +92,7 @@ func TestPartialPermissionsMatchKafka(t *testing.T) {
 		// ACLs do not affect malformed requests.
 		steps := slices.DeleteFunc(newestOnly(script()), func(st step) bool { return st.body != nil || st.kafkaSilent })
 		for n := range steps {
-			steps[n].until = nil // a denied request would never satisfy it
+			steps[n].until = nil // do not poll, because a denied request would never reach the expected state
 		}
 		for _, d := range runSteps(t, user, steps) {
 			if d.step = set.name + ": " + d.step; concernsAuthorization(d) {
@@ -120,7 +120,7 @@ func coordinatorSteps() []step {
 	found := func(kind int8) step {
 		return step{name: "a coordinator", req: func(s *side, _ int16) kmsg.Request {
 			req := kmsg.NewPtrFindCoordinatorRequest()
-			req.CoordinatorType, req.CoordinatorKeys = kind, []string{s.scoped("any")}
+			req.CoordinatorType, req.CoordinatorKeys = kind, []string{s.scopedName("any")}
 			return req
 		}, until: func(resp kmsg.Response) bool {
 			return resp.(*kmsg.FindCoordinatorResponse).Coordinators[0].ErrorCode == 0
@@ -131,14 +131,14 @@ func coordinatorSteps() []step {
 		found(0), found(1),
 		{name: "group coordinator loaded", req: func(s *side, _ int16) kmsg.Request {
 			req := kmsg.NewPtrDescribeGroupsRequest()
-			req.Groups = []string{s.scoped("any"), s.scoped("g"), s.scoped("group"), s.scoped("x")}
+			req.Groups = []string{s.scopedName("any"), s.scopedName("g"), s.scopedName("group"), s.scopedName("x")}
 			return req
 		}, until: func(resp kmsg.Response) bool {
 			return !slices.ContainsFunc(resp.(*kmsg.DescribeGroupsResponse).Groups, func(g kmsg.DescribeGroupsResponseGroup) bool { return !ready(g.ErrorCode) })
 		}},
 		{name: "transaction coordinator loaded", req: func(s *side, _ int16) kmsg.Request {
 			req := kmsg.NewPtrDescribeTransactionsRequest()
-			req.TransactionalIDs = []string{s.scoped("any"), s.scoped("a"), s.scoped("tx"), s.scoped("x")}
+			req.TransactionalIDs = []string{s.scopedName("any"), s.scopedName("a"), s.scopedName("tx"), s.scopedName("x")}
 			return req
 		}, until: func(resp kmsg.Response) bool {
 			return !slices.ContainsFunc(resp.(*kmsg.DescribeTransactionsResponse).TransactionStates, func(x kmsg.DescribeTransactionsResponseTransactionState) bool { return !ready(x.ErrorCode) })
@@ -147,7 +147,7 @@ func coordinatorSteps() []step {
 }
 
 // concernsAuthorization reports whether only one side denies access, only one side shows a
-// resource, or the authorized operations differ. TestDifferences covers all other differences.
+// resource, or the authorized operations differ. TestResponsesMatchKafka covers all other differences.
 func concernsAuthorization(d difference) bool {
 	refused := func(value string) bool { return strings.Contains(value, "AUTHORIZATION_FAILED") }
 	shows := d.kafka == "absent" || d.kagami == "absent"
@@ -187,7 +187,7 @@ func partialPermissionDifferences() []knownDifference {
 		{key: 75, path: "Topics[*].AuthorizedOperations", kagami: "-2147483648", reason: "Kagami reports no authorized operations for a topic that does not exist."},
 		{key: 23, path: "Topics[*].Partitions[*].ErrorCode", kagami: "29 *", reason: "Kafka accepts CLUSTER_ACTION for its followers. Kagami's followers do not use this API."},
 		{key: 1, step: "*as a replica*", path: "Topics[*].Partitions[*].ErrorCode", kafka: "6 *", kagami: "29 *", reason: "Kagami rejects follower fetches regardless of ACLs."},
-		{key: 32, step: "*after: *", path: "Resources[*].Configs[*]*", reason: "Runs with earlier ACL sets leave configs behind. TestDifferences compares these."},
+		{key: 32, step: "*after: *", path: "Resources[*].Configs[*]*", reason: "Runs with earlier ACL sets leave configs behind. TestResponsesMatchKafka compares these."},
 		{key: 68, step: "*an empty instance", path: "ErrorCode", kafka: "29 *", kagami: "42 *", reason: order},
 		{key: 8, step: "*in an old version", path: "Topics[*].Partitions[*].ErrorCode", kafka: "29 *", reason: order},
 		{key: 20, step: "*an id", path: "Topics[*]", reason: "Kagami returns the topic name to any user who may describe the topic."},

@@ -79,14 +79,14 @@ func (r denials) add(key, version int16, responses [2]flatResponse) {
 	one.from, one.to = min(one.from, version), max(one.to, version)
 	for i, response := range responses {
 		for path, value := range response {
-			if strings.HasSuffix(path, "ErrorCode") && slices.ContainsFunc(denialCodes, func(c int16) bool { return code(c) == value }) {
+			if strings.HasSuffix(path, "ErrorCode") && slices.ContainsFunc(denialCodes, func(c int16) bool { return formatErrorCode(c) == value }) {
 				one.codes[i][value] = true
 			}
 		}
 	}
 }
 
-func (r denials) page() string {
+func (r denials) renderPage() string {
 	var out strings.Builder
 	out.WriteString(permissionsHeader)
 	codesCell := func(key int16, side int) string {
@@ -106,17 +106,17 @@ func (r denials) page() string {
 	return out.String()
 }
 
-// check compares the permissions page with the observed responses. With -update it rewrites the
+// checkPage compares the permissions page with the observed responses. With -update it rewrites the
 // page.
-func (r denials) check(t *testing.T) {
+func (r denials) checkPage(t *testing.T) {
 	t.Helper()
 	if *update {
-		require.NoError(t, os.WriteFile(permissionsPage, []byte(r.page()), 0o644))
+		require.NoError(t, os.WriteFile(permissionsPage, []byte(r.renderPage()), 0o644))
 		return
 	}
 	b, err := os.ReadFile(permissionsPage)
 	require.NoError(t, err)
-	require.Equal(t, string(b), r.page(), "the page is out of date: run this test with -update")
+	require.Equal(t, string(b), r.renderPage(), "the page is out of date: run this test with -update")
 }
 
 // mirrorRequests returns one request for each Kagami-only API. The mirror does not exist, which an
@@ -152,7 +152,7 @@ func (r denials) addMirrorAPIs(t *testing.T, ours *side) {
 			req.SetVersion(version)
 			o, err := ours.call(req, nil)
 			require.NoError(t, err)
-			require.NotNil(t, o.resp, "%s v%d: %s", apiName(req.Key()), version, o.end)
+			require.NotNil(t, o.resp, "%s v%d: %s", apiName(req.Key()), version, o.failure)
 			r.add(req.Key(), version, [2]flatResponse{1: flatten(ours, o)})
 		}
 	}

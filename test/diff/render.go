@@ -22,8 +22,8 @@ timestamps are normalized, and error messages are compared only for presence.
 | --- | --- | --- | --- | --- | --- |
 `
 
-// render generates the compatibility page. Adjacent entries with the same reason share a row.
-func render(table []knownDifference) string {
+// renderCompatibilityPage generates the compatibility page. Adjacent entries with the same reason share a row.
+func renderCompatibilityPage(table []knownDifference) string {
 	var out strings.Builder
 	out.WriteString(compatibilityHeader)
 	for i := 0; i < len(table); i++ {
@@ -42,7 +42,7 @@ func render(table []knownDifference) string {
 		if k.key != anyKey {
 			name = apiName(k.key)
 		}
-		fmt.Fprintf(&out, "| %s | %s | %s | %s | %s | %s |\n", name, cell(steps, "any"), cell(paths, "all"), k.kafka, k.kagami, k.reason)
+		fmt.Fprintf(&out, "| %s | %s | %s | %s | %s | %s |\n", name, formatCell(steps, "any"), formatCell(paths, "all"), k.kafka, k.kagami, k.reason)
 	}
 	return out.String()
 }
@@ -51,7 +51,7 @@ func sameRow(a, b knownDifference) bool {
 	return a.key == b.key && a.reason == b.reason && a.kafka == b.kafka && a.kagami == b.kagami
 }
 
-func cell(items []string, empty string) string {
+func formatCell(items []string, empty string) string {
 	var out []string
 	for _, s := range items {
 		switch s {

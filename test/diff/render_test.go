@@ -13,7 +13,7 @@ var update = flag.Bool("update", false, "regenerate the reference pages")
 const compatibility = "../../docs/reference/compatibility.md"
 
 func TestCompatibilityPage(t *testing.T) {
-	want := render(knownDifferences())
+	want := renderCompatibilityPage(knownDifferences())
 	if *update {
 		require.NoError(t, os.WriteFile(compatibility, []byte(want), 0o600))
 	}

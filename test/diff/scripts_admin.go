@@ -20,7 +20,7 @@ func describeConfigsSteps() []step {
 		return step{name: label, req: func(s *side, _ int16) kmsg.Request { return describeConfigsRequest(typ, name(s), names...) }}
 	}
 	plain := func(n string) func(*side) string { return func(*side) string { return n } }
-	topic := func(n string) func(*side) string { return func(s *side) string { return s.scoped(n) } }
+	topic := func(n string) func(*side) string { return func(s *side) string { return s.scopedName(n) } }
 	return []step{
 		of("a topic", 2, topic("t")),
 		of("a topic with configs", 2, topic("compacted"), "cleanup.policy", "retention.ms"),
@@ -41,19 +41,19 @@ func describeConfigsSteps() []step {
 		of("client metrics without name", 16, plain("")),
 		of("unknown type", 99, plain("x")),
 		of("type 0", 0, plain("x")),
-		{name: "no resources", req: fixed(func() kmsg.Request { return kmsg.NewPtrDescribeConfigsRequest() })},
+		{name: "no resources", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrDescribeConfigsRequest() })},
 		{name: "empty list of names", req: func(s *side, _ int16) kmsg.Request {
-			r := describeConfigsRequest(2, s.scoped("t"))
+			r := describeConfigsRequest(2, s.scopedName("t"))
 			r.Resources[0].ConfigNames = []string{}
 			return r
 		}},
 		{name: "without synonyms", req: func(s *side, _ int16) kmsg.Request {
-			r := describeConfigsRequest(2, s.scoped("t"), "retention.ms")
+			r := describeConfigsRequest(2, s.scopedName("t"), "retention.ms")
 			r.IncludeSynonyms, r.IncludeDocumentation = false, false
 			return r
 		}},
 		{name: "a resource twice", req: func(s *side, _ int16) kmsg.Request {
-			r := describeConfigsRequest(2, s.scoped("t"), "retention.ms")
+			r := describeConfigsRequest(2, s.scopedName("t"), "retention.ms")
 			r.Resources = append(r.Resources, r.Resources[0])
 			return r
 		}},
@@ -89,7 +89,7 @@ func alterConfigsSteps() []step {
 	of := func(label string, typ kmsg.ConfigResourceType, name string, changes ...configChange) step {
 		return step{name: label, req: func(s *side, _ int16) kmsg.Request {
 			if typ == 2 && name != "" {
-				return alterConfigsRequest(typ, s.scoped(name), changes...)
+				return alterConfigsRequest(typ, s.scopedName(name), changes...)
 			}
 			return alterConfigsRequest(typ, name, changes...)
 		}}
@@ -100,7 +100,7 @@ func alterConfigsSteps() []step {
 			res := kmsg.NewAlterConfigsRequestResource()
 			res.ResourceType, res.ResourceName = typ, name
 			if typ == 2 && name != "" {
-				res.ResourceName = s.scoped(name)
+				res.ResourceName = s.scopedName(name)
 			}
 			for i := 0; i < len(pairs); i += 2 {
 				c := kmsg.NewAlterConfigsRequestResourceConfig()
@@ -115,7 +115,7 @@ func alterConfigsSteps() []step {
 		return step{name: "after: " + label, once: true, req: func(s *side, _ int16) kmsg.Request {
 			n := name
 			if typ == 2 {
-				n = s.scoped(n)
+				n = s.scopedName(n)
 			}
 			return describeConfigsRequest(typ, n, names...)
 		}}
@@ -149,16 +149,16 @@ func alterConfigsSteps() []step {
 		of("one good, one bad", 2, "t", configChange{"retention.ms", set, new("70000000")}, configChange{"no.such.config", set, new("1")}),
 		seen("one good, one bad", 2, "t", "retention.ms"),
 		{name: "validate only", req: func(s *side, _ int16) kmsg.Request {
-			r := alterConfigsRequest(2, s.scoped("t"), configChange{"retention.ms", set, new("80000000")})
+			r := alterConfigsRequest(2, s.scopedName("t"), configChange{"retention.ms", set, new("80000000")})
 			r.ValidateOnly = true
 			return r
 		}},
 		{name: "resource twice", req: func(s *side, _ int16) kmsg.Request {
-			r := alterConfigsRequest(2, s.scoped("t"), configChange{"retention.ms", set, new("80000000")})
+			r := alterConfigsRequest(2, s.scopedName("t"), configChange{"retention.ms", set, new("80000000")})
 			r.Resources = append(r.Resources, r.Resources[0])
 			return r
 		}},
-		{name: "no resources", req: fixed(func() kmsg.Request { return kmsg.NewPtrIncrementalAlterConfigsRequest() })},
+		{name: "no resources", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrIncrementalAlterConfigsRequest() })},
 		of("a broker", 4, "1", configChange{"message.max.bytes", set, new("1000012")}),
 		seen("a broker", 4, "1", "message.max.bytes"),
 		of("a broker, reset", 4, "1", configChange{"message.max.bytes", del, nil}),
@@ -201,7 +201,7 @@ func alterConfigsSteps() []step {
 		old("a group", 32, "g2", "consumer.session.timeout.ms", "46000"),
 		old("a group, reset", 32, "g2"),
 		old("unknown type", 99, "x", "a", "1"),
-		{name: "no resources", req: fixed(func() kmsg.Request { return kmsg.NewPtrAlterConfigsRequest() })},
+		{name: "no resources", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrAlterConfigsRequest() })},
 	}
 }
 
@@ -222,9 +222,9 @@ func partitionSteps() []step {
 		}}
 	}
 	name := func(n string) func(s *side, v int16) string {
-		return func(s *side, _ int16) string { return s.scoped(n) }
+		return func(s *side, _ int16) string { return s.scopedName(n) }
 	}
-	fresh := func(s *side, v int16) string { return s.versioned("default", v+2) }
+	fresh := func(s *side, v int16) string { return s.versionedName("default", v+2) }
 	return []step{
 		grow("more", fresh, 3),
 		grow("the same count", name("t"), 2),
@@ -243,7 +243,7 @@ func partitionSteps() []step {
 			r := kmsg.NewPtrCreatePartitionsRequest()
 			for _, n := range []int32{3, 4} {
 				t := kmsg.NewCreatePartitionsRequestTopic()
-				t.Topic, t.Count = s.scoped("t"), n
+				t.Topic, t.Count = s.scopedName("t"), n
 				r.Topics = append(r.Topics, t)
 			}
 			return r
@@ -251,17 +251,17 @@ func partitionSteps() []step {
 		{name: "validate only", req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrCreatePartitionsRequest()
 			t := kmsg.NewCreatePartitionsRequestTopic()
-			t.Topic, t.Count = s.scoped("t"), 9
+			t.Topic, t.Count = s.scopedName("t"), 9
 			r.Topics, r.ValidateOnly = append(r.Topics, t), true
 			return r
 		}},
-		{name: "no topics", req: fixed(func() kmsg.Request { return kmsg.NewPtrCreatePartitionsRequest() })},
+		{name: "no topics", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrCreatePartitionsRequest() })},
 	}
 }
 
 func clusterSteps() []step {
 	cluster := func(label string, from int16, change func(r *kmsg.DescribeClusterRequest)) step {
-		return step{name: label, from: from, req: fixed(func() kmsg.Request {
+		return step{name: label, minVersion: from, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrDescribeClusterRequest()
 			r.EndpointType = 1
 			change(r)
@@ -269,7 +269,7 @@ func clusterSteps() []step {
 		})}
 	}
 	unregister := func(label string, id int32) step {
-		return step{name: label, req: fixed(func() kmsg.Request {
+		return step{name: label, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrUnregisterBrokerRequest()
 			r.BrokerID = id
 			return r
@@ -293,7 +293,7 @@ func deleteRecordsSteps() []step {
 			r := kmsg.NewPtrDeleteRecordsRequest()
 			r.TimeoutMillis = 10000
 			t := kmsg.NewDeleteRecordsRequestTopic()
-			t.Topic = s.scoped(topic)
+			t.Topic = s.scopedName(topic)
 			p := kmsg.NewDeleteRecordsRequestTopicPartition()
 			p.Partition, p.Offset = partition, offset
 			t.Partitions = append(t.Partitions, p)
@@ -315,14 +315,14 @@ func deleteRecordsSteps() []step {
 			r := kmsg.NewPtrDeleteRecordsRequest()
 			r.TimeoutMillis = 10000
 			t := kmsg.NewDeleteRecordsRequestTopic()
-			t.Topic = s.scoped("data")
+			t.Topic = s.scopedName("data")
 			for range 2 {
 				t.Partitions = append(t.Partitions, kmsg.DeleteRecordsRequestTopicPartition{Partition: 0, Offset: -1})
 			}
 			r.Topics = append(r.Topics, t)
 			return r
 		}},
-		{name: "no topics", req: fixed(func() kmsg.Request { return kmsg.NewPtrDeleteRecordsRequest() })},
+		{name: "no topics", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrDeleteRecordsRequest() })},
 	}
 }
 
@@ -332,7 +332,7 @@ func epochSteps() []step {
 			r := kmsg.NewPtrOffsetForLeaderEpochRequest()
 			r.ReplicaID = -1
 			t := kmsg.NewOffsetForLeaderEpochRequestTopic()
-			t.Topic = s.scoped(topic)
+			t.Topic = s.scopedName(topic)
 			p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 			p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = partition, current, epoch
 			t.Partitions = append(t.Partitions, p)
@@ -352,14 +352,14 @@ func epochSteps() []step {
 		{name: "duplicate partition", req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrOffsetForLeaderEpochRequest()
 			t := kmsg.NewOffsetForLeaderEpochRequestTopic()
-			t.Topic = s.scoped("data")
+			t.Topic = s.scopedName("data")
 			for range 2 {
 				t.Partitions = append(t.Partitions, kmsg.OffsetForLeaderEpochRequestTopicPartition{CurrentLeaderEpoch: -1})
 			}
 			r.Topics = append(r.Topics, t)
 			return r
 		}},
-		{name: "no topics", req: fixed(func() kmsg.Request { return kmsg.NewPtrOffsetForLeaderEpochRequest() })},
+		{name: "no topics", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrOffsetForLeaderEpochRequest() })},
 	}
 }
 
@@ -370,12 +370,12 @@ func describeTopicSteps() []step {
 			r.ResponsePartitionLimit = limit
 			for _, n := range topics {
 				t := kmsg.NewDescribeTopicPartitionsRequestTopic()
-				t.Topic = s.scoped(n)
+				t.Topic = s.scopedName(n)
 				r.Topics = append(r.Topics, t)
 			}
 			if cursor != nil {
 				c := *cursor
-				c.Topic = s.scoped(c.Topic)
+				c.Topic = s.scopedName(c.Topic)
 				r.Cursor = &c
 			}
 			return r
@@ -408,7 +408,7 @@ func withUntil(st step, until func(resp kmsg.Response) bool) step { st.until = u
 
 func producerIDSteps() []step {
 	init := func(label string, from int16, change func(r *kmsg.InitProducerIDRequest)) step {
-		return step{name: label, from: from, req: fixed(func() kmsg.Request {
+		return step{name: label, minVersion: from, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrInitProducerIDRequest()
 			r.TransactionTimeoutMillis, r.ProducerID, r.ProducerEpoch = -1, -1, -1
 			change(r)
@@ -442,7 +442,7 @@ func deleteTopicsSteps() []step {
 		}}
 	}
 	byID := func(label string, id func(s *side) [16]byte, name *string) step {
-		return step{name: label, from: 6, req: func(s *side, v int16) kmsg.Request {
+		return step{name: label, minVersion: 6, req: func(s *side, v int16) kmsg.Request {
 			r := kmsg.NewPtrDeleteTopicsRequest()
 			t := kmsg.NewDeleteTopicsRequestTopic()
 			t.TopicID, t.Topic = id(s), name
@@ -450,8 +450,10 @@ func deleteTopicsSteps() []step {
 			return r
 		}}
 	}
-	made := func(s *side, v int16) string { return s.versioned("made", max(v, 2)) } // CreateTopics starts at v2, so v1 deletes the v2 topic
-	plain := func(n string) func(*side, int16) string { return func(s *side, _ int16) string { return s.scoped(n) } }
+	made := func(s *side, v int16) string { return s.versionedName("made", max(v, 2)) } // CreateTopics starts at v2, so v1 deletes the v2 topic
+	plain := func(n string) func(*side, int16) string {
+		return func(s *side, _ int16) string { return s.scopedName(n) }
+	}
 	return []step{
 		byName("a topic", made),
 		byName("unknown topic", plain("nowhere")),
@@ -460,7 +462,7 @@ func deleteTopicsSteps() []step {
 		byName("no topics"),
 		byID("unknown id", func(*side) [16]byte { return [16]byte{1, 2, 3} }, nil),
 		byID("neither name nor id", func(*side) [16]byte { return [16]byte{} }, nil),
-		byID("name and id", func(s *side) [16]byte { return s.id(s.scoped("gone")) }, new("x")),
-		byID("an id", func(s *side) [16]byte { return s.id(s.scoped("gone")) }, nil),
+		byID("name and id", func(s *side) [16]byte { return s.topicID(s.scopedName("gone")) }, new("x")),
+		byID("an id", func(s *side) [16]byte { return s.topicID(s.scopedName("gone")) }, nil),
 	}
 }

@@ -26,7 +26,7 @@ type quotaOp struct {
 func quotaSteps() []step {
 	gone := math.NaN()
 	set := func(label string, entity []entityPart, limits ...quotaOp) step {
-		return step{name: label, req: fixed(func() kmsg.Request {
+		return step{name: label, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrAlterClientQuotasRequest()
 			e := kmsg.NewAlterClientQuotasRequestEntry()
 			for _, p := range entity {
@@ -44,7 +44,7 @@ func quotaSteps() []step {
 		})}
 	}
 	describe := func(label string, strict bool, parts ...kmsg.DescribeClientQuotasRequestComponent) step {
-		return step{name: label, req: fixed(func() kmsg.Request {
+		return step{name: label, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrDescribeClientQuotasRequest()
 			r.Strict, r.Components = strict, parts
 			return r
@@ -96,7 +96,7 @@ func quotaSteps() []step {
 		set("a key twice", user, quotaOp{"producer_byte_rate", 1e9}, quotaOp{"producer_byte_rate", 2e9}),
 		set("no operations", user),
 		set("remove what isn't there", []entityPart{{"user", "nobody"}}, quotaOp{"producer_byte_rate", gone}),
-		{name: "validate only", req: fixed(func() kmsg.Request {
+		{name: "validate only", req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrAlterClientQuotasRequest()
 			r.ValidateOnly = true
 			r.Entries = []kmsg.AlterClientQuotasRequestEntry{{
@@ -105,7 +105,7 @@ func quotaSteps() []step {
 			}}
 			return r
 		})},
-		{name: "no entries", req: fixed(func() kmsg.Request { return kmsg.NewPtrAlterClientQuotasRequest() })},
+		{name: "no entries", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrAlterClientQuotasRequest() })},
 		describe("after all that", false, other("user", 2)),
 	}
 	for _, e := range [][]entityPart{user, both, {{"client-id", "-"}}, {{"user", "-"}, {"client-id", "quota-c"}}} {
@@ -120,7 +120,7 @@ func logDirSteps() []step {
 			r := kmsg.NewPtrDescribeLogDirsRequest()
 			r.Topics = []kmsg.DescribeLogDirsRequestTopic{}
 			for _, t := range topics {
-				t.Topic = s.scoped(t.Topic)
+				t.Topic = s.scopedName(t.Topic)
 				r.Topics = append(r.Topics, t)
 			}
 			return r
@@ -131,7 +131,7 @@ func logDirSteps() []step {
 			r := kmsg.NewPtrAlterReplicaLogDirsRequest()
 			d := kmsg.NewAlterReplicaLogDirsRequestDir()
 			d.Dir = dir
-			d.Topics = append(d.Topics, kmsg.AlterReplicaLogDirsRequestDirTopic{Topic: s.scoped(topic), Partitions: []int32{partition}})
+			d.Topics = append(d.Topics, kmsg.AlterReplicaLogDirsRequestDirTopic{Topic: s.scopedName(topic), Partitions: []int32{partition}})
 			r.Dirs = append(r.Dirs, d)
 			return r
 		}}
@@ -143,16 +143,16 @@ func logDirSteps() []step {
 		describe("no topics"),
 		move("to an unknown directory", "/no/such/folder", "t", 0),
 		move("unknown topic", "/no/such/folder", "nowhere", 0),
-		{name: "no directories", req: fixed(func() kmsg.Request { return kmsg.NewPtrAlterReplicaLogDirsRequest() })},
+		{name: "no directories", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrAlterReplicaLogDirsRequest() })},
 	}
 }
 
 func assignmentSteps() []step {
 	elect := func(label string, from int16, kind int8, topic string, partition int32) step {
-		return step{name: label, from: from, req: func(s *side, _ int16) kmsg.Request {
+		return step{name: label, minVersion: from, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrElectLeadersRequest()
 			r.ElectionType, r.TimeoutMillis = kind, 10000
-			r.Topics = append(r.Topics, kmsg.ElectLeadersRequestTopic{Topic: s.scoped(topic), Partitions: []int32{partition}})
+			r.Topics = append(r.Topics, kmsg.ElectLeadersRequestTopic{Topic: s.scopedName(topic), Partitions: []int32{partition}})
 			return r
 		}}
 	}
@@ -161,7 +161,7 @@ func assignmentSteps() []step {
 			r := kmsg.NewPtrAlterPartitionAssignmentsRequest()
 			r.TimeoutMillis = 10000
 			t := kmsg.NewAlterPartitionAssignmentsRequestTopic()
-			t.Topic = s.scoped(topic)
+			t.Topic = s.scopedName(topic)
 			t.Partitions = append(t.Partitions, kmsg.AlterPartitionAssignmentsRequestTopicPartition{Partition: partition, Replicas: replicas})
 			r.Topics = append(r.Topics, t)
 			return r
@@ -172,7 +172,7 @@ func assignmentSteps() []step {
 			r := kmsg.NewPtrListPartitionReassignmentsRequest()
 			r.TimeoutMillis = 10000
 			for _, t := range topics {
-				t.Topic = s.scoped(t.Topic)
+				t.Topic = s.scopedName(t.Topic)
 				r.Topics = append(r.Topics, t)
 			}
 			return r
@@ -184,12 +184,12 @@ func assignmentSteps() []step {
 		elect("unknown kind", 1, 9, "t", 0),
 		elect("unknown topic", 0, 0, "nowhere", 0),
 		elect("unknown partition", 0, 0, "t", 99),
-		{name: "all partitions", req: fixed(func() kmsg.Request {
+		{name: "all partitions", req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrElectLeadersRequest()
 			r.Topics, r.TimeoutMillis = nil, 10000
 			return r
 		})},
-		{name: "no topics", req: fixed(func() kmsg.Request {
+		{name: "no topics", req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrElectLeadersRequest()
 			r.Topics, r.TimeoutMillis = []kmsg.ElectLeadersRequestTopic{}, 10000
 			return r
@@ -203,16 +203,16 @@ func assignmentSteps() []step {
 		assign("negative broker", "t", 0, []int32{-1}),
 		assign("unknown topic", "nowhere", 0, []int32{1}),
 		assign("unknown partition", "t", 99, []int32{1}),
-		{name: "replication factor change disallowed", from: 1, req: func(s *side, _ int16) kmsg.Request {
+		{name: "replication factor change disallowed", minVersion: 1, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrAlterPartitionAssignmentsRequest()
 			r.TimeoutMillis, r.AllowReplicationFactorChange = 10000, false
 			t := kmsg.NewAlterPartitionAssignmentsRequestTopic()
-			t.Topic = s.scoped("t")
+			t.Topic = s.scopedName("t")
 			t.Partitions = append(t.Partitions, kmsg.AlterPartitionAssignmentsRequestTopicPartition{Replicas: []int32{1, 77}})
 			r.Topics = append(r.Topics, t)
 			return r
 		}},
-		{name: "no topics", req: fixed(func() kmsg.Request { return kmsg.NewPtrAlterPartitionAssignmentsRequest() })},
+		{name: "no topics", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrAlterPartitionAssignmentsRequest() })},
 		list("all reassignments"),
 		list("of a topic", kmsg.ListPartitionReassignmentsRequestTopic{Topic: "t", Partitions: []int32{0}}),
 		list("of an unknown topic", kmsg.ListPartitionReassignmentsRequestTopic{Topic: "nowhere", Partitions: []int32{0}}),
@@ -221,7 +221,7 @@ func assignmentSteps() []step {
 
 func featureSteps() []step {
 	update := func(label string, name string, level int16, kind int8) step {
-		return step{name: label, req: fixed(func() kmsg.Request {
+		return step{name: label, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrUpdateFeaturesRequest()
 			r.TimeoutMillis = 10000
 			r.FeatureUpdates = append(r.FeatureUpdates, kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: name, MaxVersionLevel: level, UpgradeType: kind, AllowDowngrade: kind > 1})
@@ -229,7 +229,7 @@ func featureSteps() []step {
 		})}
 	}
 	resources := func(label string, from int16, types ...int8) step {
-		return step{name: label, from: from, req: fixed(func() kmsg.Request {
+		return step{name: label, minVersion: from, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrListConfigResourcesRequest()
 			r.ResourceTypes = types
 			return r
@@ -242,7 +242,7 @@ func featureSteps() []step {
 		update("negative level", "group.version", -1, 3),
 		update("downgrade as an upgrade", "group.version", 0, 1),
 		update("metadata.version below all", "metadata.version", 1, 3),
-		{name: "a feature twice", req: fixed(func() kmsg.Request {
+		{name: "a feature twice", req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrUpdateFeaturesRequest()
 			for range 2 {
 				r.FeatureUpdates = append(r.FeatureUpdates, kmsg.UpdateFeaturesRequestFeatureUpdate{Feature: "group.version", MaxVersionLevel: 1, UpgradeType: 1})
@@ -251,8 +251,8 @@ func featureSteps() []step {
 		})},
 		update("transaction.version too high", "transaction.version", 3, 1),
 		update("transaction.version, downgrade as an upgrade", "transaction.version", 1, 1),
-		oneTime(update("transaction.version 1", "transaction.version", 1, 2)),
-		{name: "with transaction.version 1", once: true, req: fixed(func() kmsg.Request {
+		inNewestVersion(update("transaction.version 1", "transaction.version", 1, 2)),
+		{name: "with transaction.version 1", once: true, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrApiVersionsRequest()
 			r.ClientSoftwareName, r.ClientSoftwareVersion = "diff", "1"
 			return r
@@ -261,10 +261,10 @@ func featureSteps() []step {
 				return f.Name == "transaction.version" && f.MaxVersionLevel == 1
 			})
 		}},
-		oneTime(update("transaction.version 0", "transaction.version", 0, 3)),
-		oneTime(update("transaction.version 2, as a downgrade", "transaction.version", 2, 2)),
-		oneTime(update("transaction.version 2", "transaction.version", 2, 1)),
-		{name: "no features", req: fixed(func() kmsg.Request { return kmsg.NewPtrUpdateFeaturesRequest() })},
+		inNewestVersion(update("transaction.version 0", "transaction.version", 0, 3)),
+		inNewestVersion(update("transaction.version 2, as a downgrade", "transaction.version", 2, 2)),
+		inNewestVersion(update("transaction.version 2", "transaction.version", 2, 1)),
+		{name: "no features", req: fixedRequest(func() kmsg.Request { return kmsg.NewPtrUpdateFeaturesRequest() })},
 		resources("brokers", 1, 4),
 		resources("loggers", 1, 8),
 		resources("groups", 1, 32),
@@ -275,4 +275,4 @@ func featureSteps() []step {
 	}
 }
 
-func oneTime(st step) step { st.once = true; return st }
+func inNewestVersion(st step) step { st.once = true; return st }

@@ -14,7 +14,7 @@ import (
 // createTime is the record timestamp used for both clusters, so that batch CRCs match.
 var createTime = time.Now().Add(-time.Minute).UnixMilli()
 
-func values(n, size int) []batch.Record {
+func makeRecords(n, size int) []batch.Record {
 	out := make([]batch.Record, n)
 	for i := range out {
 		out[i] = batch.Record{Timestamp: createTime + int64(i), Key: []byte("k"), Value: bytes.Repeat([]byte{'v'}, size)}
@@ -22,10 +22,10 @@ func values(n, size int) []batch.Record {
 	return out
 }
 
-func plainBatch(n, size int) []byte { return batch.Append(nil, batch.Plain(), values(n, size)...) }
+func plainBatch(n, size int) []byte { return batch.Append(nil, batch.Plain(), makeRecords(n, size)...) }
 
-// withCRC applies change to a batch and recomputes its CRC.
-func withCRC(b []byte, change func(b []byte)) []byte {
+// modifyBatchAndCRC applies change to a batch and recomputes its CRC.
+func modifyBatchAndCRC(b []byte, change func(b []byte)) []byte {
 	change(b)
 	binary.BigEndian.PutUint32(b[17:], crc32.Checksum(b[21:], crc32.MakeTable(crc32.Castagnoli)))
 	return b
@@ -35,9 +35,9 @@ func produceRequest(s *side, v int16, topic string, partition int32, b []byte) *
 	r := kmsg.NewPtrProduceRequest()
 	r.Acks, r.TimeoutMillis = -1, 10000
 	t := kmsg.NewProduceRequestTopic()
-	t.Topic = s.scoped(topic)
+	t.Topic = s.scopedName(topic)
 	if v >= 13 {
-		t.TopicID = s.id(s.scoped(topic))
+		t.TopicID = s.topicID(s.scopedName(topic))
 	}
 	p := kmsg.NewProduceRequestTopicPartition()
 	p.Partition, p.Records = partition, b
@@ -48,7 +48,7 @@ func produceRequest(s *side, v int16, topic string, partition int32, b []byte) *
 
 func produceSteps() []step {
 	to := func(label, topic string, partition int32, b func() []byte) step {
-		return step{name: label, from: 3, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, topic, partition, b()) }}
+		return step{name: label, minVersion: 3, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, topic, partition, b()) }}
 	}
 	one := func() []byte { return plainBatch(1, 5) }
 	steps := []step{
@@ -65,14 +65,20 @@ func produceSteps() []step {
 		to("garbage", "t", 0, func() []byte { return bytes.Repeat([]byte{7}, 90) }),
 		to("magic 1", "t", 0, func() []byte { b := one(); b[16] = 1; return b }),
 		to("magic 3", "t", 0, func() []byte { b := one(); b[16] = 3; return b }),
-		to("count too high", "t", 0, func() []byte { return withCRC(one(), func(b []byte) { binary.BigEndian.PutUint32(b[57:], 2) }) }),
-		to("base offset not 0", "t", 0, func() []byte { return withCRC(one(), func(b []byte) { binary.BigEndian.PutUint64(b, 5) }) }),
-		to("last offset delta too high", "t", 0, func() []byte { return withCRC(one(), func(b []byte) { binary.BigEndian.PutUint32(b[23:], 3) }) }),
-		to("control batch", "t", 0, func() []byte { return withCRC(one(), func(b []byte) { b[22] |= 0x20 }) }),
-		to("transactional without a transaction", "t", 0, func() []byte { return withCRC(one(), func(b []byte) { b[22] |= 0x10 }) }),
-		to("unknown codec", "t", 0, func() []byte { return withCRC(one(), func(b []byte) { b[22] |= 7 }) }),
-		to("invalid gzip data", "t", 0, func() []byte { return withCRC(one(), func(b []byte) { b[22] |= 1 }) }),
-		to("sequence without producer", "t", 0, func() []byte { return withCRC(one(), func(b []byte) { binary.BigEndian.PutUint32(b[53:], 5) }) }),
+		to("count too high", "t", 0, func() []byte {
+			return modifyBatchAndCRC(one(), func(b []byte) { binary.BigEndian.PutUint32(b[57:], 2) })
+		}),
+		to("base offset not 0", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { binary.BigEndian.PutUint64(b, 5) }) }),
+		to("last offset delta too high", "t", 0, func() []byte {
+			return modifyBatchAndCRC(one(), func(b []byte) { binary.BigEndian.PutUint32(b[23:], 3) })
+		}),
+		to("control batch", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 0x20 }) }),
+		to("transactional without a transaction", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 0x10 }) }),
+		to("unknown codec", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 7 }) }),
+		to("invalid gzip data", "t", 0, func() []byte { return modifyBatchAndCRC(one(), func(b []byte) { b[22] |= 1 }) }),
+		to("sequence without producer", "t", 0, func() []byte {
+			return modifyBatchAndCRC(one(), func(b []byte) { binary.BigEndian.PutUint32(b[53:], 5) })
+		}),
 		to("too large", "small", 0, func() []byte { return plainBatch(1, 500) }),
 		to("larger than a segment", "segments", 0, func() []byte { return plainBatch(1, 1<<20+100) }),
 		to("as large as fits a segment", "segments", 0, func() []byte { return plainBatch(1, 1<<20-100) }),
@@ -84,44 +90,44 @@ func produceSteps() []step {
 			return batch.Append(nil, batch.Plain(), batch.Record{Timestamp: createTime + (48 * time.Hour).Milliseconds(), Value: []byte("x")})
 		}),
 		to("unknown producer, sequence 5", "t", 0, func() []byte {
-			return batch.Append(nil, batch.Props{ProducerID: 1 << 40, ProducerEpoch: 0, BaseSequence: 5}, values(1, 5)...)
+			return batch.Append(nil, batch.Props{ProducerID: 1 << 40, ProducerEpoch: 0, BaseSequence: 5}, makeRecords(1, 5)...)
 		}),
-		{name: "acks 2", from: 3, req: func(s *side, v int16) kmsg.Request {
+		{name: "acks 2", minVersion: 3, req: func(s *side, v int16) kmsg.Request {
 			r := produceRequest(s, v, "t", 0, one())
 			r.Acks = 2
 			return r
 		}},
-		{name: "acks 1", from: 3, req: func(s *side, v int16) kmsg.Request {
+		{name: "acks 1", minVersion: 3, req: func(s *side, v int16) kmsg.Request {
 			r := produceRequest(s, v, "t", 0, one())
 			r.Acks = 1
 			return r
 		}},
-		{name: "duplicate partition", from: 3, req: func(s *side, v int16) kmsg.Request {
+		{name: "duplicate partition", minVersion: 3, req: func(s *side, v int16) kmsg.Request {
 			r := produceRequest(s, v, "t2", 1, one())
 			r.Topics[0].Partitions = append(r.Topics[0].Partitions, r.Topics[0].Partitions[0])
 			return r
 		}},
-		{name: "good and unknown", from: 3, req: func(s *side, v int16) kmsg.Request {
+		{name: "good and unknown", minVersion: 3, req: func(s *side, v int16) kmsg.Request {
 			r := produceRequest(s, v, "t", 1, one())
 			r.Topics = append(r.Topics, produceRequest(s, v, "nowhere", 0, one()).Topics...)
 			return r
 		}},
-		{name: "no topics", from: 3, req: func(s *side, v int16) kmsg.Request {
+		{name: "no topics", minVersion: 3, req: func(s *side, v int16) kmsg.Request {
 			r := produceRequest(s, v, "t", 1, one())
 			r.Topics = nil
 			return r
 		}},
-		{name: "unknown id", from: 13, req: func(s *side, v int16) kmsg.Request {
+		{name: "unknown id", minVersion: 13, req: func(s *side, v int16) kmsg.Request {
 			r := produceRequest(s, v, "t", 0, one())
 			r.Topics[0].TopicID = [16]byte{1, 2, 3}
 			return r
 		}},
-		{name: "zero id", from: 13, req: func(s *side, v int16) kmsg.Request {
+		{name: "zero id", minVersion: 13, req: func(s *side, v int16) kmsg.Request {
 			r := produceRequest(s, v, "t", 0, one())
 			r.Topics[0].TopicID = [16]byte{}
 			return r
 		}},
-		{name: "old version", to: 2, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, "t", 0, one()) }},
+		{name: "old version", maxVersion: 2, req: func(s *side, v int16) kmsg.Request { return produceRequest(s, v, "t", 0, one()) }},
 	}
 	return steps
 }
@@ -131,9 +137,9 @@ func fetchRequest(s *side, v int16, topic string, partition int32, offset int64)
 	r.MaxBytes, r.MinBytes, r.MaxWaitMillis = 1<<20, 1, 0
 	r.SessionEpoch = -1
 	t := kmsg.NewFetchRequestTopic()
-	t.Topic = s.scoped(topic)
+	t.Topic = s.scopedName(topic)
 	if v >= 13 {
-		t.TopicID = s.id(s.scoped(topic))
+		t.TopicID = s.topicID(s.scopedName(topic))
 	}
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.Partition, p.FetchOffset, p.PartitionMaxBytes = partition, offset, 1<<20
@@ -156,7 +162,7 @@ func fetchSteps() []step {
 	part := func(f func(p *kmsg.FetchRequestTopicPartition)) func(r *kmsg.FetchRequest) {
 		return func(r *kmsg.FetchRequest) { f(&r.Topics[0].Partitions[0]) }
 	}
-	since := func(v int16, st step) step { st.from = v; return st }
+	since := func(v int16, st step) step { st.minVersion = v; return st }
 	return []step{
 		from("from the start", "data", 0, 0),
 		from("in the middle of a batch", "data", 0, 1),
@@ -185,7 +191,7 @@ func fetchSteps() []step {
 		}),
 		since(13, from("unknown id", "data", 0, 0, func(r *kmsg.FetchRequest) { r.Topics[0].TopicID = [16]byte{1, 2, 3} })),
 		since(13, from("zero id", "data", 0, 0, func(r *kmsg.FetchRequest) { r.Topics[0].TopicID = [16]byte{} })),
-		{name: "as a replica, using ReplicaState", from: 15, req: func(s *side, v int16) kmsg.Request {
+		{name: "as a replica, using ReplicaState", minVersion: 15, req: func(s *side, v int16) kmsg.Request {
 			r := fetchRequest(s, v, "data", 0, 0)
 			r.ReplicaState.ID, r.ReplicaState.Epoch = 5, 1
 			return r
@@ -200,7 +206,7 @@ func offsetSteps() []step {
 			r := kmsg.NewPtrListOffsetsRequest()
 			r.ReplicaID, r.TimeoutMillis = -1, 5000
 			t := kmsg.NewListOffsetsRequestTopic()
-			t.Topic = s.scoped(topic)
+			t.Topic = s.scopedName(topic)
 			p := kmsg.NewListOffsetsRequestTopicPartition()
 			p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, timestamp, -1
 			t.Partitions = append(t.Partitions, p)
@@ -214,7 +220,7 @@ func offsetSteps() []step {
 	epoch := func(e int32) func(r *kmsg.ListOffsetsRequest) {
 		return func(r *kmsg.ListOffsetsRequest) { r.Topics[0].Partitions[0].CurrentLeaderEpoch = e }
 	}
-	since := func(v int16, st step) step { st.from = v; return st }
+	since := func(v int16, st step) step { st.minVersion = v; return st }
 	return []step{
 		at("latest", "data", 0, -1),
 		at("earliest", "data", 0, -2),

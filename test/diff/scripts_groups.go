@@ -12,14 +12,14 @@ import (
 const groupTopic = "grouped"
 
 func groupSteps() []step {
-	return slices.Concat(groupFixtures(), offsetsOfGroups(), classicErrorSteps(), classicGroup(), consumerErrorSteps(), consumerGroup(), assignmentInterval(), groupCleanup())
+	return slices.Concat(groupFixtures(), groupOffsetSteps(), classicErrorSteps(), classicGroupSteps(), consumerErrorSteps(), consumerGroupSteps(), assignmentIntervalSteps(), groupCleanupSteps())
 }
 
 func groupFixtures() []step {
 	metadata := func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrMetadataRequest()
 		t := kmsg.NewMetadataRequestTopic()
-		t.Topic = new(s.scoped(groupTopic))
+		t.Topic = new(s.scopedName(groupTopic))
 		r.Topics = []kmsg.MetadataRequestTopic{t}
 		return r
 	}
@@ -28,7 +28,7 @@ func groupFixtures() []step {
 			r := kmsg.NewPtrFindCoordinatorRequest()
 			r.CoordinatorType = kind
 			for _, k := range keys {
-				r.CoordinatorKeys = append(r.CoordinatorKeys, s.scoped(k))
+				r.CoordinatorKeys = append(r.CoordinatorKeys, s.scopedName(k))
 			}
 			if version < 4 {
 				r.CoordinatorKey = r.CoordinatorKeys[0]
@@ -41,31 +41,33 @@ func groupFixtures() []step {
 		return r.ErrorCode == 0 && !slices.ContainsFunc(r.Coordinators, func(c kmsg.FindCoordinatorResponseCoordinator) bool { return c.ErrorCode != 0 })
 	}
 	return []step{
-		{name: "for groups", once: true, req: func(s *side, _ int16) kmsg.Request { return create(newTopic(s.scoped(groupTopic), 2, 1)) }},
+		{name: "for groups", once: true, req: func(s *side, _ int16) kmsg.Request {
+			return createTopicsRequest(newTopic(s.scopedName(groupTopic), 2, 1))
+		}},
 		{
 			name: "of groups", once: true, req: metadata,
 			until: func(resp kmsg.Response) bool { return len(resp.(*kmsg.MetadataResponse).Topics[0].Partitions) == 2 },
 			save: func(s *side, resp kmsg.Response) {
 				t := resp.(*kmsg.MetadataResponse).Topics[0]
-				s.learn(*t.Topic, t.TopicID)
+				s.saveTopicID(*t.Topic, t.TopicID)
 			},
 		},
 		{name: "coordinator lookup: first group", req: find(0, "g"), once: true, until: found},
 		{
-			name: "until the coordinator has loaded", once: true, req: commit("o", -1, "", topicList(offsetAt(groupTopic, 0, 1, ""))),
+			name: "until the coordinator has loaded", once: true, req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 0, 1, ""))),
 			until: func(resp kmsg.Response) bool {
 				return resp.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode == 0
 			},
 		},
 		{name: "coordinator lookup: group", req: find(0, "g"), until: found},
-		{name: "of groups", req: find(0, "g", "h"), from: 4, until: found},
-		{name: "coordinator lookup: unknown key type", req: find(9, "g"), from: 1},
+		{name: "of groups", req: find(0, "g", "h"), minVersion: 4, until: found},
+		{name: "coordinator lookup: unknown key type", req: find(9, "g"), minVersion: 1},
 	}
 }
 
 func groupOffset(s *side, topic string, partition int32, offset int64, metadata string) kmsg.OffsetCommitRequestTopic {
 	t := kmsg.NewOffsetCommitRequestTopic()
-	t.Topic, t.TopicID = s.scoped(topic), s.id(s.scoped(topic))
+	t.Topic, t.TopicID = s.scopedName(topic), s.topicID(s.scopedName(topic))
 	if t.TopicID == [16]byte{} {
 		t.TopicID = [16]byte{9}
 	}
@@ -75,10 +77,10 @@ func groupOffset(s *side, topic string, partition int32, offset int64, metadata 
 	return t
 }
 
-func commit(group string, generation int32, member string, topics func(*side) []kmsg.OffsetCommitRequestTopic) func(*side, int16) kmsg.Request {
+func offsetCommit(group string, generation int32, member string, topics func(*side) []kmsg.OffsetCommitRequestTopic) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrOffsetCommitRequest()
-		r.Group, r.Generation, r.MemberID = scopedOrEmpty(s, group), generation, memberOf(s, member)
+		r.Group, r.Generation, r.MemberID = scopedOrEmpty(s, group), generation, savedMemberID(s, member)
 		r.Topics = topics(s)
 		return r
 	}
@@ -88,12 +90,12 @@ func scopedOrEmpty(s *side, group string) string {
 	if group == "" {
 		return ""
 	}
-	return s.scoped(group)
+	return s.scopedName(group)
 }
 
-// memberOf returns the member ID that an earlier step saved under this name, or else the name
+// savedMemberID returns the member ID that an earlier step saved under this name, or else the name
 // itself.
-func memberOf(s *side, member string) string {
+func savedMemberID(s *side, member string) string {
 	if id, ok := s.saved["member "+member].(string); ok {
 		return id
 	}
@@ -121,15 +123,15 @@ func offsetFetch(group, member string, epoch int32, topics ...string) func(*side
 		g := kmsg.NewOffsetFetchRequestGroup()
 		g.Group, g.MemberEpoch = r.Group, epoch
 		if member != "" {
-			g.MemberID = new(memberOf(s, member))
+			g.MemberID = new(savedMemberID(s, member))
 		}
 		for _, name := range topics {
-			id := s.id(s.scoped(name))
+			id := s.topicID(s.scopedName(name))
 			if id == [16]byte{} {
 				id = [16]byte{9}
 			}
-			r.Topics = append(r.Topics, kmsg.OffsetFetchRequestTopic{Topic: s.scoped(name), Partitions: []int32{0, 1, 7}})
-			g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: s.scoped(name), TopicID: id, Partitions: []int32{0, 1, 7}})
+			r.Topics = append(r.Topics, kmsg.OffsetFetchRequestTopic{Topic: s.scopedName(name), Partitions: []int32{0, 1, 7}})
+			g.Topics = append(g.Topics, kmsg.OffsetFetchRequestGroupTopic{Topic: s.scopedName(name), TopicID: id, Partitions: []int32{0, 1, 7}})
 		}
 		if version >= 8 {
 			r.Groups = []kmsg.OffsetFetchRequestGroup{g}
@@ -138,21 +140,21 @@ func offsetFetch(group, member string, epoch int32, topics ...string) func(*side
 	}
 }
 
-func offsetsOfGroups() []step {
+func groupOffsetSteps() []step {
 	return []step{
-		{name: "from outside", req: commit("o", -1, "", topicList(offsetAt(groupTopic, 0, 5, "m"), offsetAt("not-there", 0, 5, "")))},
-		{name: "of an unknown partition", req: commit("o", -1, "", topicList(offsetAt(groupTopic, 7, 5, "")))},
-		{name: "of nothing", req: commit("o", -1, "", topicList())},
-		{name: "with much metadata", req: commit("o", -1, "", topicList(offsetAt(groupTopic, 0, 6, strings.Repeat("x", 5000)), offsetAt(groupTopic, 1, 7, "")))},
-		{name: "of a negative offset", req: commit("o", -1, "", topicList(offsetAt(groupTopic, 1, -1, "")))},
-		{name: "without a group", req: commit("", -1, "", topicList(offsetAt(groupTopic, 0, 5, "")))},
-		{name: "by a member of no group", req: commit("nobody", 3, "m", topicList(offsetAt(groupTopic, 0, 5, "")))},
-		{name: "by a member of an empty group", req: commit("o", 3, "m", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "from outside", req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 0, 5, "m"), offsetAt("not-there", 0, 5, "")))},
+		{name: "of an unknown partition", req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 7, 5, "")))},
+		{name: "of nothing", req: offsetCommit("o", -1, "", topicList())},
+		{name: "with much metadata", req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 0, 6, strings.Repeat("x", 5000)), offsetAt(groupTopic, 1, 7, "")))},
+		{name: "of a negative offset", req: offsetCommit("o", -1, "", topicList(offsetAt(groupTopic, 1, -1, "")))},
+		{name: "without a group", req: offsetCommit("", -1, "", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "by a member of no group", req: offsetCommit("nobody", 3, "m", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "by a member of an empty group", req: offsetCommit("o", 3, "m", topicList(offsetAt(groupTopic, 0, 5, "")))},
 		{name: "some", req: offsetFetch("o", "", -1, groupTopic, "not-there")},
-		{name: "all", req: offsetFetch("o", "", -1), from: 2},
+		{name: "all", req: offsetFetch("o", "", -1), minVersion: 2},
 		{name: "of an unknown group", req: offsetFetch("nobody", "", -1, groupTopic)},
-		{name: "all of an unknown group", req: offsetFetch("nobody", "", -1), from: 2},
-		{name: "by an unknown member", req: offsetFetch("o", "m", 3, groupTopic), from: 9},
+		{name: "all of an unknown group", req: offsetFetch("nobody", "", -1), minVersion: 2},
+		{name: "by an unknown member", req: offsetFetch("o", "m", 3, groupTopic), minVersion: 9},
 		{name: "without a group", req: offsetFetch("", "", -1, groupTopic)},
 	}
 }
@@ -167,9 +169,9 @@ func subscription(topics ...string) []byte {
 func joinGroup(group, member string, change func(s *side, r *kmsg.JoinGroupRequest)) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrJoinGroupRequest()
-		r.Group, r.MemberID, r.ProtocolType = scopedOrEmpty(s, group), memberOf(s, member), "consumer"
+		r.Group, r.MemberID, r.ProtocolType = scopedOrEmpty(s, group), savedMemberID(s, member), "consumer"
 		r.SessionTimeoutMillis, r.RebalanceTimeoutMillis = 30000, 30000
-		r.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription(s.scoped(groupTopic))}}
+		r.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription(s.scopedName(groupTopic))}}
 		if change != nil {
 			change(s, r)
 		}
@@ -184,7 +186,7 @@ func saveMember(name string) func(*side, kmsg.Response) {
 func heartbeat(group string, generation int32, member string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrHeartbeatRequest()
-		r.Group, r.Generation, r.MemberID = scopedOrEmpty(s, group), generation, memberOf(s, member)
+		r.Group, r.Generation, r.MemberID = scopedOrEmpty(s, group), generation, savedMemberID(s, member)
 		return r
 	}
 }
@@ -192,7 +194,7 @@ func heartbeat(group string, generation int32, member string) func(*side, int16)
 func syncGroup(group string, generation int32, member string, assignment ...byte) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrSyncGroupRequest()
-		r.Group, r.Generation, r.MemberID = scopedOrEmpty(s, group), generation, memberOf(s, member)
+		r.Group, r.Generation, r.MemberID = scopedOrEmpty(s, group), generation, savedMemberID(s, member)
 		r.ProtocolType, r.Protocol = new("consumer"), new("range")
 		if assignment != nil {
 			r.GroupAssignment = []kmsg.SyncGroupRequestGroupAssignment{{MemberID: r.MemberID, MemberAssignment: assignment}}
@@ -206,7 +208,7 @@ func leaveGroup(group string, members ...[2]string) func(*side, int16) kmsg.Requ
 		r := kmsg.NewPtrLeaveGroupRequest()
 		r.Group = scopedOrEmpty(s, group)
 		for _, m := range members {
-			r.MemberID = memberOf(s, m[0])
+			r.MemberID = savedMemberID(s, m[0])
 			lm := kmsg.NewLeaveGroupRequestMember()
 			if lm.MemberID = r.MemberID; m[1] != "" {
 				lm.InstanceID = new(m[1])
@@ -231,7 +233,7 @@ func deleteOffsets(group, topic string, partitions ...int32) func(*side, int16) 
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrOffsetDeleteRequest()
 		r.Group = scopedOrEmpty(s, group)
-		t := kmsg.OffsetDeleteRequestTopic{Topic: s.scoped(topic)}
+		t := kmsg.OffsetDeleteRequestTopic{Topic: s.scopedName(topic)}
 		for _, p := range partitions {
 			t.Partitions = append(t.Partitions, kmsg.OffsetDeleteRequestTopicPartition{Partition: p})
 		}
@@ -251,7 +253,7 @@ func deleteGroups(groups ...string) func(*side, int16) kmsg.Request {
 }
 
 func listGroups(states, types []string) func(*side, int16) kmsg.Request {
-	return fixed(func() kmsg.Request {
+	return fixedRequest(func() kmsg.Request {
 		r := kmsg.NewPtrListGroupsRequest()
 		r.StatesFilter, r.TypesFilter = states, types
 		return r
@@ -266,7 +268,7 @@ func classicErrorSteps() []step {
 		{name: "as an unknown member", req: joinGroup("c", "nobody", nil)},
 		{name: "without protocols", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.Protocols = nil })},
 		{name: "without a protocol type", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.ProtocolType = "" })},
-		{name: "as an unknown static member", req: joinGroup("c", "nobody", func(_ *side, r *kmsg.JoinGroupRequest) { r.InstanceID = new("i") }), from: 5},
+		{name: "as an unknown static member", req: joinGroup("c", "nobody", func(_ *side, r *kmsg.JoinGroupRequest) { r.InstanceID = new("i") }), minVersion: 5},
 		{name: "to an unknown group", req: heartbeat("nobody", 1, "m")},
 		{name: "without a group", req: heartbeat("", 1, "m")},
 		{name: "of an unknown group", req: syncGroup("nobody", 1, "m")},
@@ -274,8 +276,8 @@ func classicErrorSteps() []step {
 		{name: "an unknown group", req: leaveGroup("nobody", [2]string{"m", ""})},
 		{name: "without a group", req: leaveGroup("", [2]string{"m", ""})},
 		{name: "of groups that aren't there", req: describeGroups("nobody", "")},
-		{name: "of an unknown state", req: listGroups([]string{"None"}, nil), from: 4},
-		{name: "of an unknown type", req: listGroups(nil, []string{"none"}), from: 5},
+		{name: "of an unknown state", req: listGroups([]string{"None"}, nil), minVersion: 4},
+		{name: "of an unknown type", req: listGroups(nil, []string{"none"}), minVersion: 5},
 		{name: "groups that aren't there", req: deleteGroups("nobody", "")},
 		{name: "of an unknown group", req: deleteOffsets("nobody", groupTopic, 0)},
 		{name: "an unknown topic", req: deleteOffsets("o", "not-there", 0)},
@@ -283,8 +285,8 @@ func classicErrorSteps() []step {
 	}
 }
 
-// classicGroup takes a classic-protocol group from its first join until it is empty.
-func classicGroup() []step {
+// classicGroupSteps takes a classic-protocol group from its first join until it is empty.
+func classicGroupSteps() []step {
 	assigned := kmsg.NewConsumerMemberAssignment()
 	assigned.Version, assigned.Topics = 1, []kmsg.ConsumerMemberAssignmentTopic{{Topic: groupTopic, Partitions: []int32{0, 1}}}
 	return []step{
@@ -292,7 +294,7 @@ func classicGroup() []step {
 		{name: "leads", once: true, req: joinGroup("c", "c", nil), save: saveMember("c")},
 		{name: "of another generation", once: true, req: syncGroup("c", 9, "c")},
 		{name: "of a group without an assignment", req: describeGroups("c")},
-		{name: "commits before it has synced", once: true, req: commit("c", 1, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "commits before it has synced", once: true, req: offsetCommit("c", 1, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
 		{name: "of the leader", once: true, req: syncGroup("c", 1, "c", assigned.AppendTo(nil)...)},
 		{name: "again", once: true, req: syncGroup("c", 1, "c")},
 		{name: "of the generation", req: heartbeat("c", 1, "c")},
@@ -301,17 +303,17 @@ func classicGroup() []step {
 		{name: "of a stable group", req: describeGroups("c")},
 		{name: "with another type", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.ProtocolType = "connect" })},
 		{name: "with another protocol", req: joinGroup("c", "", func(_ *side, r *kmsg.JoinGroupRequest) { r.Protocols[0].Name = "roundrobin" })},
-		{name: "by a member", req: commit("c", 1, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
-		{name: "of another generation", req: commit("c", 2, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
-		{name: "by another member", req: commit("c", 1, "nobody", topicList(offsetAt(groupTopic, 0, 5, "")))},
-		{name: "from outside of a group with members", req: commit("c", -1, "", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "by a member", req: offsetCommit("c", 1, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "of another generation", req: offsetCommit("c", 2, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "by another member", req: offsetCommit("c", 1, "nobody", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "from outside of a group with members", req: offsetCommit("c", -1, "", topicList(offsetAt(groupTopic, 0, 5, "")))},
 		{name: "a group with members", req: deleteGroups("c")},
 		{name: "subscribed topic", req: deleteOffsets("c", groupTopic, 0)},
 		{name: "of a classic group", req: describeConsumerGroups("c")},
 		{name: "by an unknown instance", once: true, req: leaveGroup("c", [2]string{"", "i"}, [2]string{"nobody", ""})},
 		{name: "as the last one", once: true, req: leaveGroup("c", [2]string{"c", ""})},
 		{name: "of an empty group", req: describeGroups("c")},
-		{name: "by a member that left", req: commit("c", 1, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "by a member that left", req: offsetCommit("c", 1, "c", topicList(offsetAt(groupTopic, 0, 5, "")))},
 		{name: "of an empty group", req: deleteOffsets("c", groupTopic, 0)},
 	}
 }
@@ -320,10 +322,10 @@ func classicGroup() []step {
 func consumerHeartbeat(member string, epoch int32, change func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest)) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-		r.Group, r.MemberID, r.MemberEpoch, r.RebalanceTimeoutMillis = s.scoped("k"), member, epoch, -1
+		r.Group, r.MemberID, r.MemberEpoch, r.RebalanceTimeoutMillis = s.scopedName("k"), member, epoch, -1
 		if epoch == 0 {
 			r.RebalanceTimeoutMillis = 30000
-			r.SubscribedTopicNames, r.Topics = []string{s.scoped(groupTopic)}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+			r.SubscribedTopicNames, r.Topics = []string{s.scopedName(groupTopic)}, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 		}
 		if change != nil {
 			change(s, r)
@@ -357,29 +359,31 @@ func consumerErrorSteps() []step {
 		bad("without a rebalance timeout", 0, func(_ *side, r *heartbeatRequest) { r.RebalanceTimeoutMillis = -1 }),
 		bad("without partitions", 0, func(_ *side, r *heartbeatRequest) { r.Topics = nil }),
 		bad("with partitions", 0, func(s *side, r *heartbeatRequest) {
-			r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{{TopicID: s.id(s.scoped(groupTopic)), Partitions: []int32{0}}}
+			r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{{TopicID: s.topicID(s.scopedName(groupTopic)), Partitions: []int32{0}}}
 		}),
 		bad("without a subscription", 0, func(_ *side, r *heartbeatRequest) { r.SubscribedTopicNames = nil }),
 		bad("with an unknown assignor", 0, func(_ *side, r *heartbeatRequest) { r.ServerAssignor = new("none") }),
 		bad("to an unknown group", 1, nil),
 		bad("leaves an unknown group", -1, nil),
-		{name: "with a bad expression", from: 1, req: consumerHeartbeat("x", 0, func(_ *side, r *heartbeatRequest) { r.SubscribedTopicRegex = new("(") })},
+		{name: "with a bad expression", minVersion: 1, req: consumerHeartbeat("x", 0, func(_ *side, r *heartbeatRequest) { r.SubscribedTopicRegex = new("(") })},
 		{name: "of unknown groups", req: describeConsumerGroups("nobody", "")},
 	}
 }
 
-// consumerGroup takes a KIP-848 group through joins, rebalances and static membership.
-func consumerGroup() []step {
+// consumerGroupSteps takes a KIP-848 group through joins, rebalances and static membership.
+func consumerGroupSteps() []step {
 	type heartbeatRequest = kmsg.ConsumerGroupHeartbeatRequest
 	has := func(numbers ...int32) func(s *side, r *heartbeatRequest) {
 		return func(s *side, r *heartbeatRequest) {
 			r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 			if len(numbers) > 0 {
-				r.Topics = append(r.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: s.id(s.scoped(groupTopic)), Partitions: numbers})
+				r.Topics = append(r.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: s.topicID(s.scopedName(groupTopic)), Partitions: numbers})
 			}
 		}
 	}
-	static := func(name string) func(s *side, r *heartbeatRequest) { return func(_ *side, r *heartbeatRequest) { r.InstanceID = new(name) } }
+	static := func(name string) func(s *side, r *heartbeatRequest) {
+		return func(_ *side, r *heartbeatRequest) { r.InstanceID = new(name) }
+	}
 	do := func(name string, member string, epoch int32, change func(s *side, r *heartbeatRequest)) step {
 		return step{name: name, once: true, req: consumerHeartbeat(member, epoch, change)}
 	}
@@ -410,20 +414,20 @@ func consumerGroup() []step {
 		do("first member with a future epoch", "m1", 9, has(0)),
 		do("first member sends a full heartbeat", "m1", 3, func(s *side, r *heartbeatRequest) {
 			has(0)(s, r)
-			r.RebalanceTimeoutMillis, r.SubscribedTopicNames = 30000, []string{s.scoped(groupTopic)}
+			r.RebalanceTimeoutMillis, r.SubscribedTopicNames = 30000, []string{s.scopedName(groupTopic)}
 		}),
 		do("unknown member", "x", 3, has()),
 		{name: "of a consumer group", req: describeGroups("k")},
-		{name: "by a member", req: commit("k", 3, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), from: 9},
-		{name: "with an older epoch", req: commit("k", 2, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), from: 9},
-		{name: "with an older epoch, for another member's partition", req: commit("k", 2, "m2", topicList(offsetAt(groupTopic, 0, 5, ""))), from: 9},
-		{name: "with a newer epoch", req: commit("k", 4, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), from: 9},
-		{name: "by an unknown member", req: commit("k", 3, "x", topicList(offsetAt(groupTopic, 0, 5, ""))), from: 9},
-		{name: "by a member, in an old version", req: commit("k", 3, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), to: 8},
-		{name: "from outside of a consumer group", req: commit("k", -1, "", topicList(offsetAt(groupTopic, 0, 5, "")))},
-		{name: "by a member of the consumer group", req: offsetFetch("k", "m1", 3, groupTopic), from: 9},
-		{name: "with a stale epoch", req: offsetFetch("k", "m1", 2, groupTopic), from: 9},
-		{name: "by a non-member of the consumer group", req: offsetFetch("k", "x", 3, groupTopic), from: 9},
+		{name: "by a member", req: offsetCommit("k", 3, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
+		{name: "with an older epoch", req: offsetCommit("k", 2, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
+		{name: "with an older epoch, for another member's partition", req: offsetCommit("k", 2, "m2", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
+		{name: "with a newer epoch", req: offsetCommit("k", 4, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
+		{name: "by an unknown member", req: offsetCommit("k", 3, "x", topicList(offsetAt(groupTopic, 0, 5, ""))), minVersion: 9},
+		{name: "by a member, in an old version", req: offsetCommit("k", 3, "m1", topicList(offsetAt(groupTopic, 0, 5, ""))), maxVersion: 8},
+		{name: "from outside of a consumer group", req: offsetCommit("k", -1, "", topicList(offsetAt(groupTopic, 0, 5, "")))},
+		{name: "by a member of the consumer group", req: offsetFetch("k", "m1", 3, groupTopic), minVersion: 9},
+		{name: "with a stale epoch", req: offsetFetch("k", "m1", 2, groupTopic), minVersion: 9},
+		{name: "by a non-member of the consumer group", req: offsetFetch("k", "x", 3, groupTopic), minVersion: 9},
 		{name: "from outside of the consumer group", req: offsetFetch("k", "", -1, groupTopic)},
 		{name: "a consumer group with members", req: deleteGroups("k")},
 		{name: "topic that a consumer group subscribes to", req: deleteOffsets("k", groupTopic, 0)},
@@ -449,14 +453,14 @@ func consumerGroup() []step {
 	}
 }
 
-// assignmentInterval tests a group that defers reassignment for a configured interval (KIP-1263).
-func assignmentInterval() []step {
+// assignmentIntervalSteps tests a group that defers reassignment for a configured interval (KIP-1263).
+func assignmentIntervalSteps() []step {
 	type heartbeatRequest = kmsg.ConsumerGroupHeartbeatRequest
 	interval := func(millis string) step {
 		return step{name: "assignment interval: " + millis, once: true, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrIncrementalAlterConfigsRequest()
 			rr := kmsg.NewIncrementalAlterConfigsRequestResource()
-			rr.ResourceType, rr.ResourceName = 32, s.scoped("ki")
+			rr.ResourceType, rr.ResourceName = 32, s.scopedName("ki")
 			c := kmsg.NewIncrementalAlterConfigsRequestResourceConfig()
 			c.Name, c.Value = "consumer.assignment.interval.ms", new(millis)
 			if millis == "" {
@@ -469,12 +473,12 @@ func assignmentInterval() []step {
 	}
 	do := func(name, member string, epoch int32, numbers ...int32) step {
 		return step{name: "assignment interval: " + name, once: true, req: consumerHeartbeat(member, epoch, func(s *side, r *heartbeatRequest) {
-			r.Group = s.scoped("ki")
+			r.Group = s.scopedName("ki")
 			if numbers != nil {
 				r.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 			}
 			if len(numbers) > 0 {
-				r.Topics = append(r.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: s.id(s.scoped(groupTopic)), Partitions: numbers})
+				r.Topics = append(r.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: s.topicID(s.scopedName(groupTopic)), Partitions: numbers})
 			}
 		})}
 	}
@@ -505,7 +509,7 @@ func assignmentInterval() []step {
 	}
 }
 
-func groupCleanup() []step {
+func groupCleanupSteps() []step {
 	return []step{
 		{name: "groups", once: true, req: deleteGroups("c", "k", "o")},
 		{name: "groups again", once: true, req: deleteGroups("c", "k", "o")},

@@ -17,7 +17,7 @@ func malformedSteps() []step {
 	for _, key := range malformedKeys {
 		add := func(name string, body func(version int16) []byte) {
 			out = append(out, step{
-				name: "malformed: " + name, once: true, req: fixed(func() kmsg.Request { return kmsg.RequestForKey(key) }),
+				name: "malformed: " + name, once: true, req: fixedRequest(func() kmsg.Request { return kmsg.RequestForKey(key) }),
 				body: func(_ *side, version int16) []byte { return body(version) },
 			})
 		}
@@ -39,7 +39,7 @@ func malformedSteps() []step {
 	}
 	behind := func(name string, key int16) step {
 		return step{
-			name: "malformed: trailing bytes in " + name, once: true, req: fixed(func() kmsg.Request { return kmsg.RequestForKey(key) }),
+			name: "malformed: trailing bytes in " + name, once: true, req: fixedRequest(func() kmsg.Request { return kmsg.RequestForKey(key) }),
 			body: func(_ *side, version int16) []byte {
 				r := kmsg.RequestForKey(key)
 				r.SetVersion(version)

@@ -2,13 +2,13 @@ package diff
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-func shareAlter(group string, offset int64, topics ...string) func(*side, int16) kmsg.Request {
+func alterShareOffsets(group string, offset int64, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrAlterShareGroupOffsetsRequest()
 		r.GroupID = scopedOrEmpty(s, group)
 		for _, name := range topics {
 			t := kmsg.NewAlterShareGroupOffsetsRequestTopic()
-			t.Topic = s.scoped(name)
+			t.Topic = s.scopedName(name)
 			for _, p := range []int32{0, 1} {
 				rp := kmsg.NewAlterShareGroupOffsetsRequestTopicPartition()
 				rp.Partition, rp.StartOffset = p, offset
@@ -20,32 +20,32 @@ func shareAlter(group string, offset int64, topics ...string) func(*side, int16)
 	}
 }
 
-// shareOffsets requests a share group's offsets. Without topics it requests all of them.
-func shareOffsets(group string, topics ...string) func(*side, int16) kmsg.Request {
+// describeShareOffsets requests a share group's offsets. Without topics it requests all of them.
+func describeShareOffsets(group string, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 		g := kmsg.NewDescribeShareGroupOffsetsRequestGroup()
 		g.GroupID = scopedOrEmpty(s, group)
 		for _, name := range topics {
-			g.Topics = append(g.Topics, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: s.scoped(name), Partitions: []int32{0, 1}})
+			g.Topics = append(g.Topics, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: s.scopedName(name), Partitions: []int32{0, 1}})
 		}
 		r.Groups = append(r.Groups, g)
 		return r
 	}
 }
 
-func shareDelete(group string, topics ...string) func(*side, int16) kmsg.Request {
+func deleteShareOffsets(group string, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrDeleteShareGroupOffsetsRequest()
 		r.GroupID = scopedOrEmpty(s, group)
 		for _, name := range topics {
-			r.Topics = append(r.Topics, kmsg.DeleteShareGroupOffsetsRequestTopic{Topic: s.scoped(name)})
+			r.Topics = append(r.Topics, kmsg.DeleteShareGroupOffsetsRequestTopic{Topic: s.scopedName(name)})
 		}
 		return r
 	}
 }
 
-func shareDescribe(groups ...string) func(*side, int16) kmsg.Request {
+func describeShareGroups(groups ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrShareGroupDescribeRequest()
 		for _, g := range groups {
@@ -59,10 +59,10 @@ func shareDescribe(groups ...string) func(*side, int16) kmsg.Request {
 // Kafka's share coordinator takes seconds for each authorized request.
 func unauthorizedShareSteps() []step {
 	return []step{
-		{name: "a share group", req: shareDescribe("sg")},
-		{name: "offsets of a share group", req: shareOffsets("sg", "data", "not-there")},
-		{name: "all offsets of a share group", req: shareOffsets("sg")},
-		{name: "alter a share group", req: shareAlter("sg", 3, "data", "not-there")},
-		{name: "delete offsets of a share group", req: shareDelete("sg", "data", "not-there")},
+		{name: "a share group", req: describeShareGroups("sg")},
+		{name: "offsets of a share group", req: describeShareOffsets("sg", "data", "not-there")},
+		{name: "all offsets of a share group", req: describeShareOffsets("sg")},
+		{name: "alter a share group", req: alterShareOffsets("sg", 3, "data", "not-there")},
+		{name: "delete offsets of a share group", req: deleteShareOffsets("sg", "data", "not-there")},
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 func versionSteps() []step {
 	versions := func(name, version string) func(*side, int16) kmsg.Request {
-		return fixed(func() kmsg.Request {
+		return fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrApiVersionsRequest()
 			r.ClientSoftwareName, r.ClientSoftwareVersion, r.NodeID = name, version, -1
 			return r
@@ -17,21 +17,21 @@ func versionSteps() []step {
 	}
 	return []step{
 		{name: "as a client does", req: versions("diff", "1.0")},
-		{name: "bad software name", req: versions("!", "1.0"), from: 3},
-		{name: "no software name", req: versions("", ""), from: 3},
-		{name: "another cluster", from: 5, req: fixed(func() kmsg.Request {
+		{name: "bad software name", req: versions("!", "1.0"), minVersion: 3},
+		{name: "no software name", req: versions("", ""), minVersion: 3},
+		{name: "another cluster", minVersion: 5, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrApiVersionsRequest()
 			r.ClientSoftwareName, r.ClientSoftwareVersion = "diff", "1.0"
 			r.ClusterID, r.NodeID = new("another"), 1
 			return r
 		})},
-		{name: "a node without a cluster", from: 5, req: fixed(func() kmsg.Request {
+		{name: "a node without a cluster", minVersion: 5, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrApiVersionsRequest()
 			r.ClientSoftwareName, r.ClientSoftwareVersion = "diff", "1.0"
 			r.NodeID = 1
 			return r
 		})},
-		{name: "version from the future", req: versions("diff", "1.0"), exact: new(int16(99))},
+		{name: "version from the future", req: versions("diff", "1.0"), exactVersion: new(int16(99))},
 	}
 }
 
@@ -47,7 +47,7 @@ func newTopic(name string, partitions int32, replicas int16, configs ...string) 
 	return t
 }
 
-func assigned(name string, replicas ...[]int32) kmsg.CreateTopicsRequestTopic {
+func topicWithAssignment(name string, replicas ...[]int32) kmsg.CreateTopicsRequestTopic {
 	t := newTopic(name, -1, -1)
 	for i, r := range replicas {
 		a := kmsg.NewCreateTopicsRequestTopicReplicaAssignment()
@@ -57,7 +57,7 @@ func assigned(name string, replicas ...[]int32) kmsg.CreateTopicsRequestTopic {
 	return t
 }
 
-func create(topics ...kmsg.CreateTopicsRequestTopic) kmsg.Request {
+func createTopicsRequest(topics ...kmsg.CreateTopicsRequestTopic) kmsg.Request {
 	r := kmsg.NewPtrCreateTopicsRequest()
 	r.Topics, r.TimeoutMillis = topics, 15000
 	return r
@@ -65,93 +65,99 @@ func create(topics ...kmsg.CreateTopicsRequestTopic) kmsg.Request {
 
 func topicSteps() []step {
 	name := func(st string) func(s *side, v int16) string {
-		return func(s *side, v int16) string { return s.versioned(st, v) }
+		return func(s *side, v int16) string { return s.versionedName(st, v) }
 	}
 	simple := func(label string, topic func(s *side, v int16) kmsg.CreateTopicsRequestTopic) step {
-		return step{name: label, req: func(s *side, v int16) kmsg.Request { return create(topic(s, v)) }}
+		return step{name: label, req: func(s *side, v int16) kmsg.Request { return createTopicsRequest(topic(s, v)) }}
 	}
 	fresh := name("made")
 	steps := []step{
 		simple("a topic", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(fresh(s, v), 3, 1) }),
 		simple("it exists", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(fresh(s, v), 3, 1) }),
 		simple("default counts", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return newTopic(s.versioned("default", v), -1, -1)
+			return newTopic(s.versionedName("default", v), -1, -1)
 		}),
 		simple("with configs", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return newTopic(s.versioned("configured", v), 1, 1, "cleanup.policy", "compact", "retention.ms", "86400000")
+			return newTopic(s.versionedName("configured", v), 1, 1, "cleanup.policy", "compact", "retention.ms", "86400000")
 		}),
 		simple("assigned", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return assigned(s.versioned("assigned", v), []int32{1}, []int32{1})
+			return topicWithAssignment(s.versionedName("assigned", v), []int32{1}, []int32{1})
 		}),
 		simple("assigned to an unknown broker", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return assigned(s.versioned("assigned-bad", v), []int32{77})
+			return topicWithAssignment(s.versionedName("assigned-bad", v), []int32{77})
 		}),
 		simple("assigned twice to one broker", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return assigned(s.versioned("assigned-twice", v), []int32{1, 1})
+			return topicWithAssignment(s.versionedName("assigned-twice", v), []int32{1, 1})
 		}),
 		simple("assigned to no brokers", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return assigned(s.versioned("assigned-none", v), []int32{})
+			return topicWithAssignment(s.versionedName("assigned-none", v), []int32{})
 		}),
 		simple("assigned with a hole", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			t := assigned(s.versioned("assigned-hole", v), []int32{1}, []int32{1})
+			t := topicWithAssignment(s.versionedName("assigned-hole", v), []int32{1}, []int32{1})
 			t.ReplicaAssignment[1].Partition = 5
 			return t
 		}),
 		simple("counts and assigned", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			t := assigned(s.versioned("assigned-counts", v), []int32{1})
+			t := topicWithAssignment(s.versionedName("assigned-counts", v), []int32{1})
 			t.NumPartitions, t.ReplicationFactor = 1, 1
 			return t
 		}),
 		simple("assigned unequally", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return assigned(s.versioned("assigned-unequal", v), []int32{1}, []int32{1, 2})
+			return topicWithAssignment(s.versionedName("assigned-unequal", v), []int32{1}, []int32{1, 2})
 		}),
-		simple("no partitions", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(s.versioned("zero", v), 0, 1) }),
+		simple("no partitions", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
+			return newTopic(s.versionedName("zero", v), 0, 1)
+		}),
 		simple("negative partitions", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return newTopic(s.versioned("negative", v), -2, 1)
+			return newTopic(s.versionedName("negative", v), -2, 1)
 		}),
-		simple("no replicas", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(s.versioned("norf", v), 1, 0) }),
-		simple("negative replicas", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(s.versioned("negrf", v), 1, -2) }),
-		simple("more replicas than brokers", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(s.versioned("rf", v), 1, 5) }),
+		simple("no replicas", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
+			return newTopic(s.versionedName("norf", v), 1, 0)
+		}),
+		simple("negative replicas", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
+			return newTopic(s.versionedName("negrf", v), 1, -2)
+		}),
+		simple("more replicas than brokers", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(s.versionedName("rf", v), 1, 5) }),
 		simple("empty name", func(*side, int16) kmsg.CreateTopicsRequestTopic { return newTopic("", 1, 1) }),
 		simple("name of dots", func(*side, int16) kmsg.CreateTopicsRequestTopic { return newTopic("..", 1, 1) }),
-		simple("bad characters", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(s.versioned("a b", v), 1, 1) }),
+		simple("bad characters", func(s *side, v int16) kmsg.CreateTopicsRequestTopic { return newTopic(s.versionedName("a b", v), 1, 1) }),
 		simple("name too long", func(*side, int16) kmsg.CreateTopicsRequestTopic { return newTopic(strings.Repeat("x", 250), 1, 1) }),
 		simple("unknown config", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return newTopic(s.versioned("cfg", v), 1, 1, "no.such.config", "1")
+			return newTopic(s.versionedName("cfg", v), 1, 1, "no.such.config", "1")
 		}),
 		simple("bad config value", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return newTopic(s.versioned("cfg", v), 1, 1, "retention.ms", "soon")
+			return newTopic(s.versionedName("cfg", v), 1, 1, "retention.ms", "soon")
 		}),
 		simple("config out of range", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return newTopic(s.versioned("cfg", v), 1, 1, "min.insync.replicas", "0")
+			return newTopic(s.versionedName("cfg", v), 1, 1, "min.insync.replicas", "0")
 		}),
 		simple("config without a value", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			t := newTopic(s.versioned("cfg-null", v), 1, 1, "retention.ms", "")
+			t := newTopic(s.versionedName("cfg-null", v), 1, 1, "retention.ms", "")
 			t.Configs[0].Value = nil
 			return t
 		}),
 		simple("config named twice", func(s *side, v int16) kmsg.CreateTopicsRequestTopic {
-			return newTopic(s.versioned("cfg-twice", v), 1, 1, "retention.ms", "1", "retention.ms", "2")
+			return newTopic(s.versionedName("cfg-twice", v), 1, 1, "retention.ms", "1", "retention.ms", "2")
 		}),
 		{name: "validate only", req: func(s *side, v int16) kmsg.Request {
-			r := create(newTopic(s.versioned("validated", v), 2, 1, "retention.ms", "5")).(*kmsg.CreateTopicsRequest)
+			r := createTopicsRequest(newTopic(s.versionedName("validated", v), 2, 1, "retention.ms", "5")).(*kmsg.CreateTopicsRequest)
 			r.ValidateOnly = true
 			return r
 		}},
 		{name: "a topic named twice", req: func(s *side, v int16) kmsg.Request {
-			return create(newTopic(s.versioned("twice", v), 1, 1), newTopic(s.versioned("twice", v), 2, 1))
+			return createTopicsRequest(newTopic(s.versionedName("twice", v), 1, 1), newTopic(s.versionedName("twice", v), 2, 1))
 		}},
 		{name: "good and bad together", req: func(s *side, v int16) kmsg.Request {
-			return create(newTopic(s.versioned("good", v), 1, 1), newTopic("", 1, 1), newTopic(s.versioned("good2", v), 0, 1))
+			return createTopicsRequest(newTopic(s.versionedName("good", v), 1, 1), newTopic("", 1, 1), newTopic(s.versionedName("good2", v), 0, 1))
 		}},
-		{name: "no topics", req: fixed(func() kmsg.Request { return create() })},
+		{name: "no topics", req: fixedRequest(func() kmsg.Request { return createTopicsRequest() })},
 		{name: "names that collide as metrics", req: func(s *side, v int16) kmsg.Request {
-			return create(newTopic(s.versioned("col.a_b", v), 1, 1), newTopic(s.versioned("col_a.b", v), 1, 1))
+			return createTopicsRequest(newTopic(s.versionedName("col.a_b", v), 1, 1), newTopic(s.versionedName("col_a.b", v), 1, 1))
 		}},
 		{name: "collides with one that is there", req: func(s *side, v int16) kmsg.Request {
-			return create(newTopic(s.versioned("col_a_b", v), 1, 1))
+			return createTopicsRequest(newTopic(s.versionedName("col_a_b", v), 1, 1))
 		}},
-		{name: "an internal topic's name", req: fixed(func() kmsg.Request { return create(newTopic("__cluster_metadata", 1, 1)) })},
+		{name: "an internal topic's name", req: fixedRequest(func() kmsg.Request { return createTopicsRequest(newTopic("__cluster_metadata", 1, 1)) })},
 	}
 	// Create the topics that later steps use.
 	later := []string{"t", "t2", "data", "small", "segments", "time", "compacted", "gone"}
@@ -159,18 +165,18 @@ func topicSteps() []step {
 		steps = append(steps, step{name: "for later: " + t, once: true, req: func(s *side, _ int16) kmsg.Request {
 			switch t {
 			case "small":
-				return create(newTopic(s.scoped(t), 1, 1, "max.message.bytes", "200"))
+				return createTopicsRequest(newTopic(s.scopedName(t), 1, 1, "max.message.bytes", "200"))
 			case "segments":
-				return create(newTopic(s.scoped(t), 1, 1, "segment.bytes", "1048576", "max.message.bytes", "4000000"))
+				return createTopicsRequest(newTopic(s.scopedName(t), 1, 1, "segment.bytes", "1048576", "max.message.bytes", "4000000"))
 			case "time":
-				return create(newTopic(s.scoped(t), 1, 1, "message.timestamp.type", "LogAppendTime"))
+				return createTopicsRequest(newTopic(s.scopedName(t), 1, 1, "message.timestamp.type", "LogAppendTime"))
 			case "compacted":
-				return create(newTopic(s.scoped(t), 1, 1, "cleanup.policy", "compact"))
+				return createTopicsRequest(newTopic(s.scopedName(t), 1, 1, "cleanup.policy", "compact"))
 			}
-			return create(newTopic(s.scoped(t), 2, 1))
+			return createTopicsRequest(newTopic(s.scopedName(t), 2, 1))
 		}, save: func(s *side, resp kmsg.Response) {
 			for _, c := range resp.(*kmsg.CreateTopicsResponse).Topics {
-				s.learn(c.Topic, c.TopicID)
+				s.saveTopicID(c.Topic, c.TopicID)
 			}
 		}})
 	}
@@ -184,7 +190,7 @@ func awaitLeaders(topics ...string) step {
 			r := kmsg.NewPtrMetadataRequest()
 			for _, t := range topics {
 				rt := kmsg.NewMetadataRequestTopic()
-				rt.Topic = new(s.scoped(t))
+				rt.Topic = new(s.scopedName(t))
 				r.Topics = append(r.Topics, rt)
 			}
 			return r
@@ -206,7 +212,7 @@ func metadataSteps() []step {
 			for _, n := range names {
 				t := kmsg.NewMetadataRequestTopic()
 				if n != "" {
-					n = s.scoped(n)
+					n = s.scopedName(n)
 				}
 				t.Topic = &n
 				r.Topics = append(r.Topics, t)
@@ -238,26 +244,26 @@ func metadataSteps() []step {
 		{name: "empty name", req: describe("")},
 		{name: "name too long", req: describe(strings.Repeat("x", 300))},
 		{name: "duplicate topic", req: describe("t", "t")},
-		{name: "no topics", req: describe(), from: 1},
-		{name: "with operations", from: 8, to: 10, req: func(s *side, v int16) kmsg.Request {
+		{name: "no topics", req: describe(), minVersion: 1},
+		{name: "with operations", minVersion: 8, maxVersion: 10, req: func(s *side, v int16) kmsg.Request {
 			r := describe("t")(s, v).(*kmsg.MetadataRequest)
 			r.IncludeTopicAuthorizedOperations, r.IncludeClusterAuthorizedOperations = true, true
 			return r
 		}},
-		{name: "with topic operations", from: 11, req: func(s *side, v int16) kmsg.Request {
+		{name: "with topic operations", minVersion: 11, req: func(s *side, v int16) kmsg.Request {
 			r := describe("t")(s, v).(*kmsg.MetadataRequest)
 			r.IncludeTopicAuthorizedOperations = true
 			return r
 		}},
-		{name: "by id", from: 12, req: byID(func(s *side) [][16]byte { return [][16]byte{s.id(s.scoped("t"))} })},
-		{name: "by unknown id", from: 12, req: byID(func(*side) [][16]byte { return [][16]byte{{1, 2, 3}} })},
-		{name: "by known and unknown id", from: 12, req: byID(func(s *side) [][16]byte { return [][16]byte{s.id(s.scoped("t")), {1, 2, 3}} })},
-		{name: "null name without id", from: 10, req: byID(func(*side) [][16]byte { return [][16]byte{{}} })},
-		{name: "id and name", from: 10, req: func(s *side, v int16) kmsg.Request {
+		{name: "by id", minVersion: 12, req: byID(func(s *side) [][16]byte { return [][16]byte{s.topicID(s.scopedName("t"))} })},
+		{name: "by unknown id", minVersion: 12, req: byID(func(*side) [][16]byte { return [][16]byte{{1, 2, 3}} })},
+		{name: "by known and unknown id", minVersion: 12, req: byID(func(s *side) [][16]byte { return [][16]byte{s.topicID(s.scopedName("t")), {1, 2, 3}} })},
+		{name: "null name without id", minVersion: 10, req: byID(func(*side) [][16]byte { return [][16]byte{{}} })},
+		{name: "id and name", minVersion: 10, req: func(s *side, v int16) kmsg.Request {
 			r := describe("t")(s, v).(*kmsg.MetadataRequest)
-			r.Topics[0].TopicID = s.id(s.scoped("t"))
+			r.Topics[0].TopicID = s.topicID(s.scopedName("t"))
 			return r
 		}},
-		{name: "id before version 12", from: 10, to: 11, req: byID(func(s *side) [][16]byte { return [][16]byte{s.id(s.scoped("t"))} })},
+		{name: "id before version 12", minVersion: 10, maxVersion: 11, req: byID(func(s *side) [][16]byte { return [][16]byte{s.topicID(s.scopedName("t"))} })},
 	}
 }

@@ -12,7 +12,7 @@ import (
 // txnTopic is the two-partition topic that the script's transactions write to.
 const txnTopic = "ledger"
 
-// txnClient holds the API versions that one generation of transactional clients uses.
+// txnClient holds the API versions that one release of the Java transactional producer uses.
 type txnClient struct {
 	name                                            string
 	init, add, produce, offsets, endTxn, addOffsets int16
@@ -28,18 +28,18 @@ func txnClients() []txnClient {
 }
 
 func txnSteps() []step {
-	all := slices.Concat(txnFixtures(), txnVersions())
+	all := slices.Concat(txnFixtures(), txnErrorSteps())
 	for _, c := range txnClients() {
-		all = slices.Concat(all, c.initSteps(), c.addSteps(), c.produceSteps(), c.endSteps(), c.groupOffsets(), c.timeoutSteps())
+		all = slices.Concat(all, c.initSteps(), c.addSteps(), c.produceSteps(), c.endSteps(), c.offsetCommitSteps(), c.timeoutSteps())
 	}
-	return slices.Concat(all, txnMarkers())
+	return slices.Concat(all, txnMarkerSteps())
 }
 
 func txnFixtures() []step {
 	metadata := func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrMetadataRequest()
 		t := kmsg.NewMetadataRequestTopic()
-		t.Topic = new(s.scoped(txnTopic))
+		t.Topic = new(s.scopedName(txnTopic))
 		r.Topics = []kmsg.MetadataRequestTopic{t}
 		return r
 	}
@@ -61,18 +61,20 @@ func txnFixtures() []step {
 		return r.ErrorCode == 0 && !slices.ContainsFunc(r.Coordinators, func(c kmsg.FindCoordinatorResponseCoordinator) bool { return c.ErrorCode != 0 })
 	}
 	return []step{
-		{name: "for transactions", once: true, req: func(s *side, _ int16) kmsg.Request { return create(newTopic(s.scoped(txnTopic), 2, 1)) }},
+		{name: "for transactions", once: true, req: func(s *side, _ int16) kmsg.Request {
+			return createTopicsRequest(newTopic(s.scopedName(txnTopic), 2, 1))
+		}},
 		{
 			name: "of transactions", once: true, req: metadata,
 			until: func(resp kmsg.Response) bool { return len(resp.(*kmsg.MetadataResponse).Topics[0].Partitions) == 2 },
 			save: func(s *side, resp kmsg.Response) {
 				t := resp.(*kmsg.MetadataResponse).Topics[0]
-				s.learn(*t.Topic, t.TopicID)
+				s.saveTopicID(*t.Topic, t.TopicID)
 			},
 		},
 		{name: "coordinator lookup: first transactional id", req: find("t"), once: true, until: found},
-		{name: "coordinator lookup: transactional id", req: find("t"), from: 1, until: found},
-		{name: "coordinator lookup: empty transactional id", req: find(""), from: 1},
+		{name: "coordinator lookup: transactional id", req: find("t"), minVersion: 1, until: found},
+		{name: "coordinator lookup: empty transactional id", req: find(""), minVersion: 1},
 		{name: "until the coordinator of transactions has loaded", once: true, req: initTxn("loading", nil), until: coordinatorReady},
 	}
 }
@@ -140,7 +142,7 @@ func initTxn(txn string, change func(s *side, r *kmsg.InitProducerIDRequest)) fu
 	}
 }
 
-func saveInit(txn string) func(*side, kmsg.Response) {
+func saveProducerID(txn string) func(*side, kmsg.Response) {
 	return func(s *side, resp kmsg.Response) {
 		if r := resp.(*kmsg.InitProducerIDResponse); r.ErrorCode == 0 {
 			s.saveProducer(txn, r.ProducerID, r.ProducerEpoch)
@@ -148,16 +150,16 @@ func saveInit(txn string) func(*side, kmsg.Response) {
 	}
 }
 
-// txn returns a transactional ID that is unique to this client.
-func (c txnClient) txn(name string) string { return name + "-" + c.name[:1] }
+// txnID returns a transactional ID that is unique to this client.
+func (c txnClient) txnID(name string) string { return name + "-" + c.name[:1] }
 
 func (c txnClient) step(name string, version int16, req func(*side, int16) kmsg.Request) step {
-	return step{name: c.name + ": " + name, exact: &version, req: req, until: coordinatorReady}
+	return step{name: c.name + ": " + name, exactVersion: &version, req: req, until: coordinatorReady}
 }
 
-func (c txnClient) begin(name string) step {
-	st := c.step("init "+name, c.init, initTxn(c.txn(name), nil))
-	st.save = saveInit(c.txn(name))
+func (c txnClient) initProducerStep(name string) step {
+	st := c.step("init "+name, c.init, initTxn(c.txnID(name), nil))
+	st.save = saveProducerID(c.txnID(name))
 	return st
 }
 
@@ -168,34 +170,34 @@ func shiftedProducer(s *side, txn string, epochs int16, ids int64) (int64, int16
 	return p.id + ids, p.epoch + epochs
 }
 
-func txnVersions() []step {
+func txnErrorSteps() []step {
 	return []step{
 		{name: "without a timeout", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 0 }), until: coordinatorReady},
 		{name: "with a negative timeout", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = -1 }), until: coordinatorReady},
 		{name: "with a long timeout", req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 1 << 30 }), until: coordinatorReady},
 		{name: "with an empty transactional id", req: initTxn("", nil), until: coordinatorReady},
 		{name: "of a transaction", req: initTxn("v", nil), until: coordinatorReady},
-		{name: "of a transaction, producer ID without epoch", from: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerID = 5 }), until: coordinatorReady},
-		{name: "of a transaction, epoch without producer ID", from: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerEpoch = 5 }), until: coordinatorReady},
+		{name: "of a transaction, producer ID without epoch", minVersion: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerID = 5 }), until: coordinatorReady},
+		{name: "of a transaction, epoch without producer ID", minVersion: 3, req: initTxn("v", func(_ *side, r *kmsg.InitProducerIDRequest) { r.ProducerEpoch = 5 }), until: coordinatorReady},
 		{name: "of an unknown id", req: endTxn("nobody", true, 0, 0), until: coordinatorReady},
 		{name: "of an empty id", req: endTxn("", true, 0, 0), until: coordinatorReady},
 		{name: "of an unknown id", req: addOffsets("nobody", "g", 0, 0), until: coordinatorReady},
 		{name: "of an empty group", req: addOffsets("nobody", "", 0, 0), until: coordinatorReady},
-		{name: "of an unknown id", to: 3, req: addPartitions("nobody", 0, 0, txnTopic), until: coordinatorReady},
-		{name: "of an empty id", to: 3, req: addPartitions("", 0, 0, txnTopic), until: coordinatorReady},
-		{name: "verified, of an unknown id", from: 4, req: verifyPartitions("nobody", 0, 0, txnTopic)},
+		{name: "of an unknown id", maxVersion: 3, req: addPartitions("nobody", 0, 0, txnTopic), until: coordinatorReady},
+		{name: "of an empty id", maxVersion: 3, req: addPartitions("", 0, 0, txnTopic), until: coordinatorReady},
+		{name: "verified, of an unknown id", minVersion: 4, req: verifyPartitions("nobody", 0, 0, txnTopic)},
 		{name: "transactions of unknown ids", req: describeTxns("nobody", ""), until: nil},
-		{name: "transactions in an unknown state", req: fixed(func() kmsg.Request {
+		{name: "transactions in an unknown state", req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrListTransactionsRequest()
 			r.StateFilters = []string{"None", "Ongoing"}
 			return r
 		})},
-		{name: "transactions of an unknown producer", req: fixed(func() kmsg.Request {
+		{name: "transactions of an unknown producer", req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrListTransactionsRequest()
 			r.ProducerIDFilters = []int64{1 << 50}
 			return r
 		})},
-		{name: "transactions by a bad pattern", from: 2, req: fixed(func() kmsg.Request {
+		{name: "transactions by a bad pattern", minVersion: 2, req: fixedRequest(func() kmsg.Request {
 			r := kmsg.NewPtrListTransactionsRequest()
 			r.TransactionalIDPattern = new("(")
 			return r
@@ -204,32 +206,32 @@ func txnVersions() []step {
 }
 
 func (c txnClient) initSteps() []step {
-	id := c.txn("a")
-	keep := func(st step) step { st.save = saveInit(id); return st }
+	id := c.txnID("a")
+	keep := func(st step) step { st.save = saveProducerID(id); return st }
 	known := func(name string, epochs int16, ids int64) step {
 		return c.step(name, c.init, initTxn(id, func(s *side, r *kmsg.InitProducerIDRequest) {
 			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, id, epochs, ids)
 		}))
 	}
 	return []step{
-		c.begin("a"),
-		c.begin("a"),
+		c.initProducerStep("a"),
+		c.initProducerStep("a"),
 		known("init with an older epoch", -1, 0),
 		known("init with a newer epoch", 1, 0),
 		known("init with another producer's id", 0, 7),
 		keep(known("init with its identity", 0, 0)),
 		known("init with the epoch before", -1, 0),
 		known("init with a fenced epoch", -2, 0),
-		c.begin("f"),
-		c.step("add before being fenced", c.add, addPartitions(c.txn("f"), 0, 0, txnTopic)),
-		c.step("init over an open transaction", c.init, initTxn(c.txn("f"), nil)),
-		c.step("init by the fenced producer", c.init, initTxn(c.txn("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
-			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txn("f"), 0, 0)
+		c.initProducerStep("f"),
+		c.step("add before being fenced", c.add, addPartitions(c.txnID("f"), 0, 0, txnTopic)),
+		c.step("init over an open transaction", c.init, initTxn(c.txnID("f"), nil)),
+		c.step("init by the fenced producer", c.init, initTxn(c.txnID("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
+			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txnID("f"), 0, 0)
 		})),
-		c.begin("f"),
-		c.step("add after a new init", c.add, addPartitions(c.txn("f"), 0, 0, txnTopic)),
-		c.step("init of an open transaction with its identity", c.init, initTxn(c.txn("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
-			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txn("f"), 0, 0)
+		c.initProducerStep("f"),
+		c.step("add after a new init", c.add, addPartitions(c.txnID("f"), 0, 0, txnTopic)),
+		c.step("init of an open transaction with its identity", c.init, initTxn(c.txnID("f"), func(s *side, r *kmsg.InitProducerIDRequest) {
+			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, c.txnID("f"), 0, 0)
 		})),
 	}
 }
@@ -242,7 +244,7 @@ func addPartitions(txn string, epochs int16, ids int64, topics ...string) func(*
 		r.ProducerID, r.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		for _, topic := range topics {
 			t := kmsg.NewAddPartitionsToTxnRequestTopic()
-			t.Topic, t.Partitions = s.scoped(topic), []int32{0}
+			t.Topic, t.Partitions = s.scopedName(topic), []int32{0}
 			r.Topics = append(r.Topics, t)
 		}
 		return r
@@ -258,7 +260,7 @@ func verifyPartitions(txn string, epochs int16, ids int64, topics ...string) fun
 		t.ProducerID, t.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		for _, topic := range topics {
 			rt := kmsg.NewAddPartitionsToTxnRequestTransactionTopic()
-			rt.Topic, rt.Partitions = s.scoped(topic), []int32{0, 1}
+			rt.Topic, rt.Partitions = s.scopedName(topic), []int32{0, 1}
 			t.Topics = append(t.Topics, rt)
 		}
 		r.Transactions = append(r.Transactions, t)
@@ -297,7 +299,7 @@ func describeTxns(ids ...string) func(*side, int16) kmsg.Request {
 // addSteps tests which producers may add partitions, and how the transaction is described
 // afterwards.
 func (c txnClient) addSteps() []step {
-	id := c.txn("a")
+	id := c.txnID("a")
 	add := func(name string, epochs int16, ids int64, topics ...string) step {
 		return c.step(name, c.add, addPartitions(id, epochs, ids, topics...))
 	}
@@ -316,15 +318,15 @@ func (c txnClient) addSteps() []step {
 		add("add a partition", 0, 0, txnTopic),
 		add("add it again", 0, 0, txnTopic),
 		describe("that is open"),
-		{name: c.name + ": verified", from: 4, req: verifyPartitions(id, 0, 0, txnTopic)},
-		{name: c.name + ": verified with an older epoch", from: 4, req: verifyPartitions(id, -1, 0, txnTopic)},
-		{name: c.name + ": verified with another producer's id", from: 4, req: verifyPartitions(id, 0, 7, txnTopic)},
-		c.listed("that is open", id, "Ongoing"),
-		c.listed("in another state", id, "PrepareCommit"),
+		{name: c.name + ": verified", minVersion: 4, req: verifyPartitions(id, 0, 0, txnTopic)},
+		{name: c.name + ": verified with an older epoch", minVersion: 4, req: verifyPartitions(id, -1, 0, txnTopic)},
+		{name: c.name + ": verified with another producer's id", minVersion: 4, req: verifyPartitions(id, 0, 7, txnTopic)},
+		c.listTxnsStep("that is open", id, "Ongoing"),
+		c.listTxnsStep("in another state", id, "PrepareCommit"),
 	}
 }
 
-func (c txnClient) listed(name, txn string, states ...string) step {
+func (c txnClient) listTxnsStep(name, txn string, states ...string) step {
 	return step{name: c.name + ": transactions " + name, once: true, req: func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrListTransactionsRequest()
 		r.StateFilters, r.ProducerIDFilters, r.DurationFilterMillis = states, []int64{s.producer(txn).id}, -1
@@ -334,7 +336,7 @@ func (c txnClient) listed(name, txn string, states ...string) step {
 
 func txnBatch(s *side, txn string, epochs int16, ids int64, sequence int32) []byte {
 	id, epoch := shiftedProducer(s, txn, epochs, ids)
-	return batch.Append(nil, batch.Props{ProducerID: id, ProducerEpoch: epoch, BaseSequence: sequence, Attributes: batch.AttrTransactional}, values(2, 5)...)
+	return batch.Append(nil, batch.Props{ProducerID: id, ProducerEpoch: epoch, BaseSequence: sequence, Attributes: batch.AttrTransactional}, makeRecords(2, 5)...)
 }
 
 func (c txnClient) produceStep(name, txn string, partition int32, epochs int16, ids int64, sequence int32) step {
@@ -352,7 +354,7 @@ func (c txnClient) readCommittedSteps(name string, partition int32, settled bool
 		r := kmsg.NewPtrListOffsetsRequest()
 		r.ReplicaID, r.IsolationLevel = -1, 1
 		t := kmsg.NewListOffsetsRequestTopic()
-		t.Topic = s.scoped(txnTopic)
+		t.Topic = s.scopedName(txnTopic)
 		p := kmsg.NewListOffsetsRequestTopicPartition()
 		p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, -1, -1
 		t.Partitions = append(t.Partitions, p)
@@ -367,7 +369,7 @@ func (c txnClient) readCommittedSteps(name string, partition int32, settled bool
 	producers := step{name: c.name + ": producers " + name, once: true, req: func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrDescribeProducersRequest()
 		t := kmsg.NewDescribeProducersRequestTopic()
-		t.Topic, t.Partitions = s.scoped(txnTopic), []int32{partition, 9}
+		t.Topic, t.Partitions = s.scopedName(txnTopic), []int32{partition, 9}
 		r.Topics = append(r.Topics, t)
 		return r
 	}}
@@ -390,7 +392,7 @@ func (c txnClient) readCommittedSteps(name string, partition int32, settled bool
 
 // produceSteps writes to the transaction that addSteps opened.
 func (c txnClient) produceSteps() []step {
-	id := c.txn("a")
+	id := c.txnID("a")
 	bare := c.step("a transactional batch without transactional id", c.produce, func(s *side, v int16) kmsg.Request {
 		return produceRequest(s, v, txnTopic, 0, txnBatch(s, id, 0, 0, 0))
 	})
@@ -401,7 +403,7 @@ func (c txnClient) produceSteps() []step {
 	})
 	mixed := c.step("a batch that isn't transactional", c.produce, func(s *side, v int16) kmsg.Request {
 		p := s.producer(id)
-		r := produceRequest(s, v, txnTopic, 0, batch.Append(nil, batch.Props{ProducerID: p.id, ProducerEpoch: p.epoch, BaseSequence: 4}, values(1, 5)...))
+		r := produceRequest(s, v, txnTopic, 0, batch.Append(nil, batch.Props{ProducerID: p.id, ProducerEpoch: p.epoch, BaseSequence: 4}, makeRecords(1, 5)...))
 		r.TransactionID = new(scopedOrEmpty(s, id))
 		return r
 	})
@@ -419,13 +421,13 @@ func (c txnClient) produceSteps() []step {
 	}, c.readCommittedSteps("of an open transaction", 0, false))
 }
 
-func (c txnClient) end(name, txn string, commit bool, epochs int16, ids int64) step {
+func (c txnClient) endTxnStep(name, txn string, commit bool, epochs int16, ids int64) step {
 	return c.step(name, c.endTxn, endTxn(txn, commit, epochs, ids))
 }
 
 // endSteps tests EndTxn with wrong producers and with retries.
 func (c txnClient) endSteps() []step {
-	id := c.txn("a")
+	id := c.txnID("a")
 	done := func(st step) step {
 		st.save = func(s *side, resp kmsg.Response) {
 			if r := resp.(*kmsg.EndTxnResponse); r.ErrorCode == 0 && r.ProducerID >= 0 && c.implicitAdd {
@@ -434,30 +436,30 @@ func (c txnClient) endSteps() []step {
 		}
 		return st
 	}
-	before := int16(0) // delta to the ended transaction's epoch; EndTxn v5 bumps the epoch
+	before := int16(0) // added to the producer's epoch when EndTxn is repeated, to undo the epoch bump of EndTxn v5
 	if c.implicitAdd {
 		before = -1
 	}
-	again := func(name string, commit bool) step { return c.end(name, id, commit, before, 0) }
+	again := func(name string, commit bool) step { return c.endTxnStep(name, id, commit, before, 0) }
 	describe := func(name, state string) step {
 		return step{name: c.name + ": transaction " + name, once: true, req: describeTxns(id), until: func(resp kmsg.Response) bool {
 			return resp.(*kmsg.DescribeTransactionsResponse).TransactionStates[0].State == state
 		}}
 	}
 	return slices.Concat([]step{
-		c.end("end with an older epoch", id, true, -1, 0),
-		c.end("end with a newer epoch", id, true, 1, 0),
-		c.end("end with another producer's id", id, true, 0, 7),
-		done(c.end("commit", id, true, 0, 0)),
+		c.endTxnStep("end with an older epoch", id, true, -1, 0),
+		c.endTxnStep("end with a newer epoch", id, true, 1, 0),
+		c.endTxnStep("end with another producer's id", id, true, 0, 7),
+		done(c.endTxnStep("commit", id, true, 0, 0)),
 		describe("that is committed", "CompleteCommit"),
 		again("commit again", true),
 		again("abort after the commit", false),
 	}, c.readCommittedSteps("of a committed transaction", 0, true), []step{
-		c.end("commit of nothing", id, true, 0, 0),
-		done(c.end("abort of nothing", id, false, 0, 0)),
+		c.endTxnStep("commit of nothing", id, true, 0, 0),
+		done(c.endTxnStep("abort of nothing", id, false, 0, 0)),
 		c.step("add after that", c.add, addPartitions(id, 0, 0, txnTopic)),
 		c.produceStep("a batch of the next transaction", id, 0, 0, 0, c.nextSequence(2)),
-		done(c.end("abort", id, false, 0, 0)),
+		done(c.endTxnStep("abort", id, false, 0, 0)),
 		describe("that is aborted", "CompleteAbort"),
 		again("abort again", false),
 		again("commit after the abort", true),
@@ -473,14 +475,14 @@ func (c txnClient) nextSequence(sequence int32) int32 {
 	return sequence
 }
 
-func txnCommit(txn, group, member string, generation int32, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
+func txnOffsetCommit(txn, group, member string, generation int32, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrTxnOffsetCommitRequest()
-		r.TransactionalID, r.Group, r.MemberID, r.Generation = scopedOrEmpty(s, txn), scopedOrEmpty(s, group), memberOf(s, member), generation
+		r.TransactionalID, r.Group, r.MemberID, r.Generation = scopedOrEmpty(s, txn), scopedOrEmpty(s, group), savedMemberID(s, member), generation
 		r.ProducerID, r.ProducerEpoch = shiftedProducer(s, txn, epochs, ids)
 		for _, topic := range topics {
 			t := kmsg.NewTxnOffsetCommitRequestTopic()
-			t.Topic = s.scoped(topic)
+			t.Topic = s.scopedName(topic)
 			p := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 			p.Offset, p.LeaderEpoch, p.Metadata = 3, -1, new("m")
 			t.Partitions = append(t.Partitions, p)
@@ -490,15 +492,15 @@ func txnCommit(txn, group, member string, generation int32, epochs int16, ids in
 	}
 }
 
-// groupOffsets commits transactional offsets for classic, consumer and memberless groups.
-func (c txnClient) groupOffsets() []step {
-	id := c.txn("o")
-	classic, consumer, none := c.txn("tc"), c.txn("tk"), c.txn("tn")
+// offsetCommitSteps commits transactional offsets for classic, consumer and memberless groups.
+func (c txnClient) offsetCommitSteps() []step {
+	id := c.txnID("o")
+	classic, consumer, none := c.txnID("tc"), c.txnID("tk"), c.txnID("tn")
 	commit := func(name, group, member string, generation int32, epochs int16, ids int64, topics ...string) step {
 		if topics == nil {
 			topics = []string{txnTopic}
 		}
-		return c.step(name, c.offsets, txnCommit(id, group, member, generation, epochs, ids, topics...))
+		return c.step(name, c.offsets, txnOffsetCommit(id, group, member, generation, epochs, ids, topics...))
 	}
 	offsets := func(name, group string, stable bool, want int64) step {
 		st := step{name: c.name + ": " + name, once: true, req: func(s *side, v int16) kmsg.Request {
@@ -515,7 +517,7 @@ func (c txnClient) groupOffsets() []step {
 		return st
 	}
 	return []step{
-		c.begin("o"),
+		c.initProducerStep("o"),
 		commit("offsets without a transaction", none, "", -1, 0, 0),
 		c.step("add the offsets of a group, with an older epoch", c.addOffsets, addOffsets(id, none, -1, 0)),
 		c.step("add the offsets of a group, with another producer's id", c.addOffsets, addOffsets(id, none, 0, 7)),
@@ -537,42 +539,42 @@ func (c txnClient) groupOffsets() []step {
 		commit("offsets of an unknown classic member", classic, "x", 1, 0, 0),
 		commit("offsets of a classic group from outside", classic, "", -1, 0, 0),
 		{name: c.name + ": joins the consumer group", once: true, req: consumerHeartbeat("m1", 0, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) {
-			r.Group, r.SubscribedTopicNames = s.scoped(consumer), []string{s.scoped(txnTopic)}
+			r.Group, r.SubscribedTopicNames = s.scopedName(consumer), []string{s.scopedName(txnTopic)}
 		}), save: func(s *side, resp kmsg.Response) {
 			s.saved["epoch "+consumer] = resp.(*kmsg.ConsumerGroupHeartbeatResponse).MemberEpoch
 		}},
-		c.ofConsumer("offsets of a consumer member", id, consumer, "m1", 0),
-		c.ofConsumer("offsets of a consumer member, an older epoch", id, consumer, "m1", -1),
-		c.ofConsumer("offsets of a consumer member, a newer epoch", id, consumer, "m1", 1),
-		c.ofConsumer("offsets of an unknown consumer member", id, consumer, "m9", 0),
+		c.memberOffsetCommitStep("offsets of a consumer member", id, consumer, "m1", 0),
+		c.memberOffsetCommitStep("offsets of a consumer member, an older epoch", id, consumer, "m1", -1),
+		c.memberOffsetCommitStep("offsets of a consumer member, a newer epoch", id, consumer, "m1", 1),
+		c.memberOffsetCommitStep("offsets of an unknown consumer member", id, consumer, "m9", 0),
 		commit("offsets of a consumer group from outside", consumer, "", -1, 0, 0),
 		offsets("pending offsets", none, false, -2),
 		offsets("pending offsets, stable ones wanted", none, true, -2),
 		{name: c.name + ": with offsets of an open transaction", once: true, req: deleteOffsets(none, txnTopic, 0)},
 		{name: c.name + ": with offsets of an open transaction", once: true, req: deleteGroups(none)},
 		{name: c.name + ": transaction with offsets", once: true, req: describeTxns(id)},
-		c.end("commit of offsets", id, true, 0, 0),
+		c.endTxnStep("commit of offsets", id, true, 0, 0),
 		offsets("offsets that were deleted before the commit", none, true, -1),
 		offsets("offsets of the classic group", classic, true, 3),
 		offsets("offsets of the consumer group", consumer, true, 3),
 		{name: c.name + ": the classic member", once: true, req: leaveGroup(classic, [2]string{classic, ""})},
-		{name: c.name + ": leaves the consumer group", once: true, req: consumerHeartbeat("m1", -1, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) { r.Group = s.scoped(consumer) })},
+		{name: c.name + ": leaves the consumer group", once: true, req: consumerHeartbeat("m1", -1, func(s *side, r *kmsg.ConsumerGroupHeartbeatRequest) { r.Group = s.scopedName(consumer) })},
 		{name: c.name + ": groups of transactions", once: true, req: deleteGroups(none, classic, consumer)},
 	}
 }
 
-func (c txnClient) ofConsumer(name, txn, group, member string, epochs int32) step {
+func (c txnClient) memberOffsetCommitStep(name, txn, group, member string, epochs int32) step {
 	return c.step(name, c.offsets, func(s *side, v int16) kmsg.Request {
 		epoch, _ := s.saved["epoch "+group].(int32)
-		return txnCommit(txn, group, member, epoch+epochs, 0, 0, txnTopic)(s, v)
+		return txnOffsetCommit(txn, group, member, epoch+epochs, 0, 0, txnTopic)(s, v)
 	})
 }
 
 // timeoutSteps tests the errors that a producer gets after its transaction has timed out.
 func (c txnClient) timeoutSteps() []step {
-	id := c.txn("late")
+	id := c.txnID("late")
 	short := c.step("init with a short timeout", c.init, initTxn(id, func(_ *side, r *kmsg.InitProducerIDRequest) { r.TransactionTimeoutMillis = 500 }))
-	short.save = saveInit(id)
+	short.save = saveProducerID(id)
 	open := c.step("add before the timeout", c.add, addPartitions(id, 0, 0, txnTopic))
 	if c.implicitAdd {
 		open = c.produceStep("the first batch before the timeout", id, 1, 0, 0, 0)
@@ -587,23 +589,23 @@ func (c txnClient) timeoutSteps() []step {
 		c.produceStep("a batch after the timeout", id, 0, 0, 0, 2),
 		c.step("add after the timeout", c.add, addPartitions(id, 0, 0, txnTopic)),
 		c.step("add offsets after the timeout", c.addOffsets, addOffsets(id, "g", 0, 0)),
-		c.end("commit after the timeout", id, true, 0, 0),
-		c.end("abort after the timeout", id, false, 0, 0),
+		c.endTxnStep("commit after the timeout", id, true, 0, 0),
+		c.endTxnStep("abort after the timeout", id, false, 0, 0),
 		c.step("init after the timeout, with the old identity", c.init, initTxn(id, func(s *side, r *kmsg.InitProducerIDRequest) {
 			r.ProducerID, r.ProducerEpoch = shiftedProducer(s, id, 0, 0)
 		})),
-		c.begin("late"),
+		c.initProducerStep("late"),
 	}
 }
 
-// txnMarkers sends invalid WriteTxnMarkers requests.
-func txnMarkers() []step {
+// txnMarkerSteps sends invalid WriteTxnMarkers requests.
+func txnMarkerSteps() []step {
 	marker := func(name string, change func(s *side, m *kmsg.WriteTxnMarkersRequestMarker)) step {
 		return step{name: name, req: func(s *side, _ int16) kmsg.Request {
 			r := kmsg.NewPtrWriteTxnMarkersRequest()
 			m := kmsg.NewWriteTxnMarkersRequestMarker()
 			t := kmsg.NewWriteTxnMarkersRequestMarkerTopic()
-			t.Topic, t.Partitions = s.scoped(txnTopic), []int32{0}
+			t.Topic, t.Partitions = s.scopedName(txnTopic), []int32{0}
 			m.Topics = append(m.Topics, t)
 			p := s.producer("late-o")
 			m.ProducerID, m.ProducerEpoch, m.CoordinatorEpoch = p.id, p.epoch, 1<<20
@@ -613,7 +615,7 @@ func txnMarkers() []step {
 		}}
 	}
 	return []step{
-		marker("of an unknown topic", func(s *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.Topics[0].Topic = s.scoped("nowhere") }),
+		marker("of an unknown topic", func(s *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.Topics[0].Topic = s.scopedName("nowhere") }),
 		marker("of an unknown partition", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.Topics[0].Partitions = []int32{9} }),
 		marker("of an older epoch", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.ProducerEpoch = 0 }),
 		marker("of an older coordinator", func(_ *side, m *kmsg.WriteTxnMarkersRequestMarker) { m.CoordinatorEpoch = -1 }),

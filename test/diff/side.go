@@ -45,18 +45,18 @@ func (s *side) close() {
 	}
 }
 
-// scoped returns a resource name that is unique to this run.
-func (s *side) scoped(name string) string { return s.prefix + name }
+// scopedName returns a resource name that is unique to this run.
+func (s *side) scopedName(name string) string { return s.prefix + name }
 
-// versioned returns a resource name that is unique to this run and API version, so that a step can
+// versionedName returns a resource name that is unique to this run and API version, so that a step can
 // create it once per version.
-func (s *side) versioned(name string, version int16) string {
+func (s *side) versionedName(name string, version int16) string {
 	return fmt.Sprintf("%s%s-v%d", s.prefix, name, version)
 }
 
-func (s *side) id(topic string) [16]byte { return s.ids[topic] }
+func (s *side) topicID(topic string) [16]byte { return s.ids[topic] }
 
-func (s *side) learn(topic string, id [16]byte) {
+func (s *side) saveTopicID(topic string, id [16]byte) {
 	if topic != "" && id != [16]byte{} {
 		s.ids[topic], s.names[id] = id, topic
 	}
@@ -64,19 +64,19 @@ func (s *side) learn(topic string, id [16]byte) {
 
 // outcome is the result of a request: a response, or the reason that there is none.
 type outcome struct {
-	resp kmsg.Response
-	body []byte
-	end  string
+	resp    kmsg.Response
+	body    []byte
+	failure string
 }
 
-// Values of outcome.end.
+// Reasons why a request got no usable response.
 const (
-	endClosed    = "the connection is closed"
-	endSilent    = "no response"
-	endUndecoded = "an undecodable response"
+	failureClosed      = "the connection is closed"
+	failureNoResponse  = "no response"
+	failureUndecodable = "an undecodable response"
 )
 
-func header(key, version int16, seq int32, flexible bool) []byte {
+func requestHeader(key, version int16, seq int32, flexible bool) []byte {
 	b := kbin.AppendInt32(nil, 0)
 	b = kbin.AppendInt16(b, key)
 	b = kbin.AppendInt16(b, version)
@@ -102,7 +102,7 @@ func (s *side) send(req kmsg.Request, body []byte) error {
 		}
 	}
 	s.seq++
-	b := header(req.Key(), req.GetVersion(), s.seq, req.IsFlexible())
+	b := requestHeader(req.Key(), req.GetVersion(), s.seq, req.IsFlexible())
 	if body == nil {
 		b = req.AppendTo(b)
 	} else {
@@ -125,8 +125,8 @@ func (s *side) authenticate() error {
 		if err != nil {
 			return err
 		}
-		if a, ok := o.resp.(*kmsg.SASLAuthenticateResponse); o.end != "" || ok && a.ErrorCode != 0 {
-			return fmt.Errorf("authenticate to %s: %s", s.name, o.end)
+		if a, ok := o.resp.(*kmsg.SASLAuthenticateResponse); o.failure != "" || ok && a.ErrorCode != 0 {
+			return fmt.Errorf("authenticate to %s: %s", s.name, o.failure)
 		}
 	}
 	return nil
@@ -139,7 +139,7 @@ func (s *side) call(req kmsg.Request, body []byte) (outcome, error) {
 		return s.receive(req)
 	}
 	s.close()
-	return outcome{end: endClosed}, nil
+	return outcome{failure: failureClosed}, nil
 }
 
 func (s *side) receive(req kmsg.Request) (outcome, error) {
@@ -148,10 +148,10 @@ func (s *side) receive(req kmsg.Request) (outcome, error) {
 	switch _, err := io.ReadFull(s.nc, size[:]); {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		s.close()
-		return outcome{end: endSilent}, nil
+		return outcome{failure: failureNoResponse}, nil
 	case err != nil:
 		s.close()
-		return outcome{end: endClosed}, nil //nolint:nilerr // a closed connection is an outcome to compare
+		return outcome{failure: failureClosed}, nil //nolint:nilerr // a closed connection is an outcome to compare
 	}
 	b := make([]byte, binary.BigEndian.Uint32(size[:]))
 	if _, err := io.ReadFull(s.nc, b); err != nil {
@@ -171,17 +171,17 @@ func (s *side) receive(req kmsg.Request) (outcome, error) {
 		}
 	}
 	if err := resp.ReadFrom(body); err != nil {
-		if fallback := olderAPIVersions(req, body); fallback != nil {
+		if fallback := decodeAPIVersionsV0(req, body); fallback != nil {
 			return outcome{resp: fallback, body: body}, nil
 		}
-		return outcome{end: endUndecoded, body: body}, nil
+		return outcome{failure: failureUndecodable, body: body}, nil
 	}
 	return outcome{resp: resp, body: body}, nil
 }
 
-// olderAPIVersions decodes body as ApiVersions v0, the format in which brokers reject an
-// unsupported version. It returns nil if that does not apply.
-func olderAPIVersions(req kmsg.Request, body []byte) kmsg.Response {
+// decodeAPIVersionsV0 decodes body as an ApiVersions v0 response, the format in which brokers
+// reject an unsupported version. It returns nil if req is for another API or decoding fails.
+func decodeAPIVersionsV0(req kmsg.Request, body []byte) kmsg.Response {
 	if req.Key() != int16(kmsg.ApiVersions) {
 		return nil
 	}

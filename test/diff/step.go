@@ -15,27 +15,27 @@ type step struct {
 	name string
 	// req builds the request for one cluster. The caller sets the version.
 	req func(s *side, version int16) kmsg.Request
-	// from and to restrict the API versions. A zero to means no upper bound.
-	from, to int16
+	// minVersion and maxVersion restrict the API versions. A maxVersion of 0 means no upper bound.
+	minVersion, maxVersion int16
 	// body, if set, replaces the encoded request body.
 	body func(s *side, version int16) []byte
 	// save stores values from the response for later steps.
 	save func(s *side, resp kmsg.Response)
-	// until, if set, repeats the request until it returns true, or fails at untilTimeout. Use it for
-	// asynchronous work such as transaction markers. metadataBarrier already covers metadata
-	// changes.
+	// until is an optional condition on the response. The request is repeated until the condition
+	// holds, and the step fails after untilTimeout. Use it to wait for asynchronous work such as
+	// transaction markers. metadataBarrier already covers metadata changes.
 	until func(resp kmsg.Response) bool
-	// once sends only the newest common version.
+	// once restricts the step to the newest API version that both clusters support.
 	once bool
-	// exact, if set, is the only version sent, even if it is unsupported.
-	exact *int16
+	// exactVersion, if set, is the only version sent, even if it is unsupported.
+	exactVersion *int16
 	// kafkaSilent marks a request that Kafka never responds to, which shortens the wait.
 	kafkaSilent bool
 }
 
 // runStep sends one version of a step to this cluster.
 func (s *side) runStep(st step, version int16) (outcome, error) {
-	if err := s.barrier.before(key(st)); err != nil {
+	if err := s.barrier.beforeStep(apiKeyOf(st)); err != nil {
 		return outcome{}, err
 	}
 	if st.kafkaSilent && s.name == "Kafka" {
@@ -62,7 +62,7 @@ func (s *side) runStep(st step, version int16) (outcome, error) {
 	}
 }
 
-func key(s step) int16 { return s.req(newSide("", "", ""), 0).Key() }
+func apiKeyOf(s step) int16 { return s.req(newSide("", "", ""), 0).Key() }
 
 func apiName(key int16) string {
 	if n := wire.KeyName(key); n != "" {
@@ -71,7 +71,8 @@ func apiName(key int16) string {
 	return kmsg.NameForKey(key)
 }
 
-// fixed adapts a request that depends on neither the cluster nor the version.
-func fixed(f func() kmsg.Request) func(*side, int16) kmsg.Request {
+// fixedRequest turns f into a step.req function, for a request that depends on neither the cluster
+// nor the API version.
+func fixedRequest(f func() kmsg.Request) func(*side, int16) kmsg.Request {
 	return func(*side, int16) kmsg.Request { return f() }
 }

@@ -18,8 +18,8 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// startWithAuthorizer starts both clusters with ACLs enabled. root connects as a super user over
-// PLAINTEXT, and nobody connects over SASL as a user without ACLs.
+// startWithAuthorizer starts both clusters with ACLs enabled. It returns connections for a super
+// user, over PLAINTEXT, and for a user without ACLs, over SASL.
 func startWithAuthorizer(t *testing.T) (root, nobody [2]*side) {
 	t.Helper()
 	ports, err := proc.Ports(2)
@@ -37,7 +37,8 @@ func startWithAuthorizer(t *testing.T) (root, nobody [2]*side) {
 	root = [2]*side{newKafkaSide(k.Addr(1), prefix), newSide("Kagami", n.Bootstrap(), prefix)}
 	nobody = [2]*side{newSide("Kafka", addr[0], prefix), newSide("Kagami", addr[1], prefix)}
 	for i := range nobody {
-		// Share the IDs that the super user learns, so that both address the same resources.
+		// Share the IDs that the super user has seen, so that both users address the same
+		// resources.
 		nobody[i].ids, nobody[i].names, nobody[i].saved, nobody[i].producers = root[i].ids, root[i].names, root[i].saved, root[i].producers
 		nobody[i].barrier = root[i].barrier
 		nobody[i].saslToken = "\x00nobody\x00none"
@@ -68,7 +69,7 @@ func clusterState(t *testing.T, s *side) string {
 	for _, req := range []kmsg.Request{log, offsets, groups, txns} {
 		o, err := s.call(req, nil)
 		require.NoError(t, err)
-		require.NotNil(t, o.resp, "%s: %s", apiName(req.Key()), o.end)
+		require.NotNil(t, o.resp, "%s: %s", apiName(req.Key()), o.failure)
 		flat := flatten(s, o)
 		for _, path := range slices.Sorted(maps.Keys(flat)) {
 			fmt.Fprintf(&out, "%s %s=%v\n", apiName(req.Key()), path, flat[path])
@@ -90,9 +91,9 @@ func TestUnauthorizedRequestsMatchKafka(t *testing.T) {
 		st.until, st.save = nil, nil
 		for _, version := range versionsOf(st, supported) {
 			responses, err := sendToBoth(nobody, st, version)
-			require.NoError(t, err, "%s v%d, %s", apiName(key(st)), version, st.name)
+			require.NoError(t, err, "%s v%d, %s", apiName(apiKeyOf(st)), version, st.name)
 			found = append(found, stepDifferences(responses, st, version)...)
-			refused.add(key(st), version, responses)
+			refused.add(apiKeyOf(st), version, responses)
 			requests++
 		}
 	}
@@ -100,7 +101,7 @@ func TestUnauthorizedRequestsMatchKafka(t *testing.T) {
 	t.Logf("%d requests to each side, %d differences", requests, len(found))
 	require.Equal(t, before, clusterState(t, root[1]), "unauthorized requests must not change state")
 	checkDifferences(t, found, append(unauthorizedDifferences(), knownDifferences()...), false)
-	refused.check(t)
+	refused.checkPage(t)
 }
 
 // permissionFixtures creates the topics and records that the restricted user tries to access.
