@@ -17,8 +17,8 @@ import (
 // messages.ErrNotLeader, messages.ErrInvalidRequest or messages.ErrTimedOut.
 type ActorHandler func(ctx context.Context, actor string, msg []byte) ([]byte, error)
 
-// ActorRPC sends requests to named actors on any node. The caller looks the node up in the
-// metadata image. If that is stale, the request fails with messages.ErrNotLeader.
+// ActorRPC sends requests to named actors on any node. The caller finds the actor's node in the
+// metadata image. If the image is stale, the request fails with messages.ErrNotLeader.
 type ActorRPC struct {
 	bus  *Bus
 	node messages.NodeID

@@ -15,7 +15,7 @@ import (
 	pb "kagami/messages/proto"
 )
 
-func TestActorRPC(t *testing.T) {
+func TestActorRPCReturnsResponsesAndErrors(t *testing.T) {
 	b := bustest.Open(t, nil)
 	rpc := bus.NewActorRPC(b)
 	require.NoError(t, rpc.RegisterActorHandler(func(_ context.Context, actor string, msg []byte) ([]byte, error) {
@@ -71,7 +71,7 @@ func TestActorRPC(t *testing.T) {
 	require.ErrorIs(t, err, bus.ErrNoResponders)
 }
 
-func TestActorQuery(t *testing.T) {
+func TestActorQueryRoundTripsProtobuf(t *testing.T) {
 	rpc := bus.NewActorRPC(bustest.Open(t, nil))
 	require.NoError(t, rpc.RegisterActorHandler(func(_ context.Context, _ string, msg []byte) ([]byte, error) {
 		var q pb.Query

@@ -20,7 +20,7 @@ import (
 	"kagami/messages"
 )
 
-func TestBusRequest(t *testing.T) {
+func TestBusRequestReturnsResponsesAndErrors(t *testing.T) {
 	b := bustest.Open(t, func(o *bus.Config) { o.MessageBytesMax = 1 << 20 })
 	release := make(chan struct{})
 	bustest.Serve(t, b, b.MirrorRead(7, 4), func(_ context.Context, p []byte) []byte { return append([]byte("re:"), p...) })
@@ -129,7 +129,7 @@ func TestBusStartLogsNothing(t *testing.T) {
 	require.Empty(t, logs.All())
 }
 
-func TestSubjects(t *testing.T) {
+func TestSubjectsEscapeClusterID(t *testing.T) {
 	for _, tc := range []struct{ name, id, want string }{
 		{"base64 id", "lBq12jYZRp-9wF3M9MPopg", "kagami.lBq12jYZRp-9wF3M9MPopg.mirror.3.4.read"},
 		{"dots and stars", "a.b*c>d e", "kagami.a%2Eb%2Ac%3Ed%20e.mirror.3.4.read"},

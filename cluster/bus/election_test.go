@@ -23,7 +23,6 @@ func TestElectionTimersAreLinked(t *testing.T) {
 	require.Equal(t, want, bus.ElectionTimers())
 }
 
-// A process cannot use two different election timeouts.
 func TestElectionTimeoutIsProcessWide(t *testing.T) {
 	o := bustest.NewCluster(t, 2, nil).Options(1)
 	require.NoError(t, bus.SetElectionTimeout(bustest.ElectionTimeout(t)))

@@ -151,7 +151,7 @@ func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 	if err == nil {
 		return conn, nil
 	}
-	refusal := e.diagnose(options)
+	refusal := e.collectConnectErrors(options)
 	if refusal == nil { // a server has become available in the meantime
 		if conn, err = nats.Connect(urls, options...); err == nil {
 			return conn, nil
@@ -161,9 +161,9 @@ func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 	return nil, fmt.Errorf("connect to NATS: %w", refusal)
 }
 
-// diagnose returns the connection errors of all servers in URL order, or nil if one accepts the
+// collectConnectErrors returns the connection errors of all servers in URL order, or nil if one accepts the
 // connection.
-func (e External) diagnose(options []nats.Option) error {
+func (e External) collectConnectErrors(options []nats.Option) error {
 	errs := make([]error, len(e.URLs))
 	var probing sync.WaitGroup
 	for i, url := range e.URLs {
@@ -230,9 +230,9 @@ func (d *recordingDialer) Dial(network, address string) (net.Conn, error) {
 	return conn, err
 }
 
-// reconnectOptions makes a connection retry forever. By default the client gives up after two
-// authentication failures. Unrelated asynchronous errors go to other.
-func reconnectOptions(log *zap.Logger, other nats.ErrHandler) []nats.Option {
+// reconnectOptions makes a connection retry forever. By default the NATS client gives up after two
+// authentication failures. All other asynchronous errors are passed to onOtherError.
+func reconnectOptions(log *zap.Logger, onOtherError nats.ErrHandler) []nats.Option {
 	var logged atomic.Value // last error logged; reconnects happen many times per second
 	lost := func(conn *nats.Conn, err error) {
 		if logged.Swap(err.Error()) != err.Error() {
@@ -247,7 +247,7 @@ func reconnectOptions(log *zap.Logger, other nats.ErrHandler) []nats.Option {
 			if sub == nil && isAuthError(err) {
 				lost(conn, err)
 			} else {
-				other(conn, sub, err)
+				onOtherError(conn, sub, err)
 			}
 		}),
 	}

@@ -22,9 +22,9 @@ import (
 // Removing a server from JetStream's meta group requires the system account. Only this process can
 // use it, because the embedded server has no client listener.
 
-// systemUsers configures a default user for connections without credentials and a system account
+// configureSystemUsers configures a default user for connections without credentials and a system account
 // user, whose key it returns. It uses NKeys because the server warns about plaintext passwords.
-func systemUsers(options *server.Options) (nkeys.KeyPair, error) {
+func configureSystemUsers(options *server.Options) (nkeys.KeyPair, error) {
 	node, err := nkeys.CreateUser()
 	if err != nil {
 		return nil, fmt.Errorf("create key of the journal's user: %w", err)
@@ -85,9 +85,10 @@ func peerID(name string) string {
 	return string(out)
 }
 
-// JournalServers returns those of the given nodes that are members of JetStream's meta group,
-// whether alive or not. Creating or moving a stream needs a majority of that group.
-func (s *Server) JournalServers(of []messages.NodeID) ([]messages.NodeID, error) {
+// JournalServers returns the candidates, dead or alive, whose servers belong to JetStream's meta
+// group. That is the Raft group that manages streams: creating or moving a stream needs a majority
+// of its members.
+func (s *Server) JournalServers(candidates []messages.NodeID) ([]messages.NodeID, error) {
 	if s.nats == nil {
 		return nil, nil
 	}
@@ -102,7 +103,7 @@ func (s *Server) JournalServers(of []messages.NodeID) ([]messages.NodeID, error)
 	for _, p := range info.Meta.Replicas {
 		ids = append(ids, p.Peer)
 	}
-	return slices.DeleteFunc(slices.Clone(of), func(id messages.NodeID) bool { return !slices.Contains(ids, peerID(ServerName(id))) }), nil
+	return slices.DeleteFunc(slices.Clone(candidates), func(id messages.NodeID) bool { return !slices.Contains(ids, peerID(ServerName(id))) }), nil
 }
 
 // RemoveServer permanently removes a dead node's server from the meta group and from all streams.

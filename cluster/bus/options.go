@@ -105,7 +105,7 @@ func (o ClusterOptions) checkEmbedded(bad func(string, ...any), self messages.No
 	if o.Advertise != "" {
 		checkAddress(bad, "advertised address", o.Advertise, false)
 	}
-	if len(o.others(self)) == 0 {
+	if len(o.peerIDs(self)) == 0 {
 		bad("no peers: a cluster needs other nodes")
 	}
 	seen := map[string]messages.NodeID{}
@@ -170,8 +170,8 @@ func checkAddress(bad func(string, ...any), what, address string, zeroPort bool)
 	}
 }
 
-// isLoopback does not resolve names and accepts only "localhost". OpenServer later checks the
-// address that was actually bound.
+// isLoopback reports whether a host:port has a loopback IP address or the name "localhost". It
+// does not resolve names, so OpenServer later checks the address that was actually bound.
 func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
@@ -181,8 +181,8 @@ func isLoopback(address string) bool {
 	return host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
-// others returns the sorted IDs of the peers, excluding self.
-func (o ClusterOptions) others(self messages.NodeID) []messages.NodeID {
+// peerIDs returns the sorted IDs of the peers, excluding self.
+func (o ClusterOptions) peerIDs(self messages.NodeID) []messages.NodeID {
 	ids := slices.Sorted(maps.Keys(o.Peers))
 	return slices.DeleteFunc(ids, func(id messages.NodeID) bool { return id == self })
 }
@@ -199,7 +199,7 @@ func (o ClusterOptions) credentials() (user, password string) {
 func (o ClusterOptions) routes(self messages.NodeID) []*url.URL {
 	user, password := o.credentials()
 	var urls []*url.URL
-	for _, id := range o.others(self) {
+	for _, id := range o.peerIDs(self) {
 		u := &url.URL{Scheme: "nats-route", Host: o.Peers[id]}
 		if user != "" {
 			u.User = url.UserPassword(user, password)

@@ -127,7 +127,7 @@ func (s *service) respond(m *nats.Msg) {
 	ctx, cancel := s.bus.newHandlerContext(timeout)
 	defer cancel()
 	reply := nats.NewMsg(m.Reply)
-	out, err := s.call(ctx, m.Data)
+	out, err := s.callHandler(ctx, m.Data)
 	switch {
 	case err != nil:
 		reply.Header.Set(headerError, err.Error())
@@ -145,7 +145,7 @@ func (s *service) respond(m *nats.Msg) {
 	}
 }
 
-func (s *service) call(ctx context.Context, payload []byte) (out []byte, err error) {
+func (s *service) callHandler(ctx context.Context, payload []byte) (out []byte, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			s.bus.log.Error("bus handler panicked", zap.String("subject", s.subject), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))

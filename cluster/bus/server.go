@@ -25,8 +25,9 @@ const (
 	// natsReadyWait bounds the startup of the embedded server, including JetStream's recovery.
 	natsReadyWait = 10 * time.Second
 	natsReadyPoll = 5 * time.Millisecond
-	// natsNoPort is deliberately invalid. DontListen would also disable the routes between
-	// servers. With an invalid client port, the server logs an error and starts only its routes.
+	// natsNoPort is a deliberately invalid client port. The server logs an error for it and then
+	// listens only for other servers. The DontListen option cannot be used, because it disables
+	// both listeners.
 	natsNoPort = 1 << 16
 	// natsPendingMin is the lowest threshold for disconnecting a slow consumer. It fits 16
 	// catch-up responses of a journal stream.
@@ -93,7 +94,7 @@ func OpenServer(ctx context.Context, o ServerOptions) (*Server, error) {
 	}
 	var key nkeys.KeyPair
 	if o.Cluster != nil {
-		if key, err = systemUsers(options); err != nil {
+		if key, err = configureSystemUsers(options); err != nil {
 			return nil, err
 		}
 		setRejoinDelay()
@@ -127,9 +128,9 @@ func startServer(ctx context.Context, o ServerOptions, options *server.Options) 
 	return s, nil
 }
 
-// A route is replaced after routePingsOut unanswered pings. The NATS default takes 90 seconds, and
-// TCP backoff keeps a connection silent long after packet loss has ended. Losing another node in
-// that time would cost the journal its quorum.
+// A route (a connection between two NATS servers) is replaced after routePingsOut unanswered
+// pings. The NATS default takes 90 seconds, and TCP backoff keeps a connection silent long after
+// packet loss has ended. Losing another node in that time would cost the journal its quorum.
 const (
 	routePingMin  = time.Second
 	routePingsOut = 2
@@ -156,7 +157,7 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 	if err != nil {
 		return nil, err
 	}
-	host, port, err := hostPort(c.Listen)
+	host, port, err := parseHostPort(c.Listen)
 	if err != nil {
 		return nil, err
 	}
@@ -179,7 +180,7 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 	return options, nil
 }
 
-func hostPort(address string) (host string, port int, err error) {
+func parseHostPort(address string) (host string, port int, err error) {
 	host, text, err := net.SplitHostPort(address)
 	if err == nil {
 		port, err = strconv.Atoi(text)
@@ -220,7 +221,7 @@ func (s *Server) waitReady(ctx context.Context, fatal <-chan string) error {
 // Node returns the ID of the local node.
 func (s *Server) Node() messages.NodeID { return s.opts.Node }
 
-// Clustered reports whether the server has routes and JetStream.
+// Clustered reports whether this node is configured as part of a multi-node cluster.
 func (s *Server) Clustered() bool { return s.opts.Cluster != nil }
 
 // ListenAddress returns the address of the inter-node listener, or "" if there is none.
@@ -304,4 +305,4 @@ func OpenProbeServer(ctx context.Context, o ServerOptions) (*Server, error) {
 }
 
 // Peers returns the sorted IDs of the other configured nodes of a clustered server.
-func (s *Server) Peers() []messages.NodeID { return s.opts.Cluster.others(s.opts.Node) }
+func (s *Server) Peers() []messages.NodeID { return s.opts.Cluster.peerIDs(s.opts.Node) }

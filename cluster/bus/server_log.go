@@ -59,8 +59,9 @@ func (l natsLogger) Errorf(format string, v ...any) {
 	}
 }
 
-// Warnf demotes expected warnings: the large payload limit, the missing client listener, and
-// absent peers, which membership already reports.
+// Warnf logs a server warning. Three expected warnings are logged at debug level instead: the
+// large payload limit, the missing client listener, and absent peers, which package membership
+// already reports.
 func (l natsLogger) Warnf(format string, v ...any) {
 	level := zap.WarnLevel
 	for _, known := range []string{"Maximum payloads over", "Waiting for routing to be established", "failed to be ready for connections after 1ms: server("} {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestRouteErrorHint(t *testing.T) {
+func TestRouteErrorHintNamesSettingToCheck(t *testing.T) {
 	one := &x509.Certificate{DNSNames: []string{"node9"}, NotAfter: time.Unix(1, 0)}
 	const text = "127.0.0.1:7094 - rid:1 - TLS route handshake error: tls: failed to verify certificate: "
 	for _, tc := range []struct{ text, want string }{

@@ -40,7 +40,7 @@ func TestSingleNodeServerHasNoListener(t *testing.T) {
 }
 
 // Requests of the maximum size pass between nodes, and the servers have no client listener.
-func TestServerClusterBusAcrossRoutes(t *testing.T) {
+func TestLargestRequestPassesBetweenNodes(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
 		o.Logger = zap.New(core)
@@ -113,7 +113,7 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 }
 
 // Two servers with the same node ID discover each other through their peers, and one reports it.
-func TestServerNodeIDTaken(t *testing.T) {
+func TestServerReportsDuplicateNodeID(t *testing.T) {
 	taken := make(chan error, 1)
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {
 		o.OnNodeIDTaken = func(err error) {
@@ -138,7 +138,7 @@ func TestServerNodeIDTaken(t *testing.T) {
 	}
 }
 
-func TestServerPortInUse(t *testing.T) {
+func TestServerFailsToStartOnPortInUse(t *testing.T) {
 	c := bustest.NewCluster(t, 2, nil)
 	l, err := net.Listen("tcp", c.Peers[1])
 	require.NoError(t, err)
@@ -147,7 +147,7 @@ func TestServerPortInUse(t *testing.T) {
 	require.ErrorContains(t, err, "address already in use")
 }
 
-func TestClusterOptionsValidate(t *testing.T) {
+func TestInvalidClusterOptionsAreRejected(t *testing.T) {
 	good := bus.ClusterOptions{Listen: "127.0.0.1:1", StoreDir: "d", Peers: map[messages.NodeID]string{1: "127.0.0.1:1", 2: "127.0.0.1:2"}}
 	require.NoError(t, good.Validate(1))
 	for _, tc := range []struct {
@@ -187,7 +187,7 @@ func TestClusterOptionsValidate(t *testing.T) {
 }
 
 // The bound address is checked too, in case "localhost" does not resolve to loopback.
-func TestMayListen(t *testing.T) {
+func TestPlaintextListenerNeedsLoopbackOrOptIn(t *testing.T) {
 	here, there := net.IPv6loopback, net.IPv4zero
 	require.True(t, bus.MayListen(bus.ClusterOptions{}, here))
 	require.False(t, bus.MayListen(bus.ClusterOptions{}, there))

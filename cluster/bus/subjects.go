@@ -26,44 +26,48 @@ func (s Subjects) MirrorWrite(shard, epoch int32) string {
 	return fmt.Sprintf("%smirror.%d.%d.write", s.prefix, shard, epoch)
 }
 
-// ControllerBump returns the subject for BumpLeaderEpochs requests to the controller on node.
+// ControllerBump returns the subject for BumpLeaderEpochs requests to the controller on the given
+// node.
 func (s Subjects) ControllerBump(node messages.NodeID) string {
 	return fmt.Sprintf("%scontroller.%d.bump", s.prefix, node)
 }
 
-// ControllerCommand returns the subject for commands forwarded to the controller on node.
+// ControllerCommand returns the subject for commands forwarded to the controller on the given
+// node.
 func (s Subjects) ControllerCommand(node messages.NodeID) string {
 	return fmt.Sprintf("%scontroller.%d.command", s.prefix, node)
 }
 
-// NodeActor returns the subject for actor RPC to node.
+// NodeActor returns the subject for requests to the actors on the given node.
 func (s Subjects) NodeActor(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.actor", s.prefix, node)
 }
 
-// NodeTxnJoin returns the subject for AddPartitionsToTxn requests to node's transaction
-// coordinators.
+// NodeTxnJoin returns the subject for AddPartitionsToTxn requests to the transaction coordinators
+// on the given node.
 func (s Subjects) NodeTxnJoin(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.txn.join", s.prefix, node)
 }
 
-// NodeTxnMarkers returns the subject for WriteTxnMarkers requests to node.
+// NodeTxnMarkers returns the subject for WriteTxnMarkers requests to the given node.
 func (s Subjects) NodeTxnMarkers(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.txn.markers", s.prefix, node)
 }
 
-// NodePlanStart returns the subject on which node compares the partitions that it leads with their
-// source.
+// NodePlanStart returns the subject for requests to preview the start of mirroring. The given node
+// compares the partitions that it leads with the source cluster and reports what a start would
+// truncate.
 func (s Subjects) NodePlanStart(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.plan", s.prefix, node)
 }
 
-// NodeRecover returns the subject for node's part of a RecoverMirrorTopics request.
+// NodeRecover returns the subject for forwarding a RecoverMirrorTopics request to the given node,
+// which recovers the failed partitions that it leads.
 func (s Subjects) NodeRecover(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.recover", s.prefix, node)
 }
 
-// NodeCopy returns the subject on which node serves log chunks for replica repair.
+// NodeCopy returns the subject on which the given node serves its logs to out-of-sync replicas.
 func (s Subjects) NodeCopy(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.copy", s.prefix, node)
 }
@@ -71,7 +75,7 @@ func (s Subjects) NodeCopy(node messages.NodeID) string {
 // Heartbeat returns the subject on which all nodes broadcast membership heartbeats.
 func (s Subjects) Heartbeat() string { return s.prefix + "beat" }
 
-// NodeSnapshot returns the subject on which node serves its newest metadata snapshot.
+// NodeSnapshot returns the subject on which the given node serves its newest metadata snapshot.
 func (s Subjects) NodeSnapshot(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.snapshot", s.prefix, node)
 }

@@ -130,7 +130,7 @@ func TestServerCertificateReloaded(t *testing.T) {
 
 // When certificates expire, existing routes stay up and a restarted node is rejected. Renewed
 // certificates let it connect without another restart.
-func TestServerCertificatesExpire(t *testing.T) {
+func TestExpiredCertificatesBlockOnlyNewConnections(t *testing.T) {
 	ca := newTestCA(t)
 	name := func(id messages.NodeID) string { return fmt.Sprint("route-", id) }
 	inAnHour := time.Now().Add(time.Hour)

@@ -51,13 +51,14 @@ const (
 )
 
 const (
-	// MessageEntriesMax is the number of entries per message that a position can address.
+	// MessageEntriesMax is the maximum number of entries in one message.
 	MessageEntriesMax = 1 << positionIndexBits
 	// ReasonBytesMax is the length to which Operation.Reason is shortened when it is encoded.
 	ReasonBytesMax = 1024
 )
 
-// positionIndexBits is the number of low bits of a position that hold the entry index.
+// A position (see At) stores an entry's index within its message in the low positionIndexBits
+// bits.
 const positionIndexBits = 12
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -46,7 +46,7 @@ func testMessage() Message {
 	}}
 }
 
-func TestPositions(t *testing.T) {
+func TestPositionsIncreaseInDeliveryOrder(t *testing.T) {
 	last := int64(0)
 	for _, at := range []struct {
 		sequence uint64
@@ -64,7 +64,7 @@ func TestPositions(t *testing.T) {
 }
 
 // The encoding of version 1 must never change.
-func TestMessageGolden(t *testing.T) {
+func TestMessageEncodingMatchesGoldenFile(t *testing.T) {
 	const golden = "testdata/message1.hex"
 	m := testMessage()
 	got := m.AppendTo([]byte("in front"))
@@ -109,14 +109,14 @@ func TestMessageBatchesAreNotCopied(t *testing.T) {
 	require.Equal(t, len(batches), cap(batches), "an append to the batches would write over the next entry")
 }
 
-func TestHeartbeatMessage(t *testing.T) {
+func TestHeartbeatMessageRoundTrips(t *testing.T) {
 	m := Message{Author: testAuthor(1), Number: 5}
 	back, err := Parse(m.AppendTo(nil))
 	require.NoError(t, err)
 	require.Equal(t, m, back)
 }
 
-func TestMessageLongReason(t *testing.T) {
+func TestLongReasonIsShortenedAtCharacterBoundary(t *testing.T) {
 	m := Message{Entries: []Entry{{Op: Operation{Kind: OpTruncate, Reason: strings.Repeat("ä", ReasonBytesMax)}}}}
 	b := m.AppendTo(nil)
 	require.LessOrEqual(t, len(b), messageHeaderSize+m.Entries[0].size())
@@ -129,8 +129,7 @@ func TestMessageLongReason(t *testing.T) {
 	require.Equal(t, "x"+strings.Repeat("ä", ReasonBytesMax/2-1), back.Entries[0].Op.Reason)
 }
 
-// Parse detects every truncated message and every flipped bit.
-func TestMessageDamaged(t *testing.T) {
+func TestParseDetectsEveryTruncationAndBitFlip(t *testing.T) {
 	m := testMessage()
 	b := m.AppendTo(nil)
 	for n := range b {
@@ -154,7 +153,7 @@ func TestMessageDamaged(t *testing.T) {
 	}
 }
 
-func TestMessageOfTheNextVersion(t *testing.T) {
+func TestParseRejectsNewerMessageVersion(t *testing.T) {
 	m := testMessage()
 	b := m.AppendTo(nil)
 	b[0] = messageVersion + 1

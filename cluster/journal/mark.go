@@ -2,15 +2,15 @@ package journal
 
 import "kagami/messages"
 
-// Mark is published to a stream before it is trimmed. It states that topics created at metadata
-// offset Below or later have no operation at or before Sequence.
+// Mark is a message that is published to a stream before the stream is trimmed. It tells readers
+// which topics are too new to be affected by the trim.
 //
-// A node that later finds a gap learns from it that such topics have missed nothing. Without the
-// mark, a topic created after the trim while all its replicas were down would never start, because
-// each replica would wait to copy another.
+// A node that missed the trimmed messages can start such topics empty. Without the mark, a topic
+// created after the trim while all its replicas were down would never start, because each replica
+// would wait to copy another.
 type Mark struct {
-	Sequence uint64
-	Below    int64
+	Sequence uint64 // last stream sequence that the mark describes
+	Below    int64  // only topics created below this metadata offset have operations up to Sequence
 }
 
 // markKey is a reserved key that no partition uses.
@@ -30,9 +30,10 @@ func MarkOf(m Message) (mark Mark, ok bool) {
 	return Mark{Sequence: uint64(op.Base), Below: op.Offset}, true
 }
 
-// Cover returns the new ShardRecord.Covered of a node whose gap ends at sequence.
-func (m Mark) Cover(covered int64, sequence uint64) int64 {
-	if m.Sequence < sequence {
+// Cover returns the new ShardRecord.Covered for a node that missed the messages up to gapEnd. If
+// the mark describes all those messages, Covered drops to m.Below unless it is already lower.
+func (m Mark) Cover(covered int64, gapEnd uint64) int64 {
+	if m.Sequence < gapEnd {
 		return covered // the mark does not span the whole gap
 	}
 	return min(covered, m.Below)

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestMark(t *testing.T) {
+func TestTrimMarkRoundTripsAndLowersCoveredOffset(t *testing.T) {
 	m := Mark{Sequence: 90, Below: 12}
 	back, err := Parse(func() []byte { b := m.Message(Author{Node: 2}); return b.AppendTo(nil) }())
 	require.NoError(t, err)

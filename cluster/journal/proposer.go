@@ -19,12 +19,13 @@ const (
 type ProposerOptions struct {
 	GatherBytesMax   int // size limit for messages with several entries; default 256 KiB
 	InFlightBytesMax int // limit on bytes neither acknowledged nor delivered; default 2 MiB
-	// SmallInFlightMax is the number of messages in flight from which on only full messages are
-	// sent. This batches entries under load, since most of the servers' cost is per message.
-	// Default 4.
+	// SmallInFlightMax controls batching. Once this many messages are in flight, entries wait
+	// until they fill a whole message. That saves work under load, because most of the servers'
+	// cost is per message. Default 4.
 	SmallInFlightMax int
 	UnappliedMax     int // limit on messages sent since the oldest undelivered one; default 16384
-	// Window is shared by the proposers of a node. The default is a private one.
+	// Window limits the bytes in flight across all proposers of a node. By default the proposer
+	// gets an unshared window.
 	Window *Window
 }
 
@@ -74,7 +75,7 @@ type Proposer struct {
 	liveBytes   int
 
 	// sent holds undelivered messages. Message n is at index sentHead+n-firstSent. A completed
-	// message stays until all older ones are complete.
+	// message stays in the slice until all older ones are complete.
 	sent            []sentMessage
 	sentHead        int
 	firstSent       uint64 // number of the message at sentHead
@@ -84,7 +85,7 @@ type Proposer struct {
 	unapplied       int // number of undelivered messages
 	lost            numberHeap
 	where           map[Ticket]uint64 // message number of each sent ticket that is still awaited
-	skippedTo       uint64            // last sequence of the latest gap
+	skippedTo       uint64            // sequence of the last trimmed message that this node had to skip
 
 	taken   map[messages.PartitionKey]struct{} // partitions in the message being built
 	scratch Message
@@ -154,7 +155,7 @@ func (p *Proposer) Abandon(t Ticket) {
 
 func (p *Proposer) abandonSent(t Ticket, number uint64) {
 	delete(p.where, t)
-	m := p.find(number)
+	m := p.findSent(number)
 	for i := range m.tickets {
 		if m.tickets[i] == t {
 			m.tickets[i] = 0
@@ -162,8 +163,8 @@ func (p *Proposer) abandonSent(t Ticket, number uint64) {
 		}
 	}
 	if m.live == 0 && m.state == sentLost {
-		p.done(m)
-		p.shrink()
+		p.markDone(m)
+		p.dropCompleted()
 	}
 }
 
@@ -197,7 +198,7 @@ func (p *Proposer) popWaiting() {
 func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 	for len(p.lost) > 0 {
 		number := heap.Pop(&p.lost).(uint64)
-		if m := p.find(number); m != nil && m.state == sentLost {
+		if m := p.findSent(number); m != nil && m.state == sentLost {
 			m.state = sentInFlight
 			return number, m.payload, true
 		}
@@ -218,15 +219,15 @@ func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 		p.starved = first
 		return 0, nil, false
 	}
-	return p.gather()
+	return p.buildMessage()
 }
 
 // Starved returns the size of the message that the last Next withheld because the shared window
 // was full, or 0. Call Next again when the window has space.
 func (p *Proposer) Starved() int { return p.starved }
 
-// count adds a message to the in-flight totals, or removes it if bytes is negative.
-func (p *Proposer) count(bytes int) {
+// addInFlight adds a message to the in-flight totals, or removes it if bytes is negative.
+func (p *Proposer) addInFlight(bytes int) {
 	if p.unacked += bytes; bytes > 0 {
 		p.unackedMessages++
 	} else {
@@ -235,10 +236,10 @@ func (p *Proposer) count(bytes int) {
 	p.opts.Window.add(bytes)
 }
 
-// gather builds a message from the oldest entries, with at most one per partition. A replica
-// proposes one operation at a time, so a second entry means that it has stopped waiting for the
-// first.
-func (p *Proposer) gather() (number uint64, payload []byte, ok bool) {
+// buildMessage builds a message from the oldest queued entries, with at most one per partition. A
+// replica proposes one operation at a time, so a partition has two entries only if the replica
+// gave up waiting for the first.
+func (p *Proposer) buildMessage() (number uint64, payload []byte, ok bool) {
 	clear(p.taken)
 	m := &p.scratch
 	m.Author, m.Number, m.Entries = p.author, p.firstSent+uint64(len(p.sent)-p.sentHead), m.Entries[:0]
@@ -267,7 +268,7 @@ func (p *Proposer) gather() (number uint64, payload []byte, ok bool) {
 	payload = m.AppendTo(make([]byte, 0, size))
 	clear(m.Entries)
 	p.sent = append(p.sent, sentMessage{payload: payload, size: len(payload), tickets: tickets, live: len(tickets), state: sentInFlight})
-	p.count(len(payload))
+	p.addInFlight(len(payload))
 	p.unapplied++
 	return m.Number, payload, true
 }
@@ -280,8 +281,8 @@ func (p *Proposer) Heartbeat() (number uint64, payload []byte) {
 	return p.heartbeats, m.AppendTo(make([]byte, 0, messageHeaderSize))
 }
 
-// find returns a sent message, or nil if it has completed.
-func (p *Proposer) find(number uint64) *sentMessage {
+// findSent returns a sent message, or nil if it has completed.
+func (p *Proposer) findSent(number uint64) *sentMessage {
 	i := number - p.firstSent
 	if number < p.firstSent || i >= uint64(len(p.sent)-p.sentHead) {
 		return nil
@@ -295,15 +296,15 @@ func (p *Proposer) find(number uint64) *sentMessage {
 // Acked records that the stream stored a message at sequence. If this node has already skipped
 // that sequence, Acked returns the message's tickets, whose outcome is unknown.
 func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
-	m := p.find(number)
+	m := p.findSent(number)
 	if m == nil || m.state == sentAcked {
 		return nil
 	}
-	p.count(-m.size)
+	p.addInFlight(-m.size)
 	m.payload, m.sequence, m.state = nil, sequence, sentAcked
 	if sequence <= p.skippedTo {
-		unknown = p.end(m)
-		p.shrink()
+		unknown = p.completeMessage(m)
+		p.dropCompleted()
 	}
 	return unknown
 }
@@ -311,14 +312,14 @@ func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 // Lost schedules a message that may not have been stored for resending. It reports whether the
 // message was in flight.
 func (p *Proposer) Lost(number uint64) bool {
-	m := p.find(number)
+	m := p.findSent(number)
 	if m == nil || m.state != sentInFlight {
 		return false
 	}
 	m.state = sentLost
 	if m.live == 0 {
-		p.done(m)
-		p.shrink()
+		p.markDone(m)
+		p.dropCompleted()
 		return true
 	}
 	heap.Push(&p.lost, number)
@@ -328,12 +329,12 @@ func (p *Proposer) Lost(number uint64) bool {
 // Rejected drops a message that the stream will never accept, so that it does not block
 // the messages behind it. It returns the tickets that were waiting for it.
 func (p *Proposer) Rejected(number uint64) []Ticket {
-	m := p.find(number)
+	m := p.findSent(number)
 	if m == nil || m.state == sentAcked {
 		return nil
 	}
-	tickets := p.end(m)
-	p.shrink()
+	tickets := p.completeMessage(m)
+	p.dropCompleted()
 	return tickets
 }
 
@@ -354,7 +355,7 @@ func (p *Proposer) Applied(m Message) (tickets []Ticket, ok bool) {
 	if m.Author != p.author || len(m.Entries) == 0 {
 		return nil, false
 	}
-	s := p.find(m.Number)
+	s := p.findSent(m.Number)
 	if s == nil || len(s.tickets) != len(m.Entries) {
 		return nil, false
 	}
@@ -362,47 +363,47 @@ func (p *Proposer) Applied(m Message) (tickets []Ticket, ok bool) {
 		delete(p.where, t)
 	}
 	tickets = s.tickets
-	p.done(s)
-	p.shrink()
+	p.markDone(s)
+	p.dropCompleted()
 	return tickets, true
 }
 
-// Skipped records that this node has skipped a gap that ends at sequence. It returns the tickets
-// of messages acknowledged within the gap, whose outcome is unknown. Unacknowledged messages are
-// unaffected and may be resent.
+// Skipped records that the messages up to the given sequence were trimmed before this node read
+// them. It returns the tickets of this Proposer's messages in that range, whose outcome is
+// unknown. Unacknowledged messages are unaffected and may be resent.
 func (p *Proposer) Skipped(sequence uint64) (unknown []Ticket) {
 	p.skippedTo = max(p.skippedTo, sequence)
 	for i := p.sentHead; i < len(p.sent); i++ {
 		if m := &p.sent[i]; m.state == sentAcked && m.sequence <= p.skippedTo {
-			unknown = append(unknown, p.end(m)...)
+			unknown = append(unknown, p.completeMessage(m)...)
 		}
 	}
-	p.shrink()
+	p.dropCompleted()
 	return unknown
 }
 
-// end completes a message and returns the tickets that are still awaited.
-func (p *Proposer) end(m *sentMessage) (unknown []Ticket) {
+// completeMessage completes a message and returns the tickets that are still awaited.
+func (p *Proposer) completeMessage(m *sentMessage) (unknown []Ticket) {
 	for _, t := range m.tickets {
 		if t != 0 {
 			unknown = append(unknown, t)
 			delete(p.where, t)
 		}
 	}
-	p.done(m)
+	p.markDone(m)
 	return unknown
 }
 
-func (p *Proposer) done(m *sentMessage) {
+func (p *Proposer) markDone(m *sentMessage) {
 	if m.state != sentAcked {
-		p.count(-m.size)
+		p.addInFlight(-m.size)
 	}
 	*m = sentMessage{state: sentDone}
 	p.unapplied--
 }
 
-// shrink drops completed messages from the head of sent.
-func (p *Proposer) shrink() {
+// dropCompleted drops completed messages from the head of sent.
+func (p *Proposer) dropCompleted() {
 	for p.sentHead < len(p.sent) && p.sent[p.sentHead].state == sentDone {
 		p.sentHead++
 		p.firstSent++

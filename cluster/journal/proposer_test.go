@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func appendOf(partition int32, size int) Entry {
+func appendEntry(partition int32, size int) Entry {
 	return Entry{Key: testKey(partition), Op: Operation{Kind: OpAppend, Batches: bytes.Repeat([]byte{byte(partition)}, size)}}
 }
 
-// next calls Next and parses the message.
-func next(t *testing.T, p *Proposer) (Message, bool) {
+// nextMessage calls Next and parses the message.
+func nextMessage(t *testing.T, p *Proposer) (Message, bool) {
 	t.Helper()
 	number, payload, ok := p.Next()
 	if !ok {
@@ -28,7 +28,7 @@ func next(t *testing.T, p *Proposer) (Message, bool) {
 
 func mustNext(t *testing.T, p *Proposer, number uint64, partitions ...int32) Message {
 	t.Helper()
-	m, ok := next(t, p)
+	m, ok := nextMessage(t, p)
 	require.True(t, ok, "nothing to send")
 	require.Equal(t, number, m.Number)
 	var got []int32
@@ -41,18 +41,18 @@ func mustNext(t *testing.T, p *Proposer, number uint64, partitions ...int32) Mes
 
 func mustNotSend(t *testing.T, p *Proposer) {
 	t.Helper()
-	m, ok := next(t, p)
+	m, ok := nextMessage(t, p)
 	require.False(t, ok, "sends %+v", m)
 }
 
-func TestProposerGathers(t *testing.T) {
+func TestProposerBatchesEntriesIntoMessages(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1000, InFlightBytesMax: 100_000})
 	mustNotSend(t, p)
 	var tickets []Ticket
 	for i := range int32(3) {
-		tickets = append(tickets, p.Add(appendOf(i, 200)))
+		tickets = append(tickets, p.Add(appendEntry(i, 200)))
 	}
-	tickets = append(tickets, p.Add(appendOf(3, 5000)), p.Add(appendOf(3, 1)), p.Add(appendOf(3, 1)), p.Add(appendOf(4, 1)))
+	tickets = append(tickets, p.Add(appendEntry(3, 5000)), p.Add(appendEntry(3, 1)), p.Add(appendEntry(3, 1)), p.Add(appendEntry(4, 1)))
 	m := mustNext(t, p, 1, 0, 1, 2)
 	mustNext(t, p, 2, 3) // an oversized entry is sent alone
 	mustNext(t, p, 3, 3) // a message has at most one entry per partition
@@ -73,28 +73,28 @@ func TestProposerGathers(t *testing.T) {
 
 // Once SmallInFlightMax messages are in flight, entries wait until they fill a message or an
 // earlier message completes.
-func TestProposerGathersUnderLoad(t *testing.T) {
+func TestProposerWaitsForFullMessagesUnderLoad(t *testing.T) {
 	const small = 3
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1000, InFlightBytesMax: 100_000, SmallInFlightMax: small})
 	var tickets []Ticket
 	var sent []Message
 	for i := range int32(small) {
-		tickets = append(tickets, p.Add(appendOf(i, 10)))
+		tickets = append(tickets, p.Add(appendEntry(i, 10)))
 		sent = append(sent, mustNext(t, p, uint64(i)+1, i))
 	}
-	p.Add(appendOf(10, 10))
-	p.Add(appendOf(11, 10))
+	p.Add(appendEntry(10, 10))
+	p.Add(appendEntry(11, 10))
 	mustNotSend(t, p)
 	require.Zero(t, p.Starved(), "the shared window is not the limit here")
 	p.Applied(sent[0])
 	mustNext(t, p, small+1, 10, 11)
-	p.Add(appendOf(12, 10))
+	p.Add(appendEntry(12, 10))
 	mustNotSend(t, p)
-	p.Add(appendOf(13, 1000))
+	p.Add(appendEntry(13, 1000))
 	mustNext(t, p, small+2, 12) // enough bytes are queued for a full message
 	mustNext(t, p, small+3, 13)
 
-	p.Add(appendOf(14, 10))
+	p.Add(appendEntry(14, 10))
 	for number := uint64(2); number <= small+1; number++ {
 		mustNotSend(t, p)
 		require.True(t, p.Lost(number))
@@ -102,7 +102,7 @@ func TestProposerGathersUnderLoad(t *testing.T) {
 			p.Abandon(tickets[number-1]) // an abandoned message is not resent
 			continue
 		}
-		again, ok := next(t, p)
+		again, ok := nextMessage(t, p)
 		require.True(t, ok)
 		require.Equal(t, number, again.Number)
 		p.Acked(number, number)
@@ -113,9 +113,9 @@ func TestProposerGathersUnderLoad(t *testing.T) {
 func TestProposerLimitsBytesInFlight(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1, InFlightBytesMax: 2500})
 	for i := range int32(4) {
-		p.Add(appendOf(i, 1000))
+		p.Add(appendEntry(i, 1000))
 	}
-	big := p.Add(appendOf(9, 10_000))
+	big := p.Add(appendEntry(9, 10_000))
 	m1 := mustNext(t, p, 1, 0)
 	mustNext(t, p, 2, 1)
 	mustNotSend(t, p) // the third would be 3 KB in flight
@@ -135,15 +135,15 @@ func TestProposerLimitsBytesInFlight(t *testing.T) {
 	require.Zero(t, bytes)
 }
 
-func TestProposerRepeatsLostInOrder(t *testing.T) {
+func TestProposerResendsLostMessagesInOrder(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1})
 	var sent [][]byte
 	for i := range int32(4) {
-		p.Add(appendOf(i, 10))
+		p.Add(appendEntry(i, 10))
 		_, payload, _ := p.Next()
 		sent = append(sent, bytes.Clone(payload))
 	}
-	p.Add(appendOf(5, 10))
+	p.Add(appendEntry(5, 10))
 	p.Lost(3)
 	p.Lost(1)
 	p.Lost(1)
@@ -161,15 +161,15 @@ func TestProposerRepeatsLostInOrder(t *testing.T) {
 	mustNotSend(t, p)
 }
 
-func TestProposerAbandon(t *testing.T) {
+func TestProposerDropsAbandonedEntries(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{})
-	a, b := p.Add(appendOf(0, 10)), p.Add(appendOf(1, 10))
+	a, b := p.Add(appendEntry(0, 10)), p.Add(appendEntry(1, 10))
 	p.Abandon(a)
 	p.Abandon(a)
 	entries, _ := p.Len()
 	require.Equal(t, 1, entries)
 	m := mustNext(t, p, 1, 1)
-	c, d := p.Add(appendOf(2, 10)), p.Add(appendOf(3, 10))
+	c, d := p.Add(appendEntry(2, 10)), p.Add(appendEntry(3, 10))
 	m2 := mustNext(t, p, 2, 2, 3)
 	p.Abandon(d)
 	got, ok := p.Applied(m2)
@@ -180,7 +180,7 @@ func TestProposerAbandon(t *testing.T) {
 	mustNotSend(t, p) // the lost message was abandoned and is not resent
 	_, ok = p.Applied(m)
 	require.False(t, ok)
-	e := p.Add(appendOf(4, 10))
+	e := p.Add(appendEntry(4, 10))
 	m3 := mustNext(t, p, 3, 4)
 	p.Abandon(e)
 	p.Lost(3)
@@ -191,11 +191,11 @@ func TestProposerAbandon(t *testing.T) {
 	require.Zero(t, messages+size)
 }
 
-func TestProposerSkipsGap(t *testing.T) {
+func TestProposerReportsUnknownOutcomeForSkippedMessages(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1})
 	var tickets []Ticket
 	for i := range int32(4) {
-		tickets = append(tickets, p.Add(appendOf(i, 10)))
+		tickets = append(tickets, p.Add(appendEntry(i, 10)))
 		mustNext(t, p, uint64(i)+1, i)
 	}
 	p.Acked(1, 20)
@@ -207,7 +207,7 @@ func TestProposerSkipsGap(t *testing.T) {
 	require.Equal(t, 2, messages)
 }
 
-func TestProposerHeartbeat(t *testing.T) {
+func TestProposerNumbersHeartbeatsConsecutively(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{})
 	for want := range uint64(2) {
 		number, payload := p.Heartbeat()
@@ -221,9 +221,9 @@ func TestProposerHeartbeat(t *testing.T) {
 	mustNotSend(t, p)
 }
 
-func TestProposerForeignMessages(t *testing.T) {
+func TestProposerIgnoresMessagesItDidNotSend(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{})
-	p.Add(appendOf(0, 1))
+	p.Add(appendEntry(0, 1))
 	m := mustNext(t, p, 1, 0)
 	other := m
 	other.Author.Incarnation[3]++
@@ -238,16 +238,16 @@ func TestProposerForeignMessages(t *testing.T) {
 }
 
 // Abandoned entries and undelivered messages do not accumulate without bound.
-func TestProposerMemory(t *testing.T) {
+func TestProposerMemoryIsBounded(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{UnappliedMax: 50})
-	first := p.Add(appendOf(0, 1)) // stays at the head of the queue
+	first := p.Add(appendEntry(0, 1)) // stays at the head of the queue
 	for i := range 10_000 {
-		p.Abandon(p.Add(appendOf(int32(i), 1)))
+		p.Abandon(p.Add(appendEntry(int32(i), 1)))
 	}
 	require.Less(t, len(p.waiting), 200)
 	p.Abandon(first)
 	for i := range 200 { // every message is acknowledged but never delivered
-		p.Add(appendOf(int32(i), 1))
+		p.Add(appendEntry(int32(i), 1))
 		if number, _, ok := p.Next(); ok {
 			p.Acked(number, number)
 		}
@@ -258,16 +258,16 @@ func TestProposerMemory(t *testing.T) {
 
 // Under random events, every ticket completes once, resent messages keep their bytes, and the
 // proposer drains.
-func TestProposerRandom(t *testing.T) {
+func TestProposerCompletesEveryTicketOnce(t *testing.T) {
 	for seed := range uint64(300) {
-		proposerRandom(t, rand.New(rand.NewPCG(seed, 5)))
+		runRandomProposerEvents(t, rand.New(rand.NewPCG(seed, 5)))
 		if t.Failed() {
 			t.Fatalf("seed %d", seed)
 		}
 	}
 }
 
-func proposerRandom(t *testing.T, rnd *rand.Rand) {
+func runRandomProposerEvents(t *testing.T, rnd *rand.Rand) {
 	t.Helper()
 	const limit = 3000
 	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 700, InFlightBytesMax: limit, UnappliedMax: 40})
@@ -303,7 +303,7 @@ func proposerRandom(t *testing.T, rnd *rand.Rand) {
 		switch rnd.IntN(8) {
 		case 0, 1, 2:
 			part := rnd.Int32N(6)
-			ticket := p.Add(appendOf(part, rnd.IntN(300)))
+			ticket := p.Add(appendEntry(part, rnd.IntN(300)))
 			open[ticket], partition[ticket] = true, part
 		case 3:
 			for ticket := range open { // pick an arbitrary ticket
@@ -373,7 +373,7 @@ func BenchmarkProposer(b *testing.B) {
 		p := NewProposer(testAuthor(1), ProposerOptions{})
 		e := make([]Entry, 64)
 		for i := range e {
-			e[i] = appendOf(int32(i), 1024)
+			e[i] = appendEntry(int32(i), 1024)
 		}
 		b.SetBytes(64 << 10)
 		b.StartTimer()

@@ -12,7 +12,7 @@ import (
 type ShardRecord struct {
 	Sequence    uint64 // 0 before the first message
 	Fingerprint uint64 // identifies the message at Sequence; 0 if the node never received it
-	Covered     int64  // see StartsEmpty
+	Covered     int64  // metadata offset; the node has missed no operation of topics created at or after it
 }
 
 // Fingerprint hashes a message's header, which includes its author, number and checksum.
@@ -50,8 +50,8 @@ func (s Start) String() string {
 	}
 }
 
-// AfterGap returns the record of a node that resumes after sequence without having received that
-// message.
+// AfterGap returns the shard record of a node that skipped trimmed messages up to and including
+// the given sequence.
 func AfterGap(sequence uint64) ShardRecord {
 	return ShardRecord{Sequence: sequence, Covered: math.MaxInt64}
 }
@@ -64,9 +64,9 @@ func (r ShardRecord) Needs() uint64 {
 	return r.Sequence
 }
 
-// Compare decides how to resume a stream that holds the sequences first to last. payload is the
-// stream's message at r.Sequence, or nil if it has none. Nodes check this at startup and after
-// every reconnect.
+// Compare decides how to resume reading a stream, given the first and last sequence that the
+// stream holds. payload is the stream's message at r.Sequence, or nil if there is none. Nodes
+// check this at startup and after every reconnect.
 func (r ShardRecord) Compare(first, last uint64, payload []byte) Start {
 	switch {
 	case last < r.Sequence:
@@ -84,12 +84,11 @@ func (r ShardRecord) Compare(first, last uint64, payload []byte) Start {
 
 // StartsEmpty reports whether a replica without a checkpoint may start from NewState. That is safe
 // only if the node has missed no operation of the partition. Otherwise the replica would accept
-// operations that all others refuse, so it must be copied.
+// operations that all others refuse, so it must be copied from a peer.
 //
-// covered is the metadata offset from which on the node has seen every operation of newly created
-// topics. It is zero if the node has read the shard from the start, and at most the metadata log
-// end after a gap. skipped is true if the node saw an operation of the partition while it had no
-// replica.
+// covered is a metadata offset: the node has received every operation of the topics created at or
+// after it. It is zero if the node has read the journal shard from the start. skipped is true if
+// the node received an operation of the partition while it had no replica.
 func StartsEmpty(key messages.PartitionKey, covered int64, skipped bool) bool {
 	return key.CreatedAt >= covered && !skipped
 }
@@ -101,27 +100,29 @@ func RemovesBytes(op Operation) bool {
 	return op.Kind == OpTruncate || op.Kind == OpRestartAt
 }
 
-// Newer reports whether a checkpoint of s may replace one of old. A checkpoint round that started
-// before a truncation must not overwrite the truncation's checkpoint.
+// Newer reports whether state s is at least as recent as old, so that its checkpoint may replace
+// the old one. A periodic checkpoint taken before a truncation must not overwrite the truncation's
+// checkpoint.
 func Newer(s, old State) bool { return s.Sequence >= old.Sequence }
 
-// Extends reports whether the local log, which ends at end, is a prefix of the peer's and can
-// catch up by appending. The peer must not be older and must not have truncated since
-// local.Sequence.
+// Extends reports whether the local log is a prefix of the peer's log and can catch up by
+// appending at localEnd. The peer's state must not be older, and the peer must not have truncated
+// since local.Sequence.
 //
 // Otherwise the copy restarts at peer.LogStart, and local.Sequence must be reset to
 // peer.TruncatedAt. A higher value could make chunks from a stale peer look current.
-func Extends(local State, end int64, peer State) bool {
-	return local.Sequence > 0 && peer.TruncatedAt <= local.Sequence && local.Sequence <= peer.Sequence && peer.LogStart <= end && end <= peer.LogEnd
+func Extends(local State, localEnd int64, peer State) bool {
+	return local.Sequence > 0 && peer.TruncatedAt <= local.Sequence && local.Sequence <= peer.Sequence && peer.LogStart <= localEnd && localEnd <= peer.LogEnd
 }
 
-// Install returns the state to continue with after a copy. The peer's state includes all
-// operations up to position, and the replica has buffered all those after keptFrom. ok is false if
-// that leaves a gap, in which case the copy must continue.
-func Install(peer State, position, keptFrom int64) (s State, ok bool) {
-	if position < keptFrom {
+// Install returns the state that a replica adopts after copying a peer's log. The peer's state
+// includes all operations up to peerPosition, and the replica has buffered all operations after
+// bufferedAfter. ok is false if operations between the two are missing, in which case the copy
+// must continue.
+func Install(peer State, peerPosition, bufferedAfter int64) (s State, ok bool) {
+	if peerPosition < bufferedAfter {
 		return peer, false
 	}
-	peer.Sequence = max(peer.Sequence, position)
+	peer.Sequence = max(peer.Sequence, peerPosition)
 	return peer, true
 }

@@ -8,7 +8,7 @@ import (
 	"kagami/messages"
 )
 
-func TestCompare(t *testing.T) {
+func TestShardRecordDetectsTrimmedOrRewoundStream(t *testing.T) {
 	message := func(number uint64) []byte {
 		m := Message{Author: testAuthor(1), Number: number}
 		return m.AppendTo(nil)
@@ -47,14 +47,14 @@ func TestCompare(t *testing.T) {
 	}
 }
 
-func TestStartsEmpty(t *testing.T) {
+func TestReplicaStartsEmptyOnlyIfNothingWasMissed(t *testing.T) {
 	key := messages.PartitionKey{CreatedAt: 50}
 	require.True(t, StartsEmpty(key, 50, false))
 	require.False(t, StartsEmpty(key, 51, false), "it may have had operations before")
 	require.False(t, StartsEmpty(key, 0, true), "it has had operations")
 }
 
-func TestExtends(t *testing.T) {
+func TestExtendsRequiresPrefixOfPeerLog(t *testing.T) {
 	peer := State{Sequence: 90, TruncatedAt: 40, LogStart: 100, LogEnd: 200}
 	for _, tc := range []struct {
 		name     string
@@ -76,7 +76,7 @@ func TestExtends(t *testing.T) {
 	}
 }
 
-func TestInstall(t *testing.T) {
+func TestInstallRejectsPeerStateOlderThanBuffer(t *testing.T) {
 	peer := State{Sequence: 90, LogEnd: 200}
 	s, ok := Install(peer, 95, 95)
 	require.True(t, ok)
@@ -88,7 +88,7 @@ func TestInstall(t *testing.T) {
 	require.False(t, ok, "operation 96 would be missed")
 }
 
-func TestCheckpointRules(t *testing.T) {
+func TestCheckpointOrderAndTruncatingOperationKinds(t *testing.T) {
 	require.True(t, Newer(State{Sequence: 5}, State{Sequence: 5}))
 	require.False(t, Newer(State{Sequence: 4}, State{Sequence: 5}))
 	for kind, want := range map[OpKind]bool{OpClaim: false, OpAppend: false, OpTruncate: true, OpRestartAt: true, OpRaiseLogStart: false, OpMode: false, OpBaseline: false} {

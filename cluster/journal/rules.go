@@ -50,7 +50,8 @@ func (k OpKind) String() string {
 // Operation is a proposed change to a partition. Each field's comment lists the kinds that use it.
 type Operation struct {
 	Kind OpKind
-	// Generation is the generation that the author saw. Claim ignores it.
+	// Generation is the partition's fencing token as the proposing node last saw it. The operation
+	// is refused if the token has changed since. Claim ignores it.
 	Generation int64
 
 	Class   messages.Class // Append
@@ -64,8 +65,9 @@ type Operation struct {
 	Epoch int32           // Claim, Baseline
 	Node  messages.NodeID // Claim, Baseline
 
-	// Reason says why a Truncate or RestartAt removes records. A RaiseLogStart has one if
-	// the records from Base on are to be quarantined; End is then the author's time in ms.
+	// Reason says why a Truncate or RestartAt removes records. A RaiseLogStart has a reason only
+	// if removed records must be quarantined. Base is then the first offset to quarantine, and End
+	// is the proposing node's time in Unix milliseconds.
 	Reason string
 }
 
@@ -73,7 +75,7 @@ type Operation struct {
 // all replicas agree on it.
 type State struct {
 	Sequence   int64 // position of the last operation, accepted or not; 0 if there was none
-	Generation int64 // sequence of the last valid Claim, Truncate, RestartAt, Mode or Baseline
+	Generation int64 // fencing token: the position of the last accepted Claim, Truncate, RestartAt, Mode or Baseline
 	Mode       messages.Mode
 	Epoch      int32           // claimed leader epoch, or NoEpoch before the first claim
 	Node       messages.NodeID // the node that claimed Epoch
@@ -158,7 +160,7 @@ func RefusalError(r Refusal, s State, op Operation) error {
 // meantime.
 func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	s.Sequence = seq
-	if malformed(op) {
+	if isMalformed(op) {
 		return s, RefusedMalformed
 	}
 	if op.Kind == OpClaim {
@@ -174,7 +176,7 @@ func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	case op.Kind == OpAppend && !s.Mode.Accepts(op.Class):
 		return s, RefusedMode
 	}
-	return applied(s, seq, op), Accepted
+	return stateAfter(s, seq, op), Accepted
 }
 
 // hasBase reports whether the operation is valid only at a specific log end.
@@ -182,8 +184,8 @@ func (op *Operation) hasBase() bool {
 	return op.Kind == OpAppend || op.Kind == OpTruncate || op.Kind == OpRestartAt
 }
 
-// applied returns the state after an accepted operation.
-func applied(s State, seq int64, op Operation) State {
+// stateAfter returns the state after an accepted operation.
+func stateAfter(s State, seq int64, op Operation) State {
 	switch op.Kind {
 	case OpAppend:
 		s.LogEnd = op.End
@@ -205,8 +207,9 @@ func applied(s State, seq int64, op Operation) State {
 		s.TruncatedAt = seq
 	case OpMode:
 		if op.Mode != s.Mode {
-			// A repeated seal keeps its offset. Markers may have been appended since, and the last
-			// mirror epoch must come from the records below the first seal.
+			// Sealing an already sealed partition leaves ModeOffset unchanged. Control records may
+			// have been appended since, and the last mirror epoch must come from the records
+			// written before the first seal.
 			s.Mode, s.ModeOffset = op.Mode, s.LogEnd
 		}
 	case OpBaseline:
@@ -219,8 +222,8 @@ func applied(s State, seq int64, op Operation) State {
 	return s
 }
 
-// malformed reports whether op is invalid in every state.
-func malformed(op Operation) bool {
+// isMalformed reports whether op is invalid in every state.
+func isMalformed(op Operation) bool {
 	switch op.Kind {
 	case OpClaim:
 		return op.Epoch < 0 || op.Node < 0

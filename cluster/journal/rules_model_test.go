@@ -129,7 +129,7 @@ func (m *model) check() error {
 
 // Decide never accepts a stale append. As a control, the model must find stale appends when the
 // generation check is disabled.
-func TestRulesModel(t *testing.T) {
+func TestDecideNeverAcceptsStaleAppend(t *testing.T) {
 	const seeds, steps = 2000, 400
 	landed := 0
 	for seed := range uint64(seeds) {

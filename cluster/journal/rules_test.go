@@ -11,7 +11,7 @@ import (
 
 // Most cases start from a partition at sequence 20 and generation 10 that node 1 leads at epoch 5,
 // with offsets 100 to 199.
-func TestRules(t *testing.T) {
+func TestDecideAcceptsOrRefusesEachOperationKind(t *testing.T) {
 	base := State{
 		Sequence: 20, Generation: 10, Mode: messages.ModeWritable, Epoch: 5, Node: 1,
 		LogStart: 100, LogEnd: 200, ModeOffset: 150,

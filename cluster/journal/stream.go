@@ -47,8 +47,8 @@ type OrderedStream interface {
 	// Publish sends messages in call order and deduplicates them by id, unless it is empty. It
 	// calls done from another goroutine. After an error, the message may still have been stored.
 	Publish(id string, payload []byte, done func(sequence uint64, err error))
-	// Follow calls f for every message starting at from, in order, until ctx is cancelled or f
-	// fails. It returns a *GapError if messages were purged.
+	// Follow calls f for every message starting at the given sequence, in order, until ctx is
+	// cancelled or f fails. It returns a *GapError if messages were purged.
 	Follow(ctx context.Context, from uint64, f func(sequence uint64, payload []byte) error) error
 	// Bounds returns the first and last sequence. For an empty stream, last is first-1.
 	Bounds(ctx context.Context) (first, last uint64, err error)

@@ -10,8 +10,8 @@ import (
 // Progress is the input to Trim for one node.
 type Progress struct {
 	Node messages.NodeID
-	// Needs is the ShardRecord.Needs that the node last reported. Zero means that it has not
-	// reported and may need everything.
+	// Needs is the first stream sequence that the node would read after a restart, as it last
+	// reported. Zero means that the node has not reported and may need everything.
 	Needs uint64
 	// Live is true while the node's heartbeats arrive.
 	Live bool
@@ -37,12 +37,13 @@ type Progress struct {
 func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, abandoned []messages.NodeID) {
 	nodes = slices.Clone(nodes)
 	slices.SortStableFunc(nodes, func(a, b Progress) int { return cmp.Compare(a.Needs, b.Needs) })
-	// A live node that has not noticed its gap still reports its replicas as in sync.
+	// A live node may not have noticed yet that messages it needs were trimmed. It then still
+	// reports its replicas as in sync, so the Sole flags of the other nodes cannot be trusted.
 	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool { return n.Live && 0 < n.Needs && n.Needs < first })
 	known := 0 // abandoned nodes that had reported a position
 	for _, n := range nodes {
 		switch {
-		case 0 < n.Needs && n.Needs < first && !n.Sole: // this node already has a gap
+		case 0 < n.Needs && n.Needs < first && !n.Sole: // the messages that this node needs are already gone
 			continue
 		case !n.Live && !n.Sole && size > limit && known == 0 && !unnoticedGap:
 			abandoned = append(abandoned, n.Node)
@@ -53,5 +54,5 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 			return max(first, n.Needs), abandoned
 		}
 	}
-	return first, nil // no remaining node would have the purged data
+	return first, nil // trim nothing, because no node would be left with the trimmed data
 }

@@ -9,8 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// A node that never reported, such as a misconfigured peer, does not prevent abandoning a dead
-// node.
+// A node that never reported its position, such as a misconfigured peer, does not prevent trimming
+// past a dead node.
 func TestTrimAbandonsDeadNodeDespiteUnreportedPeer(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 90, Live: true}, {Node: 2, Needs: 20}, {Node: 3, Needs: 50}, {Node: 9}}
 	keep, abandoned := Trim(10, 200, 100, nodes)
@@ -25,8 +25,8 @@ func TestTrimAbandonsDeadNodeDespiteUnreportedPeer(t *testing.T) {
 	}
 }
 
-// No node is abandoned while a live node has an unnoticed gap, because its replicas only appear to
-// be in sync.
+// Node 3 has missed trimmed messages without noticing, so its replicas only appear to be in sync.
+// Until it notices, the messages that dead node 1 needs are kept.
 func TestTrimWaitsForUnnoticedGap(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 40}, {Node: 2, Needs: 90, Live: true}, {Node: 3, Needs: 20, Live: true}}
 	keep, abandoned := Trim(30, 100, 10, nodes)
@@ -40,7 +40,7 @@ func TestTrimWaitsForUnnoticedGap(t *testing.T) {
 	}
 }
 
-func TestTrim(t *testing.T) {
+func TestTrimKeepsMessagesThatNodesNeed(t *testing.T) {
 	live := func(node messages.NodeID, at uint64) Progress {
 		return Progress{Node: node, Needs: at, Live: true}
 	}

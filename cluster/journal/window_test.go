@@ -10,7 +10,7 @@ import (
 
 // Proposers share the window, but a stalled one cannot keep the others from sending one message at
 // a time.
-func TestWindow(t *testing.T) {
+func TestProposersShareInFlightLimit(t *testing.T) {
 	const size = 1000
 	w := NewWindow(3 * size)
 	add := func(p *Proposer, n int) {

@@ -172,7 +172,7 @@ func (f *bootstrapper) receiveStatus(m *nats.Msg) {
 
 func (f *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 	for {
-		v, existing, err := f.view(ctx)
+		v, existing, err := f.collectView(ctx)
 		if err != nil {
 			return BootstrapResult{}, err
 		}
@@ -196,19 +196,19 @@ func (f *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 			d.reason = reason
 		case actionWait:
 		}
-		f.wait(d.reason)
+		f.reportWaitReason(d.reason)
 		if err := f.opts.Clock.Sleep(ctx, f.opts.Interval); err != nil {
 			return BootstrapResult{}, fmt.Errorf("%w, while %s", err, d.reason)
 		}
 	}
 }
 
-func (f *bootstrapper) wait(reason string) {
+func (f *bootstrapper) reportWaitReason(reason string) {
 	if reason == f.waitReason {
 		return
 	}
 	f.waitReason = reason
-	f.log.Info("waiting for the cluster", zap.String("reason", reason))
+	f.log.Info("waiting to join or bootstrap the cluster", zap.String("reason", reason))
 	f.opts.OnWait(reason)
 }
 
@@ -223,8 +223,8 @@ func (f *bootstrapper) origin() Origin {
 	return OriginEmpty
 }
 
-// view combines the metadata stream's state with the statuses received so far.
-func (f *bootstrapper) view(ctx context.Context) (v bootstrapView, existing BootstrapResult, err error) {
+// collectView combines the metadata stream's state with the statuses received so far.
+func (f *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existing BootstrapResult, err error) {
 	stored, err := f.streams.TryMetadata(ctx, MetadataJournal)
 	switch {
 	case err == nil:
@@ -251,8 +251,8 @@ func (f *bootstrapper) view(ctx context.Context) (v bootstrapView, existing Boot
 	return v, existing, nil
 }
 
-// tryCreate makes one attempt to create the metadata stream. If it returns neither an ID nor an
-// error, the next view shows the outcome.
+// tryCreate makes one attempt to create the metadata stream. If it returns neither a cluster ID
+// nor an error, the caller must check again whether the stream exists.
 func (f *bootstrapper) tryCreate(ctx context.Context, id string) (created, reason string, err error) {
 	stored, err := f.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: f.opts.Replicas, Metadata: map[string]string{
 		metaClusterID: id, metaCreator: strconv.Itoa(int(f.status.Node)), metaOrigin: string(f.origin()),

@@ -80,14 +80,14 @@ func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 	if v.streamID != "" {
 		if want := v.self.requiredID(); want != "" && want != v.streamID {
 			return bootstrapDecision{}, fmt.Errorf("node %d %s: the cluster of its peers is %s: %w",
-				v.self.Node, v.self.requirement(), v.streamID, ErrForeignCluster)
+				v.self.Node, v.self.describeRequiredID(), v.streamID, ErrForeignCluster)
 		}
 		return bootstrapDecision{actionJoin, v.streamID, "the cluster exists"}, nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(v.statuses)) {
 		if peer := v.statuses[id]; peer.requiredID() != "" && v.self.requiredID() != "" && peer.requiredID() != v.self.requiredID() {
 			return bootstrapDecision{}, fmt.Errorf("node %d %s, node %d %s: %w",
-				v.self.Node, v.self.requirement(), id, peer.requirement(), ErrForeignCluster)
+				v.self.Node, v.self.describeRequiredID(), id, peer.describeRequiredID(), ErrForeignCluster)
 		}
 	}
 	missing := slices.DeleteFunc(slices.Clone(v.peers), func(id messages.NodeID) bool { _, ok := v.statuses[id]; return ok })
@@ -99,13 +99,13 @@ func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 	case v.self.Stored != "":
 		return bootstrapDecision{actionCreate, v.self.Stored, "this node has data"}, nil
 	default:
-		return decideEmpty(v, missing), nil
+		return decideForEmptyNode(v, missing), nil
 	}
 }
 
-// decideEmpty handles an empty node when no stream exists. It waits for every peer, because an
+// decideForEmptyNode handles an empty node when no stream exists. It waits for every peer, because an
 // unreachable one may have the only copy of the data.
-func decideEmpty(v bootstrapView, missing []messages.NodeID) bootstrapDecision {
+func decideForEmptyNode(v bootstrapView, missing []messages.NodeID) bootstrapDecision {
 	creator, configured := v.self.Node, v.self.Configured
 	var withData []messages.NodeID
 	for _, id := range slices.Sorted(maps.Keys(v.statuses)) {
@@ -130,8 +130,8 @@ func decideEmpty(v bootstrapView, missing []messages.NodeID) bootstrapDecision {
 	}
 }
 
-// requirement explains, for error messages, where the node's cluster ID comes from.
-func (s nodeStatus) requirement() string {
+// describeRequiredID explains, for error messages, where the node's cluster ID comes from.
+func (s nodeStatus) describeRequiredID() string {
 	if s.Stored != "" {
 		return "has data of cluster " + s.Stored
 	}

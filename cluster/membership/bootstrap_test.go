@@ -18,7 +18,7 @@ import (
 	"kagami/persistence"
 )
 
-func TestDecideBootstrap(t *testing.T) {
+func TestBootstrapDecidesToWaitJoinOrCreate(t *testing.T) {
 	node := func(id messages.NodeID, stored, configured string) nodeStatus {
 		return nodeStatus{Node: id, Stored: stored, Configured: configured}
 	}
@@ -135,7 +135,7 @@ func (n *bootstrappingNode) waitsFor(tb testing.TB, text string) {
 	}
 }
 
-func joined(tb testing.TB, nodes ...*bootstrappingNode) (clusterID string, creators int) {
+func requireSameCluster(tb testing.TB, nodes ...*bootstrappingNode) (clusterID string, creators int) {
 	tb.Helper()
 	for _, n := range nodes {
 		out, err := n.result(tb)
@@ -158,7 +158,7 @@ func TestBootstrapKeepsSingleNodeClusterID(t *testing.T) {
 	empty := startBootstrap(t, c.Servers[1], "", "")
 	old := startBootstrap(t, c.Servers[3], "old-id", "")
 	late := startBootstrap(t, c.Servers[2], "", "old-id")
-	id, creators := joined(t, empty, old, late)
+	id, creators := requireSameCluster(t, empty, old, late)
 	require.Equal(t, "old-id", id)
 	require.Equal(t, 1, creators)
 	require.True(t, old.out.Created)

@@ -26,7 +26,7 @@ func TestBootstrapWaitsForAllEmptyNodes(t *testing.T) {
 	first.waitsFor(t, "no status received from node 3")
 	second.waitsFor(t, "no status received from node 3")
 	third := startBootstrap(t, c.Start(3), "", "")
-	id, creators := joined(t, first, second, third)
+	id, creators := requireSameCluster(t, first, second, third)
 	require.Equal(t, 1, creators)
 	require.True(t, first.out.Created)
 	require.Equal(t, messages.NodeID(1), third.out.Creator)
@@ -40,11 +40,11 @@ func TestBootstrapWaitsForAllEmptyNodes(t *testing.T) {
 		one := startBootstrap(t, c.Start(order[0]), id, "")
 		one.waitsFor(t, "quorum")
 		two := startBootstrap(t, c.Start(order[1]), id, "")
-		same, creators := joined(t, one, two)
+		same, creators := requireSameCluster(t, one, two)
 		require.Equal(t, id, same)
 		require.Zero(t, creators)
 		// The last node joins with an empty data directory.
-		same, creators = joined(t, startBootstrap(t, c.Start(order[2]), "", ""))
+		same, creators = requireSameCluster(t, startBootstrap(t, c.Start(order[2]), "", ""))
 		require.Equal(t, id, same)
 		require.Zero(t, creators)
 	}
@@ -60,7 +60,7 @@ func TestBootstrapRaceHasOneWinner(t *testing.T) {
 		creators[i] = newBootstrapper(BootstrapOptions{Streams: s, Logger: zap.NewNop()})
 	}
 	bustest.Eventually(t, "three servers", func() bool {
-		v, _, err := creators[0].view(bustest.Context(t))
+		v, _, err := creators[0].collectView(bustest.Context(t))
 		return err == nil && v.streamKnown && len(c.Servers[1].Connected()) == 2
 	})
 	ids := []string{"one", "two"}
@@ -75,14 +75,14 @@ func TestBootstrapRaceHasOneWinner(t *testing.T) {
 					return
 				}
 				got[i] = id
-				if v, _, err := f.view(bustest.Context(t)); id != "" || err == nil && v.streamID != "" {
+				if v, _, err := f.collectView(bustest.Context(t)); id != "" || err == nil && v.streamID != "" {
 					return
 				}
 			}
 		})
 	}
 	creating.Wait()
-	v, existing, err := creators[0].view(bustest.Context(t))
+	v, existing, err := creators[0].collectView(bustest.Context(t))
 	require.NoError(t, err)
 	winner := int(existing.Creator) - 1
 	require.Equal(t, ids[winner], v.streamID)
@@ -90,7 +90,7 @@ func TestBootstrapRaceHasOneWinner(t *testing.T) {
 
 	_, err = startBootstrap(t, c.Servers[3], ids[1-winner], "").result(t)
 	require.ErrorIs(t, err, ErrForeignCluster)
-	id, _ := joined(t, startBootstrap(t, c.Servers[3], "", ""))
+	id, _ := requireSameCluster(t, startBootstrap(t, c.Servers[3], "", ""))
 	require.Equal(t, ids[winner], id)
 }
 
@@ -103,7 +103,7 @@ func TestBootstrapSurvivesLossOfCreator(t *testing.T) {
 		second.waitsFor(t, "no status received from node 1")
 		c.Stop(1) // node 1 has not published a status yet
 		first := startBootstrap(t, c.Start(1), "", "")
-		_, creators := joined(t, first, second, third)
+		_, creators := requireSameCluster(t, first, second, third)
 		require.Equal(t, 1, creators)
 	})
 	t.Run("after", func(t *testing.T) {
@@ -114,10 +114,10 @@ func TestBootstrapSurvivesLossOfCreator(t *testing.T) {
 			return err == nil && id != ""
 		})
 		c.Stop(1) // node 1 has not stored the cluster ID yet
-		id, creators := joined(t, startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", ""))
+		id, creators := requireSameCluster(t, startBootstrap(t, c.Servers[2], "", ""), startBootstrap(t, c.Servers[3], "", ""))
 		require.Equal(t, "new", id)
 		require.Zero(t, creators)
-		back, _ := joined(t, startBootstrap(t, c.Start(1), "", ""))
+		back, _ := requireSameCluster(t, startBootstrap(t, c.Start(1), "", ""))
 		require.Equal(t, "new", back)
 	})
 }

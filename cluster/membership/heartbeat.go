@@ -75,21 +75,21 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 	}
 	r := heartbeatReader{rest: in[2:]}
 	b := &Heartbeat{final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0}
-	b.Node = messages.NodeID(r.signed())
+	b.Node = messages.NodeID(r.readVarint())
 	copy(b.Incarnation[:], r.bytes(uint64(len(b.Incarnation))))
-	b.Number, b.Leads = r.unsigned(), int(int32(r.unsigned()))
-	n := r.unsigned()
+	b.Number, b.Leads = r.readUvarint(), int(int32(r.readUvarint()))
+	n := r.readUvarint()
 	if n > shardsMax {
 		return nil, fmt.Errorf("%w: %d shards", errInvalidHeartbeat, n)
 	}
 	for range n {
-		s := journal.ShardProgress{Shard: int32(r.signed()), Applied: r.unsigned(), Checkpointed: r.unsigned()}
+		s := journal.ShardProgress{Shard: int32(r.readVarint()), Applied: r.readUvarint(), Checkpointed: r.readUvarint()}
 		if r.short {
 			break
 		}
 		b.Shards = append(b.Shards, s)
 	}
-	if n = r.unsigned(); n > extensionBytesMax {
+	if n = r.readUvarint(); n > extensionBytesMax {
 		return nil, fmt.Errorf("%w: extension of %d bytes", errInvalidHeartbeat, n)
 	}
 	if n > 0 {
@@ -115,13 +115,13 @@ func (r *heartbeatReader) skip(n int) {
 	r.rest = r.rest[n:]
 }
 
-func (r *heartbeatReader) signed() int64 {
+func (r *heartbeatReader) readVarint() int64 {
 	v, n := binary.Varint(r.rest)
 	r.skip(n)
 	return v
 }
 
-func (r *heartbeatReader) unsigned() uint64 {
+func (r *heartbeatReader) readUvarint() uint64 {
 	v, n := binary.Uvarint(r.rest)
 	r.skip(n)
 	return v

@@ -18,7 +18,7 @@ func testHeartbeat(node messages.NodeID, incarnation byte, number uint64) *Heart
 }
 
 // Version 1 has a fixed encoding, and the next version is rejected.
-func TestHeartbeatGolden(t *testing.T) {
+func TestHeartbeatEncodingIsStable(t *testing.T) {
 	b := &Heartbeat{
 		Node: 3, Incarnation: messages.TopicID{0xab, 15: 0xcd}, Number: 300, Leads: 7, Extension: []byte("ext"), Leaving: true, Starting: true, final: true,
 		Shards: []journal.ShardProgress{{Shard: -1, Applied: 5, Checkpointed: 4}, {Shard: 12, Applied: 1 << 40, Checkpointed: 0}},
@@ -128,7 +128,7 @@ func TestLivenessFollowsHeartbeats(t *testing.T) {
 					out = table.receive(now, s.heartbeat)
 				}
 				require.Equal(t, s.out, out, "step %d", i)
-				require.Equal(t, s.live, table.live(), "step %d", i)
+				require.Equal(t, s.live, table.liveNodes(), "step %d", i)
 			}
 		})
 	}
@@ -137,16 +137,16 @@ func TestLivenessFollowsHeartbeats(t *testing.T) {
 func TestLivenessRestartsAfterSuspension(t *testing.T) {
 	table := newLivenessTable(1, messages.TopicID{1}, time.Second)
 	start := time.Unix(1000, 0)
-	require.True(t, table.sent(start, testHeartbeat(1, 1, 1)))
+	require.True(t, table.recordOwnHeartbeat(start, testHeartbeat(1, 1, 1)))
 	table.receive(start, testHeartbeat(2, 1, 1))
 	late := start.Add(time.Minute)
-	table.resumed(late)
+	table.restartTimeouts(late)
 	require.False(t, table.sweep(late), "a local suspension must not expire peers")
 	require.True(t, table.sweep(late.Add(time.Second)))
-	require.Equal(t, []messages.NodeID{1}, table.live())
+	require.Equal(t, []messages.NodeID{1}, table.liveNodes())
 }
 
-func TestElapsedSeesSleep(t *testing.T) {
+func TestElapsedIncludesSystemSleep(t *testing.T) {
 	start := time.Unix(1000, 0)
 	require.Equal(t, time.Minute, elapsed(start, start.Add(time.Minute)))
 	now := time.Now()

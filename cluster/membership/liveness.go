@@ -20,11 +20,11 @@ type nodeLiveness struct {
 	heartbeat Heartbeat
 	at        time.Time // when the heartbeat arrived
 	live      bool
-	// former holds the most recent earlier incarnations. If one of them sends heartbeats again,
-	// two processes share the node ID.
+	// former holds the IDs of the node's most recent earlier processes. If one of them sends
+	// heartbeats again, two processes share the node ID.
 	former []messages.TopicID
-	// duplicates counts the heartbeats of such a second process, and duplicateAt is the time of
-	// the latest.
+	// duplicates counts the heartbeats received from a second process with this node ID.
+	// duplicateAt is the time of the latest one.
 	duplicates  int
 	duplicateAt time.Time
 }
@@ -82,8 +82,8 @@ func (t *livenessTable) noteDuplicate(now time.Time, n *nodeLiveness, b *Heartbe
 	return heartbeatOutcome{duplicateID: n.duplicates >= duplicateHeartbeatsMin}
 }
 
-// sent records this node's own heartbeat.
-func (t *livenessTable) sent(now time.Time, b *Heartbeat) (changed bool) {
+// recordOwnHeartbeat records this node's own heartbeat.
+func (t *livenessTable) recordOwnHeartbeat(now time.Time, b *Heartbeat) (changed bool) {
 	n := t.nodes[t.self]
 	if n == nil {
 		n = &nodeLiveness{}
@@ -104,9 +104,9 @@ func (t *livenessTable) sweep(now time.Time) (changed bool) {
 	return changed
 }
 
-// resumed restarts the timeouts of all live nodes after this process was suspended and could not
+// restartTimeouts restarts the timeouts of all live nodes after this process was suspended and could not
 // receive heartbeats.
-func (t *livenessTable) resumed(now time.Time) {
+func (t *livenessTable) restartTimeouts(now time.Time) {
 	for _, n := range t.nodes {
 		if n.live {
 			n.at = now
@@ -114,7 +114,7 @@ func (t *livenessTable) resumed(now time.Time) {
 	}
 }
 
-func (t *livenessTable) live() []messages.NodeID {
+func (t *livenessTable) liveNodes() []messages.NodeID {
 	out := make([]messages.NodeID, 0, len(t.nodes))
 	for id, n := range t.nodes {
 		if n.live {

@@ -58,8 +58,8 @@ type Options struct {
 	// error wraps cluster.ErrNodeIDTaken. It must not block.
 	OnNodeIDTaken func(error)
 	// OnSuspended is called before the next heartbeat if this process was suspended for at least
-	// DeadAfter. Its peers consider it dead by then, so it must resign as leader. It must not
-	// block.
+	// DeadAfter. Peers consider the node dead by then, so the node must resign as leader. The
+	// callback must not block.
 	OnSuspended func(time.Duration)
 	Clock       clock.Clock // default clock.Wall
 	Logger      *zap.Logger
@@ -198,7 +198,7 @@ func (m *Membership) SetSource(f func() Heartbeat) {
 func (m *Membership) Live() []messages.NodeID {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.table.live()
+	return m.table.liveNodes()
 }
 
 // IsLive reports whether a node is alive.
@@ -263,9 +263,9 @@ func (m *Membership) run(ctx context.Context) {
 	for m.opts.Clock.Sleep(ctx, m.opts.Interval) == nil {
 		now := m.opts.Clock.Now()
 		if suspended := elapsed(last, now); suspended >= m.opts.DeadAfter {
-			m.log.Warn("process was suspended for longer than the heartbeat timeout", zap.Duration("duration", suspended))
+			m.log.Warn("this process was suspended for longer than the heartbeat timeout; peers may consider it dead", zap.Duration("duration", suspended))
 			m.mu.Lock()
-			m.table.resumed(now)
+			m.table.restartTimeouts(now)
 			m.mu.Unlock()
 			m.opts.OnSuspended(suspended)
 		}
@@ -294,24 +294,24 @@ func (m *Membership) sendHeartbeat(final bool) {
 	}
 	b.Node, b.Incarnation, b.final = m.self, m.opts.Incarnation, final
 	if len(b.Extension) > extensionBytesMax || len(b.Shards) > shardsMax {
-		m.log.Error("heartbeat is too large; sending it without its payload", zap.Int("extension", len(b.Extension)), zap.Int("shards", len(b.Shards)))
+		m.log.Error("heartbeat is too large; sending it without its payload", zap.Int("extension_bytes", len(b.Extension)), zap.Int("shards", len(b.Shards)))
 		b.Extension, b.Shards = nil, nil
 	}
 	m.mu.Lock()
 	m.number++
 	b.Number, b.Starting, b.Leaving = m.number, m.starting, m.leaving || final
-	changed := m.table.sent(m.opts.Clock.Now(), &b)
+	changed := m.table.recordOwnHeartbeat(m.opts.Clock.Now(), &b)
 	m.mu.Unlock()
 	m.notifyIf(changed)
 	if err := m.opts.Bus.Conn().Publish(m.opts.Bus.Heartbeat(), b.encode()); err != nil {
-		m.log.Warn("sending a heartbeat failed", zap.Error(err))
+		m.log.Warn("sending a membership heartbeat failed", zap.Error(err))
 	}
 }
 
 func (m *Membership) receive(msg *nats.Msg) {
 	b, err := decodeHeartbeat(msg.Data)
 	if err != nil {
-		m.log.Warn("ignoring an unreadable heartbeat", zap.Error(err))
+		m.log.Warn("ignoring an unreadable membership heartbeat", zap.Error(err))
 		return
 	}
 	m.mu.Lock()
@@ -328,7 +328,7 @@ func (m *Membership) notifyIf(changed bool) {
 		return
 	}
 	m.mu.Lock()
-	live := m.table.live()
+	live := m.table.liveNodes()
 	var watchers []func()
 	for _, number := range slices.Sorted(maps.Keys(m.watchers)) {
 		watchers = append(watchers, m.watchers[number])

@@ -20,7 +20,7 @@ import (
 	"kagami/persistence"
 )
 
-func TestChooseClusterID(t *testing.T) {
+func TestClusterIDIsStoredConfiguredOrRandom(t *testing.T) {
 	for _, tc := range []struct {
 		name, stored, configured, want string
 		wantErr                        error
@@ -47,7 +47,7 @@ func TestChooseClusterID(t *testing.T) {
 	}
 }
 
-func TestSingleNodeMembership(t *testing.T) {
+func TestSingleNodeIsTheOnlyLiveMember(t *testing.T) {
 	m := NewSingleNode(4)
 	require.Equal(t, messages.NodeID(4), m.Self())
 	require.Equal(t, []messages.NodeID{4}, m.Live())
@@ -133,7 +133,7 @@ func TestMembershipExpiresSilentNode(t *testing.T) {
 }
 
 // Both processes that share a node ID detect it, and so does a third node.
-func TestMembershipNodeIDTaken(t *testing.T) {
+func TestMembershipDetectsDuplicateNodeID(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	var errs [3]chan error
 	taken := func(i int) func(*Options) {

@@ -68,7 +68,7 @@ func WriteJournalClusterID(fsys persistence.FS, dir, id string) error {
 	return nil
 }
 
-// Probe checks that the peers belong to the cluster want, before this node starts JetStream. It
+// Probe checks that the peers have the given cluster ID, before this node starts JetStream. It
 // returns ErrForeignCluster on a mismatch and ErrNodeRemoved if this node was removed. It succeeds
 // if no peer responds, since this node may be the first to start.
 func Probe(ctx context.Context, o bus.ServerOptions, want string) error {
@@ -85,10 +85,10 @@ func Probe(ctx context.Context, o bus.ServerOptions, want string) error {
 		return fmt.Errorf("probe the cluster id of peers: %w", err)
 	}
 	defer conn.Close()
-	return probe(ctx, s, conn, o.Clock, want)
+	return checkPeerClusterID(ctx, s, conn, o.Clock, want)
 }
 
-func probe(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock, want string) error {
+func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock, want string) error {
 	payload, err := json.Marshal(nodeStatus{Version: statusVersion, Node: s.Node(), Process: conn.ConnectedServerName(), Stored: want})
 	if err != nil {
 		return fmt.Errorf("encode status of this node: %w", err)
@@ -145,7 +145,7 @@ func serveProbes(s *stream.Client, log *zap.Logger, status nodeStatus, removed f
 			err = m.Respond(payload)
 		}
 		if err != nil {
-			log.Debug("responding to a probe failed", zap.Error(err))
+			log.Debug("responding to a peer's cluster ID request failed", zap.Error(err))
 		}
 	})
 	if err != nil {
@@ -153,7 +153,7 @@ func serveProbes(s *stream.Client, log *zap.Logger, status nodeStatus, removed f
 	}
 	return func() {
 		if err := sub.Unsubscribe(); err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
-			log.Debug("unsubscribing from probes failed", zap.Error(err))
+			log.Debug("unsubscribing from cluster ID requests failed", zap.Error(err))
 		}
 	}, nil
 }

@@ -23,13 +23,13 @@ func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persist
 	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendClientLocked(ctx, batches, opts) })
 	r.mu.Unlock()
 	if err == nil {
-		r.notify()
+		r.notifyWatchers()
 	}
 	return info, err
 }
 
-// retryAtLogEndLocked retries an append with new offsets if the log end has moved, which happens
-// when an abandoned append is delivered late.
+// retryAtLogEndLocked retries an append with new offsets if the log end has moved. That happens
+// when an earlier append timed out but the journal still delivered it.
 func (r *Replica) retryAtLogEndLocked(try func() (persistence.AppendInfo, error)) (info persistence.AppendInfo, err error) {
 	for range 8 {
 		if info, err = try(); !errors.Is(err, ErrNotLogEnd) {
@@ -146,7 +146,7 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 	}
 	r.mu.Unlock()
 	if err == nil {
-		r.notify()
+		r.notifyWatchers()
 	}
 	return info, err
 }
@@ -159,7 +159,7 @@ func (r *Replica) AppendInternal(ctx context.Context, batches []byte) (persisten
 	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendInternalLocked(ctx, batches) })
 	r.mu.Unlock()
 	if err == nil {
-		r.notify()
+		r.notifyWatchers()
 	}
 	return info, err
 }

@@ -31,13 +31,14 @@ type orderer interface {
 	connected() bool
 	// abort fails the proposal in flight. Its operation may still be applied.
 	abort(cause error)
-	// end stops applying operations.
-	end()
-	// truncationCount returns the current totals. mergeTruncations raises them to the
-	// coordinator's, or replaces them if the mirror differs.
+	// stopApplying stops applying operations.
+	stopApplying()
+	// truncationCount returns the totals of the records truncated from this partition.
 	truncationCount() TruncationCount
+	// mergeTruncations raises the totals to those that the mirror coordinator has stored, or
+	// replaces them if they were counted for another mirror.
 	mergeTruncations(stored TruncationCount)
-	// resetTruncations zeroes the totals, also in the checkpoint.
+	// resetTruncations zeroes the truncation totals, both in memory and in the checkpoint.
 	resetTruncations(mirror uint64) error
 }
 
@@ -68,12 +69,13 @@ type directOrderer struct {
 	state             journal.State
 	durable           journal.State // the state in the checkpoint file
 	failed            error         // set while an accepted truncation is incomplete
-	retry             func() error  // completes that truncation; set together with failed
-	pendingCheckpoint Checkpoint    // the checkpoint that announced that truncation
+	retry             func() error  // completes the failed truncation; nil if there is none
+	pendingCheckpoint Checkpoint    // the checkpoint that marks the failed truncation as pending
 	// retried sums up the truncations that failed at first and were completed later.
 	retried persistence.Truncation
-	// replicated means that a stream can redeliver operations after a crash. Only truncations and
-	// baselines then need an immediate checkpoint, and the state never depends on the local log.
+	// replicated is true in a multi-node cluster, where the journal redelivers operations after a
+	// crash. Only truncations and baselines then need an immediate checkpoint, and the state never
+	// depends on the local log.
 	replicated bool
 	// incomplete marks new checkpoints as Behind. It is set while the replica lacks data that the
 	// stream would not redeliver after a crash.
@@ -83,11 +85,12 @@ type directOrderer struct {
 	truncations TruncationCount
 }
 
-// openDirect restores the checkpointed state and takes the offsets from the log. The log can be
-// longer because of later appends, or shorter after a power failure.
+// openDirect restores a single-node partition's state from its checkpoint, but takes the start and
+// end offsets from the log. The log can be longer than the checkpoint says because of later
+// appends, or shorter after a power failure.
 func openDirect(o Options) (*directOrderer, error) {
 	log, checkpoints, key, logger := o.Log, o.Checkpoints, o.Key, o.Logger
-	d := &directOrderer{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, scope: pointScope(o.Partition), state: journal.NewState(), durable: journal.NewState()}
+	d := &directOrderer{log: log, checkpoints: checkpoints, key: key, tp: o.Partition, quarantine: o.quarantine, scope: faultPointScope(o.Partition), state: journal.NewState(), durable: journal.NewState()}
 	cp, ok := checkpoints.Take(key)
 	if !ok {
 		d.adoptLogBounds()
@@ -123,7 +126,9 @@ func openDirect(o Options) (*directOrderer, error) {
 	}
 	d.adoptLogBounds()
 	if log.End() < cp.State.LogStart {
-		// Offsets that may be in quarantine will be used again, as after a truncation.
+		// The log now ends below its checkpointed start, so new records will reuse offsets that
+		// may be in quarantine. Record this as a truncation, so that the quarantine keeps the old
+		// and new records apart.
 		d.state.Sequence++
 		d.state.TruncatedAt = d.state.Sequence
 		return d, d.persist(true)
@@ -187,8 +192,8 @@ func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, 
 }
 
 // raiseLogStart advances the log start durably, as DeleteRecords requires. The checkpoint is
-// written first. Otherwise a retry after a failed checkpoint would see the new log start and skip
-// it.
+// written before the log changes. In the opposite order, a retry after a failed write would find
+// the log start already raised and never write the checkpoint.
 func (d *directOrderer) raiseLogStart(next journal.State, op journal.Operation) error {
 	if next.LogStart <= d.log.LogStart() {
 		return nil
@@ -233,34 +238,35 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 		return persistence.Truncation{}, err
 	}
 	d.faultPoint(op, "checkpointed")
-	made, err := d.finishTruncation(next, op, before, nil)
+	result, err := d.finishTruncation(next, op, before, nil)
 	if err == nil {
-		return *made, nil
+		return *result, nil
 	}
-	// The checkpoint has made the truncation irrevocable. It is retried before the next operation
-	// and at the next open, and nothing can be appended until it succeeds.
+	// The checkpoint has made the truncation irrevocable. The truncation is retried before the
+	// next operation and when the replica is reopened. Nothing can be appended until it succeeds.
 	d.failed, d.pendingCheckpoint = fmt.Errorf("%s to %d is not finished: %w", op.Kind, op.Offset, err), pending
 	d.retry = func() error {
-		if made, err = d.finishTruncation(next, op, before, made); err != nil {
+		if result, err = d.finishTruncation(next, op, before, result); err != nil {
 			return err
 		}
 		d.state, d.failed, d.retry = next, nil, nil
-		d.retried = TruncationCount{Truncation: d.retried}.plus(*made).Truncation
+		d.retried = TruncationCount{Truncation: d.retried}.plus(*result).Truncation
 		d.adoptLogBounds()
 		return nil
 	}
 	return persistence.Truncation{}, d.failed
 }
 
-// finishTruncation performs an announced truncation and checkpoints its completion. If made is not
-// nil, an earlier attempt has already truncated the log.
-func (d *directOrderer) finishTruncation(next journal.State, op journal.Operation, before TruncationCount, made *persistence.Truncation) (*persistence.Truncation, error) {
-	if made == nil {
+// finishTruncation performs a truncation that is checkpointed as pending, and then checkpoints its
+// completion. A non-nil result argument means that an earlier attempt has already truncated the
+// log.
+func (d *directOrderer) finishTruncation(next journal.State, op journal.Operation, before TruncationCount, result *persistence.Truncation) (*persistence.Truncation, error) {
+	if result == nil {
 		truncation, err := d.truncate(op)
 		if err != nil {
 			return nil, err
 		}
-		made = &truncation
+		result = &truncation
 		d.faultPoint(op, "cut")
 		d.truncations = before.plus(truncation)
 	}
@@ -269,10 +275,10 @@ func (d *directOrderer) finishTruncation(next journal.State, op journal.Operatio
 		after.LogEnd, after.LogStart = d.log.End(), d.log.LogStart()
 	}
 	if err := d.checkpoints.Put(true, d.checkpoint(after)); err != nil {
-		return made, err
+		return result, err
 	}
 	d.durable = after
-	return made, nil
+	return result, nil
 }
 
 // removesWholeLog reports whether op leaves no record. The log is then restarted, which
@@ -290,12 +296,12 @@ func (d *directOrderer) truncate(op journal.Operation) (persistence.Truncation, 
 		return truncation, err
 	}
 	truncation.From = op.Offset
-	return truncation, fillGap(d.log, op.Offset)
+	return truncation, padLogTo(d.log, op.Offset)
 }
 
-// persistGeneration checkpoints a claim, mode change or baseline unless only the generation has
-// changed. Sealing flushes the log first, because a failover guarantees the records below the
-// seal.
+// persistGeneration checkpoints a leadership claim, mode change or baseline. It skips the write if
+// the operation only repeats the current leader and mode. Before a partition is sealed its log is
+// flushed, because a failover must not lose records that were already mirrored.
 func (d *directOrderer) persistGeneration(next journal.State, op journal.Operation) error {
 	if d.replicated {
 		return d.persistBaseline(next, op)
@@ -319,8 +325,9 @@ func (d *directOrderer) persistGeneration(next journal.State, op journal.Operati
 	return nil
 }
 
-// persistBaseline checkpoints the baseline of the local log. If the single-node checkpoint
-// outlived the next append, recovery would mistake the longer log for the baseline.
+// persistBaseline writes a checkpoint when a single node's existing log is introduced to the
+// journal by a Baseline operation. This must precede the next append. Otherwise recovery would
+// find the old single-node checkpoint and publish the longer log as a second baseline.
 func (d *directOrderer) persistBaseline(next journal.State, op journal.Operation) error {
 	if op.Kind != journal.OpBaseline || d.log.End() != op.End {
 		return nil
@@ -356,4 +363,4 @@ func (d *directOrderer) connected() bool { return true }
 
 func (d *directOrderer) abort(error) {}
 
-func (d *directOrderer) end() {}
+func (d *directOrderer) stopApplying() {}

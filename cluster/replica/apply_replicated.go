@@ -37,19 +37,20 @@ const (
 	inSync syncStatus = iota
 	// buffering replicas have every unapplied operation in memory.
 	buffering
-	// missingOperations replicas lack operations between their log and their buffer.
+	// missingOperations replicas lack operations that are neither applied nor buffered.
 	missingOperations
 )
 
-// pinState describes whether a replica that is behind keeps the shard record from advancing.
-// While the record stays put, the stream retains what the replica lacks, and the replica's
-// last checkpoint remains valid after a crash.
+// pinState describes whether an out-of-sync replica pins the shard record, which is this node's
+// checkpointed position in the journal shard. A pinned record does not advance. The journal then
+// retains the operations that the replica lacks, and the replica's last checkpoint remains valid
+// after a crash.
 type pinState int8
 
 const (
-	// unpinned lets the record advance. Missing operations must be copied from a peer.
+	// unpinned allows the journal to be trimmed. Missing records must be copied from a peer.
 	unpinned pinState = iota
-	// pinned holds the record, because no other replica is known to have the data.
+	// pinned prevents trimming, because no other replica is known to have the data.
 	pinned
 	// releasable means that a peer has the data. The next checkpoint round unpins the record.
 	releasable
@@ -59,11 +60,12 @@ const (
 type stateOrigin int8
 
 const (
-	// originJournal state was restored from a replicated checkpoint or is copied from a peer.
+	// originJournal means that the state comes from a multi-node checkpoint or from a peer.
 	originJournal stateOrigin = iota
-	// originNewPartition state started empty when the partition was created.
+	// originNewPartition means that the state started empty when the partition was created.
 	originNewPartition
-	// originSingleNode state predates the journal. A Baseline operation must introduce it.
+	// originSingleNode means that the state dates from when the cluster had one node. It must be
+	// published to the journal as a Baseline operation.
 	originSingleNode
 )
 
@@ -99,11 +101,12 @@ type bufferedOperation struct {
 	op       journal.Operation
 }
 
-// openReplicated restores a replica to its checkpoint, from which the stream is replayed. Without
-// a checkpoint, the replica must be copied unless o.startsEmpty is set.
+// openReplicated restores a replica to its checkpoint. The journal then redelivers the later
+// operations. Without a checkpoint, the log must be copied from a peer unless o.startsEmpty is
+// set.
 func openReplicated(o Options) (*replicatedOrderer, error) {
 	s := &replicatedOrderer{shard: o.shard}
-	s.local = directOrderer{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: pointScope(o.Partition), replicated: true,
+	s.local = directOrderer{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: faultPointScope(o.Partition), replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	cp, known := o.Checkpoints.peek(o.Key)
 	if known && !cp.Replicated {
@@ -135,7 +138,7 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 		s.status = missingOperations
 	}
 	if !cp.Behind && o.shardStarted {
-		if from, ok := o.shard.pinnedFor(o.Key); ok {
+		if from, ok := o.shard.replayStartFor(o.Key); ok {
 			s.replayFrom, s.pin = from, pinned
 		}
 	}
@@ -208,7 +211,7 @@ func (s *replicatedOrderer) propose(ctx context.Context, op journal.Operation) (
 	}
 	p := shard.NewProposal()
 	s.mu.Lock()
-	if err := s.usableLocked(); err != nil {
+	if err := s.checkUsableLocked(); err != nil {
 		s.mu.Unlock()
 		return Applied{}, err
 	}
@@ -222,7 +225,7 @@ func (s *replicatedOrderer) propose(ctx context.Context, op journal.Operation) (
 	return done, err
 }
 
-func (s *replicatedOrderer) usableLocked() error {
+func (s *replicatedOrderer) checkUsableLocked() error {
 	switch {
 	case s.closed:
 		return fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader)
@@ -244,20 +247,21 @@ func (s *replicatedOrderer) abort(cause error) {
 	}
 }
 
-func (s *replicatedOrderer) end() {
+func (s *replicatedOrderer) stopApplying() {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
 }
 
-// apply handles a delivered operation. mine is true if this process is waiting for it. The error
-// is a refusal, errAlreadyApplied, errBehind or a disk error.
-func (s *replicatedOrderer) apply(position int64, op journal.Operation, mine bool) (Applied, error) {
+// apply handles an operation that the journal has delivered. awaited is true if this process
+// proposed the operation and is waiting for the result. The error is a refusal, errAlreadyApplied,
+// errBehind or a disk error.
+func (s *replicatedOrderer) apply(position int64, op journal.Operation, awaited bool) (Applied, error) {
 	s.mu.Lock()
 	done, err := s.applyLocked(position, op)
 	var lost *shard.Proposal
-	if !mine && s.inFlight != nil && s.inFlightKind != journal.OpClaim && done.State.Generation == position && !s.closed {
-		lost = s.inFlight // its generation has ended, so it is certain to be refused
+	if !awaited && s.inFlight != nil && s.inFlightKind != journal.OpClaim && done.State.Generation == position && !s.closed {
+		lost = s.inFlight // op started a new generation, so the proposal in flight is certain to be refused
 	}
 	s.mu.Unlock()
 	if lost != nil {
@@ -273,7 +277,7 @@ func (s *replicatedOrderer) applyLocked(position int64, op journal.Operation) (A
 	switch {
 	case s.closed:
 		return Applied{}, fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader)
-	case s.status != inSync: // buffer even old positions, because a copy may install an older state
+	case s.status != inSync: // buffer even already applied operations, because a repair may adopt an older state from a peer
 		s.bufferLocked(position, op)
 		return Applied{}, errBehind
 	case position <= s.local.state.Sequence:
@@ -287,8 +291,8 @@ func (s *replicatedOrderer) applyLocked(position int64, op journal.Operation) (A
 	return done, err
 }
 
-// startBufferingLocked handles a disk error. It buffers the operations after position, pins the
-// shard record and schedules a repair.
+// startBufferingLocked handles a disk error. The replica buffers the operations after the given
+// position in memory, keeps the journal from being trimmed, and schedules a repair.
 func (s *replicatedOrderer) startBufferingLocked(position int64) {
 	s.buffer, s.bufferBytes, s.bufferAfter, s.status = nil, 0, position, buffering
 	s.pin, s.replayFrom, s.pinnedRounds = pinned, journal.SequenceOf(position+1), 0
@@ -346,18 +350,18 @@ func (s *replicatedOrderer) bufferLocked(position int64, op journal.Operation) {
 	s.buffer = append(s.buffer, bufferedOperation{position: position, op: op})
 }
 
-// catchUp applies the buffer if it is complete, and reports whether the replica is in sync. False
-// without an error means that operations are missing.
-func (s *replicatedOrderer) catchUp() (bool, error) {
+// tryApplyBuffer applies the buffered operations unless earlier ones are missing, and reports
+// whether the replica is now in sync. False without an error means that operations are missing.
+func (s *replicatedOrderer) tryApplyBuffer() (bool, error) {
 	s.mu.Lock()
 	tried := s.status == buffering
 	if tried {
 		s.applyBufferLocked()
 	}
-	following, cause := s.status == inSync, s.cause
+	caughtUp, cause := s.status == inSync, s.cause
 	s.mu.Unlock()
 	switch {
-	case following:
+	case caughtUp:
 		s.applied()
 		return true, nil
 	case tried:
@@ -368,23 +372,23 @@ func (s *replicatedOrderer) catchUp() (bool, error) {
 }
 
 // applyBufferLocked applies the buffered operations and, if all succeed, leaves the replica in
-// sync. An unpinned shard record may already be past them, so checkpoints written along the way
-// are marked as behind.
+// sync. Unless the replica is pinned, the journal may not redeliver these operations after a
+// crash. Any checkpoint written partway through is then marked as Behind.
 func (s *replicatedOrderer) applyBufferLocked() {
-	kept, before := s.buffer, s.status
+	buffered, before := s.buffer, s.status
 	s.status, s.local.incomplete = inSync, s.pin == unpinned
 	defer func() { s.local.incomplete = false }()
-	for i, k := range kept {
+	for i, k := range buffered {
 		if k.position <= s.local.state.Sequence {
 			continue
 		}
 		if _, err := s.executeLocked(k.position, k.op); s.status == inSync {
 			continue
 		} else if err == nil { // the replica has to be copied
-			s.buffer, s.bufferBytes = kept[i+1:], bufferSize(kept[i+1:])
+			s.buffer, s.bufferBytes = buffered[i+1:], bufferSize(buffered[i+1:])
 		} else {
 			s.status = before
-			s.buffer, s.bufferBytes, s.bufferAfter = kept[i:], bufferSize(kept[i:]), k.position-1
+			s.buffer, s.bufferBytes, s.bufferAfter = buffered[i:], bufferSize(buffered[i:]), k.position-1
 		}
 		return
 	}
@@ -394,8 +398,8 @@ func (s *replicatedOrderer) applyBufferLocked() {
 	if err == nil {
 		err = s.local.checkpoints.Put(true, s.checkpointLocked())
 	}
-	// The replica is in sync only once its checkpoint is durable, because peers rely on it even
-	// after a crash.
+	// The replica counts as in sync only once its checkpoint is durable, because peers assume that
+	// an in-sync replica keeps its data across a crash.
 	if s.cause = err; err != nil {
 		s.status = buffering
 		return
@@ -403,8 +407,8 @@ func (s *replicatedOrderer) applyBufferLocked() {
 	s.pin, s.local.durable = unpinned, s.local.state
 }
 
-func bufferSize(kept []bufferedOperation) (n int) {
-	for _, k := range kept {
+func bufferSize(buffered []bufferedOperation) (n int) {
+	for _, k := range buffered {
 		n += len(k.op.Batches) + bufferOverhead
 	}
 	return n
@@ -413,8 +417,9 @@ func bufferSize(kept []bufferedOperation) (n int) {
 // bufferOverhead is the approximate size of a buffered operation without its batches.
 const bufferOverhead = 128
 
-// attach starts buffering once the shard can find the replica. The message that is being delivered
-// right now counts as missed.
+// attach makes an out-of-sync replica start buffering operations. It is called once the journal
+// shard can route operations to the replica. A message that is being delivered during the call
+// counts as missed.
 func (s *replicatedOrderer) attach() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -439,15 +444,15 @@ func (s *replicatedOrderer) markGap(position int64) Checkpoint {
 
 func (s *replicatedOrderer) checkpointLocked() Checkpoint {
 	cp := s.local.checkpoint(s.local.state)
-	if s.local.failed != nil { // keep announcing the incomplete truncation
+	if s.local.failed != nil { // the checkpoint must still show the failed truncation as pending
 		cp = s.local.pendingCheckpoint
 	}
 	cp.Behind = s.status != inSync
 	return cp
 }
 
-// pinsRecordLocked reports whether the shard record must not advance, because the stream may have
-// the only durable copy of what this replica lacks.
+// pinsRecordLocked reports whether this node's checkpointed journal position must not advance,
+// because the journal may have the only durable copy of what this replica lacks.
 func (s *replicatedOrderer) pinsRecordLocked() bool { return s.status != inSync && s.pin == pinned }
 
 func (s *replicatedOrderer) State() journal.State {
@@ -498,8 +503,8 @@ func (s *replicatedOrderer) mergeTruncations(stored TruncationCount) {
 	s.local.mergeTruncations(stored)
 }
 
-// resetTruncations leaves the write to the next checkpoint round. An immediate checkpoint could
-// refer to unflushed records.
+// resetTruncations zeroes the totals in memory and lets the next checkpoint round store them. An
+// immediate checkpoint could refer to unflushed records.
 func (s *replicatedOrderer) resetTruncations(mirror uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -19,7 +19,8 @@ import (
 // CheckpointFileName is the name of the checkpoint file in the data directory.
 const CheckpointFileName = "kagami-journal-checkpoint"
 
-// checkpointCompactBytes is the minimum file size for compaction, about 120,000 records.
+// checkpointCompactBytes is the size, about 120,000 records, below which the open checkpoint file
+// is not compacted.
 const checkpointCompactBytes = 16 << 20
 
 // Checkpoints stores the journal state of all partitions in a data directory. It is an append-only
@@ -116,8 +117,8 @@ func (c *Checkpoints) Known(key messages.PartitionKey) bool {
 	return ok
 }
 
-// Forget deletes the checkpoints that have not been taken and for which keep returns false. It
-// cleans up after topics that were deleted while the node was down.
+// Forget deletes the checkpoints of unopened partitions for which keep returns false. It cleans up
+// after topics that were deleted while the node was down.
 func (c *Checkpoints) Forget(keep func(messages.PartitionKey) bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,7 +135,7 @@ func (c *Checkpoints) Forget(keep func(messages.PartitionKey) bool) error {
 	return c.writeLocked(b)
 }
 
-// Rewrite lets f modify each checkpoint that has not been taken, and durably stores those for
+// Rewrite lets f modify the checkpoint of each unopened partition, and durably stores those for
 // which f returns true.
 func (c *Checkpoints) Rewrite(f func(*Checkpoint) bool) error {
 	c.mu.Lock()
@@ -150,7 +151,7 @@ func (c *Checkpoints) Rewrite(f func(*Checkpoint) bool) error {
 	if len(b) == 0 {
 		return nil
 	}
-	if err := c.durableLocked(b); err != nil {
+	if err := c.writeAndSyncLocked(b); err != nil {
 		return err
 	}
 	for key, cp := range changed {
@@ -175,7 +176,7 @@ func (c *Checkpoints) Put(durable bool, cps ...Checkpoint) error {
 func (c *Checkpoints) Sync() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err := c.usableLocked(); err != nil {
+	if err := c.checkUsableLocked(); err != nil {
 		return err
 	}
 	return c.syncLocked(c.written)
@@ -191,13 +192,13 @@ func (c *Checkpoints) commit(b []byte, durable bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if durable {
-		return c.durableLocked(b)
+		return c.writeAndSyncLocked(b)
 	}
 	return c.writeLocked(b)
 }
 
-// durableLocked appends b and waits for an fsync.
-func (c *Checkpoints) durableLocked(b []byte) error {
+// writeAndSyncLocked appends b and waits for an fsync.
+func (c *Checkpoints) writeAndSyncLocked(b []byte) error {
 	if err := c.writeLocked(b); err != nil {
 		return err
 	}
@@ -210,7 +211,7 @@ func (c *Checkpoints) durableLocked(b []byte) error {
 }
 
 func (c *Checkpoints) writeLocked(b []byte) error {
-	if err := c.usableLocked(); err != nil {
+	if err := c.checkUsableLocked(); err != nil {
 		return err
 	}
 	if c.size >= c.compactAt && !c.syncing {
@@ -270,7 +271,7 @@ func (c *Checkpoints) syncLocked(upTo uint64) error {
 	return nil
 }
 
-func (c *Checkpoints) usableLocked() error {
+func (c *Checkpoints) checkUsableLocked() error {
 	if c.failed != nil {
 		return c.failed
 	}

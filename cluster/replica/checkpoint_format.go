@@ -45,8 +45,9 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 type Checkpoint struct {
 	Key   messages.PartitionKey
 	State journal.State
-	// Pending is OpTruncate or OpRestartAt if that operation was accepted but may not have
-	// completed, and zero otherwise. State already reflects it. Open repeats it.
+	// Pending is OpTruncate or OpRestartAt if such a truncation was accepted but may not have
+	// completed, and zero otherwise. State already reflects the truncation, and opening the
+	// replica repeats it.
 	Pending       journal.OpKind
 	PendingOffset int64
 	// Truncations sums up all truncations, including a pending one.

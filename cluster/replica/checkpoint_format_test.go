@@ -21,12 +21,12 @@ const (
 		"00000012" + "00000013" + "00000014" + "00000000" +
 		"0000000000000015" + "0000000000000016" + "0000000000000017" + "0000000000000018" + "0000000000000019" + "000000000000001a"
 	goldenCheckpoint1 = "b342d8c4" + goldenHead + "00" + goldenBody
-	goldenCuts        = "000000000000001b" + "000000000000001c" + "000000000000001d" + "000000000000001e" + "000000000000001f"
-	goldenCheckpoint2 = "c2f01b25" + goldenHead + "00" + goldenBody + goldenCuts
-	goldenCheckpoint  = "1ea63437" + goldenHead + "01" + goldenBody + goldenCuts + "0000000000000020"
+	goldenTruncations = "000000000000001b" + "000000000000001c" + "000000000000001d" + "000000000000001e" + "000000000000001f"
+	goldenCheckpoint2 = "c2f01b25" + goldenHead + "00" + goldenBody + goldenTruncations
+	goldenCheckpoint  = "1ea63437" + goldenHead + "01" + goldenBody + goldenTruncations + "0000000000000020"
 )
 
-func TestCheckpointGolden(t *testing.T) {
+func TestCheckpointEncodingIsStable(t *testing.T) {
 	want := Checkpoint{
 		Key: messages.PartitionKey{TopicID: messages.TopicID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}, CreatedAt: 0x11, Partition: 0x12},
 		State: journal.State{
@@ -48,7 +48,7 @@ func TestCheckpointGolden(t *testing.T) {
 }
 
 // Files of older versions are readable and are upgraded on open.
-func TestCheckpointsOlderVersions(t *testing.T) {
+func TestOlderCheckpointFilesAreUpgraded(t *testing.T) {
 	t.Run("1", func(t *testing.T) { testOlderVersion(t, "00000001", goldenCheckpoint1, TruncationCount{}) })
 	t.Run("2", func(t *testing.T) {
 		testOlderVersion(t, "00000002", goldenCheckpoint2, TruncationCount{Mirror: 0x1f, Truncation: persistence.Truncation{Records: 0x1b, Bytes: 0x1c, From: 0x1d, To: 0x1e}})

@@ -19,13 +19,14 @@ func (rep *Replicator) checkpointLoop(ctx context.Context) {
 	for rep.clock.Sleep(ctx, rep.opts.CheckpointInterval) == nil {
 		rep.MaintainServer()
 		if err := rep.Checkpoint(); err != nil && ctx.Err() == nil {
-			rep.log.Error("checkpoint round failed; will retry", zap.Error(err))
+			rep.log.Error("checkpointing replicas failed, which delays trimming the journal; will retry", zap.Error(err))
 		}
 	}
 }
 
-// Checkpoint runs one checkpoint round. It flushes the changed replicas and then advances the
-// shard records, which allows the streams to be trimmed. Calls must not overlap.
+// Checkpoint runs one checkpoint round. It flushes the changed replicas and then stores this
+// node's position in each journal shard (the shard record), which allows the journal to be
+// trimmed. Calls must not overlap.
 func (rep *Replicator) Checkpoint() error {
 	var ends []Checkpoint
 	var errs []error
@@ -40,7 +41,7 @@ func (rep *Replicator) Checkpoint() error {
 			s.restoreDirty(dirty)
 			continue
 		}
-		if hold, err := s.flushAndCheckpoint(dirty); err != nil || hold || len(s.unopenedKeys()) > 0 {
+		if keepPosition, err := s.flushAndCheckpoint(dirty); err != nil || keepPosition || len(s.unopenedKeys()) > 0 {
 			errs = append(errs, err)
 			continue
 		}
@@ -65,8 +66,9 @@ func (rep *Replicator) Checkpoint() error {
 	return errors.Join(errs...)
 }
 
-// Finish writes the final shard records after the replicas have been closed. If a replica's
-// checkpoint failed, it writes nothing, and the next start replays from the last round.
+// Finish stores this node's final journal positions after the replicas have been closed. If any
+// replica's checkpoint failed, Finish writes nothing, and the next start replays the journal from
+// the last checkpoint round.
 func (rep *Replicator) Finish() error {
 	if rep.unclean.Load() {
 		return nil
@@ -87,9 +89,10 @@ func (rep *Replicator) Finish() error {
 	return rep.checkpoints.Put(true, ends...)
 }
 
-// flushAndCheckpoint flushes the dirty replicas and writes their checkpoints without syncing them.
-// hold is true if a replica pins the shard record. After an error, all of them stay dirty.
-func (s *shardReplicas) flushAndCheckpoint(dirty map[*replicatedOrderer]struct{}) (hold bool, err error) {
+// flushAndCheckpoint flushes the dirty replicas and writes their checkpoints without an fsync.
+// keepPosition is true if a replica needs this node's checkpointed journal position to stay where
+// it is. After an error, all the replicas stay dirty.
+func (s *shardReplicas) flushAndCheckpoint(dirty map[*replicatedOrderer]struct{}) (keepPosition bool, err error) {
 	var work errgroup.Group
 	work.SetLimit(concurrentFlushesMax)
 	var holds atomic.Bool
@@ -145,25 +148,26 @@ func shardRecord(cp Checkpoint) journal.ShardRecord {
 	return journal.ShardRecord{Sequence: uint64(cp.State.Sequence), Fingerprint: uint64(cp.State.Generation), Covered: cp.State.LogStart}
 }
 
-// flushAndCheckpoint flushes the log and writes a checkpoint without syncing it. The flush runs
-// without the lock and is repeated if the replica was truncated or changed status meanwhile. hold
-// is true if the shard record must not advance. A failed flush puts the replica behind.
-func (s *replicatedOrderer) flushAndCheckpoint() (hold bool, err error) {
+// flushAndCheckpoint flushes the log and writes a checkpoint without an fsync. The flush runs
+// without the lock and is repeated if the replica was truncated or changed status meanwhile.
+// keepPosition is true if this node's checkpointed journal position must not advance. A failed
+// flush makes the replica out of sync.
+func (s *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) {
 	s.mu.Lock()
 	s.dirty.Store(false) // later changes belong to the next round
 	skip := s.closed || s.origin == originSingleNode
-	if hold = s.pinsRecordLocked() && !skip; hold {
+	if keepPosition = s.pinsRecordLocked() && !skip; keepPosition {
 		s.pinnedRounds++
 		s.markDirtyLocked()
 	}
-	if s.status != inSync && !skip && !hold {
+	if s.status != inSync && !skip && !keepPosition {
 		s.pin = unpinned
 	}
 	cp := s.checkpointLocked()
 	flush := s.local.log.RecoveryPoint() < s.local.log.End()
 	s.mu.Unlock()
-	if skip || hold {
-		return hold, nil
+	if skip || keepPosition {
+		return keepPosition, nil
 	}
 	if flush {
 		err = s.local.log.Flush()
@@ -186,7 +190,8 @@ func (s *replicatedOrderer) flushAndCheckpoint() (hold bool, err error) {
 		s.startBufferingLocked(max(s.local.state.Sequence, journal.At(s.shard.Applied()+1, 0)-1))
 		return true, nil
 	}
-	// A flush error does not matter here, because a replica that is behind will be copied.
+	// If the flush failed, the replica was already out of sync and will be copied from a peer, so
+	// the error can be ignored.
 	if err = s.local.checkpoints.Put(false, cp); err == nil && !cp.Behind {
 		s.local.durable = cp.State
 	}

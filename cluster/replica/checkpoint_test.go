@@ -39,7 +39,7 @@ func openCheckpoints(tb testing.TB, dataDir string) *Checkpoints {
 }
 
 // Everything up to the last durable put survives, however a crash tears the later bytes.
-func TestCheckpointsCrash(t *testing.T) {
+func TestDurableCheckpointsSurviveTornWrite(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
 	want := map[messages.PartitionKey]Checkpoint{}
@@ -87,7 +87,7 @@ func TestCheckpointsCrash(t *testing.T) {
 	}
 }
 
-func TestCheckpointsDamageInTheMiddle(t *testing.T) {
+func TestCorruptCheckpointCancelsPendingTruncation(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
 	pending := checkpointAt(0)
@@ -109,7 +109,7 @@ func TestCheckpointsDamageInTheMiddle(t *testing.T) {
 	require.True(t, ok)
 }
 
-func TestCheckpointsForeignFile(t *testing.T) {
+func TestUnknownCheckpointFormatIsRejected(t *testing.T) {
 	next := checkpointHeader()
 	binary.BigEndian.PutUint32(next[8:], checkpointVersion+1)
 	for _, tc := range []struct {
@@ -134,7 +134,7 @@ func TestCheckpointsForeignFile(t *testing.T) {
 	}
 }
 
-func TestCheckpointsCompaction(t *testing.T) {
+func TestCheckpointCompactionKeepsLatestRecords(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
 	c.compactAt = 40 * checkpointRecordSize
@@ -170,7 +170,7 @@ func TestCheckpointsCompaction(t *testing.T) {
 	require.Len(t, c.untaken, 19, "the others are kept")
 }
 
-func TestCheckpointsShareSyncs(t *testing.T) {
+func TestConcurrentCheckpointPutsAreAllDurable(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
 	var writers sync.WaitGroup
@@ -195,7 +195,7 @@ func TestCheckpointsShareSyncs(t *testing.T) {
 	require.Len(t, c.untaken, 32*20)
 }
 
-func TestCheckpointsFailedWriteSticks(t *testing.T) {
+func TestCheckpointPutsKeepFailingAfterFileError(t *testing.T) {
 	c, err := OpenCheckpoints(persistence.OSFS{}, t.TempDir(), zap.NewNop())
 	require.NoError(t, err)
 	require.NoError(t, c.file.Close())
@@ -277,10 +277,10 @@ func (f orderedFile) Sync() error {
 func TestShardRecordIsWrittenAfterCheckpoints(t *testing.T) {
 	order := &checkpointOrder{pending: map[string]bool{}}
 	s := &testCluster{t: t, checkpointFS: orderedFS{order: order}, noTimers: true}
-	s.begin(1)
+	s.startNodes(1)
 	n := s.nodes[1]
-	s.topic("t", 7, 1)
-	s.topic("u", 8, 1)
+	s.createTopic("t", 7, 1)
+	s.createTopic("u", 8, 1)
 	n.awaitLeader("t")
 	n.awaitLeader("u")
 	for i := range 5 {

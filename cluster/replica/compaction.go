@@ -61,12 +61,12 @@ func (s *topicSettings) setCompaction(topic string, v config.Values, node map[st
 // Compacted calls f for every replica that is eligible for compaction, in no particular order,
 // until f returns false.
 func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
-	for _, t := range rs.all() {
+	for _, t := range rs.allTopics() {
 		if !t.settings.compacts || t.settings.pending {
 			continue
 		}
 		for _, r := range t.replicas {
-			if r != nil && !r.sealed() && !f(r, t.settings.compaction) {
+			if r != nil && !r.cleanupSuspended() && !f(r, t.settings.compaction) {
 				return
 			}
 		}
@@ -96,11 +96,11 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer r.Watch(func() {
-		if r.sealed() {
+		if r.cleanupSuspended() {
 			cancel(errSealed)
 		}
 	})()
-	if r.sealed() {
+	if r.cleanupSuspended() {
 		return persistence.Compaction{}, nil
 	}
 	done, err := r.log.Compact(ctx, p)
@@ -112,18 +112,19 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 
 var errSealed = errors.New("the replica was sealed")
 
-// sealed reports whether the partition is held, starting or stopping. The mode is
-// replicated and durable, so followers and restarted nodes know it too.
-// SuspendCleanup has the same effect on this replica alone.
-func (r *Replica) sealed() bool {
+// cleanupSuspended reports whether retention and compaction must leave the log alone. That is the
+// case after SuspendCleanup, and while the partition is sealed because mirroring is starting,
+// stopping or on hold. The sealed mode is replicated and durable, so followers and restarted nodes
+// see it too.
+func (r *Replica) cleanupSuspended() bool {
 	return r.suspensions.Load() > 0 || r.State().Mode == messages.ModeSealed
 }
 
-// SuspendCleanup stops compaction until resume is called, so that the result of
-// TruncationNeedsRecopy stays valid until the truncation.
+// SuspendCleanup stops compaction and retention on this replica until resume is called, so that
+// the result of TruncationNeedsRecopy stays valid until the truncation.
 func (r *Replica) SuspendCleanup() (resume func()) {
 	r.suspensions.Add(1)
-	r.notify() // cancels a running compaction
+	r.notifyWatchers() // cancels a running compaction
 	return func() { r.suspensions.Add(-1) }
 }
 
@@ -133,8 +134,9 @@ func (s *replicatedOrderer) canCompact() bool {
 	return s.status == inSync && s.origin != originSingleNode && !s.closed && s.local.failed == nil
 }
 
-// checkpointThrough writes a durable checkpoint at or above offset. Recovery truncates the log to
-// its checkpoint, which would not end at the right offset inside a compacted range.
+// checkpointThrough writes a durable checkpoint whose log end is at least the given offset, before
+// the cleaner compacts up to that offset. Recovery truncates the log to the checkpointed end, and
+// a truncation inside a compacted range could leave the log too short.
 func (s *replicatedOrderer) checkpointThrough(offset int64) error {
 	if err := s.local.log.Flush(); err != nil { // do most of the I/O before taking the lock
 		return err
@@ -150,14 +152,15 @@ func (s *replicatedOrderer) checkpointThrough(offset int64) error {
 	return s.local.checkpoints.Put(true, s.checkpointLocked())
 }
 
-// fillGap appends empty batches until the log reaches end. After a truncation all replicas must
-// end at the same offset, even if compaction has removed the preceding records from this one.
-func fillGap(log persistence.Log, end int64) error {
+// padLogTo appends empty batches until the log reaches endOffset. After a truncation all replicas
+// must end at the same offset, even if compaction has removed the preceding records from this
+// replica.
+func padLogTo(log persistence.Log, endOffset int64) error {
 	const most = 1<<31 - 1
-	for base := log.End(); base < end; base = log.End() {
-		b := batch.Filler(base, min(end-1, base+most), log.LatestEpoch(), -1)
+	for base := log.End(); base < endOffset; base = log.End() {
+		b := batch.Filler(base, min(endOffset-1, base+most), log.LatestEpoch(), -1)
 		if _, err := log.Append(b, persistence.AppendOptions{}); err != nil {
-			return fmt.Errorf("fill %d to %d: %w", base, end, err)
+			return fmt.Errorf("fill %d to %d: %w", base, endOffset, err)
 		}
 	}
 	return nil
@@ -177,8 +180,8 @@ func (c copyOrigin) missesTombstones(log persistence.Log, p copyChunk) bool {
 	return p.purged > end && end > log.LogStart() && c != copyOrigin{p.from, p.purged}
 }
 
-// record notes which peer supplies the next batches.
-func (c *copyOrigin) record(log persistence.Log, p copyChunk) {
+// notePeer notes which peer supplies the next batches.
+func (c *copyOrigin) notePeer(log persistence.Log, p copyChunk) {
 	switch {
 	case log.End() == log.LogStart():
 		*c = copyOrigin{p.from, p.purged}

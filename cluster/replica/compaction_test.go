@@ -22,7 +22,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestCompactionSettings(t *testing.T) {
+func TestCompactionSettingsComeFromTopicConfigs(t *testing.T) {
 	topic := func(name string, kv ...string) *metadata.Topic {
 		out := &metadata.Topic{Name: name, Configs: map[string]string{}}
 		for i := 0; i < len(kv); i += 2 {
@@ -44,13 +44,13 @@ func TestCompactionSettings(t *testing.T) {
 	require.Equal(t, int64(math.MaxInt64), s.compaction.MaxLagMillis)
 }
 
-// compacted creates a topic with small segments and cleanup.policy=compact.
-func (s *testCluster) compacted(name string, id byte, replicas ...messages.NodeID) {
+// createCompactedTopic creates a topic with small segments and cleanup.policy=compact.
+func (s *testCluster) createCompactedTopic(name string, id byte, replicas ...messages.NodeID) {
 	s.t.Helper()
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
 	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
-	s.nodes[replicas[0]].change(r, p, topicConfig(name, config.CleanupPolicy, "compact"), topicConfig(name, config.SegmentBytes, "1000"))
+	s.nodes[replicas[0]].writeMetadata(r, p, topicConfig(name, config.CleanupPolicy, "compact"), topicConfig(name, config.SegmentBytes, "1000"))
 }
 
 func (n *clusterNode) put(topic, key, value string) {
@@ -63,11 +63,11 @@ func (n *clusterNode) put(topic, key, value string) {
 	require.NoError(n.s.t, err)
 }
 
-// state returns the latest value of each key and the number of records.
-func (n *clusterNode) state(topic string) (values map[string]string, records int) {
+// latestValues returns the latest value of each key and the number of records.
+func (n *clusterNode) latestValues(topic string) (values map[string]string, records int) {
 	n.s.t.Helper()
 	values = map[string]string{}
-	for b := n.bytes(topic); len(b) > 0; {
+	for b := n.logBytes(topic); len(b) > 0; {
 		_, whole, rest, err := batch.Next(b)
 		require.NoError(n.s.t, err)
 		for r, err := range batch.Records(whole) {
@@ -99,12 +99,13 @@ func (n *clusterNode) compact(topic string, now int64) persistence.Compaction {
 	return out
 }
 
-// awaitEnds waits until all running replicas are in sync and have the same log end as node by.
-func (s *testCluster) awaitEnds(by messages.NodeID, topic string) {
+// awaitEnds waits until all running replicas are in sync and have the same log end as the
+// reference node.
+func (s *testCluster) awaitEnds(reference messages.NodeID, topic string) {
 	s.t.Helper()
-	want := s.nodes[by].get(topic).order.State()
+	want := s.nodes[reference].get(topic).order.State()
 	for id, n := range s.nodes {
-		if !n.running || !s.nodes[by].holds(id, s.nodes[by].get(topic).Key()) {
+		if !n.running || !s.nodes[reference].isAssigned(id, s.nodes[reference].get(topic).Key()) {
 			continue
 		}
 		require.Eventually(s.t, func() bool {
@@ -118,7 +119,7 @@ func (s *testCluster) awaitEnds(by messages.NodeID, topic string) {
 // restart, a leader change and a truncation.
 func TestReplicasCompactIndependently(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
-	s.compacted("t", 7, 1, 2, 3)
+	s.createCompactedTopic("t", 7, 1, 2, 3)
 	for i := range 200 {
 		s.nodes[1].put("t", fmt.Sprint("key ", i%7), fmt.Sprint("value ", i))
 	}
@@ -126,16 +127,16 @@ func TestReplicasCompactIndependently(t *testing.T) {
 	c := s.nodes[2].compact("t", 1<<40)
 	require.Positive(t, c.Segments)
 	require.Zero(t, s.nodes[1].get("t").Log().PurgedTo())
-	want, all := s.nodes[1].state("t")
+	want, all := s.nodes[1].latestValues("t")
 	require.Equal(t, 200, all)
-	got, left := s.nodes[2].state("t")
+	got, left := s.nodes[2].latestValues("t")
 	require.Equal(t, want, got)
 	require.Less(t, left, 60)
 
 	s.nodes[2].stop()
 	s.nodes[2].start()
 	s.awaitEnds(1, "t")
-	_, again := s.nodes[2].state("t")
+	_, again := s.nodes[2].latestValues("t")
 	require.Equal(t, left, again, "nothing was copied")
 
 	s.moveLeader(1, 7, 2)
@@ -195,8 +196,8 @@ func (f *syncedFile) Sync() error {
 func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	disk := &syncedFS{synced: map[string][]byte{}}
 	s := &testCluster{t: t, checkpointFS: disk}
-	s.begin(1, 2, 3)
-	s.compacted("t", 7, 1, 2, 3)
+	s.startNodes(1, 2, 3)
+	s.createCompactedTopic("t", 7, 1, 2, 3)
 	n := s.nodes[2]
 	for i := range 200 {
 		s.nodes[1].put("t", fmt.Sprint("key ", i%7), fmt.Sprint("value ", i))
@@ -208,7 +209,7 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	s.awaitEnds(1, "t")
 	c := n.compact("t", 1<<40)
 	require.Greater(t, c.CleanedTo, int64(150))
-	want, left := n.state("t")
+	want, left := n.latestValues("t")
 	require.Less(t, left, 60)
 	checkpoints := filepath.Join(n.dir, CheckpointFileName)
 	disk.mu.Lock()
@@ -218,15 +219,15 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	require.NoError(t, os.WriteFile(checkpoints, synced, 0o600))
 	n.start()
 	s.awaitEnds(1, "t")
-	got, again := n.state("t")
+	got, again := n.latestValues("t")
 	require.Equal(t, want, got)
 	require.Equal(t, left, again, "the log must be neither truncated nor copied")
 }
 
 // A follower has compacted away values that become current again after a truncation.
-func TestFollowerThatCleanedTooFarCopiesAPeer(t *testing.T) {
+func TestFollowerCompactedPastTruncationCopiesPeer(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
-	s.compacted("t", 7, 1, 2, 3)
+	s.createCompactedTopic("t", 7, 1, 2, 3)
 	for i := range 100 {
 		s.nodes[1].put("t", "key", fmt.Sprint("value ", i))
 	}
@@ -251,7 +252,7 @@ func TestFollowerThatCleanedTooFarCopiesAPeer(t *testing.T) {
 	s.nodes[1].put("t", "key", "last")
 	s.awaitEnds(1, "t")
 	for id := range s.nodes {
-		got, _ := s.nodes[id].state("t")
+		got, _ := s.nodes[id].latestValues("t")
 		require.Equal(t, map[string]string{"key": "last"}, got)
 	}
 }
@@ -279,7 +280,7 @@ func TestTruncationIntoCompactedGapIsRepeatable(t *testing.T) {
 // replica can copy a compacted log.
 func TestRepairCopiesCompactedLog(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
-	s.compacted("t", 7, 1, 2)
+	s.createCompactedTopic("t", 7, 1, 2)
 	for i := range 40 {
 		s.nodes[1].put("t", fmt.Sprint("key ", i%7), fmt.Sprint("value ", i))
 	}
@@ -292,7 +293,7 @@ func TestRepairCopiesCompactedLog(t *testing.T) {
 		}
 		s.nodes[1].compact("t", 1<<40+1000*round)
 	}
-	want, records := s.nodes[1].state("t")
+	want, records := s.nodes[1].latestValues("t")
 	require.NotContains(t, want, "key 3")
 	require.Less(t, records, 50)
 	require.Equal(t, int64(41), s.nodes[1].get("t").Log().PurgedTo())
@@ -300,16 +301,16 @@ func TestRepairCopiesCompactedLog(t *testing.T) {
 	s.nodes[2].start()
 	s.nodes[1].put("t", "end", "x")
 	s.awaitEnds(1, "t")
-	want, records = s.nodes[1].state("t")
-	got, n := s.nodes[2].state("t")
+	want, records = s.nodes[1].latestValues("t")
+	got, n := s.nodes[2].latestValues("t")
 	require.Equal(t, want, got)
 	require.Equal(t, records, n)
 
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Replicas = messages.TopicID{7}, 0, []int32{1, 2, 3}
-	s.nodes[2].change(r)
+	s.nodes[2].writeMetadata(r)
 	s.awaitEnds(1, "t")
-	got, _ = s.nodes[3].state("t")
+	got, _ = s.nodes[3].latestValues("t")
 	require.Equal(t, want, got)
 }
 

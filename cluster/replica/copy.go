@@ -34,7 +34,7 @@ const (
 // the requester.
 const copyTimeout = 10 * time.Second
 
-// errAllBlank means that every peer responded with errBlank.
+// errAllBlank means that no peer has ever had any state for the partition.
 var errAllBlank = errors.New("no replica has any state for the partition")
 
 var errOnlyReplica = fmt.Errorf("%w: there is no other replica", errAllBlank)
@@ -55,8 +55,9 @@ func NewCopier(link *bus.Bus, holders func(messages.PartitionKey) []messages.Nod
 	return &BusCopier{bus: link, holders: holders, live: live}
 }
 
-// Copy returns a chunk from the first peer that can serve it. The metadata log is never reported
-// as blank, because it exists before any node can miss a part of it.
+// Copy returns a chunk of the partition's log from the first peer that can serve it. It returns
+// errAllBlank if no peer has any state for the partition. The metadata log is exempt, because some
+// node always has state for it.
 func (c *BusCopier) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	request := make([]byte, 0, copyRequestSize)
 	request = append(request, copyVersion)
@@ -174,7 +175,7 @@ func (rep *Replicator) handleCopy(ctx context.Context, b []byte) (p copyChunk, k
 
 // replica returns the local replica of a partition, or nil.
 func (rep *Replicator) replica(key messages.PartitionKey) *Replica {
-	meta, data := rep.attached()
+	meta, data := rep.attachedReplicas()
 	if key.TopicID == MetadataTopicID {
 		return meta
 	}

@@ -93,7 +93,7 @@ func (rep *Replicator) copySnapshot(ctx context.Context, link *bus.Bus, nodes []
 			errs = append(errs, fmt.Errorf("node %d: %w", node, err))
 			continue
 		}
-		rep.log.Info("metadata snapshot copied", zap.Int32("node", int32(node)), zap.String("file", name), zap.Int("bytes", len(content)))
+		rep.log.Info("copied a metadata snapshot from a peer", zap.Int32("peer", int32(node)), zap.String("file", name), zap.Int("bytes", len(content)))
 		for log.End() < end {
 			if err := rep.clock.Sleep(ctx, caughtUpPoll); err != nil {
 				return fmt.Errorf("wait for the metadata log at %d: %w", end, err)

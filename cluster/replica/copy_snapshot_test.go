@@ -18,7 +18,7 @@ import (
 )
 
 // A snapshot is assembled from chunks. A replaced, short or malformed one fails the attempt.
-func TestFetchSnapshot(t *testing.T) {
+func TestFetchSnapshotAssemblesAndValidatesChunks(t *testing.T) {
 	b := bustest.Open(t, nil)
 	chunk := func(size int, name string, content []byte) []byte {
 		out := binary.BigEndian.AppendUint64([]byte{copyVersion, copyOK}, uint64(size))
@@ -64,7 +64,7 @@ func TestFetchSnapshot(t *testing.T) {
 
 // A real snapshot is copied between directories, and its chunks are never mixed with those of a
 // newer one.
-func TestServeSnapshots(t *testing.T) {
+func TestSnapshotTransferNeverMixesSnapshots(t *testing.T) {
 	b := bustest.Open(t, nil)
 	dir := t.TempDir()
 	single := startNode(t, t.TempDir())
@@ -82,7 +82,7 @@ func TestServeSnapshots(t *testing.T) {
 		})
 		require.NoError(t, err)
 		for range topics {
-			single.change(topicRecords(fmt.Sprint("t", single.meta.Log().End()), byte(single.meta.Log().End()), 1, "", "")...)
+			single.writeMetadata(topicRecords(fmt.Sprint("t", single.meta.Log().End()), byte(single.meta.Log().End()), 1, "", "")...)
 			require.NoError(t, s.WaitFor(bustest.Context(t), single.meta.Log().End()-1))
 		}
 		require.NoError(t, s.Close())

@@ -22,7 +22,7 @@ type crashModel struct {
 
 // Acknowledged modes, claims, truncations and synced records survive random crashes and power
 // failures. Interrupted truncations complete.
-func TestReplicaRandomCrashes(t *testing.T) {
+func TestReplicaSurvivesRandomCrashes(t *testing.T) {
 	seeds := uint64(60)
 	if testing.Short() {
 		seeds = 10
@@ -42,7 +42,7 @@ func runCrashSeed(t *testing.T, seed uint64) {
 			g.crash(rnd, m, seed, step)
 			continue
 		}
-		g.act(rnd, m)
+		g.applyRandomOperation(rnd, m)
 		s := g.r.State()
 		if s.End != m.end || s.Mode != m.mode || s.LeaderEpoch != m.epoch {
 			t.Fatalf("seed %d, step %d: state %+v, want %+v", seed, step, s, *m)
@@ -51,14 +51,14 @@ func runCrashSeed(t *testing.T, seed uint64) {
 	g.kill()
 }
 
-// act performs a random operation and updates the model.
-func (g *replicaFixture) act(rnd *rand.Rand, m *crashModel) {
+// applyRandomOperation performs a random operation and updates the model.
+func (g *replicaFixture) applyRandomOperation(rnd *rand.Rand, m *crashModel) {
 	g.t.Helper()
 	ctx := g.t.Context()
 	switch rnd.IntN(8) {
 	case 0:
 		m.mode = messages.Mode(1 + rnd.IntN(3))
-		offset := g.mode(m.mode)
+		offset := g.setMode(m.mode)
 		switch {
 		case m.mode != messages.ModeSealed:
 			m.seal = -1
@@ -114,10 +114,10 @@ func (g *replicaFixture) truncate(rnd *rand.Rand, m *crashModel) {
 		return
 	}
 	require.NoError(g.t, err)
-	g.truncated(m, want)
+	g.truncateModel(m, want)
 }
 
-func (g *replicaFixture) truncated(m *crashModel, end int64) {
+func (g *replicaFixture) truncateModel(m *crashModel, end int64) {
 	m.end, m.kept = end, min(m.kept, end)
 	if m.seal >= 0 {
 		m.seal = min(m.seal, end)
@@ -134,7 +134,7 @@ func (g *replicaFixture) crash(rnd *rand.Rand, m *crashModel, seed uint64, step 
 	}
 	g.open()
 	if m.pending >= 0 {
-		g.truncated(m, min(m.end, m.pending))
+		g.truncateModel(m, min(m.end, m.pending))
 		m.pending = -1
 	}
 	if m.seal >= 0 {
@@ -146,7 +146,7 @@ func (g *replicaFixture) crash(rnd *rand.Rand, m *crashModel, seed uint64, step 
 	}
 	require.NoError(g.t, g.r.Claim(g.t.Context(), m.epoch))
 	if m.mode == messages.ModeSealed {
-		require.Equal(g.t, m.seal, g.mode(messages.ModeSealed), "seed %d, step %d", seed, step)
+		require.Equal(g.t, m.seal, g.setMode(messages.ModeSealed), "seed %d, step %d", seed, step)
 	}
 	if errors.Is(g.r.order.(*directOrderer).failed, errFault) {
 		g.t.Fatal("a failed truncation is still pending after recovery")

@@ -14,7 +14,7 @@ import (
 )
 
 // A put on a full disk fails without leaving partial records, and later puts succeed.
-func TestCheckpointsDiskFull(t *testing.T) {
+func TestCheckpointPutOnFullDiskLeavesNoPartialRecord(t *testing.T) {
 	for left := int64(0); left < 3*checkpointRecordSize; left += 9 {
 		fsys := newFaultFS(t)
 		c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())
@@ -40,7 +40,7 @@ func TestCheckpointsDiskFull(t *testing.T) {
 
 // The disk fills up at every point of a series of changes. Once space is free, the replica
 // continues without being reopened, and a restart finds the same state.
-func TestDiskFullDuringChanges(t *testing.T) {
+func TestReplicaContinuesAfterDiskWasFull(t *testing.T) {
 	for left := int64(0); left < 1200; left += 11 {
 		fsys, ctx := newFaultFS(t), t.Context()
 		g, err := openFaultFixture(ctx, fsys)

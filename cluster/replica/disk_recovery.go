@@ -11,9 +11,10 @@ import (
 	"kagami/messages"
 )
 
-// renew recovers the log after a disk failure. If the log has lost records, it rolls back to its
-// last checkpoint and replays the stream. If that is not possible, it is copied from a peer.
-func (s *replicatedOrderer) renew() error {
+// recoverLog makes the log writable again after a disk failure. If records were lost, it rolls the
+// replica back to its last checkpoint, so that the repair can replay the journal from there. If
+// that is not possible, the repair must copy a peer's log.
+func (s *replicatedOrderer) recoverLog() error {
 	if err := s.local.log.Renew(); err != nil {
 		return err
 	}
@@ -23,8 +24,8 @@ func (s *replicatedOrderer) renew() error {
 	if s.closed || s.status != buffering || s.local.failed != nil || end >= s.local.state.LogEnd {
 		return nil
 	}
-	s.shard.log.Warn("log lost unsynced records in a disk failure", zap.Stringer("replica", s.local.key),
-		zap.Int64("log_end", end), zap.Int64("journal_end", s.local.state.LogEnd), zap.Bool("replayable", s.pin != unpinned))
+	s.shard.log.Warn("log lost unsynced records in a disk failure; restoring them from the journal or a peer", zap.Stringer("replica", s.local.key),
+		zap.Int64("log_end", end), zap.Int64("expected_end", s.local.state.LogEnd), zap.Bool("replayable", s.pin != unpinned))
 	s.status = missingOperations
 	if s.pin == unpinned || back.LogEnd > end || back.Sequence > s.local.state.Sequence {
 		s.pin = unpinned
@@ -35,13 +36,13 @@ func (s *replicatedOrderer) renew() error {
 		return err
 	}
 	s.local.state = back
-	s.replayFrom = s.shard.firstNeeded()
+	s.replayFrom = s.shard.firstNeededSequence()
 	return nil
 }
 
-// renew recovers the checkpoint file and, on a single node, the logs after a disk failure. In a
-// multi-node cluster, repair recovers the logs.
-func (rs *Replicas) renew(ctx context.Context) {
+// recoverStorage makes the checkpoint file and, on a single node, the logs writable again after a
+// disk failure. In a multi-node cluster, the repair workers recover the logs.
+func (rs *Replicas) recoverStorage(ctx context.Context) {
 	if err := rs.opts.Checkpoints.Renew(); err != nil {
 		rs.log.Error("checkpoint file is not writable; will retry", zap.Error(err))
 	}
@@ -49,8 +50,8 @@ func (rs *Replicas) renew(ctx context.Context) {
 		return
 	}
 	each := func(r *Replica) bool {
-		if err := r.renew(); err != nil {
-			rs.log.Error("log is not writable; will retry", zap.Stringer("replica", r.tp), zap.Error(err))
+		if err := r.recoverLog(); err != nil {
+			rs.log.Error("partition log is still not writable after a disk failure; will retry", zap.Stringer("replica", r.tp), zap.Error(err))
 		}
 		return ctx.Err() == nil
 	}
@@ -60,8 +61,8 @@ func (rs *Replicas) renew(ctx context.Context) {
 	rs.Range(each)
 }
 
-// renew recovers the log of a single-node replica after a disk failure.
-func (r *Replica) renew() error {
+// recoverLog recovers the log of a single-node replica after a disk failure.
+func (r *Replica) recoverLog() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.closed.Load() {
@@ -72,10 +73,10 @@ func (r *Replica) renew() error {
 		return err
 	}
 	if now := r.log.End(); now != end {
-		r.logger.Error("log lost unsynced records in a disk failure", zap.Stringer("replica", r.tp), zap.Int64("end", now), zap.Int64("previous_end", end))
+		r.logger.Error("log lost unsynced records in a disk failure", zap.Stringer("replica", r.tp), zap.Int64("new_end", now), zap.Int64("old_end", end))
 		r.order.adoptLogBounds()
-		r.publish()
-		r.notify()
+		r.publishState()
+		r.notifyWatchers()
 	}
 	return nil
 }
@@ -88,7 +89,7 @@ const openRetry = 5 * time.Second
 // unwritable.
 func (rs *Replicas) recoveryLoop(ctx context.Context) {
 	for wait := openRetry; rs.opts.Clock.Sleep(ctx, wait) == nil; {
-		rs.renew(ctx)
+		rs.recoverStorage(ctx)
 		if rs.retryUnopened() {
 			wait = min(2*wait, max(rs.opts.RetentionInterval, openRetry))
 		} else {
@@ -100,7 +101,7 @@ func (rs *Replicas) recoveryLoop(ctx context.Context) {
 // retryUnopened queues the partitions that failed to open and reports whether there were any.
 func (rs *Replicas) retryUnopened() bool {
 	again := make(map[string]struct{})
-	for _, t := range rs.all() {
+	for _, t := range rs.allTopics() {
 		if t.failed != nil {
 			again[t.topic.Name] = struct{}{}
 		}
@@ -119,10 +120,10 @@ func (rs *Replicas) retryUnopened() bool {
 	return true
 }
 
-// unopened returns the local replicas that failed to open.
-func (rs *Replicas) unopened() map[messages.PartitionKey]struct{} {
+// unopenedKeys returns the local replicas that failed to open.
+func (rs *Replicas) unopenedKeys() map[messages.PartitionKey]struct{} {
 	out := make(map[messages.PartitionKey]struct{})
-	for _, t := range rs.all() {
+	for _, t := range rs.allTopics() {
 		for p, err := range t.failed {
 			if err != nil {
 				out[t.topic.Key(int32(p))] = struct{}{}

@@ -19,7 +19,7 @@ func TestSingleNodeStorageRecoversWithoutRestart(t *testing.T) {
 	t.Parallel()
 	n := &singleNode{tb: t, dir: t.TempDir(), unsynced: new(atomic.Pointer[string])}
 	n.start()
-	n.change(topicRecords("t", 1, 1)...)
+	n.writeMetadata(topicRecords("t", 1, 1)...)
 	put := func() error {
 		_, err := n.get("t", 0).AppendClient(t.Context(), batch.Single(1, nil, []byte("a")), anyEpoch)
 		return err
@@ -47,14 +47,14 @@ func TestSingleNodeStorageRecoversWithoutRestart(t *testing.T) {
 	n.stop()
 }
 
-// A replica that cannot flush pins the shard record only temporarily, unless it is the only
-// replica.
-func TestFailedFlushPinsStreamUntilPeerHasData(t *testing.T) {
+// A replica that cannot flush keeps the journal from being trimmed. If a peer has the data,
+// trimming resumes after a while. Otherwise it resumes only when the disk recovers.
+func TestFailedFlushBlocksJournalTrimUntilPeerHasData(t *testing.T) {
 	t.Parallel()
 	s := newTestCluster(t, 1, 2)
 	n := s.nodes[1]
-	s.topic("t", 7, 1, 2)
-	s.topic("only", 8, 1)
+	s.createTopic("t", 7, 1, 2)
+	s.createTopic("only", 8, 1)
 	n.awaitLeader("t")
 	n.awaitLeader("only")
 	n.append("t", "a")
@@ -63,27 +63,27 @@ func TestFailedFlushPinsStreamUntilPeerHasData(t *testing.T) {
 	n.advanceAndCheckpoint()
 
 	for id, name := range map[byte]string{7: "t", 8: "only"} {
-		before := n.needs(id)
+		before := n.firstNeededSequence(id)
 		n.broken.unsynced.Store(&name)
 		n.append(name, "b")
 		n.advanceAndCheckpoint()
 		require.False(t, n.get(name).order.ready(), name)
 		if name == "t" {
-			require.Equal(t, before, n.needs(id), "the record stays pinned at first")
+			require.Equal(t, before, n.firstNeededSequence(id), "the record stays pinned at first")
 			require.Eventually(t, func() bool {
 				n.advanceAndCheckpoint()
-				return n.needs(id) > before
+				return n.firstNeededSequence(id) > before
 			}, 30*time.Second, time.Millisecond, "the pin is released because a peer has the data")
 		} else {
 			for range pinnedRoundsMin + 3 {
 				n.advanceAndCheckpoint()
 			}
-			require.Equal(t, before, n.needs(id), "the only replica keeps its pin")
+			require.Equal(t, before, n.firstNeededSequence(id), "the only replica keeps its pin")
 		}
 		n.broken.unsynced.Store(nil)
 		require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond, name)
 		n.advanceAndCheckpoint()
-		require.Greater(t, n.needs(id), before)
+		require.Greater(t, n.firstNeededSequence(id), before)
 	}
 	s.awaitEqual(1, "t")
 }

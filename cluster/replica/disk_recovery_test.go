@@ -22,7 +22,7 @@ import (
 )
 
 // After any failed disk operation, Renew durably restores exactly the successful puts.
-func TestCheckpointsRenew(t *testing.T) {
+func TestCheckpointRecoveryKeepsOnlySuccessfulPuts(t *testing.T) {
 	renewed := 0
 	run := func(at int) (effects int) {
 		fsys, rng := newFaultFS(t), rand.New(rand.NewPCG(3, 4))
@@ -94,10 +94,10 @@ func TestSingleNodeReplicaRecoversFromFailedFsync(t *testing.T) {
 	}
 	require.ErrorIs(t, g.r.Flush(ctx), persistence.ErrStorage)
 	require.ErrorIs(t, put("refused"), persistence.ErrStorage)
-	require.Error(t, g.r.renew(), "the disk is still failing")
+	require.Error(t, g.r.recoverLog(), "the disk is still failing")
 	require.ErrorIs(t, put("refused"), persistence.ErrStorage)
 	fsys.Fault = nil
-	require.NoError(t, g.r.renew())
+	require.NoError(t, g.r.recoverLog())
 	require.NoError(t, put("c"))
 	require.NoError(t, g.r.Flush(ctx))
 	want := g.r.State()
@@ -140,10 +140,10 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 		for _, name := range []string{"t", "only"} {
 			t.Run(fmt.Sprintf("%s/damage=%t", name, damage), func(t *testing.T) {
 				s := &testCluster{t: t, unsynced: new(atomic.Pointer[string])}
-				s.begin(1, 2)
+				s.startNodes(1, 2)
 				n := s.nodes[1]
-				s.topic("t", 7, 1, 2)
-				s.topic("only", 8, 1)
+				s.createTopic("t", 7, 1, 2)
+				s.createTopic("only", 8, 1)
 				n.awaitLeader(name)
 				n.append(name, "durable")
 				n.advanceAndCheckpoint()
@@ -152,7 +152,7 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 				s.unsynced.Store(&part)
 				n.advanceAndCheckpoint()
 				require.False(t, n.get(name).order.ready())
-				want := n.bytes(name)
+				want := n.logBytes(name)
 				if damage {
 					file := n.dir + part + "00000000000000000000.log"
 					b, err := os.ReadFile(file)
@@ -167,7 +167,7 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 				require.False(t, n.get(name).order.ready(), "the disk is still failing")
 				s.unsynced.Store(nil)
 				require.Eventually(t, n.get(name).order.ready, 20*time.Second, time.Millisecond)
-				require.Equal(t, want, n.bytes(name))
+				require.Equal(t, want, n.logBytes(name))
 				n.awaitLeader(name)
 				n.append(name, "more")
 				n.advanceAndCheckpoint()
@@ -188,7 +188,7 @@ func TestLossBelowCheckpointNeedsCopy(t *testing.T) {
 	s := &replicatedOrderer{status: buffering, pin: pinned, shard: &shardReplicas{log: zap.NewNop()}}
 	log := &shortLog{end: 3}
 	s.local = directOrderer{log: log, state: journal.State{LogEnd: 9, Sequence: 9}, durable: journal.State{LogEnd: 5, Sequence: 5}}
-	require.NoError(t, s.renew())
+	require.NoError(t, s.recoverLog())
 	require.Equal(t, missingOperations, s.status)
 	require.Equal(t, unpinned, s.pin, "it has to be copied")
 	require.EqualValues(t, 9, s.local.state.LogEnd)

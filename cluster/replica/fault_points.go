@@ -8,9 +8,9 @@ import (
 	"kagami/messages"
 )
 
-// pointScope returns the prefix of a partition's fault points. It lets a test crash a node during
+// faultPointScope returns the prefix of a partition's fault points. It lets a test crash a node during
 // a data append but not during a metadata append.
-func pointScope(tp messages.TopicPartition) string {
+func faultPointScope(tp messages.TopicPartition) string {
 	switch {
 	case tp.Topic == messages.ClusterMetadataTopic:
 		return "metadata"
@@ -35,11 +35,11 @@ func pointScope(tp messages.TopicPartition) string {
 //	after         the operation is complete but not yet visible or acknowledged
 func (d *directOrderer) faultPoint(op journal.Operation, place string) {
 	if invariant.FaultPoints {
-		invariant.Reached("journal." + d.scope + "." + pointOf(op) + "." + place)
+		invariant.Reached("journal." + d.scope + "." + faultPointName(op) + "." + place)
 	}
 }
 
-func pointOf(op journal.Operation) string {
+func faultPointName(op journal.Operation) string {
 	switch op.Kind {
 	case journal.OpAppend:
 		return op.Kind.String() + "(" + op.Class.String() + ")"
@@ -53,6 +53,6 @@ func pointOf(op journal.Operation) string {
 // replicaFaultPoint marks a place where tests can crash the node while a log is opened or deleted.
 func replicaFaultPoint(tp messages.TopicPartition, effect, place string) {
 	if invariant.FaultPoints {
-		invariant.Reached("replica." + pointScope(tp) + "." + effect + "." + place)
+		invariant.Reached("replica." + faultPointScope(tp) + "." + effect + "." + place)
 	}
 }

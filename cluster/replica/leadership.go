@@ -16,7 +16,7 @@ import (
 // claimWork is the input queue of claimLoop. Replicas.work guards it.
 type claimWork struct {
 	img            *metadata.Image
-	last           *metadata.Image // most recent image handed over
+	last           *metadata.Image // most recent image passed to queueClaims
 	topics         map[string]struct{}
 	retry          map[string]struct{} // topics with failed claims
 	retryScheduled bool
@@ -31,9 +31,9 @@ func (w *claimWork) wakeLocked() {
 	}
 }
 
-// handOver wakes claimLoop after the replicas of img were opened. img is nil if there is no new
+// queueClaims wakes claimLoop after the replicas of img were opened. img is nil if there is no new
 // image.
-func (rs *Replicas) handOver(img *metadata.Image, topics map[string]struct{}) {
+func (rs *Replicas) queueClaims(img *metadata.Image, topics map[string]struct{}) {
 	rs.work.Lock()
 	defer rs.work.Unlock()
 	w := &rs.claims
@@ -118,7 +118,7 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 		c := todo[i]
 		if ctx.Err() == nil {
 			unready[i] = !c.r.order.ready()
-			again[i] = !rs.lead(ctx, c.r, c.want, c.none)
+			again[i] = !rs.claimPartition(ctx, c.r, c.want, c.none)
 		}
 	})
 	retry := make(map[string]struct{})
@@ -194,10 +194,10 @@ func (rs *Replicas) claimNowLocked(topics map[string]struct{}) {
 	w.wakeLocked()
 }
 
-// lead claims a partition at the image's epoch and returns false if that must be retried. If open
-// is set, it also makes the partition writable. A crash can leave a former mirror topic sealed,
-// and no partition actor exists to unseal it.
-func (rs *Replicas) lead(ctx context.Context, r *Replica, want metadata.Partition, open bool) bool {
+// claimPartition claims leadership at the leader epoch from the metadata, and returns false if the
+// claim must be retried. If makeWritable is set, it also makes the partition writable: a crash can
+// leave a former mirror topic sealed, with no partition actor to unseal it.
+func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadata.Partition, makeWritable bool) bool {
 	if !r.order.connected() {
 		return false // the shard has already logged its isolation
 	}
@@ -214,18 +214,18 @@ func (rs *Replicas) lead(ctx context.Context, r *Replica, want metadata.Partitio
 		switch {
 		case err == nil:
 		case errors.Is(err, messages.ErrFencedLeaderEpoch), r.closed.Load():
-			return true // a newer image will follow
+			return true // the metadata is outdated, so wait for the next image instead of retrying
 		case errors.Is(err, messages.ErrNotLeader): // the shard has already logged the cause
 			rs.log.Debug("claiming partition leadership failed; will retry", fields(err)...)
 			return false
 		default:
-			rs.log.Error("claiming partition leadership failed", fields(err)...)
+			rs.log.Error("claiming partition leadership failed unexpectedly; will retry", fields(err)...)
 			return false
 		}
 	}
-	if open && r.State().Mode != messages.ModeWritable {
+	if makeWritable && r.State().Mode != messages.ModeWritable {
 		if _, err := r.SetMode(ctx, messages.ModeWritable); err != nil {
-			rs.log.Warn("making a former mirror topic writable failed", fields(err)...)
+			rs.log.Warn("making a partition of a former mirror topic writable failed; will retry", fields(err)...)
 			return false
 		}
 	}
@@ -257,7 +257,7 @@ func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]str
 	}
 }
 
-// Leads reports whether this node holds the current claim and is not isolated from the journal.
+// Leads reports whether this node is the partition's leader and can reach the journal.
 func (r *Replica) Leads() bool { return r.leadership.Load()&1 == 1 && r.order.connected() }
 
 // LeadershipVersion increases whenever this node gains or loses leadership, and is odd while it
@@ -277,7 +277,7 @@ func (r *Replica) Claim(ctx context.Context, epoch int32) error {
 		err = fmt.Errorf("claim %s: leadership has moved to another node: %w", r.tp, messages.ErrNotLeader)
 	}
 	r.mu.Unlock()
-	r.notify()
+	r.notifyWatchers()
 	return err
 }
 
@@ -291,11 +291,11 @@ func (r *Replica) resign() {
 	}
 	r.pubMu.Unlock()
 	r.order.abort(fmt.Errorf("%s is led by another node: %w", r.tp, messages.ErrNotLeader))
-	r.notify()
+	r.notifyWatchers()
 }
 
-// completeClaim marks this node as the leader, unless the resignation count has changed since the
-// claim started.
+// completeClaim marks this node as the leader, unless the node resigned while the claim was in
+// flight. The argument is the value of r.resigned from when the claim started.
 func (r *Replica) completeClaim(resigned uint64) bool {
 	r.pubMu.Lock()
 	ok := r.resigned.Load() == resigned
@@ -304,7 +304,7 @@ func (r *Replica) completeClaim(resigned uint64) bool {
 	}
 	r.pubMu.Unlock()
 	if ok {
-		r.publish()
+		r.publishState()
 	}
 	return ok
 }

@@ -17,7 +17,7 @@ import (
 func TestLeadershipVersionTracksChanges(t *testing.T) {
 	t.Parallel()
 	s := newTestCluster(t, 1, 2)
-	s.topic("t", 7, 1, 2)
+	s.createTopic("t", 7, 1, 2)
 	one, two := s.nodes[1].get("t"), s.nodes[2].get("t")
 	require.Eventually(t, one.Leads, 20*time.Second, time.Millisecond)
 	require.Eventually(t, func() bool { return !two.order.(*replicatedOrderer).isBehind() }, 20*time.Second, time.Millisecond)
@@ -50,12 +50,12 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 // A replica can observe a brief isolation between two checks and stop leading. The next check must
 // restore its leadership.
 func TestLeadershipResumesAfterBriefIsolation(t *testing.T) {
-	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
-	s.topic("t", 7, 1, 2)
+	s := (&testCluster{t: t, noTimers: true}).startNodes(1, 2)
+	s.createTopic("t", 7, 1, 2)
 	one := s.nodes[1].get("t")
 	require.Eventually(t, one.Leads, 20*time.Second, time.Millisecond)
 	s.nodes[1].clock.SetAhead(2 * time.Hour)
-	one.publish()
+	one.publishState()
 	s.nodes[1].clock.SetAhead(0)
 	require.Equal(t, uint64(2), one.LeadershipVersion())
 	s.nodes[1].journal.Heartbeat()
@@ -77,7 +77,7 @@ func (o *slowOrder) Propose(ctx context.Context, op journal.Operation) (Applied,
 
 // Resigning must invalidate a claim in flight without waiting for it, because waiting would block
 // reconciliation. A later claim succeeds.
-func TestResignDuringClaim(t *testing.T) {
+func TestResignInvalidatesClaimInFlight(t *testing.T) {
 	g := newReplicaFixture(t)
 	ctx := t.Context()
 	require.NoError(t, g.r.Claim(ctx, 11))
@@ -105,7 +105,7 @@ func TestResignDuringClaim(t *testing.T) {
 }
 
 // Resigning also invalidates a claim that is still waiting for the lock.
-func TestResignBeforeAClaimEnds(t *testing.T) {
+func TestResignInvalidatesWaitingClaim(t *testing.T) {
 	g := newReplicaFixture(t)
 	require.NoError(t, g.r.Claim(t.Context(), 11))
 	before := g.r.resigned.Load()
@@ -119,8 +119,8 @@ func TestResignBeforeAClaimEnds(t *testing.T) {
 // A claim that failed during isolation is retried as soon as a heartbeat returns, without waiting
 // for a timer.
 func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
-	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
-	s.topic("t", 7, 1, 2)
+	s := (&testCluster{t: t, noTimers: true}).startNodes(1, 2)
+	s.createTopic("t", 7, 1, 2)
 	two := s.nodes[2].get("t")
 	sh := s.nodes[2].journal.shardOf(two.Key())
 	st := s.streams[sh.id]
@@ -131,7 +131,7 @@ func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Leader = messages.TopicID{7}, 0, 2
-	s.nodes[1].change(r) // returns after node 2 has attempted its claim
+	s.nodes[1].writeMetadata(r) // returns after node 2 has attempted its claim
 	require.False(t, two.Leads())
 
 	s.nodes[2].journal.Heartbeat()
@@ -144,8 +144,8 @@ func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 
 // A claim that failed because the replica was behind is retried as soon as the repair completes.
 func TestClaimIsRetriedAfterRepair(t *testing.T) {
-	s := (&testCluster{t: t, noTimers: true}).begin(1, 2)
-	s.topic("t", 7, 1, 2)
+	s := (&testCluster{t: t, noTimers: true}).startNodes(1, 2)
+	s.createTopic("t", 7, 1, 2)
 	s.nodes[1].awaitLeader("t")
 	s.nodes[2].stop()
 	s.nodes[1].append("t", "missed")

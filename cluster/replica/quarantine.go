@@ -21,15 +21,17 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// sweepInterval is short because a sweep also reacts to a disk that is filling up.
+// sweepInterval is the time between cleanups of the quarantine. It is short because a cleanup also
+// frees space when the disk is filling up.
 const sweepInterval = 2 * time.Second
 
-// nodeQuarantine is what the replicas of a node share to quarantine records.
+// nodeQuarantine is the store for records that mirroring removes from logs. All replicas of a node
+// share it.
 type nodeQuarantine struct {
 	*quarantine.Store
 	clock clock.Clock
 	log   *zap.Logger
-	// earlyOffsets counts what the source removed early from partitions led here.
+	// earlyOffsets is the counter behind Replicas.EarlyRemovals.
 	earlyOffsets atomic.Int64
 }
 
@@ -37,8 +39,9 @@ type nodeQuarantine struct {
 // in the partitions that this node led at the time.
 func (rs *Replicas) EarlyRemovals() int64 { return rs.quarantine.earlyOffsets.Load() }
 
-// quarantineRange quarantines a range of the log before the caller removes it. The range may be
-// empty: transaction markers that earlier entries wait for are still evaluated.
+// quarantineRange saves a range of the log in the quarantine before the caller removes it. It
+// first looks in the log for the commit or abort markers of transactions that were quarantined
+// while still open. Pass an empty range to do only that.
 func (d *directOrderer) quarantineRange(r quarantine.Request) error {
 	if d.quarantine == nil {
 		return nil
@@ -46,21 +49,23 @@ func (d *directOrderer) quarantineRange(r quarantine.Request) error {
 	err := d.quarantine.Resolve(d.log, d.key, d.state.TruncatedAt)
 	if err == nil && r.From < r.To {
 		r.Info, r.Lineage = persistence.Info{TopicPartition: d.tp, Key: d.key}, d.state.TruncatedAt
-		if err = d.pinLog(); err == nil {
+		if err = d.checkpointLogEnd(); err == nil {
 			err = d.quarantine.Keep(d.log, r)
 		}
 	}
 	if r.Removal.Reason == messages.RemovalSourceDeleted && errors.Is(err, syscall.ENOSPC) {
-		// These records are the first to be evicted, and removing them frees space.
+		// Continue without saving the records. On a full disk the quarantine would evict
+		// source-deleted records first anyway, and removing them from the log frees space.
 		d.quarantine.log.Warn("disk is full: records that the source deleted are not quarantined", zap.Stringer("replica", d.tp), zap.Error(err))
 		return nil
 	}
 	return err
 }
 
-// pinLog checkpoints the log end. Recovery truncates a replicated log to its checkpoint,
-// which would also shorten a file that the quarantine has linked.
-func (d *directOrderer) pinLog() error {
+// checkpointLogEnd flushes a replicated log and checkpoints its end. The quarantine hard-links
+// segment files. Crash recovery truncates the log to its checkpoint, so an older checkpoint would
+// shorten the quarantined files too.
+func (d *directOrderer) checkpointLogEnd() error {
 	if !d.replicated {
 		return nil
 	}
@@ -76,7 +81,8 @@ func (d *directOrderer) quarantineTruncated(op journal.Operation) error {
 	if !d.removesWholeLog(op) {
 		r.From, r.InPlace = op.Offset, true
 	}
-	// Only markers may be dropped without quarantine, whatever the reason claims.
+	// The control records that a failover wrote need no quarantine. Verify that the range has no
+	// data records instead of trusting the stated reason.
 	if r.Removal.Reason == messages.RemovalStopMarkers && onlyMarkersFrom(d.log, r.From) {
 		r.From = r.To
 	}
@@ -99,8 +105,9 @@ func onlyMarkersFrom(log persistence.Log, offset int64) bool {
 	return true
 }
 
-// quarantineDeleted quarantines what the leader judged to be removed early by a RaiseLogStart.
-// Removals of the same hour share an entry: some applications delete records all the time.
+// quarantineDeleted quarantines the records that a RaiseLogStart removes although they have not
+// expired. The leader has put their range in op. Removals within the same hour share one
+// quarantine entry, because some applications delete records continuously.
 func (d *directOrderer) quarantineDeleted(op journal.Operation) error {
 	r := quarantine.Request{Removal: messages.Removal{Reason: messages.RemovalSourceDeleted}}
 	if op.Reason != "" {
@@ -109,21 +116,24 @@ func (d *directOrderer) quarantineDeleted(op journal.Operation) error {
 	return d.quarantineRange(r)
 }
 
-// quarantineMissedLocked quarantines what a repair is about to remove below the offset to. The
-// operations that the replica missed are gone from the journal, so it judges for itself.
-func (s *replicatedOrderer) quarantineMissedLocked(peer journal.State, to int64) error {
+// quarantineBeforeRepairLocked quarantines local records below endOffset that are about to be
+// removed to match a peer's log. Normally the leader's journal operation says what to quarantine,
+// but this replica missed that operation. If the peer has truncated since, all the records are
+// quarantined. If only the log start of a mirror partition has advanced, the unexpired records
+// are.
+func (s *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, endOffset int64) error {
 	d := &s.local
 	if d.quarantine == nil || d.failed != nil || d.state.Sequence == 0 {
 		return nil
 	}
-	r := quarantine.Request{From: d.log.LogStart(), To: to, Scope: fmt.Sprint("repair ", d.state.Sequence, peer.TruncatedAt > d.state.Sequence)}
+	r := quarantine.Request{From: d.log.LogStart(), To: endOffset, Scope: fmt.Sprint("repair ", d.state.Sequence, peer.TruncatedAt > d.state.Sequence)}
 	switch {
 	case peer.TruncatedAt > d.state.Sequence:
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the whole log of a replica that was copied again after a truncation"}
 	case d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable:
 		current, replaced := d.quarantine.Policies(d.tp.Topic)
-		r.To = min(to, peer.LogStart)
-		r.From = d.quarantine.firstKept(d.log, r.To, peer.LogEnd, append(replaced, current))
+		r.To = min(endOffset, peer.LogStart)
+		r.From = d.quarantine.firstRetainedOffset(d.log, r.To, peer.LogEnd, append(replaced, current))
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the log start advanced while this replica was behind"}
 	default:
 		return nil
@@ -133,11 +143,12 @@ func (s *replicatedOrderer) quarantineMissedLocked(peer journal.State, to int64)
 	return d.quarantineRange(r)
 }
 
-// firstKept returns the first offset below to that one of the policies would keep, or to.
-func (q *nodeQuarantine) firstKept(log persistence.Log, to, sourceEnd int64, policies []quarantine.Policy) int64 {
-	first := to
+// firstRetainedOffset returns the lowest offset that at least one of the retention policies would
+// keep. It returns endOffset if all records below endOffset have expired.
+func (q *nodeQuarantine) firstRetainedOffset(log persistence.Log, endOffset, sourceEnd int64, policies []quarantine.Policy) int64 {
+	first := endOffset
 	for _, p := range policies {
-		offset, err := p.FirstKept(log, to, sourceEnd, q.clock.Now())
+		offset, err := p.FirstKept(log, endOffset, sourceEnd, q.clock.Now())
 		if err != nil { // when in doubt, keep everything
 			offset = log.LogStart()
 		}
@@ -146,9 +157,9 @@ func (q *nodeQuarantine) firstKept(log persistence.Log, to, sourceEnd int64, pol
 	return first
 }
 
-// quarantineUncompacted quarantines the log below to before the cleaner rewrites it, if the
-// source switched the topic to compaction recently.
-func (r *Replica) quarantineUncompacted(to int64) error {
+// quarantineUncompacted quarantines the records below endOffset before the cleaner compacts them,
+// if the source topic was recently switched to compaction.
+func (r *Replica) quarantineUncompacted(endOffset int64) error {
 	if r.quarantine == nil {
 		return nil
 	}
@@ -157,17 +168,17 @@ func (r *Replica) quarantineUncompacted(to int64) error {
 	if !current.Compacts || len(replaced) == 0 {
 		return nil
 	}
-	return r.whileUnchanged(func(d *directOrderer) error {
+	return r.withLogLocked(func(d *directOrderer) error {
 		return d.quarantineRange(quarantine.Request{
-			From: r.quarantine.firstKept(r.log, to, messages.NoOffset, replaced), To: to, Scope: "compaction",
+			From: r.quarantine.firstRetainedOffset(r.log, endOffset, messages.NoOffset, replaced), To: endOffset, Scope: "compaction",
 			Removal: messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "the source enabled compaction; these are the records before it"},
 		})
 	})
 }
 
-// whileUnchanged calls f while no operation is applied to the log. It returns errBehind
+// withLogLocked calls f while no operation is applied to the log. It returns errBehind
 // if the log does not match the journal's state.
-func (r *Replica) whileUnchanged(f func(*directOrderer) error) error {
+func (r *Replica) withLogLocked(f func(*directOrderer) error) error {
 	d, ok := r.order.(*directOrderer)
 	if ok {
 		r.mu.Lock()
@@ -184,7 +195,8 @@ func (r *Replica) whileUnchanged(f func(*directOrderer) error) error {
 	return f(d)
 }
 
-// updateQuarantine applies an image to the quarantine, before any replica acts on it.
+// updateQuarantine passes the quarantine limits, retention settings and topic deletions in a
+// metadata image to the quarantine. It must run before any replica acts on that image.
 func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]struct{}) {
 	if rs.quarantine == nil {
 		return
@@ -197,8 +209,9 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 		if t == nil || t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused {
 			continue
 		}
-		// Until the source's settings arrive, a topic that existed before its start has its own.
-		// They count as replaced afterwards, so that a failback cannot expire its history.
+		// A topic that existed before mirroring started keeps its local retention settings until
+		// the source's are copied. Record the local settings too. If the source's retention is
+		// shorter, the records that expire after a failback are then quarantined.
 		if s := rs.settings(t, node); !s.pending || t.Configs[config.MirrorStartPrincipal] != "" {
 			p := quarantine.Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: s.compacts}
 			if s.deletes {
@@ -212,23 +225,24 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 		return key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt)
 	})
 	if err = errors.Join(err, rs.quarantine.SavePolicies()); err != nil {
-		rs.log.Warn("updating the quarantine failed", zap.Error(err))
+		rs.log.Warn("applying topic deletions and retention settings to the quarantine failed", zap.Error(err))
 	}
 }
 
-// sweepQuarantine maintains the quarantine until ctx ends.
+// sweepQuarantine periodically deletes expired quarantine entries and records the outcome of
+// quarantined transactions, until ctx is cancelled.
 func (rs *Replicas) sweepQuarantine(ctx context.Context) {
 	for rs.opts.Clock.Sleep(ctx, sweepInterval) == nil {
 		err := errors.Join(rs.quarantine.Sweep(), rs.quarantine.SavePolicies())
 		for key := range rs.quarantine.Undecided() {
 			if r, _, _ := rs.lookup(key); r != nil {
-				if failed := r.whileUnchanged(func(d *directOrderer) error { return d.quarantineRange(quarantine.Request{}) }); !errors.Is(failed, errBehind) {
+				if failed := r.withLogLocked(func(d *directOrderer) error { return d.quarantineRange(quarantine.Request{}) }); !errors.Is(failed, errBehind) {
 					err = errors.Join(err, failed)
 				}
 			}
 		}
 		if err != nil {
-			rs.log.Warn("quarantine maintenance failed", zap.Error(err))
+			rs.log.Warn("periodic cleanup of the quarantine failed; will retry", zap.Error(err))
 		}
 	}
 }

@@ -14,8 +14,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// reconcileLoop opens and deletes replicas to match each new image. It must never wait for the
-// journal, because the shards wait for it.
+// reconcileLoop opens and deletes replicas to match each new metadata image. It must never wait
+// for the journal. That could deadlock, because journal shards wait for this loop to open
+// replicas.
 func (rs *Replicas) reconcileLoop(ctx context.Context) {
 	for {
 		select {
@@ -34,16 +35,16 @@ func (rs *Replicas) reconcileLoop(ctx context.Context) {
 			}
 			rs.previous = img
 		}
-		rs.handOver(img, topics)
+		rs.queueClaims(img, topics)
 		if rep := rs.opts.Replicator; rep != nil && img != nil && !rs.shardsStarted {
 			rs.shardsStarted = true
-			rep.startData(ctx, rs)
+			rep.startDataShards(ctx, rs)
 		}
 	}
 }
 
-// task is the reconciliation of one partition.
-type task struct {
+// reconcileTask is the reconciliation of one partition.
+type reconcileTask struct {
 	topic    *metadata.Topic
 	next     *topicReplicas
 	settings topicSettings
@@ -53,10 +54,10 @@ type task struct {
 
 func (rs *Replicas) reconcileImage(ctx context.Context, img *metadata.Image, topics map[string]struct{}, broker bool) {
 	began := rs.opts.Clock.Now()
-	rs.deleteStrays(ctx, img)
-	rs.remove(ctx, img, topics)
+	rs.deleteStrayLogs(ctx, img)
+	rs.removeDeletedTopics(ctx, img, topics)
 	if broker {
-		for _, t := range rs.all() {
+		for _, t := range rs.allTopics() {
 			topics[t.topic.Name] = struct{}{}
 		}
 	}
@@ -70,8 +71,8 @@ func (rs *Replicas) reconcileImage(ctx context.Context, img *metadata.Image, top
 			order = append(order, t)
 		}
 	}
-	// All nodes use the same order, so a claim tends to arrive when the followers are opening that
-	// topic too.
+	// All nodes open topics in creation order, so a leader's claim tends to reach the followers
+	// when they are opening the same topic.
 	slices.SortFunc(order, func(a, b *metadata.Topic) int { return cmp.Compare(a.CreatedAt, b.CreatedAt) })
 	partitions := 0
 	for len(left) > 0 {
@@ -85,44 +86,46 @@ func (rs *Replicas) reconcileImage(ctx context.Context, img *metadata.Image, top
 	}
 }
 
-// partitionsPerGroup is roughly how many partitions are opened before they are published. It is
-// small because an operation for an unpublished partition blocks its shard.
+// partitionsPerGroup is roughly how many partitions are opened before they become visible to
+// lookups. It is small because a journal shard blocks when it delivers an operation for a
+// partition that is not visible yet.
 const partitionsPerGroup = 256
 
-// nextTopics removes the next group of topics from left. Topics for which a shard is waiting come
-// first, followed by those in order. rest is the remainder of order.
-func (rs *Replicas) nextTopics(left map[messages.TopicID]*metadata.Topic, order []*metadata.Topic) (out, rest []*metadata.Topic) {
+// nextTopics picks the next group of topics to reconcile and removes them from the pending map.
+// Topics that block a journal shard come first. The group is then filled from the head of the
+// queue, whose remainder is returned as rest.
+func (rs *Replicas) nextTopics(pending map[messages.TopicID]*metadata.Topic, queue []*metadata.Topic) (out, rest []*metadata.Topic) {
 	partitions := 0
 	take := func(t *metadata.Topic) {
 		out, partitions = append(out, t), partitions+len(t.Partitions)
-		delete(left, t.ID)
+		delete(pending, t.ID)
 	}
 	rs.work.Lock()
 	for id := range rs.wanted {
-		if t := left[id]; t != nil {
+		if t := pending[id]; t != nil {
 			take(t)
 		}
 	}
 	clear(rs.wanted)
 	rs.work.Unlock()
-	for len(order) > 0 && partitions < partitionsPerGroup {
-		if t := order[0]; left[t.ID] == t {
+	for len(queue) > 0 && partitions < partitionsPerGroup {
+		if t := queue[0]; pending[t.ID] == t {
 			take(t)
 		}
-		order = order[1:]
+		queue = queue[1:]
 	}
-	return out, order
+	return out, queue
 }
 
-// reconcileTopics reconciles a group of topics and publishes them.
+// reconcileTopics reconciles a group of topics and makes their replicas visible to lookups.
 func (rs *Replicas) reconcileTopics(ctx context.Context, topics []*metadata.Topic, node map[string]string) (partitions int) {
-	var tasks []*task
+	var tasks []*reconcileTask
 	next := make(map[string]*topicReplicas, len(topics))
 	for _, t := range topics {
-		n := rs.nextReplicas(t, rs.settings(t, node))
+		n := rs.newTopicReplicas(t, rs.settings(t, node))
 		next[t.Name] = n
 		for p := range t.Partitions {
-			tasks = append(tasks, &task{topic: t, next: n, settings: n.settings, p: int32(p)})
+			tasks = append(tasks, &reconcileTask{topic: t, next: n, settings: n.settings, p: int32(p)})
 		}
 	}
 	rs.parallel(len(tasks), func(i int) {
@@ -131,7 +134,7 @@ func (rs *Replicas) reconcileTopics(ctx context.Context, topics []*metadata.Topi
 		}
 	})
 	rs.checkpointNew(tasks)
-	rs.publish(next, tasks)
+	rs.publishTopics(next, tasks)
 	rs.attach(tasks)
 	rs.work.Lock()
 	if !rs.closed {
@@ -141,8 +144,8 @@ func (rs *Replicas) reconcileTopics(ctx context.Context, topics []*metadata.Topi
 	return len(tasks)
 }
 
-// nextReplicas returns a new topicReplicas that has the topic's existing replicas.
-func (rs *Replicas) nextReplicas(t *metadata.Topic, s topicSettings) *topicReplicas {
+// newTopicReplicas returns a new topicReplicas that has the topic's existing replicas.
+func (rs *Replicas) newTopicReplicas(t *metadata.Topic, s topicSettings) *topicReplicas {
 	n := &topicReplicas{topic: t, settings: s, replicas: make([]*Replica, len(t.Partitions))}
 	rs.mu.RLock()
 	defer rs.mu.RUnlock()
@@ -153,9 +156,10 @@ func (rs *Replicas) nextReplicas(t *metadata.Topic, s topicSettings) *topicRepli
 	return n
 }
 
-// publish makes reconciled topics visible. It sets the write gates of new replicas under the lock
-// from the latest image, which may be newer than the reconciled one.
-func (rs *Replicas) publish(next map[string]*topicReplicas, tasks []*task) {
+// publishTopics makes reconciled topics visible to lookups. Whether a new replica accepts client
+// writes is decided under the same lock from the latest metadata image, which may be newer than
+// the reconciled one.
+func (rs *Replicas) publishTopics(next map[string]*topicReplicas, tasks []*reconcileTask) {
 	for _, n := range next {
 		failed := false
 		for _, err := range n.failed {
@@ -184,7 +188,7 @@ func (rs *Replicas) publish(next map[string]*topicReplicas, tasks []*task) {
 
 // checkpointNew checkpoints new replicas before any operation reaches them. If that fails they are
 // closed again, because after a crash they would look as if they never had data.
-func (rs *Replicas) checkpointNew(tasks []*task) {
+func (rs *Replicas) checkpointNew(tasks []*reconcileTask) {
 	if rs.opts.Replicator == nil {
 		return
 	}
@@ -201,7 +205,7 @@ func (rs *Replicas) checkpointNew(tasks []*task) {
 }
 
 // attach passes newly opened replicas to the Replicator.
-func (rs *Replicas) attach(tasks []*task) {
+func (rs *Replicas) attach(tasks []*reconcileTask) {
 	if rs.opts.Replicator == nil {
 		return
 	}
@@ -210,7 +214,7 @@ func (rs *Replicas) attach(tasks []*task) {
 	}
 }
 
-func freshReplicas(tasks []*task) (out []*Replica) {
+func freshReplicas(tasks []*reconcileTask) (out []*Replica) {
 	for _, k := range tasks {
 		if k.fresh {
 			out = append(out, k.next.replicas[k.p])
@@ -220,7 +224,7 @@ func freshReplicas(tasks []*task) (out []*Replica) {
 }
 
 // reconcile opens, reconfigures or demotes one replica to match the image.
-func (rs *Replicas) reconcile(ctx context.Context, k *task) {
+func (rs *Replicas) reconcile(ctx context.Context, k *reconcileTask) {
 	want := k.topic.Partitions[k.p]
 	r := k.next.replicas[k.p]
 	if r == nil {
@@ -232,7 +236,7 @@ func (rs *Replicas) reconcile(ctx context.Context, k *task) {
 		if r, err = rs.open(ctx, k); err != nil {
 			k.next.failed[k.p] = err
 			rs.releaseUnopened(ctx, k, true)
-			rs.log.Error("opening a replica failed", zap.String(messages.FieldTopic, k.topic.Name), zap.Int32(messages.FieldPartition, k.p), zap.Error(err))
+			rs.log.Error("opening a replica failed; will retry", zap.String(messages.FieldTopic, k.topic.Name), zap.Int32(messages.FieldPartition, k.p), zap.Error(err))
 			return
 		}
 		k.next.replicas[k.p], k.fresh = r, true
@@ -244,13 +248,13 @@ func (rs *Replicas) reconcile(ctx context.Context, k *task) {
 	}
 }
 
-func (rs *Replicas) releaseUnopened(ctx context.Context, k *task, ours bool) {
+func (rs *Replicas) releaseUnopened(ctx context.Context, k *reconcileTask, assigned bool) {
 	if rs.opts.Replicator != nil && rs.shardsStarted {
-		rs.opts.Replicator.releaseUnopened(ctx, k.topic.Key(k.p), ours)
+		rs.opts.Replicator.releaseUnopened(ctx, k.topic.Key(k.p), assigned)
 	}
 }
 
-func (rs *Replicas) reconfigure(r *Replica, k *task) {
+func (rs *Replicas) reconfigure(r *Replica, k *reconcileTask) {
 	rs.mu.RLock()
 	have := rs.byName[k.topic.Name]
 	rs.mu.RUnlock()
@@ -260,7 +264,7 @@ func (rs *Replicas) reconfigure(r *Replica, k *task) {
 }
 
 // open opens or creates a partition's log and restores its replica.
-func (rs *Replicas) open(ctx context.Context, k *task) (*Replica, error) {
+func (rs *Replicas) open(ctx context.Context, k *reconcileTask) (*Replica, error) {
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: k.topic.Name, Partition: k.p}, Key: k.topic.Key(k.p)}
 	if err := rs.deleteStaleLog(ctx, info); err != nil {
 		return nil, err
@@ -291,7 +295,7 @@ func (rs *Replicas) shardOf(key messages.PartitionKey) *shardReplicas {
 
 // startsEmpty reports whether the partition first appears in this image, so that none of its
 // operations can have been skipped.
-func (rs *Replicas) startsEmpty(k *task) bool {
+func (rs *Replicas) startsEmpty(k *reconcileTask) bool {
 	if rs.opts.Replicator == nil || rs.previous == nil {
 		return false
 	}
@@ -312,7 +316,7 @@ func (rs *Replicas) deleteStaleLog(ctx context.Context, want persistence.Info) e
 	if !ok {
 		return nil
 	}
-	if rs.otherIncarnation(have.Key, want.Key) {
+	if rs.belongsToOtherTopic(have.Key, want.Key) {
 		rs.log.Warn("deleting the log of an earlier topic with the same name", zap.Stringer("log", tp), zap.Stringer("old", have.Key), zap.Stringer("new", want.Key))
 		if err := rs.opts.Logs.Delete(ctx, tp); err != nil {
 			return fmt.Errorf("delete stale log: %w", err)
@@ -336,21 +340,22 @@ func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg
 	return log, err
 }
 
-// otherIncarnation reports whether a log on disk belongs to a different topic with the same name.
+// belongsToOtherTopic reports whether a log on disk belongs to a different topic with the same
+// name.
 //
-// If the log's topic ID never became durable, the checkpoint file decides, because a claim is
-// checkpointed before any append. In a multi-node cluster it also decides when only the creation
-// offset is missing: a recreated topic can reuse its ID, and a log without a checkpoint is copied
-// anyway.
-func (rs *Replicas) otherIncarnation(have, want messages.PartitionKey) bool {
+// A crash can leave a log without a stored topic ID. The log then counts as the wanted topic's
+// only if that partition has a checkpoint, because a checkpoint is written before the first
+// append. A multi-node cluster uses the same rule if only the creation offset is missing: a
+// recreated topic can reuse its ID, and a log without a checkpoint is copied from a peer anyway.
+func (rs *Replicas) belongsToOtherTopic(have, want messages.PartitionKey) bool {
 	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && rs.opts.Replicator != nil {
 		return !rs.opts.Checkpoints.Known(want)
 	}
 	return have.TopicID != want.TopicID || have.CreatedAt > 0 && have.CreatedAt != want.CreatedAt
 }
 
-// remove closes and deletes the replicas of deleted or recreated topics.
-func (rs *Replicas) remove(ctx context.Context, img *metadata.Image, topics map[string]struct{}) {
+// removeDeletedTopics closes and deletes the replicas of deleted or recreated topics.
+func (rs *Replicas) removeDeletedTopics(ctx context.Context, img *metadata.Image, topics map[string]struct{}) {
 	var gone []deletedReplica
 	rs.mu.Lock()
 	for name := range topics {
@@ -373,7 +378,7 @@ func (rs *Replicas) remove(ctx context.Context, img *metadata.Image, topics map[
 	rs.parallel(len(gone), func(i int) {
 		g := gone[i]
 		if g.r != nil {
-			g.r.retire()
+			g.r.rejectChanges()
 		}
 		replicaFaultPoint(g.tp, "delete", "before")
 		err := rs.opts.Logs.Delete(ctx, g.tp)
@@ -399,9 +404,10 @@ type deletedReplica struct {
 	key messages.PartitionKey
 }
 
-// deleteStrays runs once and deletes the logs of topics that were deleted while this node was
-// down. It keeps logs that are newer than the image, because then the metadata is out of date.
-func (rs *Replicas) deleteStrays(ctx context.Context, img *metadata.Image) {
+// deleteStrayLogs runs once and deletes the logs of topics that were deleted while this node was
+// down. It keeps the logs of topics created after the image's offset, because those show that the
+// metadata is out of date.
+func (rs *Replicas) deleteStrayLogs(ctx context.Context, img *metadata.Image) {
 	if rs.straysChecked || img.ClusterID() == "" {
 		return
 	}
@@ -417,12 +423,12 @@ func (rs *Replicas) deleteStrays(ctx context.Context, img *metadata.Image) {
 			continue
 		}
 		if info.Key.CreatedAt > img.Offset() {
-			rs.log.Error("keeping a log whose topic is newer than the metadata", zap.Stringer("log", tp), zap.Stringer("key", info.Key))
+			rs.log.Error("found a log whose topic was created after this node's latest metadata; keeping the log because the metadata may be outdated", zap.Stringer("log", tp), zap.Stringer("key", info.Key))
 			continue
 		}
 		rs.log.Info("deleting the log of a deleted topic", zap.Stringer("log", tp), zap.Stringer("key", info.Key))
 		if err := rs.opts.Logs.Delete(ctx, tp); err != nil {
-			rs.log.Error("deleting a log failed", zap.Stringer("log", tp), zap.Error(err))
+			rs.log.Error("deleting the log of a deleted topic failed", zap.Stringer("log", tp), zap.Error(err))
 			continue
 		}
 		delete(disk, tp)

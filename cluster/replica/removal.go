@@ -27,8 +27,9 @@ func decodeRemoval(s string) messages.Removal {
 	return messages.Removal{Reason: messages.RemovalReason(reason), Principal: principal, Detail: detail}
 }
 
-// FollowLogStart raises the log start to the source's, at most to the log end. Records that
-// the topic's current or recent retention settings would have kept are quarantined.
+// FollowLogStart raises the log start offset to that of the source partition, but not beyond the
+// log end. Records that the topic's current or recent retention settings would have kept are
+// quarantined.
 func (r *Replica) FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error {
 	offset = min(offset, r.end.Load())
 	if r.quarantine == nil || offset <= r.logStart.Load() {
@@ -36,17 +37,17 @@ func (r *Replica) FollowLogStart(ctx context.Context, offset int64, why messages
 	}
 	why.Detail = cmp.Or(why.Detail, "the source removed records early")
 	current, replaced := r.quarantine.Policies(r.tp.Topic)
-	op := r.raiseOperation(offset, append(replaced, current), why)
-	_, err := r.change(ctx, op)
+	op := r.newRaiseLogStart(offset, append(replaced, current), why)
+	_, err := r.proposeAndNotify(ctx, op)
 	if err == nil {
 		r.reportEarlyRemoval(op)
 	}
 	return err
 }
 
-// expireLocked applies local retention. A shorter retention that was copied from the source
-// can take effect here first, for example after a failover. What the replaced settings
-// would have kept then goes through the journal, so that every replica quarantines it.
+// expireLocked deletes the segments that retention has expired. If a shorter retention was
+// recently copied from the source, some of those records would have survived under the previous
+// settings. They are removed by a journal operation, so that every replica quarantines them.
 func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolicy) (int, error) {
 	var replaced []quarantine.Policy
 	if r.quarantine != nil {
@@ -59,7 +60,7 @@ func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolic
 	if err != nil {
 		return 0, err
 	}
-	op := r.raiseOperation(start, replaced, messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "retention was shortened while the topic was mirrored"})
+	op := r.newRaiseLogStart(start, replaced, messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "retention was shortened while the topic was mirrored"})
 	if op.Generation = r.order.State().Generation; op.Reason != "" {
 		if _, err := r.proposeLocked(ctx, op); err != nil {
 			return 0, err
@@ -69,10 +70,12 @@ func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolic
 	return r.log.ApplyRetention(ctx, p)
 }
 
-// raiseOperation builds a RaiseLogStart that quarantines what one of the policies would keep.
-func (r *Replica) raiseOperation(offset int64, policies []quarantine.Policy, why messages.Removal) journal.Operation {
+// newRaiseLogStart builds an operation that raises the log start to the given offset. If any of
+// the retention policies would have kept some of the removed records, the operation tells the
+// replicas to quarantine them.
+func (r *Replica) newRaiseLogStart(offset int64, policies []quarantine.Policy, why messages.Removal) journal.Operation {
 	op := journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset}
-	if first := r.quarantine.firstKept(r.log, offset, why.SourceEnd, policies); first < offset {
+	if first := r.quarantine.firstRetainedOffset(r.log, offset, why.SourceEnd, policies); first < offset {
 		op.Base, op.End, op.Reason = first, r.quarantine.clock.Now().UnixMilli(), encodeRemoval(why)
 	}
 	return op
@@ -83,24 +86,27 @@ func (r *Replica) reportEarlyRemoval(op journal.Operation) {
 		return
 	}
 	r.quarantine.earlyOffsets.Add(op.Offset - op.Base)
-	r.logger.Warn("the source removed records early: DeleteRecords, shorter retention or a changed cleanup.policy",
+	r.logger.Warn("removed unexpired records to match the source; likely causes are DeleteRecords, shorter retention or a changed cleanup.policy on the source",
 		zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
 		zap.String("why", fmt.Sprintf("offsets %d to %d had not expired", op.Base, op.Offset-1)))
 }
 
-// TruncationNeedsRecopy reports whether a truncation to offset would leave a log that
-// lacks records, because the cleaner removed them on account of the truncated part.
-// The caller must then remove the whole log. An unreadable log also needs a new copy.
+// TruncationNeedsRecopy reports whether truncating a compacted log to the given offset would lose
+// data below it. For example, the cleaner may have removed a key's old value because of a newer
+// value that the truncation would remove too. The caller must then discard the whole log and
+// mirror it again. The result is also true if the log is unreadable.
 func (r *Replica) TruncationNeedsRecopy(offset int64) bool {
-	// The truncation may end lower than requested: at a batch boundary, or before a gap.
+	// Also check the offset at which the log would really end. It is lower if the requested offset
+	// is inside a batch or follows offsets that compaction removed.
 	return slices.ContainsFunc([]int64{offset, r.batchBoundary(offset)}, func(at int64) bool {
 		depends, err := r.log.CleanerDependsOn(at)
 		return depends || err != nil
 	})
 }
 
-// cleanedTooFarLocked reports whether op is a truncation that this follower cannot apply,
-// because its cleaner is further along than the leader's. It copies a peer's log instead.
+// cleanedTooFarLocked reports whether op is a truncation that this follower cannot apply, because
+// it has compacted further than the leader and lacks values that become current again. The
+// follower must then copy a peer's log.
 func (s *replicatedOrderer) cleanedTooFarLocked(position int64, op journal.Operation) bool {
 	if op.Kind != journal.OpTruncate || s.local.state.Node == s.shard.replicator.opts.Node {
 		return false

@@ -36,8 +36,8 @@ func openQuarantine(t *testing.T, fs persistence.FS, dir string) *quarantine.Sto
 	return q
 }
 
-// quarantined returns the batches of all entries.
-func quarantined(t *testing.T, q *quarantine.Store) (batches []byte) {
+// quarantinedBatches returns the batches of all quarantine entries.
+func quarantinedBatches(t *testing.T, q *quarantine.Store) (batches []byte) {
 	t.Helper()
 	for _, e := range q.List() {
 		for at := (quarantine.Cursor{Offset: e.StartOffset}); at.Offset < e.EndOffset; {
@@ -81,7 +81,7 @@ func quarantiningReplica(t *testing.T, fs persistence.FS) *Replica {
 	require.NoError(t, err)
 	checkpoints, err := OpenCheckpoints(fs, "/data", zap.NewNop())
 	require.NoError(t, err)
-	t.Cleanup(func() { _, _ = checkpoints.Close(), m.Close() }) // they fail after a crash
+	t.Cleanup(func() { _, _ = checkpoints.Close(), m.Close() }) // both calls fail after a simulated crash
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: 1}}
 	log, err := openOrCreate(t.Context(), m, info, persistence.Config{SegmentBytes: 1000})
 	require.NoError(t, err)
@@ -131,13 +131,13 @@ func TestRemovedRecordsSurviveACrashAtAnyPoint(t *testing.T) {
 				require.NoError(t, c.run(r))
 				mirrorInto(t, r, batchRange(100, 103))
 				q := openQuarantine(t, fs.Restart(faultfs.LoseUnsynced, nil), "/data")
-				require.Equal(t, batchRange(c.from, c.to), quarantined(t, q), "%s, %s, step %d", name, loss, step)
+				require.Equal(t, batchRange(c.from, c.to), quarantinedBatches(t, q), "%s, %s, step %d", name, loss, step)
 			}
 		}
 	}
 }
 
-func TestFullDiskRefusesATruncationButFollowsTheLogStart(t *testing.T) {
+func TestFullDiskBlocksTruncationButNotRaisingLogStart(t *testing.T) {
 	fs := faultfs.New()
 	r := quarantiningReplica(t, fs)
 	mirrorInto(t, r, batchRange(0, 40))
@@ -154,7 +154,7 @@ func TestFullDiskRefusesATruncationButFollowsTheLogStart(t *testing.T) {
 	fs.Fault = nil
 	_, err = r.Truncate(t.Context(), 17, testRemoval)
 	require.NoError(t, err)
-	require.Equal(t, batchRange(17, 40), quarantined(t, r.quarantine.Store))
+	require.Equal(t, batchRange(17, 40), quarantinedBatches(t, r.quarantine.Store))
 }
 
 func TestStopMarkersAloneAreNotQuarantined(t *testing.T) {
@@ -167,7 +167,7 @@ func TestStopMarkersAloneAreNotQuarantined(t *testing.T) {
 	}
 }
 
-func TestTruncationNeedsRecopyWhereTheCleanerReliedOnTheTail(t *testing.T) {
+func TestTruncatingCompactedRangeNeedsRecopy(t *testing.T) {
 	r := quarantiningReplica(t, faultfs.New())
 	transactional := batch.Append(nil, batch.Props{ProducerID: 1, Attributes: batch.AttrTransactional}, batch.Record{Key: []byte("k")})
 	mirrorInto(t, r, batchRange(0, 9), transactional)
@@ -181,23 +181,23 @@ func TestTruncationNeedsRecopyWhereTheCleanerReliedOnTheTail(t *testing.T) {
 	}
 }
 
-// mirroredOnThree returns a cluster whose mirror topic t has 40 old records and keeps them forever.
-func mirroredOnThree(t *testing.T) *testCluster {
+// newClusterWithMirrorTopic returns a cluster whose mirror topic t has 40 old records and keeps them forever.
+func newClusterWithMirrorTopic(t *testing.T) *testCluster {
 	t.Helper()
 	s := newTestCluster(t, 1, 2, 3)
-	s.topic("t", 7, 1, 2, 3)
-	s.nodes[1].change(topicConfig("t", config.SegmentBytes, "1000"), topicConfig("t", config.RetentionMs, "-1"), topicConfig("t", messages.MirrorNameConfig, "m"))
+	s.createTopic("t", 7, 1, 2, 3)
+	s.nodes[1].writeMetadata(topicConfig("t", config.SegmentBytes, "1000"), topicConfig("t", config.RetentionMs, "-1"), topicConfig("t", messages.MirrorNameConfig, "m"))
 	mirrorInto(t, s.nodes[1].get("t"), batchRange(0, 40))
 	s.awaitEqual(1, "t")
 	return s
 }
 
-func TestEveryReplicaQuarantines(t *testing.T) {
+func TestEveryReplicaQuarantinesRemovedRecords(t *testing.T) {
 	for name, c := range removalCases(t) {
 		t.Run(name, func(t *testing.T) {
-			s := mirroredOnThree(t)
-			s.nodes[2].stop() // replays the journal
-			s.nodes[3].stop() // is repaired from a peer
+			s := newClusterWithMirrorTopic(t)
+			s.nodes[2].stop() // node 2 will catch up by replaying the journal
+			s.nodes[3].stop() // node 3 will have to copy a peer's log
 			r := s.nodes[1].get("t")
 			require.NoError(t, c.run(r))
 			mirrorInto(t, r, batchRange(0, 1))
@@ -207,14 +207,14 @@ func TestEveryReplicaQuarantines(t *testing.T) {
 			s.nodes[3].start()
 			s.awaitEqual(1, "t")
 			want := batchRange(c.from, c.to)
-			require.Equal(t, want, quarantined(t, s.nodes[1].quarantine))
-			require.Equal(t, want, quarantined(t, s.nodes[2].quarantine))
-			require.True(t, bytes.Contains(quarantined(t, s.nodes[3].quarantine), want))
+			require.Equal(t, want, quarantinedBatches(t, s.nodes[1].quarantine))
+			require.Equal(t, want, quarantinedBatches(t, s.nodes[2].quarantine))
+			require.True(t, bytes.Contains(quarantinedBatches(t, s.nodes[3].quarantine), want))
 			leader, follower := s.nodes[1].quarantine.List()[0], s.nodes[2].quarantine.List()[0]
 			follower.Time = leader.Time
 			require.Equal(t, leader, follower)
 
-			s.nodes[1].change(&wire.RemoveTopicRecord{TopicID: messages.TopicID{7}})
+			s.nodes[1].writeMetadata(&wire.RemoveTopicRecord{TopicID: messages.TopicID{7}})
 			for _, n := range s.nodes {
 				require.Empty(t, n.quarantine.List())
 			}
@@ -222,25 +222,25 @@ func TestEveryReplicaQuarantines(t *testing.T) {
 	}
 }
 
-func TestCopiedRetentionIsQuarantinedAfterAFailover(t *testing.T) {
-	s := mirroredOnThree(t)
-	s.nodes[1].change(topicConfig("t", config.RetentionMs, "1"))
-	s.nodes[1].change(topicConfig("t", messages.MirrorNameConfig, ""))
+func TestRecordsExpiredByShortenedRetentionAreQuarantined(t *testing.T) {
+	s := newClusterWithMirrorTopic(t)
+	s.nodes[1].writeMetadata(topicConfig("t", config.RetentionMs, "1"))
+	s.nodes[1].writeMetadata(topicConfig("t", messages.MirrorNameConfig, ""))
 	r := s.nodes[1].get("t")
 	_, err := r.SetMode(t.Context(), messages.ModeWritable)
 	require.NoError(t, err)
 	s.nodes[1].replicas.RetainNow(t.Context())
 	for _, n := range s.nodes {
 		require.Eventually(t, func() bool { return n.get("t").State().LogStart == 40 }, 20*time.Second, time.Millisecond)
-		require.Equal(t, batchRange(0, 40), quarantined(t, n.quarantine))
+		require.Equal(t, batchRange(0, 40), quarantinedBatches(t, n.quarantine))
 	}
 	require.EqualValues(t, 40, s.nodes[1].replicas.EarlyRemovals())
 }
 
 func TestRecordsAreQuarantinedWhenTheSourceEnablesCompaction(t *testing.T) {
-	s := mirroredOnThree(t)
-	s.nodes[1].change(topicConfig("t", config.CleanupPolicy, "compact"))
+	s := newClusterWithMirrorTopic(t)
+	s.nodes[1].writeMetadata(topicConfig("t", config.CleanupPolicy, "compact"))
 	c := s.nodes[2].compact("t", 1<<40)
 	require.Positive(t, c.Segments)
-	require.Equal(t, batchRange(0, c.CleanedTo), quarantined(t, s.nodes[2].quarantine))
+	require.Equal(t, batchRange(0, c.CleanedTo), quarantinedBatches(t, s.nodes[2].quarantine))
 }

@@ -108,7 +108,7 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 		rep.mu.Unlock()
 		switch {
 		case gone:
-		case job.replica.isBehind(): // it fell behind again while this job blocked a new one
+		case job.replica.isBehind(): // the replica fell behind again, and scheduleRepair ignored that while this job existed
 			rep.scheduleRepair(job.replica)
 		case data != nil:
 			data.claimNow(job.replica.local.key.TopicID)
@@ -140,14 +140,14 @@ func (s *replicatedOrderer) isClosed() bool {
 
 // repair brings a replica back in sync by the cheapest means that works: applying its buffer,
 // replaying the stream, or copying a peer's log.
-func (s *replicatedOrderer) repair(ctx context.Context, from copier) error {
-	if err := s.renew(); err != nil {
-		s.releasePinIfCopyable(ctx, from)
+func (s *replicatedOrderer) repair(ctx context.Context, peers copier) error {
+	if err := s.recoverLog(); err != nil {
+		s.releasePinIfCopyable(ctx, peers)
 		return err
 	}
-	if ok, err := s.catchUp(); ok || err != nil {
+	if ok, err := s.tryApplyBuffer(); ok || err != nil {
 		if err != nil {
-			s.releasePinIfCopyable(ctx, from)
+			s.releasePinIfCopyable(ctx, peers)
 		}
 		return err
 	}
@@ -155,7 +155,7 @@ func (s *replicatedOrderer) repair(ctx context.Context, from copier) error {
 		return err
 	}
 	for at := s.local.log.End(); ; {
-		p, err := from.Copy(ctx, s.local.key, at, s.bufferSequence())
+		p, err := peers.Copy(ctx, s.local.key, at, s.bufferSequence())
 		if errors.Is(err, errAllBlank) && s.startEmpty(errors.Is(err, errOnlyReplica)) {
 			return nil
 		}
@@ -173,20 +173,21 @@ func (s *replicatedOrderer) repair(ctx context.Context, from copier) error {
 	}
 }
 
-// blankLocked reports whether this replica has never had any state. Its log may still hold
+// hasNoStateLocked reports whether this replica has never had any state. Its log may still hold
 // records, from a deleted topic or after a lost checkpoint, but they are not trusted.
-func (s *replicatedOrderer) blankLocked() bool {
+func (s *replicatedOrderer) hasNoStateLocked() bool {
 	return s.status == missingOperations && s.cause == nil && s.local.state == journal.NewState()
 }
 
-// startEmpty starts a partition for which no replica has any state, as when all nodes stopped
-// right after the topic was created. After a gap in the shard, all replicas might instead have
-// missed operations. The replica then stays behind for an operator to investigate, unless it is
-// the only one (sole) and its log is empty.
+// startEmpty starts a partition with an empty log when no replica has any state for it, and
+// reports whether it did. That situation arises if all nodes stopped right after the topic was
+// created. But if this node has missed trimmed journal messages, the partition may have had
+// records. The replica then stays out of sync for an operator to investigate, unless it is the
+// only replica and its log is empty.
 func (s *replicatedOrderer) startEmpty(sole bool) bool {
 	startsEmpty := journal.StartsEmpty(s.local.key, s.shard.Covered(), false)
 	s.mu.Lock()
-	ok := s.blankLocked() && (startsEmpty || sole && s.local.log.End() == 0)
+	ok := s.hasNoStateLocked() && (startsEmpty || sole && s.local.log.End() == 0)
 	if ok && s.local.log.End() > 0 {
 		_, err := s.local.log.RestartAt(0)
 		ok = err == nil
@@ -210,13 +211,13 @@ func (s *replicatedOrderer) bufferSequence() uint64 {
 	return journal.SequenceOf(s.bufferAfter)
 }
 
-// applyChunk appends a chunk that was requested from offset at. At the end of the peer's log it
-// adopts the peer's state and applies the buffer. Unless done is true, the caller requests the
-// chunk at next.
+// applyChunk appends a chunk of a peer's log that was requested at fetchOffset. After the last
+// chunk it adopts the peer's state and applies the buffered operations. Unless done is true, the
+// caller requests another chunk at nextOffset.
 //
 // The appends need no fsync until the replica is in sync, because they do not invalidate its last
 // checkpoint.
-func (s *replicatedOrderer) applyChunk(p copyChunk, at int64) (done bool, next int64, err error) {
+func (s *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done bool, nextOffset int64, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	log, peer := s.local.log, p.state
@@ -227,16 +228,16 @@ func (s *replicatedOrderer) applyChunk(p copyChunk, at int64) (done bool, next i
 	case s.status == inSync:
 		return true, 0, nil
 	case !journal.Extends(s.local.state, log.End(), peer) || s.local.failed != nil || s.copy.missesTombstones(log, p):
-		if at != p.state.LogStart && p.state.LogStart < p.state.LogEnd {
+		if fetchOffset != p.state.LogStart && p.state.LogStart < p.state.LogEnd {
 			return false, p.state.LogStart, nil
 		}
 		if err := s.beginCopyLocked(p); err != nil {
 			return false, 0, err
 		}
-	case at != log.End():
+	case fetchOffset != log.End():
 		return false, log.End(), nil
 	}
-	s.copy.record(log, p)
+	s.copy.notePeer(log, p)
 	if err := s.appendChunkLocked(p); err != nil {
 		return false, 0, err
 	}
@@ -271,10 +272,11 @@ func (s *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 		}
 		start = min(start, h.BaseOffset)
 	}
-	if err := s.quarantineMissedLocked(p.state, s.local.log.End()); err != nil {
+	if err := s.quarantineBeforeRepairLocked(p.state, s.local.log.End()); err != nil {
 		return err
 	}
-	// The empty log is a prefix of the peer's log at any time since the peer's last truncation.
+	// Date the emptied log to the peer's last truncation. journal.Extends then accepts chunks from
+	// any peer state since that truncation.
 	begun := s.local.state
 	begun.Sequence = max(p.state.TruncatedAt, 1)
 	cp := s.local.checkpoint(begun)
@@ -298,7 +300,7 @@ func (s *replicatedOrderer) appendChunkLocked(p copyChunk) error {
 		}
 	}
 	if start := min(p.state.LogStart, log.End()); start > log.LogStart() {
-		if err := s.quarantineMissedLocked(p.state, min(start, had)); err != nil {
+		if err := s.quarantineBeforeRepairLocked(p.state, min(start, had)); err != nil {
 			return err
 		}
 		if err := log.RaiseLogStart(start); err != nil {
@@ -313,7 +315,7 @@ func (s *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequenc
 	if err := s.shard.WaitApplied(ctx, sequence); err != nil {
 		return copyChunk{}, err
 	}
-	p, err := s.snapshot()
+	p, err := s.stateOnlyChunk()
 	if err != nil {
 		return p, err
 	}
@@ -329,21 +331,21 @@ func (s *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequenc
 	if p.batches, err = chunk.ReadAll(); err != nil {
 		return p, err
 	}
-	again, err := s.snapshot()
+	again, err := s.stateOnlyChunk()
 	if err == nil && again.state.TruncatedAt != p.state.TruncatedAt {
 		err = fmt.Errorf("%s was truncated during the read: %w", s.local.key, messages.ErrNotLeader)
 	}
 	return p, err
 }
 
-// snapshot returns a chunk without batches that describes this replica's current state.
-func (s *replicatedOrderer) snapshot() (copyChunk, error) {
+// stateOnlyChunk returns a chunk without batches that describes this replica's current state.
+func (s *replicatedOrderer) stateOnlyChunk() (copyChunk, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.blankLocked() {
+	if s.hasNoStateLocked() {
 		return copyChunk{}, errBlank
 	}
-	if err := s.usableLocked(); err != nil {
+	if err := s.checkUsableLocked(); err != nil {
 		return copyChunk{}, err
 	}
 	if s.origin == originSingleNode {

@@ -59,7 +59,7 @@ func (s coveredShard) Covered() int64 { return s.from }
 
 // The copier must not report "only replica" while the assignment is unknown, because the replica
 // would then start empty.
-func TestCopierWithoutPeers(t *testing.T) {
+func TestCopierDistinguishesNoPeersFromUnavailablePeers(t *testing.T) {
 	copier := func(nodes []messages.NodeID) *BusCopier {
 		return NewCopier(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })
 	}
@@ -94,20 +94,21 @@ func (n *clusterNode) trimAll() {
 	}
 }
 
-// create creates a single-partition topic through node n. Its replicas may be down.
-func (n *clusterNode) create(name string, id byte, replicas ...messages.NodeID) {
+// createTopic creates a single-partition topic through node n. Its replicas may be down.
+func (n *clusterNode) createTopic(name string, id byte, replicas ...messages.NodeID) {
 	n.s.t.Helper()
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
-	n.change(r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
+	n.writeMetadata(r, metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
 }
 
-// Streams are trimmed past two stopped nodes, and then topics are assigned to only those nodes.
-// The mark shows them that the gap cannot affect these topics, so they start empty.
+// The journal is trimmed past two stopped nodes, and then new topics are assigned to only those
+// nodes. The journal.Mark tells the nodes that the missed messages predate these topics, so the
+// replicas start empty.
 func TestTopicCreatedAfterTrimStartsEmpty(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.awaitMetadata = true
-	s.topic("t", 7, 1, 2, 3)
+	s.createTopic("t", 7, 1, 2, 3)
 	for range 20 {
 		s.nodes[1].append("t", "a")
 	}
@@ -127,7 +128,7 @@ func TestTopicCreatedAfterTrimStartsEmpty(t *testing.T) {
 	}, 20*time.Second, time.Millisecond)
 	s.nodes[1].trimAll()
 	for i, name := range []string{"u", "v", "w", "x"} {
-		s.nodes[1].create(name, byte(20+i), 2, 3)
+		s.nodes[1].createTopic(name, byte(20+i), 2, 3)
 	}
 	s.nodes[2].start()
 	s.nodes[3].start()

@@ -14,9 +14,9 @@ import (
 	"kagami/messages"
 )
 
-// replayStream rereads missed operations, which the stream still has if this replica pinned the
-// shard record. It reports whether the replica is in sync. False without an error means that it
-// must be copied.
+// replayStream rereads missed operations from the journal, which still has them if this replica is
+// pinned (see pinState). It reports whether the replica is now in sync. False without an error
+// means that the log must be copied from a peer.
 func (s *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
 	s.mu.Lock()
 	from, to, ok := s.replayFrom, journal.SequenceOf(s.bufferAfter), s.status == missingOperations && s.pin != unpinned && !s.closed
@@ -52,12 +52,12 @@ func (s *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
 			err = s.cause
 		}
 	}
-	following := s.status == inSync
+	caughtUp := s.status == inSync
 	s.mu.Unlock()
-	if following {
+	if caughtUp {
 		s.applied()
 	}
-	return following, err
+	return caughtUp, err
 }
 
 func (s *replicatedOrderer) replayOperationLocked(position int64, op journal.Operation) error {
@@ -80,22 +80,23 @@ func (s *replicatedOrderer) replayOperationLocked(position int64, op journal.Ope
 	return nil
 }
 
-// pinnedRoundsMin is the number of checkpoint rounds that a replica pins its shard record before
-// it looks for a peer to copy from instead.
+// pinnedRoundsMin is the number of checkpoint rounds for which a replica with a failing disk
+// blocks trimming of the journal before it checks whether a peer has its data.
 const pinnedRoundsMin = 12
 
-// releasePinIfCopyable releases a long-held pin if a peer has the data. The partition then needs a
-// copy, but the shard's stream can be trimmed again.
-func (s *replicatedOrderer) releasePinIfCopyable(ctx context.Context, from copier) {
+// releasePinIfCopyable lets the journal be trimmed again if this replica has blocked trimming for
+// pinnedRoundsMin rounds and a peer has its data. The replica must then be repaired by copying
+// from a peer.
+func (s *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copier) {
 	s.mu.Lock()
 	due, at := s.pinsRecordLocked() && s.pinnedRounds >= pinnedRoundsMin && !s.closed, s.bufferAfter
 	s.mu.Unlock()
 	if !due {
 		return
 	}
-	_, err := from.Copy(ctx, s.local.key, s.local.log.End(), journal.SequenceOf(at))
+	_, err := peers.Copy(ctx, s.local.key, s.local.log.End(), journal.SequenceOf(at))
 	if err != nil {
-		s.shard.log.Error("the only up-to-date replica is not writable; the journal cannot be trimmed until its disk recovers",
+		s.shard.log.Error("replica cannot write to disk and no peer confirmed having its data; the journal shard is not trimmed until the disk recovers or a peer confirms",
 			zap.Stringer("replica", s.local.key), zap.NamedError("peer_error", err))
 		return
 	}
@@ -107,7 +108,8 @@ func (s *replicatedOrderer) releasePinIfCopyable(ctx context.Context, from copie
 	}
 }
 
-// pinUnopened pins the shard record until a replica opens or a peer is known to have its data.
+// pinUnopened blocks trimming of the journal shard for a replica that failed to open, until the
+// replica opens or a peer is known to have its data.
 func (s *shardReplicas) pinUnopened(key messages.PartitionKey) {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
@@ -117,13 +119,13 @@ func (s *shardReplicas) pinUnopened(key messages.PartitionKey) {
 	s.unopened[key] = struct{}{}
 }
 
-// pinnedFor reports whether an unopened replica pins the shard record, and returns the first
-// sequence to replay.
-func (s *shardReplicas) pinnedFor(key messages.PartitionKey) (from uint64, ok bool) {
+// replayStartFor returns the first journal sequence to replay for a replica that earlier failed to
+// open. ok is false if the journal was not retained for that replica.
+func (s *shardReplicas) replayStartFor(key messages.PartitionKey) (from uint64, ok bool) {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()
 	_, ok = s.unopened[key]
-	return s.firstNeeded(), ok
+	return s.firstNeededSequence(), ok
 }
 
 func (s *shardReplicas) unpin(keys ...messages.PartitionKey) {
@@ -140,8 +142,8 @@ func (s *shardReplicas) unopenedKeys() []messages.PartitionKey {
 	return slices.Collect(maps.Keys(s.unopened))
 }
 
-// abandonUnopened durably marks unopened replicas as behind and releases their pins. They are
-// copied from a peer once they open.
+// abandonUnopened durably marks replicas that failed to open as out of sync, and stops retaining
+// the journal for them. They are copied from a peer once they open.
 func (rep *Replicator) abandonUnopened(s *shardReplicas, keys ...messages.PartitionKey) error {
 	if len(keys) == 0 {
 		return nil
@@ -166,21 +168,21 @@ func (rep *Replicator) abandonUnopened(s *shardReplicas, keys ...messages.Partit
 	return err
 }
 
-// releaseUnopened releases the pin of an unopened replica if it is no longer assigned to this node
-// (ours is false) or a peer has its data.
-func (rep *Replicator) releaseUnopened(ctx context.Context, key messages.PartitionKey, ours bool) {
+// releaseUnopened stops retaining the journal for a replica that failed to open, if the replica is
+// no longer assigned to this node or a peer has its data.
+func (rep *Replicator) releaseUnopened(ctx context.Context, key messages.PartitionKey, assigned bool) {
 	s := rep.shardOf(key)
-	if _, ok := s.pinnedFor(key); !ok {
+	if _, ok := s.replayStartFor(key); !ok {
 		return
 	}
 	var err error
-	if ours {
+	if assigned {
 		_, err = rep.opts.Copier.Copy(ctx, key, 0, s.Applied())
 	}
 	if err == nil {
 		err = rep.abandonUnopened(s, key)
 	}
 	if err != nil && ctx.Err() == nil {
-		rep.log.Error("the only up-to-date replica failed to open; the journal cannot be trimmed until it does", zap.Stringer("replica", key), zap.Error(err))
+		rep.log.Error("replica failed to open and could not be marked for repair from a peer; its journal shard is not trimmed meanwhile", zap.Stringer("replica", key), zap.Error(err))
 	}
 }

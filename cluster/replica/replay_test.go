@@ -23,7 +23,7 @@ type brokenLogs struct {
 
 var errBrokenDisk = errors.New("the disk is broken")
 
-func (b *brokenLogs) over(l LogStore) *brokenLogs {
+func (b *brokenLogs) wrap(l LogStore) *brokenLogs {
 	b.LogStore = l
 	return b
 }
@@ -63,10 +63,10 @@ func (n *clusterNode) crash() {
 	n.dir = was
 }
 
-// needs returns the first sequence that the node needs from a topic's shard.
-func (n *clusterNode) needs(id byte) uint64 {
+// firstNeededSequence returns the first sequence that the node needs from a topic's shard.
+func (n *clusterNode) firstNeededSequence(id byte) uint64 {
 	key := messages.PartitionKey{TopicID: messages.TopicID{id}}
-	return n.journal.shardOf(key).firstNeeded()
+	return n.journal.shardOf(key).firstNeededSequence()
 }
 
 // advanceAndCheckpoint waits for a few more messages in every shard and runs a checkpoint round.
@@ -89,50 +89,51 @@ func (n *clusterNode) awaitLeader(topic string) {
 
 // After a crash, the latest acknowledged records of a sole replica exist only in the stream. If
 // its log fails to open, the stream must retain them until it does.
-func TestUnopenedSoleReplicaPinsStream(t *testing.T) {
+func TestUnopenedSoleReplicaBlocksJournalTrim(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.awaitMetadata = true
 	n := s.nodes[1]
-	s.topic("t", 7, 1)
+	s.createTopic("t", 7, 1)
 	n.awaitLeader("t")
 	n.append("t", "checkpointed")
 	n.advanceAndCheckpoint()
 	n.append("t", "acknowledged")
 	n.append("t", "and that")
-	want := n.bytes("t")
+	want := n.logBytes("t")
 
 	n.crash()
 	name := "t"
 	n.broken.unopened.Store(&name)
 	n.start()
 	require.NoError(t, n.replicas.WaitOpened(t.Context(), n.store.Image().Offset()))
-	before := n.needs(7)
+	before := n.firstNeededSequence(7)
 	n.advanceAndCheckpoint()
 	require.True(t, n.replicas.retryUnopened(), "the replica must still be unopened")
 	n.advanceAndCheckpoint()
-	require.Equal(t, before, n.needs(7), "the stream must retain the only copy")
+	require.Equal(t, before, n.firstNeededSequence(7), "the stream must retain the only copy")
 	require.True(t, NewBehindSet(n.journal.Behind(), testShards).Has(messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: n.store.Image().Topic("t").CreatedAt}),
 		"the replica must be reported as behind")
 
 	n.broken.unopened.Store(nil)
 	n.replicas.retryUnopened()
 	n.awaitLeader("t")
-	require.Equal(t, want, n.bytes("t"))
+	require.Equal(t, want, n.logBytes("t"))
 	n.append("t", "more")
 	n.advanceAndCheckpoint()
-	require.Greater(t, n.needs(7), before)
+	require.Greater(t, n.firstNeededSequence(7), before)
 	n.stop()
 	n.start()
 	n.awaitLeader("t")
 	require.EqualValues(t, 4, n.get("t").State().End)
 }
 
-// An unopened replica releases the shard record if a peer has its data, and is copied later.
-func TestUnopenedReplicaWithPeerReleasesStream(t *testing.T) {
+// A replica that fails to open stops blocking journal trimming if a peer has its data, and later
+// copies that peer's log.
+func TestUnopenedReplicaWithPeerAllowsJournalTrim(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.awaitMetadata = true
 	n := s.nodes[1]
-	s.topic("t", 7, 2, 1)
+	s.createTopic("t", 7, 2, 1)
 	s.nodes[2].awaitLeader("t")
 	s.nodes[2].append("t", "checkpointed")
 	s.awaitEqual(2, "t")
@@ -145,11 +146,11 @@ func TestUnopenedReplicaWithPeerReleasesStream(t *testing.T) {
 	n.broken.unopened.Store(&name)
 	n.start()
 	require.NoError(t, n.replicas.WaitOpened(t.Context(), n.store.Image().Offset()))
-	before := n.needs(7)
+	before := n.firstNeededSequence(7)
 	n.replicas.retryUnopened()
 	require.Eventually(t, func() bool {
 		n.advanceAndCheckpoint()
-		return n.needs(7) > before
+		return n.firstNeededSequence(7) > before
 	}, 20*time.Second, time.Millisecond)
 
 	n.broken.unopened.Store(nil)

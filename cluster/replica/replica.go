@@ -48,11 +48,12 @@ type Replica struct {
 
 	gate     atomic.Uint32
 	retained atomic.Int64 // log end at open or at the last retention check
-	// sourceStart is the source's log start as last reported in this generation; 0 if unknown.
+	// sourceStart is the last known log start offset of the source partition, or 0 if unknown. It
+	// is reset by every leadership claim, truncation and mode change.
 	sourceStart atomic.Int64
 
-	// Truncation totals; see truncate.go.
-	truncationsAtOpen  atomic.Pointer[TruncationCount] // nil if there were none
+	// These fields track how much was truncated from the log; see TruncationCount.
+	truncationsAtOpen  atomic.Pointer[TruncationCount] // totals from the checkpoint; nil if nothing had been truncated
 	truncationsStored  atomic.Pointer[TruncationCount] // the coordinator's totals, not yet merged into the orderer's
 	hasTruncations     atomic.Bool
 	truncatedSinceOpen atomic.Bool
@@ -103,7 +104,7 @@ type Options struct {
 // interrupted. Appends fail until Claim succeeds.
 func Open(o Options) (*Replica, error) {
 	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine}
-	if err := r.openOrder(o); err != nil {
+	if err := r.openOrderer(o); err != nil {
 		return nil, fmt.Errorf("open replica %s: %w", o.Partition, err)
 	}
 	r.retained.Store(r.order.State().LogEnd)
@@ -114,11 +115,11 @@ func Open(o Options) (*Replica, error) {
 	if o.Admit {
 		r.gate.Store(gateAdmit)
 	}
-	r.publish()
+	r.publishState()
 	return r, nil
 }
 
-func (r *Replica) openOrder(o Options) error {
+func (r *Replica) openOrderer(o Options) error {
 	if o.shard == nil {
 		d, err := openDirect(o)
 		r.order = d
@@ -129,8 +130,8 @@ func (r *Replica) openOrder(o Options) error {
 		return err
 	}
 	s.applied = func() {
-		r.publish()
-		r.notify()
+		r.publishState()
+		r.notifyWatchers()
 	}
 	r.order = s
 	return nil
@@ -173,8 +174,8 @@ func (r *Replica) State() persistence.ReplicaState {
 	}
 }
 
-// publish makes the journal's state visible to readers.
-func (r *Replica) publish() {
+// publishState makes the journal's state visible to readers.
+func (r *Replica) publishState() {
 	r.pubMu.Lock()
 	defer r.pubMu.Unlock()
 	s := r.order.State()
@@ -199,8 +200,8 @@ func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Appl
 		return Applied{}, fmt.Errorf("%s on %s: replica is closed: %w", op.Kind, r.tp, messages.ErrNotLeader)
 	}
 	if op.Kind != journal.OpClaim && r.replicated() {
-		// The current generation may belong to another node's claim, and this node must not
-		// propose under it.
+		// The journal accepts any operation that carries the current generation, and followers
+		// know that value too. Check here that this node is the leader.
 		if s := r.order.State(); s.Generation == op.Generation {
 			if err := r.checkLeader(s); err != nil {
 				return Applied{}, fmt.Errorf("%s: %w", op.Kind, err)
@@ -208,15 +209,15 @@ func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Appl
 		}
 	}
 	done, err := r.order.Propose(ctx, op)
-	r.publish()
+	r.publishState()
 	if err != nil {
 		return done, fmt.Errorf("%s: %w", r.tp, err)
 	}
 	return done, nil
 }
 
-// change proposes op under the current generation and notifies the watchers.
-func (r *Replica) change(ctx context.Context, op journal.Operation) (Applied, error) {
+// proposeAndNotify proposes op under the current generation and notifies the watchers.
+func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (Applied, error) {
 	r.mu.Lock()
 	op.Generation = r.order.State().Generation
 	done, err := r.proposeLocked(ctx, op)
@@ -226,7 +227,7 @@ func (r *Replica) change(ctx context.Context, op journal.Operation) (Applied, er
 	}
 	r.mu.Unlock()
 	if err == nil {
-		r.notify()
+		r.notifyWatchers()
 	}
 	return done, err
 }
@@ -235,7 +236,7 @@ func (r *Replica) change(ctx context.Context, op journal.Operation) (Applied, er
 // at which the partition was first sealed, even after a restart, so that the last mirror epoch can
 // be recomputed with the same result.
 func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64, err error) {
-	done, err := r.change(ctx, journal.Operation{Kind: journal.OpMode, Mode: mode})
+	done, err := r.proposeAndNotify(ctx, journal.Operation{Kind: journal.OpMode, Mode: mode})
 	if err != nil {
 		return messages.NoOffset, err
 	}
@@ -245,8 +246,8 @@ func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64
 	return done.State.LogEnd, nil
 }
 
-// RaiseLogStart durably advances the log start to offset, capped at the log end. It does not check
-// the write gate, so the DeleteRecords handler must.
+// RaiseLogStart durably advances the log start to the given offset, capped at the log end. It also
+// works on read-only mirror partitions, so the DeleteRecords handler must reject those itself.
 func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
 	if offset <= r.logStart.Load() {
 		return nil
@@ -254,7 +255,7 @@ func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
 	if r.localStart && r.replicated() {
 		return r.raiseLocalLogStart(offset)
 	}
-	_, err := r.change(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset})
+	_, err := r.proposeAndNotify(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset})
 	return err
 }
 
@@ -310,12 +311,12 @@ func (r *Replica) SetConfig(c persistence.Config) {
 	}
 }
 
-// SetAdmit opens or closes the write gate of a mirror topic. Opening is ignored while the metadata
-// shows the topic as mirroring or paused.
+// SetAdmit allows or rejects client writes to a mirror partition. SetAdmit(true) is ignored while
+// the metadata shows the topic as mirroring or paused.
 //
-// The partition actor opens the gate when both its state and the desired state are stopped. It
-// must repeat that after every metadata change, because a start that is quickly reverted closes
-// the gate without a state transition.
+// The partition actor allows writes when both its state and the desired state are stopped. It must
+// repeat the call after every metadata change, because starting and quickly stopping a mirror
+// blocks writes without any state transition in the actor.
 func (r *Replica) SetAdmit(admit bool) {
 	r.setGate(func(g uint32) uint32 {
 		if admit && g&gateForced == 0 {
@@ -325,7 +326,8 @@ func (r *Replica) SetAdmit(admit bool) {
 	})
 }
 
-// forceGate sets or clears gateForced. Setting it also revokes an earlier SetAdmit(true).
+// forceGate blocks client writes regardless of SetAdmit, or lifts that block. Blocking also
+// revokes an earlier SetAdmit(true).
 func (r *Replica) forceGate(closed bool) {
 	r.setGate(func(g uint32) uint32 {
 		if closed {
@@ -343,7 +345,7 @@ func (r *Replica) setGate(f func(uint32) uint32) {
 			return
 		}
 		if r.gate.CompareAndSwap(old, g) {
-			r.notify()
+			r.notifyWatchers()
 			return
 		}
 	}
@@ -382,7 +384,7 @@ func (r *Replica) setWatchers(f func([]*watcher) []*watcher) {
 	r.watchers.Store(&ws)
 }
 
-func (r *Replica) notify() {
+func (r *Replica) notifyWatchers() {
 	if ws := r.watchers.Load(); ws != nil {
 		for _, w := range *ws {
 			w.f()
@@ -404,10 +406,10 @@ func (r *Replica) Close() error {
 	return err
 }
 
-// closeLog closes the log and returns its final checkpoint, so that Replicas can write many with
-// one fsync.
+// closeLog closes the log and returns the final checkpoint without writing it, so that Replicas
+// can write all checkpoints with one fsync.
 func (r *Replica) closeLog() (cp Checkpoint, dirty bool, err error) {
-	if !r.retire() {
+	if !r.rejectChanges() {
 		return Checkpoint{}, false, nil
 	}
 	if err := r.log.Close(); err != nil {
@@ -420,16 +422,16 @@ func (r *Replica) closeLog() (cp Checkpoint, dirty bool, err error) {
 	return cp, dirty, nil
 }
 
-// retire rejects all further changes but leaves the log open. It returns true on the first call.
-func (r *Replica) retire() bool {
+// rejectChanges rejects all further changes but leaves the log open. It returns true on the first call.
+func (r *Replica) rejectChanges() bool {
 	first := r.closed.CompareAndSwap(false, true)
-	r.order.end()
+	r.order.stopApplying()
 	r.order.abort(fmt.Errorf("%s is closed: %w", r.tp, messages.ErrNotLeader))
 	r.mu.Lock()
-	r.publish()
+	r.publishState()
 	r.mu.Unlock()
 	if first {
-		r.notify()
+		r.notifyWatchers()
 	}
 	return first
 }

@@ -63,7 +63,7 @@ func (g *replicaFixture) kill() {
 	g.checkpoints.closed = true
 }
 
-func (g *replicaFixture) mode(m messages.Mode) int64 {
+func (g *replicaFixture) setMode(m messages.Mode) int64 {
 	g.t.Helper()
 	offset, err := g.r.SetMode(g.t.Context(), m)
 	require.NoError(g.t, err)
@@ -83,7 +83,7 @@ func records(base int64, n int, epoch int32) []byte {
 
 var anyEpoch = persistence.ClientAppend{LeaderEpoch: messages.NoEpoch}
 
-func TestReplicaAppendClient(t *testing.T) {
+func TestClientAppendAssignsOffsetsAndEpoch(t *testing.T) {
 	g := newReplicaFixture(t)
 	for i, want := range []int64{0, 3, 6} {
 		info, err := g.r.AppendClient(t.Context(), records(900, 3, 99), persistence.ClientAppend{LeaderEpoch: 5})
@@ -102,7 +102,7 @@ func TestReplicaAppendClient(t *testing.T) {
 	require.Equal(t, persistence.ReplicaState{LeaderEpoch: 5, Generation: 1, Mode: messages.ModeWritable, HighWatermark: 12, End: 12}, s)
 }
 
-func TestReplicaAppendClientRefusals(t *testing.T) {
+func TestRejectedClientAppendLeavesLogUnchanged(t *testing.T) {
 	idempotent := func() []byte {
 		return batch.Append(nil, batch.Props{ProducerID: 7, BaseSequence: 0}, batch.Record{Value: []byte("x")})
 	}
@@ -119,8 +119,8 @@ func TestReplicaAppendClientRefusals(t *testing.T) {
 		{"older epoch", nil, records(0, 1, 0), persistence.ClientAppend{LeaderEpoch: 4}, messages.ErrFencedLeaderEpoch},
 		{"newer epoch", nil, records(0, 1, 0), persistence.ClientAppend{LeaderEpoch: 6}, messages.ErrUnknownLeaderEpoch},
 		{"gate closed", func(g *replicaFixture) { g.r.SetAdmit(false) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
-		{"sealed", func(g *replicaFixture) { g.mode(messages.ModeSealed) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
-		{"mirroring", func(g *replicaFixture) { g.mode(messages.ModeMirroring) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
+		{"sealed", func(g *replicaFixture) { g.setMode(messages.ModeSealed) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
+		{"mirroring", func(g *replicaFixture) { g.setMode(messages.ModeMirroring) }, records(0, 1, 0), anyEpoch, messages.ErrReadOnlyTopic},
 		{"control batch", nil, batch.AbortMarker(1, 0, 0, 0), anyEpoch, messages.ErrInvalidRequest},
 		{"offsets with gaps", nil, gapped, anyEpoch, messages.ErrInvalidRequest},
 		{"idempotent batch first of two", nil, append(idempotent(), records(0, 1, 0)...), anyEpoch, messages.ErrInvalidRequest},
@@ -145,7 +145,7 @@ func TestReplicaAppendClientRefusals(t *testing.T) {
 	}
 }
 
-func TestReplicaNeedsAClaim(t *testing.T) {
+func TestAppendsFailBeforeLeadershipIsClaimed(t *testing.T) {
 	g := &replicaFixture{t: t, dir: t.TempDir(), log: &fakeLog{}}
 	g.open()
 	defer g.kill()
@@ -160,9 +160,9 @@ func TestReplicaNeedsAClaim(t *testing.T) {
 	require.NoError(t, g.r.Claim(t.Context(), 3))
 }
 
-func TestReplicaAppendMirror(t *testing.T) {
+func TestMirrorAppendKeepsBytesAndChecksOffsets(t *testing.T) {
 	g := newReplicaFixture(t)
-	g.mode(messages.ModeMirroring)
+	g.setMode(messages.ModeMirroring)
 	want := append(records(3, 2, 1), records(9, 1, 5)...) // each batch follows an offset gap
 	info, err := g.r.AppendMirror(t.Context(), 0, bytes.Clone(want))
 	require.NoError(t, err)
@@ -209,7 +209,7 @@ func TestReplicaEpochsNeverGoBack(t *testing.T) {
 // A stale fetcher is fenced even if the log was truncated and has grown back to its fetch offset.
 func TestReplicaFencesStaleFetchers(t *testing.T) {
 	g := newReplicaFixture(t)
-	g.mode(messages.ModeMirroring)
+	g.setMode(messages.ModeMirroring)
 	_, err := g.r.AppendMirror(t.Context(), 0, records(0, 10, 1))
 	require.NoError(t, err)
 	old := g.r.State().Generation
@@ -224,7 +224,7 @@ func TestReplicaFencesStaleFetchers(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestReplicaTruncate(t *testing.T) {
+func TestTruncateRemovesWholeBatchesOfSealedPartition(t *testing.T) {
 	g := newReplicaFixture(t)
 	for range 3 {
 		_, err := g.r.AppendClient(t.Context(), records(0, 10, 0), anyEpoch)
@@ -232,14 +232,14 @@ func TestReplicaTruncate(t *testing.T) {
 	}
 	_, err := g.r.Truncate(t.Context(), 15, testRemoval)
 	require.ErrorIs(t, err, ErrWritable)
-	require.Equal(t, int64(30), g.mode(messages.ModeSealed))
+	require.Equal(t, int64(30), g.setMode(messages.ModeSealed))
 	truncation, err := g.r.Truncate(t.Context(), 15, testRemoval)
 	require.NoError(t, err)
 	require.Equal(t, int64(10), truncation.From)
 	require.Equal(t, int64(30), truncation.To)
 	require.Equal(t, int64(20), truncation.Records)
 	require.Equal(t, int64(10), g.r.State().End)
-	require.Equal(t, int64(10), g.mode(messages.ModeSealed), "the seal can't be above the end")
+	require.Equal(t, int64(10), g.setMode(messages.ModeSealed), "the seal can't be above the end")
 	truncation, err = g.r.Truncate(t.Context(), 10, testRemoval)
 	require.NoError(t, err)
 	require.Zero(t, truncation.Records)
@@ -263,7 +263,7 @@ func TestReplicaCountsTruncations(t *testing.T) {
 	truncation := func(to int64) persistence.Truncation {
 		t.Helper()
 		end := g.r.State().End
-		g.mode(messages.ModeMirroring)
+		g.setMode(messages.ModeMirroring)
 		_, err := g.r.AppendMirror(t.Context(), end, append(records(end, 3, 1), records(end+3, 2, 1)...))
 		require.NoError(t, err)
 		c, err := g.r.Truncate(t.Context(), to, testRemoval)
@@ -278,7 +278,7 @@ func TestReplicaCountsTruncations(t *testing.T) {
 	require.Equal(t, first, g.r.ReconcileTruncations("m", none))
 	require.Zero(t, g.r.ReconcileTruncations("m", first), "stored")
 	second := truncation(3)
-	g.mode(messages.ModeWritable)
+	g.setMode(messages.ModeWritable)
 	again()
 	require.Equal(t, second, g.r.ReconcileTruncations("m", first), "stored totals are subtracted")
 
@@ -288,7 +288,8 @@ func TestReplicaCountsTruncations(t *testing.T) {
 	require.Zero(t, g.r.ReconcileTruncations("m", first))
 	require.Equal(t, third, g.r.ReconcileTruncations("other", none))
 
-	// A restart above the log end does not count as a truncation, but its gap is still reported.
+	// RestartAt above the log end does not count as a truncation, but the skipped offsets are
+	// still reported.
 	require.Equal(t, int64(3), g.r.State().End)
 	_, _, err := g.r.RestartAt(t.Context(), 10, testRemoval)
 	require.NoError(t, err)
@@ -312,26 +313,26 @@ func TestReplicaCountsTruncations(t *testing.T) {
 
 func TestReplicaSealIsRepeatable(t *testing.T) {
 	g := newReplicaFixture(t)
-	g.mode(messages.ModeMirroring)
+	g.setMode(messages.ModeMirroring)
 	_, err := g.r.AppendMirror(t.Context(), 0, records(0, 10, 3))
 	require.NoError(t, err)
-	require.Equal(t, int64(10), g.mode(messages.ModeSealed))
+	require.Equal(t, int64(10), g.setMode(messages.ModeSealed))
 	require.Equal(t, int64(10), g.log.synced, "sealing must flush the log")
 	require.NoError(t, g.r.Claim(t.Context(), 8))
 	_, err = g.r.AppendInternal(t.Context(), batch.AbortMarker(1, 0, 0, 0))
 	require.NoError(t, err)
 	require.Equal(t, int32(8), g.log.batches[1].h.LeaderEpoch)
-	require.Equal(t, int64(10), g.mode(messages.ModeSealed))
+	require.Equal(t, int64(10), g.setMode(messages.ModeSealed))
 	g.kill()
 	g.open()
 	_, err = g.r.AppendInternal(t.Context(), batch.AbortMarker(1, 0, 0, 0))
 	require.ErrorIs(t, err, messages.ErrNotLeader, "a claim does not survive a restart")
-	require.Equal(t, int64(10), g.mode(messages.ModeSealed), "after a crash as well")
+	require.Equal(t, int64(10), g.setMode(messages.ModeSealed), "after a crash as well")
 	require.Equal(t, int32(8), g.r.State().LeaderEpoch)
-	require.Equal(t, int64(11), g.mode(messages.ModeWritable))
+	require.Equal(t, int64(11), g.setMode(messages.ModeWritable))
 }
 
-func TestReplicaGate(t *testing.T) {
+func TestMetadataWriteBlockOverridesSetAdmit(t *testing.T) {
 	g := newReplicaFixture(t)
 	readOnly := func() bool { return g.r.State().ReadOnly }
 	require.False(t, readOnly())
@@ -343,11 +344,11 @@ func TestReplicaGate(t *testing.T) {
 	require.True(t, readOnly(), "an earlier SetAdmit must not reopen the gate")
 	g.r.SetAdmit(true)
 	require.False(t, readOnly())
-	g.mode(messages.ModeSealed)
+	g.setMode(messages.ModeSealed)
 	require.True(t, readOnly())
 }
 
-func TestReplicaWatch(t *testing.T) {
+func TestWatchersAreNotifiedOfEveryChange(t *testing.T) {
 	g := newReplicaFixture(t)
 	var calls atomic.Int32
 	cancel := g.r.Watch(func() { calls.Add(1); g.r.State() })
@@ -362,7 +363,7 @@ func TestReplicaWatch(t *testing.T) {
 	did("log start", func() { require.NoError(t, g.r.RaiseLogStart(t.Context(), 1)) })
 	did("epoch", func() { require.NoError(t, g.r.Claim(t.Context(), 6)) })
 	did("gate", func() { g.r.SetAdmit(false) })
-	did("mode", func() { g.mode(messages.ModeSealed) })
+	did("mode", func() { g.setMode(messages.ModeSealed) })
 	did("truncate", func() { _, err := g.r.Truncate(t.Context(), 0, testRemoval); require.NoError(t, err) })
 	did("close", func() { require.NoError(t, g.r.Close()) })
 	cancel()
@@ -375,7 +376,7 @@ func TestReplicaWatch(t *testing.T) {
 }
 
 // The power fails at each stage of a truncation.
-func TestReplicaCrash(t *testing.T) {
+func TestTruncationIsAtomicAcrossPowerFailure(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
 		crash   func(*replicaFixture)
@@ -406,7 +407,7 @@ func TestReplicaCrash(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			g := newReplicaFixture(t)
-			g.mode(messages.ModeMirroring)
+			g.setMode(messages.ModeMirroring)
 			for i := range int64(3) {
 				_, err := g.r.AppendMirror(t.Context(), i*10, records(i*10, 10, 1))
 				require.NoError(t, err)
@@ -452,7 +453,7 @@ func TestReplicaCleanRestartWritesNothing(t *testing.T) {
 	}
 	before := size()
 	require.NoError(t, g.r.Claim(t.Context(), 5))
-	g.mode(messages.ModeWritable)
+	g.setMode(messages.ModeWritable)
 	require.Equal(t, before, size())
 	require.NoError(t, g.r.Claim(t.Context(), 6))
 	require.Greater(t, size(), before)
@@ -490,7 +491,7 @@ func TestReplicaStateIsConsistent(t *testing.T) {
 	require.NoError(t, <-errs)
 }
 
-func TestReplicaRetention(t *testing.T) {
+func TestApplyRetentionAdvancesLogStart(t *testing.T) {
 	g := newReplicaFixture(t)
 	_, err := g.r.AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
 	require.NoError(t, err)

@@ -96,7 +96,7 @@ type Replicas struct {
 	newest        *metadata.Image // most recent value of target
 	brokerChanged bool            // broker configs changed, so every topic must be reconfigured
 	wake          chan struct{}
-	wanted        map[messages.TopicID]struct{} // topics for which a shard is waiting
+	wanted        map[messages.TopicID]struct{} // topics that a journal shard is blocked on; they are opened first
 	opened        int64                         // offset of the last image whose replicas are open
 	done          int64                         // offset of the last image whose claims were also attempted
 	progressed    chan struct{}                 // closed and replaced whenever reconciliation makes progress
@@ -135,8 +135,8 @@ type AppliedImage struct {
 	Topics map[string]struct{}
 }
 
-// NewReplicas returns an empty Replicas, whose Apply the caller subscribes to the metadata store.
-// It runs until Close, even if ctx is cancelled.
+// NewReplicas returns an empty Replicas. The caller must subscribe its Apply method to the
+// metadata store. It runs until Close, even if ctx is cancelled.
 func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 	o = o.withDefaults()
 	ctx, stop := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -179,9 +179,9 @@ func (rs *Replicas) ByID(id messages.TopicID, partition int32) (*Replica, error)
 	return t.get(t.topic.Name, partition)
 }
 
-// byKey returns the replica for a journal entry, or nil if this node has none. It waits until the
-// topic is open and moves it to the front of the queue.
-func (rs *Replicas) byKey(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
+// awaitReplica returns the local replica of a partition, or nil if this node has none. If the
+// topic is not open yet, it has reconcileLoop open that topic next and waits.
+func (rs *Replicas) awaitReplica(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
 	if r, _, ok := rs.lookup(key); ok {
 		return r, nil
 	}
@@ -207,7 +207,7 @@ func (rs *Replicas) byKey(ctx context.Context, key messages.PartitionKey) (*Repl
 	}
 }
 
-// lookup is the non-blocking part of byKey. ok is true if the partition has been reconciled. t is
+// lookup is the non-blocking part of awaitReplica. ok is true if the partition has been reconciled. t is
 // the topic that currently has the key's topic ID.
 func (rs *Replicas) lookup(key messages.PartitionKey) (r *Replica, t *topicReplicas, ok bool) {
 	rs.mu.RLock()
@@ -250,7 +250,7 @@ func (t *topicReplicas) get(topic string, partition int32) (*Replica, error) {
 
 // Range calls f for every replica, in no particular order, until f returns false.
 func (rs *Replicas) Range(f func(*Replica) bool) {
-	for _, t := range rs.all() {
+	for _, t := range rs.allTopics() {
 		for _, r := range t.replicas {
 			if r != nil && !f(r) {
 				return
@@ -259,7 +259,7 @@ func (rs *Replicas) Range(f func(*Replica) bool) {
 	}
 }
 
-func (rs *Replicas) all() []*topicReplicas {
+func (rs *Replicas) allTopics() []*topicReplicas {
 	rs.mu.RLock()
 	defer rs.mu.RUnlock()
 	out := make([]*topicReplicas, 0, len(rs.byName))
@@ -347,7 +347,8 @@ func (rs *Replicas) WaitOpened(ctx context.Context, offset int64) error {
 	return rs.waitFor(ctx, offset, func() int64 { return rs.opened })
 }
 
-// waitFor waits until progress, which it calls with rs.work held, reaches offset.
+// waitFor waits until the progress function returns at least the given metadata offset. The
+// function is called with rs.work held.
 func (rs *Replicas) waitFor(ctx context.Context, offset int64, progress func() int64) error {
 	for {
 		rs.work.Lock()

@@ -177,7 +177,7 @@ func removeTopic(id messages.TopicID) metadata.Record {
 	return r
 }
 
-func TestReplicasFollowTheImage(t *testing.T) {
+func TestReplicasReflectMetadataChanges(t *testing.T) {
 	w := newReplicasFixture(t)
 	tp := messages.TopicPartition{Topic: "a", Partition: 1}
 	_, err := w.rs.Get(tp)
@@ -281,7 +281,7 @@ func TestReplicasKeepLogsThatTheMetadataLost(t *testing.T) {
 	require.Equal(t, w.img.Topic("b").Key(0), w.store.infos[messages.TopicPartition{Topic: "b"}].Key, "the new topic b replaces the old log")
 }
 
-func TestReplicasDeleteWhatNeverOpened(t *testing.T) {
+func TestTopicDeletionRemovesLogThatFailedToOpen(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	_, err := w.get("a", 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
@@ -344,7 +344,7 @@ func TestWriteGateClosesWithMetadata(t *testing.T) {
 	require.False(t, w.get("a", 0).State().ReadOnly)
 }
 
-func TestReplicasSubscribe(t *testing.T) {
+func TestSubscribersReceiveAppliedImages(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	got := make(chan AppliedImage, 10)
@@ -364,7 +364,7 @@ func TestReplicasSubscribe(t *testing.T) {
 	require.Empty(t, got)
 }
 
-func TestReplicasOneBadPartition(t *testing.T) {
+func TestFailedOpenDoesNotAffectOtherPartitions(t *testing.T) {
 	w := newReplicasFixture(t)
 	bad := messages.TopicPartition{Topic: "a", Partition: 1}
 	w.store.fail[bad] = persistence.ErrCorrupt
@@ -385,7 +385,7 @@ func TestReplicasOneBadPartition(t *testing.T) {
 	require.True(t, w.get("a", 1).Leads())
 }
 
-func TestReplicasRetention(t *testing.T) {
+func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 	dataDir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		w := &replicasFixture{t: t, dir: dataDir, store: newFakeStore(), img: metadata.EmptyImage()}
@@ -413,7 +413,7 @@ func TestReplicasRetention(t *testing.T) {
 	})
 }
 
-func TestReplicasClose(t *testing.T) {
+func TestClosedReplicasRejectAppendsAndWaits(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
 	r := w.get("a", 0)
@@ -429,7 +429,7 @@ func TestReplicasClose(t *testing.T) {
 
 // Appends, reads and watchers run while topics are created, deleted and reconfigured. Every
 // acknowledged record must be in the log, and only expected errors may occur.
-func TestReplicasUnderLoad(t *testing.T) {
+func TestAppendsSurviveConcurrentMetadataChanges(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("steady", 1, 4)...)
 	stop := make(chan struct{})
@@ -486,8 +486,7 @@ func TestReplicasUnderLoad(t *testing.T) {
 	require.Len(t, w.store.Infos(), 4)
 }
 
-// Restarting with idle partitions writes no checkpoints.
-func TestReplicasRestartOfManyPartitions(t *testing.T) {
+func TestRestartWithIdlePartitionsWritesNoCheckpoints(t *testing.T) {
 	w := newReplicasFixture(t)
 	var all []metadata.Record
 	for i := range 100 {
@@ -540,7 +539,7 @@ func BenchmarkReplicaAppend(b *testing.B) {
 }
 
 // The metadata store runs on a replica, and its images drive the topic replicas.
-func TestMetadataReplica(t *testing.T) {
+func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 	store, dataDir := newFakeStore(), t.TempDir()
 	var offset int64
 	for round := range 2 {

@@ -94,8 +94,8 @@ func (rep *Replicator) Close() {
 	rep.running.Wait()
 }
 
-// attached returns the metadata replica and the topic replicas. Each is nil until its shards start.
-func (rep *Replicator) attached() (meta *Replica, data *Replicas) {
+// attachedReplicas returns the metadata replica and the topic replicas. Each is nil until its shards start.
+func (rep *Replicator) attachedReplicas() (meta *Replica, data *Replicas) {
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
 	return rep.meta, rep.data
@@ -117,9 +117,10 @@ func (rep *Replicator) StartMetadata(meta *Replica) {
 	rep.attach(meta)
 }
 
-// markAbsentBehind durably marks the checkpoints of replicas that are not in the first image as
-// behind, because their operations will be skipped. Replicas that failed to open pin their shard
-// record instead, since their acknowledged writes may exist only in the stream.
+// markAbsentBehind runs at startup for partitions that have a checkpoint but no open replica.
+// Their operations will be skipped, so it durably marks their checkpoints as Behind. Replicas that
+// failed to open block trimming of the journal instead, because the journal may have the only copy
+// of their acknowledged writes.
 func (rep *Replicator) markAbsentBehind(unopened map[messages.PartitionKey]struct{}) error {
 	var pins []messages.PartitionKey
 	err := rep.checkpoints.Rewrite(func(cp *Checkpoint) bool {
@@ -141,11 +142,11 @@ func (rep *Replicator) markAbsentBehind(unopened map[messages.PartitionKey]struc
 	return err
 }
 
-// startData starts the data shards. The replicas of the first image must be open.
-func (rep *Replicator) startData(ctx context.Context, rs *Replicas) {
-	unopened := rs.unopened()
+// startDataShards starts the data shards. The replicas of the first image must be open.
+func (rep *Replicator) startDataShards(ctx context.Context, rs *Replicas) {
+	unopened := rs.unopenedKeys()
 	for err := rep.markAbsentBehind(unopened); err != nil; err = rep.markAbsentBehind(unopened) {
-		rep.log.Error("marking unopened replicas as behind failed; will retry", zap.Error(err))
+		rep.log.Error("marking unopened replicas as out of sync failed; topic replication cannot start until a retry succeeds", zap.Error(err))
 		if rep.clock.Sleep(ctx, rep.opts.FollowRetry) != nil {
 			return
 		}
@@ -158,8 +159,8 @@ func (rep *Replicator) startData(ctx context.Context, rs *Replicas) {
 	}
 }
 
-// attach is called once the shard can find a newly opened replica. It schedules a repair if one is
-// needed.
+// attach is called once the journal shard can route operations to a newly opened replica. It
+// schedules a repair if the replica is out of sync.
 func (rep *Replicator) attach(r *Replica) {
 	o := r.order.(*replicatedOrderer)
 	if o.attach(); o.isBehind() {
@@ -185,18 +186,18 @@ func (rep *Replicator) checkpointNew(opened []*Replica) error {
 	return rep.checkpoints.Put(true, cps...)
 }
 
-// replicas calls f for each local replica of a shard.
-func (rep *Replicator) replicas(id int32, f func(*Replica)) {
-	rep.everyReplica(func(r *Replica) {
+// forEachReplicaInShard calls f for each local replica of a shard.
+func (rep *Replicator) forEachReplicaInShard(id int32, f func(*Replica)) {
+	rep.forEachReplica(func(r *Replica) {
 		if rep.shardOf(r.key).id == id {
 			f(r)
 		}
 	})
 }
 
-// everyReplica calls f for each local replica, starting with the metadata log.
-func (rep *Replicator) everyReplica(f func(*Replica)) {
-	meta, data := rep.attached()
+// forEachReplica calls f for each local replica, starting with the metadata log.
+func (rep *Replicator) forEachReplica(f func(*Replica)) {
+	meta, data := rep.attachedReplicas()
 	if meta != nil {
 		f(meta)
 	}
@@ -207,10 +208,10 @@ func (rep *Replicator) everyReplica(f func(*Replica)) {
 
 // startsEmpty reports whether this node has seen a partition's entire history, so that a new
 // replica need not be copied. That is never true for topics created before a single-node cluster
-// grew. The metadata log's ModeOffset marks that point, because its mode never changes after its
-// baseline.
+// grew. The metadata log's ModeOffset is the offset at which the cluster grew: the Baseline
+// operation sets it, and the metadata log never changes mode afterwards.
 func (rep *Replicator) startsEmpty(key messages.PartitionKey) bool {
-	meta, _ := rep.attached()
+	meta, _ := rep.attachedReplicas()
 	covered := rep.shardOf(key).Covered()
 	if meta != nil {
 		covered = max(covered, meta.order.State().ModeOffset)
@@ -226,7 +227,7 @@ func (rep *Replicator) WaitCaughtUp(ctx context.Context, shard int32) error {
 	}
 	for {
 		behind := false
-		rep.replicas(shard, func(r *Replica) { behind = behind || r.order.(*replicatedOrderer).isBehind() })
+		rep.forEachReplicaInShard(shard, func(r *Replica) { behind = behind || r.order.(*replicatedOrderer).isBehind() })
 		if !behind {
 			return nil
 		}
@@ -241,7 +242,7 @@ const caughtUpPoll = 20 * time.Millisecond
 // SingleNodeEnd returns the metadata offset at which the cluster grew from a single node, or 0 if
 // it always had several. It is valid after StartMetadata.
 func (rep *Replicator) SingleNodeEnd() int64 {
-	meta, _ := rep.attached()
+	meta, _ := rep.attachedReplicas()
 	if meta == nil {
 		return 0
 	}

@@ -44,10 +44,10 @@ const testShards = 3
 
 func newTestCluster(t *testing.T, nodes ...messages.NodeID) *testCluster {
 	t.Helper()
-	return (&testCluster{t: t}).begin(nodes...)
+	return (&testCluster{t: t}).startNodes(nodes...)
 }
 
-func (s *testCluster) begin(nodes ...messages.NodeID) *testCluster {
+func (s *testCluster) startNodes(nodes ...messages.NodeID) *testCluster {
 	t := s.t
 	t.Helper()
 	s.streams, s.nodes = map[int32]*journaltest.Stream{}, map[messages.NodeID]*clusterNode{}
@@ -92,7 +92,7 @@ func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 	}
 	blank, others := 0, 0
 	for _, other := range n.s.nodes {
-		if other == n || !n.holds(other.id, key) {
+		if other == n || !n.isAssigned(other.id, key) {
 			continue
 		}
 		others++
@@ -121,8 +121,8 @@ func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 	return copyChunk{}, ErrNoReplica
 }
 
-// holds reports whether n's metadata assigns the partition to node id.
-func (n *clusterNode) holds(id messages.NodeID, key messages.PartitionKey) bool {
+// isAssigned reports whether n's metadata assigns the partition to the node with the given ID.
+func (n *clusterNode) isAssigned(id messages.NodeID, key messages.PartitionKey) bool {
 	if key.TopicID == MetadataTopicID {
 		return true
 	}
@@ -171,7 +171,7 @@ func (n *clusterNode) start() {
 	})
 	require.NoError(t, err)
 	n.quarantine = openQuarantine(t, persistence.OSFS{}, n.dir)
-	n.replicas = NewReplicas(ctx, ReplicasOptions{Quarantine: n.quarantine, Node: n.id, Logs: n.broken.over(n.manager), Checkpoints: n.checkpoints, Replicator: n.journal, Logger: log, ClaimRetry: retry})
+	n.replicas = NewReplicas(ctx, ReplicasOptions{Quarantine: n.quarantine, Node: n.id, Logs: n.broken.wrap(n.manager), Checkpoints: n.checkpoints, Replicator: n.journal, Logger: log, ClaimRetry: retry})
 	n.cancel = n.store.Subscribe(n.replicas.Apply)
 	n.running = true
 	n.serving.Store(n.journal)
@@ -195,8 +195,8 @@ func (n *clusterNode) stop() {
 	require.NoError(t, n.manager.Close())
 }
 
-// change writes metadata through node n, which claims the metadata log.
-func (n *clusterNode) change(records ...metadata.Record) {
+// writeMetadata writes metadata through node n, which claims the metadata log.
+func (n *clusterNode) writeMetadata(records ...metadata.Record) {
 	n.s.t.Helper()
 	require.NoError(n.s.t, n.meta.Claim(n.s.t.Context(), n.meta.State().LeaderEpoch+1))
 	offset, err := n.store.Append(n.s.t.Context(), records, messages.Requester{Principal: "User:test"})
@@ -208,13 +208,13 @@ func (n *clusterNode) change(records ...metadata.Record) {
 	}
 }
 
-// topic creates a single-partition topic whose first replica is the leader.
-func (s *testCluster) topic(name string, id byte, replicas ...messages.NodeID) {
+// createTopic creates a single-partition topic whose first replica is the leader.
+func (s *testCluster) createTopic(name string, id byte, replicas ...messages.NodeID) {
 	s.t.Helper()
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
 	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
-	s.nodes[replicas[0]].change(r, p)
+	s.nodes[replicas[0]].writeMetadata(r, p)
 }
 
 // moveLeader moves the leadership of a topic's partition 0, which raises its epoch.
@@ -222,7 +222,7 @@ func (s *testCluster) moveLeader(by messages.NodeID, id byte, leader messages.No
 	s.t.Helper()
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Leader = messages.TopicID{id}, 0, int32(leader)
-	s.nodes[by].change(r)
+	s.nodes[by].writeMetadata(r)
 }
 
 func (n *clusterNode) get(topic string) *Replica {
@@ -239,7 +239,7 @@ func (n *clusterNode) append(topic, value string) {
 	require.NoError(n.s.t, err)
 }
 
-func (n *clusterNode) bytes(topic string) []byte {
+func (n *clusterNode) logBytes(topic string) []byte {
 	n.s.t.Helper()
 	r := n.get(topic)
 	var out []byte
@@ -255,10 +255,11 @@ func (n *clusterNode) bytes(topic string) []byte {
 	return out
 }
 
-// awaitEqual waits until the topic's log on every running node is identical to that on node by.
-func (s *testCluster) awaitEqual(by messages.NodeID, topic string) {
+// awaitEqual waits until the topic's log on every running node is identical to the log on the
+// reference node.
+func (s *testCluster) awaitEqual(reference messages.NodeID, topic string) {
 	s.t.Helper()
-	want := s.nodes[by].get(topic).order.State()
+	want := s.nodes[reference].get(topic).order.State()
 	for id, n := range s.nodes {
 		if !n.running {
 			continue
@@ -271,13 +272,13 @@ func (s *testCluster) awaitEqual(by messages.NodeID, topic string) {
 			got := r.order.State()
 			return got.Generation == want.Generation && got.LogEnd == want.LogEnd && got.Mode == want.Mode && r.order.ready()
 		}, 20*time.Second, time.Millisecond, "node %d of %s", id, topic)
-		require.True(s.t, bytes.Equal(s.nodes[by].bytes(topic), n.bytes(topic)), "node %d of %s", id, topic)
+		require.True(s.t, bytes.Equal(s.nodes[reference].logBytes(topic), n.logBytes(topic)), "node %d of %s", id, topic)
 	}
 }
 
 func TestAppendsReplicateAcrossLeaderChange(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
-	s.topic("t", 7, 1, 2, 3)
+	s.createTopic("t", 7, 1, 2, 3)
 	for i := range 50 {
 		s.nodes[1].append("t", fmt.Sprint("a", i))
 	}
@@ -304,8 +305,8 @@ func TestRestartedReplicaCatchesUp(t *testing.T) {
 	for _, purged := range []bool{false, true} {
 		t.Run(fmt.Sprint("purged=", purged), func(t *testing.T) {
 			s := newTestCluster(t, 1, 2, 3)
-			s.topic("t", 7, 1, 2, 3)
-			s.topic("idle", 8, 2, 1, 3)
+			s.createTopic("t", 7, 1, 2, 3)
+			s.createTopic("idle", 8, 2, 1, 3)
 			for i := range 20 {
 				s.nodes[1].append("t", fmt.Sprint("a", i))
 			}
@@ -330,7 +331,7 @@ func TestRestartedReplicaCatchesUp(t *testing.T) {
 
 func TestTruncationsAndModesReplicate(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
-	s.topic("t", 7, 1, 2, 3)
+	s.createTopic("t", 7, 1, 2, 3)
 	for i := range 30 {
 		s.nodes[1].append("t", fmt.Sprint("a", i))
 	}
@@ -358,7 +359,7 @@ func TestTruncationsAndModesReplicate(t *testing.T) {
 
 func TestNewReplicaIsCopiedDuringWrites(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
-	s.topic("t", 7, 1)
+	s.createTopic("t", 7, 1)
 	for i := range 300 {
 		s.nodes[1].append("t", fmt.Sprint("a", i))
 	}
@@ -380,7 +381,7 @@ func TestNewReplicaIsCopiedDuringWrites(t *testing.T) {
 	})
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Replicas = messages.TopicID{7}, 0, []int32{1, 2, 3}
-	s.nodes[2].change(r)
+	s.nodes[2].writeMetadata(r)
 	require.Eventually(t, func() bool { return s.nodes[2].get("t").order.ready() && s.nodes[3].get("t").order.ready() }, 20*time.Second, time.Millisecond)
 	close(stop)
 	writer.Wait()
@@ -391,7 +392,7 @@ func TestNewReplicaIsCopiedDuringWrites(t *testing.T) {
 func TestIsolatedLeaderStopsLeading(t *testing.T) {
 	t.Parallel()
 	s := newTestCluster(t, 1, 2)
-	s.topic("t", 7, 1, 2)
+	s.createTopic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
 	r := s.nodes[1].get("t")
 	st := s.streams[s.nodes[1].journal.shardOf(r.Key()).id]
@@ -409,7 +410,7 @@ func TestIsolatedLeaderStopsLeading(t *testing.T) {
 // A lost message is resent as soon as a later heartbeat overtakes it.
 func TestLostMessageIsResent(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
-	s.topic("t", 7, 1, 2)
+	s.createTopic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
 	st := s.streams[s.nodes[1].journal.shardOf(s.nodes[1].get("t").Key()).id]
 	st.Lose(3)
@@ -421,7 +422,7 @@ func TestLostMessageIsResent(t *testing.T) {
 // A process that resumes from a pause stops leading without waiting for the next heartbeat round.
 func TestResumedProcessIsIsolatedImmediately(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
-	s.topic("t", 7, 1, 2)
+	s.createTopic("t", 7, 1, 2)
 	s.nodes[1].append("t", "a")
 	r := s.nodes[1].get("t")
 	sh := s.nodes[1].journal.shardOf(r.Key())
@@ -435,10 +436,10 @@ func TestResumedProcessIsIsolatedImmediately(t *testing.T) {
 	require.Eventually(t, r.Leads, 20*time.Second, time.Millisecond)
 }
 
-func TestSingleNodeGrowsIntoCluster(t *testing.T) {
+func TestSingleNodeLogIsReplicatedToAddedNode(t *testing.T) {
 	dataDir := t.TempDir()
 	single := startNode(t, dataDir)
-	single.change(topicRecords("t", 7, 1, "", "")...)
+	single.writeMetadata(topicRecords("t", 7, 1, "", "")...)
 	for i := range 20 {
 		b := batch.Append(nil, batch.Plain(), batch.Record{Value: fmt.Append(nil, "a", i)})
 		_, err := single.get("t", 0).AppendClient(t.Context(), b, anyEpoch)
@@ -457,7 +458,7 @@ func TestSingleNodeGrowsIntoCluster(t *testing.T) {
 	s.nodes[2].start()
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Replicas = s.nodes[1].get("t").Key().TopicID, 0, []int32{1, 2}
-	s.nodes[1].change(r)
+	s.nodes[1].writeMetadata(r)
 	s.awaitEqual(1, "t")
 	require.EqualValues(t, 21, s.nodes[2].get("t").Log().End())
 	for range 2 { // later restarts use the replicated checkpoint

@@ -22,7 +22,7 @@ const idleRounds = 12
 func (rs *Replicas) retentionLoop(ctx context.Context) {
 	for round := 0; rs.opts.Clock.Sleep(ctx, rs.opts.RetentionInterval) == nil; round++ {
 		rs.expireProducers(ctx)
-		rs.retainIf(ctx, func(r *Replica) bool {
+		rs.applyRetentionWhere(ctx, func(r *Replica) bool {
 			return r.retained.Load() != r.end.Load() || (int(r.key.TopicID[0])+int(r.key.Partition))%idleRounds == round%idleRounds
 		})
 	}
@@ -32,7 +32,7 @@ func (rs *Replicas) retentionLoop(ctx context.Context) {
 // retention.
 func (rs *Replicas) expireProducers(ctx context.Context) {
 	now := rs.opts.Clock.Now().UnixMilli()
-	for _, t := range rs.all() {
+	for _, t := range rs.allTopics() {
 		for _, r := range t.replicas {
 			if ctx.Err() != nil {
 				return
@@ -47,16 +47,16 @@ func (rs *Replicas) expireProducers(ctx context.Context) {
 // RetainNow applies retention to all logs and returns the number of deleted segments. Errors are
 // logged.
 func (rs *Replicas) RetainNow(ctx context.Context) (deleted int) {
-	return rs.retainIf(ctx, func(*Replica) bool { return true })
+	return rs.applyRetentionWhere(ctx, func(*Replica) bool { return true })
 }
 
-func (rs *Replicas) retainIf(ctx context.Context, due func(*Replica) bool) (deleted int) {
-	for _, t := range rs.all() {
+func (rs *Replicas) applyRetentionWhere(ctx context.Context, due func(*Replica) bool) (deleted int) {
+	for _, t := range rs.allTopics() {
 		if t.settings.pending && (t.topic.Desired == messages.DesiredStopped || t.topic.Desired == messages.DesiredNone) {
 			rs.log.Warn("retention and compaction are suspended because the source's settings were never copied: set them on the topic, then delete its config "+config.MirrorConfigsPending,
 				zap.String(messages.FieldTopic, t.topic.Name))
 		}
-		if !t.settings.retains() {
+		if !t.settings.hasRetentionLimit() {
 			continue
 		}
 		for _, r := range t.replicas {
@@ -64,16 +64,17 @@ func (rs *Replicas) retainIf(ctx context.Context, due func(*Replica) bool) (dele
 				return deleted
 			}
 			if r != nil && t.settings.mayExpire(r.log.SizeBytes()) && due(r) {
-				deleted += rs.retainOne(ctx, r, t)
+				deleted += rs.applyTopicRetention(ctx, r, t)
 			}
 		}
 	}
 	return deleted
 }
 
-// retainOne applies a topic's limits to one log. On a mirror topic only the limits that
-// the operator excluded from config sync may remove what the source still has.
-func (rs *Replicas) retainOne(ctx context.Context, r *Replica, t *topicReplicas) int {
+// applyTopicRetention applies a topic's retention settings to one log. A mirror partition normally
+// keeps every record that the source still has. Only retention settings that the operator excluded
+// from config sync may remove such records.
+func (rs *Replicas) applyTopicRetention(ctx context.Context, r *Replica, t *topicReplicas) int {
 	p := persistence.RetentionPolicy{NowMillis: rs.opts.Clock.Now().UnixMilli(), Millis: t.settings.retentionMillis, Bytes: t.settings.retentionBytes}
 	n, err := r.applyRetention(ctx, p, true)
 	rs.mu.RLock()
@@ -98,11 +99,11 @@ func (rs *Replicas) retainOne(ctx context.Context, r *Replica, t *topicReplicas)
 	return n
 }
 
-// SetSourceLogStart records that the source of a mirror partition has no records below
-// offset, which allows local retention to remove them.
+// SetSourceLogStart records the log start offset of the source partition. Local retention may then
+// remove the records below that offset.
 func (r *Replica) SetSourceLogStart(offset int64) {
 	if r.sourceStart.Swap(offset) != offset {
-		r.retained.Store(messages.NoOffset) // due in the next retention round
+		r.retained.Store(messages.NoOffset) // makes the next retention round check this log
 	}
 }
 
@@ -112,14 +113,15 @@ func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPol
 	return r.applyRetention(ctx, p, false)
 }
 
-// applyRetention with keepSource spares the records that a mirror's source may still have.
+// applyRetention implements ApplyRetention. If keepSource is set, a mirror partition keeps the
+// records that its source may still have.
 func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPolicy, keepSource bool) (int, error) {
 	r.mu.Lock()
 	if r.closed.Load() {
 		r.mu.Unlock()
 		return 0, fmt.Errorf("retention of %s: %w", r.tp, cluster.ErrClosed)
 	}
-	if r.sealed() || r.replicated() && !r.Leads() { // followers receive the leader's log start through the journal
+	if r.cleanupSuspended() || r.replicated() && !r.Leads() { // followers receive the leader's log start through the journal
 		r.mu.Unlock()
 		return 0, nil
 	}
@@ -133,11 +135,11 @@ func (r *Replica) applyRetention(ctx context.Context, p persistence.RetentionPol
 		_, raised := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpRaiseLogStart, Generation: s.Generation, Offset: r.log.LogStart()})
 		err = errors.Join(err, raised)
 	}
-	r.publish()
+	r.publishState()
 	r.retained.Store(r.end.Load())
 	r.mu.Unlock()
 	if n > 0 {
-		r.notify()
+		r.notifyWatchers()
 	}
 	if err != nil {
 		return n, fmt.Errorf("retention of %s: %w", r.tp, err)

@@ -17,10 +17,10 @@ type topicSettings struct {
 	retentionBytes  int64 // -1 means unlimited
 	compacts        bool  // cleanup.policy has compact
 	compaction      CompactionSettings
-	pending         bool // the source's settings are not known yet: no retention, no compaction
+	pending         bool // the source's settings are not copied yet, so retention and compaction are suspended
 }
 
-func (s topicSettings) retains() bool {
+func (s topicSettings) hasRetentionLimit() bool {
 	return !s.pending && s.deletes && (s.retentionMillis >= 0 || s.retentionBytes >= 0)
 }
 

@@ -7,7 +7,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestFlushSettings(t *testing.T) {
+func TestFlushConfigsSelectFsyncPerAppend(t *testing.T) {
 	for _, tc := range []struct {
 		name        string
 		topic       metadata.Topic

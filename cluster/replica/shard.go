@@ -40,12 +40,12 @@ type shardReplicas struct {
 
 	dirtyMu  sync.Mutex
 	dirty    map[*replicatedOrderer]struct{}    // replicas that changed since the last checkpoint round
-	unopened map[messages.PartitionKey]struct{} // replicas that failed to open; they pin the shard record
+	unopened map[messages.PartitionKey]struct{} // replicas that failed to open and block trimming of the journal
 }
 
 // Apply implements shard.Applier.
 func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Entry, own *shard.Proposal) error {
-	r, err := s.find(ctx, e.Key)
+	r, err := s.findReplica(ctx, e.Key)
 	if err != nil {
 		return err
 	}
@@ -61,20 +61,20 @@ func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Ent
 	return nil
 }
 
-// find returns the local replica, or nil. It waits until the metadata image includes the partition.
-func (s *shardReplicas) find(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
-	meta, data := s.replicator.attached()
+// findReplica returns the local replica, or nil. It waits until the metadata image includes the partition.
+func (s *shardReplicas) findReplica(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
+	meta, data := s.replicator.attachedReplicas()
 	if s.id == journal.MetadataShard {
 		return meta, nil
 	}
-	return data.byKey(ctx, key)
+	return data.awaitReplica(ctx, key)
 }
 
 // Skip implements shard.Applier.
 func (s *shardReplicas) Skip(record journal.ShardRecord) (repair func(), err error) {
 	var cps []Checkpoint
 	var behind []*replicatedOrderer
-	s.replicator.replicas(s.id, func(r *Replica) {
+	s.replicator.forEachReplicaInShard(s.id, func(r *Replica) {
 		o := r.order.(*replicatedOrderer)
 		cps = append(cps, o.markGap(journal.At(record.Sequence+1, 0)-1))
 		behind = append(behind, o)
@@ -82,7 +82,8 @@ func (s *shardReplicas) Skip(record journal.ShardRecord) (repair func(), err err
 	if err := s.replicator.abandonUnopened(s, s.unopenedKeys()...); err != nil {
 		return nil, err
 	}
-	// With a single fsync, a power failure could keep the record but lose the checkpoints.
+	// Sync the replicas' checkpoints before writing the new journal position. With a single fsync,
+	// a power failure could keep the position but lose the fact that the replicas are out of sync.
 	if err := s.replicator.checkpoints.Put(true, cps...); err != nil {
 		return nil, err
 	}
@@ -102,8 +103,8 @@ func (s *shardReplicas) markDirty(o *replicatedOrderer) {
 	s.dirty[o] = struct{}{}
 }
 
-// firstNeeded returns the first sequence that the stream retains for this node.
-func (s *shardReplicas) firstNeeded() uint64 {
+// firstNeededSequence returns the first sequence that the stream retains for this node.
+func (s *shardReplicas) firstNeededSequence() uint64 {
 	_, checkpointed := s.Records()
 	return checkpointed.Needs()
 }
@@ -117,27 +118,27 @@ func (h shardHost) LoadRecord(id int32) journal.ShardRecord {
 }
 
 func (h shardHost) MetadataEnd() (int64, bool) {
-	if meta, _ := h.attached(); meta != nil {
+	if meta, _ := h.attachedReplicas(); meta != nil {
 		return meta.State().End, true
 	}
 	return 0, false
 }
 
 func (h shardHost) ImageOffset() (int64, bool) {
-	if _, data := h.attached(); data != nil {
+	if _, data := h.attachedReplicas(); data != nil {
 		return data.latestOffset(), true
 	}
 	return 0, false
 }
 
 func (h shardHost) IsolationChanged(shards map[int32]bool, recovered bool) {
-	h.everyReplica(func(r *Replica) {
+	h.forEachReplica(func(r *Replica) {
 		if s, ok := r.order.(*replicatedOrderer); ok && shards[s.shard.id] {
-			r.publish()
-			r.notify()
+			r.publishState()
+			r.notifyWatchers()
 		}
 	})
-	if _, data := h.attached(); data != nil && recovered {
+	if _, data := h.attachedReplicas(); data != nil && recovered {
 		data.claimAllNow()
 	}
 }

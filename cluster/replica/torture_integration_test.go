@@ -43,7 +43,7 @@ func (fastClock) Sleep(ctx context.Context, d time.Duration) error {
 // sleep waits for d on the nodes' clock.
 func (x *torture) sleep(d time.Duration) { time.Sleep(d / tortureSpeed) }
 
-func (x *torture) within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (x *torture) withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, d/tortureSpeed, messages.ErrTimedOut)
 }
 
@@ -75,13 +75,13 @@ func (x *torture) intn(n int) int {
 	return x.rnd.IntN(n)
 }
 
-// percent returns true with a probability of n percent, and false while faults are disabled.
-func (x *torture) percent(n int) bool { return !x.quiet.Load() && x.intn(100) < n }
+// faultChance returns true with a probability of n percent, and false while faults are disabled.
+func (x *torture) faultChance(n int) bool { return !x.quiet.Load() && x.intn(100) < n }
 
 func (x *torture) errorf(format string, args ...any) {
 	x.t.Helper()
 	text := fmt.Sprintf(format, args...)
-	x.note(traceStep+"%s", text)
+	x.tracef(traceStep+"%s", text)
 	x.t.Errorf("seed %d at %s: %s", x.seed, time.Since(x.clock.began), text)
 }
 
@@ -122,11 +122,11 @@ func runTorture(t *testing.T, seed uint64) {
 	}
 	for id := messages.NodeID(1); id <= 3; id++ {
 		n := &tortureNode{x: x, id: id}
-		n.disk(faultfs.New())
+		n.attachDisk(faultfs.New())
 		x.nodes = append(x.nodes, n)
 	}
 	x.restartAll()
-	for tries := 0; !x.change(func(img *metadata.Image) []metadata.Record {
+	for tries := 0; !x.writeMetadata(func(img *metadata.Image) []metadata.Record {
 		if img.ClusterID() != "" {
 			return nil // an earlier attempt succeeded without an acknowledgement
 		}
@@ -167,7 +167,7 @@ func runTorture(t *testing.T, seed uint64) {
 	}
 	x.late.Wait()
 	for _, n := range x.nodes {
-		quarantined(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged an entry
+		quarantinedBatches(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged an entry
 	}
 	t.Logf("%s; %d messages, %d appends acknowledged, %d chunks copied", &x.steps, x.oracle.messages, x.acked.Load(), x.copied.Load())
 }
@@ -178,13 +178,13 @@ func (x *torture) step() {
 	for k, i := x.intn(100), 0; i < len(tortureSteps); i++ {
 		if k -= tortureSteps[i].percent; k < 0 {
 			fmt.Fprintf(&x.steps, "%s%d ", tortureSteps[i].name, n.id)
-			x.note(traceStep+"%s %d", tortureSteps[i].name, n.id)
+			x.tracef(traceStep+"%s %d", tortureSteps[i].name, n.id)
 			tortureSteps[i].do(x, n)
 			break
 		}
 	}
 	x.sleep(time.Duration(x.intn(80)) * time.Millisecond)
-	x.inspect()
+	x.checkReplicaStates()
 }
 
 var tortureSteps = []struct {
@@ -194,7 +194,7 @@ var tortureSteps = []struct {
 }{
 	{"op", 46, func(x *torture, _ *tortureNode) {
 		for range 1 + x.intn(25) {
-			x.operation()
+			x.startRandomOperation()
 		}
 	}},
 	{"lead", 6, func(x *torture, _ *tortureNode) { x.moveLeader() }},
@@ -229,7 +229,7 @@ var tortureSteps = []struct {
 // heal stops all faults and waits until every replica matches the oracle.
 func (x *torture) heal() {
 	x.quiet.Store(true)
-	x.note(traceStep + "heal")
+	x.tracef(traceStep + "heal")
 	for _, st := range x.shared {
 		st.Stall(false)
 	}
@@ -250,15 +250,15 @@ func (x *torture) heal() {
 	x.sleep(6 * time.Second) // let delayed messages arrive
 	var why, last string
 	began := time.Now()
-	since, applied := began, x.appliedBy()
+	since, applied := began, x.lowestAppliedSequence()
 	for time.Since(began) < healMax {
-		if why = x.unhealed(); why == "" {
-			x.compare()
+		if why = x.firstMismatch(); why == "" {
+			x.checkAllLogBytes()
 			return
 		}
 		if why != last {
-			since, applied, last = time.Now(), x.appliedBy(), why
-		} else if time.Since(since) > stuckFor && x.appliedBy() > applied+stuckMessages {
+			since, applied, last = time.Now(), x.lowestAppliedSequence(), why
+		} else if time.Since(since) > stuckFor && x.lowestAppliedSequence() > applied+stuckMessages {
 			break
 		}
 		x.sleep(100 * time.Millisecond)
@@ -275,8 +275,8 @@ const (
 	healMax       = 150 * time.Second
 )
 
-// appliedBy returns the lowest applied sequence over all nodes and shards.
-func (x *torture) appliedBy() uint64 {
+// lowestAppliedSequence returns the lowest applied sequence over all nodes and shards.
+func (x *torture) lowestAppliedSequence() uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range x.nodes {
 		if run := n.run.Load(); run != nil {
@@ -303,8 +303,8 @@ func (x *torture) restartAll() {
 	starting.Wait()
 }
 
-// unhealed describes the first deviation from the expected state, or returns "".
-func (x *torture) unhealed() string {
+// firstMismatch describes the first deviation from the expected state, or returns "".
+func (x *torture) firstMismatch() string {
 	for _, n := range x.nodes {
 		run := n.run.Load()
 		if run == nil {
@@ -341,29 +341,29 @@ func (x *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	o := r.order.(*replicatedOrderer)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	want := x.oracle.now(r.key)
+	want := x.oracle.latestState(r.key)
 	got := o.local.state
 	if o.status != inSync || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
 		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.local.log.End() != want.LogEnd {
-		x.blame(r.key, r.tp.String())
+		x.markFailed(r.key, r.tp.String())
 		return fmt.Sprintf("node %d %s: behind=%t (%v) %+v log %d-%d, want %+v", n.id, r.tp, o.status != inSync, o.cause, got, o.local.log.LogStart(), o.local.log.End(), want)
 	}
 	return ""
 }
 
-// compare checks the bytes of every in-sync replica against the oracle.
-func (x *torture) compare() {
+// checkAllLogBytes checks the bytes of every in-sync replica against the oracle.
+func (x *torture) checkAllLogBytes() {
 	for _, n := range x.nodes {
 		run := n.run.Load()
-		run.each(func(r *Replica) {
+		run.forEachReplica(func(r *Replica) {
 			if !r.order.(*replicatedOrderer).isBehind() { // an unassigned replica can stay behind forever
-				x.compareOne(n, r)
+				x.checkLogBytes(n, r)
 			}
 		})
 	}
 }
 
-func (x *torture) compareOne(n *tortureNode, r *Replica) {
+func (x *torture) checkLogBytes(n *tortureNode, r *Replica) {
 	log := r.Log()
 	start, end := log.LogStart(), log.End()
 	var got []byte
@@ -382,19 +382,19 @@ func (x *torture) compareOne(n *tortureNode, r *Replica) {
 		c.Release()
 	}
 	if want := x.oracle.bytes(r.key, start, end); !bytes.Equal(got, want) {
-		x.blame(r.key, r.tp.String())
+		x.markFailed(r.key, r.tp.String())
 		x.errorf("node %d %s: %d bytes from %d to %d, not those of the journal (%d)", n.id, r.tp, len(got), start, end, len(want))
 	}
 }
 
-// inspect checks each in-sync replica against the oracle's state at the same position.
-func (x *torture) inspect() {
+// checkReplicaStates checks each in-sync replica against the oracle's state at the same position.
+func (x *torture) checkReplicaStates() {
 	for _, n := range x.nodes {
 		run := n.run.Load()
 		if run == nil || n.dead.Load() || n.frozen.active() {
 			continue
 		}
-		run.each(func(r *Replica) {
+		run.forEachReplica(func(r *Replica) {
 			o := r.order.(*replicatedOrderer)
 			o.mu.Lock()
 			got, end, skip := o.local.state, o.local.log.End(), o.status != inSync || o.closed
@@ -402,9 +402,9 @@ func (x *torture) inspect() {
 			if skip {
 				return
 			}
-			want := x.oracle.at(r.key, got.Sequence)
+			want := x.oracle.stateAt(r.key, got.Sequence)
 			if got.LogEnd != want.LogEnd || got.Generation != want.Generation || got.Mode != want.Mode || got.TruncatedAt != want.TruncatedAt || end != got.LogEnd {
-				x.blame(r.key, r.tp.String())
+				x.markFailed(r.key, r.tp.String())
 				x.errorf("node %d %s: %+v with a log to %d, want %+v", n.id, r.tp, got, end, want)
 			}
 		})

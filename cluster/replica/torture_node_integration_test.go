@@ -47,7 +47,7 @@ func (w tortureWriter) Write(b []byte) (int, error) {
 	if bytes.Contains(b, []byte("claiming partition leadership failed; will retry")) && w.x.quiet.Load() {
 		return len(b), nil // too repetitive for the trace
 	}
-	w.x.note("node %d: %s", w.id, bytes.TrimSpace(b))
+	w.x.tracef("node %d: %s", w.id, bytes.TrimSpace(b))
 	return len(b), nil
 }
 
@@ -82,21 +82,21 @@ type tortureRun struct {
 	cancel      func()
 }
 
-func (run *tortureRun) each(f func(*Replica)) {
+func (run *tortureRun) forEachReplica(f func(*Replica)) {
 	f(run.meta)
 	run.replicas.Range(func(r *Replica) bool { f(r); return true })
 }
 
-func (n *tortureNode) disk(fs *faultfs.FS) {
+func (n *tortureNode) attachDisk(fs *faultfs.FS) {
 	n.fs = fs
 	fs.SpaceLeft = -1
 	n.crashCountdown.Store(-1)
 	n.dead.Store(false)
 	fs.OnSync = func(string) {
 		// Slow the fsync down, so that operations race with it.
-		if n.frozen.wait(); n.truncating.Load() && n.x.percent(70) {
+		if n.frozen.wait(); n.truncating.Load() && n.x.faultChance(70) {
 			time.Sleep(time.Duration(1+n.x.intn(3)) * time.Millisecond)
-		} else if n.x.percent(8) {
+		} else if n.x.faultChance(8) {
 			time.Sleep(2 * time.Millisecond)
 		}
 	}
@@ -119,7 +119,7 @@ func (n *tortureNode) disk(fs *faultfs.FS) {
 
 // Copy behaves like BusCopier.Copy but calls the other nodes directly and injects faults.
 func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
-	if n.frozen.wait(); n.x.percent(5) || n.paused.Load() {
+	if n.frozen.wait(); n.x.faultChance(5) || n.paused.Load() {
 		return copyChunk{}, messages.ErrTimedOut
 	}
 	n.x.sleep(time.Duration(n.x.intn(20)) * time.Millisecond)
@@ -152,12 +152,12 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 		if r == nil {
 			continue
 		}
-		ctx, cancel := n.x.within(ctx, copyTimeout)
+		ctx, cancel := n.x.withTimeout(ctx, copyTimeout)
 		p, e := r.order.(*replicatedOrderer).readChunk(ctx, offset, sequence)
 		cancel()
 		if e == nil {
 			n.x.copied.Add(1)
-			if n.x.percent(3) {
+			if n.x.faultChance(3) {
 				n.x.nodes[id-1].crash()
 			}
 			return p, nil
@@ -182,15 +182,15 @@ func (n *tortureNode) start() bool {
 		return true
 	}
 	x, log := n.x, n.x.tortureLog(n.id)
-	ctx, cancel := x.within(x.t.Context(), 10*time.Minute)
+	ctx, cancel := x.withTimeout(x.t.Context(), 10*time.Minute)
 	defer cancel()
 	run := &tortureRun{}
 	if err := run.open(ctx, n, log); err != nil {
 		log.Warn("start", zap.Error(err))
-		x.note(traceStep+"node %d doesn't start: %v", n.id, err)
+		x.tracef(traceStep+"node %d doesn't start: %v", n.id, err)
 		_ = run.close()
 		if n.dead.Load() {
-			n.disk(n.fs.Restart(faultfs.LoseNothing, nil))
+			n.attachDisk(n.fs.Restart(faultfs.LoseNothing, nil))
 		}
 		return false
 	}
@@ -316,7 +316,7 @@ func (n *tortureNode) crash() {
 
 func (n *tortureNode) reboot() {
 	loss := []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome}[n.x.intn(3)]
-	n.disk(n.fs.Restart(loss, rand.New(rand.NewPCG(uint64(n.x.intn(1<<30)), 3))))
+	n.attachDisk(n.fs.Restart(loss, rand.New(rand.NewPCG(uint64(n.x.intn(1<<30)), 3))))
 	n.x.checkShardRecords(n, loss)
 }
 
@@ -336,8 +336,8 @@ func (x *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 			continue
 		}
 		record := shardRecord(live[shardKey(x.shardOf(key))])
-		if want := x.oracle.at(key, journal.At(record.Sequence+1, 0)-1); want.Sequence > cp.State.Sequence {
-			x.blame(key, key.String())
+		if want := x.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1); want.Sequence > cp.State.Sequence {
+			x.markFailed(key, key.String())
 			x.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s, %d damaged)",
 				n.id, loss, x.shardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending, damaged)
 		}
@@ -378,7 +378,7 @@ func (n *tortureNode) trimView() shard.TrimView {
 		}
 		return *heard, run != nil, true
 	}
-	v.Sole = n.x.sole
+	v.Sole = n.x.hasOnlyInSyncReplica
 	return v
 }
 
@@ -396,8 +396,8 @@ func (x *torture) image() *metadata.Image {
 	return newest
 }
 
-// sole implements TrimView.Sole from the actual state of the nodes.
-func (x *torture) sole(id messages.NodeID, shard int32) bool {
+// hasOnlyInSyncReplica implements TrimView.Sole from the actual state of the nodes.
+func (x *torture) hasOnlyInSyncReplica(id messages.NodeID, shard int32) bool {
 	whole := func(other *tortureNode, key messages.PartitionKey) bool {
 		run := other.run.Load()
 		if other.id == id || run == nil || other.unreachable() {
@@ -459,7 +459,7 @@ func (n *tortureNode) freeze(on bool) {
 		if run := n.run.Load(); run != nil && n.x.clock.Now().Sub(n.frozen.since) > tortureIsolatedAfter+time.Second {
 			run.replicas.Range(func(r *Replica) bool {
 				if r.Leads() {
-					n.x.blame(r.key, r.tp.String())
+					n.x.markFailed(r.key, r.tp.String())
 					n.x.errorf("node %d was stopped since %s and leads %s", n.id, n.frozen.since.Sub(n.x.clock.began), r.tp)
 				}
 				return true

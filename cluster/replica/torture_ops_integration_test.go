@@ -16,15 +16,15 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// change writes metadata through a random running node and reports whether it succeeded.
-func (x *torture) change(build func(img *metadata.Image) []metadata.Record) bool {
+// writeMetadata writes metadata through a random running node and reports whether it succeeded.
+func (x *torture) writeMetadata(build func(img *metadata.Image) []metadata.Record) bool {
 	for range 3 {
 		n := x.nodes[x.intn(len(x.nodes))]
 		run := n.run.Load()
 		if run == nil || n.frozen.active() {
 			continue
 		}
-		ctx, cancel := x.within(x.t.Context(), 3*time.Second)
+		ctx, cancel := x.withTimeout(x.t.Context(), 3*time.Second)
 		err := run.meta.Claim(ctx, run.meta.State().LeaderEpoch+1)
 		if err == nil {
 			if err = run.store.WaitFor(ctx, run.meta.State().End-1); err == nil {
@@ -45,7 +45,7 @@ func (x *torture) change(build func(img *metadata.Image) []metadata.Record) bool
 func (x *torture) createTopic() {
 	x.names++
 	name := fmt.Sprint("t", x.names)
-	x.change(func(img *metadata.Image) []metadata.Record {
+	x.writeMetadata(func(img *metadata.Image) []metadata.Record {
 		if img.Topic(name) != nil {
 			return nil
 		}
@@ -76,7 +76,7 @@ func (x *torture) someNodes() []messages.NodeID {
 // deleteTopic deletes a random topic and usually recreates it with the same ID.
 func (x *torture) deleteTopic() {
 	again := x.intn(3) > 0
-	x.change(func(img *metadata.Image) []metadata.Record {
+	x.writeMetadata(func(img *metadata.Image) []metadata.Record {
 		t := x.anyTopic(img)
 		if t == nil {
 			return nil
@@ -103,7 +103,7 @@ func (x *torture) anyTopic(img *metadata.Image) *metadata.Topic {
 }
 
 func (x *torture) moveLeader() {
-	x.change(func(img *metadata.Image) []metadata.Record {
+	x.writeMetadata(func(img *metadata.Image) []metadata.Record {
 		t := x.anyTopic(img)
 		if t == nil {
 			return nil
@@ -118,7 +118,7 @@ func (x *torture) moveLeader() {
 
 // changeReplicas adds a replica, or removes one if another is in sync.
 func (x *torture) changeReplicas() {
-	x.change(func(img *metadata.Image) []metadata.Record {
+	x.writeMetadata(func(img *metadata.Image) []metadata.Record {
 		t := x.anyTopic(img)
 		if t == nil {
 			return nil
@@ -164,11 +164,11 @@ func (x *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 		return false
 	}
 	s := r.order.State()
-	return !r.order.(*replicatedOrderer).isBehind() && s.Sequence == x.oracle.now(key).Sequence
+	return !r.order.(*replicatedOrderer).isBehind() && s.Sequence == x.oracle.latestState(key).Sequence
 }
 
-// operation starts a random operation on a partition, usually on its leader.
-func (x *torture) operation() {
+// startRandomOperation starts a random operation on a partition, usually on its leader.
+func (x *torture) startRandomOperation() {
 	n := x.nodes[x.intn(len(x.nodes))]
 	run := n.run.Load()
 	if run == nil {
@@ -191,13 +191,13 @@ func (x *torture) operation() {
 	kind := x.intn(100)
 	wait := time.Duration(1+x.intn(4000)) * time.Millisecond
 	x.ops.Go(func() {
-		ctx, cancel := x.within(x.t.Context(), wait)
+		ctx, cancel := x.withTimeout(x.t.Context(), wait)
 		defer cancel()
-		x.operate(ctx, r, kind)
+		x.runOperation(ctx, r, kind)
 	})
 }
 
-func (x *torture) operate(ctx context.Context, r *Replica, kind int) {
+func (x *torture) runOperation(ctx context.Context, r *Replica, kind int) {
 	s := r.State()
 	switch {
 	case kind < 70:
@@ -239,7 +239,7 @@ func (x *torture) append(ctx context.Context, r *Replica, s persistence.ReplicaS
 		_, err = r.AppendClient(ctx, b, anyEpoch)
 	}
 	if err == nil {
-		x.acknowledged(r.key, b)
+		x.checkAcknowledged(r.key, b)
 	}
 	for i := range b {
 		b[i] = 0xee
@@ -263,10 +263,10 @@ func (x *torture) truncateAndCrash(n *tortureNode) {
 	n.truncating.Store(true)
 	for _, r := range truncation {
 		x.ops.Go(func() {
-			ctx, cancel := x.within(x.t.Context(), 4*time.Second)
+			ctx, cancel := x.withTimeout(x.t.Context(), 4*time.Second)
 			defer cancel()
 			for ctx.Err() == nil && n.truncating.Load() {
-				x.operate(ctx, r, 0)
+				x.runOperation(ctx, r, 0)
 				_, _ = r.SetMode(ctx, messages.ModeSealed)
 				_, _ = r.Truncate(ctx, max(0, r.State().End-int64(1+x.intn(8))), testRemoval)
 				_, _ = r.SetMode(ctx, messages.ModeWritable)
@@ -293,11 +293,11 @@ func (x *torture) rewindStream() {
 	if last < 22 || keep < first {
 		return
 	}
-	x.note(traceStep+"shard %d is rewound to %d", id, keep)
+	x.tracef(traceStep+"shard %d is rewound to %d", id, keep)
 	before := make(map[messages.NodeID]map[messages.PartitionKey]journal.State)
 	for _, n := range x.nodes {
 		states := make(map[messages.PartitionKey]journal.State)
-		n.run.Load().each(func(r *Replica) {
+		n.run.Load().forEachReplica(func(r *Replica) {
 			if x.shardOf(r.key) == id {
 				states[r.key] = r.order.State()
 			}
@@ -323,13 +323,13 @@ func (x *torture) rewindStream() {
 		if run == nil {
 			continue
 		}
-		run.each(func(r *Replica) {
+		run.forEachReplica(func(r *Replica) {
 			was, ok := before[n.id][r.key]
 			if !ok || r.order.(*replicatedOrderer).isBehind() {
 				return
 			}
 			if now := r.order.State(); now != was || r.Leads() {
-				x.blame(r.key, r.tp.String())
+				x.markFailed(r.key, r.tp.String())
 				x.errorf("node %d continued on a rewound journal: %s leads %t, %+v, was %+v", n.id, r.tp, r.Leads(), now, was)
 			}
 		})

@@ -89,11 +89,11 @@ func (o *tortureOracle) apply(x *torture, sequence uint64, payload []byte) {
 	}
 }
 
-func (o *tortureOracle) now(key messages.PartitionKey) journal.State {
-	return o.at(key, 1<<62)
+func (o *tortureOracle) latestState(key messages.PartitionKey) journal.State {
+	return o.stateAt(key, 1<<62)
 }
 
-func (o *tortureOracle) at(key messages.PartitionKey, position int64) journal.State {
+func (o *tortureOracle) stateAt(key messages.PartitionKey, position int64) journal.State {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	l := o.logs[key]
@@ -120,8 +120,8 @@ func (o *tortureOracle) bytes(key messages.PartitionKey, start, end int64) (out 
 	return out
 }
 
-// acknowledged checks that an acknowledged append is in the journal.
-func (x *torture) acknowledged(key messages.PartitionKey, b []byte) {
+// checkAcknowledged checks that an acknowledged append is in the journal.
+func (x *torture) checkAcknowledged(key messages.PartitionKey, b []byte) {
 	x.oracle.mu.Lock()
 	l := x.oracle.logs[key]
 	ok := l != nil && l.accepted[appendHash(b)]
@@ -145,7 +145,7 @@ const (
 	traceOpsMax   = 60
 )
 
-func (x *torture) note(format string, args ...any) {
+func (x *torture) tracef(format string, args ...any) {
 	line := fmt.Sprintf("%7.3fs ", time.Since(x.clock.began).Seconds()*tortureSpeed) + fmt.Sprintf(format, args...)
 	x.trace.mu.Lock()
 	defer x.trace.mu.Unlock()
@@ -155,8 +155,8 @@ func (x *torture) note(format string, args ...any) {
 	x.trace.lines = append(x.trace.lines, line)
 }
 
-// blame includes a partition in the failure report.
-func (x *torture) blame(key messages.PartitionKey, name string) {
+// markFailed includes a partition in the failure report.
+func (x *torture) markFailed(key messages.PartitionKey, name string) {
 	x.trace.mu.Lock()
 	defer x.trace.mu.Unlock()
 	if x.trace.bad == nil {

@@ -31,7 +31,7 @@ var errTorture = errors.New("injected stream failure")
 func (s *tortureStream) store(id string, payload []byte) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if sequence, ok := s.ids[id]; ok && id != "" && !s.x.percent(20) {
+	if sequence, ok := s.ids[id]; ok && id != "" && !s.x.faultChance(20) {
 		return sequence
 	}
 	s.stored = append(s.stored, payload)
@@ -57,8 +57,8 @@ func (s *tortureStream) Stall(on bool) {
 	}
 }
 
-// hold defers f until the current stall ends. It returns false if the stream is not stalled.
-func (s *tortureStream) hold(f func()) bool {
+// deferIfStalled defers f until the current stall ends. It returns false if the stream is not stalled.
+func (s *tortureStream) deferIfStalled(f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stalled {
@@ -67,7 +67,7 @@ func (s *tortureStream) hold(f func()) bool {
 	return s.stalled
 }
 
-func (n *tortureNode) hold(f func()) bool {
+func (n *tortureNode) deferIfPaused(f func()) bool {
 	n.holdMu.Lock()
 	defer n.holdMu.Unlock()
 	if n.paused.Load() {
@@ -100,27 +100,27 @@ func (v *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 	}
 	var arrive func()
 	arrive = func() {
-		if v.n.hold(arrive) || v.s.hold(arrive) {
+		if v.n.deferIfPaused(arrive) || v.s.deferIfStalled(arrive) {
 			return
 		}
 		sequence := v.s.store(id, payload)
-		if x.percent(2) {
+		if x.faultChance(2) {
 			v.s.store("", payload)
 		}
-		if x.percent(4) {
+		if x.faultChance(4) {
 			later(0, response) // the message is stored, but its acknowledgement is lost
 			return
 		}
 		late := time.Duration(x.intn(3)) * time.Millisecond
-		if x.percent(2) {
+		if x.faultChance(2) {
 			late = 5 * time.Second
 		}
 		later(late, func() { done(sequence, nil) })
 	}
 	switch {
-	case x.percent(3):
+	case x.faultChance(3):
 		later(0, response)
-	case x.percent(3): // the publish fails, but the message arrives later
+	case x.faultChance(3): // the publish fails, but the message arrives later
 		later(time.Duration(x.intn(3000))*time.Millisecond, arrive)
 		later(0, response)
 	default:
@@ -149,12 +149,12 @@ func (v *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []b
 		}
 		s.mu.Unlock()
 		switch {
-		case x.percent(1):
+		case x.faultChance(1):
 			return errTorture
 		case from < first:
 			return &journal.GapError{Next: from, First: first}
 		case b != nil:
-			if x.percent(10) {
+			if x.faultChance(10) {
 				x.sleep(time.Duration(x.intn(100)) * time.Millisecond)
 			}
 			v.n.frozen.wait()
@@ -194,7 +194,7 @@ func (v *nodeStream) Purge(_ context.Context, upTo uint64) error {
 }
 
 func (v *nodeStream) State(ctx context.Context) (journal.StreamState, error) {
-	if v.n.frozen.wait(); v.n.paused.Load() || v.s.x.percent(2) {
+	if v.n.frozen.wait(); v.n.paused.Load() || v.s.x.faultChance(2) {
 		return journal.StreamState{}, errTorture
 	}
 	v.s.mu.Lock()

@@ -86,7 +86,7 @@ func (r *Replica) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool {
 	if e, ok := r.log.Producer(p.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == p.Epoch {
 		return true
 	}
-	_, ok := r.guards.holds(p.ID, guard)
+	_, ok := r.guards.checkGuard(p.ID, guard)
 	return ok
 }
 
@@ -102,8 +102,8 @@ func (r *Replica) EndTxnGuard(m txns.Marker) {
 	}
 }
 
-// holds reports whether a guard is still valid and returns the lowest sequence registered with it.
-func (g *txnGuards) holds(id int64, guard *persistence.TxnGuard) (lowest int32, ok bool) {
+// checkGuard reports whether a guard is still valid and returns the lowest sequence registered with it.
+func (g *txnGuards) checkGuard(id int64, guard *persistence.TxnGuard) (lowest int32, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if guard == nil || g.byID[id] != guard {
@@ -119,7 +119,7 @@ func (r *Replica) checkTxn(h batch.Header, guard *persistence.TxnGuard) error {
 	if known && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == h.ProducerEpoch {
 		return nil
 	}
-	lowest, ok := r.guards.holds(h.ProducerID, guard)
+	lowest, ok := r.guards.checkGuard(h.ProducerID, guard)
 	switch {
 	case !ok || guard.Epoch != h.ProducerEpoch:
 		return fmt.Errorf("%w: the batch of producer %d isn't part of an open transaction", persistence.ErrInvalidTxnState, h.ProducerID)
@@ -138,7 +138,7 @@ func (r *Replica) AppendMarker(ctx context.Context, m txns.Marker, millis int64)
 	_, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendMarkerLocked(ctx, m, millis) })
 	r.mu.Unlock()
 	if err == nil {
-		r.notify()
+		r.notifyWatchers()
 	}
 	return err
 }

@@ -14,8 +14,8 @@ import (
 	"kagami/persistence"
 )
 
-// sequenced returns a batch of n records from an idempotent producer.
-func sequenced(p txns.Producer, sequence int32, attributes int16, n int) []byte {
+// idempotentBatch returns a batch of n records from an idempotent producer.
+func idempotentBatch(p txns.Producer, sequence int32, attributes int16, n int) []byte {
 	rs := make([]batch.Record, n)
 	for i := range rs {
 		rs[i] = batch.Record{Timestamp: 1, Value: []byte("v")}
@@ -24,17 +24,17 @@ func sequenced(p txns.Producer, sequence int32, attributes int16, n int) []byte 
 }
 
 // The first batch of a transaction needs a guard that no marker has invalidated (KIP-890).
-func TestTxnGuards(t *testing.T) {
+func TestFirstTransactionalBatchNeedsValidGuard(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	defer n.stop()
-	n.change(topicRecords("t", 1, 1)...)
+	n.writeMetadata(topicRecords("t", 1, 1)...)
 	r := n.get("t", 0)
 	ctx := t.Context()
 	me := txns.Producer{ID: 7, Epoch: 2}
 	write := func(p txns.Producer, sequence int32, guard *persistence.TxnGuard) error {
 		opts := anyEpoch
 		opts.Txn = guard
-		_, err := r.AppendClient(ctx, sequenced(p, sequence, batch.AttrTransactional, 1), opts)
+		_, err := r.AppendClient(ctx, idempotentBatch(p, sequence, batch.AttrTransactional, 1), opts)
 		return err
 	}
 	mark := func(epoch int16, v txns.Version) error {
@@ -71,10 +71,10 @@ func TestTxnGuards(t *testing.T) {
 
 // If a producer's first batch fails verification, its second batch must not overtake it
 // (KAFKA-14920). The guards kept for this are bounded and removed by markers.
-func TestRefusedBatchKeepsItsPlace(t *testing.T) {
+func TestLaterBatchCannotOvertakeRejectedBatch(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	defer n.stop()
-	n.change(topicRecords("t", 1, 1)...)
+	n.writeMetadata(topicRecords("t", 1, 1)...)
 	r := n.get("t", 0)
 	me := txns.Producer{ID: 7, Epoch: 2}
 	write := func(sequence int32) error {
@@ -82,7 +82,7 @@ func TestRefusedBatchKeepsItsPlace(t *testing.T) {
 		defer r.ReleaseTxn(me.ID, guard)
 		opts := anyEpoch
 		opts.Txn = guard
-		_, err := r.AppendClient(t.Context(), sequenced(me, sequence, batch.AttrTransactional, 1), opts)
+		_, err := r.AppendClient(t.Context(), idempotentBatch(me, sequence, batch.AttrTransactional, 1), opts)
 		return err
 	}
 	r.ReleaseTxn(me.ID, r.GuardTxn(me, txns.V0, 0)) // simulates an unavailable coordinator
@@ -107,7 +107,7 @@ func TestRefusedBatchKeepsItsPlace(t *testing.T) {
 func TestMarkersAreFenced(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	defer n.stop()
-	n.change(topicRecords("t", 1, 1)...)
+	n.writeMetadata(topicRecords("t", 1, 1)...)
 	r := n.get("t", 0)
 	ctx := t.Context()
 	marker := func(epoch int16, coordinator int32, v txns.Version) error {
@@ -146,7 +146,7 @@ type modelBatch struct {
 }
 
 func (m *producerModel) produce(epoch int16, first int32, n int, end int64) produceResult {
-	last := after(first, n-1)
+	last := addSequence(first, n-1)
 	if m.known && epoch == m.epoch {
 		for _, b := range m.batches {
 			if b.first == first && b.last == last {
@@ -156,7 +156,7 @@ func (m *producerModel) produce(epoch int16, first int32, n int, end int64) prod
 	}
 	expected := int32(0)
 	if k := len(m.batches); k > 0 && epoch == m.epoch {
-		expected = after(m.batches[k-1].last, 1)
+		expected = addSequence(m.batches[k-1].last, 1)
 	}
 	switch {
 	case m.known && epoch < m.epoch:
@@ -172,16 +172,18 @@ func (m *producerModel) produce(epoch int16, first int32, n int, end int64) prod
 	return produceResult{first: end}
 }
 
-// after adds n to a sequence number, wrapping at 2^31.
-func after(sequence int32, n int) int32 { return int32((int64(sequence) + int64(n)) & math.MaxInt32) }
+// addSequence adds n to a sequence number, wrapping at 2^31.
+func addSequence(sequence int32, n int) int32 {
+	return int32((int64(sequence) + int64(n)) & math.MaxInt32)
+}
 
 // The replica must agree with the model under duplicate and missing batches, producer epoch
 // changes, sequence wraparound, restarts, truncations and leader epoch bumps.
-func TestIdempotenceAgainstModel(t *testing.T) {
+func TestProducerSequenceChecksMatchModel(t *testing.T) {
 	for seed := range uint64(6) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		n := startNode(t, t.TempDir())
-		n.change(topicRecords("t", 1, 1)...)
+		n.writeMetadata(topicRecords("t", 1, 1)...)
 		part := n.get("t", 0)
 		var history []map[int64]producerModel // model states after each append, for rolling back
 		var ends []int64
@@ -241,15 +243,15 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 				}
 				epoch, first, count := m.epoch, int32(0), 1+r.IntN(3)
 				if k := len(m.batches); k > 0 {
-					first = after(m.batches[k-1].last, 1)
+					first = addSequence(m.batches[k-1].last, 1)
 				}
 				switch r.IntN(8) {
 				case 0:
-					first = after(first, r.IntN(3)) // may skip sequence numbers
+					first = addSequence(first, r.IntN(3)) // may skip sequence numbers
 				case 1:
 					if k := len(m.batches); k > 0 { // resend an earlier batch
 						b := m.batches[r.IntN(k)]
-						first, count = b.first, int(after(b.last, 1)-b.first)
+						first, count = b.first, int(addSequence(b.last, 1)-b.first)
 						if count <= 0 {
 							count = 1
 						}
@@ -268,7 +270,7 @@ func TestIdempotenceAgainstModel(t *testing.T) {
 				if !m.known {
 					delete(models, id)
 				}
-				info, err := part.AppendClient(t.Context(), sequenced(txns.Producer{ID: id, Epoch: epoch}, first, 0, count), anyEpoch)
+				info, err := part.AppendClient(t.Context(), idempotentBatch(txns.Producer{ID: id, Epoch: epoch}, first, 0, count), anyEpoch)
 				got := produceResult{first: info.FirstOffset, err: err}
 				if dup, ok := errors.AsType[*persistence.DuplicateError](err); ok {
 					got = produceResult{first: dup.FirstOffset}

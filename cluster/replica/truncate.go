@@ -30,14 +30,15 @@ func (d *directOrderer) planTruncation(op journal.Operation) persistence.Truncat
 // TruncationCount sums up what was truncated from a partition while it belonged to one mirror.
 type TruncationCount struct {
 	Mirror uint64 // hash of the mirror's name
-	// Records and Bytes are totals, while From and To describe the last truncation. From > To
-	// means that the log was restarted above its end To, which left a gap up to From.
+	// Records and Bytes are totals. From is the log end after the last truncation, and To is the
+	// log end before it. From > To means that RestartAt moved the log forward and skipped the
+	// offsets [To, From).
 	persistence.Truncation
 }
 
-// plus adds a truncation. As in package fsm, empty truncations and restarts above the log end do
-// not count. A restart's offsets are still kept until the next truncation, so that a crash cannot
-// hide the gap.
+// plus returns the totals with one more truncation added. As in package fsm, an empty truncation
+// does not count, and neither does a RestartAt above the log end. The offsets that such a restart
+// skipped are kept until the next truncation, so that they can still be reported after a crash.
 func (c TruncationCount) plus(truncation persistence.Truncation) TruncationCount {
 	switch {
 	case truncation.To == truncation.From, truncation.To == 0:
@@ -115,8 +116,8 @@ func (r *Replica) hasRetriedLocked() bool {
 // HasTruncations reports whether any truncation has been counted. It does not block.
 func (r *Replica) HasTruncations() bool { return r.hasTruncations.Load() }
 
-// ResetTruncations zeroes the totals when the partition joins a mirror. It must return before the
-// partition's first mirror state is stored.
+// ResetTruncations zeroes the totals of truncated records when the partition joins a mirror. The
+// caller must wait for it before storing the partition's first mirror state.
 func (r *Replica) ResetTruncations(_ context.Context, mirror string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -161,14 +162,15 @@ func (d *directOrderer) resetTruncations(mirror uint64) error {
 	return err
 }
 
-// Truncate durably removes the records from offset on. It removes whole batches, so the new log
-// end may be lower. Every replica receives why for its quarantine. A truncation that has started
-// completes even across a crash. A writable partition returns ErrWritable.
+// Truncate durably removes the records at and above the given offset. It removes whole batches, so
+// the new log end may be lower. Every replica quarantines the records with the given reason. A
+// truncation that has started completes even across a crash. A writable partition returns
+// ErrWritable.
 func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, error) {
 	r.mu.Lock()
 	done, err := r.truncateLocked(ctx, journal.OpTruncate, r.batchBoundary(offset), why)
 	r.mu.Unlock()
-	r.notify()
+	r.notifyWatchers()
 	return done.Truncation, err
 }
 
@@ -179,7 +181,7 @@ func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Remo
 	r.mu.Lock()
 	done, err := r.truncateLocked(ctx, journal.OpRestartAt, offset, why)
 	r.mu.Unlock()
-	r.notify()
+	r.notifyWatchers()
 	return done.Truncation, done.State.Generation, err
 }
 
@@ -195,15 +197,16 @@ func (r *Replica) truncateLocked(ctx context.Context, kind journal.OpKind, offse
 	r.hasTruncations.Store(r.order.truncationCount().To > 0)
 	r.truncatedSinceOpen.Store(true)
 	if c := done.Truncation; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
-		r.logger.Info("truncated the log", zap.Stringer("op", kind), zap.Stringer("reason", why),
+		r.logger.Info("truncated or reset the partition log", zap.Stringer("op", kind), zap.Stringer("reason", why),
 			zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
-			zap.Int64("from", c.From), zap.Int64("to", c.To), zap.Int64("records", c.Records), zap.Int64("bytes", c.Bytes))
+			zap.Int64("old_end", c.To), zap.Int64("new_end", c.From), zap.Int64("removed_records", c.Records), zap.Int64("removed_bytes", c.Bytes))
 	}
 	return done, err
 }
 
-// batchBoundary rounds a truncation offset down to the resulting log end, so that all replicas
-// agree on it. If the log is unreadable, it returns offset unchanged.
+// batchBoundary returns the offset at which the log would end after a truncation to the given
+// offset. The leader proposes this value so that all replicas end at the same offset. If the log
+// is unreadable, the argument is returned unchanged.
 func (r *Replica) batchBoundary(offset int64) int64 {
 	plan, err := r.log.PlanTruncation(offset)
 	if err != nil || plan.From == plan.To {

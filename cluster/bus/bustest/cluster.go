@@ -105,7 +105,7 @@ func (c *Cluster) Stop(id messages.NodeID) {
 	delete(c.Servers, id)
 }
 
-// Bus opens a bus on a running node. It is closed before the servers.
+// Bus opens a bus on a running node. Test cleanup closes the bus before the servers.
 func (c *Cluster) Bus(id messages.NodeID) *bus.Bus {
 	return Open(c.tb, func(o *bus.Config) { o.Node, o.Server = id, c.Servers[id] })
 }

@@ -8,8 +8,9 @@ import (
 	"kagami/cluster/journal"
 )
 
-// findCoverage determines in the background which topics cannot have operations in a shard's gap:
-// those created after the current end of the metadata log.
+// findCoverage recomputes Shard.Covered in the background after this node has missed trimmed
+// messages. It uses the current end of the metadata log, because topics created later cannot have
+// had operations in those messages.
 func (set *Set) findCoverage(ctx context.Context, s *Shard) {
 	meta := set.shards[journal.MetadataShard]
 	if s == meta {
@@ -28,26 +29,29 @@ func (set *Set) findCoverage(ctx context.Context, s *Shard) {
 	})
 }
 
-// setCoverage stores the result of findCoverage, unless another gap has occurred since.
-func (s *Shard) setCoverage(gap, from int64) {
+// setCoverage stores the metadata offset that findCoverage found, unless the shard has skipped
+// more messages since gapCount was read.
+func (s *Shard) setCoverage(gapCount, metadataOffset int64) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
-	if s.gaps.Load() == gap {
-		s.covered.Store(min(s.covered.Load(), from)) // a mark may already have set a lower offset
+	if s.gaps.Load() == gapCount {
+		s.covered.Store(min(s.covered.Load(), metadataOffset)) // a mark may already have set a lower offset
 	}
 }
 
-// applyMark uses a delivered mark to narrow down the topics that the last gap can affect.
+// applyMark updates Shard.Covered from a journal.Mark, which says which topics are too new to have
+// had operations in the trimmed messages.
 func (s *Shard) applyMark(m journal.Mark) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	s.covered.Store(m.Cover(s.covered.Load(), s.gapEnd))
 }
 
-// markOf builds the mark to publish before a trim. ok is false if this node cannot vouch for one.
-// Call it before TrimView.Sole, so that the view includes every topic older than the mark.
-func (set *Set) markOf(s *Shard) (m journal.Mark, ok bool) {
-	m.Sequence = s.applied.Load() // read before the image, which then includes the topics of all applied entries
+// buildMark builds the journal.Mark to publish before a trim. ok is false for the metadata shard,
+// and while this node cannot tell which topics have operations in the shard. Call it before
+// TrimView.Sole, so that Sole considers every topic older than the mark.
+func (set *Set) buildMark(s *Shard) (m journal.Mark, ok bool) {
+	m.Sequence = s.applied.Load() // read first, so that the metadata image includes the topic of every entry up to this sequence
 	covered := s.covered.Load()
 	image, ok := set.host.ImageOffset()
 	if !ok || covered == math.MaxInt64 || s.id == journal.MetadataShard {
@@ -73,8 +77,9 @@ func (s *Shard) publishMark(ctx context.Context, m journal.Mark) error {
 	}
 }
 
-// skip moves past a gap that ends at sequence, after the Applier has durably recorded it.
-func (s *Shard) skip(ctx context.Context, sequence uint64) error {
+// skipGap moves the shard past messages that were trimmed before this node read them, up to the
+// given sequence. The Applier first records durably that its replicas are out of sync.
+func (s *Shard) skipGap(ctx context.Context, sequence uint64) error {
 	s.gaps.Add(1)
 	s.recordMu.Lock()
 	s.gapEnd = sequence
@@ -87,8 +92,8 @@ func (s *Shard) skip(ctx context.Context, sequence uint64) error {
 	}
 	s.mu.Lock()
 	s.proposer.Skipped(sequence)
-	// Any undelivered proposal may have been applied within the gap. A resent copy would report
-	// the wrong result, so fail them all.
+	// Any pending proposal may have been among the skipped messages. Resending it could report a
+	// refusal for an operation that was applied, so fail all pending proposals.
 	s.failAllLocked(ErrUnknownOutcome)
 	s.mu.Unlock()
 	s.recordMu.Lock()

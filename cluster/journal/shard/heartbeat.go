@@ -13,7 +13,7 @@ import (
 // States of Shard.link, as of the last isolation check.
 const (
 	linkUp          int32 = iota // this node's heartbeats return in time
-	linkIsolated                 // they do not, so the node leads no partition of the shard
+	linkIsolated                 // heartbeats are overdue, so this node leads no partition of the shard
 	linkSteppedDown              // isolated, and the local server was asked to resign as the stream's leader
 )
 
@@ -25,8 +25,9 @@ const pendingHeartbeatsMax = 64
 type pendingHeartbeat struct {
 	number uint64
 	at     int64 // send time in Unix nanoseconds
-	// before lists the messages that were in flight when the heartbeat was sent. If it overtakes
-	// them, they were lost, typically because the stream's leader died.
+	// before lists the messages that were in flight when the heartbeat was sent. Any that are
+	// still in flight when the heartbeat returns were lost, typically because the stream's leader
+	// died.
 	before []uint64
 }
 
@@ -45,9 +46,9 @@ func (s *Shard) Isolated() bool {
 	return true
 }
 
-// silentIntervals is the number of intervals between heartbeats while nothing is delivered. An
-// isolated stream leader stores each heartbeat and later needs two seconds to roll each back. The
-// stream cannot tolerate another failure during that time.
+// While a stream delivers nothing, heartbeats are sent only once per silentIntervals heartbeat
+// intervals. An isolated JetStream leader stores every heartbeat and later needs two seconds to
+// roll back each one. The stream cannot tolerate another failure during that time.
 const silentIntervals = 4
 
 func (s *Shard) heartbeatDue(now time.Time) bool {
@@ -94,7 +95,7 @@ func (s *Shard) receiveHeartbeat(number uint64) {
 		wake(s.set.heartbeatReturned)
 	}
 	if len(lost) > 0 {
-		s.log.Debug("resending lost journal messages", zap.Uint64s("numbers", lost))
+		s.log.Debug("resending lost journal messages", zap.Uint64s("message_numbers", lost))
 		s.wakePublisher()
 	}
 }
@@ -154,11 +155,11 @@ func (set *Set) checkIsolation(s *Shard) {
 	if changed {
 		if !isolated {
 			s.link.Store(linkUp)
-			s.log.Warn("journal heartbeat recovered", zap.Duration("last_heartbeat_age", silent))
+			s.log.Warn("journal shard is reachable again; this node can lead its partitions", zap.Duration("last_heartbeat_age", silent))
 		} else {
 			s.link.Store(linkIsolated)
-			s.log.Warn("journal heartbeat timed out", zap.Duration("last_heartbeat_age", silent))
-			s.failIsolated()
+			s.log.Warn("heartbeat through a journal shard timed out; this node stops leading the shard's partitions", zap.Duration("last_heartbeat_age", silent))
+			s.failProposalsOnIsolation()
 			wake(set.stepDownWake)
 		}
 	}

@@ -21,8 +21,8 @@ type PeersView struct {
 	Removed []messages.NodeID // nodes that were removed from the cluster
 }
 
-// peersAction is one rebalancing step. All but one of its node fields are NoNode.
-type peersAction struct {
+// rebalanceStep is one rebalancing step. All but one of its node fields are NoNode.
+type rebalanceStep struct {
 	remove messages.NodeID // remove this node's server from JetStream
 
 	shard    int32
@@ -30,11 +30,11 @@ type peersAction struct {
 	lead     messages.NodeID // make this node the leader of the shard's stream
 }
 
-// decidePeers returns the next rebalancing step, if any. It first removes the dead servers of
+// nextRebalanceStep returns the next rebalancing step, if any. It first removes the dead servers of
 // removed nodes. Then, only while all servers and stream replicas are healthy, it balances
 // replicas and finally leaders.
-func decidePeers(v PeersView, servers []messages.NodeID, streams map[int32]journal.StreamState) (peersAction, bool) {
-	none := peersAction{remove: messages.NoNode, evacuate: messages.NoNode, lead: messages.NoNode}
+func nextRebalanceStep(v PeersView, servers []messages.NodeID, streams map[int32]journal.StreamState) (rebalanceStep, bool) {
+	none := rebalanceStep{remove: messages.NoNode, evacuate: messages.NoNode, lead: messages.NoNode}
 	copies, leads := map[messages.NodeID]int{}, map[messages.NodeID]int{}
 	for _, id := range servers {
 		if slices.Contains(v.Removed, id) && !slices.Contains(v.Live, id) {
@@ -99,7 +99,8 @@ func (set *Set) BalanceStreams(ctx context.Context, every time.Duration, view fu
 func (set *Set) balanceOnce(ctx context.Context, v PeersView) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
-	// A rejoining node connects before its first heartbeat and must not be removed again.
+	// Do not remove a server that is connected: its node may be rejoining and not have sent a
+	// heartbeat yet.
 	connected := set.opts.Streams.Server().Connected()
 	v.Removed = slices.DeleteFunc(slices.Clone(v.Removed), func(id messages.NodeID) bool { return slices.Contains(connected, id) })
 	known := slices.Concat(v.Nodes, v.Live, v.Removed)
@@ -111,36 +112,36 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView) error {
 	states := map[int32]journal.StreamState{}
 	for id, s := range set.shards {
 		if states[id], err = s.stream.State(ctx); err != nil {
-			if a, ok := decidePeers(v, servers, nil); ok {
-				return set.applyPeersAction(ctx, a) // a removed node's server may be causing the error
+			if a, ok := nextRebalanceStep(v, servers, nil); ok {
+				return set.applyRebalanceStep(ctx, a) // a removed node's server may be causing the error
 			}
 			return err
 		}
 	}
-	if a, ok := decidePeers(v, servers, states); ok {
-		return set.applyPeersAction(ctx, a)
+	if a, ok := nextRebalanceStep(v, servers, states); ok {
+		return set.applyRebalanceStep(ctx, a)
 	}
 	return nil
 }
 
-func (set *Set) applyPeersAction(ctx context.Context, a peersAction) error {
+func (set *Set) applyRebalanceStep(ctx context.Context, a rebalanceStep) error {
 	switch {
 	case a.remove != messages.NoNode:
-		set.log.Info("removing the JetStream server of a removed node", zap.Int32("node", int32(a.remove)))
+		set.log.Info("removing the JetStream server of a removed node", zap.Int32("removed_node", int32(a.remove)))
 		return set.opts.Streams.Server().RemoveServer(ctx, a.remove)
 	case a.evacuate != messages.NoNode:
 		st, ok := set.shards[a.shard].stream.(*stream.Stream)
 		if !ok {
 			return nil
 		}
-		set.log.Info("moving a journal stream replica to another node", zap.Int32("shard", a.shard), zap.Int32("from", int32(a.evacuate)))
+		set.log.Info("moving a journal stream replica to another node", zap.Int32("shard", a.shard), zap.Int32("from_node", int32(a.evacuate)))
 		return st.Evacuate(ctx, a.evacuate)
 	case a.lead != messages.NoNode:
 		st, ok := set.shards[a.shard].stream.(*stream.Stream)
 		if !ok {
 			return nil
 		}
-		set.log.Info("moving leadership of a journal stream", zap.Int32("shard", a.shard), zap.Int32("node", int32(a.lead)))
+		set.log.Info("moving leadership of a journal stream", zap.Int32("shard", a.shard), zap.Int32("new_leader", int32(a.lead)))
 		return st.StepDown(ctx, a.lead)
 	default:
 		return nil

@@ -57,18 +57,18 @@ func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any,
 	s.wakePublisher()
 	select {
 	case v := <-p.done:
-		s.forget(p)
+		s.abandonProposal(p)
 		return v.result, v.err
 	case <-ctx.Done():
-		s.forget(p)
+		s.abandonProposal(p)
 		p.Resolve(nil, fmt.Errorf("%s: %w: %w", e.Op.Kind, ErrUnknownOutcome, context.Cause(ctx)))
 		v := <-p.done // a result that arrived first takes precedence
 		return v.result, v.err
 	}
 }
 
-// forget abandons a proposal that is no longer awaited.
-func (s *Shard) forget(p *Proposal) {
+// abandonProposal abandons a proposal that is no longer awaited.
+func (s *Shard) abandonProposal(p *Proposal) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.waiting[p.ticket] == p {
@@ -103,7 +103,7 @@ func (s *Shard) publishLoop(ctx context.Context) {
 			if wait > 0 && s.set.clock.Sleep(ctx, wait) != nil {
 				return
 			}
-			s.stream.Publish(author.MessageID(number), payload, func(sequence uint64, err error) { s.published(number, sequence, err) })
+			s.stream.Publish(author.MessageID(number), payload, func(sequence uint64, err error) { s.handlePublishResult(number, sequence, err) })
 			s.mu.Lock()
 			s.sending = 0
 			s.mu.Unlock()
@@ -111,8 +111,8 @@ func (s *Shard) publishLoop(ctx context.Context) {
 	}
 }
 
-// awaitWindow arranges to wake the publisher when the window has space for bytes. Zero cancels
-// that.
+// awaitWindow arranges to wake publishLoop when the node's limit on bytes in flight allows a
+// message of the given size. A size of zero cancels the wake-up.
 func (s *Shard) awaitWindow(bytes int) {
 	s.awaitingWindow.Store(bytes > 0)
 	if bytes > 0 && s.set.window.Fits(bytes) { // space may have been freed before the flag was set
@@ -120,8 +120,9 @@ func (s *Shard) awaitWindow(bytes int) {
 	}
 }
 
-// windowFreed wakes this shard's publisher and those that are waiting for the shared window.
-func (s *Shard) windowFreed() {
+// wakeBlockedPublishers is called when a message is no longer in flight. It wakes this shard's
+// publisher and all publishers that are blocked by the node's limit on bytes in flight.
+func (s *Shard) wakeBlockedPublishers() {
 	s.wakePublisher()
 	for _, other := range s.set.shards {
 		if other.awaitingWindow.Load() {
@@ -130,8 +131,8 @@ func (s *Shard) windowFreed() {
 	}
 }
 
-// published handles the acknowledgement or failure of a publish.
-func (s *Shard) published(number, sequence uint64, err error) {
+// handlePublishResult handles the acknowledgement or failure of a publish.
+func (s *Shard) handlePublishResult(number, sequence uint64, err error) {
 	s.mu.Lock()
 	retried := false
 	switch {
@@ -149,11 +150,11 @@ func (s *Shard) published(number, sequence uint64, err error) {
 	if retried {
 		s.log.Warn("publishing a journal message failed; resending", zap.Uint64("number", number), zap.Error(err))
 	}
-	s.windowFreed()
+	s.wakeBlockedPublishers()
 }
 
-// failIsolated fails all pending proposals when the shard becomes isolated.
-func (s *Shard) failIsolated() {
+// failProposalsOnIsolation fails all pending proposals when the shard becomes isolated.
+func (s *Shard) failProposalsOnIsolation() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.failAllLocked(fmt.Errorf("node is isolated from journal shard %d: %w: %w", s.id, messages.ErrNotLeader, ErrUnknownOutcome))

@@ -18,10 +18,10 @@ import (
 
 // Applier consumes the entries of one shard. A single goroutine calls it, in stream order.
 type Applier interface {
-	// Apply delivers the entry at a position (see journal.At). Its batches are valid only
+	// Apply delivers the entry at a position (see journal.At). The entry's batches are valid only
 	// during the call. After an error or a restart, entries can be delivered again.
 	//
-	// If this process is waiting for the entry, own is its proposal and the Applier must
+	// The proposal is non-nil if this process is waiting for the entry, and the Applier must then
 	// resolve it. Returning an error stalls the whole shard, so a refusal or a failure of one
 	// partition belongs in the proposal instead.
 	Apply(ctx context.Context, position int64, e journal.Entry, own *Proposal) error
@@ -72,7 +72,8 @@ type Options struct {
 	Logger    *zap.Logger
 }
 
-// The backoff before a lost message is resent stays short, so that writes resume soon after an election.
+// The backoff before a lost message is resent stays short, so that writes resume soon after
+// JetStream elects a new stream leader.
 const (
 	resendBackoffMin = 20 * time.Millisecond
 	resendBackoffMax = 250 * time.Millisecond
@@ -138,8 +139,8 @@ func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 		set.shards[id] = set.newShard(id, st, host.LoadRecord(id))
 	}
 	for _, s := range set.shards {
-		set.running.Go(func() { s.run(run, s.publishLoop) })
-		set.running.Go(func() { s.run(run, s.follow) })
+		set.running.Go(func() { s.runWhenStarted(run, s.publishLoop) })
+		set.running.Go(func() { s.runWhenStarted(run, s.deliverLoop) })
 	}
 	set.running.Go(func() { set.heartbeatLoop(run) })
 	set.running.Go(func() { set.notifyLoop(run) })

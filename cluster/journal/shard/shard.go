@@ -42,21 +42,22 @@ type Shard struct {
 	startedAt   atomic.Int64 // Unix nanoseconds
 	heartbeatAt atomic.Int64 // send time of the last heartbeat that returned, in Unix nanoseconds
 	link        atomic.Int32 // linkUp, linkIsolated or linkSteppedDown
-	// lapsed records that Isolated returned true between two checks. Replicas may have dropped
-	// leadership because of it, so the next check must notify the host.
+	// lapsed records that Isolated returned true since the last checkIsolation. Replicas may have
+	// stopped leading as a result, so the next check must notify the Host even if the isolation is
+	// already over.
 	lapsed    atomic.Bool
 	notifyDue atomic.Bool
 	covered   atomic.Int64
 	gaps      atomic.Int64 // number of gaps that this process has skipped
 
 	recordMu     sync.Mutex
-	gapEnd       uint64              // a sequence at or after the end of the last gap
+	gapEnd       uint64              // this node has missed no message after this sequence
 	last         journal.ShardRecord // position of the last applied message
 	checkpointed journal.ShardRecord // last position that is durable on this node
 }
 
-// run calls f once the shard has started.
-func (s *Shard) run(ctx context.Context, f func(context.Context)) {
+// runWhenStarted calls f once the shard has started.
+func (s *Shard) runWhenStarted(ctx context.Context, f func(context.Context)) {
 	select {
 	case <-s.ready:
 		f(ctx)
@@ -64,9 +65,9 @@ func (s *Shard) run(ctx context.Context, f func(context.Context)) {
 	}
 }
 
-// follow delivers the stream's messages until ctx is cancelled. It first rereads the last applied
+// deliverLoop delivers the stream's messages until ctx is cancelled. It first rereads the last applied
 // message and compares its fingerprint, to detect a stream that was restored or recreated.
-func (s *Shard) follow(ctx context.Context) {
+func (s *Shard) deliverLoop(ctx context.Context) {
 	if s.covered.Load() == math.MaxInt64 {
 		s.set.findCoverage(ctx, s)
 	}
@@ -82,14 +83,14 @@ func (s *Shard) follow(ctx context.Context) {
 				}
 				return nil
 			}
-			return s.apply(ctx, sequence, payload)
+			return s.applyMessage(ctx, sequence, payload)
 		})
 		if ctx.Err() != nil {
 			return
 		}
 		if gap := (*journal.GapError)(nil); errors.As(err, &gap) {
-			s.log.Warn("journal was trimmed past this node's position; copying replicas from peers", zap.Uint64("next", gap.Next), zap.Uint64("first", gap.First))
-			if err = s.skip(ctx, gap.First-1); err == nil {
+			s.log.Warn("journal was trimmed past this node's position; copying replicas from peers", zap.Uint64("needed_sequence", gap.Next), zap.Uint64("first_available_sequence", gap.First))
+			if err = s.skipGap(ctx, gap.First-1); err == nil {
 				continue
 			}
 		}
@@ -102,8 +103,8 @@ func (s *Shard) follow(ctx context.Context) {
 	}
 }
 
-// apply delivers the entries of one message and advances the shard.
-func (s *Shard) apply(ctx context.Context, sequence uint64, payload []byte) error {
+// applyMessage delivers the entries of one message and advances the shard.
+func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byte) error {
 	m, err := journal.Parse(payload)
 	if err != nil {
 		return fmt.Errorf("journal message %d: %w", sequence, err)
@@ -133,7 +134,7 @@ func (s *Shard) apply(ctx context.Context, sequence uint64, payload []byte) erro
 	}
 	s.advance(journal.ShardRecord{Sequence: sequence, Fingerprint: journal.Fingerprint(payload)})
 	if own != nil {
-		s.windowFreed()
+		s.wakeBlockedPublishers()
 	}
 	return nil
 }
@@ -175,8 +176,8 @@ func (s *Shard) WaitApplied(ctx context.Context, sequence uint64) error {
 // Applied returns the sequence of the last message that this node has applied.
 func (s *Shard) Applied() uint64 { return s.applied.Load() }
 
-// Covered returns the metadata offset from which on this node has seen every operation of
-// newly created topics. See journal.StartsEmpty.
+// Covered returns a metadata offset. This node has received every operation of the topics created
+// at or after that offset. See journal.StartsEmpty.
 func (s *Shard) Covered() int64 { return s.covered.Load() }
 
 // Records returns the position of the last applied message and the last checkpointed one.
@@ -199,13 +200,14 @@ func (s *Shard) Checkpointed(record journal.ShardRecord) {
 // errReplayDone stops Follow at the last message of a replay.
 var errReplayDone = errors.New("replay is complete")
 
-// Replay calls f for every entry of the messages from..to, inclusive, independently of normal
-// delivery. It returns a *journal.GapError if the stream no longer has them.
-func (s *Shard) Replay(ctx context.Context, from, to uint64, f func(position int64, e journal.Entry) error) error {
-	if from > to {
+// Replay rereads the messages from firstSequence to lastSequence, inclusive, and calls f for every
+// entry. It does not affect normal delivery. It returns a *journal.GapError if the messages were
+// trimmed.
+func (s *Shard) Replay(ctx context.Context, firstSequence, lastSequence uint64, f func(position int64, e journal.Entry) error) error {
+	if firstSequence > lastSequence {
 		return nil
 	}
-	err := s.stream.Follow(ctx, from, func(sequence uint64, payload []byte) error {
+	err := s.stream.Follow(ctx, firstSequence, func(sequence uint64, payload []byte) error {
 		m, err := journal.Parse(payload)
 		if err != nil {
 			return fmt.Errorf("journal message %d: %w", sequence, err)
@@ -215,7 +217,7 @@ func (s *Shard) Replay(ctx context.Context, from, to uint64, f func(position int
 				return err
 			}
 		}
-		if sequence >= to {
+		if sequence >= lastSequence {
 			return errReplayDone
 		}
 		return nil

@@ -43,8 +43,8 @@ func (set *Set) States(ctx context.Context) []Status {
 	return out
 }
 
-// Silence returns the time since the shard last delivered a message from node, or since the shard
-// started if it never has.
+// Silence returns the time since a journal shard last delivered a message from the given node. If
+// there was no such message, it returns the time since the shard started.
 func (set *Set) Silence(shard int32, node messages.NodeID) time.Duration {
 	s := set.shards[shard]
 	s.mu.Lock()

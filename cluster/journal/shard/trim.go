@@ -13,15 +13,16 @@ import (
 
 // TrimView is the cluster state that trimming needs.
 type TrimView struct {
-	// IsController selects the node that trims. It is harmless if two nodes do.
+	// IsController is true if this node is the controller, which trims the streams. It is harmless
+	// if two nodes trim at once.
 	IsController bool
 	// Nodes lists all nodes, including this one.
 	Nodes []messages.NodeID
 	// Progress returns the positions in a node's last membership heartbeat and whether the node is
 	// alive. ok is false if it never sent one.
 	Progress func(node messages.NodeID) (shards []journal.ShardProgress, live, ok bool)
-	// Sole computes journal.Progress.Sole. It is called only for dead nodes when a stream is too
-	// large.
+	// Sole reports whether the node is assigned a partition of the shard that has no in-sync
+	// replica on another live node. It is called only for dead nodes, when a stream is too large.
 	Sole func(node messages.NodeID, shard int32) bool
 }
 
@@ -58,7 +59,7 @@ func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal
 	if live < set.opts.Replicas {
 		return nil
 	}
-	set.log.Info("increasing the replication factor of a journal stream", zap.Int32("shard", id), zap.Int("from", state.Replicas), zap.Int("to", set.opts.Replicas))
+	set.log.Info("increasing the replication factor of a journal stream", zap.Int32("shard", id), zap.Int("old_replicas", state.Replicas), zap.Int("new_replicas", set.opts.Replicas))
 	return st.Scale(ctx, set.opts.Replicas)
 }
 
@@ -77,7 +78,7 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	}
 	tooLarge := int64(state.Bytes) > set.opts.TrimBytes
 	old := tooLarge && set.metadataStale(ctx)
-	mark, marks := set.markOf(set.shards[id])
+	mark, marks := set.buildMark(set.shards[id])
 	nodes := make([]journal.Progress, 0, len(v.Nodes))
 	for _, node := range v.Nodes {
 		p := journal.Progress{Node: node}
@@ -89,14 +90,15 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 				}
 			}
 		}
-		// Never abandon a node on the basis of stale metadata.
+		// If the metadata is stale, assume that a dead node has the only replica of some
+		// partition, so that its messages are kept.
 		p.Sole = !p.Live && tooLarge && (old || v.Sole(node, id))
 		nodes = append(nodes, p)
 	}
 	keep, abandoned := journal.Trim(state.First, int64(state.Bytes), set.opts.TrimBytes, nodes)
 	for _, node := range abandoned {
-		set.log.Warn("journal is too large to wait for a dead node; it must copy its replicas when it returns",
-			zap.Int32("shard", id), zap.Int32("node", int32(node)), zap.Uint64("bytes", state.Bytes))
+		set.log.Warn("journal shard is too large to keep messages for a dead node; that node must copy its replicas when it returns",
+			zap.Int32("shard", id), zap.Int32("dead_node", int32(node)), zap.Uint64("bytes", state.Bytes))
 	}
 	if keep <= state.First {
 		return nil
@@ -105,7 +107,7 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 		if !marks || mark.Sequence < keep-1 {
 			return nil // this node cannot publish a mark that covers the trim yet
 		}
-		expanded, err := set.shards[id].forceMark(ctx, mark)
+		expanded, err := set.shards[id].publishMarkEvenIfFull(ctx, mark)
 		if expanded != nil {
 			defer func() {
 				if err := expanded.SetExtraCapacity(ctx, 0); err != nil {
@@ -120,8 +122,9 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	return st.Purge(ctx, keep-1)
 }
 
-// metadataStale reports whether this node may have missed metadata. A full stream rejects
-// heartbeats and so looks isolated. In that case the stream's bounds decide.
+// metadataStale reports whether this node may have missed metadata. Isolation alone does not prove
+// that, because a full stream rejects heartbeats too. An isolated node therefore checks whether it
+// has applied the stream's last message.
 func (set *Set) metadataStale(ctx context.Context) bool {
 	if !set.Isolated(journal.MetadataShard) {
 		return false
@@ -136,13 +139,13 @@ type expandable interface {
 	SetExtraCapacity(ctx context.Context, bytes int64) error
 }
 
-// markExtraBytes is the extra capacity that lets a full stream accept the mark needed to trim it.
-// Other publishers may use it up first.
+// markExtraBytes is added to a full stream's size limit, so that the stream accepts the
+// journal.Mark that must precede a trim. Other publishers may use up the space first.
 const markExtraBytes = 256 << 10
 
-// forceMark publishes a mark, raising the size limit if the stream is full. In that case it
+// publishMarkEvenIfFull publishes a mark, raising the size limit if the stream is full. In that case it
 // returns the stream, and the caller must restore the limit.
-func (s *Shard) forceMark(ctx context.Context, m journal.Mark) (expandable, error) {
+func (s *Shard) publishMarkEvenIfFull(ctx context.Context, m journal.Mark) (expandable, error) {
 	err := s.publishMark(ctx, m)
 	w, ok := s.stream.(expandable)
 	if !ok || !errors.Is(err, journal.ErrJournalFull) {

@@ -45,8 +45,8 @@ func (f *fullStream) SetExtraCapacity(_ context.Context, bytes int64) error {
 	return nil
 }
 
-// Full streams can be trimmed past a dead node although they reject heartbeats and marks. No node
-// is abandoned while the metadata is stale.
+// A full stream rejects heartbeats and marks, but it can still be trimmed past a dead node's
+// position. While the metadata is stale, the dead node's messages are kept.
 func TestFullStreamCanBeTrimmed(t *testing.T) {
 	streams := map[int32]*fullStream{}
 	set, _ := isolatedSet(t, new(atomic.Bool), func(id int32, m *droppingStream) journal.OrderedStream {

@@ -9,7 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// SetExtraCapacity sets the stream's size limit to bytes above the configured one.
+// SetExtraCapacity sets the stream's size limit to the configured limit plus the given number of
+// bytes.
 func (st *Stream) SetExtraCapacity(ctx context.Context, bytes int64) error {
 	info, err := st.leaderInfo(ctx)
 	if err == nil {
@@ -52,14 +53,14 @@ func (st *Stream) StepDown(ctx context.Context, preferred messages.NodeID) error
 		}
 		request.Placement = map[string]string{"preferred": bus.ServerName(preferred)}
 	}
-	if err := st.streams.api(ctx, "STREAM.LEADER.STEPDOWN."+st.stream, request, nil); err != nil {
+	if err := st.streams.callAPI(ctx, "STREAM.LEADER.STEPDOWN."+st.stream, request, nil); err != nil {
 		return fmt.Errorf("move leadership of journal %s to node %s: %w", st.name, strconv.Itoa(int(preferred)), err)
 	}
 	return nil
 }
 
-// Resign makes one attempt to have the stream's leader step down. An isolated node calls it, so
-// only the local server can receive it. It does nothing with external NATS.
+// Resign makes one attempt to have the stream's leader step down. It is meant for an isolated
+// node, whose request can reach only the local server. It does nothing with external NATS.
 func (st *Stream) Resign(ctx context.Context) error {
 	if !st.streams.server.Embedded() {
 		return nil
@@ -94,7 +95,7 @@ func (st *Stream) Evacuate(ctx context.Context, node messages.NodeID) error {
 	request := struct {
 		Peer string `json:"peer"`
 	}{bus.ServerName(node)}
-	if err := st.streams.api(ctx, "STREAM.PEER.EVACUATE."+st.stream, request, nil); err != nil {
+	if err := st.streams.callAPI(ctx, "STREAM.PEER.EVACUATE."+st.stream, request, nil); err != nil {
 		return fmt.Errorf("move the replica of journal %s off node %d: %w", st.name, node, err)
 	}
 	return nil

@@ -76,8 +76,8 @@ func (s *Client) retry(ctx context.Context, f func(ctx context.Context) error) e
 	}
 }
 
-// api calls the JetStream API with retries. response may be nil.
-func (s *Client) api(ctx context.Context, subject string, request, response any) error {
+// callAPI calls the JetStream API with retries. response may be nil.
+func (s *Client) callAPI(ctx context.Context, subject string, request, response any) error {
 	return s.retry(ctx, func(ctx context.Context) error { return s.tryAPI(ctx, subject, request, response) })
 }
 
@@ -132,7 +132,7 @@ func (s *Client) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
 
 func (st *Stream) info(ctx context.Context) (*jetstream.StreamInfo, error) {
 	info := new(jetstream.StreamInfo)
-	if err := st.streams.api(ctx, "STREAM.INFO."+st.stream, nil, info); err != nil {
+	if err := st.streams.callAPI(ctx, "STREAM.INFO."+st.stream, nil, info); err != nil {
 		return nil, err
 	}
 	return info, nil
@@ -141,16 +141,16 @@ func (st *Stream) info(ctx context.Context) (*jetstream.StreamInfo, error) {
 // leaderInfo retries until the stream's leader responds. Other peers can respond with stale data:
 // any peer during an election, and the preferred peer for 10 s after it starts.
 func (st *Stream) leaderInfo(ctx context.Context) (*jetstream.StreamInfo, error) {
-	return st.infoIf(ctx, fromLeader)
+	return st.awaitInfo(ctx, isFromLeader)
 }
 
 // quorumInfo is like leaderInfo but also requires recent contact with a quorum. A partitioned or
 // paused leader may not know that it was replaced.
 func (st *Stream) quorumInfo(ctx context.Context) (*jetstream.StreamInfo, error) {
-	return st.infoIf(ctx, func(info *jetstream.StreamInfo) bool { return fromLeader(info) && hasQuorum(info) })
+	return st.awaitInfo(ctx, func(info *jetstream.StreamInfo) bool { return isFromLeader(info) && hasQuorum(info) })
 }
 
-func (st *Stream) infoIf(ctx context.Context, accept func(*jetstream.StreamInfo) bool) (*jetstream.StreamInfo, error) {
+func (st *Stream) awaitInfo(ctx context.Context, accept func(*jetstream.StreamInfo) bool) (*jetstream.StreamInfo, error) {
 	info := new(jetstream.StreamInfo)
 	err := st.streams.retry(ctx, func(ctx context.Context) error {
 		*info = jetstream.StreamInfo{}
@@ -171,9 +171,9 @@ func (st *Stream) infoIf(ctx context.Context, accept func(*jetstream.StreamInfo)
 	return info, nil
 }
 
-// fromLeader reports whether the leader sent info. The responding server omits itself from the
+// isFromLeader reports whether the leader sent info. The responding server omits itself from the
 // replica list.
-func fromLeader(info *jetstream.StreamInfo) bool {
+func isFromLeader(info *jetstream.StreamInfo) bool {
 	return info.Cluster != nil && info.Cluster.Leader != "" &&
 		!slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Name == info.Cluster.Leader })
 }

@@ -25,7 +25,7 @@ func BenchmarkStreamRoundTrip(b *testing.B) {
 			s := openTestStreams(b, c.Servers[1], nil)
 			st, err := s.Open(bustest.Context(b), "0", 3)
 			require.NoError(b, err)
-			publishSafely(b, st, "first") // wait until the stream accepts messages
+			publishWithRetry(b, st, "first") // wait until the stream accepts messages
 			payload := make([]byte, tc.bytes)
 			ctx, cancel := context.WithCancel(context.WithoutCancel(b.Context()))
 			credits := make(chan struct{}, 2*tc.inFlight)
@@ -81,7 +81,7 @@ func BenchmarkStreamRoundTrip(b *testing.B) {
 // idle streams.
 func BenchmarkStreamsIdle(b *testing.B) {
 	c := bustest.StartCluster(b, 3, nil)
-	base := heap()
+	base := memoryInUse()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(b.Context()))
 	var following sync.WaitGroup
 	for _, srv := range c.Servers {
@@ -98,7 +98,7 @@ func BenchmarkStreamsIdle(b *testing.B) {
 		time.Sleep(5 * time.Second)
 	}
 	b.ReportMetric(100*(cpuTime()-cpu).Seconds()/time.Since(start).Seconds(), "cpu-%")
-	b.ReportMetric(float64(heap()-base)/(1<<20), "heap-MiB")
+	b.ReportMetric(float64(memoryInUse()-base)/(1<<20), "heap-MiB")
 	b.ReportMetric(float64(runtime.NumGoroutine()), "goroutines")
 	cancel()
 	following.Wait()
@@ -110,7 +110,7 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-func heap() uint64 {
+func memoryInUse() uint64 {
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)

@@ -26,19 +26,20 @@ import (
 	"kagami/messages"
 )
 
-// A follower receives every message exactly once across elections, restarts and reconnects.
+// Follow delivers every message exactly once across stream leader elections, restarts and
+// reconnects.
 func TestStreamSurvivesRestarts(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	st, err := s.Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
-	f := follow(t, st, 1, false)
+	f := startReader(t, st, 1, false)
 
 	var want []string
 	publish := func(n int) {
-		texts := numbered(len(want)+1, len(want)+n)
+		texts := numberedMessages(len(want)+1, len(want)+n)
 		want = append(want, texts...)
-		publishSafely(t, st, texts...)
+		publishWithRetry(t, st, texts...)
 	}
 	publish(10)
 	for _, leader := range []messages.NodeID{2, 1, 3} {
@@ -64,7 +65,7 @@ func TestStreamSurvivesRestarts(t *testing.T) {
 	c.Stop(3)
 	require.ErrorIs(t, publishAll(st, "isolated")[0].err, ErrOutcomeUnknown)
 	c.Start(2)
-	publishSafely(t, st, "isolated")
+	publishWithRetry(t, st, "isolated")
 	require.Equal(t, append(want, "isolated"), f.wait(t, len(want)+1))
 }
 
@@ -97,7 +98,7 @@ func TestStreamDetectsRewind(t *testing.T) {
 	s := openTestStreams(t, c.Servers[1], nil)
 	st, err := s.Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
-	publishSafely(t, st, numbered(1, 10)...)
+	publishWithRetry(t, st, numberedMessages(1, 10)...)
 	stopAll := func() {
 		require.NoError(t, s.Close())
 		for _, id := range ids {
@@ -117,22 +118,22 @@ func TestStreamDetectsRewind(t *testing.T) {
 		replaceDir(t, c.StoreDir(id), filepath.Join(c.Dir, "copies", bus.ServerName(id)))
 	}
 	startAll()
-	publishSafely(t, st, numbered(11, 20)...)
-	require.Equal(t, numbered(15, 20), follow(t, st, 15, false).wait(t, 6))
+	publishWithRetry(t, st, numberedMessages(11, 20)...)
+	require.Equal(t, numberedMessages(15, 20), startReader(t, st, 15, false).wait(t, 6))
 	stopAll()
 	for _, id := range ids {
 		replaceDir(t, filepath.Join(c.Dir, "copies", bus.ServerName(id)), c.StoreDir(id))
 	}
 	startAll()
-	require.ErrorIs(t, follow(t, st, 21, false).result(t), journal.ErrJournalRewound)
-	require.ErrorIs(t, follow(t, st, 12, false).result(t), journal.ErrJournalRewound)
-	ahead := follow(t, st, 11, false)
-	publishSafely(t, st, "other")
+	require.ErrorIs(t, startReader(t, st, 21, false).result(t), journal.ErrJournalRewound)
+	require.ErrorIs(t, startReader(t, st, 12, false).result(t), journal.ErrJournalRewound)
+	ahead := startReader(t, st, 11, false)
+	publishWithRetry(t, st, "other")
 	require.Equal(t, []string{"other"}, ahead.wait(t, 1))
 }
 
-// A stream scaled from one replica to three survives the loss of its original node.
-func TestStreamScale(t *testing.T) {
+// The stream is scaled from one replica to three.
+func TestScaledUpStreamSurvivesLossOfOriginalNode(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	third := messages.NodeID(3)
@@ -142,8 +143,8 @@ func TestStreamScale(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, third, leader)
 	require.NoError(t, st.StepDown(bustest.Context(t), third), "it leads already")
-	f := follow(t, st, 1, false)
-	publishSafely(t, st, numbered(1, 10)...)
+	f := startReader(t, st, 1, false)
+	publishWithRetry(t, st, numberedMessages(1, 10)...)
 	require.NoError(t, st.Scale(bustest.Context(t), 3))
 	require.NoError(t, st.Scale(bustest.Context(t), 3), "again")
 	bustest.Eventually(t, "three replicas without a lag", func() bool {
@@ -151,8 +152,8 @@ func TestStreamScale(t *testing.T) {
 		return err == nil && state.Replicas == 3 && len(state.Current) == 3 && !state.Moving
 	})
 	c.Stop(3)
-	publishSafely(t, st, numbered(11, 20)...)
-	require.Equal(t, numbered(1, 20), f.wait(t, 20))
+	publishWithRetry(t, st, numberedMessages(11, 20)...)
+	require.Equal(t, numberedMessages(1, 20), f.wait(t, 20))
 }
 
 // Messages missing from the middle of the stream are reported as a gap.
@@ -162,39 +163,37 @@ func TestStreamReportsInteriorGap(t *testing.T) {
 	st := s.stream("0")
 	config := st.config(Options{Replicas: 3})
 	config.DenyDelete = false
-	require.NoError(t, s.api(bustest.Context(t), "STREAM.CREATE."+st.stream, config, nil))
-	publishSafely(t, st, numbered(1, 6)...)
+	require.NoError(t, s.callAPI(bustest.Context(t), "STREAM.CREATE."+st.stream, config, nil))
+	publishWithRetry(t, st, numberedMessages(1, 6)...)
 	for _, lost := range []int{3, 4} {
-		require.NoError(t, s.api(bustest.Context(t), "STREAM.MSG.DELETE."+st.stream, map[string]int{"seq": lost}, nil))
+		require.NoError(t, s.callAPI(bustest.Context(t), "STREAM.MSG.DELETE."+st.stream, map[string]int{"seq": lost}, nil))
 	}
-	f := follow(t, st, 1, false)
+	f := startReader(t, st, 1, false)
 	require.Equal(t, &journal.GapError{Journal: "0", Next: 3, First: 5}, f.result(t))
 	require.Equal(t, 2, f.count())
-	require.Equal(t, numbered(5, 6), follow(t, st, 5, false).wait(t, 2))
+	require.Equal(t, numberedMessages(5, 6), startReader(t, st, 5, false).wait(t, 2))
 }
 
-// If direct gets fail, the follower reads from the leader.
-func TestStreamWithoutDirectGet(t *testing.T) {
+func TestStreamReadsFromLeaderIfDirectGetFails(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	st, err := s.Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
-	publishSafely(t, st, numbered(1, 5)...)
+	publishWithRetry(t, st, numberedMessages(1, 5)...)
 	info, err := st.leaderInfo(bustest.Context(t))
 	require.NoError(t, err)
 	info.Config.AllowDirect = false
 	require.NoError(t, st.update(bustest.Context(t), info.Config))
-	require.Equal(t, numbered(1, 5), follow(t, st, 1, false).wait(t, 5))
+	require.Equal(t, numberedMessages(1, 5), startReader(t, st, 1, false).wait(t, 5))
 }
 
-// Every publish completes exactly once when the client is closed.
-func TestStreamClosedWhileInFlight(t *testing.T) {
+func TestCloseCompletesEveryPublishInFlight(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[2], nil)
 	st, err := s.Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
 	outcomes := make(chan error, 1000)
-	for _, text := range numbered(1, 1000) {
+	for _, text := range numberedMessages(1, 1000) {
 		st.Publish(text, []byte(text), func(_ uint64, err error) { outcomes <- err })
 	}
 	require.NoError(t, s.Close())
@@ -212,16 +211,16 @@ func TestStreamClosedWhileInFlight(t *testing.T) {
 	_, last, err := st.Bounds(bustest.Context(t))
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, int(last), 1000-closed)
-	texts := follow(t, st, 1, false).wait(t, int(last))
-	require.Equal(t, numbered(1, int(last)), texts[:last])
+	texts := startReader(t, st, 1, false).wait(t, int(last))
+	require.Equal(t, numberedMessages(1, int(last)), texts[:last])
 	require.True(t, slices.IsSortedFunc(texts, func(a, b string) int { return len(a) - len(b) }))
 }
 
-// replaceDir replaces the directory to with a copy of from.
-func replaceDir(tb testing.TB, from, to string) {
+// replaceDir replaces the directory dst with a copy of src.
+func replaceDir(tb testing.TB, src, dst string) {
 	tb.Helper()
-	require.NoError(tb, os.RemoveAll(to))
-	require.NoError(tb, os.CopyFS(to, os.DirFS(from)))
+	require.NoError(tb, os.RemoveAll(dst))
+	require.NoError(tb, os.CopyFS(dst, os.DirFS(src)))
 }
 
 // No message is lost when one stream leader is killed and the next is suspended past an election.
@@ -231,12 +230,12 @@ func TestStreamSurvivesKills(t *testing.T) {
 	s := openTestStreams(t, srv, func(o *ClientOptions) { o.PublishTimeout = 3 * time.Second })
 	st, err := s.Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
-	f := follow(t, st, 1, false)
+	f := startReader(t, st, 1, false)
 	var want []string
 	publish := func(n int) {
-		texts := numbered(len(want)+1, len(want)+n)
+		texts := numberedMessages(len(want)+1, len(want)+n)
 		want = append(want, texts...)
-		publishSafely(t, st, texts...)
+		publishWithRetry(t, st, texts...)
 	}
 	lead := func(id messages.NodeID) {
 		t.Helper()
@@ -268,7 +267,7 @@ func TestStreamSurvivesKills(t *testing.T) {
 	c.StartChild(3)
 	publish(10)
 	require.Equal(t, want, f.wait(t, len(want)))
-	require.Equal(t, want, follow(t, st, 1, false).wait(t, len(want)), "a new reader must see the same messages")
+	require.Equal(t, want, startReader(t, st, 1, false).wait(t, len(want)), "a new reader must see the same messages")
 }
 
 // peersOf returns the nodes that have a replica of the stream, and its leader.
@@ -348,7 +347,7 @@ func TestRemovedServerIsReplacedAndCanRejoin(t *testing.T) {
 }
 
 func TestStreamLosesNothingWithShortElections(t *testing.T) {
-	bustest.RunWithShortElections(t, "TestStreamSurvivesKills", "TestStreamScale")
+	bustest.RunWithShortElections(t, "TestStreamSurvivesKills", "TestScaledUpStreamSurvivesLossOfOriginalNode")
 }
 
 func TestFullStreamAcceptsExtraCapacity(t *testing.T) {
@@ -365,11 +364,11 @@ func TestFullStreamAcceptsExtraCapacity(t *testing.T) {
 	}
 	require.ErrorIs(t, fill(), journal.ErrJournalFull)
 	require.NoError(t, st.SetExtraCapacity(bustest.Context(t), 64<<10))
-	publishSafely(t, st, "after")
+	publishWithRetry(t, st, "after")
 	require.ErrorIs(t, fill(), journal.ErrJournalFull)
 	_, last, err := st.Bounds(bustest.Context(t))
 	require.NoError(t, err)
 	require.NoError(t, st.Purge(bustest.Context(t), last-1))
 	require.NoError(t, st.SetExtraCapacity(bustest.Context(t), 0))
-	publishSafely(t, st, "narrow")
+	publishWithRetry(t, st, "narrow")
 }

@@ -20,15 +20,16 @@ import (
 const (
 	catchUpMessages = 2048
 	catchUpBytes    = 4 << 20
-	// catchUpTries is the number of empty direct gets before the follower reads from the leader.
-	// Any replica can serve a direct get, even a lagging one.
+	// catchUpTries is the number of empty responses after which the reader queries the stream's
+	// leader. Until then it uses JetStream's direct get API, which any stream replica can serve,
+	// even a lagging one.
 	catchUpTries = 3
-	// catchUpTriesMax is the number of empty reads before the follower suspects that the stream
-	// was rewound.
+	// catchUpTriesMax is the number of empty responses after which the reader checks whether the
+	// stream has lost messages, for example by being restored from a backup.
 	catchUpTriesMax = 10
 )
 
-// Follow calls f for every message starting at from, exactly once and in order, until ctx is
+// Follow calls f for every message from firstSequence on, exactly once and in order, until ctx is
 // cancelled or f fails. It runs in the caller's goroutine, and f may keep the payload.
 //
 // New messages arrive through JetStream's republish feature, which can drop some during elections,
@@ -37,7 +38,7 @@ const (
 //
 // It returns a *journal.GapError if the next message was purged, and journal.ErrJournalRewound if
 // the stream ends before a message that was already read.
-func (st *Stream) Follow(ctx context.Context, from uint64, f func(sequence uint64, payload []byte) error) error {
+func (st *Stream) Follow(ctx context.Context, firstSequence uint64, f func(sequence uint64, payload []byte) error) error {
 	sub, err := st.streams.read.SubscribeSync(st.follow)
 	if err != nil {
 		return st.followError(ctx, err)
@@ -50,7 +51,7 @@ func (st *Stream) Follow(ctx context.Context, from uint64, f func(sequence uint6
 	if err := sub.SetPendingLimits(nats.DefaultSubPendingMsgsLimit, st.streams.opts.FollowBytesMax); err != nil {
 		return st.followError(ctx, err)
 	}
-	fo := &follower{stream: st, streams: st.streams, sub: sub, next: max(from, 1), apply: f}
+	fo := &reader{stream: st, streams: st.streams, sub: sub, next: max(firstSequence, 1), apply: f}
 	return st.followError(ctx, fo.run(ctx))
 }
 
@@ -67,8 +68,8 @@ func (st *Stream) followError(ctx context.Context, err error) error {
 	return fmt.Errorf("follow journal %s: %w", st.name, err)
 }
 
-// follower holds the state of one Follow call.
-type follower struct {
+// reader holds the state of one Follow call.
+type reader struct {
 	stream  *Stream
 	streams *Client
 	sub     *nats.Subscription
@@ -82,11 +83,12 @@ type follower struct {
 	rewindLast uint64
 }
 
-// rewindChecks is the number of checks that prove a rewind. One is not enough, because the
-// follower may have read from a replica that was briefly ahead of its leader.
+// rewindChecks is how often in a row the stream must end before an already delivered message until
+// Follow returns journal.ErrJournalRewound. Once is not enough, because the message may have come
+// from a stream replica that was briefly ahead of its leader.
 const rewindChecks = 3
 
-func (fo *follower) run(ctx context.Context) error {
+func (fo *reader) run(ctx context.Context) error {
 	for {
 		m, err := fo.receive(ctx)
 		switch {
@@ -96,12 +98,12 @@ func (fo *follower) run(ctx context.Context) error {
 		case err != nil:
 			return err
 		case m == nil:
-			if err := fo.check(ctx); err != nil {
+			if err := fo.checkBounds(ctx); err != nil {
 				return err
 			}
 			continue
 		}
-		sequence, ok := fo.sequence(m)
+		sequence, ok := fo.parseSequence(m)
 		if !ok || sequence < fo.next {
 			continue // already delivered by a catch-up, or sent late by a former leader
 		}
@@ -121,7 +123,7 @@ func (fo *follower) run(ctx context.Context) error {
 
 // receive returns the next republished message, or nil when a bounds check is due. Queued messages
 // come first, because a check could report them as purged.
-func (fo *follower) receive(ctx context.Context) (*nats.Msg, error) {
+func (fo *reader) receive(ctx context.Context) (*nats.Msg, error) {
 	n, _, err := fo.sub.Pending()
 	if err != nil {
 		return nil, err
@@ -149,7 +151,7 @@ func (fo *follower) receive(ctx context.Context) (*nats.Msg, error) {
 	return m, err
 }
 
-func (fo *follower) sequence(m *nats.Msg) (uint64, bool) {
+func (fo *reader) parseSequence(m *nats.Msg) (uint64, bool) {
 	// Index the header directly, because this runs for every message.
 	values := m.Header[jetstream.SequenceHeader]
 	if len(values) == 0 {
@@ -159,7 +161,7 @@ func (fo *follower) sequence(m *nats.Msg) (uint64, bool) {
 	return n, err == nil
 }
 
-func (fo *follower) deliver(sequence uint64, payload []byte) error {
+func (fo *reader) deliver(sequence uint64, payload []byte) error {
 	if err := fo.apply(sequence, payload); err != nil {
 		return err
 	}
@@ -168,12 +170,12 @@ func (fo *follower) deliver(sequence uint64, payload []byte) error {
 	return nil
 }
 
-// checkWait is short because a leaderless stream does not respond, and new messages queue up
-// during a check.
+// checkWait is the timeout for reading the stream's bounds. It is short because a leaderless
+// stream does not respond, and new messages queue up meanwhile.
 const checkWait = 500 * time.Millisecond
 
-// check compares the follower's position with the stream's bounds and fetches missed messages.
-func (fo *follower) check(ctx context.Context) error {
+// checkBounds compares the reader's position with the stream's bounds and fetches missed messages.
+func (fo *reader) checkBounds(ctx context.Context) error {
 	checkCtx, cancel := context.WithTimeout(ctx, checkWait)
 	first, last, err := fo.stream.Bounds(checkCtx)
 	cancel()
@@ -192,13 +194,13 @@ func (fo *follower) check(ctx context.Context) error {
 	case last+1 < fo.next:
 		return fo.noteRewind(last)
 	case first > fo.next:
-		return fo.gap(first)
+		return fo.gapError(first)
 	}
 	fo.rewinds = 0
 	return fo.catchUp(ctx, last)
 }
 
-func (fo *follower) noteRewind(last uint64) error {
+func (fo *reader) noteRewind(last uint64) error {
 	if last != fo.rewindLast {
 		fo.rewinds, fo.rewindLast = 0, last
 	}
@@ -208,16 +210,16 @@ func (fo *follower) noteRewind(last uint64) error {
 	return fmt.Errorf("%w: it ends at %d, but %d was already read", journal.ErrJournalRewound, last, fo.next-1)
 }
 
-func (fo *follower) gap(first uint64) error {
+func (fo *reader) gapError(first uint64) error {
 	return &journal.GapError{Journal: fo.stream.name, Next: fo.next, First: first}
 }
 
-// catchUp fetches and delivers messages at least up to the sequence upTo.
-func (fo *follower) catchUp(ctx context.Context, upTo uint64) error {
+// tryApplyBuffer fetches and delivers messages at least up to the sequence upTo.
+func (fo *reader) catchUp(ctx context.Context, upTo uint64) error {
 	wait := retryWaitMin
 	for emptyReads := 0; fo.next <= upTo; {
 		before := fo.next
-		jump, err := fo.batch(ctx)
+		nextAvailable, err := fo.fetchBatch(ctx)
 		if err != nil {
 			return err
 		}
@@ -230,14 +232,14 @@ func (fo *follower) catchUp(ctx context.Context, upTo uint64) error {
 			return err
 		}
 		if first > fo.next {
-			return fo.gap(first)
+			return fo.gapError(first)
 		}
 		if emptyReads++; emptyReads >= catchUpTriesMax && last < fo.next {
 			fo.checkAt = time.Time{} // check immediately whether the stream was rewound
 			return nil
 		}
 		if emptyReads >= catchUpTries {
-			if err := fo.fromLeader(ctx, jump); err != nil {
+			if err := fo.fetchFromLeader(ctx, nextAvailable); err != nil {
 				return err
 			}
 		}
@@ -252,9 +254,9 @@ func (fo *follower) catchUp(ctx context.Context, upTo uint64) error {
 	return nil
 }
 
-// batch delivers the result of one direct get. If the response skips the expected message, jump is
-// the sequence that arrived instead.
-func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
+// fetchBatch fetches and delivers messages with one direct get request. If the response skips the
+// expected message, nextAvailable is the sequence that arrived instead.
+func (fo *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err error) {
 	inbox := fo.streams.read.NewRespInbox()
 	sub, err := fo.streams.read.SubscribeSync(inbox)
 	if err != nil {
@@ -283,9 +285,9 @@ func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
 		case err != nil:
 			return 0, nil // timeout or no replica available; the caller retries
 		case m.Header.Get("Status") != "":
-			return jump, nil // end of batch, message not found, or no responders
+			return nextAvailable, nil // end of batch, message not found, or no responders
 		}
-		sequence, ok := fo.sequence(m)
+		sequence, ok := fo.parseSequence(m)
 		switch {
 		case !ok || sequence < fo.next:
 		case sequence > fo.next:
@@ -298,9 +300,10 @@ func (fo *follower) batch(ctx context.Context) (jump uint64, err error) {
 	}
 }
 
-// fromLeader reads the next message from the leader. If it is missing there although it is within
-// the bounds, fromLeader reports a gap up to jump.
-func (fo *follower) fromLeader(ctx context.Context, jump uint64) error {
+// fetchFromLeader reads the next message from the stream's leader. If the sequence is within the
+// stream's bounds but the leader lacks the message, it returns a *journal.GapError that ends at
+// nextAvailable.
+func (fo *reader) fetchFromLeader(ctx context.Context, nextAvailable uint64) error {
 	var response struct {
 		Message struct {
 			Sequence uint64 `json:"seq"`
@@ -315,7 +318,7 @@ func (fo *follower) fromLeader(ctx context.Context, jump uint64) error {
 			return err
 		}
 		if first <= fo.next && fo.next <= last {
-			return fo.gap(max(jump, fo.next+1))
+			return fo.gapError(max(nextAvailable, fo.next+1))
 		}
 		return nil
 	case err != nil && Retriable(err):

@@ -42,7 +42,7 @@ func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, 
 	done = withStreamName(st, done)
 	s.sendMu.Lock()
 	defer s.sendMu.Unlock()
-	number, ok := s.register(done)
+	number, ok := s.registerPublish(done)
 	if !ok {
 		s.work.Go(func() { done(0, cluster.ErrClosed) })
 		return
@@ -67,7 +67,7 @@ func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, 
 	default:
 		err = fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 	}
-	if s.take(number) != nil {
+	if s.takePublish(number) != nil {
 		s.work.Go(func() { done(0, err) })
 	}
 }
@@ -81,7 +81,7 @@ func withStreamName(st *Stream, done func(uint64, error)) func(uint64, error) {
 	}
 }
 
-func (s *Client) register(done func(uint64, error)) (number uint64, ok bool) {
+func (s *Client) registerPublish(done func(uint64, error)) (number uint64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -92,7 +92,7 @@ func (s *Client) register(done func(uint64, error)) (number uint64, ok bool) {
 	return s.last, true
 }
 
-func (s *Client) take(number uint64) *publish {
+func (s *Client) takePublish(number uint64) *publish {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := s.waiting[number]
@@ -102,7 +102,7 @@ func (s *Client) take(number uint64) *publish {
 
 func (s *Client) receiveAcks() error {
 	s.acks = s.send.NewRespInbox() + "."
-	sub, err := s.send.Subscribe(s.acks+"*", s.acknowledged)
+	sub, err := s.send.Subscribe(s.acks+"*", s.handleAck)
 	if err == nil {
 		err = sub.SetPendingLimits(-1, -1) // bounded by the number of publishes in flight
 	}
@@ -115,13 +115,13 @@ func (s *Client) receiveAcks() error {
 	return nil
 }
 
-func (s *Client) acknowledged(m *nats.Msg) {
+func (s *Client) handleAck(m *nats.Msg) {
 	number, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, s.acks), 10, 64)
 	if err != nil {
 		s.log.Warn("ignoring a JetStream acknowledgement with a malformed subject", zap.String("subject", m.Subject))
 		return
 	}
-	p := s.take(number)
+	p := s.takePublish(number)
 	if p == nil {
 		return // the publish has already timed out
 	}
@@ -155,7 +155,7 @@ func parseAck(m *nats.Msg) (uint64, error) {
 	}
 }
 
-func (s *Client) disconnected(err error) {
+func (s *Client) handleDisconnect(err error) {
 	s.failWaiting(fmt.Errorf("%w: disconnected (%w)", ErrOutcomeUnknown, orClosed(err)), func(*publish) bool { return true })
 }
 
@@ -166,8 +166,8 @@ func orClosed(err error) error {
 	return err
 }
 
-// expire fails publishes that exceed PublishTimeout.
-func (s *Client) expire(ctx context.Context) {
+// expirePublishes fails publishes that exceed PublishTimeout.
+func (s *Client) expirePublishes(ctx context.Context) {
 	for s.opts.Clock.Sleep(ctx, s.opts.PublishTimeout/8) == nil {
 		now := s.opts.Clock.Now()
 		s.failWaiting(fmt.Errorf("%w: no acknowledgement within %v", ErrOutcomeUnknown, s.opts.PublishTimeout), func(p *publish) bool { return now.After(p.expires) })

@@ -89,7 +89,7 @@ func Connect(ctx context.Context, srv *bus.Server, o ClientOptions) (*Client, er
 	s := &Client{opts: o, log: o.Logger.Named("streams"), server: srv, waiting: make(map[uint64]*publish)}
 	s.opts.FollowBytesMax = max(o.FollowBytesMax, srv.PayloadBytesMax())
 	var err error
-	s.send, err = srv.Connect("journal-send", s.log, nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { s.disconnected(err) }))
+	s.send, err = srv.Connect("journal-send", s.log, nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { s.handleDisconnect(err) }))
 	if err != nil {
 		return nil, fmt.Errorf("open journal streams: %w", err)
 	}
@@ -104,7 +104,7 @@ func Connect(ctx context.Context, srv *bus.Server, o ClientOptions) (*Client, er
 		s.read.Close()
 		return nil, fmt.Errorf("open journal streams: %w", err)
 	}
-	s.work.Go(func() { s.expire(ctx) })
+	s.work.Go(func() { s.expirePublishes(ctx) })
 	return s, nil
 }
 
@@ -176,7 +176,7 @@ func (s *Client) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open journal %s: %w", o.Name, err)
 	}
-	if err := st.adopt(ctx, info); err != nil {
+	if err := st.adoptExisting(ctx, info); err != nil {
 		return nil, fmt.Errorf("open journal %s: %w", o.Name, err)
 	}
 	return st, nil
@@ -212,11 +212,11 @@ func (st *Stream) config(o Options) jetstream.StreamConfig {
 // create creates the stream, or adopts it if another node has just created it.
 func (st *Stream) create(ctx context.Context, o Options) error {
 	var info jetstream.StreamInfo
-	err := st.streams.api(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)
+	err := st.streams.callAPI(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)
 	if isAPIError(err, codeStreamExists) {
 		if info, err := st.info(ctx); err != nil {
 			return fmt.Errorf("open journal %s: %w", st.name, err)
-		} else if err := st.adopt(ctx, info); err != nil {
+		} else if err := st.adoptExisting(ctx, info); err != nil {
 			return fmt.Errorf("open journal %s: %w", st.name, err)
 		}
 		return nil
@@ -233,8 +233,8 @@ func (st *Stream) create(ctx context.Context, o Options) error {
 	return nil
 }
 
-// adopt verifies that an existing stream is configured as a journal and updates its limits.
-func (st *Stream) adopt(ctx context.Context, info *jetstream.StreamInfo) error {
+// adoptExisting verifies that an existing stream is configured as a journal and updates its limits.
+func (st *Stream) adoptExisting(ctx context.Context, info *jetstream.StreamInfo) error {
 	c, want := info.Config, st.config(Options{})
 	if len(c.Subjects) != 1 || c.Subjects[0] != st.subject || c.RePublish == nil || c.RePublish.Destination != st.follow ||
 		c.Discard != jetstream.DiscardNew || c.MaxAge != 0 || !c.AllowDirect {
@@ -248,7 +248,7 @@ func (st *Stream) adopt(ctx context.Context, info *jetstream.StreamInfo) error {
 }
 
 func (st *Stream) update(ctx context.Context, c jetstream.StreamConfig) error {
-	return st.streams.api(ctx, "STREAM.UPDATE."+st.stream, c, &jetstream.StreamInfo{})
+	return st.streams.callAPI(ctx, "STREAM.UPDATE."+st.stream, c, &jetstream.StreamInfo{})
 }
 
 // Name returns the name that the stream was opened with.
@@ -287,7 +287,7 @@ func (st *Stream) Purge(ctx context.Context, upTo uint64) error {
 	request := struct {
 		Sequence uint64 `json:"seq"` // first sequence to keep
 	}{upTo + 1}
-	if err := st.streams.api(ctx, "STREAM.PURGE."+st.stream, request, nil); err != nil {
+	if err := st.streams.callAPI(ctx, "STREAM.PURGE."+st.stream, request, nil); err != nil {
 		return fmt.Errorf("purge journal %s up to %d: %w", st.name, upTo, err)
 	}
 	return nil

@@ -52,8 +52,8 @@ func publishAll(st *Stream, texts ...string) []published {
 	return out
 }
 
-// publishSafely retries each message until it is acknowledged.
-func publishSafely(tb testing.TB, st *Stream, texts ...string) (last uint64) {
+// publishWithRetry retries each message until it is acknowledged.
+func publishWithRetry(tb testing.TB, st *Stream, texts ...string) (last uint64) {
 	tb.Helper()
 	for _, text := range texts {
 		bustest.Eventually(tb, "publish "+text, func() bool {
@@ -68,7 +68,7 @@ func publishSafely(tb testing.TB, st *Stream, texts ...string) (last uint64) {
 	return last
 }
 
-func numbered(from, to int) []string {
+func numberedMessages(from, to int) []string {
 	var out []string
 	for i := from; i <= to; i++ {
 		out = append(out, fmt.Sprintf("m%d", i))
@@ -76,7 +76,7 @@ func numbered(from, to int) []string {
 	return out
 }
 
-type following struct {
+type testReader struct {
 	mu      sync.Mutex
 	next    uint64
 	texts   []string
@@ -86,10 +86,10 @@ type following struct {
 	proceed chan struct{} // if set, each delivery waits for a token
 }
 
-func follow(tb testing.TB, st *Stream, from uint64, slow bool) *following {
+func startReader(tb testing.TB, st *Stream, from uint64, slow bool) *testReader {
 	tb.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(tb.Context()))
-	f := &following{next: from, ended: make(chan struct{}), stop: cancel}
+	f := &testReader{next: from, ended: make(chan struct{}), stop: cancel}
 	if slow {
 		f.proceed = make(chan struct{}, 1<<16)
 	}
@@ -104,7 +104,7 @@ func follow(tb testing.TB, st *Stream, from uint64, slow bool) *following {
 	return f
 }
 
-func (f *following) apply(ctx context.Context) func(uint64, []byte) error {
+func (f *testReader) apply(ctx context.Context) func(uint64, []byte) error {
 	return func(sequence uint64, payload []byte) error {
 		if f.proceed != nil {
 			select {
@@ -124,14 +124,14 @@ func (f *following) apply(ctx context.Context) func(uint64, []byte) error {
 	}
 }
 
-func (f *following) count() int {
+func (f *testReader) count() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return len(f.texts)
 }
 
 // wait returns the delivered messages once there are at least n.
-func (f *following) wait(tb testing.TB, n int) []string {
+func (f *testReader) wait(tb testing.TB, n int) []string {
 	tb.Helper()
 	bustest.Eventually(tb, fmt.Sprintf("%d messages", n), func() bool {
 		select {
@@ -146,7 +146,7 @@ func (f *following) wait(tb testing.TB, n int) []string {
 	return append([]string(nil), f.texts...)
 }
 
-func (f *following) result(tb testing.TB) error {
+func (f *testReader) result(tb testing.TB) error {
 	tb.Helper()
 	select {
 	case <-f.ended:
@@ -156,7 +156,7 @@ func (f *following) result(tb testing.TB) error {
 	return f.err
 }
 
-func TestStreamPublishAndFollow(t *testing.T) {
+func TestStreamDeliversMessagesOnceAndInOrder(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	streams := map[messages.NodeID]*Client{}
 	for id, srv := range c.Servers {
@@ -167,23 +167,23 @@ func TestStreamPublishAndFollow(t *testing.T) {
 	require.NoError(t, err)
 	bustest.Eventually(t, "preferred leader", func() bool { got, err := first.Leader(t.Context()); return err == nil && got == leader })
 
-	early := follow(t, first, 1, false)
-	publishSafely(t, first, numbered(1, 1)...) // publishes fail until the new leader's subscription has propagated
-	got := publishAll(first, numbered(1, 500)...)
+	early := startReader(t, first, 1, false)
+	publishWithRetry(t, first, numberedMessages(1, 1)...) // publishes fail until the new leader's subscription has propagated
+	got := publishAll(first, numberedMessages(1, 500)...)
 	for i, p := range got {
 		require.Equal(t, published{uint64(i + 1), nil}, p)
 	}
-	require.Equal(t, numbered(1, 500), early.wait(t, 500))
+	require.Equal(t, numberedMessages(1, 500), early.wait(t, 500))
 
 	// Other nodes can read from any sequence and can publish.
 	third, err := streams[3].Open(bustest.Context(t), "0", 3)
 	require.NoError(t, err)
-	late := follow(t, third, 401, false)
-	require.Equal(t, numbered(401, 500), late.wait(t, 100))
+	late := startReader(t, third, 401, false)
+	require.Equal(t, numberedMessages(401, 500), late.wait(t, 100))
 	require.Equal(t, published{501, nil}, publishAll(third, "m501")[0])
 	require.Equal(t, published{7, nil}, publishAll(third, "m7")[0], "a duplicate ID must not be stored again")
-	require.Equal(t, numbered(1, 501), early.wait(t, 501))
-	require.Equal(t, numbered(401, 501), late.wait(t, 101))
+	require.Equal(t, numberedMessages(1, 501), early.wait(t, 501))
+	require.Equal(t, numberedMessages(401, 501), late.wait(t, 101))
 
 	lo, hi, err := third.Bounds(t.Context())
 	require.NoError(t, err)
@@ -202,10 +202,10 @@ func TestStreamReportsGaps(t *testing.T) {
 	s := openTestStreams(t, c.Servers[1], nil)
 	st, err := s.Open(bustest.Context(t), "gaps", 3)
 	require.NoError(t, err)
-	publishSafely(t, st, numbered(1, 10)...)
+	publishWithRetry(t, st, numberedMessages(1, 10)...)
 
-	// This follower is blocked while its unread messages are purged.
-	slow := follow(t, st, 1, true)
+	// This reader is blocked while its unread messages are purged.
+	slow := startReader(t, st, 1, true)
 	slow.proceed <- struct{}{}
 	slow.wait(t, 1)
 
@@ -215,38 +215,37 @@ func TestStreamReportsGaps(t *testing.T) {
 	require.Equal(t, []uint64{1, 10}, []uint64{lo, hi}, "purging up to 0 removes nothing")
 	require.NoError(t, st.Purge(bustest.Context(t), 4))
 	for _, tc := range []struct{ from, first uint64 }{{1, 5}, {4, 5}} {
-		err = follow(t, st, tc.from, false).result(t)
+		err = startReader(t, st, tc.from, false).result(t)
 		var gap *journal.GapError
 		require.ErrorAs(t, err, &gap)
 		require.Equal(t, journal.GapError{Journal: "gaps", Next: tc.from, First: tc.first}, *gap)
 	}
-	require.Equal(t, numbered(5, 10), follow(t, st, 5, false).wait(t, 6))
+	require.Equal(t, numberedMessages(5, 10), startReader(t, st, 5, false).wait(t, 6))
 
-	idle := follow(t, st, 11, false)
+	idle := startReader(t, st, 11, false)
 	require.NoError(t, st.Purge(bustest.Context(t), 1000))
 	lo, hi, err = st.Bounds(bustest.Context(t))
 	require.NoError(t, err)
 	require.Equal(t, []uint64{11, 10}, []uint64{lo, hi}, "a purge of everything")
-	err = follow(t, st, 10, false).result(t)
+	err = startReader(t, st, 10, false).result(t)
 	require.Equal(t, &journal.GapError{Journal: "gaps", Next: 10, First: 11}, err)
 	require.NoError(t, st.Purge(bustest.Context(t), 1000), "again")
 
-	publishSafely(t, st, "m11")
+	publishWithRetry(t, st, "m11")
 	require.Equal(t, []string{"m11"}, idle.wait(t, 1))
-	require.Equal(t, []string{"m11"}, follow(t, st, 11, false).wait(t, 1))
+	require.Equal(t, []string{"m11"}, startReader(t, st, 11, false).wait(t, 1))
 }
 
-// Messages that overflow a follower's buffer are fetched again.
-func TestStreamSlowFollower(t *testing.T) {
+func TestSlowReaderRefetchesDroppedMessages(t *testing.T) {
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) { o.MessageBytesMax = 64 << 10 })
 	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) { o.FollowBytesMax, o.CheckInterval = 1, time.Hour })
 	require.Equal(t, 128<<10, s.opts.FollowBytesMax)
 	st, err := s.Open(bustest.Context(t), "slow", 3)
 	require.NoError(t, err)
-	slow := follow(t, st, 1, true)
+	slow := startReader(t, st, 1, true)
 	slow.proceed <- struct{}{}
-	publishSafely(t, st, "m1")
-	slow.wait(t, 1) // the follower is now subscribed
+	publishWithRetry(t, st, "m1")
+	slow.wait(t, 1) // the reader is now subscribed
 
 	var texts []string
 	for i := range 200 {
@@ -270,14 +269,13 @@ func TestStreamSlowFollower(t *testing.T) {
 	require.Equal(t, append([]string{"m1"}, texts...), slow.wait(t, 203))
 }
 
-// A full stream rejects messages until it is purged.
-func TestStreamFull(t *testing.T) {
+func TestFullStreamRejectsMessagesUntilPurged(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], func(o *ClientOptions) { o.BytesMax = 64 << 10 })
 	st, err := s.Open(bustest.Context(t), "full", 3)
 	require.NoError(t, err)
 	big := strings.Repeat("x", 10<<10)
-	publishSafely(t, st, "first") // wait until the new stream accepts messages
+	publishWithRetry(t, st, "first") // wait until the new stream accepts messages
 	var stored uint64
 	bustest.Eventually(t, "a refusal", func() bool {
 		p := publishAll(st, fmt.Sprintf("%d-%s", stored, big))[0]
@@ -300,7 +298,7 @@ func TestStreamFull(t *testing.T) {
 	require.Equal(t, int64(1<<20), info.Config.MaxBytes)
 }
 
-func TestStreamPublishErrors(t *testing.T) {
+func TestFailedPublishReportsItsCause(t *testing.T) {
 	c := bustest.StartCluster(t, 2, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
 	none := s.stream("none")
@@ -351,8 +349,8 @@ func TestStreamInfoNeedsLeaderWithQuorum(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			info := &jetstream.StreamInfo{Cluster: tc.cluster}
-			require.Equal(t, tc.leader, fromLeader(info))
-			require.Equal(t, tc.trusted, fromLeader(info) && hasQuorum(info))
+			require.Equal(t, tc.leader, isFromLeader(info))
+			require.Equal(t, tc.trusted, isFromLeader(info) && hasQuorum(info))
 		})
 	}
 }

@@ -72,7 +72,7 @@ func (n *singleNode) stop() {
 	require.NoError(n.tb, n.manager.Close())
 }
 
-func (n *singleNode) change(records ...metadata.Record) {
+func (n *singleNode) writeMetadata(records ...metadata.Record) {
 	n.tb.Helper()
 	offset, err := n.store.Append(n.tb.Context(), records, messages.Requester{Principal: "User:test"})
 	require.NoError(n.tb, err)
@@ -97,7 +97,7 @@ func heapBytes() int64 {
 // Offsets that are reused after a truncation hold the new records, also after restarts.
 func TestOffsetsAreReusedAfterTruncation(t *testing.T) {
 	n := startNode(t, t.TempDir())
-	n.change(topicRecords("t", 1, 1, messages.MirrorNameConfig, "m")...)
+	n.writeMetadata(topicRecords("t", 1, 1, messages.MirrorNameConfig, "m")...)
 	ctx := t.Context()
 	r := n.get("t", 0)
 	mode := func(m messages.Mode) {
@@ -130,7 +130,7 @@ func TestOffsetsAreReusedAfterTruncation(t *testing.T) {
 	}
 	bump := wire.NewPtrPartitionChangeRecord()
 	bump.TopicID, bump.PartitionID, bump.MinLeaderEpoch = r.Key().TopicID, 0, 8
-	n.change(bump)
+	n.writeMetadata(bump)
 	mode(messages.ModeSealed)
 	mode(messages.ModeMirroring)
 	mirror(0, 25, 1)
@@ -159,7 +159,7 @@ func TestOffsetsAreReusedAfterTruncation(t *testing.T) {
 // After a failover, a local producer can reuse a producer ID from the source cluster.
 func TestProducerResetForgetsSourceProducers(t *testing.T) {
 	n := startNode(t, t.TempDir())
-	n.change(topicRecords("t", 1, 1)...)
+	n.writeMetadata(topicRecords("t", 1, 1)...)
 	ctx := t.Context()
 	r := n.get("t", 0)
 	require.NoError(t, r.Claim(ctx, 3))
@@ -200,7 +200,7 @@ func BenchmarkNodeStart(b *testing.B) {
 		b.Run(fmt.Sprintf("partitions=%d", partitions), func(b *testing.B) {
 			n := startNode(b, b.TempDir())
 			for i := range partitions / 100 {
-				n.change(topicRecords(fmt.Sprintf("t%d", i), byte(i), 100)...)
+				n.writeMetadata(topicRecords(fmt.Sprintf("t%d", i), byte(i), 100)...)
 			}
 			n.stop()
 			n.manager, n.checkpoints, n.meta, n.store, n.replicas, n.cancel = nil, nil, nil, nil, nil, nil
@@ -223,7 +223,7 @@ func BenchmarkSegmentsAppend(b *testing.B) {
 	for _, size := range []int{1 << 10, 64 << 10} {
 		raw := batch.Append(nil, batch.Plain(), batch.Record{Value: make([]byte, size-100)})
 		n := startNode(b, b.TempDir())
-		n.change(topicRecords("t", 1, 2)...)
+		n.writeMetadata(topicRecords("t", 1, 2)...)
 		client, mirror := n.get("t", 0), n.get("t", 1)
 		if _, err := mirror.SetMode(b.Context(), messages.ModeMirroring); err != nil {
 			b.Fatal(err)
@@ -252,8 +252,8 @@ func BenchmarkSegmentsAppend(b *testing.B) {
 	}
 }
 
-// The plan must match the actual truncation at any size, because it is what gets reported after a
-// crash.
+// planTruncation must predict the removed records and bytes exactly, even for a large log, because
+// its numbers are reported if a crash interrupts the truncation.
 func TestPlannedTruncationIsExact(t *testing.T) {
 	for _, op := range []journal.Operation{
 		{Kind: journal.OpTruncate, Offset: 30},

@@ -11,8 +11,8 @@ import (
 	"kagami/messages"
 )
 
-// behindMax limits the replicas listed in a heartbeat. Above it, whole shards are listed instead;
-// see [ExpandBehind].
+// behindMax limits the out-of-sync replicas listed in a membership heartbeat. If there are more,
+// whole journal shards are listed instead; see [ExpandBehind].
 const behindMax = 1024
 
 const behindKeySize = 28
@@ -28,14 +28,14 @@ func (rep *Replicator) Behind() []byte {
 	data := rep.data
 	rep.mu.Unlock()
 	if data != nil {
-		keys = slices.AppendSeq(keys, maps.Keys(data.unopened()))
+		keys = slices.AppendSeq(keys, maps.Keys(data.unopenedKeys()))
 	}
 	return encodeBehind(keys, rep.opts.Shards)
 }
 
 func encodeBehind(keys []messages.PartitionKey, shards int32) []byte {
 	if len(keys) > behindMax {
-		keys = byShard(keys, shards)
+		keys = collapseToShardKeys(keys, shards)
 	}
 	slices.SortFunc(keys, compareKeys)
 	out := make([]byte, 0, behindKeySize*len(keys))
@@ -47,9 +47,9 @@ func encodeBehind(keys []messages.PartitionKey, shards int32) []byte {
 	return out
 }
 
-// byShard replaces partition keys with shard keys, largest shard first, until at most behindMax
-// remain.
-func byShard(keys []messages.PartitionKey, shards int32) []messages.PartitionKey {
+// collapseToShardKeys shortens a list of partitions to at most behindMax keys. It replaces all
+// partitions of a journal shard with that shard's key, starting with the shard that has the most.
+func collapseToShardKeys(keys []messages.PartitionKey, shards int32) []messages.PartitionKey {
 	in := make(map[int32][]messages.PartitionKey)
 	for _, key := range keys {
 		shard := journal.MetadataShard
@@ -96,9 +96,9 @@ func (b BehindSet) Has(key messages.PartitionKey) bool {
 	return len(b.keys) > 0 && (b.keys[key] || b.keys[shardKey(journal.ShardOf(key, b.shards))])
 }
 
-// ExpandBehind replaces each shard key in keys with the partitions from all that belong to that
-// shard.
-func ExpandBehind(keys []messages.PartitionKey, shards int32, all iter.Seq[messages.PartitionKey]) []messages.PartitionKey {
+// ExpandBehind replaces every key that stands for a whole journal shard with the keys of that
+// shard's partitions, which it selects from allPartitions.
+func ExpandBehind(keys []messages.PartitionKey, shards int32, allPartitions iter.Seq[messages.PartitionKey]) []messages.PartitionKey {
 	named := make(map[int32]bool)
 	keys = slices.DeleteFunc(keys, func(key messages.PartitionKey) bool {
 		if isShardKey(key) {
@@ -109,7 +109,7 @@ func ExpandBehind(keys []messages.PartitionKey, shards int32, all iter.Seq[messa
 	if len(named) == 0 {
 		return keys
 	}
-	for key := range all {
+	for key := range allPartitions {
 		if named[journal.ShardOf(key, shards)] {
 			keys = append(keys, key)
 		}
@@ -136,9 +136,9 @@ func DecodeBehind(b []byte) []messages.PartitionKey {
 // shorter than a key, so older versions ignore it.
 const openedSize = 8
 
-// AppendOpened appends the result of Replicas.Opened to a heartbeat extension. The heartbeat says
-// nothing about replicas assigned after that offset. Read the offset before calling
-// Replicator.Behind.
+// AppendOpened appends the metadata offset from Replicas.Opened to a heartbeat extension.
+// Receivers must not assume that replicas assigned after that offset are in sync. Read the offset
+// before calling Replicator.Behind.
 func AppendOpened(extension []byte, offset int64) []byte {
 	return binary.BigEndian.AppendUint64(extension, uint64(offset))
 }
