@@ -10,13 +10,14 @@ import (
 // metadata image only says which node should lead: that node's claim may be slow or fail, another
 // node may have claimed the partition in between, or the node may be isolated from the journal.
 type Leadership interface {
-	// LeadershipVersion is incremented whenever this node gains or loses leadership. It is odd while it leads.
+	// LeadershipVersion is incremented whenever this node gains or loses leadership. The version
+	// is odd while this node is the leader.
 	LeadershipVersion() uint64
 	// Watch calls f after every change of the replica's state, until cancel is called.
 	Watch(f func()) (cancel func())
 }
 
-// Leading returns the replica's leadership counter and whether this node is its leader.
+// Leading returns the replica's LeadershipVersion and whether this node is the partition's leader.
 func Leading(r Leadership) (term uint64, leads bool) {
 	term = r.LeadershipVersion()
 	return term, term&1 == 1

@@ -11,22 +11,23 @@ import (
 	"kagami/messages"
 )
 
-// RoleCheckInterval is how often [RequestWhile] checks whether the target of a request still has
-// its role.
+// RoleCheckInterval is how often [RequestWhile] checks whether the node that it called is still
+// the controller or coordinator.
 const RoleCheckInterval = 100 * time.Millisecond
 
-// RequestWhile runs request and cancels it with the cause moved as soon as unchanged returns
-// false. A frozen or partitioned node keeps its connections open, so the caller would otherwise
-// wait for its full deadline even though a successor has been elected.
-func RequestWhile[T any](ctx context.Context, c clock.Clock, unchanged func() bool, moved error, request func(ctx context.Context) (T, error)) (T, error) {
+// RequestWhile runs a request to a controller or coordinator. As soon as stillInRole returns
+// false, it cancels the request with errMoved. A frozen or partitioned node keeps its connections
+// open, so the caller would otherwise wait for its full deadline even though a successor has been
+// elected.
+func RequestWhile[T any](ctx context.Context, c clock.Clock, stillInRole func() bool, errMoved error, request func(ctx context.Context) (T, error)) (T, error) {
 	ctx, end := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	defer end(nil)
 	watcher.Go(func() {
 		for c.Sleep(ctx, RoleCheckInterval) == nil {
-			if !unchanged() {
-				end(moved)
+			if !stillInRole() {
+				end(errMoved)
 				return
 			}
 		}

@@ -12,7 +12,7 @@ import (
 	"kagami/internal/clock"
 )
 
-func TestRestartDelay(t *testing.T) {
+func TestRestartDelayDoublesUpToLimit(t *testing.T) {
 	for _, tc := range []struct {
 		name     string
 		failures int

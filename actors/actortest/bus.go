@@ -15,10 +15,12 @@ type LocalBus struct {
 	handlers map[string]*func(context.Context, []byte) []byte
 }
 
-// MirrorRead returns the subject for a shard's read requests.
+// MirrorRead returns the subject for read requests to the coordinator of __mirror_state partition
+// n.
 func (b *LocalBus) MirrorRead(n, epoch int32) string { return fmt.Sprintf("read.%d.%d", n, epoch) }
 
-// MirrorWrite returns the subject for a shard's write requests.
+// MirrorWrite returns the subject for write requests to the coordinator of __mirror_state
+// partition n.
 func (b *LocalBus) MirrorWrite(n, epoch int32) string { return fmt.Sprintf("write.%d.%d", n, epoch) }
 
 // Serve registers a handler and returns a function that removes it.
@@ -32,7 +34,7 @@ func (b *LocalBus) Serve(subject string, h func(context.Context, []byte) []byte)
 	return func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		if b.handlers[subject] == &h { // a successor may already serve the subject
+		if b.handlers[subject] == &h { // keep a newer handler that has replaced this one
 			delete(b.handlers, subject)
 		}
 	}, nil

@@ -32,7 +32,7 @@ type StateLog struct {
 	end      int64
 	appends  int
 	fail     error
-	Gate     chan struct{} // if set, each append first receives from it
+	Gate     chan struct{} // if set, each append blocks until it receives from Gate
 	Delay    time.Duration // simulated latency of an append
 	Follower atomic.Bool
 	changes  atomic.Uint64 // number of leadership changes
@@ -45,7 +45,7 @@ func (l *StateLog) Log() persistence.Log { return logView{of: l} }
 // Leads reports whether this node is the leader.
 func (l *StateLog) Leads() bool { return !l.Follower.Load() }
 
-// LeadershipVersion returns the leadership counter.
+// LeadershipVersion returns a number that increases whenever this node gains or loses leadership.
 func (l *StateLog) LeadershipVersion() uint64 { return 1 + l.changes.Load() }
 
 // Watch sets the only function that is notified of leadership changes.

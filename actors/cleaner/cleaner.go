@@ -77,7 +77,7 @@ type cleanerSettings struct {
 
 // logState is what the cleaner remembers about a log between rounds.
 type logState struct {
-	round      uint64 // latest round in which the log existed
+	round      uint64 // latest cleaner round that saw the log; used to detect deleted logs
 	checked    bool
 	end        int64
 	settings   replica.CompactionSettings
@@ -138,29 +138,29 @@ func (c *Cleaner) run(ctx context.Context) {
 			stop()
 		}
 		if c.current.Load().enabled {
-			c.round(ctx, round)
+			c.compactDueLogs(ctx, round)
 		}
 	}
 }
 
 type dueLog struct {
 	log   Replica
-	look  *logState
+	state *logState
 	grown int64
 	force bool
 }
 
-// round compacts the logs that are due, starting with the one that has grown most.
-func (c *Cleaner) round(ctx context.Context, round uint64) {
-	due := c.due(round)
+// compactDueLogs compacts the logs that are due, starting with the one that has grown most.
+func (c *Cleaner) compactDueLogs(ctx context.Context, round uint64) {
+	due := c.selectDueLogs(round)
 	slices.SortStableFunc(due, func(a, b dueLog) int { return cmp.Compare(b.grown, a.grown) })
 	for _, d := range due {
 		if ctx.Err() != nil {
 			return
 		}
-		c.clean(ctx, d)
+		c.compactLog(ctx, d)
 	}
-	c.count(func(n *Counts) {
+	c.updateCounts(func(n *Counts) {
 		n.LastMillis, n.DirtyRatioMax, n.Uncleanable = c.config.Clock.Now().UnixMilli(), 0, 0
 		for _, state := range c.logs {
 			n.DirtyRatioMax = max(n.DirtyRatioMax, state.dirtyRatio)
@@ -171,13 +171,13 @@ func (c *Cleaner) round(ctx context.Context, round uint64) {
 	})
 }
 
-func (c *Cleaner) count(f func(n *Counts)) {
+func (c *Cleaner) updateCounts(f func(n *Counts)) {
 	next := *c.counts.Load()
 	f(&next)
 	c.counts.Store(&next)
 }
 
-func (c *Cleaner) due(round uint64) (due []dueLog) {
+func (c *Cleaner) selectDueLogs(round uint64) (due []dueLog) {
 	now, firstChecks := c.config.Clock.Now().UnixMilli(), 0
 	c.config.Each(func(l Replica, s replica.CompactionSettings) bool {
 		state := c.logs[l.Key()]
@@ -197,7 +197,7 @@ func (c *Cleaner) due(round uint64) (due []dueLog) {
 			if !state.checked {
 				firstChecks++
 			}
-			due = append(due, dueLog{log: l, look: state, grown: end - state.end, force: s.MirrorStates && (byTime || changed)})
+			due = append(due, dueLog{log: l, state: state, grown: end - state.end, force: s.MirrorStates && (byTime || changed)})
 		}
 		return true
 	})
@@ -209,15 +209,15 @@ func (c *Cleaner) due(round uint64) (due []dueLog) {
 	return due
 }
 
-func (c *Cleaner) clean(ctx context.Context, d dueLog) {
+func (c *Cleaner) compactLog(ctx context.Context, d dueLog) {
 	now, settings := c.config.Clock.Now(), c.current.Load()
 	end := d.log.Log().End()
-	p := d.look.settings.Policy()
+	p := d.state.settings.Policy()
 	p.NowMillis, p.MapBytes, p.Force, p.Pace = now.UnixMilli(), settings.mapBytes, d.force, c.throttle
 	done, err := d.log.Compact(ctx, p)
-	state := d.look
+	state := d.state
 	state.checked, state.end, state.dueMillis = true, end, done.NextDue
-	c.count(func(n *Counts) {
+	c.updateCounts(func(n *Counts) {
 		n.BytesIn, n.BytesOut = n.BytesIn+done.Stats.Bytes, n.BytesOut+done.Stats.BytesKept
 	})
 	switch {
@@ -225,16 +225,16 @@ func (c *Cleaner) clean(ctx context.Context, d dueLog) {
 		state.failures, state.dirtyRatio = 0, done.DirtyRatio
 		if done.Passes > 0 {
 			state.dirtyRatio = 0
-			c.count(func(n *Counts) { n.Cleaned++ })
+			c.updateCounts(func(n *Counts) { n.Cleaned++ })
 		}
 	case ctx.Err() != nil, errors.Is(err, cluster.ErrClosed), errors.Is(err, persistence.ErrClosed), errors.Is(err, messages.ErrNotLeader):
 		state.checked = false // the replica is closed or still catching up; retry in the next round
 	default:
 		state.dueMillis = now.Add(min(cleanRetry<<min(state.failures, 10), cleanRetryMax)).UnixMilli()
 		state.failures++
-		c.count(func(n *Counts) { n.Failures++ })
+		c.updateCounts(func(n *Counts) { n.Failures++ })
 		c.log.Error("log compaction failed and will be retried", zap.String(messages.FieldTopic, d.log.TopicPartition().Topic),
-			zap.Int32(messages.FieldPartition, d.log.TopicPartition().Partition), zap.Int64("next_retry_ms", state.dueMillis), zap.Error(err))
+			zap.Int32(messages.FieldPartition, d.log.TopicPartition().Partition), zap.Int64("retry_at_unix_ms", state.dueMillis), zap.Error(err))
 	}
 }
 

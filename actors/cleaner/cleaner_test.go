@@ -155,7 +155,7 @@ func TestCleanerChecksOnlyChangedOrDueLogs(t *testing.T) {
 		w.logs = w.logs[1:]
 		w.mu.Unlock()
 		round()
-		require.Len(t, w.logs, 1, "the state of a deleted log must be dropped")
+		require.Len(t, w.Cleaner.logs, 1, "the state of a deleted log must be dropped")
 	})
 }
 
@@ -176,7 +176,7 @@ func TestCleanerBacksOffAfterFailures(t *testing.T) {
 	})
 }
 
-func TestCleanerCounts(t *testing.T) {
+func TestCleanerReportsCompactionMetrics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bad, dirty, good := newFakeLog(t, 1), newFakeLog(t, 2), newFakeLog(t, 3)
 		bad.setResult(persistence.Compaction{}, errors.New("damaged"))
@@ -207,9 +207,8 @@ func TestCleanerIsThrottled(t *testing.T) {
 	})
 }
 
-// After startup, each round loads a limited number of logs. With log.cleaner.enable=false none is
-// loaded.
-func TestCleanerStartsSlowly(t *testing.T) {
+// With log.cleaner.enable=false, the cleaner must not load any log.
+func TestCleanerLimitsLogsLoadedPerRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var logs []*fakeLog
 		for i := range 250 {

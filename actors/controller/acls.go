@@ -14,7 +14,7 @@ func (p *plan) createACLs(c messages.CreateACLs) {
 	seen := make(map[messages.ACL]bool, len(c.Entries))
 	for _, a := range c.Entries {
 		err := a.Check()
-		p.item(a.Name, err)
+		p.addResult(a.Name, err)
 		if err != nil || seen[a] {
 			continue
 		}
@@ -22,29 +22,30 @@ func (p *plan) createACLs(c messages.CreateACLs) {
 		existing := p.img.ACL(a)
 		switch {
 		case existing == nil:
-			p.add(metadata.ACLRecord(metadata.StoredACL{ACL: a, ID: p.env.newID()}))
+			p.addRecords(metadata.ACLRecord(metadata.StoredACL{ACL: a, ID: p.env.newID()}))
 		case len(existing.Mirrors) > 0:
 			p.setACLOwners(existing, nil)
 		}
 	}
 }
 
-// setACLOwners records which mirrors own an ACL. An ACL without any belongs to the operator.
+// setACLOwners records which mirrors own an ACL. An ACL that no mirror owns belongs to the
+// operator.
 func (p *plan) setACLOwners(existing *metadata.StoredACL, mirrors []string) {
 	s := *existing
 	s.Mirrors = mirrors
-	p.add(metadata.ACLRecord(s))
+	p.addRecords(metadata.ACLRecord(s))
 }
 
-// followACLs applies a mirror's ACL sync. Ownership is checked against the current image, which
+// applyACLSync applies a mirror's ACL sync. Ownership is checked against the current image, which
 // may have changed since the mirror planned the sync. An ACL is removed when its last owning
 // mirror no longer finds it on the source.
-func (p *plan) followACLs(c messages.FollowACLs) error {
-	m, err := p.mirror(c.Mirror)
+func (p *plan) applyACLSync(c messages.FollowACLs) error {
+	m, err := p.findMirror(c.Mirror)
 	if err != nil {
 		return err
 	}
-	if err := expectConnection(m, c.Expect); err != nil {
+	if err := checkConnectionUnchanged(m, c.Expect); err != nil {
 		return err
 	}
 	seen := make(map[messages.ACL]bool, len(c.Changes))
@@ -53,7 +54,7 @@ func (p *plan) followACLs(c messages.FollowACLs) error {
 		if err == nil && ch.Type == messages.ACLClusterMirror {
 			err = fmt.Errorf("%w: ACLs on cluster mirrors are not copied", messages.ErrInvalidRequest)
 		}
-		p.item(ch.Name, err)
+		p.addResult(ch.Name, err)
 		if err != nil || seen[ch.ACL] {
 			continue
 		}
@@ -62,20 +63,20 @@ func (p *plan) followACLs(c messages.FollowACLs) error {
 		owned := existing != nil && slices.Contains(existing.Mirrors, c.Mirror)
 		switch {
 		case existing == nil && !ch.Gone:
-			p.add(metadata.ACLRecord(metadata.StoredACL{ACL: ch.ACL, ID: p.env.newID(), Mirrors: []string{c.Mirror}}))
+			p.addRecords(metadata.ACLRecord(metadata.StoredACL{ACL: ch.ACL, ID: p.env.newID(), Mirrors: []string{c.Mirror}}))
 		case existing == nil || len(existing.Mirrors) == 0 || owned != ch.Gone: // already up to date, or owned by the operator
 		case !ch.Gone:
 			p.setACLOwners(existing, append(slices.Clone(existing.Mirrors), c.Mirror))
 		case len(existing.Mirrors) == 1:
-			p.add(metadata.RemoveACLRecord(existing.ID))
+			p.addRecords(metadata.RemoveACLRecord(existing.ID))
 		default:
-			p.setACLOwners(existing, without(existing.Mirrors, c.Mirror))
+			p.setACLOwners(existing, withoutMirror(existing.Mirrors, c.Mirror))
 		}
 	}
 	return nil
 }
 
-func without(mirrors []string, name string) []string {
+func withoutMirror(mirrors []string, name string) []string {
 	return slices.DeleteFunc(slices.Clone(mirrors), func(m string) bool { return m == name })
 }
 
@@ -85,7 +86,7 @@ func (p *plan) releaseACLs(mirror string) {
 	acls := p.img.ACLs()
 	for i := range acls {
 		if existing := &acls[i]; slices.Contains(existing.Mirrors, mirror) {
-			p.setACLOwners(existing, without(existing.Mirrors, mirror))
+			p.setACLOwners(existing, withoutMirror(existing.Mirrors, mirror))
 		}
 	}
 }
@@ -104,7 +105,7 @@ func (p *plan) deleteACLs(c messages.DeleteACLs) {
 				item.ACLs = append(item.ACLs, s.ACL)
 				if !removed[s.ID] {
 					removed[s.ID] = true
-					p.add(metadata.RemoveACLRecord(s.ID))
+					p.addRecords(metadata.RemoveACLRecord(s.ID))
 				}
 			}
 		}
@@ -133,10 +134,10 @@ func (p *plan) alterScram(c messages.AlterScram) {
 		case ch.Delete && !known:
 			err = fmt.Errorf("%w: Attempt to delete a user credential that does not exist", messages.ErrResourceNotFound)
 		case ch.Delete:
-			p.add(metadata.RemoveScramRecord(u))
+			p.addRecords(metadata.RemoveScramRecord(u))
 		default:
-			p.add(metadata.ScramRecord(u, ch.Set))
+			p.addRecords(metadata.ScramRecord(u, ch.Set))
 		}
-		p.item(ch.User, err)
+		p.addResult(ch.User, err)
 	}
 }

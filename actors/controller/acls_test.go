@@ -11,11 +11,11 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func anyOf(kind messages.ACLResourceType) messages.ACLFilter {
+func filterByResourceType(kind messages.ACLResourceType) messages.ACLFilter {
 	return messages.ACLFilter{Type: kind, Pattern: messages.ACLPatternAny, Operation: messages.ACLAny, Permission: messages.ACLPermissionAny}
 }
 
-func TestACLs(t *testing.T) {
+func TestCreateAndDeleteACLs(t *testing.T) {
 	w := newFixture(t)
 	bad := actortest.ReadACL("t")
 	bad.Principal = "a"
@@ -32,15 +32,15 @@ func TestACLs(t *testing.T) {
 
 	mirror := actortest.MirrorACL("x")
 	w.mustRun(messages.CreateACLs{Entries: []messages.ACL{mirror, actortest.ReadACL("m")}})
-	out = w.run(messages.DeleteACLs{Filters: []messages.ACLFilter{anyOf(messages.ACLAnyResource), anyOf(messages.ACLTopic), {}}})
+	out = w.run(messages.DeleteACLs{Filters: []messages.ACLFilter{filterByResourceType(messages.ACLAnyResource), filterByResourceType(messages.ACLTopic), {}}})
 	require.Len(t, out.Items[0].ACLs, 4)
 	require.Len(t, out.Items[1].ACLs, 3, "an ACL that matches two filters must appear in both results")
 	require.ErrorIs(t, out.Items[2].Err, messages.ErrInvalidRequest)
 	require.Empty(t, w.img.ACLs())
 }
 
-// A mirror removes only ACLs that it copied, and only if no other mirror still owns them.
-func TestFollowACLs(t *testing.T) {
+// An ACL that several mirrors have copied remains until the last of them removes it.
+func TestMirrorRemovesOnlyACLsThatItCopied(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m1")
 	w.createMirror("m2")
@@ -95,7 +95,7 @@ func TestFollowACLs(t *testing.T) {
 	require.Empty(t, owners("two"), "a new mirror with the same name must not own them")
 }
 
-func TestScram(t *testing.T) {
+func TestAlterScramValidatesCredentials(t *testing.T) {
 	w := newFixture(t)
 	set := func(user string, m messages.ScramMechanism, iterations int32) messages.ScramChange {
 		return messages.ScramChange{User: user, Mechanism: m, Set: messages.ScramCredential{Salt: []byte{1}, StoredKey: make([]byte, m.KeySize()), ServerKey: make([]byte, m.KeySize()), Iterations: iterations}}

@@ -32,15 +32,17 @@ type (
 		abandoned <-chan struct{} // closed when the caller stops waiting
 		reply     chan<- messages.Outcome
 	}
-	// appendResult is the worker's result for the numbered job.
+	// appendResult is the append worker's result for one appendJob.
 	appendResult struct {
 		job     uint64
 		offsets []int64
 		err     error
 	}
-	// retryClaim fires RetryDelay after the numbered job failed.
+	// retryClaim makes the actor try to become the controller again, RetryDelay after a failed
+	// claim or append.
 	retryClaim struct{ job uint64 }
-	// electionTick periodically triggers election and reconciliation in a multi-node cluster.
+	// electionTick is the periodic timer message that triggers onElectionTick in a multi-node
+	// cluster.
 	electionTick struct{}
 )
 
@@ -61,9 +63,9 @@ const (
 	stateAppending                  // this node is the controller, and an append is in flight
 )
 
-// controllerActor decides commands in order, each against an image that includes the records of
-// the previous ones. At most one append is in flight, and its commands get their responses once it
-// has been applied.
+// controllerActor turns commands into metadata records, one command after another. Each command is
+// validated against an image that includes the records of all earlier commands. At most one append
+// is in flight, and callers get their responses once that append has been applied.
 type controllerActor struct {
 	c    *Controller
 	log  *zap.Logger
@@ -73,13 +75,13 @@ type controllerActor struct {
 	jobs chan appendJob // read by the worker; capacity 1
 	stop context.CancelFunc
 	// stopTick cancels the next electionTick. It is nil in a single-node cluster.
-	stopTick func() bool
-	workers  chan struct{} // closed when the worker has exited
+	stopTick   func() bool
+	workerDone chan struct{} // closed when the worker has exited
 
 	state       state
 	job         uint64 // number of the latest job
 	epoch       int32  // controller epoch that this node holds or is claiming
-	fencedEpoch int32  // epoch that another node claimed in the journal, possibly without writing its record
+	fencedEpoch int32  // latest epoch that this node failed to claim because it was already taken
 	pending     []*submission
 	inFlight    []pendingReply
 }
@@ -91,8 +93,9 @@ type pendingReply struct {
 	change  int // index into the job's changes, or -1 if the command wrote nothing
 }
 
-// resealed reports whether the command re-encrypted secrets, in which case more may remain.
-func (f pendingReply) resealed() bool {
+// reencryptedSecrets reports whether the command re-encrypted secrets. If so, more secrets may
+// still need re-encryption.
+func (f pendingReply) reencryptedSecrets() bool {
 	_, ok := f.to.cmd.(messages.ResealSecrets)
 	return ok && f.change >= 0
 }
@@ -102,8 +105,8 @@ func (a *controllerActor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
 		a.start(c)
-		a.claim()
-		a.scheduleTick()
+		a.tryBecomeController()
+		a.scheduleElectionTick()
 	case *actor.Stopping, *actor.Restarting:
 		a.shutdown()
 	case *submission:
@@ -114,11 +117,11 @@ func (a *controllerActor) Receive(c actor.Context) {
 			a.onAppended(m)
 		}
 	case electionTick:
-		a.tick()
-		a.scheduleTick()
+		a.onElectionTick()
+		a.scheduleElectionTick()
 	case retryClaim:
 		if m.job == a.job && a.state == stateStandby {
-			a.claim()
+			a.tryBecomeController()
 		}
 	}
 }
@@ -128,12 +131,12 @@ func (a *controllerActor) start(c actor.Context) {
 	ctx, stop := context.WithCancel(a.base())
 	a.stop = stop
 	a.jobs = make(chan appendJob, 1)
-	a.workers = make(chan struct{})
+	a.workerDone = make(chan struct{})
 	w := appendWorker{
 		store: a.c.opts.Store, claim: a.c.opts.Claim, timeout: a.c.opts.AppendTimeout,
 		send: func(m appendResult) { a.c.root.Send(a.self, m) },
 	}
-	jobs, ended := a.jobs, a.workers
+	jobs, ended := a.jobs, a.workerDone
 	go func() {
 		defer close(ended)
 		w.run(ctx, jobs)
@@ -151,7 +154,7 @@ func (a *controllerActor) shutdown() {
 		a.stopTick()
 	}
 	close(a.jobs)
-	<-a.workers // does not block for long, because the worker's context is canceled
+	<-a.workerDone // does not block for long, because the worker's context is canceled
 	a.stop = nil
 	unknown := fmt.Errorf("%w: the controller stopped before the change was confirmed", messages.ErrTimedOut)
 	for _, f := range a.inFlight {
@@ -163,14 +166,14 @@ func (a *controllerActor) shutdown() {
 	a.inFlight, a.pending = nil, nil
 }
 
-func (a *controllerActor) submit(j appendJob) {
+func (a *controllerActor) startAppend(j appendJob) {
 	a.job = a.c.jobs.Add(1)
 	j.number = a.job
 	a.jobs <- j // never blocks, because only one job is in flight
 }
 
-// claim tries to become the controller in the next epoch, if this node is eligible.
-func (a *controllerActor) claim() {
+// tryBecomeController tries to become the controller in the next epoch, if this node is eligible.
+func (a *controllerActor) tryBecomeController() {
 	if o := a.c.opts.Peers; o != nil && !o.Candidate() {
 		a.rejectPending()
 		return
@@ -178,7 +181,7 @@ func (a *controllerActor) claim() {
 	img := a.c.opts.Store.Image()
 	epoch := max(img.ControllerEpoch(), a.fencedEpoch) + 1
 	a.state, a.epoch = stateClaiming, epoch
-	a.submit(appendJob{claim: epoch, changes: []metadata.Change{{
+	a.startAppend(appendJob{claim: epoch, changes: []metadata.Change{{
 		Records: claimRecords(img, a.c.opts.Node, a.c.opts.ClusterID, epoch), Claim: epoch,
 		Requester: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node)},
 	}}})
@@ -195,7 +198,7 @@ func (a *controllerActor) onAppended(m appendResult) {
 		if claiming && errors.Is(m.err, messages.ErrFencedLeaderEpoch) {
 			a.fencedEpoch = a.epoch
 		}
-		a.log.Warn("cannot write to the metadata log, claiming it again", zap.Bool("claim", claiming), zap.Error(m.err))
+		a.log.Warn("cannot write to the metadata log; this node will retry becoming the controller", zap.Bool("during_election", claiming), zap.Error(m.err))
 		job := a.job
 		a.c.opts.Clock.AfterFunc(a.c.opts.RetryDelay, func() { a.c.root.Send(a.self, retryClaim{job: job}) })
 		return
@@ -209,8 +212,8 @@ func (a *controllerActor) onAppended(m appendResult) {
 			close(a.c.claimed)
 		}
 	}
-	if claiming || slices.ContainsFunc(a.inFlight, pendingReply.resealed) {
-		a.reseal()
+	if claiming || slices.ContainsFunc(a.inFlight, pendingReply.reencryptedSecrets) {
+		a.queueReencryption()
 	}
 	last := a.c.opts.Store.Image().Offset()
 	for _, f := range a.inFlight {
@@ -242,7 +245,8 @@ func (a *controllerActor) failInFlight(err error) {
 	a.inFlight = nil
 }
 
-// processPending decides the queued commands and passes their records to the worker.
+// processPending turns the queued commands into metadata records and passes them to the append
+// worker.
 func (a *controllerActor) processPending() {
 	if a.state == stateStandby && a.c.opts.Peers != nil {
 		a.rejectPending()
@@ -266,7 +270,7 @@ func (a *controllerActor) processPending() {
 		}
 		d := decide(img, s.cmd, env)
 		f := pendingReply{to: s, outcome: d.outcome, change: -1}
-		if d.records, f.outcome = a.seal(img, d); len(d.records) > 0 {
+		if d.records, f.outcome = a.encryptSecrets(img, d); len(d.records) > 0 {
 			delta, err := img.Apply(img.Offset()+1, d.records)
 			if err != nil {
 				f.outcome = messages.Outcome{Err: invariant.Violated("command %T produced records that cannot be applied: %v", s.cmd, err)}
@@ -281,7 +285,7 @@ func (a *controllerActor) processPending() {
 	a.pending = append([]*submission(nil), a.pending[taken:]...)
 	if len(changes) > 0 {
 		a.state = stateAppending
-		a.submit(appendJob{changes: changes})
+		a.startAppend(appendJob{changes: changes})
 		return
 	}
 	for _, f := range a.inFlight {

@@ -12,7 +12,7 @@ func namedUser(name string) messages.QuotaEntity {
 	return messages.QuotaEntity{User: messages.QuotaPart{Set: true, Name: name}}
 }
 
-func TestQuotas(t *testing.T) {
+func TestClientQuotasAreValidatedAndStored(t *testing.T) {
 	w := newFixture(t)
 	set := func(e messages.QuotaEntity, key string, value *float64) messages.AlterClientQuotas {
 		return messages.AlterClientQuotas{Entries: []messages.QuotaEntry{{Entity: e, Values: []messages.QuotaValue{{Key: key, Value: value}}}}}
@@ -49,7 +49,7 @@ func TestQuotas(t *testing.T) {
 	require.Empty(t, w.img.Quotas(), "an entity without limits is gone")
 }
 
-func TestFeatures(t *testing.T) {
+func TestFeatureUpdatesAreValidatedAndAtomic(t *testing.T) {
 	w := newFixture(t)
 	update := func(name string, level int16, typ messages.UpgradeType) messages.UpdateFeatures {
 		return messages.UpdateFeatures{Updates: []messages.FeatureUpdate{{Name: name, Level: level, Type: typ}}}
@@ -75,7 +75,7 @@ func TestFeatures(t *testing.T) {
 	w.createMirror("m")
 }
 
-func TestGroupAndClientMetricsConfigs(t *testing.T) {
+func TestGroupAndClientMetricsConfigsAreValidated(t *testing.T) {
 	w := newFixture(t)
 	w.mustRun(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "50000")...))
 	w.mustRun(alter(messages.ResourceClientMetrics, "m", set("match", "client_id=a.*")...))
@@ -94,7 +94,7 @@ func TestGroupAndClientMetricsConfigs(t *testing.T) {
 	require.Empty(t, w.img.GroupConfigs())
 }
 
-func TestElectAndReassign(t *testing.T) {
+func TestLeaderElectionAndReassignmentRequireEligibleReplicas(t *testing.T) {
 	w := newFixture(t)
 	w.env.live = []messages.NodeID{1, 2, 3}
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 2}}}}})

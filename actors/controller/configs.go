@@ -30,7 +30,7 @@ func (p *plan) alterConfigs(c messages.AlterConfigs) {
 		if err != nil || c.ValidateOnly {
 			p.records = p.records[:before]
 		}
-		p.item(res.Name, err)
+		p.addResult(res.Name, err)
 	}
 }
 
@@ -67,14 +67,14 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		}
 		r.set, r.old = config.ClientMetrics(), p.img.ClientMetrics()[c.Name]
 	case messages.ResourceClusterMirror:
-		if err := p.mirroringOn(); err != nil {
+		if err := p.checkMirroringEnabled(); err != nil {
 			return err
 		}
 		m := p.img.Mirror(c.Name)
 		if m == nil {
 			return fmt.Errorf("%w: %q", messages.ErrUnknownMirror, c.Name)
 		}
-		if err := expectConnection(m, cmd.Expect); err != nil {
+		if err := checkConnectionUnchanged(m, cmd.Expect); err != nil {
 			return err
 		}
 		r.set = config.Mirror()
@@ -89,13 +89,13 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	default:
 		return fmt.Errorf("%w: unsupported config resource type %d", messages.ErrInvalidRequest, c.Type)
 	}
-	updated, err := r.apply(cmd)
+	updated, err := r.applyChanges(cmd)
 	if err != nil {
 		return err
 	}
 	if cmd.Internal && len(r.undecryptable) > 0 {
 		maps.Copy(updated, r.undecryptable) // internal changes leave these secrets untouched
-	} else if err := r.check(updated); err != nil {
+	} else if err := r.validateValues(updated); err != nil {
 		return err
 	}
 	if c.Type == messages.ResourceGroup {
@@ -104,20 +104,20 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		}
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
-		forgetSource(r.old, updated)
+		clearSourceIDIfConnectionChanged(r.old, updated)
 		if _, ok := updated[config.MirrorTopicsHistory]; ok { // forget patterns that the operator removed
 			updated[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(updated).History)
 		}
 	}
 	if c.Type == messages.ResourceTopic && cmd.Internal {
-		rememberCopied(c.Changes, updated)
+		updateCopiedConfigList(c.Changes, updated)
 	}
-	p.diff(c.Type, c.Name, r.before(), updated)
+	p.addConfigRecords(c.Type, c.Name, r.valuesBeforeChange(), updated)
 	return nil
 }
 
-// before returns the values before the change, decrypted where possible.
-func (r resource) before() map[string]string {
+// valuesBeforeChange returns the values before the change, decrypted where possible.
+func (r resource) valuesBeforeChange() map[string]string {
 	if len(r.undecryptable) == 0 {
 		return r.old
 	}
@@ -128,7 +128,7 @@ func (r resource) before() map[string]string {
 
 // decrypt fills old and undecryptable from the stored values.
 func (r *resource) decrypt(ring *secrets.Ring, values map[string]string) {
-	r.old, _ = metadata.OpenConfigs(ring, r.change.Type, r.change.Name, values) // failures are collected below
+	r.old, _ = metadata.OpenConfigs(ring, r.change.Type, r.change.Name, values) // the loop below finds the values that could not be decrypted
 	for name, v := range values {
 		if _, ok := r.old[name]; !ok {
 			if r.undecryptable == nil {
@@ -167,15 +167,15 @@ func (p *plan) brokerConfigs(name string) (map[string]string, error) {
 	return p.img.BrokerOwnConfig(messages.NodeID(id)), nil
 }
 
-// apply returns a new map with the values after the change.
-func (r resource) apply(cmd messages.AlterConfigs) (map[string]string, error) {
+// applyChanges returns a new map with the values after the change.
+func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, error) {
 	updated := maps.Clone(r.old)
 	if updated == nil {
 		updated = make(map[string]string)
 	}
 	if cmd.Replace {
 		for key := range r.old {
-			// A replacement keeps the configs that the cluster manages itself.
+			// AlterConfigs replaces all configs except those that the cluster manages itself.
 			if r.set.Settable(key) == nil && key != config.MirrorConfigsPending || r.set.Lookup(key) == nil {
 				delete(updated, key)
 			}
@@ -188,22 +188,22 @@ func (r resource) apply(cmd messages.AlterConfigs) (map[string]string, error) {
 			return nil, fmt.Errorf("%w: config %q is named twice", messages.ErrInvalidRequest, ch.Name)
 		}
 		seen[ch.Name] = true
-		if err := r.settable(ch, cmd.Internal); err != nil {
+		if err := r.checkSettable(ch, cmd.Internal); err != nil {
 			errs = append(errs, err)
 			continue
 		}
 		if cmd.Replace {
 			ch.Op = messages.ConfigSet
 		}
-		errs = append(errs, r.applyOne(updated, ch))
+		errs = append(errs, r.applyChange(updated, ch))
 	}
 	return updated, errors.Join(append(errs, r.checkUndecryptable(cmd))...)
 }
 
-// settable rejects changes that the requester may not make. Only internal requests may set the
+// checkSettable rejects changes that the requester may not make. Only internal requests may set the
 // source's cluster id, and mirror.name changes only through the mirror APIs. Keys unknown to this
 // build may be deleted.
-func (r resource) settable(ch messages.ConfigChange, internal bool) error {
+func (r resource) checkSettable(ch messages.ConfigChange, internal bool) error {
 	if r.change.Type == messages.ResourceClusterMirror && internal && ch.Name == config.MirrorSourceClusterID {
 		return nil
 	}
@@ -222,7 +222,7 @@ func (r resource) settable(ch messages.ConfigChange, internal bool) error {
 	return nil
 }
 
-func (r resource) applyOne(updated map[string]string, ch messages.ConfigChange) error {
+func (r resource) applyChange(updated map[string]string, ch messages.ConfigChange) error {
 	switch ch.Op {
 	case messages.ConfigDelete:
 		delete(updated, ch.Name)
@@ -260,9 +260,9 @@ func (r resource) applyOne(updated map[string]string, ch messages.ConfigChange) 
 	return nil
 }
 
-// check validates the values after the change. It ignores unchanged keys that this build does not
+// validateValues validates the values after the change. It ignores unchanged keys that this build does not
 // know.
-func (r resource) check(updated map[string]string) error {
+func (r resource) validateValues(updated map[string]string) error {
 	known := make(map[string]string, len(updated))
 	var errs []error
 	for _, key := range slices.Sorted(maps.Keys(updated)) {
@@ -288,9 +288,9 @@ func checkMirrorConnection(values map[string]string) error {
 	return err
 }
 
-// forgetSource clears the stored source cluster id when a connection setting changes, because the
+// clearSourceIDIfConnectionChanged clears the stored source cluster id when a connection setting changes, because the
 // operator may be pointing the mirror at another cluster.
-func forgetSource(old, updated map[string]string) {
+func clearSourceIDIfConnectionChanged(old, updated map[string]string) {
 	for _, key := range config.Mirror().Names() {
 		before, had := old[key]
 		current, has := updated[key]
@@ -301,9 +301,9 @@ func forgetSource(old, updated map[string]string) {
 	}
 }
 
-// rememberCopied updates the topic's list of configs that were copied from the source. The config
+// updateCopiedConfigList updates the topic's list of configs that were copied from the source. The config
 // sync only ever deletes keys on that list.
-func rememberCopied(changes []messages.ConfigChange, updated map[string]string) {
+func updateCopiedConfigList(changes []messages.ConfigChange, updated map[string]string) {
 	copied := messages.ParseList(updated[config.MirrorCopiedConfigs])
 	for _, ch := range changes {
 		copied = slices.DeleteFunc(copied, func(k string) bool { return k == ch.Name })
@@ -319,8 +319,8 @@ func rememberCopied(changes []messages.ConfigChange, updated map[string]string) 
 	updated[config.MirrorCopiedConfigs] = messages.FormatList(copied)
 }
 
-// diff adds a record for every key that differs between the two maps.
-func (p *plan) diff(typ messages.ResourceType, name string, old, updated map[string]string) {
+// addConfigRecords adds a record for every key that differs between the two maps.
+func (p *plan) addConfigRecords(typ messages.ResourceType, name string, old, updated map[string]string) {
 	keys := maps.Clone(old)
 	if keys == nil {
 		keys = make(map[string]string)
@@ -338,9 +338,9 @@ func (p *plan) diff(typ messages.ResourceType, name string, old, updated map[str
 	}
 }
 
-// expectConnection rejects a command that was planned under different connection settings, since
+// checkConnectionUnchanged rejects a command that was planned under different connection settings, since
 // it may be based on another source cluster.
-func expectConnection(m *metadata.Mirror, expect map[string]string) error {
+func checkConnectionUnchanged(m *metadata.Mirror, expect map[string]string) error {
 	if expect != nil && !maps.Equal(actors.ConnectionConfigs(m.Configs), expect) {
 		return fmt.Errorf("%w: the connection settings of mirror %s have changed", messages.ErrSettingsChanged, m.Name)
 	}

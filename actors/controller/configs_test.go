@@ -8,7 +8,7 @@ import (
 	"kagami/messages"
 )
 
-func TestAlterConfigs(t *testing.T) {
+func TestAlterConfigsAppliesOnlyValidChanges(t *testing.T) {
 	const topic, broker, mirror = messages.ResourceTopic, messages.ResourceBroker, messages.ResourceClusterMirror
 	op := func(key string, op messages.ConfigOp, value string) messages.ConfigChange {
 		return messages.ConfigChange{Name: key, Op: op, Value: &value}
@@ -57,10 +57,10 @@ func TestAlterConfigs(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newFixture(t)
 			w.createMirror("m")
-			w.topic("t", 1)
+			w.createTopic("t", 1)
 			w.mustRun(alter(topic, "t", set("retention.ms", "5")...))
 			before := w.img.Offset()
-			wantItems(t, w.run(tt.cmd), tt.want)
+			requireItemErrors(t, w.run(tt.cmd), tt.want)
 			if tt.want != nil && w.img.Offset() != before {
 				t.Fatal("refused, yet something was written")
 			}
@@ -71,9 +71,9 @@ func TestAlterConfigs(t *testing.T) {
 	}
 }
 
-func TestAlterConfigsOfSeveralResources(t *testing.T) {
+func TestAlterConfigsTreatsResourcesIndependently(t *testing.T) {
 	w := newFixture(t)
-	w.topic("t", 1)
+	w.createTopic("t", 1)
 	cmd := messages.AlterConfigs{Resources: []messages.ResourceChange{
 		{Type: messages.ResourceBroker, Name: "", Changes: set("log.retention.ms", "1", "mirror.num.replica.fetchers", "2")},
 		{Type: messages.ResourceTopic, Name: "none", Changes: set("retention.ms", "1")},
@@ -81,7 +81,7 @@ func TestAlterConfigsOfSeveralResources(t *testing.T) {
 		{Type: messages.ResourceTopic, Name: "t", Changes: set("retention.ms", "1")},
 		{Type: messages.ResourceTopic, Name: "t", Changes: set("retention.ms", "2")},
 	}}
-	wantItems(t, w.run(cmd), nil, messages.ErrUnknownTopicOrPartition, nil, nil, messages.ErrInvalidRequest)
+	requireItemErrors(t, w.run(cmd), nil, messages.ErrUnknownTopicOrPartition, nil, nil, messages.ErrInvalidRequest)
 	if got := w.img.BrokerConfig(1); !maps.Equal(got, map[string]string{"log.retention.ms": "1", "mirror.num.replica.fetchers": "3"}) {
 		t.Fatalf("node 1: %v", got)
 	}
@@ -95,11 +95,11 @@ func TestAlterConfigsOfSeveralResources(t *testing.T) {
 	}
 }
 
-func TestMirrorManagerAltersConfigs(t *testing.T) {
+func TestInternalConfigChangesTrackCopiedKeysAndSourceID(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
-	w.start("m", "t")
-	w.topic("plain", 1)
+	w.startTopics("m", "t")
+	w.createTopic("plain", 1)
 	internal := func(typ messages.ResourceType, name string, changes ...messages.ConfigChange) messages.Outcome {
 		c := alter(typ, name, changes...)
 		c.Internal = true
@@ -107,21 +107,21 @@ func TestMirrorManagerAltersConfigs(t *testing.T) {
 	}
 	// The topic records which configs were copied from the source.
 	w.mustRun(alter(messages.ResourceTopic, "t", set("flush.ms", "1")...))
-	wantItems(t, internal(messages.ResourceTopic, "t", set("retention.ms", "5", "cleanup.policy", "compact")...), nil)
+	requireItemErrors(t, internal(messages.ResourceTopic, "t", set("retention.ms", "5", "cleanup.policy", "compact")...), nil)
 	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "cleanup.policy,retention.ms" {
 		t.Fatalf("copied %q", got)
 	}
-	wantItems(t, internal(messages.ResourceTopic, "t", messages.ConfigChange{Name: "cleanup.policy", Op: messages.ConfigDelete}), nil)
+	requireItemErrors(t, internal(messages.ResourceTopic, "t", messages.ConfigChange{Name: "cleanup.policy", Op: messages.ConfigDelete}), nil)
 	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "retention.ms" || w.topicConfig("t", "cleanup.policy") != "" || w.topicConfig("t", "flush.ms") != "1" {
 		t.Fatalf("copied %q, configs %v", got, w.img.Topic("t").Configs)
 	}
-	wantItems(t, internal(messages.ResourceTopic, "plain", set("retention.ms", "5")...), messages.ErrInvalidMirrorStates)
-	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "t")})
-	wantItems(t, internal(messages.ResourceTopic, "t", set("retention.ms", "6")...), messages.ErrInvalidMirrorStates)
+	requireItemErrors(t, internal(messages.ResourceTopic, "plain", set("retention.ms", "5")...), messages.ErrInvalidMirrorStates)
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "t")})
+	requireItemErrors(t, internal(messages.ResourceTopic, "t", set("retention.ms", "6")...), messages.ErrInvalidMirrorStates)
 
 	// The source's cluster id is kept until a connection setting changes.
 	id := func() string { return w.img.Mirror("m").Configs[config.MirrorSourceClusterID] }
-	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
+	requireItemErrors(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
 	w.mustRun(alter(messages.ResourceClusterMirror, "m", set("mirror.topics.include", "a", "mirror.topic.properties.exclude", "b")...))
 	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
 	w.mustRun(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:9092")...)) // unchanged value
@@ -132,7 +132,7 @@ func TestMirrorManagerAltersConfigs(t *testing.T) {
 	if id() != "" {
 		t.Fatalf("source id %q after the connection changed", id())
 	}
-	wantItems(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
+	requireItemErrors(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
 	w.mustRun(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "other:9092")...).Resources})
 	if id() != "src" {
 		t.Fatalf("source id %q after a replacement that leaves the connection", id())
@@ -140,13 +140,13 @@ func TestMirrorManagerAltersConfigs(t *testing.T) {
 }
 
 // Group configs are validated and can be set before the group exists.
-func TestGroupConfigs(t *testing.T) {
+func TestGroupConfigsCanBeSetBeforeGroupExists(t *testing.T) {
 	w := newFixture(t)
-	wantItems(t, w.run(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "50000")...)), nil)
+	requireItemErrors(t, w.run(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "50000")...)), nil)
 	if got := w.img.GroupConfigs()["g"]["consumer.session.timeout.ms"]; got != "50000" {
 		t.Fatalf("%q", got)
 	}
-	wantItems(t, w.run(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "0")...)), messages.ErrInvalidConfig)
-	wantItems(t, w.run(alter(messages.ResourceGroup, "g", set("retention.ms", "1")...)), messages.ErrInvalidConfig)
-	wantItems(t, w.run(alter(messages.ResourceGroup, "", set("consumer.session.timeout.ms", "50000")...)), messages.ErrInvalidRequest)
+	requireItemErrors(t, w.run(alter(messages.ResourceGroup, "g", set("consumer.session.timeout.ms", "0")...)), messages.ErrInvalidConfig)
+	requireItemErrors(t, w.run(alter(messages.ResourceGroup, "g", set("retention.ms", "1")...)), messages.ErrInvalidConfig)
+	requireItemErrors(t, w.run(alter(messages.ResourceGroup, "", set("consumer.session.timeout.ms", "50000")...)), messages.ErrInvalidRequest)
 }

@@ -100,7 +100,7 @@ func newTopic(name string) messages.CreateTopics {
 
 var alice = messages.Requester{Principal: "User:alice", RequestID: "r"}
 
-func TestConcurrentCommands(t *testing.T) {
+func TestConcurrentCommandsCreateEachTopicOnce(t *testing.T) {
 	s := &memoryStore{img: metadata.EmptyImage()}
 	claims := make(chan int32, 4)
 	c := startController(t, s, func(o *Options) {
@@ -132,7 +132,7 @@ func TestConcurrentCommands(t *testing.T) {
 	}
 }
 
-func TestControllerGroupsCommands(t *testing.T) {
+func TestQueuedCommandsShareOneAppend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, nil)
@@ -164,7 +164,7 @@ func TestControllerGroupsCommands(t *testing.T) {
 	})
 }
 
-func TestControllerClaimsAgainAfterAnUnknownAppend(t *testing.T) {
+func TestControllerReclaimsLogAfterFailedAppend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, nil)
@@ -218,7 +218,7 @@ func TestNotControllerMeansNothingWasWritten(t *testing.T) {
 	}
 }
 
-func TestControllerLosesItsClaim(t *testing.T) {
+func TestReplacedControllerReturnsNotController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, nil)
@@ -230,7 +230,7 @@ func TestControllerLosesItsClaim(t *testing.T) {
 	})
 }
 
-func TestControllerDeadlines(t *testing.T) {
+func TestTimedOutCommandsAreDroppedUnlessInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &memoryStore{img: metadata.EmptyImage()}
 		c := startController(t, s, func(o *Options) {
@@ -316,7 +316,7 @@ func TestControllerRestartsAfterAPanic(t *testing.T) {
 	})
 }
 
-func TestControllerServesBumps(t *testing.T) {
+func TestControllerServesLeaderEpochBumps(t *testing.T) {
 	s := &memoryStore{img: metadata.EmptyImage()}
 	c := startController(t, s, nil)
 	out := c.Submit(t.Context(), alice, messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 2, ReplicationFactor: 1}}})
@@ -345,7 +345,7 @@ func TestControllerServesBumps(t *testing.T) {
 	}
 }
 
-func TestControllerOptionsReportEveryFault(t *testing.T) {
+func TestValidateReportsAllInvalidOptions(t *testing.T) {
 	err := Options{Node: -1, CommandsMax: -1}.Validate()
 	if err == nil || len(err.(interface{ Unwrap() []error }).Unwrap()) != 7 {
 		t.Fatalf("got %v", err)

@@ -106,8 +106,9 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	return n.c.WaitClaimed(claimed)
 }
 
-// Acknowledged commands survive any crash or power failure, and no command is partially applied.
-func TestControllerCrashes(t *testing.T) {
+// The test simulates crashes and power failures. It also checks that no command is partially
+// applied.
+func TestAcknowledgedCommandsSurviveCrashes(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))
@@ -121,7 +122,7 @@ func TestControllerCrashes(t *testing.T) {
 				fsys.CrashAt = fsys.Effects() + 1 + rng.IntN(400)
 				if n := openControllerNode(t.Context(), t, fsys); n != nil {
 					checkAcked(t, n.store.Image(), acked)
-					next = driveController(t, n, acked, next)
+					next = submitUntilCrash(t, n, acked, next)
 					n.shutdown()
 				}
 				fsys = fsys.Restart([]faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome}[rng.IntN(3)], rng)
@@ -147,8 +148,8 @@ func checkAcked(t *testing.T, img *metadata.Image, acked map[string]int32) {
 	}
 }
 
-// driveController creates topics and bumps epochs until the file system crashes.
-func driveController(t *testing.T, n *controllerNode, acked map[string]int32, next int) int {
+// submitUntilCrash creates topics and bumps epochs until the file system crashes.
+func submitUntilCrash(t *testing.T, n *controllerNode, acked map[string]int32, next int) int {
 	t.Helper()
 	for range 200 {
 		next++
@@ -170,8 +171,9 @@ func driveController(t *testing.T, n *controllerNode, acked map[string]int32, ne
 	return next
 }
 
-// A node that claims the journal and fails before writing its record leaves an epoch that the
-// image does not show. The next controller must claim a higher one.
+// A node may claim a controller epoch in the journal and fail before it writes the claim record.
+// The metadata image then does not show that epoch, but the next controller must still claim a
+// higher one.
 func TestClaimSkipsFencedEpochs(t *testing.T) {
 	fsys := faultfs.New()
 	if err := fsys.MkdirAll("/data"); err != nil {

@@ -31,7 +31,7 @@ type decision struct {
 // 20 MiB bus message; a partition with three replicas takes 90 bytes.
 const CommandRecordsMax = 200_000
 
-func refuse(err error) decision { return decision{outcome: messages.Outcome{Err: err}} }
+func rejectCommand(err error) decision { return decision{outcome: messages.Outcome{Err: err}} }
 
 // decide validates a command against the image and returns the records that implement it. It is
 // deterministic for a given environment and has no side effects.
@@ -47,17 +47,17 @@ func decide(img *metadata.Image, cmd messages.Command, env environment) decision
 	case messages.AlterConfigs:
 		p.alterConfigs(c)
 	case messages.CreateMirror:
-		p.mirrorRequest(func() error { return p.createMirror(c) })
+		p.runIfMirroringEnabled(func() error { return p.createMirror(c) })
 	case messages.DeleteMirror:
-		p.mirrorRequest(func() error { return p.deleteMirror(c) })
+		p.runIfMirroringEnabled(func() error { return p.deleteMirror(c) })
 	case messages.StartMirrorTopics:
-		p.mirrorRequest(func() error { return p.startTopics(c) })
+		p.runIfMirroringEnabled(func() error { return p.startTopics(c) })
 	case messages.StopMirrorTopics:
-		p.mirrorRequest(func() error { return p.stopTopics(c) })
+		p.runIfMirroringEnabled(func() error { return p.stopTopics(c) })
 	case messages.PauseMirrorTopics:
-		p.mirrorRequest(func() error { return p.pauseTopics(c) })
+		p.runIfMirroringEnabled(func() error { return p.pauseTopics(c) })
 	case messages.ResumeMirrorTopics:
-		p.mirrorRequest(func() error { return p.resumeTopics(c) })
+		p.runIfMirroringEnabled(func() error { return p.resumeTopics(c) })
 	case messages.BumpLeaderEpochs:
 		p.fail(p.bumpEpochs(c)) // allowed with mirror.version=0, because crash recovery and stops need it
 	case messages.AllocateProducerIDs:
@@ -81,19 +81,19 @@ func decide(img *metadata.Image, cmd messages.Command, env environment) decision
 	case messages.DeleteACLs:
 		p.deleteACLs(c)
 	case messages.FollowACLs:
-		p.mirrorRequest(func() error { return p.followACLs(c) })
+		p.runIfMirroringEnabled(func() error { return p.applyACLSync(c) })
 	case messages.AlterScram:
 		p.alterScram(c)
 	case messages.ResealSecrets:
-		p.add(img.Reseal(env.secrets)...)
+		p.addRecords(img.Reseal(env.secrets)...)
 	default:
-		return refuse(invariant.Violated("controller got command %T", cmd))
+		return rejectCommand(invariant.Violated("controller got command %T", cmd))
 	}
 	if len(p.records) > CommandRecordsMax {
 		p.fail(fmt.Errorf("%w: the request makes %d changes at once, at most %d are possible: split it", messages.ErrInvalidRequest, len(p.records), CommandRecordsMax))
 	}
 	if p.err != nil {
-		return refuse(p.err)
+		return rejectCommand(p.err)
 	}
 	return decision{records: p.records, outcome: messages.Outcome{Items: p.items}}
 }
@@ -107,7 +107,7 @@ type plan struct {
 	err     error
 
 	newTopics     map[string]struct{}           // names of the topics that this command creates
-	newIDs        map[messages.TopicID]struct{} // ids of those topics
+	newIDs        map[messages.TopicID]struct{} // ids of the topics that this command creates
 	collisionKeys map[string]string             // topic names by collisionKey; built on first use
 	broker        *config.Values
 	loads         *leaderLoads // includes this command's partitions; built on first use
@@ -119,22 +119,22 @@ func (p *plan) fail(err error) {
 	}
 }
 
-func (p *plan) add(r ...metadata.Record) { p.records = append(p.records, r...) }
+func (p *plan) addRecords(r ...metadata.Record) { p.records = append(p.records, r...) }
 
-func (p *plan) item(name string, err error) {
+func (p *plan) addResult(name string, err error) {
 	p.items = append(p.items, messages.Item{Name: name, Err: err})
 }
 
-// mirrorRequest runs f if the mirroring feature is enabled.
-func (p *plan) mirrorRequest(f func() error) {
-	if err := p.mirroringOn(); err != nil {
+// runIfMirroringEnabled runs f if the mirroring feature is enabled.
+func (p *plan) runIfMirroringEnabled(f func() error) {
+	if err := p.checkMirroringEnabled(); err != nil {
 		p.fail(err)
 		return
 	}
 	p.fail(f())
 }
 
-func (p *plan) mirroringOn() error {
+func (p *plan) checkMirroringEnabled() error {
 	if p.img.MirrorVersion() < 1 {
 		return fmt.Errorf("%w: mirroring is off: feature %s is 0", messages.ErrUnsupportedVersion, metadata.MirrorVersionFeature)
 	}
@@ -151,5 +151,5 @@ func (p *plan) settings() config.Values {
 }
 
 func (p *plan) setConfig(typ messages.ResourceType, resource, key string, value *string) {
-	p.add(metadata.ConfigRecord(typ, resource, key, value))
+	p.addRecords(metadata.ConfigRecord(typ, resource, key, value))
 }

@@ -40,7 +40,7 @@ var bumpErrors = []struct {
 	{codeUnknownTopicID, messages.ErrUnknownTopicID},
 }
 
-func bumpCode(err error) int16 {
+func bumpErrorToCode(err error) int16 {
 	if err == nil {
 		return 0
 	}
@@ -52,7 +52,7 @@ func bumpCode(err error) int16 {
 	return codeUnknown
 }
 
-func bumpError(code int16) error {
+func bumpErrorFromCode(code int16) error {
 	if code == 0 {
 		return nil
 	}
@@ -85,7 +85,7 @@ func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 	}
 	out := c.Submit(ctx, who, cmd)
 	if out.Err != nil {
-		resp.ErrorCode = bumpCode(out.Err)
+		resp.ErrorCode = bumpErrorToCode(out.Err)
 		return resp.AppendTo(nil)
 	}
 	n := 0
@@ -93,7 +93,7 @@ func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 		rt := wire.NewBumpLeaderEpochsResponseTopicResult()
 		for _, p := range t.Partitions {
 			rp := wire.NewBumpLeaderEpochsResponsePartitionResult()
-			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, bumpCode(out.Items[n].Err)
+			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, bumpErrorToCode(out.Items[n].Err)
 			rt.TopicName = out.Items[n].Name
 			rt.Partitions = append(rt.Partitions, rp)
 			n++
@@ -125,8 +125,9 @@ type bumpRequester interface {
 // therefore unknown.
 var errControllerMoved = errors.New("another node has become the controller")
 
-// BumpEpochs sends BumpLeaderEpochs to the active controller on behalf of node and returns one
-// error per bump. While the controller is missing or changing, it retries until ctx ends.
+// BumpEpochs sends BumpLeaderEpochs to the active controller on behalf of the given node and
+// returns one error per bump. While the controller is missing or changing, it retries until ctx
+// ends.
 func BumpEpochs(ctx context.Context, requester bumpRequester, image func() *metadata.Image, c clock.Clock, node messages.NodeID, bumps []messages.EpochBump) ([]error, error) {
 	for {
 		to := image().Controller()
@@ -164,12 +165,12 @@ func requestBumps(ctx context.Context, request func(ctx context.Context, payload
 		return nil, fmt.Errorf("bump leader epochs: %w", err)
 	}
 	if resp.ErrorCode != 0 {
-		return nil, bumpError(resp.ErrorCode)
+		return nil, bumpErrorFromCode(resp.ErrorCode)
 	}
 	errs := make([]error, 0, len(bumps))
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
-			errs = append(errs, bumpError(p.ErrorCode))
+			errs = append(errs, bumpErrorFromCode(p.ErrorCode))
 		}
 	}
 	if len(errs) != len(bumps) {
@@ -200,7 +201,7 @@ func (p *plan) bumpEpochs(c messages.BumpLeaderEpochs) error {
 		default:
 			r := wire.NewPtrPartitionChangeRecord()
 			r.TopicID, r.PartitionID, r.MinLeaderEpoch = t.ID, b.Partition, lowest
-			p.add(r)
+			p.addRecords(r)
 		}
 		p.items = append(p.items, item)
 	}

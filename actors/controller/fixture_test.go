@@ -82,13 +82,13 @@ func (w *fixture) createMirror(name string) {
 	w.mustRun(messages.CreateMirror{Name: name, Configs: set("bootstrap.servers", "h:9092")})
 }
 
-// start starts mirroring topics, creating them with one partition if necessary.
-func (w *fixture) start(mirror string, topics ...string) {
+// startTopics starts mirroring topics, creating them with one partition if necessary.
+func (w *fixture) startTopics(mirror string, topics ...string) {
 	w.t.Helper()
-	w.mustRun(messages.StartMirrorTopics{Mirror: mirror, Topics: named(1, topics...)})
+	w.mustRun(messages.StartMirrorTopics{Mirror: mirror, Topics: mirrorTopics(1, topics...)})
 }
 
-func named(partitions int32, names ...string) []messages.MirrorTopic {
+func mirrorTopics(partitions int32, names ...string) []messages.MirrorTopic {
 	out := make([]messages.MirrorTopic, len(names))
 	for i, n := range names {
 		out[i] = messages.MirrorTopic{Name: n, NumPartitions: partitions}
@@ -109,8 +109,8 @@ func alter(typ messages.ResourceType, name string, changes ...messages.ConfigCha
 	return messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: typ, Name: name, Changes: changes}}}
 }
 
-// wantItems checks the error of each item. A nil entry expects success.
-func wantItems(t *testing.T, out messages.Outcome, want ...error) {
+// requireItemErrors checks the error of each item. A nil entry expects success.
+func requireItemErrors(t *testing.T, out messages.Outcome, want ...error) {
 	t.Helper()
 	if out.Err != nil || len(out.Items) != len(want) {
 		t.Fatalf("%d items and error %v, want %d items", len(out.Items), out.Err, len(want))
@@ -122,8 +122,8 @@ func wantItems(t *testing.T, out messages.Outcome, want ...error) {
 	}
 }
 
-// topic creates an ordinary topic with the id 200.
-func (w *fixture) topic(name string, partitions int32) {
+// createTopic creates an ordinary topic with the id 200.
+func (w *fixture) createTopic(name string, partitions int32) {
 	w.t.Helper()
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, ID: messages.TopicID{200}, Partitions: partitions, ReplicationFactor: 1}}})
 }

@@ -32,14 +32,14 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 			return err
 		}
 	}
-	updated, err := r.apply(messages.AlterConfigs{})
+	updated, err := r.applyChanges(messages.AlterConfigs{})
 	if err != nil {
 		return err
 	}
-	if err := r.check(updated); err != nil {
+	if err := r.validateValues(updated); err != nil {
 		return err
 	}
-	p.diff(messages.ResourceClusterMirror, c.Name, nil, updated)
+	p.addConfigRecords(messages.ResourceClusterMirror, c.Name, nil, updated)
 	p.items = []messages.Item{{Name: c.Name}}
 	if p.img.Topic(messages.MirrorStateTopic) == nil {
 		before := len(p.records)
@@ -54,7 +54,7 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 // deleteMirror removes a mirror whose topics are all stopped. The topics remain as ordinary topics
 // and keep their last mirror epochs for a later failback.
 func (p *plan) deleteMirror(c messages.DeleteMirror) error {
-	m, err := p.mirror(c.Name)
+	m, err := p.findMirror(c.Name)
 	if err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	}
 	for _, t := range topics {
 		p.setConfig(messages.ResourceTopic, t.Name, config.MirrorName, nil)
-		p.keepEpochs(t.Name, c.LastEpochs)
+		p.storeLastMirrorEpochs(t.Name, c.LastEpochs)
 		if _, ok := t.Configs[config.MirrorCopiedConfigs]; ok {
 			p.setConfig(messages.ResourceTopic, t.Name, config.MirrorCopiedConfigs, nil)
 		}
@@ -79,7 +79,7 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	return nil
 }
 
-func (p *plan) mirror(name string) (*metadata.Mirror, error) {
+func (p *plan) findMirror(name string) (*metadata.Mirror, error) {
 	if m := p.img.Mirror(name); m != nil {
 		return m, nil
 	}
@@ -89,7 +89,7 @@ func (p *plan) mirror(name string) (*metadata.Mirror, error) {
 // startTopics updates the mirror's patterns, stops newly excluded topics and starts the listed
 // ones. Each topic succeeds or fails independently.
 func (p *plan) startTopics(c messages.StartMirrorTopics) error {
-	m, err := p.mirror(c.Mirror)
+	m, err := p.findMirror(c.Mirror)
 	if err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 		} else if item, err = p.startTopic(&desired, t, exclude); err != nil {
 			p.records = p.records[:before]
 		} else {
-			p.recordStart(t.Name, c)
+			p.storeStartOptions(t.Name, c)
 		}
 		item.Name, item.Err = t.Name, err
 		p.items = append(p.items, item)
@@ -118,21 +118,22 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 	return nil
 }
 
-// recordStart stores what LOG_TRUNCATION needs to know about the request. Every start
-// overwrites it, so --force applies to one request.
-func (p *plan) recordStart(topic string, c messages.StartMirrorTopics) {
+// storeStartOptions stores the start request's --force flag, principal and last mirror epochs as
+// topic configs, which partitions read during LOG_TRUNCATION. Every start overwrites the flag, so
+// --force applies to one request only.
+func (p *plan) storeStartOptions(topic string, c messages.StartMirrorTopics) {
 	forced := ""
 	if c.Force {
 		forced = "true"
 	}
 	p.updateTopicConfig(topic, config.MirrorStartForced, forced)
-	if p.img.Topic(topic) != nil { // a new topic has nothing to remove
+	if p.img.Topic(topic) != nil { // the principal is recorded for truncations, and a new topic needs none
 		p.updateTopicConfig(topic, config.MirrorStartPrincipal, c.Principal)
 	}
-	p.keepEpochs(topic, c.LastEpochs)
+	p.storeLastMirrorEpochs(topic, c.LastEpochs)
 }
 
-func (p *plan) keepEpochs(topic string, epochs map[string]messages.Epochs) {
+func (p *plan) storeLastMirrorEpochs(topic string, epochs map[string]messages.Epochs) {
 	if value := epochs[topic].String(); value != "" {
 		p.updateTopicConfig(topic, config.MirrorLastEpochs, value)
 	}
@@ -195,7 +196,7 @@ type desiredStates struct {
 	changed map[string]messages.Desired
 }
 
-func (w *desiredStates) of(t *metadata.Topic) messages.Desired {
+func (w *desiredStates) get(t *metadata.Topic) messages.Desired {
 	if d, ok := w.changed[t.Name]; ok {
 		return d
 	}
@@ -211,22 +212,24 @@ func (w *desiredStates) set(topic string, d messages.Desired) {
 	w.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
 }
 
-// stopMatching stops the mirror's topics that match and have one of the desired states.
+// stopMatching stops the mirror's topics that match the patterns and whose desired state is one of
+// the given states.
 func (w *desiredStates) stopMatching(patterns *messages.Patterns, from ...messages.Desired) {
 	for _, t := range w.plan.img.TopicsOfMirror(w.mirror) {
-		if slices.Contains(from, w.of(t)) && patterns.Match(t.Name) {
+		if slices.Contains(from, w.get(t)) && patterns.Match(t.Name) {
 			w.set(t.Name, messages.DesiredStopped)
 		}
 	}
 }
 
-// mirrorFactor returns the initial replication factor of a mirror topic: the configured default,
+// mirrorReplicationFactor returns the initial replication factor of a mirror topic: the configured default,
 // capped at the number of live nodes. Placement adds replicas as nodes join.
-func (p *plan) mirrorFactor() int16 {
+func (p *plan) mirrorReplicationFactor() int16 {
 	return int16(min(p.settings().Int(config.DefaultReplicationFactor), max(1, len(p.env.live))))
 }
 
-// CheckAdoptable reports why the local topic t, which may be nil, cannot mirror source.
+// CheckAdoptable returns an error if the local topic t cannot become a mirror of the source topic.
+// t is nil if no local topic has that name.
 func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
 	switch {
 	case messages.IsInternalTopic(source.Name):
@@ -244,7 +247,7 @@ func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
 	return nil
 }
 
-// startTopic creates or adopts one topic and makes it active in the mirror.
+// startTopic makes one topic active in the mirror, creating the topic if it does not exist.
 func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, exclude *messages.Patterns) (messages.Item, error) {
 	item := messages.Item{Name: requested.Name}
 	if _, again := p.newTopics[requested.Name]; again {
@@ -261,7 +264,7 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 	case t == nil && requested.NumPartitions <= 0:
 		return item, fmt.Errorf("%w: topic %s does not exist here and the request has no partition count", messages.ErrUnknownTopicOrPartition, requested.Name)
 	case t == nil:
-		created, err := p.createTopic(messages.NewTopic{Name: requested.Name, ID: requested.ID, Partitions: requested.NumPartitions, ReplicationFactor: p.mirrorFactor()})
+		created, err := p.createTopic(messages.NewTopic{Name: requested.Name, ID: requested.ID, Partitions: requested.NumPartitions, ReplicationFactor: p.mirrorReplicationFactor()})
 		if err != nil {
 			return item, err
 		}
@@ -279,7 +282,7 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 // stopTopics marks the listed topics and those matching the patterns as stopped. Their partition
 // actors then perform the failover.
 func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
-	m, err := p.mirror(c.Mirror)
+	m, err := p.findMirror(c.Mirror)
 	if err != nil {
 		return err
 	}
@@ -293,11 +296,11 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 	}
 	desired := desiredStates{plan: p, mirror: c.Mirror}
 	for _, requested := range c.Topics {
-		t, err := p.member(c.Mirror, requested)
-		if err == nil && desired.of(t) != messages.DesiredStopped { // stopping a stopped topic succeeds without a change
+		t, err := p.findMirrorTopic(c.Mirror, requested)
+		if err == nil && desired.get(t) != messages.DesiredStopped { // stopping a stopped topic succeeds without a change
 			desired.set(t.Name, messages.DesiredStopped)
 		}
-		p.item(requested.Name, err)
+		p.addResult(requested.Name, err)
 	}
 	desired.stopMatching(stopped, messages.DesiredActive, messages.DesiredPaused)
 	return nil
@@ -328,26 +331,26 @@ func (p *plan) resumeTopics(c messages.ResumeMirrorTopics) error {
 }
 
 func (p *plan) changeDesiredState(mirror string, topics []messages.MirrorTopic, to messages.Desired, check func(*metadata.Topic, messages.Desired) error) error {
-	if _, err := p.mirror(mirror); err != nil {
+	if _, err := p.findMirror(mirror); err != nil {
 		return err
 	}
 	desired := desiredStates{plan: p, mirror: mirror}
 	for _, requested := range topics {
-		t, err := p.member(mirror, requested)
+		t, err := p.findMirrorTopic(mirror, requested)
 		if err == nil {
-			err = check(t, desired.of(t))
+			err = check(t, desired.get(t))
 		}
 		if err == nil {
 			desired.set(t.Name, to)
 		}
-		p.item(requested.Name, err)
+		p.addResult(requested.Name, err)
 	}
 	return nil
 }
 
-// member looks up a topic of the mirror by name. If the request includes a topic id, it must
+// findMirrorTopic looks up a topic of the mirror by name. If the request includes a topic id, it must
 // match.
-func (p *plan) member(mirror string, requested messages.MirrorTopic) (*metadata.Topic, error) {
+func (p *plan) findMirrorTopic(mirror string, requested messages.MirrorTopic) (*metadata.Topic, error) {
 	t := p.img.Topic(requested.Name)
 	switch {
 	case t == nil:

@@ -52,7 +52,7 @@ func TestCreateMirrorMakesTheStateTopic(t *testing.T) {
 	}
 }
 
-func TestInvalidMirrorNames(t *testing.T) {
+func TestInvalidMirrorNamesAreRejected(t *testing.T) {
 	w := newFixture(t)
 	for _, name := range []string{"a.stopped", "a.paused", "", strings.Repeat("a", 250), "a/b", ".", ".."} {
 		out := w.run(messages.CreateMirror{Name: name, Configs: set("bootstrap.servers", "h:1")})
@@ -71,7 +71,7 @@ func TestDuplicateMirrorIsRejected(t *testing.T) {
 	}
 }
 
-func TestCreateMirrorConfigs(t *testing.T) {
+func TestCreateMirrorValidatesConfigs(t *testing.T) {
 	tests := []struct {
 		name    string
 		configs []messages.ConfigChange
@@ -127,7 +127,7 @@ func TestStartCreatesTopics(t *testing.T) {
 	}
 }
 
-func TestStartRefusals(t *testing.T) {
+func TestStartRejectsTopicsThatCannotBeMirrored(t *testing.T) {
 	tests := []struct {
 		name string
 		prep func(*fixture)
@@ -138,36 +138,36 @@ func TestStartRefusals(t *testing.T) {
 		{"new", nil, messages.MirrorTopic{Name: "n", NumPartitions: 1}, nil, ""},
 		{"no count", nil, messages.MirrorTopic{Name: "n"}, messages.ErrUnknownTopicOrPartition, ""},
 		{"negative count", nil, messages.MirrorTopic{Name: "n", NumPartitions: -1}, messages.ErrUnknownTopicOrPartition, ""},
-		{"active", func(w *fixture) { w.start("m", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, ""},
-		{"active in another mirror", func(w *fixture) { w.start("m2", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, "m2"},
+		{"active", func(w *fixture) { w.startTopics("m", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, ""},
+		{"active in another mirror", func(w *fixture) { w.startTopics("m2", "t") }, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, "m2"},
 		{
 			"paused", func(w *fixture) {
-				w.start("m", "t")
-				w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "t")})
+				w.startTopics("m", "t")
+				w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "t")})
 			}, messages.MirrorTopic{Name: "t", NumPartitions: 1}, messages.ErrTopicInMirror, "",
 		},
 		{
 			"stopped in the same mirror", func(w *fixture) {
-				w.start("m", "t")
-				w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "t")})
+				w.startTopics("m", "t")
+				w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "t")})
 			}, messages.MirrorTopic{Name: "t", NumPartitions: 1}, nil, "",
 		},
 		{
 			"stopped in another mirror", func(w *fixture) {
-				w.start("m2", "t")
-				w.mustRun(messages.StopMirrorTopics{Mirror: "m2", Topics: named(0, "t")})
+				w.startTopics("m2", "t")
+				w.mustRun(messages.StopMirrorTopics{Mirror: "m2", Topics: mirrorTopics(0, "t")})
 			}, messages.MirrorTopic{Name: "t", NumPartitions: 1}, nil, "",
 		},
-		{"ordinary topic", func(w *fixture) { w.topic("t", 1) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, nil, ""},
-		{"ordinary topic, count not known", func(w *fixture) { w.topic("t", 1) }, messages.MirrorTopic{Name: "t"}, nil, ""},
-		{"other id", func(w *fixture) { w.topic("t", 1) }, messages.MirrorTopic{Name: "t", ID: messages.TopicID{9}, NumPartitions: 1}, messages.ErrInconsistentTopicID, "delete the topic"},
-		{"more partitions than the source", func(w *fixture) { w.topic("t", 3) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, messages.ErrInvalidRequest, "3 partitions here and 2"},
-		{"id used by another topic", func(w *fixture) { w.topic("t", 1) }, messages.MirrorTopic{Name: "n", ID: messages.TopicID{200}, NumPartitions: 1}, messages.ErrTopicExists, "topic t"},
+		{"ordinary topic", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, nil, ""},
+		{"ordinary topic, count not known", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "t"}, nil, ""},
+		{"other id", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "t", ID: messages.TopicID{9}, NumPartitions: 1}, messages.ErrInconsistentTopicID, "delete the topic"},
+		{"more partitions than the source", func(w *fixture) { w.createTopic("t", 3) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, messages.ErrInvalidRequest, "3 partitions here and 2"},
+		{"id used by another topic", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "n", ID: messages.TopicID{200}, NumPartitions: 1}, messages.ErrTopicExists, "topic t"},
 		{"internal", nil, messages.MirrorTopic{Name: "__consumer_offsets", NumPartitions: 1}, messages.ErrInvalidRequest, "internal"},
 		{"excluded by default", nil, messages.MirrorTopic{Name: "__x", NumPartitions: 1}, messages.ErrInvalidRequest, `"__.*"`},
 		{"no live node", func(w *fixture) { w.env.live = nil }, messages.MirrorTopic{Name: "n", NumPartitions: 1}, messages.ErrInvalidReplication, ""},
 		{"bad name", nil, messages.MirrorTopic{Name: "a/b", NumPartitions: 1}, messages.ErrInvalidTopic, ""},
-		{"colliding names are allowed", func(w *fixture) { w.topic("a.b", 1) }, messages.MirrorTopic{Name: "a_b", NumPartitions: 1}, nil, ""},
+		{"colliding names are allowed", func(w *fixture) { w.createTopic("a.b", 1) }, messages.MirrorTopic{Name: "a_b", NumPartitions: 1}, nil, ""},
 		{"too many partitions", nil, messages.MirrorTopic{Name: "n", NumPartitions: math.MaxInt32}, messages.ErrInvalidPartitions, ""},
 	}
 	for _, tt := range tests {
@@ -180,7 +180,7 @@ func TestStartRefusals(t *testing.T) {
 			}
 			before := w.img.Offset()
 			out := w.run(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{tt.ask}})
-			wantItems(t, out, tt.want)
+			requireItemErrors(t, out, tt.want)
 			if tt.want != nil {
 				if w.img.Offset() != before {
 					t.Fatal("refused, yet something was written")
@@ -197,18 +197,18 @@ func TestStartRefusals(t *testing.T) {
 	}
 }
 
-func TestStartIsPerTopicAndAtomic(t *testing.T) {
+func TestStartSucceedsOrFailsPerTopic(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
-	w.start("m", "busy")
-	out := w.run(messages.StartMirrorTopics{Mirror: "m", Topics: append(named(1, "a", "busy", "b", "a"), messages.MirrorTopic{Name: "none"})})
-	wantItems(t, out, nil, messages.ErrTopicInMirror, nil, messages.ErrInvalidRequest, messages.ErrUnknownTopicOrPartition)
+	w.startTopics("m", "busy")
+	out := w.run(messages.StartMirrorTopics{Mirror: "m", Topics: append(mirrorTopics(1, "a", "busy", "b", "a"), messages.MirrorTopic{Name: "none"})})
+	requireItemErrors(t, out, nil, messages.ErrTopicInMirror, nil, messages.ErrInvalidRequest, messages.ErrUnknownTopicOrPartition)
 	if w.topicConfig("a", "mirror.name") != "m" || w.topicConfig("b", "mirror.name") != "m" {
 		t.Fatal("the valid topics must still be started")
 	}
 }
 
-func TestRequestLevelRefusals(t *testing.T) {
+func TestUnknownMirrorOrInvalidPatternFailsWholeRequest(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
 	half := strings.Repeat("a", 16<<10)
@@ -251,8 +251,8 @@ func TestMirrorCommandsFailWhenFeatureIsDisabled(t *testing.T) {
 			t.Errorf("%T: %v", cmd, out.Err)
 		}
 	}
-	wantItems(t, w.run(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:2")...)), messages.ErrUnsupportedVersion)
-	w.topic("ordinary", 1)
+	requireItemErrors(t, w.run(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:2")...)), messages.ErrUnsupportedVersion)
+	w.createTopic("ordinary", 1)
 }
 
 func TestStartAndStopEditTopicPatterns(t *testing.T) {
@@ -264,9 +264,9 @@ func TestStartAndStopEditTopicPatterns(t *testing.T) {
 	}
 	// An excluded topic is not mirrored even if the request names it.
 	out := w.run(messages.StartMirrorTopics{
-		Mirror: "m", Topics: named(1, "orders-eu", "orders-internal"), Include: []string{"orders-.*"}, Exclude: []string{"orders-internal"},
+		Mirror: "m", Topics: mirrorTopics(1, "orders-eu", "orders-internal"), Include: []string{"orders-.*"}, Exclude: []string{"orders-internal"},
 	})
-	wantItems(t, out, nil, messages.ErrInvalidRequest)
+	requireItemErrors(t, out, nil, messages.ErrInvalidRequest)
 	if got := lists(); got != "orders-.* | __.*,orders-internal" {
 		t.Fatalf("lists %s", got)
 	}
@@ -274,7 +274,7 @@ func TestStartAndStopEditTopicPatterns(t *testing.T) {
 		t.Fatal("excluded topic was created")
 	}
 	// Stopping ".*" adds it to the exclude list and stops all matching topics.
-	w.start("m", "x")
+	w.startTopics("m", "x")
 	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
 	if got := lists(); got != "orders-.* | __.*,orders-internal,.*" {
 		t.Fatalf("lists %s", got)
@@ -284,16 +284,17 @@ func TestStartAndStopEditTopicPatterns(t *testing.T) {
 			t.Fatalf("%s: %q", topic, got)
 		}
 	}
-	// Discovery does not adopt the stopped topic, but an operator's narrower start does.
-	wantItems(t, w.run(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x"), CreateOnly: true}), messages.ErrTopicExists)
-	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "x"), Include: []string{"x"}})
-	// A later stop of another pattern does not apply the earlier one again.
+	// Topic discovery does not restart the stopped topic, but an operator who starts it by name
+	// does.
+	requireItemErrors(t, w.run(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "x"), CreateOnly: true}), messages.ErrTopicExists)
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "x"), Include: []string{"x"}})
+	// Stopping another pattern must not apply the earlier stop of ".*" again.
 	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"orders-internal"}})
 	if got := w.topicConfig("x", "mirror.name"); got != "m" {
 		t.Fatalf("x: %q", got)
 	}
 	// Starting ".*" moves it from the exclude list to the include list.
-	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: named(1, "orders-eu"), Include: []string{".*"}})
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "orders-eu"), Include: []string{".*"}})
 	if got := lists(); got != "orders-.*,x,.* | __.*,orders-internal" {
 		t.Fatalf("lists %s", got)
 	}
@@ -310,73 +311,73 @@ func TestStartAndStopEditTopicPatterns(t *testing.T) {
 	}
 	// A request without patterns leaves the lists unchanged.
 	before = w.img.Offset()
-	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "x")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "x")})
 	if w.img.Offset() != before {
 		t.Fatal("nothing to do, yet something was written")
 	}
 }
 
-func TestPauseResumeAndStop(t *testing.T) {
+func TestPauseResumeAndStopCheckDesiredState(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
 	w.createMirror("other")
-	w.start("m", "t", "s")
-	w.start("other", "o")
-	w.topic("plain", 1)
-	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "s")})
+	w.startTopics("m", "t", "s")
+	w.startTopics("other", "o")
+	w.createTopic("plain", 1)
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "s")})
 	pause := func(topics ...string) messages.Outcome {
-		return w.run(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, topics...)})
+		return w.run(messages.PauseMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, topics...)})
 	}
 	resume := func(topics ...string) messages.Outcome {
-		return w.run(messages.ResumeMirrorTopics{Mirror: "m", Topics: named(0, topics...)})
+		return w.run(messages.ResumeMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, topics...)})
 	}
 	stop := func(topics ...string) messages.Outcome {
-		return w.run(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, topics...)})
+		return w.run(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, topics...)})
 	}
 	absent := []error{messages.ErrUnknownTopicOrPartition, messages.ErrUnknownMirror, messages.ErrTopicNotInMirror}
 	for name, f := range map[string]func(...string) messages.Outcome{"pause": pause, "resume": resume, "stop": stop} {
-		t.Run(name+" of a topic outside the mirror", func(t *testing.T) { wantItems(t, f("none", "plain", "o"), absent...) })
+		t.Run(name+" of a topic outside the mirror", func(t *testing.T) { requireItemErrors(t, f("none", "plain", "o"), absent...) })
 	}
-	wantItems(t, resume("t"), messages.ErrNotPaused)
-	wantItems(t, pause("t", "t"), nil, messages.ErrAlreadyPaused)
-	wantItems(t, pause("t"), messages.ErrAlreadyPaused)
+	requireItemErrors(t, resume("t"), messages.ErrNotPaused)
+	requireItemErrors(t, pause("t", "t"), nil, messages.ErrAlreadyPaused)
+	requireItemErrors(t, pause("t"), messages.ErrAlreadyPaused)
 	if got := w.topicConfig("t", "mirror.name"); got != "m.paused" {
 		t.Fatalf("paused: %q", got)
 	}
-	wantItems(t, resume("t"), nil)
-	wantItems(t, pause("s"), messages.ErrBeingStopped)
-	wantItems(t, resume("s"), messages.ErrNotPaused)
+	requireItemErrors(t, resume("t"), nil)
+	requireItemErrors(t, pause("s"), messages.ErrBeingStopped)
+	requireItemErrors(t, resume("s"), messages.ErrNotPaused)
 	before := w.img.Offset()
-	wantItems(t, stop("s"), nil)
+	requireItemErrors(t, stop("s"), nil)
 	if w.img.Offset() != before {
 		t.Fatal("stop of a stopped topic wrote something")
 	}
-	wantItems(t, pause("t"), nil)
-	wantItems(t, stop("t"), nil) // a paused topic can be stopped
+	requireItemErrors(t, pause("t"), nil)
+	requireItemErrors(t, stop("t"), nil) // a paused topic can be stopped
 	if got := w.topicConfig("t", "mirror.name"); got != "m.stopped" {
 		t.Fatalf("stopped: %q", got)
 	}
 	requested := []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{99}}}
-	wantItems(t, w.run(messages.PauseMirrorTopics{Mirror: "m", Topics: requested}), messages.ErrInconsistentTopicID)
-	wantItems(t, w.run(messages.StopMirrorTopics{Mirror: "m", Topics: requested}), messages.ErrInconsistentTopicID)
+	requireItemErrors(t, w.run(messages.PauseMirrorTopics{Mirror: "m", Topics: requested}), messages.ErrInconsistentTopicID)
+	requireItemErrors(t, w.run(messages.StopMirrorTopics{Mirror: "m", Topics: requested}), messages.ErrInconsistentTopicID)
 }
 
 func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
-	w.start("m", "a", "b")
+	w.startTopics("m", "a", "b")
 	internal := alter(messages.ResourceTopic, "a", set("retention.ms", "5")...)
 	internal.Internal = true
 	w.mustRun(internal)
 	if out := w.run(messages.DeleteMirror{Name: "m"}); !errors.Is(out.Err, messages.ErrMirrorNotEmpty) {
 		t.Fatalf("active topic: %v", out.Err)
 	}
-	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "a")})
-	w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "b")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "a")})
+	w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "b")})
 	if out := w.run(messages.DeleteMirror{Name: "m"}); !errors.Is(out.Err, messages.ErrMirrorNotEmpty) {
 		t.Fatalf("paused topic: %v", out.Err)
 	}
-	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "b")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "b")})
 	w.mustRun(messages.DeleteMirror{Name: "m"})
 	if w.img.Mirror("m") != nil || len(w.img.TopicsOfMirror("m")) != 0 {
 		t.Fatal("the mirror or one of its topic memberships still exists")
@@ -390,9 +391,9 @@ func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
 func TestMirrorListsPausedAndStoppedTopics(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
-	w.start("m", "a", "p", "s")
-	w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "p")})
-	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "s")})
+	w.startTopics("m", "a", "p", "s")
+	w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "p")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "s")})
 	if n := len(w.img.TopicsOfMirror("m")); n != 3 {
 		t.Fatalf("%d topics, want 3", n)
 	}
@@ -401,7 +402,7 @@ func TestMirrorListsPausedAndStoppedTopics(t *testing.T) {
 func TestClientsCannotSetMirrorName(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
-	w.start("m", "t")
+	w.startTopics("m", "t")
 	for name, cmd := range map[string]messages.AlterConfigs{
 		"set":           alter(messages.ResourceTopic, "t", set("mirror.name", "x")...),
 		"delete":        alter(messages.ResourceTopic, "t", messages.ConfigChange{Name: "mirror.name", Op: messages.ConfigDelete}),
@@ -412,13 +413,13 @@ func TestClientsCannotSetMirrorName(t *testing.T) {
 		"validate only": {ValidateOnly: true, Resources: alter(messages.ResourceTopic, "t", set("mirror.name", "x")...).Resources},
 	} {
 		before := w.img.Offset()
-		wantItems(t, w.run(cmd), messages.ErrInvalidConfig)
+		requireItemErrors(t, w.run(cmd), messages.ErrInvalidConfig)
 		if w.img.Offset() != before {
 			t.Errorf("%s: something was written", name)
 		}
 	}
 	out := w.run(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "n", Partitions: 1, ReplicationFactor: 1, Configs: map[string]*string{"mirror.name": new("m")}}}})
-	wantItems(t, out, messages.ErrInvalidConfig)
+	requireItemErrors(t, out, messages.ErrInvalidConfig)
 	// Replacing all configs preserves mirror.name.
 	w.mustRun(messages.AlterConfigs{Replace: true, Resources: alter(messages.ResourceTopic, "t", set("retention.ms", "1")...).Resources})
 	if got := w.topicConfig("t", "mirror.name"); got != "m" {

@@ -24,7 +24,7 @@ func (p *plan) registerNode(c messages.RegisterNode) error {
 	if old := p.img.Node(n.ID); old != nil && old.Rack == n.Rack && old.Incarnation == n.Incarnation && slices.Equal(old.Endpoints, n.Endpoints) {
 		return nil
 	}
-	p.add(metadata.NodeRecord(n))
+	p.addRecords(metadata.NodeRecord(n))
 	return nil
 }
 
@@ -40,6 +40,6 @@ func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 	p.items = []messages.Item{{}}
 	r := wire.NewPtrUnregisterNodeRecord()
 	r.NodeID = int32(c.ID)
-	p.add(r)
+	p.addRecords(r)
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 
 // Unregistering a dead node moves its replicas to other nodes and preserves the order of the
 // remaining ones. Live and unknown nodes cannot be unregistered.
-func TestUnregisterNode(t *testing.T) {
+func TestUnregisteringDeadNodeMovesItsReplicas(t *testing.T) {
 	w := newFixture(t, 1, 2, 3, 4)
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 8, ReplicationFactor: 3}, {Name: "one", Partitions: 4, ReplicationFactor: 1}}})
 	require.ErrorIs(t, w.run(messages.UnregisterNode{ID: 3}).Err, messages.ErrInvalidRequest)
@@ -50,7 +50,7 @@ func TestUnregisterNode(t *testing.T) {
 	}
 }
 
-func TestRegisterNode(t *testing.T) {
+func TestRegisterNodeIsValidatedAndIdempotent(t *testing.T) {
 	w := newFixture(t)
 	n := *w.img.Node(1)
 	before := w.img.Offset()

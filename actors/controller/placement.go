@@ -22,8 +22,8 @@ type placement struct {
 	changesLeft    int                      // how many more partitions may change
 }
 
-// PlacementDue reports whether cmd would change anything if the given node ran it with the given
-// static settings.
+// PlacementDue reports whether cmd would move any partition leader or replica. The node id and
+// static settings are those of the controller.
 func PlacementDue(img *metadata.Image, cmd messages.PlaceLeaders, node messages.NodeID, static map[string]string) bool {
 	cmd.Max = 1
 	return len(decide(img, cmd, environment{node: node, live: cmd.Live, static: static}).records) > 0
@@ -50,26 +50,26 @@ func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 		}
 	}
 	if pl.canRebalance() {
-		pl.loads = loadsOf(p.img)
+		pl.loads = countLeaderLoads(p.img)
 	}
 	for _, t := range p.img.Topics() {
-		factor := p.factorOf(t, c.Alone)
+		factor := p.targetReplicationFactor(t, c.Alone)
 		for n, part := range t.Partitions {
 			if pl.changesLeft == 0 {
 				break
 			}
-			if r := pl.change(t, int32(n), part, factor); r != nil {
+			if r := pl.nextPartitionChange(t, int32(n), part, factor); r != nil {
 				pl.changesLeft--
-				p.add(r)
+				p.addRecords(r)
 			}
 		}
 	}
 	p.items = []messages.Item{{Count: int32(len(p.records))}}
 }
 
-// factorOf returns a topic's target replication factor, or 0 to leave it unchanged. A topic that a
+// targetReplicationFactor returns a topic's target replication factor, or 0 to leave it unchanged. A topic that a
 // client created keeps its factor, unless it dates from when the cluster had a single node.
-func (p *plan) factorOf(t *metadata.Topic, singleNodeEnd int64) int {
+func (p *plan) targetReplicationFactor(t *metadata.Topic, singleNodeEnd int64) int {
 	switch spec, internal := internalTopics[t.Name]; {
 	case internal:
 		return p.settings().Int(spec.replicasKey)
@@ -80,8 +80,8 @@ func (p *plan) factorOf(t *metadata.Topic, singleNodeEnd int64) int {
 	}
 }
 
-// change returns the most urgent change for one partition, or nil if it needs none.
-func (pl *placement) change(t *metadata.Topic, n int32, part metadata.Partition, factor int) metadata.Record {
+// nextPartitionChange returns the most urgent change for one partition, or nil if it needs none.
+func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metadata.Partition, factor int) metadata.Record {
 	key := t.Key(n)
 	eligible := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
 	r := wire.NewPtrPartitionChangeRecord()
@@ -151,7 +151,7 @@ func (pl *placement) addReplicas(id messages.TopicID, n int32, part metadata.Par
 	for _, node := range part.Replicas {
 		out = append(out, int32(node))
 	}
-	for _, node := range place(id, n, live, len(live)) {
+	for _, node := range rankNodes(id, n, live, len(live)) {
 		if len(out) < factor && !slices.Contains(part.Replicas, node) {
 			out = append(out, int32(node))
 		}
@@ -159,16 +159,16 @@ func (pl *placement) addReplicas(id messages.TopicID, n int32, part metadata.Par
 	return out
 }
 
-// place ranks nodes for a partition by rendezvous hashing and returns the best ones, in order.
+// rankNodes ranks nodes for a partition by rendezvous hashing and returns the best ones, in order.
 // Adding or removing a node does not change the relative order of the others.
-func place(id messages.TopicID, partition int32, live []messages.NodeID, replicas int) []messages.NodeID {
+func rankNodes(id messages.TopicID, partition int32, live []messages.NodeID, replicas int) []messages.NodeID {
 	type ranked struct {
 		node  messages.NodeID
 		score uint64
 	}
 	rank := make([]ranked, len(live))
 	for i, n := range live {
-		rank[i] = ranked{n, rendezvous(id, partition, n)}
+		rank[i] = ranked{n, rendezvousScore(id, partition, n)}
 	}
 	slices.SortFunc(rank, func(a, b ranked) int {
 		return cmp.Or(cmp.Compare(b.score, a.score), cmp.Compare(a.node, b.node))
@@ -180,7 +180,7 @@ func place(id messages.TopicID, partition int32, live []messages.NodeID, replica
 	return out
 }
 
-func rendezvous(id messages.TopicID, partition int32, node messages.NodeID) uint64 {
+func rendezvousScore(id messages.TopicID, partition int32, node messages.NodeID) uint64 {
 	h := mix64(binary.BigEndian.Uint64(id[:8]))
 	h = mix64(h ^ binary.BigEndian.Uint64(id[8:]))
 	return mix64(h ^ uint64(uint32(partition))<<32 ^ uint64(uint32(node)))

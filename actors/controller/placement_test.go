@@ -14,11 +14,11 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func placed(leader messages.NodeID, replicas ...messages.NodeID) metadata.Partition {
+func partitionLedBy(leader messages.NodeID, replicas ...messages.NodeID) metadata.Partition {
 	return metadata.Partition{Leader: leader, LeaderEpoch: 5, Replicas: replicas, ISR: replicas}
 }
 
-func change(leader messages.NodeID, replicas ...int32) *wire.PartitionChangeRecord {
+func partitionChange(leader messages.NodeID, replicas ...int32) *wire.PartitionChangeRecord {
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID = messages.TopicID{7}, 0
 	if leader >= 0 {
@@ -30,9 +30,9 @@ func change(leader messages.NodeID, replicas ...int32) *wire.PartitionChangeReco
 	return r
 }
 
-func TestPlacementOfOnePartition(t *testing.T) {
+func TestPlacementChoosesLeaderAndReplicasByNodeHealth(t *testing.T) {
 	topic := &metadata.Topic{ID: messages.TopicID{7}, Name: "t", CreatedAt: 3}
-	grown := place(topic.ID, 0, []messages.NodeID{1, 2, 3}, 3)
+	grown := rankNodes(topic.ID, 0, []messages.NodeID{1, 2, 3}, 3)
 	more := []int32{1}
 	for _, n := range grown {
 		if n != 1 {
@@ -48,28 +48,28 @@ func TestPlacementOfOnePartition(t *testing.T) {
 		factor int
 		want   *wire.PartitionChangeRecord
 	}{
-		"nothing to do":                                              {placed(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, nil},
-		"dead leader: the next replica":                              {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, nil, 0, 3, change(2)},
-		"dead leader: not the one that is behind":                    {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 0, 3, change(3)},
-		"dead leader, all others behind: it stays":                   {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2, 3}, nil, 1, 3, nil},
-		"all dead: it stays":                                         {placed(1, 1, 2, 3), []messages.NodeID{4}, nil, nil, 1, 3, nil},
-		"a live leader that is behind is replaced":                   {placed(2, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 1, 3, change(3)},
-		"a leader behind, the others too: it stays":                  {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1, 2, 3}, nil, 1, 3, nil},
-		"the preferred one is back and lags":                         {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
-		"dead leader: one that lags comes last":                      {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, []messages.NodeID{2}, 0, 3, change(3)},
-		"dead leader: better one that lags than none":                {placed(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{3}, []messages.NodeID{2}, 0, 3, change(2)},
-		"a leader that lags stays":                                   {placed(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
-		"the preferred one is back":                                  {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, change(1)},
-		"the preferred leader is back but behind":                    {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1}, nil, 1, 3, nil},
-		"the preferred leader is back but the move limit is reached": {placed(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
-		"replicas are added as nodes join":                           {placed(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, change(-1, more...)},
-		"no more replicas than nodes":                                {placed(1, 1), []messages.NodeID{1}, nil, nil, 0, 3, nil},
-		"no more replicas than configured":                           {placed(1, 1, 2), []messages.NodeID{1, 2, 3}, nil, nil, 0, 2, nil},
-		"a client's topic keeps its replication factor":              {placed(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 0, nil},
-		"the sole replica's node is dead: no growth":                 {placed(1, 1), []messages.NodeID{2, 3}, nil, nil, 1, 3, nil},
-		"a replica on a dead node still counts":                      {placed(1, 1, 2, 4), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
-		"dead leader and the only follower is behind":                {placed(1, 1, 2), []messages.NodeID{2}, []messages.NodeID{2}, nil, 1, 2, nil},
-		"dead leader: the preferred replica takes over":              {placed(3, 1, 2, 3), []messages.NodeID{1, 2}, nil, nil, 0, 3, change(1)},
+		"nothing to do":                                              {partitionLedBy(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, nil},
+		"dead leader: the next replica":                              {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, nil, 0, 3, partitionChange(2)},
+		"dead leader: not the one that is behind":                    {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 0, 3, partitionChange(3)},
+		"dead leader, all others behind: it stays":                   {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2, 3}, nil, 1, 3, nil},
+		"all dead: it stays":                                         {partitionLedBy(1, 1, 2, 3), []messages.NodeID{4}, nil, nil, 1, 3, nil},
+		"a live leader that is behind is replaced":                   {partitionLedBy(2, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{2}, nil, 1, 3, partitionChange(3)},
+		"a leader behind, the others too: it stays":                  {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1, 2, 3}, nil, 1, 3, nil},
+		"the preferred one is back and lags":                         {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
+		"dead leader: one that lags comes last":                      {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, nil, []messages.NodeID{2}, 0, 3, partitionChange(3)},
+		"dead leader: better one that lags than none":                {partitionLedBy(1, 1, 2, 3), []messages.NodeID{2, 3}, []messages.NodeID{3}, []messages.NodeID{2}, 0, 3, partitionChange(2)},
+		"a leader that lags stays":                                   {partitionLedBy(1, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, []messages.NodeID{1}, 1, 3, nil},
+		"the preferred one is back":                                  {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 1, 3, partitionChange(1)},
+		"the preferred leader is back but behind":                    {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, []messages.NodeID{1}, nil, 1, 3, nil},
+		"the preferred leader is back but the move limit is reached": {partitionLedBy(2, 1, 2, 3), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
+		"replicas are added as nodes join":                           {partitionLedBy(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, partitionChange(-1, more...)},
+		"no more replicas than nodes":                                {partitionLedBy(1, 1), []messages.NodeID{1}, nil, nil, 0, 3, nil},
+		"no more replicas than configured":                           {partitionLedBy(1, 1, 2), []messages.NodeID{1, 2, 3}, nil, nil, 0, 2, nil},
+		"a client's topic keeps its replication factor":              {partitionLedBy(1, 1), []messages.NodeID{1, 2, 3}, nil, nil, 0, 0, nil},
+		"the sole replica's node is dead: no growth":                 {partitionLedBy(1, 1), []messages.NodeID{2, 3}, nil, nil, 1, 3, nil},
+		"a replica on a dead node still counts":                      {partitionLedBy(1, 1, 2, 4), []messages.NodeID{1, 2, 3}, nil, nil, 0, 3, nil},
+		"dead leader and the only follower is behind":                {partitionLedBy(1, 1, 2), []messages.NodeID{2}, []messages.NodeID{2}, nil, 1, 2, nil},
+		"dead leader: the preferred replica takes over":              {partitionLedBy(3, 1, 2, 3), []messages.NodeID{1, 2}, nil, nil, 0, 3, partitionChange(1)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pl := placement{live: map[messages.NodeID]bool{}, behind: map[messages.NodeID]map[messages.PartitionKey]bool{}, rebalancesLeft: row.back, changesLeft: 10}
@@ -87,7 +87,7 @@ func TestPlacementOfOnePartition(t *testing.T) {
 			if row.want != nil {
 				want = row.want
 			}
-			if got := pl.change(topic, 0, row.part, row.factor); !reflect.DeepEqual(got, want) {
+			if got := pl.nextPartitionChange(topic, 0, row.part, row.factor); !reflect.DeepEqual(got, want) {
 				t.Fatalf("got %+v, want %+v", got, want)
 			}
 		})
@@ -96,10 +96,10 @@ func TestPlacementOfOnePartition(t *testing.T) {
 
 // Leaders leave a dead node in commands of bounded size and return a few at a time. Every move
 // raises the leader epoch.
-func TestPlaceLeadersInSteps(t *testing.T) {
+func TestLeadersMoveInBoundedSteps(t *testing.T) {
 	w := newFixture(t, 1, 2, 3)
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 3}}})
-	before := leadersOf(w.img)
+	before := countLeaders(w.img)
 	epochs := func() (out []int32) {
 		for _, p := range w.img.Topic("t").Partitions {
 			out = append(out, p.LeaderEpoch)
@@ -118,7 +118,7 @@ func TestPlaceLeadersInSteps(t *testing.T) {
 			t.Fatalf("%d moves for %d partitions", moved, before[3])
 		}
 	}
-	if led := leadersOf(w.img); moved != before[3] || led[3] != 0 || led[1] <= before[1] || led[2] <= before[2] {
+	if led := countLeaders(w.img); moved != before[3] || led[3] != 0 || led[1] <= before[1] || led[2] <= before[2] {
 		t.Fatalf("%d moves, leaders %v were %v", moved, led, before)
 	}
 	raised := 0
@@ -138,7 +138,7 @@ func TestPlaceLeadersInSteps(t *testing.T) {
 		}
 		steps++
 	}
-	if d := cmp.Diff(before, leadersOf(w.img)); d != "" || steps != (before[3]+4)/5 {
+	if d := cmp.Diff(before, countLeaders(w.img)); d != "" || steps != (before[3]+4)/5 {
 		t.Fatalf("%d steps: %s", steps, d)
 	}
 }
@@ -175,18 +175,18 @@ func TestReplicasAreAddedAsNodesJoin(t *testing.T) {
 	}
 }
 
-func TestPlacementSpreadsAndMovesLittle(t *testing.T) {
+func TestNodeRankingIsEvenAndStable(t *testing.T) {
 	nodes := []messages.NodeID{1, 2, 3, 4}
 	led, moved := map[messages.NodeID]int{}, 0
 	for topic := range 100 {
 		id := messages.TopicID{byte(topic), 15: byte(topic * 7)}
 		for p := range int32(100) {
-			r := place(id, p, nodes, 3)
+			r := rankNodes(id, p, nodes, 3)
 			led[r[0]]++
 			if len(r) != 3 || r[0] == r[1] || r[1] == r[2] || r[0] == r[2] {
 				t.Fatalf("replicas %v", r)
 			}
-			without := place(id, p, nodes[:3], 3)
+			without := rankNodes(id, p, nodes[:3], 3)
 			if r[0] != 4 && without[0] != r[0] {
 				moved++
 			}
@@ -200,8 +200,8 @@ func TestPlacementSpreadsAndMovesLittle(t *testing.T) {
 	if moved != 0 {
 		t.Errorf("%d leaders moved though their node stayed", moved)
 	}
-	if slices.Equal(place(messages.TopicID{1}, 0, nodes, 4), place(messages.TopicID{1}, 1, nodes, 4)) &&
-		slices.Equal(place(messages.TopicID{1}, 1, nodes, 4), place(messages.TopicID{1}, 2, nodes, 4)) {
+	if slices.Equal(rankNodes(messages.TopicID{1}, 0, nodes, 4), rankNodes(messages.TopicID{1}, 1, nodes, 4)) &&
+		slices.Equal(rankNodes(messages.TopicID{1}, 1, nodes, 4), rankNodes(messages.TopicID{1}, 2, nodes, 4)) {
 		t.Error("partitions of a topic have the same order")
 	}
 }

@@ -25,7 +25,7 @@ func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 	}
 	r := wire.NewPtrProducerIdsRecord()
 	r.BrokerID, r.NextProducerID = int32(p.env.node), first+int64(count)
-	p.add(r)
+	p.addRecords(r)
 	p.items = []messages.Item{{FirstProducerID: first, Count: count}}
 	return nil
 }

@@ -21,7 +21,7 @@ func (p *plan) alterQuotas(c messages.AlterClientQuotas) {
 		if err != nil || c.ValidateOnly {
 			p.records = p.records[:before]
 		}
-		p.item("", err)
+		p.addResult("", err)
 	}
 }
 
@@ -40,7 +40,7 @@ func (p *plan) alterQuota(entry messages.QuotaEntry) error {
 			return fmt.Errorf("%w: quota %s is named twice", messages.ErrInvalidRequest, v.Key)
 		}
 		seen[v.Key] = true
-		limit := 1.0 // any valid value, so that only the key of a removal is checked
+		limit := 1.0 // a removal has no value, so validate its key with a placeholder
 		if v.Value != nil {
 			limit = *v.Value
 		}
@@ -49,7 +49,7 @@ func (p *plan) alterQuota(entry messages.QuotaEntry) error {
 		}
 		old, had := existing[v.Key]
 		if v.Value == nil && had || v.Value != nil && (!had || old != *v.Value) {
-			p.add(metadata.QuotaRecord(e, v.Key, v.Value))
+			p.addRecords(metadata.QuotaRecord(e, v.Key, v.Value))
 		}
 	}
 	return nil
@@ -62,7 +62,7 @@ func (p *plan) updateFeatures(c messages.UpdateFeatures) {
 	for _, u := range c.Updates {
 		err := p.updateFeature(u)
 		failed = failed || err != nil
-		p.item(u.Name, err)
+		p.addResult(u.Name, err)
 	}
 	if failed || c.ValidateOnly {
 		p.records = p.records[:before]
@@ -89,6 +89,6 @@ func (p *plan) updateFeature(u messages.FeatureUpdate) error {
 	}
 	r := wire.NewPtrFeatureLevelRecord()
 	r.Name, r.FeatureLevel = f.Name, u.Level
-	p.add(r)
+	p.addRecords(r)
 	return nil
 }

@@ -10,10 +10,10 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// seal encrypts the secrets in a decision's records. A controller without a key refuses to write
+// encryptSecrets encrypts the secrets in a decision's records. A controller without a key refuses to write
 // secrets if the log already holds encrypted ones, so that one misconfigured node cannot leak
 // plaintext.
-func (a *controllerActor) seal(img *metadata.Image, d decision) ([]metadata.Record, messages.Outcome) {
+func (a *controllerActor) encryptSecrets(img *metadata.Image, d decision) ([]metadata.Record, messages.Outcome) {
 	refused := func(err error) ([]metadata.Record, messages.Outcome) {
 		return nil, messages.Outcome{Err: err}
 	}
@@ -33,10 +33,10 @@ func (a *controllerActor) seal(img *metadata.Image, d decision) ([]metadata.Reco
 	return records, d.outcome
 }
 
-// reseal queues a command, ahead of all others, that re-encrypts secrets with this node's primary
-// key. This is how a key rotation takes effect when a controller is elected. One command handles a
-// limited number of secrets, so reseal is called again after each.
-func (a *controllerActor) reseal() {
+// queueReencryption queues a command, ahead of all others, that re-encrypts secrets with this
+// node's primary key. This is how a key rotation takes effect when a controller is elected. One
+// command handles a limited number of secrets, so the actor repeats it until none is left.
+func (a *controllerActor) queueReencryption() {
 	img, ring := a.c.opts.Store.Image(), a.c.opts.Secrets
 	due := len(img.Reseal(ring))
 	if due == 0 {

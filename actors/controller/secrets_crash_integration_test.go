@@ -130,7 +130,7 @@ func decryptedImage(t *testing.T, img *metadata.Image, ring *secrets.Ring) map[s
 // The node crashes at every disk operation of the first encryption and of a key rotation. No data
 // may be lost. The old secrets must be gone from the disk once the node logs that they are, and
 // also after a restart.
-func TestSecretsCrashes(t *testing.T) {
+func TestSecretEncryptionSurvivesCrashes(t *testing.T) {
 	clear := plaintextDisk(t)
 	first, second := secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1)
 	texts := []string{crashPassword, "0123456789stored", "0123456789server"}
@@ -140,12 +140,12 @@ func TestSecretsCrashes(t *testing.T) {
 	bare := openControllerNode(t.Context(), t, clear.Restart(faultfs.LoseNothing, rng))
 	want := decryptedImage(t, bare.store.Image(), nil)
 	bare.shutdown()
-	sealed := crashSecrets(t, clear, first, want, texts)
+	sealed := crashAtEveryEncryptionStep(t, clear, first, want, texts)
 	leavePartialSnapshot(t, sealed)
-	crashSecrets(t, sealed, second, want, []string{first.Primary()})
+	crashAtEveryEncryptionStep(t, sealed, second, want, []string{first.Primary()})
 }
 
-func crashSecrets(t *testing.T, before *faultfs.FS, ring *secrets.Ring, want map[string]any, texts []string) *faultfs.FS {
+func crashAtEveryEncryptionStep(t *testing.T, before *faultfs.FS, ring *secrets.Ring, want map[string]any, texts []string) *faultfs.FS {
 	t.Helper()
 	for crashAt := 1; ; crashAt++ {
 		rng := rand.New(rand.NewPCG(uint64(crashAt), 7))

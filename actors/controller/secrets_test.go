@@ -32,7 +32,7 @@ func encryptedFixture(t *testing.T, ring *secrets.Ring) *fixture {
 
 // Secrets are compared and validated in plaintext. Setting the same value, or changing another
 // config, does not rewrite them.
-func TestAlterEncryptedConfigs(t *testing.T) {
+func TestUnchangedSecretsAreNotRewritten(t *testing.T) {
 	w := encryptedFixture(t, secretstest.Ring(t, 1))
 	sealed := w.img.Mirror("m").Configs["ssl.truststore.password"]
 	alter := func(c ...messages.ConfigChange) decision {
@@ -59,20 +59,20 @@ func TestAlterConfigsWithoutDecryptionKey(t *testing.T) {
 			alter := func(internal, replace bool, c ...messages.ConfigChange) messages.Outcome {
 				return w.run(messages.AlterConfigs{Internal: internal, Replace: replace, Resources: []messages.ResourceChange{{Type: messages.ResourceClusterMirror, Name: "m", Changes: c}}})
 			}
-			wantItems(t, alter(true, false, set(config.MirrorSourceClusterID, "src")...), nil)
+			requireItemErrors(t, alter(true, false, set(config.MirrorSourceClusterID, "src")...), nil)
 			require.Equal(t, "src", w.img.Mirror("m").Configs[config.MirrorSourceClusterID])
 			require.Equal(t, sealed, w.img.Mirror("m").Configs["ssl.truststore.password"])
-			wantItems(t, alter(false, false, set("mirror.topics.include", "a")...), messages.ErrPolicyViolation)
+			requireItemErrors(t, alter(false, false, set("mirror.topics.include", "a")...), messages.ErrPolicyViolation)
 			w.mustRun(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
 			require.Equal(t, sealed, w.img.Mirror("m").Configs["ssl.truststore.password"])
 			require.Empty(t, decide(w.img, messages.ResealSecrets{}, w.env).records)
 
-			wantItems(t, alter(false, false, messages.ConfigChange{Name: "ssl.truststore.password", Op: messages.ConfigDelete}), nil)
+			requireItemErrors(t, alter(false, false, messages.ConfigChange{Name: "ssl.truststore.password", Op: messages.ConfigDelete}), nil)
 			require.NotContains(t, w.img.Mirror("m").Configs, "ssl.truststore.password")
 
 			w = encryptedFixture(t, secretstest.Ring(t, 1))
 			w.env.secrets = ring
-			wantItems(t, alter(false, true, set(config.BootstrapServers, "h:1")...), nil)
+			requireItemErrors(t, alter(false, true, set(config.BootstrapServers, "h:1")...), nil)
 			require.NotContains(t, w.img.Mirror("m").Configs, "ssl.truststore.password")
 		})
 	}
@@ -80,7 +80,7 @@ func TestAlterConfigsWithoutDecryptionKey(t *testing.T) {
 
 // Secrets that do not fit into one append are encrypted in several, and other commands still
 // complete.
-func TestManySecrets(t *testing.T) {
+func TestManySecretsAreEncryptedInSeveralAppends(t *testing.T) {
 	const limit, users = 8 << 20, 20_000
 	img := metadata.EmptyImage()
 	key := make([]byte, messages.ScramSHA512.KeySize())

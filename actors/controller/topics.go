@@ -21,7 +21,7 @@ func (p *plan) createTopics(c messages.CreateTopics) {
 		if _, ok := internalTopics[t.Name]; ok {
 			t = p.internalTopic(t.Name)
 		} else if messages.IsInternalTopic(t.Name) {
-			p.item(t.Name, fmt.Errorf("%w: %s is reserved for internal use", messages.ErrInvalidTopic, t.Name))
+			p.addResult(t.Name, fmt.Errorf("%w: %s is reserved for internal use", messages.ErrInvalidTopic, t.Name))
 			continue
 		}
 		before := len(p.records)
@@ -48,7 +48,7 @@ func (p *plan) createTopic(t messages.NewTopic) (messages.Item, error) {
 	if t.ID.IsZero() {
 		t.ID = p.env.newID()
 	}
-	assignment, err := p.assign(t)
+	assignment, err := p.assignReplicas(t)
 	if err != nil {
 		return messages.Item{}, err
 	}
@@ -56,7 +56,7 @@ func (p *plan) createTopic(t messages.NewTopic) (messages.Item, error) {
 	if err != nil {
 		return messages.Item{}, err
 	}
-	p.remember(t.Name, t.ID)
+	p.reserveTopicNameAndID(t.Name, t.ID)
 	p.addTopic(t.Name, t.ID, assignment)
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		v := values[key]
@@ -88,13 +88,13 @@ func (p *plan) checkNewTopic(t messages.NewTopic) error {
 // Kafka does to keep metric names unique. Mirror topics skip this check, because two sources may
 // legitimately use such names.
 func (p *plan) checkCollision(name string) error {
-	if other, ok := p.names()[collisionKey(name)]; ok && other != name {
+	if other, ok := p.topicsByCollisionKey()[collisionKey(name)]; ok && other != name {
 		return fmt.Errorf("%w: topic name %s collides with topic %s: they differ only in '.' and '_'", messages.ErrInvalidTopic, name, other)
 	}
 	return nil
 }
 
-func (p *plan) names() map[string]string {
+func (p *plan) topicsByCollisionKey() map[string]string {
 	if p.collisionKeys == nil {
 		p.collisionKeys = make(map[string]string)
 		for _, t := range p.img.Topics() {
@@ -104,20 +104,20 @@ func (p *plan) names() map[string]string {
 	return p.collisionKeys
 }
 
-func (p *plan) remember(name string, id messages.TopicID) {
+func (p *plan) reserveTopicNameAndID(name string, id messages.TopicID) {
 	if p.newTopics == nil {
 		p.newTopics = make(map[string]struct{})
 		p.newIDs = make(map[messages.TopicID]struct{})
 	}
 	p.newTopics[name] = struct{}{}
 	p.newIDs[id] = struct{}{}
-	p.names()[collisionKey(name)] = name
+	p.topicsByCollisionKey()[collisionKey(name)] = name
 }
 
 func (p *plan) addTopic(name string, id messages.TopicID, assignment [][]messages.NodeID) {
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, id
-	p.add(r)
+	p.addRecords(r)
 	for n, replicas := range assignment {
 		p.addPartition(id, int32(n), replicas)
 	}
@@ -125,11 +125,11 @@ func (p *plan) addTopic(name string, id messages.TopicID, assignment [][]message
 
 // addPartition adds a partition that its first replica leads in epoch 0.
 func (p *plan) addPartition(id messages.TopicID, n int32, replicas []messages.NodeID) {
-	p.add(metadata.PartitionRecord(id, n, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
+	p.addRecords(metadata.PartitionRecord(id, n, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
 }
 
-// assign returns the replicas of every partition of a new topic.
-func (p *plan) assign(t messages.NewTopic) ([][]messages.NodeID, error) {
+// assignReplicas returns the replicas of every partition of a new topic.
+func (p *plan) assignReplicas(t messages.NewTopic) ([][]messages.NodeID, error) {
 	if len(t.Assignment) > 0 {
 		return p.assignManually(t)
 	}
@@ -143,17 +143,17 @@ func (p *plan) assign(t messages.NewTopic) ([][]messages.NodeID, error) {
 	if factor == -1 {
 		factor = p.settings().Int(config.DefaultReplicationFactor)
 	}
-	if err := p.checkFactor(factor); err != nil {
+	if err := p.checkReplicationFactor(factor); err != nil {
 		return nil, err
 	}
 	out := make([][]messages.NodeID, count)
 	for n := range out {
-		out[n] = p.spread(t.Name, t.ID, int32(n), factor)
+		out[n] = p.chooseReplicas(t.Name, t.ID, int32(n), factor)
 	}
 	return out, nil
 }
 
-func (p *plan) checkFactor(factor int) error {
+func (p *plan) checkReplicationFactor(factor int) error {
 	switch {
 	case factor < 1:
 		return fmt.Errorf("%w: %d, want at least 1, or -1 for the default", messages.ErrInvalidReplication, factor)
@@ -228,7 +228,7 @@ func (p *plan) deleteTopics(c messages.DeleteTopics) {
 			item.Name, item.TopicID = t.Name, t.ID
 			r := wire.NewPtrRemoveTopicRecord()
 			r.TopicID = t.ID
-			p.add(r)
+			p.addRecords(r)
 		}
 		p.items = append(p.items, item)
 	}
@@ -283,11 +283,11 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 	first := int32(len(t.Partitions))
 	factor := len(t.Partitions[0].Replicas)
 	if want.Assignment == nil {
-		if err := p.checkFactor(factor); err != nil {
+		if err := p.checkReplicationFactor(factor); err != nil {
 			return err
 		}
 		for n := first; n < want.Count; n++ {
-			p.addPartition(t.ID, n, p.spread(t.Name, t.ID, n, factor))
+			p.addPartition(t.ID, n, p.chooseReplicas(t.Name, t.ID, n, factor))
 		}
 		return nil
 	}

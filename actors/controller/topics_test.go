@@ -11,7 +11,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestCreateTopics(t *testing.T) {
+func TestCreateTopicsCreatesOnlyValidTopics(t *testing.T) {
 	type topic = messages.NewTopic
 	tests := []struct {
 		name string
@@ -46,15 +46,15 @@ func TestCreateTopics(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newFixture(t, 1, 2)
 			w.env.static = map[string]string{"num.partitions": "4", "default.replication.factor": "2"}
-			w.topic("t", 1)
+			w.createTopic("t", 1)
 			before := w.img.Offset()
 			dry := w.run(messages.CreateTopics{Topics: []topic{tt.ask}, ValidateOnly: true})
-			wantItems(t, dry, tt.want)
+			requireItemErrors(t, dry, tt.want)
 			if w.img.Offset() != before {
 				t.Fatal("validate only, yet something was written")
 			}
 			out := w.run(messages.CreateTopics{Topics: []topic{tt.ask}})
-			wantItems(t, out, tt.want)
+			requireItemErrors(t, out, tt.want)
 			if tt.want != nil {
 				if w.img.Offset() != before || !strings.Contains(out.Items[0].Err.Error(), tt.text) {
 					t.Fatalf("records were written, or the error text is wrong: %v", out.Items[0].Err)
@@ -75,16 +75,16 @@ func TestCreateTopics(t *testing.T) {
 	}
 }
 
-func TestCreateTopicsTogether(t *testing.T) {
+func TestCreateTopicsRejectsConflictsWithinOneRequest(t *testing.T) {
 	w := newFixture(t)
 	requested := func(name string, id byte) messages.NewTopic {
 		return messages.NewTopic{Name: name, ID: messages.TopicID{id}, Partitions: 1, ReplicationFactor: 1}
 	}
 	out := w.run(messages.CreateTopics{Topics: []messages.NewTopic{requested("a.b", 1), requested("a.b", 2), requested("a_b", 3), requested("c", 1), requested("d", 4)}})
-	wantItems(t, out, nil, messages.ErrTopicExists, messages.ErrInvalidTopic, messages.ErrTopicExists, nil)
+	requireItemErrors(t, out, nil, messages.ErrTopicExists, messages.ErrInvalidTopic, messages.ErrTopicExists, nil)
 }
 
-func TestCommandsAreBounded(t *testing.T) {
+func TestCommandWithTooManyRecordsIsRejected(t *testing.T) {
 	w := newFixture(t)
 	var cmd messages.CreateTopics
 	for _, name := range []string{"a", "b", "c"} {
@@ -117,67 +117,67 @@ func BenchmarkControllerStartTopics(b *testing.B) {
 	}
 }
 
-func TestDeleteTopics(t *testing.T) {
+func TestDeleteTopicsByNameAndID(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")
-	w.start("m", "mirrored")
-	w.topic("a", 2)
+	w.startTopics("m", "mirrored")
+	w.createTopic("a", 2)
 	id := w.img.Topic("mirrored").ID
 	out := w.run(messages.DeleteTopics{
 		Names: []string{"a", "none", "a", messages.MirrorStateTopic}, IDs: []messages.TopicID{id, {1, 2}},
 	})
-	wantItems(t, out, nil, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil, messages.ErrUnknownTopicID)
+	requireItemErrors(t, out, nil, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil, messages.ErrUnknownTopicID)
 	if w.img.Topic("a") != nil || w.img.Topic("mirrored") != nil || out.Items[4].Name != "mirrored" {
 		t.Fatalf("items %+v", out.Items)
 	}
-	w.topic("a", 1) // recreate the topic with the same name and id
+	w.createTopic("a", 1) // recreate the topic with the same name and id
 	if w.img.Topic("a").CreatedAt == 0 {
 		t.Fatal("the recreated topic has no creation offset")
 	}
 }
 
-func TestCreatePartitions(t *testing.T) {
+func TestCreatePartitionsChecksCountAssignmentAndMirrorState(t *testing.T) {
 	w := newFixture(t, 1, 2)
 	w.createMirror("m")
-	w.start("m", "active", "paused", "stopped")
-	w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: named(0, "paused")})
-	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: named(0, "stopped")})
-	w.topic("t", 2)
+	w.startTopics("m", "active", "paused", "stopped")
+	w.mustRun(messages.PauseMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "paused")})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "stopped")})
+	w.createTopic("t", 2)
 	grow := func(topic string, n int32, a ...[]messages.NodeID) messages.Outcome {
 		return w.run(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: topic, Count: n, Assignment: a}}})
 	}
-	wantItems(t, grow("none", 3), messages.ErrUnknownTopicOrPartition)
-	wantItems(t, grow(messages.MirrorStateTopic, 60), messages.ErrInvalidRequest)
-	wantItems(t, grow("t", 2), messages.ErrInvalidPartitions)
-	wantItems(t, grow("t", 1), messages.ErrInvalidPartitions)
-	wantItems(t, grow("t", partitionsMax+1), messages.ErrInvalidPartitions)
-	wantItems(t, grow("t", 4, []messages.NodeID{1}), messages.ErrInvalidAssignment)
-	wantItems(t, grow("t", 3, []messages.NodeID{1, 2}), messages.ErrInvalidAssignment)
-	wantItems(t, grow("t", 3, []messages.NodeID{7}), messages.ErrInvalidAssignment)
+	requireItemErrors(t, grow("none", 3), messages.ErrUnknownTopicOrPartition)
+	requireItemErrors(t, grow(messages.MirrorStateTopic, 60), messages.ErrInvalidRequest)
+	requireItemErrors(t, grow("t", 2), messages.ErrInvalidPartitions)
+	requireItemErrors(t, grow("t", 1), messages.ErrInvalidPartitions)
+	requireItemErrors(t, grow("t", partitionsMax+1), messages.ErrInvalidPartitions)
+	requireItemErrors(t, grow("t", 4, []messages.NodeID{1}), messages.ErrInvalidAssignment)
+	requireItemErrors(t, grow("t", 3, []messages.NodeID{1, 2}), messages.ErrInvalidAssignment)
+	requireItemErrors(t, grow("t", 3, []messages.NodeID{7}), messages.ErrInvalidAssignment)
 	out := grow("active", 3)
-	wantItems(t, out, messages.ErrReadOnlyTopic)
+	requireItemErrors(t, out, messages.ErrReadOnlyTopic)
 	if text := out.Items[0].Err.Error(); !strings.HasPrefix(text, "READ_ONLY_TOPIC: ") || !strings.Contains(text, "mirror m") {
 		t.Fatalf("unexpected error text: %s", text)
 	}
-	wantItems(t, grow("paused", 3), messages.ErrReadOnlyTopic)
-	wantItems(t, grow("stopped", 3), nil)
-	wantItems(t, grow("t", 3, []messages.NodeID{2}), nil)
-	wantItems(t, grow("t", 10), nil)
+	requireItemErrors(t, grow("paused", 3), messages.ErrReadOnlyTopic)
+	requireItemErrors(t, grow("stopped", 3), nil)
+	requireItemErrors(t, grow("t", 3, []messages.NodeID{2}), nil)
+	requireItemErrors(t, grow("t", 10), nil)
 	if got := w.img.Topic("t"); len(got.Partitions) != 10 || got.Partitions[2].Leader != 2 {
 		t.Fatalf("%+v", got)
 	}
 	mirror := func(topic string, n int32) messages.Outcome {
 		return w.run(messages.CreatePartitions{Mirror: true, Topics: []messages.PartitionCount{{Topic: topic, Count: n}}})
 	}
-	wantItems(t, mirror("active", 3), nil)
-	wantItems(t, mirror("paused", 3), messages.ErrInvalidMirrorStates)
+	requireItemErrors(t, mirror("active", 3), nil)
+	requireItemErrors(t, mirror("paused", 3), messages.ErrInvalidMirrorStates)
 	twice := messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "t", Count: 11}, {Topic: "t", Count: 12}}}
-	wantItems(t, w.run(twice), nil, messages.ErrInvalidRequest)
+	requireItemErrors(t, w.run(twice), nil, messages.ErrInvalidRequest)
 }
 
-func TestBumpLeaderEpochs(t *testing.T) {
+func TestBumpRaisesLeaderEpochAboveMinimum(t *testing.T) {
 	w := newFixture(t)
-	w.topic("t", 3)
+	w.createTopic("t", 3)
 	id := messages.TopicID{200}
 	bump := func(p, lowest int32) messages.EpochBump {
 		return messages.EpochBump{TopicID: id, Partition: p, MinLeaderEpoch: lowest}
@@ -185,7 +185,7 @@ func TestBumpLeaderEpochs(t *testing.T) {
 	out := w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{
 		bump(0, 10), bump(1, -1), {TopicID: messages.TopicID{9}}, bump(5, 0), bump(-1, 0), bump(2, math.MaxInt32), bump(2, math.MaxInt32-1),
 	}})
-	wantItems(t, out, nil, nil, messages.ErrUnknownTopicID, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil)
+	requireItemErrors(t, out, nil, nil, messages.ErrUnknownTopicID, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil)
 	if out.Items[2].Name != "" || out.Items[0].Name != "t" {
 		t.Fatalf("names %+v", out.Items)
 	}
@@ -194,11 +194,11 @@ func TestBumpLeaderEpochs(t *testing.T) {
 	if parts[0].LeaderEpoch != 13 || parts[0].PartitionEpoch != 3 || parts[1].LeaderEpoch != 1 || parts[2].LeaderEpoch != math.MaxInt32 || parts[0].Leader != 1 {
 		t.Fatalf("%+v", parts)
 	}
-	wantItems(t, w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(2, 0)}}), messages.ErrInvalidRequest)
+	requireItemErrors(t, w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(2, 0)}}), messages.ErrInvalidRequest)
 }
 
 // Each cluster allocates producer ids from its own random range.
-func TestAllocateProducerIDs(t *testing.T) {
+func TestProducerIDsComeFromRandomRange(t *testing.T) {
 	w := newFixture(t)
 	a := w.mustRun(messages.AllocateProducerIDs{Count: 5}).Items[0]
 	b := w.mustRun(messages.AllocateProducerIDs{}).Items[0]

@@ -77,8 +77,9 @@ func (b busClient) request(ctx context.Context, mirror string, subject func(shar
 type Read struct {
 	Partition messages.TopicPartition
 	Created   int64 // metadata offset at which the topic was created; 0 skips the check
-	// Epoch and Number are the leader epoch and write number of the partition's leader, which fence
-	// older writes. Other readers set Epoch to [messages.NoEpoch].
+	// Epoch is the leader epoch of the partition leader that reads, and Number is the sequence
+	// number that it gives its coordinator requests. After this read, the coordinator rejects
+	// writes with older values. Readers other than the leader set Epoch to [messages.NoEpoch].
 	Epoch  int32
 	Number int64
 }
@@ -86,14 +87,14 @@ type Read struct {
 // ReadResult is the stored state of one partition.
 type ReadResult struct {
 	State  messages.PartitionState
-	Ticket int64 // identifies the coordinator's current load of its log; later writes carry it
+	Ticket int64 // changes whenever the coordinator reloads its log; pass it in later writes
 }
 
 // ReadStates sends one ReadMirrorStates request. It returns the partitions that could be read
 // and, if any could not, one of their errors.
 func ReadStates(ctx context.Context, client Client, mirror string, reads []Read) (map[messages.TopicPartition]ReadResult, error) {
 	resp := wire.NewPtrReadMirrorStatesResponse()
-	body, err := client.ReadMirrorStates(ctx, mirror, readRequest(mirror, reads))
+	body, err := client.ReadMirrorStates(ctx, mirror, encodeReadRequest(mirror, reads))
 	if err == nil {
 		err = resp.ReadFrom(body)
 	}
@@ -108,7 +109,7 @@ func ReadStates(ctx context.Context, client Client, mirror string, reads []Read)
 		for _, p := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex}
 			if p.ErrorCode == kafkaNone {
-				results[tp] = ReadResult{State: stateOf(p), Ticket: p.Ticket}
+				results[tp] = ReadResult{State: partitionStateOf(p), Ticket: p.Ticket}
 			} else if err == nil {
 				err = fmt.Errorf("read state of %s in mirror %s: %w", tp, mirror, errorForCode(p.ErrorCode, ""))
 			}
@@ -121,7 +122,7 @@ func ReadStates(ctx context.Context, client Client, mirror string, reads []Read)
 // error. A nil outcome means that the write must be retried, and the error says why.
 func WriteStates(ctx context.Context, client Client, mirror string, writes []fsm.Write) ([]fsm.Input, error) {
 	outcomes, resp := make([]fsm.Input, len(writes)), wire.NewPtrWriteMirrorStatesResponse()
-	body, err := client.WriteMirrorStates(ctx, mirror, writeRequest(mirror, writes))
+	body, err := client.WriteMirrorStates(ctx, mirror, encodeWriteRequest(mirror, writes))
 	if err == nil {
 		err = resp.ReadFrom(body)
 	}
@@ -136,7 +137,7 @@ func WriteStates(ctx context.Context, client Client, mirror string, writes []fsm
 	}
 	for i, w := range writes {
 		r, ok := results[w.Partition]
-		if outcomes[i] = writeOutcome(w.Number, r, ok); outcomes[i] == nil && err == nil {
+		if outcomes[i] = inputForWriteResult(w.Number, r, ok); outcomes[i] == nil && err == nil {
 			err = errorForCode(max(r.ErrorCode, resp.ErrorCode), r.ErrorMessage)
 		}
 	}
@@ -158,7 +159,7 @@ func errorForCode(code int16, text string) error {
 	}
 }
 
-func readRequest(mirror string, reads []Read) []byte {
+func encodeReadRequest(mirror string, reads []Read) []byte {
 	req := wire.NewReadMirrorStatesRequest()
 	req.MirrorName = mirror
 	topics := map[string]int{}
@@ -178,9 +179,9 @@ func readRequest(mirror string, reads []Read) []byte {
 	return req.AppendTo(nil)
 }
 
-// writeRequest encodes writes, grouped by topic. The regrouping is safe because each partition has
+// encodeWriteRequest encodes writes, grouped by topic. The regrouping is safe because each partition has
 // at most one write in flight.
-func writeRequest(mirror string, writes []fsm.Write) []byte {
+func encodeWriteRequest(mirror string, writes []fsm.Write) []byte {
 	req := wire.NewWriteMirrorStatesRequest()
 	req.MirrorName = mirror
 	topics := map[string]int{}
@@ -207,8 +208,8 @@ func writeRequest(mirror string, writes []fsm.Write) []byte {
 	return req.AppendTo(nil)
 }
 
-// writeOutcome converts a result to a state machine input, or to nil if the write must be retried.
-func writeOutcome(number int64, a wire.WriteMirrorStatesResponsePartitionResult, ok bool) fsm.Input {
+// inputForWriteResult converts a result to a state machine input, or to nil if the write must be retried.
+func inputForWriteResult(number int64, a wire.WriteMirrorStatesResponsePartitionResult, ok bool) fsm.Input {
 	if !ok {
 		return nil
 	}

@@ -39,7 +39,7 @@ func New(ctx context.Context, config Config) *Coordinator {
 		System: config.System, Clock: config.Clock, Log: config.Log,
 		NewActor: func(env shard.Env) actor.Actor {
 			s := &shardActor{server: config.Server, clock: config.Clock}
-			s.Lifecycle = shard.NewLifecycle(env, shard.Hooks[mirrorstate.Shard]{Replay: s.replay, Unloaded: s.unloaded, AppendBytesMax: stateAppendBytesMax})
+			s.Lifecycle = shard.NewLifecycle(env, shard.Hooks[mirrorstate.Shard]{Replay: s.replay, Unloaded: s.failPendingRequests, AppendBytesMax: stateAppendBytesMax})
 			return s
 		},
 	})}
@@ -52,8 +52,8 @@ func (cs *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) 
 	cs.shards.Apply(image, topics == nil || deletesMirrorOrTopic(cs.shards.Image(), image, topics))
 }
 
-// deletesMirrorOrTopic reports whether a mirror or topic was deleted between two images. Shards
-// need to prune only in that case.
+// deletesMirrorOrTopic reports whether a mirror or topic was deleted between two images. Only then
+// can the coordinator have obsolete partition states to remove.
 func deletesMirrorOrTopic(old, image *metadata.Image, topics map[string]struct{}) bool {
 	for _, m := range old.Mirrors() {
 		if image.Mirror(m.Name) == nil {
@@ -69,7 +69,8 @@ func deletesMirrorOrTopic(old, image *metadata.Image, topics map[string]struct{}
 	return false
 }
 
-// Coordinates reports whether this node leads the shard of a mirror.
+// Coordinates reports whether this node leads the __mirror_state partition that stores the
+// mirror's states.
 func (cs *Coordinator) Coordinates(mirror string) bool {
 	image := cs.shards.Image()
 	t := image.Topic(messages.MirrorStateTopic)

@@ -10,8 +10,9 @@ import (
 	"kagami/messages/wire"
 )
 
-// writesOf turns a WriteMirrorStates request into the core's writes, in order.
-func writesOf(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.TopicLookup) []fsm.Write {
+// decodeWrites converts a WriteMirrorStates request into one fsm.Write per partition, in request
+// order.
+func decodeWrites(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.TopicLookup) []fsm.Write {
 	var out []fsm.Write
 	for _, t := range req.Topics {
 		created := messages.NoOffset
@@ -34,8 +35,9 @@ func writesOf(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.TopicLookup
 	return out
 }
 
-// writeResponse encodes a WriteMirrorStates response from results in the order of writesOf.
-func writeResponse(req *wire.WriteMirrorStatesRequest, responses []mirrorstate.Result) []byte {
+// encodeWriteResponse encodes a WriteMirrorStates response from one result per partition, in
+// request order.
+func encodeWriteResponse(req *wire.WriteMirrorStatesRequest, responses []mirrorstate.Result) []byte {
 	resp := wire.NewWriteMirrorStatesResponse()
 	n := 0
 	for _, t := range req.Topics {
@@ -57,17 +59,17 @@ func writeResponse(req *wire.WriteMirrorStatesRequest, responses []mirrorstate.R
 	return resp.AppendTo(nil)
 }
 
-// writeErrorResponse encodes a response in which every partition fails with err.
-func writeErrorResponse(req *wire.WriteMirrorStatesRequest, err error) []byte {
+// encodeWriteError encodes a response in which every partition fails with err.
+func encodeWriteError(req *wire.WriteMirrorStatesRequest, err error) []byte {
 	n := 0
 	for _, t := range req.Topics {
 		n += len(t.Partitions)
 	}
-	return writeResponse(req, slices.Repeat([]mirrorstate.Result{{Err: err, Previous: messages.StateUnknown}}, n))
+	return encodeWriteResponse(req, slices.Repeat([]mirrorstate.Result{{Err: err, Previous: messages.StateUnknown}}, n))
 }
 
-// readResponse encodes a ReadMirrorStates response. If err is set, every partition fails with it.
-func readResponse(req *wire.ReadMirrorStatesRequest, read func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState, ticket int64, err error) []byte {
+// encodeReadResponse encodes a ReadMirrorStates response. If err is set, every partition fails with it.
+func encodeReadResponse(req *wire.ReadMirrorStatesRequest, read func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState, ticket int64, err error) []byte {
 	resp := wire.NewReadMirrorStatesResponse()
 	for _, t := range req.Topics {
 		rt := wire.NewReadMirrorStatesResponseTopicStates()
@@ -95,8 +97,9 @@ func fillState(p *wire.ReadMirrorStatesResponsePartitionStateData, s messages.Pa
 	p.Progress = formatProgress(s.Progress)
 }
 
-// stateOf is the inverse of fillState. Any state code that cannot be stored becomes UNKNOWN.
-func stateOf(p wire.ReadMirrorStatesResponsePartitionStateData) messages.PartitionState {
+// partitionStateOf extracts a partition's state from a ReadMirrorStates response. A state code
+// that the coordinator would never store becomes UNKNOWN.
+func partitionStateOf(p wire.ReadMirrorStatesResponsePartitionStateData) messages.PartitionState {
 	s := messages.PartitionState{
 		State: messages.State(p.State), Previous: messages.State(p.PreviousState), RetryAttempt: p.RetryAttempt, LastMirrorEpoch: p.LastMirrorEpoch,
 		Hold: messages.Hold(p.Hold), Error: p.ErrorText, TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,

@@ -18,9 +18,9 @@ import (
 // values, whose format KIP-1279 fixes.
 const (
 	headerWriter   = "writer"        // "epoch=N number=N" of the last accepted write, used for fencing
-	headerHold     = "hold"          // a messages.Hold
+	headerHold     = "hold"          // why automatic retries are suspended; see messages.Hold
 	headerCreated  = "topic-created" // metadata offset of the topic's creation
-	headerProgress = "progress"      // see formatProgress
+	headerProgress = "progress"      // how far mirroring has got; see formatProgress
 )
 
 // encodeStateRecord encodes a record as an uncompressed single-record batch.
@@ -37,7 +37,7 @@ func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 	case mirrorstate.RecordEpochs:
 		key := wire.NewLastMirrorEpochsKey()
 		key.MirrorName = r.Mirror
-		return batch.Single(millis, key.AppendTo(nil), epochsValue(r.Epochs), headers...), nil
+		return batch.Single(millis, key.AppendTo(nil), encodeLastMirrorEpochs(r.Epochs), headers...), nil
 	case mirrorstate.RecordStatesTombstone:
 		key := wire.NewMirrorPartitionStateKey()
 		key.MirrorName = r.Mirror
@@ -51,7 +51,7 @@ func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 	}
 }
 
-func epochsValue(epochs map[messages.TopicPartition]int32) []byte {
+func encodeLastMirrorEpochs(epochs map[messages.TopicPartition]int32) []byte {
 	byTopic := map[string][]wire.LastMirrorEpochsValuePartitionEpoch{}
 	for tp, epoch := range epochs {
 		p := wire.NewLastMirrorEpochsValuePartitionEpoch()
@@ -131,7 +131,7 @@ func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 	default:
 		return out, fmt.Errorf("%w: %d", errUnknownRecord, kind)
 	}
-	out.Cause, out.Principal, out.RequestID = header(rec, wire.HeaderCause), header(rec, wire.HeaderPrincipal), header(rec, wire.HeaderRequestID)
+	out.Cause, out.Principal, out.RequestID = headerValue(rec, wire.HeaderCause), headerValue(rec, wire.HeaderPrincipal), headerValue(rec, wire.HeaderRequestID)
 	return out, err
 }
 
@@ -152,20 +152,20 @@ func decodeState(rec batch.Record, out *mirrorstate.Record) error {
 	out.Partition = messages.TopicPartition{Topic: v.TopicName, Partition: v.Partition}
 	s := messages.UnknownPartitionState()
 	s.State, s.Previous, s.RetryAttempt = messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt
-	s.Error, s.Hold = header(rec, wire.HeaderError), messages.Hold(header(rec, headerHold))
-	if n := parseNumbers(header(rec, wire.HeaderTruncation)); n != nil {
+	s.Error, s.Hold = headerValue(rec, wire.HeaderError), messages.Hold(headerValue(rec, headerHold))
+	if n := parseNumbers(headerValue(rec, wire.HeaderTruncation)); n != nil {
 		s.TruncatedRecords, s.TruncatedBytes, s.TruncatedFrom, s.TruncatedTo = n["records"], n["bytes"], n["from"], n["to"]
 	}
-	if n := parseNumbers(header(rec, wire.HeaderGap)); n != nil {
+	if n := parseNumbers(headerValue(rec, wire.HeaderGap)); n != nil {
 		s.GapFrom, s.GapTo, s.GapAtMillis = n["from"], n["to"], n["at"]
 	}
-	if n := parseNumbers(header(rec, headerWriter)); n != nil {
+	if n := parseNumbers(headerValue(rec, headerWriter)); n != nil {
 		s.LeaderEpoch, s.WriteNumber = int32(n["epoch"]), n["number"]
 	}
-	if created, err := strconv.ParseInt(header(rec, headerCreated), 10, 64); err == nil {
+	if created, err := strconv.ParseInt(headerValue(rec, headerCreated), 10, 64); err == nil {
 		out.Created = created
 	}
-	s.Progress = parseProgress(header(rec, headerProgress))
+	s.Progress = parseProgress(headerValue(rec, headerProgress))
 	out.State = s
 	return nil
 }
@@ -192,7 +192,7 @@ func decodeEpochs(rec batch.Record, out *mirrorstate.Record) error {
 	return nil
 }
 
-func header(rec batch.Record, key string) string {
+func headerValue(rec batch.Record, key string) string {
 	v, _ := rec.Header(key)
 	return string(v)
 }

@@ -19,7 +19,7 @@ import (
 	"kagami/messages/wire"
 )
 
-// Server is the part of the bus on which shards receive requests.
+// Server is the part of the bus on which the mirror coordinator receives requests.
 type Server interface {
 	MirrorRead(shard, epoch int32) string
 	MirrorWrite(shard, epoch int32) string
@@ -74,19 +74,19 @@ func (s *shardActor) Receive(c actor.Context) {
 	case *actor.Started:
 		s.serve(c)
 	case coordinatorRequest:
-		s.request(c, m)
+		s.handleRequest(c, m)
 	case shard.Loaded, shard.Prune:
 		s.needsPrune = true
 		s.flush(c)
 	case shard.Appended:
-		s.finish(nil)
+		s.finishWriteGroup(nil)
 		s.servePendingReads()
 		s.flush(c)
 	}
 }
 
 func (s *shardActor) replay(ctx context.Context, end int64) (*mirrorstate.Shard, error) {
-	core := mirrorstate.NewShard(s.clock.Now().UnixNano()) // the ticket must differ for every load
+	core := mirrorstate.NewShard(s.clock.Now().UnixNano()) // the time serves as a unique id (ticket) for this load
 	return core, s.ReplayRecords(ctx, end, func(rec batch.Record) error {
 		r, err := DecodeStateRecord(rec)
 		if err != nil {
@@ -96,13 +96,13 @@ func (s *shardActor) replay(ctx context.Context, end int64) (*mirrorstate.Shard,
 	})
 }
 
-// unloaded fails the append in flight with err, and all other requests with a retriable error.
-func (s *shardActor) unloaded(err error) {
+// failPendingRequests fails the append in flight with err, and all other requests with a retriable error.
+func (s *shardActor) failPendingRequests(err error) {
 	if s.inFlight != nil {
-		s.finish(err)
+		s.finishWriteGroup(err)
 	}
 	for _, r := range s.queue {
-		r.reply <- writeErrorResponse(r.req, s.CheckAvailable())
+		r.reply <- encodeWriteError(r.req, s.CheckAvailable())
 	}
 	s.queue = nil
 	s.servePendingReads()
@@ -132,7 +132,7 @@ func (s *shardActor) serve(c actor.Context) {
 		}{{s.server.MirrorRead(s.Number, s.Epoch), false}, {s.server.MirrorWrite(s.Number, s.Epoch), true}} {
 			stop, err := s.server.Serve(sub.subject, handler(ctx.Done(), sub.write))
 			if err != nil {
-				s.Log.Error("cannot subscribe to mirror state requests", zap.String("subject", sub.subject), zap.Error(err))
+				s.Log.Error("the mirror coordinator cannot subscribe to a bus subject; partition state requests to it will fail", zap.String("subject", sub.subject), zap.Error(err))
 				continue
 			}
 			defer stop()
@@ -142,8 +142,8 @@ func (s *shardActor) serve(c actor.Context) {
 	})
 }
 
-// request decodes a request, then queues a write or serves a read.
-func (s *shardActor) request(c actor.Context, m coordinatorRequest) {
+// handleRequest decodes a request, then queues a write or serves a read.
+func (s *shardActor) handleRequest(c actor.Context, m coordinatorRequest) {
 	s.ReloadIfStale(c)
 	if m.write {
 		req := wire.NewPtrWriteMirrorStatesRequest()
@@ -156,13 +156,13 @@ func (s *shardActor) request(c actor.Context, m coordinatorRequest) {
 		}
 		lookup, err := s.topicLookup(), s.checkAccepting()
 		for _, t := range req.Topics {
-			err = cmp.Or(err, checkCreation(lookup, t.Name, t.CreatedAt))
+			err = cmp.Or(err, checkTopicCreation(lookup, t.Name, t.CreatedAt))
 		}
 		switch {
 		case err != nil:
-			m.reply <- writeErrorResponse(req, err)
+			m.reply <- encodeWriteError(req, err)
 		default:
-			s.queue = append(s.queue, pendingRequest{req: req, writes: writesOf(req, lookup), reply: m.reply})
+			s.queue = append(s.queue, pendingRequest{req: req, writes: decodeWrites(req, lookup), reply: m.reply})
 			s.flush(c)
 		}
 		return
@@ -180,19 +180,19 @@ func (s *shardActor) request(c actor.Context, m coordinatorRequest) {
 		s.reads = append(s.reads, pendingRead{req: req, reply: m.reply})
 		return
 	}
-	s.read(req, m.reply)
+	s.serveRead(req, m.reply)
 }
 
-func (s *shardActor) read(req *wire.ReadMirrorStatesRequest, reply chan<- []byte) {
+func (s *shardActor) serveRead(req *wire.ReadMirrorStatesRequest, reply chan<- []byte) {
 	lookup, err := s.topicLookup(), s.checkAccepting()
 	for _, t := range req.Topics {
-		err = cmp.Or(err, checkCreation(lookup, t.Name, t.CreatedAt))
+		err = cmp.Or(err, checkTopicCreation(lookup, t.Name, t.CreatedAt))
 	}
 	if err != nil {
-		reply <- readResponse(req, nil, 0, err)
+		reply <- encodeReadResponse(req, nil, 0, err)
 		return
 	}
-	reply <- readResponse(req, func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState {
+	reply <- encodeReadResponse(req, func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState {
 		created, ok := lookup(tp.Topic)
 		if !ok {
 			created = messages.NoOffset
@@ -201,10 +201,11 @@ func (s *shardActor) read(req *wire.ReadMirrorStatesRequest, reply chan<- []byte
 	}, s.Core.Ticket(), nil)
 }
 
-// checkCreation makes a leader retry while it and the coordinator know different topics of
-// the same name. Leader epochs restart with a recreated topic, so a state or fence that is
-// attributed to the wrong one would lock out the new topic's leader.
-func checkCreation(lookup mirrorstate.TopicLookup, topic string, createdAt int64) error {
+// checkTopicCreation returns a retriable error if the partition leader and the coordinator
+// disagree on when the topic was created, which happens briefly after a topic is recreated. Leader
+// epochs restart in the new topic, so accepting the old topic's higher epoch would fence the new
+// topic's leader.
+func checkTopicCreation(lookup mirrorstate.TopicLookup, topic string, createdAt int64) error {
 	if known, _ := lookup(topic); createdAt > 0 && createdAt != known {
 		return fmt.Errorf("topic %s was just created or deleted: %w", topic, messages.ErrCoordinatorLoading)
 	}
@@ -215,7 +216,7 @@ func (s *shardActor) servePendingReads() {
 	reads := s.reads
 	s.reads = nil
 	for _, r := range reads {
-		s.read(r.req, r.reply)
+		s.serveRead(r.req, r.reply)
 	}
 }
 
@@ -239,7 +240,8 @@ func (s *shardActor) topicLookup() mirrorstate.TopicLookup {
 	}
 }
 
-// flush starts the next append unless one is in flight. Pruning goes before queued writes.
+// flush starts the next append unless one is in flight. The states of deleted mirrors and topics
+// are removed before queued writes are stored.
 func (s *shardActor) flush(c actor.Context) {
 	for s.Idle() {
 		if s.ReloadIfStale(c); s.Core == nil {
@@ -248,9 +250,9 @@ func (s *shardActor) flush(c actor.Context) {
 		switch {
 		case s.needsPrune:
 			s.needsPrune = false
-			s.store(c, writeGroup{plan: s.planPrune()})
+			s.storeWriteGroup(c, writeGroup{plan: s.planPrune()})
 		case len(s.queue) > 0:
-			s.store(c, s.takeGroup())
+			s.storeWriteGroup(c, s.takeWriteGroup())
 		default:
 			return
 		}
@@ -272,7 +274,7 @@ func (s *shardActor) planPrune() mirrorstate.Plan {
 	return s.Core.PlanForget(s.topicLookup(), "topic deleted")
 }
 
-func (s *shardActor) takeGroup() writeGroup {
+func (s *shardActor) takeWriteGroup() writeGroup {
 	var g writeGroup
 	var writes []fsm.Write
 	n := 0
@@ -289,11 +291,12 @@ func (s *shardActor) takeGroup() writeGroup {
 	return g
 }
 
-// store appends a group's records, or responds immediately if it has none.
-func (s *shardActor) store(c actor.Context, g writeGroup) {
+// storeWriteGroup appends the records of a group of writes, or responds immediately if the writes
+// change nothing.
+func (s *shardActor) storeWriteGroup(c actor.Context, g writeGroup) {
 	s.inFlight = &g
 	if len(g.plan.Records) == 0 {
-		s.finish(nil)
+		s.finishWriteGroup(nil)
 		s.servePendingReads()
 		return
 	}
@@ -302,7 +305,7 @@ func (s *shardActor) store(c actor.Context, g writeGroup) {
 	for _, r := range g.plan.Records {
 		b, err := encodeStateRecord(r, millis)
 		if err != nil {
-			s.finish(err)
+			s.finishWriteGroup(err)
 			s.servePendingReads()
 			return
 		}
@@ -315,9 +318,9 @@ func (s *shardActor) store(c actor.Context, g writeGroup) {
 // journal.
 const stateAppendBytesMax = 480 << 10
 
-// finish responds to the requests in flight. If err is nil, it first applies their records to the
-// core.
-func (s *shardActor) finish(err error) {
+// finishWriteGroup responds to the write requests in flight. If err is nil, it first applies their
+// records to the in-memory state.
+func (s *shardActor) finishWriteGroup(err error) {
 	g := s.inFlight
 	s.inFlight = nil
 	if err == nil {
@@ -328,10 +331,10 @@ func (s *shardActor) finish(err error) {
 	responses := g.plan.Results
 	for _, r := range g.requests {
 		if err != nil {
-			r.reply <- writeErrorResponse(r.req, err)
+			r.reply <- encodeWriteError(r.req, err)
 			continue
 		}
-		r.reply <- writeResponse(r.req, responses[:len(r.writes)])
+		r.reply <- encodeWriteResponse(r.req, responses[:len(r.writes)])
 		responses = responses[len(r.writes):]
 		actors.FaultPoint("coordinator", "answer", "after")
 	}

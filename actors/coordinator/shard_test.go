@@ -99,7 +99,7 @@ func (s *testShard) read(n int32) messages.PartitionState {
 		require.NoError(s.t, resp.ReadFrom(s.request(s.bus.MirrorRead(0, s.epoch), req.AppendTo(nil))))
 		if got := resp.Topics[0].Partitions[0]; got.ErrorCode != kafkaCoordinatorLoading {
 			require.Zero(s.t, got.ErrorCode)
-			return stateOf(got)
+			return partitionStateOf(got)
 		}
 	}
 }
@@ -124,8 +124,7 @@ func TestCoordinatorReplaysItsLog(t *testing.T) {
 	require.NotEmpty(t, refused.Topics[0].Partitions[0].ErrorMessage)
 }
 
-// Writes that arrive during an append share the next one.
-func TestGroupCommit(t *testing.T) {
+func TestConcurrentStateWritesShareAppends(t *testing.T) {
 	log := &actortest.StateLog{Gate: make(chan struct{}, 100)}
 	s := newTestShard(t, log)
 	var done sync.WaitGroup
@@ -153,7 +152,7 @@ func TestFailedAppendReloadsState(t *testing.T) {
 	require.Zero(t, s.write(2).Topics[0].Partitions[0].ErrorCode)
 }
 
-func TestNotCoordinator(t *testing.T) {
+func TestFollowerRejectsWritesWithNotCoordinator(t *testing.T) {
 	log := &actortest.StateLog{}
 	s := newTestShard(t, log)
 	s.write(0)
@@ -172,7 +171,7 @@ func TestDeletedMirrorIsTombstoned(t *testing.T) {
 	require.Equal(t, messages.StateUnknown, newTestShard(t, log).read(0).State)
 }
 
-func TestStateRecordCodec(t *testing.T) {
+func TestStateRecordsRoundTrip(t *testing.T) {
 	full := messages.PartitionState{
 		State: messages.StateFailed, Previous: messages.StateMirroring, RetryAttempt: 3, LastMirrorEpoch: messages.NoEpoch, Error: "a = b",
 		TruncatedRecords: 4, TruncatedBytes: 500, TruncatedFrom: 8, TruncatedTo: 12, GapFrom: 1, GapTo: 2, GapAtMillis: 99, LeaderEpoch: 7, WriteNumber: 1 << 40,
@@ -217,7 +216,7 @@ func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
 		w := fsm.NewWrite("m", messages.TopicPartition{Topic: "t"})
 		w.State, w.Created, w.LeaderEpoch, w.Number = messages.StateLogTruncation, created, epoch, 1
 		resp := wire.NewWriteMirrorStatesResponse()
-		require.NoError(t, resp.ReadFrom(s.request(s.bus.MirrorWrite(0, s.epoch), writeRequest("m", []fsm.Write{w}))))
+		require.NoError(t, resp.ReadFrom(s.request(s.bus.MirrorWrite(0, s.epoch), encodeWriteRequest("m", []fsm.Write{w}))))
 		return resp.Topics[0].Partitions[0].ErrorCode
 	}
 	require.Equal(t, kafkaCoordinatorLoading, write(created-1, 20))
@@ -226,7 +225,7 @@ func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
 
 // A shard serves requests only while it leads and only in its current epoch. After regaining
 // leadership it loads what another node has stored.
-func TestCoordinatorFollowsLeadership(t *testing.T) {
+func TestCoordinatorServesOnlyWhileLeading(t *testing.T) {
 	log := &actortest.StateLog{}
 	log.ToggleLeadership(1) // this node has not claimed the partition yet
 	s := newTestShard(t, log)

@@ -59,7 +59,7 @@ type fetcher struct {
 	cancel    context.CancelFunc
 	config    fetch.WorkerConfig
 	worker    *fetch.Worker
-	workerErr error // set if worker is nil
+	workerErr error // why the worker is nil: it failed to start or was closed
 	workers   *sync.WaitGroup
 	log       *zap.Logger
 	queues    map[messages.TopicPartition][]operation // the head of each queue is running
@@ -71,8 +71,8 @@ type operation struct {
 	run    func(ctx context.Context, w *fetch.Worker) error
 }
 
-// Producer returns the producer of a fetcher actor. id identifies the fetcher in [Stopped], and
-// helpers tracks its goroutines.
+// Producer returns the protoactor producer of a fetcher actor. The fetcher reports id in [Stopped]
+// and adds its goroutines to the workers wait group.
 //
 // After a panic the restarted actor ignores all messages. The parent receives Stopped and creates
 // a new fetcher, so partitions are always reassigned through the same code path.
@@ -99,7 +99,7 @@ func (f *fetcher) Receive(c actor.Context) {
 		f.worker, f.workerErr = fetch.NewWorker(f.ctx, f.config)
 		if f.workerErr != nil {
 			f.config.Stats.CountDead(1)
-			f.log.Error("cannot start fetcher", zap.Error(f.workerErr))
+			f.log.Error("cannot start a mirror fetcher; partitions assigned to it will fail", zap.Error(f.workerErr))
 		}
 	case *actor.Stopping, *actor.Restarting:
 		f.close(c)
@@ -112,7 +112,7 @@ func (f *fetcher) Receive(c actor.Context) {
 			return w.Remove(ctx, m.Partition)
 		}})
 	case Done: // sent by the goroutine that runNext started
-		f.done(c, m)
+		f.onOperationDone(c, m)
 	case Throttle:
 		if f.worker != nil {
 			f.worker.SetThrottled(m.Partition, m.Throttled)
@@ -131,7 +131,7 @@ func (f *fetcher) enqueue(c actor.Context, tp messages.TopicPartition, s operati
 func (f *fetcher) runNext(c actor.Context, tp messages.TopicPartition) {
 	s, w, ctx, root, self := f.queues[tp][0], f.worker, f.ctx, c.ActorSystem().Root, c.Self()
 	if w == nil {
-		f.done(c, Done{Partition: tp, Number: s.number, Err: f.workerErr})
+		f.onOperationDone(c, Done{Partition: tp, Number: s.number, Err: f.workerErr})
 		return
 	}
 	f.workers.Go(func() {
@@ -139,7 +139,7 @@ func (f *fetcher) runNext(c actor.Context, tp messages.TopicPartition) {
 	})
 }
 
-func (f *fetcher) done(c actor.Context, m Done) {
+func (f *fetcher) onOperationDone(c actor.Context, m Done) {
 	q := f.queues[m.Partition]
 	if len(q) == 0 || q[0].number != m.Number {
 		return

@@ -60,7 +60,7 @@ func New(ctx context.Context, config Config) *Coordinator {
 // Images must be passed in order. topics names the changed topics, and nil means all. Apply does
 // not block.
 func (co *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
-	co.topics.Store(co.topics.Load().next(image, topics))
+	co.topics.Store(co.topics.Load().withImage(image, topics))
 	co.shards.Apply(image, co.shards.DeletesTopic(image, topics))
 }
 
@@ -88,7 +88,7 @@ func (co *Coordinator) ApplySettings(image *metadata.Image) {
 
 func (co *Coordinator) settings() group.Config { return co.current.Load().Config }
 
-func (co *Coordinator) retentionCheck() time.Duration { return co.current.Load().check }
+func (co *Coordinator) retentionCheckInterval() time.Duration { return co.current.Load().check }
 
 // Handle sends a request to its group's shard and waits for the response, which can take as long as a
 // rebalance. Errors are returned inside the response. It stops waiting when ctx ends or abandoned

@@ -36,8 +36,8 @@ func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQ
 	return &pb.QueryResult{Result: &pb.QueryResult_GroupOffsets{GroupOffsets: out}}
 }
 
-// commitMirrored commits offsets that a mirror has copied from its source.
-func (co *Coordinator) commitMirrored(ctx context.Context, q *pb.FollowGroups) *pb.QueryResult {
+// commitMirroredOffsets commits offsets that a mirror has copied from its source.
+func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.QueryResult {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	follows := func(topic string) bool {
 		t := co.topics.Load().image.Topic(topic)
@@ -51,15 +51,16 @@ func (co *Coordinator) commitMirrored(ctx context.Context, q *pb.FollowGroups) *
 				Topic: o.GetTopic(), Partition: o.GetPartition(), Offset: o.GetOffset(), LeaderEpoch: o.GetLeaderEpoch(), Metadata: o.GetMetadata(),
 			}})
 		}
-		moved, err := commitOutcome(co.Handle(ctx, nil, req))
-		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: moved, Status: bus.ErrorStatus(err)}
+		conflict, err := commitOutcome(co.Handle(ctx, nil, req))
+		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: conflict, Status: bus.ErrorStatus(err)}
 	})
 	return &pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: out}}
 }
 
-// commitOutcome interprets the response to a mirrored commit. If the commit was rejected because
-// the group is in use or has changed locally, it reports moved instead of an error.
-func commitOutcome(response groups.Response) (moved bool, err error) {
+// commitOutcome interprets the response to a commit of mirrored offsets. If the commit was
+// rejected because the group is in use or has changed locally, conflict is true and the rejection
+// is not an error.
+func commitOutcome(response groups.Response) (conflict bool, err error) {
 	a, ok := response.(*groups.Committed)
 	if !ok {
 		return false, fmt.Errorf("%w: %T", messages.ErrInvalidRequest, response)
@@ -67,13 +68,13 @@ func commitOutcome(response groups.Response) (moved bool, err error) {
 	errs := append([]error{a.Err}, a.Positions...)
 	for i, e := range errs {
 		if errors.Is(e, messages.ErrNonEmptyGroup) || errors.Is(e, messages.ErrSettingsChanged) || errors.Is(e, messages.ErrUnstableOffset) {
-			moved, errs[i] = true, nil
+			conflict, errs[i] = true, nil
 		}
 	}
-	return moved, errors.Join(errs...)
+	return conflict, errors.Join(errs...)
 }
 
-func (co *Coordinator) clamp(ctx context.Context, q *pb.ClampOffsets) error {
+func (co *Coordinator) clampOffsets(ctx context.Context, q *pb.ClampOffsets) error {
 	return co.shards.Each(ctx, q.GetShards(), func(ctx context.Context, ref *shard.Ref) error {
 		_, err := commitOutcome(co.callShard(ctx, nil, ref, groups.Clamp{Topic: q.GetTopic(), Partition: q.GetPartition(), End: q.GetEnd()}))
 		return err

@@ -27,9 +27,9 @@ func (co *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, err
 	case *pb.Query_GroupOffsets:
 		result = co.committedOffsets(ctx, kind.GroupOffsets)
 	case *pb.Query_FollowGroups:
-		result = co.commitMirrored(ctx, kind.FollowGroups)
+		result = co.commitMirroredOffsets(ctx, kind.FollowGroups)
 	case *pb.Query_ClampOffsets:
-		err = co.clamp(ctx, kind.ClampOffsets)
+		err = co.clampOffsets(ctx, kind.ClampOffsets)
 	default:
 		err = fmt.Errorf("%w: the group coordinator does not support this query", messages.ErrInvalidRequest)
 	}

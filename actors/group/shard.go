@@ -27,7 +27,7 @@ type groupShard struct {
 func (co *Coordinator) newShard(env shard.Env) actor.Actor {
 	s := &groupShard{owner: co}
 	s.Server = shard.NewServer(env, shard.ServerHooks[group.Core, groups.Request, groups.Response, group.Write]{
-		Replay: s.replay, Reject: groups.ErrorResponse, Encode: encodeGroupWrites, ExpireInterval: co.retentionCheck,
+		Replay: s.replay, Reject: groups.ErrorResponse, Encode: encodeGroupWrites, ExpireInterval: co.retentionCheckInterval,
 	})
 	return s
 }
@@ -43,23 +43,23 @@ func (s *groupShard) Receive(c actor.Context) {
 	switch m := event.(type) {
 	case shard.Loaded:
 		s.Core.Loaded(s.NowMillis())
-		s.prune()
+		s.pruneDeletedTopics()
 	case shard.Request[groups.Request]:
 		if err := s.checkTxn(m.Body); err != nil {
 			s.Reply(m.Ticket, groups.ErrorResponse(m.Body, err))
 			return
 		}
-		s.perform(s.Core.Handle(s.NowMillis(), group.Ticket(m.Ticket), newMemberID(), m.Body))
+		s.applyEffects(s.Core.Handle(s.NowMillis(), group.Ticket(m.Ticket), newMemberID(), m.Body))
 	case shard.Stored[group.Write]:
 		for _, w := range m {
-			s.perform(s.Core.Stored(s.NowMillis(), w.ID))
+			s.applyEffects(s.Core.Stored(s.NowMillis(), w.ID))
 		}
 	case shard.Tick:
-		s.perform(s.Core.Tick(s.NowMillis()))
+		s.applyEffects(s.Core.Tick(s.NowMillis()))
 	case shard.Expire:
-		s.perform(s.Core.Expire(s.NowMillis()))
+		s.applyEffects(s.Core.Expire(s.NowMillis()))
 	case shard.Prune:
-		s.prune()
+		s.pruneDeletedTopics()
 	}
 	s.Flush(c)
 	if millis, ok := s.Core.Wake(); ok {
@@ -67,17 +67,17 @@ func (s *groupShard) Receive(c actor.Context) {
 	}
 }
 
-func (s *groupShard) perform(e group.Effects) {
+func (s *groupShard) applyEffects(e group.Effects) {
 	for _, r := range e.Replies {
 		s.Reply(int64(r.Ticket), r.Response)
 	}
 	s.Enqueue(e.Writes)
 }
 
-// prune removes the committed offsets of deleted topics.
-func (s *groupShard) prune() {
+// pruneDeletedTopics removes the committed offsets of deleted topics.
+func (s *groupShard) pruneDeletedTopics() {
 	if image := s.owner.topics.Load().image; s.Replica.Leads() {
-		s.perform(s.Core.TopicsGone(func(topic string) bool { return image.Topic(topic) != nil }))
+		s.applyEffects(s.Core.TopicsGone(func(topic string) bool { return image.Topic(topic) != nil }))
 	}
 }
 

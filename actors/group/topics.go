@@ -45,9 +45,9 @@ func (t *groupTopics) Names() iter.Seq[string] {
 	}
 }
 
-// next returns the view of a newer image. changed names the topics that may differ, and nil means
+// withImage returns the view of a newer image. changed names the topics that may differ, and nil means
 // all.
-func (t *groupTopics) next(image *metadata.Image, changed map[string]struct{}) *groupTopics {
+func (t *groupTopics) withImage(image *metadata.Image, changed map[string]struct{}) *groupTopics {
 	out := &groupTopics{image: image, version: t.version}
 	if changed == nil {
 		out.version++

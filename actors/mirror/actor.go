@@ -39,7 +39,7 @@ type Host interface {
 	Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
 	// Bump sends BumpLeaderEpochs over the bus and returns one error per bump.
 	Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error)
-	// Coordinates reports whether this node leads the shard of the mirror.
+	// Coordinates reports whether this node is the mirror's coordinator.
 	Coordinates(mirror string) bool
 	// FinalOffsetSync copies the mirror's group offsets one last time before a stop.
 	FinalOffsetSync(ctx context.Context, mirror string)
@@ -54,8 +54,9 @@ type Peers interface {
 
 // Listener notifies a mirror's local partitions of events. Its methods must not block.
 type Listener interface {
-	// Refreshed reports the end of a metadata refresh and whether it succeeded. healthy lists the
-	// topics without a fault, whose holds can be released.
+	// Refreshed reports the end of a source metadata refresh and whether it succeeded. The healthy
+	// set holds the topics in which the refresh found no problem; their partitions may recover
+	// from an earlier TopicFault.
 	Refreshed(mirror string, ok bool, healthy map[string]struct{})
 	// SourceChanged reports that the source's cluster id differs from the stored one.
 	SourceChanged(mirror, text string)
@@ -79,13 +80,14 @@ type (
 		throttled bool
 	}
 	unfetchRequest struct{ tp messages.TopicPartition }
-	// refreshRequest waits for a refresh that starts after the request.
+	// refreshRequest asks for source metadata that is read after the request arrives.
 	refreshRequest struct{}
-	// epochsRequest waits for a lookup of the source's mirrors that starts after the request.
-	epochsRequest    struct{}
-	mirrorRefreshNow struct{ reason string }
-	mirrorChanged    struct{} // the mirror or its topics changed in the image
-	settingsChanged  struct { // dynamic node settings changed
+	// sourceMirrorsRequest asks for a description of the source cluster's own mirrors that is read
+	// after the request arrives.
+	sourceMirrorsRequest struct{}
+	mirrorRefreshNow     struct{ reason string }
+	mirrorChanged        struct{} // the mirror or its topics changed in the image
+	settingsChanged      struct { // dynamic node settings changed
 	}
 	mirrorThrottle struct{ topic string } // the topic's throttled replicas changed
 	// suspectTopic reports that a topic may have been recreated on the source or, if loop is set,
@@ -104,12 +106,12 @@ type (
 		view *SourceView
 		err  error
 	}
-	epochsDone struct {
+	sourceMirrorsDone struct {
 		connection int64
 		mirrors    fetch.Mirrors
 		err        error
 	}
-	epochsResponse struct {
+	sourceMirrorsResponse struct {
 		mirrors fetch.Mirrors
 		err     error
 	}
@@ -148,7 +150,7 @@ type mirrorActor struct {
 	cancel      context.CancelFunc
 	configs     map[string]string // settings of the current connection
 	connection  int64             // identifies the connection; results from older ones are dropped
-	sequence    *atomic.Int64     // survives actor restarts
+	sequence    *atomic.Int64     // source of unique ids; survives actor restarts
 	connCtx     context.Context   //nolint:containedctx // canceled when the mirror reconnects
 	cancelConn  context.CancelFunc
 	source      *fetch.Source
@@ -164,11 +166,11 @@ type mirrorActor struct {
 	lastRefresh  time.Time
 	lastError    error
 	wrongCluster bool               // the source's cluster id is not the expected one
-	suspects     map[string]suspect // by topic name
+	suspects     map[string]suspect // topics with a reported but unconfirmed fault, by name
 	timerEpoch   int64
 	stopTimer    func() bool
-	epochsWait   []*actor.PID
-	epochsNext   []*actor.PID
+	lookupWait   []*actor.PID
+	lookupNext   []*actor.PID
 	oneWay       bool // the source lacks the mirror APIs, and this has been logged
 	syncState    taskState
 	syncBegun    time.Time // start of the latest sync
@@ -194,7 +196,7 @@ func (m *mirrorActor) Receive(c actor.Context) {
 	case *actor.Stopping, *actor.Restarting:
 		m.close(c)
 	case mirrorChanged:
-		m.imageChanged(c)
+		m.onImageChanged(c)
 	case settingsChanged:
 		m.rebalanceFetchers(c)
 		m.scheduleRefresh(c)
@@ -212,15 +214,15 @@ func (m *mirrorActor) Receive(c actor.Context) {
 	case refreshRequest:
 		m.refreshNext = append(m.refreshNext, c.Sender())
 		m.refresh(c, "requested")
-	case epochsRequest:
-		m.epochsNext = append(m.epochsNext, c.Sender())
-		m.lookUpEpochs(c)
-	case epochsDone:
-		m.onEpochsDone(c, msg)
+	case sourceMirrorsRequest:
+		m.lookupNext = append(m.lookupNext, c.Sender())
+		m.lookUpSourceMirrors(c)
+	case sourceMirrorsDone:
+		m.onSourceMirrorsDone(c, msg)
 	case fetchRequest:
-		m.fetch(c, msg, c.Sender())
+		m.startFetching(c, msg, c.Sender())
 	case unfetchRequest:
-		m.unfetch(c, msg.tp, c.Sender())
+		m.stopFetching(c, msg.tp, c.Sender())
 	case fetcher.Done:
 		m.onFetcherDone(c, msg)
 	case fetcher.Stopped:
@@ -228,9 +230,9 @@ func (m *mirrorActor) Receive(c actor.Context) {
 	case waitExpired:
 		m.expireWaiting(c)
 	case mirrorThrottle:
-		m.throttle(c, msg.topic)
+		m.updateThrottle(c, msg.topic)
 	case suspectTopic:
-		m.suspect(msg)
+		m.recordSuspectedFault(msg)
 		m.refresh(c, "suspected topic fault")
 	case sourceRequest:
 		c.Respond(sourceResponse{source: m.source, err: m.connErr})
@@ -246,7 +248,7 @@ func (m *mirrorActor) connect() {
 	}
 	m.connection = m.nextSequence()
 	m.connCtx, m.cancelConn = context.WithCancel(m.ctx)
-	m.offsets.basis.Store(nil)
+	m.offsets.template.Store(nil)
 	m.source, m.syncSource, m.groupSource, m.configs, m.connErr = nil, nil, nil, nil, nil
 	mi := m.host.Image().Mirror(m.name)
 	if mi == nil {
@@ -271,13 +273,13 @@ func (m *mirrorActor) connect() {
 	linked, source, offsets := m.connCtx, m.groupSource, m.offsets
 	m.workers.Go(func() { offsets.run(linked, source) })
 	if m.connErr != nil {
-		m.log.Error("mirror cannot connect to its source", zap.Error(m.connErr))
+		m.log.Error("cannot create a source client from the mirror's configs; the next metadata refresh will retry", zap.Error(m.connErr))
 	}
 }
 
-// imageChanged reconnects after a change of the connection settings, and
+// onImageChanged reconnects after a change of the connection settings, and
 // refreshes at once after any other change of the mirror or its topics.
-func (m *mirrorActor) imageChanged(c actor.Context) {
+func (m *mirrorActor) onImageChanged(c actor.Context) {
 	mi := m.host.Image().Mirror(m.name)
 	if mi == nil {
 		return // the mirror was deleted, and the supervisor will stop this actor
@@ -301,10 +303,10 @@ func (m *mirrorActor) disconnect(c actor.Context) {
 		m.failWaiting(c, tp, closed)
 	}
 	for _, p := range m.assignments {
-		m.dropNext(c, p)
+		m.cancelNextAssignment(c, p)
 	}
 	for _, child := range m.fetchers {
-		m.retire(c, child, false)
+		m.retireFetcher(c, child, false)
 	}
 	m.cancelConn()
 	m.closeSource()
@@ -336,15 +338,15 @@ func (m *mirrorActor) closeSource() {
 func (m *mirrorActor) close(c actor.Context) {
 	closed := fmt.Errorf("mirror %s is stopped: %w", m.name, fetch.ErrClosed)
 	m.refreshWait = append(m.refreshWait, m.refreshNext...)
-	m.epochsWait = append(m.epochsWait, m.epochsNext...)
-	m.refreshNext, m.epochsNext = nil, nil
+	m.lookupWait = append(m.lookupWait, m.lookupNext...)
+	m.refreshNext, m.lookupNext = nil, nil
 	m.replyRefresh(c, refreshResponse{err: closed})
-	m.replyEpochs(c, epochsResponse{err: closed})
+	m.replySourceMirrors(c, sourceMirrorsResponse{err: closed})
 	for tp := range m.waiting {
 		m.failWaiting(c, tp, closed)
 	}
 	for _, p := range m.assignments {
-		m.dropNext(c, p)
+		m.cancelNextAssignment(c, p)
 		m.reply(c, p.target.replyTo, closed)
 		for _, to := range p.removers {
 			m.reply(c, to, closed) // the partition retries the removal

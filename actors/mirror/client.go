@@ -36,9 +36,9 @@ const (
 	actorStartPoll    = 5 * time.Millisecond
 )
 
-// find returns a mirror's actor. It waits briefly if the mirror is already in the image but its
+// findActor returns a mirror's actor. It waits briefly if the mirror is already in the image but its
 // actor has not started yet.
-func (l Client) find(ctx context.Context, mirror string) (*actor.PID, error) {
+func (l Client) findActor(ctx context.Context, mirror string) (*actor.PID, error) {
 	for until := l.Clock.Now().Add(actorStartTimeout); ; {
 		if to := l.Mirror(mirror); to != nil {
 			return to, nil
@@ -57,7 +57,7 @@ var errMirrorStopped = errors.New("the mirror actor stopped before responding")
 // request sends a message to a mirror and waits for the response. It uses a temporary actor that
 // also watches the mirror, because messages to a stopped actor are silently dropped.
 func (l Client) request(ctx context.Context, mirror string, request any) (any, error) {
-	to, err := l.find(ctx, mirror)
+	to, err := l.findActor(ctx, mirror)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func (l Client) request(ctx context.Context, mirror string, request any) (any, e
 
 // SourceMirrors describes the source's own mirrors, using a lookup that starts after the call.
 func (l Client) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
-	resp, err := call[epochsResponse](ctx, l, mirror, epochsRequest{})
+	resp, err := call[sourceMirrorsResponse](ctx, l, mirror, sourceMirrorsRequest{})
 	return resp.mirrors, cmp.Or(err, resp.err)
 }
 
@@ -142,7 +142,7 @@ func (l Client) SourceEpoch(ctx context.Context, mirror string, tp messages.Topi
 	}
 	leader, id, ok := view.Leader(tp)
 	if !ok {
-		return messages.NoEpoch, view.leaderless(tp)
+		return messages.NoEpoch, view.noLeaderError(tp)
 	}
 	if t := l.Image().Topic(tp.Topic); t != nil && !id.IsZero() && id != t.ID {
 		return messages.NoEpoch, fmt.Errorf("%w: its id there is %s, here %s", fetch.ErrTopicRecreated, id, t.ID)
@@ -175,7 +175,8 @@ func (l Client) Refresh(mirror, reason string) {
 	}
 }
 
-// Suspect makes the next refreshes check a topic for faults, including a loop if loop is set.
+// Suspect makes the next metadata refreshes check whether a topic was deleted or recreated on the
+// source. If loop is true, they also check whether the source is itself mirroring the topic.
 func (l Client) Suspect(mirror, topic string, loop bool) {
 	if to := l.Mirror(mirror); to != nil {
 		l.System.Root.Send(to, suspectTopic{topic: topic, loop: loop})
@@ -184,7 +185,7 @@ func (l Client) Suspect(mirror, topic string, loop bool) {
 
 // Fetch assigns a partition to a fetcher. A non-nil leader overrides the cached metadata.
 func (l Client) Fetch(ctx context.Context, mirror string, a fetch.Assignment, leader *fetch.Leader) error {
-	return l.change(ctx, mirror, fetchRequest{
+	return l.changeAssignment(ctx, mirror, fetchRequest{
 		tp: a.TopicPartition, sink: a.Sink, lag: a.Lag, notify: a.Notify, leader: leader, throttled: a.Throttled,
 	})
 }
@@ -194,14 +195,14 @@ func (l Client) Unfetch(ctx context.Context, mirror string, tp messages.TopicPar
 	if l.Mirror(mirror) == nil {
 		return nil
 	}
-	err := l.change(ctx, mirror, unfetchRequest{tp: tp})
+	err := l.changeAssignment(ctx, mirror, unfetchRequest{tp: tp})
 	if errors.Is(err, messages.ErrUnknownMirror) {
 		return nil // the mirror has just been deleted
 	}
 	return err
 }
 
-func (l Client) change(ctx context.Context, mirror string, request any) error {
+func (l Client) changeAssignment(ctx context.Context, mirror string, request any) error {
 	resp, err := call[fetchResponse](ctx, l, mirror, request)
 	return cmp.Or(err, resp.err)
 }

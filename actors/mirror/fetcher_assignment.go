@@ -64,12 +64,12 @@ type fetcherChild struct {
 	retired bool
 }
 
-// assign adds a partition to the fetcher for its target, after removing it from any other fetcher.
-func (m *mirrorActor) assign(c actor.Context, w fetchTarget) {
+// assignToFetcher adds a partition to the fetcher for its target, after removing it from any other fetcher.
+func (m *mirrorActor) assignToFetcher(c actor.Context, w fetchTarget) {
 	tp := w.req.tp
 	p := m.assignments[tp]
 	if p != nil && p.state == stateRemoving {
-		m.dropNext(c, p)
+		m.cancelNextAssignment(c, p)
 		p.next = &w
 		return
 	}
@@ -80,7 +80,7 @@ func (m *mirrorActor) assign(c actor.Context, w fetchTarget) {
 		child.count++
 		m.assignments[tp] = p
 	case p.state == stateRemoving || p.child != child:
-		m.dropNext(c, p)
+		m.cancelNextAssignment(c, p)
 		p.next = &w
 		if p.state != stateRemoving {
 			m.startRemoval(c, p)
@@ -124,7 +124,7 @@ func (m *mirrorActor) startRemoval(c actor.Context, p *assignment) {
 	c.Send(p.child.pid, fetcher.Remove{Partition: p.target.req.tp, Number: p.number})
 }
 
-func (m *mirrorActor) dropNext(c actor.Context, p *assignment) {
+func (m *mirrorActor) cancelNextAssignment(c actor.Context, p *assignment) {
 	if p.next != nil {
 		m.reply(c, p.next.replyTo, errSuperseded)
 		p.next = nil
@@ -140,7 +140,7 @@ func (m *mirrorActor) onFetcherDone(c actor.Context, d fetcher.Done) {
 	case p.state == stateRemoving:
 		// The fetcher is closing and will send Stopped.
 	case errors.Is(d.Err, fetch.ErrClosed), errors.Is(d.Err, context.Canceled):
-		// The fetcher is closing in this case too.
+		// The Add was interrupted because the fetcher is closing. It will send Stopped.
 	case d.Err == nil:
 		p.state = stateFetching
 		m.reply(c, p.target.replyTo, nil)
@@ -173,11 +173,11 @@ func (m *mirrorActor) onRemoved(c actor.Context, p *assignment) {
 	if p.next == nil {
 		return
 	}
-	if err := m.fetchBlocked(); err != nil {
+	if err := m.checkCanFetch(); err != nil {
 		m.reply(c, p.next.replyTo, err)
 		return
 	}
-	m.assign(c, *p.next)
+	m.assignToFetcher(c, *p.next)
 }
 
 // fetcherFor returns the fetcher for a partition and source leader, starting it if necessary.
@@ -186,20 +186,21 @@ func (m *mirrorActor) fetcherFor(c actor.Context, tp messages.TopicPartition, le
 	key := fetcher.Key{Broker: leader.ID, Number: messages.FetcherNumber(tp, max(1, settings.Fetchers))}
 	child := m.fetchers[key]
 	if child != nil && child.address != leader.Address() {
-		m.log.Info("source broker address changed", zap.Stringer("fetcher", key), zap.String("address", leader.Address()))
+		m.log.Info("source broker address changed, restarting its fetcher", zap.Stringer("fetcher", key), zap.String("new_address", leader.Address()))
 		moved := leader
-		m.retireTo(c, child, &moved)
+		m.moveFetcherToNewAddress(c, child, &moved)
 		child = nil
 	}
 	if child == nil {
-		child = m.spawn(c, key, leader, settings)
+		child = m.spawnFetcher(c, key, leader, settings)
 	}
 	return child
 }
 
-// sourceID returns the source's cluster id, or "" if it is unknown. It falls back to the stored
-// id, because a leader hint can start a fetcher before the first refresh.
-func sourceID(v *SourceView, mi *metadata.Mirror) string {
+// sourceClusterID returns the source's cluster id, or "" if it is unknown. It falls back to the
+// stored id, because a fetch response that names a new leader can start a fetcher before any
+// metadata refresh has finished.
+func sourceClusterID(v *SourceView, mi *metadata.Mirror) string {
 	switch {
 	case v != nil && v.ClusterID != "":
 		return v.ClusterID
@@ -209,11 +210,11 @@ func sourceID(v *SourceView, mi *metadata.Mirror) string {
 	return ""
 }
 
-func (m *mirrorActor) spawn(c actor.Context, key fetcher.Key, leader fetch.Leader, settings Settings) *fetcherChild {
+func (m *mirrorActor) spawnFetcher(c actor.Context, key fetcher.Key, leader fetch.Leader, settings Settings) *fetcherChild {
 	config := settings.Worker
 	config.Source, config.Mirror, config.Node = m.config, m.name, m.node
 	config.SourceBroker, config.Address, config.Number = key.Broker, leader.Address(), key.Number
-	config.ClusterID = sourceID(m.view.Load(), m.host.Image().Mirror(m.name))
+	config.ClusterID = sourceClusterID(m.view.Load(), m.host.Image().Mirror(m.name))
 	config.RequestTimeout, config.Clock, config.Log = settings.RequestTimeout, m.clock, m.baseLog
 	id := m.nextSequence()
 	pid := c.SpawnPrefix(actors.Props(m.clock, m.log, fetcher.Producer(m.ctx, id, config, m.workers, m.log)), "fetcher-"+key.String())
@@ -224,8 +225,8 @@ func (m *mirrorActor) spawn(c actor.Context, key fetcher.Key, leader fetch.Leade
 	return child
 }
 
-// retire stops a fetcher. If reassign is set, its partitions move to a new fetcher afterwards.
-func (m *mirrorActor) retire(c actor.Context, child *fetcherChild, reassign bool) {
+// retireFetcher stops a fetcher. If reassign is set, its partitions move to a new fetcher afterwards.
+func (m *mirrorActor) retireFetcher(c actor.Context, child *fetcherChild, reassign bool) {
 	m.stopFetcher(c, child)
 	for _, p := range m.assignments {
 		if p.child != child || p.state == stateRemoving {
@@ -242,9 +243,9 @@ func (m *mirrorActor) retire(c actor.Context, child *fetcherChild, reassign bool
 	}
 }
 
-// retireTo retires a fetcher and moves its partitions to the leader's new address.
-func (m *mirrorActor) retireTo(c actor.Context, child *fetcherChild, leader *fetch.Leader) {
-	m.retire(c, child, true)
+// moveFetcherToNewAddress retires a fetcher and moves its partitions to the leader's new address.
+func (m *mirrorActor) moveFetcherToNewAddress(c actor.Context, child *fetcherChild, leader *fetch.Leader) {
+	m.retireFetcher(c, child, true)
 	for _, p := range m.assignments {
 		if p.child == child && p.next != nil && p.next.leader.ID == leader.ID {
 			p.next.leader.Host, p.next.leader.Port = leader.Host, leader.Port
@@ -273,7 +274,7 @@ func (m *mirrorActor) onFetcherStopped(c actor.Context, id int64) {
 	}
 	if !child.retired {
 		m.log.Error("fetcher failed, reassigning its partitions", zap.Stringer("fetcher", child.key), zap.Int("partitions", child.count))
-		m.retire(c, child, true)
+		m.retireFetcher(c, child, true)
 	}
 	delete(m.children, id)
 	var gone []*assignment

@@ -48,7 +48,7 @@ type mirrorHandle struct {
 	pid      *actor.PID
 	view     atomic.Pointer[SourceView]
 	fetchers atomic.Pointer[[]string]
-	// sequence numbers connections, fetchers and requests.
+	// sequence generates unique ids for connections, fetchers and requests.
 	sequence atomic.Int64
 	offsets  *offsetSync
 }
@@ -86,7 +86,7 @@ func (ms *Manager) SettingsChanged() { ms.config.System.Root.Send(ms.pid, nodeSe
 
 // View returns the latest metadata of a mirror's source, or nil if there is none.
 func (ms *Manager) View(name string) *SourceView {
-	if h := ms.handle(name); h != nil {
+	if h := ms.findHandle(name); h != nil {
 		return h.view.Load()
 	}
 	return nil
@@ -94,7 +94,7 @@ func (ms *Manager) View(name string) *SourceView {
 
 // Fetchers returns the names of a mirror's fetchers in the form "broker-number".
 func (ms *Manager) Fetchers(mirror string) []string {
-	if h := ms.handle(mirror); h != nil {
+	if h := ms.findHandle(mirror); h != nil {
 		if names := h.fetchers.Load(); names != nil {
 			return *names
 		}
@@ -102,7 +102,7 @@ func (ms *Manager) Fetchers(mirror string) []string {
 	return nil
 }
 
-func (ms *Manager) handle(name string) *mirrorHandle {
+func (ms *Manager) findHandle(name string) *mirrorHandle {
 	v, ok := ms.handles.Load(name)
 	if !ok {
 		return nil
@@ -116,7 +116,7 @@ func (ms *Manager) RefreshErrors() int64 { return ms.failures.Load() }
 
 // PID returns a mirror's actor, or nil if it is not running.
 func (ms *Manager) PID(mirror string) *actor.PID {
-	if h := ms.handle(mirror); h != nil {
+	if h := ms.findHandle(mirror); h != nil {
 		return h.pid
 	}
 	return nil

@@ -21,7 +21,7 @@ const (
 	cycleRecordsMax = 50_000
 	cycleTopicsMax  = 2_000
 	cycleBumpsMax   = 10_000
-	cycleNamesShown = 20 // topic names in a log line
+	cycleNamesShown = 20 // maximum number of topic names in a log line
 )
 
 // refresher performs a single metadata refresh in a worker goroutine.
@@ -56,8 +56,8 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	if err != nil {
 		return refreshResult{err: err}
 	}
-	if replaced, err := r.checkClusterID(ctx, mi, cluster.ID, image.ClusterID()); replaced != nil || err != nil {
-		return refreshResult{replaced: replaced, err: err}
+	if wrongCluster, err := r.checkClusterID(ctx, mi, cluster.ID, image.ClusterID()); wrongCluster != nil || err != nil {
+		return refreshResult{wrongCluster: wrongCluster, err: err}
 	}
 	in := refreshInput{
 		image: image, mirror: r.mirror, described: map[string]sourceTopic{},
@@ -81,7 +81,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		r.log.Warn("source topics are not mirrored because local topics have the same names",
 			zap.Int("count", len(plan.conflicts)), zap.Strings("topics", plan.conflicts[:min(len(plan.conflicts), cycleNamesShown)]))
 	}
-	r.execute(ctx, plan)
+	r.executePlan(ctx, plan)
 	result := refreshResult{view: view, faults: plan.faults, healthy: plan.healthy}
 	r.checkLoops(ctx, &result)
 	return result
@@ -144,12 +144,12 @@ func checkSourceIdentity(mirror, known, id, own string) error {
 	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s: alter its connection settings if that is intended", ErrWrongCluster, id, mirror, known)
 }
 
-// checkClusterID stores the source's cluster id when it is first seen. replaced is set if the id
-// belongs to the wrong cluster.
-func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, own string) (replaced, err error) {
+// checkClusterID verifies the source's cluster id and stores it when it is first seen. It returns
+// a non-nil wrongCluster error if the id is not that of the mirror's source.
+func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, own string) (wrongCluster, err error) {
 	known := mi.Configs[config.MirrorSourceClusterID]
-	if replaced := checkSourceIdentity(r.mirror, known, id, own); replaced != nil || id == "" || known == id {
-		return replaced, nil
+	if wrongCluster := checkSourceIdentity(r.mirror, known, id, own); wrongCluster != nil || id == "" || known == id {
+		return wrongCluster, nil
 	}
 	// The connection settings may be changing concurrently. Expect makes the controller reject the
 	// write in that case, so the old source's id is not stored for the new source.
@@ -161,7 +161,7 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	case errors.Is(err, messages.ErrSettingsChanged):
 		return nil, fmt.Errorf("%w: the settings changed during the refresh: %w", ErrWrongCluster, err)
 	case err != nil:
-		r.log.Warn("cannot store the source's cluster id", zap.Error(err))
+		r.log.Warn("cannot store the source's cluster id; the next metadata refresh will retry", zap.Error(err))
 	}
 	return nil, nil
 }
@@ -177,9 +177,9 @@ func (r refresher) logFailure(what string, err error) {
 	}
 }
 
-func (r refresher) execute(ctx context.Context, plan refreshPlan) {
+func (r refresher) executePlan(ctx context.Context, plan refreshPlan) {
 	for part := range chunks(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
-		r.log.Info("partitions were added on the source", zap.Int("count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))
+		r.log.Info("adding partitions to mirror topics to match the source", zap.Int("topic_count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))
 		r.submit(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true})
 	}
 	for part := range chunks(plan.bumps, cycleBumpsMax, nil) {
@@ -189,7 +189,7 @@ func (r refresher) execute(ctx context.Context, plan refreshPlan) {
 		r.logFailure("raise leader epochs", errors.Join(append(errs, err)...))
 	}
 	for part := range chunks(r.withoutLoops(ctx, plan.discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
-		r.log.Info("topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
+		r.log.Info("starting to mirror topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
 		r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true})
 	}
 	for part := range chunks(plan.excluded, cycleTopicsMax, nil) {

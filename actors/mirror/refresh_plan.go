@@ -37,7 +37,8 @@ type refreshInput struct {
 	discovering bool                    // there is an effective include pattern
 }
 
-// topicFault is a problem that puts a topic's partitions on hold.
+// topicFault is a problem with a source topic, such as its deletion, that suspends the mirroring
+// of its partitions.
 type topicFault struct {
 	topic string
 	hold  messages.Hold
@@ -52,7 +53,7 @@ type refreshPlan struct {
 	faults     []topicFault
 	healthy    []string // topics without a fault
 	bumps      []messages.EpochBump
-	conflicts  []string // see SourceView.Conflicts
+	conflicts  []string // source topics skipped because a local topic has the same name
 }
 
 // planRefresh compares source and local metadata. Every node detects deleted and recreated topics.
@@ -81,8 +82,8 @@ func planActiveTopic(in refreshInput, t *metadata.Topic, plan *refreshPlan) {
 	case !requested || src.err != nil:
 		return
 	case src.missing:
-		// A broker with stale metadata returns the same error, so the full listing must confirm
-		// it.
+		// A broker with stale metadata also reports a topic as unknown, so the topic counts as
+		// deleted only if the list of all source topics lacks it too.
 		if _, listed := in.listed[t.Name]; in.listed != nil && !listed {
 			plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMissing, text: "the source no longer lists topic " + t.Name})
 		}

@@ -51,7 +51,7 @@ func imageOf(t *testing.T, topics ...imageTopic) *metadata.Image {
 	return delta.New
 }
 
-func source(name string, id messages.TopicID, epochs ...int32) sourceTopic {
+func newSourceTopic(name string, id messages.TopicID, epochs ...int32) sourceTopic {
 	s := sourceTopic{name: name, id: id}
 	for _, e := range epochs {
 		s.partitions = append(s.partitions, sourcePartition{epoch: e})
@@ -67,7 +67,7 @@ func byName(topics ...sourceTopic) map[string]sourceTopic {
 	return m
 }
 
-func TestPlanRefresh(t *testing.T) {
+func TestRefreshPlanReflectsSourceTopicChanges(t *testing.T) {
 	a := imageTopic{name: "a", id: idA, mirror: "m", epochs: []int32{20, 20}}
 	selector := func(include, exclude string) (func(string) bool, func(string) bool) {
 		s, err := messages.TopicPatterns{Include: messages.ParseList(include), Exclude: messages.ParseList(exclude)}.Compile()
@@ -85,40 +85,40 @@ func TestPlanRefresh(t *testing.T) {
 		notCoordinator   bool
 		want             refreshPlan
 	}{
-		{name: "no change", topics: []imageTopic{a}, described: byName(source("a", idA, 5, 5)), want: refreshPlan{healthy: []string{"a"}}},
-		{name: "source has more partitions", topics: []imageTopic{a}, described: byName(source("a", idA, 5, 5, 0, 0)), want: refreshPlan{
+		{name: "no change", topics: []imageTopic{a}, described: byName(newSourceTopic("a", idA, 5, 5)), want: refreshPlan{healthy: []string{"a"}}},
+		{name: "source has more partitions", topics: []imageTopic{a}, described: byName(newSourceTopic("a", idA, 5, 5, 0, 0)), want: refreshPlan{
 			healthy: []string{"a"}, grow: []messages.PartitionCount{{Topic: "a", Count: 4}},
 		}},
-		{name: "source has fewer partitions", topics: []imageTopic{a}, described: byName(source("a", idA, 5)), want: refreshPlan{
+		{name: "source has fewer partitions", topics: []imageTopic{a}, described: byName(newSourceTopic("a", idA, 5)), want: refreshPlan{
 			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a has 2 partitions here, 1 on the source: a mirror topic cannot have more than its source"}},
 		}},
-		{name: "recreated", topics: []imageTopic{a}, described: byName(source("a", idB, 0, 0)), want: refreshPlan{faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a was recreated on the source: its id there is " + idB.String() + ", here " + idA.String()}}}},
-		{name: "source without ids", topics: []imageTopic{a}, described: byName(source("a", messages.TopicID{}, 5, 5)), want: refreshPlan{healthy: []string{"a"}}},
+		{name: "recreated", topics: []imageTopic{a}, described: byName(newSourceTopic("a", idB, 0, 0)), want: refreshPlan{faults: []topicFault{{topic: "a", hold: messages.HoldTopicMismatch, text: "topic a was recreated on the source: its id there is " + idB.String() + ", here " + idA.String()}}}},
+		{name: "source without ids", topics: []imageTopic{a}, described: byName(newSourceTopic("a", messages.TopicID{}, 5, 5)), want: refreshPlan{healthy: []string{"a"}}},
 		{name: "deletion confirmed by the full listing", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(), want: refreshPlan{
 			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMissing, text: "the source no longer lists topic a"}},
 		}},
-		{name: "gone, but the list has it", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(source("a", idA, 1, 1))},
+		{name: "gone, but the list has it", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(newSourceTopic("a", idA, 1, 1))},
 		{name: "gone, but the list failed", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true})},
 		{name: "gone, another node coordinates", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", missing: true}), listed: byName(), notCoordinator: true, want: refreshPlan{
 			faults: []topicFault{{topic: "a", hold: messages.HoldTopicMissing, text: "the source no longer lists topic a"}},
 		}},
 		{name: "topic with an error is skipped", topics: []imageTopic{a}, described: byName(sourceTopic{name: "a", err: errors.New("x")}), listed: byName()},
-		{name: "periodic bump at the threshold", topics: []imageTopic{a}, described: byName(source("a", idA, 17, 18)), want: refreshPlan{
+		{name: "periodic bump at the threshold", topics: []imageTopic{a}, described: byName(newSourceTopic("a", idA, 17, 18)), want: refreshPlan{
 			healthy: []string{"a"}, bumps: []messages.EpochBump{{TopicID: idA, Partition: 1, MinLeaderEpoch: 28}},
 		}},
 		{name: "paused and stopped topics take no part", topics: []imageTopic{
 			{name: "a", id: idA, mirror: "m.paused", epochs: []int32{0}}, {name: "b", id: idB, mirror: "m.stopped", epochs: []int32{0}},
-		}, described: byName(source("a", idA, 50, 50), sourceTopic{name: "b", missing: true}), listed: byName(), include: ".*"},
-		{name: "discovery skips mirrored and internal topics", topics: []imageTopic{a, {name: "old", id: idB, mirror: "m.stopped", epochs: []int32{0}}}, described: byName(source("a", idA, 1, 1)),
-			listed:  byName(source("a", idA, 1, 1), source("old", idB, 1), source("new2", messages.TopicID{9}, 1, 1), source("new1", messages.TopicID{8}, 1), source("__mirror_state", messages.TopicID{7}, 1), source("skip", messages.TopicID{6}, 1)),
+		}, described: byName(newSourceTopic("a", idA, 50, 50), sourceTopic{name: "b", missing: true}), listed: byName(), include: ".*"},
+		{name: "discovery skips mirrored and internal topics", topics: []imageTopic{a, {name: "old", id: idB, mirror: "m.stopped", epochs: []int32{0}}}, described: byName(newSourceTopic("a", idA, 1, 1)),
+			listed:  byName(newSourceTopic("a", idA, 1, 1), newSourceTopic("old", idB, 1), newSourceTopic("new2", messages.TopicID{9}, 1, 1), newSourceTopic("new1", messages.TopicID{8}, 1), newSourceTopic("__mirror_state", messages.TopicID{7}, 1), newSourceTopic("skip", messages.TopicID{6}, 1)),
 			include: ".*", exclude: "sk.*", want: refreshPlan{healthy: []string{"a"}, discovered: []messages.MirrorTopic{
 				{Name: "new1", ID: messages.TopicID{8}, NumPartitions: 1}, {Name: "new2", ID: messages.TopicID{9}, NumPartitions: 2},
 			}}},
 		{name: "discovery leaves foreign topics alone", topics: []imageTopic{{name: "x", id: idA, epochs: []int32{0}}, {name: "y", id: idB, mirror: "other", epochs: []int32{0}}},
-			listed: byName(source("x", idB, 1), source("y", idB, 1)), include: ".*", want: refreshPlan{conflicts: []string{"x", "y"}}},
+			listed: byName(newSourceTopic("x", idB, 1), newSourceTopic("y", idB, 1)), include: ".*", want: refreshPlan{conflicts: []string{"x", "y"}}},
 		{name: "discovery never adopts a local topic", topics: []imageTopic{{name: "x", id: idA, epochs: []int32{0}}, {name: "y", id: idB, epochs: []int32{0}}},
-			listed: byName(source("x", idA, 1), source("y", messages.TopicID{}, 1)), include: ".*", want: refreshPlan{conflicts: []string{"x", "y"}}},
-		{name: "exclude stops an active topic", topics: []imageTopic{a}, described: byName(source("a", idA, 5, 5)), exclude: "a", want: refreshPlan{
+			listed: byName(newSourceTopic("x", idA, 1), newSourceTopic("y", messages.TopicID{}, 1)), include: ".*", want: refreshPlan{conflicts: []string{"x", "y"}}},
+		{name: "exclude stops an active topic", topics: []imageTopic{a}, described: byName(newSourceTopic("a", idA, 5, 5)), exclude: "a", want: refreshPlan{
 			excluded: []messages.MirrorTopic{{Name: "a", ID: idA}},
 		}},
 	} {
@@ -135,7 +135,7 @@ func TestPlanRefresh(t *testing.T) {
 	}
 }
 
-func TestBumpTargetOverflow(t *testing.T) {
+func TestEpochBumpTargetRejectsOverflow(t *testing.T) {
 	for _, tc := range []struct {
 		name        string
 		sourceEpoch int32
@@ -200,6 +200,6 @@ func TestSourceIDFallsBackToStoredID(t *testing.T) {
 		"a source without ids":          {&SourceView{}, known, "source"},
 		"refreshed id takes precedence": {&SourceView{ClusterID: "seen"}, known, "seen"},
 	} {
-		require.Equal(t, row.want, sourceID(row.view, row.mi), name)
+		require.Equal(t, row.want, sourceClusterID(row.view, row.mi), name)
 	}
 }

@@ -18,16 +18,16 @@ import (
 const refreshTimeout = 2 * time.Minute
 
 type refreshResult struct {
-	view     *SourceView // nil if the refresh failed
-	err      error
-	replaced error // set if the wrong cluster responded; nothing was changed then
-	faults   []topicFault
-	healthy  []string
+	view         *SourceView // nil if the refresh failed
+	err          error
+	wrongCluster error // set if the wrong cluster responded; nothing was changed then
+	faults       []topicFault
+	healthy      []string
 }
 
-// refreshGap is the pause before a refresh that was requested during the previous one. It keeps
+// refreshPause is the pause before a refresh that was requested during the previous one. It keeps
 // many partitions from flooding the source with metadata requests.
-const refreshGap = 100 * time.Millisecond
+const refreshPause = 100 * time.Millisecond
 
 // refresh starts a metadata refresh in a worker, or requests another one if one is already
 // running.
@@ -49,7 +49,7 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 		return
 	}
 	m.refreshState = taskRunning
-	r := m.refresher(reason)
+	r := m.newRefresher(reason)
 	root, self, connection, cycle, ctx := c.ActorSystem().Root, c.Self(), m.connection, m.cycle, m.connCtx
 	m.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
@@ -61,7 +61,7 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 	})
 }
 
-func (m *mirrorActor) refresher(reason string) refresher {
+func (m *mirrorActor) newRefresher(reason string) refresher {
 	return refresher{
 		mirror: m.name, source: m.source, host: m.host, clock: m.clock, connection: m.configs,
 		log: m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(),
@@ -69,9 +69,9 @@ func (m *mirrorActor) refresher(reason string) refresher {
 	}
 }
 
-func (m *mirrorActor) scheduleRefresh(c actor.Context) { m.tickAfter(c, m.settings().Refresh) }
+func (m *mirrorActor) scheduleRefresh(c actor.Context) { m.refreshAfter(c, m.settings().Refresh) }
 
-func (m *mirrorActor) tickAfter(c actor.Context, d time.Duration) {
+func (m *mirrorActor) refreshAfter(c actor.Context, d time.Duration) {
 	m.timerEpoch++
 	if m.stopTimer != nil {
 		m.stopTimer()
@@ -92,17 +92,17 @@ func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 	}
 	r := done.result
 	m.lastError = r.err
-	if r.err != nil || r.replaced != nil {
+	if r.err != nil || r.wrongCluster != nil {
 		m.failures.Add(1)
 	}
 	switch {
-	case r.replaced != nil:
-		m.wrongCluster, m.lastError = true, r.replaced
-		m.log.Error("the source address belongs to an unexpected cluster, mirroring is suspended", zap.Error(r.replaced))
-		m.listener.SourceChanged(m.name, r.replaced.Error())
+	case r.wrongCluster != nil:
+		m.wrongCluster, m.lastError = true, r.wrongCluster
+		m.log.Error("the source address belongs to an unexpected cluster, mirroring is suspended", zap.Error(r.wrongCluster))
+		m.listener.SourceChanged(m.name, r.wrongCluster.Error())
 		m.replyRefresh(c, refreshResponse{err: m.lastError})
 	case r.err != nil:
-		m.log.Warn("source refresh failed", zap.Error(r.err))
+		m.log.Warn("source metadata refresh failed and will be retried", zap.Error(r.err))
 		m.listener.Refreshed(m.name, false, nil)
 		m.replyRefresh(c, refreshResponse{err: r.err})
 	default:
@@ -110,11 +110,11 @@ func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 	}
 	m.retryWaiting(c, m.lastError)
 	if m.refreshState == taskDue || len(m.refreshNext) > 0 || len(m.waiting) > 0 {
-		m.tickAfter(c, refreshGap)
+		m.refreshAfter(c, refreshPause)
 		return
 	}
 	if m.lastError == nil && m.syncDue() {
-		m.tickAfter(c, m.syncGap())
+		m.refreshAfter(c, m.minSyncInterval())
 		return
 	}
 	m.scheduleRefresh(c)
@@ -128,7 +128,7 @@ func (m *mirrorActor) onRefreshSuccess(c actor.Context, r refreshResult) {
 	m.rebalanceFetchers(c)
 	m.listener.Refreshed(m.name, true, healthy)
 	m.replyRefresh(c, refreshResponse{view: r.view})
-	m.sync(c, r)
+	m.startSyncIfDue(c, r)
 }
 
 func (m *mirrorActor) replyRefresh(c actor.Context, seen refreshResponse) {
@@ -138,16 +138,17 @@ func (m *mirrorActor) replyRefresh(c actor.Context, seen refreshResponse) {
 	m.refreshWait = nil
 }
 
-// lookUpEpochs sends one request to the source for all partitions that need their last mirror
-// epoch. Callers that arrive during a lookup wait for the next one, because the running lookup may
-// predate the stop on the source.
-func (m *mirrorActor) lookUpEpochs(c actor.Context) {
-	if len(m.epochsWait) > 0 || len(m.epochsNext) == 0 {
+// lookUpSourceMirrors describes the source's own mirrors with one request on behalf of all waiting
+// partitions, which need their last mirror epochs for a failback. Callers that arrive during a
+// lookup wait for the next one, because the running lookup may have begun before the source
+// stopped its mirror.
+func (m *mirrorActor) lookUpSourceMirrors(c actor.Context) {
+	if len(m.lookupWait) > 0 || len(m.lookupNext) == 0 {
 		return
 	}
-	m.epochsWait, m.epochsNext = m.epochsNext, nil
+	m.lookupWait, m.lookupNext = m.lookupNext, nil
 	if m.source == nil {
-		m.replyEpochs(c, epochsResponse{err: m.connErr})
+		m.replySourceMirrors(c, sourceMirrorsResponse{err: m.connErr})
 		return
 	}
 	source, root, self, connection, ctx := m.source, c.ActorSystem().Root, c.Self(), m.connection, m.connCtx
@@ -156,7 +157,7 @@ func (m *mirrorActor) lookUpEpochs(c actor.Context) {
 		ctx, cancel := context.WithTimeoutCause(ctx, refreshTimeout, fmt.Errorf("the source did not respond in time: %w", messages.ErrTimedOut))
 		defer cancel()
 		mirrors, err := sourceMirrors(ctx, source, host, name)
-		root.Send(self, epochsDone{connection: connection, mirrors: mirrors, err: err})
+		root.Send(self, sourceMirrorsDone{connection: connection, mirrors: mirrors, err: err})
 	})
 }
 
@@ -180,30 +181,30 @@ func sourceMirrors(ctx context.Context, source *fetch.Source, host Host, name st
 // id.
 var ErrWrongCluster = errors.New("not the source of this mirror")
 
-func (m *mirrorActor) onEpochsDone(c actor.Context, done epochsDone) {
+func (m *mirrorActor) onSourceMirrorsDone(c actor.Context, done sourceMirrorsDone) {
 	if done.connection != m.connection {
-		m.epochsNext = append(m.epochsWait, m.epochsNext...)
-		m.epochsWait = nil
+		m.lookupNext = append(m.lookupWait, m.lookupNext...)
+		m.lookupWait = nil
 	} else {
 		if done.err == nil {
-			m.noteOneWay(!done.mirrors.Supported)
+			m.logOneWayMirroring(!done.mirrors.Supported)
 		}
-		m.replyEpochs(c, epochsResponse{mirrors: done.mirrors, err: done.err})
+		m.replySourceMirrors(c, sourceMirrorsResponse{mirrors: done.mirrors, err: done.err})
 	}
-	m.lookUpEpochs(c)
+	m.lookUpSourceMirrors(c)
 }
 
-// noteOneWay logs once that the source does not implement KIP-1279.
-func (m *mirrorActor) noteOneWay(oneWay bool) {
+// logOneWayMirroring logs once that the source does not implement KIP-1279.
+func (m *mirrorActor) logOneWayMirroring(oneWay bool) {
 	if oneWay && !m.oneWay {
 		m.log.Info("the source has no mirror API: mirroring is one-way, failback into it is not available")
 	}
 	m.oneWay = oneWay
 }
 
-func (m *mirrorActor) replyEpochs(c actor.Context, seen epochsResponse) {
-	for _, pid := range m.epochsWait {
+func (m *mirrorActor) replySourceMirrors(c actor.Context, seen sourceMirrorsResponse) {
+	for _, pid := range m.lookupWait {
 		c.ActorSystem().Root.Send(pid, seen)
 	}
-	m.epochsWait = nil
+	m.lookupWait = nil
 }

@@ -20,8 +20,8 @@ type SourceView struct {
 	Conflicts []string
 }
 
-// address returns the address of a source broker, or an empty host if it is unknown.
-func (v *SourceView) address(id messages.NodeID) (host string, port int32) {
+// brokerAddress returns the address of a source broker, or an empty host if it is unknown.
+func (v *SourceView) brokerAddress(id messages.NodeID) (host string, port int32) {
 	if v != nil {
 		for _, b := range v.Brokers {
 			if b.ID == id {
@@ -46,9 +46,9 @@ func (v *SourceView) Leader(tp messages.TopicPartition) (l fetch.Leader, id mess
 	return p.Leader, t.ID, p.Err == nil && p.Leader.ID != messages.NoNode && p.Leader.Host != ""
 }
 
-// leaderless returns ErrLeaderUnknown together with any error that the source reported for the
+// noLeaderError returns ErrLeaderUnknown together with any error that the source reported for the
 // partition.
-func (v *SourceView) leaderless(tp messages.TopicPartition) error {
+func (v *SourceView) noLeaderError(tp messages.TopicPartition) error {
 	var why error
 	if v != nil {
 		t := v.Topics[tp.Topic]

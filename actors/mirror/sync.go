@@ -68,34 +68,34 @@ func (ms *Manager) SyncErrors(t SyncTask) int64 { return ms.syncs.failed[t].Load
 // SyncCycles returns the number of config and ACL syncs that have finished on this node.
 func (ms *Manager) SyncCycles() int64 { return ms.syncs.cycles.Load() }
 
-// syncDone is sent when all tasks of a cycle have ended.
+// syncDone is sent when a config and ACL sync has ended.
 type syncDone struct{ cycle int64 }
 
-// syncGap is the minimum time between the starts of two syncs. It limits the load on the source
+// syncIntervalMin is the minimum time between the starts of two syncs. It limits the load on the source
 // when many topics are started one by one.
-const syncGap = time.Second
+const syncIntervalMin = time.Second
 
-// sync runs after a successful refresh. On the mirror's coordinator it starts the config and ACL
+// startSyncIfDue runs after a successful refresh. On the mirror's coordinator it starts the config and ACL
 // sync, if the interval has passed or the mirror has changed. The sync has its own worker, so that
 // it does not delay the refreshes that partitions wait for.
-func (m *mirrorActor) sync(c actor.Context, r refreshResult) {
-	basis := &syncer{
-		refresher: m.refresher("sync"), peers: m.peers, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, logged: m.logged,
-		count: func(t SyncTask) { m.syncs.failed[t].Add(1) }, authorizes: m.settings().Authorizes,
+func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
+	template := &syncer{
+		refresher: m.newRefresher("sync"), peers: m.peers, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, logged: m.logged,
+		countFailure: func(t SyncTask) { m.syncs.failed[t].Add(1) }, authorizes: m.settings().Authorizes,
 	}
 	for _, name := range r.healthy {
-		basis.healthy[name] = struct{}{}
+		template.healthy[name] = struct{}{}
 	}
-	m.offsets.basis.Store(basis)
+	m.offsets.template.Store(template)
 	now := m.clock.Now()
 	if now.Sub(m.syncBegun) >= m.settings().Refresh {
 		m.syncState.request()
 	}
-	if !m.syncDue() || now.Sub(m.syncBegun) < m.syncGap() {
+	if !m.syncDue() || now.Sub(m.syncBegun) < m.minSyncInterval() {
 		return
 	}
 	m.syncState, m.syncBegun = taskRunning, now
-	s := *basis
+	s := *template
 	s.source = m.syncSource
 	root, self, cycle, ctx := c.ActorSystem().Root, c.Self(), m.cycle, m.connCtx
 	m.syncCycle = cycle
@@ -113,7 +113,7 @@ func (m *mirrorActor) onSyncDone(c actor.Context, done syncDone) {
 	m.syncState.finish()
 	m.syncs.cycles.Add(1)
 	if m.syncDue() {
-		m.tickAfter(c, m.syncGap())
+		m.refreshAfter(c, m.minSyncInterval())
 	}
 }
 
@@ -122,24 +122,24 @@ func (m *mirrorActor) syncDue() bool {
 	return m.syncState == taskDue && m.syncSource != nil && m.host.Coordinates(m.name)
 }
 
-func (m *mirrorActor) syncGap() time.Duration {
+func (m *mirrorActor) minSyncInterval() time.Duration {
 	if slices.ContainsFunc(m.host.Image().TopicsOfMirror(m.name), needsFirstSync) {
-		return refreshGap // partitions wait for their first config sync before fetching
+		return refreshPause // partitions wait for their first config sync before fetching
 	}
-	return min(syncGap, m.settings().Refresh)
+	return min(syncIntervalMin, m.settings().Refresh)
 }
 
 // syncer holds the inputs of a single sync run.
 type syncer struct {
 	refresher
-	listed  []fetch.SourceGroup // cached list of the source's groups
-	round   *offsetRound        // nil outside the offset sync
-	peers   Peers
-	wall    clock.Clock
-	view    *SourceView
-	healthy map[string]struct{} // topics in which the refresh found no fault
-	logged  *logOnce
-	count   func(SyncTask)
+	listed       []fetch.SourceGroup // cached list of the source's groups
+	round        *offsetRound        // nil outside the offset sync
+	peers        Peers
+	wall         clock.Clock
+	view         *SourceView
+	healthy      map[string]struct{} // topics in which the refresh found no fault
+	logged       *logOnce
+	countFailure func(SyncTask)
 
 	authorizes bool // this cluster has an authorizer
 }
@@ -147,7 +147,7 @@ type syncer struct {
 // run executes the tasks in order and continues after a failure.
 func (s *syncer) run(ctx context.Context) {
 	for _, t := range syncTasks {
-		topics := s.topics()
+		topics := s.healthyActiveTopics()
 		if ctx.Err() != nil || len(topics) == 0 || !s.host.Coordinates(s.mirror) {
 			return
 		}
@@ -161,14 +161,14 @@ func (s *syncer) runTask(ctx context.Context, task SyncTask, run func(context.Co
 	defer cancel()
 	err := run(limited)
 	if err != nil && ctx.Err() == nil {
-		s.count(task)
+		s.countFailure(task)
 		s.log.Warn("metadata sync failed and will be retried", zap.Stringer("task", task), zap.Error(err))
 	}
 	return err == nil
 }
 
-// topics returns the mirror's active, healthy topics.
-func (s *syncer) topics() []*metadata.Topic {
+// healthyActiveTopics returns the mirror's active, healthy topics.
+func (s *syncer) healthyActiveTopics() []*metadata.Topic {
 	var out []*metadata.Topic
 	for _, t := range s.host.Image().TopicsOfMirror(s.mirror) {
 		if _, ok := s.healthy[t.Name]; ok && t.Desired == messages.DesiredActive {
@@ -178,9 +178,9 @@ func (s *syncer) topics() []*metadata.Topic {
 	return out
 }
 
-// replaced returns the topics that were deleted or recreated on the source since the refresh.
+// findReplacedTopics returns the topics that were deleted or recreated on the source since the refresh.
 // Metadata read for them must be discarded. It fails if the wrong cluster responds.
-func (s *syncer) replaced(ctx context.Context, topics []string) (map[string]bool, error) {
+func (s *syncer) findReplacedTopics(ctx context.Context, topics []string) (map[string]bool, error) {
 	now, err := s.source.Topics(ctx, topics)
 	if err != nil {
 		return nil, err
@@ -206,8 +206,8 @@ type logOnce struct {
 // logOnceMax is the number of keys after which the set is cleared, so messages may then repeat.
 const logOnceMax = 10_000
 
-// first records key and reports whether it is new.
-func (o *logOnce) first(key string) bool {
+// isFirstOccurrence records key and reports whether it is new.
+func (o *logOnce) isFirstOccurrence(key string) bool {
 	_, known := o.keys.LoadOrStore(key, nil)
 	if !known && o.count.Add(1)%logOnceMax == 0 {
 		o.keys.Clear()

@@ -50,13 +50,13 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 	}
 	plan := planACLs(s.mirror, rules, image.ACLs(), sourceACLs(read))
 	for _, n := range plan.notes {
-		if s.logged.first(n) {
+		if s.logged.isFirstOccurrence(n) {
 			s.log.Warn("skipping an invalid source ACL", zap.String("error", n))
 		}
 	}
 	errs := []error{s.confirmRemovals(ctx, &plan)}
 	if len(plan.changes) > 0 { // verify that the ACLs came from the expected cluster
-		if err := s.probe(ctx, syncTaskTimeout); err != nil {
+		if err := s.checkSourceReachable(ctx, syncTaskTimeout); err != nil {
 			return errors.Join(append(errs, err)...)
 		}
 	}
@@ -75,7 +75,7 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 // access.
 func (s *syncer) confirmRemovals(ctx context.Context, plan *aclPlan) error {
 	if plan.hasRemovals() && len(s.view.Brokers) == 0 {
-		plan.keepAll()
+		plan.cancelAllRemovals()
 		return fmt.Errorf("%w: the source lists no brokers", errRemovalUnconfirmed)
 	}
 	for _, b := range s.view.Brokers {
@@ -84,10 +84,10 @@ func (s *syncer) confirmRemovals(ctx context.Context, plan *aclPlan) error {
 		}
 		read, err := s.source.ACLsOf(ctx, b)
 		if err != nil {
-			plan.keepAll()
+			plan.cancelAllRemovals()
 			return fmt.Errorf("%w: broker %d: %w", errRemovalUnconfirmed, b.ID, err)
 		}
-		plan.keep(sourceACLs(read))
+		plan.cancelRemovals(sourceACLs(read))
 	}
 	return nil
 }
@@ -180,13 +180,13 @@ func (p *aclPlan) hasRemovals() bool {
 	return slices.ContainsFunc(p.changes, func(c messages.ACLChange) bool { return c.Gone })
 }
 
-// keepAll cancels all planned removals.
-func (p *aclPlan) keepAll() {
+// cancelAllRemovals cancels all planned removals.
+func (p *aclPlan) cancelAllRemovals() {
 	p.changes = slices.DeleteFunc(p.changes, func(c messages.ACLChange) bool { return c.Gone })
 }
 
-// keep cancels the removal of the ACLs in source.
-func (p *aclPlan) keep(source []messages.ACL) {
+// cancelRemovals cancels the removal of the ACLs in source.
+func (p *aclPlan) cancelRemovals(source []messages.ACL) {
 	has := make(map[messages.ACL]bool, len(source))
 	for _, a := range source {
 		has[a] = true

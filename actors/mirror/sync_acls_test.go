@@ -21,7 +21,7 @@ import (
 // shares an ACL with a mirror.
 type aclModel map[messages.ACL]map[string]bool
 
-func (m aclModel) follow(mirror string, match func(messages.ACL) bool, source map[messages.ACL]bool) {
+func (m aclModel) syncFromSource(mirror string, match func(messages.ACL) bool, source map[messages.ACL]bool) {
 	for a := range source {
 		switch {
 		case a.Type == messages.ACLClusterMirror || !match(a):
@@ -40,7 +40,7 @@ func (m aclModel) follow(mirror string, match func(messages.ACL) bool, source ma
 	}
 }
 
-func (m aclModel) same(image *metadata.Image) error {
+func (m aclModel) checkMatches(image *metadata.Image) error {
 	local := image.ACLs()
 	if len(local) != len(m) {
 		return fmt.Errorf("%d entries, want %d", len(local), len(m))
@@ -129,10 +129,10 @@ func TestACLSyncMatchesModel(t *testing.T) {
 				for range 1 + r.IntN(2) {
 					w.mustSubmit(messages.FollowACLs{Mirror: name, Changes: plan.changes})
 				}
-				model.follow(name, rules.Match, source)
+				model.syncFromSource(name, rules.Match, source)
 				require.Empty(t, planACLs(name, rules, w.Image().ACLs(), read).changes, "seed %d, step %d", seed, step)
 			}
-			require.NoError(t, model.same(w.Image()), "seed %d, step %d: %s", seed, step, what)
+			require.NoError(t, model.checkMatches(w.Image()), "seed %d, step %d: %s", seed, step, what)
 		}
 	}
 }
@@ -164,7 +164,7 @@ func TestACLCommandsFitTheBus(t *testing.T) {
 	require.Equal(t, len(changes), sum)
 }
 
-func TestPlanACLs(t *testing.T) {
+func TestACLPlanRespectsOwnershipAndRules(t *testing.T) {
 	of := func(a messages.ACL, mirrors ...string) metadata.StoredACL {
 		return metadata.StoredACL{ACL: a, Mirrors: mirrors}
 	}
@@ -220,7 +220,7 @@ func TestPlanACLs(t *testing.T) {
 		})
 	}
 	plan := aclPlan{changes: []messages.ACLChange{{ACL: actortest.ReadACL("a"), Gone: true}, {ACL: actortest.ReadACL("b"), Gone: true}, {ACL: actortest.ReadACL("c")}}}
-	plan.keep([]messages.ACL{actortest.ReadACL("b"), actortest.ReadACL("c")})
+	plan.cancelRemovals([]messages.ACL{actortest.ReadACL("b"), actortest.ReadACL("c")})
 	require.Equal(t, []messages.ACLChange{{ACL: actortest.ReadACL("a"), Gone: true}, {ACL: actortest.ReadACL("c")}}, plan.changes)
 	s := &syncer{view: &SourceView{}}
 	require.ErrorIs(t, s.confirmRemovals(t.Context(), &plan), errRemovalUnconfirmed, "no broker has confirmed the removal")

@@ -37,18 +37,18 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	}
 	plan := planTopicConfigs(topics, mi.Configs, read)
 	for _, n := range plan.notes {
-		if s.logged.first(n.topic + "\x00" + n.text) {
+		if s.logged.isFirstOccurrence(n.topic + "\x00" + n.text) {
 			s.log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic), zap.String("error", n.text))
 		}
 	}
 	if len(plan.changes) > 0 { // verify that the topics were not recreated in the meantime
-		replaced, err := s.replaced(ctx, changedNames(plan.changes))
+		replaced, err := s.findReplacedTopics(ctx, changedNames(plan.changes))
 		if err != nil {
 			return err
 		}
 		plan.changes = slices.DeleteFunc(plan.changes, func(c messages.ResourceChange) bool { return replaced[c.Name] })
 	}
-	changes, err := s.withoutHeld(ctx, plan.changes)
+	changes, err := s.withoutHeldTopics(ctx, plan.changes)
 	errs := append(plan.errs, err)
 	for part := range chunks(changes, configChunkSize, func(r messages.ResourceChange) int { return len(r.Changes) }) {
 		errs = append(errs, actors.OutcomeError(s.host.Submit(ctx, s.who, messages.AlterConfigs{Internal: true, Resources: part})))
@@ -56,8 +56,9 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	return errors.Join(errs...)
 }
 
-// withoutHeld drops the changes of topics that have a held partition.
-func (s *syncer) withoutHeld(ctx context.Context, changes []messages.ResourceChange) ([]messages.ResourceChange, error) {
+// withoutHeldTopics drops the config changes of topics that have a partition on hold (see
+// messages.Hold), so that the source cannot change how their records are retained.
+func (s *syncer) withoutHeldTopics(ctx context.Context, changes []messages.ResourceChange) ([]messages.ResourceChange, error) {
 	var tps []messages.TopicPartition
 	for _, c := range changes {
 		if t := s.host.Image().Topic(c.Name); t != nil {
@@ -113,13 +114,13 @@ func planTopicConfigs(topics []*metadata.Topic, mirror map[string]string, read m
 		case r.Err != nil:
 			plan.errs = append(plan.errs, r.Err)
 		default:
-			plan.topic(t, mirror, r)
+			plan.planTopic(t, mirror, r)
 		}
 	}
 	return plan
 }
 
-func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fetch.TopicConfigs) {
+func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, read fetch.TopicConfigs) {
 	var changes []messages.ConfigChange
 	now := map[string]string{}
 	maps.Copy(now, t.Configs)
@@ -138,7 +139,7 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 			continue
 		}
 		if has && !follow {
-			if value = withoutReduction(key, current, value); value != source[key] {
+			if value = withoutRetentionReduction(key, current, value); value != source[key] {
 				p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("%s is %q here and %q on the source, because %s is false", key, value, source[key], config.MirrorLogStartFollow)})
 			}
 			if value == current {
@@ -150,7 +151,8 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 	}
 	for _, key := range messages.ParseList(t.Configs[config.MirrorCopiedConfigs]) {
 		_, set := source[key]
-		// A cleanup setting never falls back to this cluster's default.
+		// Keep retention and compaction settings even if the source no longer reports them,
+		// because this cluster's defaults could delete records.
 		keep := set || config.ControlsCleanup(key) || slices.Contains(read.Hidden, key) || config.CopyExcluded(mirror, key)
 		if keep && !config.NeverCopied(key) {
 			continue
@@ -158,23 +160,24 @@ func (p *configsPlan) topic(t *metadata.Topic, mirror map[string]string, read fe
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
 		delete(now, key)
 	}
-	// A source that is itself a new copy reports its own defaults, not the topic's settings.
+	// If the source topic is itself a mirror topic that awaits its first config sync, it reports
+	// only broker defaults, so the local configs remain pending too.
 	if configsPending(t.Configs) && cleanupKnown && !configsPending(read.Overrides) {
 		changes = append(changes, messages.ConfigChange{Name: config.MirrorConfigsPending, Op: messages.ConfigDelete})
 	}
 	if len(changes) == 0 {
 		return
 	}
-	if err := wouldBeValid(now); err != nil {
+	if err := validateKnownConfigs(now); err != nil {
 		p.notes = append(p.notes, topicNote{topic: t.Name, text: fmt.Sprintf("skipping all configs of the topic, because the result would be invalid: %v", err)})
 		return
 	}
 	p.changes = append(p.changes, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: changes})
 }
 
-// wouldBeValid validates a complete set of topic configs, ignoring keys that this build does not
+// validateKnownConfigs validates a complete set of topic configs, ignoring keys that this build does not
 // know.
-func wouldBeValid(now map[string]string) error {
+func validateKnownConfigs(now map[string]string) error {
 	known := maps.Clone(now)
 	maps.DeleteFunc(known, func(key, _ string) bool { return config.Topic().Lookup(key) == nil })
 	return config.Topic().Validate(known)
@@ -221,9 +224,10 @@ func checkCopiedConfig(key, value string) error {
 	return nil
 }
 
-// withoutReduction returns the value of a config that retains every record that either
-// the local or the source's value retains.
-func withoutReduction(key, local, source string) string {
+// withoutRetentionReduction merges the local and source values of a retention or cleanup policy
+// config, so that the result keeps every record that either value would keep. For other configs it
+// returns the source's value.
+func withoutRetentionReduction(key, local, source string) string {
 	switch key {
 	case config.RetentionMs, config.RetentionBytes:
 		if l, s := configNumber(local), configNumber(source); s >= 0 && (l < 0 || s < l) {
@@ -237,7 +241,7 @@ func withoutReduction(key, local, source string) string {
 	return source
 }
 
-// configNumber returns 0 for a value that is not a number.
+// configNumber parses an integer config value. It returns 0 if the value is not a number.
 func configNumber(value string) int64 {
 	n, _ := strconv.ParseInt(strings.TrimSpace(value), 10, 64)
 	return n

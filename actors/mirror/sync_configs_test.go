@@ -13,7 +13,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestPlanTopicConfigs(t *testing.T) {
+func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 	const copied, pending = config.MirrorCopiedConfigs, config.MirrorConfigsPending
 	type m = map[string]string
 	keep := m{config.MirrorLogStartFollow: "false"}

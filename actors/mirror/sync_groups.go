@@ -142,22 +142,22 @@ func (s *syncer) syncGroupChunk(ctx context.Context, names []string, active map[
 		return
 	}
 	sorted := slices.Sorted(maps.Keys(topics))
-	ranges := s.ranges(ctx, sorted, errs)
-	local := s.localGroups(ctx, slices.Sorted(maps.Keys(source)), sorted, errs)
-	var follow []*pb.GroupOffsets
+	ranges := s.queryLogRanges(ctx, sorted, errs)
+	local := s.queryLocalGroups(ctx, slices.Sorted(maps.Keys(source)), sorted, errs)
+	var commits []*pb.GroupOffsets
 	for _, name := range slices.Sorted(maps.Keys(source)) {
-		s.round.noteSkipped(maps.Keys(source[name].Offsets), ranges)
-		if g := planGroup(name, source[name].Offsets, ranges, local[name]); g != nil {
-			follow = append(follow, g)
+		s.round.recordSkippedTopics(maps.Keys(source[name].Offsets), ranges)
+		if g := planGroupOffsets(name, source[name].Offsets, ranges, local[name]); g != nil {
+			commits = append(commits, g)
 		}
 	}
-	s.commitOffsets(ctx, follow, errs)
+	s.commitOffsets(ctx, commits, errs)
 }
 
-// ranges requests the offset ranges of the topics' local logs from their leaders. It omits
+// queryLogRanges requests the offset ranges of the topics' local logs from their leaders. It omits
 // partitions whose leader does not respond, and topics that were recreated on the source.
-func (s *syncer) ranges(ctx context.Context, topics []string, errs *groupErrors) map[messages.TopicPartition]logRange {
-	replaced, err := s.replaced(ctx, topics)
+func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *groupErrors) map[messages.TopicPartition]logRange {
+	replaced, err := s.findReplacedTopics(ctx, topics)
 	if err != nil {
 		errs.add(err)
 		return nil
@@ -187,11 +187,11 @@ func (s *syncer) ranges(ctx context.Context, topics []string, errs *groupErrors)
 	return out
 }
 
-// localGroups requests the groups' state from this cluster's coordinators. Groups whose
+// queryLocalGroups requests the groups' state from this cluster's coordinators. Groups whose
 // coordinator does not respond are omitted, so this round skips them.
-func (s *syncer) localGroups(ctx context.Context, names, topics []string, errs *groupErrors) map[string]*localGroup {
+func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, errs *groupErrors) map[string]*localGroup {
 	out := map[string]*localGroup{}
-	for node, subset := range s.byCoordinator(ctx, names, errs) {
+	for node, subset := range s.splitByCoordinator(ctx, names, errs) {
 		var list []*pb.GroupOffsets
 		err := actors.RetryUntilReady(ctx, s.wall, func() error {
 			res, err := s.query(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_GroupOffsets{GroupOffsets: &pb.GroupOffsetsQuery{Groups: subset, Topics: topics}}})
@@ -219,12 +219,12 @@ func (s *syncer) localGroups(ctx context.Context, names, topics []string, errs *
 }
 
 // commitOffsets sends the planned offsets to this cluster's group coordinators.
-func (s *syncer) commitOffsets(ctx context.Context, follow []*pb.GroupOffsets, errs *groupErrors) {
+func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, errs *groupErrors) {
 	byName := map[string]*pb.GroupOffsets{}
-	for _, g := range follow {
+	for _, g := range commits {
 		byName[g.GetGroup()] = g
 	}
-	for node, subset := range s.byCoordinator(ctx, slices.Sorted(maps.Keys(byName)), errs) {
+	for node, subset := range s.splitByCoordinator(ctx, slices.Sorted(maps.Keys(byName)), errs) {
 		q := &pb.FollowGroups{Mirror: s.mirror}
 		for _, name := range subset {
 			q.Groups = append(q.Groups, byName[name])
@@ -242,13 +242,13 @@ func (s *syncer) commitOffsets(ctx context.Context, follow []*pb.GroupOffsets, e
 	}
 }
 
-// byCoordinator partitions group names by their coordinator's node.
-func (s *syncer) byCoordinator(ctx context.Context, names []string, errs *groupErrors) map[messages.NodeID][]string {
+// splitByCoordinator partitions group names by their coordinator's node.
+func (s *syncer) splitByCoordinator(ctx context.Context, names []string, errs *groupErrors) map[messages.NodeID][]string {
 	out := map[messages.NodeID][]string{}
 	if len(names) == 0 {
 		return out
 	}
-	t, err := s.offsetsTopic(ctx)
+	t, err := s.ensureOffsetsTopic(ctx)
 	if err != nil {
 		errs.add(err)
 		return out
@@ -264,7 +264,7 @@ func (s *syncer) byCoordinator(ctx context.Context, names []string, errs *groupE
 	return out
 }
 
-func (s *syncer) offsetsTopic(ctx context.Context) (*metadata.Topic, error) {
+func (s *syncer) ensureOffsetsTopic(ctx context.Context) (*metadata.Topic, error) {
 	return actors.InternalTopics{Image: s.host.Image, Submit: s.host.Submit, Clock: s.wall}.Ensure(ctx, s.who, messages.ConsumerOffsetsTopic)
 }
 

@@ -36,9 +36,9 @@ type localGroup struct {
 	offsets map[messages.TopicPartition]int64
 }
 
-// planGroup returns the offsets to commit for a group, or nil if there are none. local is nil if
+// planGroupOffsets returns the offsets to commit for a group, or nil if there are none. local is nil if
 // the group's state in this cluster could not be read.
-func planGroup(group string, source map[messages.TopicPartition]fetch.CommittedOffset, ranges map[messages.TopicPartition]logRange, local *localGroup) *pb.GroupOffsets {
+func planGroupOffsets(group string, source map[messages.TopicPartition]fetch.CommittedOffset, ranges map[messages.TopicPartition]logRange, local *localGroup) *pb.GroupOffsets {
 	if local == nil || local.live {
 		return nil
 	}

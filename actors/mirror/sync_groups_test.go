@@ -30,15 +30,15 @@ func TestOffsetsAreClampedToLocalLog(t *testing.T) {
 	require.Equal(t, int32(-1), logRange{endEpoch: messages.NoEpoch}.clamp(fetch.CommittedOffset{Offset: 9}).LeaderEpoch, "no epoch is known here")
 }
 
-func TestPlanGroup(t *testing.T) {
+func TestOffsetPlanSkipsActiveGroupsAndMissingLogs(t *testing.T) {
 	source := map[messages.TopicPartition]fetch.CommittedOffset{
 		actortest.TP("t", 0): {Offset: 0, LeaderEpoch: -1}, actortest.TP("t", 1): {Offset: messages.NoOffset}, actortest.TP("t", 2): {Offset: 5}, actortest.TP("u", 0): {Offset: 5},
 	}
 	ranges := map[messages.TopicPartition]logRange{actortest.TP("t", 0): {end: 10}, actortest.TP("t", 1): {end: 10}, actortest.TP("t", 2): {end: 10}}
-	require.Nil(t, planGroup("g", source, ranges, nil), "nothing is known of the group")
-	require.Nil(t, planGroup("g", source, ranges, &localGroup{live: true}))
-	require.Nil(t, planGroup("g", source, nil, &localGroup{}), "no local log")
-	got := planGroup("g", source, ranges, &localGroup{offsets: map[messages.TopicPartition]int64{actortest.TP("t", 2): 0}})
+	require.Nil(t, planGroupOffsets("g", source, ranges, nil), "nothing is known of the group")
+	require.Nil(t, planGroupOffsets("g", source, ranges, &localGroup{live: true}))
+	require.Nil(t, planGroupOffsets("g", source, nil, &localGroup{}), "no local log")
+	got := planGroupOffsets("g", source, ranges, &localGroup{offsets: map[messages.TopicPartition]int64{actortest.TP("t", 2): 0}})
 	require.Equal(t, []*pb.GroupOffset{{Topic: "t", Offset: 0, LeaderEpoch: -1, Was: -1}, {Topic: "t", Partition: 2, Offset: 5, Was: 0}}, got.Offsets)
 }
 

@@ -37,14 +37,14 @@ func (s *syncer) syncShareGroups(ctx context.Context, topics []*metadata.Topic) 
 			names = append(names, g.Name)
 		}
 	}
-	if len(names) == 0 && !s.logged.first("share group support") {
+	if len(names) == 0 && !s.logged.isFirstOccurrence("share group support") {
 		return errs.join()
 	}
 	switch knows, err := s.source.SupportsShareGroups(ctx, s.view.Brokers); {
 	case err != nil:
 		return err
 	case !knows:
-		if s.logged.first("share groups") {
+		if s.logged.isFirstOccurrence("share groups") {
 			s.log.Warn("share group offsets are not synced because the source does not support them")
 		}
 		return nil
@@ -77,12 +77,12 @@ func (s *syncer) syncShareChunk(ctx context.Context, names []string, active map[
 		return
 	}
 	sorted := slices.Sorted(maps.Keys(topics))
-	ranges := s.ranges(ctx, sorted, errs)
-	for node, subset := range s.byCoordinator(ctx, slices.Sorted(maps.Keys(source)), errs) {
+	ranges := s.queryLogRanges(ctx, sorted, errs)
+	for node, subset := range s.splitByCoordinator(ctx, slices.Sorted(maps.Keys(source)), errs) {
 		q := &pb.FollowGroups{Mirror: s.mirror}
 		for _, name := range subset {
-			s.round.noteSkipped(maps.Keys(source[name]), ranges)
-			if g := planShare(name, source[name], ranges); g != nil {
+			s.round.recordSkippedTopics(maps.Keys(source[name]), ranges)
+			if g := planShareOffsets(name, source[name], ranges); g != nil {
 				q.Groups = append(q.Groups, g)
 			}
 		}
@@ -103,19 +103,19 @@ func (s *syncer) commitShareOffsets(ctx context.Context, node messages.NodeID, q
 		if err := bus.StatusError(g.GetStatus()); err != nil {
 			errs.add(fmt.Errorf("share group %s: %w", g.GetGroup(), err))
 		}
-		if g.GetMoved() && s.logged.first("share group "+g.GetGroup()) {
+		if g.GetMoved() && s.logged.isFirstOccurrence("share group "+g.GetGroup()) {
 			s.log.Warn("skipping a share group because a local group of another type has the same name", zap.String("group", g.GetGroup()))
 		}
 	}
 	return errs.join()
 }
 
-// planShare returns a share group's start offsets clamped to the local logs, or nil if there are
+// planShareOffsets returns a share group's start offsets clamped to the local logs, or nil if there are
 // none.
-func planShare(group string, source map[messages.TopicPartition]int64, ranges map[messages.TopicPartition]logRange) *pb.GroupOffsets {
+func planShareOffsets(group string, source map[messages.TopicPartition]int64, ranges map[messages.TopicPartition]logRange) *pb.GroupOffsets {
 	committed := map[messages.TopicPartition]fetch.CommittedOffset{}
 	for tp, start := range source {
 		committed[tp] = fetch.CommittedOffset{Offset: start, LeaderEpoch: messages.NoEpoch}
 	}
-	return planGroup(group, committed, ranges, &localGroup{})
+	return planGroupOffsets(group, committed, ranges, &localGroup{})
 }

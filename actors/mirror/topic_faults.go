@@ -17,9 +17,9 @@ type suspect struct {
 	loop          bool  // refreshes must check for a mirror loop
 }
 
-// suspect records a reported fault. If a fetcher saw a recreated topic, the next refresh may still
+// recordSuspectedFault records a reported fault. If a fetcher saw a recreated topic, the next refresh may still
 // get stale metadata, so only the one after it may clear the fault.
-func (m *mirrorActor) suspect(msg suspectTopic) {
+func (m *mirrorActor) recordSuspectedFault(msg suspectTopic) {
 	s := m.suspects[msg.topic]
 	if msg.loop {
 		s.loop = true
@@ -41,13 +41,14 @@ func (m *mirrorActor) loopSuspects() []string {
 	return out
 }
 
-// reportFaults passes the faults that a refresh found to the listener. It returns the healthy
-// topics, except for suspects that this refresh is too early to clear.
+// reportFaults passes the topic faults that a refresh found to the listener and returns the
+// healthy topics. It omits topics whose fault was reported so recently that this refresh may have
+// seen stale metadata.
 func (m *mirrorActor) reportFaults(r refreshResult) map[string]struct{} {
 	for _, f := range r.faults {
 		m.listener.TopicFault(m.name, f.topic, f.hold, f.text)
 		if s := m.suspects[f.topic]; !s.loop {
-			delete(m.suspects, f.topic) // every refresh checks for this kind of fault anyway
+			delete(m.suspects, f.topic) // every refresh detects deleted and recreated topics anyway
 		}
 	}
 	healthy := make(map[string]struct{}, len(r.healthy))
@@ -67,15 +68,16 @@ func (m *mirrorActor) reportFaults(r refreshResult) map[string]struct{} {
 	return healthy
 }
 
-// checkLoops moves suspected topics that are still in a loop from the healthy list to the faults.
-// If the check is inconclusive, the topic ends up in neither.
+// checkLoops rechecks the topics suspected of a mirror loop. A topic that the source still mirrors
+// moves from result.healthy to result.faults. If the check is inconclusive, the topic ends up in
+// neither list.
 func (r refresher) checkLoops(ctx context.Context, result *refreshResult) {
 	if len(r.loops) == 0 {
 		return
 	}
 	mirrors, err := r.source.AllMirrors(ctx)
 	if err != nil {
-		r.log.Warn("cannot check whether mirror loops have ended", zap.Error(err))
+		r.log.Warn("cannot check whether the source still mirrors topics back; their partitions stay on hold", zap.Error(err))
 	}
 	result.healthy = slices.DeleteFunc(result.healthy, func(topic string) bool {
 		if !slices.Contains(r.loops, topic) {

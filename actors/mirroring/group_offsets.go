@@ -15,12 +15,14 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// clampTimeout is long enough for a coordinator election.
+// clampTimeout limits clampOffsets. It allows time for a group coordinator to move to another
+// node.
 const clampTimeout = 10 * time.Second
 
-// clampOffsets durably lowers every offset above end that any group of this cluster has
-// on a partition. Such a group would otherwise skip the records that replace a truncated tail.
-func (n *Node) clampOffsets(ctx context.Context, tp messages.TopicPartition, end int64) error {
+// clampOffsets durably lowers all committed offsets on a partition to at most endOffset, for every
+// group in this cluster. After a truncation, a group with a higher offset would skip the records
+// that replace the truncated ones.
+func (n *Node) clampOffsets(ctx context.Context, tp messages.TopicPartition, endOffset int64) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
 	defer cancel()
 	clamp := func(stateTopic, actor string) error {
@@ -33,7 +35,7 @@ func (n *Node) clampOffsets(ctx context.Context, tp messages.TopicPartition, end
 			shards[p.Leader] = append(shards[p.Leader], int32(i))
 		}
 		for node, led := range shards {
-			q := &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: end, Shards: led}
+			q := &pb.ClampOffsets{Topic: tp.Topic, Partition: tp.Partition, End: endOffset, Shards: led}
 			if _, err := bus.NewActorRPC(n.config.Bus).Query(ctx, node, actor, &pb.Query{Query: &pb.Query_ClampOffsets{ClampOffsets: q}}); err != nil {
 				return fmt.Errorf("clamp offsets in %s on node %d: %w", stateTopic, node, err)
 			}
@@ -62,7 +64,7 @@ func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 		for i := range t.Partitions {
 			tp := messages.TopicPartition{Topic: name, Partition: int32(i)}
 			h := n.Partitions.Get(tp)
-			if h == nil || !aligned(h.Status()) {
+			if h == nil || !isPastLogTruncation(h.Status()) {
 				continue
 			}
 			r, err := n.config.Replicas.Get(tp)
@@ -70,19 +72,19 @@ func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 				continue
 			}
 			log := r.Log()
-			start, end := log.LogStart(), log.End()
+			start, endOffset := log.LogStart(), log.End()
 			out.Ranges = append(out.Ranges, &pb.PartitionRange{
-				Topic: name, Partition: int32(i), LogStart: start, LogEnd: end,
-				StartEpoch: log.EpochForOffset(start), EndEpoch: log.EpochForOffset(end),
+				Topic: name, Partition: int32(i), LogStart: start, LogEnd: endOffset,
+				StartEpoch: log.EpochForOffset(start), EndEpoch: log.EpochForOffset(endOffset),
 			})
 		}
 	}
 	return out
 }
 
-// aligned reports whether a partition has completed LOG_TRUNCATION and is mirroring or retrying
-// to.
-func aligned(s partition.Status) bool {
+// isPastLogTruncation reports whether a partition is in MIRRORING or EPOCH_FENCING, or has failed
+// in one of those states without being put on hold.
+func isPastLogTruncation(s partition.Status) bool {
 	state := s.State
 	if state == messages.StateFailed && s.Hold == "" {
 		state = s.Previous
@@ -107,7 +109,7 @@ func (n *Node) FinalOffsetSync(ctx context.Context, mirror string) map[string]me
 		return err
 	})
 	if err != nil {
-		n.config.Log.Warn("final sync of group offsets failed, the stop continues", zap.String(messages.FieldMirror, mirror), zap.Error(err))
+		n.config.Log.Warn("final sync of group offsets failed; the failover continues with the offsets synced earlier", zap.String(messages.FieldMirror, mirror), zap.Error(err))
 	}
 	out := map[string]messages.OffsetSync{}
 	for _, t := range res.GetSyncedOffsets().GetTopics() {

@@ -177,7 +177,7 @@ func (n *testNode) stop() error {
 	return errors.Join(errs...)
 }
 
-func (n *testNode) try(cmd messages.Command) error {
+func (n *testNode) trySubmit(cmd messages.Command) error {
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	return actors.OutcomeError(n.controller.Submit(ctx, messages.Requester{Principal: "User:test"}, cmd))
@@ -185,7 +185,7 @@ func (n *testNode) try(cmd messages.Command) error {
 
 func (n *testNode) submit(cmd messages.Command) {
 	n.t.Helper()
-	require.NoError(n.t, n.try(cmd))
+	require.NoError(n.t, n.trySubmit(cmd))
 }
 
 // createMirror creates the mirror "m" with additional settings given as key=value.
@@ -337,16 +337,16 @@ func (n *testNode) awaitSync() {
 	require.NoError(n.t, err)
 }
 
-// neverFailed fails the test if any partition has logged a failure.
-func (n *testNode) neverFailed() {
+// requireNoPartitionFailed fails the test if any partition has logged a failure.
+func (n *testNode) requireNoPartitionFailed() {
 	n.t.Helper()
 	if l := n.logs.FilterMessage("partition failed").All(); len(l) > 0 {
 		n.t.Errorf("a partition failed: %v", l[0].ContextMap())
 	}
 }
 
-// actors returns the running actors whose last path element starts with name.
-func (n *testNode) actors(name string) []*actor.PID {
+// findActors returns the running actors whose last path element starts with name.
+func (n *testNode) findActors(name string) []*actor.PID {
 	var out []*actor.PID
 	for _, shard := range n.system.ProcessRegistry.LocalPIDs.LocalPIDs {
 		for _, id := range shard.Keys() {
@@ -358,10 +358,10 @@ func (n *testNode) actors(name string) []*actor.PID {
 	return out
 }
 
-// restart restarts the named actors as a panic would, and waits for the old fetchers to stop.
-func (n *testNode) restart(name string) {
+// restartActors restarts the named actors as a panic would, and waits for the old fetchers to stop.
+func (n *testNode) restartActors(name string) {
 	n.t.Helper()
-	fetchers, who := n.actors("fetcher-"), n.actors(name)
+	fetchers, who := n.findActors("fetcher-"), n.findActors(name)
 	require.NotEmpty(n.t, who, name)
 	for _, pid := range who {
 		if p, ok := n.system.ProcessRegistry.Get(pid); ok {
@@ -369,7 +369,7 @@ func (n *testNode) restart(name string) {
 		}
 	}
 	n.await("fetchers gone", func() error {
-		for _, now := range n.actors("fetcher-") {
+		for _, now := range n.findActors("fetcher-") {
 			if slices.ContainsFunc(fetchers, func(old *actor.PID) bool { return old.Id == now.Id }) {
 				return fmt.Errorf("%s is still there", now.Id)
 			}
@@ -381,10 +381,10 @@ func (n *testNode) restart(name string) {
 // stubSource starts a source whose topic "t" has 20 batches in each partition.
 func stubSource(t *testing.T, brokers, partitions int) *stub.Cluster {
 	t.Helper()
-	return anotherSource(t, stub.Options{Brokers: brokers, ClusterID: "source"}, partitions)
+	return stubSourceWithOptions(t, stub.Options{Brokers: brokers, ClusterID: "source"}, partitions)
 }
 
-func anotherSource(t *testing.T, o stub.Options, partitions int) *stub.Cluster {
+func stubSourceWithOptions(t *testing.T, o stub.Options, partitions int) *stub.Cluster {
 	t.Helper()
 	c, err := stub.Start(o)
 	require.NoError(t, err)
@@ -397,8 +397,8 @@ func anotherSource(t *testing.T, o stub.Options, partitions int) *stub.Cluster {
 	return c
 }
 
-// grow appends batches to every partition of topic "t".
-func grow(c *stub.Cluster, batches int) {
+// appendToSource appends batches to every partition of topic "t".
+func appendToSource(c *stub.Cluster, batches int) {
 	c.Update(func(s *stub.State) {
 		for _, p := range s.Topics["t"].Partitions {
 			p.Fill(batches)
@@ -413,8 +413,8 @@ func (n *testNode) hasSourceID(id string) error {
 	return nil
 }
 
-// fetching returns nil if the given number of partitions is assigned to fetchers.
-func (n *testNode) fetching(partitions int) error {
+// checkFetchingCount returns nil if the given number of partitions is assigned to fetchers.
+func (n *testNode) checkFetchingCount(partitions int) error {
 	s, err := n.Mirrors.Status(n.t.Context(), "m")
 	if err != nil {
 		return err

@@ -14,13 +14,15 @@ import (
 
 // MirrorHealth sums up the partitions of one mirror that this node leads.
 type MirrorHealth struct {
-	// Current counts the partitions with a current lag, and Lag is their sum. Unknown
-	// counts those that should be mirroring and have none.
+	// Current counts the partitions whose lag is up to date, and Lag is the sum of their lags in
+	// records. Unknown counts the partitions that should be mirroring but whose lag is unknown or
+	// stale.
 	Current, Unknown int32
 	Lag              int64
-	// SourceUp means that the source has recently responded about some partition.
+	// SourceUp means that a recent response from the source covered at least one of the
+	// partitions.
 	SourceUp bool
-	RPO      time.Duration // maximum over the partitions
+	RPO      time.Duration // highest partition.Health.RPO of any partition
 	Stalled  int32
 	// Problem describes one unhealthy partition, a stalled one if there is any. It is
 	// empty if all are healthy.
@@ -63,15 +65,16 @@ func (n *Node) MirrorHealth() map[string]MirrorHealth {
 	return out
 }
 
-// logStalls logs when a mirror stalls or recovers. Pass it the result of the previous call.
-func (n *Node) logStalls(before map[string]bool) map[string]bool {
+// logStalls logs each mirror that has stalled or recovered since the previous call, whose result
+// is passed as wasStalled. It returns which mirrors are stalled now.
+func (n *Node) logStalls(wasStalled map[string]bool) map[string]bool {
 	stalled := map[string]bool{}
 	for mirror, h := range n.MirrorHealth() {
 		stalled[mirror] = h.Stalled > 0
 		switch {
-		case stalled[mirror] && !before[mirror]:
+		case stalled[mirror] && !wasStalled[mirror]:
 			n.config.Log.Warn("mirror has stalled partitions", zap.String(messages.FieldMirror, mirror), zap.Int32("partitions", h.Stalled), zap.String("example", h.Problem))
-		case !stalled[mirror] && before[mirror]:
+		case !stalled[mirror] && wasStalled[mirror]:
 			n.config.Log.Info("mirror no longer has stalled partitions", zap.String(messages.FieldMirror, mirror))
 		}
 	}

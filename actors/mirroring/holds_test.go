@@ -15,9 +15,9 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// held returns nil if the partition is FAILED with a hold for the given reason and has no retry
+// checkOnHold returns nil if the partition is FAILED with a hold for the given reason and has no retry
 // scheduled.
-func (n *testNode) held(tp messages.TopicPartition, reason string) error {
+func (n *testNode) checkOnHold(tp messages.TopicPartition, reason string) error {
 	if err := n.inState(messages.StateFailed, tp); err != nil {
 		return err
 	}
@@ -28,7 +28,7 @@ func (n *testNode) held(tp messages.TopicPartition, reason string) error {
 	return nil
 }
 
-func loopOf(state messages.State) func(*stub.State) {
+func withReverseMirror(state messages.State) func(*stub.State) {
 	return func(s *stub.State) {
 		s.Versions = stub.VersionsWithMirrors()
 		s.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{
@@ -45,11 +45,11 @@ func TestMirroringResumesWhenLoopEnds(t *testing.T) {
 		t.Run(fmt.Sprintf("restart=%t", restart), func(t *testing.T) {
 			dir := t.TempDir()
 			src := stubSource(t, 1, 1)
-			src.Update(loopOf(messages.StateMirroring))
+			src.Update(withReverseMirror(messages.StateMirroring))
 			n := startNode(t, dir)
 			n.createMirror(src)
 			n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}}})
-			held := func() error { return n.held(actortest.TP("t", 0), "mirror back") }
+			held := func() error { return n.checkOnHold(actortest.TP("t", 0), "mirror back") }
 			n.await("held", held)
 			if restart {
 				require.NoError(t, n.stop())
@@ -59,7 +59,7 @@ func TestMirroringResumesWhenLoopEnds(t *testing.T) {
 			require.NoError(t, n.refresh())
 			require.NoError(t, n.refresh())
 			n.await("still held", held)
-			src.Update(loopOf(messages.StateStopped))
+			src.Update(withReverseMirror(messages.StateStopped))
 			n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
 			require.Zero(t, n.Partitions.Get(actortest.TP("t", 0)).Status().RetryAttempt)
 		})
@@ -77,13 +77,13 @@ func TestHoldSurvivesRestart(t *testing.T) {
 	n.startTopics(src, "t")
 	old, recreated := messages.TopicID{1, 2, 3}, messages.TopicID{9, 9}
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = recreated })
-	held := func() error { return n.held(actortest.TP("t", 0), recreated.String()) }
+	held := func() error { return n.checkOnHold(actortest.TP("t", 0), recreated.String()) }
 	n.await("held", held)
 	require.NoError(t, n.stop())
 	n = startNode(t, dir, config.MirrorFailedRetryInitial+"=600000", config.MirrorFailedRetryMax+"=600000")
 	n.await("held again", held)
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = old })
-	grow(src, 3)
+	appendToSource(src, 3)
 	n.await("mirroring resumes", func() error { return n.matchesSource(src, "t") })
 }
 
@@ -101,11 +101,11 @@ func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 	r, err := n.config.Replicas.Get(actortest.TP("t", 0))
 	require.NoError(t, err)
 	end := r.Log().End()
-	listing := func(lmes map[messages.TopicPartition]int32) func(*stub.State) {
+	listing := func(lastMirrorEpochs map[messages.TopicPartition]int32) func(*stub.State) {
 		return func(s *stub.State) {
 			s.Versions = stub.VersionsWithMirrors()
 			s.Topics["t"].Configs[messages.MirrorNameConfig] = "m.stopped"
-			s.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{stub.Mirror("m", messages.StateStopped, lmes)}
+			s.Mirrors[0] = []wire.DescribeClusterMirrorsResponseDescribedMirror{stub.Mirror("m", messages.StateStopped, lastMirrorEpochs)}
 		}
 	}
 	src.Update(listing(nil))

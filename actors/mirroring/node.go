@@ -92,7 +92,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	link := n.Mirrors.Client()
 	n.Partitions = partition.NewManager(ctx, partition.Config{
 		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n},
-		DiskParallel: cfg.DiskParallel, ClampOffsets: n.clampOffsets, Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.convergence(), Clock: cfg.Clock, Log: cfg.Log,
+		DiskParallel: cfg.DiskParallel, ClampOffsets: n.clampOffsets, Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.newTruncatedReplicaCounter(), Clock: cfg.Clock, Log: cfg.Log,
 		Replica: func(tp messages.TopicPartition) (partition.Replica, error) {
 			r, err := cfg.Replicas.Get(tp)
 			if err != nil {
@@ -149,8 +149,9 @@ func (n *Node) retryPolicy() fsm.RetryPolicy {
 // It can be high because the journal batches them and they use little CPU while waiting.
 const journalAppenders = 128
 
-// appenders returns 0, which selects the fetcher's default, in a single-node cluster.
-func (n *Node) appenders() int {
+// maxConcurrentAppends returns how many appends a fetcher may have in flight. In a single-node
+// cluster it returns 0, which selects the fetcher's default.
+func (n *Node) maxConcurrentAppends() int {
 	if n.config.Report == nil {
 		return 0
 	}
@@ -175,7 +176,7 @@ func (n *Node) mirrorSettings() mirror.Settings {
 			Budget:            n.config.Budget,
 			Throttle:          n.throttle,
 			Stats:             n.fetches,
-			AppendersMax:      n.appenders(),
+			AppendersMax:      n.maxConcurrentAppends(),
 			AppendBytesMax:    n.config.AppendBytesMax,
 		},
 	}
@@ -231,9 +232,9 @@ func (n *Node) Conflicts(mirrorName string) []string {
 	})
 }
 
-// convergence returns the function that reports how many replicas have applied the leader's
+// newTruncatedReplicaCounter returns the function that reports how many replicas have applied the leader's
 // truncation. It returns nil in a single-node cluster.
-func (n *Node) convergence() func(tp messages.TopicPartition, waited time.Duration) fsm.Convergence {
+func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, waited time.Duration) fsm.Convergence {
 	if n.config.Report == nil {
 		return nil
 	}

@@ -44,14 +44,14 @@ func (c nodeCall[Request, Response]) serve() {
 		return out
 	})
 	if err != nil {
-		c.node.config.Log.Error("cannot serve requests from other nodes", zap.String("subject", subject), zap.Error(err))
+		c.node.config.Log.Error("cannot subscribe to a bus subject; mirror start checks or recover requests from other nodes will fail", zap.String("subject", subject), zap.Error(err))
 		return
 	}
 	c.node.cancels = append(c.node.cancels, stop)
 }
 
-// on runs the request on one node.
-func (c nodeCall[Request, Response]) on(ctx context.Context, node messages.NodeID, request Request) (Response, error) {
+// runOnNode runs the request on one node.
+func (c nodeCall[Request, Response]) runOnNode(ctx context.Context, node messages.NodeID, request Request) (Response, error) {
 	if node == c.node.config.Node {
 		return c.run(ctx, request)
 	}
@@ -69,9 +69,9 @@ func (c nodeCall[Request, Response]) on(ctx context.Context, node messages.NodeI
 	return reply.Response, err
 }
 
-// onLeaders runs the request concurrently on every node that leads a partition of the
+// runOnLeaders runs the request concurrently on every node that leads a partition of the
 // topics. It returns the responses, and an error for each topic with a leader that failed.
-func (c nodeCall[Request, Response]) onLeaders(ctx context.Context, image *metadata.Image, topics []string, request Request) ([]Response, map[string]error) {
+func (c nodeCall[Request, Response]) runOnLeaders(ctx context.Context, image *metadata.Image, topics []string, request Request) ([]Response, map[string]error) {
 	var nodes []messages.NodeID
 	led := map[messages.NodeID][]string{}
 	for _, name := range topics {
@@ -89,7 +89,7 @@ func (c nodeCall[Request, Response]) onLeaders(ctx context.Context, image *metad
 	responses, errs := make([]Response, len(nodes)), make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, node := range nodes {
-		calls.Go(func() { responses[i], errs[i] = c.on(ctx, node, request) })
+		calls.Go(func() { responses[i], errs[i] = c.runOnNode(ctx, node, request) })
 	}
 	calls.Wait()
 	failures := map[string]error{}

@@ -37,7 +37,7 @@ func TestTopicsAreDiscovered(t *testing.T) {
 	n.await("t-new discovered", func() error { return n.matchesSource(src, "t-new") })
 	require.Equal(t, id, n.store.Image().Topic("t-new").ID)
 	require.Nil(t, n.store.Image().Topic("other"))
-	n.neverFailed()
+	n.requireNoPartitionFailed()
 }
 
 func TestPartitionCountFollowsSource(t *testing.T) {
@@ -53,7 +53,7 @@ func TestPartitionCountFollowsSource(t *testing.T) {
 		topic.Partitions = append(topic.Partitions, p, &stub.Partition{Leader: 0, Epoch: 1})
 	})
 	n.await("three partitions", func() error { return n.matchesSource(src, "t") })
-	n.neverFailed()
+	n.requireNoPartitionFailed()
 }
 
 func TestMissingSourceTopicIsHeldUntilItReturns(t *testing.T) {
@@ -70,7 +70,7 @@ func TestMissingSourceTopicIsHeldUntilItReturns(t *testing.T) {
 		if mode := r.State().Mode; mode != messages.ModeSealed {
 			return fmt.Errorf("mode is %v", mode)
 		}
-		return n.held(actortest.TP("t", 0), "no longer lists")
+		return n.checkOnHold(actortest.TP("t", 0), "no longer lists")
 	})
 	require.NoError(t, n.refresh())
 	require.Equal(t, messages.DesiredActive, n.store.Image().Topic("t").Desired)
@@ -99,7 +99,7 @@ func TestRecreatedSourceTopicIsHeld(t *testing.T) {
 		return nil
 	})
 	src.Update(func(s *stub.State) { s.Topics["t"].ID = old })
-	grow(src, 3)
+	appendToSource(src, 3)
 	n.await("mirroring resumes", func() error { return n.matchesSource(src, "t") })
 }
 
@@ -128,7 +128,7 @@ func TestWrongSourceClusterHoldsPartitions(t *testing.T) {
 		return nil
 	}
 	n.await("held", held)
-	grow(src, 3)
+	appendToSource(src, 3)
 	require.ErrorIs(t, n.refresh(), mirror.ErrWrongCluster)
 	require.Nil(t, n.store.Image().Topic("t-impostor"), "no discovery")
 	n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}})
@@ -168,19 +168,19 @@ func TestChangingBootstrapServersReconnects(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	n.createMirror(src)
 	n.startTopics(src, "t")
-	old := n.actors("fetcher-")
+	old := n.findActors("fetcher-")
 	n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, src.Broker(1).Address())
 	n.await("other fetchers", func() error {
-		now := n.actors("fetcher-")
+		now := n.findActors("fetcher-")
 		if len(now) == 0 || slices.ContainsFunc(now, func(a *actor.PID) bool { return a.Id == old[0].Id }) {
 			return fmt.Errorf("fetchers %v", now)
 		}
 		return nil
 	})
-	grow(src, 5)
+	appendToSource(src, 5)
 	n.await("mirroring continues", func() error { return n.matchesSource(src, "t") })
 	n.await("id learned", func() error { return n.hasSourceID("source") })
-	n.neverFailed()
+	n.requireNoPartitionFailed()
 }
 
 func TestChangingConnectionRelearnsClusterID(t *testing.T) {
@@ -189,10 +189,10 @@ func TestChangingConnectionRelearnsClusterID(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	n.createMirror(src)
 	n.startTopics(src, "t")
-	other := anotherSource(t, stub.Options{ClusterID: "other"}, 1)
+	other := stubSourceWithOptions(t, stub.Options{ClusterID: "other"}, 1)
 	n.alter(messages.ResourceClusterMirror, "m", config.BootstrapServers, other.Address())
 	n.await("new id", func() error { return n.hasSourceID("other") })
-	grow(other, 4)
+	appendToSource(other, 4)
 	n.await("mirroring continues from the new source", func() error { return n.matchesSource(other, "t") })
 }
 
@@ -210,7 +210,7 @@ func TestChangingFetcherCountReassignsPartitions(t *testing.T) {
 	n.startTopics(src, "t")
 	for _, count := range []string{"4", "1", "3"} {
 		n.alter(messages.ResourceBroker, "", config.MirrorNumReplicaFetchers, count)
-		grow(src, 10)
+		appendToSource(src, 10)
 		n.await("copied by "+count, func() error { return n.matchesSource(src, "t") })
 		want := map[string]bool{}
 		for p := range int32(8) {
@@ -222,13 +222,13 @@ func TestChangingFetcherCountReassignsPartitions(t *testing.T) {
 			if len(got) != len(want) || slices.ContainsFunc(got, func(f string) bool { return !want[f] }) {
 				return fmt.Errorf("fetchers %v, want %v", got, want)
 			}
-			return n.fetching(8)
+			return n.checkFetchingCount(8)
 		})
 	}
-	n.neverFailed()
+	n.requireNoPartitionFailed()
 }
 
-func TestSourceLeaderMoves(t *testing.T) {
+func TestMirroringContinuesAfterSourceLeaderChange(t *testing.T) {
 	t.Parallel()
 	for name, noHint := range map[string]bool{"with hint": false, "without hint": true} {
 		t.Run(name, func(t *testing.T) {
@@ -246,14 +246,13 @@ func TestSourceLeaderMoves(t *testing.T) {
 				n.await(fmt.Sprintf("round %d", round), func() error { return n.matchesSource(src, "t") })
 			}
 			if !noHint {
-				n.neverFailed()
+				n.requireNoPartitionFailed()
 			}
 		})
 	}
 }
 
-// Fetchers follow a source broker whose advertised address changes.
-func TestSourceBrokerMoves(t *testing.T) {
+func TestFetchersReconnectWhenSourceBrokerAddressChanges(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 4)
 	n := startNode(t, t.TempDir())
@@ -267,7 +266,7 @@ func TestSourceBrokerMoves(t *testing.T) {
 	old := src.Broker(1).Address()
 	src.Broker(1).Advertise("127.0.0.1:1") // a closed port
 	n.await("fetching from the closed port fails", func() error {
-		grow(src, 1)
+		appendToSource(src, 1)
 		if l := n.Partitions.Get(actortest.TP("t", 0)).Lag().Snapshot().LastError; l == nil {
 			return errors.New("no error yet")
 		}
@@ -276,18 +275,18 @@ func TestSourceBrokerMoves(t *testing.T) {
 	require.NoError(t, n.inState(messages.StateMirroring, actortest.TP("t", 0)))
 	src.Broker(1).Advertise(old)
 	n.await("copied", func() error { return n.matchesSource(src, "t") })
-	n.await("all partitions assigned", func() error { return n.fetching(4) })
-	n.neverFailed()
+	n.await("all partitions assigned", func() error { return n.checkFetchingCount(4) })
+	n.requireNoPartitionFailed()
 }
 
-func TestSourceDownAndUp(t *testing.T) {
+func TestMirroringCatchesUpAfterSourceOutage(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 2)
 	n := startNode(t, t.TempDir())
 	n.createMirror(src)
 	n.startTopics(src, "t")
 	src.Broker(0).Down()
-	grow(src, 5)
+	appendToSource(src, 5)
 	n.await("refresh fails", func() error {
 		if n.refresh() == nil {
 			return errors.New("the refresh succeeded")
@@ -297,7 +296,7 @@ func TestSourceDownAndUp(t *testing.T) {
 	require.NoError(t, n.inState(messages.StateMirroring, actortest.TP("t", 0)))
 	require.NoError(t, src.Broker(0).Up())
 	n.await("caught up", func() error { return n.matchesSource(src, "t") })
-	n.neverFailed()
+	n.requireNoPartitionFailed()
 }
 
 // Pause, stop and shutdown do not wait for a source that accepts requests but never responds.
@@ -378,12 +377,12 @@ func TestMirroringSurvivesActorRestarts(t *testing.T) {
 	n.createMirror(src)
 	n.startTopics(src, "t")
 	for _, who := range []string{"fetcher-", "mirror-m", "mirrors"} {
-		n.restart(who)
-		grow(src, 5)
+		n.restartActors(who)
+		appendToSource(src, 5)
 		n.await("copied after restarting "+who, func() error { return n.matchesSource(src, "t") })
-		n.await("partitions assigned after restarting "+who, func() error { return n.fetching(6) })
+		n.await("partitions assigned after restarting "+who, func() error { return n.checkFetchingCount(6) })
 	}
-	n.neverFailed()
+	n.requireNoPartitionFailed()
 }
 
 func TestDeletedMirrorFailsPendingRequests(t *testing.T) {
@@ -411,8 +410,7 @@ func TestDeletedMirrorFailsPendingRequests(t *testing.T) {
 	}
 }
 
-// A restarted node resumes mirroring without any partition entering FAILED.
-func TestNodeRestarts(t *testing.T) {
+func TestRestartedNodeResumesMirroringWithoutFailures(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	src := stubSource(t, 1, 4)
@@ -421,25 +419,25 @@ func TestNodeRestarts(t *testing.T) {
 	n.startTopics(src, "t")
 	require.NoError(t, n.stop())
 	require.NoError(t, n.stop())
-	grow(src, 5)
+	appendToSource(src, 5)
 	again := startNode(t, dir)
 	again.await("mirroring continues", func() error { return again.matchesSource(src, "t") })
-	again.neverFailed()
+	again.requireNoPartitionFailed()
 }
 
-func TestThrottledReplicasChange(t *testing.T) {
+func TestThrottleChangesApplyToRunningFetchers(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startNode(t, t.TempDir(), config.MirrorThrottledRate+"=1")
 	n.createMirror(src)
 	n.startTopics(src, "t")
 	n.alter(messages.ResourceTopic, "t", config.MirrorThrottledReplicas, "*")
-	grow(src, 400) // more than the first second's allowance
+	appendToSource(src, 400) // more than the first second's allowance
 	n.await("throttled", func() error {
 		if n.throttle.Exceeded() {
 			return nil
 		}
-		grow(src, 10)
+		appendToSource(src, 10)
 		return errors.New("the rate is below its limit")
 	})
 	n.alter(messages.ResourceTopic, "t", config.MirrorThrottledReplicas, "")

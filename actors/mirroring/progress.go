@@ -11,11 +11,12 @@ import (
 	"kagami/messages"
 )
 
-// progressActor is the actor RPC name under which a node serves its table.
+// progressActor is the actor RPC name under which a node serves its partition.ProgressTable.
 const progressActor = "progress"
 
-// trackProgress loads the table. Until stop is called, it keeps the table current and
-// logs stalled partitions. stop saves the table once more.
+// trackProgress loads the saved progress of mirror partitions. It then periodically merges in the
+// other nodes' progress, saves the result and logs stalled mirrors. The returned function saves
+// one last time and ends the tracking.
 func (n *Node) trackProgress(ctx context.Context) (stop func()) {
 	n.Partitions.LoadProgress(n.config.ProgressFile)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -26,10 +27,10 @@ func (n *Node) trackProgress(ctx context.Context) (stop func()) {
 		for failing := false; ; {
 			last := ctx.Err() != nil
 			interval := n.Partitions.ProgressInterval()
-			peers := n.peerProgress(ctx, interval)
+			peers := n.collectPeerProgress(ctx, interval)
 			err := n.Partitions.SaveProgress(n.config.ProgressFile, n.config.Store.Image(), peers)
 			if err != nil && !failing {
-				n.config.Log.Warn("cannot save mirror progress", zap.Error(err))
+				n.config.Log.Warn("cannot save the mirror progress file; lag and RPO may be outdated after a restart", zap.String("file", n.config.ProgressFile), zap.Error(err))
 			}
 			if failing = err != nil; last {
 				return
@@ -41,8 +42,9 @@ func (n *Node) trackProgress(ctx context.Context) (stop func()) {
 	return func() { cancel(); <-done }
 }
 
-// peerProgress merges the tables of the peers that respond within the timeout.
-func (n *Node) peerProgress(ctx context.Context, timeout time.Duration) partition.ProgressTable {
+// collectPeerProgress requests the mirror progress tables of the other nodes and merges those that
+// arrive within the timeout.
+func (n *Node) collectPeerProgress(ctx context.Context, timeout time.Duration) partition.ProgressTable {
 	t, image := partition.ProgressTable{}, n.config.Store.Image()
 	for _, peer := range image.Nodes() {
 		if peer.ID == n.config.Node || len(image.Mirrors()) == 0 || ctx.Err() != nil {
@@ -55,7 +57,7 @@ func (n *Node) peerProgress(ctx context.Context, timeout time.Duration) partitio
 			err = t.Merge(encoded)
 		}
 		if err != nil {
-			n.config.Log.Debug("no mirror progress from a peer", zap.Int32("peer", int32(peer.ID)), zap.Error(err))
+			n.config.Log.Debug("cannot get another node's mirror progress, skipping that node in this round", zap.Int32("peer", int32(peer.ID)), zap.Error(err))
 		}
 	}
 	return t

@@ -11,8 +11,8 @@ import (
 	"kagami/messages"
 )
 
-// completeCopy mirrors the 20 records of t-0, then takes the source down.
-func completeCopy(t *testing.T) (n *testNode, progress func(*testNode) messages.Progress) {
+// mirrorThenStopSource mirrors the 20 records of t-0, then takes the source down.
+func mirrorThenStopSource(t *testing.T) (n *testNode, progress func(*testNode) messages.Progress) {
 	t.Helper()
 	src := stubSource(t, 1, 1)
 	n = startNode(t, t.TempDir())
@@ -29,7 +29,7 @@ func completeCopy(t *testing.T) (n *testNode, progress func(*testNode) messages.
 
 func TestProgressSurvivesRestartAndStop(t *testing.T) {
 	t.Parallel()
-	n, progress := completeCopy(t)
+	n, progress := mirrorThenStopSource(t)
 	before := progress(n)
 	require.NoError(t, n.stop())
 	down := time.Now()

@@ -50,18 +50,18 @@ func (n *Node) HandleQuery(ctx context.Context, name string, msg []byte) ([]byte
 	if err := proto.Unmarshal(msg, &q); err != nil {
 		return nil, fmt.Errorf("%w: decode query: %w", messages.ErrInvalidRequest, err)
 	}
-	result, err := n.query(ctx, name, &q)
+	result, err := n.dispatchQuery(ctx, name, &q)
 	if err != nil {
 		return nil, err
 	}
 	return proto.Marshal(result)
 }
 
-func (n *Node) query(ctx context.Context, name string, q *pb.Query) (*pb.QueryResult, error) {
+func (n *Node) dispatchQuery(ctx context.Context, name string, q *pb.Query) (*pb.QueryResult, error) {
 	switch kind := q.GetQuery().(type) {
 	case *pb.Query_ActorList:
 		if name == actors.NodeActor {
-			return &pb.QueryResult{Result: &pb.QueryResult_ActorList{ActorList: n.list(kind.ActorList)}}, nil
+			return &pb.QueryResult{Result: &pb.QueryResult_ActorList{ActorList: n.listActors(kind.ActorList)}}, nil
 		}
 	case *pb.Query_PartitionList:
 		if name == actors.NodeActor {
@@ -119,10 +119,10 @@ func (n *Node) PartitionState(id messages.TopicID, index int32) (*pb.PartitionSt
 	if h == nil {
 		return nil, fmt.Errorf("%w: %s-%d", messages.ErrNotLeader, t.Name, index)
 	}
-	return n.describe(h), nil
+	return n.describePartition(h), nil
 }
 
-func (n *Node) describe(h *partition.Handle) *pb.PartitionState {
+func (n *Node) describePartition(h *partition.Handle) *pb.PartitionState {
 	st, health := h.Status(), h.Health(n.config.Clock.Now())
 	s := &pb.PartitionState{
 		Mirror: h.Mirror, Topic: h.TopicPartition.Topic, Partition: h.TopicPartition.Partition, TopicId: h.Key.TopicID[:],
@@ -175,7 +175,7 @@ func (n *Node) mirrorSummary(ctx context.Context, mirrorName string, health Mirr
 		PartitionsByState: map[string]int32{}, Lag: -1, LastRefreshError: status.LastError, SourceReachable: status.LastError == "" && !status.LastRefresh.IsZero(),
 		CoordinatorShard: -1,
 	}
-	if shards := shardsOf(image); shards > 0 {
+	if shards := stateTopicPartitionCount(image); shards > 0 {
 		s.CoordinatorShard = messages.CoordinatorShard(mirrorName, shards)
 	}
 	if !status.LastRefresh.IsZero() {
@@ -198,8 +198,8 @@ func (n *Node) mirrorSummary(ctx context.Context, mirrorName string, health Mirr
 	return s, nil
 }
 
-// list returns this node's actors, sorted by name.
-func (n *Node) list(q *pb.ActorListQuery) *pb.ActorList {
+// listActors returns this node's actors, sorted by name.
+func (n *Node) listActors(q *pb.ActorListQuery) *pb.ActorList {
 	limit := actors.ListLimit
 	if l := int(q.GetLimit()); l > 0 && l < limit {
 		limit = l
@@ -238,8 +238,8 @@ func (n *Node) list(q *pb.ActorListQuery) *pb.ActorList {
 	return out
 }
 
-// shardsOf returns the partition count of __mirror_state, or 0 if the topic does not exist.
-func shardsOf(image *metadata.Image) int32 {
+// stateTopicPartitionCount returns the partition count of __mirror_state, or 0 if the topic does not exist.
+func stateTopicPartitionCount(image *metadata.Image) int32 {
 	if t := image.Topic(messages.MirrorStateTopic); t != nil {
 		return int32(len(t.Partitions))
 	}
@@ -270,7 +270,7 @@ func (n *Node) PartitionList(q *pb.PartitionListQuery) *pb.PartitionList {
 	})
 	out := &pb.PartitionList{Truncated: len(found) > limit}
 	for _, h := range found[:min(limit, len(found))] {
-		out.Partitions = append(out.Partitions, n.describe(h))
+		out.Partitions = append(out.Partitions, n.describePartition(h))
 	}
 	return out
 }

@@ -34,7 +34,7 @@ var (
 	listQuery      = &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{}}}
 )
 
-func TestHandleQuery(t *testing.T) {
+func TestQueriesDescribePartitionsMirrorsAndActors(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 2)
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[1].Epoch = 6 })

@@ -18,7 +18,7 @@ const recoverTimeout = 10 * time.Second
 func (n *Node) Recover(ctx context.Context, r messages.RecoverMirrorTopics) []messages.Item {
 	ctx, cancel := context.WithTimeoutCause(ctx, recoverTimeout, messages.ErrTimedOut)
 	defer cancel()
-	counts, failures := n.recoverCall().onLeaders(ctx, n.config.Store.Image(), r.Topics, r)
+	counts, failures := n.recoverCall().runOnLeaders(ctx, n.config.Store.Image(), r.Topics, r)
 	items := make([]messages.Item, len(r.Topics))
 	for i, topic := range r.Topics {
 		recovered := 0
@@ -34,11 +34,11 @@ func (n *Node) Recover(ctx context.Context, r messages.RecoverMirrorTopics) []me
 }
 
 func (n *Node) recoverCall() nodeCall[messages.RecoverMirrorTopics, map[string]int] {
-	return nodeCall[messages.RecoverMirrorTopics, map[string]int]{node: n, subject: n.config.Bus.NodeRecover, run: n.recoverLocal}
+	return nodeCall[messages.RecoverMirrorTopics, map[string]int]{node: n, subject: n.config.Bus.NodeRecover, run: n.recoverLocalPartitions}
 }
 
-// recoverLocal recovers the partitions that this node leads and counts them by topic.
-func (n *Node) recoverLocal(ctx context.Context, r messages.RecoverMirrorTopics) (map[string]int, error) {
+// recoverLocalPartitions recovers the partitions that this node leads and counts them by topic.
+func (n *Node) recoverLocalPartitions(ctx context.Context, r messages.RecoverMirrorTopics) (map[string]int, error) {
 	counts := map[string]int{}
 	for _, topic := range r.Topics {
 		var err error

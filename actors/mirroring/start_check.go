@@ -26,14 +26,14 @@ const (
 	planParallelism  = 64               // partitions that a node compares at a time
 )
 
-// CheckStart decides, per topic and in order, whether a start may proceed, while the
-// topics are still writable. The leaders compare their logs with the source's.
-// LOG_TRUNCATION repeats the comparison on the sealed log, so a write that races with
-// this check holds the partition instead of being removed.
+// CheckStart decides whether mirroring may start for each topic, and returns the results in
+// request order. Each partition leader compares its log with the source's while the topic is still
+// writable. LOG_TRUNCATION repeats the comparison after writes are blocked, so a write that races
+// with this check puts the partition on hold instead of being truncated.
 func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
 	image := n.config.Store.Image()
 	request, checks := n.prepareStart(ctx, image, cmd)
-	responses, failures := n.planCall().onLeaders(ctx, image, slices.Collect(maps.Keys(request.Topics)), request)
+	responses, failures := n.planCall().runOnLeaders(ctx, image, slices.Collect(maps.Keys(request.Topics)), request)
 	rows := map[string][]messages.PlannedStart{}
 	for _, row := range slices.Concat(responses...) {
 		rows[row.Topic] = append(rows[row.Topic], row)
@@ -49,8 +49,9 @@ func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) [
 	return checks
 }
 
-// combinePlans combines the plans of a topic's partitions. records is -1 if a forced
-// start proceeds without a complete plan.
+// combinePlans returns how many records a start would truncate from all partitions of a topic, or
+// an error if the start must be refused. The count is -1 if a forced start proceeds although some
+// partition could not be checked.
 func combinePlans(rows []messages.PlannedStart, partitions int, force bool) (records int64, err error) {
 	var refused []messages.PlannedStart
 	unknown := ""
@@ -80,15 +81,17 @@ func combinePlans(rows []messages.PlannedStart, partitions int, force bool) (rec
 	return records, nil
 }
 
-// planRequest asks a node to plan the start of the partitions that it leads.
+// planRequest asks a node what starting a mirror would truncate from the partitions that the node
+// leads.
 type planRequest struct {
 	Mirror         string
 	MetadataOffset int64 // the node must have applied this much metadata
 	Topics         map[string]partition.StartFacts
 }
 
-// prepareStart runs the checks that need no log. The request lists the topics that
-// passed them and exist locally.
+// prepareStart runs the start checks that do not read partition logs, such as the mirror loop
+// check. The returned request lists the topics that passed and exist locally, whose logs must
+// still be compared with the source.
 func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) (planRequest, []messages.StartCheck) {
 	lookup, cancel := context.WithTimeoutCause(ctx, loopCheckTimeout, actors.ErrSourceTimeout)
 	defer cancel()
@@ -111,7 +114,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax))
 			continue
 		}
-		if check.LastEpochs, check.Err = n.stoppedEpochs(ctx, t); check.Err == nil {
+		if check.LastEpochs, check.Err = n.localLastMirrorEpochs(ctx, t); check.Err == nil {
 			facts := partition.StartFacts{Force: cmd.Force, Unknown: partition.LoopCheckFailure(loop, cmd.Force)}
 			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
 			request.Topics[t.Name] = facts
@@ -120,13 +123,14 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 	return request, checks
 }
 
-// stoppedEpochs returns this cluster's last mirror epochs of a topic, including those of
-// earlier mirrors. It fails unless every partition is STOPPED or has no state.
+// localLastMirrorEpochs returns this cluster's last mirror epoch for each partition of a topic,
+// including epochs from earlier mirrors. It fails unless every partition is STOPPED or has no
+// state.
 //
-// A stop before the copy has caught up leaves an old last mirror epoch or none, and the
-// source's earlier stop would then look like the later one. So the result covers every
-// epoch below the one in which the partition became writable.
-func (n *Node) stoppedEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
+// The two clusters' epochs are compared to tell which one failed over last. A partition that was
+// stopped before it caught up has a misleadingly low epoch, so each result is raised to just below
+// the leader epoch in which the partition became writable.
+func (n *Node) localLastMirrorEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
 	earlier := messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
 	if t.Mirror == "" {
 		return earlier, nil
@@ -158,7 +162,7 @@ func (n *Node) CheckDelete(ctx context.Context, mirrorName string) (map[string]m
 	epochs := map[string]messages.Epochs{}
 	for _, t := range n.config.Store.Image().TopicsOfMirror(mirrorName) {
 		var err error
-		if epochs[t.Name], err = n.stoppedEpochs(ctx, t); err != nil {
+		if epochs[t.Name], err = n.localLastMirrorEpochs(ctx, t); err != nil {
 			return nil, err
 		}
 	}
@@ -166,11 +170,12 @@ func (n *Node) CheckDelete(ctx context.Context, mirrorName string) (map[string]m
 }
 
 func (n *Node) planCall() nodeCall[planRequest, []messages.PlannedStart] {
-	return nodeCall[planRequest, []messages.PlannedStart]{node: n, subject: n.config.Bus.NodePlanStart, run: n.planLocal}
+	return nodeCall[planRequest, []messages.PlannedStart]{node: n, subject: n.config.Bus.NodePlanStart, run: n.planLocalPartitions}
 }
 
-// planLocal plans the partitions that this node leads.
-func (n *Node) planLocal(ctx context.Context, r planRequest) ([]messages.PlannedStart, error) {
+// planLocalPartitions determines what a start would truncate from each requested partition that
+// this node leads.
+func (n *Node) planLocalPartitions(ctx context.Context, r planRequest) ([]messages.PlannedStart, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, fmt.Errorf("%w within %s", actors.ErrSourceTimeout, planTimeout))
 	defer cancel()
 	if err := n.config.Replicas.WaitApplied(ctx, r.MetadataOffset); err != nil {
@@ -181,7 +186,7 @@ func (n *Node) planLocal(ctx context.Context, r planRequest) ([]messages.Planned
 		if t := n.config.Store.Image().Topic(name); t != nil {
 			for i, p := range t.Partitions {
 				if p.Leader == n.config.Node {
-					rows = append(rows, unplanned(name, int32(i)))
+					rows = append(rows, newPlannedStart(name, int32(i)))
 				}
 			}
 		}
@@ -199,12 +204,13 @@ func (n *Node) planLocal(ctx context.Context, r planRequest) ([]messages.Planned
 	return rows, group.Wait()
 }
 
-func unplanned(topic string, index int32) messages.PlannedStart {
+func newPlannedStart(topic string, index int32) messages.PlannedStart {
 	return messages.PlannedStart{Topic: topic, Partition: index, LogEnd: messages.NoOffset, TruncateTo: messages.NoOffset, Records: -1, Bytes: -1, LastMirrorEpoch: messages.NoEpoch}
 }
 
-// PlanStart is the dry run of a start with the patterns of cmd. It covers the partitions
-// that this node leads and those that need no log to be judged. It changes nothing.
+// PlanStart is a dry run of cmd: it reports what the start would truncate and changes nothing. It
+// covers the partitions that this node leads, those that do not exist locally yet, and those of
+// topics that are refused outright.
 func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
 	image := n.config.Store.Image()
 	var err error
@@ -212,14 +218,14 @@ func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([
 		return nil, err
 	}
 	request, checks := n.prepareStart(ctx, image, cmd)
-	rows, err := n.planLocal(ctx, request)
+	rows, err := n.planLocalPartitions(ctx, request)
 	for i, source := range cmd.Topics {
 		first := int32(0)
 		if _, planned := request.Topics[source.Name]; planned {
 			first = int32(len(image.Topic(source.Name).Partitions))
 		}
 		for p := first; p < source.NumPartitions; p++ {
-			row := unplanned(source.Name, p)
+			row := newPlannedStart(source.Name, p)
 			if row.Refused = checks[i].Err != nil; row.Refused {
 				row.Reason = checks[i].Err.Error()
 			} else {

@@ -19,7 +19,7 @@ const statesPoll = 5 * time.Millisecond
 // partition that is not ready.
 func (n *Node) WaitStates(ctx context.Context) error {
 	for {
-		waiting := n.stateMissing(n.config.Store.Image())
+		waiting := n.findUnreadyPartition(n.config.Store.Image())
 		if waiting == nil {
 			return nil
 		}
@@ -29,15 +29,15 @@ func (n *Node) WaitStates(ctx context.Context) error {
 	}
 }
 
-// stateMissing returns a partition that is not ready, or nil if all are.
-func (n *Node) stateMissing(image *metadata.Image) *messages.TopicPartition {
+// findUnreadyPartition returns a partition that is not ready, or nil if all are.
+func (n *Node) findUnreadyPartition(image *metadata.Image) *messages.TopicPartition {
 	for _, t := range image.Topics() {
 		if !partition.NeedsActors(image, t) {
 			continue
 		}
 		for i := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
-			if t.Partitions[i].Leader == n.config.Node && !n.stateKnown(t, tp) {
+			if t.Partitions[i].Leader == n.config.Node && !n.isPartitionReady(t, tp) {
 				return &tp
 			}
 		}
@@ -45,7 +45,7 @@ func (n *Node) stateMissing(image *metadata.Image) *messages.TopicPartition {
 	return nil
 }
 
-func (n *Node) stateKnown(t *metadata.Topic, tp messages.TopicPartition) bool {
+func (n *Node) isPartitionReady(t *metadata.Topic, tp messages.TopicPartition) bool {
 	r, err := n.config.Replicas.Get(tp)
 	if err != nil {
 		return true // without a log there is nothing to wait for; requests will report the error

@@ -33,8 +33,8 @@ func setACLs(src *stub.Cluster, acls ...messages.ACL) {
 	})
 }
 
-// acls returns a check that the node has exactly the given ACLs.
-func (n *testNode) acls(want ...messages.ACL) func() error {
+// hasACLs returns a check that the node has exactly the given ACLs.
+func (n *testNode) hasACLs(want ...messages.ACL) func() error {
 	slices.SortFunc(want, messages.ACL.Compare)
 	return func() error {
 		var got []messages.ACL
@@ -62,10 +62,10 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	setACLs(src, copied, actortest.MirrorACL("of the source"))
 	n.createMirror(src)
 	n.startTopics(src, "t")
-	n.await("copied", n.acls(own, actortest.MirrorACL("m"), copied))
+	n.await("copied", n.hasACLs(own, actortest.MirrorACL("m"), copied))
 	require.Equal(t, []string{"m"}, n.store.Image().ACL(copied).Mirrors)
 	setACLs(src, copied, later, own)
-	n.await("copied as well", n.acls(own, actortest.MirrorACL("m"), copied, later))
+	n.await("copied as well", n.hasACLs(own, actortest.MirrorACL("m"), copied, later))
 
 	// Restart the node to check that ownership is durable, and make the source's ACLs unreadable.
 	require.NoError(t, n.stop())
@@ -84,13 +84,13 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 		}
 		return nil
 	})
-	require.NoError(t, n.acls(own, actortest.MirrorACL("m"), copied, later)())
+	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 	code.Store(54) // SECURITY_DISABLED
 	n.awaitSync()
 	failed := n.Mirrors.SyncErrors(mirror.SyncACLs)
 	n.awaitSync()
 	require.Equal(t, failed, n.Mirrors.SyncErrors(mirror.SyncACLs), "SECURITY_DISABLED must not count as an error")
-	require.NoError(t, n.acls(own, actortest.MirrorACL("m"), copied, later)())
+	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 
 	// An ACL is not removed while all topics are paused or the rules do not select it.
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "TOPIC;copied")
@@ -100,14 +100,14 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	code.Store(0)
 	require.NoError(t, n.refresh())
 	require.NoError(t, n.refresh())
-	require.NoError(t, n.acls(own, actortest.MirrorACL("m"), copied, later)())
+	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 	n.submit(messages.ResumeMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
-	n.await("removed", n.acls(own, actortest.MirrorACL("m"), later))
+	n.await("removed", n.hasACLs(own, actortest.MirrorACL("m"), later))
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "")
 	n.awaitSync()
-	require.NoError(t, n.acls(own, actortest.MirrorACL("m"), later)())
+	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), later)())
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "*")
-	n.await("removed as well", n.acls(own, actortest.MirrorACL("m")))
+	n.await("removed as well", n.hasACLs(own, actortest.MirrorACL("m")))
 	var logged []string
 	for _, e := range n.logs.FilterMessage("synced ACLs from the source").All() {
 		logged = append(logged, fmt.Sprint(slices.Collect(maps.Values(e.ContextMap()))))
@@ -125,7 +125,7 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 	setACLs(src, first)
 	n.createMirror(src)
 	n.startTopics(src, "t")
-	n.await("copied", n.acls(first))
+	n.await("copied", n.hasACLs(first))
 	before := n.store.Image().ACL(first).ID
 	var mode atomic.Int32
 	src.Edit(29, func(r *stub.Request, resp kmsg.Response) {
@@ -162,17 +162,16 @@ func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 
 	mode.Store(1)
 	setACLs(src, second)
-	n.await("new ACL copied", n.acls(first, second))
+	n.await("new ACL copied", n.hasACLs(first, second))
 	n.await("requests to the failing broker", requested(1, 3))
 	n.awaitSync()
-	require.NoError(t, n.acls(first, second)())
+	require.NoError(t, n.hasACLs(first, second)())
 	require.Positive(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
 	mode.Store(2)
-	n.await("gone", n.acls(second))
+	n.await("gone", n.hasACLs(second))
 }
 
-// Without a local authorizer, the source's ACLs are not even requested.
-func TestACLsWithoutAuthorizer(t *testing.T) {
+func TestSourceACLsAreNotRequestedWithoutLocalAuthorizer(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	n := startNode(t, t.TempDir())
@@ -181,6 +180,6 @@ func TestACLsWithoutAuthorizer(t *testing.T) {
 	n.createMirror(src)
 	n.startTopics(src, "t")
 	n.awaitSync()
-	require.NoError(t, n.acls()())
+	require.NoError(t, n.hasACLs()())
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncACLs))
 }

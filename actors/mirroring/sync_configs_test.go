@@ -77,7 +77,7 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 }
 
 // A topic with unreadable configs counts as an error and does not affect other topics.
-func TestSyncFailsForOneTopicOnly(t *testing.T) {
+func TestConfigSyncContinuesPastUnreadableTopic(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) {
@@ -123,8 +123,8 @@ func (n *testNode) awaitConfig(key, want string) {
 	})
 }
 
-// cleanUp runs retention. It returns the log start of t-0 and whether the cleaner would visit it.
-func (n *testNode) cleanUp() (start int64, compacted bool) {
+// runRetention runs retention. It returns the log start of t-0 and whether the cleaner would visit it.
+func (n *testNode) runRetention() (start int64, compacted bool) {
 	n.t.Helper()
 	require.NoError(n.t, n.replicas.WaitApplied(n.t.Context(), n.store.Image().Offset()))
 	n.replicas.RetainNow(n.t.Context())
@@ -138,7 +138,7 @@ func (n *testNode) cleanUp() (start int64, compacted bool) {
 }
 
 // The source's 20 records date from 1970, so every finite retention time has passed.
-func TestLocalCleanupOfMirrorTopics(t *testing.T) {
+func TestLocalCleanupUsesSourceRetentionSettings(t *testing.T) {
 	t.Parallel()
 	type m = map[string]string
 	const exclude = config.MirrorTopicPropertiesExclude + "="
@@ -170,7 +170,7 @@ func TestLocalCleanupOfMirrorTopics(t *testing.T) {
 			if row.defaults != nil {
 				n.awaitConfig(config.MirrorConfigsPending, "")
 			}
-			start, compacted := n.cleanUp()
+			start, compacted := n.runRetention()
 			require.Equal(t, row.mirroring, start)
 			require.Equal(t, row.compacted, compacted)
 			r, err := n.replicas.Get(actortest.TP("t", 0))
@@ -178,13 +178,13 @@ func TestLocalCleanupOfMirrorTopics(t *testing.T) {
 			require.NoError(t, r.Roll(t.Context()))
 			n.stopTopics("t")
 			require.Eventually(t, func() bool { return !r.State().ReadOnly }, waitTimeout, time.Millisecond)
-			start, _ = n.cleanUp()
+			start, _ = n.runRetention()
 			require.Equal(t, row.stopped, start, "after the failover")
 		})
 	}
 }
 
-func TestLocalRetentionWithoutFollowingTheLogStart(t *testing.T) {
+func TestLocalRetentionStopsAtSourceLogStart(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"retention.ms": "1000"} })
@@ -193,7 +193,7 @@ func TestLocalRetentionWithoutFollowingTheLogStart(t *testing.T) {
 	n.startTopics(src, "t")
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Trim(10) })
 	n.await("expired records go up to the source's log start", func() error {
-		if start, _ := n.cleanUp(); start != 10 {
+		if start, _ := n.runRetention(); start != 10 {
 			return fmt.Errorf("log start %d", start)
 		}
 		return nil
@@ -205,13 +205,13 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	src, dir, at := stubSource(t, 1, 1), t.TempDir(), actortest.TP("t", 0)
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"cleanup.policy": "compact,delete"} })
 	commitOnSource(src, "synced", at, 18)
-	shareOnSource(src, "share", map[messages.TopicPartition]int64{at: 18})
+	setSourceShareOffsets(src, "share", map[messages.TopicPartition]int64{at: 18})
 	n := startNode(t, dir)
 	n.createMirror(src, config.MirrorTopicPropertiesExclude+"=retention.ms")
 	n.startTopics(src, "t")
 	n.awaitConfig(config.MirrorConfigsPending, "")
 	n.awaitPosition("synced", at, 18)
-	n.await("share", func() error { return n.startsAt("share", at, 18) })
+	n.await("share", func() error { return n.checkShareStartOffset("share", at, 18) })
 	n.commitLocally("ahead", at, 20)
 	n.commitLocally("behind", at, 4)
 
@@ -229,7 +229,7 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 	n = startNode(t, dir)
 	n.awaitState(messages.StateFailed, at)
 	n.awaitSync()
-	start, compacted := n.cleanUp()
+	start, compacted := n.runRetention()
 	require.Zero(t, start)
 	require.False(t, compacted)
 	n.awaitConfig("cleanup.policy", "compact,delete")
@@ -237,9 +237,9 @@ func TestHeldPartitionIsFrozenAndRecoveryClampsOffsets(t *testing.T) {
 
 	require.NoError(t, n.Recover(t.Context(), messages.RecoverMirrorTopics{Mirror: "m", Topics: []string{"t"}, Force: true})[0].Err)
 	n.await("recovered", func() error { return n.matchesSource(src, "t") })
-	require.EqualValues(t, 12, n.position("ahead", at).Offset)
-	require.EqualValues(t, 4, n.position("behind", at).Offset)
-	require.NoError(t, n.startsAt("share", at, 12))
+	require.EqualValues(t, 12, n.committedPosition("ahead", at).Offset)
+	require.EqualValues(t, 4, n.committedPosition("behind", at).Offset)
+	require.NoError(t, n.checkShareStartOffset("share", at, 12))
 	n.awaitPosition("synced", at, 2)
 	n.awaitConfig("cleanup.policy", "delete")
 }
@@ -250,7 +250,7 @@ func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
 	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{9}, 1).Partitions[0].Fill(5) })
 	n := startNode(t, t.TempDir())
 	n.createMirror(src)
-	for _, topic := range []string{"t", "u"} { // the second start closely follows a sync
+	for _, topic := range []string{"t", "u"} { // "u" starts right after the config sync for "t"
 		n.startTopics(src, topic)
 		require.NotContains(t, n.store.Image().Topic(topic).Configs, config.MirrorConfigsPending, topic)
 	}
@@ -261,7 +261,7 @@ func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
 func TestHangingConfigSyncBlocksNothingElse(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
-	other := anotherSource(t, stub.Options{Brokers: 1, ClusterID: "other"}, 1)
+	other := stubSourceWithOptions(t, stub.Options{Brokers: 1, ClusterID: "other"}, 1)
 	other.Update(func(s *stub.State) {
 		s.Topics["u"] = s.Topics["t"]
 		s.Topics["u"].Name, s.Topics["u"].ID = "u", messages.TopicID{8}

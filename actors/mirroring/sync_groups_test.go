@@ -29,8 +29,8 @@ func commitOnSource(src *stub.Cluster, group string, tp messages.TopicPartition,
 	})
 }
 
-// position returns a group's locally committed position, with Offset -1 if there is none.
-func (n *testNode) position(group string, tp messages.TopicPartition) groups.Position {
+// committedPosition returns a group's locally committed position, with Offset -1 if there is none.
+func (n *testNode) committedPosition(group string, tp messages.TopicPartition) groups.Position {
 	n.t.Helper()
 	a, ok := n.groups.Handle(n.t.Context(), nil, groups.Fetch{Group: group, Epoch: -1, Topics: []groups.Partitions{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}}}).(*groups.Fetched)
 	require.True(n.t, ok)
@@ -43,7 +43,7 @@ func (n *testNode) position(group string, tp messages.TopicPartition) groups.Pos
 func (n *testNode) awaitPosition(group string, tp messages.TopicPartition, offset int64) {
 	n.t.Helper()
 	n.await(group, func() error {
-		if p := n.position(group, tp); p.Offset != offset || p.Err != nil {
+		if p := n.committedPosition(group, tp); p.Offset != offset || p.Err != nil {
 			return fmt.Errorf("%s is at %d of %s, want %d: %w", group, p.Offset, tp, offset, p.Err)
 		}
 		return nil
@@ -85,15 +85,15 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 	n.createMirror(src, config.MirrorGroupsInclude+"=a-.*", config.MirrorGroupsExclude+"=a-excl.*")
 	n.startTopics(src, "t")
 	n.awaitPosition("a-in", at, 15)
-	require.Equal(t, groups.Position{Topic: "t", Offset: 15, LeaderEpoch: 0, Metadata: "of the source"}, n.position("a-in", at))
+	require.Equal(t, groups.Position{Topic: "t", Offset: 15, LeaderEpoch: 0, Metadata: "of the source"}, n.committedPosition("a-in", at))
 	n.awaitPosition("a-ahead", at, 40)
-	require.Equal(t, groups.Position{Topic: "t", Offset: 40, LeaderEpoch: 3}, n.position("a-ahead", at), "a clamped offset must have the local epoch and no metadata")
+	require.Equal(t, groups.Position{Topic: "t", Offset: 40, LeaderEpoch: 3}, n.committedPosition("a-ahead", at), "a clamped offset must have the local epoch and no metadata")
 	n.awaitPosition("a-behind", at, 10)
-	require.Equal(t, int32(0), n.position("a-behind", at).LeaderEpoch)
+	require.Equal(t, int32(0), n.committedPosition("a-behind", at).LeaderEpoch)
 	n.awaitPosition("a-zero", other, 0)
-	require.Equal(t, messages.NoOffset, n.position("a-zero", at).Offset, "a missing offset must not become 0")
+	require.Equal(t, messages.NoOffset, n.committedPosition("a-zero", at).Offset, "a missing offset must not become 0")
 	for _, g := range []string{"a-excluded", "b", "a-share"} {
-		require.Equal(t, messages.NoOffset, n.position(g, at).Offset, g)
+		require.Equal(t, messages.NoOffset, n.committedPosition(g, at).Offset, g)
 	}
 
 	src.Update(func(s *stub.State) {
@@ -103,13 +103,13 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 	})
 	commitOnSource(src, "a-zero", at, 30)
 	n.awaitPosition("a-ahead", at, 90)
-	require.Equal(t, int32(0), n.position("a-ahead", at).LeaderEpoch, "an unclamped offset must have the source's epoch")
+	require.Equal(t, int32(0), n.committedPosition("a-ahead", at).LeaderEpoch, "an unclamped offset must have the source's epoch")
 	n.awaitPosition("a-zero", at, 30)
 	commitOnSource(src, "a-zero", at, 20)
 	n.awaitPosition("a-zero", at, 20)
 	n.awaitSync()
-	require.Equal(t, int64(15), n.position("a-in", at).Offset)
-	require.Equal(t, int64(10), n.position("a-behind", at).Offset)
+	require.Equal(t, int64(15), n.committedPosition("a-in", at).Offset)
+	require.Equal(t, int64(10), n.committedPosition("a-behind", at).Offset)
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "b") // takes effect without a restart
@@ -155,7 +155,7 @@ func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 	commitOnSource(src, "quiet", actortest.TP("t", 0), 7)
 	n.awaitPosition("quiet", actortest.TP("t", 0), 7)
 	n.awaitSync()
-	require.Equal(t, int64(5), n.position("live", actortest.TP("t", 0)).Offset, "a group with a local member must not be changed")
+	require.Equal(t, int64(5), n.committedPosition("live", actortest.TP("t", 0)).Offset, "a group with a local member must not be changed")
 
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "paused"}}})
 	n.stopTopics("stopped")
@@ -170,8 +170,8 @@ func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 	n = startNode(t, dir)
 	n.awaitSync()
 	n.awaitPosition("quiet", actortest.TP("stopped", 0), 15)
-	require.Equal(t, int64(5), n.position("quiet", actortest.TP("paused", 0)).Offset)
-	require.Equal(t, messages.NoOffset, n.position("quiet", actortest.TP("not-mirrored", 0)).Offset)
+	require.Equal(t, int64(5), n.committedPosition("quiet", actortest.TP("paused", 0)).Offset)
+	require.Equal(t, messages.NoOffset, n.committedPosition("quiet", actortest.TP("not-mirrored", 0)).Offset)
 }
 
 func TestOffsetSyncSkipsRecreatedTopic(t *testing.T) {
@@ -186,11 +186,11 @@ func TestOffsetSyncSkipsRecreatedTopic(t *testing.T) {
 	n.awaitState(messages.StateFailed, actortest.TP("t", 0))
 	commitOnSource(src, "g", actortest.TP("t", 0), 12)
 	n.awaitSync()
-	require.Equal(t, int64(3), n.position("g", actortest.TP("t", 0)).Offset)
+	require.Equal(t, int64(3), n.committedPosition("g", actortest.TP("t", 0)).Offset)
 }
 
 // An unreadable group counts as an error and does not affect other groups.
-func TestSyncFailsForOneGroupOnly(t *testing.T) {
+func TestOffsetSyncContinuesPastUnreadableGroup(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	for i := range 5 {
@@ -215,7 +215,7 @@ func TestSyncFailsForOneGroupOnly(t *testing.T) {
 		}
 		return nil
 	})
-	require.Equal(t, messages.NoOffset, n.position("g2", actortest.TP("t", 0)).Offset)
+	require.Equal(t, messages.NoOffset, n.committedPosition("g2", actortest.TP("t", 0)).Offset)
 }
 
 // No offset is written while the group's local state cannot be read.
@@ -230,15 +230,14 @@ func TestOffsetSyncWaitsForLocalCoordinator(t *testing.T) {
 	n.groupsDown.Store(true)
 	commitOnSource(src, "g", actortest.TP("t", 0), 9)
 	n.awaitSync()
-	require.Equal(t, int64(3), n.position("g", actortest.TP("t", 0)).Offset)
+	require.Equal(t, int64(3), n.committedPosition("g", actortest.TP("t", 0)).Offset)
 	require.Positive(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 	n.groupsDown.Store(false)
 	n.awaitPosition("g", actortest.TP("t", 0), 9)
 }
 
-// Offsets of many groups are fetched in few requests. KAGAMI_SYNC_GROUPS overrides the group
-// count.
-func TestThousandsOfGroups(t *testing.T) {
+// KAGAMI_SYNC_GROUPS overrides the number of groups.
+func TestOffsetsOfManyGroupsAreFetchedInFewRequests(t *testing.T) {
 	t.Parallel()
 	count := 2000
 	if v, err := strconv.Atoi(os.Getenv("KAGAMI_SYNC_GROUPS")); err == nil {
@@ -268,7 +267,7 @@ func TestThousandsOfGroups(t *testing.T) {
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 }
 
-func TestFinalOffsetSync(t *testing.T) {
+func TestFinalOffsetSyncReportsWhichTopicsWereSynced(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) {
@@ -294,7 +293,7 @@ func TestFinalOffsetSync(t *testing.T) {
 	src.Update(func(s *stub.State) { s.Topics["recreated"].ID = messages.TopicID{10} })
 	commitOnSource(src, "g", at, 17)
 	require.Eventually(t, sync, waitTimeout, time.Millisecond)
-	require.EqualValues(t, 17, n.position("g", at).Offset)
+	require.EqualValues(t, 17, n.committedPosition("g", at).Offset)
 	for _, topic := range []string{"paused", "recreated"} {
 		require.Contains(t, got, topic)
 		require.False(t, got[topic].Final, topic)

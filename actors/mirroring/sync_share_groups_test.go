@@ -14,7 +14,7 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-func shareOnSource(src *stub.Cluster, group string, starts map[messages.TopicPartition]int64) {
+func setSourceShareOffsets(src *stub.Cluster, group string, starts map[messages.TopicPartition]int64) {
 	src.Update(func(s *stub.State) {
 		s.Versions[90] = stub.Range{}
 		g := &stub.Group{Type: "share", State: "Empty", Offsets: map[messages.TopicPartition]stub.GroupOffset{}}
@@ -25,8 +25,8 @@ func shareOnSource(src *stub.Cluster, group string, starts map[messages.TopicPar
 	})
 }
 
-// startsAt returns nil if the share group has the given start offset.
-func (n *testNode) startsAt(group string, tp messages.TopicPartition, want int64) error {
+// checkShareStartOffset returns nil if the share group has the given start offset.
+func (n *testNode) checkShareStartOffset(group string, tp messages.TopicPartition, want int64) error {
 	_, states, err := n.shares.DescribeOffsets(n.t.Context(), group)
 	got := messages.NoOffset
 	if s, ok := states[groups.ShareKey{Group: group, Topic: n.store.Image().Topic(tp.Topic).ID, Partition: tp.Partition}]; ok {
@@ -43,16 +43,16 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 3)
 	src.Update(func(s *stub.State) { s.NewTopic("not-mirrored", messages.TopicID{9}, 1) })
-	shareOnSource(src, "s", map[messages.TopicPartition]int64{actortest.TP("t", 0): 7, actortest.TP("t", 1): 0, actortest.TP("t", 2): 500, actortest.TP("not-mirrored", 0): 1})
-	shareOnSource(src, "other-kind-here", map[messages.TopicPartition]int64{actortest.TP("t", 0): 7})
+	setSourceShareOffsets(src, "s", map[messages.TopicPartition]int64{actortest.TP("t", 0): 7, actortest.TP("t", 1): 0, actortest.TP("t", 2): 500, actortest.TP("not-mirrored", 0): 1})
+	setSourceShareOffsets(src, "other-kind-here", map[messages.TopicPartition]int64{actortest.TP("t", 0): 7})
 	dir := t.TempDir()
 	n := startNode(t, dir)
 	n.createMirror(src)
 	n.startTopics(src, "t")
 	n.await("s", func() error {
-		return errors.Join(n.startsAt("s", actortest.TP("t", 0), 7), n.startsAt("s", actortest.TP("t", 1), 0), n.startsAt("s", actortest.TP("t", 2), 20))
+		return errors.Join(n.checkShareStartOffset("s", actortest.TP("t", 0), 7), n.checkShareStartOffset("s", actortest.TP("t", 1), 0), n.checkShareStartOffset("s", actortest.TP("t", 2), 20))
 	})
-	n.await("the second group", func() error { return n.startsAt("other-kind-here", actortest.TP("t", 0), 7) })
+	n.await("the second group", func() error { return n.checkShareStartOffset("other-kind-here", actortest.TP("t", 0), 7) })
 	listed, err := n.groups.List(t.Context())
 	require.NoError(t, err)
 	for _, l := range listed {
@@ -61,17 +61,17 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 	require.NoError(t, n.shares.Delete(t.Context(), "other-kind-here"))
 	n.stopTopics("t")
 	n.awaitState(messages.StateStopped, actortest.TP("t", 0), actortest.TP("t", 1), actortest.TP("t", 2))
-	shareOnSource(src, "s", map[messages.TopicPartition]int64{actortest.TP("t", 0): 3})
+	setSourceShareOffsets(src, "s", map[messages.TopicPartition]int64{actortest.TP("t", 0): 3})
 	require.NoError(t, n.stop())
 	n = startNode(t, dir)
 	n.awaitSync()
-	n.await("start offset unchanged", func() error { return n.startsAt("s", actortest.TP("t", 0), 7) })
+	n.await("start offset unchanged", func() error { return n.checkShareStartOffset("s", actortest.TP("t", 0), 7) })
 
 	image := n.store.Image()
 	had, err := n.shares.DeleteOffsets(t.Context(), "s", []messages.TopicID{image.Topic("t").ID})
 	require.NoError(t, err)
 	require.True(t, had[image.Topic("t").ID])
-	require.NoError(t, n.startsAt("s", actortest.TP("t", 0), messages.NoOffset))
+	require.NoError(t, n.checkShareStartOffset("s", actortest.TP("t", 0), messages.NoOffset))
 	require.NoError(t, n.shares.Delete(t.Context(), "s"))
 	_, _, err = n.shares.DescribeOffsets(t.Context(), "s")
 	require.ErrorIs(t, err, messages.ErrUnknownGroup)
@@ -86,21 +86,21 @@ func TestOffsetSyncSkipsGroupsOfDifferentType(t *testing.T) {
 	n.startTopics(src, "t")
 	commitOnSource(src, "a", actortest.TP("t", 0), 5)
 	n.awaitPosition("a", actortest.TP("t", 0), 5)
-	shareOnSource(src, "a", map[messages.TopicPartition]int64{actortest.TP("t", 0): 9})
-	shareOnSource(src, "b", map[messages.TopicPartition]int64{actortest.TP("t", 0): 9})
-	n.await("b", func() error { return n.startsAt("b", actortest.TP("t", 0), 9) })
+	setSourceShareOffsets(src, "a", map[messages.TopicPartition]int64{actortest.TP("t", 0): 9})
+	setSourceShareOffsets(src, "b", map[messages.TopicPartition]int64{actortest.TP("t", 0): 9})
+	n.await("b", func() error { return n.checkShareStartOffset("b", actortest.TP("t", 0), 9) })
 	commitOnSource(src, "c", actortest.TP("t", 0), 5)
 	src.Update(func(s *stub.State) { s.Groups["b"] = s.Groups["c"] }) // "b" becomes a consumer group on the source
 	n.awaitPosition("c", actortest.TP("t", 0), 5)
 	n.awaitSync()
-	require.Equal(t, int64(5), n.position("a", actortest.TP("t", 0)).Offset)
-	require.NoError(t, n.startsAt("b", actortest.TP("t", 0), 9))
+	require.Equal(t, int64(5), n.committedPosition("a", actortest.TP("t", 0)).Offset)
+	require.NoError(t, n.checkShareStartOffset("b", actortest.TP("t", 0), 9))
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncShareGroups))
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 }
 
 // A source without share groups causes one warning and no sync errors.
-func TestShareGroupsOfAnOldSource(t *testing.T) {
+func TestSourceWithoutShareGroupsWarnsOnce(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	commitOnSource(src, "g", actortest.TP("t", 0), 5)

@@ -41,7 +41,7 @@ type (
 	}
 	externalInput struct{ in fsm.Input }
 	stateRead     struct {
-		incarnation, number int64 // number identifies the read request
+		incarnation, number int64 // number matches the result to its fsm.ReadState request
 		state               messages.PartitionState
 		ticket              int64
 	}
@@ -57,7 +57,7 @@ type (
 	jobResult struct {
 		incarnation, number int64
 		in                  fsm.Input
-		opened              uint32                 // work number of the OpenPartition output that the job completed, or 0
+		opened              uint32                 // copied from job.openWork unless the job was canceled
 		finished            persistence.Truncation // a delayed truncation that has completed in the meantime
 	}
 	proactiveBumpDone struct{ incarnation int64 }
@@ -86,17 +86,18 @@ type partitionActor struct {
 	cancel      context.CancelFunc
 
 	jobs      []job
-	number    int64 // number of the running job
+	jobNumber int64 // number of the running job
 	running   *job
 	cancelJob context.CancelFunc
 
-	// grant is set from a forced recover until the first successful fetch or the next
-	// failure, pause or stop. It is not stored: a new leader holds the partition again.
+	// grant permits the removal of records after an operator's recover with --force. It lasts
+	// until the first successful fetch or the next failure, pause or stop. It is kept only in
+	// memory, so a new leader puts the partition on hold again.
 	grant *removalGrant
 
 	readNumber int64  // number of the latest read request to the coordinator
-	fetchWork  uint32 // work number of the latest Fetch output
-	openWork   uint32 // work number of the latest OpenPartition output; 0 keeps the partition read-only
+	fetchWork  uint32 // id (Work field) of the latest fsm.Fetch output
+	openWork   uint32 // id (Work field) of the latest fsm.OpenPartition output; 0 keeps the partition read-only
 	open       bool
 	bumping    bool // a proactive epoch bump is in flight
 	resigning  bool
@@ -110,8 +111,8 @@ type partitionActor struct {
 // returns the next input for the state machine, or nil.
 type job struct {
 	mustFinish bool // fsm.Cancel does not cancel the job
-	open       uint32
-	read       int64 // number of the state read that the job completes, or 0; a newer read voids its result
+	openWork   uint32
+	readNumber int64 // the actor's readNumber if the job completes a state read, else 0; used to drop stale results
 	run        func(ctx context.Context) fsm.Input
 
 	output fsm.Output // output that the job performs, if any
@@ -127,17 +128,17 @@ func (p *partitionActor) Receive(c actor.Context) {
 	case assignmentChanged:
 		a := p.handle.assigned.Load()
 		p.worker.throttled = a.throttled
-		p.feed(c, p.lead(a))
-		p.admit()
+		p.handleInput(c, p.leadershipInput(a))
+		p.allowWritesIfStopped()
 	case ownInput:
 		if m.incarnation == p.incarnation {
 			if _, due := m.in.(fsm.RetryDue); due {
 				p.nextRetry = time.Time{}
 			}
-			p.feed(c, m.in)
+			p.handleInput(c, m.in)
 		}
 	case externalInput:
-		p.feed(c, m.in)
+		p.handleInput(c, m.in)
 	case stateRead:
 		if m.incarnation == p.incarnation && m.number == p.readNumber {
 			p.worker.restoreProgress(m.state)
@@ -145,42 +146,42 @@ func (p *partitionActor) Receive(c actor.Context) {
 		}
 	case retryRead:
 		if m.incarnation == p.incarnation && !p.resigning {
-			p.read(c, m.read)
+			p.requestStoredState(c, m.read)
 		}
 	case fetchEvent:
 		if m.incarnation == p.incarnation {
 			p.onFetchEvent(c, m.work, m.event)
 		}
 	case jobResult:
-		p.jobDone(c, m)
+		p.onJobDone(c, m)
 	case proactiveBumpDone:
 		if m.incarnation == p.incarnation {
 			p.bumping = false
 		}
 	case recoverRequest:
-		m.reply <- p.recover(c, m.request)
+		m.reply <- p.recoverIfFailed(c, m.request)
 	case resign:
 		p.resigning = true
-		p.feed(c, fsm.Resign{})
+		p.handleInput(c, fsm.Resign{})
 		p.abandoned.Store(true)
 		p.stopIfResigned(c)
 	}
 }
 
-// recover retries a FAILED partition and reports whether it was one.
-func (p *partitionActor) recover(c actor.Context, request fsm.Recover) bool {
+// recoverIfFailed retries the partition if it is FAILED, and reports whether it did.
+func (p *partitionActor) recoverIfFailed(c actor.Context, request fsm.Recover) bool {
 	if !p.core.View().Loaded || p.core.State() != messages.StateFailed {
 		return false
 	}
 	if request.Force {
-		p.expireGrant()
+		p.expireRemovalGrant()
 		p.grant = &removalGrant{principal: request.By.Principal, force: true}
 	}
-	p.feed(c, request)
+	p.handleInput(c, request)
 	return true
 }
 
-func (p *partitionActor) expireGrant() {
+func (p *partitionActor) expireRemovalGrant() {
 	if p.grant != nil {
 		p.grant.expired.Store(true)
 		p.grant = nil
@@ -193,10 +194,10 @@ func (p *partitionActor) start(c actor.Context) {
 	p.incarnation = p.manager.incarnations.Add(1)
 	p.abandoned = &atomic.Bool{}
 	p.core = fsm.NewPartition(a.mirror, a.tp, a.key.CreatedAt)
-	p.feed(c, p.lead(a))
+	p.handleInput(c, p.leadershipInput(a))
 }
 
-func (p *partitionActor) lead(a *assignment) fsm.Lead {
+func (p *partitionActor) leadershipInput(a *assignment) fsm.Lead {
 	return fsm.Lead{Epoch: a.epoch, Desired: a.desired, NowMillis: p.manager.config.Clock.Now().UnixMilli()}
 }
 
@@ -208,21 +209,21 @@ func (p *partitionActor) close() {
 	}
 }
 
-// feed passes an input to the state machine, performs its outputs and publishes the new status.
-func (p *partitionActor) feed(c actor.Context, in fsm.Input) {
+// handleInput passes an input to the state machine, performs its outputs and publishes the new status.
+func (p *partitionActor) handleInput(c actor.Context, in fsm.Input) {
 	env := fsm.Env{Policy: p.manager.config.Policy(), Random: p.manager.config.Random()}
 	for _, o := range p.core.Step(in, env) {
-		p.perform(c, o)
+		p.performOutput(c, o)
 	}
 	v := p.core.View()
 	if v.State != p.state || p.since.IsZero() {
 		p.state, p.since = v.State, p.manager.config.Clock.Now()
 		if v.State != messages.StateLogTruncation && v.State != messages.StateMirroring && v.State != messages.StateEpochFencing {
-			p.expireGrant()
+			p.expireRemovalGrant()
 		}
 	}
 	if v.Loaded && v.Hold != "" && !v.Writing && p.worker.replica.State().Mode != messages.ModeSealed {
-		p.enqueue(c, job{run: p.worker.sealHeld})
+		p.enqueueJob(c, job{run: p.worker.sealHeldLog})
 	}
 	status := Status{View: v, Since: p.since, NextRetry: p.nextRetry}
 	status.Progress = p.handle.lag.Snapshot().Progress
@@ -233,7 +234,7 @@ func (p *partitionActor) feed(c actor.Context, in fsm.Input) {
 	p.handle.status.Store(&status)
 }
 
-func (p *partitionActor) perform(c actor.Context, o fsm.Output) {
+func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {
 	outputFaultPoint(o, "before")
 	switch o := o.(type) {
 	case fsm.ReadState:
@@ -241,7 +242,7 @@ func (p *partitionActor) perform(c actor.Context, o fsm.Output) {
 			actors.SendAfter(c, p.manager.config.Clock, partitionReadDelay, retryRead{incarnation: p.incarnation, read: o})
 			return
 		}
-		p.read(c, o)
+		p.requestStoredState(c, o)
 	case fsm.PersistWrite:
 		w := o.Write
 		w.Progress = p.worker.progressFor(w.State)
@@ -268,16 +269,16 @@ func (p *partitionActor) perform(c actor.Context, o fsm.Output) {
 	case fsm.RefreshSource:
 		p.manager.config.Source.Refresh(p.worker.mirror, "a partition needs its source leader")
 	case fsm.Moved, fsm.Refused, fsm.Permanent, fsm.Fenced, fsm.Mismatch:
-		p.report(o)
+		p.logOutput(o)
 	default:
 		j := p.jobFor(c, o)
 		j.output = o
-		p.enqueue(c, j)
+		p.enqueueJob(c, j)
 	}
 }
 
-// report logs the outputs that are purely informational.
-func (p *partitionActor) report(o fsm.Output) {
+// logOutput logs a state machine output that requires no other action.
+func (p *partitionActor) logOutput(o fsm.Output) {
 	switch o := o.(type) {
 	case fsm.Moved:
 		v := p.core.View()
@@ -298,20 +299,21 @@ func (p *partitionActor) report(o fsm.Output) {
 		p.log.Error("partition has exhausted its retries: recover it, or stop and start it", zap.Int16(messages.FieldAttempt, o.Attempt),
 			zap.String("error", p.core.View().Error))
 	case fsm.Fenced:
-		p.log.Warn("the coordinator rejected a partition state write", zap.String("error", o.Text))
+		p.log.Warn("the mirror coordinator rejected a partition state write; this node will reload the state if it is still the leader", zap.String("error", o.Text))
 	case fsm.Mismatch:
-		p.log.Error("the stored last mirror epoch differs from the log, keeping the stored value", zap.Int32("stored", o.Stored), zap.Int32("log", o.Computed))
+		p.log.Error("the stored last mirror epoch differs from the log, keeping the stored value", zap.Int32("stored_epoch", o.Stored), zap.Int32("log_epoch", o.Computed))
 	}
 }
 
-func (p *partitionActor) read(c actor.Context, r fsm.ReadState) {
+func (p *partitionActor) requestStoredState(c actor.Context, r fsm.ReadState) {
 	p.readNumber = r.Number
 	read := coordinator.Read{Partition: p.worker.tp, Created: p.worker.key.CreatedAt, Epoch: r.Epoch, Number: r.Number}
 	c.Send(p.manager.batcher, readRequest{mirror: p.worker.mirror, read: read, incarnation: p.incarnation, to: c.Self(), abandoned: p.abandoned})
 }
 
-// onStateRead passes the stored state to the state machine. It adds any truncation or gap that
-// happened just before a crash and never reached the coordinator.
+// onStateRead passes the stored state to the state machine. It adds any truncation or skipped
+// offset range that the local replica recorded but that never reached the coordinator, for example
+// because of a crash.
 func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 	w := p.worker
 	in := func(missing persistence.Truncation) fsm.Input {
@@ -325,7 +327,7 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 	if m.state.State == messages.StateUnknown && w.replica.HasTruncations() {
 		// These truncations belong to a previous mirror. Clear them before the first state is
 		// stored, or they would be attributed to this mirror.
-		p.enqueue(c, job{mustFinish: true, read: m.number, run: func(ctx context.Context) fsm.Input {
+		p.enqueueJob(c, job{mustFinish: true, readNumber: m.number, run: func(ctx context.Context) fsm.Input {
 			if !w.clearTruncations(ctx) {
 				return nil
 			}
@@ -336,16 +338,19 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 	s := m.state
 	missing := w.replica.ReconcileTruncations(w.mirror, persistence.Truncation{From: s.TruncatedFrom, To: s.TruncatedTo, Records: s.TruncatedRecords, Bytes: s.TruncatedBytes})
 	if missing.To > missing.From {
-		p.log.Info("recording a truncation from before the last restart", zap.Int64("from", missing.From), zap.Int64("to", missing.To), zap.Int64("records", missing.Records))
+		p.log.Info("found an earlier log truncation that the mirror coordinator has not recorded, reporting it now",
+			zap.Int64("old_end", missing.To), zap.Int64("new_end", missing.From), zap.Int64("records", missing.Records))
 	}
-	p.feed(c, in(missing))
+	p.handleInput(c, in(missing))
 	if s.State == messages.StateFailed {
-		// The cause may have ended while the partition had no leader.
+		// Have the mirror recheck the topic, because the cause of the failure may have been fixed
+		// while the partition had no leader.
 		p.manager.config.Source.Suspect(w.mirror, w.tp.Topic, s.Hold == messages.HoldMirrorLoop)
 	}
 	if from, to, ok := w.replica.GapAtOpen(w.mirror); ok && (s.GapFrom != from || s.GapTo != to) {
-		p.log.Warn("recording an offset gap from before the last restart", zap.Int64("from", from), zap.Int64("to", to))
-		p.feed(c, fsm.LossObserved{Gap: fsm.Gap{From: from, To: to, AtMillis: p.manager.config.Clock.Now().UnixMilli()}})
+		p.log.Warn("found skipped source offsets that the mirror coordinator has not recorded, reporting them now",
+			zap.Int64("first_skipped_offset", from), zap.Int64("resumed_at_offset", to))
+		p.handleInput(c, fsm.LossObserved{Gap: fsm.Gap{From: from, To: to, AtMillis: p.manager.config.Clock.Now().UnixMilli()}})
 	}
 }
 
@@ -357,20 +362,21 @@ func (p *partitionActor) setTimer(c actor.Context, o fsm.SetTimer) {
 	p.nextRetry = p.manager.config.Clock.Now().Add(o.Delay)
 }
 
-// admit lets clients write to a STOPPED partition. It runs after every image, because a start that
-// is immediately stopped again blocks writes without any state change.
-func (p *partitionActor) admit() {
+// allowWritesIfStopped lets clients write to a STOPPED partition. It also runs after metadata
+// changes, because a start that is immediately followed by a stop blocks writes without changing
+// the partition's state.
+func (p *partitionActor) allowWritesIfStopped() {
 	if p.open && p.core.State() == messages.StateStopped && p.core.View().Desired == messages.DesiredStopped {
 		p.worker.replica.SetAdmit(true)
 	}
 }
 
-func (p *partitionActor) enqueue(c actor.Context, j job) {
+func (p *partitionActor) enqueueJob(c actor.Context, j job) {
 	p.jobs = append(p.jobs, j)
-	p.nextJob(c)
+	p.startNextJob(c)
 }
 
-func (p *partitionActor) nextJob(c actor.Context) {
+func (p *partitionActor) startNextJob(c actor.Context) {
 	if p.running != nil || len(p.jobs) == 0 {
 		return
 	}
@@ -379,41 +385,41 @@ func (p *partitionActor) nextJob(c actor.Context) {
 		p.jobs = nil
 	}
 	p.running = &j
-	p.number++
+	p.jobNumber++
 	var ctx context.Context
 	ctx, p.cancelJob = context.WithCancel(p.ctx)
-	root, self, incarnation, number := c.ActorSystem().Root, c.Self(), p.incarnation, p.number
+	root, self, incarnation, number := c.ActorSystem().Root, c.Self(), p.incarnation, p.jobNumber
 	p.manager.workers.Go(func() {
 		outputFaultPoint(j.output, "begun")
 		done := jobResult{incarnation: incarnation, number: number, in: j.run(ctx)}
 		outputFaultPoint(j.output, "after")
 		done.finished = p.worker.replica.TakeRetriedTruncations()
 		if ctx.Err() == nil {
-			done.opened = j.open
+			done.opened = j.openWork
 		}
 		root.Send(self, done)
 	})
 }
 
-func (p *partitionActor) jobDone(c actor.Context, m jobResult) {
-	if m.incarnation != p.incarnation || m.number != p.number || p.running == nil {
+func (p *partitionActor) onJobDone(c actor.Context, m jobResult) {
+	if m.incarnation != p.incarnation || m.number != p.jobNumber || p.running == nil {
 		return
 	}
-	stale := p.running.read != 0 && p.running.read != p.readNumber
+	stale := p.running.readNumber != 0 && p.running.readNumber != p.readNumber
 	p.cancelJob()
 	p.running, p.cancelJob = nil, nil
 	if m.opened != 0 && m.opened == p.openWork {
 		p.open = true
-		p.admit()
+		p.allowWritesIfStopped()
 		actors.FaultPoint("partition", "admit", "after")
 	}
 	if m.finished != (persistence.Truncation{}) {
-		p.feed(c, fsm.LossObserved{Truncation: fsm.Truncation(m.finished)})
+		p.handleInput(c, fsm.LossObserved{Truncation: fsm.Truncation(m.finished)})
 	}
 	if m.in != nil && !stale {
-		p.feed(c, m.in)
+		p.handleInput(c, m.in)
 	}
-	p.nextJob(c)
+	p.startNextJob(c)
 	p.stopIfResigned(c)
 }
 
@@ -441,24 +447,24 @@ func (p *partitionActor) stopIfResigned(c actor.Context) {
 func (p *partitionActor) onFetchEvent(c actor.Context, work uint32, e fetch.Event) {
 	switch e := e.(type) {
 	case fetch.FirstSuccess:
-		p.expireGrant()
-		p.feed(c, fsm.Healthy{Work: work})
+		p.expireRemovalGrant()
+		p.handleInput(c, fsm.Healthy{Work: work})
 	case fetch.BatchEpochAboveLocal:
-		p.feed(c, fsm.EpochAhead{Work: work, BatchEpoch: e.BatchEpoch})
+		p.handleInput(c, fsm.EpochAhead{Work: work, BatchEpoch: e.BatchEpoch})
 	case fetch.BatchEpochAboveSource:
 		p.manager.config.Source.Refresh(p.worker.mirror, "a batch is newer than the source's metadata")
-		p.feed(c, fsm.Failed{Work: work, Cause: fsm.CauseInternal, Text: describeEvent(e)})
+		p.handleInput(c, fsm.Failed{Work: work, Cause: fsm.CauseInternal, Text: describeEvent(e)})
 	case fetch.LeaderUnknown:
-		p.feed(c, fsm.Failed{Work: work, Cause: fsm.CauseConnection, Text: describeEvent(e)})
+		p.handleInput(c, fsm.Failed{Work: work, Cause: fsm.CauseConnection, Text: describeEvent(e)})
 	case fetch.Failed:
-		p.feed(c, fsm.Failed{Work: work, Cause: causeOf(e.Err), Hold: holdOf(e.Err), Text: describeEvent(e)})
+		p.handleInput(c, fsm.Failed{Work: work, Cause: causeOf(e.Err), Hold: holdOf(e.Err), Text: describeEvent(e)})
 	case fetch.NearEpoch:
-		p.bumpAhead(c, e.SourceEpoch)
+		p.startProactiveBump(c, e.SourceEpoch)
 	case fetch.SourceLeaderMoved:
 		if work == p.fetchWork && p.core.State() == messages.StateMirroring {
-			p.enqueue(c, p.fetchJob(c, work, &e.Leader))
+			p.enqueueJob(c, p.fetchJob(c, work, &e.Leader))
 			if e.Leader.Epoch > p.worker.replica.State().LeaderEpoch-fsm.BumpThreshold {
-				p.bumpAhead(c, e.Leader.Epoch)
+				p.startProactiveBump(c, e.Leader.Epoch)
 			}
 		}
 	case fetch.RefreshWanted:
@@ -468,8 +474,8 @@ func (p *partitionActor) onFetchEvent(c actor.Context, work uint32, e fetch.Even
 		if !e.Fresh {
 			noted.Gap = fsm.Gap{From: e.From, To: e.To, AtMillis: p.manager.config.Clock.Now().UnixMilli()}
 		}
-		p.feed(c, noted)
+		p.handleInput(c, noted)
 	case fetch.Truncated:
-		p.feed(c, fsm.LossObserved{Truncation: fsm.Truncation(e.Truncation)})
+		p.handleInput(c, fsm.LossObserved{Truncation: fsm.Truncation(e.Truncation)})
 	}
 }

@@ -177,7 +177,7 @@ func newNodeOn(t *testing.T, fsys persistence.FS, dir string, image *metadata.Im
 		n.coordinators.Apply(a.Image, a.Topics)
 		n.partitions.Apply(a.Image, a.Topics)
 	})
-	n.replace(image)
+	n.applySnapshot(image)
 	t.Cleanup(n.close)
 	return n
 }
@@ -192,8 +192,8 @@ func (n *node) close() {
 	n.system.Shutdown()
 }
 
-// replace applies an image as a full snapshot.
-func (n *node) replace(image *metadata.Image) {
+// applySnapshot applies an image as a full snapshot.
+func (n *node) applySnapshot(image *metadata.Image) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	topics := map[string]struct{}{}
@@ -205,7 +205,7 @@ func (n *node) replace(image *metadata.Image) {
 	n.replicas.Apply(metadata.Delta{Old: old, New: image, Topics: topics, Mirrors: map[string]struct{}{}})
 }
 
-func (n *node) change(records ...metadata.Record) {
+func (n *node) applyRecords(records ...metadata.Record) {
 	n.t.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -217,7 +217,7 @@ func (n *node) change(records ...metadata.Record) {
 
 func (n *node) setDesired(d messages.Desired) {
 	value := messages.FormatMirrorName("m", d)
-	n.change(metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, &value))
+	n.applyRecords(metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, &value))
 }
 
 // Bump implements EpochBumper in place of the controller.
@@ -225,12 +225,12 @@ func (n *node) Bump(_ context.Context, bumps []messages.EpochBump) ([]error, err
 	for _, b := range bumps {
 		rec := wire.NewPartitionChangeRecord()
 		rec.TopicID, rec.PartitionID, rec.MinLeaderEpoch = b.TopicID, b.Partition, max(0, b.MinLeaderEpoch)
-		n.change(&rec)
+		n.applyRecords(&rec)
 	}
 	return make([]error, len(bumps)), nil
 }
 
-func (n *node) until(what string, ok func() bool) {
+func (n *node) await(what string, ok func() bool) {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), 10*time.Second)
 	defer cancel()
@@ -248,18 +248,18 @@ func (n *node) status() Status {
 	return Status{}
 }
 
-func (n *node) untilState(s messages.State) {
+func (n *node) awaitState(s messages.State) {
 	n.t.Helper()
-	n.until(s.String(), func() bool {
+	n.await(s.String(), func() bool {
 		h := n.partitions.Get(tp0)
 		return h != nil && h.Status().State == s && h.Status().Loaded && !h.Status().Writing
 	})
 }
 
-func (n *node) untilFetching() fetch.Assignment {
+func (n *node) awaitFetching() fetch.Assignment {
 	n.t.Helper()
 	var a fetch.Assignment
-	n.until("fetching", func() bool {
+	n.await("fetching", func() bool {
 		var ok bool
 		a, ok = n.fetchers.get(tp0)
 		return ok
@@ -298,7 +298,7 @@ func freshImage(t *testing.T, d messages.Desired) *metadata.Image {
 func TestMirrorFailoverAndFailback(t *testing.T) {
 	dir := t.TempDir()
 	n := newNode(t, dir, freshImage(t, messages.DesiredActive))
-	a := n.untilFetching()
+	a := n.awaitFetching()
 	require.ErrorIs(t, produce(n), messages.ErrReadOnlyTopic)
 	for off := range int64(3) {
 		a.Sink.State()
@@ -308,8 +308,8 @@ func TestMirrorFailoverAndFailback(t *testing.T) {
 	require.Len(t, n.replica().Log().OpenTransactions(), 1)
 
 	n.setDesired(messages.DesiredStopped)
-	n.untilState(messages.StateStopped)
-	n.until("writable", func() bool { return produce(n) == nil })
+	n.awaitState(messages.StateStopped)
+	n.await("writable", func() bool { return produce(n) == nil })
 	_, fetching := n.fetchers.get(tp0)
 	require.False(t, fetching)
 	log := n.replica().Log()
@@ -332,36 +332,35 @@ func TestMirrorFailoverAndFailback(t *testing.T) {
 	// A start truncates everything after the source's last mirror epoch.
 	n.source.set(func(s *fakeSource) { s.lastMirrorEpoch = 3 })
 	n.setDesired(messages.DesiredActive)
-	n.untilFetching()
+	n.awaitFetching()
 	require.Equal(t, int64(3), n.replica().Log().End())
 	require.Equal(t, int64(3), n.status().TruncatedRecords)
 	require.ErrorIs(t, produce(n), messages.ErrReadOnlyTopic)
 }
 
-// A restarted node resumes with the same log and stored state.
-func TestRestartResumes(t *testing.T) {
+func TestRestartKeepsLogAndStoredState(t *testing.T) {
 	dir := t.TempDir()
 	image := freshImage(t, messages.DesiredActive)
 	t.Run("before restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
-		a := n.untilFetching()
+		a := n.awaitFetching()
 		a.Sink.State()
 		_, err := a.Sink.AppendMirror(t.Context(), 0, sourceBatch(0, 3, false))
 		require.NoError(t, err)
 		a.Notify(fetch.GapSkipped{From: 1, To: 9})
-		n.until("gap is stored", func() bool {
+		n.await("gap is stored", func() bool {
 			states, err := n.partitions.ReadStates(t.Context(), "m", []messages.TopicPartition{tp0})
 			return err == nil && states[tp0].GapTo == 9
 		})
 	})
 	t.Run("after restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
-		n.untilFetching()
-		n.untilState(messages.StateMirroring)
+		n.awaitFetching()
+		n.awaitState(messages.StateMirroring)
 		require.Equal(t, int64(9), n.status().GapTo)
 		require.Equal(t, int64(1), n.replica().Log().End(), "nothing must be truncated")
 		n.setDesired(messages.DesiredPaused)
-		n.untilState(messages.StatePaused)
+		n.awaitState(messages.StatePaused)
 		_, fetching := n.fetchers.get(tp0)
 		require.False(t, fetching)
 	})
@@ -373,7 +372,7 @@ func TestUnrecordedGapIsStoredAfterRestart(t *testing.T) {
 	image := freshImage(t, messages.DesiredActive)
 	t.Run("before restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
-		a := n.untilFetching()
+		a := n.awaitFetching()
 		a.Sink.State()
 		_, err := a.Sink.AppendMirror(t.Context(), 0, sourceBatch(0, 3, false))
 		require.NoError(t, err)
@@ -382,56 +381,56 @@ func TestUnrecordedGapIsStoredAfterRestart(t *testing.T) {
 	})
 	t.Run("after restart", func(t *testing.T) {
 		n := newNode(t, dir, image)
-		n.untilFetching()
-		n.until("gap is stored", func() bool {
+		n.awaitFetching()
+		n.await("gap is stored", func() bool {
 			states, err := n.partitions.ReadStates(t.Context(), "m", []messages.TopicPartition{tp0})
 			return err == nil && states[tp0].GapFrom == 1 && states[tp0].GapTo == 9
 		})
 	})
 }
 
-func TestStopWhileSourceHangs(t *testing.T) {
+func TestStopCompletesWhileSourceHangs(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredStopped))
-	n.untilState(messages.StateStopped)
+	n.awaitState(messages.StateStopped)
 	n.source.set(func(s *fakeSource) { s.hang = true })
 	n.setDesired(messages.DesiredActive)
-	n.untilState(messages.StateLogTruncation)
+	n.awaitState(messages.StateLogTruncation)
 	n.setDesired(messages.DesiredStopped)
-	n.untilState(messages.StateStopped)
-	n.until("writable", func() bool { return produce(n) == nil })
+	n.awaitState(messages.StateStopped)
+	n.await("writable", func() bool { return produce(n) == nil })
 }
 
 // The local leader epoch is raised as soon as a fetch response shows that the source's is close,
 // without waiting for records or a refresh.
-func TestEpochFollowsElectionsWithoutRecords(t *testing.T) {
+func TestLocalEpochStaysAheadOfIdleSource(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
-	a := n.untilFetching()
+	a := n.awaitFetching()
 	first := n.replica().State().LeaderEpoch
 	a.Notify(fetch.SourceLeaderMoved{Leader: fetch.Leader{ID: 2, Epoch: first - 3}})
-	a = n.untilFetching()
+	a = n.awaitFetching()
 	require.Equal(t, first, n.replica().State().LeaderEpoch, "far enough ahead")
 	a.Notify(fetch.SourceLeaderMoved{Leader: fetch.Leader{ID: 1, Epoch: first - 2}})
-	n.until("raised", func() bool { return n.replica().State().LeaderEpoch == first-2+10+1 })
+	n.await("raised", func() bool { return n.replica().State().LeaderEpoch == first-2+10+1 })
 	require.Equal(t, messages.StateMirroring, n.status().State)
-	a = n.untilFetching()
+	a = n.awaitFetching()
 	a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first}) // the same broker was re-elected
-	n.until("raised again", func() bool { return n.replica().State().LeaderEpoch == 51 })
+	n.await("raised again", func() bool { return n.replica().State().LeaderEpoch == 51 })
 }
 
-func TestFailuresOfTheSource(t *testing.T) {
+func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
-	a := n.untilFetching()
+	a := n.awaitFetching()
 	a.Notify(fetch.LeaderUnknown{Err: actors.ErrLeaderUnknown})
-	n.until("retried", func() bool { s := n.status(); return s.State == messages.StateMirroring && s.RetryAttempt == 1 })
-	a = n.untilFetching()
+	n.await("retried", func() bool { s := n.status(); return s.State == messages.StateMirroring && s.RetryAttempt == 1 })
+	a = n.awaitFetching()
 	a.Notify(fetch.FirstSuccess{})
-	n.until("healthy", func() bool { return n.status().RetryAttempt == 0 })
+	n.await("healthy", func() bool { return n.status().RetryAttempt == 0 })
 
 	// A batch above the local epoch leads through EPOCH_FENCING back to MIRRORING.
 	n.source.set(func(s *fakeSource) { s.epoch = 8 })
 	a.Notify(fetch.BatchEpochAboveLocal{BatchEpoch: 8, LeaderEpoch: 5})
-	n.until("raised", func() bool { s := n.status(); return s.State == messages.StateMirroring && s.LeaderEpoch == 19 })
-	n.untilFetching()
+	n.await("raised", func() bool { s := n.status(); return s.State == messages.StateMirroring && s.LeaderEpoch == 19 })
+	n.awaitFetching()
 	require.Equal(t, int32(19), n.replica().State().LeaderEpoch, "max(8 + 10, 5) + 1")
 
 	// After its retries are exhausted, the partition needs an explicit recover.
@@ -439,7 +438,7 @@ func TestFailuresOfTheSource(t *testing.T) {
 	n.fetchers.err = actors.ErrLeaderUnknown
 	n.fetchers.mu.Unlock()
 	n.partitions.Reconnect("m")
-	n.until("permanent", func() bool { return n.status().Permanent })
+	n.await("permanent", func() bool { return n.status().Permanent })
 	require.Contains(t, n.status().Error, "reports no leader")
 	n.fetchers.mu.Lock()
 	n.fetchers.err = nil
@@ -447,16 +446,16 @@ func TestFailuresOfTheSource(t *testing.T) {
 	count, err := n.partitions.Recover(t.Context(), fsm.Recover{By: messages.Requester{Principal: "User:op"}}, "m", "t")
 	require.NoError(t, err)
 	require.Equal(t, 1, count)
-	n.untilState(messages.StateMirroring)
+	n.awaitState(messages.StateMirroring)
 	count, err = n.partitions.Recover(t.Context(), fsm.Recover{}, "m", "t")
 	require.NoError(t, err)
 	require.Zero(t, count)
 
 	// A changed source cluster holds the partition until a refresh succeeds.
 	n.partitions.SourceChanged("m", "another cluster")
-	n.untilState(messages.StateFailed)
+	n.awaitState(messages.StateFailed)
 	_, fetching := n.fetchers.get(tp0)
 	require.False(t, fetching)
 	n.partitions.Refreshed("m", true, nil)
-	n.untilState(messages.StateMirroring)
+	n.awaitState(messages.StateMirroring)
 }

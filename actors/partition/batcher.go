@@ -49,7 +49,8 @@ type (
 		to          *actor.PID
 		abandoned   *atomic.Bool
 	}
-	// bumpRequest needs a buffered reply channel.
+	// bumpRequest asks for a higher leader epoch for one partition. Its reply channel must be
+	// buffered.
 	bumpRequest struct {
 		bump  messages.EpochBump
 		reply chan<- error
@@ -109,19 +110,19 @@ func (k *batcher) Receive(c actor.Context) {
 	case *actor.Stopping, *actor.Restarting:
 		k.cancel()
 	case writeRequest:
-		q := k.queue(m.write.Mirror)
+		q := k.queueFor(m.write.Mirror)
 		q.writes = append(q.writes, m)
-		k.nextWrite(c, m.write.Mirror)
+		k.sendQueuedWrites(c, m.write.Mirror)
 	case readRequest:
-		q := k.queue(m.mirror)
+		q := k.queueFor(m.mirror)
 		q.reads = append(q.reads, m)
-		k.nextRead(c, m.mirror)
+		k.sendQueuedReads(c, m.mirror)
 	case bumpRequest:
 		k.bumps = append(k.bumps, m)
 		k.scheduleBumps(c)
 	case flushBumps:
 		k.bumping = false
-		k.nextBump(c)
+		k.sendQueuedBumps(c)
 	case writesDone:
 		k.onWritesDone(c, m)
 	case readsDone:
@@ -138,16 +139,16 @@ func (k *batcher) Receive(c actor.Context) {
 		k.scheduleBumps(c)
 	case retryBatch:
 		if m.write {
-			k.queue(m.mirror).writing = false
-			k.nextWrite(c, m.mirror)
+			k.queueFor(m.mirror).writing = false
+			k.sendQueuedWrites(c, m.mirror)
 		} else {
-			k.queue(m.mirror).reading = false
-			k.nextRead(c, m.mirror)
+			k.queueFor(m.mirror).reading = false
+			k.sendQueuedReads(c, m.mirror)
 		}
 	}
 }
 
-func (k *batcher) queue(mirror string) *mirrorQueue {
+func (k *batcher) queueFor(mirror string) *mirrorQueue {
 	q := k.mirrors[mirror]
 	if q == nil {
 		q = &mirrorQueue{}
@@ -156,8 +157,8 @@ func (k *batcher) queue(mirror string) *mirrorQueue {
 	return q
 }
 
-func (k *batcher) nextWrite(c actor.Context, mirror string) {
-	q := k.queue(mirror)
+func (k *batcher) sendQueuedWrites(c actor.Context, mirror string) {
+	q := k.queueFor(mirror)
 	if q.writing {
 		return
 	}
@@ -196,7 +197,7 @@ func (k *batcher) dropIfEmpty(mirror string) {
 // onWritesDone delivers final outcomes to the partitions and schedules a retry for the remaining
 // writes.
 func (k *batcher) onWritesDone(c actor.Context, m writesDone) {
-	q := k.queue(m.mirror)
+	q := k.queueFor(m.mirror)
 	var retries []writeRequest
 	for i, s := range m.sent {
 		in := m.outcomes[i]
@@ -209,7 +210,7 @@ func (k *batcher) onWritesDone(c actor.Context, m writesDone) {
 	}
 	if len(retries) == 0 {
 		q.writing, q.writeDelay = false, 0
-		k.nextWrite(c, m.mirror)
+		k.sendQueuedWrites(c, m.mirror)
 		return
 	}
 	q.writes = append(retries, q.writes...)
@@ -233,8 +234,8 @@ func (k *batcher) scheduleRetry(c actor.Context, m retryBatch, delay time.Durati
 	actors.SendAfter(c, k.clock, delay, m)
 }
 
-func (k *batcher) nextRead(c actor.Context, mirror string) {
-	q := k.queue(mirror)
+func (k *batcher) sendQueuedReads(c actor.Context, mirror string) {
+	q := k.queueFor(mirror)
 	if q.reading {
 		return
 	}
@@ -265,7 +266,7 @@ func (k *batcher) nextRead(c actor.Context, mirror string) {
 }
 
 func (k *batcher) onReadsDone(c actor.Context, m readsDone) {
-	q := k.queue(m.mirror)
+	q := k.queueFor(m.mirror)
 	var retries []readRequest
 	for _, s := range m.sent {
 		response, ok := m.results[s.read.Partition]
@@ -277,7 +278,7 @@ func (k *batcher) onReadsDone(c actor.Context, m readsDone) {
 	}
 	if len(retries) == 0 {
 		q.reading, q.readDelay = false, 0
-		k.nextRead(c, m.mirror)
+		k.sendQueuedReads(c, m.mirror)
 		return
 	}
 	q.reads = append(retries, q.reads...)
@@ -297,7 +298,7 @@ func (k *batcher) scheduleBumps(c actor.Context) {
 	actors.SendAfter(c, k.clock, bumpLinger, flushBumps{})
 }
 
-func (k *batcher) nextBump(c actor.Context) {
+func (k *batcher) sendQueuedBumps(c actor.Context) {
 	if k.bumping || len(k.bumps) == 0 {
 		return
 	}

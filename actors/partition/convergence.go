@@ -11,7 +11,7 @@ import (
 type ReplicaReport struct {
 	Live    bool // the replica's node is alive
 	Behind  bool // the replica is missing records and is being repaired
-	Applied bool // the replica has applied the journal position in question
+	Applied bool // the replica has applied the leader's truncation
 }
 
 // ConvergenceView holds the facts that decide whether enough replicas have applied a truncation

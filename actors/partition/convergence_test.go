@@ -13,8 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// reports assigns the given reports to nodes 1, 2 and so on.
-func reports(of ...ReplicaReport) func(messages.NodeID) ReplicaReport {
+// reportsByNode assigns the given reports to nodes 1, 2 and so on.
+func reportsByNode(of ...ReplicaReport) func(messages.NodeID) ReplicaReport {
 	return func(n messages.NodeID) ReplicaReport { return of[n-1] }
 }
 
@@ -25,7 +25,7 @@ var (
 	deadReplica      = ReplicaReport{Applied: true}                           // according to its last heartbeat
 )
 
-func TestConvergenceCounts(t *testing.T) {
+func TestConvergenceCountsInSyncAndTruncatedReplicas(t *testing.T) {
 	for name, row := range map[string]struct {
 		report  []ReplicaReport
 		min     int
@@ -52,7 +52,7 @@ func TestConvergenceCounts(t *testing.T) {
 			fsm.Convergence{Assigned: 3, InSync: 3, InSyncTruncated: 3, AssignedTruncated: 3, MinInSync: 1, Unclean: true}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := ConvergenceView{Replicas: []messages.NodeID{1, 2, 3}, MinInSync: row.min, Unclean: row.unclean, Waited: row.waited, LagMax: 30 * time.Second, Report: reports(row.report...)}.Convergence()
+			got := ConvergenceView{Replicas: []messages.NodeID{1, 2, 3}, MinInSync: row.min, Unclean: row.unclean, Waited: row.waited, LagMax: 30 * time.Second, Report: reportsByNode(row.report...)}.Convergence()
 			if d := cmp.Diff(row.want, got); d != "" || got.Done() != row.done {
 				t.Fatalf("done %v %s", got.Done(), d)
 			}
@@ -74,30 +74,30 @@ func TestLogTruncationAwaitsReplicas(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredNone, 5, 1))
-			view := ConvergenceView{Replicas: []messages.NodeID{1, 2, 3}, MinInSync: row.min, Unclean: row.unclean, LagMax: 30 * time.Second, Report: reports(row.before...)}
+			view := ConvergenceView{Replicas: []messages.NodeID{1, 2, 3}, MinInSync: row.min, Unclean: row.unclean, LagMax: 30 * time.Second, Report: reportsByNode(row.before...)}
 			n.converge.Store(&view)
 			n.setDesired(messages.DesiredActive)
-			n.untilState(messages.StateLogTruncation)
+			n.awaitState(messages.StateLogTruncation)
 			require.NoError(t, (clock.Wall{}).Sleep(t.Context(), 2*convergeDelay))
 			require.Equal(t, messages.StateLogTruncation, n.status().State)
 			_, fetching := n.fetchers.get(tp0)
 			require.False(t, fetching)
 			converged := view
-			converged.Report = reports(row.after...)
+			converged.Report = reportsByNode(row.after...)
 			n.converge.Store(&converged)
-			n.untilState(messages.StateMirroring)
-			n.untilFetching()
+			n.awaitState(messages.StateMirroring)
+			n.awaitFetching()
 		})
 	}
 	t.Run("stop", func(t *testing.T) {
 		n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
-		n.untilState(messages.StateMirroring)
+		n.awaitState(messages.StateMirroring)
 		n.setDesired(messages.DesiredStopped)
-		n.untilState(messages.StateStopped)
-		n.converge.Store(&ConvergenceView{Replicas: []messages.NodeID{1, 2}, MinInSync: 2, Report: reports(truncatedReplica, deadReplica)})
+		n.awaitState(messages.StateStopped)
+		n.converge.Store(&ConvergenceView{Replicas: []messages.NodeID{1, 2}, MinInSync: 2, Report: reportsByNode(truncatedReplica, deadReplica)})
 		n.setDesired(messages.DesiredActive)
-		n.untilState(messages.StateLogTruncation)
+		n.awaitState(messages.StateLogTruncation)
 		n.setDesired(messages.DesiredStopped)
-		n.untilState(messages.StateStopped)
+		n.awaitState(messages.StateStopped)
 	})
 }

@@ -46,20 +46,20 @@ func (f fillingFile) Truncate(size int64) error {
 
 // If the disk fills up during LOG_TRUNCATION, the partition becomes FAILED but stays readable.
 // Once space is available it recovers without a restart, and the truncation is counted once.
-func TestDiskFullDuringTruncation(t *testing.T) {
+func TestPartitionRecoversFromFullDiskDuringTruncation(t *testing.T) {
 	for _, by := range []string{"retry", "recover"} {
 		t.Run(by, func(t *testing.T) {
 			fsys := &fillingFS{}
 			n := newNodeOn(t, fsys, t.TempDir(), freshImage(t, messages.DesiredActive))
-			a := n.untilFetching()
+			a := n.awaitFetching()
 			for off := range int64(3) {
 				a.Sink.State()
 				_, err := a.Sink.AppendMirror(t.Context(), off, sourceBatch(off, 3, false))
 				require.NoError(t, err)
 			}
 			n.setDesired(messages.DesiredStopped)
-			n.untilState(messages.StateStopped)
-			n.until("writable", func() bool { return produce(n) == nil })
+			n.awaitState(messages.StateStopped)
+			n.await("writable", func() bool { return produce(n) == nil })
 			end := n.replica().Log().End()
 
 			if by == "retry" {
@@ -68,11 +68,11 @@ func TestDiskFullDuringTruncation(t *testing.T) {
 			fsys.armed.Store(true)
 			n.source.set(func(s *fakeSource) { s.lastMirrorEpoch = 3 })
 			n.setDesired(messages.DesiredActive)
-			n.until("FAILED", func() bool { return n.status().State == messages.StateFailed })
+			n.await("FAILED", func() bool { return n.status().State == messages.StateFailed })
 			require.Contains(t, n.status().Error, "no space left on device")
 			require.ErrorIs(t, produce(n), messages.ErrReadOnlyTopic)
 			if by == "recover" {
-				n.until("retries exhausted", func() bool { return n.status().RetryAttempt >= 3 })
+				n.await("retries exhausted", func() bool { return n.status().RetryAttempt >= 3 })
 			}
 			c, err := n.replica().Log().Read(0, 1<<20, 3, true)
 			require.NoError(t, err)
@@ -82,16 +82,16 @@ func TestDiskFullDuringTruncation(t *testing.T) {
 			fsys.armed.Store(false)
 			fsys.full.Store(false)
 			if by == "recover" {
-				n.until("recovered", func() bool {
+				n.await("recovered", func() bool {
 					_, err := n.partitions.Recover(t.Context(), fsm.Recover{}, "m", "t")
 					return err == nil && n.status().State != messages.StateFailed
 				})
 			}
-			n.untilFetching()
+			n.awaitFetching()
 			require.EqualValues(t, 3, n.replica().Log().End())
-			n.until("counted", func() bool { return n.status().TruncatedRecords == end-3 })
+			n.await("counted", func() bool { return n.status().TruncatedRecords == end-3 })
 			require.NoError(t, n.replica().Flush(t.Context()))
-			a = n.untilFetching()
+			a = n.awaitFetching()
 			a.Sink.State()
 			_, err = a.Sink.AppendMirror(t.Context(), 3, sourceBatch(3, 3, false))
 			require.NoError(t, err)

@@ -13,39 +13,39 @@ import (
 
 // raiseEpoch performs EPOCH_FENCING: it raises the local leader epoch above the source's.
 func (w worker) raiseEpoch(ctx context.Context, o fsm.RaiseEpoch) fsm.Input {
-	source, err := w.manager.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
+	sourceEpoch, err := w.manager.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
 	if err != nil {
-		return failed(o.Work, "look up the source's leader epoch", err)
+		return failureInput(o.Work, "look up the source's leader epoch", err)
 	}
 	localEpoch := w.replica.State().LeaderEpoch
-	if o.BatchEpoch == messages.NoEpoch && source <= localEpoch-fsm.BumpThreshold {
-		return fsm.Raised{Work: o.Work, Epoch: localEpoch, Min: localEpoch - 1} // an earlier attempt has already raised it
+	if o.BatchEpoch == messages.NoEpoch && sourceEpoch <= localEpoch-fsm.BumpThreshold {
+		return fsm.Raised{Work: o.Work, Epoch: localEpoch, Min: localEpoch - 1} // the local epoch is already far enough ahead
 	}
-	minEpoch, err := fsm.BumpTarget(max(source, o.BatchEpoch))
+	minEpoch, err := fsm.BumpTarget(max(sourceEpoch, o.BatchEpoch))
 	if err == nil {
-		err = w.bump(ctx, minEpoch)
+		err = w.requestEpochBump(ctx, minEpoch)
 	}
 	if err == nil {
 		err = w.awaitEpoch(ctx, minEpoch)
 	}
 	if err != nil {
-		return failed(o.Work, "raise leader epoch", err)
+		return failureInput(o.Work, "raise leader epoch", err)
 	}
 	return fsm.Raised{Work: o.Work, Epoch: w.replica.State().LeaderEpoch, Min: minEpoch}
 }
 
-// bumpAhead looks up the source's leader epoch and raises the local one if the margin is too
-// small.
-func (w worker) bumpAhead(ctx context.Context) error {
-	source, err := w.manager.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
-	if err != nil || source <= w.replica.State().LeaderEpoch-fsm.BumpThreshold {
+// bumpIfSourceIsClose looks up the source's leader epoch and raises the local one if it is less
+// than fsm.BumpThreshold ahead.
+func (w worker) bumpIfSourceIsClose(ctx context.Context) error {
+	sourceEpoch, err := w.manager.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
+	if err != nil || sourceEpoch <= w.replica.State().LeaderEpoch-fsm.BumpThreshold {
 		return err
 	}
-	return w.bumpAbove(ctx, source)
+	return w.bumpAboveSourceEpoch(ctx, sourceEpoch)
 }
 
-// bump requests a leader epoch above minEpoch from the controller, through the batcher.
-func (w worker) bump(ctx context.Context, minEpoch int32) error {
+// requestEpochBump requests a leader epoch above minEpoch from the controller, through the batcher.
+func (w worker) requestEpochBump(ctx context.Context, minEpoch int32) error {
 	reply := make(chan error, 1)
 	w.manager.config.System.Root.Send(w.manager.batcher, bumpRequest{
 		bump:  messages.EpochBump{TopicID: w.key.TopicID, Partition: w.tp.Partition, MinLeaderEpoch: minEpoch},
@@ -86,19 +86,19 @@ func (w worker) awaitEpoch(ctx context.Context, minEpoch int32) error {
 	return nil
 }
 
-// bumpAhead raises the local leader epoch in the background before the source's epoch overtakes
-// it. If source is NoEpoch, it is looked up. Waiting for the periodic refresh is not enough,
-// because a few quick elections on the source use up the margin.
-func (p *partitionActor) bumpAhead(c actor.Context, source int32) {
+// startProactiveBump raises the local leader epoch in the background before the source's epoch
+// overtakes it. If sourceEpoch is NoEpoch, it is looked up first. The periodic metadata refresh
+// could come too late, because a few quick leader elections on the source are enough to catch up.
+func (p *partitionActor) startProactiveBump(c actor.Context, sourceEpoch int32) {
 	if p.bumping {
 		return
 	}
 	p.bumping = true
 	root, self, incarnation, ctx, w, log := c.ActorSystem().Root, c.Self(), p.incarnation, p.ctx, p.worker, p.log
 	p.manager.workers.Go(func() {
-		bump := w.bumpAhead
-		if source != messages.NoEpoch {
-			bump = func(ctx context.Context) error { return w.bumpAbove(ctx, source) }
+		bump := w.bumpIfSourceIsClose
+		if sourceEpoch != messages.NoEpoch {
+			bump = func(ctx context.Context) error { return w.bumpAboveSourceEpoch(ctx, sourceEpoch) }
 		}
 		if err := bump(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("proactive leader epoch bump failed", zap.Error(err))
@@ -107,10 +107,10 @@ func (p *partitionActor) bumpAhead(c actor.Context, source int32) {
 	})
 }
 
-func (w worker) bumpAbove(ctx context.Context, source int32) error {
-	minEpoch, err := fsm.BumpTarget(source)
+func (w worker) bumpAboveSourceEpoch(ctx context.Context, sourceEpoch int32) error {
+	minEpoch, err := fsm.BumpTarget(sourceEpoch)
 	if err != nil {
 		return err
 	}
-	return w.bump(ctx, minEpoch)
+	return w.requestEpochBump(ctx, minEpoch)
 }

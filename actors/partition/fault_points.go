@@ -24,15 +24,15 @@ func outputName(o fsm.Output) string {
 	case fsm.RunStep:
 		return name + "(" + o.Step.String() + ")"
 	case fsm.PersistWrite:
-		return name + "(" + writeName(o.Write) + ")"
+		return name + "(" + stateWriteName(o.Write) + ")"
 	default:
 		return name
 	}
 }
 
-// writeName names a write in fault points: the new state, "LME" if it only stores the last mirror
+// stateWriteName names a write in fault points: the new state, "LME" if it only stores the last mirror
 // epoch, and "note" otherwise.
-func writeName(w fsm.Write) string {
+func stateWriteName(w fsm.Write) string {
 	switch {
 	case w.State != messages.StateUnknown:
 		return w.State.String()

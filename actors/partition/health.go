@@ -8,22 +8,26 @@ import (
 	"kagami/messages"
 )
 
-// stalledAfter is how long a partition may go without growing or being caught up.
+// stalledAfter is how long a partition may neither grow nor be caught up before it counts as
+// stalled.
 const stalledAfter = time.Minute
 
 // Health describes how up to date a mirror partition is. Describe, queries, metrics and the health
 // endpoint all derive their values from it.
 type Health struct {
-	// SourceOffset and Lag are -1 unless they are current. End is the local log end
-	// while they are current or stale, else -1.
+	// SourceOffset and Lag are -1 unless the partition is MIRRORING and the source has responded
+	// recently. End is the local log end offset if Lag is known or Stale is true, and -1
+	// otherwise.
 	SourceOffset, End, Lag int64
-	// SeenOffset and SeenLag are the last known values, of age SeenAge; -1 if there are none.
+	// SeenOffset and SeenLag are the last known source offset and lag, and SeenAge is how long ago
+	// they were measured. All three are -1 if there has been no measurement.
 	SeenOffset, SeenLag int64
 	SeenAge             time.Duration
 	// RPO (recovery point objective) is the time since the copy was last known to be complete.
 	// During an initial copy it is the time since this leader began copying. It is 0 after a stop.
 	RPO time.Duration
-	// Stale means that the partition is MIRRORING without a response for fetch.StaleAfter.
+	// Stale means that the partition is MIRRORING but the source has not responded for
+	// fetch.StaleAfter.
 	Stale bool
 	// Stalled means that the partition should be mirroring, is not known to be caught
 	// up, and has not grown for a minute.
@@ -36,10 +40,10 @@ type Health struct {
 
 // Health assesses the partition at the given time.
 func (h *Handle) Health(now time.Time) Health {
-	return assess(h.Status(), h.lag.Snapshot(), h.replica.State().End, now)
+	return assessHealth(h.Status(), h.lag.Snapshot(), h.replica.State().End, now)
 }
 
-func assess(st Status, lag fetch.LagSnapshot, end int64, now time.Time) Health {
+func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) Health {
 	h := Health{SourceOffset: -1, End: -1, Lag: -1, SeenOffset: -1, SeenLag: -1, SeenAge: -1, Cause: st.Error}
 	if st.DesiredSince.IsZero() {
 		return h // the actor has not started yet

@@ -12,7 +12,7 @@ import (
 	"kagami/messages"
 )
 
-func TestPartitionHealth(t *testing.T) {
+func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 	const s = time.Second
 	now := time.Unix(1_000_000, 0)
 	for _, tc := range []struct {
@@ -45,7 +45,7 @@ func TestPartitionHealth(t *testing.T) {
 			if tc.err != nil {
 				lag.LastError = &fetch.LagError{Err: tc.err}
 			}
-			h := assess(st, lag, 10, now)
+			h := assessHealth(st, lag, 10, now)
 			require.Equal(t, []any{tc.wantLag, tc.wantStale, tc.wantStalled, tc.wantCause}, []any{h.Lag, h.Stale, h.Stalled, h.Cause})
 			require.Equal(t, []any{tc.source - 10, tc.seen, tc.advanced}, []any{h.SeenLag, h.SeenAge, h.RPO})
 		})
@@ -53,7 +53,7 @@ func TestPartitionHealth(t *testing.T) {
 }
 
 func TestRestoredProgressIsCheckedAgainstTheLog(t *testing.T) {
-	replica := logReplica{log: planLog(t, diskLog(t), 0, [3]int64{0, 19, 0})}
+	replica := logReplica{log: fillLog(t, diskLog(t), 0, [3]int64{0, 19, 0})}
 	newest, _, err := replica.Log().MaxTimestamp()
 	require.NoError(t, err)
 	later := newest.Timestamp + 1000

@@ -45,7 +45,8 @@ type replicaChanger interface {
 type replicaCopier interface {
 	SetSourceLogStart(offset int64)
 	AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error)
-	// RestartAt empties the log, restarts it at offset and also returns the new generation.
+	// RestartAt empties the log and restarts it at the given offset. It also returns the replica's
+	// new generation, which later calls of AppendMirrorAt must pass.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error)
 	FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }

@@ -19,9 +19,9 @@ const (
 	stopAppendLimit  = 5 * time.Second // timeout for each marker append during a stop
 	stopAbortTries   = 3
 	stopResetDelay   = 5 * time.Second
-	bumpWaitLimit    = 15 * time.Second // how long a confirmed bump may take to reach the replica
+	bumpWaitLimit    = 15 * time.Second // how long a raised leader epoch may take to reach the local replica
 	convergeDelay    = 250 * time.Millisecond
-	convergeLogAfter = 2 * time.Second // shorter waits are normal, because progress is reported by heartbeats
+	convergeLogAfter = 2 * time.Second // waits for replicas are logged only after this long, since they report by heartbeat
 )
 
 // worker implements the blocking operations of one partition. Each job gets a copy, so jobs never
@@ -37,13 +37,13 @@ type worker struct {
 	lag       *fetch.Lag
 }
 
-// jobFor returns the job that performs an output.
+// jobFor returns the background job that performs a state machine output.
 func (p *partitionActor) jobFor(c actor.Context, o fsm.Output) job {
 	w := p.worker
 	switch o := o.(type) {
 	case fsm.Align:
 		grant := p.grant
-		return job{run: func(ctx context.Context) fsm.Input { return w.align(ctx, o.Work, grant) }}
+		return job{run: func(ctx context.Context) fsm.Input { return w.truncateToSource(ctx, o.Work, grant) }}
 	case fsm.AwaitReplicas:
 		return job{run: func(ctx context.Context) fsm.Input { return w.awaitReplicas(ctx, o.Work) }}
 	case fsm.Fetch:
@@ -51,7 +51,7 @@ func (p *partitionActor) jobFor(c actor.Context, o fsm.Output) job {
 		return p.fetchJob(c, o.Work, nil)
 	case fsm.Unfetch:
 		return job{mustFinish: true, run: func(ctx context.Context) fsm.Input {
-			if w.unfetch(ctx) != nil {
+			if w.stopFetching(ctx) != nil {
 				return nil
 			}
 			return fsm.FetcherGone(o)
@@ -62,7 +62,7 @@ func (p *partitionActor) jobFor(c actor.Context, o fsm.Output) job {
 		return job{run: func(ctx context.Context) fsm.Input { return w.runStopStep(ctx, o) }}
 	case fsm.OpenPartition:
 		p.openWork = o.Work
-		return job{open: o.Work, run: func(ctx context.Context) fsm.Input { w.makeWritable(ctx); return nil }}
+		return job{openWork: o.Work, run: func(ctx context.Context) fsm.Input { w.makeWritable(ctx); return nil }}
 	default:
 		return job{run: func(context.Context) fsm.Input { return nil }}
 	}
@@ -71,7 +71,7 @@ func (p *partitionActor) jobFor(c actor.Context, o fsm.Output) job {
 func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Leader) job {
 	w, incarnation, root, self := p.worker, p.incarnation, c.ActorSystem().Root, c.Self()
 	a := fetch.Assignment{
-		TopicPartition: w.tp, TopicID: w.key.TopicID, LeaderEpoch: messages.NoEpoch, Sink: w.sink(p.grant),
+		TopicPartition: w.tp, TopicID: w.key.TopicID, LeaderEpoch: messages.NoEpoch, Sink: w.newSink(p.grant),
 		Lag: w.lag, Throttled: w.throttled,
 		Notify: func(e fetch.Event) { root.Send(self, fetchEvent{incarnation: incarnation, work: work, event: e}) },
 	}
@@ -82,12 +82,12 @@ func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Le
 			w.reconcileProgress(w.replica.State().End)
 			err = w.manager.config.Fetchers.Fetch(ctx, w.mirror, a, leader)
 		}
-		return failed(work, "start fetching", err)
+		return failureInput(work, "start fetching", err)
 	}}
 }
 
-// failed converts an error to a Failed input. It returns nil if err is nil.
-func failed(work uint32, what string, err error) fsm.Input {
+// failureInput converts an error to a Failed input. It returns nil if err is nil.
+func failureInput(work uint32, what string, err error) fsm.Input {
 	if err == nil {
 		return nil
 	}
@@ -104,7 +104,8 @@ func causeOf(err error) fsm.Cause {
 	return fsm.CauseInternal
 }
 
-// holdOf returns the hold that a failure calls for, or "" if it should be retried.
+// holdOf returns the reason to suspend automatic retries after err, or "" if the partition should
+// be retried.
 func holdOf(err error) messages.Hold {
 	var held *messages.HoldError
 	switch {
@@ -146,16 +147,17 @@ func (w worker) withDiskSlot(ctx context.Context, f func() error) error {
 	return f()
 }
 
-// sealHeld seals the log of a held partition, which suspends retention and compaction
-// on every replica. The next metadata refresh repeats it after a failure.
-func (w worker) sealHeld(ctx context.Context) fsm.Input {
+// sealHeldLog seals the log of a partition that is on hold, which suspends retention and
+// compaction on every replica. If sealing fails, the next metadata refresh triggers another
+// attempt.
+func (w worker) sealHeldLog(ctx context.Context) fsm.Input {
 	if err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeSealed); return err }); err != nil {
-		w.manager.warn(w.tp, "seal a held partition", err)
+		w.manager.logStepFailure(w.tp, "seal a held partition", err)
 	}
 	return nil
 }
 
-func (w worker) unfetch(ctx context.Context) error {
+func (w worker) stopFetching(ctx context.Context) error {
 	for {
 		err := w.manager.config.Fetchers.Unfetch(ctx, w.mirror, w.tp)
 		if err == nil {
@@ -164,7 +166,7 @@ func (w worker) unfetch(ctx context.Context) error {
 		if w.manager.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return err
 		}
-		w.manager.warn(w.tp, "remove fetcher", err)
+		w.manager.logStepFailure(w.tp, "remove fetcher", err)
 	}
 }
 
@@ -175,7 +177,7 @@ func (w worker) makeWritable(ctx context.Context) {
 		if err == nil || w.manager.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return
 		}
-		w.manager.warn(w.tp, "make writable", err)
+		w.manager.logStepFailure(w.tp, "make writable", err)
 	}
 }
 
@@ -187,7 +189,7 @@ func (w worker) clearTruncations(ctx context.Context) bool {
 		if err == nil {
 			return true
 		}
-		w.manager.warn(w.tp, "clear the truncation history of a previous mirror", err)
+		w.manager.logStepFailure(w.tp, "clear the truncation history of a previous mirror", err)
 		if w.manager.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return false
 		}

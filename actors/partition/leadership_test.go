@@ -51,7 +51,7 @@ func (h *toggledReplica) toggleLeadership(n uint64) {
 	}
 }
 
-func (n *node) toggled(tp messages.TopicPartition) *toggledReplica {
+func (n *node) toggledReplicaOf(tp messages.TopicPartition) *toggledReplica {
 	n.t.Helper()
 	r, err := n.replicas.Get(tp)
 	require.NoError(n.t, err)
@@ -62,24 +62,24 @@ func (n *node) toggled(tp messages.TopicPartition) *toggledReplica {
 
 // If leadership is lost and regained without any image showing it, a new actor must reload the
 // state.
-func TestLeadershipLostBetweenImages(t *testing.T) {
+func TestBriefLeadershipLossRestartsActor(t *testing.T) {
 	n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
-	n.untilState(messages.StateMirroring)
+	n.awaitState(messages.StateMirroring)
 	before := n.partitions.Get(tp0)
-	first := n.untilFetching()
-	n.toggled(tp0).toggleLeadership(2)
-	n.until("a fetcher of the new leadership", func() bool {
+	first := n.awaitFetching()
+	n.toggledReplicaOf(tp0).toggleLeadership(2)
+	n.await("a fetcher of the new leadership", func() bool {
 		a, ok := n.fetchers.get(tp0)
 		return ok && a.Sink != first.Sink
 	})
-	n.untilState(messages.StateMirroring)
+	n.awaitState(messages.StateMirroring)
 	if after := n.partitions.Get(tp0); after == before || after.term == before.term {
 		t.Fatal("the old actor is still running")
 	}
 	// An epoch bump on the same leader keeps the actor.
 	before = n.partitions.Get(tp0)
-	require.NoError(t, n.toggled(tp0).Claim(t.Context(), 9))
-	n.untilState(messages.StateMirroring)
+	require.NoError(t, n.toggledReplicaOf(tp0).Claim(t.Context(), 9))
+	n.awaitState(messages.StateMirroring)
 	require.Same(t, before, n.partitions.Get(tp0))
 }
 
@@ -87,28 +87,28 @@ func TestLeadershipLostBetweenImages(t *testing.T) {
 // leader. It resumes when it reconnects.
 func TestIsolatedLeaderDoesNotFetch(t *testing.T) {
 	n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
-	n.untilState(messages.StateMirroring)
+	n.awaitState(messages.StateMirroring)
 	for range 3 {
-		n.toggled(tp0).toggleLeadership(1)
-		n.until("no fetcher", func() bool {
+		n.toggledReplicaOf(tp0).toggleLeadership(1)
+		n.await("no fetcher", func() bool {
 			_, ok := n.fetchers.get(tp0)
 			return !ok && n.partitions.Get(tp0) == nil
 		})
 		// An unrelated metadata change must not restart the actor.
-		n.change(metadata.ConfigRecord(messages.ResourceTopic, "t", "retention.ms", new(string)))
+		n.applyRecords(metadata.ConfigRecord(messages.ResourceTopic, "t", "retention.ms", new(string)))
 		require.NoError(t, n.replicas.WaitApplied(t.Context(), n.image.Offset()))
 		require.Nil(t, n.partitions.Get(tp0))
-		n.toggled(tp0).toggleLeadership(1)
-		n.until("a fetcher again", func() bool {
+		n.toggledReplicaOf(tp0).toggleLeadership(1)
+		n.await("a fetcher again", func() bool {
 			_, ok := n.fetchers.get(tp0)
 			return ok && n.partitions.Get(tp0) != nil
 		})
-		n.untilState(messages.StateMirroring)
+		n.awaitState(messages.StateMirroring)
 	}
 }
 
 // The actor starts only once the replica has claimed the leadership that the image assigns to it.
-func TestPartitionWaitsForItsClaim(t *testing.T) {
+func TestActorStartsOnlyOnceReplicaLeads(t *testing.T) {
 	image := actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1)
 	c := &memoryNode{log: &actortest.StateLog{}, image: image}
 	waiting := &unclaimedReplica{idleReplica: &idleReplica{}}
@@ -118,7 +118,7 @@ func TestPartitionWaitsForItsClaim(t *testing.T) {
 	ps.Apply(image, nil)
 	ps.Apply(image, map[string]struct{}{"t": {}})
 	wait := &node{t: t, partitions: ps}
-	wait.until("watched", func() bool {
+	wait.await("watched", func() bool {
 		waiting.mu.Lock()
 		defer waiting.mu.Unlock()
 		return waiting.watch != nil
@@ -127,7 +127,7 @@ func TestPartitionWaitsForItsClaim(t *testing.T) {
 	require.Zero(t, c.requests.Load())
 	waiting.term.Store(1)
 	waiting.raiseEpoch(5)
-	wait.until("started by the claim", func() bool { _, ok := fetchers.get(tp0); return ok })
+	wait.await("started by the claim", func() bool { _, ok := fetchers.get(tp0); return ok })
 }
 
 type unclaimedReplica struct {

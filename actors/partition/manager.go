@@ -25,8 +25,9 @@ const replicaRetryDelay = 5 * time.Second
 
 // Config configures a [Manager]. Fields are required unless their comment explains the zero value.
 type Config struct {
-	// ClampOffsets lowers all group offsets on a partition to at most end; nil if there are no groups.
-	ClampOffsets func(ctx context.Context, tp messages.TopicPartition, end int64) error
+	// ClampOffsets lowers all committed group offsets on a partition to at most endOffset. If it
+	// is nil, truncations leave group offsets unchanged.
+	ClampOffsets func(ctx context.Context, tp messages.TopicPartition, endOffset int64) error
 
 	System *actor.ActorSystem
 	Node   messages.NodeID
@@ -75,7 +76,7 @@ type Handle struct {
 
 	pid      *actor.PID
 	replica  Replica
-	term     uint64 // the replica's leadership counter when the actor started
+	term     uint64 // the replica's LeadershipVersion when the actor started
 	assigned atomic.Pointer[assignment]
 	status   atomic.Pointer[Status]
 	lag      *fetch.Lag
@@ -255,8 +256,8 @@ func (ps *Manager) broadcast(mirror, topic string, failedOnly bool, in fsm.Input
 	})
 }
 
-func (ps *Manager) warn(tp messages.TopicPartition, what string, err error) {
-	ps.config.Log.Warn("partition operation failed, retrying", zap.String("step", what),
+func (ps *Manager) logStepFailure(tp messages.TopicPartition, what string, err error) {
+	ps.config.Log.Warn("partition operation failed and will be retried", zap.String("step", what),
 		zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition), zap.Error(err))
 }
 

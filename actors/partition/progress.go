@@ -41,7 +41,7 @@ type progressRow struct {
 	Progress messages.Progress
 }
 
-func (t ProgressTable) put(key messages.PartitionKey, p messages.Progress) {
+func (t ProgressTable) putIfNewer(key messages.PartitionKey, p messages.Progress) {
 	if p.Version > t[key].Version {
 		t[key] = p
 	}
@@ -68,7 +68,7 @@ func (t ProgressTable) Merge(encoded []byte) error {
 		return err
 	}
 	for _, r := range rows {
-		t.put(r.Key, r.Progress)
+		t.putIfNewer(r.Key, r.Progress)
 	}
 	return nil
 }
@@ -78,16 +78,17 @@ func (t ProgressTable) Merge(encoded []byte) error {
 func (ps *Manager) CurrentProgress() ProgressTable {
 	t := maps.Clone(*ps.progress.Load())
 	ps.Range(func(h *Handle) bool {
-		t.put(h.Key, h.lag.Snapshot().Progress)
+		t.putIfNewer(h.Key, h.lag.Snapshot().Progress)
 		return true
 	})
 	return t
 }
 
-// SaveProgress adds this node's values to t, drops deleted topics, and publishes and saves t.
+// SaveProgress merges this node's progress into t and drops deleted topics. It then makes t the
+// current table and, if anything has changed, writes it to the file.
 func (ps *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTable) error {
 	for key, p := range ps.CurrentProgress() {
-		t.put(key, p)
+		t.putIfNewer(key, p)
 	}
 	maps.DeleteFunc(t, func(key messages.PartitionKey, _ messages.Progress) bool {
 		topic := image.TopicByID(key.TopicID)
@@ -103,25 +104,27 @@ func (ps *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTa
 	return persistence.ReplaceFile(persistence.OSFS{}, file, encoded)
 }
 
-// restoreProgress seeds the lag when the partition's state has been read.
+// restoreProgress initializes the partition's progress from its stored state or from the node's
+// progress table, whichever is newer.
 func (w worker) restoreProgress(stored messages.PartitionState) {
 	w.lag.Restore(stored.Progress)
-	if stored.State != messages.StateStopped { // the record of a stop is final
+	if stored.State != messages.StateStopped { // the progress stored with STOPPED is final
 		w.lag.Restore((*w.manager.progress.Load())[w.key])
 	}
 }
 
 // progressFor returns the progress to store with a change to the given state.
 func (w worker) progressFor(state messages.State) messages.Progress {
-	now, end := w.manager.config.Clock.Now(), w.replica.State().End
+	now, endOffset := w.manager.config.Clock.Now(), w.replica.State().End
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
 	case state == messages.StateStopped && !stopped:
-		w.lag.Update(now, func(p *messages.Progress) { p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), end })
+		w.lag.Update(now, func(p *messages.Progress) { p.StoppedAt, p.LocalWritesFrom = now.UnixMilli(), endOffset })
 	case state == messages.StateMirroring && stopped:
 		w.lag.Update(now, func(p *messages.Progress) {
-			if end >= p.LocalWritesFrom {
-				// A failback: this log has been the original since the stop.
-				*p = messages.Progress{Version: p.Version, End: end, CompactionRiskAt: p.CompactionRiskAt}
+			if endOffset >= p.LocalWritesFrom {
+				// This is a failback. The log has been the primary since the stop, so the
+				// earlier progress is obsolete.
+				*p = messages.Progress{Version: p.Version, End: endOffset, CompactionRiskAt: p.CompactionRiskAt}
 			}
 			p.StoppedAt, p.LocalWritesFrom = 0, 0
 		})
@@ -129,20 +132,20 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	return w.lag.Snapshot().Progress
 }
 
-// reconcileProgress adjusts the progress to mirrored records that end at end. If a power
-// failure or a truncation has shortened the log, the copy is complete only up to the
-// time of its newest record.
-func (w worker) reconcileProgress(end int64) {
+// reconcileProgress updates the recorded progress to match a log whose mirrored records end at
+// endOffset. If a power failure or a truncation has shortened the log, the copy is complete only
+// up to the timestamp of its newest record.
+func (w worker) reconcileProgress(endOffset int64) {
 	s := w.lag.Snapshot()
 	known := s.Progress
 	switch {
-	case s.Lag >= 0: // a running fetcher keeps it exact
+	case s.Lag >= 0: // a running fetcher keeps the progress up to date
 		return
-	case known.StoppedAt != 0 && end >= known.LocalWritesFrom: // nothing was mirrored since the last stop
+	case known.StoppedAt != 0 && endOffset >= known.LocalWritesFrom: // nothing was mirrored since the last stop
 		return
-	case known.StoppedAt == 0 && end == known.End:
+	case known.StoppedAt == 0 && endOffset == known.End:
 		return
-	case end < known.End:
+	case endOffset < known.End:
 		newest, _, err := w.replica.Log().MaxTimestamp()
 		if err != nil {
 			newest.Timestamp = 0 // completeness is unknown, which must not block a stop
@@ -150,7 +153,7 @@ func (w worker) reconcileProgress(end int64) {
 		known.CompleteAt = min(known.CompleteAt, max(0, newest.Timestamp))
 	}
 	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) {
-		p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom = end, known.CompleteAt, 0, 0
+		p.End, p.CompleteAt, p.StoppedAt, p.LocalWritesFrom = endOffset, known.CompleteAt, 0, 0
 	})
 }
 
@@ -162,7 +165,7 @@ func (ps *Manager) LoadProgress(file string) {
 		err = loaded.Merge(encoded)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		ps.config.Log.Warn("cannot read mirror progress, using that of the last state changes", zap.String("file", file), zap.Error(err))
+		ps.config.Log.Warn("cannot read the mirror progress file; lag and RPO may be outdated until the source responds", zap.String("file", file), zap.Error(err))
 	}
 	ps.progress.Store(&loaded)
 }

@@ -156,7 +156,7 @@ func (c *memoryNode) Bump(_ context.Context, bumps []messages.EpochBump) ([]erro
 	return make([]error, len(bumps)), nil
 }
 
-func (c *memoryNode) count(s messages.State) (n int) {
+func (c *memoryNode) countInState(s messages.State) (n int) {
 	c.partitions.Range(func(h *Handle) bool {
 		if st := h.Status(); st.State == s && !st.Writing {
 			n++
@@ -166,8 +166,7 @@ func (c *memoryNode) count(s messages.State) (n int) {
 	return n
 }
 
-// An idle partition uses little memory, and stopping 5,000 partitions batches their requests.
-func TestManyPartitions(t *testing.T) {
+func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
 	const many = 5000
 	c := &memoryNode{log: &actortest.StateLog{Delay: 2 * time.Millisecond}, image: actortest.MirrorImage(t, "m", messages.DesiredActive, 5, many)}
 	for range many {
@@ -175,13 +174,13 @@ func TestManyPartitions(t *testing.T) {
 		r.epoch.Store(5)
 		c.replicas = append(c.replicas, r)
 	}
-	before := inUse()
+	before := memoryInUse()
 	c.start(t, func(tp messages.TopicPartition) (Replica, error) { return c.replicas[tp.Partition], nil })
 	wait := &node{t: t, partitions: c.partitions}
 
 	c.partitions.Apply(c.image, nil)
-	wait.until("all mirror", func() bool { return c.count(messages.StateMirroring) == many })
-	each := (inUse() - before) / many
+	wait.await("all mirror", func() bool { return c.countInState(messages.StateMirroring) == many })
+	each := (memoryInUse() - before) / many
 	t.Logf("%d bytes a partition, %d requests, %d appends", each, c.requests.Load(), c.log.Appends())
 	require.Less(t, each, int64(20<<10))
 
@@ -191,7 +190,7 @@ func TestManyPartitions(t *testing.T) {
 	d, err := c.image.Apply(c.image.Offset()+1, []metadata.Record{metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, &value)})
 	require.NoError(t, err)
 	c.partitions.Apply(d.New, d.Topics)
-	wait.until("all stopped", func() bool { return c.count(messages.StateStopped) == many })
+	wait.await("all stopped", func() bool { return c.countInState(messages.StateStopped) == many })
 	t.Logf("stop: %d requests, %d appends, %d bumps", c.requests.Load(), c.log.Appends()-appends, c.bumps.Load())
 	// Without batching there would be 20,000 writes and 5,000 bumps.
 	require.Less(t, c.requests.Load(), int64(many/2))
@@ -209,16 +208,16 @@ func TestDeletingATopicStopsItsActorsWhenPartitionZeroIsLedElsewhere(t *testing.
 	c.start(t, func(tp messages.TopicPartition) (Replica, error) { return c.replicas[tp.Partition], nil })
 	wait := &node{t: t, partitions: c.partitions}
 	c.partitions.Apply(c.image, nil)
-	wait.until("partition 1 mirrors", func() bool { return c.count(messages.StateMirroring) == 1 })
+	wait.await("partition 1 mirrors", func() bool { return c.countInState(messages.StateMirroring) == 1 })
 
 	d, err := c.image.Apply(c.image.Offset()+1, []metadata.Record{&wire.RemoveTopicRecord{TopicID: c.image.Topic("t").ID}})
 	require.NoError(t, err)
 	c.partitions.Apply(d.New, d.Topics)
-	wait.until("its actor is gone", func() bool { return c.count(messages.StateMirroring) == 0 })
+	wait.await("its actor is gone", func() bool { return c.countInState(messages.StateMirroring) == 0 })
 }
 
-// inUse returns the heap and stack bytes in use after garbage collection.
-func inUse() int64 {
+// memoryInUse returns the heap and stack bytes in use after garbage collection.
+func memoryInUse() int64 {
 	runtime.GC()
 	runtime.GC()
 	var m runtime.MemStats

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.uber.org/zap"
+
 	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/fsm"
@@ -15,8 +17,8 @@ import (
 	"kagami/persistence"
 )
 
-// replicaSink is the local end of a mirrored partition, as a fetch worker sees it. Every
-// removal of records from a mirror partition passes through it and [fsm.DecideRemoval].
+// replicaSink is the fetch.Sink through which a fetch worker writes to the local replica. It
+// checks every truncation and log start change against [fsm.DecideRemoval].
 type replicaSink struct {
 	worker
 	grant *removalGrant // nil if no operator request is being executed
@@ -35,13 +37,14 @@ type removalGrant struct {
 	expired   atomic.Bool
 }
 
-func (w worker) sink(grant *removalGrant) *replicaSink {
+func (w worker) newSink(grant *removalGrant) *replicaSink {
 	return &replicaSink{worker: w, grant: grant}
 }
 
-// decide applies the removal policy and attributes the removal to its principal.
-// The error is a *messages.HoldError.
-func (s *replicaSink) decide(why *messages.Removal, compacted bool) (fsm.RemovalAction, error) {
+// decideRemoval decides whether records may be removed from the log, and sets why.Principal if an
+// operator requested the removal. It returns a *messages.HoldError if the partition must be put on
+// hold instead.
+func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.RemovalAction, error) {
 	facts, image := fsm.RemovalFacts{Compacted: compacted}, s.manager.image.Load()
 	if s.grant != nil && !s.grant.expired.Load() {
 		why.Principal, facts.Force = s.grant.principal, s.grant.force
@@ -59,11 +62,11 @@ func (s *replicaSink) decide(why *messages.Removal, compacted bool) (fsm.Removal
 	return action, nil
 }
 
-// admitTruncation applies the removal policy to a truncation. The policy may reject it or extend
+// decideTruncation applies the removal policy to a truncation. The policy may reject it or extend
 // it to the entire log.
-func (s *replicaSink) admitTruncation(offset int64, why messages.Removal) (int64, messages.Removal, error) {
+func (s *replicaSink) decideTruncation(offset int64, why messages.Removal) (int64, messages.Removal, error) {
 	state := s.replica.State()
-	action, err := s.decide(&why, offset > state.LogStart && offset < state.End && s.replica.TruncationNeedsRecopy(offset))
+	action, err := s.decideRemoval(&why, offset > state.LogStart && offset < state.End && s.replica.TruncationNeedsRecopy(offset))
 	if action == fsm.RemoveLog {
 		why.Detail = fmt.Sprintf("the whole log is copied again, because a truncation to offset %d (%s) reaches into a compacted range", offset, why.Reason)
 		offset, why.Reason = 0, messages.RemovalRecopy
@@ -108,32 +111,33 @@ func (s *replicaSink) AppendMirror(ctx context.Context, at int64, batches []byte
 // Truncate implements [fetch.SinkWriter].
 func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
 	defer s.replica.SuspendCleanup()()
-	offset, why, err := s.admitTruncation(offset, why)
+	offset, why, err := s.decideTruncation(offset, why)
 	if err != nil {
 		return fetch.Truncation{}, err
 	}
-	end := offset
+	endOffset := offset
 	if plan, err := s.replica.Log().PlanTruncation(offset); err == nil {
-		end = min(end, plan.From) // only whole batches are removed
+		endOffset = min(endOffset, plan.From) // only whole batches are removed
 	}
-	return s.clampAndRemove(ctx, end, func() (persistence.Truncation, error) { return s.replica.Truncate(ctx, offset, why) })
+	return s.clampAndRemove(ctx, endOffset, func() (persistence.Truncation, error) { return s.replica.Truncate(ctx, offset, why) })
 }
 
-// clampAndRemove runs a removal that moves the log end to end. Group offsets are clamped
-// first, so that a crash in between makes consumers repeat records rather than skip them,
-// and again afterwards for commits that arrived in between.
-func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func() (persistence.Truncation, error)) (fetch.Truncation, error) {
+// clampAndRemove calls remove, which moves the log end to endOffset. It lowers committed group
+// offsets to endOffset first, so that a crash makes consumers repeat records rather than skip
+// them. It lowers them again afterwards to cover commits that arrived during the removal.
+func (s *replicaSink) clampAndRemove(ctx context.Context, endOffset int64, remove func() (persistence.Truncation, error)) (fetch.Truncation, error) {
 	state := s.replica.State()
-	shortens := s.manager.config.ClampOffsets != nil && end < state.End && state.Mode != messages.ModeWritable
+	shortens := s.manager.config.ClampOffsets != nil && endOffset < state.End && state.Mode != messages.ModeWritable
 	if shortens {
-		if err := s.clamp(ctx, end); err != nil {
+		if err := s.clampGroupOffsets(ctx, endOffset); err != nil {
 			return fetch.Truncation{}, err
 		}
 	}
 	truncation, err := remove()
 	if shortens && err == nil {
-		if err := s.clamp(ctx, end); err != nil {
-			s.manager.warn(s.tp, "clamp group offsets after a truncation", err)
+		if err := s.clampGroupOffsets(ctx, endOffset); err != nil {
+			s.manager.config.Log.Warn("cannot lower group offsets after a truncation; groups that committed during it may skip records",
+				zap.String(messages.FieldTopic, s.tp.Topic), zap.Int32(messages.FieldPartition, s.tp.Partition), zap.Error(err))
 		}
 	}
 	return fetch.Truncation(truncation), sinkError(err)
@@ -142,9 +146,9 @@ func (s *replicaSink) clampAndRemove(ctx context.Context, end int64, remove func
 // clampStopGrace is how long clamping group offsets may delay a failover.
 const clampStopGrace = time.Second
 
-// clamp lowers group offsets to end. It gives up if the topic is being stopped, so that an
-// unavailable group coordinator cannot block a failover.
-func (s *replicaSink) clamp(ctx context.Context, end int64) error {
+// clampGroupOffsets lowers committed group offsets to endOffset. It gives up if the topic is being
+// stopped, so that an unavailable group coordinator cannot block a failover.
+func (s *replicaSink) clampGroupOffsets(ctx context.Context, endOffset int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	watched := make(chan struct{})
 	defer func() { cancel(); <-watched }()
@@ -156,12 +160,12 @@ func (s *replicaSink) clamp(ctx context.Context, end int64) error {
 			}
 		}
 	}()
-	return s.manager.config.ClampOffsets(ctx, s.tp, end)
+	return s.manager.config.ClampOffsets(ctx, s.tp, endOffset)
 }
 
 // RestartAt implements [fetch.SinkWriter].
 func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
-	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
+	if action, err := s.decideRemoval(&why, false); action == fsm.KeepRecords {
 		return fetch.Truncation{}, err
 	}
 	return s.clampAndRemove(ctx, offset, func() (persistence.Truncation, error) {
@@ -176,7 +180,7 @@ func (s *replicaSink) RestartAt(ctx context.Context, offset int64, why messages.
 // RaiseLogStart implements [fetch.SinkWriter].
 func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messages.Removal) error {
 	s.replica.SetSourceLogStart(offset)
-	if action, err := s.decide(&why, false); action == fsm.KeepRecords {
+	if action, err := s.decideRemoval(&why, false); action == fsm.KeepRecords {
 		return err
 	}
 	return sinkError(s.replica.FollowLogStart(ctx, offset, why))

@@ -17,7 +17,7 @@ import (
 // If the source's log start lies inside a batch, the worker restarts the log at that batch and
 // then appends it. The sink's own restart must not invalidate the append, but any other truncation
 // must.
-func TestSinkRestartThenAppend(t *testing.T) {
+func TestSinkAcceptsAppendOnlyAfterItsOwnLogRestart(t *testing.T) {
 	rows := []struct {
 		name     string
 		truncate bool // another caller truncates between the restart and the append
@@ -44,7 +44,7 @@ func TestSinkRestartThenAppend(t *testing.T) {
 
 			shared := &Manager{}
 			shared.image.Store(metadata.EmptyImage())
-			s := worker{manager: shared, replica: replica}.sink(nil)
+			s := worker{manager: shared, replica: replica}.newSink(nil)
 			s.State()
 			_, err = s.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "log start 5 lies within a batch"})
 			require.NoError(t, err)

@@ -15,12 +15,12 @@ import (
 func (w worker) runStopStep(ctx context.Context, o fsm.RunStep) fsm.Input {
 	switch o.Step {
 	case fsm.StepDetach:
-		return w.detach(ctx, o.Work)
+		return w.stopFetchingAndSeal(ctx, o.Work)
 	case fsm.StepBump:
-		return w.stopBump(ctx, o)
+		return w.bumpEpochForStop(ctx, o)
 	case fsm.StepAbort:
 		if err := w.abortTransactions(ctx); err != nil {
-			return failed(o.Work, "abort open transactions", err)
+			return failureInput(o.Work, "abort open transactions", err)
 		}
 		return fsm.StepDone{Work: o.Work, Step: o.Step}
 	case fsm.StepReset:
@@ -33,30 +33,30 @@ func (w worker) runStopStep(ctx context.Context, o fsm.RunStep) fsm.Input {
 	}
 }
 
-func (w worker) detach(ctx context.Context, work uint32) fsm.Input {
-	if err := w.unfetch(ctx); err != nil {
+func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input {
+	if err := w.stopFetching(ctx); err != nil {
 		return nil
 	}
 	var sealed int64
 	err := w.withDiskSlot(ctx, func() (err error) { sealed, err = w.replica.SetMode(ctx, messages.ModeSealed); return err })
 	if err != nil {
-		return failed(work, "seal", err)
+		return failureInput(work, "seal", err)
 	}
 	w.reconcileProgress(sealed)
 	in := fsm.Sealed{Work: work, LastEpoch: messages.NoEpoch, ResetEpoch: messages.NoEpoch}
 	if sealed > 0 {
 		in.LastEpoch = w.replica.Log().EpochForOffset(sealed - 1)
 	}
-	if in.ResetEpoch, err = resetEpoch(w.replica.Log(), sealed); err != nil {
-		return failed(work, "read the end of the log", err)
+	if in.ResetEpoch, err = pidResetEpoch(w.replica.Log(), sealed); err != nil {
+		return failureInput(work, "read the end of the log", err)
 	}
 	return in
 }
 
-// resetEpoch returns the epoch of the log's last batch if that is a MIRROR_PID_RESET at or above
+// pidResetEpoch returns the epoch of the log's last batch if that is a MIRROR_PID_RESET at or above
 // the sealed offset, and NoEpoch otherwise. A reset below that offset was mirrored from the
 // source.
-func resetEpoch(log persistence.Log, sealed int64) (int32, error) {
+func pidResetEpoch(log persistence.Log, sealed int64) (int32, error) {
 	end := log.End()
 	if end <= sealed || end <= log.LogStart() {
 		return messages.NoEpoch, nil
@@ -76,12 +76,12 @@ func resetEpoch(log persistence.Log, sealed int64) (int32, error) {
 	return h.LeaderEpoch, nil
 }
 
-// stopBump raises the local leader epoch above both the last mirror epoch and its current value.
+// bumpEpochForStop raises the local leader epoch above both the last mirror epoch and its current value.
 // It retries unless the controller rejects the request permanently.
-func (w worker) stopBump(ctx context.Context, o fsm.RunStep) fsm.Input {
+func (w worker) bumpEpochForStop(ctx context.Context, o fsm.RunStep) fsm.Input {
 	minEpoch := max(o.Min, w.replica.State().LeaderEpoch)
 	for {
-		err := w.bump(ctx, o.Min)
+		err := w.requestEpochBump(ctx, o.Min)
 		if err == nil {
 			if err = w.awaitEpoch(ctx, minEpoch); err == nil {
 				return fsm.StepDone{Work: o.Work, Step: o.Step, Epoch: w.replica.State().LeaderEpoch}
@@ -91,12 +91,12 @@ func (w worker) stopBump(ctx context.Context, o fsm.RunStep) fsm.Input {
 			return nil
 		}
 		if isPermanent(err) {
-			return failed(o.Work, "raise leader epoch", err)
+			return failureInput(o.Work, "raise leader epoch", err)
 		}
 		if w.manager.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return nil
 		}
-		w.manager.warn(w.tp, "raise leader epoch", err)
+		w.manager.logStepFailure(w.tp, "raise leader epoch", err)
 	}
 }
 
@@ -105,8 +105,8 @@ func isPermanent(err error) bool {
 		errors.Is(err, messages.ErrInvalidRequest) || errors.Is(err, messages.ErrUnsupportedVersion)
 }
 
-// append writes one control batch, with a timeout.
-func (w worker) append(ctx context.Context, b []byte) error {
+// appendControlBatch writes one control batch, with a timeout.
+func (w worker) appendControlBatch(ctx context.Context, b []byte) error {
 	return w.withDiskSlot(ctx, func() error {
 		ctx, cancel := context.WithTimeoutCause(ctx, stopAppendLimit, messages.ErrTimedOut)
 		defer cancel()
@@ -119,7 +119,7 @@ func (w worker) append(ctx context.Context, b []byte) error {
 // markers will never arrive after the stop.
 func (w worker) abortTransactions(ctx context.Context) error {
 	for tries := 1; ; tries++ {
-		err := w.abortOnce(ctx)
+		err := w.appendAbortMarkers(ctx)
 		if err == nil || tries == stopAbortTries {
 			return err
 		}
@@ -129,7 +129,7 @@ func (w worker) abortTransactions(ctx context.Context) error {
 	}
 }
 
-func (w worker) abortOnce(ctx context.Context) error {
+func (w worker) appendAbortMarkers(ctx context.Context) error {
 	log := w.replica.Log()
 	for _, txn := range log.OpenTransactions() {
 		coordinatorEpoch := int32(0)
@@ -137,7 +137,7 @@ func (w worker) abortOnce(ctx context.Context) error {
 			coordinatorEpoch = max(0, e.CoordinatorEpoch)
 		}
 		b := batch.AbortMarker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpoch, w.manager.config.Clock.Now().UnixMilli())
-		if err := w.append(ctx, b); err != nil {
+		if err := w.appendControlBatch(ctx, b); err != nil {
 			return fmt.Errorf("producer %d: %w", txn.ProducerID, err)
 		}
 	}
@@ -149,7 +149,7 @@ func (w worker) abortOnce(ctx context.Context) error {
 func (w worker) appendPIDReset(ctx context.Context) bool {
 	for {
 		b := batch.MirrorPIDReset(w.replica.State().LeaderEpoch, w.manager.config.Clock.Now().UnixMilli(), w.manager.config.Source.SourceClusterID(w.mirror))
-		err := w.append(ctx, b)
+		err := w.appendControlBatch(ctx, b)
 		if err == nil {
 			// Flush before STOPPED is stored. Otherwise a power failure could leave a writable
 			// partition without its reset marker.
@@ -158,7 +158,7 @@ func (w worker) appendPIDReset(ctx context.Context) bool {
 		if err == nil {
 			return true
 		}
-		w.manager.warn(w.tp, "append MIRROR_PID_RESET", err)
+		w.manager.logStepFailure(w.tp, "append MIRROR_PID_RESET", err)
 		if w.manager.config.Clock.Sleep(ctx, stopResetDelay) != nil {
 			return false
 		}

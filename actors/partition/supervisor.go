@@ -107,9 +107,9 @@ func (p *supervisor) reconcileTopic(c actor.Context, name string, previous *meta
 	}
 }
 
-// watch subscribes to the leadership of a partition. If the replica is unavailable, it schedules a
+// watchLeadership subscribes to the leadership of a partition. If the replica is unavailable, it schedules a
 // retry and returns nil.
-func (p *supervisor) watch(c actor.Context, tp messages.TopicPartition) *partitionWatch {
+func (p *supervisor) watchLeadership(c actor.Context, tp messages.TopicPartition) *partitionWatch {
 	config := p.manager.config
 	replica, err := config.Replica(tp)
 	if err != nil {
@@ -127,14 +127,14 @@ func (p *supervisor) watch(c actor.Context, tp messages.TopicPartition) *partiti
 	return w
 }
 
-// leads returns the replica and its leadership counter if the image assigns the partition to this
-// node (led) and the replica confirms it. Otherwise it returns nil.
-func (p *supervisor) leads(c actor.Context, tp messages.TopicPartition, led bool) (Replica, uint64) {
+// leaderReplica returns the local replica and its LeadershipVersion if the metadata image assigns
+// the partition to this node and the replica confirms that it leads. Otherwise it returns nil.
+func (p *supervisor) leaderReplica(c actor.Context, tp messages.TopicPartition, led bool) (Replica, uint64) {
 	if !led {
 		p.unwatch(tp)
 		return nil, 0
 	}
-	w := p.watch(c, tp)
+	w := p.watchLeadership(c, tp)
 	if w == nil {
 		return nil, 0
 	}
@@ -159,7 +159,7 @@ func (p *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch, replicas: len(part.Replicas),
 		throttled: actors.Throttled(t.Configs[config.MirrorThrottledReplicas], n, p.manager.config.Node),
 	}
-	replica, term := p.leads(c, tp, part.Leader == p.manager.config.Node && NeedsActors(p.image, t))
+	replica, term := p.leaderReplica(c, tp, part.Leader == p.manager.config.Node && NeedsActors(p.image, t))
 	led := replica != nil
 	h := p.children[tp]
 	switch {
@@ -179,8 +179,9 @@ func (p *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	}
 }
 
-// NeedsActors reports whether a topic's state machines run. With mirror.version=0
-// only those of stopped topics do, so that a failover completes and stays writable.
+// NeedsActors reports whether a topic's partitions need partition actors, as mirror topics do.
+// With mirror.version=0 only stopped mirror topics get actors, so that their failover completes
+// and they stay writable.
 func NeedsActors(image *metadata.Image, t *metadata.Topic) bool {
 	return t.Mirror != "" && (image.MirrorVersion() >= 1 || t.Desired == messages.DesiredStopped)
 }

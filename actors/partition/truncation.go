@@ -12,12 +12,12 @@ import (
 	"kagami/messages"
 )
 
-// align is the work of LOG_TRUNCATION: it seals the log and truncates it to the prefix
-// that it shares with the source. grant is that of a forced recover; without one, the
-// start request stored with the topic applies.
-func (w worker) align(ctx context.Context, work uint32, grant *removalGrant) fsm.Input {
-	if err := w.withDiskSlot(ctx, func() error { return w.reseal(ctx) }); err != nil {
-		return failed(work, "seal", err)
+// truncateToSource performs LOG_TRUNCATION: it seals the log and truncates it to the prefix that
+// it shares with the source. The grant is non-nil after a recover with --force. Otherwise the
+// principal and --force flag of the topic's start request apply.
+func (w worker) truncateToSource(ctx context.Context, work uint32, grant *removalGrant) fsm.Input {
+	if err := w.withDiskSlot(ctx, func() error { return w.sealAtLogEnd(ctx) }); err != nil {
+		return failureInput(work, "seal", err)
 	}
 	source, image := w.manager.config.Source, w.manager.image.Load()
 	t := image.Topic(w.tp.Topic)
@@ -35,7 +35,7 @@ func (w worker) align(ctx context.Context, work uint32, grant *removalGrant) fsm
 		source.Suspect(w.mirror, t.Name, true) // the mirror watches for the end of the loop
 	}
 	if err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
-		return failed(work, "describe the source's mirrors", err)
+		return failureInput(work, "describe the source's mirrors", err)
 	}
 	facts := StartFacts{Force: grant.force, Unknown: LoopCheckFailure(err, grant.force)}
 	facts.Own = messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
@@ -45,26 +45,26 @@ func (w worker) align(ctx context.Context, work uint32, grant *removalGrant) fsm
 		_, err = source.SourceEpoch(ctx, w.mirror, w.tp) // fails if the source has another topic of this name
 	}
 	if err != nil {
-		return failed(work, "compare the log with the source", err)
+		return failureInput(work, "compare the log with the source", err)
 	}
 	if w.replica.State().End <= plan.offset {
 		return fsm.Truncated{Work: work}
 	}
 	var truncation fetch.Truncation
 	err = w.withDiskSlot(ctx, func() error {
-		truncation, err = w.sink(grant).Truncate(ctx, plan.offset, plan.why)
+		truncation, err = w.newSink(grant).Truncate(ctx, plan.offset, plan.why)
 		return err
 	})
 	if err != nil {
-		return failed(work, "truncate", err)
+		return failureInput(work, "truncate", err)
 	}
 	return fsm.Truncated{Work: work, Truncation: fsm.Truncation(truncation)}
 }
 
-// reseal seals the log at its current end. Sealing an already sealed log would keep the old
+// sealAtLogEnd seals the log at its current end. Sealing an already sealed log would keep the old
 // offset. If a start follows a stop before the partition became writable, the next stop would then
 // mistake the earlier MIRROR_PID_RESET for its own.
-func (w worker) reseal(ctx context.Context) error {
+func (w worker) sealAtLogEnd(ctx context.Context) error {
 	if w.replica.State().Mode == messages.ModeSealed {
 		if _, err := w.replica.SetMode(ctx, messages.ModeMirroring); err != nil {
 			return err

@@ -19,12 +19,14 @@ const scanChunkBytes = 64 << 20
 type StartFacts struct {
 	fsm.Lineage
 	Force bool
-	// Unknown says why the loop check was inconclusive. If it is set, only an empty log may start.
+	// Unknown says why a mirror loop could not be ruled out. If it is set, only partitions with an
+	// empty log may start.
 	Unknown string
 }
 
-// LoopCheckFailure returns the value of [StartFacts].Unknown for a loop check that found no loop.
-// A forced start overrides a source that withholds the information, but not a temporary failure.
+// LoopCheckFailure returns why a mirror loop could not be ruled out, given the error of the loop
+// check, or "" if the start may proceed. A forced start may proceed if the source does not
+// disclose its mirrors, but not if the check failed temporarily.
 func LoopCheckFailure(err error, force bool) string {
 	if err == nil || force && errors.Is(err, fetch.ErrLoopUnknown) {
 		return ""
@@ -51,19 +53,21 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	}
 	failback, lastMirrorEpoch := facts.IsFailback(w.tp.Partition), facts.Source.At(w.tp.Partition)
 	if failback && lastMirrorEpoch != messages.NoEpoch {
-		limit = epochEnd(log, lastMirrorEpoch)
+		limit = epochEndOffset(log, lastMirrorEpoch)
 	}
-	prefix, err := w.manager.config.Source.CommonPrefix(ctx, w.mirror, w.tp, w.sink(nil), limit)
+	prefix, err := w.manager.config.Source.CommonPrefix(ctx, w.mirror, w.tp, w.newSink(nil), limit)
 	if err != nil {
 		return truncationPlan{}, err
 	}
 	plan, own := truncationPlan{offset: prefix.End}, facts.Own.At(w.tp.Partition)
 	if !prefix.Proven {
-		// Unrelated logs can have the same epochs. Trust only those that were mirrored.
-		plan.offset = min(plan.offset, epochEnd(log, max(lastMirrorEpoch, own)))
+		// Only leader epochs were compared, and unrelated logs can have the same epochs. Keep only
+		// the epochs that are known to have been mirrored.
+		plan.offset = min(plan.offset, epochEndOffset(log, max(lastMirrorEpoch, own)))
 	}
 	if plan.offset <= log.LogStart() {
-		// No record stays, and the source may have other records at the offsets that expired here.
+		// No local record remains. Restart no later than the source's log start, because the
+		// source may have different records at the offsets that local retention has deleted.
 		plan.offset = min(plan.offset, prefix.SourceStart)
 	}
 	if plan.logTail, err = scanTail(w.replica, plan.offset); err != nil {
@@ -78,7 +82,7 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		plan.why = messages.Removal{Reason: messages.RemovalFailback, Detail: fmt.Sprintf("failback with last mirror epoch %d: %s", lastMirrorEpoch, lacks)}
 	case own == messages.NoEpoch:
 		plan.why.Detail = lacks + ", which were not mirrored from it"
-	case plan.offset < epochEnd(log, own):
+	case plan.offset < epochEndOffset(log, own):
 		plan.why.Detail = lacks + ", including records that were mirrored earlier"
 	default:
 		plan.why.Detail = lacks + ", which clients wrote here after the failover"
@@ -86,8 +90,9 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	return plan, nil
 }
 
-// epochEnd is the end offset of the largest local epoch up to epoch, or 0 if there is none.
-func epochEnd(log persistence.Log, epoch int32) int64 {
+// epochEndOffset returns the end offset of the log's latest leader epoch that does not exceed the
+// given one, or 0 if there is none.
+func epochEndOffset(log persistence.Log, epoch int32) int64 {
 	if _, end, found := log.EpochEndOffset(epoch); found && epoch != messages.NoEpoch {
 		return end
 	}
@@ -179,7 +184,8 @@ func visitHeaders(log persistence.Log, offset int64, visit func(batch.Header)) (
 	return chunk.NextOffset, nil
 }
 
-// PlanStart fills in what a start would remove from the partition that row names. It changes nothing.
+// PlanStart determines what starting the mirror would truncate from the partition given by
+// row.Topic and row.Partition, and stores the result in row. It does not change the log.
 func (ps *Manager) PlanStart(ctx context.Context, mirror string, facts StartFacts, row *messages.PlannedStart) error {
 	tp := messages.TopicPartition{Topic: row.Topic, Partition: row.Partition}
 	replica, err := ps.config.Replica(tp)
@@ -192,7 +198,7 @@ func (ps *Manager) PlanStart(ctx context.Context, mirror string, facts StartFact
 	if err != nil {
 		return err
 	}
-	offset, why, refusal := w.sink(&removalGrant{force: facts.Force}).admitTruncation(plan.offset, plan.why)
+	offset, why, refusal := w.newSink(&removalGrant{force: facts.Force}).decideTruncation(plan.offset, plan.why)
 	if offset != plan.offset {
 		if plan.logTail, err = scanTail(replica, offset); err != nil {
 			return err

@@ -25,8 +25,8 @@ func diskLog(t *testing.T) persistence.Log {
 	return log
 }
 
-// planLog fills a log with batches; each is base offset, last offset, epoch.
-func planLog(t *testing.T, log persistence.Log, start int64, batches ...[3]int64) persistence.Log {
+// fillLog fills a log with batches; each is base offset, last offset, epoch.
+func fillLog(t *testing.T, log persistence.Log, start int64, batches ...[3]int64) persistence.Log {
 	t.Helper()
 	for _, b := range batches {
 		records := make([]batch.Record, b[1]-b[0]+1)
@@ -56,7 +56,7 @@ func (r logReplica) State() persistence.ReplicaState {
 
 func TestPlanTruncationClassifiesTheTail(t *testing.T) {
 	// Data up to offset 15, a COMMIT marker, and the two markers of a stop.
-	log := planLog(t, diskLog(t), 0, [3]int64{0, 9, 3}, [3]int64{10, 14, 5})
+	log := fillLog(t, diskLog(t), 0, [3]int64{0, 9, 3}, [3]int64{10, 14, 5})
 	for i, b := range [][]byte{batch.CommitMarker(1, 0, 0, 0), batch.AbortMarker(2, 0, 0, 0), batch.MirrorPIDReset(7, 0, "c")} {
 		batch.SetOffsetAndEpoch(b, int64(15+i), []int32{5, 7, 7}[i])
 		_, err := log.Append(b, persistence.AppendOptions{})

@@ -12,7 +12,7 @@ import (
 	"kagami/messages"
 )
 
-// Ref addresses a running shard.
+// Ref addresses the running actor of one coordinator shard.
 type Ref struct {
 	root    *actor.RootContext
 	pid     *actor.PID
@@ -38,7 +38,8 @@ func Call[Resp, Req any](ctx context.Context, to *Ref, req Req, abandoned <-chan
 	return resp, fmt.Errorf("wait for the coordinator: %w", messages.ErrTimedOut)
 }
 
-// inspect is a message that runs inside a shard's actor. err is set if the shard is unavailable.
+// inspect is a message that carries a function to run inside a shard's actor. The function gets an
+// error if the shard is unavailable.
 type inspect[Core any] func(core *Core, err error)
 
 // List calls list inside the actor of every shard on this node and concatenates the results in

@@ -55,7 +55,8 @@ type (
 	}
 )
 
-// loadAttempt is compared by address, which is unique even across actor restarts.
+// loadAttempt identifies one replay of the log. Attempts are compared by pointer, which is unique
+// even across actor restarts.
 type loadAttempt struct{ startMillis int64 }
 
 type state int8
@@ -68,10 +69,11 @@ const (
 
 // Hooks adapt a [Lifecycle] to one kind of coordinator.
 type Hooks[Core any] struct {
-	// Replay rebuilds the core from the log below end. It runs in a worker goroutine.
-	Replay func(ctx context.Context, end int64) (*Core, error)
-	// Unloaded is called after the core has been discarded because of err. It must fail all
-	// pending requests.
+	// Replay rebuilds the coordinator's in-memory state from the records below endOffset. It runs
+	// in a worker goroutine.
+	Replay func(ctx context.Context, endOffset int64) (*Core, error)
+	// Unloaded is called after the in-memory state has been discarded because of err. It must fail
+	// all pending requests.
 	Unloaded func(err error)
 	// AppendBytesMax splits larger appends at batch boundaries. Zero means no limit.
 	AppendBytesMax int
@@ -124,7 +126,7 @@ func (l *Lifecycle[Core]) Next(c actor.Context) any {
 		return Loaded{Millis: l.NowMillis() - l.attempt.startMillis}
 	case appended:
 		if m.err != nil {
-			l.reloadAfter(c, m.err)
+			l.reloadAfterError(c, m.err)
 			return nil
 		}
 		l.end, l.state = m.end, stateIdle
@@ -153,9 +155,9 @@ func (l *Lifecycle[Core]) unload(err error) {
 	l.hooks.Unloaded(err)
 }
 
-// reloadAfter discards the core and replays the log, because any part of a failed append may have
-// been written.
-func (l *Lifecycle[Core]) reloadAfter(c actor.Context, err error) {
+// reloadAfterError discards the in-memory state and replays the log, because any part of a failed
+// append may have been written.
+func (l *Lifecycle[Core]) reloadAfterError(c actor.Context, err error) {
 	l.Log.Error("coordinator state may differ from its log, reloading", zap.Error(err))
 	l.unload(err)
 	if errors.Is(err, errLogAhead) {
@@ -165,11 +167,11 @@ func (l *Lifecycle[Core]) reloadAfter(c actor.Context, err error) {
 	l.After(c, reloadDelay, reload{})
 }
 
-// ReloadIfStale starts a reload if the log has records that the core lacks. Call it before
-// deciding anything from the core.
+// ReloadIfStale starts a reload if the log has records that have not been applied to Core. Call it
+// before serving a request from Core.
 func (l *Lifecycle[Core]) ReloadIfStale(c actor.Context) {
 	if l.Idle() && l.Replica.Log().End() != l.end {
-		l.reloadAfter(c, errLogAhead)
+		l.reloadAfterError(c, errLogAhead)
 	}
 }
 
@@ -185,7 +187,7 @@ func (l *Lifecycle[Core]) CheckAvailable() error {
 	return nil
 }
 
-// Idle reports whether the core is loaded and no append is in flight.
+// Idle reports whether the log has been replayed and no append is in flight.
 func (l *Lifecycle[Core]) Idle() bool { return l.state == stateIdle }
 
 // NowMillis returns the current Unix time in milliseconds.
@@ -194,8 +196,8 @@ func (l *Lifecycle[Core]) NowMillis() int64 { return l.set.config.Clock.Now().Un
 // Image returns the latest metadata image.
 func (l *Lifecycle[Core]) Image() *metadata.Image { return l.set.Image() }
 
-// Go runs work in a goroutine whose context ends with the actor. Next later returns its result,
-// unless the shard has been unloaded in the meantime.
+// Go runs work in a goroutine whose context ends with the actor. The actor receives the result
+// through [Lifecycle.Next], unless Core has been discarded in the meantime.
 func (l *Lifecycle[Core]) Go(c actor.Context, work func(context.Context) any) {
 	root, self, attempt := c.ActorSystem().Root, c.Self(), l.attempt
 	l.set.workers.Go(func() {
@@ -205,7 +207,8 @@ func (l *Lifecycle[Core]) Go(c actor.Context, work func(context.Context) any) {
 	})
 }
 
-// After makes Next return message after d, unless the shard has been unloaded in the meantime.
+// After delivers a message to the actor through [Lifecycle.Next] after the delay d, unless Core
+// has been discarded in the meantime.
 func (l *Lifecycle[Core]) After(c actor.Context, d time.Duration, message any) (stop func() bool) {
 	return actors.SendAfter(c, l.set.config.Clock, d, stamped{attempt: l.attempt, message: message})
 }
@@ -222,12 +225,13 @@ func (l *Lifecycle[Core]) Append(c actor.Context, batches []byte, effect string)
 	})
 }
 
-// appendAt fails unless the batches are written at end, the offset for which they were planned.
-func (l *Lifecycle[Core]) appendAt(ctx context.Context, end int64, batches []byte) appended {
+// appendAt appends the batches and fails unless they start at expectedOffset. Any other offset
+// means that they were derived from an outdated in-memory state.
+func (l *Lifecycle[Core]) appendAt(ctx context.Context, expectedOffset int64, batches []byte) appended {
 	ctx, cancel := context.WithTimeoutCause(ctx, appendTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for len(batches) > 0 {
-		if l.Replica.Log().End() != end {
+		if l.Replica.Log().End() != expectedOffset {
 			return appended{err: errLogAhead}
 		}
 		head, rest := batches, []byte(nil)
@@ -238,10 +242,10 @@ func (l *Lifecycle[Core]) appendAt(ctx context.Context, end int64, batches []byt
 		if err != nil {
 			return appended{err: err}
 		}
-		if info.FirstOffset != end {
+		if info.FirstOffset != expectedOffset {
 			return appended{err: errLogAhead}
 		}
-		end, batches = info.LastOffset+1, rest
+		expectedOffset, batches = info.LastOffset+1, rest
 	}
-	return appended{end: end}
+	return appended{end: expectedOffset}
 }

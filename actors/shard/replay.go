@@ -14,10 +14,10 @@ import (
 // offsets.load.buffer.size.
 const replayReadBytes = 5 << 20
 
-// ReplayRecords calls apply for every data record below end, in order. A record for which apply
-// fails is logged and skipped, whereas a damaged batch fails the replay.
-func (e Env) ReplayRecords(ctx context.Context, end int64, apply func(batch.Record) error) error {
-	return e.ReplayBatches(ctx, end, func(h batch.Header, raw []byte) error {
+// ReplayRecords calls apply for every data record below endOffset, in order. A record for which
+// apply fails is logged and skipped, whereas a damaged batch fails the replay.
+func (e Env) ReplayRecords(ctx context.Context, endOffset int64, apply func(batch.Record) error) error {
+	return e.ReplayBatches(ctx, endOffset, func(h batch.Header, raw []byte) error {
 		if h.IsControl() {
 			return nil
 		}
@@ -25,7 +25,8 @@ func (e Env) ReplayRecords(ctx context.Context, end int64, apply func(batch.Reco
 	})
 }
 
-// ApplyRecords is ReplayRecords for a single batch.
+// ApplyRecords calls apply for every record of one batch. A record for which apply fails is logged
+// and skipped.
 func (e Env) ApplyRecords(raw []byte, apply func(batch.Record) error) error {
 	for rec, err := range batch.Records(raw) {
 		if err != nil {
@@ -38,14 +39,14 @@ func (e Env) ApplyRecords(raw []byte, apply func(batch.Record) error) error {
 	return nil
 }
 
-// ReplayBatches calls apply for every batch below end, including control batches, in order.
-func (e Env) ReplayBatches(ctx context.Context, end int64, apply func(h batch.Header, raw []byte) error) error {
+// ReplayBatches calls apply for every batch below endOffset, including control batches, in order.
+func (e Env) ReplayBatches(ctx context.Context, endOffset int64, apply func(h batch.Header, raw []byte) error) error {
 	log := e.Replica.Log()
-	for offset := log.LogStart(); offset < end; {
+	for offset := log.LogStart(); offset < endOffset; {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		chunk, err := log.Read(offset, replayReadBytes, end, true)
+		chunk, err := log.Read(offset, replayReadBytes, endOffset, true)
 		if err != nil {
 			return fmt.Errorf("read at offset %d: %w", offset, err)
 		}
@@ -63,7 +64,7 @@ func (e Env) ReplayBatches(ctx context.Context, end int64, apply func(h batch.He
 			return fmt.Errorf("replay at offset %d: %w", offset, err)
 		}
 		if next <= offset {
-			break // compaction has removed every record from here to end
+			break // compaction has removed all remaining records below endOffset
 		}
 		offset = next
 	}

@@ -42,8 +42,8 @@ type call[Req, Resp any] struct {
 
 // ServerHooks adapt a [Server] to one kind of coordinator.
 type ServerHooks[Core, Req, Resp, Write any] struct {
-	// Replay is [Hooks].Replay.
-	Replay func(ctx context.Context, end int64) (*Core, error)
+	// Replay rebuilds the coordinator's in-memory state from the records below endOffset.
+	Replay func(ctx context.Context, endOffset int64) (*Core, error)
 	// Reject builds the error response to a request.
 	Reject func(Req, error) Resp
 	// Encode turns the first n queued writes, at least one, into batches with the given timestamp.
@@ -51,7 +51,7 @@ type ServerHooks[Core, Req, Resp, Write any] struct {
 	Encode func(queue []Write, millis int64) (n int, batches []byte, effect string)
 	// ExpireInterval, if set, returns the time between two [Expire] events.
 	ExpireInterval func() time.Duration
-	// Unloaded, if set, is called after the core has been discarded.
+	// Unloaded, if set, is called after the in-memory state has been discarded.
 	Unloaded func()
 }
 
@@ -75,11 +75,12 @@ type Server[Core, Req, Resp, Write any] struct {
 func NewServer[Core, Req, Resp, Write any](env Env, hooks ServerHooks[Core, Req, Resp, Write]) *Server[Core, Req, Resp, Write] {
 	noTimer := func() bool { return false }
 	s := &Server[Core, Req, Resp, Write]{hooks: hooks, pending: map[int64]call[Req, Resp]{}, stopTick: noTimer, stopExpire: noTimer}
-	s.Lifecycle = NewLifecycle(env, Hooks[Core]{Replay: hooks.Replay, Unloaded: s.unloaded})
+	s.Lifecycle = NewLifecycle(env, Hooks[Core]{Replay: hooks.Replay, Unloaded: s.onUnloaded})
 	return s
 }
 
-// Next is like [Lifecycle.Next]. It returns events only while the core is loaded.
+// Next processes the actor's current message like [Lifecycle.Next], and also returns [Request],
+// [Stored], [Tick] and [Expire] events. It returns those only while Core is loaded.
 func (s *Server[Core, Req, Resp, Write]) Next(c actor.Context) any {
 	message := s.Lifecycle.Next(c)
 	switch m := message.(type) {
@@ -146,8 +147,8 @@ func (s *Server[Core, Req, Resp, Write]) WakeAt(c actor.Context, millis int64) {
 	s.stopTick = s.After(c, time.Duration(max(0, millis-s.NowMillis()))*time.Millisecond, Tick{})
 }
 
-// unloaded fails all pending requests with an error that makes Kafka clients retry.
-func (s *Server[Core, Req, Resp, Write]) unloaded(err error) {
+// onUnloaded fails all pending requests with an error that makes Kafka clients retry.
+func (s *Server[Core, Req, Resp, Write]) onUnloaded(err error) {
 	switch {
 	case errors.Is(err, messages.ErrCoordinatorLoading), errors.Is(err, ErrStopped):
 	case errors.Is(err, messages.ErrNotLeader), errors.Is(err, messages.ErrFencedLeaderEpoch),

@@ -88,7 +88,8 @@ func (s *Set) Apply(image *metadata.Image, prune bool) {
 // Image returns the image most recently passed to Apply.
 func (s *Set) Image() *metadata.Image { return s.image.Load() }
 
-// DeletesTopic reports whether one of the changed topics is in the current image but not in next.
+// DeletesTopic reports whether one of the changed topics exists in the current image but not in
+// the given newer one.
 func (s *Set) DeletesTopic(next *metadata.Image, changed map[string]struct{}) bool {
 	for name := range changed {
 		if s.Image().Topic(name) != nil && next.Topic(name) == nil {
@@ -123,8 +124,8 @@ func (s *Set) shardError(n int32, err error) error {
 	return fmt.Errorf("%s of shard %d: %w", s.config.Kind, n, err)
 }
 
-// Each calls f concurrently for the numbered shards and returns the first error. A shard that is
-// not running on this node fails with [messages.ErrCoordinatorLoading].
+// Each calls f concurrently for the shards with the given partition numbers and returns the first
+// error. A shard that is not running on this node fails with [messages.ErrCoordinatorLoading].
 func (s *Set) Each(ctx context.Context, numbers []int32, f func(context.Context, *Ref) error) error {
 	running, errs := s.Running(), make([]error, len(numbers))
 	FanOut(ctx, len(numbers), func(ctx context.Context, i int) {

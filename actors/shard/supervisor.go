@@ -114,7 +114,7 @@ func (p *supervisor) reconcile(c actor.Context, n int32) {
 		if leads && ref.term == current {
 			return
 		}
-		p.publish(n, nil)
+		p.setRunningShard(n, nil)
 		ref.cancel()
 		c.Stop(ref.pid)
 	}
@@ -127,10 +127,10 @@ func (p *supervisor) reconcile(c actor.Context, n int32) {
 	pid := c.SpawnPrefix(actors.Props(cfg.Clock, cfg.Log, func() actor.Actor {
 		return cfg.NewActor(Env{Number: n, Epoch: a.epoch, Replica: a.replica, Log: log, set: p.set, ctx: ctx})
 	}), fmt.Sprintf("%s-%d", cfg.Name, n))
-	p.publish(n, &Ref{root: cfg.System.Root, pid: pid, term: current, stopped: ctx.Done(), cancel: cancel})
+	p.setRunningShard(n, &Ref{root: cfg.System.Root, pid: pid, term: current, stopped: ctx.Done(), cancel: cancel})
 }
 
-func (p *supervisor) publish(n int32, ref *Ref) {
+func (p *supervisor) setRunningShard(n int32, ref *Ref) {
 	next := maps.Clone(p.set.Running())
 	delete(next, n)
 	if ref != nil {

@@ -85,9 +85,9 @@ func (s *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, erro
 		}
 		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_ShareStates{ShareStates: result}})
 	case *pb.Query_FollowShareGroups:
-		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: s.applyMirrored(ctx, kind.FollowShareGroups)}})
+		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: s.storeMirroredOffsets(ctx, kind.FollowShareGroups)}})
 	case *pb.Query_ClampOffsets:
-		return nil, s.clamp(ctx, kind.ClampOffsets)
+		return nil, s.clampStartOffsets(ctx, kind.ClampOffsets)
 	default:
 		return nil, fmt.Errorf("%w: the share coordinator does not support this query", messages.ErrInvalidRequest)
 	}
@@ -148,7 +148,7 @@ func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 		}
 		alter.Add[i].Partitions = append(alter.Add[i].Partitions, one.Key.Partition)
 	}
-	return s.execute(ctx, alter)
+	return s.runGroupCommand(ctx, alter)
 }
 
 // DeleteOffsets deletes a share group's state for the given topics and reports which of them had any.
@@ -167,17 +167,17 @@ func (s *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []
 	for _, t := range described.Topics {
 		if _, ok := had[t.ID]; ok {
 			had[t.ID] = true
-			keys = append(keys, keysOf(group, t)...)
+			keys = append(keys, shareKeysOf(group, t)...)
 		}
 	}
-	if err := s.execute(ctx, groups.AlterShare{Group: group, Remove: topics}); err != nil {
+	if err := s.runGroupCommand(ctx, groups.AlterShare{Group: group, Remove: topics}); err != nil {
 		return nil, err
 	}
 	_, err = s.requestStates(ctx, groups.ShareStates{Forget: keys})
 	return had, err
 }
 
-func keysOf(group string, t groups.ShareTopic) []groups.ShareKey {
+func shareKeysOf(group string, t groups.ShareTopic) []groups.ShareKey {
 	out := make([]groups.ShareKey, len(t.Partitions))
 	for i, p := range t.Partitions {
 		out[i] = groups.ShareKey{Group: group, Topic: t.ID, Partition: p}
@@ -195,12 +195,12 @@ func (s *Coordinator) Delete(ctx context.Context, group string) error {
 	if err != nil {
 		return err
 	}
-	if err := s.execute(ctx, groups.Delete{Group: group}); err != nil {
+	if err := s.runGroupCommand(ctx, groups.Delete{Group: group}); err != nil {
 		return err
 	}
 	var keys []groups.ShareKey
 	for _, t := range described.Topics {
-		keys = append(keys, keysOf(group, t)...)
+		keys = append(keys, shareKeysOf(group, t)...)
 	}
 	if _, err := s.requestStates(ctx, groups.ShareStates{Forget: keys}); err != nil {
 		s.config.Log.Warn("cannot remove the partition states of a deleted share group", zap.String("group", group), zap.Error(err))
@@ -208,7 +208,7 @@ func (s *Coordinator) Delete(ctx context.Context, group string) error {
 	return nil
 }
 
-func (s *Coordinator) execute(ctx context.Context, req groups.Request) error {
+func (s *Coordinator) runGroupCommand(ctx context.Context, req groups.Request) error {
 	d, err := callGroup[*groups.Done](ctx, s.config.Groups, req)
 	if err == nil {
 		err = d.Err
@@ -224,13 +224,13 @@ func callGroup[A groups.Response](ctx context.Context, gs GroupCoordinator, req 
 	return a, nil
 }
 
-// applyMirrored stores start offsets that a mirror has copied and clamped to the local logs. It
+// storeMirroredOffsets stores start offsets that a mirror has copied and clamped to the local logs. It
 // skips groups that have a different type in this cluster.
-func (s *Coordinator) applyMirrored(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
+func (s *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
-		err := s.Alter(ctx, g.GetGroup(), s.shareSets(q.GetMirror(), g))
+		err := s.Alter(ctx, g.GetGroup(), s.startOffsetUpdates(q.GetMirror(), g))
 		other := errors.Is(err, messages.ErrUnknownGroup)
 		if other {
 			err = nil
@@ -240,7 +240,7 @@ func (s *Coordinator) applyMirrored(ctx context.Context, q *pb.FollowGroups) *pb
 	return out
 }
 
-func (s *Coordinator) shareSets(mirror string, g *pb.GroupOffsets) []groups.ShareSet {
+func (s *Coordinator) startOffsetUpdates(mirror string, g *pb.GroupOffsets) []groups.ShareSet {
 	var out []groups.ShareSet
 	image := s.states.Image()
 	for _, o := range g.GetOffsets() {
@@ -253,7 +253,7 @@ func (s *Coordinator) shareSets(mirror string, g *pb.GroupOffsets) []groups.Shar
 	return out
 }
 
-func (s *Coordinator) clamp(ctx context.Context, q *pb.ClampOffsets) error {
+func (s *Coordinator) clampStartOffsets(ctx context.Context, q *pb.ClampOffsets) error {
 	t := s.config.Image().Topic(q.GetTopic())
 	if t == nil {
 		return nil

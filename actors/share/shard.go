@@ -34,19 +34,19 @@ func (s *shareStateShard) Receive(c actor.Context) {
 	switch m := s.Next(c).(type) {
 	case shard.Loaded, shard.Prune:
 		if image := s.Image(); s.Replica.Leads() {
-			s.perform(s.Core.TopicsGone(func(id messages.TopicID) bool { return image.TopicByID(id) != nil }))
+			s.applyEffects(s.Core.TopicsGone(func(id messages.TopicID) bool { return image.TopicByID(id) != nil }))
 		}
 	case shard.Request[groups.ShareStates]:
-		s.perform(s.Core.Handle(s.NowMillis(), sharestate.Ticket(m.Ticket), m.Body))
+		s.applyEffects(s.Core.Handle(s.NowMillis(), sharestate.Ticket(m.Ticket), m.Body))
 	case shard.Stored[sharestate.Write]:
 		for _, w := range m {
-			s.perform(s.Core.Stored(w.ID))
+			s.applyEffects(s.Core.Stored(w.ID))
 		}
 	}
 	s.Flush(c)
 }
 
-func (s *shareStateShard) perform(e sharestate.Effects) {
+func (s *shareStateShard) applyEffects(e sharestate.Effects) {
 	for _, r := range e.Replies {
 		s.Reply(int64(r.Ticket), r.Response)
 	}

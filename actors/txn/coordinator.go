@@ -42,7 +42,7 @@ type Coordinator struct {
 	counts  txnCounts
 }
 
-// txnCounts is the live form of Counts, shared by all shards.
+// txnCounts holds the atomic counters behind Counts. All shards update them.
 type txnCounts struct {
 	timedOut, pending, loads, loadMillis, loadMillisMax atomic.Int64
 }
@@ -51,7 +51,8 @@ type txnCounts struct {
 type Counts struct {
 	TimedOut int64 // transactions aborted because of their timeout
 	Pending  int64 // markers still to be written, counted per partition
-	// The number of shard loads, their total duration and the longest duration.
+	// Loads counts the replays of __transaction_state partitions. LoadMillis is their total
+	// duration and LoadMillisMax the longest.
 	Loads, LoadMillis, LoadMillisMax int64
 }
 
@@ -63,7 +64,7 @@ func (co *Coordinator) Counts() Counts {
 	}
 }
 
-func (c *txnCounts) loaded(millis int64) {
+func (c *txnCounts) recordLoad(millis int64) {
 	c.loads.Add(1)
 	c.loadMillis.Add(millis)
 	for {

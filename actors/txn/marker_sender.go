@@ -52,8 +52,8 @@ type markersWritten struct {
 
 type retryMarkers struct{}
 
-// track expands markers to one entry per partition and counts the entries as pending.
-func (s *txnShard) track(list []txn.Marking) []pendingMarker {
+// trackMarkers expands markers to one entry per partition and counts the entries as pending.
+func (s *txnShard) trackMarkers(list []txn.Marking) []pendingMarker {
 	var marks []pendingMarker
 	for i := range list {
 		for _, p := range list[i].Marker.Partitions {
@@ -65,8 +65,8 @@ func (s *txnShard) track(list []txn.Marking) []pendingMarker {
 	return marks
 }
 
-// route queues each marker for the leader of its partition.
-func (s *txnShard) route(c actor.Context, marks []pendingMarker) {
+// routeMarkers queues each marker for the leader of its partition.
+func (s *txnShard) routeMarkers(c actor.Context, marks []pendingMarker) {
 	q := &s.markers
 	if q.queue == nil {
 		q.queue, q.inFlight = map[messages.NodeID][]pendingMarker{}, map[messages.NodeID]bool{}
@@ -86,7 +86,7 @@ func (s *txnShard) route(c actor.Context, marks []pendingMarker) {
 		}
 	}
 	for node := range nodes {
-		s.send(c, node)
+		s.sendMarkers(c, node)
 	}
 	if len(q.retries) > 0 {
 		s.scheduleRetry(c)
@@ -108,8 +108,8 @@ func markerLeader(image *metadata.Image, tp messages.TopicPartition) (messages.N
 	return p.Leader, ok
 }
 
-// send sends a node its queued markers, unless a request to it is already in flight.
-func (s *txnShard) send(c actor.Context, node messages.NodeID) {
+// sendMarkers sends a node its queued markers, unless a request to it is already in flight.
+func (s *txnShard) sendMarkers(c actor.Context, node messages.NodeID) {
 	q := &s.markers
 	n := min(len(q.queue[node]), markerBatchMax)
 	if q.inFlight[node] || n == 0 {
@@ -124,7 +124,7 @@ func (s *txnShard) send(c actor.Context, node messages.NodeID) {
 		ctx, cancel := context.WithTimeoutCause(ctx, markerTimeout, messages.ErrTimedOut)
 		defer cancel()
 		actors.FaultPoint("transactions", "markers", "before")
-		errs, err := s.owner.config.WriteMarkers(ctx, node, markersOf(marks))
+		errs, err := s.owner.config.WriteMarkers(ctx, node, mergeMarkers(marks))
 		actors.FaultPoint("transactions", "markers", "after")
 		if err == nil && len(errs) != len(marks) {
 			err = messages.ErrInvalidRequest
@@ -139,8 +139,8 @@ func (s *txnShard) send(c actor.Context, node messages.NodeID) {
 	})
 }
 
-// markersOf merges adjacent entries of the same marker into one marker with several partitions.
-func markersOf(marks []pendingMarker) []txns.Marker {
+// mergeMarkers merges adjacent entries of the same marker into one marker with several partitions.
+func mergeMarkers(marks []pendingMarker) []txns.Marker {
 	var out []txns.Marker
 	for i, m := range marks {
 		if i == 0 || marks[i-1].marker != m.marker {
@@ -177,11 +177,12 @@ func (s *txnShard) onMarkersWritten(c actor.Context, m markersWritten) {
 	if len(q.retries) > 0 {
 		s.scheduleRetry(c)
 	}
-	s.send(c, m.node)
+	s.sendMarkers(c, m.node)
 	s.completeMarkers(done)
 }
 
-// completeMarkers reports finished partitions to the state machine.
+// completeMarkers tells the transaction state machine which markers have been written or are no
+// longer needed.
 func (s *txnShard) completeMarkers(done []pendingMarker) {
 	s.markers.pending -= len(done)
 	s.owner.counts.pending.Add(-int64(len(done)))
@@ -208,5 +209,5 @@ func (s *txnShard) retryMarkers(c actor.Context) {
 	q := &s.markers
 	marks := q.retries
 	q.retryScheduled, q.retries = false, nil
-	s.route(c, marks)
+	s.routeMarkers(c, marks)
 }

@@ -55,16 +55,16 @@ func (s *txnShard) Receive(c actor.Context) {
 	s.Core.SetConfig(s.owner.settings().Config)
 	switch m := event.(type) {
 	case shard.Loaded:
-		s.owner.counts.loaded(m.Millis)
-		s.perform(c, s.Core.Loaded(s.NowMillis()))
+		s.owner.counts.recordLoad(m.Millis)
+		s.applyEffects(c, s.Core.Loaded(s.NowMillis()))
 	case shard.Request[txns.Request]:
-		s.perform(c, s.Core.Handle(s.NowMillis(), txn.Ticket(m.Ticket), m.Body))
+		s.applyEffects(c, s.Core.Handle(s.NowMillis(), txn.Ticket(m.Ticket), m.Body))
 	case shard.Stored[txn.Write]:
 		s.onStored(c, m)
 	case shard.Tick:
-		s.perform(c, s.Core.Tick(s.NowMillis()))
+		s.applyEffects(c, s.Core.Tick(s.NowMillis()))
 	case shard.Expire:
-		s.perform(c, s.Core.Expire(s.NowMillis()))
+		s.applyEffects(c, s.Core.Expire(s.NowMillis()))
 	case producerIDs:
 		s.onProducerIDs(c, m)
 	case markersWritten:
@@ -78,7 +78,7 @@ func (s *txnShard) Receive(c actor.Context) {
 	}
 }
 
-func (s *txnShard) perform(c actor.Context, e txn.Effects) {
+func (s *txnShard) applyEffects(c actor.Context, e txn.Effects) {
 	s.owner.counts.timedOut.Add(int64(e.TimedOut))
 	s.Enqueue(e.Writes)
 	if e.NeedID && !s.allocating {
@@ -86,12 +86,12 @@ func (s *txnShard) perform(c actor.Context, e txn.Effects) {
 		s.Go(c, s.allocateProducerIDs)
 	}
 	// Count the markers before responding, so that a client never sees them missing from Counts.
-	marks := s.track(e.Markers)
+	marks := s.trackMarkers(e.Markers)
 	for _, r := range e.Replies {
 		s.Reply(int64(r.Ticket), r.Response)
 	}
 	if len(marks) > 0 {
-		s.route(c, marks)
+		s.routeMarkers(c, marks)
 	}
 }
 
@@ -103,7 +103,7 @@ func (s *txnShard) onStored(c actor.Context, writes []txn.Write) {
 		all.Replies, all.Writes, all.Markers = append(all.Replies, e.Replies...), append(all.Writes, e.Writes...), append(all.Markers, e.Markers...)
 		all.NeedID, all.TimedOut = all.NeedID || e.NeedID, all.TimedOut+e.TimedOut
 	}
-	s.perform(c, all)
+	s.applyEffects(c, all)
 }
 
 func (s *txnShard) allocateProducerIDs(ctx context.Context) any {
@@ -116,11 +116,11 @@ func (s *txnShard) allocateProducerIDs(ctx context.Context) any {
 func (s *txnShard) onProducerIDs(c actor.Context, m producerIDs) {
 	s.allocating = false
 	if m.err != nil || len(m.ids) == 0 {
-		s.Log.Warn("cannot allocate producer ids", zap.Error(m.err))
-		s.perform(c, s.Core.NoIDs(s.NowMillis(), fmt.Errorf("%w: cannot allocate a producer id", messages.ErrCoordinatorNotAvailable)))
+		s.Log.Warn("cannot allocate producer ids; waiting producers get a retriable error", zap.Error(m.err))
+		s.applyEffects(c, s.Core.NoIDs(s.NowMillis(), fmt.Errorf("%w: cannot allocate a producer id", messages.ErrCoordinatorNotAvailable)))
 		return
 	}
-	s.perform(c, s.Core.Supply(s.NowMillis(), m.ids...))
+	s.applyEffects(c, s.Core.Supply(s.NowMillis(), m.ids...))
 }
 
 func (s *txnShard) replay(ctx context.Context, end int64) (*txn.Core, error) {

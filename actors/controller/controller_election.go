@@ -22,15 +22,16 @@ func (a *controllerActor) rejectPending() {
 	a.pending = nil
 }
 
-func (a *controllerActor) scheduleTick() {
+func (a *controllerActor) scheduleElectionTick() {
 	if o := a.c.opts.Peers; o != nil {
 		a.stopTick = a.c.opts.Clock.AfterFunc(o.Interval, func() { a.c.root.Send(a.self, electionTick{}) })
 	}
 }
 
-// tick tries to claim the metadata log while on standby. An active controller steps down if it has
-// been replaced or is no longer eligible, and otherwise reconciles.
-func (a *controllerActor) tick() {
+// onElectionTick makes a standby node try to become the controller. An active controller steps
+// down if it has been replaced or is no longer eligible. Otherwise it checks whether partition
+// leaders or replicas must move.
+func (a *controllerActor) onElectionTick() {
 	if a.stop == nil {
 		return
 	}
@@ -40,7 +41,7 @@ func (a *controllerActor) tick() {
 	}
 	switch a.state {
 	case stateStandby:
-		a.claim()
+		a.tryBecomeController()
 	case stateClaiming:
 	case stateAppending:
 		if deposed() {
@@ -48,17 +49,17 @@ func (a *controllerActor) tick() {
 		}
 	case stateActive:
 		if !deposed() {
-			a.reconcile(img)
+			a.reconcilePlacement(img)
 			return
 		}
-		a.log.Info("this node is no longer the controller", zap.Int32(messages.FieldEpoch, img.ControllerEpoch()), zap.Int32("node", int32(img.Controller())))
+		a.log.Info("this node is no longer the controller", zap.Int32(messages.FieldEpoch, img.ControllerEpoch()), zap.Int32("last_known_controller", int32(img.Controller())))
 		a.state = stateStandby
 		a.rejectPending()
 	}
 }
 
-// reconcile queues the controller's own placement command, if one is needed.
-func (a *controllerActor) reconcile(img *metadata.Image) {
+// reconcilePlacement queues a command that moves partition leaders or replicas, if any must move.
+func (a *controllerActor) reconcilePlacement(img *metadata.Image) {
 	cmd := a.c.opts.Peers.Reconcile(img)
 	if cmd == nil {
 		return
@@ -124,7 +125,8 @@ func (v Candidacy) ranksFirst() bool {
 		slices.MinFunc(v.Live, func(a, b messages.NodeID) int { return cmp.Compare(controllerRank(a), controllerRank(b)) }) == v.Node
 }
 
-// controllerRank hashes a node id, so that elections do not favor low or high ids.
+// controllerRank hashes a node id, so that controller elections do not favor low or high ids. The
+// lowest value ranks first.
 func controllerRank(id messages.NodeID) uint64 { return mix64(uint64(uint32(id))) }
 
 // claimRecords returns the records that make a node the controller. In an empty log they also

@@ -12,26 +12,26 @@ import (
 func (p *plan) electLeaders(c messages.ElectLeaders) {
 	for _, e := range c.Elections {
 		item := messages.Item{TopicID: e.TopicID, Partition: e.Partition}
-		t, part, err := p.partitionOf(e.TopicID, e.Partition)
+		t, part, err := p.findPartition(e.TopicID, e.Partition)
 		switch {
 		case err != nil:
 			item.Err = err
 		case !slices.Contains(part.Replicas, e.Node) || !slices.Contains(p.env.live, e.Node):
 			item.Err = fmt.Errorf("%w: node %d is not a live replica of %s partition %d", messages.ErrInvalidRequest, e.Node, t.Name, e.Partition)
 		case part.Leader != e.Node:
-			p.add(leaderChange(e.TopicID, e.Partition, e.Node))
+			p.addRecords(leaderChangeRecord(e.TopicID, e.Partition, e.Node))
 		}
 		p.items = append(p.items, item)
 	}
 }
 
-func leaderChange(id messages.TopicID, partition int32, to messages.NodeID) *wire.PartitionChangeRecord {
+func leaderChangeRecord(id messages.TopicID, partition int32, to messages.NodeID) *wire.PartitionChangeRecord {
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Leader = id, partition, int32(to)
 	return r
 }
 
-func (p *plan) partitionOf(id messages.TopicID, partition int32) (*metadata.Topic, metadata.Partition, error) {
+func (p *plan) findPartition(id messages.TopicID, partition int32) (*metadata.Topic, metadata.Partition, error) {
 	t := p.img.TopicByID(id)
 	if t == nil {
 		return nil, metadata.Partition{}, fmt.Errorf("%w: %s", messages.ErrUnknownTopicID, id)
@@ -46,7 +46,7 @@ func (p *plan) partitionOf(id messages.TopicID, partition int32) (*metadata.Topi
 func (p *plan) reassign(c messages.ReassignPartitions) {
 	for _, r := range c.Changes {
 		before := len(p.records)
-		err := p.reassignOne(r)
+		err := p.reassignPartition(r)
 		if err != nil {
 			p.records = p.records[:before]
 		}
@@ -54,14 +54,14 @@ func (p *plan) reassign(c messages.ReassignPartitions) {
 	}
 }
 
-// reassignOne changes the replicas of one partition. If the leader is removed, a remaining in-sync
+// reassignPartition changes the replicas of one partition. If the leader is removed, a remaining in-sync
 // replica takes over.
-func (p *plan) reassignOne(c messages.Reassignment) error {
-	t, part, err := p.partitionOf(c.TopicID, c.Partition)
+func (p *plan) reassignPartition(c messages.Reassignment) error {
+	t, part, err := p.findPartition(c.TopicID, c.Partition)
 	if err != nil {
 		return err
 	}
-	if err := p.checkReassigned(c, part); err != nil {
+	if err := p.checkReassignment(c, part); err != nil {
 		return err
 	}
 	if slices.Equal(part.Replicas, c.Replicas) {
@@ -77,13 +77,13 @@ func (p *plan) reassignOne(c messages.Reassignment) error {
 		at := slices.IndexFunc(c.Replicas, func(n messages.NodeID) bool {
 			return slices.Contains(c.InSync, n) && slices.Contains(p.env.live, n)
 		})
-		r.Leader = int32(c.Replicas[at]) // checkReassigned guarantees that one exists
+		r.Leader = int32(c.Replicas[at]) // checkReassignment guarantees a live in-sync replica
 	}
-	p.add(r)
+	p.addRecords(r)
 	return nil
 }
 
-func (p *plan) checkReassigned(c messages.Reassignment, part metadata.Partition) error {
+func (p *plan) checkReassignment(c messages.Reassignment, part metadata.Partition) error {
 	bad := func(format string, args ...any) error {
 		return fmt.Errorf("%w: %s", messages.ErrInvalidAssignment, fmt.Sprintf(format, args...))
 	}

@@ -26,23 +26,23 @@ var errSuperseded = errors.New("superseded by a newer request for the partition"
 type waitingFetch struct {
 	req     fetchRequest
 	replyTo *actor.PID
-	cycle   int64 // the request fails if this refresh finds no leader
+	cycle   int64 // number of the metadata refresh that must find the leader, or the request fails
 	since   time.Time
 }
 
 // waitExpired is the timer message for waiting fetch requests.
 type waitExpired struct{}
 
-// fetch assigns a partition to the fetcher for its source leader. If the leader is unknown, it
+// startFetching assigns a partition to the fetcher for its source leader. If the leader is unknown, it
 // starts a refresh and lets the request wait briefly before failing it with ErrLeaderUnknown.
-func (m *mirrorActor) fetch(c actor.Context, req fetchRequest, to *actor.PID) {
+func (m *mirrorActor) startFetching(c actor.Context, req fetchRequest, to *actor.PID) {
 	m.failWaiting(c, req.tp, errSuperseded)
-	if err := m.fetchBlocked(); err != nil {
+	if err := m.checkCanFetch(); err != nil {
 		m.reply(c, to, err)
 		return
 	}
 	if w, ok := m.resolveTarget(req, to); ok && !m.awaitsConfigs(req) {
-		m.assign(c, w)
+		m.assignToFetcher(c, w)
 		return
 	}
 	m.waiting[req.tp] = &waitingFetch{req: req, replyTo: to, cycle: m.cycle + 1, since: m.clock.Now()}
@@ -50,9 +50,10 @@ func (m *mirrorActor) fetch(c actor.Context, req fetchRequest, to *actor.PID) {
 	m.refresh(c, "no leader for "+req.tp.String())
 }
 
-// awaitsConfigs reports whether a request should wait for the topic's first config sync. The
-// quarantine recognises a reduced retention only if it saw the earlier value. After fetchWaitMax
-// the partition is fetched anyway, since the source may hide its configs.
+// awaitsConfigs reports whether fetching should wait for the topic's first config sync. Records
+// that are removed because the source reduced its retention are quarantined, but a reduction can
+// be detected only if the earlier value was synced. After fetchWaitMax the partition is fetched
+// anyway, since the source's configs may be unreadable.
 func (m *mirrorActor) awaitsConfigs(req fetchRequest) bool {
 	t := m.host.Image().Topic(req.tp.Topic)
 	return req.leader == nil && t != nil && needsFirstSync(t)
@@ -62,8 +63,8 @@ func needsFirstSync(t *metadata.Topic) bool {
 	return t.Desired == messages.DesiredActive && configsPending(t.Configs)
 }
 
-// fetchBlocked returns the error that prevents all fetching, or nil.
-func (m *mirrorActor) fetchBlocked() error {
+// checkCanFetch returns the error that prevents all fetching, or nil.
+func (m *mirrorActor) checkCanFetch() error {
 	switch {
 	case m.connErr != nil:
 		return m.connErr
@@ -80,7 +81,7 @@ func (m *mirrorActor) resolveTarget(req fetchRequest, to *actor.PID) (fetchTarge
 	if h := req.leader; h != nil && h.ID != messages.NoNode && (!ok || h.Epoch >= leader.Epoch) {
 		l := *h
 		if l.Host == "" { // a fetch response may name the new leader without its address
-			l.Host, l.Port = view.address(l.ID)
+			l.Host, l.Port = view.brokerAddress(l.ID)
 		}
 		leader, ok = l, l.Host != ""
 	}
@@ -102,9 +103,9 @@ func (m *mirrorActor) expireWaiting(c actor.Context) {
 		if now.Sub(h.since) < fetchWaitMax/2 { // all requests share one timer, so the deadline is approximate
 			continue
 		}
-		if w, ok := m.resolveTarget(h.req, h.replyTo); ok && m.fetchBlocked() == nil {
+		if w, ok := m.resolveTarget(h.req, h.replyTo); ok && m.checkCanFetch() == nil {
 			delete(m.waiting, tp)
-			m.assign(c, w)
+			m.assignToFetcher(c, w)
 		} else {
 			m.failWaiting(c, tp, fmt.Errorf("%w: %s: the source did not respond in time", actors.ErrLeaderUnknown, tp))
 		}
@@ -114,18 +115,19 @@ func (m *mirrorActor) expireWaiting(c actor.Context) {
 	}
 }
 
-// retryWaiting runs after a refresh that ended with err. It assigns the waiting requests whose
-// leader is now known, and fails the others unless they arrived during that refresh.
+// retryWaiting runs after each metadata refresh; err is the refresh's error, if any. It assigns
+// the waiting fetch requests whose source leader is now known, and fails the others unless they
+// arrived during that refresh.
 func (m *mirrorActor) retryWaiting(c actor.Context, err error) {
 	for tp, h := range m.waiting {
-		if closed := m.fetchBlocked(); closed != nil {
+		if closed := m.checkCanFetch(); closed != nil {
 			m.failWaiting(c, tp, closed)
 			continue
 		}
 		if w, ok := m.resolveTarget(h.req, h.replyTo); ok {
 			if !m.awaitsConfigs(h.req) {
 				delete(m.waiting, tp)
-				m.assign(c, w)
+				m.assignToFetcher(c, w)
 			}
 			continue
 		}
@@ -134,7 +136,7 @@ func (m *mirrorActor) retryWaiting(c actor.Context, err error) {
 		case err != nil:
 			m.failWaiting(c, tp, fmt.Errorf("%w: %s: %w", actors.ErrLeaderUnknown, tp, err))
 		default:
-			m.failWaiting(c, tp, m.view.Load().leaderless(tp))
+			m.failWaiting(c, tp, m.view.Load().noLeaderError(tp))
 		}
 	}
 }
@@ -146,16 +148,16 @@ func (m *mirrorActor) failWaiting(c actor.Context, tp messages.TopicPartition, e
 	}
 }
 
-// unfetch removes a partition from its fetcher. It responds once no append to the partition is
+// stopFetching removes a partition from its fetcher. It responds once no append to the partition is
 // running or can start.
-func (m *mirrorActor) unfetch(c actor.Context, tp messages.TopicPartition, to *actor.PID) {
+func (m *mirrorActor) stopFetching(c actor.Context, tp messages.TopicPartition, to *actor.PID) {
 	m.failWaiting(c, tp, errSuperseded)
 	p := m.assignments[tp]
 	if p == nil {
 		m.reply(c, to, nil)
 		return
 	}
-	m.dropNext(c, p)
+	m.cancelNextAssignment(c, p)
 	if p.state != stateRemoving {
 		m.startRemoval(c, p)
 	}
@@ -191,22 +193,22 @@ func (m *mirrorActor) rebalanceFetchers(c actor.Context) {
 		}
 	}
 	if len(moves) > 0 {
-		m.log.Info("reassigning partitions to fetchers", zap.Int("partitions", len(moves)), zap.Int32("fetchers", n))
+		m.log.Info("reassigning partitions to fetchers", zap.Int("partitions", len(moves)), zap.Int32("fetchers_per_broker", n))
 	}
 	for _, w := range moves {
-		m.assign(c, w)
+		m.assignToFetcher(c, w)
 	}
 	for _, child := range m.fetchers {
 		if child.count == 0 {
-			m.retire(c, child, false)
+			m.retireFetcher(c, child, false)
 		}
 	}
 }
 
-// epochRegressed reports whether the source has named an older leader epoch than the one we
-// follow for a whole refresh interval, in which a lagging broker would have caught up. The
-// topic was then recreated, or the source restored from a backup. Its leader rejects our
-// epoch for ever; with its own epoch, the fetcher can compare the logs.
+// epochRegressed reports whether the source has reported a lower leader epoch than the fetcher
+// uses for a whole refresh interval. A lagging broker would have caught up by then, so the topic
+// was recreated or the source was restored from a backup. The fetcher must switch to the lower
+// epoch, or the source would reject every fetch and the logs would never be compared.
 func (m *mirrorActor) epochRegressed(p *assignment, at time.Time) bool {
 	if p.regressedSince.IsZero() {
 		p.regressedSince = at
@@ -214,8 +216,8 @@ func (m *mirrorActor) epochRegressed(p *assignment, at time.Time) bool {
 	return at.Sub(p.regressedSince) >= m.settings().Refresh
 }
 
-// throttle passes a topic's current throttle setting to the fetchers of its partitions.
-func (m *mirrorActor) throttle(c actor.Context, topic string) {
+// updateThrottle passes a topic's current throttle setting to the fetchers of its partitions.
+func (m *mirrorActor) updateThrottle(c actor.Context, topic string) {
 	t := m.host.Image().Topic(topic)
 	if t == nil {
 		return

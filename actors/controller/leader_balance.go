@@ -9,9 +9,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Leaders are balanced at two levels: within each topic, so that a busy topic loads all nodes, and
-// within each load class, so that many small topics do too. Only preferred leaders (first
-// replicas) are counted, because any other leadership is temporary.
+// Partition leaders are balanced at two levels. Balancing within each topic spreads a busy topic
+// over all nodes. Balancing across topics (see loadClass) spreads many small topics. Only
+// preferred leaders (first replicas) are counted, because any other leadership is temporary.
 
 // leaderLoads counts the preferred leaderships of each node, by load class and by topic.
 type leaderLoads struct {
@@ -29,7 +29,7 @@ func loadClass(topic string) string {
 	return ""
 }
 
-func loadsOf(img *metadata.Image) *leaderLoads {
+func countLeaderLoads(img *metadata.Image) *leaderLoads {
 	l := &leaderLoads{class: map[string]map[messages.NodeID]int{}, topic: map[messages.TopicID]map[messages.NodeID]int{}, total: map[string]int{}}
 	for _, t := range img.Topics() {
 		for _, p := range t.Partitions {
@@ -51,16 +51,16 @@ func (l *leaderLoads) add(class string, id messages.TopicID, node messages.NodeI
 	l.total[class] += n
 }
 
-// compare orders nodes by their number of leaderships in the topic, then in its class.
-func (l *leaderLoads) compare(class string, id messages.TopicID, a, b messages.NodeID) int {
+// compareNodes orders nodes by their number of leaderships in the topic, then in its class.
+func (l *leaderLoads) compareNodes(class string, id messages.TopicID, a, b messages.NodeID) int {
 	return cmp.Or(cmp.Compare(l.topic[id][a], l.topic[id][b]), cmp.Compare(l.class[class][a], l.class[class][b]))
 }
 
-// spread chooses the replicas of a new partition and updates the counts. The least loaded node
+// chooseReplicas chooses the replicas of a new partition and updates the counts. The least loaded node
 // becomes the preferred leader. Rendezvous hashing breaks ties and picks the followers.
-func (l *leaderLoads) spread(class string, id messages.TopicID, n int32, live []messages.NodeID, replicas int) []messages.NodeID {
-	ranked := place(id, n, live, len(live))
-	leader := slices.MinFunc(ranked, func(a, b messages.NodeID) int { return l.compare(class, id, a, b) })
+func (l *leaderLoads) chooseReplicas(class string, id messages.TopicID, n int32, live []messages.NodeID, replicas int) []messages.NodeID {
+	ranked := rankNodes(id, n, live, len(live))
+	leader := slices.MinFunc(ranked, func(a, b messages.NodeID) int { return l.compareNodes(class, id, a, b) })
 	out := append(make([]messages.NodeID, 0, replicas), leader)
 	for _, node := range ranked {
 		if node != leader && len(out) < replicas {
@@ -71,17 +71,17 @@ func (l *leaderLoads) spread(class string, id messages.TopicID, n int32, live []
 	return out
 }
 
-// spread chooses replicas, taking into account the partitions that this command has already
+// chooseReplicas chooses replicas, taking into account the partitions that this command has already
 // placed.
-func (p *plan) spread(topic string, id messages.TopicID, n int32, replicas int) []messages.NodeID {
+func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replicas int) []messages.NodeID {
 	if p.loads == nil {
-		p.loads = loadsOf(p.img)
+		p.loads = countLeaderLoads(p.img)
 	}
-	return p.loads.spread(loadClass(topic), id, n, p.env.live, replicas)
+	return p.loads.chooseReplicas(loadClass(topic), id, n, p.env.live, replicas)
 }
 
-// imbalancePercent is how far a node may exceed its fair share of a class before leaders move. It
-// equals the default of Kafka's leader.imbalance.per.broker.percentage.
+// imbalancePercent is how far a node may exceed its fair share of partition leaderships before
+// some are moved away. It equals the default of Kafka's leader.imbalance.per.broker.percentage.
 const imbalancePercent = 10
 
 // rebalance makes another healthy replica the leader and preferred leader if the current one is
@@ -100,7 +100,7 @@ func (pl *placement) rebalance(t *metadata.Topic, n int32, part metadata.Partiti
 		}
 		evensTopic := topic[from]-topic[node] >= 2
 		evensClass := tooMany && topic[from] > topic[node] && all[from]-all[node] >= 2
-		if (evensTopic || evensClass) && (to == messages.NoNode || pl.loads.compare(class, t.ID, node, to) < 0) {
+		if (evensTopic || evensClass) && (to == messages.NoNode || pl.loads.compareNodes(class, t.ID, node, to) < 0) {
 			to = node
 		}
 	}

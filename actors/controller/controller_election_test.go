@@ -344,8 +344,8 @@ func TestDeposedControllerIsFenced(t *testing.T) {
 	})
 }
 
-// An isolated controller rejects commands promptly, whether or not an append is in flight.
-func TestControllerIsolated(t *testing.T) {
+// The rejection must be prompt whether or not an append is in flight.
+func TestIsolatedControllerRejectsCommands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)
 		cs.awaitController(1)
@@ -408,8 +408,8 @@ func TestForwardedCommandIsRetriedOnlyIfRefused(t *testing.T) {
 	}
 }
 
-// Without a controller, a command is retried until its deadline, and the error gives the reason.
-func TestForwardedCommandWithoutController(t *testing.T) {
+// The error must report both the timeout and the missing controller.
+func TestCommandIsRetriedUntilDeadlineWithoutController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, messages.NoNode, 1, 2)
 		start := time.Now()
@@ -427,7 +427,7 @@ func TestForwardedCommandWithoutController(t *testing.T) {
 	})
 }
 
-func TestRequestCommandErrors(t *testing.T) {
+func TestForwardingReportsUnknownOutcomeAsTimeout(t *testing.T) {
 	f := messages.ForwardedCommand{From: 2, Who: alice, Command: newTopic("a")}
 	for name, row := range map[string]struct {
 		answer []byte
@@ -464,7 +464,7 @@ func TestControllerReconcilesPlacement(t *testing.T) {
 		if out.Err != nil || out.Items[0].Err != nil {
 			t.Fatalf("%+v", out)
 		}
-		led := leadersOf(cs.views[1].Image())
+		led := countLeaders(cs.views[1].Image())
 		if led[1] == 0 || led[2] == 0 {
 			t.Fatalf("leaders are not spread: %v", led)
 		}
@@ -479,7 +479,7 @@ func TestControllerReconcilesPlacement(t *testing.T) {
 		}
 		cs.mu.Unlock()
 		time.Sleep(2 * time.Second)
-		if after := leadersOf(cs.views[1].Image()); after[1] != 10 {
+		if after := countLeaders(cs.views[1].Image()); after[1] != 10 {
 			t.Fatalf("%v", after)
 		}
 		if n := len(cs.log.entries) - entries; n != (led[2]+1)/2 {
@@ -491,7 +491,7 @@ func TestControllerReconcilesPlacement(t *testing.T) {
 	})
 }
 
-func leadersOf(img *metadata.Image) map[messages.NodeID]int {
+func countLeaders(img *metadata.Image) map[messages.NodeID]int {
 	out := map[messages.NodeID]int{}
 	for _, t := range img.Topics() {
 		for _, p := range t.Partitions {
@@ -501,7 +501,7 @@ func leadersOf(img *metadata.Image) map[messages.NodeID]int {
 	return out
 }
 
-func controlledBy(t *testing.T, node messages.NodeID, epoch int32) *metadata.Image {
+func imageWithController(t *testing.T, node messages.NodeID, epoch int32) *metadata.Image {
 	t.Helper()
 	r := wire.NewPtrControllerClaimRecord()
 	r.NodeID, r.Epoch = int32(node), epoch
@@ -510,18 +510,18 @@ func controlledBy(t *testing.T, node messages.NodeID, epoch int32) *metadata.Ima
 	return d.New
 }
 
-// A bump is retried across controller changes until one controller responds.
+// A leader epoch bump is retried across controller changes until one controller responds.
 func TestBumpAbandonsUnresponsiveController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var image atomic.Pointer[metadata.Image]
-		image.Store(controlledBy(t, 1, 1))
+		image.Store(imageWithController(t, 1, 1))
 		resp := wire.NewPtrBumpLeaderEpochsResponse()
 		topic := wire.NewBumpLeaderEpochsResponseTopicResult()
 		topic.Partitions = append(topic.Partitions, wire.NewBumpLeaderEpochsResponsePartitionResult())
 		resp.Topics = append(resp.Topics, topic)
 		bus := &actortest.ScriptedBus{Hanging: map[string]bool{"bump.1": true}, Unserved: map[string]bool{"bump.2": true}, Response: resp.AppendTo(nil)}
-		time.AfterFunc(time.Second, func() { image.Store(controlledBy(t, 2, 2)) })
-		time.AfterFunc(2*time.Second, func() { image.Store(controlledBy(t, 3, 3)) })
+		time.AfterFunc(time.Second, func() { image.Store(imageWithController(t, 2, 2)) })
+		time.AfterFunc(2*time.Second, func() { image.Store(imageWithController(t, 3, 3)) })
 		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Hour, errors.New("the request waited for its full deadline"))
 		defer cancel()
 		errs, err := BumpEpochs(ctx, bus, image.Load, clock.Wall{}, 9, []messages.EpochBump{{}})

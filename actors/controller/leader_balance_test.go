@@ -12,9 +12,9 @@ import (
 	"kagami/messages"
 )
 
-// preferred counts preferred leaderships per node for one topic, or for all user topics if topic
+// countPreferredLeaders counts preferred leaderships per node for one topic, or for all user topics if topic
 // is empty.
-func (w *fixture) preferred(topic string) map[messages.NodeID]int {
+func (w *fixture) countPreferredLeaders(topic string) map[messages.NodeID]int {
 	out := map[messages.NodeID]int{}
 	for _, t := range w.img.Topics() {
 		for _, p := range t.Partitions {
@@ -26,9 +26,9 @@ func (w *fixture) preferred(topic string) map[messages.NodeID]int {
 	return out
 }
 
-// placeAll repeats a placement command until it changes nothing, and returns the number of leader
+// placeUntilStable repeats a placement command until it changes nothing, and returns the number of leader
 // moves. It fails if a round exceeds the command's limit.
-func (w *fixture) placeAll(t *testing.T, cmd messages.PlaceLeaders) (moved int) {
+func (w *fixture) placeUntilStable(t *testing.T, cmd messages.PlaceLeaders) (moved int) {
 	t.Helper()
 	for step := 0; PlacementDue(w.img, cmd, 1, w.env.static); step++ {
 		require.Less(t, step, 10_000, "placement does not terminate")
@@ -53,16 +53,16 @@ func TestNewLeadersAreSpread(t *testing.T) {
 	for _, factor := range []int16{1, 2, 3} {
 		w := newFixture(t, 1, 2, 3)
 		w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "large", Partitions: 60, ReplicationFactor: factor}}})
-		require.Equal(t, map[messages.NodeID]int{1: 20, 2: 20, 3: 20}, w.preferred("large"))
+		require.Equal(t, map[messages.NodeID]int{1: 20, 2: 20, 3: 20}, w.countPreferredLeaders("large"))
 		var small []messages.NewTopic
 		for i := range 30 {
 			small = append(small, messages.NewTopic{Name: fmt.Sprint("small-", i), Partitions: 1, ReplicationFactor: factor})
 		}
 		w.mustRun(messages.CreateTopics{Topics: small[:10]})
 		w.mustRun(messages.CreateTopics{Topics: small[10:]})
-		require.Equal(t, map[messages.NodeID]int{1: 30, 2: 30, 3: 30}, w.preferred(""))
+		require.Equal(t, map[messages.NodeID]int{1: 30, 2: 30, 3: 30}, w.countPreferredLeaders(""))
 		w.mustRun(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "small-3", Count: 7}}})
-		for node, n := range w.preferred("small-3") {
+		for node, n := range w.countPreferredLeaders("small-3") {
 			require.Contains(t, []int{2, 3}, n, "node %d", node)
 		}
 		require.False(t, PlacementDue(w.img, messages.PlaceLeaders{Live: w.env.live, Back: 10}, 1, nil))
@@ -71,7 +71,7 @@ func TestNewLeadersAreSpread(t *testing.T) {
 
 // When a single-node cluster is expanded, its topics get the configured replication factor. Once
 // the new replicas have caught up, leaders are rebalanced in small steps.
-func TestLeadersAreSpreadAfterGrowth(t *testing.T) {
+func TestLeadersAreRebalancedAfterClusterExpansion(t *testing.T) {
 	w := newFixture(t, 1)
 	w.env.static = map[string]string{config.DefaultReplicationFactor: "3", config.OffsetsTopicRF: "3"}
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: messages.ConsumerOffsetsTopic}}})
@@ -86,7 +86,7 @@ func TestLeadersAreSpreadAfterGrowth(t *testing.T) {
 	}
 	w.env.live = []messages.NodeID{1, 2, 3}
 	cmd := messages.PlaceLeaders{Live: w.env.live, Lagging: []messages.NodeID{2, 3}, Alone: singleNodeEnd, Back: 7, Max: 1000}
-	require.Zero(t, w.placeAll(t, cmd), "the new nodes are still lagging")
+	require.Zero(t, w.placeUntilStable(t, cmd), "the new nodes are still lagging")
 	behind := map[messages.NodeID][]messages.PartitionKey{}
 	for _, topic := range w.img.Topics() {
 		for i, p := range topic.Partitions {
@@ -102,14 +102,14 @@ func TestLeadersAreSpreadAfterGrowth(t *testing.T) {
 		}
 	}
 	cmd.Lagging, cmd.Behind = nil, behind
-	require.Zero(t, w.placeAll(t, cmd), "the new replicas are still incomplete")
+	require.Zero(t, w.placeUntilStable(t, cmd), "the new replicas are still incomplete")
 	cmd.Behind = nil
-	require.Positive(t, w.placeAll(t, cmd))
-	require.Equal(t, map[messages.NodeID]int{1: 20, 2: 20, 3: 20}, w.preferred("t"))
-	for node, n := range w.preferred("") {
+	require.Positive(t, w.placeUntilStable(t, cmd))
+	require.Equal(t, map[messages.NodeID]int{1: 20, 2: 20, 3: 20}, w.countPreferredLeaders("t"))
+	for node, n := range w.countPreferredLeaders("") {
 		require.InDelta(t, 25, n, 2.5, "node %d", node)
 	}
-	for node, n := range w.preferred(messages.ConsumerOffsetsTopic) {
+	for node, n := range w.countPreferredLeaders(messages.ConsumerOffsetsTopic) {
 		require.InDelta(t, 16.5, n, 1, "node %d", node)
 	}
 }
@@ -120,11 +120,11 @@ func TestNoRebalancingWhileANodeIsDown(t *testing.T) {
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 3}}})
 	before := slices.Clone(w.img.Topic("t").Partitions)
 	away := messages.PlaceLeaders{Live: []messages.NodeID{1, 2}, Back: 60, Max: 1000}
-	require.Equal(t, 20, w.placeAll(t, away))
+	require.Equal(t, 20, w.placeUntilStable(t, away))
 	back := messages.PlaceLeaders{Live: []messages.NodeID{1, 2, 3}, Lagging: []messages.NodeID{3}, Back: 60, Max: 1000}
-	require.Zero(t, w.placeAll(t, back))
+	require.Zero(t, w.placeUntilStable(t, back))
 	back.Lagging = nil
-	require.Equal(t, 20, w.placeAll(t, back))
+	require.Equal(t, 20, w.placeUntilStable(t, back))
 	for i, p := range w.img.Topic("t").Partitions {
 		require.Equal(t, before[i].Leader, p.Leader)
 		require.Equal(t, before[i].Replicas, p.Replicas)
@@ -154,13 +154,13 @@ func TestRebalancingTerminates(t *testing.T) {
 		}
 		worst := map[string]int{}
 		for _, topic := range w.img.Topics() {
-			for _, n := range w.preferred(topic.Name) {
+			for _, n := range w.countPreferredLeaders(topic.Name) {
 				worst[topic.Name] = max(worst[topic.Name], n)
 			}
 		}
-		w.placeAll(t, messages.PlaceLeaders{Live: []messages.NodeID{1, 2, 3, 4}, Back: 3, Max: 1000})
+		w.placeUntilStable(t, messages.PlaceLeaders{Live: []messages.NodeID{1, 2, 3, 4}, Back: 3, Max: 1000})
 		for _, topic := range w.img.Topics() {
-			for node, n := range w.preferred(topic.Name) {
+			for node, n := range w.countPreferredLeaders(topic.Name) {
 				require.LessOrEqual(t, n, worst[topic.Name], "%s on node %d", topic.Name, node)
 			}
 			for _, p := range topic.Partitions {

@@ -18,26 +18,30 @@ import (
 )
 
 const (
-	// A round begins with one small request that shows whether the source responds.
-	// A stop gives a source that did not respond only finalProbeTimeout to come back.
-	offsetProbeTimeout = 5 * time.Second
-	finalProbeTimeout  = 300 * time.Millisecond
-	// offsetSyncTick is how soon a new interval or coordinator takes effect.
+	// Each round of the offset sync begins with a small request that checks whether the source is
+	// reachable. If the latest check failed, the final sync before a failover repeats it with the
+	// shorter timeout, so that a dead source barely delays the failover.
+	reachabilityTimeout      = 5 * time.Second
+	finalReachabilityTimeout = 300 * time.Millisecond
+	// offsetSyncTick is how often the offset sync checks whether its interval or the mirror's
+	// coordinator has changed.
 	offsetSyncTick = 250 * time.Millisecond
 	// The pause between rounds keeps the load on the source below these rates.
 	syncGroupsPerSecond  = 500
 	syncOffsetsPerSecond = 20_000
 )
 
-// offsetSync copies the group offsets of one mirror. It has its own goroutine, schedule
-// and source connection, so slow config or ACL requests do not delay it. Rounds never
-// overlap: an older round could otherwise overwrite the offsets of a newer one.
+// offsetSync schedules the copying of one mirror's group offsets; sync_groups.go and
+// sync_share_groups.go do the copying. It has its own goroutine and source connection, so slow
+// config or ACL requests do not delay it. Rounds run one at a time, so that an older round cannot
+// overwrite the offsets of a newer one.
 type offsetSync struct {
 	mirror string
 	host   Host
 	clock  clock.Clock
-	// basis is the template for a round, from the latest refresh; nil before the first.
-	basis atomic.Pointer[syncer]
+	// template is the syncer that each round copies. It comes from the latest metadata refresh and
+	// is nil before the first one.
+	template atomic.Pointer[syncer]
 	// requests triggers an immediate round. The channel that is sent is closed when that round
 	// ends.
 	requests    chan chan struct{}
@@ -46,13 +50,13 @@ type offsetSync struct {
 	freshness atomic.Pointer[offsetFreshness]
 }
 
-// offsetFreshness says when offsets were last read in a round without errors. It is immutable.
+// offsetFreshness records when group offsets were last synced without errors. It is immutable.
 type offsetFreshness struct {
-	mirror time.Time            // until the first successful round, the time at which this node became the coordinator
-	topics map[string]time.Time // only rounds that skipped no partition of the topic count
+	mirror time.Time            // start of the last successful round; initially, when this node became the coordinator
+	topics map[string]time.Time // by topic, start of the last successful round that skipped none of its partitions
 }
 
-// run syncs until ctx ends.
+// run syncs group offsets periodically and on request until ctx ends.
 func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 	var ended time.Time
 	var pauseMin time.Duration
@@ -80,11 +84,11 @@ func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 			due = false
 		case <-tick:
 		case done := <-o.requests:
-			due, waiting = true, append(o.queued(), done)
+			due, waiting = true, append(o.drainRequests(), done)
 		}
 		stop()
 		if due {
-			if pause, ran := o.round(ctx, source); ran {
+			if pause, ran := o.syncOnce(ctx, source); ran {
 				ended, pauseMin = o.clock.Now(), pause
 			}
 		}
@@ -94,8 +98,9 @@ func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 	}
 }
 
-// queued takes all waiting requests, so that concurrent stops share one round.
-func (o *offsetSync) queued() (waiting []chan struct{}) {
+// drainRequests takes all waiting requests for an immediate sync, so that concurrent failovers
+// share one round.
+func (o *offsetSync) drainRequests() (waiting []chan struct{}) {
 	for {
 		select {
 		case done := <-o.requests:
@@ -106,25 +111,26 @@ func (o *offsetSync) queued() (waiting []chan struct{}) {
 	}
 }
 
-// round copies offsets once, if this node can, and returns the least pause before the next round.
-func (o *offsetSync) round(ctx context.Context, source *fetch.Source) (pause time.Duration, ran bool) {
+// syncOnce copies the group offsets if this node coordinates the mirror and has source metadata.
+// It returns the minimum pause before the next round.
+func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source) (pause time.Duration, ran bool) {
 	if !o.host.Coordinates(o.mirror) {
 		o.freshness.Store(nil)
 		return 0, false
 	}
 	began := o.clock.Now()
 	o.freshness.CompareAndSwap(nil, &offsetFreshness{mirror: began})
-	basis := o.basis.Load()
-	if basis == nil || source == nil {
+	template := o.template.Load()
+	if template == nil || source == nil {
 		return 0, false
 	}
-	s := *basis
+	s := *template
 	s.source, s.round = source, &offsetRound{}
-	topics := s.topics()
+	topics := s.healthyActiveTopics()
 	if len(topics) == 0 {
 		return 0, false
 	}
-	reachable := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.probe(ctx, offsetProbeTimeout) })
+	reachable := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.checkSourceReachable(ctx, reachabilityTimeout) })
 	o.unreachable.Store(!reachable)
 	if !reachable {
 		return 0, true
@@ -132,23 +138,23 @@ func (o *offsetSync) round(ctx context.Context, source *fetch.Source) (pause tim
 	consumers := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.syncGroups(ctx, topics) })
 	shares := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error { return s.syncShareGroups(ctx, topics) })
 	if consumers && shares {
-		o.completed(began, topics, s.round)
+		o.recordSuccessfulSync(began, topics, s.round)
 	}
 	return offsetSyncPause(len(s.listed), s.round.offsets.Load(), o.clock.Now().Sub(began)), true
 }
 
 // offsetSyncPause stretches the interval for a source that has many groups or responds slowly.
 func offsetSyncPause(groups int, offsets int64, took time.Duration) time.Duration {
-	return max(time.Duration(groups)*time.Second/syncGroupsPerSecond, time.Duration(offsets)*time.Second/syncOffsetsPerSecond, min(took, offsetProbeTimeout))
+	return max(time.Duration(groups)*time.Second/syncGroupsPerSecond, time.Duration(offsets)*time.Second/syncOffsetsPerSecond, min(took, reachabilityTimeout))
 }
 
-// offsetRound collects what the concurrent parts of one round saw.
+// offsetRound collects statistics from the goroutines of one offset sync round.
 type offsetRound struct {
-	offsets atomic.Int64 // read from the source
-	skipped sync.Map     // names of topics with a partition that could not take offsets
+	offsets atomic.Int64 // number of offsets read from the source
+	skipped sync.Map     // names of topics with a partition whose local offset range was unavailable
 }
 
-func (r *offsetRound) noteSkipped(committed iter.Seq[messages.TopicPartition], ranges map[messages.TopicPartition]logRange) {
+func (r *offsetRound) recordSkippedTopics(committed iter.Seq[messages.TopicPartition], ranges map[messages.TopicPartition]logRange) {
 	for tp := range committed {
 		if _, ok := ranges[tp]; !ok {
 			r.skipped.Store(tp.Topic, nil)
@@ -156,7 +162,7 @@ func (r *offsetRound) noteSkipped(committed iter.Seq[messages.TopicPartition], r
 	}
 }
 
-func (o *offsetSync) completed(began time.Time, topics []*metadata.Topic, round *offsetRound) {
+func (o *offsetSync) recordSuccessfulSync(began time.Time, topics []*metadata.Topic, round *offsetRound) {
 	next := &offsetFreshness{mirror: began, topics: map[string]time.Time{}}
 	if last := o.freshness.Load(); last != nil {
 		image := o.host.Image()
@@ -174,18 +180,19 @@ func (o *offsetSync) completed(began time.Time, topics []*metadata.Topic, round 
 	o.freshness.Store(next)
 }
 
-// probe checks that the expected source cluster responds within timeout.
-func (s *syncer) probe(ctx context.Context, timeout time.Duration) error {
+// checkSourceReachable checks that the expected source cluster responds within timeout.
+func (s *syncer) checkSourceReachable(ctx context.Context, timeout time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
 	defer cancel()
-	_, err := s.replaced(ctx, []string{})
+	_, err := s.findReplacedTopics(ctx, []string{})
 	return err
 }
 
-// final waits for a round that begins after the call, or for the end of ctx.
-func (o *offsetSync) final(ctx context.Context) {
-	s := o.basis.Load()
-	if s == nil || o.unreachable.Load() && s.probe(ctx, finalProbeTimeout) != nil {
+// syncBeforeStop triggers an immediate offset sync and waits until it finishes or ctx ends. It
+// does nothing if the source is still unreachable.
+func (o *offsetSync) syncBeforeStop(ctx context.Context) {
+	s := o.template.Load()
+	if s == nil || o.unreachable.Load() && s.checkSourceReachable(ctx, finalReachabilityTimeout) != nil {
 		return
 	}
 	done := make(chan struct{})
@@ -193,9 +200,10 @@ func (o *offsetSync) final(ctx context.Context) {
 	case o.requests <- done:
 	case <-ctx.Done():
 	}
-	// A topic that is stopped right after its start would otherwise never get its settings.
+	// Also copy the configs of topics that have had no config sync yet. They would never get one
+	// after the stop.
 	var pending []*metadata.Topic
-	for _, t := range s.topics() {
+	for _, t := range s.healthyActiveTopics() {
 		if configsPending(t.Configs) {
 			pending = append(pending, t)
 		}
@@ -211,17 +219,18 @@ func (o *offsetSync) final(ctx context.Context) {
 // ends first, it returns the ages from earlier rounds. It fails with [messages.ErrNotLeader]
 // unless this node coordinates the mirror.
 func (ms *Manager) SyncOffsets(ctx context.Context, mirror string) (*pb.SyncedOffsets, error) {
-	h := ms.handle(mirror)
+	h := ms.findHandle(mirror)
 	if h == nil || !ms.config.Host.Coordinates(mirror) {
 		return nil, fmt.Errorf("coordinator of mirror %s: %w", mirror, messages.ErrNotLeader)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	requested := ms.config.Clock.Now()
-	// The Kafka client does not return at once if ctx ends while it sets up a connection.
+	// Sync in a goroutine, because the Kafka client does not return promptly if ctx ends while it
+	// is connecting.
 	ms.workers.Go(func() {
 		defer cancel()
-		h.offsets.final(ctx)
+		h.offsets.syncBeforeStop(ctx)
 	})
 	<-ctx.Done()
 	out := &pb.SyncedOffsets{}
@@ -240,7 +249,7 @@ func (ms *Manager) OffsetSyncAges() map[string]time.Duration {
 	out := map[string]time.Duration{}
 	image := ms.config.Host.Image()
 	for _, mi := range image.Mirrors() {
-		h := ms.handle(mi.Name)
+		h := ms.findHandle(mi.Name)
 		if h == nil || !ms.config.Host.Coordinates(mi.Name) {
 			continue
 		}
