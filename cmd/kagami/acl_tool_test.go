@@ -13,7 +13,7 @@ import (
 )
 
 // kafka-acls adds, lists and removes ACLs with the same output as kafka-acls.sh.
-func TestACLTool(t *testing.T) {
+func TestACLToolAddsListsAndRemovesACLs(t *testing.T) {
 	t.Parallel()
 	n := nodetest.StartWithUsers(t, t.TempDir())
 	credentials := nodetest.WriteFile(t, filepath.Join(t.TempDir(), "admin.properties"), `security.protocol=SASL_PLAINTEXT

@@ -28,7 +28,7 @@ type adminOptions struct {
 	keyPassword string // file with the key's password
 }
 
-func (o *adminOptions) flags(fs *pflag.FlagSet, address, meaning string) {
+func (o *adminOptions) registerFlags(fs *pflag.FlagSet, address, meaning string) {
 	fs.StringVar(&o.address, "admin", address, meaning+"; use https://host:port for TLS")
 	fs.StringVar(&o.credentials, "credentials", "", "file containing user:password for the admin server")
 	fs.StringVar(&o.ca, "ca", "", "PEM file with the admin server's CA (default: system CAs); implies https")
@@ -77,7 +77,7 @@ func newAdminClient(o adminOptions) (*adminClient, error) {
 	transport.DisableKeepAlives = true
 	if c.withTLS {
 		c.base = "https://" + host
-		if transport.TLSClientConfig, err = o.tls(); err != nil {
+		if transport.TLSClientConfig, err = o.tlsConfig(); err != nil {
 			return nil, err
 		}
 	}
@@ -86,7 +86,7 @@ func newAdminClient(o adminOptions) (*adminClient, error) {
 	return c, nil
 }
 
-func (o adminOptions) tls() (*tls.Config, error) {
+func (o adminOptions) tlsConfig() (*tls.Config, error) {
 	out := &tls.Config{MinVersion: tls.VersionTLS12}
 	if o.ca != "" {
 		pool, err := keystore.Store{Type: "PEM", File: o.ca}.Certificates()
@@ -106,8 +106,8 @@ func (o adminOptions) tls() (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read --certificate: %w", err)
 	}
-	// Present the certificate even if the server lists other CAs, so that its TLS alert names the
-	// real problem.
+	// Send the client certificate even if its CA is not among those that the server accepts. The
+	// server then reports an untrusted certificate instead of a missing one.
 	out.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 	return out, nil
 }
@@ -136,7 +136,7 @@ func (o adminOptions) keyStore() (keystore.Store, error) {
 	return store, nil
 }
 
-// readCredentials reads user:password from a file. It returns nil if file is empty.
+// readCredentials reads user:password from a file. It returns nil if no file name is given.
 func readCredentials(file string) (*url.Userinfo, error) {
 	if file == "" {
 		return nil, nil //nolint:nilnil // no credentials are configured
@@ -164,7 +164,7 @@ func (c *adminClient) get(ctx context.Context, path string) ([]byte, error) {
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("query %s (%s): %w", c.address, c.advice(err), err)
+		return nil, fmt.Errorf("query %s (%s): %w", c.address, c.connectionHint(err), err)
 	}
 	body, err := io.ReadAll(resp.Body)
 	if err := errors.Join(err, resp.Body.Close()); err != nil {
@@ -187,8 +187,8 @@ func (c *adminClient) get(ctx context.Context, path string) ([]byte, error) {
 	}
 }
 
-// advice returns a troubleshooting hint for a connection error.
-func (c *adminClient) advice(err error) string {
+// connectionHint returns a troubleshooting hint for a connection error.
+func (c *adminClient) connectionHint(err error) string {
 	var unknown x509.UnknownAuthorityError
 	var record tls.RecordHeaderError
 	var host x509.HostnameError

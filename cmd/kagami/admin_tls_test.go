@@ -44,7 +44,7 @@ func newAdminFiles(t *testing.T) adminFiles {
 
 // kagami query connects with a CA file, a client certificate and credentials. If one is missing,
 // the error names the flag. Health probes need no certificate or credentials.
-func TestAdminOverTLS(t *testing.T) {
+func TestQueryOverTLSConnectsOrNamesMissingFlag(t *testing.T) {
 	t.Parallel()
 	f := newAdminFiles(t)
 	n := nodetest.Start(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location=/not/this/one", "kagami.admin.ssl.keystore.location="+f.node,
@@ -85,7 +85,7 @@ func TestAdminOverTLS(t *testing.T) {
 			require.Contains(t, errs, tc.want)
 		})
 	}
-	probe := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: pool(f.ca)}}}
+	probe := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: certPool(f.ca)}}}
 	for path, want := range map[string]int{"/healthz": http.StatusOK, "/readyz": http.StatusOK, "/healthz/mirrors": http.StatusForbidden, "/metrics": http.StatusForbidden, "/": http.StatusForbidden, "/loglevel": http.StatusForbidden} {
 		resp, err := probe.Get("https://" + at + path)
 		require.NoError(t, err, path)
@@ -94,7 +94,7 @@ func TestAdminOverTLS(t *testing.T) {
 	}
 }
 
-func pool(a pki.Authority) *x509.CertPool {
+func certPool(a pki.Authority) *x509.CertPool {
 	p := x509.NewCertPool()
 	p.AddCert(a.Cert)
 	return p
@@ -102,7 +102,7 @@ func pool(a pki.Authority) *x509.CertPool {
 
 // The admin server reloads a changed key store or trust store without a restart. It keeps the
 // previous certificate while the file is incomplete or missing.
-func TestAdminCertificateReplaced(t *testing.T) {
+func TestAdminServerReloadsReplacedCertificates(t *testing.T) {
 	t.Parallel()
 	f := newAdminFiles(t)
 	store := filepath.Join(f.dir, "node.p12")
@@ -116,7 +116,7 @@ func TestAdminCertificateReplaced(t *testing.T) {
 	n := nodetest.Start(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "kagami.admin.ssl.keystore.type=PKCS12", "kagami.admin.ssl.keystore.location="+store, "kagami.admin.ssl.keystore.password=storepass",
 		"kagami.admin.ssl.enabled.protocols=TLSv1.2", "kagami.admin.ssl.client.auth=requested", "kagami.admin.ssl.truststore.type=PEM", "kagami.admin.ssl.truststore.location="+f.caFile)
 	serverName := func(with string) (string, error) {
-		c := &tls.Config{RootCAs: pool(f.ca)}
+		c := &tls.Config{RootCAs: certPool(f.ca)}
 		if with != "" {
 			pair, err := tls.LoadX509KeyPair(with, with)
 			require.NoError(t, err)
@@ -157,7 +157,7 @@ func TestAdminCertificateReplaced(t *testing.T) {
 
 // Password-protected private keys, inline or in files, work for listeners, the admin server,
 // kagami query and mirrors.
-func TestEncryptedKeys(t *testing.T) {
+func TestEncryptedPrivateKeysWorkForServersAndClients(t *testing.T) {
 	t.Parallel()
 	f := newAdminFiles(t)
 	key, chain := f.ca.Issue(t, "node", time.Now().Add(time.Hour)).EncryptedPEM(t, "key-4711")
@@ -203,7 +203,7 @@ func TestEncryptedKeys(t *testing.T) {
 	require.NotContains(t, err.Error(), "-0815")
 }
 
-func TestAdminProtocolMismatch(t *testing.T) {
+func TestAdminHTTPAndHTTPSMismatchIsExplained(t *testing.T) {
 	t.Parallel()
 	f := newAdminFiles(t)
 	n := nodetest.Start(t, t.TempDir(), "kagami.admin.security.protocol=SSL", "ssl.keystore.type=PEM", "ssl.keystore.location="+f.node)

@@ -23,7 +23,7 @@ func runAudit(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 	fs.StringVar(&o.At, "at", "", "print the state at this time instead of the history (RFC 3339 or Unix milliseconds)")
 	fs.BoolVar(&o.Follow, "follow", false, "keep printing new events until interrupted")
 	fs.BoolVar(&o.JSON, "json", false, "print one JSON object per line")
-	if err := parse(fs, line, 0, args, stdout, stderr); err != nil {
+	if err := parseFlags(fs, line, 0, args, stdout, stderr); err != nil {
 		return err
 	}
 	if o.Data != "" && !fs.Changed("bootstrap-server") {

@@ -112,9 +112,10 @@ func coordinatorRows(t *testing.T, n *nodetest.Node, like []auditRow) ([]auditRo
 	return rows, nil
 }
 
-// requireAuditEqual requires that audit reports the live state, both over the protocol and from
-// files. It polls, because retries keep changing the state of failed partitions.
-func requireAuditEqual(t *testing.T, p *nodetest.Pair, adm *client.Client, wantStates ...string) {
+// requireAuditMatchesLiveState requires that "kagami audit" reports the same partition states as
+// the running node, both with --bootstrap-server and with --data. It polls, because retries keep
+// changing the state of failed partitions.
+func requireAuditMatchesLiveState(t *testing.T, p *nodetest.Pair, adm *client.Client, wantStates ...string) {
 	t.Helper()
 	nodetest.Await(t, "audit equals the live state", func() error {
 		live := describedRows(t, adm)
@@ -141,9 +142,9 @@ func requireAuditEqual(t *testing.T, p *nodetest.Pair, adm *client.Client, wantS
 	})
 }
 
-// requireSameOutput requires that audit prints the same history and state from files as over the
-// protocol.
-func requireSameOutput(t *testing.T, p *nodetest.Pair) {
+// requireSameAuditFromFilesAndCluster requires that "kagami audit" prints the same history and
+// state with --data as with --bootstrap-server.
+func requireSameAuditFromFilesAndCluster(t *testing.T, p *nodetest.Pair) {
 	t.Helper()
 	for _, more := range [][]string{nil, {"--json"}, {"--at", fmt.Sprint(time.Now().UnixMilli())}} {
 		nodetest.Await(t, fmt.Sprintf("the same output %v", more), func() error { // the state may change between the two runs
@@ -179,23 +180,23 @@ func TestAuditMatchesLiveState(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	adm := p.Mirrors
-	requireAuditEqual(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
+	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
 	changeTopics(t, adm.PauseMirrorTopics, "t")
-	requireAuditEqual(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
+	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
 	paused := time.Now().UnixMilli()
 	for time.Now().UnixMilli() == paused { // the resume must get a later timestamp
 		runtime.Gosched()
 	}
 	changeTopics(t, adm.ResumeMirrorTopics, "t")
-	requireAuditEqual(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
+	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
 	addr := p.Src.Kafka()
 	nodetest.Stop(t, p.Src)
 	other := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+addr) // a different cluster ID fails the partitions
-	requireAuditEqual(t, p, adm, "FAILED", "FAILED", "FAILED")
+	requireAuditMatchesLiveState(t, p, adm, "FAILED", "FAILED", "FAILED")
 	nodetest.Stop(t, other)
 	nodetest.StopTopics(t, adm, "t")
-	requireAuditEqual(t, p, adm, "FAILED", "STOPPED", "STOPPED")
-	requireSameOutput(t, p)
+	requireAuditMatchesLiveState(t, p, adm, "FAILED", "STOPPED", "STOPPED")
+	requireSameAuditFromFilesAndCluster(t, p)
 
 	dir := p.Dst.Config.DataDir
 	nodetest.Stop(t, p.Dst)
@@ -218,7 +219,7 @@ func TestAuditMatchesLiveState(t *testing.T) {
 
 	p.Dst = nodetest.Start(t, dir)
 	adm, _, _ = nodetest.Connect(t, p.Dst.Kafka())
-	requireAuditEqual(t, p, adm, "FAILED", "STOPPED", "STOPPED")
+	requireAuditMatchesLiveState(t, p, adm, "FAILED", "STOPPED", "STOPPED")
 }
 
 func TestAuditRejectsInvalidArguments(t *testing.T) {
@@ -276,8 +277,8 @@ func (w lineWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// wait discards lines until one contains text.
-func (w lineWriter) wait(t *testing.T, text string) {
+// awaitLine discards lines until one contains text.
+func (w lineWriter) awaitLine(t *testing.T, text string) {
 	t.Helper()
 	for end := time.After(nodetest.Timeout); ; {
 		select {
@@ -291,7 +292,7 @@ func (w lineWriter) wait(t *testing.T, text string) {
 	}
 }
 
-func TestAuditFollows(t *testing.T) {
+func TestAuditFollowPrintsNewTransitions(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	for _, place := range [][]string{{"--bootstrap-server", p.Dst.Kafka()}, {"--data", p.Dst.Config.DataDir}} {
@@ -302,11 +303,11 @@ func TestAuditFollows(t *testing.T) {
 			go func() {
 				ended <- run(ctx, append([]string{"audit", "--mirror", "m", "--follow"}, place...), lines, &bytes.Buffer{})
 			}()
-			lines.wait(t, "LOG_TRUNCATION -> MIRRORING")
+			lines.awaitLine(t, "LOG_TRUNCATION -> MIRRORING")
 			changeTopics(t, p.Mirrors.PauseMirrorTopics, "c")
-			lines.wait(t, "PAUSING -> PAUSED")
+			lines.awaitLine(t, "PAUSING -> PAUSED")
 			changeTopics(t, p.Mirrors.ResumeMirrorTopics, "c")
-			lines.wait(t, "PAUSED -> MIRRORING")
+			lines.awaitLine(t, "PAUSED -> MIRRORING")
 			interrupt()
 			require.Equal(t, exitOK, <-ended, "an interrupt is a normal exit")
 		})
@@ -317,7 +318,7 @@ func TestAuditShowsTruncations(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	nodetest.StopTopics(t, p.Mirrors, "t")
-	requireAuditEqual(t, p, p.Mirrors, "MIRRORING", "STOPPED", "STOPPED")
+	requireAuditMatchesLiveState(t, p, p.Mirrors, "MIRRORING", "STOPPED", "STOPPED")
 	nodetest.Produce(t, p.SrcClient, "t", 7) // never mirrored
 
 	back, _, _ := nodetest.Connect(t, p.Src.Kafka())
@@ -326,15 +327,15 @@ func TestAuditShowsTruncations(t *testing.T) {
 	require.NoError(t, back.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &bootstrap}))
 	res, err := back.StartMirrorTopics(t.Context(), "m", []string{"t"}, client.StartOptions{})
 	require.NoError(t, errors.Join(err, res.Err()))
-	requireAuditEqual(t, q, back, "MIRRORING", "MIRRORING")
-	nodetest.Await(t, "the truncation is recorded", func() error { // the epochs are equal, so only the first fetch detects it
+	requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
+	nodetest.Await(t, "the truncation is recorded", func() error { // the logs diverge within one epoch, which only the first fetch detects
 		rows, err := auditRows(t, "--data", p.Src.Config.DataDir)
 		if slices.ContainsFunc(rows, func(r auditRow) bool { return r.CutRecords == 7 }) {
 			return nil
 		}
 		return errors.Join(err, errors.New("no truncation of 7 records"))
 	})
-	requireAuditEqual(t, q, back, "MIRRORING", "MIRRORING")
+	requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
 	_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka())
 	require.Contains(t, out, `truncated="7 records, `)
 }
@@ -349,25 +350,25 @@ func TestAuditFollowsAcrossRestart(t *testing.T) {
 	go func() {
 		ended <- run(ctx, []string{"audit", "--mirror", "m", "--follow", "--bootstrap-server", addr}, lines, notes)
 	}()
-	lines.wait(t, "LOG_TRUNCATION -> MIRRORING")
-	// An outage is fatal until audit has printed the existing history. A request made after it
-	// reached the end of the metadata log shows that it is following.
+	lines.awaitLine(t, "LOG_TRUNCATION -> MIRRORING")
+	// The audit survives an outage only after it has printed the existing history. Wait until it
+	// prints a new request, which proves that it has got that far.
 	changeTopics(t, p.Mirrors.PauseMirrorTopics, "c")
-	lines.wait(t, "PAUSING -> PAUSED")
+	lines.awaitLine(t, "PAUSING -> PAUSED")
 	changeTopics(t, p.Mirrors.ResumeMirrorTopics, "c")
-	lines.wait(t, "resume requested")
-	requireAuditEqual(t, p, p.Mirrors, "MIRRORING", "MIRRORING", "MIRRORING")
+	lines.awaitLine(t, "resume requested")
+	requireAuditMatchesLiveState(t, p, p.Mirrors, "MIRRORING", "MIRRORING", "MIRRORING")
 	nodetest.Stop(t, p.Dst)
-	notes.wait(t, "waiting for the cluster")
+	notes.awaitLine(t, "waiting for the cluster")
 	p.Dst = nodetest.Start(t, dir, "listeners=PLAINTEXT://"+addr)
 	adm, _, _ := nodetest.Connect(t, addr)
 	changeTopics(t, adm.PauseMirrorTopics, "c")
-	lines.wait(t, "PAUSING -> PAUSED")
+	lines.awaitLine(t, "PAUSING -> PAUSED")
 	interrupt()
 	require.Equal(t, exitOK, <-ended)
 }
 
-func TestAuditShowsWhatAStopRecorded(t *testing.T) {
+func TestAuditShowsLagAndOffsetAtFailover(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	failOver(t, p.Mirrors)

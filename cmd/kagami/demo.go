@@ -19,7 +19,7 @@ func runDemo(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	rate := fs.Int("rate", 8000, "1 KiB records to produce per second")
 	nodes := fs.Int("nodes", 1, "number of destination nodes; with 3 or more, one is killed while mirroring")
 	keep := fs.Bool("keep", false, "keep the demo's data and logs")
-	if err := parse(fs, line, 0, args, stdout, stderr); err != nil {
+	if err := parseFlags(fs, line, 0, args, stdout, stderr); err != nil {
 		return err
 	}
 	if *rate < 1 || *phase <= 0 {

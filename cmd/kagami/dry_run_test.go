@@ -23,7 +23,7 @@ type truncation struct{ offset, records, bytes int64 }
 
 func dryRun(t *testing.T, n *nodetest.Node) map[string]truncation {
 	t.Helper()
-	code, out, errs := mirrorTool(t, n, "--start", "--topics", "t", "--dry-run")
+	code, out, errs := runMirrorsTool(t, n, "--start", "--topics", "t", "--dry-run")
 	require.Equal(t, exitOK, code, out+errs)
 	rows := map[string]truncation{}
 	for line := range strings.Lines(out) {
@@ -44,7 +44,7 @@ func dryRun(t *testing.T, n *nodetest.Node) map[string]truncation {
 
 func describedTruncations(t *testing.T, n *nodetest.Node) (map[string]truncation, error) {
 	t.Helper()
-	code, out, errs := mirrorTool(t, n, "--describe", "--json")
+	code, out, errs := runMirrorsTool(t, n, "--describe", "--json")
 	require.Equal(t, exitOK, code, errs)
 	var described []struct {
 		Topic                         string
@@ -90,18 +90,19 @@ func failOver(t *testing.T, adm *client.Client) {
 	})
 }
 
-// A dry run changes nothing and predicts exactly what the start truncates. The old source has
-// unmirrored records, either in the last common epoch or in an epoch whose number the new source
-// has used for different records.
+// A dry run of a failback changes nothing and predicts exactly what the real --start truncates.
+// The original source has records that were never mirrored. They are either in the last leader
+// epoch that both clusters share, or in a later epoch that each cluster used for different
+// records.
 func TestDryRunPredictsTruncation(t *testing.T) {
 	t.Parallel()
-	for _, sameNumber := range []bool{false, true} {
-		t.Run(fmt.Sprintf("epoch_reused=%t", sameNumber), func(t *testing.T) {
+	for _, epochReused := range []bool{false, true} {
+		t.Run(fmt.Sprintf("epoch_reused=%t", epochReused), func(t *testing.T) {
 			t.Parallel()
 			p := nodetest.StartPair(t)
 			failOver(t, p.Mirrors)
 			nodetest.Produce(t, p.SrcClient, "t", 7) // in the last common epoch
-			if sameNumber {
+			if epochReused {
 				d, err := p.Mirrors.DescribeClusterMirrors(t.Context(), []string{"m"}, client.DescribeOptions{})
 				require.NoError(t, err)
 				matchLeaderEpochs(t, p.Src, d.Mirrors["m"].Partitions)
@@ -132,12 +133,12 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 			require.Equal(t, planned, dryRun(t, p.Src))
 			require.Equal(t, before, changes(), "the dry run has written something")
 			want := int64(7)
-			if sameNumber {
+			if epochReused {
 				want += 5
 			}
 			require.Equal(t, want, planned["t-0"].records+planned["t-1"].records)
 
-			code, out, errs := mirrorTool(t, p.Src, "--start", "--topics", "t")
+			code, out, errs := runMirrorsTool(t, p.Src, "--start", "--topics", "t")
 			require.Equal(t, exitOK, code, out+errs)
 			var got map[string]truncation
 			nodetest.Await(t, "the copy is complete", func() (err error) {
@@ -180,17 +181,17 @@ func matchLeaderEpochs(t *testing.T, n *nodetest.Node, like []client.DescribedPa
 
 // While the source is down, a dry run of --start reports why the outcome is unknown, and a dry run
 // of --stop reports the age of its lag figures.
-func TestDryRunWithoutASource(t *testing.T) {
+func TestDryRunReportsUncertaintyWhileSourceIsDown(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	failOver(t, p.Mirrors)
 	nodetest.Stop(t, p.Src)
-	code, out, errs := mirrorTool(t, p.Dst, "--start", "--topics", "t", "--dry-run")
+	code, out, errs := runMirrorsTool(t, p.Dst, "--start", "--topics", "t", "--dry-run")
 	require.Equal(t, exitFailed, code)
 	require.Equal(t, 2, strings.Count(out, "unknown: "), out)
 	require.Contains(t, out, p.Src.Kafka(), "why")
 	require.Contains(t, errs, "could not be determined for 2 partition(s)")
-	code, out, errs = mirrorTool(t, p.Dst, "--stop", "--topics", "c", "--dry-run")
+	code, out, errs = runMirrorsTool(t, p.Dst, "--stop", "--topics", "c", "--dry-run")
 	require.Equal(t, exitOK, code, errs)
 	require.Contains(t, out, "Would lose 0 records, based on source offsets that are up to ")
 	require.Regexp(t, `(?m)^c +0 +MIRRORING +0 +\d+m?s +0 *$`, out)

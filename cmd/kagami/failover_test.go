@@ -18,51 +18,54 @@ import (
 func TestStartAfterLocalWritesNeedsForce(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
-	for range 2 { // the first --force must not carry over
-		b.ok("--stop --topics t --wait")
-		b.write(5)
-		require.Contains(t, b.tool(exitFailed, "--start --topics t"), "would remove 5 record(s) from 1 partition(s)")
-		require.Contains(t, b.tool(exitFailed, "--start --topics t --dry-run"), "clients wrote here after the failover")
-		b.write(1)
-		require.Contains(t, b.ok("--start --topics t --force"), "truncating 6 local record(s)")
+	for range 2 { // the second round must need --force again
+		b.mustRunTool("--stop --topics t --wait")
+		b.produce(5)
+		require.Contains(t, b.runTool(exitFailed, "--start --topics t"), "would remove 5 record(s) from 1 partition(s)")
+		require.Contains(t, b.runTool(exitFailed, "--start --topics t --dry-run"), "clients wrote here after the failover")
+		b.produce(1)
+		require.Contains(t, b.mustRunTool("--start --topics t --force"), "truncating 6 local record(s)")
 		b.awaitCopyOf(a)
 	}
 	b.requireAudit("--force")
 
-	// A start that passed its check before a client wrote is held.
-	b.ok("--stop --topics t --wait")
-	b.write(1)
+	// A client may write after a start request has been checked for local records. Simulate that
+	// by submitting directly to the controller. The partition must keep the record and wait for an
+	// operator.
+	b.mustRunTool("--stop --topics t --wait")
+	b.produce(1)
 	out := b.node.Controller.Submit(t.Context(), messages.Requester{}, messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
 	require.NoError(t, errors.Join(out.Err, out.Items[0].Err))
 	b.awaitOutput("--describe --failed", "held (local-records)")
 	require.EqualValues(t, 22, nodetest.EndOffset(t, b.adm, "t"))
-	b.ok("--recover --topics t --force")
+	b.mustRunTool("--recover --topics t --force")
 	b.awaitCopyOf(a)
 }
 
 func TestForceNeedsDeletePermission(t *testing.T) {
 	t.Parallel()
 	_, b := mirroredSites(t)
-	b.ok("--stop --topics t --wait")
-	b.deny(messages.ACLTopic, "t", kmsg.ACLOperationDelete)
-	require.Contains(t, b.tool(exitFailed, "--start --topics t --force"), "needs DELETE")
-	require.Contains(t, b.tool(exitFailed, "--recover --topics t --force"), "needs DELETE")
-	b.ok("--start --topics t")
+	b.mustRunTool("--stop --topics t --wait")
+	b.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationDelete)
+	require.Contains(t, b.runTool(exitFailed, "--start --topics t --force"), "needs DELETE")
+	require.Contains(t, b.runTool(exitFailed, "--recover --topics t --force"), "needs DELETE")
+	b.mustRunTool("--start --topics t")
 }
 
 func TestRestartAfterDrillRemovesOnlyStopMarkers(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
-	b.ok("--stop --topics .* --wait")
-	a.write(7)
-	require.NotContains(t, b.ok("--start --topics t.*"), "truncating")
+	b.mustRunTool("--stop --topics .* --wait")
+	a.produce(7)
+	require.NotContains(t, b.mustRunTool("--start --topics t.*"), "truncating")
 	b.awaitCopyOf(a)
-	require.Regexp(t, `"cutRecords":1,"cutBytes":\d+,"cutFrom":20,`, b.ok("--describe --json"))
+	require.Regexp(t, `"cutRecords":1,"cutBytes":\d+,"cutFrom":20,`, b.mustRunTool("--describe --json"))
 
-	// Discovery follows the start, and its refresh does not stop t again.
+	// The pattern t.* now overrides the earlier stop of .*: the mirror discovers the new topic t2,
+	// and does not stop t again.
 	nodetest.CreateTopic(t, a.cl, "t2", 1, 1, nil)
 	b.awaitOutput("--describe --json", `"topic":"t2"`)
-	a.write(1)
+	a.produce(1)
 	b.awaitCopyOf(a)
 }
 
@@ -73,43 +76,44 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 	active, standby := newSite(t), &site{t: t, node: nodes.Nodes[2], address: nodes.Nodes[2].Kafka()}
 	standby.mirrors, standby.cl, standby.adm = nodes.Connect(2)
 	nodetest.CreateTopic(t, active.cl, "t", 3, 20, nil)
-	standby.create(active)
-	active.create(standby)
-	standby.ok("--start --topics .*")
+	standby.createMirrorOf(active)
+	active.createMirrorOf(standby)
+	standby.mustRunTool("--start --topics .*")
 	for round := range 4 {
 		standby.awaitCopyOf(active)
-		require.Contains(t, active.tool(exitFailed, "--start --topics t --force"), "mirror loop")
-		standby.ok("--stop --topics .* --wait")
-		active.write(3) // never mirrored
-		// A partition that was empty at the failover has no last mirror epoch.
+		require.Contains(t, active.runTool(exitFailed, "--start --topics t --force"), "mirror loop")
+		standby.mustRunTool("--stop --topics .* --wait")
+		active.produce(3) // never mirrored
+		// Also write to partition 1. It was empty at the failover, so it has no last mirror epoch.
 		_, cl, _ := nodetest.Connect(t, active.address)
 		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: 1}).FirstErr())
 		active, standby = standby, active
-		active.write(5)
-		require.Contains(t, active.tool(exitFailed, "--start --topics t"), "would remove 5 record(s)", "round %d", round)
-		require.Contains(t, standby.ok("--start --topics .*"), "truncating 4 local record(s)", "round %d", round)
+		active.produce(5)
+		require.Contains(t, active.runTool(exitFailed, "--start --topics t"), "would remove 5 record(s)", "round %d", round)
+		require.Contains(t, standby.mustRunTool("--start --topics .*"), "truncating 4 local record(s)", "round %d", round)
 	}
 	standby.awaitCopyOf(active)
 
-	// Deleting the mirror must not make the other cluster's older stop look like the latest.
-	standby.ok("--stop --topics .* --wait")
-	standby.write(2)
-	standby.ok("--delete")
-	standby.create(active)
-	require.Contains(t, standby.tool(exitFailed, "--start --topics t"), "would remove 2 record(s)")
+	// Recreating the mirror must not erase that this cluster failed over last. Otherwise the start
+	// would pass for a failback and remove the new records without --force.
+	standby.mustRunTool("--stop --topics .* --wait")
+	standby.produce(2)
+	standby.mustRunTool("--delete")
+	standby.createMirrorOf(active)
+	require.Contains(t, standby.runTool(exitFailed, "--start --topics t"), "would remove 2 record(s)")
 }
 
-func TestOppositeMirrorLeavesTheOriginalAlone(t *testing.T) {
+func TestReverseMirrorDoesNotTakeOverSourceTopic(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		prepare func(b *site)
 		refusal string
 	}{
-		"copy is stopped":  {prepare: func(b *site) { b.ok("--stop --topics t --wait") }},
-		"mirror is hidden": {func(b *site) { b.deny(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe) }, "mirror loop"},
+		"copy is stopped":  {prepare: func(b *site) { b.mustRunTool("--stop --topics t --wait") }},
+		"mirror is hidden": {func(b *site) { b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe) }, "mirror loop"},
 		"mirror and topic configs are hidden": {func(b *site) {
-			b.deny(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe)
-			b.deny(messages.ACLTopic, "t", kmsg.ACLOperationDescribeConfigs)
+			b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe)
+			b.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationDescribeConfigs)
 		}, "needs DESCRIBE_CONFIGS"},
 		"mirroring is disabled": {func(b *site) { b.setMirrorVersion(0) }, "mirror loop"},
 	} {
@@ -117,102 +121,103 @@ func TestOppositeMirrorLeavesTheOriginalAlone(t *testing.T) {
 			t.Parallel()
 			a, b := mirroredSites(t)
 			tc.prepare(b)
-			a.write(10)
+			a.produce(10)
 			require.NoError(t, a.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &b.address, "mirror.topics.include": new(".*")}))
 			a.awaitOutput("--describe", "conflict in mirror m")
 			if tc.refusal != "" {
-				require.Contains(t, a.tool(exitFailed, "--start --topics t"), tc.refusal)
+				require.Contains(t, a.runTool(exitFailed, "--start --topics t"), tc.refusal)
 			}
-			a.write(1)
+			a.produce(1)
 			require.EqualValues(t, 31, nodetest.EndOffset(t, a.adm, "t"))
 			require.GreaterOrEqual(t, nodetest.EndOffset(t, b.adm, "t"), int64(20))
 		})
 	}
 }
 
-func TestSourceDataLossHoldsTheCopy(t *testing.T) {
+func TestMirrorKeepsRecordsThatSourceLostUntilForced(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
 	a.losePartition()
 	b.awaitOutput("--describe --failed", "--recover --force --mirror m --topics t")
 	nodetest.Stop(t, b.node)
 	b.start()
-	require.Contains(t, b.ok("--describe --json"), `"hold":"source-diverged"`)
+	require.Contains(t, b.mustRunTool("--describe --json"), `"hold":"source-diverged"`)
 	require.EqualValues(t, 20, nodetest.EndOffset(t, b.adm, "t"))
 
-	a.write(3)
-	b.ok("--recover --topics t --force")
+	a.produce(3)
+	b.mustRunTool("--recover --topics t --force")
 	b.awaitCopyOf(a)
 	b.requireAudit("recover --force")
 
-	// The earlier --force does not cover a second loss, and a held topic can fail over.
+	// When the source loses data again, the earlier --force no longer applies and the partition is
+	// held for an operator. A failover is still possible in that state.
 	a.losePartition()
 	b.awaitOutput("--describe --failed", "held (source-diverged): the source")
-	require.Contains(t, b.ok("--recover --topics t"), "held again")
+	require.Contains(t, b.mustRunTool("--recover --topics t"), "held again")
 	b.awaitOutput("--describe --failed", "held (source-diverged)")
-	require.Contains(t, b.ok("--stop --topics t --wait"), "may lack records")
-	require.Contains(t, b.tool(exitFailed, "--start --topics t"), "would remove 3 record(s)")
-	b.write(1)
+	require.Contains(t, b.mustRunTool("--stop --topics t --wait"), "may lack records")
+	require.Contains(t, b.runTool(exitFailed, "--start --topics t"), "would remove 3 record(s)")
+	b.produce(1)
 }
 
-func TestStartSurvivesConnectionsThatASourceRestartClosed(t *testing.T) {
+func TestStartReconnectsAfterSourceRestart(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
-	b.ok("--stop --topics t --wait")
-	b.ok("--start --topics t --dry-run") // leaves an idle fetch connection
+	b.mustRunTool("--stop --topics t --wait")
+	b.mustRunTool("--start --topics t --dry-run") // leaves an idle fetch connection
 	nodetest.Stop(t, a.node)
 	a.start()
-	a.write(1)
-	b.ok("--start --topics t")
+	a.produce(1)
+	b.mustRunTool("--start --topics t")
 }
 
-func TestAbandonedFailbackDoesNotExcuseLaterWrites(t *testing.T) {
+func TestStartNeedsForceForWritesAfterAbandonedFailback(t *testing.T) {
 	t.Parallel()
 	for name, recreate := range map[string]bool{"original topic": false, "recreated topic": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			a, b := mirroredSites(t)
-			b.ok("--stop --topics t --wait")
+			b.mustRunTool("--stop --topics t --wait")
 			if recreate {
 				_, err := a.adm.DeleteTopic(t.Context(), "t")
 				require.NoError(t, err)
 			}
-			a.create(b)
-			b.deny(messages.ACLTopic, "t", kmsg.ACLOperationRead)
-			a.ok("--start --topics t --force")
+			a.createMirrorOf(b)
+			b.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationRead)
+			a.mustRunTool("--start --topics t --force")
 			if !recreate {
 				a.awaitOutput("--describe --failed", "TOPIC_AUTHORIZATION_FAILED")
 			}
-			a.ok("--stop --topics t --wait")
+			a.mustRunTool("--stop --topics t --wait")
 			nodetest.DeleteAllACLs(a.t, a.cl)
 			nodetest.DeleteAllACLs(b.t, b.cl)
-			a.write(5)
-			require.Contains(t, a.tool(exitFailed, "--start --topics t"), "would remove 5 record(s)")
+			a.produce(5)
+			require.Contains(t, a.runTool(exitFailed, "--start --topics t"), "would remove 5 record(s)")
 		})
 	}
 }
 
-func TestFailbackAfterTheUnmirroredTailExpired(t *testing.T) {
+func TestFailbackSucceedsAfterUnmirroredRecordsWereDeleted(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
-	b.ok("--stop --topics t --wait")
-	b.write(5)
-	a.write(3)
-	a.deleteBelow(23)
-	a.create(b)
-	a.ok("--start --topics t")
+	b.mustRunTool("--stop --topics t --wait")
+	b.produce(5)
+	a.produce(3)
+	a.deleteRecordsBelow(23)
+	a.createMirrorOf(b)
+	a.mustRunTool("--start --topics t")
 	a.awaitCopyOf(b)
 }
 
-func TestFailbackToALogThatStartsInsideABatch(t *testing.T) {
+func TestFailbackSucceedsWhenSourceLogStartsInsideBatch(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
-	b.ok("--stop --topics t --wait")
-	a.write(2)
+	b.mustRunTool("--stop --topics t --wait")
+	a.produce(2)
 	require.NoError(t, b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "t"}).FirstErr()) // offsets 21 and 22
-	b.deleteBelow(22)
-	a.create(b)
-	a.ok("--start --topics t")
+	b.deleteRecordsBelow(22)
+	a.createMirrorOf(b)
+	a.mustRunTool("--start --topics t")
 	a.awaitCopyOf(b)
 	a.awaitQuarantined(22)
 }
@@ -220,15 +225,15 @@ func TestFailbackToALogThatStartsInsideABatch(t *testing.T) {
 func TestOffsetsReusedAfterLocalDataLossAreQuarantinedAgain(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
-	a.deleteBelow(20)
+	a.deleteRecordsBelow(20)
 	b.awaitQuarantined(20)
 	a.losePartition()
-	b.ok("--stop --topics t --wait")
+	b.mustRunTool("--stop --topics t --wait")
 	b.losePartition()
-	a.write(5)
-	b.ok("--start --topics t")
+	a.produce(5)
+	b.mustRunTool("--start --topics t")
 	b.awaitCopyOf(a)
-	a.deleteBelow(5)
+	a.deleteRecordsBelow(5)
 	b.awaitQuarantined(25)
 }
 
@@ -237,15 +242,15 @@ func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 	a, b := newSite(t), newSite(t)
 	nodetest.CreateTopic(t, a.cl, "t", 1, 0, map[string]*string{"retention.ms": new("-1")})
 	require.NoError(t, a.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Value: []byte("history"), Timestamp: time.Now().AddDate(0, -1, 0)}).FirstErr())
-	a.write(1)
-	b.create(a)
-	b.ok("--start --topics t")
+	a.produce(1)
+	b.createMirrorOf(a)
+	b.mustRunTool("--start --topics t")
 	b.awaitCopyOf(a)
-	b.ok("--stop --topics t --wait")
+	b.mustRunTool("--stop --topics t --wait")
 	_, err := b.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("86400000")}}, "t")
 	require.NoError(t, err)
-	a.create(b)
-	a.ok("--start --topics t")
+	a.createMirrorOf(b)
+	a.mustRunTool("--start --topics t")
 	nodetest.Await(t, "the shorter retention is copied", func() error {
 		image := a.node.Store.Image()
 		if got := image.Topic("t").Configs["retention.ms"]; got != "86400000" {
@@ -256,7 +261,7 @@ func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 	_, err = b.adm.DeleteRecords(t.Context(), kadm.Offsets{"t": {0: {Topic: "t", At: 1}}})
 	require.NoError(t, err)
 	nodetest.Await(t, "the old record is quarantined", func() error {
-		if out, err := a.kagami("quarantine", "export", "--topic", "t"); !strings.Contains(out, "history") {
+		if out, err := a.runKagami("quarantine", "export", "--topic", "t"); !strings.Contains(out, "history") {
 			return errors.Join(err, errors.New(out))
 		}
 		return nil

@@ -1,5 +1,5 @@
 // Command kagami runs a node of a Kafka-compatible cluster that mirrors topics from other clusters
-// (KIP-1279). It also provides the operator tools listed in commands.
+// (KIP-1279). Its other subcommands are tools for operators; "kagami help" lists them.
 //
 // This package parses flags and formats output. The server is assembled in internal/node.
 package main
@@ -33,28 +33,29 @@ const (
 	exitInconclusive = 2
 )
 
-// parse parses the flags of a subcommand that takes at most maxArgs positional arguments. line is
-// its usage text after "kagami". The error is errHelp or errUsage.
-func parse(fs *pflag.FlagSet, line string, maxArgs int, args []string, stdout, stderr io.Writer) error {
+// parseFlags parses the flags of a subcommand that takes at most maxArgs positional arguments.
+// synopsis is the subcommand's usage line without the leading "kagami". Any error is errHelp or
+// errUsage.
+func parseFlags(fs *pflag.FlagSet, synopsis string, maxArgs int, args []string, stdout, stderr io.Writer) error {
 	fs.SetOutput(io.Discard)
 	fs.Usage = func() {}
 	err := fs.Parse(args)
 	if errors.Is(err, pflag.ErrHelp) {
-		printf(stdout, "usage: kagami %s\n%s", line, fs.FlagUsages())
+		printf(stdout, "usage: kagami %s\n%s", synopsis, fs.FlagUsages())
 		return errHelp
 	}
 	if err == nil && fs.NArg() > maxArgs {
 		err = fmt.Errorf("unexpected argument %q", fs.Arg(maxArgs))
 	}
 	if err != nil {
-		return usageError(fs, line, stderr, err.Error())
+		return usageError(fs, synopsis, stderr, err.Error())
 	}
 	return nil
 }
 
 // usageError prints the reason and the subcommand's usage, and returns errUsage.
-func usageError(fs *pflag.FlagSet, line string, stderr io.Writer, reason string) error {
-	printf(stderr, "kagami %s: %s\nusage: kagami %s\n%s", fs.Name(), reason, line, fs.FlagUsages())
+func usageError(fs *pflag.FlagSet, synopsis string, stderr io.Writer, reason string) error {
+	printf(stderr, "kagami %s: %s\nusage: kagami %s\n%s", fs.Name(), reason, synopsis, fs.FlagUsages())
 	return errUsage
 }
 
@@ -78,14 +79,14 @@ func commands() []command {
 }
 
 func runVersion(_ context.Context, args []string, stdout, stderr io.Writer) error {
-	if err := parse(pflag.NewFlagSet("version", pflag.ContinueOnError), "version", 0, args, stdout, stderr); err != nil {
+	if err := parseFlags(pflag.NewFlagSet("version", pflag.ContinueOnError), "version", 0, args, stdout, stderr); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintln(stdout, "kagami", node.Version())
 	return err
 }
 
-func usage(w io.Writer) {
+func printUsage(w io.Writer) {
 	printf(w, "usage: kagami COMMAND [options]\n")
 	for _, c := range commands() {
 		printf(w, "  %-10s %s\n", c.name, c.short)
@@ -121,11 +122,11 @@ func main() {
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if len(args) == 0 {
-		usage(stderr)
+		printUsage(stderr)
 		return exitFailed
 	}
 	if args[0] == "help" || args[0] == "--help" || args[0] == "-h" {
-		usage(stdout)
+		printUsage(stdout)
 		return exitOK
 	}
 	for _, c := range commands() {
@@ -135,6 +136,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return exitCode(c.name, c.run(ctx, args[1:], stdout, stderr), stderr)
 	}
 	printf(stderr, "kagami: unknown command %q\n", args[0])
-	usage(stderr)
+	printUsage(stderr)
 	return exitFailed
 }

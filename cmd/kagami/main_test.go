@@ -37,8 +37,8 @@ func runKagami(t *testing.T, args ...string) (code int, out, errs string) {
 	return code, stdout.String(), stderr.String()
 }
 
-// mirrorTool runs kafka-cluster-mirrors against a node.
-func mirrorTool(t *testing.T, n *nodetest.Node, args ...string) (code int, stdout, stderr string) {
+// runMirrorsTool runs kafka-cluster-mirrors against a node.
+func runMirrorsTool(t *testing.T, n *nodetest.Node, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
 	code = kafkacli.ClusterMirrors(t.Context(), append([]string{"--bootstrap-server", n.Kafka(), "--mirror", "m"}, args...), kafkacli.Streams{Out: &out, Err: &errs})

@@ -40,7 +40,7 @@ func parseQuarantine(args []string, stdout, stderr io.Writer) (o quarantineOptio
 	fs.StringVar(&o.toTopic, "to-topic", "", "restore: existing topic that receives the records")
 	fs.BoolVar(&o.json, "json", false, "list: print JSON")
 	fs.BoolVar(&o.uncommitted, "uncommitted", false, "export: include aborted and unfinished transactions")
-	if err := parse(fs, line, 1, args, stdout, stderr); err != nil {
+	if err := parseFlags(fs, line, 1, args, stdout, stderr); err != nil {
 		return o, err
 	}
 	var problem string

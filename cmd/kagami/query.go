@@ -30,14 +30,14 @@ func runQuery(ctx context.Context, args []string, stdout, stderr io.Writer) erro
 	fs := pflag.NewFlagSet("query", pflag.ContinueOnError)
 	const line = "query partitions|mirrors|actors|nodes|journal|groups [options]"
 	var at adminOptions
-	at.flags(fs, "localhost:9644", "admin address of any node (the journal query shows that node's view)")
+	at.registerFlags(fs, "localhost:9644", "admin address of any node (the journal query shows that node's view)")
 	mirror := fs.String("mirror", "", "show only this mirror")
 	topic := fs.String("topic", "", "show only this topic")
 	group := fs.String("group", "", "show only this group")
 	prefix := fs.String("prefix", "", "show only actors with this name prefix, e.g. partition/")
 	asJSON := fs.Bool("json", false, "print JSON")
 	timeout := fs.Duration("timeout", 15*time.Second, "give up after this long")
-	if err := parse(fs, line, 1, args, stdout, stderr); err != nil {
+	if err := parseFlags(fs, line, 1, args, stdout, stderr); err != nil {
 		return err
 	}
 	if queryColumns[fs.Arg(0)] == nil {
@@ -75,11 +75,11 @@ func printRows(w io.Writer, columns []string, body []byte) error {
 		return fmt.Errorf("decode response: %w", err)
 	}
 	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
-	printf(tw, "%s\n", title(strings.Join(columns, "\t")))
+	printf(tw, "%s\n", columnTitle(strings.Join(columns, "\t")))
 	for _, row := range rows {
 		cells := make([]string, len(columns))
 		for i, c := range columns {
-			cells[i] = cell(row[c])
+			cells[i] = formatCell(row[c])
 		}
 		printf(tw, "%s\n", strings.Join(cells, "\t"))
 	}
@@ -94,7 +94,7 @@ func warnUnreachable(w io.Writer, rows []map[string]any) error {
 	var nodes []string
 	for _, row := range rows {
 		if row["unreachable"] == true {
-			if n := cell(row["node"]); !slices.Contains(nodes, n) {
+			if n := formatCell(row["node"]); !slices.Contains(nodes, n) {
 				nodes = append(nodes, n)
 			}
 		}
@@ -106,14 +106,14 @@ func warnUnreachable(w io.Writer, rows []map[string]any) error {
 	return err
 }
 
-// title turns sourceOffset into SOURCE-OFFSET.
-func title(field string) string {
+// columnTitle turns sourceOffset into SOURCE-OFFSET.
+func columnTitle(field string) string {
 	return strings.ToUpper(capital.ReplaceAllString(field, "$1-$2"))
 }
 
 var capital = regexp.MustCompile("([a-z])([A-Z])")
 
-func cell(v any) string {
+func formatCell(v any) string {
 	switch v := v.(type) {
 	case nil:
 		return "-"

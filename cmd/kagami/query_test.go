@@ -11,7 +11,7 @@ import (
 	"kagami/test/nodetest"
 )
 
-func TestQuery(t *testing.T) {
+func TestQueryPrintsAndFiltersClusterState(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	admin := p.Dst.Admin.Addr()

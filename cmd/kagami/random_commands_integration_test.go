@@ -26,7 +26,8 @@ import (
 	"kagami/test/nodetest"
 )
 
-// The commands of TestRandomOperations. Each one updates the oracle's model.
+// randomCommand is an operation or fault that TestRandomOperations can apply to a topic. Running
+// it also updates the topic's expected state (topicModel).
 
 type randomCommand struct {
 	weight  int
@@ -37,23 +38,24 @@ type randomCommand struct {
 func randomCommands() []randomCommand {
 	type x = *siteTopic
 	always := func(x) bool { return true }
-	isSource := func(t x) bool { return t.writable() && t.peer.isCopy() }
+	isSource := func(t x) bool { return t.writable() && t.peer.isMirrorTopic() }
 	return []randomCommand{
-		// These lead towards working mirrors, so that the faults have something to damage.
+		// The first group of commands sets up and repairs mirrors, so that the faults further down
+		// have something to damage.
 		{60, x.createTopic, func(t x) bool { return t.absent() && t.peer.absent() }},
 		{40, x.createMirror, func(t x) bool { return !t.site.hasMirror && !t.site.disabled }},
-		{24, x.start, func(t x) bool { return t.site.hasMirror && !t.isCopy() && t.peer.writable() }},
-		{12, x.repair, func(t x) bool { return t.site.disabled || t.site.denies }},
+		{24, x.start, func(t x) bool { return t.site.hasMirror && !t.isMirrorTopic() && t.peer.writable() }},
+		{12, x.clearInjectedFaults, func(t x) bool { return t.site.disabled || t.site.denies }},
 		{8, x.resume, func(t x) bool { return t.paused }},
-		{10, x.recover, x.held},
+		{10, x.recover, x.hasHeldPartition},
 
 		{16, x.produce, x.writable},
 		{8, x.transact, x.writable},
-		{6, x.stop, x.isCopy},
-		{2, x.stopDuringOutage, x.isCopy},
-		{3, x.drill, x.active},
-		{4, x.failOverAndBack, func(t x) bool { return t.active() && t.peer.site.hasMirror }},
-		{4, x.pause, x.isCopy},
+		{6, x.stop, x.isMirrorTopic},
+		{2, x.stopDuringOutage, x.isMirrorTopic},
+		{3, x.runFailoverDrill, x.shouldBeMirroring},
+		{4, x.failOverAndBack, func(t x) bool { return t.shouldBeMirroring() && t.peer.site.hasMirror }},
+		{4, x.pause, x.isMirrorTopic},
 		{3, x.anyOperatorCommand, always},
 		{2, x.deleteMirror, func(t x) bool { return t.site.hasMirror }},
 		{3, x.setIncludePatterns, func(t x) bool { return t.site.hasMirror && !t.site.disabled }},
@@ -76,14 +78,14 @@ func (x *siteTopic) logf(format string, args ...any) {
 
 var acceptedTopics = regexp.MustCompile(`topic\(s\) in mirror m: \[(.*)\]`)
 
-// operate runs kafka-cluster-mirrors. It returns the topics reported as accepted, and
+// runMirrorCommand runs kafka-cluster-mirrors. It returns the topics reported as accepted, and
 // whether the whole command succeeded.
-func (x *siteTopic) operate(command string) (accepted []*siteTopic, ok bool) {
+func (x *siteTopic) runMirrorCommand(command string) (accepted []*siteTopic, ok bool) {
 	args := strings.Fields(command)
 	if args[0] == "--create" || args[0] == "--start" {
 		args = append(args, "--mirror-config", x.site.peer.sourceConfig)
 	}
-	code, out, errs := mirrorTool(x.t, x.site.node, args...)
+	code, out, errs := runMirrorsTool(x.t, x.site.node, args...)
 	x.logf("%s -> exit %d: %.400s", command, code, strings.Join(strings.Fields(out+errs), " "))
 	list := acceptedTopics.FindStringSubmatch(out)
 	for _, y := range x.site.topics {
@@ -94,8 +96,8 @@ func (x *siteTopic) operate(command string) (accepted []*siteTopic, ok bool) {
 	return accepted, code == exitOK
 }
 
-// pattern returns the topic's name or a pattern that matches it.
-func (x *siteTopic) pattern() string {
+// randomPattern returns the topic's name or a pattern that matches it.
+func (x *siteTopic) randomPattern() string {
 	return pickOne(x.randomRun, x.name, x.name, x.name, x.name[:1]+".*", ".*")
 }
 
@@ -109,7 +111,7 @@ func (x *siteTopic) anyOperatorCommand() {
 }
 
 func (x *siteTopic) createMirror() {
-	_, x.site.hasMirror = x.operate("--create")
+	_, x.site.hasMirror = x.runMirrorCommand("--create")
 	require.True(x.t, x.site.hasMirror)
 }
 
@@ -117,20 +119,21 @@ func (x *siteTopic) deleteMirror() {
 	if x.chance(50) {
 		x.stopMatching(".*")
 	}
-	if _, ok := x.operate("--delete"); ok {
+	if _, ok := x.runMirrorCommand("--delete"); ok {
 		x.site.hasMirror = false
 	}
 }
 
 func (x *siteTopic) start() {
-	x.startMatching(x.pattern(), pickOne(x.randomRun, "", "", " --force"))
+	x.startMatching(x.randomPattern(), pickOne(x.randomRun, "", "", " --force"))
 }
 
 func (x *siteTopic) startMatching(pattern, force string) {
-	accepted, _ := x.operate("--start --topics " + pattern + force)
+	accepted, _ := x.runMirrorCommand("--start --topics " + pattern + force)
 	for _, y := range accepted {
 		require.True(x.t, y.matches(pattern), "invariant access: %s was started without a request", y)
-		// A compacted log may be copied again, but without --force only if the source has all of it.
+		// Starting a compacted topic may discard its log and copy it again. Without --force, that
+		// is allowed only if the source has every local record.
 		recopy := y.name == compactedTopic && y.containedInSource()
 		if failback := y.peer.writable() && y.peer.stoppedAt > y.stoppedAt; failback || recopy || force != "" {
 			y.permitTruncation()
@@ -140,8 +143,8 @@ func (x *siteTopic) startMatching(pattern, force string) {
 	}
 }
 
-// awaitStarted waits until the partitions have acted on a start. An earlier stop would
-// only cancel the request, and would not count as a failover.
+// awaitStarted waits until the topic's partitions have acted on a start request. A stop before
+// that point would only cancel the request, and would not count as a failover.
 func (x *siteTopic) awaitStarted() {
 	for p := range int32(randomPartitions) {
 		nodetest.Await(x.t, fmt.Sprint("invariant convergence: start of ", x), func() error {
@@ -156,14 +159,14 @@ func (x *siteTopic) awaitStarted() {
 
 func (x *siteTopic) containedInSource() bool {
 	for p, m := range x.partitions {
-		if slices.ContainsFunc(m.log.records, func(rec loggedRecord) bool { return !x.accountedFor(rec, x.peer.partitions[p].log.records) }) {
+		if slices.ContainsFunc(m.log.records, func(rec loggedRecord) bool { return !x.isPresentOrCompacted(rec, x.peer.partitions[p].log.records) }) {
 			return false
 		}
 	}
 	return true
 }
 
-func (x *siteTopic) stop() { x.stopMatching(x.pattern()) }
+func (x *siteTopic) stop() { x.stopMatching(x.randomPattern()) }
 
 func (x *siteTopic) stopMatching(pattern string) {
 	for _, y := range x.failOver(pattern) {
@@ -173,23 +176,23 @@ func (x *siteTopic) stopMatching(pattern string) {
 	}
 }
 
-// failOver stops the copies that match and returns them once they accept writes.
+// failOver stops the mirror topics that match pattern and returns them once they accept writes.
 func (x *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
-	if _, ok := x.operate("--stop --topics " + pattern); !ok {
+	if _, ok := x.runMirrorCommand("--stop --topics " + pattern); !ok {
 		require.True(x.t, x.site.disabled || !x.site.hasMirror, "invariant stop: the request was refused")
 		return nil
 	}
 	for _, y := range x.site.topics {
 		if t := x.site.node.Store.Image().Topic(y.name); t != nil && t.Desired == messages.DesiredStopped {
-			y.noteDiscovery() // it was discovered just before the stop
+			y.updateModelIfDiscovered() // the mirror may have discovered the topic just before the stop
 		}
-		if !y.isCopy() || !y.matches(pattern) {
+		if !y.isMirrorTopic() || !y.matches(pattern) {
 			continue
 		}
 		for p := range int32(randomPartitions) {
 			nodetest.Await(x.t, "invariant stop", func() error {
 				if !y.acceptsWrites(p) {
-					return fmt.Errorf("%s is still read-only: %s", y, x.site.ok("--describe --json"))
+					return fmt.Errorf("%s is still read-only: %s", y, x.site.mustRunTool("--describe --json"))
 				}
 				return nil
 			})
@@ -202,7 +205,7 @@ func (x *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 			y.setConfig(messages.ResourceTopic, y.name, config.MirrorConfigsPending, "false") // resumes retention
 		}
 		y.checkRecords()
-		y.role, y.paused, y.mayExpire, y.stoppedAt = roleWritable, false, false, x.next()
+		y.role, y.paused, y.mayExpire, y.stoppedAt = roleWritable, false, false, x.nextSerial()
 		for p, m := range y.partitions {
 			y.partitions[p] = partitionModel{log: m.log}
 		}
@@ -213,30 +216,34 @@ func (x *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 
 func (x *siteTopic) stopDuringOutage() { x.peer.restart(x.stop) }
 
-// complete waits for the copy and reports whether it equals its source.
-func (x *siteTopic) complete() bool {
-	x.settle()
-	return x.peer.writable() && !x.held()
+// awaitCaughtUp waits for mirroring to converge and reports whether the topic then equals its
+// source.
+func (x *siteTopic) awaitCaughtUp() bool {
+	x.awaitConvergence()
+	return x.peer.writable() && !x.hasHeldPartition()
 }
 
-// drill fails over and starts again without a write.
-func (x *siteTopic) drill() {
-	if x.complete() {
+// runFailoverDrill fails over and then restarts mirroring without any local write in between. The
+// restart must not need --force.
+func (x *siteTopic) runFailoverDrill() {
+	if x.awaitCaughtUp() {
 		x.failOver(x.name)
 		x.peer.produce()
 		x.startMatching(x.name, "")
-		require.True(x.t, x.isCopy(), "invariant no force: drill of %s", x)
+		require.True(x.t, x.isMirrorTopic(), "invariant no force: drill of %s", x)
 	}
 }
 
-// failOverAndBack reverses the direction, leaving an unmirrored tail on the old source.
+// failOverAndBack fails over and then mirrors in the opposite direction. The old source first gets
+// records that are never mirrored, which the failback must truncate without --force.
 func (x *siteTopic) failOverAndBack() {
-	// A copy without records has no last mirror epoch that could identify the failback.
-	if x.complete() && !x.site.denies && len(x.partitions[0].log.records)+len(x.partitions[1].log.records) > 0 {
+	// Skip empty topics. They have no last mirror epoch, so the server could not recognize the
+	// start as a failback.
+	if x.awaitCaughtUp() && !x.site.denies && len(x.partitions[0].log.records)+len(x.partitions[1].log.records) > 0 {
 		x.stopMatching(x.name)
 		x.peer.produce()
 		x.peer.startMatching(x.name, "")
-		require.True(x.t, x.peer.isCopy(), "invariant no force: failback of %s", x.peer)
+		require.True(x.t, x.peer.isMirrorTopic(), "invariant no force: failback of %s", x.peer)
 	}
 }
 
@@ -244,7 +251,7 @@ func (x *siteTopic) pause()  { x.setPaused("--pause", true) }
 func (x *siteTopic) resume() { x.setPaused("--resume", false) }
 
 func (x *siteTopic) setPaused(action string, paused bool) {
-	accepted, _ := x.operate(action + " --topics " + x.pattern())
+	accepted, _ := x.runMirrorCommand(action + " --topics " + x.randomPattern())
 	for _, y := range accepted {
 		y.paused = paused
 	}
@@ -252,7 +259,7 @@ func (x *siteTopic) setPaused(action string, paused bool) {
 
 func (x *siteTopic) recover() {
 	force := pickOne(x.randomRun, "", " --force")
-	accepted, _ := x.operate("--recover --topics " + x.pattern() + force)
+	accepted, _ := x.runMirrorCommand("--recover --topics " + x.randomPattern() + force)
 	for _, y := range accepted {
 		if force != "" {
 			y.permitTruncation()
@@ -294,7 +301,7 @@ func (x *siteTopic) createTopic() {
 	}
 	_, err := x.site.adm.CreateTopic(x.t.Context(), randomPartitions, 1, settings, x.name)
 	if errors.Is(err, kerr.TopicAlreadyExists) {
-		return // discovery was faster
+		return // the mirror has just discovered and created the topic
 	}
 	require.NoError(x.t, err)
 	x.logf("create topic %s", x.name)
@@ -312,10 +319,10 @@ func (x *siteTopic) deleteTopic() {
 }
 
 func (x *siteTopic) newRecord() (key, value []byte) {
-	return fmt.Append(nil, "k", x.rand.IntN(6)), fmt.Append(nil, x.site.name, x.next())
+	return fmt.Append(nil, "k", x.rand.IntN(6)), fmt.Append(nil, x.site.name, x.nextSerial())
 }
 
-func (x *siteTopic) acknowledge(p int32, offset int64, key, value []byte) {
+func (x *siteTopic) expectRecord(p int32, offset int64, key, value []byte) {
 	log := &x.partitions[p].log
 	log.records = append(log.records, loggedRecord{p, offset, string(key), string(value)})
 }
@@ -339,7 +346,7 @@ func (x *siteTopic) write(p int32) error {
 	}
 	x.logf("produce %d record(s) to %s-%d at offset %d", len(records), x.name, p, base)
 	for _, rec := range records {
-		x.acknowledge(p, base+rec.Offset, rec.Key, rec.Value)
+		x.expectRecord(p, base+rec.Offset, rec.Key, rec.Value)
 	}
 	return nil
 }
@@ -369,14 +376,15 @@ func (x *siteTopic) transact() {
 			rec.Key, rec.Value = x.newRecord()
 			require.NoError(x.t, x.transaction.ProduceSync(ctx, rec).FirstErr(), "invariant access: transactional write to %s", x)
 			x.logf("produce in a transaction to %s-%d at offset %d", x.name, p, rec.Offset)
-			x.acknowledge(p, rec.Offset, rec.Key, rec.Value)
+			x.expectRecord(p, rec.Offset, rec.Key, rec.Value)
 			x.produced[rec.ProducerID] = append(x.produced[rec.ProducerID], string(rec.Value))
 		}
 		if x.chance(40) {
 			return
 		}
 	}
-	// This may fail: the topic can have been a copy since the transaction began.
+	// Ending the transaction may fail if the topic was made a mirror topic after the transaction
+	// began.
 	commit := x.chance(60)
 	x.logf("end the transaction on %s, commit=%t -> %v", x.name, commit, x.transaction.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
 	x.transaction.Close()
@@ -385,15 +393,15 @@ func (x *siteTopic) transact() {
 
 func dialTransactional(x *siteTopic) *kgo.Client {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(x.site.address), kgo.RecordPartitioner(kgo.ManualPartitioner()),
-		kgo.TransactionalID(fmt.Sprint("txn", x.next())), kgo.TransactionTimeout(15*time.Minute),
+		kgo.TransactionalID(fmt.Sprint("txn", x.nextSerial())), kgo.TransactionTimeout(15*time.Minute),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }))
 	require.NoError(x.t, err)
 	x.t.Cleanup(cl.Close)
 	return cl
 }
 
-// forgetBelow tells the oracle that records were deleted on purpose.
-func (x *siteTopic) forgetBelow(p int32, offset int64) {
+// forgetRecordsBelow removes deliberately deleted records from the partition's expected contents.
+func (x *siteTopic) forgetRecordsBelow(p int32, offset int64) {
 	log := &x.partitions[p].log
 	log.start = offset
 	log.records = slices.DeleteFunc(log.records, func(rec loggedRecord) bool { return rec.offset < offset })
@@ -406,14 +414,15 @@ func (x *siteTopic) deleteRecords() {
 	x.logf("delete records of %s-%d below offset %d", x.name, p, offset)
 	resp, err := x.site.adm.DeleteRecords(x.t.Context(), kadm.OffsetsList{{Topic: x.name, Partition: p, At: offset}}.Offsets())
 	require.NoError(x.t, errors.Join(err, resp.Error()))
-	x.forgetBelow(p, offset)
+	x.forgetRecordsBelow(p, offset)
 }
 
-// expireRecords sets retention.ms=1 by mistake, and corrects it once the topic is empty.
+// expireRecords simulates an operator who sets retention.ms=1 by mistake and corrects it once the
+// topic is empty.
 func (x *siteTopic) expireRecords() {
 	x.peer.mayExpire = true
 	x.setRetention("1")
-	if x.chance(50) && x.peer.active() && x.peer.complete() {
+	if x.chance(50) && x.peer.shouldBeMirroring() && x.peer.awaitCaughtUp() {
 		nodetest.Await(x.t, fmt.Sprint("invariant convergence: retention of ", x.peer), func() error {
 			if got := x.peer.site.node.Store.Image().Topic(x.name).Configs["retention.ms"]; got != "1" {
 				return fmt.Errorf("retention.ms is %q", got)
@@ -424,7 +433,7 @@ func (x *siteTopic) expireRecords() {
 	for p := range int32(randomPartitions) {
 		nodetest.Await(x.t, fmt.Sprint("retention empties ", x), func() error {
 			x.site.node.Replicas.RetainNow(x.t.Context())
-			if log := x.read(p); log.start < log.end {
+			if log := x.readLog(p); log.start < log.end {
 				return fmt.Errorf("the log has %v", log)
 			}
 			return nil
@@ -432,7 +441,7 @@ func (x *siteTopic) expireRecords() {
 	}
 	x.setRetention(longRetention)
 	for p := range int32(randomPartitions) {
-		x.forgetBelow(p, x.read(p).start)
+		x.forgetRecordsBelow(p, x.readLog(p).start)
 	}
 }
 
@@ -462,7 +471,8 @@ func (x *siteTopic) loseRecords() {
 			require.NoError(x.t, os.RemoveAll(path))
 		}
 	})
-	// Once compaction has rewritten the batches, only a new epoch can reveal the loss.
+	// Always bump the leader epoch of the compacted topic. Compaction rewrites batches, so the
+	// mirror cannot detect the loss by comparing them.
 	if x.chance(30) || x.name == compactedTopic {
 		x.logf("begin a new leader epoch of %s-%d", x.name, p)
 		t := x.site.node.Store.Image().Topic(x.name)
@@ -471,7 +481,7 @@ func (x *siteTopic) loseRecords() {
 		x.awaitMetadata()
 	}
 	x.checkAccess()
-	x.noteLoss(p)
+	x.updateModelAfterDataLoss(p)
 	for range pickOne(x.randomRun, 0, 0, 1, 5) {
 		require.NoError(x.t, x.write(p))
 	}
@@ -494,7 +504,7 @@ func (x *siteTopic) disableMirroring() {
 	x.site.disabled = true
 }
 
-func (x *siteTopic) repair() {
+func (x *siteTopic) clearInjectedFaults() {
 	x.logf("set mirror.version=1 and delete all ACLs")
 	x.site.setMirrorVersion(1)
 	nodetest.DeleteAllACLs(x.site.t, x.site.cl)

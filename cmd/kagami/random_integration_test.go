@@ -25,7 +25,7 @@ const (
 )
 
 // TestRandomOperations drives two clusters that mirror each other through random commands (see
-// randomCommands) and checks the safety invariants after each one (see randomRun.check). The seed
+// randomCommands) and checks the safety invariants after each one (see randomRun.checkInvariants). The seed
 // fixes the random choices but not the scheduling of the servers, so a failure that depends on a
 // race may need several runs.
 func TestRandomOperations(t *testing.T) {
@@ -47,7 +47,7 @@ func TestRandomOperations(t *testing.T) {
 	}
 }
 
-// randomRun is the state of one seed.
+// randomRun is the state of TestRandomOperations for one seed.
 type randomRun struct {
 	t           *testing.T
 	seed        uint64
@@ -55,12 +55,13 @@ type randomRun struct {
 	step        int
 	trace       []string
 	topics      []*siteTopic       // the topics of both sites
-	serial      int                // numbers record values, transactions and stops
-	compactable map[string]bool    // values of records that compaction may remove without leaving a successor
+	serial      int                // counter that makes record values and transactional IDs unique, and orders stops
+	compactable map[string]bool    // values of records that compaction may remove even without a later record of the same key
 	produced    map[int64][]string // values of transactional records, by producer id
 }
 
-// randomSite is a site and what the commands have done to it.
+// randomSite is one of the two clusters of a run, with the settings that random commands have
+// changed.
 type randomSite struct {
 	*site
 	name         string
@@ -73,8 +74,8 @@ type randomSite struct {
 	denies    bool // an ACL denies something to the peer's mirror
 }
 
-// newRandomSite starts a site. Its peer's mirror connects as alice, so that ACLs can
-// restrict the mirror without restricting the operator.
+// newRandomSite starts one cluster of a run. The other cluster's mirror connects to it as user
+// alice, so that ACLs can restrict the mirror without restricting the test's own clients.
 func newRandomSite(t *testing.T, name string) *randomSite {
 	t.Helper()
 	s := &randomSite{name: name, site: &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t)}}
@@ -96,8 +97,8 @@ mirror.acl.include=
 	return s
 }
 
-// unimpaired reports whether neither ACLs nor mirror.version hinder this site's mirror.
-func (s *randomSite) unimpaired() bool { return !s.disabled && !s.peer.disabled && !s.peer.denies }
+// canMirror reports whether neither ACLs nor mirror.version hinder this site's mirror.
+func (s *randomSite) canMirror() bool { return !s.disabled && !s.peer.disabled && !s.peer.denies }
 
 func (r *randomRun) run() {
 	defer func() {
@@ -111,22 +112,24 @@ func (r *randomRun) run() {
 		a.topics, b.topics, r.topics = append(a.topics, x), append(b.topics, y), append(r.topics, x, y)
 	}
 	for r.step = range randomSteps {
-		// One stream per step keeps a race in one step from shifting all later choices.
+		// Reseed at every step, so that a race in one step does not shift the random choices of
+		// all later steps.
 		r.rand = rand.New(rand.NewPCG(r.seed, uint64(r.step)))
 		r.runCommand()
 		a.node.Replicas.RetainNow(r.t.Context())
 		b.node.Replicas.RetainNow(r.t.Context())
-		r.check()
-		if r.chance(60) { // otherwise the next command meets partitions in transition
-			r.settle()
+		r.checkInvariants()
+		if r.chance(60) { // in the other cases, the next command runs while partitions are still changing state
+			r.awaitConvergence()
 		}
 	}
-	// Whatever has happened, both sites can fail over, and their quarantines are intact.
+	// After any sequence of commands, both clusters must be able to fail over, and their
+	// quarantines must hold all removed records.
 	for _, s := range []*randomSite{a, b} {
-		s.topics[0].repair()
+		s.topics[0].clearInjectedFaults()
 		s.topics[0].stopMatching(".*")
 	}
-	r.check()
+	r.checkInvariants()
 	for _, x := range r.topics {
 		x.checkQuarantine()
 	}
@@ -151,7 +154,7 @@ func (r *randomRun) chance(percent int) bool { return r.rand.IntN(100) < percent
 
 func pickOne[T any](r *randomRun, choices ...T) T { return choices[r.rand.IntN(len(choices))] }
 
-func (r *randomRun) next() int {
+func (r *randomRun) nextSerial() int {
 	r.serial++
 	return r.serial
 }

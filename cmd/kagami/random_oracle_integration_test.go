@@ -37,7 +37,8 @@ const (
 	roleCopy
 )
 
-// siteTopic is one topic name on one site.
+// siteTopic is a topic on one of the two clusters. peer is the topic of the same name on the other
+// cluster.
 type siteTopic struct {
 	*randomRun
 	site *randomSite
@@ -46,7 +47,7 @@ type siteTopic struct {
 	topicModel
 }
 
-// topicModel is what the oracle expects of a topic. Deleting the topic resets it.
+// topicModel is the state that the test expects a topic to have. Deleting the topic resets it.
 type topicModel struct {
 	role        topicRole
 	paused      bool
@@ -58,12 +59,12 @@ type topicModel struct {
 }
 
 type partitionModel struct {
-	log logContents // last seen, plus the records acknowledged since
+	log logContents // contents at the last read, plus the records acknowledged since
 
-	// The following fields are reset when the copy is seen to equal its source.
+	// The following fields are reset whenever the mirror partition is found to equal its source.
 	mayTruncate   bool  // --force or a failback was accepted
 	deletedBelow  int64 // highest log start of the source
-	sourceDamaged bool  // the source lost records or the topic, or is a copy itself
+	sourceDamaged bool  // the source lost records, was deleted, or is itself a mirror topic
 	held          bool
 }
 
@@ -81,13 +82,15 @@ type logContents struct {
 
 func (x *siteTopic) String() string { return x.name + " on " + x.site.name }
 
-func (x *siteTopic) absent() bool   { return x.role == roleAbsent }
-func (x *siteTopic) writable() bool { return x.role == roleWritable }
-func (x *siteTopic) isCopy() bool   { return x.role == roleCopy }
-func (x *siteTopic) active() bool   { return x.isCopy() && !x.paused && x.site.unimpaired() }
+func (x *siteTopic) absent() bool        { return x.role == roleAbsent }
+func (x *siteTopic) writable() bool      { return x.role == roleWritable }
+func (x *siteTopic) isMirrorTopic() bool { return x.role == roleCopy }
+func (x *siteTopic) shouldBeMirroring() bool {
+	return x.isMirrorTopic() && !x.paused && x.site.canMirror()
+}
 
-func (x *siteTopic) held() bool {
-	return x.isCopy() && slices.ContainsFunc(x.partitions[:], func(p partitionModel) bool { return p.held })
+func (x *siteTopic) hasHeldPartition() bool {
+	return x.isMirrorTopic() && slices.ContainsFunc(x.partitions[:], func(p partitionModel) bool { return p.held })
 }
 
 func (x *siteTopic) permitTruncation() {
@@ -102,41 +105,43 @@ func (x *siteTopic) markSourceDamaged() {
 	}
 }
 
-// noteLoss accepts what is left of a partition after an injected loss. Records that were
-// compacted in favour of lost ones stay missing here, even if the peer still has them.
-func (x *siteTopic) noteLoss(p int32) {
-	left := x.read(p)
+// updateModelAfterDataLoss makes the records that survived an injected data loss the partition's
+// expected contents. Compaction may already have removed older values of the lost keys, so those
+// may be missing too, even if the other cluster still has them.
+func (x *siteTopic) updateModelAfterDataLoss(p int32) {
+	left := x.readLog(p)
 	x.partitions[p].log, x.peer.partitions[p].sourceDamaged = left, true
-	if x.peer.noteDiscovery(); x.peer.absent() {
+	if x.peer.updateModelIfDiscovered(); x.peer.absent() {
 		return
 	}
-	for _, rec := range x.peer.read(p).records {
-		if rec.offset < left.end && !x.accountedFor(rec, left.records) {
+	for _, rec := range x.peer.readLog(p).records {
+		if rec.offset < left.end && !x.isPresentOrCompacted(rec, left.records) {
 			x.compactable[rec.value] = true
 		}
 	}
 }
 
-func (r *randomRun) check() {
+func (r *randomRun) checkInvariants() {
 	for _, x := range r.topics {
-		x.noteDiscovery()
+		x.updateModelIfDiscovered()
 		x.checkAccess()
 		x.checkRecords()
 	}
 }
 
-func (x *siteTopic) noteDiscovery() {
+func (x *siteTopic) updateModelIfDiscovered() {
 	if x.absent() && x.site.node.Store.Image().Topic(x.name) != nil {
 		x.logf("(discovered %s)", x.name)
 		x.role = roleCopy
 	}
-	if x.isCopy() && !x.peer.writable() {
+	if x.isMirrorTopic() && !x.peer.writable() {
 		x.markSourceDamaged()
 	}
 }
 
-// acceptsWrites probes with a corrupt batch, which changes no log. A read-only
-// partition refuses it before validating it.
+// acceptsWrites reports whether a partition is writable, without changing its log. It produces a
+// corrupt batch, which gets CORRUPT_MESSAGE from a writable partition and POLICY_VIOLATION from a
+// read-only one.
 func (x *siteTopic) acceptsWrites(p int32) (accepts bool) {
 	corrupt := batch.Single(0, []byte("k"), []byte("probe"))
 	corrupt[len(corrupt)-1]++
@@ -158,20 +163,21 @@ func (x *siteTopic) checkAccess() {
 	}
 }
 
-// checkRecords accounts for every record that has left the topic since the last check.
+// checkRecords requires that each record that has disappeared since the last check was either
+// compacted, or removed for a permitted reason and quarantined.
 func (x *siteTopic) checkRecords() {
 	if x.absent() {
 		return
 	}
 	before := len(x.quarantined)
 	for p := range int32(randomPartitions) {
-		m, now := &x.partitions[p], x.read(p)
+		m, now := &x.partitions[p], x.readLog(p)
 		m.deletedBelow = max(m.deletedBelow, x.peer.partitions[p].log.start)
 		for _, rec := range m.log.records {
-			if x.accountedFor(rec, now.records) {
+			if x.isPresentOrCompacted(rec, now.records) {
 				continue
 			}
-			if !x.isCopy() || !m.mayTruncate && !x.mayExpire && rec.offset >= m.deletedBelow {
+			if !x.isMirrorTopic() || !m.mayTruncate && !x.mayExpire && rec.offset >= m.deletedBelow {
 				x.t.Fatalf("invariant removal: %s lost %+v; its log now spans %d to %d", x, rec, now.start, now.end)
 			}
 			x.quarantined = append(x.quarantined, rec)
@@ -184,8 +190,8 @@ func (x *siteTopic) checkRecords() {
 	}
 }
 
-// accountedFor reports whether records contains rec, or compaction explains why it does not.
-func (x *siteTopic) accountedFor(rec loggedRecord, records []loggedRecord) bool {
+// isPresentOrCompacted reports whether records contains rec, or compaction explains why it does not.
+func (x *siteTopic) isPresentOrCompacted(rec loggedRecord, records []loggedRecord) bool {
 	supersedes := func(o loggedRecord) bool {
 		return o.partition == rec.partition && o.key == rec.key && o.offset > rec.offset
 	}
@@ -209,7 +215,7 @@ func (x *siteTopic) checkQuarantine() {
 			}))
 		}
 		for _, rec := range x.quarantined {
-			if !x.accountedFor(rec, kept) {
+			if !x.isPresentOrCompacted(rec, kept) {
 				return errors.Join(fmt.Errorf("%+v left %s and is not in quarantine", rec, x), err)
 			}
 		}
@@ -217,16 +223,17 @@ func (x *siteTopic) checkQuarantine() {
 	})
 }
 
-// settle waits until every copy that nothing hinders is complete or held.
-func (r *randomRun) settle() {
+// awaitConvergence waits until every partition that is able to mirror either equals its source or
+// is held for an operator.
+func (r *randomRun) awaitConvergence() {
 	for _, x := range r.topics {
-		if !x.active() || x.peer.isCopy() {
+		if !x.shouldBeMirroring() || x.peer.isMirrorTopic() {
 			continue
 		}
 		for p := range int32(randomPartitions) {
 			var hold messages.Hold
 			nodetest.Await(r.t, fmt.Sprintf("invariant convergence: partition %d of %s", p, x), func() (err error) {
-				hold, err = x.converged(p)
+				hold, err = x.checkConverged(p)
 				return err
 			})
 			x.checkRecords()
@@ -253,14 +260,14 @@ func (x *siteTopic) status(p int32) (status client.DescribedPartition, _ error) 
 	return status, nil
 }
 
-func (x *siteTopic) converged(p int32) (messages.Hold, error) {
+func (x *siteTopic) checkConverged(p int32) (messages.Hold, error) {
 	status, err := x.status(p)
 	switch {
 	case err != nil:
 		return "", err
 	case status.State == "STOPPED" && x.acceptsWrites(p):
 		x.checkAccess()
-	case status.Hold == messages.HoldLocalRecords: // a command on the source can invalidate an accepted start
+	case status.Hold == messages.HoldLocalRecords: // the source may have changed after the start request was accepted
 		return status.Hold, nil
 	case status.Hold != "" && x.partitions[p].sourceDamaged:
 		return status.Hold, nil
@@ -271,9 +278,9 @@ func (x *siteTopic) converged(p int32) (messages.Hold, error) {
 }
 
 func (x *siteTopic) compareWithSource(p int32) error {
-	ours, theirs := x.read(p), x.peer.read(p)
+	ours, theirs := x.readLog(p), x.peer.readLog(p)
 	covers := func(a, b logContents) bool {
-		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !x.accountedFor(rec, a.records) })
+		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !x.isPresentOrCompacted(rec, a.records) })
 	}
 	sameTopic := x.site.node.Store.Image().Topic(x.name).ID == x.peer.site.node.Store.Image().Topic(x.name).ID
 	if !sameTopic || ours.end != theirs.end || ours.start < theirs.start || !covers(ours, theirs) || !covers(theirs, ours) {
@@ -282,8 +289,8 @@ func (x *siteTopic) compareWithSource(p int32) error {
 	return nil
 }
 
-// read returns a partition's data records, committed or not.
-func (x *siteTopic) read(p int32) (c logContents) {
+// readLog returns a partition's data records, committed or not.
+func (x *siteTopic) readLog(p int32) (c logContents) {
 	var batches []byte
 	nodetest.Await(x.t, fmt.Sprint("read ", x), func() error {
 		replica, err := x.site.node.Replicas.Get(messages.TopicPartition{Topic: x.name, Partition: p})
@@ -306,12 +313,13 @@ func (x *siteTopic) read(p int32) (c logContents) {
 		}
 		return nil
 	})
-	c.records = slices.DeleteFunc(x.decode(p, batches), func(rec loggedRecord) bool { return rec.offset < c.start })
+	c.records = slices.DeleteFunc(x.decodeRecords(p, batches), func(rec loggedRecord) bool { return rec.offset < c.start })
 	return c
 }
 
-// decode returns the data records of batches and notes aborted transactions.
-func (x *siteTopic) decode(p int32, batches []byte) (records []loggedRecord) {
+// decodeRecords returns the data records in batches. It also marks the records of aborted
+// transactions as removable by compaction.
+func (x *siteTopic) decodeRecords(p int32, batches []byte) (records []loggedRecord) {
 	for len(batches) > 0 {
 		h, whole, rest, err := batch.Next(batches)
 		require.NoError(x.t, err)

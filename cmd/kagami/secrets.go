@@ -14,7 +14,7 @@ import (
 func runSecrets(_ context.Context, args []string, stdout, stderr io.Writer) error {
 	fs := pflag.NewFlagSet("secrets", pflag.ContinueOnError)
 	const line = "secrets new-key > FILE"
-	if err := parse(fs, line, 1, args, stdout, stderr); err != nil {
+	if err := parseFlags(fs, line, 1, args, stdout, stderr); err != nil {
 		return err
 	}
 	if fs.Arg(0) != "new-key" {

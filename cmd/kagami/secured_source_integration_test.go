@@ -48,7 +48,7 @@ func TestMirrorAndVerifyWithMinimumACLs(t *testing.T) {
 	nodetest.StartTopics(t, adm, src, "m", "t")
 	p := &nodetest.Pair{T: t, Src: src, Dst: dst, SrcClient: admin, DstClient: dstCl, Mirrors: adm}
 	p.AwaitCaughtUp("t")
-	for until := time.Now().Add(3 * time.Second); time.Now().Before(until); { // spans three sessions
+	for until := time.Now().Add(3 * time.Second); time.Now().Before(until); { // long enough for three SASL sessions to expire
 		nodetest.Produce(t, admin, "t", 1)
 		p.AwaitCaughtUp("t")
 	}
@@ -81,8 +81,8 @@ func TestMirrorAndVerifyWithMinimumACLs(t *testing.T) {
 }
 
 // Without permission to describe the source's ACLs, a mirror copies data, counts a sync error and
-// removes no ACLs. With it, the mirror copies all ACLs except those on the source's own mirrors.
-// Deleting the mirror leaves the copies to the operator.
+// removes no ACLs. With that permission, it copies all ACLs except those on CLUSTER_MIRROR
+// resources. The copied ACLs remain after the mirror is deleted.
 func TestACLSyncNeedsDescribeOnSource(t *testing.T) {
 	t.Parallel()
 	src := nodetest.StartWithUsers(t, t.TempDir())

@@ -22,7 +22,7 @@ func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	fs := pflag.NewFlagSet("server", pflag.ContinueOnError)
 	file := fs.String("config", "", "property file with the node's settings (optional)")
 	overrides := fs.StringArray("set", nil, "key=value that overrides the file; may be repeated")
-	if err := parse(fs, "server [options]", 0, args, stdout, stderr); err != nil {
+	if err := parseFlags(fs, "server [options]", 0, args, stdout, stderr); err != nil {
 		return err
 	}
 	s, err := node.LoadConfig(*file, *overrides)
@@ -52,13 +52,13 @@ func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	case <-ctx.Done():
 	case ended = <-n.Failed():
 	}
-	log.Info("stopping")
+	log.Info("node is shutting down")
 	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), node.CloseTimeout)
 	defer cancel()
 	if err := errors.Join(ended, n.Close(closing)); err != nil {
 		return fmt.Errorf("stop: %w", err)
 	}
-	log.Info("stopped")
+	log.Info("node has stopped")
 	return nil
 }
 

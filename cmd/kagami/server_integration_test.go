@@ -20,17 +20,17 @@ import (
 	"kagami/test/nodetest"
 )
 
-// txnKills returns how many times TestTxnExactlyOnceUnderKill kills the node.
-func txnKills() int {
+// nodeKillCount returns how many times TestTxnExactlyOnceUnderKill kills the node.
+func nodeKillCount() int {
 	if n, err := strconv.Atoi(os.Getenv("KAGAMI_TXN_KILLS")); err == nil {
 		return n
 	}
 	return 3
 }
 
-// transformer copies topic "in" to "out" in transactions until ctx is canceled. After an error it
+// runTransformLoop copies topic "in" to "out" in transactions until ctx is canceled. After an error it
 // starts a new session, as an application would.
-func transformer(ctx context.Context, addr, id string, errs *atomic.Int64) {
+func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64) {
 	for ctx.Err() == nil {
 		s, err := kgo.NewGroupTransactSession(kgo.SeedBrokers(addr), kgo.TransactionalID(id), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("in"),
 			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.SessionTimeout(6*time.Second),
@@ -81,7 +81,7 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	var running sync.WaitGroup
 	var errs atomic.Int64
 	for i := range 2 {
-		running.Go(func() { transformer(working, addr, fmt.Sprintf("t%d", i), &errs) })
+		running.Go(func() { runTransformLoop(working, addr, fmt.Sprintf("t%d", i), &errs) })
 	}
 	defer running.Wait()
 	defer stop()
@@ -104,7 +104,7 @@ func TestTxnExactlyOnceUnderKill(t *testing.T) {
 		defer cancel()
 		reader.PollFetches(polling).EachRecord(func(r *kgo.Record) { seen[string(r.Value)]++ })
 	}
-	for range txnKills() {
+	for range nodeKillCount() {
 		feed(60)
 		at := len(seen)
 		nodetest.Await(t, "work", func() error {

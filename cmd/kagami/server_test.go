@@ -32,7 +32,6 @@ func TestDataDirectoryInUseIsRejected(t *testing.T) {
 	nodetest.CreateTopic(t, cl, "t", 1, 1, nil) // the first node still works
 }
 
-// Acknowledged records survive repeated kill -9.
 func TestAcknowledgedRecordsSurviveKill(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")

@@ -37,32 +37,33 @@ func (s *site) start() {
 	s.mirrors, s.cl, s.adm = nodetest.Connect(s.t, s.address)
 }
 
-func (s *site) create(source *site) {
+func (s *site) createMirrorOf(source *site) {
 	s.t.Helper()
 	require.NoError(s.t, s.mirrors.CreateClusterMirror(s.t.Context(), "m", map[string]*string{"bootstrap.servers": &source.address}))
 }
 
-// tool requires an exit code and returns standard output followed by standard error.
-func (s *site) tool(wantCode int, args string) string {
+// runTool runs kafka-cluster-mirrors and requires the exit code wantCode. It returns standard
+// output followed by standard error.
+func (s *site) runTool(wantCode int, args string) string {
 	s.t.Helper()
-	code, out, errs := mirrorTool(s.t, s.node, strings.Fields(args)...)
+	code, out, errs := runMirrorsTool(s.t, s.node, strings.Fields(args)...)
 	require.Equal(s.t, wantCode, code, "%s: %s%s", args, out, errs)
 	return out + errs
 }
 
-func (s *site) ok(args string) string { s.t.Helper(); return s.tool(exitOK, args) }
+func (s *site) mustRunTool(args string) string { s.t.Helper(); return s.runTool(exitOK, args) }
 
 func (s *site) awaitOutput(args, want string) {
 	s.t.Helper()
 	nodetest.Await(s.t, args+" shows "+want, func() error {
-		if out := s.ok(args); !strings.Contains(out, want) {
+		if out := s.mustRunTool(args); !strings.Contains(out, want) {
 			return errors.New(out)
 		}
 		return nil
 	})
 }
 
-func (s *site) kagami(args ...string) (string, error) {
+func (s *site) runKagami(args ...string) (string, error) {
 	var out bytes.Buffer
 	if run(s.t.Context(), append(args, "--bootstrap-server", s.address), &out, &out) != exitOK {
 		return "", errors.New(out.String())
@@ -74,24 +75,25 @@ func (s *site) awaitCopyOf(source *site) {
 	s.t.Helper()
 	nodetest.Await(s.t, "the copy is complete", func() error {
 		if _, err := describedTruncations(s.t, s.node); err != nil {
-			return fmt.Errorf("%w: %s", err, s.ok("--describe --failed"))
+			return fmt.Errorf("%w: %s", err, s.mustRunTool("--describe --failed"))
 		}
 		if got, want := fmt.Sprint(endOffsets(s.t, s.cl)), fmt.Sprint(endOffsets(s.t, source.cl)); got != want {
 			return fmt.Errorf("log ends are %s, want %s", got, want)
 		}
-		_, err := s.kagami("verify", "--mirror", "m", "--deep")
+		_, err := s.runKagami("verify", "--mirror", "m", "--deep")
 		return err
 	})
 }
 
-// write produces to t with a new producer, which also proves that the topic is writable.
-func (s *site) write(records int) {
+// produce writes records to topic "t" with a new producer, which also proves that the topic is
+// writable.
+func (s *site) produce(records int) {
 	s.t.Helper()
 	_, cl, _ := nodetest.Connect(s.t, s.address)
 	nodetest.Produce(s.t, cl, "t", records)
 }
 
-func (s *site) deny(kind messages.ACLResourceType, name string, op kmsg.ACLOperation) {
+func (s *site) denyOperation(kind messages.ACLResourceType, name string, op kmsg.ACLOperation) {
 	s.t.Helper()
 	denied := nodetest.Allow("ANONYMOUS", kind, name, messages.ACLOperation(op))
 	denied.PermissionType = kmsg.ACLPermissionTypeDeny
@@ -113,12 +115,12 @@ func (s *site) setMirrorVersion(level int16) {
 
 func (s *site) requireAudit(want string) {
 	s.t.Helper()
-	out, err := s.kagami("audit", "--mirror", "m")
+	out, err := s.runKagami("audit", "--mirror", "m")
 	require.NoError(s.t, err)
 	require.Contains(s.t, out, want)
 }
 
-func (s *site) deleteBelow(offset int64) {
+func (s *site) deleteRecordsBelow(offset int64) {
 	s.t.Helper()
 	deleted, err := s.adm.DeleteRecords(s.t.Context(), kadm.OffsetsList{{Topic: "t", At: offset}}.Offsets())
 	require.NoError(s.t, errors.Join(err, deleted.Error()))
@@ -127,7 +129,7 @@ func (s *site) deleteBelow(offset int64) {
 func (s *site) awaitQuarantined(records int) {
 	s.t.Helper()
 	nodetest.Await(s.t, fmt.Sprint("at least ", records, " records are in quarantine"), func() error {
-		out, err := s.kagami("quarantine", "export", "--topic", "t")
+		out, err := s.runKagami("quarantine", "export", "--topic", "t")
 		if got := strings.Count(out, "\n"); err == nil && got < records {
 			return fmt.Errorf("it has %d", got)
 		}
@@ -150,13 +152,14 @@ func newSite(t *testing.T) *site {
 	return s
 }
 
-// mirroredSites returns a source with 20 records in partition 0 of topic t, and its complete copy.
+// mirroredSites returns a source cluster with 20 records in partition 0 of topic "t", and a
+// destination cluster that has mirrored them.
 func mirroredSites(t *testing.T) (a, b *site) {
 	t.Helper()
 	a, b = newSite(t), newSite(t)
 	nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)
-	b.create(a)
-	b.ok("--start --topics t")
+	b.createMirrorOf(a)
+	b.mustRunTool("--start --topics t")
 	b.awaitCopyOf(a)
 	return a, b
 }

@@ -23,7 +23,7 @@ func runVerify(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	fs.StringVar(&o.Topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.BoolVar(&o.Deep, "deep", false, "compare every byte, not only headers and checksums")
 	timeout := fs.Duration("timeout", time.Hour, "give up after this long")
-	if err := parse(fs, line, 0, args, stdout, stderr); err != nil {
+	if err := parseFlags(fs, line, 0, args, stdout, stderr); err != nil {
 		return err
 	}
 	if o.Mirror == "" {

@@ -9,7 +9,7 @@ import (
 	"kagami/test/nodetest"
 )
 
-func TestVerify(t *testing.T) {
+func TestVerifyReportsEqualDifferentOrInconclusive(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	verify := func(more ...string) (int, string, string) {

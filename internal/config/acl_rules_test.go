@@ -8,7 +8,7 @@ import (
 	"kagami/messages"
 )
 
-func TestACLRules(t *testing.T) {
+func TestACLRulesMatchOnEveryGivenField(t *testing.T) {
 	entry := messages.ACL{
 		Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: "orders-eu", Principal: "User:alice", Host: "10.0.0.5",
 		Operation: messages.ACLRead, Permission: messages.ACLAllow,

@@ -81,7 +81,7 @@ const (
 	ReadyMaxLagMs      = "kagami.ready.max.lag.ms"
 )
 
-var brokerSet = newSet("broker", brokerCross,
+var brokerSet = newSet("broker", crossCheckBroker,
 	brokerNodeDefs(), brokerNetDefs(), brokerListenerDefs(), brokerAccessDefs(), brokerLogDefs(), brokerTopicDefs(), brokerGroupDefs(), brokerTxnDefs(), brokerMirrorDefs(), brokerReplicaDefs(), brokerClusterDefs(), brokerKagamiDefs())
 
 // Broker returns the node configs, which correspond to Kafka's broker configs.
@@ -89,11 +89,11 @@ func Broker() *Set { return brokerSet }
 
 func brokerNodeDefs() []Def {
 	return []Def{
-		{Name: NodeIDConfig, Type: TypeInt, Default: new("1"), High: true, Change: ChangeRestart, check: atLeast(0), Doc: "ID of this node. It must be unique in the cluster and must never change."},
+		{Name: NodeIDConfig, Type: TypeInt, Default: new("1"), Change: ChangeRestart, check: atLeast(0), Doc: "ID of this node. It must be unique in the cluster and must never change."},
 		{Name: "broker.rack", Type: TypeString, Change: ChangeRestart, Doc: "Rack of this node, as reported to clients in Metadata responses."},
-		{Name: "log.dirs", Type: TypeString, Default: new("data"), High: true, Change: ChangeRestart, Doc: "Directory in which this node stores its data. Unlike in Kafka, only one directory is supported."},
-		{Name: "listeners", Type: TypeList, Default: new("PLAINTEXT://localhost:9094"), High: true, Change: ChangeRestart, check: listenerList(), Doc: "Addresses on which this node accepts Kafka clients."},
-		{Name: "advertised.listeners", Type: TypeList, High: true, Change: ChangeRestart, check: listenerList(), Doc: "Addresses that clients should use to reach this node. Defaults to listeners."},
+		{Name: "log.dirs", Type: TypeString, Default: new("data"), Change: ChangeRestart, Doc: "Directory in which this node stores its data. Unlike in Kafka, only one directory is supported."},
+		{Name: "listeners", Type: TypeList, Default: new("PLAINTEXT://localhost:9094"), Change: ChangeRestart, check: listenerList(), Doc: "Addresses on which this node accepts Kafka clients."},
+		{Name: "advertised.listeners", Type: TypeList, Change: ChangeRestart, check: listenerList(), Doc: "Addresses that clients should use to reach this node. Defaults to listeners."},
 		{Name: "listener.security.protocol.map", Type: TypeList, Default: new("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL"), Change: ChangeRestart, Doc: "Maps each listener name to its security protocol."},
 		{Name: InterBrokerListenerName, Type: TypeString, Change: ChangeRestart, Doc: "Listener that a node uses when it connects to another node as a Kafka client."},
 		{Name: "unstable.api.versions.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Ignored. The mirroring APIs are available without it."},
@@ -132,13 +132,14 @@ func brokerLogDefs() []Def {
 		{Name: "log.retention.hours", Type: TypeInt, Default: new("168"), check: atLeast(-1), Change: ChangeRestart, Doc: "Default for the topic config retention.ms, in hours. Used if neither log.retention.ms nor log.retention.minutes is set."},
 		{Name: "log.roll.hours", Type: TypeInt, Default: new("168"), check: atLeast(1), Change: ChangeRestart, Doc: "Default for the topic config segment.ms, in hours. Used if log.roll.ms is not set."},
 		{Name: "log.roll.jitter.hours", Type: TypeInt, Default: new("0"), check: atLeast(0), Change: ChangeRestart, Doc: "Default for the topic config segment.jitter.ms, in hours. Used if log.roll.jitter.ms is not set."},
-		{Name: NumPartitions, Type: TypeInt, Default: new("1"), High: true, check: atLeast(1), Doc: "Number of partitions for topics that are created without a partition count."},
-		{Name: DefaultReplicationFactor, Type: TypeInt, Default: new("1"), High: true, check: between(1, 32767), Doc: "Replication factor for mirror topics, and for other topics that are created without one."},
+		{Name: NumPartitions, Type: TypeInt, Default: new("1"), check: atLeast(1), Doc: "Number of partitions for topics that are created without a partition count."},
+		{Name: DefaultReplicationFactor, Type: TypeInt, Default: new("1"), check: between(1, 32767), Doc: "Replication factor for mirror topics, and for other topics that are created without one."},
 		{Name: ReplicaLagMax, Type: TypeLong, Default: new("30000"), check: atLeast(1), Doc: "How long a replica may lag behind its leader and still count as in sync. Unlike in Kafka, it can be changed at run time."},
 	}
 }
 
-// brokerTopicDefs derives the node-level default of each topic config from its first synonym.
+// brokerTopicDefs defines the node configs that serve as defaults for topic configs, such as
+// log.retention.ms for retention.ms.
 func brokerTopicDefs() []Def {
 	var out []Def
 	for _, name := range topicSet.names {
@@ -148,7 +149,7 @@ func brokerTopicDefs() []Def {
 		}
 		b := Def{Name: d.Synonyms[0].Name, Type: d.Type, Default: d.Default, check: d.check, Doc: "Default for the topic config " + name + "."}
 		if len(d.Synonyms) > 1 {
-			b.Default = nil // the synonym in hours provides the default
+			b.Default = nil // a coarser config, such as log.retention.hours, provides the default
 		}
 		out = append(out, b)
 	}
@@ -162,15 +163,15 @@ func brokerMirrorDefs() []Def {
 		{Name: MirrorStateAuditRetention, Type: TypeLong, Default: new("604800000"), check: atLeast(-1), Doc: "How long superseded records of __mirror_state are kept as an audit trail. -1 keeps them forever."},
 		{Name: QuarantineRetentionMs, Type: TypeLong, Default: new("604800000"), check: atLeast(0), Doc: "How long records that mirroring removed stay readable in the quarantine. 0 disables the quarantine and deletes its entries."},
 		{Name: QuarantineMaxBytes, Type: TypeLong, Default: new("107374182400"), check: atLeast(-1), Doc: "Disk space per node for quarantined records that the source deleted. The oldest are evicted first. Records removed by truncation do not count. -1 means no limit."},
-		{Name: MirrorNumReplicaFetchers, Type: TypeInt, Default: new("1"), High: true, check: atLeast(1), Doc: "Number of fetchers that a node runs for each mirror and source broker. More fetchers copy more partitions in parallel."},
-		{Name: MirrorRefreshInterval, Type: TypeLong, Default: new("30000"), High: true, check: atLeast(0), Doc: "Interval between refreshes of a source's topics, configs and ACLs. 0 refreshes continuously, at most once per second."},
+		{Name: MirrorNumReplicaFetchers, Type: TypeInt, Default: new("1"), check: atLeast(1), Doc: "Number of fetchers that a node runs for each mirror and source broker. More fetchers copy more partitions in parallel."},
+		{Name: MirrorRefreshInterval, Type: TypeLong, Default: new("30000"), check: atLeast(0), Doc: "Interval between refreshes of a source's topics, configs and ACLs. 0 refreshes continuously, at most once per second."},
 		{Name: MirrorFetchBackoff, Type: TypeLong, Default: new("1000"), Change: ChangeRestart, check: atLeast(0), Doc: "Delay before a failed fetch from the source is retried."},
 		{Name: MirrorFailedRetryInitial, Type: TypeLong, Default: new("1000"), check: atLeast(1), Doc: "Base of the exponential backoff for retrying a FAILED partition. The first retry waits twice this long."},
 		{Name: MirrorFailedRetryMax, Type: TypeLong, Default: new("300000"), check: atLeast(1), Doc: "Maximum delay between retries of a FAILED partition."},
 		{Name: MirrorFailedRetryAttempts, Type: TypeInt, Default: new("10"), check: atLeast(0), Doc: "Number of consecutive failures after which a partition stays FAILED until an operator recovers it. 0 retries forever."},
 		{Name: MirrorThrottledRate, Type: TypeLong, Default: new(maxLong), Change: ChangeDynamicOnly, check: atLeast(0), Doc: "Maximum rate, in bytes per second, at which a node mirrors the replicas listed in mirror.replication.throttled.replicas. Values below 1 MB/s are not recommended."},
-		{Name: "mirror.admin.listener.name", Type: TypeString, Change: ChangeRestart, Doc: "Ignored. Nodes apply mirrored offsets, configs and ACLs without using a Kafka listener."},
-		{Name: "sasl.mechanism.mirror.admin.protocol", Type: TypeString, Change: ChangeRestart, Doc: "Ignored, like mirror.admin.listener.name."},
+		{Name: "mirror.admin.listener.name", Type: TypeString, Change: ChangeRestart, Doc: "Must name one of the node's listeners if set, but has no other effect. Nodes apply mirrored offsets, configs and ACLs without using a Kafka listener."},
+		{Name: "sasl.mechanism.mirror.admin.protocol", Type: TypeString, Change: ChangeRestart, Doc: "Ignored. Nodes apply mirrored offsets, configs and ACLs without using a Kafka listener."},
 	}
 }
 
@@ -187,7 +188,7 @@ func brokerReplicaDefs() []Def {
 
 func brokerClusterDefs() []Def {
 	return []Def{
-		{Name: ClusterPeers, Type: TypeList, High: true, Change: ChangeRestart, Doc: "Nodes of the cluster as id@host:port, with their inter-node addresses. The list may include this node. Leave it unset for a single-node cluster."},
+		{Name: ClusterPeers, Type: TypeList, Change: ChangeRestart, Doc: "Nodes of the cluster as id@host:port, with their inter-node addresses. The list may include this node. Leave it unset for a single-node cluster."},
 		{Name: ClusterListen, Type: TypeString, Change: ChangeRestart, Doc: "Address (host:port) on which this node accepts connections from other nodes. Defaults to its entry in cluster.peers."},
 		{Name: ClusterAdvertised, Type: TypeString, Change: ChangeRestart, Doc: "Address (host:port) that other nodes should use to reach this node. Defaults to cluster.listen."},
 		{Name: ClusterID, Type: TypeString, Change: ChangeRestart, Doc: "ID of the cluster that this node must belong to. If unset, it comes from the data directory or from the cluster being joined, and a new cluster generates one."},
@@ -197,7 +198,7 @@ func brokerClusterDefs() []Def {
 		{Name: ClusterTLSKey, Type: TypeString, Change: ChangeRestart, Doc: "PEM file with the private key for cluster.tls.certificate.file."},
 		{Name: ClusterTLSCA, Type: TypeString, Change: ChangeRestart, Doc: "PEM file with the CA certificates used to verify other nodes."},
 		{Name: ClusterAllowClear, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Allows unencrypted traffic between nodes on non-loopback addresses. If false, such a node does not start without the cluster.tls.* settings."},
-		{Name: NATSURL, Type: TypeList, High: true, Change: ChangeRestart, Doc: "URLs (nats://host:port or tls://host:port) of an external NATS cluster to use instead of the embedded servers and cluster.peers. It needs JetStream, a max_payload of at least 21 MiB, and a separate account for each Kagami cluster."},
+		{Name: NATSURL, Type: TypeList, Change: ChangeRestart, Doc: "URLs (nats://host:port or tls://host:port) of an external NATS cluster to use instead of the embedded servers and cluster.peers. It needs JetStream, a max_payload of at least 21 MiB, and a separate account for each Kagami cluster."},
 		{Name: NATSUser, Type: TypeString, Change: ChangeRestart, Doc: "User name for the external NATS cluster."},
 		{Name: NATSPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password for nats.user."},
 		{Name: NATSToken, Type: TypePassword, Change: ChangeRestart, Doc: "Token for the external NATS cluster, as an alternative to nats.user."},
@@ -227,7 +228,7 @@ func brokerKagamiDefs() []Def {
 	}
 }
 
-func brokerCross(v Values) []error {
+func crossCheckBroker(v Values) []error {
 	if a, b := v.Int64(MirrorFailedRetryInitial), v.Int64(MirrorFailedRetryMax); a > b {
 		return []error{fmt.Errorf("%w: %s (%d) is above %s (%d)", messages.ErrInvalidConfig, MirrorFailedRetryInitial, a, MirrorFailedRetryMax, b)}
 	}

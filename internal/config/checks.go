@@ -20,7 +20,7 @@ type check struct {
 
 const maxLong = "9223372036854775807"
 
-func number(value string) float64 {
+func parseNumber(value string) float64 {
 	n, err := strconv.ParseFloat(strings.TrimSpace(value), 64)
 	if err != nil {
 		return math.NaN() // the type check has already rejected the value
@@ -31,7 +31,7 @@ func number(value string) float64 {
 func atLeast(least float64) check {
 	s := strconv.FormatFloat(least, 'f', -1, 64)
 	return check{"at least " + s, func(v string) string {
-		if number(v) < least {
+		if parseNumber(v) < least {
 			return "is below " + s
 		}
 		return ""
@@ -41,18 +41,18 @@ func atLeast(least float64) check {
 func between(least, most float64) check {
 	a, b := strconv.FormatFloat(least, 'f', -1, 64), strconv.FormatFloat(most, 'f', -1, 64)
 	return check{a + " to " + b, func(v string) string {
-		if n := number(v); n < least || n > most {
+		if n := parseNumber(v); n < least || n > most {
 			return fmt.Sprintf("is not from %s to %s", a, b)
 		}
 		return ""
 	}}
 }
 
-// levels accepts a compression level in the given range, or -1 for the codec's default.
-func levels(least, most float64) check {
+// compressionLevels accepts a compression level in the given range, or -1 for the codec's default.
+func compressionLevels(least, most float64) check {
 	c := between(least, most)
 	return check{c.text + ", or -1", func(v string) string {
-		if number(v) == -1 {
+		if parseNumber(v) == -1 {
 			return ""
 		}
 		return c.fn(v)
@@ -95,8 +95,8 @@ func (c check) notEmpty() check {
 	}}
 }
 
-// unsupported accepts only the value that disables an unsupported Kafka feature.
-func unsupported(allowed, what string) check {
+// unsupportedFeature accepts only the value that disables an unsupported Kafka feature.
+func unsupportedFeature(allowed, what string) check {
 	return check{"only " + allowed, func(v string) string {
 		if !strings.EqualFold(strings.TrimSpace(v), allowed) {
 			return "is refused: " + what + " is not supported"
@@ -134,8 +134,8 @@ func regexList() check {
 	}}
 }
 
-// bootstrap accepts a non-empty list of host:port addresses.
-func bootstrap() check {
+// hostPortList accepts a non-empty list of host:port addresses.
+func hostPortList() check {
 	return check{"host:port items, at least one", func(v string) string {
 		items := messages.ParseList(v)
 		if len(items) == 0 {

@@ -51,7 +51,7 @@ func TestDefinitionsAreConsistent(t *testing.T) {
 	}
 }
 
-func TestCheckValues(t *testing.T) {
+func TestCheckAcceptsOnlyValidConfigValues(t *testing.T) {
 	tests := []struct {
 		name  string
 		set   *Set
@@ -142,7 +142,7 @@ func TestValidateReportsEveryError(t *testing.T) {
 	}
 }
 
-func TestSettable(t *testing.T) {
+func TestOnlyDynamicConfigsAreSettable(t *testing.T) {
 	tests := []struct {
 		set  *Set
 		key  string
@@ -164,7 +164,7 @@ func TestSettable(t *testing.T) {
 	}
 }
 
-func TestCandidates(t *testing.T) {
+func TestCandidatesAreListedInPrecedenceOrder(t *testing.T) {
 	node := []Layer{
 		{SourceBroker, nil},
 		{SourceBrokerDefault, map[string]string{"log.retention.ms": "5"}},
@@ -191,7 +191,7 @@ func TestCandidates(t *testing.T) {
 	}
 }
 
-func TestTopicValues(t *testing.T) {
+func TestTopicValuesFallBackToNodeConfigsAndDefaults(t *testing.T) {
 	v := TopicValues(map[string]string{SegmentBytes: "100", CleanupPolicy: "compact,delete"},
 		BrokerMap(map[string]string{"log.retention.minutes": "2"}, map[string]string{"log.retention.minutes": "1", "log.roll.hours": "1"}))
 	if v.Int(SegmentBytes) != 100 || v.Int64(RetentionMs) != 120_000 || v.Int64(SegmentMs) != 3_600_000 ||
@@ -204,7 +204,7 @@ func TestTopicValues(t *testing.T) {
 	}
 }
 
-func TestCopyExcluded(t *testing.T) {
+func TestConfigSyncSkipsExcludedAndProtectedKeys(t *testing.T) {
 	override := map[string]string{MirrorTopicPropertiesExclude: "retention.ms"}
 	tests := []struct {
 		key    string
@@ -230,7 +230,7 @@ func TestCopyExcluded(t *testing.T) {
 	}
 }
 
-func TestValidateFile(t *testing.T) {
+func TestValidateFileSeparatesUnknownKeysFromErrors(t *testing.T) {
 	unknown, err := ValidateFile(map[string]string{"node.id": "1", "process.roles": "broker", MirrorThrottledRate: "1", "listeners": "x"})
 	if !slices.Equal(unknown, []string{"process.roles"}) {
 		t.Errorf("unknown %q", unknown)
@@ -243,7 +243,7 @@ func TestValidateFile(t *testing.T) {
 	}
 }
 
-func TestReconnect(t *testing.T) {
+func TestMirrorConfigsAreClassifiedByNeedToReconnect(t *testing.T) {
 	for key, want := range map[string][2]bool{
 		MirrorTopicsInclude: {false, false}, MirrorTopicPropertiesExclude: {true, false}, BootstrapServers: {true, true}, "ssl.key.password": {true, true},
 	} {

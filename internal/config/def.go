@@ -91,26 +91,25 @@ type Def struct {
 	Default *string // nil if there is no default
 	Doc     string
 	Change  Change
-	// High marks a config of high importance.
-	High bool
-	// Synonyms are the node configs that apply if this config is not set, in order of precedence.
+	// Synonyms are the node configs that supply the value if this config is not set, in order of
+	// precedence.
 	Synonyms []Synonym
-	// Internal keys are left out of lists and of the reference.
+	// Internal hides the key from config listings and from the configuration reference.
 	Internal bool
 
 	check check
 }
 
-// Synonym is a broker config whose value, times Factor, is used.
+// Synonym names a node config that supplies the value of an unset topic or group config.
 type Synonym struct {
 	Name   string
-	Factor int64 // converts units, such as 3600000 for hours; 0 means 1
+	Factor int64 // multiplies the node's value, such as 3600000 for hours to ms; 0 means 1
 }
 
 // Sensitive reports whether the value must never be shown or logged.
 func (d *Def) Sensitive() bool { return d.Type == TypePassword }
 
-// ReadOnly reports whether clients can't set it at run time.
+// ReadOnly reports whether clients are unable to change the config at run time.
 func (d *Def) ReadOnly() bool { return d.Change == ChangeRestart || d.Change == ChangeNever }
 
 // Valid describes the allowed values. It is empty if only the type restricts them.
@@ -186,12 +185,12 @@ type Set struct {
 	kind  string
 	defs  map[string]*Def
 	names []string // sorted
-	// cross checks values against each other.
-	cross func(v Values) []error
+	// crossCheck validates constraints that involve several keys. It may be nil.
+	crossCheck func(v Values) []error
 }
 
-func newSet(kind string, cross func(Values) []error, groups ...[]Def) *Set {
-	s := &Set{kind: kind, defs: make(map[string]*Def), cross: cross}
+func newSet(kind string, crossCheck func(Values) []error, groups ...[]Def) *Set {
+	s := &Set{kind: kind, defs: make(map[string]*Def), crossCheck: crossCheck}
 	for _, g := range groups {
 		for i := range g {
 			d := &g[i]
@@ -214,17 +213,17 @@ func (s *Set) Names() []string { return s.names }
 // Lookup returns the definition of a key, or nil if it isn't known.
 func (s *Set) Lookup(name string) *Def { return s.defs[name] }
 
-// Check checks one value: an unknown key or a bad value wraps
+// Check validates one config. The error for an unknown key or an invalid value wraps
 // messages.ErrInvalidConfig.
 func (s *Set) Check(name, value string) error {
 	d := s.defs[name]
 	if d == nil {
-		return s.unknown(name)
+		return s.unknownKeyError(name)
 	}
 	return d.Check(value)
 }
 
-func (s *Set) unknown(name string) error {
+func (s *Set) unknownKeyError(name string) error {
 	return fmt.Errorf("%w: unknown %s config %q", messages.ErrInvalidConfig, s.kind, name)
 }
 
@@ -237,8 +236,8 @@ func (s *Set) Validate(configs map[string]string) error {
 			errs = append(errs, err)
 		}
 	}
-	if len(errs) == 0 && s.cross != nil {
-		errs = s.cross(Values{set: s, values: configs})
+	if len(errs) == 0 && s.crossCheck != nil {
+		errs = s.crossCheck(Values{set: s, values: configs})
 	}
 	return errors.Join(errs...)
 }
@@ -249,7 +248,7 @@ func (s *Set) Settable(name string) error {
 	d := s.defs[name]
 	switch {
 	case d == nil:
-		return s.unknown(name)
+		return s.unknownKeyError(name)
 	case d.Change == ChangeNever:
 		return d.errorf("it is set by the cluster only")
 	case d.Change == ChangeRestart:

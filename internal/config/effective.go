@@ -51,7 +51,8 @@ func (s Source) String() string {
 	}
 }
 
-// Layer holds the values from one source. Earlier layers take precedence over later ones.
+// Layer holds the config values of one origin, such as the properties file. In a list of layers,
+// earlier ones take precedence.
 type Layer struct {
 	Source Source
 	Values map[string]string
@@ -64,21 +65,21 @@ type Candidate struct {
 	Name   string
 	Value  *string
 	Source Source
-	// Written is the value in the unit of Name, such as hours. It is nil if there is no value, or
-	// if Kafka would not report this default.
+	// Written is the value before unit conversion, such as "2" for log.retention.hours=2. It is
+	// nil if there is no value, or for a default that Kafka's DescribeConfigs would not list.
 	Written *string
 }
 
 // Candidates returns all values of a key in order of precedence, ending with the default, or nil
-// for an unknown key. own holds the resource's layers, and node the layers in which synonyms are
-// looked up.
-func (s *Set) Candidates(name string, own, node []Layer) []Candidate {
+// for an unknown key. The key itself is looked up in resourceLayers, and then its synonyms in
+// nodeLayers.
+func (s *Set) Candidates(name string, resourceLayers, nodeLayers []Layer) []Candidate {
 	d := s.defs[name]
 	if d == nil {
 		return nil
 	}
 	var out []Candidate
-	for _, l := range own {
+	for _, l := range resourceLayers {
 		if v, ok := l.Values[name]; ok {
 			out = append(out, Candidate{name, &v, l.Source, &v})
 		}
@@ -86,7 +87,7 @@ func (s *Set) Candidates(name string, own, node []Layer) []Candidate {
 	last, scaled, ofNode := name, false, false
 	for _, syn := range d.Synonyms {
 		last, scaled = syn.Name, syn.Factor > 1
-		for _, l := range node {
+		for _, l := range nodeLayers {
 			if v, ok := l.Values[syn.Name]; ok {
 				value := multiply(v, syn.Factor)
 				out = append(out, Candidate{syn.Name, &value, l.Source, &v})
@@ -96,7 +97,7 @@ func (s *Set) Candidates(name string, own, node []Layer) []Candidate {
 	}
 	written := d.Default
 	if scaled {
-		if written = nil; ofNode { // Kafka lists the default in hours only if a node synonym is set
+		if written = nil; ofNode { // Kafka lists a default in hours only if the node sets one of the synonyms
 			written = Broker().defs[last].Default
 		}
 	}
@@ -151,19 +152,19 @@ func BrokerValues(dynamic, static map[string]string) Values {
 	return Values{set: brokerSet, values: BrokerMap(dynamic, static)}
 }
 
-// String returns the value, or "" for none.
+// String returns the named config's value or default, or "" if it has neither.
 func (v Values) String(name string) string {
 	if s, ok := v.values[name]; ok {
 		return s
 	}
-	return v.fallback(name)
+	return v.defaultValue(name)
 }
 
 // Int64 returns the value of an int, short or long.
 func (v Values) Int64(name string) int64 {
 	n, err := strconv.ParseInt(strings.TrimSpace(v.String(name)), 10, 64)
 	if err != nil {
-		n, _ = strconv.ParseInt(v.fallback(name), 10, 64)
+		n, _ = strconv.ParseInt(v.defaultValue(name), 10, 64)
 	}
 	return n
 }
@@ -175,7 +176,7 @@ func (v Values) Int(name string) int { return int(v.Int64(name)) }
 func (v Values) Float(name string) float64 {
 	n, err := strconv.ParseFloat(strings.TrimSpace(v.String(name)), 64)
 	if err != nil {
-		n, _ = strconv.ParseFloat(v.fallback(name), 64)
+		n, _ = strconv.ParseFloat(v.defaultValue(name), 64)
 	}
 	return n
 }
@@ -185,10 +186,10 @@ func (v Values) Bool(name string) bool {
 	return strings.EqualFold(strings.TrimSpace(v.String(name)), "true")
 }
 
-// List returns the items of a list, see messages.ParseList.
+// List returns the items of a comma-separated list config.
 func (v Values) List(name string) []string { return messages.ParseList(v.String(name)) }
 
-func (v Values) fallback(name string) string {
+func (v Values) defaultValue(name string) string {
 	if d := v.set.Lookup(name); d != nil && d.Default != nil {
 		return *d.Default
 	}

@@ -72,9 +72,9 @@ const (
 )
 
 var groupSet = newSet("group", nil, []Def{
-	{Name: GroupSessionTimeout, Type: TypeInt, Default: new("45000"), Synonyms: syn(ConsumerSessionTimeout), check: atLeast(1), Doc: "Time without a heartbeat after which a member is removed. It is limited by group.consumer.min.session.timeout.ms and group.consumer.max.session.timeout.ms."},
-	{Name: GroupHeartbeatInterval, Type: TypeInt, Default: new("5000"), Synonyms: syn(ConsumerHeartbeatInterval), check: atLeast(1), Doc: "Interval between a member's heartbeats. It is limited by group.consumer.min.heartbeat.interval.ms and group.consumer.max.heartbeat.interval.ms."},
-	{Name: GroupAssignmentInterval, Type: TypeInt, Default: new("1000"), Synonyms: syn(ConsumerAssignmentInterval), check: atLeast(0), Doc: "Minimum time between assignments. It is limited by group.consumer.min.assignment.interval.ms and group.consumer.max.assignment.interval.ms."},
+	{Name: GroupSessionTimeout, Type: TypeInt, Default: new("45000"), Synonyms: synonyms(ConsumerSessionTimeout), check: atLeast(1), Doc: "Time without a heartbeat after which a member is removed. It is limited by group.consumer.min.session.timeout.ms and group.consumer.max.session.timeout.ms."},
+	{Name: GroupHeartbeatInterval, Type: TypeInt, Default: new("5000"), Synonyms: synonyms(ConsumerHeartbeatInterval), check: atLeast(1), Doc: "Interval between a member's heartbeats. It is limited by group.consumer.min.heartbeat.interval.ms and group.consumer.max.heartbeat.interval.ms."},
+	{Name: GroupAssignmentInterval, Type: TypeInt, Default: new("1000"), Synonyms: synonyms(ConsumerAssignmentInterval), check: atLeast(0), Doc: "Minimum time between assignments. It is limited by group.consumer.min.assignment.interval.ms and group.consumer.max.assignment.interval.ms."},
 })
 
 // Group returns the set of configs of a consumer group.

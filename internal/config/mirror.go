@@ -30,8 +30,8 @@ const (
 func NeverCopied(topicConfig string) bool {
 	switch topicConfig {
 	case MinInsyncReplicas, MessageTimestampBefore, MessageTimestampAfter:
-		// They could reject the first write after a failover: this cluster may have fewer
-		// replicas, and producers resend what they buffered during the outage.
+		// The source's values could make the first write after a failover fail: this cluster may
+		// have fewer replicas, and producers resend records with old timestamps after an outage.
 		return true
 	}
 	return strings.HasPrefix(topicConfig, "mirror.")
@@ -68,7 +68,7 @@ func ConnectionSetting(key string) bool {
 	return ReconnectNeeded(key) && key != MirrorTopicPropertiesExclude
 }
 
-var mirrorSet = newSet("cluster mirror", nil, mirrorConnectionDefs(), mirrorStoreDefs(), mirrorFilterDefs())
+var mirrorSet = newSet("cluster mirror", nil, mirrorConnectionDefs(), mirrorTLSDefs(), mirrorFilterDefs())
 
 // Mirror returns the set of cluster mirror configs.
 func Mirror() *Set { return mirrorSet }
@@ -76,9 +76,9 @@ func Mirror() *Set { return mirrorSet }
 func mirrorConnectionDefs() []Def {
 	const javaClass = "Java classes are not supported. The value is stored, but the mirror does not connect while it is set."
 	return []Def{
-		{Name: BootstrapServers, Type: TypeList, High: true, check: bootstrap(),
+		{Name: BootstrapServers, Type: TypeList, check: hostPortList(),
 			Doc: "Brokers for the initial connection to the source cluster. Required."},
-		{Name: "security.protocol", Type: TypeString, Default: new("PLAINTEXT"), High: true,
+		{Name: "security.protocol", Type: TypeString, Default: new("PLAINTEXT"),
 			check: oneOf("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"), Doc: "Security protocol for connections to the source."},
 		{Name: "sasl.mechanism", Type: TypeString, Default: new("PLAIN"),
 			check: oneOf("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "GSSAPI", "OAUTHBEARER"),
@@ -92,7 +92,7 @@ func mirrorConnectionDefs() []Def {
 	}
 }
 
-func mirrorStoreDefs() []Def {
+func mirrorTLSDefs() []Def {
 	const javaOnly = "Ignored. It applies only to Java clients."
 	storeType := oneOf("JKS", "PKCS12", "PEM")
 	return []Def{
@@ -126,9 +126,9 @@ func mirrorStoreDefs() []Def {
 
 func mirrorFilterDefs() []Def {
 	return []Def{
-		{Name: MirrorTopicsInclude, Type: TypeList, Default: new(""), High: true, check: regexList(),
+		{Name: MirrorTopicsInclude, Type: TypeList, Default: new(""), check: regexList(),
 			Doc: "Source topics to mirror, including those created later. A pattern must match the entire topic name."},
-		{Name: MirrorTopicsExclude, Type: TypeList, Default: new(messages.MirrorTopicsExcludeDefault), High: true, check: regexList(),
+		{Name: MirrorTopicsExclude, Type: TypeList, Default: new(messages.MirrorTopicsExcludeDefault), check: regexList(),
 			Doc: "Source topics not to mirror. Matching topics that are being mirrored are stopped. It takes precedence over mirror.topics.include, except that a start overrides patterns added by an earlier stop."},
 		{Name: MirrorTopicsHistory, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Order in which stop and start requests added their patterns."},

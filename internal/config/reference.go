@@ -43,14 +43,14 @@ the cluster's metadata.
 		b.WriteString("\n")
 		for _, name := range part.set.names {
 			if d := part.set.defs[name]; !d.Internal {
-				d.reference(&b, withNode)
+				d.writeReferenceRow(&b, withNode)
 			}
 		}
 	}
 	return b.String()
 }
 
-func (d *Def) reference(b *strings.Builder, withSynonyms bool) {
+func (d *Def) writeReferenceRow(b *strings.Builder, withSynonyms bool) {
 	def := "none"
 	switch {
 	case d.Default != nil && *d.Default == "":
@@ -58,7 +58,7 @@ func (d *Def) reference(b *strings.Builder, withSynonyms bool) {
 	case d.Default != nil:
 		def = "`" + *d.Default + "`"
 	}
-	fmt.Fprintf(b, "| `%s` | %s | %s | %s | %s | %s |", d.Name, d.Type, cell(def), cell(d.Valid()), d.Change, cell(d.Doc))
+	fmt.Fprintf(b, "| `%s` | %s | %s | %s | %s | %s |", d.Name, d.Type, escapeTableCell(def), escapeTableCell(d.Valid()), d.Change, escapeTableCell(d.Doc))
 	if withSynonyms {
 		var names []string
 		for _, s := range d.Synonyms {
@@ -69,4 +69,4 @@ func (d *Def) reference(b *strings.Builder, withSynonyms bool) {
 	b.WriteString("\n")
 }
 
-func cell(s string) string { return strings.ReplaceAll(s, "|", "\\|") }
+func escapeTableCell(s string) string { return strings.ReplaceAll(s, "|", "\\|") }

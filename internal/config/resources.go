@@ -28,7 +28,7 @@ func CheckGroup(group map[string]string, node Values) error {
 
 var clientMetricsSet = newSet("client metrics", nil, []Def{
 	{Name: "interval.ms", Type: TypeInt, Default: new("300000"), check: between(100, 3600000), Doc: "Interval at which clients push metrics."},
-	{Name: "match", Type: TypeList, Default: new(""), check: matchList(), Doc: "Clients that the subscription applies to, as key=pattern items."},
+	{Name: "match", Type: TypeList, Default: new(""), check: clientMatchList(), Doc: "Clients that the subscription applies to, as key=pattern items."},
 	{Name: "metrics", Type: TypeList, Default: new(""), Doc: "Name prefixes of the subscribed metrics."},
 })
 
@@ -36,7 +36,7 @@ var clientMetricsSet = newSet("client metrics", nil, []Def{
 // for compatibility with Kafka's tools, but nodes do not collect client metrics.
 func ClientMetrics() *Set { return clientMetricsSet }
 
-func matchList() check {
+func clientMatchList() check {
 	keys := []string{"client_instance_id", "client_id", "client_software_name", "client_software_version", "client_source_address", "client_source_port"}
 	return check{text: "key=pattern, ...", fn: func(value string) string {
 		for _, item := range messages.ParseList(value) {

@@ -106,7 +106,7 @@ func brokerListenerDefs() []Def {
 
 func brokerAccessDefs() []Def {
 	return []Def{
-		{Name: AuthorizerClass, Type: TypeString, Default: new(""), High: true, Change: ChangeRestart, check: oneOf("", StandardAuthorizer), Doc: "Set this to Kafka's StandardAuthorizer to enforce ACLs. If it is empty, every client may perform every operation."},
+		{Name: AuthorizerClass, Type: TypeString, Default: new(""), Change: ChangeRestart, check: oneOf("", StandardAuthorizer), Doc: "Set this to Kafka's StandardAuthorizer to enforce ACLs. If it is empty, every client may perform every operation."},
 		{Name: SuperUsers, Type: TypeString, Default: new(""), Change: ChangeRestart, check: principalList(), Doc: "Principals that bypass ACL checks."},
 		{Name: AllowEveryoneIfNoACL, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Whether all clients may access a resource that has no ACLs."},
 		{Name: BootstrapScram, Type: TypePassword, Change: ChangeRestart, Doc: "Initial SCRAM user, created only if the cluster has no SCRAM credentials. The format is that of kafka-storage --add-scram: `SCRAM-SHA-256=[name=admin,password=...]`. Remove the setting once the user exists."},
@@ -152,7 +152,7 @@ type Listener struct {
 	values map[string]string
 }
 
-// ListenerValues reads the settings of the listener of that name from a node's file.
+// ListenerValues returns the named listener's settings, given the node's static properties.
 func ListenerValues(name string, static map[string]string) Listener {
 	return Listener{prefix: listenerPrefix + strings.ToLower(name) + ".", values: static}
 }
@@ -162,9 +162,13 @@ func AdminValues(static map[string]string) Listener {
 	return Listener{prefix: adminPrefix, values: static}
 }
 
-// ForMechanism returns the listener's effective settings for a SASL mechanism, which may be empty.
-// In descending precedence, a key is prefixed with listener and mechanism, listener, mechanism, or
-// nothing.
+// ForMechanism returns the listener's effective settings for a SASL mechanism. Pass "" for
+// settings that do not depend on a mechanism. The first of these forms of a key that is set wins:
+//
+//	listener.name.<listener>.<mechanism>.<key>
+//	listener.name.<listener>.<key>
+//	<mechanism>.<key>
+//	<key>
 func (l Listener) ForMechanism(mechanism string) Values {
 	mechanism = strings.ToLower(mechanism)
 	out := make(map[string]string)
@@ -192,9 +196,9 @@ func (l Listener) Has(mechanism, key string) bool {
 	return ok
 }
 
-// listenerKey returns the definition of a key with a listener, mechanism or admin prefix. It
+// lookupPrefixedKey returns the definition of a key with a listener, mechanism or admin prefix. It
 // returns nil for any other key.
-func listenerKey(key string) *Def {
+func lookupPrefixedKey(key string) *Def {
 	if rest, ok := strings.CutPrefix(key, adminPrefix); ok && strings.HasPrefix(rest, "ssl.") && rest != SSLPrincipalRules {
 		return listenerSet[rest]
 	}
@@ -257,7 +261,7 @@ func checkListenerKeys(static map[string]string) (handled map[string]bool, errs 
 			errs = append(errs, fmt.Errorf("%w: %s: Java classes are not supported; remove this setting", messages.ErrInvalidConfig, key))
 			continue
 		}
-		d := listenerKey(key)
+		d := lookupPrefixedKey(key)
 		if d == nil {
 			continue
 		}

@@ -20,8 +20,8 @@ const (
 	// MirrorStartPrincipal and MirrorStartForced describe the topic's latest start request.
 	MirrorStartPrincipal = "mirror.start.principal"
 	MirrorStartForced    = "mirror.start.forced"
-	// MirrorLastEpochs keeps the topic's last mirror epochs (a messages.Epochs) when its
-	// mirror is deleted or it is started again.
+	// MirrorLastEpochs preserves the last mirror epochs of the topic's partitions (a
+	// messages.Epochs) when the mirror is deleted or the topic starts mirroring again.
 	MirrorLastEpochs = "mirror.last.epochs"
 
 	MirrorSupportUncleanElection = "mirror.support.unclean.leader.election"
@@ -51,12 +51,12 @@ const (
 	RemoteStorageEnable    = "remote.storage.enable"
 )
 
-var topicSet = newSet("topic", topicCross, topicLogDefs(), topicCleanDefs(), topicRemoteDefs(), topicMirrorDefs())
+var topicSet = newSet("topic", crossCheckTopic, topicLogDefs(), topicCleanupDefs(), topicTieredStorageDefs(), topicMirrorDefs())
 
 // Topic returns the set of topic configs.
 func Topic() *Set { return topicSet }
 
-func syn(names ...string) []Synonym {
+func synonyms(names ...string) []Synonym {
 	out := make([]Synonym, len(names))
 	for i, n := range names {
 		out[i].Name = n
@@ -64,52 +64,52 @@ func syn(names ...string) []Synonym {
 	return out
 }
 
-func hoursSyn(ms, hours string) []Synonym {
+func msAndHoursSynonyms(ms, hours string) []Synonym {
 	return []Synonym{{Name: ms}, {Name: hours, Factor: 3_600_000}}
 }
 
 func topicLogDefs() []Def {
 	return []Def{
-		{Name: CompressionType, Type: TypeString, Default: new("producer"), Synonyms: syn("compression.type"),
+		{Name: CompressionType, Type: TypeString, Default: new("producer"), Synonyms: synonyms("compression.type"),
 			check: oneOf("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"),
 			Doc:   "Codec in which produced batches are stored. The value producer keeps the producer's codec. Mirrored batches are never recompressed."},
-		{Name: "compression.gzip.level", Type: TypeInt, Default: new("-1"), Synonyms: syn("compression.gzip.level"), check: levels(1, 9),
+		{Name: "compression.gzip.level", Type: TypeInt, Default: new("-1"), Synonyms: synonyms("compression.gzip.level"), check: compressionLevels(1, 9),
 			Doc: "Level used when compression.type is gzip."},
-		{Name: "compression.lz4.level", Type: TypeInt, Default: new("9"), Synonyms: syn("compression.lz4.level"), check: between(1, 17),
+		{Name: "compression.lz4.level", Type: TypeInt, Default: new("9"), Synonyms: synonyms("compression.lz4.level"), check: between(1, 17),
 			Doc: "Level used when compression.type is lz4."},
-		{Name: "compression.zstd.level", Type: TypeInt, Default: new("3"), Synonyms: syn("compression.zstd.level"), check: between(-131072, 22),
+		{Name: "compression.zstd.level", Type: TypeInt, Default: new("3"), Synonyms: synonyms("compression.zstd.level"), check: between(-131072, 22),
 			Doc: "Level used when compression.type is zstd."},
-		{Name: FlushMessages, Type: TypeLong, Default: new(maxLong), Synonyms: syn("log.flush.interval.messages"), check: atLeast(1),
+		{Name: FlushMessages, Type: TypeLong, Default: new(maxLong), Synonyms: synonyms("log.flush.interval.messages"), check: atLeast(1),
 			Doc: "If 1, every append is synced to disk before it is acknowledged. Other values have no effect."},
-		{Name: FlushMs, Type: TypeLong, Default: new("1000"), Synonyms: syn("log.flush.interval.ms"), check: atLeast(0),
+		{Name: FlushMs, Type: TypeLong, Default: new("1000"), Synonyms: synonyms("log.flush.interval.ms"), check: atLeast(0),
 			Doc: "If 0, every append is synced to disk before it is acknowledged. With any other value, the log is synced at the node's log.flush.interval.ms."},
-		{Name: IndexIntervalBytes, Type: TypeInt, Default: new("4096"), Synonyms: syn("log.index.interval.bytes"), check: atLeast(0),
+		{Name: IndexIntervalBytes, Type: TypeInt, Default: new("4096"), Synonyms: synonyms("log.index.interval.bytes"), check: atLeast(0),
 			Doc: "Amount of log data between two entries of the offset index."},
-		{Name: MaxMessageBytes, Type: TypeInt, Default: new("1048588"), Synonyms: syn("message.max.bytes"), High: true, check: atLeast(0),
+		{Name: MaxMessageBytes, Type: TypeInt, Default: new("1048588"), Synonyms: synonyms("message.max.bytes"), check: atLeast(0),
 			Doc: "Maximum size of a batch from a producer. Not enforced on mirrored batches."},
-		{Name: MaxDecompressedBytes, Type: TypeInt, Default: new("2147483639"), Synonyms: syn(MaxDecompressedBytes), check: atLeast(1),
+		{Name: MaxDecompressedBytes, Type: TypeInt, Default: new("2147483639"), Synonyms: synonyms(MaxDecompressedBytes), check: atLeast(1),
 			Doc: "Maximum decompressed size of a record in a producer's compressed batch. The entire batch is limited to 128 MiB. Not enforced on mirrored batches."},
 		{Name: "errors.deadletterqueue.group.enable", Type: TypeBoolean, Default: new("false"),
 			Doc: "Ignored. Accepted for compatibility with Kafka."},
-		{Name: MessageTimestampType, Type: TypeString, Default: new("CreateTime"), Synonyms: syn("log.message.timestamp.type"),
+		{Name: MessageTimestampType, Type: TypeString, Default: new("CreateTime"), Synonyms: synonyms("log.message.timestamp.type"),
 			check: oneOf("CreateTime", "LogAppendTime"), Doc: "Whether records keep the producer's timestamp or receive the broker's. Mirrored batches always keep their timestamps."},
-		{Name: MessageTimestampBefore, Type: TypeLong, Default: new(maxLong), Synonyms: syn("log.message.timestamp.before.max.ms"), check: atLeast(0),
+		{Name: MessageTimestampBefore, Type: TypeLong, Default: new(maxLong), Synonyms: synonyms("log.message.timestamp.before.max.ms"), check: atLeast(0),
 			Doc: "How far a producer's timestamp may be in the past. Not enforced on mirrored batches."},
-		{Name: MessageTimestampAfter, Type: TypeLong, Default: new("3600000"), Synonyms: syn("log.message.timestamp.after.max.ms"), check: atLeast(0),
+		{Name: MessageTimestampAfter, Type: TypeLong, Default: new("3600000"), Synonyms: synonyms("log.message.timestamp.after.max.ms"), check: atLeast(0),
 			Doc: "How far a producer's timestamp may be in the future. Not enforced on mirrored batches."},
-		{Name: MinInsyncReplicas, Type: TypeInt, Default: new("1"), Synonyms: syn("min.insync.replicas"), High: true, check: atLeast(1),
+		{Name: MinInsyncReplicas, Type: TypeInt, Default: new("1"), Synonyms: synonyms("min.insync.replicas"), check: atLeast(1),
 			Doc: "Number of in-sync replicas required for writes with acks=all, and for a mirror partition to complete LOG_TRUNCATION. Never copied from the source."},
-		{Name: "preallocate", Type: TypeBoolean, Default: new("false"), Synonyms: syn("log.preallocate"),
+		{Name: "preallocate", Type: TypeBoolean, Default: new("false"), Synonyms: synonyms("log.preallocate"),
 			Doc: "Ignored. Accepted for compatibility with Kafka."},
-		{Name: SegmentBytes, Type: TypeInt, Default: new("1073741824"), Synonyms: syn("log.segment.bytes"), check: atLeast(14),
+		{Name: SegmentBytes, Type: TypeInt, Default: new("1073741824"), Synonyms: synonyms("log.segment.bytes"), check: atLeast(14),
 			Doc: "Size at which the log starts a new segment."},
-		{Name: SegmentIndexBytes, Type: TypeInt, Default: new("10485760"), Synonyms: syn("log.index.size.max.bytes"), check: atLeast(4),
+		{Name: SegmentIndexBytes, Type: TypeInt, Default: new("10485760"), Synonyms: synonyms("log.index.size.max.bytes"), check: atLeast(4),
 			Doc: "Index size at which the log starts a new segment."},
-		{Name: "segment.jitter.ms", Type: TypeLong, Default: new("0"), Synonyms: hoursSyn("log.roll.jitter.ms", "log.roll.jitter.hours"), check: atLeast(0),
+		{Name: "segment.jitter.ms", Type: TypeLong, Default: new("0"), Synonyms: msAndHoursSynonyms("log.roll.jitter.ms", "log.roll.jitter.hours"), check: atLeast(0),
 			Doc: "Ignored. Accepted for compatibility with Kafka."},
-		{Name: SegmentMs, Type: TypeLong, Default: new("604800000"), Synonyms: hoursSyn("log.roll.ms", "log.roll.hours"), check: atLeast(1),
+		{Name: SegmentMs, Type: TypeLong, Default: new("604800000"), Synonyms: msAndHoursSynonyms("log.roll.ms", "log.roll.hours"), check: atLeast(1),
 			Doc: "Span of record timestamps after which the log starts a new segment."},
-		{Name: "unclean.leader.election.enable", Type: TypeBoolean, Default: new("false"), Synonyms: syn("unclean.leader.election.enable"),
+		{Name: "unclean.leader.election.enable", Type: TypeBoolean, Default: new("false"), Synonyms: synonyms("unclean.leader.election.enable"),
 			Doc: "Whether a replica outside the ISR may become leader. By default it is not copied from the source."},
 		{Name: "leader.replication.throttled.replicas", Type: TypeList, Default: new(""), check: throttledReplicas(),
 			Doc: "Ignored. Accepted for compatibility with Kafka."},
@@ -118,44 +118,44 @@ func topicLogDefs() []Def {
 	}
 }
 
-func topicCleanDefs() []Def {
+func topicCleanupDefs() []Def {
 	return []Def{
-		{Name: CleanupPolicy, Type: TypeList, Default: new("delete"), Synonyms: syn("log.cleanup.policy"), High: true,
+		{Name: CleanupPolicy, Type: TypeList, Default: new("delete"), Synonyms: synonyms("log.cleanup.policy"),
 			check: someOf("compact", "delete"), Doc: "With delete, segments are removed when they exceed the retention limits. With compact, only the latest record of each key is kept. An empty list keeps all records."},
-		{Name: RetentionMs, Type: TypeLong, Default: new("604800000"), High: true, check: atLeast(-1),
+		{Name: RetentionMs, Type: TypeLong, Default: new("604800000"), check: atLeast(-1),
 			Synonyms: []Synonym{{Name: "log.retention.ms"}, {Name: "log.retention.minutes", Factor: 60_000}, {Name: "log.retention.hours", Factor: 3_600_000}},
 			Doc:      "Age after which a segment is deleted. -1 means no limit."},
-		{Name: RetentionBytes, Type: TypeLong, Default: new("-1"), Synonyms: syn("log.retention.bytes"), High: true, check: atLeast(-1),
+		{Name: RetentionBytes, Type: TypeLong, Default: new("-1"), Synonyms: synonyms("log.retention.bytes"), check: atLeast(-1),
 			Doc: "Partition size above which the oldest segments are deleted. -1 means no limit."},
-		{Name: DeleteRetentionMs, Type: TypeLong, Default: new("86400000"), Synonyms: syn("log.cleaner.delete.retention.ms"), check: atLeast(0),
+		{Name: DeleteRetentionMs, Type: TypeLong, Default: new("86400000"), Synonyms: synonyms("log.cleaner.delete.retention.ms"), check: atLeast(0),
 			Doc: "How long compaction keeps tombstones and obsolete transaction markers."},
-		{Name: MinCompactionLagMs, Type: TypeLong, Default: new("0"), Synonyms: syn("log.cleaner.min.compaction.lag.ms"), check: atLeast(0),
+		{Name: MinCompactionLagMs, Type: TypeLong, Default: new("0"), Synonyms: synonyms("log.cleaner.min.compaction.lag.ms"), check: atLeast(0),
 			Doc: "Minimum age of a record before compaction may remove it."},
-		{Name: MaxCompactionLagMs, Type: TypeLong, Default: new(maxLong), Synonyms: syn("log.cleaner.max.compaction.lag.ms"), check: atLeast(1),
+		{Name: MaxCompactionLagMs, Type: TypeLong, Default: new(maxLong), Synonyms: synonyms("log.cleaner.max.compaction.lag.ms"), check: atLeast(1),
 			Doc: "Age of the oldest uncompacted segment at which compaction runs regardless of min.cleanable.dirty.ratio."},
-		{Name: MinCleanableDirtyRatio, Type: TypeDouble, Default: new("0.5"), Synonyms: syn("log.cleaner.min.cleanable.ratio"), check: between(0, 1),
+		{Name: MinCleanableDirtyRatio, Type: TypeDouble, Default: new("0.5"), Synonyms: synonyms("log.cleaner.min.cleanable.ratio"), check: between(0, 1),
 			Doc: "Fraction of the log that must be uncompacted before compaction runs."},
-		{Name: FileDeleteDelayMs, Type: TypeLong, Default: new("60000"), Synonyms: syn("log.segment.delete.delay.ms"), check: atLeast(0),
+		{Name: FileDeleteDelayMs, Type: TypeLong, Default: new("60000"), Synonyms: synonyms("log.segment.delete.delay.ms"), check: atLeast(0),
 			Doc: "Ignored. The space of a deleted segment is freed as soon as its last reader finishes."},
 	}
 }
 
-func topicRemoteDefs() []Def {
+func topicTieredStorageDefs() []Def {
 	const what = "tiered storage"
 	return []Def{
-		{Name: RemoteStorageEnable, Type: TypeBoolean, Default: new("false"), check: unsupported("false", what), Doc: "Must be false, because tiered storage is not supported."},
-		{Name: "remote.log.copy.disable", Type: TypeBoolean, Default: new("false"), check: unsupported("false", what), Doc: "Must be false, because tiered storage is not supported."},
-		{Name: "remote.log.delete.on.disable", Type: TypeBoolean, Default: new("false"), check: unsupported("false", what), Doc: "Must be false, because tiered storage is not supported."},
-		{Name: "remote.copy.lag.ms", Type: TypeLong, Default: new("0"), Synonyms: syn("log.remote.copy.lag.ms"), check: atLeast(-2), Doc: "Ignored, because tiered storage is not supported."},
-		{Name: "remote.copy.lag.bytes", Type: TypeLong, Default: new("-1"), Synonyms: syn("log.remote.copy.lag.bytes"), check: atLeast(-2), Doc: "Ignored, because tiered storage is not supported."},
-		{Name: "local.retention.ms", Type: TypeLong, Default: new("-2"), Synonyms: syn("log.local.retention.ms"), check: atLeast(-2), Doc: "Ignored, because tiered storage is not supported."},
-		{Name: "local.retention.bytes", Type: TypeLong, Default: new("-2"), Synonyms: syn("log.local.retention.bytes"), check: atLeast(-2), Doc: "Ignored, because tiered storage is not supported."},
+		{Name: RemoteStorageEnable, Type: TypeBoolean, Default: new("false"), check: unsupportedFeature("false", what), Doc: "Must be false, because tiered storage is not supported."},
+		{Name: "remote.log.copy.disable", Type: TypeBoolean, Default: new("false"), check: unsupportedFeature("false", what), Doc: "Must be false, because tiered storage is not supported."},
+		{Name: "remote.log.delete.on.disable", Type: TypeBoolean, Default: new("false"), check: unsupportedFeature("false", what), Doc: "Must be false, because tiered storage is not supported."},
+		{Name: "remote.copy.lag.ms", Type: TypeLong, Default: new("0"), Synonyms: synonyms("log.remote.copy.lag.ms"), check: atLeast(-2), Doc: "Ignored, because tiered storage is not supported."},
+		{Name: "remote.copy.lag.bytes", Type: TypeLong, Default: new("-1"), Synonyms: synonyms("log.remote.copy.lag.bytes"), check: atLeast(-2), Doc: "Ignored, because tiered storage is not supported."},
+		{Name: "local.retention.ms", Type: TypeLong, Default: new("-2"), Synonyms: synonyms("log.local.retention.ms"), check: atLeast(-2), Doc: "Ignored, because tiered storage is not supported."},
+		{Name: "local.retention.bytes", Type: TypeLong, Default: new("-2"), Synonyms: synonyms("log.local.retention.bytes"), check: atLeast(-2), Doc: "Ignored, because tiered storage is not supported."},
 	}
 }
 
 func topicMirrorDefs() []Def {
 	return []Def{
-		{Name: MirrorName, Type: TypeString, Change: ChangeNever, High: true,
+		{Name: MirrorName, Type: TypeString, Change: ChangeNever,
 			Doc: "Mirror that the topic belongs to, with the suffix .paused or .stopped if it was paused or stopped. Only mirror operations change it."},
 		{Name: MirrorThrottledReplicas, Type: TypeList, Default: new(""), check: throttledReplicas(),
 			Doc: "Replicas whose mirroring is limited by mirror.replication.throttled.rate. Never copied from the source."},
@@ -171,8 +171,8 @@ func topicMirrorDefs() []Def {
 	}
 }
 
-// topicCross checks values against each other, as Kafka's LogConfig does.
-func topicCross(v Values) []error {
+// crossCheckTopic validates constraints between topic configs, as Kafka's LogConfig does.
+func crossCheckTopic(v Values) []error {
 	var errs []error
 	if a, b := v.Int64(MinCompactionLagMs), v.Int64(MaxCompactionLagMs); a > b {
 		errs = append(errs, fmt.Errorf("%w: %s (%d) is above %s (%d)", messages.ErrInvalidConfig, MinCompactionLagMs, a, MaxCompactionLagMs, b))

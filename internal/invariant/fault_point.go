@@ -27,24 +27,24 @@ var points = sync.OnceValue(func() *pointTable {
 })
 
 type pointTable struct {
-	die  string   // fault point that kills the process, if any
-	at   int      // the visit on which it does so, starting at 1
-	list string   // file that records every visit, if any
-	hold []string // points ("name" or "name:n") that block on fifo
-	fifo string   // path of a named pipe, if any
+	killPoint  string   // fault point that kills the process, if any
+	killVisit  int      // which visit of killPoint kills the process, counting from 1
+	visitsFile string   // file that records every visit, if any
+	hold       []string // points ("name" or "name:n") that block on fifo
+	fifo       string   // path of a named pipe, if any
 
 	mu      sync.Mutex
 	reached map[string]int
 }
 
 func newPointTable(point, list string) *pointTable {
-	t := &pointTable{die: point, at: 1, list: list, reached: map[string]int{}}
+	t := &pointTable{killPoint: point, killVisit: 1, visitsFile: list, reached: map[string]int{}}
 	if name, n, ok := strings.Cut(point, ":"); ok {
 		at, err := strconv.Atoi(n)
 		if err != nil || at < 1 {
 			panic(fmt.Sprintf("KAGAMI_FAULT_POINT=%q: want name or name:n", point))
 		}
-		t.die, t.at = name, at
+		t.killPoint, t.killVisit = name, at
 	}
 	return t
 }
@@ -58,16 +58,16 @@ func newPointTable(point, list string) *pointTable {
 func Reached(name string) {
 	t := points()
 	n := t.recordVisit(name)
-	if t.kills(name, n) {
-		die()
+	if t.shouldKill(name, n) {
+		killProcess()
 	}
 	if t.fifo != "" && (slices.Contains(t.hold, name) || slices.Contains(t.hold, name+":"+strconv.Itoa(n))) {
-		t.wait()
+		t.waitForPipeClose()
 	}
 }
 
-// wait blocks until a writer closes the pipe. It returns at once if the pipe does not exist.
-func (t *pointTable) wait() {
+// waitForPipeClose blocks until a writer closes the pipe. It returns at once if the pipe does not exist.
+func (t *pointTable) waitForPipeClose() {
 	f, err := os.Open(t.fifo)
 	if errors.Is(err, os.ErrNotExist) {
 		return
@@ -81,17 +81,19 @@ func (t *pointTable) wait() {
 	}
 }
 
-// kills reports whether the n-th visit of name must kill the process.
-func (t *pointTable) kills(name string, n int) bool { return name == t.die && n == t.at }
+// shouldKill reports whether the n-th visit of name must kill the process.
+func (t *pointTable) shouldKill(name string, n int) bool {
+	return name == t.killPoint && n == t.killVisit
+}
 
-// recordVisit records a visit of a fault point and returns its number.
+// recordVisit counts a visit of a fault point and returns how often that point has been reached.
 func (t *pointTable) recordVisit(name string) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.reached[name]++
 	n := t.reached[name]
-	if t.list != "" {
-		f, err := os.OpenFile(t.list, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if t.visitsFile != "" {
+		f, err := os.OpenFile(t.visitsFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 		if err == nil {
 			_, err = fmt.Fprintf(f, "%s:%d\n", name, n)
 			_ = f.Close()
@@ -103,9 +105,9 @@ func (t *pointTable) recordVisit(name string) int {
 	return n
 }
 
-// die sends SIGKILL to this process. It avoids os.FindProcess, whose first call forks and can
+// killProcess sends SIGKILL to this process. It avoids os.FindProcess, whose first call forks and can
 // crash the runtime ("morestack on gsignal") if a signal arrives at that moment.
-func die() {
+func killProcess() {
 	if err := syscall.Kill(os.Getpid(), syscall.SIGKILL); err != nil {
 		panic(fmt.Sprintf("kill process at a fault point: %v", err))
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestPointTable(t *testing.T) {
+func TestFaultPointKillsOnlyOnConfiguredVisit(t *testing.T) {
 	list := filepath.Join(t.TempDir(), "list")
 	for _, row := range []struct {
 		name, point string
@@ -23,7 +23,7 @@ func TestPointTable(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			table := newPointTable(row.point, list)
 			for i, name := range []string{"a", "b", "a", "a"} {
-				if got := table.kills(name, table.recordVisit(name)); got != row.want[i] {
+				if got := table.shouldKill(name, table.recordVisit(name)); got != row.want[i] {
 					t.Errorf("step %d: %v, want %v", i, got, row.want[i])
 				}
 			}
@@ -38,17 +38,16 @@ func TestPointTable(t *testing.T) {
 	}
 }
 
-// A held fault point blocks until the pipe's writer closes it, unless the pipe does not exist.
-func TestHold(t *testing.T) {
+func TestFaultPointBlocksUntilPipeIsClosed(t *testing.T) {
 	table := newPointTable("", "")
 	table.fifo = filepath.Join(t.TempDir(), "fifo")
-	table.wait()
+	table.waitForPipeClose()
 	if err := syscall.Mkfifo(table.fifo, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	passed := make(chan struct{})
-	go func() { table.wait(); close(passed) }()
-	w, err := os.OpenFile(table.fifo, os.O_WRONLY, 0) // blocks until wait has opened the pipe
+	go func() { table.waitForPipeClose(); close(passed) }()
+	w, err := os.OpenFile(table.fifo, os.O_WRONLY, 0) // blocks until the goroutine has opened the pipe for reading
 	if err != nil {
 		t.Fatal(err)
 	}

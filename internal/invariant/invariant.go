@@ -10,8 +10,8 @@ package invariant
 
 import "fmt"
 
-// Violated returns an error that describes the broken invariant, or panics with
-// it in builds that check (race detector or the tag "invariants").
+// Violated returns an error that describes a broken invariant. In builds with -race or -tags
+// invariants, it panics instead.
 func Violated(format string, args ...any) error {
 	err := fmt.Errorf("invariant violated: "+format, args...)
 	if panics {

@@ -1,7 +1,9 @@
-// Package logdedup logs a repeating warning or error once per cause. [Core] wraps a zap
-// core: it writes the first occurrence at once, counts the following ones, and writes the
-// latest of them once a minute with the field "repeated". A cause that stays away for a
-// minute is forgotten. Nothing is suppressed while the log level is debug.
+// Package logdedup keeps repeated warnings and errors from flooding the log.
+//
+// [Core] wraps a zap core. It writes the first occurrence of an entry at once. After that it
+// writes the latest repeat once a minute, with the count in the field "repeated". An entry that
+// has not recurred for a minute counts as new again. Nothing is suppressed while the log level is
+// debug.
 package logdedup
 
 import (
@@ -20,7 +22,7 @@ import (
 
 const (
 	interval = time.Minute
-	// causesMax bounds memory. Further causes are logged every time.
+	// causesMax limits how many distinct log entries are tracked. Any others are never suppressed.
 	causesMax = 4096
 )
 
@@ -28,18 +30,19 @@ const (
 type Core struct {
 	zapcore.Core
 	context []zap.Field // added by With
-	table   *table
+	table   *causeTable
 }
 
-// table is shared by a core and those derived from it.
-type table struct {
+// causeTable tracks the recently logged entries. A Core shares it with the cores that With
+// derives.
+type causeTable struct {
 	clock clock.Clock
 
 	mu     sync.Mutex
 	causes map[string]*cause // nil after Close
 }
 
-// cause holds the latest suppressed entry.
+// cause counts the suppressed repeats of one log entry and keeps the latest of them.
 type cause struct {
 	core      zapcore.Core
 	entry     zapcore.Entry
@@ -50,7 +53,7 @@ type cause struct {
 
 // New wraps core. The caller must call Close.
 func New(core zapcore.Core, c clock.Clock) *Core {
-	return &Core{Core: core, table: &table{clock: c, causes: map[string]*cause{}}}
+	return &Core{Core: core, table: &causeTable{clock: c, causes: map[string]*cause{}}}
 }
 
 // With implements [zapcore.Core].
@@ -84,38 +87,41 @@ func (c *Core) Write(e zapcore.Entry, fields []zap.Field) error {
 		return nil
 	}
 	if t.causes != nil && len(t.causes) < causesMax {
-		t.watchLocked(key)
+		t.suppressLocked(key)
 	}
 	return c.Core.Write(e, fields)
 }
 
-// Close writes the outstanding counts and ends suppression. It may be called twice.
+// Close logs the repeat counts that are still pending and ends suppression. It may be called
+// twice.
 func (c *Core) Close() {
 	t := c.table
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, known := range t.causes {
 		known.stopTimer()
-		known.report(t.clock.Now())
+		known.flushRepeats(t.clock.Now())
 	}
 	t.causes = nil
 }
 
-// watchLocked counts the repeats of a cause for one interval.
-func (t *table) watchLocked(key string) {
+// suppressLocked suppresses the entries with the given key for one interval. If there were any, it
+// then logs their count and starts another interval.
+func (t *causeTable) suppressLocked(key string) {
 	t.causes[key] = &cause{stopTimer: t.clock.AfterFunc(interval, func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		known := t.causes[key]
 		delete(t.causes, key)
-		if known != nil && known.report(t.clock.Now()) {
-			t.watchLocked(key)
+		if known != nil && known.flushRepeats(t.clock.Now()) {
+			t.suppressLocked(key)
 		}
 	})}
 }
 
-// report writes the count and reports whether there was one.
-func (c *cause) report(now time.Time) bool {
+// flushRepeats logs the latest suppressed entry with the number of repeats. It returns false if
+// nothing was suppressed.
+func (c *cause) flushRepeats(now time.Time) bool {
 	if c.repeats == 0 {
 		return false
 	}
@@ -128,9 +134,10 @@ func (c *cause) report(now time.Time) bool {
 // numbers matches ports, offsets and durations, but not the digits in a word like "eu1".
 var numbers = regexp.MustCompile(`\b\d[\d.hmsµn]*`)
 
-// causeKey is equal for entries that repeat each other. Times and retry counters never
-// distinguish entries. If an entry carries an error, neither do its partition or the numbers
-// in the error's text. An entry without an error, such as a truncation, is about its partition.
+// causeKey returns a key that is the same for log entries that count as repeats of each other. It
+// ignores times, durations and retry counters. For an entry with an error, it also ignores
+// partition numbers and numbers in the error text, so that one failure that affects many
+// partitions is logged once. Other entries, such as truncations, are logged for each partition.
 func causeKey(e zapcore.Entry, fields []zap.Field) string {
 	hasError := slices.ContainsFunc(fields, isError)
 	var key strings.Builder
@@ -148,7 +155,7 @@ func causeKey(e zapcore.Entry, fields []zap.Field) string {
 	return key.String()
 }
 
-// isError also recognises the fields in which errors are logged as text.
+// isError reports whether a log field holds an error, either as an error value or as text.
 func isError(f zap.Field) bool {
 	return f.Type == zapcore.ErrorType || slices.Contains([]string{"error", "error_message", "why", "text"}, f.Key)
 }

@@ -23,7 +23,7 @@ func (n *Node) serveAdmin(ctx context.Context) error {
 	n.admin, err = admin.Start(admin.Config{
 		Listen: n.cfg.adminAddr, LoopbackOnly: isLoopback(n.cfg.adminAddr), TLS: secure.config, ClientCertificate: secure.clientCertificate,
 		User: n.cfg.adminUser, Password: config.BrokerValues(nil, n.cfg.static).String(config.AdminPassword),
-		Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(func() admin.Sample { return n.sample(context.WithoutCancel(ctx)) }),
+		Pprof: n.cfg.pprof, Level: &n.level, Metrics: admin.MetricsHandler(func() admin.Sample { return n.sampleMetrics(context.WithoutCancel(ctx)) }),
 	}, n.queries(), n.log.Named("admin"))
 	if err != nil {
 		return err
@@ -70,7 +70,7 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 		return adminSecurity{}, errors.New("kagami.admin." + config.SSLClientAuth + ": needs kagami.admin." + config.SSLTruststoreLocation + ", otherwise any certificate signed by a public CA would be accepted")
 	}
 	if out.clientCertificate {
-		s.ClientAuth = "requested" // health probes have no certificate, so the HTTP handler enforces it
+		s.ClientAuth = "requested" // health checks send no certificate; the HTTP handler requires one for other paths
 	}
 	server, err := certs.NewServer(s, log.Named("tls").With(zap.String("listener", "admin")))
 	if err != nil {

@@ -27,21 +27,21 @@ func (n *Node) checkBootstrapData() error {
 
 // controllerWaitReason explains to the operator why there is no controller yet.
 func (n *Node) controllerWaitReason() string {
-	founder := n.formed.Creator
+	bootstrapNode := n.formed.Creator
 	switch {
-	case n.formed.Origin == membership.OriginEmpty || founder == n.cfg.NodeID:
+	case n.formed.Origin == membership.OriginEmpty || bootstrapNode == n.cfg.NodeID:
 		return "no node has initialized the cluster metadata yet"
-	case slices.Contains(n.members.Live(), founder):
-		return fmt.Sprintf("node %d bootstrapped the cluster but has not initialized the metadata yet", founder)
+	case slices.Contains(n.members.Live(), bootstrapNode):
+		return fmt.Sprintf("node %d bootstrapped the cluster but has not initialized the metadata yet", bootstrapNode)
 	}
-	return fmt.Sprintf("node %d bootstrapped the cluster from data that no other node has yet, and is down: start it with its data directory. If that is lost, empty the data directories of all nodes and start a new cluster", founder)
+	return fmt.Sprintf("node %d bootstrapped the cluster from data that no other node has yet, and is down: start it with its data directory. If that is lost, empty the data directories of all nodes and start a new cluster", bootstrapNode)
 }
 
 // metadataWaitReason explains to the operator why the local metadata log is still incomplete.
 func (n *Node) metadataWaitReason() string {
-	founder := n.formed.Creator
-	if others := n.members.Live(); n.formed.Origin == membership.OriginSingleNode && founder != n.cfg.NodeID && !slices.Contains(others, founder) {
-		return fmt.Sprintf("the metadata log must be copied from another node, but only nodes %v are alive: start the others, in particular node %d, which bootstrapped the cluster", others, founder)
+	bootstrapNode := n.formed.Creator
+	if others := n.members.Live(); n.formed.Origin == membership.OriginSingleNode && bootstrapNode != n.cfg.NodeID && !slices.Contains(others, bootstrapNode) {
+		return fmt.Sprintf("the metadata log must be copied from another node, but only nodes %v are alive: start the others, in particular node %d, which bootstrapped the cluster", others, bootstrapNode)
 	}
 	return fmt.Sprintf("the metadata log is being replayed, or must be copied from another node; nodes %v are alive", n.members.Live())
 }

@@ -69,8 +69,8 @@ func TestClusterFormsWithoutBootstrapNode(t *testing.T) {
 }
 
 // A single node is expanded to a cluster and crashes before its data is replicated. The new nodes
-// wait and log why. The node is rejected with an empty directory and resumes with its original
-// one.
+// wait and log why. The crashed node cannot restart with an empty data directory, and the cluster
+// forms once it restarts with its original directory.
 func TestClusterWaitsForBootstrapNodeWithData(t *testing.T) {
 	t.Parallel()
 	c := nodetest.NewCluster(t, nil, "kagami.cluster.node.timeout.ms=1000")

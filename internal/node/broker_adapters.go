@@ -78,8 +78,8 @@ func (m brokerMirrors) Describe(_ context.Context, mirror string) ([]broker.Mirr
 			st := r.State()
 			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch, int32(len(r.Log().OpenTransactions())), st.End
 			if row.State.State == messages.StateStopped && st.ReadOnly && h.Status().Desired == messages.DesiredStopped {
-				// STOPPED is persisted, but the replica is not writable yet. A client that sees
-				// STOPPED produces immediately, and would get an error that is not retriable.
+				// Report STOPPING until the replica is writable. A client that saw STOPPED would
+				// produce immediately and get an error that is not retriable.
 				row.State.State = messages.StateStopping
 			}
 		}
@@ -114,8 +114,8 @@ func portOf(a net.Addr) (int32, error) {
 	return int32(tcp.Port), nil
 }
 
-// logDir describes the data directory for DescribeLogDirs.
-func (n *Node) logDir() broker.LogDir {
+// describeLogDir describes the data directory for DescribeLogDirs.
+func (n *Node) describeLogDir() broker.LogDir {
 	d := broker.LogDir{Path: n.cfg.DataDir}
 	d.Total, d.Usable = diskBytes(n.cfg.DataDir)
 	for _, i := range n.manager.Infos() {

@@ -23,8 +23,8 @@ import (
 	"kagami/persistence"
 )
 
-// journalShards is the number of streams that carry a cluster's partition data. It cannot change
-// once a cluster has data.
+// journalShards is the number of JetStream streams over which the journal spreads a cluster's
+// partitions. It cannot change once a cluster has data.
 const journalShards = 16
 
 // joinCluster determines the cluster ID. In a multi-node cluster it connects to NATS and then
@@ -50,7 +50,7 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	}
 	embedded := n.cfg.cluster.External == nil
 	if expectedID != "" && embedded {
-		if err := n.probe(ctx, server, meta.ClusterID, expectedID); err != nil {
+		if err := n.checkMayJoin(ctx, server, meta.ClusterID, expectedID); err != nil {
 			return err
 		}
 	}
@@ -84,10 +84,10 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	return membership.WriteJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
 }
 
-// probe checks with the peers that this node may join, before its JetStream server contacts
-// theirs. An unregistered node that returns with its old directory is rejected, because its server
-// would vote in Raft elections again.
-func (n *Node) probe(ctx context.Context, server bus.ServerOptions, stored, expectedID string) error {
+// checkMayJoin checks with the peers that this node may join, before its JetStream server contacts
+// theirs. A node that was removed with UnregisterBroker and returns with its old directory is
+// rejected, because its JetStream server would vote in Raft elections again.
+func (n *Node) checkMayJoin(ctx context.Context, server bus.ServerOptions, stored, expectedID string) error {
 	err := membership.Probe(ctx, server, expectedID)
 	if !errors.Is(err, membership.ErrNodeRemoved) {
 		return err
@@ -111,7 +111,7 @@ func (n *Node) isUnregistered(id messages.NodeID) bool {
 // reconcileJournalPeers starts a loop that keeps the journal's replicas on current cluster
 // members. The loop acts only while this node is the controller.
 func (n *Node) reconcileJournalPeers(ctx context.Context) {
-	n.background(ctx, func(ctx context.Context) {
+	n.runInBackground(ctx, func(ctx context.Context) {
 		n.journal.BalanceStreams(ctx, max(2*n.cfg.checkpointInterval, time.Second), func() shard.PeersView {
 			img := n.store.Image()
 			v := shard.PeersView{IsController: img.Controller() == n.cfg.NodeID, Live: n.activeNodes(), Removed: img.UnregisteredNodes()}
@@ -168,7 +168,7 @@ func (n *Node) openMembership(ctx context.Context) error {
 		Bus: n.bus, Starting: true, Interval: n.cfg.cluster.HeartbeatInterval, DeadAfter: n.cfg.cluster.DeadAfter,
 		OnNodeIDTaken: n.fail,
 		OnSuspended: func(d time.Duration) {
-			n.log.Warn("process was paused; leadership resumes once the node has caught up with the journal", zap.Duration("duration", d))
+			n.log.Warn("process was paused; this node must catch up with the journal before it can lead partitions again", zap.Duration("duration", d))
 		},
 		Clock: n.clock, Logger: n.log,
 	})
@@ -192,7 +192,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: journalShards, Streams: n.streams, Replicas: n.journalReplicas(),
 			IsolatedAfter:     n.cfg.cluster.DeadAfter,
 			HeartbeatInterval: max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
-			Trim:              n.trimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
+			Trim:              n.journalTrimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
 		},
 	})
 	if err != nil {
@@ -213,16 +213,16 @@ func (n *Node) openJournal(ctx context.Context) error {
 	return nil
 }
 
-// trimView returns the cluster state that decides how far the journal can be trimmed. Only the
+// journalTrimView returns the cluster state that decides how far the journal can be trimmed. Only the
 // controller trims.
-func (n *Node) trimView() shard.TrimView {
+func (n *Node) journalTrimView() shard.TrimView {
 	store := n.startedStore.Load()
 	if store == nil {
 		return shard.TrimView{}
 	}
 	img := store.Image()
 	v := shard.TrimView{
-		IsController: img.Controller() == n.cfg.NodeID, Sole: n.holdsOnlyCopy,
+		IsController: img.Controller() == n.cfg.NodeID, Sole: n.hasOnlyCompleteReplica,
 		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 			b, _, ok := n.members.LastHeartbeat(id)
 			return b.Shards, n.members.IsLive(id), ok
@@ -239,9 +239,9 @@ func (n *Node) trimView() shard.TrimView {
 	return v
 }
 
-// holdsOnlyCopy reports whether a dead node hosts a partition of the shard for which no live node
-// has a complete replica.
-func (n *Node) holdsOnlyCopy(dead messages.NodeID, shard int32) bool {
+// hasOnlyCompleteReplica reports whether deadNode hosts a partition in the given journal shard for
+// which no live node has a complete replica.
+func (n *Node) hasOnlyCompleteReplica(deadNode messages.NodeID, shard int32) bool {
 	behind := map[messages.NodeID]replica.BehindSet{}
 	for _, id := range n.members.Live() {
 		if b, _, ok := n.members.LastHeartbeat(id); ok {
@@ -251,7 +251,7 @@ func (n *Node) holdsOnlyCopy(dead messages.NodeID, shard int32) bool {
 	for _, t := range n.startedStore.Load().Image().Topics() {
 		for i, p := range t.Partitions {
 			key := t.Key(int32(i))
-			if journal.ShardOf(key, journalShards) == shard && slices.Contains(p.Replicas, dead) &&
+			if journal.ShardOf(key, journalShards) == shard && slices.Contains(p.Replicas, deadNode) &&
 				!slices.ContainsFunc(p.Replicas, func(id messages.NodeID) bool { b, live := behind[id]; return live && !b.Has(key) }) {
 				return true
 			}
@@ -287,9 +287,9 @@ func (n *Node) replicaPeers(key messages.PartitionKey) []messages.NodeID {
 	return out
 }
 
-// followMetadata opens the replicated metadata log and waits until it has caught up with the
+// openReplicatedMetadataLog opens the replicated metadata log and waits until it has caught up with the
 // journal.
-func (n *Node) followMetadata(ctx context.Context) error {
+func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
 	var err error
 	if n.metaReplica, err = n.journal.OpenMetadataReplica(ctx, n.manager); err != nil {
 		return err
@@ -383,20 +383,20 @@ func (n *Node) mayBeController() bool {
 	}.Eligible()
 }
 
-// catchUp waits until the image reflects the whole metadata log. Seeing a controller is not
-// enough: that record may be an old one in a log that is still being replayed, and clients would
-// find topics missing.
-func (n *Node) catchUp(ctx context.Context) error {
+// waitMetadataCaughtUp waits until the metadata image reflects the whole metadata log. An image
+// that names a controller may still be in the middle of the replay, and clients would find topics
+// missing.
+func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
 	if err := n.journal.WaitCaughtUp(ctx, journal.MetadataShard); err != nil {
 		return err
 	}
 	return n.store.WaitFor(ctx, n.metaReplica.State().End-1)
 }
 
-// waitController waits until a controller has been elected and has initialized the cluster
+// waitForController waits until a controller has been elected and has initialized the cluster
 // metadata.
-func (n *Node) waitController(ctx context.Context) error {
-	n.members.SetSource(func() membership.Heartbeat { // heartbeats can now report on replicas too
+func (n *Node) waitForController(ctx context.Context) error {
+	n.members.SetSource(func() membership.Heartbeat { // from now on, heartbeats also report how far this node has opened its assigned replicas
 		opened := n.replicas.Opened()
 		return membership.Heartbeat{Shards: n.journal.Shards(), Extension: replica.AppendOpened(n.journal.Behind(), opened)}
 	})
@@ -417,7 +417,7 @@ func (n *Node) waitController(ctx context.Context) error {
 			if img.ClusterID() != n.clusterID {
 				return fmt.Errorf("the metadata belongs to cluster %s, but this is cluster %s: %w", img.ClusterID(), n.clusterID, persistence.ErrForeignDir)
 			}
-			return n.catchUp(ctx)
+			return n.waitMetadataCaughtUp(ctx)
 		}
 		waiting, cancel := context.WithTimeout(ctx, time.Second)
 		err := n.store.WaitFor(waiting, min(img.Offset(), math.MaxInt64-1)+1)

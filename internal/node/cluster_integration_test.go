@@ -238,8 +238,8 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 	var start int64
 	change := 0
 	nodetest.Await(t, "the metadata log is trimmed past the slow node's image", func() error {
-		// Keep changing the metadata: only a change triggers a snapshot, and only if none is in
-		// progress.
+		// Keep changing the metadata, because a snapshot starts only at a change that arrives
+		// while no other snapshot is being written.
 		big.Rack = strings.Repeat(fmt.Sprint(change%10), 15000)
 		change++
 		out := c.Nodes[1].Controller.Submit(t.Context(), messages.Requester{}, messages.RegisterNode{Node: big})
@@ -351,11 +351,11 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 	require.Empty(t, c.Nodes[4].Store.Image().UnregisteredNodes())
 }
 
-// replaceDir replaces the directory to with a copy of from.
-func replaceDir(t *testing.T, from, to string) {
+// replaceDir replaces dstDir with a copy of srcDir.
+func replaceDir(t *testing.T, srcDir, dstDir string) {
 	t.Helper()
-	require.NoError(t, os.RemoveAll(to))
-	require.NoError(t, os.CopyFS(to, os.DirFS(from)))
+	require.NoError(t, os.RemoveAll(dstDir))
+	require.NoError(t, os.CopyFS(dstDir, os.DirFS(srcDir)))
 }
 
 // Restoring an old journal directory on one node is harmless. If all nodes restore one, they log

@@ -36,7 +36,7 @@ func testCertificates(t *testing.T, ids ...messages.NodeID) func(messages.NodeID
 
 // Three nodes form a cluster over TLS with a password. A node with the wrong password or without
 // TLS cannot join, and no password is logged.
-func TestInterNodeTLSAndPassword(t *testing.T) {
+func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 	t.Parallel()
 	certificates := testCertificates(t, 1, 2, 3, 4)
 	c := nodetest.NewCluster(t, []messages.NodeID{1, 2, 3}, "cluster.user=between", "cluster.password=right-4711")

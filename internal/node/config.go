@@ -35,7 +35,7 @@ type Config struct {
 	NodeID      messages.NodeID
 	DataDir     string
 	listeners   []broker.Listener   // secureListeners adds TLS and SASL at startup
-	Advertised  []messages.Endpoint // port 0 stands for the bound port
+	Advertised  []messages.Endpoint // port 0 is replaced with the port that the listener binds to
 	adminAddr   string
 	adminUser   string // empty disables basic authentication
 	adminSecure adminSecurity
@@ -52,11 +52,11 @@ type Config struct {
 
 	retentionInterval time.Duration
 	snapshotBytes     int64         // metadata log bytes between snapshots
-	flushInterval     time.Duration // applies to appends that are not synced immediately
+	flushInterval     time.Duration // how often logs are synced to disk, unless a topic syncs every append
 
-	resources resources
+	limits processLimits
 
-	secrets *secrets.Ring // nil stores secrets in the metadata unencrypted
+	secrets *secrets.Ring // encryption keys; if nil, secrets are stored unencrypted
 
 	// static holds the raw properties, for DescribeConfigs and for components that parse their own
 	// keys.
@@ -92,7 +92,7 @@ func parseConfig(static map[string]string) (Config, error) {
 	}
 	v := config.BrokerValues(nil, static)
 	s := Config{
-		static: static, unknown: unknown, resources: readResources(),
+		static: static, unknown: unknown, limits: readProcessLimits(),
 		NodeID:            messages.NodeID(v.Int64(config.NodeIDConfig)),
 		rack:              v.String("broker.rack"),
 		adminAddr:         v.String(config.AdminListen),
@@ -123,9 +123,10 @@ func parseConfig(static map[string]string) (Config, error) {
 		invalid("kagami.log.level", "want debug, info, warn or error")
 	}
 	s.parseListeners(v, invalid)
-	// Validate listener security now, so that all errors are reported together. Start builds it
-	// again once the metadata is available.
-	if _, err := (listenerSecurity{static: static, now: clock.Wall{}.Now, log: zap.NewNop()}).secure(s.listeners); err != nil {
+	// Validate the listeners' TLS and SASL settings now, so that all config errors are reported
+	// together. The result is discarded, because SCRAM needs the metadata, which Start opens
+	// later.
+	if _, err := (listenerSecurity{static: static, now: clock.Wall{}.Now, log: zap.NewNop()}).configureListeners(s.listeners); err != nil {
 		errs = append(errs, err)
 	}
 	if s.adminSecure, err = adminTLS(static, zap.NewNop()); err != nil {
@@ -140,7 +141,7 @@ func parseConfig(static map[string]string) (Config, error) {
 			errs = append(errs, fmt.Errorf("%w: %s: %w", ErrConfigValue, config.BootstrapScram, err))
 		}
 	}
-	if s.secrets, err = loadSecrets(v.String(config.SecretsKeyFile), os.LookupEnv); err != nil {
+	if s.secrets, err = loadEncryptionKeys(v.String(config.SecretsKeyFile), os.LookupEnv); err != nil {
 		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
 	}
 	if err := s.parseCluster(v, invalid); err != nil {

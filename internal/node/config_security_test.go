@@ -37,7 +37,7 @@ func TestUnprotectedListenersAreRejected(t *testing.T) {
 	for _, tc := range []struct {
 		name, listener string // listener is the setting without its host:port
 		set            [][]string
-		allowed        []string // expected in the error for a reachable host; nil if valid
+		wantErrors     []string // substrings of the error for a non-loopback host; nil if the config is valid
 	}{
 		{"admin", "kagami.admin.listen=", nil, []string{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}},
 		{"admin with pprof", "kagami.admin.listen=", [][]string{{"kagami.pprof.enable=true"}}, []string{"kagami.admin.allow.clear=true", "kagami.admin.allow.anonymous=true"}},
@@ -66,12 +66,12 @@ func TestUnprotectedListenersAreRejected(t *testing.T) {
 					set = append(set, more...)
 				}
 				_, err := LoadConfig("", set)
-				if !reachable || tc.allowed == nil {
+				if !reachable || tc.wantErrors == nil {
 					require.NoError(t, err, "%q", host)
 					continue
 				}
 				require.ErrorIs(t, err, ErrConfigValue, "%q", host)
-				for _, name := range tc.allowed {
+				for _, name := range tc.wantErrors {
 					require.ErrorContains(t, err, name, "%q", host)
 				}
 			}
@@ -97,7 +97,7 @@ func TestUnprotectedListenersAreLogged(t *testing.T) {
 	}
 }
 
-func TestAdminTLSSettings(t *testing.T) {
+func TestInvalidAdminTLSSettingsAreRejected(t *testing.T) {
 	keyStore, _ := pemStores(t)
 	for name, tc := range map[string]struct {
 		set  []string
@@ -121,7 +121,7 @@ func TestAdminTLSSettings(t *testing.T) {
 	require.Equal(t, []string{"kagami.admin.ssl.principal.mapping.rules"}, s.unknown)
 }
 
-func TestSecretsKeyFile(t *testing.T) {
+func TestEncryptionKeysLoadFromPrivateFileOrEnvironment(t *testing.T) {
 	key, err := secrets.NewKey()
 	require.NoError(t, err)
 	ring, err := secrets.Parse(key)
@@ -129,25 +129,25 @@ func TestSecretsKeyFile(t *testing.T) {
 	file := tempFile(t, []byte(key+"\n"))
 	none := func(string) (string, bool) { return "", false }
 	set := func(name string) (string, bool) { return key, name == secretsKeyEnv }
-	r, err := loadSecrets("", none)
+	r, err := loadEncryptionKeys("", none)
 	require.NoError(t, err)
 	require.Nil(t, r)
 	for _, got := range []struct {
 		file string
 		env  func(string) (string, bool)
 	}{{file, none}, {"", set}} {
-		r, err := loadSecrets(got.file, got.env)
+		r, err := loadEncryptionKeys(got.file, got.env)
 		require.NoError(t, err)
 		require.Equal(t, ring.Primary(), r.Primary())
 	}
-	_, err = loadSecrets(file, set)
+	_, err = loadEncryptionKeys(file, set)
 	require.ErrorContains(t, err, "both")
-	_, err = loadSecrets("", func(string) (string, bool) { return "", true })
+	_, err = loadEncryptionKeys("", func(string) (string, bool) { return "", true })
 	require.ErrorIs(t, err, secrets.ErrKeys)
-	_, err = loadSecrets(t.TempDir(), none)
+	_, err = loadEncryptionKeys(t.TempDir(), none)
 	require.Error(t, err)
 	require.NoError(t, os.Chmod(file, 0o640))
-	_, err = loadSecrets(file, none)
+	_, err = loadEncryptionKeys(file, none)
 	require.ErrorContains(t, err, "chmod 600")
 	require.NotContains(t, fmt.Sprint(err), key)
 	bad := tempFile(t, []byte(key+"x\n"))

@@ -13,7 +13,7 @@ import (
 	"kagami/messages"
 )
 
-func TestLoadConfig(t *testing.T) {
+func TestLoadConfigParsesListenersAndRejectsInvalidSettings(t *testing.T) {
 	for _, tc := range []struct {
 		name       string
 		set        []string
@@ -91,7 +91,7 @@ func TestLoadConfig(t *testing.T) {
 	}
 }
 
-func TestLoadConfigFromFile(t *testing.T) {
+func TestLoadConfigAppliesOverridesToFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "node.properties")
 	require.NoError(t, os.WriteFile(file, []byte(strings.Join([]string{
 		"# comment", "node.id=7", "log.dirs = /data", "broker.rack=r\\u00e9", "kagami.log.format=json", "something.else=1", "kagami.log.level=debug", "password=${HOME}", "",

@@ -27,7 +27,7 @@ func (n *Node) warnRiskyConfig(listeners []broker.Listener) {
 		}
 	}
 	if u, err := parseScramUser(v.String(config.BootstrapScram)); err == nil && !offered[u.mechanism.String()] {
-		n.log.Warn("no listener offers the mechanism of the user in kagami.bootstrap.scram", zap.String("mechanism", u.mechanism.String()))
+		n.log.Warn("the user in kagami.bootstrap.scram cannot authenticate on this node, because no listener offers the mechanism", zap.String("mechanism", u.mechanism.String()))
 	}
 }
 

@@ -42,7 +42,7 @@ func TestRiskyConfigIsLogged(t *testing.T) {
 			s, err := LoadConfig("", append(base, tc.set...))
 			require.NoError(t, err)
 			n := &Node{cfg: s, log: zap.New(core), clock: shiftedClock{by: tc.by}}
-			listeners, err := listenerSecurity{static: s.static, now: n.clock.Now, log: zap.NewNop()}.secure(s.listeners)
+			listeners, err := listenerSecurity{static: s.static, now: n.clock.Now, log: zap.NewNop()}.configureListeners(s.listeners)
 			require.NoError(t, err)
 			n.warnRiskyConfig(listeners)
 			require.Equal(t, len(tc.want), logs.Len(), "%v", logs.All())

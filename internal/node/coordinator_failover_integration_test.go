@@ -57,9 +57,9 @@ func TestClassicGroupSurvivesCoordinatorShutdown(t *testing.T) {
 	require.Equal(t, int64(8), again[0].Offset, "a new member starts at the last commit")
 }
 
-// dialRetriably reports a refused connection as a timeout, which franz-go retries. The client
-// may send FindCoordinator to the stopped node. If that dial is refused, it fails the heartbeat,
-// abandons its session and rewinds to the committed offset.
+// dialRetriably reports a refused connection as a timeout, which franz-go retries. Without this, a
+// FindCoordinator request to the stopped node would make the client abandon its group session and
+// rewind to the committed offset.
 func dialRetriably(ctx context.Context, network, host string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, host)
 	if err != nil {

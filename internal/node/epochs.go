@@ -10,21 +10,22 @@ import (
 	"kagami/messages"
 )
 
-// renewEpochs bumps at most renewBatch partitions per request and gives up after renewTimeout.
+// After a crash, leader epochs are bumped in controller commands of at most epochBumpsPerCommand
+// partitions. Startup fails if that takes longer than epochBumpTimeout.
 const (
-	renewBatch   = 5000
-	renewTimeout = 2 * time.Minute
+	epochBumpsPerCommand = 5000
+	epochBumpTimeout     = 2 * time.Minute
 )
 
-// renewEpochs bumps the leader epoch of every writable partition whose log was not closed cleanly.
+// bumpEpochsAfterCrash bumps the leader epoch of every writable partition whose log was not closed cleanly.
 // It must run before clients can produce.
 //
 // A power failure may have lost records that a destination cluster has already copied. Without a
 // new epoch, different records would get the same offsets and epoch, and the destination could not
 // detect the divergence. (Kafka bumps the epoch whenever a leader starts.) Mirror partitions need
 // no bump, because they fetch the lost records again.
-func (n *Node) renewEpochs(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, renewTimeout, messages.ErrTimedOut)
+func (n *Node) bumpEpochsAfterCrash(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, epochBumpTimeout, messages.ErrTimedOut)
 	defer cancel()
 	var bumps []messages.EpochBump
 	n.replicas.Range(func(r *replica.Replica) bool {
@@ -38,8 +39,8 @@ func (n *Node) renewEpochs(ctx context.Context) error {
 		return nil
 	}
 	started := n.clock.Now()
-	for at := 0; at < len(bumps); at += renewBatch {
-		out := n.controller.Submit(ctx, n.requester("crash"), messages.BumpLeaderEpochs{Bumps: bumps[at:min(at+renewBatch, len(bumps))]})
+	for at := 0; at < len(bumps); at += epochBumpsPerCommand {
+		out := n.controller.Submit(ctx, n.requester("crash"), messages.BumpLeaderEpochs{Bumps: bumps[at:min(at+epochBumpsPerCommand, len(bumps))]})
 		if out.Err != nil {
 			return out.Err
 		}

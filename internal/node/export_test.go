@@ -15,14 +15,14 @@ const (
 )
 
 var (
-	ItemErrors          = itemErrors
-	CoordinatorOf       = coordinatorOf
-	TransferableLeaders = transferableLeaders
+	ItemErrors               = itemErrors
+	CoordinatorOf            = coordinatorOf
+	CountTransferableLeaders = countTransferableLeaders
 )
 
 type Row = row
 
 func (n *Node) Queries() admin.Queries                { return n.queries() }
-func (n *Node) Sample() admin.Sample                  { return n.sample(context.Background()) }
+func (n *Node) Sample() admin.Sample                  { return n.sampleMetrics(context.Background()) }
 func (n *Node) Secrets() *secrets.Ring                { return n.cfg.secrets }
 func (s *Config) ClusterOptions() *bus.ClusterOptions { return s.cluster }

@@ -245,7 +245,7 @@ func natsJWT(t *testing.T) (config, right, wrong string) {
 
 // With each authentication method, a node can bootstrap, serve and restart. Wrong credentials
 // yield an error with the server's address and the reason.
-func TestExternalNATSAuthenticationMethods(t *testing.T) {
+func TestNodeAuthenticatesToExternalNATSWithEachMethod(t *testing.T) {
 	t.Parallel()
 	certificates, untrusted := testCertificates(t, 1, 2), testCertificates(t, 3)
 	file := func(of func(messages.NodeID) []string, id messages.NodeID, n int) string {
@@ -320,7 +320,7 @@ authorization { users: [{user: "CN=node-2"}] }`, file(certificates, 1, cert), fi
 
 // Nodes shut down cleanly while external NATS is down, without waiting for every subscription to
 // drain.
-func TestStopWithoutExternalNATS(t *testing.T) {
+func TestNodesShutDownWhileExternalNATSIsDown(t *testing.T) {
 	t.Parallel()
 	s := startNATS(t, t.TempDir(), "127.0.0.1:-1", "")
 	c := nodetest.NewCluster(t, nil, "nats.url=nats://"+s.Addr().String(), "nats.journal.replicas=1", "default.replication.factor=1",

@@ -100,8 +100,7 @@ func awaitBalanced(t *testing.T, partitions int, clients ...*kgo.Client) {
 	})
 }
 
-// A cooperative group rebalances when members join, lose their connection or leave.
-func TestGroupRebalances(t *testing.T) {
+func TestGroupRebalancesWhenMembersJoinDisconnectOrLeave(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, t.TempDir(), nodetest.NoRebalanceDelay, "group.min.session.timeout.ms=1000")
 	_, cl, adm := nodetest.Connect(t, n.Kafka())
@@ -165,8 +164,7 @@ func (c *faultyDialer) setOffline(gone bool) {
 	}
 }
 
-// A static member that returns within its session timeout keeps its assignment and generation.
-func TestGroupStaticMember(t *testing.T) {
+func TestStaticMemberRejoinsWithoutRebalance(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, t.TempDir(), nodetest.NoRebalanceDelay)
 	_, cl, adm := nodetest.Connect(t, n.Kafka())
@@ -186,7 +184,7 @@ func TestGroupStaticMember(t *testing.T) {
 
 // An admin client can commit and delete offsets and delete groups. Deleting a topic deletes its
 // offsets.
-func TestGroupAdmin(t *testing.T) {
+func TestAdminClientDeletesOffsetsAndGroups(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	n := nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
@@ -319,7 +317,7 @@ func awaitStableGroup(t *testing.T, adm *kadm.Client, members, partitions int) k
 
 // Members of a KIP-848 group join, lose their connection and leave. The group survives a node
 // restart.
-func TestConsumerProtocolGroupLifecycle(t *testing.T) {
+func TestConsumerProtocolGroupRebalancesAndSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	n := nodetest.Start(t, dir, nodetest.NoRebalanceDelay, fastHeartbeat, shortSession)

@@ -15,7 +15,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Limits of one round of leader placement.
+// These limits apply to a single PlaceLeaders command.
 const (
 	placementChangesMax = 5000 // partitions changed
 	rebalanceMovesMax   = 50   // leaderships moved away from live nodes
@@ -43,7 +43,7 @@ func (n *Node) reconcileLeaders(img *metadata.Image) messages.Command {
 			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), journalShards, allPartitions(img))
 		}
 	}
-	cmd.Lagging = n.progress.lagging(n.clock.Now(), heartbeats)
+	cmd.Lagging = n.progress.laggingNodes(n.clock.Now(), heartbeats)
 	for _, id := range n.progress.assignments.staleNodes(img, heartbeats) {
 		if !slices.Contains(cmd.Lagging, id) {
 			cmd.Lagging = append(cmd.Lagging, id)
@@ -108,18 +108,18 @@ func replicasDiffer(before, now *metadata.Image) bool {
 // four heartbeats at the default interval.
 const leaderLagMax = time.Second
 
-// journalProgress keeps the last two samples of the journal shards' ends, as reported by
-// heartbeats.
+// journalProgress detects nodes that lag behind the journal. It keeps the last two samples of each
+// journal shard's highest applied sequence number, as reported by heartbeats.
 type journalProgress struct {
 	sampledAt        time.Time // time of the latest sample
 	previous, latest map[int32]uint64
 	assignments      assignmentTracker
 }
 
-// lagging returns the sorted IDs of the nodes that are still starting or trail the journal by more
+// laggingNodes returns the sorted IDs of the nodes that are still starting or trail the journal by more
 // than leaderLagMax.
-func (e *journalProgress) lagging(now time.Time, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
-	ends := shardEndsOf(heartbeats)
+func (e *journalProgress) laggingNodes(now time.Time, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
+	ends := journalShardEnds(heartbeats)
 	switch {
 	case e.latest == nil:
 		e.previous, e.latest, e.sampledAt = ends, ends, now
@@ -141,8 +141,9 @@ func (e *journalProgress) lagging(now time.Time, heartbeats map[messages.NodeID]
 	return out
 }
 
-// shardEndsOf returns, for each shard, the highest sequence number that any node has applied.
-func shardEndsOf(heartbeats map[messages.NodeID]membership.Heartbeat) map[int32]uint64 {
+// journalShardEnds returns, for each journal shard, the highest sequence number that any node has
+// applied.
+func journalShardEnds(heartbeats map[messages.NodeID]membership.Heartbeat) map[int32]uint64 {
 	ends := map[int32]uint64{}
 	for _, b := range heartbeats {
 		for _, s := range b.Shards {

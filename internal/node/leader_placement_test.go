@@ -15,7 +15,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestLaggingNodes(t *testing.T) {
+func TestNodesStartingOrBehindJournalCountAsLagging(t *testing.T) {
 	at := time.Unix(1000, 0)
 	heartbeat := func(a, b uint64) membership.Heartbeat {
 		return membership.Heartbeat{Shards: []journal.ShardProgress{{Shard: 0, Applied: a}, {Shard: 1, Applied: b}}}
@@ -35,7 +35,7 @@ func TestLaggingNodes(t *testing.T) {
 		{2300 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{}, []messages.NodeID{2}}, // reports no shards yet
 		{2400 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{Starting: true, Shards: heartbeat(200, 200).Shards}, []messages.NodeID{2}},
 	} {
-		if got := e.lagging(at.Add(step.after), map[messages.NodeID]membership.Heartbeat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
+		if got := e.laggingNodes(at.Add(step.after), map[messages.NodeID]membership.Heartbeat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
 			t.Errorf("step %d: %v, want %v", i, got, step.want)
 		}
 	}

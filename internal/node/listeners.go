@@ -116,9 +116,9 @@ type listenerSecurity struct {
 	log     *zap.Logger
 }
 
-// secure returns a copy of listeners with TLS and SASL configured. The error names every
+// configureListeners returns a copy of listeners with TLS and SASL configured. The error names every
 // misconfigured listener.
-func (x listenerSecurity) secure(listeners []broker.Listener) ([]broker.Listener, error) {
+func (x listenerSecurity) configureListeners(listeners []broker.Listener) ([]broker.Listener, error) {
 	var errs []error
 	out := slices.Clone(listeners)
 	for i := range out {
@@ -135,17 +135,17 @@ func (x listenerSecurity) configure(l *broker.Listener) error {
 	case broker.ProtocolPlaintext:
 		return nil
 	case broker.ProtocolSSL:
-		return x.tls(l, scoped.ForMechanism(""))
+		return x.configureTLS(l, scoped.ForMechanism(""))
 	case broker.ProtocolSASLPlaintext:
-		return x.sasl(l, scoped)
+		return x.configureSASL(l, scoped)
 	case broker.ProtocolSASLSSL:
-		return errors.Join(x.tls(l, scoped.ForMechanism("")), x.sasl(l, scoped))
+		return errors.Join(x.configureTLS(l, scoped.ForMechanism("")), x.configureSASL(l, scoped))
 	default:
 		return fmt.Errorf("the security protocol is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL: set it in listener.security.protocol.map")
 	}
 }
 
-func (x listenerSecurity) tls(l *broker.Listener, v config.Values) error {
+func (x listenerSecurity) configureTLS(l *broker.Listener, v config.Values) error {
 	rules, err := certs.ParseRules(v.String(config.SSLPrincipalRules))
 	if err != nil {
 		return err
@@ -177,7 +177,7 @@ func tlsSettings(v config.Values) certs.Settings {
 	}
 }
 
-func (x listenerSecurity) sasl(l *broker.Listener, scoped config.Listener) error {
+func (x listenerSecurity) configureSASL(l *broker.Listener, scoped config.Listener) error {
 	v := scoped.ForMechanism("")
 	names := v.List(config.SASLMechanisms)
 	if len(names) == 0 {
@@ -187,7 +187,7 @@ func (x listenerSecurity) sasl(l *broker.Listener, scoped config.Listener) error
 	var errs []error
 	for _, name := range names {
 		values := scoped.ForMechanism(name)
-		m, err := x.mechanism(name, values)
+		m, err := x.newMechanism(name, values)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 			continue
@@ -197,10 +197,10 @@ func (x listenerSecurity) sasl(l *broker.Listener, scoped config.Listener) error
 	return errors.Join(errs...)
 }
 
-func (x listenerSecurity) mechanism(name string, v config.Values) (sasl.Mechanism, error) {
+func (x listenerSecurity) newMechanism(name string, v config.Values) (sasl.Mechanism, error) {
 	switch name {
 	case sasl.Plain:
-		users, err := plainUsers(v.String(config.SASLJAAS))
+		users, err := parsePlainUsers(v.String(config.SASLJAAS))
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", config.SASLJAAS, err)
 		}
@@ -210,7 +210,7 @@ func (x listenerSecurity) mechanism(name string, v config.Values) (sasl.Mechanis
 	case sasl.ScramSHA512:
 		return sasl.NewScram(messages.ScramSHA512, &scramUsers{image: x.image, mechanism: messages.ScramSHA512, secrets: x.secrets, log: x.log})
 	case sasl.OAuthBearer:
-		return x.oauth(v)
+		return x.newOAuthMechanism(v)
 	default:
 		return nil, fmt.Errorf("unsupported mechanism: use one of %s", strings.Join(config.Mechanisms(), ", "))
 	}
@@ -254,7 +254,7 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 			if !ok || user.Mechanism != u.mechanism {
 				continue
 			}
-			if c, err := metadata.OpenScram(u.secrets, user, c); err == nil { // Credential logs the error
+			if c, err := metadata.OpenScram(u.secrets, user, c); err == nil { // an unreadable credential is logged when its user tries to authenticate
 				u.cached = append(u.cached, c)
 			}
 		}
@@ -262,7 +262,7 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 	return u.cached
 }
 
-func (x listenerSecurity) oauth(v config.Values) (sasl.Mechanism, error) {
+func (x listenerSecurity) newOAuthMechanism(v config.Values) (sasl.Mechanism, error) {
 	if v.String(config.OAuthJWKS) == "" {
 		return nil, fmt.Errorf("%s isn't set: it must point to the token signing keys", config.OAuthJWKS)
 	}
@@ -281,8 +281,8 @@ func (x listenerSecurity) oauth(v config.Values) (sasl.Mechanism, error) {
 
 var errNoUsers = errors.New(`must be: org.apache.kafka.common.security.plain.PlainLoginModule required user_<name>="<password>" ... ;`)
 
-// plainUsers returns the passwords, by user, from the user_<name> options of a JAAS entry.
-func plainUsers(text string) (map[string]string, error) {
+// parsePlainUsers returns the passwords, by user, from the user_<name> options of a JAAS entry.
+func parsePlainUsers(text string) (map[string]string, error) {
 	if text == "" {
 		return nil, fmt.Errorf("isn't set, %w", errNoUsers)
 	}

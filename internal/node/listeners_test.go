@@ -31,7 +31,7 @@ import (
 
 // One node serves all security protocols at once. Each listener derives the right principal and
 // advertises its own address.
-func TestAllSecurityProtocols(t *testing.T) {
+func TestNodeServesAllSecurityProtocolsAtOnce(t *testing.T) {
 	t.Parallel()
 	a := nodetest.NewAuthority(t)
 	n := nodetest.Start(t, t.TempDir(), nodetest.AllListeners(t, a)...)
@@ -127,8 +127,7 @@ func TestListenerReloadsCertificates(t *testing.T) {
 	require.NoError(t, ping(b.ClientTLS(b.Issue(pkix.Name{CommonName: "user"}))))
 }
 
-// OAUTHBEARER tokens are validated against a JWKS file.
-func TestOAuthBearer(t *testing.T) {
+func TestOAuthBearerTokensAreValidatedAgainstJWKS(t *testing.T) {
 	t.Parallel()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -185,7 +184,7 @@ func TestOAuthBearer(t *testing.T) {
 
 // SCRAM credentials can be created, described and deleted. The bootstrap user is created only
 // once.
-func TestScramUsers(t *testing.T) {
+func TestScramUsersCanBeCreatedDescribedAndDeleted(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	set := []string{"listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512", "kagami.bootstrap.scram=SCRAM-SHA-256=[name=admin,password=first-4711]"}
@@ -214,7 +213,7 @@ func TestScramUsers(t *testing.T) {
 }
 
 // Client authentication, TLS versions and cipher suites can be configured per listener.
-func TestPerListenerTLSSettings(t *testing.T) {
+func TestTLSSettingsApplyPerListener(t *testing.T) {
 	t.Parallel()
 	a := nodetest.NewAuthority(t)
 	dir := t.TempDir()
@@ -258,7 +257,7 @@ func TestPerListenerTLSSettings(t *testing.T) {
 		{"requested, untrusted certificate", "WANTED", []kgo.Opt{client(untrusted, nil)}, refused},
 		{"required, no certificate", "NEWEST", []kgo.Opt{client("", nil)}, refused},
 		{"required, untrusted certificate", "NEWEST", []kgo.Opt{client(untrusted, nil)}, refused},
-		{"TLS 1.3", "NEWEST", []kgo.Opt{client(known, only(tls.VersionTLS13))}, anonymous}, // the unmapped principal CN=admin is no super user
+		{"TLS 1.3", "NEWEST", []kgo.Opt{client(known, only(tls.VersionTLS13))}, anonymous}, // without a mapping rule the principal is CN=admin, which is not a super user
 		{"TLS 1.3 only", "NEWEST", []kgo.Opt{client(known, only(tls.VersionTLS12))}, refused},
 		{"TLS 1.2 at most", "OLDER", []kgo.Opt{client(known, only(tls.VersionTLS13))}, refused},
 		{"TLS 1.2", "OLDER", []kgo.Opt{client(known, only(tls.VersionTLS12))}, anonymous},

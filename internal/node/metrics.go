@@ -12,10 +12,10 @@ import (
 	"kagami/messages"
 )
 
-// sample collects the current values of the node's metrics.
-func (n *Node) sample(ctx context.Context) admin.Sample {
+// sampleMetrics collects the current values of the node's metrics.
+func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 	s := admin.Sample{
-		States: map[messages.State]int{}, RefreshErrors: n.mirroring.Mirrors.RefreshErrors(), Groups: n.groupSample(ctx),
+		States: map[messages.State]int{}, RefreshErrors: n.mirroring.Mirrors.RefreshErrors(), Groups: n.sampleGroups(ctx),
 		ConfigErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncTopicConfigs), GroupErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncGroups),
 		ShareErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncShareGroups), ACLErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncACLs),
 	}
@@ -82,8 +82,8 @@ func (n *Node) sampleAuthentication(s *admin.Sample) {
 // sampleTimeout bounds how long a metrics scrape waits for the coordinators.
 const sampleTimeout = time.Second
 
-// groupSample counts groups by type and state. It returns nil while a coordinator is loading.
-func (n *Node) groupSample(ctx context.Context) []admin.GroupSample {
+// sampleGroups counts groups by type and state. It returns nil while a coordinator is loading.
+func (n *Node) sampleGroups(ctx context.Context) []admin.GroupSample {
 	ctx, cancel := context.WithTimeoutCause(ctx, sampleTimeout, messages.ErrTimedOut)
 	defer cancel()
 	listed, err := n.groups.List(ctx)

@@ -36,7 +36,8 @@ func sourceACLCount(t *testing.T) int {
 	return n
 }
 
-// numberedACL alternates between topics and groups, and between allow and deny.
+// numberedACL returns a distinct ACL for each i, with a mix of topics and groups, and of allow and
+// deny.
 func numberedACL(i int) messages.ACL {
 	a := messages.ACL{
 		Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: fmt.Sprintf("of-the-source-%06d", i), Principal: fmt.Sprintf("User:CN=user-%d,OU=service", i%97),
@@ -59,7 +60,7 @@ func numberedACLs(from, to int) []messages.ACL {
 	return out
 }
 
-func creations(acls []messages.ACL) []kmsg.CreateACLsRequestCreation {
+func aclCreations(acls []messages.ACL) []kmsg.CreateACLsRequestCreation {
 	var out []kmsg.CreateACLsRequestCreation
 	for _, a := range acls {
 		out = append(out, kmsg.CreateACLsRequestCreation{
@@ -95,8 +96,8 @@ func (g *aclGuard) watch(n *nodetest.Node) {
 	})
 }
 
-// keep requires the ACLs to be present in the given image and all later ones.
-func (g *aclGuard) keep(acls []messages.ACL, owners []string, in *metadata.Image) {
+// expectAlwaysPresent requires the ACLs to be present in the given image and all later ones.
+func (g *aclGuard) expectAlwaysPresent(acls []messages.ACL, owners []string, in *metadata.Image) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, a := range acls {
@@ -119,7 +120,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 
 	stay, first, second := numberedACLs(0, count/2), numberedACLs(count/2, count), numberedACLs(count, count+count/2)
 	own := []messages.ACL{numberedACL(0), first[1], {Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: "here", Principal: "User:op", Host: "*", Operation: messages.ACLWrite, Permission: messages.ACLDeny}}
-	nodetest.CreateACLs(t, dstCl, creations(own)...)
+	nodetest.CreateACLs(t, dstCl, aclCreations(own)...)
 	guard := &aclGuard{kept: map[messages.ACL]keptACL{}}
 	nodetest.Await(t, "the operator's ACLs on node 1", func() error {
 		if n := len(c.Nodes[1].Store.Image().ACLs()); n < len(own) {
@@ -127,18 +128,18 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 		}
 		return nil
 	})
-	guard.keep(own, []string{}, c.Nodes[1].Store.Image())
+	guard.expectAlwaysPresent(own, []string{}, c.Nodes[1].Store.Image())
 	for id := range c.Nodes {
 		guard.watch(c.Nodes[id])
 	}
 	createAll := func(acls []messages.ACL) {
 		for part := range slices.Chunk(acls, 2000) {
-			nodetest.CreateACLs(t, srcCl, creations(part)...)
+			nodetest.CreateACLs(t, srcCl, aclCreations(part)...)
 		}
 	}
 	deleteAll := func(acls []messages.ACL) {
 		for part := range slices.Chunk(acls, 500) {
-			nodetest.DeleteACLs(t, srcCl, creations(part)...)
+			nodetest.DeleteACLs(t, srcCl, aclCreations(part)...)
 		}
 	}
 	createAll(append(slices.Clone(stay), first...))
@@ -183,7 +184,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	})
 	mirror(all, "u", "*")
 	converge("copied", want(stay, first))
-	guard.keep(stay[1:], nil, c.Nodes[1].Store.Image())
+	guard.expectAlwaysPresent(stay[1:], nil, c.Nodes[1].Store.Image())
 
 	// Replace half of the ACLs, and stop a node as soon as the first change arrives.
 	begun := func(set []messages.ACL) func() error {

@@ -14,7 +14,7 @@ import (
 	"kagami/test/nodetest"
 )
 
-func TestRecreatedMirrorAndTopicMirrorAgain(t *testing.T) {
+func TestMirroringWorksAfterRecreatingMirrorAndTopic(t *testing.T) {
 	t.Parallel()
 	p, ctx := nodetest.StartPair(t), t.Context()
 	_, err := p.Mirrors.StopMirrorTopics(ctx, "m", []string{"t", "c"})

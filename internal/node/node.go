@@ -62,7 +62,7 @@ type Node struct {
 	controller    *controller.Controller
 	mirroring     *mirroring.Node
 	groups        *group.Coordinator
-	startedGroups atomic.Pointer[group.Coordinator] // for queries that arrive during startup
+	startedGroups atomic.Pointer[group.Coordinator] // same as groups, but safe to read for queries that arrive during startup
 	shares        *share.Coordinator
 	startedShares atomic.Pointer[share.Coordinator]
 	markers       *txn.MarkerWriter
@@ -73,12 +73,13 @@ type Node struct {
 	admin         *admin.Server
 	adminExpires  atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
 
-	// startedStore publishes store to goroutines that start before it is open.
+	// startedStore is nil until the metadata store is open. Goroutines that start earlier read it
+	// instead of the store field.
 	startedStore atomic.Pointer[metadata.Store]
-	// lastPlacement identifies the last input for which no leader had to move. Only
-	// reconcileLeaders uses it.
+	// lastPlacement summarizes the last cluster state in which no partition leader had to move, so
+	// that reconcileLeaders can skip that state. Nothing else accesses it.
 	lastPlacement string
-	// progress is used only by reconcileLeaders.
+	// progress tracks which nodes lag behind the journal. Only reconcileLeaders accesses it.
 	progress journalProgress
 	lag      replicaLag
 
@@ -89,11 +90,12 @@ type Node struct {
 }
 
 // Start starts a node and returns once it serves clients. In a multi-node cluster that requires a
-// quorum. Operators can change level at run time. On error, Start stops whatever it has started.
-func Start(ctx context.Context, s Config, log *zap.Logger, level zap.AtomicLevel) (*Node, error) {
-	n := &Node{cfg: s, log: log, level: level, clock: clock.Wall{}, failed: make(chan error, 1)}
+// quorum. logLevel is exposed to operators, who can change it at run time. On error, Start stops
+// whatever it has started.
+func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) (*Node, error) {
+	n := &Node{cfg: s, log: log, level: logLevel, clock: clock.Wall{}, failed: make(chan error, 1)}
 	for _, key := range s.unknown {
-		log.Warn("config key is not known and has no effect", zap.String("key", key))
+		log.Warn("ignoring an unknown config key", zap.String("key", key))
 	}
 	n.onStop(startGCTuner(ctx, n.clock))
 	for _, step := range []struct {
@@ -101,7 +103,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, level zap.AtomicLevel
 		run  func(context.Context) error
 	}{
 		{"join cluster", n.joinCluster},
-		{"open data directory", n.openData},
+		{"open data directory", n.openDataDir},
 		{"open bus", n.openBus},
 		{"open journal", n.openJournal},
 		{"open metadata", n.openMetadata},
@@ -111,9 +113,9 @@ func Start(ctx context.Context, s Config, log *zap.Logger, level zap.AtomicLevel
 		{"start group coordinators", n.startGroups},
 		{"start transaction coordinators", n.startTxns},
 		{"start cleaner", n.startCleaner},
-		{"bind listeners", n.bind},
+		{"bind listeners", n.listenAndRegister},
 		{"watch secrets", n.watchSecrets},
-		{"serve clients", n.serve},
+		{"serve clients", n.serveClients},
 		{"serve admin requests", n.serveAdmin},
 		{"announce readiness", n.announceReady},
 	} {
@@ -143,15 +145,15 @@ func (n *Node) fail(err error) {
 	}
 }
 
-// background runs f in a goroutine. Close cancels its context and waits for it.
-func (n *Node) background(ctx context.Context, f func(context.Context)) {
+// runInBackground runs f in a goroutine. Close cancels its context and waits for it.
+func (n *Node) runInBackground(ctx context.Context, f func(context.Context)) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
 	wg.Go(func() { f(ctx) })
 	n.onStop(func() { cancel(); wg.Wait() })
 }
 
-// onStop is onClose for a function that cannot fail.
+// onStop registers a cleanup function that cannot fail. Close runs it.
 func (n *Node) onStop(f func()) { n.onClose(func(context.Context) error { f(); return nil }) }
 
 func (n *Node) onClose(f func(ctx context.Context) error) { n.closers = append(n.closers, f) }
@@ -168,11 +170,11 @@ func (n *Node) Close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-func (n *Node) openData(ctx context.Context) error {
+func (n *Node) openDataDir(ctx context.Context) error {
 	var err error
 	n.manager, err = persistence.Open(ctx, n.cfg.DataDir, persistence.Options{
 		ClusterID: n.clusterID, NodeID: n.cfg.NodeID, Clock: n.clock, Logger: n.log, FlushInterval: n.cfg.flushInterval,
-		OpenFilesMax: n.cfg.resources.cachedFiles(), FlushParallel: n.cfg.resources.diskParallel(),
+		OpenFilesMax: n.cfg.limits.maxCachedFiles(), FlushParallel: n.cfg.limits.diskParallelism(),
 	})
 	if err != nil {
 		return err
@@ -193,7 +195,7 @@ func (n *Node) openData(ctx context.Context) error {
 func (n *Node) openMetadata(ctx context.Context) error {
 	var err error
 	if n.journal != nil {
-		err = n.followMetadata(ctx)
+		err = n.openReplicatedMetadataLog(ctx)
 	} else {
 		n.metaReplica, err = replica.OpenMetadataReplica(ctx, n.cfg.NodeID, n.manager, n.checkpoints, n.log)
 	}
@@ -215,7 +217,7 @@ func (n *Node) openMetadata(ctx context.Context) error {
 	}
 	n.startedStore.Store(n.store)
 	n.onClose(func(context.Context) error { return n.store.Close() })
-	return n.checkSecrets()
+	return n.checkSecretsDecryptable()
 }
 
 func (n *Node) openBus(ctx context.Context) error {
@@ -235,7 +237,7 @@ func (n *Node) startReplicas(ctx context.Context) error {
 	})
 	n.onClose(func(context.Context) error { return n.replicas.Close() })
 	if n.journal != nil {
-		n.onStop(n.journal.Close) // must close before the replicas
+		n.onStop(n.journal.Close) // registered last, so the journal closes before the replicas
 	}
 	n.onStop(n.store.Subscribe(n.replicas.Apply))
 	return nil
@@ -259,7 +261,7 @@ func (n *Node) startController(ctx context.Context) error {
 	}
 	n.onStop(stop)
 	if n.journal != nil {
-		return n.waitController(ctx)
+		return n.waitForController(ctx)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, time.Minute, fmt.Errorf("the metadata log wasn't claimed within a minute: %w", messages.ErrTimedOut))
 	defer cancel()
@@ -272,9 +274,9 @@ func (n *Node) startMirroring(ctx context.Context) error {
 		appendBytesMax = n.streams.AppendBytesMax()
 	}
 	n.mirroring = mirroring.NewNode(ctx, mirroring.Config{
-		AppendBytesMax: appendBytesMax, DiskParallel: n.cfg.resources.diskParallel(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
+		AppendBytesMax: appendBytesMax, DiskParallel: n.cfg.limits.diskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
 		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
-		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.resources.bufferBytes()), Random: rand.Float64, Report: n.replicaReporter(), Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
+		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.bufferBytes()), Random: rand.Float64, Report: n.replicaReporter(), Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	})
 	n.onClose(func(context.Context) error { return n.mirroring.Close() })
 	n.rpc = bus.NewActorRPC(n.bus)
@@ -282,8 +284,9 @@ func (n *Node) startMirroring(ctx context.Context) error {
 	return n.rpc.RegisterActorHandler(n.handleQuery)
 }
 
-// bind opens the Kafka listeners and registers the node with the ports that they got.
-func (n *Node) bind(ctx context.Context) error {
+// listenAndRegister opens the Kafka listeners and registers the node and its endpoints with the
+// controller.
+func (n *Node) listenAndRegister(ctx context.Context) error {
 	v := config.BrokerValues(nil, n.cfg.static)
 	perIP := v.Int("max.connections.per.ip")
 	if perIP == 1<<31-1 {
@@ -298,9 +301,9 @@ func (n *Node) bind(ctx context.Context) error {
 		RequestBytesQueued: v.Int(config.QueuedRequestBytes), ResponseBytesQueued: v.Int(config.QueuedResponseBytes),
 		RequestBytesMax: v.Int("socket.request.max.bytes"), ConnectionsMax: v.Int("max.connections"), ConnectionsPerIPMax: perIP,
 		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
-		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSync(),
+		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSyncSnapshotter(),
 		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
-		LogLevel:    &n.level, LogDir: n.logDir,
+		LogLevel:    &n.level, LogDir: n.describeLogDir,
 	}, n.brokerDeps(), n.clock, n.log)
 	if err != nil {
 		return err
@@ -321,16 +324,16 @@ func (n *Node) bind(ctx context.Context) error {
 	if err := n.rejectStaleData(); err != nil {
 		return err
 	}
-	if err := n.checkSecrets(); err != nil {
+	if err := n.checkSecretsDecryptable(); err != nil {
 		return err
 	}
-	if err := n.bootstrapUser(ctx); err != nil {
+	if err := n.createBootstrapUser(ctx); err != nil {
 		return err
 	}
 	if err := n.register(ctx, messages.Node{ID: n.cfg.NodeID, Rack: n.cfg.rack, Incarnation: messages.NewTopicID(), Endpoints: endpoints}); err != nil {
 		return err
 	}
-	return n.checkSecrets() // registering has brought the image up to date
+	return n.checkSecretsDecryptable() // check again, because the metadata may have gained secrets during registration
 }
 
 const (
@@ -352,7 +355,7 @@ func (n *Node) register(ctx context.Context, self messages.Node) error {
 		case n.journal == nil, !errors.Is(err, messages.ErrTimedOut) && !errors.Is(err, messages.ErrNotController) && !errors.Is(err, messages.ErrStorage):
 			return fmt.Errorf("register node: %w", err)
 		}
-		n.log.Warn("node registration failed, retrying", zap.Error(err))
+		n.log.Warn("registering this node with the controller failed; will retry", zap.Error(err))
 		if n.clock.Sleep(ctx, registerRetry) != nil {
 			return fmt.Errorf("register node: %w", err)
 		}
@@ -363,9 +366,9 @@ func (n *Node) register(ctx context.Context, self messages.Node) error {
 // them is safe, because a partition whose state is unknown is read-only.
 const statesTimeout = 15 * time.Second
 
-// serve starts serving Kafka clients once the replicas have applied the metadata image and the
+// serveClients starts serving Kafka clients once the replicas have applied the metadata image and the
 // mirror partitions have loaded their states.
-func (n *Node) serve(ctx context.Context) error {
+func (n *Node) serveClients(ctx context.Context) error {
 	if err := n.replicas.WaitApplied(ctx, n.store.Image().Offset()); err != nil {
 		return err
 	}
@@ -377,7 +380,7 @@ func (n *Node) serve(ctx context.Context) error {
 		}
 		n.log.Warn("serving clients before all mirror states are loaded; affected topics stay read-only until then", zap.Error(err))
 	}
-	if err := n.renewEpochs(ctx); err != nil {
+	if err := n.bumpEpochsAfterCrash(ctx); err != nil {
 		return fmt.Errorf("bump leader epochs after a crash: %w", err)
 	}
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))

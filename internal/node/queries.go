@@ -31,26 +31,30 @@ func (n *Node) queries() queries { return queries{n} }
 // row is one JSON object of a query result. `kagami query` prints a subset of its keys as columns.
 type row map[string]any
 
-// Live always succeeds. It does not check the controller, because a node can serve its replicas
-// without one.
+// Live implements the liveness check and always succeeds. It does not require a controller,
+// because a node can serve its replicas without one.
 func (q queries) Live(context.Context) error { return nil }
 
-// Ready ignores mirrors: an orchestrator must not remove the node when the source fails.
-// The admin server starts after the Kafka listeners, so a starting node does not respond.
+// Ready implements the readiness check. It fails if the node is shutting down or cannot reach a
+// majority of its cluster. It ignores mirrors, because an orchestrator must not remove the node
+// when the source fails. Startup needs no check: the admin server starts after the Kafka
+// listeners.
 func (q queries) Ready(context.Context) error {
 	switch {
 	case q.n.members.Leaving(q.n.cfg.NodeID):
 		return errors.New("this node is shutting down")
 	case q.n.journal != nil && q.n.journal.Isolated(journal.MetadataShard) && 2*len(q.n.members.Live()) <= len(q.n.store.Image().Nodes()):
-		// Isolation alone also occurs on healthy nodes, while the journal elects a leader.
+		// Both conditions are needed, because healthy nodes also lose contact with the journal
+		// while JetStream elects a stream leader.
 		return errors.New("this node cannot reach a majority of its cluster")
 	}
 	return nil
 }
 
-// MirrorHealth names one problem of each unhealthy mirror.
+// MirrorHealth returns an error that names one problem of each unhealthy mirror, or nil if all are
+// healthy.
 func (q queries) MirrorHealth(ctx context.Context) error {
-	rows, err := q.mirrors(ctx, nil)
+	rows, err := q.mirrorRows(ctx, nil)
 	for _, r := range rows {
 		if r["problem"] != "" {
 			err = errors.Join(err, fmt.Errorf("mirror %s: %s", r["mirror"], r["problem"]))
@@ -63,22 +67,22 @@ func (q queries) MirrorHealth(ctx context.Context) error {
 func (q queries) Query(ctx context.Context, what string, args url.Values) (any, error) {
 	switch what {
 	case "partitions":
-		return q.partitions(ctx, args)
+		return q.partitionRows(ctx, args)
 	case "mirrors":
-		return q.mirrors(ctx, args)
+		return q.mirrorRows(ctx, args)
 	case "actors":
-		return q.actors(ctx, args)
+		return q.actorRows(ctx, args)
 	case "nodes":
-		return q.nodes(), nil
+		return q.nodeRows(), nil
 	case "journal":
-		return q.journal(ctx), nil
+		return q.journalRows(ctx), nil
 	case "groups":
-		return q.groups(ctx, args)
+		return q.groupRows(ctx, args)
 	}
 	return nil, fmt.Errorf("%w: unknown query %q: use partitions, mirrors, actors, nodes, journal or groups", messages.ErrInvalidRequest, what)
 }
 
-func (q queries) partitions(ctx context.Context, args url.Values) (any, error) {
+func (q queries) partitionRows(ctx context.Context, args url.Values) (any, error) {
 	image := q.n.store.Image()
 	if m := args.Get("mirror"); m != "" && image.Mirror(m) == nil {
 		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, m)
@@ -108,12 +112,12 @@ func (q queries) partitions(ctx context.Context, args url.Values) (any, error) {
 			byLeader[p.Leader][messages.TopicPartition{Topic: t.Name, Partition: int32(i)}] = r
 		}
 	}
-	q.onNodes(ctx, slices.Collect(maps.Keys(byLeader)), func(ctx context.Context, node messages.NodeID) {
+	q.forEachNode(ctx, slices.Collect(maps.Keys(byLeader)), func(ctx context.Context, node messages.NodeID) {
 		pending := byLeader[node]
 		err := q.listPartitions(ctx, node, &pb.PartitionListQuery{Mirror: args.Get("mirror"), Topic: args.Get("topic"), Limit: int32(limit)}, func(s *pb.PartitionState) {
 			tp := messages.TopicPartition{Topic: s.GetTopic(), Partition: s.GetPartition()}
 			if r := pending[tp]; r != nil {
-				r.fill(s, nil)
+				r.fillPartitionState(s, nil)
 				delete(pending, tp)
 			}
 		})
@@ -121,7 +125,7 @@ func (q queries) partitions(ctx context.Context, args url.Values) (any, error) {
 			err = fmt.Errorf("node %d does not currently lead the partition: %w", node, messages.ErrNotLeader)
 		}
 		for _, r := range pending {
-			r.fill(nil, err)
+			r.fillPartitionState(nil, err)
 		}
 	})
 	return rows, nil
@@ -133,8 +137,8 @@ const nodeQueryTimeout = 3 * time.Second
 
 var errNodeDead = errors.New("the node is dead")
 
-// onNodes calls f concurrently for each node and waits for all calls.
-func (q queries) onNodes(ctx context.Context, nodes []messages.NodeID, f func(ctx context.Context, node messages.NodeID)) {
+// forEachNode calls f concurrently for each node and waits for all calls.
+func (q queries) forEachNode(ctx context.Context, nodes []messages.NodeID, f func(ctx context.Context, node messages.NodeID)) {
 	ctx, cancel := context.WithTimeoutCause(ctx, nodeQueryTimeout, messages.ErrTimedOut)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -156,9 +160,9 @@ func (q queries) queryActor(ctx context.Context, node messages.NodeID, actor str
 	return q.n.rpc.Query(ctx, node, actor, query)
 }
 
-// listPartitions calls f for each partition that a node leads, fetching them page by page. With a
-// limit, one page is enough: the first N partitions of the cluster are among the first N of their
-// nodes.
+// listPartitions calls f for each mirror partition that a node leads, fetching them page by page.
+// If the query has a limit of N, only the first page is read, because no node can contribute more
+// than its first N partitions to the result.
 func (q queries) listPartitions(ctx context.Context, node messages.NodeID, query *pb.PartitionListQuery, f func(*pb.PartitionState)) error {
 	for {
 		var list *pb.PartitionList
@@ -182,8 +186,8 @@ func (q queries) listPartitions(ctx context.Context, node messages.NodeID, query
 	}
 }
 
-// fill copies a partition's state into the row, or marks the row unreachable if err is set.
-func (r row) fill(s *pb.PartitionState, err error) {
+// fillPartitionState copies a partition's state into the row, or marks the row unreachable if err is set.
+func (r row) fillPartitionState(s *pb.PartitionState, err error) {
 	if err != nil {
 		r["error"], r["unreachable"] = err.Error(), true
 		return
@@ -208,7 +212,7 @@ func (r row) fill(s *pb.PartitionState, err error) {
 	}
 }
 
-func (q queries) mirrors(ctx context.Context, args url.Values) ([]row, error) {
+func (q queries) mirrorRows(ctx context.Context, args url.Values) ([]row, error) {
 	rows, image, want := []row{}, q.n.store.Image(), args.Get("mirror")
 	if want != "" && image.Mirror(want) == nil {
 		return nil, fmt.Errorf("%w: %s", messages.ErrUnknownMirror, want)
@@ -216,7 +220,7 @@ func (q queries) mirrors(ctx context.Context, args url.Values) ([]row, error) {
 	var mu sync.Mutex
 	parts := map[string]map[messages.NodeID]*pb.MirrorSummary{}
 	unreachable := map[messages.NodeID]error{}
-	q.onNodes(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
+	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
 		res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_MirrorList{MirrorList: &pb.MirrorListQuery{Mirror: want}}})
 		mu.Lock()
 		defer mu.Unlock()
@@ -280,8 +284,9 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 	return r
 }
 
-// fillHealth combines the nodes' shares of a mirror. A total that would leave out
-// partitions is reported as unknown.
+// fillHealth sets a mirror's lag, recovery point (RPO), stalled count and problem from the
+// summaries of all nodes. The lag and the RPO are -1 (unknown) if they would leave out some
+// partitions.
 func (r row) fillHealth(topics []*metadata.Topic, parts map[messages.NodeID]*pb.MirrorSummary) {
 	var unreported, active, current, stalled int32
 	for _, t := range topics {
@@ -333,8 +338,8 @@ func (q queries) nodeIDs() []messages.NodeID {
 	return out
 }
 
-// nodes describes all nodes from local metadata and heartbeats, without contacting them.
-func (q queries) nodes() any {
+// nodeRows describes all nodes from local metadata and heartbeats, without contacting them.
+func (q queries) nodeRows() any {
 	image, rows := q.n.store.Image(), []row{}
 	leaders, coordinators := map[messages.NodeID]int{}, map[messages.NodeID]int{}
 	for _, t := range image.Topics() {
@@ -392,10 +397,10 @@ func actorBelongsToMirror(image *metadata.Image, actor, mirror string) bool {
 	return false
 }
 
-func (q queries) actors(ctx context.Context, args url.Values) (any, error) {
+func (q queries) actorRows(ctx context.Context, args url.Values) (any, error) {
 	rows := []row{}
 	var mu sync.Mutex
-	q.onNodes(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
+	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
 		res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_ActorList{ActorList: &pb.ActorListQuery{NamePrefix: args.Get("prefix")}}})
 		mu.Lock()
 		defer mu.Unlock()
@@ -437,11 +442,11 @@ func (n *Node) handleQuery(ctx context.Context, name string, msg []byte) ([]byte
 	return nil, fmt.Errorf("%w: %q isn't started yet", bus.ErrNotReady, name)
 }
 
-// groups lists the groups of all nodes, or only the one named in args.
-func (q queries) groups(ctx context.Context, args url.Values) (any, error) {
+// groupRows lists the groups of all nodes, or only the one named in args.
+func (q queries) groupRows(ctx context.Context, args url.Values) (any, error) {
 	rows := []row{}
 	var mu sync.Mutex
-	q.onNodes(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
+	q.forEachNode(ctx, q.nodeIDs(), func(ctx context.Context, node messages.NodeID) {
 		res, err := q.queryActor(ctx, node, actors.GroupsActor, &pb.Query{Query: &pb.Query_GroupList{GroupList: &pb.GroupListQuery{Group: args.Get("group")}}})
 		mu.Lock()
 		defer mu.Unlock()
@@ -461,8 +466,8 @@ func (q queries) groups(ctx context.Context, args url.Values) (any, error) {
 	return rows, nil
 }
 
-// journal returns this node's view of each journal shard. A single-node cluster has no shards.
-func (q queries) journal(ctx context.Context) []row {
+// journalRows returns this node's view of each journal shard. A single-node cluster has no shards.
+func (q queries) journalRows(ctx context.Context) []row {
 	rows := []row{}
 	if q.n.journal == nil {
 		return rows

@@ -40,10 +40,11 @@ func reportFromHeartbeat(heartbeat membership.Heartbeat, live bool, key messages
 	return r
 }
 
-// inSync returns a function that takes a snapshot of the in-sync replicas, or nil in a single-node
-// cluster. A replica is in sync if its node is alive, its log has no gap, and it lags by no more
-// than replica.lag.time.max.ms.
-func (n *Node) inSync() func() func(messages.NodeID, messages.PartitionKey) bool {
+// inSyncSnapshotter returns nil in a single-node cluster. Otherwise, each call of the returned
+// function captures the latest heartbeats and yields a predicate for whether a replica is in sync.
+// A replica is in sync if its node is alive, its log is not missing records, and it lags by no
+// more than replica.lag.time.max.ms.
+func (n *Node) inSyncSnapshotter() func() func(messages.NodeID, messages.PartitionKey) bool {
 	if n.journal == nil {
 		return nil
 	}
@@ -55,19 +56,20 @@ func (n *Node) inSync() func() func(messages.NodeID, messages.PartitionKey) bool
 		}
 		return func(id messages.NodeID, key messages.PartitionKey) bool {
 			behind, ok := live[id]
-			return ok && !behind.Has(key) && n.lag.reached(heartbeats[id], journal.ShardOf(key, journalShards))
+			return ok && !behind.Has(key) && n.lag.isInSync(heartbeats[id], journal.ShardOf(key, journalShards))
 		}
 	}
 }
 
-// replicaLag implements replica.lag.time.max.ms. A node is in sync for a journal shard if it has
-// applied everything that the shard contained that long ago.
+// replicaLag decides which nodes are in sync for a journal shard: those that have applied
+// everything that the shard contained replica.lag.time.max.ms ago.
 type replicaLag struct {
 	samples  []lagSample // oldest first; used only by the watchLag goroutine
 	required atomic.Pointer[map[int32]uint64]
 }
 
-// lagSample records the end of each shard at one time, as reported by heartbeats.
+// lagSample holds each journal shard's highest applied sequence number at one time, as reported by
+// heartbeats.
 type lagSample struct {
 	at   time.Time
 	ends map[int32]uint64
@@ -76,24 +78,24 @@ type lagSample struct {
 // lagSamples is the number of samples taken per replica.lag.time.max.ms.
 const lagSamples = 8
 
-// record samples the current shard ends. The newest sample that is at least lag old becomes the
-// position required to be in sync.
-func (l *replicaLag) record(now time.Time, lag time.Duration, heartbeats map[messages.NodeID]membership.Heartbeat) {
-	if n := len(l.samples); n == 0 || now.Sub(l.samples[n-1].at) >= lag/lagSamples {
-		l.samples = append(l.samples, lagSample{now, shardEndsOf(heartbeats)})
+// addSample samples the current end of each journal shard. To be in sync, a node must then have
+// reached the newest sample that is at least maxLag old.
+func (l *replicaLag) addSample(now time.Time, maxLag time.Duration, heartbeats map[messages.NodeID]membership.Heartbeat) {
+	if n := len(l.samples); n == 0 || now.Sub(l.samples[n-1].at) >= maxLag/lagSamples {
+		l.samples = append(l.samples, lagSample{now, journalShardEnds(heartbeats)})
 	}
-	for len(l.samples) > 1 && now.Sub(l.samples[1].at) >= lag {
+	for len(l.samples) > 1 && now.Sub(l.samples[1].at) >= maxLag {
 		l.samples = l.samples[1:]
 	}
 	var required map[int32]uint64
-	if first := l.samples[0]; now.Sub(first.at) >= lag {
+	if first := l.samples[0]; now.Sub(first.at) >= maxLag {
 		required = maps.Clone(first.ends)
 	}
 	l.required.Store(&required)
 }
 
-// reached reports whether a heartbeat shows that its node is in sync for a shard.
-func (l *replicaLag) reached(heartbeat membership.Heartbeat, shard int32) bool {
+// isInSync reports whether a heartbeat shows that its node is in sync for a journal shard.
+func (l *replicaLag) isInSync(heartbeat membership.Heartbeat, shard int32) bool {
 	required := l.required.Load()
 	if required == nil || (*required)[shard] == 0 {
 		return true
@@ -106,19 +108,20 @@ func (l *replicaLag) reached(heartbeat membership.Heartbeat, shard int32) bool {
 	return false
 }
 
-// watchLag samples the shard ends in the background until the node is closed.
+// watchLag periodically samples the end of each journal shard for the in-sync check, until the
+// node is closed.
 func (n *Node) watchLag(ctx context.Context) {
-	n.background(ctx, func(ctx context.Context) {
+	n.runInBackground(ctx, func(ctx context.Context) {
 		for {
-			lag := time.Duration(config.BrokerValues(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static).Int64(config.ReplicaLagMax)) * time.Millisecond
+			maxLag := time.Duration(config.BrokerValues(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static).Int64(config.ReplicaLagMax)) * time.Millisecond
 			heartbeats := map[messages.NodeID]membership.Heartbeat{}
 			for _, id := range n.members.Live() {
 				if b, _, ok := n.members.LastHeartbeat(id); ok {
 					heartbeats[id] = b
 				}
 			}
-			n.lag.record(n.clock.Now(), lag, heartbeats)
-			if n.clock.Sleep(ctx, min(max(lag/lagSamples, 10*time.Millisecond), time.Second)) != nil {
+			n.lag.addSample(n.clock.Now(), maxLag, heartbeats)
+			if n.clock.Sleep(ctx, min(max(maxLag/lagSamples, 10*time.Millisecond), time.Second)) != nil {
 				return
 			}
 		}

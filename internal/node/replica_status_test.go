@@ -13,7 +13,7 @@ import (
 	"kagami/messages"
 )
 
-func TestReportFromHeartbeat(t *testing.T) {
+func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{3}, CreatedAt: 9, Partition: 2}
 	other := messages.PartitionKey{TopicID: messages.TopicID{3}, CreatedAt: 9, Partition: 1}
 	shard := journal.ShardOf(key, journalShards)
@@ -51,9 +51,7 @@ func TestReportFromHeartbeat(t *testing.T) {
 	}
 }
 
-// A node is in sync whenever it has reached the position that was the shard's end
-// replica.lag.time.max.ms ago.
-func TestReplicaLag(t *testing.T) {
+func TestNodeIsInSyncOnlyWithinMaxLagTime(t *testing.T) {
 	const lag = 800 * time.Millisecond
 	heartbeat := func(applied uint64) membership.Heartbeat {
 		return membership.Heartbeat{Shards: []journal.ShardProgress{{Shard: 3, Applied: applied}}}
@@ -62,24 +60,24 @@ func TestReplicaLag(t *testing.T) {
 	now := time.Unix(100, 0)
 	mark := func(after time.Duration, leader, follower uint64) {
 		now = now.Add(after)
-		l.record(now, lag, map[messages.NodeID]membership.Heartbeat{1: heartbeat(leader), 2: heartbeat(follower)})
+		l.addSample(now, lag, map[messages.NodeID]membership.Heartbeat{1: heartbeat(leader), 2: heartbeat(follower)})
 	}
-	require.True(t, l.reached(heartbeat(0), 3), "nothing is known yet")
+	require.True(t, l.isInSync(heartbeat(0), 3), "nothing is known yet")
 	mark(0, 10, 5)
 	for range 7 {
 		mark(lag/8, 20, 5)
-		require.True(t, l.reached(heartbeat(5), 3), "still within the allowed lag")
+		require.True(t, l.isInSync(heartbeat(5), 3), "still within the allowed lag")
 	}
 	mark(lag/8, 20, 5)
-	require.False(t, l.reached(heartbeat(5), 3))
-	require.False(t, l.reached(membership.Heartbeat{}, 3), "the heartbeat does not report the shard")
-	require.True(t, l.reached(heartbeat(10), 3), "reached the end of one lag period ago")
-	require.True(t, l.reached(heartbeat(20), 3))
-	require.True(t, l.reached(heartbeat(5), 4), "a shard without messages")
+	require.False(t, l.isInSync(heartbeat(5), 3))
+	require.False(t, l.isInSync(membership.Heartbeat{}, 3), "the heartbeat does not report the shard")
+	require.True(t, l.isInSync(heartbeat(10), 3), "reached the end of one lag period ago")
+	require.True(t, l.isInSync(heartbeat(20), 3))
+	require.True(t, l.isInSync(heartbeat(5), 4), "a shard without messages")
 	mark(lag/8, 30, 5)
-	require.False(t, l.reached(heartbeat(10), 3), "the required position advances")
-	require.True(t, l.reached(heartbeat(20), 3))
+	require.False(t, l.isInSync(heartbeat(10), 3), "the required position advances")
+	require.True(t, l.isInSync(heartbeat(20), 3))
 	mark(10*lag, 30, 30)
-	require.True(t, l.reached(heartbeat(30), 3))
+	require.True(t, l.isInSync(heartbeat(30), 3))
 	require.LessOrEqual(t, len(l.samples), lagSamples+2)
 }

@@ -24,9 +24,9 @@ const secretsKeyEnv = "KAGAMI_SECRETS_KEY" //nolint:gosec // a variable name, no
 // comments.
 const secretsKeyBytesMax = 64 << 10
 
-// loadSecrets reads the encryption keys from file or the environment. It returns nil if neither is
+// loadEncryptionKeys reads the encryption keys from file or the environment. It returns nil if neither is
 // set.
-func loadSecrets(file string, env func(string) (string, bool)) (*secrets.Ring, error) {
+func loadEncryptionKeys(file string, env func(string) (string, bool)) (*secrets.Ring, error) {
 	text, set := env(secretsKeyEnv)
 	switch {
 	case file != "" && set:
@@ -40,7 +40,7 @@ func loadSecrets(file string, env func(string) (string, bool)) (*secrets.Ring, e
 	case file == "":
 		return nil, nil
 	}
-	b, err := readPrivate(file)
+	b, err := readOwnerOnlyFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", config.SecretsKeyFile, err)
 	}
@@ -51,8 +51,8 @@ func loadSecrets(file string, env func(string) (string, bool)) (*secrets.Ring, e
 	return r, nil
 }
 
-// readPrivate reads a file, and fails if anyone other than its owner has access to it.
-func readPrivate(file string) ([]byte, error) {
+// readOwnerOnlyFile reads a file, and fails if anyone other than its owner has access to it.
+func readOwnerOnlyFile(file string) ([]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, err
@@ -79,9 +79,9 @@ var ErrSecretsKey = errors.New("this node cannot decrypt secrets in the metadata
 // unreadableListedMax limits how many undecryptable secrets an error lists.
 const unreadableListedMax = 5
 
-// checkSecrets fails if the metadata holds secrets that none of this node's keys can decrypt,
+// checkSecretsDecryptable fails if the metadata holds secrets that none of this node's keys can decrypt,
 // unless the operator has allowed that.
-func (n *Node) checkSecrets() error {
+func (n *Node) checkSecretsDecryptable() error {
 	problems := n.store.Image().Undecryptable(n.cfg.secrets)
 	if len(problems) == 0 || config.BrokerValues(nil, n.cfg.static).Bool(config.SecretsUnreadable) {
 		return nil
@@ -109,13 +109,13 @@ func (n *Node) watchSecrets(context.Context) error {
 		problems := d.New.Undecryptable(n.cfg.secrets)
 		text := fmt.Sprint(errors.Join(problems...))
 		if len(problems) > 0 && text != loggedErrors {
-			n.log.Error("cannot decrypt some secrets; the affected mirrors and users do not work on this node", zap.Errors("secrets", problems),
-				zap.String("setting", config.SecretsKeyFile), zap.Strings("keys", n.cfg.secrets.IDs()))
+			n.log.Error("cannot decrypt some secrets; the affected mirrors and users do not work on this node", zap.Errors("errors", problems),
+				zap.String("setting", config.SecretsKeyFile), zap.Strings("available_key_ids", n.cfg.secrets.IDs()))
 		}
 		loggedErrors = text
 		counts := d.New.SecretCounts()
 		if now := fmt.Sprint(counts); now != loggedCounts && n.cfg.secrets != nil {
-			n.log.Info("encryption keys in use for metadata secrets", zap.Any("secrets", counts), zap.Strings("unused", unusedKeys(n.cfg.secrets, counts)))
+			n.log.Info("encryption keys in use for metadata secrets", zap.Any("secret_count_by_key_id", counts), zap.Strings("unused_key_ids", unusedKeys(n.cfg.secrets, counts)))
 			loggedCounts = now
 		}
 	})

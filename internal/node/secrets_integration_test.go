@@ -22,8 +22,9 @@ import (
 	"kagami/test/nodetest"
 )
 
-// secretsLongEnv extends the test below: it also rotates the key and scans the journal.
-// JetStream's Raft logs take 20 to 190 s to drop purged data, regardless of the write rate.
+// secretsLongEnv names an environment variable that makes TestRollingRestartEnablesEncryption also
+// rotate the key and scan the journal's files. This is optional because JetStream's Raft logs take
+// 20 to 190 s to drop purged data, regardless of the write rate.
 const secretsLongEnv = "KAGAMI_SECRETS_LONG"
 
 // Rolling restarts enable encryption in a running cluster. Afterwards no data directory contains a
@@ -79,7 +80,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 			}
 			for id := range c.Nodes {
 				counts := c.Nodes[id].Store.Image().SecretCounts()
-				if len(counts) != 1 || counts[secretsID(t, key)] == 0 {
+				if len(counts) != 1 || counts[keyID(t, key)] == 0 {
 					return fmt.Errorf("node %d has secrets under %v", id, counts)
 				}
 				if found := findLeaks(scanner); len(found) > 0 {
@@ -101,12 +102,12 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 	}
 	require.NotEmpty(t, logs.FilterLevelExact(zapcore.DebugLevel).All())
 	for id := range c.Nodes {
-		requirePrivate(t, c.DataDir(id))
+		requireOwnerOnlyFiles(t, c.DataDir(id))
 	}
 	c.Stop(3)
 	err := c.TryStart(3, "kagami.secrets.key.file=")
 	require.ErrorIs(t, err, node.ErrSecretsKey)
-	require.ErrorContains(t, err, secretsID(t, first))
+	require.ErrorContains(t, err, keyID(t, first))
 	c.Start(3)
 
 	if !long {
@@ -124,7 +125,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 
 // A node is down while the others enable encryption, rotate the key and purge the old records. It
 // restarts with the new key, catches up and purges its own plaintext secrets.
-func TestKeyRotationWhileNodeIsDown(t *testing.T) {
+func TestNodeCatchesUpAfterMissingKeyRotation(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, withSCRAMListener("authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer", "super.users=User:ANONYMOUS;User:u")...)
 	writeSecrets(t, c.Nodes[1].Kafka(), "m")
@@ -159,7 +160,7 @@ func TestKeyRotationWhileNodeIsDown(t *testing.T) {
 		t.Helper()
 		nodetest.AwaitFor(t, 2*nodetest.ClusterTimeout, fmt.Sprint("node ", id, " purges old secrets"), func() error {
 			img := c.Nodes[id].Store.Image()
-			if counts := img.SecretCounts(); !maps.Equal(counts, map[string]int{secretsID(t, second): 4}) {
+			if counts := img.SecretCounts(); !maps.Equal(counts, map[string]int{keyID(t, second): 4}) {
 				return fmt.Errorf("secrets under %v", counts)
 			}
 			dir := c.Nodes[id].Config.DataDir + "/__cluster_metadata-0"

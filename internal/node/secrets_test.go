@@ -43,14 +43,15 @@ func newSecretsKey(t *testing.T) string {
 	return k
 }
 
-func secretsID(t *testing.T, key string) string {
+func keyID(t *testing.T, key string) string {
 	t.Helper()
 	r, err := secrets.Parse(key)
 	require.NoError(t, err)
 	return r.Primary()
 }
 
-// withSCRAMListener returns the settings for an additional listener named SCRAM, followed by more.
+// withSCRAMListener returns the settings for an additional listener named SCRAM, followed by the
+// given settings.
 func withSCRAMListener(more ...string) []string {
 	return append([]string{
 		"listeners=PLAINTEXT://127.0.0.1:0,SCRAM://127.0.0.1:0", "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SCRAM:SASL_PLAINTEXT",
@@ -86,7 +87,7 @@ func decryptSecrets(t *testing.T, n *nodetest.Node, mirror string) (map[string]s
 	return values, c
 }
 
-// secretScanner returns a scanner for all secrets that writeSecrets stores, plus those in more.
+// secretScanner returns a scanner for all secrets that writeSecrets stores, plus the given ones.
 func secretScanner(t *testing.T, n *nodetest.Node, more map[string]string) *leak.Scanner {
 	t.Helper()
 	values, c := decryptSecrets(t, n, "m")
@@ -111,9 +112,9 @@ func requireAuthentication(t *testing.T, addr string, works bool) {
 	}
 }
 
-// requirePrivate requires that only the owner can read the files under dir, because of their own
+// requireOwnerOnlyFiles requires that only the owner can read the files under dir, because of their own
 // mode or a subdirectory's. It ignores the mode of dir, which the operator may have created.
-func requirePrivate(t *testing.T, dir string) {
+func requireOwnerOnlyFiles(t *testing.T, dir string) {
 	t.Helper()
 	require.NoError(t, filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
@@ -139,7 +140,7 @@ func requirePrivate(t *testing.T, dir string) {
 
 // With an encryption key, no file contains a plaintext secret. Adding or rotating a key rewrites
 // the existing secrets, and the node does not start without the key.
-func TestSecretsAtRest(t *testing.T) {
+func TestEncryptionLeavesNoPlaintextSecretsOnDisk(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	n := nodetest.Start(t, dir, withSCRAMListener()...)
@@ -164,12 +165,12 @@ func TestSecretsAtRest(t *testing.T) {
 		requireAuthentication(t, n.Addr("SCRAM"), true)
 	}
 	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, first))...)
-	require.Equal(t, map[string]int{secretsID(t, first): 4}, n.Store.Image().SecretCounts())
+	require.Equal(t, map[string]int{keyID(t, first): 4}, n.Store.Image().SecretCounts())
 	scanner = secretScanner(t, n, map[string]string{"the key": first})
 	awaitClean(n, scanner)
-	requirePrivate(t, dir)
+	requireOwnerOnlyFiles(t, dir)
 	writeSecrets(t, n.Kafka(), "m2")
-	require.Equal(t, map[string]int{secretsID(t, first): 6}, n.Store.Image().SecretCounts())
+	require.Equal(t, map[string]int{keyID(t, first): 6}, n.Store.Image().SecretCounts())
 	require.Empty(t, scanner.ScanDir(t, dir))
 	_, cl, _ := nodetest.Connect(t, n.Kafka())
 	alter := nodetest.AlterMirror(t, cl, "m2", map[string]*string{"ssl.truststore.password": new("another word 99")})
@@ -178,13 +179,13 @@ func TestSecretsAtRest(t *testing.T) {
 
 	_, err := nodetest.TryStart(t, dir, withSCRAMListener()...)
 	require.ErrorIs(t, err, node.ErrSecretsKey)
-	require.ErrorContains(t, err, secretsID(t, first))
+	require.ErrorContains(t, err, keyID(t, first))
 	require.ErrorContains(t, err, "kagami.secrets.key.file")
 	_, err = nodetest.TryStart(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, second))...)
 	require.ErrorIs(t, err, node.ErrSecretsKey)
 
 	// Rotate: the second key encrypts, and the first only decrypts existing secrets.
-	old := leak.New(t, map[string]string{"id of the first key": secretsID(t, first)})
+	old := leak.New(t, map[string]string{"id of the first key": keyID(t, first)})
 	require.NotEmpty(t, old.ScanDir(t, dir))
 	n = nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, "# of May", second, first))...)
 	awaitClean(n, old)
@@ -207,7 +208,7 @@ func TestSecretsAtRest(t *testing.T) {
 
 // A node that is allowed to start without its key serves everything that needs no secret and never
 // writes plaintext secrets. With a new key, the secrets can be set again.
-func TestSecretsKeyLost(t *testing.T) {
+func TestSecretsCanBeSetAgainAfterKeyIsLost(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	n := nodetest.Start(t, dir, withSCRAMListener("kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))...)

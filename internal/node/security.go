@@ -31,7 +31,7 @@ func (n *Node) authorizer() broker.Authorizer {
 // risky settings.
 func (n *Node) secureListeners() ([]broker.Listener, error) {
 	n.warnUnprotected()
-	out, err := listenerSecurity{static: n.cfg.static, image: n.store.Image, now: n.clock.Now, secrets: n.cfg.secrets, log: n.log}.secure(n.cfg.listeners)
+	out, err := listenerSecurity{static: n.cfg.static, image: n.store.Image, now: n.clock.Now, secrets: n.cfg.secrets, log: n.log}.configureListeners(n.cfg.listeners)
 	if err == nil {
 		n.warnRiskyConfig(out)
 	}
@@ -100,8 +100,8 @@ func parseScramUser(text string) (scramUser, error) {
 
 const bootstrapTimeout = time.Minute
 
-// bootstrapUser creates the user in kagami.bootstrap.scram if the cluster has no SCRAM users yet.
-func (n *Node) bootstrapUser(ctx context.Context) error {
+// createBootstrapUser creates the user in kagami.bootstrap.scram if the cluster has no SCRAM users yet.
+func (n *Node) createBootstrapUser(ctx context.Context) error {
 	text := config.BrokerValues(nil, n.cfg.static).String(config.BootstrapScram)
 	if text == "" || len(n.store.Image().ScramUsers()) > 0 {
 		return nil

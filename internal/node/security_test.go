@@ -17,8 +17,8 @@ import (
 	"kagami/test/nodetest"
 )
 
-// mirrorCodes returns the top-level error code of a response and that of its first item.
-func mirrorCodes(t *testing.T, resp kmsg.Response) (top, inner int16) {
+// responseErrorCodes returns the top-level error code of a response and that of its first item.
+func responseErrorCodes(t *testing.T, resp kmsg.Response) (top, inner int16) {
 	t.Helper()
 	switch r := resp.(type) {
 	case *wire.DescribeClusterMirrorsResponse:
@@ -103,7 +103,7 @@ func TestMirrorRequestsRequireACLs(t *testing.T) {
 			send := func() (int16, int16) {
 				resp, err := cl.SeedBrokers()[0].Request(t.Context(), tc.req)
 				require.NoError(t, err)
-				return mirrorCodes(t, resp)
+				return responseErrorCodes(t, resp)
 			}
 			for j := range tc.needs {
 				top, inner := send()
@@ -152,7 +152,7 @@ func TestACLsPersistAndFilterListings(t *testing.T) {
 	require.EqualValues(t, 1<<messages.ACLWrite|1<<messages.ACLDescribe, meta.Topics[0].AuthorizedOperations)
 }
 
-func TestAdminBasicAuthentication(t *testing.T) {
+func TestAdminServerRequiresPasswordExceptForHealthCheck(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, t.TempDir(), "kagami.admin.user=ops", "kagami.admin.password=ops-4711")
 	base := "http://" + n.Admin.Addr()
@@ -177,8 +177,7 @@ func TestAdminBasicAuthentication(t *testing.T) {
 	}
 }
 
-// Users with special characters in their names get exactly their own ACLs and quotas.
-func TestUserNamesWithSpecialCharacters(t *testing.T) {
+func TestUserNamesWithSpecialCharactersGetOwnACLsAndQuotas(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://127.0.0.1:0,SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms=SCRAM-SHA-256", nodetest.EnableACLs, "super.users=User:ANONYMOUS")
 	admin := nodetest.Dial(t, n.Kafka())

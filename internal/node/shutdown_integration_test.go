@@ -38,7 +38,7 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 	addresses := c.Addrs()
 	p := startProducer(t, addresses, partitions)
 	for _, id := range []messages.NodeID{1, 2, 3} {
-		led := node.TransferableLeaders(c.Nodes[id].Store.Image(), id, []messages.NodeID{1, 2, 3}, func(messages.NodeID, messages.PartitionKey) bool { return true })
+		led := node.CountTransferableLeaders(c.Nodes[id].Store.Image(), id, []messages.NodeID{1, 2, 3}, func(messages.NodeID, messages.PartitionKey) bool { return true })
 		c.Stop(id)
 		var other *nodetest.Node
 		for _, n := range c.Nodes {
@@ -54,7 +54,7 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 			}
 			return nil
 		})
-		t.Logf("node %d led %d partitions; longest gap so far %s", id, led, p.longest())
+		t.Logf("node %d led %d partitions; longest gap so far %s", id, led, p.maxLatency())
 		require.NotEmpty(t, c.Logs.FilterMessage("handed over leadership to other nodes").All())
 		c.Start(id)
 		nodetest.Await(t, "preferred leaders are restored", func() error {
@@ -68,7 +68,7 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 		})
 	}
 	acked := p.stop()
-	t.Logf("%d records acknowledged, longest gap %s", len(acked), p.longest())
+	t.Logf("%d records acknowledged, longest gap %s", len(acked), p.maxLatency())
 	cl, err := kgo.NewClient(kgo.SeedBrokers(c.Nodes[1].Kafka()), kgo.ConsumeTopics("t"), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	require.NoError(t, err)
 	defer cl.Close()
@@ -87,13 +87,13 @@ func TestRollingRestartHandsOverLeadership(t *testing.T) {
 
 // steadyProducer continuously produces to every partition, one record at a time.
 type steadyProducer struct {
-	cl     *kgo.Client
-	cancel context.CancelFunc
-	work   sync.WaitGroup
-	mu     sync.Mutex
-	acked  []string
-	gap    time.Duration
-	failed error
+	cl             *kgo.Client
+	cancel         context.CancelFunc
+	work           sync.WaitGroup
+	mu             sync.Mutex
+	acked          []string
+	slowestProduce time.Duration
+	failed         error
 }
 
 func startProducer(t *testing.T, addresses []string, partitions int) *steadyProducer {
@@ -117,7 +117,7 @@ func startProducer(t *testing.T, addresses []string, partitions int) *steadyProd
 				} else {
 					p.acked = append(p.acked, value)
 				}
-				p.gap = max(p.gap, time.Since(began))
+				p.slowestProduce = max(p.slowestProduce, time.Since(began))
 				p.mu.Unlock()
 			}
 		})
@@ -133,10 +133,10 @@ func startProducer(t *testing.T, addresses []string, partitions int) *steadyProd
 	return p
 }
 
-func (p *steadyProducer) longest() time.Duration {
+func (p *steadyProducer) maxLatency() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.gap
+	return p.slowestProduce
 }
 
 func (p *steadyProducer) stop() []string {

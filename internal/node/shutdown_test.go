@@ -11,7 +11,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func TestTransferableLeaders(t *testing.T) {
+func TestLeadershipIsTransferableOnlyToLiveInSyncReplica(t *testing.T) {
 	var records []metadata.Record
 	for i, replicas := range [][]messages.NodeID{{1, 2, 3}, {1}, {1, 3}, {1, 4}, {2, 1}} {
 		r := wire.NewPtrTopicRecord()
@@ -23,6 +23,6 @@ func TestTransferableLeaders(t *testing.T) {
 	// Only t0 can move. t1 has no follower, t2's follower is out of sync, t3's follower is down,
 	// and node 1 does not lead t4.
 	inSync := func(id messages.NodeID, _ messages.PartitionKey) bool { return id != 3 }
-	require.Equal(t, 1, transferableLeaders(d.New, 1, []messages.NodeID{1, 2, 3}, inSync))
-	require.Equal(t, 0, transferableLeaders(d.New, 1, []messages.NodeID{1}, inSync))
+	require.Equal(t, 1, countTransferableLeaders(d.New, 1, []messages.NodeID{1, 2, 3}, inSync))
+	require.Equal(t, 0, countTransferableLeaders(d.New, 1, []messages.NodeID{1}, inSync))
 }

@@ -111,7 +111,7 @@ func (r *relay) connections() int {
 	return r.count
 }
 
-// relayedPair is a pair whose mirror reaches the source through a relay.
+// relayedPair is a source and a destination node whose mirror connects through a TCP proxy.
 type relayedPair struct {
 	*nodetest.Pair
 	relay *relay
@@ -136,7 +136,7 @@ func newRelayedPair(t *testing.T, source ...string) *relayedPair {
 	return w
 }
 
-func (w *relayedPair) mirror(configs map[string]string) {
+func (w *relayedPair) startMirror(configs map[string]string) {
 	w.T.Helper()
 	set := map[string]*string{"bootstrap.servers": new(w.relay.Addr().String())}
 	for k, v := range configs {
@@ -147,7 +147,7 @@ func (w *relayedPair) mirror(configs map[string]string) {
 	w.AwaitCaughtUp("t")
 }
 
-func (w *relayedPair) partition() client.DescribedPartition {
+func (w *relayedPair) describePartition() client.DescribedPartition {
 	w.T.Helper()
 	output, err := w.Mirrors.DescribeClusterMirrors(w.T.Context(), []string{"m"}, client.DescribeOptions{})
 	require.NoError(w.T, err)
@@ -172,7 +172,7 @@ func TestReauthenticationIsTransparent(t *testing.T) {
 		"sasl.enabled.mechanisms=SCRAM-SHA-256", fmt.Sprintf("connections.max.reauth.ms=%d", session.Milliseconds()))
 	nodetest.SetSCRAM(t, w.SrcClient, "mirror", "mirror-4711")
 	nodetest.SetSCRAM(t, w.SrcClient, "app", "app-4711")
-	w.mirror(scramConfigs("mirror", "mirror-4711"))
+	w.startMirror(scramConfigs("mirror", "mirror-4711"))
 	before, began := w.relay.connections(), time.Now()
 	app := func(opts ...kgo.Opt) *kgo.Client {
 		return nodetest.Dial(t, w.Src.Addr("MIRROR"), append(opts, kgo.SASL(scram.Auth{User: "app", Pass: "app-4711"}.AsSha256Mechanism()), kgo.RequestRetries(5),
@@ -197,7 +197,7 @@ func TestReauthenticationIsTransparent(t *testing.T) {
 			require.ErrorIs(t, e.Err, context.DeadlineExceeded)
 		}
 		polled.EachRecord(func(r *kgo.Record) { seen[r.Offset]++ })
-		p := w.partition()
+		p := w.describePartition()
 		require.Equal(t, messages.StateMirroring.String(), p.State)
 		require.Zero(t, p.RetryAttempt)
 	}
@@ -236,7 +236,7 @@ func TestMirrorReloadsRotatedCertificates(t *testing.T) {
 	w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SSL", "listener.name.mirror.ssl.client.auth=required",
 		"listener.name.mirror.ssl.keystore.type=PEM", "listener.name.mirror.ssl.keystore.location="+file("source.pem"),
 		"listener.name.mirror.ssl.truststore.type=PEM", "listener.name.mirror.ssl.truststore.location="+file("trust.pem"))
-	w.mirror(map[string]string{
+	w.startMirror(map[string]string{
 		"security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": file("trust.pem"),
 		"ssl.keystore.type": "PEM", "ssl.keystore.location": file("mirror.pem"),
 	})
@@ -256,7 +256,7 @@ func TestMirrorReloadsRotatedCertificates(t *testing.T) {
 		nodetest.Produce(t, w.SrcClient, "t", 5)
 		w.AwaitCaughtUp("t")
 	}
-	require.Equal(t, messages.StateMirroring.String(), w.partition().State)
+	require.Equal(t, messages.StateMirroring.String(), w.describePartition().State)
 }
 
 // After its password changes on the source, the mirror logs the authentication failure. It resumes
@@ -265,7 +265,7 @@ func TestMirrorResumesAfterPasswordRotation(t *testing.T) {
 	t.Parallel()
 	w := newRelayedPair(t, "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,MIRROR:SASL_PLAINTEXT", "sasl.enabled.mechanisms=SCRAM-SHA-256", "connections.max.reauth.ms=1000")
 	nodetest.SetSCRAM(t, w.SrcClient, "mirror", "mirror-4711")
-	w.mirror(scramConfigs("mirror", "mirror-4711"))
+	w.startMirror(scramConfigs("mirror", "mirror-4711"))
 	nodetest.SetSCRAM(t, w.SrcClient, "mirror", "other-0815")
 	w.relay.closeAll()
 	nodetest.Produce(t, w.SrcClient, "t", 5)
@@ -281,19 +281,19 @@ func TestMirrorResumesAfterPasswordRotation(t *testing.T) {
 		}
 		return false
 	}, nodetest.Timeout, 50*time.Millisecond)
-	t.Log(reason, w.partition().State, w.partition().ErrorText)
+	t.Log(reason, w.describePartition().State, w.describePartition().ErrorText)
 	require.EqualValues(t, 10, nodetest.EndOffset(t, kadm.NewClient(w.DstClient), "t"), "nothing is mirrored while authentication fails")
 	altered := nodetest.AlterMirror(t, w.DstClient, "m", map[string]*string{"sasl.jaas.config": new(scramConfigs("mirror", "other-0815")["sasl.jaas.config"])})
 	require.Zero(t, altered.ErrorCode, "%v", altered.ErrorMessage)
 	w.AwaitCaughtUp("t")
-	require.Equal(t, messages.StateMirroring.String(), w.partition().State)
+	require.Equal(t, messages.StateMirroring.String(), w.describePartition().State)
 
 	describe := kmsg.NewPtrDescribeConfigsRequest()
 	describe.IncludeSynonyms = true
 	describe.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: "m"}}
 	described, err := describe.RequestWith(t.Context(), w.DstClient)
 	require.NoError(t, err)
-	output := fmt.Sprintf("%+v %+v", described.Resources[0].Configs, w.partition())
+	output := fmt.Sprintf("%+v %+v", described.Resources[0].Configs, w.describePartition())
 	for _, c := range described.Resources[0].Configs {
 		if c.Name == "sasl.jaas.config" {
 			require.True(t, c.IsSensitive)

@@ -17,7 +17,8 @@ import (
 	"kagami/test/nodetest"
 )
 
-// restrictedMirror is a pair whose mirror has limited permissions on the source.
+// restrictedMirror is a source and a destination node whose mirror has limited permissions on the
+// source.
 type restrictedMirror struct {
 	*nodetest.Pair
 	source *kadm.Client // authenticated as admin
@@ -90,7 +91,7 @@ func (l *restrictedMirror) errorOf(mirror, topic string) string {
 
 // Revoking one of the mirror user's ACLs on the source stops only the part of mirroring that needs
 // it. When the ACL is restored, the mirror catches up.
-func TestRevokedSourceACLStopsOnlyItsPart(t *testing.T) {
+func TestRevokedSourceACLStopsOnlyTheSyncThatNeedsIt(t *testing.T) {
 	t.Parallel()
 	src := nodetest.StartWithUsers(t, t.TempDir())
 	dst := nodetest.Start(t, t.TempDir(), "mirror.failed.retry.initial.backoff.ms=100", "mirror.fetch.backoff.ms=100")
@@ -163,7 +164,7 @@ func TestRevokedSourceACLStopsOnlyItsPart(t *testing.T) {
 	nodetest.DeleteACLs(t, admin, mirror)
 	awaitAllExcept("")
 	nodetest.StartTopics(t, l.Mirrors, src, "m", "later")
-	l.AwaitCaughtUp("later") // a new topic starts without that ACL, since it has no records to truncate
+	l.AwaitCaughtUp("later") // a new topic needs no DESCRIBE on the source's mirror, since it has no records to truncate
 	nodetest.CreateACLs(t, admin, mirror)
 
 	// A topic that the user can no longer describe must not be treated as deleted or be truncated.

@@ -35,7 +35,7 @@ func (n *Node) startTxns(ctx context.Context) error {
 	}
 	n.txns = txn.New(ctx, txn.Config{
 		System: n.system, Node: n.cfg.NodeID, Static: n.cfg.static, Clock: n.clock, Log: n.log,
-		ProducerIDs: ids.take, WriteMarkers: n.writeMarkers,
+		ProducerIDs: ids.allocate, WriteMarkers: n.writeMarkers,
 		Replica: n.stateReplica,
 	})
 	n.onClose(func(context.Context) error { return n.txns.Close() })
@@ -75,7 +75,7 @@ const (
 	txnIDsPerCall = 5 // IDs given to a coordinator per call
 )
 
-func (p *txnProducerIDs) take(ctx context.Context) ([]int64, error) {
+func (p *txnProducerIDs) allocate(ctx context.Context) ([]int64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.next == p.end {
@@ -281,8 +281,8 @@ func (n *Node) handleWriteMarkers(ctx context.Context, body []byte) []byte {
 	return resp.AppendTo(nil)
 }
 
-// txnErrors lists the errors that keep their identity between nodes. Any other error becomes a
-// retriable timeout.
+// txnErrors maps transaction errors to the Kafka error codes that carry them between nodes. Any
+// other error is sent as a retriable timeout.
 var txnErrors = []struct {
 	is   error
 	code int16

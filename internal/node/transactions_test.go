@@ -84,7 +84,7 @@ func readCommitted(t *testing.T, topic string, partitions int32, seeds ...string
 
 // A transactional consume-transform-produce loop outputs each record exactly once across node
 // restarts.
-func TestTxnExactlyOnce(t *testing.T) {
+func TestTxnOutputIsExactlyOnceAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	n := nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
@@ -142,7 +142,7 @@ func TestTxnExactlyOnce(t *testing.T) {
 
 // Offsets committed in an open transaction are invisible, and a fetch with RequireStable gets
 // UNSTABLE_OFFSET_COMMIT (KIP-447).
-func TestTxnPendingOffsets(t *testing.T) {
+func TestTxnOffsetsAreInvisibleUntilCommit(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	n := nodetest.Start(t, dir, nodetest.NoRebalanceDelay)
@@ -165,7 +165,7 @@ func TestTxnPendingOffsets(t *testing.T) {
 	}
 	p := newRawTxn(t, cl, "x")
 	for i, commit := range []bool{false, true} {
-		p.commit("g", "t", int64(10+i))
+		p.commitOffset("g", "t", int64(10+i))
 		got, err := at(false)
 		require.NoError(t, err)
 		require.Equal(t, int64(4), got)
@@ -212,7 +212,7 @@ func newRawTxn(t *testing.T, cl *kgo.Client, id string) *rawTxn {
 	return p
 }
 
-func (p *rawTxn) commit(group, topic string, offset int64) {
+func (p *rawTxn) commitOffset(group, topic string, offset int64) {
 	p.t.Helper()
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
 	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch, req.Generation = p.id, group, p.pid, p.epoch, -1
@@ -248,8 +248,7 @@ func (p *rawTxn) end(commit bool) {
 	})
 }
 
-// The coordinator aborts a transaction that times out and fences its producer.
-func TestTxnTimeout(t *testing.T) {
+func TestTimedOutTxnIsAbortedAndProducerFenced(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, t.TempDir())
 	_, cl, adm := nodetest.Connect(t, n.Kafka())
@@ -279,7 +278,7 @@ func TestTxnTimeout(t *testing.T) {
 // Mirrored transactions keep their outcome. A mirror topic accepts transactional writes only after
 // it is stopped. If mirroring restarts during a transaction, the transaction still commits on its
 // other topics.
-func TestTxnOnMirrorTopics(t *testing.T) {
+func TestMirrorTopicAcceptsTxnsOnlyAfterStop(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*nodetest.Timeout)
@@ -354,7 +353,7 @@ func TestTxnOnMirrorTopics(t *testing.T) {
 
 // With transaction.version 2, every transaction bumps the producer epoch. With a lower version, or
 // with a Kafka 3.3 client, the epoch stays the same.
-func TestTxnVersions(t *testing.T) {
+func TestOnlyTxnVersion2BumpsEpochPerTransaction(t *testing.T) {
 	t.Parallel()
 	n := nodetest.Start(t, t.TempDir(), nodetest.NoRebalanceDelay)
 	_, cl, adm := nodetest.Connect(t, n.Kafka())

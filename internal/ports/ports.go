@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-// The range is below Linux's ephemeral ports (32768 and up). Otherwise an outgoing connection
+// Ports are chosen below Linux's ephemeral range (32768 and up). Otherwise an outgoing connection
 // could take the port of a broker while it restarts.
 const portMin, portMax = 12000, 32000
 

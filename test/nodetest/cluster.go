@@ -88,8 +88,8 @@ func (c *Cluster) DataDir(id messages.NodeID) string {
 	return filepath.Join(c.Dir, fmt.Sprint("n", id))
 }
 
-// Settings returns a node's configuration. Entries in more take precedence.
-func (c *Cluster) Settings(id messages.NodeID, more ...string) []string {
+// Settings returns a node's configuration, with the overrides applied last.
+func (c *Cluster) Settings(id messages.NodeID, overrides ...string) []string {
 	peers := make([]string, 0, len(c.Peers))
 	for _, p := range slices.Sorted(maps.Keys(c.Peers)) {
 		peers = append(peers, fmt.Sprintf("%d@%s", p, c.Peers[p]))
@@ -103,19 +103,19 @@ func (c *Cluster) Settings(id messages.NodeID, more ...string) []string {
 	if c.PerNode != nil {
 		out = append(out, c.PerNode(id)...)
 	}
-	return append(out, more...)
+	return append(out, overrides...)
 }
 
 // TryStart starts a node and waits until it serves clients or fails.
-func (c *Cluster) TryStart(id messages.NodeID, more ...string) error {
+func (c *Cluster) TryStart(id messages.NodeID, overrides ...string) error {
 	ctx, cancel := context.WithTimeout(c.T.Context(), ClusterTimeout)
 	defer cancel()
-	return c.TryStartContext(ctx, id, more...)
+	return c.TryStartContext(ctx, id, overrides...)
 }
 
 // TryStartContext is like TryStart, but gives up when ctx is done.
-func (c *Cluster) TryStartContext(ctx context.Context, id messages.NodeID, more ...string) error {
-	n, err := launch(ctx, c.Settings(id, more...), c.Logger.With(zap.Int32("test_node", int32(id))))
+func (c *Cluster) TryStartContext(ctx context.Context, id messages.NodeID, overrides ...string) error {
+	n, err := launch(ctx, c.Settings(id, overrides...), c.Logger.With(zap.Int32("test_node", int32(id))))
 	if err != nil {
 		return err
 	}

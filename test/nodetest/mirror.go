@@ -27,7 +27,8 @@ type Pair struct {
 // (two partitions) and of the compacted topic c. The settings apply to the destination.
 func StartPair(t *testing.T, settings ...string) *Pair {
 	t.Helper()
-	// Tests restart these nodes on the same ports. A parallel test could take an ephemeral one.
+	// Use reserved ports, because tests restart these nodes on the same address. A parallel test
+	// could take an ephemeral port in the meantime.
 	listener := func() string { return "listeners=PLAINTEXT://" + FreeAddr(t) }
 	p := &Pair{T: t, Src: Start(t, t.TempDir(), listener()), Dst: Start(t, t.TempDir(), append(settings, listener())...)}
 	_, p.SrcClient, _ = Connect(t, p.Src.Kafka())

@@ -38,33 +38,35 @@ type Node struct {
 	Config node.Config
 }
 
-// Settings returns the configuration of a small node on free ports, followed by more.
-func Settings(dir string, more ...string) []string {
+// Settings returns the configuration of a small node on free ports, with the overrides applied
+// last.
+func Settings(dir string, overrides ...string) []string {
 	return append([]string{
 		"log.dirs=" + dir, "listeners=PLAINTEXT://127.0.0.1:0", "kagami.admin.listen=127.0.0.1:0",
 		"mirror.state.topic.num.partitions=3", "mirror.metadata.refresh.interval.ms=1000", "offsets.topic.num.partitions=3",
-	}, more...)
+	}, overrides...)
 }
 
 // Start starts a single-node cluster in dir. It is stopped when the test ends.
-func Start(t *testing.T, dir string, more ...string) *Node {
+func Start(t *testing.T, dir string, overrides ...string) *Node {
 	t.Helper()
-	return StartWithLogger(t, zap.NewNop(), dir, more...)
+	return StartWithLogger(t, zap.NewNop(), dir, overrides...)
 }
 
 // StartWithLogger is like Start, for tests that inspect the log.
-func StartWithLogger(t *testing.T, log *zap.Logger, dir string, more ...string) *Node {
+func StartWithLogger(t *testing.T, log *zap.Logger, dir string, overrides ...string) *Node {
 	t.Helper()
-	n, err := launch(t.Context(), Settings(dir, more...), log)
+	n, err := launch(t.Context(), Settings(dir, overrides...), log)
 	require.NoError(t, err)
 	t.Cleanup(func() { Stop(t, n) })
 	return n
 }
 
-// TryStart returns the startup error instead of failing the test. The caller stops the node.
-func TryStart(t *testing.T, dir string, more ...string) (*Node, error) {
+// TryStart is like Start, but returns the startup error instead of failing the test. The caller
+// must stop the node.
+func TryStart(t *testing.T, dir string, overrides ...string) (*Node, error) {
 	t.Helper()
-	return launch(t.Context(), Settings(dir, more...), zap.NewNop())
+	return launch(t.Context(), Settings(dir, overrides...), zap.NewNop())
 }
 
 func launch(ctx context.Context, settings []string, log *zap.Logger) (*Node, error) {

@@ -46,13 +46,14 @@ func (a *Authority) Issue(subject pkix.Name) string {
 	return string(a.ca.IssueSubject(a.t, subject, time.Now().Add(time.Hour)).PEM(a.t))
 }
 
-// ClientTLS returns a config that trusts the CA and presents pair, unless that is empty.
-func (a *Authority) ClientTLS(pair string) *tls.Config {
+// ClientTLS returns a client config that trusts the CA. keyPairPEM is an optional client key and
+// certificate from Issue.
+func (a *Authority) ClientTLS(keyPairPEM string) *tls.Config {
 	a.t.Helper()
 	c := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
 	c.RootCAs.AddCert(a.ca.Cert)
-	if pair != "" {
-		p, err := tls.X509KeyPair([]byte(pair), []byte(pair))
+	if keyPairPEM != "" {
+		p, err := tls.X509KeyPair([]byte(keyPairPEM), []byte(keyPairPEM))
 		require.NoError(a.t, err)
 		c.Certificates = []tls.Certificate{p}
 	}
@@ -60,7 +61,7 @@ func (a *Authority) ClientTLS(pair string) *tls.Config {
 }
 
 // AllListeners returns settings for a listener of every security protocol, with PLAIN and SCRAM
-// enabled and certificates from a. admin and root are super users.
+// enabled and certificates from the given CA. The users "admin" and "root" are super users.
 func AllListeners(t *testing.T, a *Authority) []string {
 	t.Helper()
 	dir := t.TempDir()

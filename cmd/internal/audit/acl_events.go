@@ -9,12 +9,12 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// aclsShown is the maximum number of ACLs listed in one event.
-const aclsShown = 20
+// aclsPerEventMax is the maximum number of ACLs listed in one event.
+const aclsPerEventMax = 20
 
 // aclEvents returns events for the ACLs that the mirror copied, that were removed, or that the
-// mirror no longer manages.
-func (r *metadataReplay) aclEvents(step metadata.Step, at Event) []Event {
+// mirror no longer manages. template supplies each event's time, offset and requester.
+func (r *metadataReplay) aclEvents(step metadata.Step, template Event) []Event {
 	if !step.Delta.ACLs {
 		return nil
 	}
@@ -40,7 +40,7 @@ func (r *metadataReplay) aclEvents(step metadata.Step, at Event) []Event {
 		acls []messages.ACL
 	}{{KindACLsCopied, added}, {KindACLsRemoved, removed}, {KindACLsReleased, released}} {
 		if len(k.acls) > 0 {
-			e := at
+			e := template
 			e.Kind, e.Detail = k.kind, formatACLs(k.acls)
 			out = append(out, e)
 		}
@@ -66,7 +66,7 @@ func containsACL(sorted []messages.ACL, a messages.ACL) bool {
 
 func formatACLs(acls []messages.ACL) string {
 	var out []string
-	for _, a := range acls[:min(len(acls), aclsShown)] {
+	for _, a := range acls[:min(len(acls), aclsPerEventMax)] {
 		out = append(out, a.String())
 	}
 	if more := len(acls) - len(out); more > 0 {

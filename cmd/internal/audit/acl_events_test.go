@@ -11,8 +11,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// The history shows changes to this mirror's ACLs and who made them, and omits all other ACLs.
-func TestACLEvents(t *testing.T) {
+func TestHistoryShowsOnlyThisMirrorsACLChanges(t *testing.T) {
 	entry := func(id byte, name string, mirrors ...string) metadata.StoredACL {
 		return metadata.StoredACL{ID: messages.TopicID{15: id}, Mirrors: mirrors, ACL: messages.ACL{
 			Type: messages.ACLTopic, Pattern: messages.ACLPrefixed, Name: name, Principal: "User:alice", Host: "*", Operation: messages.ACLRead, Permission: messages.ACLDeny,
@@ -21,15 +20,15 @@ func TestACLEvents(t *testing.T) {
 	f := newTestDataDir(t)
 	f.writeLifecycle()
 	node, ops := messages.Requester{Principal: "User:node-1", ClientID: "mirror-m"}, messages.Requester{Principal: "User:ops"}
-	f.change(node, metadata.ACLRecord(entry(1, "pay", "m")), metadata.ACLRecord(entry(2, "pick", "m")), metadata.ACLRecord(entry(3, "other", "another")))
-	f.change(ops, metadata.ACLRecord(entry(4, "own")), metadata.ACLRecord(entry(1, "pay")))
-	f.change(node, metadata.RemoveACLRecord(messages.TopicID{15: 2}))
-	f.change(ops, metadata.RemoveACLRecord(messages.TopicID{15: 1}), metadata.RemoveACLRecord(messages.TopicID{15: 3}))
+	f.writeMetadata(node, metadata.ACLRecord(entry(1, "pay", "m")), metadata.ACLRecord(entry(2, "pick", "m")), metadata.ACLRecord(entry(3, "other", "another")))
+	f.writeMetadata(ops, metadata.ACLRecord(entry(4, "own")), metadata.ACLRecord(entry(1, "pay")))
+	f.writeMetadata(node, metadata.RemoveACLRecord(messages.TopicID{15: 2}))
+	f.writeMetadata(ops, metadata.RemoveACLRecord(messages.TopicID{15: 1}), metadata.RemoveACLRecord(messages.TopicID{15: 3}))
 	many := make([]metadata.Record, 0, 25)
 	for i := range 25 {
 		many = append(many, metadata.ACLRecord(entry(byte(100+i), fmt.Sprintf("t%02d", i), "m")))
 	}
-	f.change(node, many...)
+	f.writeMetadata(node, many...)
 	out, _, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	var got []string

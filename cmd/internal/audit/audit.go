@@ -37,7 +37,7 @@ type UsageError string
 // Error returns the message.
 func (e UsageError) Error() string { return string(e) }
 
-// These intervals apply to Options.Follow.
+// These intervals pace the reads of "kagami audit --follow".
 const (
 	pollInterval  = 250 * time.Millisecond // between reads of a data directory
 	retryInterval = time.Second            // after a failed request to the cluster
@@ -50,7 +50,7 @@ func Run(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	h, closeFn, err := o.open(ctx)
+	h, closeFn, err := o.openHistory(ctx)
 	if err != nil {
 		return err
 	}
@@ -62,9 +62,9 @@ func Run(ctx context.Context, o Options) error {
 			return err
 		}
 		o.printNotes(h.notes())
-		return p.rows(o.Mirror, at, rows)
+		return p.printStates(o.Mirror, at, rows)
 	}
-	err = h.drain(ctx, p.event)
+	err = h.emitUnreadEvents(ctx, p.printEvent)
 	if o.Follow && ctx.Err() != nil {
 		return nil
 	}
@@ -78,7 +78,7 @@ func Run(ctx context.Context, o Options) error {
 	if !o.Follow {
 		return nil
 	}
-	return o.follow(ctx, h, p)
+	return o.printNewEvents(ctx, h, p)
 }
 
 // validate checks the options and returns At in Unix milliseconds.
@@ -98,15 +98,15 @@ func (o Options) validate() (at int64, err error) {
 	if t, err := time.Parse(time.RFC3339, o.At); err == nil {
 		at = t.UnixMilli()
 	} else if at, err = strconv.ParseInt(o.At, 10, 64); err != nil {
-		return 0, UsageError(fmt.Sprintf("--at %s: expected RFC 3339, such as %s, or milliseconds since 1970", o.At, timeText(o.Clock.Now().UnixMilli())))
+		return 0, UsageError(fmt.Sprintf("--at %s: expected RFC 3339, such as %s, or milliseconds since 1970", o.At, formatTime(o.Clock.Now().UnixMilli())))
 	}
 	if now := o.Clock.Now().UnixMilli(); at > now {
-		return 0, fmt.Errorf("%w: %s is in the future; the current time is %s", ErrNoSuchTime, o.At, timeText(now))
+		return 0, fmt.Errorf("%w: %s is in the future; the current time is %s", ErrNoSuchTime, o.At, formatTime(now))
 	}
 	return at, nil
 }
 
-func (o Options) open(ctx context.Context) (*history, func(), error) {
+func (o Options) openHistory(ctx context.Context) (*history, func(), error) {
 	if o.Data == "" {
 		return openCluster(ctx, o.Bootstrap, o.CommandConfig, o.Mirror)
 	}
@@ -121,15 +121,15 @@ func (o Options) printNotes(notes []string) {
 	}
 }
 
-// follow prints new events until ctx ends.
-func (o Options) follow(ctx context.Context, h *history, p printer) error {
+// printNewEvents prints new events until ctx ends.
+func (o Options) printNewEvents(ctx context.Context, h *history, p printer) error {
 	waiting := false
 	for ctx.Err() == nil {
 		pause := pollInterval
 		if o.Data == "" {
 			pause = 0 // Fetch requests already long-poll.
 		}
-		err := h.drain(ctx, p.event)
+		err := h.emitUnreadEvents(ctx, p.printEvent)
 		switch {
 		case ctx.Err() != nil:
 		case err == nil:
@@ -143,7 +143,7 @@ func (o Options) follow(ctx context.Context, h *history, p printer) error {
 			waiting, pause = true, retryInterval
 		}
 		if pause > 0 {
-			_ = o.Clock.Sleep(ctx, pause) // It fails only when ctx ends.
+			_ = o.Clock.Sleep(ctx, pause) // Sleep fails only when ctx ends, which also ends the loop.
 		}
 	}
 	return nil

@@ -36,7 +36,7 @@ func runAudit(t *testing.T, dir string, o Options) (out, notes string, err error
 	return o1.String(), o2.String(), err
 }
 
-func golden(t *testing.T, name, got string) {
+func requireGolden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
 	if *update {
@@ -47,7 +47,7 @@ func golden(t *testing.T, name, got string) {
 	require.Equal(t, string(want), got)
 }
 
-func TestGolden(t *testing.T) {
+func TestOutputMatchesGoldenFiles(t *testing.T) {
 	f := newTestDataDir(t)
 	f.writeLifecycle()
 	alive := f.millis
@@ -58,8 +58,8 @@ func TestGolden(t *testing.T) {
 	}{
 		{"history.txt", Options{}},
 		{"history.jsonl", Options{JSON: true}},
-		{"created.txt", Options{At: timeText(startMillis + 4000)}},
-		{"mirroring.txt", Options{At: timeText(startMillis + 9000)}},
+		{"created.txt", Options{At: formatTime(startMillis + 4000)}},
+		{"mirroring.txt", Options{At: formatTime(startMillis + 9000)}},
 		{"stopped.txt", Options{At: fmt.Sprint(alive - 1)}},
 		{"stopped.jsonl", Options{At: fmt.Sprint(alive - 1), JSON: true}},
 	} {
@@ -68,12 +68,12 @@ func TestGolden(t *testing.T) {
 			require.NoError(t, err)
 			require.Empty(t, notes)
 			require.NotContains(t, out, "s3cret")
-			golden(t, tc.name, out)
+			requireGolden(t, tc.name, out)
 		})
 	}
 }
 
-func TestErrors(t *testing.T) {
+func TestUnknownMirrorOrTimeOutsideHistoryFails(t *testing.T) {
 	f := newTestDataDir(t)
 	f.writeLifecycle()
 	f.writeDeletion()
@@ -85,7 +85,7 @@ func TestErrors(t *testing.T) {
 	}{
 		{"unknown mirror", Options{Mirror: "x"}, ErrUnknownMirror, "no history found for x (known mirrors: another, m)"},
 		{"unknown mirror at a time", Options{Mirror: "x", At: fmt.Sprint(startMillis)}, ErrUnknownMirror, ""},
-		{"before the mirror", Options{At: timeText(startMillis)}, ErrNoSuchTime, "begins at 2026-03-01T12:00:01.000Z"},
+		{"before the mirror", Options{At: formatTime(startMillis)}, ErrNoSuchTime, "begins at 2026-03-01T12:00:01.000Z"},
 		{"after the mirror", Options{At: fmt.Sprint(f.millis)}, ErrNoSuchTime, "did not exist then"},
 		{"future", Options{At: "9999-01-01T00:00:00Z"}, ErrNoSuchTime, "in the future"},
 	} {
@@ -98,18 +98,17 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// The output does not depend on how the logs are split into segments.
-func TestManySegments(t *testing.T) {
+func TestOutputIsIndependentOfSegmentBoundaries(t *testing.T) {
 	one, many := newTestDataDir(t), newTestDataDir(t)
 	many.rollAlways = true
 	for _, f := range []*testDataDir{one, many} {
 		f.writeLifecycle()
 		f.writeDeletion()
 	}
-	segs, err := segments(filepath.Join(many.dir, stateDir))
+	segs, err := listSegments(filepath.Join(many.dir, stateDir))
 	require.NoError(t, err)
 	require.Greater(t, len(segs), 15)
-	for _, o := range []Options{{}, {JSON: true}, {At: timeText(startMillis + 9000)}} {
+	for _, o := range []Options{{}, {JSON: true}, {At: formatTime(startMillis + 9000)}} {
 		want, _, err := runAudit(t, one.dir, o)
 		require.NoError(t, err)
 		got, notes, err := runAudit(t, many.dir, o)
@@ -119,13 +118,12 @@ func TestManySegments(t *testing.T) {
 	}
 }
 
-// A recreated topic is distinguished from its predecessor by its id.
-func TestRecreatedTopic(t *testing.T) {
+func TestRecreatedTopicIsShownWithItsNewID(t *testing.T) {
 	f := newTestDataDir(t)
 	f.writeLifecycle()
 	who := messages.Requester{Principal: "User:dave"}
-	f.change(who, remove(1))
-	f.change(who, append(topicRecords("t", 7, 1), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
+	f.writeMetadata(who, removeTopicRecord(1))
+	f.writeMetadata(who, append(topicRecords("t", 7, 1), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
 	out, _, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	require.Contains(t, out, `topic deleted                     detail="id `+messages.TopicID{15: 1}.String())
@@ -134,17 +132,17 @@ func TestRecreatedTopic(t *testing.T) {
 
 // After compaction, the audit reports from when the history is complete and refuses to reconstruct
 // earlier states.
-func TestCompactedHistory(t *testing.T) {
+func TestCompactedHistoryIsReportedAsIncomplete(t *testing.T) {
 	f := newTestDataDir(t)
 	f.writeLifecycle()
 	f.next[stateDir] += 3
-	hole := timeText(f.millis)
-	f.state("m", "t", 0, messages.StateLogTruncation, messages.StateUnknown, 0)
+	hole := formatTime(f.millis)
+	f.writeState("m", "t", 0, messages.StateLogTruncation, messages.StateUnknown, 0)
 	out, notes, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	require.Contains(t, out, "STOPPED -> LOG_TRUNCATION")
 	require.Equal(t, "Note: states are complete from "+hole+": older records were compacted (mirror.state.audit.retention.ms)\n", notes)
-	_, _, err = runAudit(t, f.dir, Options{At: timeText(f.millis - 2000)})
+	_, _, err = runAudit(t, f.dir, Options{At: formatTime(f.millis - 2000)})
 	require.ErrorIs(t, err, ErrNoSuchTime)
 	require.ErrorContains(t, err, "complete only from "+hole)
 	out, _, err = runAudit(t, f.dir, Options{At: hole})
@@ -152,20 +150,19 @@ func TestCompactedHistory(t *testing.T) {
 	require.Contains(t, out, "LOG_TRUNCATION")
 }
 
-// The audit still works after a snapshot has replaced the start of the metadata log.
-func TestMetadataSnapshot(t *testing.T) {
+func TestAuditWorksAfterSnapshotReplacesMetadataLog(t *testing.T) {
 	f := newTestDataDir(t)
-	f.state("m", "t", 0, messages.StateMirroring, messages.StateUnknown, 0)
-	f.state("m", "t", 0, messages.StatePausing, messages.StateUnknown, 0)
+	f.writeState("m", "t", 0, messages.StateMirroring, messages.StateUnknown, 0)
+	f.writeState("m", "t", 0, messages.StatePausing, messages.StateUnknown, 0)
 	records := append(topicRecords(messages.MirrorStateTopic, 9, 1), topicRecords("t", 1, 1)...)
-	f.snapshot(100, append(records, mirrorConfig("bootstrap.servers", "a:1"), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m.paused"))...)
+	f.writeSnapshot(100, append(records, mirrorConfig("bootstrap.servers", "a:1"), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m.paused"))...)
 	out, notes, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	require.Equal(t, 2, strings.Count(out, "\n"))
 	require.Equal(t, "Note: no requests are known: a snapshot replaced the metadata log\n", notes)
 
-	known := timeText(f.millis)
-	f.change(messages.Requester{Principal: "User:eve"}, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))
+	known := formatTime(f.millis)
+	f.writeMetadata(messages.Requester{Principal: "User:eve"}, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))
 	out, notes, err = runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	require.Contains(t, out, "resume requested                  by=User:eve")
@@ -180,13 +177,12 @@ func TestMetadataSnapshot(t *testing.T) {
 	require.ErrorContains(t, err, "no history found for x (known mirrors: m)")
 }
 
-// Events keep their log order even if timestamps go backwards.
-func TestClockThatWentBack(t *testing.T) {
+func TestEventsKeepLogOrderWhenClockGoesBack(t *testing.T) {
 	f := newTestDataDir(t)
 	f.writeLifecycle()
 	last := f.millis
 	f.millis -= 20_000
-	f.state("m", "t", 0, messages.StateLogTruncation, messages.StateUnknown, 0)
+	f.writeState("m", "t", 0, messages.StateLogTruncation, messages.StateUnknown, 0)
 	out, _, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	lines := strings.Split(strings.TrimSpace(out), "\n")
@@ -196,7 +192,7 @@ func TestClockThatWentBack(t *testing.T) {
 	require.Contains(t, out, "LOG_TRUNCATION")
 }
 
-func TestCorruptLogs(t *testing.T) {
+func TestLogCorruptionIsReported(t *testing.T) {
 	t.Run("record with an unreadable key", func(t *testing.T) {
 		f := newTestDataDir(t)
 		f.writeLifecycle()
@@ -213,8 +209,8 @@ func TestCorruptLogs(t *testing.T) {
 		f.writeLifecycle()
 		baseline, _, err := runAudit(t, f.dir, Options{})
 		require.NoError(t, err)
-		f.raw(stateDir, batch.Single(f.millis, stateKey("m"), []byte("x"))[:70])
-		f.raw(metadataDir, make([]byte, 9))
+		f.appendBytes(stateDir, batch.Single(f.millis, stateKey("m"), []byte("x"))[:70])
+		f.appendBytes(metadataDir, make([]byte, 9))
 		for _, at := range []string{"", fmt.Sprint(f.millis - 1)} {
 			out, notes, err := runAudit(t, f.dir, Options{At: at})
 			require.NoError(t, err)
@@ -233,7 +229,7 @@ func TestCorruptLogs(t *testing.T) {
 		require.NoError(t, err)
 		bad := batch.Single(f.millis, stateKey("m"), []byte("x"))
 		bad[len(bad)-1]++ // The length is right, but the CRC is not.
-		f.raw(stateDir, bad)
+		f.appendBytes(stateDir, bad)
 		out, notes, err := runAudit(t, f.dir, Options{})
 		require.NoError(t, err)
 		require.Equal(t, baseline, out)
@@ -242,7 +238,7 @@ func TestCorruptLogs(t *testing.T) {
 	t.Run("corrupt older segment", func(t *testing.T) {
 		f := newTestDataDir(t)
 		f.writeLifecycle()
-		segs, err := segments(filepath.Join(f.dir, stateDir))
+		segs, err := listSegments(filepath.Join(f.dir, stateDir))
 		require.NoError(t, err)
 		require.Len(t, segs, 2)
 		b, err := os.ReadFile(segs[0].path)
@@ -273,8 +269,7 @@ func (g *lineWriter) Write(b []byte) (int, error) {
 	}
 }
 
-// Following a data directory picks up new records in both logs, including in a new segment.
-func TestFollowFiles(t *testing.T) {
+func TestFollowPrintsRecordsAppendedToDataDirectory(t *testing.T) {
 	f := newTestDataDir(t)
 	f.writeLifecycle()
 	baseline, _, err := runAudit(t, f.dir, Options{})
@@ -300,12 +295,12 @@ func TestFollowFiles(t *testing.T) {
 	for range strings.Count(baseline, "\n") {
 		next()
 	}
-	f.state("m", "t", 0, messages.StateLogTruncation, messages.StateUnknown, 0)
+	f.writeState("m", "t", 0, messages.StateLogTruncation, messages.StateUnknown, 0)
 	require.Contains(t, next(), "STOPPED -> LOG_TRUNCATION")
-	f.roll(stateDir)
-	f.state("m", "t", 0, messages.StateMirroring, messages.StateUnknown, 0)
+	f.rollSegment(stateDir)
+	f.writeState("m", "t", 0, messages.StateMirroring, messages.StateUnknown, 0)
 	require.Contains(t, next(), "LOG_TRUNCATION -> MIRRORING")
-	f.change(messages.Requester{Principal: "User:dave"}, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))
+	f.writeMetadata(messages.Requester{Principal: "User:dave"}, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))
 	require.Contains(t, next(), "by=User:dave")
 	interrupt()
 	require.NoError(t, <-ended)

@@ -21,16 +21,16 @@ import (
 // connectTimeout limits the initial requests to a cluster.
 const connectTimeout = 15 * time.Second
 
-// remoteStateLog reads the mirror's __mirror_state partition from a running cluster.
-type remoteStateLog struct {
+// liveStateLog reads the mirror's __mirror_state partition from a running cluster.
+type liveStateLog struct {
 	client *kgo.Client
 	mirror string
 	log    *kafkacli.StateLog // nil if the leader must be looked up again
 	next   int64
 }
 
-// remoteMetadataLog reads the metadata log from a running cluster.
-type remoteMetadataLog struct {
+// liveMetadataLog reads the metadata log from a running cluster.
+type liveMetadataLog struct {
 	log  kafkacli.MetadataLog
 	next int64
 }
@@ -38,7 +38,7 @@ type remoteMetadataLog struct {
 // openMetadataLog adds the cluster's metadata log to h. If the caller is not authorized to read
 // it, the audit continues without it and prints a note.
 func openMetadataLog(ctx context.Context, cl *kgo.Client, h *history) error {
-	r := &remoteMetadataLog{log: kafkacli.NewMetadataLog(cl)}
+	r := &liveMetadataLog{log: kafkacli.NewMetadataLog(cl)}
 	snapshot, offset, err := r.log.Snapshot(ctx)
 	if errors.Is(err, kafkacli.ErrMetadataRefused) {
 		h.metadataErr = err
@@ -58,9 +58,9 @@ func openMetadataLog(ctx context.Context, cl *kgo.Client, h *history) error {
 	return nil
 }
 
-// batches yields the batches that have not been read yet. It does not wait for new ones, because
-// the state log's long poll already paces the caller.
-func (r *remoteMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
+// batches yields the metadata batches that have not been read yet. It does not wait for new ones,
+// because the caller also fetches __mirror_state, and that fetch already waits.
+func (r *liveMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		for {
 			page, err := r.log.Read(ctx, r.next)
@@ -107,7 +107,7 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 		}
 		return nil, nil, err
 	}
-	r := &remoteStateLog{client: cl, mirror: mirror}
+	r := &liveStateLog{client: cl, mirror: mirror}
 	h = newHistory(mirror)
 	h.known = known
 	r.log, err = kafkacli.OpenStateLog(ctx, cl, mirror)
@@ -141,7 +141,7 @@ func mirrorNames(ctx context.Context, cl *kgo.Client) ([]string, error) {
 
 // batches yields the batches that have not been read yet. If there are none, it waits up to 500
 // ms.
-func (r *remoteStateLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
+func (r *liveStateLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		if r.log == nil {
 			log, err := kafkacli.OpenStateLog(ctx, r.client, r.mirror)

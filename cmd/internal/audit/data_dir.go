@@ -34,7 +34,7 @@ type segment struct {
 	base int64
 }
 
-func segments(dir string) ([]segment, error) {
+func listSegments(dir string) ([]segment, error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*.log"))
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w", dir, err)
@@ -49,9 +49,9 @@ func segments(dir string) ([]segment, error) {
 	return out, nil
 }
 
-// start returns the base offset of the oldest segment.
-func (f *segmentReader) start() (int64, error) {
-	all, err := segments(f.dir)
+// logStartOffset returns the base offset of the oldest segment.
+func (f *segmentReader) logStartOffset() (int64, error) {
+	all, err := listSegments(f.dir)
 	if err != nil {
 		return 0, err
 	}
@@ -66,7 +66,7 @@ func (f *segmentReader) start() (int64, error) {
 // segment it is an error that wraps [persistence.ErrCorrupt].
 func (f *segmentReader) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
-		all, err := segments(f.dir)
+		all, err := listSegments(f.dir)
 		if err != nil {
 			yield(nil, err)
 			return
@@ -111,7 +111,7 @@ func (f *segmentReader) readSegment(s segment, last bool, yield func([]byte, err
 		}
 		if err != nil && last {
 			f.tailNote = fmt.Sprintf("the last %d bytes of %s are not a complete batch: a write is in progress or was interrupted by a crash", info.Size()-f.pos, s.path)
-			f.path = "" // Rescan the segment next time, because recovery may truncate it.
+			f.path = "" // Rescan the segment next time, because the node's crash recovery may truncate it.
 			return false, nil
 		}
 		if err != nil {
@@ -137,7 +137,7 @@ func (f *segmentReader) readSegment(s segment, last bool, yield func([]byte, err
 // mirror's partition of it.
 func openDataDir(ctx context.Context, data, mirror string) (*history, error) {
 	meta := &segmentReader{dir: filepath.Join(data, messages.ClusterMetadataTopic+"-0")}
-	start, err := meta.start()
+	start, err := meta.logStartOffset()
 	if err != nil {
 		return nil, fmt.Errorf("%s is not the data directory of a node: %w", data, err)
 	}
@@ -145,7 +145,7 @@ func openDataDir(ctx context.Context, data, mirror string) (*history, error) {
 	if err != nil {
 		return nil, err
 	}
-	shards, err := stateShardCount(ctx, &segmentReader{dir: meta.dir}, base)
+	shards, err := statePartitionCount(ctx, &segmentReader{dir: meta.dir}, base)
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +156,7 @@ func openDataDir(ctx context.Context, data, mirror string) (*history, error) {
 	if shards > 0 {
 		tp := messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: messages.CoordinatorShard(mirror, shards)}
 		states := &segmentReader{dir: filepath.Join(data, tp.String())}
-		if _, err := states.start(); err != nil {
+		if _, err := states.logStartOffset(); err != nil {
 			return nil, fmt.Errorf("%s, which holds the states of mirror %s, has no replica in this directory: %w", tp, mirror, err)
 		}
 		h.states.batches = states.batches
@@ -165,8 +165,8 @@ func openDataDir(ctx context.Context, data, mirror string) (*history, error) {
 	return h, nil
 }
 
-// stateShardCount returns the number of partitions of __mirror_state, or 0 if it does not exist.
-func stateShardCount(ctx context.Context, log *segmentReader, base *metadata.Image) (int32, error) {
+// statePartitionCount returns the number of partitions of __mirror_state, or 0 if it does not exist.
+func statePartitionCount(ctx context.Context, log *segmentReader, base *metadata.Image) (int32, error) {
 	image := base
 	log.next = base.Offset() + 1
 	for b, err := range log.batches(ctx) {

@@ -47,17 +47,17 @@ func (f *testDataDir) append(partitionDir string, records ...batch.Record) {
 	props := batch.Plain()
 	props.BaseOffset = f.next[partitionDir]
 	if f.rollAlways && f.next[partitionDir] > 0 {
-		f.roll(partitionDir)
+		f.rollSegment(partitionDir)
 	}
 	f.next[partitionDir] += int64(len(records))
-	f.raw(partitionDir, batch.Append(nil, props, records...))
+	f.appendBytes(partitionDir, batch.Append(nil, props, records...))
 }
 
-func (f *testDataDir) raw(partitionDir string, b []byte) {
+func (f *testDataDir) appendBytes(partitionDir string, b []byte) {
 	f.t.Helper()
 	dir := filepath.Join(f.dir, partitionDir)
 	require.NoError(f.t, os.MkdirAll(dir, 0o755))
-	segs, err := segments(dir)
+	segs, err := listSegments(dir)
 	require.NoError(f.t, err)
 	path := filepath.Join(dir, fmt.Sprintf("%020d.log", f.next[partitionDir]-1))
 	if len(segs) > 0 {
@@ -74,14 +74,14 @@ func (f *testDataDir) raw(partitionDir string, b []byte) {
 	require.NoError(f.t, file.Close())
 }
 
-// roll starts a new segment.
-func (f *testDataDir) roll(partitionDir string) {
+// rollSegment starts a new segment.
+func (f *testDataDir) rollSegment(partitionDir string) {
 	f.t.Helper()
 	path := filepath.Join(f.dir, partitionDir, fmt.Sprintf("%020d.log", f.next[partitionDir]))
 	require.NoError(f.t, os.WriteFile(path, nil, 0o644))
 }
 
-func (f *testDataDir) change(by messages.Requester, records ...metadata.Record) {
+func (f *testDataDir) writeMetadata(by messages.Requester, records ...metadata.Record) {
 	f.t.Helper()
 	out := make([]batch.Record, len(records))
 	for i, r := range records {
@@ -108,7 +108,7 @@ func configRecord(kind messages.ResourceType, name, key, value string) *wire.Con
 	return r
 }
 
-func unset(r *wire.ConfigRecord) *wire.ConfigRecord {
+func withNullValue(r *wire.ConfigRecord) *wire.ConfigRecord {
 	r.Value = nil
 	return r
 }
@@ -130,13 +130,13 @@ func topicRecords(name string, id byte, partitions int32) []metadata.Record {
 	return out
 }
 
-func bump(id byte, partition, epoch int32) *wire.PartitionChangeRecord {
+func epochBumpRecord(id byte, partition, epoch int32) *wire.PartitionChangeRecord {
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.MinLeaderEpoch = messages.TopicID{15: id}, partition, epoch
 	return r
 }
 
-func remove(id byte) *wire.RemoveTopicRecord {
+func removeTopicRecord(id byte) *wire.RemoveTopicRecord {
 	r := wire.NewPtrRemoveTopicRecord()
 	r.TopicID = messages.TopicID{15: id}
 	return r
@@ -154,16 +154,16 @@ func epochsKey(mirror string) []byte {
 	return k.AppendTo(nil)
 }
 
-// state writes a partition state record. pairs are alternating header keys and values.
-func (f *testDataDir) state(mirror, topic string, partition int32, state, previous messages.State, attempt int16, pairs ...string) {
+// writeState writes a partition state record. pairs are alternating header keys and values.
+func (f *testDataDir) writeState(mirror, topic string, partition int32, state, previous messages.State, attempt int16, pairs ...string) {
 	f.t.Helper()
 	v := wire.NewMirrorPartitionStateValue()
 	v.TopicName, v.Partition, v.State, v.PreviousState, v.RetryAttempt = topic, partition, int8(state), int8(previous), attempt
 	f.append(stateDir, batch.Record{Key: stateKey(mirror), Value: v.AppendTo(nil), Headers: headers(pairs...)})
 }
 
-// lastEpochs writes the last mirror epochs of all partitions of a topic.
-func (f *testDataDir) lastEpochs(mirror, topic string, epochs ...int32) {
+// writeLastMirrorEpochs writes the last mirror epochs of all partitions of a topic.
+func (f *testDataDir) writeLastMirrorEpochs(mirror, topic string, epochs ...int32) {
 	f.t.Helper()
 	v := wire.NewLastMirrorEpochsValue()
 	t := wire.NewLastMirrorEpochsValueTopicEpochs()
@@ -184,41 +184,41 @@ func (f *testDataDir) writeLifecycle() {
 	f.t.Helper()
 	alice := messages.Requester{Principal: "User:alice", ClientID: "kagami-admin", Host: "10.0.0.7", RequestID: "1-a-1"}
 	node := messages.Requester{Principal: "User:node-1"}
-	f.change(node, topicRecords(messages.MirrorStateTopic, 9, 1)...)
-	f.change(alice, mirrorConfig("bootstrap.servers", "a1:9092,a2:9092"), mirrorConfig("sasl.jaas.config", "s3cret"), mirrorConfig("of.a.newer.build", "s3cret too"))
-	f.change(node, configRecord(messages.ResourceClusterMirror, "another", "bootstrap.servers", "z:1"))
+	f.writeMetadata(node, topicRecords(messages.MirrorStateTopic, 9, 1)...)
+	f.writeMetadata(alice, mirrorConfig("bootstrap.servers", "a1:9092,a2:9092"), mirrorConfig("sasl.jaas.config", "s3cret"), mirrorConfig("of.a.newer.build", "s3cret too"))
+	f.writeMetadata(node, configRecord(messages.ResourceClusterMirror, "another", "bootstrap.servers", "z:1"))
 	alice.RequestID = "1-a-2"
-	f.change(alice, append(topicRecords("t", 1, 2), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
-	f.change(node, topicRecords("unrelated", 2, 1)...)
+	f.writeMetadata(alice, append(topicRecords("t", 1, 2), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
+	f.writeMetadata(node, topicRecords("unrelated", 2, 1)...)
 	const unknown = messages.StateUnknown
 	by := []string{"principal", "User:node-1", "writer", "epoch=0 number=1"}
 	with := func(cause string, more ...string) []string {
 		return append(append([]string{"cause", cause}, by...), more...)
 	}
-	f.state("m", "t", 0, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
-	f.state("m", "t", 1, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
-	f.state("another", "u", 0, messages.StateMirroring, unknown, 0)
-	f.state("m", "t", 0, messages.StateFailed, messages.StateLogTruncation, 1, with("error (fail-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
-	f.state("m", "t", 0, messages.StateLogTruncation, messages.StateLogTruncation, 1, with("retry (retry-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
+	f.writeState("m", "t", 0, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
+	f.writeState("m", "t", 1, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
+	f.writeState("another", "u", 0, messages.StateMirroring, unknown, 0)
+	f.writeState("m", "t", 0, messages.StateFailed, messages.StateLogTruncation, 1, with("error (fail-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
+	f.writeState("m", "t", 0, messages.StateLogTruncation, messages.StateLogTruncation, 1, with("retry (retry-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
 	truncated := []string{"cut", "records=12 bytes=900 from=100 to=112"}
-	f.state("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1, with("aligned (finish-truncation)", truncated...)...)
-	f.state("m", "t", 0, messages.StateMirroring, unknown, 0, with("healthy", truncated...)...)
-	f.state("m", "t", 1, messages.StateMirroring, unknown, 0, with("aligned (finish-truncation)")...)
+	f.writeState("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1, with("aligned (finish-truncation)", truncated...)...)
+	f.writeState("m", "t", 0, messages.StateMirroring, unknown, 0, with("healthy", truncated...)...)
+	f.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("aligned (finish-truncation)")...)
 	gap := []string{"gap", fmt.Sprintf("from=5 to=9 at=%d", f.millis)}
-	f.state("m", "t", 1, messages.StateMirroring, unknown, 0, with("cut or gap", gap...)...)
-	f.change(node, configRecord(messages.ResourceTopic, "t", "retention.ms", "1000"), configRecord(messages.ResourceTopic, "t", "mirror.copied.configs", "retention.ms"))
-	f.change(node, bump(1, 0, 10), bump(1, 1, 10))
+	f.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("cut or gap", gap...)...)
+	f.writeMetadata(node, configRecord(messages.ResourceTopic, "t", "retention.ms", "1000"), configRecord(messages.ResourceTopic, "t", "mirror.copied.configs", "retention.ms"))
+	f.writeMetadata(node, epochBumpRecord(1, 0, 10), epochBumpRecord(1, 1, 10))
 	bob := messages.Requester{Principal: "User:bob", ClientID: "ops", Host: "10.0.0.8", RequestID: "2-b-9"}
-	f.change(bob, mirrorConfig("bootstrap.servers", "a3:9092"), unset(mirrorConfig("sasl.jaas.config", "")))
+	f.writeMetadata(bob, mirrorConfig("bootstrap.servers", "a3:9092"), withNullValue(mirrorConfig("sasl.jaas.config", "")))
 	for _, mirrorName := range []string{"m.paused", "m", "m.stopped"} {
-		f.change(bob, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, mirrorName))
+		f.writeMetadata(bob, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, mirrorName))
 	}
-	f.roll(stateDir)
-	f.state("m", "t", 0, messages.StateStopping, unknown, 0, with("desired stopped (stop)", truncated...)...)
-	f.state("m", "t", 1, messages.StateStopping, unknown, 0, with("desired stopped (stop)", gap...)...)
-	f.lastEpochs("m", "t", 5, 7)
-	f.state("m", "t", 0, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", "cut", "records=14 bytes=1000 from=90 to=92")...)
-	f.state("m", "t", 1, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", gap...)...)
+	f.rollSegment(stateDir)
+	f.writeState("m", "t", 0, messages.StateStopping, unknown, 0, with("desired stopped (stop)", truncated...)...)
+	f.writeState("m", "t", 1, messages.StateStopping, unknown, 0, with("desired stopped (stop)", gap...)...)
+	f.writeLastMirrorEpochs("m", "t", 5, 7)
+	f.writeState("m", "t", 0, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", "cut", "records=14 bytes=1000 from=90 to=92")...)
+	f.writeState("m", "t", 1, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", gap...)...)
 	f.append(stateDir, batch.Record{Key: stateKey("m"), Value: []byte{0, 0, 1}})
 }
 
@@ -226,16 +226,16 @@ func (f *testDataDir) writeLifecycle() {
 func (f *testDataDir) writeDeletion() {
 	f.t.Helper()
 	carol := messages.Requester{Principal: "User:carol", RequestID: "3-c-1"}
-	f.change(carol, remove(1))
-	f.lastEpochs("m", "t")
-	f.state("m", "t", 1, 9, 9, 0) // 9 is not a valid state.
-	f.change(carol, unset(mirrorConfig("bootstrap.servers", "")), unset(mirrorConfig("of.a.newer.build", "")))
+	f.writeMetadata(carol, removeTopicRecord(1))
+	f.writeLastMirrorEpochs("m", "t")
+	f.writeState("m", "t", 1, 9, 9, 0) // 9 is not a valid state.
+	f.writeMetadata(carol, withNullValue(mirrorConfig("bootstrap.servers", "")), withNullValue(mirrorConfig("of.a.newer.build", "")))
 	f.append(stateDir, batch.Record{Key: epochsKey("m"), Headers: headers("cause", "mirror deleted")})
 	f.append(stateDir, batch.Record{Key: stateKey("m"), Headers: headers("cause", "mirror deleted")})
 }
 
-// snapshot writes a metadata snapshot that replaces the log below offset.
-func (f *testDataDir) snapshot(offset int64, records ...metadata.Record) {
+// writeSnapshot writes a metadata snapshot that replaces the log below offset.
+func (f *testDataDir) writeSnapshot(offset int64, records ...metadata.Record) {
 	f.t.Helper()
 	dir := filepath.Join(f.dir, metadataDir)
 	require.NoError(f.t, os.MkdirAll(dir, 0o755))
@@ -249,5 +249,5 @@ func (f *testDataDir) snapshot(offset int64, records ...metadata.Record) {
 	b = batch.Append(b, control, batch.Record{Key: []byte{0, 0, 0, 4}, Value: make([]byte, 3)})
 	require.NoError(f.t, os.WriteFile(filepath.Join(dir, fmt.Sprintf("%020d-%010d.checkpoint", offset, 1)), b, 0o644))
 	f.next[metadataDir] = offset
-	f.roll(metadataDir)
+	f.rollSegment(metadataDir)
 }

@@ -10,7 +10,8 @@ import (
 // Kind is the type of an event. Its values appear in the output of --json.
 type Kind string
 
-// The kinds up to KindDamaged come from __mirror_state, and the rest from the metadata log.
+// These are the event kinds. KindTransition through KindDamaged come from __mirror_state, and the
+// rest from the metadata log.
 const (
 	KindTransition       Kind = "transition"     // a partition changed state, or failed again
 	KindNote             Kind = "note"           // same state with new details, such as a truncation
@@ -21,10 +22,10 @@ const (
 	KindCreated          Kind = "created"        // the mirror was created
 	KindConfigs          Kind = "configs"        // the mirror's configs were altered
 	KindDeleted          Kind = "deleted"        // the mirror was deleted
-	KindStart            Kind = "start"          // a topic was started
-	KindPause            Kind = "pause"          // a topic was paused
-	KindResume           Kind = "resume"         // a topic was resumed
-	KindStop             Kind = "stop"           // a topic was stopped
+	KindStart            Kind = "start"          // a topic's mirroring was started
+	KindPause            Kind = "pause"          // a topic's mirroring was paused
+	KindResume           Kind = "resume"         // a topic's mirroring was resumed
+	KindStop             Kind = "stop"           // a topic's mirroring was stopped (failover)
 	KindLeft             Kind = "left"           // a topic left the mirror
 	KindTopicDeleted     Kind = "topic-deleted"  // a topic was deleted
 	KindTopicConfigs     Kind = "topic-configs"  // a topic's configs were altered
@@ -94,7 +95,7 @@ func newEvent(kind Kind, log, mirror string, millis, offset int64) Event {
 	}
 }
 
-func timeText(millis int64) string { return time.UnixMilli(millis).UTC().Format(timeFormat) }
+func formatTime(millis int64) string { return time.UnixMilli(millis).UTC().Format(timeFormat) }
 
 type requesterJSON struct {
 	Principal string `json:"principal,omitempty"`
@@ -130,7 +131,7 @@ type eventJSON struct {
 // MarshalJSON encodes the event for --json, omitting fields that do not apply.
 func (e Event) MarshalJSON() ([]byte, error) {
 	out := eventJSON{
-		Time: timeText(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From, To: e.To, Cause: e.Cause,
+		Time: formatTime(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From, To: e.To, Cause: e.Cause,
 		Attempt: e.Attempt, Truncation: e.Truncation, Gap: e.Gap, Stop: e.Stop, Error: e.Error, Configs: e.Configs, Detail: e.Detail, Log: e.Log, Offset: e.Offset,
 	}
 	if e.Partition >= 0 {

@@ -21,20 +21,20 @@ var (
 	ErrNoSuchTime = errors.New("no state is known at that time")
 )
 
-// feed converts the batches of one log to events. All times are Unix milliseconds.
-type feed struct {
+// eventReader converts the batches of one log to events. All times are Unix milliseconds.
+type eventReader struct {
 	batches func(ctx context.Context) iter.Seq2[[]byte, error] // nil if the log is not available
 	apply   func(b []byte) ([]Event, error)
 	next    int64 // next expected offset
 	base    int64 // first offset that no snapshot has replaced
 
-	upTo   int64  // if not 0, freeze is called before the first batch after this time
-	freeze func() // saves the state as of upTo
+	freezeAt int64  // time requested with --at, or 0
+	freeze   func() // saves the replayed state; called before the first batch after freezeAt
 
-	order  int64 // highest timestamp so far; keeps events ordered if a clock went back
-	first  int64 // timestamp of the first batch, or 0
-	gapAt  int64 // timestamp of the first batch after the last offset gap, or 0
-	frozen bool  // freeze has been called
+	order          int64 // highest timestamp so far; keeps events ordered if a clock went back
+	first          int64 // timestamp of the first batch, or 0
+	compactedUntil int64 // timestamp of the first batch after the last offsets that compaction removed, or 0
+	frozen         bool  // freeze has been called
 }
 
 // orderedEvent is an event with the sort key that is used to merge the two logs.
@@ -44,7 +44,7 @@ type orderedEvent struct {
 }
 
 // events yields the events that have not been read yet, oldest first.
-func (f *feed) events(ctx context.Context) iter.Seq2[orderedEvent, error] {
+func (f *eventReader) events(ctx context.Context) iter.Seq2[orderedEvent, error] {
 	return func(yield func(orderedEvent, error) bool) {
 		if f.batches == nil {
 			return
@@ -52,7 +52,7 @@ func (f *feed) events(ctx context.Context) iter.Seq2[orderedEvent, error] {
 		for b, err := range f.batches(ctx) {
 			var events []Event
 			if err == nil {
-				events, err = f.batch(b)
+				events, err = f.replayBatch(b)
 			}
 			for _, e := range events {
 				if !yield(orderedEvent{e, f.order}, nil) {
@@ -67,7 +67,7 @@ func (f *feed) events(ctx context.Context) iter.Seq2[orderedEvent, error] {
 	}
 }
 
-func (f *feed) batch(b []byte) ([]Event, error) {
+func (f *eventReader) replayBatch(b []byte) ([]Event, error) {
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		return nil, err
@@ -77,10 +77,10 @@ func (f *feed) batch(b []byte) ([]Event, error) {
 		f.first = f.order
 	}
 	if h.BaseOffset > f.next {
-		f.gapAt = f.order // Compaction removed the preceding records.
+		f.compactedUntil = f.order // Compaction removed the preceding records.
 	}
 	f.next = h.LastOffset() + 1
-	if f.upTo != 0 && f.order > f.upTo && !f.frozen {
+	if f.freezeAt != 0 && f.order > f.freezeAt && !f.frozen {
 		f.frozen = true
 		f.freeze()
 	}
@@ -92,11 +92,11 @@ func (f *feed) batch(b []byte) ([]Event, error) {
 type history struct {
 	mirror      string
 	replay      *stateReplay
-	states      *feed
+	states      *eventReader
 	requests    *metadataReplay  // nil if the metadata log is not readable
 	metadataErr error            // why the metadata log is not readable
-	readers     []*segmentReader // checked for incomplete last batches
-	metadata    *feed
+	readers     []*segmentReader // readers of a data directory; notes reports their incomplete last batches
+	metadata    *eventReader
 	known       []string // mirrors that the running cluster lists
 
 	requesters map[string]messages.Requester // who last set each topic's desired state
@@ -104,8 +104,8 @@ type history struct {
 }
 
 func newHistory(mirror string) *history {
-	h := &history{mirror: mirror, replay: newStateReplay(mirror), metadata: &feed{}, requesters: map[string]messages.Requester{}}
-	h.states = &feed{apply: h.replay.apply, freeze: h.replay.freeze}
+	h := &history{mirror: mirror, replay: newStateReplay(mirror), metadata: &eventReader{}, requesters: map[string]messages.Requester{}}
+	h.states = &eventReader{apply: h.replay.apply, freeze: h.replay.freeze}
 	return h
 }
 
@@ -113,7 +113,7 @@ func newHistory(mirror string) *history {
 func (h *history) addMetadataLog(base *metadata.Image, batches func(context.Context) iter.Seq2[[]byte, error]) {
 	h.requests = newMetadataReplay(h.mirror, base)
 	next := base.Offset() + 1
-	h.metadata = &feed{batches: batches, apply: h.requests.apply, freeze: h.requests.freeze, next: next, base: next}
+	h.metadata = &eventReader{batches: batches, apply: h.requests.apply, freeze: h.requests.freeze, next: next, base: next}
 }
 
 // events yields the unread events of both logs in time order. On equal timestamps, a request
@@ -133,10 +133,10 @@ func (h *history) events(ctx context.Context) iter.Seq2[Event, error] {
 			}
 			var e Event
 			if isRequest && (!isState || request.order <= state.order) {
-				e = h.attribute(request)
+				e = h.attachRequester(request)
 				request, err2, isRequest = nextRequest()
 			} else {
-				e = h.attribute(state)
+				e = h.attachRequester(state)
 				state, err1, isState = nextState()
 			}
 			if !yield(e, nil) {
@@ -146,8 +146,9 @@ func (h *history) events(ctx context.Context) iter.Seq2[Event, error] {
 	}
 }
 
-// attribute links a transition to the admin request that caused it.
-func (h *history) attribute(t orderedEvent) Event {
+// attachRequester returns the event, with For set if an admin request caused the transition. It
+// must see all events in order, because it remembers each topic's latest requester.
+func (h *history) attachRequester(t orderedEvent) Event {
 	if h.first == 0 {
 		h.first = t.order
 	}
@@ -161,8 +162,8 @@ func (h *history) attribute(t orderedEvent) Event {
 	return e
 }
 
-// drain passes every event up to the current end of the logs to emit.
-func (h *history) drain(ctx context.Context, emit func(Event) error) error {
+// emitUnreadEvents passes every event up to the current end of the logs to emit.
+func (h *history) emitUnreadEvents(ctx context.Context, emit func(Event) error) error {
 	for e, err := range h.events(ctx) {
 		if err == nil {
 			err = emit(e)
@@ -175,7 +176,7 @@ func (h *history) drain(ctx context.Context, emit func(Event) error) error {
 }
 
 // checkMirrorExists returns ErrUnknownMirror, with a list of the known mirrors, if the mirror was
-// never seen. Call it after drain.
+// never seen. Call it after emitUnreadEvents.
 func (h *history) checkMirrorExists() error {
 	names := maps.Clone(h.replay.seenMirrors)
 	for _, n := range h.known {
@@ -190,7 +191,7 @@ func (h *history) checkMirrorExists() error {
 	return fmt.Errorf("%w: no history found for %s (%s)", ErrUnknownMirror, h.mirror, knownMirrorsText(slices.Sorted(maps.Keys(names))))
 }
 
-// notes describes the parts of the history that are missing. Call it after drain.
+// notes describes the parts of the history that are missing. Call it after emitUnreadEvents.
 func (h *history) notes() []string {
 	var out []string
 	if h.requests == nil {
@@ -198,10 +199,10 @@ func (h *history) notes() []string {
 	} else if h.metadata.incomplete() && h.metadata.first == 0 {
 		out = append(out, "no requests are known: a snapshot replaced the metadata log")
 	} else if h.metadata.incomplete() {
-		out = append(out, "requests are known from "+timeText(h.metadata.completeFrom())+": a snapshot replaced the earlier metadata log")
+		out = append(out, "requests are known from "+formatTime(h.metadata.completeFrom())+": a snapshot replaced the earlier metadata log")
 	}
-	if h.states.gapAt != 0 {
-		out = append(out, "states are complete from "+timeText(h.states.gapAt)+": older records were compacted (mirror.state.audit.retention.ms)")
+	if h.states.compactedUntil != 0 {
+		out = append(out, "states are complete from "+formatTime(h.states.compactedUntil)+": older records were compacted (mirror.state.audit.retention.ms)")
 	}
 	for _, f := range h.readers {
 		if f.tailNote != "" {
@@ -215,33 +216,33 @@ func (h *history) notes() []string {
 }
 
 // incomplete reports whether compaction or a snapshot has removed part of the log.
-func (f *feed) incomplete() bool { return f.gapAt != 0 || f.base > 0 }
+func (f *eventReader) incomplete() bool { return f.compactedUntil != 0 || f.base > 0 }
 
-func (f *feed) completeFrom() int64 { return max(f.gapAt, f.first) }
+func (f *eventReader) completeFrom() int64 { return max(f.compactedUntil, f.first) }
 
 // Row is the state of one partition at a point in time.
 type Row struct {
 	Topic     string
 	Partition int32
 	messages.PartitionState
-	Since   int64            // when it entered the state, in Unix ms; 0 if unknown
+	Since   int64            // when the partition entered its state, in Unix ms; 0 if unknown
 	Desired messages.Desired // DesiredNone if unknown
 }
 
 // stateAt reads both logs and returns the partition states at the given time. It fails with
 // [ErrNoSuchTime] or [ErrUnknownMirror] if they cannot be determined.
 func (h *history) stateAt(ctx context.Context, millis int64) ([]Row, error) {
-	upTo := max(1, millis) // 0 would mean no limit.
-	h.states.upTo, h.metadata.upTo = upTo, upTo
-	if err := h.drain(ctx, func(Event) error { return nil }); err != nil {
+	freezeAt := max(1, millis) // A freezeAt of 0 would select the latest state instead.
+	h.states.freezeAt, h.metadata.freezeAt = freezeAt, freezeAt
+	if err := h.emitUnreadEvents(ctx, func(Event) error { return nil }); err != nil {
 		return nil, err
 	}
 	if err := h.checkMirrorExists(); err != nil {
 		return nil, err
 	}
-	if h.states.gapAt > millis {
+	if h.states.compactedUntil > millis {
 		return nil, fmt.Errorf("%w: the history is complete only from %s, because older records were compacted (mirror.state.audit.retention.ms)",
-			ErrNoSuchTime, timeText(h.states.gapAt))
+			ErrNoSuchTime, formatTime(h.states.compactedUntil))
 	}
 	replay := h.replay
 	if replay.frozen != nil {
@@ -251,10 +252,10 @@ func (h *history) stateAt(ctx context.Context, millis int64) ([]Row, error) {
 		if h.first == 0 || h.first > millis {
 			return nil, h.beforeHistoryError()
 		}
-		return replay.rows(), nil
+		return replay.recordedRows(), nil
 	}
 	if h.metadata.incomplete() && h.metadata.completeFrom() > millis {
-		return nil, fmt.Errorf("%w: the metadata log begins at %s, because a snapshot replaced older records", ErrNoSuchTime, timeText(h.metadata.completeFrom()))
+		return nil, fmt.Errorf("%w: the metadata log begins at %s, because a snapshot replaced older records", ErrNoSuchTime, formatTime(h.metadata.completeFrom()))
 	}
 	image := h.requests.image
 	if h.requests.frozen != nil {
@@ -262,7 +263,7 @@ func (h *history) stateAt(ctx context.Context, millis int64) ([]Row, error) {
 	}
 	switch {
 	case image.Mirror(h.mirror) != nil:
-		return replay.rowsOf(image), nil
+		return replay.rowsForImage(image), nil
 	case h.first > millis:
 		return nil, h.beforeHistoryError()
 	}
@@ -273,26 +274,26 @@ func (h *history) beforeHistoryError() error {
 	if h.first == 0 {
 		return fmt.Errorf("%w: mirror %s has no history yet", ErrNoSuchTime, h.mirror)
 	}
-	return fmt.Errorf("%w: the history of mirror %s begins at %s", ErrNoSuchTime, h.mirror, timeText(h.first))
+	return fmt.Errorf("%w: the history of mirror %s begins at %s", ErrNoSuchTime, h.mirror, formatTime(h.first))
 }
 
-// rows returns the partitions that have a state record.
-func (s *stateReplay) rows() []Row {
+// recordedRows returns the partitions that have a state record.
+func (s *stateReplay) recordedRows() []Row {
 	var out []Row
 	for _, tp := range s.shard.Partitions(s.mirror) {
-		out = append(out, s.row(tp, messages.NoOffset, messages.DesiredNone))
+		out = append(out, s.partitionRow(tp, messages.NoOffset, messages.DesiredNone))
 	}
 	return out
 }
 
-// rowsOf returns every partition of the mirror's topics in image, as the coordinator would report
-// it. It prefers the image's leader epoch if that is higher, because a crash raises the epoch
-// without writing a state record.
-func (s *stateReplay) rowsOf(image *metadata.Image) []Row {
+// rowsForImage returns every partition of the mirror's topics in image, as the coordinator would
+// report it. A row gets the higher of the leader epochs in the image and in the state record,
+// because a restart after a crash raises the epoch without writing a state record.
+func (s *stateReplay) rowsForImage(image *metadata.Image) []Row {
 	var out []Row
 	for _, t := range image.TopicsOfMirror(s.mirror) {
 		for i := range t.Partitions {
-			r := s.row(messages.TopicPartition{Topic: t.Name, Partition: int32(i)}, t.CreatedAt, t.Desired)
+			r := s.partitionRow(messages.TopicPartition{Topic: t.Name, Partition: int32(i)}, t.CreatedAt, t.Desired)
 			r.LeaderEpoch = max(r.LeaderEpoch, t.Partitions[i].LeaderEpoch)
 			out = append(out, r)
 		}
@@ -300,7 +301,7 @@ func (s *stateReplay) rowsOf(image *metadata.Image) []Row {
 	return out
 }
 
-func (s *stateReplay) row(tp messages.TopicPartition, created int64, desired messages.Desired) Row {
+func (s *stateReplay) partitionRow(tp messages.TopicPartition, created int64, desired messages.Desired) Row {
 	st := s.shard.Get(s.mirror, tp, created)
 	r := Row{Topic: tp.Topic, Partition: tp.Partition, PartitionState: st, Desired: desired}
 	if st.State != messages.StateUnknown {

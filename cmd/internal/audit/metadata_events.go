@@ -14,9 +14,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// hidden replaces the value of a sensitive config. It also replaces that of an unknown config,
-// which may be sensitive in a newer version.
-const hidden = "(hidden)"
+// hiddenValue is printed instead of the value of a sensitive config. Unknown configs are hidden
+// too, because they may be sensitive in a newer version.
+const hiddenValue = "(hidden)"
 
 // displayValue returns the text to print for a config value, hiding secrets.
 func displayValue(set *config.Set, name string, value *string) string {
@@ -25,7 +25,7 @@ func displayValue(set *config.Set, name string, value *string) string {
 	case value == nil:
 		return "(removed)"
 	case def == nil || def.Sensitive():
-		return hidden
+		return hiddenValue
 	}
 	return *value
 }
@@ -62,15 +62,15 @@ func (r *metadataReplay) apply(b []byte) ([]Event, error) {
 	if step.Stale {
 		return nil, nil
 	}
-	at := newEvent("", LogMetadata, r.mirror, h.MaxTimestamp, h.BaseOffset)
-	at.By = step.Requester
+	template := newEvent("", LogMetadata, r.mirror, h.MaxTimestamp, h.BaseOffset)
+	template.By = step.Requester
 	var out []Event
-	if e, ok := r.mirrorEvent(step, at); ok {
+	if e, ok := r.mirrorEvent(step, template); ok {
 		out = append(out, e)
 	}
-	out = append(out, r.aclEvents(step, at)...)
+	out = append(out, r.aclEvents(step, template)...)
 	for _, name := range slices.Sorted(maps.Keys(step.Delta.Topics)) {
-		out = append(out, r.topicEvents(step, name, at)...)
+		out = append(out, r.topicEvents(step, name, template)...)
 	}
 	return out, nil
 }
@@ -111,18 +111,19 @@ func changedConfigs(records []metadata.Record, kind messages.ResourceType, name 
 	return out
 }
 
-// topicEvents returns the events for a topic that belongs to the mirror before or after step.
-func (r *metadataReplay) topicEvents(step metadata.Step, name string, at Event) []Event {
+// topicEvents returns the events that one metadata batch causes for the named topic. There are
+// none unless the topic belongs to the mirror before or after the batch.
+func (r *metadataReplay) topicEvents(step metadata.Step, name string, template Event) []Event {
 	before, now := step.Delta.Old.Topic(name), step.Delta.New.Topic(name)
 	wasMember, isMember := before != nil && before.Mirror == r.mirror, now != nil && now.Mirror == r.mirror
 	if !wasMember && !isMember {
 		return nil
 	}
-	at.Topic = name
+	template.Topic = name
 	recreated := before != nil && now != nil && before.CreatedAt != now.CreatedAt
 	var out []Event
 	if wasMember && (now == nil || recreated) {
-		e := at
+		e := template
 		e.Kind, e.Detail = KindTopicDeleted, "id "+before.ID.String()
 		out = append(out, e)
 		wasMember, before = false, nil
@@ -131,7 +132,7 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, at Event) 
 		return out
 	}
 	if kind := requestKind(before, now, wasMember, isMember); kind != "" {
-		e := at
+		e := template
 		e.Kind = kind
 		if before == nil {
 			e.Detail = fmt.Sprintf("topic created, id %s, partitions: %d", now.ID, len(now.Partitions))
@@ -145,11 +146,11 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, at Event) 
 		return out
 	}
 	if set := changedConfigs(step.Records, messages.ResourceTopic, name, config.Topic()); len(set) > 0 {
-		e := at
+		e := template
 		e.Kind, e.Configs = KindTopicConfigs, set
 		out = append(out, e)
 	}
-	return append(out, leaderEvents(before, now, at)...)
+	return append(out, leaderEvents(before, now, template)...)
 }
 
 // requestKind derives the admin request from a change of the topic's mirror.name. It returns an
@@ -176,10 +177,10 @@ func requestKind(before, now *metadata.Topic, wasMember, isMember bool) Kind {
 	return KindLeft
 }
 
-func leaderEvents(before, now *metadata.Topic, at Event) []Event {
+func leaderEvents(before, now *metadata.Topic, template Event) []Event {
 	var out []Event
 	if len(now.Partitions) > len(before.Partitions) {
-		e := at
+		e := template
 		e.Kind, e.Detail = KindPartitionsAdded, fmt.Sprintf("increased to %d from %d", len(now.Partitions), len(before.Partitions))
 		out = append(out, e)
 	}
@@ -188,7 +189,7 @@ func leaderEvents(before, now *metadata.Topic, at Event) []Event {
 		if !ok || p.Leader == old.Leader && p.LeaderEpoch == old.LeaderEpoch {
 			continue
 		}
-		e := at
+		e := template
 		e.Kind, e.Partition, e.LeaderEpoch = KindLeader, int32(i), p.LeaderEpoch
 		e.Detail = fmt.Sprintf("epoch was %d", old.LeaderEpoch)
 		if p.Leader != old.Leader {

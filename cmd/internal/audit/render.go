@@ -21,20 +21,21 @@ const (
 	summaryWidth = 32
 )
 
-// causeTexts rewords stored causes for the text output. JSON output keeps the stored values.
+// causeTexts gives clearer wording, for the text output, to some of the transition causes stored
+// in __mirror_state. JSON output keeps the stored values.
 var causeTexts = map[string]string{
 	"cut or gap":                     "truncation or gap",
 	"stop step 2: last mirror epoch": "stop",
 }
 
-// line formats an event as text, in one of these forms:
+// formatLine formats an event as text, in one of these forms:
 //
 //	TIME  TOPIC-PARTITION  FROM -> TO  attempt=1 cause="..." by=... error="..."
 //	TIME  TOPIC            stop        by=... request=...
 //	TIME  mirror M         configs     bootstrap.servers=... by=...
-func (e Event) line() string {
-	fields := e.fields()
-	s := fmt.Sprintf("%s  %-*s  %-*s  %s", timeText(e.Millis), subjectWidth, e.subject(), summaryWidth, e.summary(), strings.Join(fields, " "))
+func (e Event) formatLine() string {
+	fields := e.formatFields()
+	s := fmt.Sprintf("%s  %-*s  %-*s  %s", formatTime(e.Millis), subjectWidth, e.subject(), summaryWidth, e.summary(), strings.Join(fields, " "))
 	return strings.TrimRight(s, " ")
 }
 
@@ -72,11 +73,11 @@ func (e Event) summary() string {
 	return strings.ReplaceAll(string(e.Kind), "-", " ")
 }
 
-func (e Event) fields() []string {
+func (e Event) formatFields() []string {
 	var out []string
 	add := func(name, value string) {
 		if value != "" {
-			out = append(out, name+"="+quoted(value))
+			out = append(out, name+"="+quoteIfNeeded(value))
 		}
 	}
 	if e.Attempt != 0 {
@@ -102,7 +103,7 @@ func (e Event) fields() []string {
 		add("stop", e.Stop.String())
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.Configs)) {
-		out = append(out, name+"="+quoted(e.Configs[name]))
+		out = append(out, name+"="+quoteIfNeeded(e.Configs[name]))
 	}
 	add("detail", e.Detail)
 	add("cause", cmp.Or(causeTexts[e.Cause], e.Cause))
@@ -122,14 +123,14 @@ func requesterFields(prefix string, by messages.Requester) []string {
 			name = strings.TrimSuffix(prefix, "-")
 		}
 		if f[1] != "" {
-			out = append(out, name+"="+quoted(f[1]))
+			out = append(out, name+"="+quoteIfNeeded(f[1]))
 		}
 	}
 	return out
 }
 
-// quoted quotes a value that is empty or contains spaces, quotes or control characters.
-func quoted(s string) string {
+// quoteIfNeeded quotes a value that is empty or contains spaces, quotes or control characters.
+func quoteIfNeeded(s string) string {
 	if s == "" || strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r == '"' || r == 0x7f }) {
 		return strconv.Quote(s)
 	}
@@ -145,17 +146,17 @@ type printer struct {
 	asJSON bool
 }
 
-func (p printer) event(e Event) error {
+func (p printer) printEvent(e Event) error {
 	if p.asJSON {
-		return p.json(e)
+		return p.printJSON(e)
 	}
-	if _, err := fmt.Fprintln(p.out, e.line()); err != nil {
+	if _, err := fmt.Fprintln(p.out, e.formatLine()); err != nil {
 		return fmt.Errorf("%w: %w", errPrint, err)
 	}
 	return nil
 }
 
-func (p printer) json(v any) error {
+func (p printer) printJSON(v any) error {
 	enc := json.NewEncoder(p.out)
 	enc.SetEscapeHTML(false)
 	if err := enc.Encode(v); err != nil {
@@ -194,13 +195,13 @@ type rowJSON struct {
 	Stop *messages.StopRecord `json:"stop,omitempty"`
 }
 
-func (p printer) rows(mirror string, millis int64, rows []Row) error {
+func (p printer) printStates(mirror string, millis int64, rows []Row) error {
 	if !p.asJSON {
 		table := make([]kafkacli.StateRow, len(rows))
 		for i, r := range rows {
 			table[i] = kafkacli.StateRow{
 				Mirror: mirror, Topic: r.Topic, Partition: r.Partition, State: r.State.String(), LastMirrorEpoch: r.LastMirrorEpoch,
-				Since: sinceText(r.Since), Retry: r.RetryAttempt, Error: r.Error,
+				Since: formatOptionalTime(r.Since), Retry: r.RetryAttempt, Error: r.Error,
 			}
 		}
 		kafkacli.PrintStates(p.out, table)
@@ -208,8 +209,8 @@ func (p printer) rows(mirror string, millis int64, rows []Row) error {
 	}
 	for _, r := range rows {
 		j := rowJSON{
-			Time: timeText(millis), Mirror: mirror, Topic: r.Topic, Partition: r.Partition, SourceOffset: -1, DestinationOffset: -1, Lag: -1,
-			State: r.State.String(), LastMirrorEpoch: r.LastMirrorEpoch, Since: sinceText(r.Since), Retry: r.RetryAttempt, Error: r.Error, LeaderEpoch: r.LeaderEpoch,
+			Time: formatTime(millis), Mirror: mirror, Topic: r.Topic, Partition: r.Partition, SourceOffset: -1, DestinationOffset: -1, Lag: -1,
+			State: r.State.String(), LastMirrorEpoch: r.LastMirrorEpoch, Since: formatOptionalTime(r.Since), Retry: r.RetryAttempt, Error: r.Error, LeaderEpoch: r.LeaderEpoch,
 			Stop: r.StopRecord(),
 		}
 		if r.Previous != messages.StateUnknown {
@@ -224,19 +225,19 @@ func (p printer) rows(mirror string, millis int64, rows []Row) error {
 		if r.GapFrom >= 0 {
 			j.GapFrom, j.GapTo = &r.GapFrom, &r.GapTo
 			if r.GapAtMillis > 0 {
-				j.GapTime = timeText(r.GapAtMillis)
+				j.GapTime = formatTime(r.GapAtMillis)
 			}
 		}
-		if err := p.json(j); err != nil {
+		if err := p.printJSON(j); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func sinceText(millis int64) string {
+func formatOptionalTime(millis int64) string {
 	if millis == 0 {
 		return ""
 	}
-	return timeText(millis)
+	return formatTime(millis)
 }

@@ -28,8 +28,8 @@ func newStateReplay(mirror string) *stateReplay {
 	}
 }
 
-// freeze saves the current state. Later records are applied to an empty state, and serve only to
-// find when the mirror's history begins.
+// freeze saves the states replayed so far in s.frozen, as the result of --at. The replay continues
+// with empty states, so that later records cannot change that result.
 func (s *stateReplay) freeze() {
 	s.frozen = &stateReplay{mirror: s.mirror, shard: s.shard, since: s.since}
 	s.shard, s.since = mirrorstate.NewShard(0), map[messages.TopicPartition]int64{}
@@ -45,39 +45,39 @@ func (s *stateReplay) apply(b []byte) ([]Event, error) {
 		}
 		r, err := coordinator.DecodeStateRecord(rec)
 		if err != nil {
-			out = append(out, s.damaged(rec, r.Mirror, err)...)
+			out = append(out, s.reportDamagedRecord(rec, r.Mirror, err)...)
 			continue
 		}
 		s.seenMirrors[r.Mirror] = struct{}{}
 		if r.Mirror != s.mirror {
 			continue
 		}
-		at := newEvent("", LogStates, s.mirror, rec.Timestamp, rec.Offset)
-		at.Cause, at.By.Principal, at.By.RequestID = r.Cause, r.Principal, r.RequestID
+		template := newEvent("", LogStates, s.mirror, rec.Timestamp, rec.Offset)
+		template.Cause, template.By.Principal, template.By.RequestID = r.Cause, r.Principal, r.RequestID
 		switch r.Kind {
 		case mirrorstate.RecordState:
-			out = append(out, s.state(r, at))
+			out = append(out, s.applyStateRecord(r, template))
 		case mirrorstate.RecordEpochs:
-			out = append(out, s.epochs(r, at)...)
+			out = append(out, s.applyEpochsRecord(r, template)...)
 		case mirrorstate.RecordStatesTombstone, mirrorstate.RecordEpochsTombstone:
-			at.Kind, at.Detail = KindTombstone, "all states"
+			template.Kind, template.Detail = KindTombstone, "all states"
 			if r.Kind == mirrorstate.RecordEpochsTombstone {
-				at.Detail = "all last mirror epochs"
+				template.Detail = "all last mirror epochs"
 			} else {
 				clear(s.since)
 			}
 			if err := s.shard.Apply(r); err != nil {
 				return out, err
 			}
-			out = append(out, at)
+			out = append(out, template)
 		}
 	}
 	return out, nil
 }
 
-// damaged returns an event for an undecodable record of this mirror. If even the mirror name is
-// unreadable, it counts the record for a final note.
-func (s *stateReplay) damaged(rec batch.Record, mirror string, err error) []Event {
+// reportDamagedRecord returns an event for an undecodable record of this mirror. If even the
+// mirror name is unreadable, it only counts the record, and the audit prints the count at the end.
+func (s *stateReplay) reportDamagedRecord(rec batch.Record, mirror string, err error) []Event {
 	switch mirror {
 	case s.mirror:
 		e := newEvent(KindDamaged, LogStates, s.mirror, rec.Timestamp, rec.Offset)
@@ -91,7 +91,7 @@ func (s *stateReplay) damaged(rec batch.Record, mirror string, err error) []Even
 	return nil
 }
 
-func (s *stateReplay) state(r mirrorstate.Record, e Event) Event {
+func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 	tp := r.Partition
 	e.Topic, e.Partition, e.LeaderEpoch = tp.Topic, tp.Partition, r.State.LeaderEpoch
 	before := s.shard.Get(s.mirror, tp, r.Created)
@@ -120,15 +120,15 @@ func (s *stateReplay) state(r mirrorstate.Record, e Event) Event {
 	if now.GapFrom != messages.NoOffset && (now.GapFrom != before.GapFrom || now.GapTo != before.GapTo) {
 		e.Gap = &Gap{From: now.GapFrom, To: now.GapTo}
 		if now.GapAtMillis > 0 {
-			e.Gap.Time = timeText(now.GapAtMillis)
+			e.Gap.Time = formatTime(now.GapAtMillis)
 		}
 	}
 	return e
 }
 
-// epochs returns an event for each last mirror epoch that changed. The record always holds the
+// applyEpochsRecord returns an event for each last mirror epoch that changed. The record always holds the
 // epochs of the entire mirror.
-func (s *stateReplay) epochs(r mirrorstate.Record, at Event) []Event {
+func (s *stateReplay) applyEpochsRecord(r mirrorstate.Record, template Event) []Event {
 	before := map[messages.TopicPartition]int32{}
 	for _, tp := range s.shard.Partitions(s.mirror) {
 		before[tp] = s.shard.Get(s.mirror, tp, messages.NoOffset).LastMirrorEpoch
@@ -136,7 +136,7 @@ func (s *stateReplay) epochs(r mirrorstate.Record, at Event) []Event {
 	_ = s.shard.Apply(r) // Applying a decoded epochs record cannot fail.
 	var out []Event
 	for _, tp := range s.shard.Partitions(s.mirror) {
-		e := at
+		e := template
 		e.Kind, e.Topic, e.Partition = KindLastEpoch, tp.Topic, tp.Partition
 		e.LastMirrorEpoch = s.shard.Get(s.mirror, tp, messages.NoOffset).LastMirrorEpoch
 		old, known := before[tp]
@@ -150,7 +150,7 @@ func (s *stateReplay) epochs(r mirrorstate.Record, at Event) []Event {
 		out = append(out, e)
 	}
 	for tp, old := range before { // These partitions no longer exist.
-		e := at
+		e := template
 		e.Kind, e.Topic, e.Partition, e.Detail = KindLastEpochDeleted, tp.Topic, tp.Partition, fmt.Sprintf("was %d", old)
 		out = append(out, e)
 	}

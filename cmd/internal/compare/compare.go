@@ -28,8 +28,8 @@ type Row struct {
 	Difference  string // describes the first difference; empty if there is none
 }
 
-// Equal reports whether the partition is the same on both sides: same batches
-// in the common range, nothing missing below it, and the same log end.
+// Equal reports whether the destination has all of the source's records for this partition,
+// unchanged, and the same log end offset.
 func (r Row) Equal() bool { return r.Difference == "" }
 
 // Topic is a topic to compare and its partition count on the destination.
@@ -46,7 +46,7 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 		names[i] = t.Name
 	}
 	for _, s := range []*Side{source, dest} {
-		if err := s.load(ctx, names); err != nil {
+		if err := s.loadMetadata(ctx, names); err != nil {
 			return nil, err
 		}
 	}
@@ -81,13 +81,13 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 
 func comparePartition(ctx context.Context, source, dest *Side, topic string, p int32, opts Options) (Row, error) {
 	row := Row{Topic: topic, Partition: p}
-	// Read the destination first. Its log start follows the source's, and could otherwise appear
-	// to be ahead.
-	db, err := dest.bounds(ctx, topic, p)
+	// Read the destination's offsets first. If the source deleted records between the two reads,
+	// the other order could show a destination whose log starts after the source's.
+	db, err := dest.listOffsets(ctx, topic, p)
 	if err != nil {
 		return row, err
 	}
-	sb, err := source.bounds(ctx, topic, p)
+	sb, err := source.listOffsets(ctx, topic, p)
 	if err != nil {
 		return row, err
 	}

@@ -14,8 +14,8 @@ import (
 
 var topicID = messages.TopicID{1, 2, 3}
 
-// startSide starts a stub cluster with topic "t" and calls fill to populate it.
-func startSide(t *testing.T, name string, fill func(*stub.State, *stub.Topic)) *Side {
+// startStubCluster starts a stub cluster with topic "t" and calls fill to populate it.
+func startStubCluster(t *testing.T, name string, fill func(*stub.State, *stub.Topic)) *Side {
 	t.Helper()
 	c, err := stub.Start(stub.Options{ClusterID: name})
 	require.NoError(t, err)
@@ -27,8 +27,8 @@ func startSide(t *testing.T, name string, fill func(*stub.State, *stub.Topic)) *
 	return &Side{Name: name, Client: cl}
 }
 
-// record returns a batch with one record at the given offset.
-func record(offset int64, key, value string) []byte {
+// recordBatch returns a batch with one record at the given offset.
+func recordBatch(offset int64, key, value string) []byte {
 	return stub.Build(stub.Spec{Base: offset, Epoch: 3, Timestamp: offset, Records: []stub.Record{{Key: []byte(key), Value: []byte(value)}}})
 }
 
@@ -36,22 +36,22 @@ func tombstone(offset int64, key string) []byte {
 	return stub.Build(stub.Spec{Base: offset, Epoch: 3, Timestamp: offset, Records: []stub.Record{{Key: []byte(key)}}})
 }
 
-func inTxn(offset int64, key string) []byte {
+func txnBatch(offset int64, key string) []byte {
 	return stub.Build(stub.Spec{Base: offset, Epoch: 3, Producer: true, ProducerID: 7, Transactional: true, Records: []stub.Record{{Key: []byte(key), Value: []byte("v")}}})
 }
 
 func marker(offset int64, commit bool) []byte { return stub.EndMarker(offset, 3, 7, 0, commit) }
 
-func trimmed(start int64, batches ...[]byte) func(*stub.State, *stub.Topic) {
+func withLogStart(start int64, batches ...[]byte) func(*stub.State, *stub.Topic) {
 	return func(_ *stub.State, t *stub.Topic) { t.Partitions[0].Put(batches...); t.Partitions[0].Trim(start) }
 }
 
-func put(batches ...[]byte) func(*stub.State, *stub.Topic) {
+func withBatches(batches ...[]byte) func(*stub.State, *stub.Topic) {
 	return func(_ *stub.State, t *stub.Topic) { t.Partitions[0].Put(batches...) }
 }
 
-func TestRun(t *testing.T) {
-	three := [][]byte{record(0, "a", "1"), record(1, "b", "2"), record(2, "c", "3")}
+func TestRunReportsFirstDifferenceBetweenClusters(t *testing.T) {
+	three := [][]byte{recordBatch(0, "a", "1"), recordBatch(1, "b", "2"), recordBatch(2, "c", "3")}
 	otherKey := bytes.Clone(three[1])
 	otherKey[len(otherKey)-1] ^= 1 // Change the record without updating the CRC.
 	for _, tc := range []struct {
@@ -61,63 +61,63 @@ func TestRun(t *testing.T) {
 		want             string // substring of the difference; empty if equal
 		batches, removed int64
 	}{
-		{name: "equal", source: put(three...), dest: put(three...), batches: 3},
-		{name: "empty", source: put(), dest: put()},
-		{name: "deep equal", source: put(three...), dest: put(three...), deep: true, batches: 3},
-		{name: "different record", source: put(three...), dest: put(three[0], record(1, "b", "9"), three[2]), want: "batch headers differ", batches: 1},
-		{name: "deep comparison ignores an equal CRC", source: put(three...), dest: put(three[0], otherKey, three[2]), deep: true, want: "bytes differ", batches: 1},
-		{name: "shallow comparison trusts the CRC", source: put(three...), dest: put(three[0], otherKey, three[2]), batches: 3},
-		{name: "destination is behind", source: put(three...), dest: put(three[:2]...), want: "log end offset is 3 on the source, 2", batches: 2},
-		{name: "destination has more", source: put(three[:2]...), dest: put(three...), want: "log end offset is 2 on the source, 3", batches: 2},
-		{name: "hole", source: put(three...), dest: put(three[0], three[2]), want: "batch headers differ", batches: 1},
+		{name: "equal", source: withBatches(three...), dest: withBatches(three...), batches: 3},
+		{name: "empty", source: withBatches(), dest: withBatches()},
+		{name: "deep equal", source: withBatches(three...), dest: withBatches(three...), deep: true, batches: 3},
+		{name: "different record", source: withBatches(three...), dest: withBatches(three[0], recordBatch(1, "b", "9"), three[2]), want: "batch headers differ", batches: 1},
+		{name: "deep comparison ignores an equal CRC", source: withBatches(three...), dest: withBatches(three[0], otherKey, three[2]), deep: true, want: "bytes differ", batches: 1},
+		{name: "shallow comparison trusts the CRC", source: withBatches(three...), dest: withBatches(three[0], otherKey, three[2]), batches: 3},
+		{name: "destination is behind", source: withBatches(three...), dest: withBatches(three[:2]...), want: "log end offset is 3 on the source, 2", batches: 2},
+		{name: "destination has more", source: withBatches(three[:2]...), dest: withBatches(three...), want: "log end offset is 2 on the source, 3", batches: 2},
+		{name: "hole", source: withBatches(three...), dest: withBatches(three[0], three[2]), want: "batch headers differ", batches: 1},
 		{
-			name: "hole at the end", source: put(three...), want: "on one side only", batches: 2,
+			name: "hole at the end", source: withBatches(three...), want: "on one side only", batches: 2,
 			dest: func(_ *stub.State, t *stub.Topic) { t.Partitions[0].Put(three[:2]...); t.Partitions[0].EndAt = 3 },
 		},
 		{
-			name: "trimmed on the source", dest: put(three...), batches: 2,
+			name: "trimmed on the source", dest: withBatches(three...), batches: 2,
 			source: func(_ *stub.State, t *stub.Topic) { t.Partitions[0].Put(three...); t.Partitions[0].Trim(1) },
 		},
 		{
-			name: "recreated topic", source: put(three...), want: "topic id is", batches: 3,
+			name: "recreated topic", source: withBatches(three...), want: "topic id is", batches: 3,
 			dest: func(_ *stub.State, t *stub.Topic) { t.Partitions[0].Put(three...); t.ID = messages.TopicID{9} },
 		},
 		{
-			name: "fewer partitions", source: put(three...), want: "1 partitions on the source, 2 on the destination", batches: 3,
+			name: "fewer partitions", source: withBatches(three...), want: "1 partitions on the source, 2 on the destination", batches: 3,
 			dest: func(_ *stub.State, t *stub.Topic) {
 				t.Partitions[0].Put(three...)
 				t.Partitions = append(t.Partitions, &stub.Partition{})
 			},
 		},
 		{
-			name: "topic deleted on the source", source: func(s *stub.State, _ *stub.Topic) { delete(s.Topics, "t") }, dest: put(three...),
+			name: "topic deleted on the source", source: func(s *stub.State, _ *stub.Topic) { delete(s.Topics, "t") }, dest: withBatches(three...),
 			want: "does not exist on the source",
 		},
 		{name: "old value compacted on the source", compacted: true, batches: 2, removed: 1,
-			source: put(record(1, "b", "2"), record(2, "a", "3")), dest: put(record(0, "a", "1"), record(1, "b", "2"), record(2, "a", "3"))},
+			source: withBatches(recordBatch(1, "b", "2"), recordBatch(2, "a", "3")), dest: withBatches(recordBatch(0, "a", "1"), recordBatch(1, "b", "2"), recordBatch(2, "a", "3"))},
 		{name: "old value compacted on the destination", compacted: true, batches: 2, removed: 1,
-			source: put(record(0, "a", "1"), record(1, "b", "2"), record(2, "a", "3")), dest: put(record(1, "b", "2"), record(2, "a", "3"))},
+			source: withBatches(recordBatch(0, "a", "1"), recordBatch(1, "b", "2"), recordBatch(2, "a", "3")), dest: withBatches(recordBatch(1, "b", "2"), recordBatch(2, "a", "3"))},
 		{name: "tombstone aged out", compacted: true, batches: 1, removed: 1,
-			source: put(tombstone(0, "a"), record(1, "b", "2")), dest: put(record(1, "b", "2"))},
+			source: withBatches(tombstone(0, "a"), recordBatch(1, "b", "2")), dest: withBatches(recordBatch(1, "b", "2"))},
 		{name: "latest value is missing", compacted: true, batches: 1,
-			source: put(record(0, "a", "1"), record(1, "b", "2")), dest: put(record(1, "b", "2")), want: "record at offset 0 is the committed value of its key on the source only"},
-		{name: "head is missing on the destination", source: put(three...), dest: trimmed(2, three...), want: "offsets 0 to 1 are on the source only"},
-		{name: "destination is empty at the same end", source: put(three...), dest: trimmed(3, three...), want: "offsets 0 to 2 are on the source only"},
-		{name: "source has no record below the destination's start", source: put(three[2]), dest: trimmed(2, three...), batches: 1},
+			source: withBatches(recordBatch(0, "a", "1"), recordBatch(1, "b", "2")), dest: withBatches(recordBatch(1, "b", "2")), want: "record at offset 0 is the committed value of its key on the source only"},
+		{name: "head is missing on the destination", source: withBatches(three...), dest: withLogStart(2, three...), want: "offsets 0 to 1 are on the source only"},
+		{name: "destination is empty at the same end", source: withBatches(three...), dest: withLogStart(3, three...), want: "offsets 0 to 2 are on the source only"},
+		{name: "source has no record below the destination's start", source: withBatches(three[2]), dest: withLogStart(2, three...), batches: 1},
 		{name: "tombstone is missing", compacted: true, batches: 2, want: "offset 0 is the committed value of its key on the destination only",
-			source: put(three[0], tombstone(1, "a"), three[2]), dest: put(three[0], three[2])},
+			source: withBatches(three[0], tombstone(1, "a"), three[2]), dest: withBatches(three[0], three[2])},
 		{name: "deleted key is purged on one side", compacted: true, batches: 1, removed: 2,
-			source: put(three[2]), dest: put(three[0], tombstone(1, "a"), three[2])},
+			source: withBatches(three[2]), dest: withBatches(three[0], tombstone(1, "a"), three[2])},
 		{name: "aborted record is purged on one side", compacted: true, batches: 1, removed: 2,
-			source: put(three[2]), dest: put(inTxn(0, "a"), marker(1, false), three[2])},
+			source: withBatches(three[2]), dest: withBatches(txnBatch(0, "a"), marker(1, false), three[2])},
 		{name: "aborted record reads as committed", compacted: true, batches: 3, want: "offset 0 is the committed value of its key on the destination only",
-			source: put(inTxn(0, "a"), marker(1, false), inTxn(2, "b"), marker(3, true)), dest: put(inTxn(0, "a"), inTxn(2, "b"), marker(3, true))},
+			source: withBatches(txnBatch(0, "a"), marker(1, false), txnBatch(2, "b"), marker(3, true)), dest: withBatches(txnBatch(0, "a"), txnBatch(2, "b"), marker(3, true))},
 		{name: "transaction never ends", compacted: true, batches: 1, want: "transaction at offset 0 is open on the destination only",
-			source: put(three[2]), dest: put(inTxn(0, "c"), three[2])},
+			source: withBatches(three[2]), dest: withBatches(txnBatch(0, "c"), three[2])},
 		{name: "aborted record does not replace a value", compacted: true, batches: 2, want: "offset 0 is the committed value of its key on the source only",
-			source: put(three[0], inTxn(1, "a"), marker(2, false)), dest: put(inTxn(1, "a"), marker(2, false))},
+			source: withBatches(three[0], txnBatch(1, "a"), marker(2, false)), dest: withBatches(txnBatch(1, "a"), marker(2, false))},
 		{name: "different value", compacted: true, batches: 1,
-			source: put(record(0, "a", "1"), record(1, "b", "2")), dest: put(record(0, "a", "1"), record(1, "b", "3")), want: "record at offset 1 differs: value"},
+			source: withBatches(recordBatch(0, "a", "1"), recordBatch(1, "b", "2")), dest: withBatches(recordBatch(0, "a", "1"), recordBatch(1, "b", "3")), want: "record at offset 1 differs: value"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			start := func(fill func(*stub.State, *stub.Topic)) func(*stub.State, *stub.Topic) {
@@ -128,7 +128,7 @@ func TestRun(t *testing.T) {
 					}
 				}
 			}
-			rows, err := Run(t.Context(), startSide(t, "source", start(tc.source)), startSide(t, "destination", start(tc.dest)), []Topic{{Name: "t", Partitions: 1}},
+			rows, err := Run(t.Context(), startStubCluster(t, "source", start(tc.source)), startStubCluster(t, "destination", start(tc.dest)), []Topic{{Name: "t", Partitions: 1}},
 				Options{Deep: tc.deep, Compacted: func(string) bool { return tc.compacted }})
 			require.NoError(t, err)
 			var differences []string
@@ -152,28 +152,28 @@ func TestRun(t *testing.T) {
 
 // An unreadable cluster is an error rather than a difference. The rows so far are still returned.
 func TestUnreadableClusterIsAnError(t *testing.T) {
-	good := put(record(0, "a", "1"))
+	good := withBatches(recordBatch(0, "a", "1"))
 	bad := func(_ *stub.State, topic *stub.Topic) {
-		topic.Partitions[0].Put(record(0, "a", "1"))
+		topic.Partitions[0].Put(recordBatch(0, "a", "1"))
 		topic.Partitions[0].Code = 29
 	}
-	rows, err := Run(t.Context(), startSide(t, "source", bad), startSide(t, "destination", good), []Topic{{Name: "t", Partitions: 1}}, Options{})
+	rows, err := Run(t.Context(), startStubCluster(t, "source", bad), startStubCluster(t, "destination", good), []Topic{{Name: "t", Partitions: 1}}, Options{})
 	require.ErrorContains(t, err, "source")
 	require.Len(t, rows, 1)
 }
 
 // A partial batch at the end of a response is fetched again. A partial first batch is an error.
-func TestPartialBatches(t *testing.T) {
+func TestPartialBatchIsRefetchedUnlessFirstInResponse(t *testing.T) {
 	partial := func(s *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Fill(50)
 		s.PartialLastBatch = true
 	}
 	complete := func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(50) }
-	rows, err := Run(t.Context(), startSide(t, "source", partial), startSide(t, "destination", complete), []Topic{{Name: "t", Partitions: 1}}, Options{Deep: true})
+	rows, err := Run(t.Context(), startStubCluster(t, "source", partial), startStubCluster(t, "destination", complete), []Topic{{Name: "t", Partitions: 1}}, Options{Deep: true})
 	require.NoError(t, err)
 	require.True(t, rows[0].Equal(), rows[0].Difference)
-	half := record(0, "a", strings.Repeat("x", 100))
+	half := recordBatch(0, "a", strings.Repeat("x", 100))
 	short := func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].PutRaw(0, 0, 3, half[:80]) }
-	_, err = Run(t.Context(), startSide(t, "source", short), startSide(t, "destination", put(half)), []Topic{{Name: "t", Partitions: 1}}, Options{})
+	_, err = Run(t.Context(), startStubCluster(t, "source", short), startStubCluster(t, "destination", withBatches(half)), []Topic{{Name: "t", Partitions: 1}}, Options{})
 	require.ErrorContains(t, err, "is incomplete")
 }

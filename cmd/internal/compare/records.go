@@ -13,16 +13,16 @@ import (
 // decompressedMax limits the decompressed size of one batch, in bytes.
 const decompressedMax = 1 << 30
 
-// compareRecords compares a compacted topic record by record: offsets that both
-// sides still have must hold equal records, and a committed reader must end up with
-// the same value for every key.
+// compareRecords compares a partition of a compacted topic record by record. Offsets that both
+// clusters still have must hold equal records, and a read_committed consumer must end up with the
+// same value for every key.
 func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 	keys := maphash.MakeSeed()
-	left, right := newWalker(a, keys), newWalker(b, keys)
-	if err := left.step(ctx); err != nil {
+	left, right := newRecordIterator(a, keys), newRecordIterator(b, keys)
+	if err := left.advance(ctx); err != nil {
 		return err
 	}
-	if err := right.step(ctx); err != nil {
+	if err := right.advance(ctx); err != nil {
 		return err
 	}
 	var oneSided int64
@@ -30,12 +30,12 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 		switch {
 		case left.ok && (!right.ok || left.rec.Offset < right.rec.Offset):
 			oneSided++
-			if err := left.step(ctx); err != nil {
+			if err := left.advance(ctx); err != nil {
 				return err
 			}
 		case right.ok && (!left.ok || right.rec.Offset < left.rec.Offset):
 			oneSided++
-			if err := right.step(ctx); err != nil {
+			if err := right.advance(ctx); err != nil {
 				return err
 			}
 		default:
@@ -44,16 +44,16 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 				return nil
 			}
 			row.Batches++
-			if err := left.step(ctx); err != nil {
+			if err := left.advance(ctx); err != nil {
 				return err
 			}
-			if err := right.step(ctx); err != nil {
+			if err := right.advance(ctx); err != nil {
 				return err
 			}
 		}
 	}
-	if row.SourceEnd == row.DestEnd { // Otherwise a record beyond the common range may explain a difference.
-		row.Difference = cmp.Or(left.view.surplus(right.view, a.side.Name), right.view.surplus(left.view, b.side.Name))
+	if row.SourceEnd == row.DestEnd { // If one log is longer, its extra records may have replaced keys.
+		row.Difference = cmp.Or(left.view.describeMissingFrom(right.view, a.side.Name), right.view.describeMissingFrom(left.view, b.side.Name))
 	}
 	if row.Equal() {
 		row.Compacted = oneSided
@@ -61,22 +61,22 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 	return nil
 }
 
-// walker iterates over the records in a reader's batches.
-type walker struct {
-	r     *reader
-	from  int64 // the first batch may begin below the common range
-	view  *view
-	queue []batch.Record
-	head  batch.Header
-	rec   batch.Record
-	ok    bool
+// recordIterator iterates over the records in a reader's batches.
+type recordIterator struct {
+	r           *reader
+	startOffset int64 // records below this offset are skipped, since the first batch may begin earlier
+	view        *committedView
+	queue       []batch.Record
+	head        batch.Header
+	rec         batch.Record
+	ok          bool
 }
 
-func newWalker(r *reader, seed maphash.Seed) *walker {
-	return &walker{r: r, from: r.offset, view: newView(seed)}
+func newRecordIterator(r *reader, seed maphash.Seed) *recordIterator {
+	return &recordIterator{r: r, startOffset: r.offset, view: newCommittedView(seed)}
 }
 
-func (w *walker) step(ctx context.Context) error {
+func (w *recordIterator) advance(ctx context.Context) error {
 	for len(w.queue) == 0 {
 		h, raw, ok, err := w.r.next(ctx)
 		if err != nil || !ok {
@@ -89,17 +89,17 @@ func (w *walker) step(ctx context.Context) error {
 			if err != nil {
 				return fmt.Errorf("%s-%d on the %s: %w", w.r.topic, w.r.partition, w.r.side.Name, err)
 			}
-			if rec.Offset >= w.from {
+			if rec.Offset >= w.startOffset {
 				w.queue = append(w.queue, rec)
 			}
 		}
 	}
 	w.rec, w.queue, w.ok = w.queue[0], w.queue[1:], true
-	w.view.add(w.head, w.rec)
+	w.view.applyRecord(w.head, w.rec)
 	return nil
 }
 
-func recordDiff(a, b *walker) string {
+func recordDiff(a, b *recordIterator) string {
 	x, y := a.rec, b.rec
 	switch {
 	case !sameBytes(x.Key, y.Key):

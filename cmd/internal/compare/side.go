@@ -31,8 +31,8 @@ type topicInfo struct {
 // bounds holds a partition's log start offset and high watermark.
 type bounds struct{ start, end int64 }
 
-// load reads the ids and partition leaders of the topics, skipping those that do not exist.
-func (s *Side) load(ctx context.Context, topics []string) error {
+// loadMetadata reads the ids and partition leaders of the topics, skipping those that do not exist.
+func (s *Side) loadMetadata(ctx context.Context, topics []string) error {
 	req := kmsg.NewPtrMetadataRequest()
 	for _, t := range topics {
 		rt := kmsg.NewMetadataRequestTopic()
@@ -71,7 +71,7 @@ func (s *Side) leader(topic string, partition int32) (*kgo.Broker, error) {
 	return s.Client.Broker(int(id)), nil
 }
 
-func (s *Side) bounds(ctx context.Context, topic string, partition int32) (bounds, error) {
+func (s *Side) listOffsets(ctx context.Context, topic string, partition int32) (bounds, error) {
 	var b bounds
 	for _, q := range []struct {
 		timestamp int64
@@ -153,11 +153,11 @@ type reader struct {
 	buf       []byte
 }
 
-// emptyResponsesMax is the number of empty responses after which the rest of the range is
-// considered empty. One is not enough, because a throttled broker also sends empty responses.
+// emptyResponsesMax is the number of empty Fetch responses after which a reader concludes that no
+// batches remain. One is not enough, because a throttled broker also sends empty responses.
 const emptyResponsesMax = 5
 
-func (r *reader) fill(ctx context.Context) (err error) {
+func (r *reader) fillBuffer(ctx context.Context) (err error) {
 	for range emptyResponsesMax {
 		if r.buf, err = r.side.fetch(ctx, r.topic, r.partition, r.offset); err != nil || len(r.buf) >= batch.HeaderSize {
 			return err
@@ -166,13 +166,13 @@ func (r *reader) fill(ctx context.Context) (err error) {
 	return nil
 }
 
-// next returns the next batch whose last offset is at or above the position, or
-// ok = false at the end.
+// next returns the first batch that ends at or after r.offset, and advances past it. ok is false
+// if no batches remain.
 func (r *reader) next(ctx context.Context) (h batch.Header, raw []byte, ok bool, err error) {
 	for r.offset < r.end {
 		fresh := len(r.buf) < batch.HeaderSize
 		if fresh {
-			if err = r.fill(ctx); err != nil {
+			if err = r.fillBuffer(ctx); err != nil {
 				return h, nil, false, err
 			}
 			if len(r.buf) < batch.HeaderSize {

@@ -11,12 +11,12 @@ import (
 	"kagami/messages/batch"
 )
 
-// none stands for "no such offset", and sorts after all offsets.
-const none = math.MaxInt64
+// offsetNone stands for "no such offset", and sorts after all offsets.
+const offsetNone = math.MaxInt64
 
-// view is what a read_committed consumer knows after it has read a compacted partition.
-// Compaction never changes it, so it must be the same on both sides.
-type view struct {
+// committedView holds the latest value of each key, as a read_committed consumer of a compacted
+// partition sees it. Compaction never changes this view, so it must be the same on both clusters.
+type committedView struct {
 	seed   maphash.Seed
 	latest map[uint64]write  // the last committed write, by key hash
 	open   map[int64][]write // the writes of unfinished transactions, by producer id
@@ -28,12 +28,12 @@ type write struct {
 	live   bool // false for a tombstone, and for a record without a key, which the cleaner drops
 }
 
-func newView(seed maphash.Seed) *view {
-	return &view{seed: seed, latest: map[uint64]write{}, open: map[int64][]write{}}
+func newCommittedView(seed maphash.Seed) *committedView {
+	return &committedView{seed: seed, latest: map[uint64]write{}, open: map[int64][]write{}}
 }
 
-// add applies the next record of the log.
-func (v *view) add(h batch.Header, r batch.Record) {
+// applyRecord applies the next record of the log.
+func (v *committedView) applyRecord(h batch.Header, r batch.Record) {
 	var w write
 	if r.Key != nil {
 		w.key, w.live = maphash.Bytes(v.seed, r.Key), r.Value != nil
@@ -52,12 +52,13 @@ func (v *view) add(h batch.Header, r batch.Record) {
 	}
 }
 
-// isMarker checks the key of a control record: a version and a type, two bytes each.
+// isMarker reports whether a control record has the given type. The record's key consists of a
+// version and the type, two bytes each.
 func isMarker(r batch.Record, kind kmsg.ControlRecordKeyType) bool {
 	return len(r.Key) >= 4 && binary.BigEndian.Uint16(r.Key[2:]) == uint16(kind)
 }
 
-func (v *view) commit(writes ...write) {
+func (v *committedView) commit(writes ...write) {
 	for _, w := range writes {
 		if w.offset >= v.latest[w.key].offset {
 			v.latest[w.key] = w
@@ -65,27 +66,28 @@ func (v *view) commit(writes ...write) {
 	}
 }
 
-// firstOpen returns the offset at which an unfinished transaction blocks the consumer.
-func (v *view) firstOpen() int64 {
-	first := int64(none)
+// firstOpenTxnOffset returns the first offset of the oldest unfinished transaction, or offsetNone.
+func (v *committedView) firstOpenTxnOffset() int64 {
+	first := int64(offsetNone)
 	for _, writes := range v.open {
 		first = min(first, writes[0].offset)
 	}
 	return first
 }
 
-// surplus describes the first thing that this view has and the other lacks, or returns "".
-func (v *view) surplus(other *view, side string) string {
-	if open := v.firstOpen(); open < other.firstOpen() {
+// describeMissingFrom describes the first open transaction or committed value that v has and other
+// lacks, or returns "". side names v's cluster in that text.
+func (v *committedView) describeMissingFrom(other *committedView, side string) string {
+	if open := v.firstOpenTxnOffset(); open < other.firstOpenTxnOffset() {
 		return fmt.Sprintf("transaction at offset %d is open on the %s only, and blocks committed readers there", open, side)
 	}
-	first := int64(none)
+	first := int64(offsetNone)
 	for key, w := range v.latest {
 		if w.live && other.latest[key] != w {
 			first = min(first, w.offset)
 		}
 	}
-	if first == none {
+	if first == offsetNone {
 		return ""
 	}
 	return fmt.Sprintf("record at offset %d is the committed value of its key on the %s only", first, side)

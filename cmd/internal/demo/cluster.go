@@ -19,8 +19,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// destination returns the bootstrap servers of B.
-func (d *demo) destination() string {
+// destinationAddrs returns the bootstrap servers of the destination cluster.
+func (d *demo) destinationAddrs() string {
 	var all []string
 	for _, n := range d.b {
 		all = append(all, n.kafka)
@@ -28,8 +28,9 @@ func (d *demo) destination() string {
 	return strings.Join(all, ",")
 }
 
-// startB starts the nodes of B concurrently, because each one waits for a quorum.
-func (d *demo) startB(ctx context.Context) error {
+// startDestination starts the destination's nodes concurrently, because each one waits for a
+// quorum.
+func (d *demo) startDestination(ctx context.Context) error {
 	var peers []string
 	for i := range d.Nodes {
 		name := "B"
@@ -57,13 +58,13 @@ func (d *demo) startB(ctx context.Context) error {
 	return g.Wait()
 }
 
-// watch prints the mirror's progress. If B has several nodes, it kills a leader halfway through
-// and restarts it at the end.
-func (d *demo) watch(ctx context.Context) error {
+// watchMirroring prints the mirror's progress for one phase of the demo. If the destination has
+// several nodes, it kills a partition leader halfway through and restarts that node at the end.
+func (d *demo) watchMirroring(ctx context.Context) error {
 	if d.Nodes == 1 {
-		return d.progress(ctx, d.Phase)
+		return d.printProgress(ctx, d.Phase)
 	}
-	if err := d.progress(ctx, d.Phase/2); err != nil {
+	if err := d.printProgress(ctx, d.Phase/2); err != nil {
 		return err
 	}
 	details, err := d.clientB.admin.ListTopics(ctx, d.topics[0])
@@ -77,11 +78,11 @@ func (d *demo) watch(ctx context.Context) error {
 	began := time.Now()
 	d.b[leader-1].kill()
 	d.logf("   Killed B%d (kill -9), the leader of %s-0.", leader, d.topics[0])
-	if err := waitFor(ctx, time.Minute, d.allAdvanced(ctx)); err != nil {
+	if err := waitFor(ctx, time.Minute, d.allPartitionsAdvanced(ctx)); err != nil {
 		return fmt.Errorf("wait for mirroring to resume without B%d: %w", leader, err)
 	}
 	d.logf("   All partitions are mirroring again on the remaining nodes, %d ms after the kill.", time.Since(began).Milliseconds())
-	if err := d.progress(ctx, d.Phase/2); err != nil {
+	if err := d.printProgress(ctx, d.Phase/2); err != nil {
 		return err
 	}
 	if err := d.b[leader-1].start(ctx); err != nil {
@@ -91,14 +92,14 @@ func (d *demo) watch(ctx context.Context) error {
 	return nil
 }
 
-// allAdvanced returns a waitFor check that succeeds once every partition has advanced since the
+// allPartitionsAdvanced returns a waitFor check that succeeds once every partition has advanced since the
 // check first saw it MIRRORING.
-func (d *demo) allAdvanced(ctx context.Context) func() (bool, string, error) {
+func (d *demo) allPartitionsAdvanced(ctx context.Context) func() (bool, string, error) {
 	first := map[messages.TopicPartition]int64{}
 	return func() (bool, string, error) {
 		desc, err := d.clientB.mirrors.DescribeClusterMirrors(ctx, []string{mirrorName}, client.DescribeOptions{})
 		if err != nil || desc.Mirrors[mirrorName] == nil {
-			return false, fmt.Sprint("no response: ", err), nil // the cluster has not detected the failure yet
+			return false, fmt.Sprint("no response: ", err), nil // the cluster may not have noticed the killed node yet
 		}
 		moved := len(desc.Mirrors[mirrorName].Partitions) > 0
 		for _, p := range desc.Mirrors[mirrorName].Partitions {
@@ -113,8 +114,8 @@ func (d *demo) allAdvanced(ctx context.Context) func() (bool, string, error) {
 	}
 }
 
-// compareReplicas verifies that the segment files of all replicas on B hold the same batches,
-// starting at the highest log start offset.
+// compareReplicas verifies that all replicas of each destination partition hold the same batches
+// on disk, starting at the highest of their log start offsets.
 func (d *demo) compareReplicas(ctx context.Context) error {
 	if d.Nodes == 1 {
 		return nil
@@ -122,7 +123,7 @@ func (d *demo) compareReplicas(ctx context.Context) error {
 	var count int
 	err := waitFor(ctx, time.Minute, func() (bool, string, error) {
 		var reason error
-		count, reason = d.replicasDiffer(ctx)
+		count, reason = d.checkReplicasEqual(ctx)
 		return reason == nil, fmt.Sprint(reason), nil
 	})
 	if err != nil {
@@ -134,7 +135,7 @@ func (d *demo) compareReplicas(ctx context.Context) error {
 
 var errReplicasDiffer = errors.New("replicas differ")
 
-func (d *demo) replicasDiffer(ctx context.Context) (count int, err error) {
+func (d *demo) checkReplicasEqual(ctx context.Context) (count int, err error) {
 	details, err := d.clientB.admin.ListTopics(ctx, d.topics...)
 	if err != nil {
 		return 0, err
@@ -145,7 +146,7 @@ func (d *demo) replicasDiffer(ctx context.Context) (count int, err error) {
 			var logs [][]batchDigest
 			start := int64(0)
 			for _, id := range detail.Replicas {
-				log, err := readBatches(filepath.Join(d.b[id-1].data(), dirName))
+				log, err := readBatchDigests(filepath.Join(d.b[id-1].dataDir(), dirName))
 				if err != nil {
 					return 0, err
 				}
@@ -174,9 +175,9 @@ type batchDigest struct {
 	sum  [sha256.Size]byte
 }
 
-// readBatches returns a digest of each batch in a partition's segments. It skips a partly written
+// readBatchDigests returns a digest of each batch in a partition's segments. It skips a partly written
 // last batch.
-func readBatches(dir string) ([]batchDigest, error) {
+func readBatchDigests(dir string) ([]batchDigest, error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*.log"))
 	if err != nil {
 		return nil, err

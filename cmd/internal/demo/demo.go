@@ -60,9 +60,9 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 			_, _ = fmt.Fprintf(stderr, "remove %s: %v\n", dir, err)
 		}
 	}()
-	steps := []func(context.Context) error{d.startClusters, d.mirror, d.failover, d.compareReplicas, d.failback, d.compareFailback}
+	steps := []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.failback, d.compareFailback}
 	if d.SourceBootstrap != "" {
-		steps = []func(context.Context) error{d.startClusters, d.mirror, d.compareMirror, d.failover, d.compareReplicas}
+		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.compareMirror, d.failover, d.compareReplicas}
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
@@ -97,16 +97,16 @@ func (d *demo) startClusters(ctx context.Context) error {
 			return err
 		}
 	}
-	if err = d.startB(ctx); err != nil {
+	if err = d.startDestination(ctx); err != nil {
 		return err
 	}
 	if d.clientA, err = connect(d.sourceAddr()); err != nil {
 		return err
 	}
-	if d.clientB, err = connect(d.destination()); err != nil {
+	if d.clientB, err = connect(d.destinationAddrs()); err != nil {
 		return err
 	}
-	d.logf("1. Source A at %s, destination B at %s.", d.sourceAddr(), d.destination())
+	d.logf("1. Source A at %s, destination B at %s.", d.sourceAddr(), d.destinationAddrs())
 	for topic, partitions := range map[string]int32{"orders": 3, "payments": 1} {
 		resp, err := d.clientA.admin.CreateTopics(ctx, partitions, 1, nil, topic)
 		if err == nil {
@@ -126,17 +126,18 @@ func (d *demo) sourceAddr() string {
 	return d.a.kafka
 }
 
-// mirror starts the load on A and the mirror on B, and shows progress.
-func (d *demo) mirror(ctx context.Context) error {
+// mirrorUnderLoad produces to source A while destination B mirrors it. It ends by killing A,
+// unless A is an external cluster.
+func (d *demo) mirrorUnderLoad(ctx context.Context) error {
 	load, err := startLoad(ctx, d.sourceAddr(), d.topics, d.Rate)
 	if err != nil {
 		return err
 	}
 	d.logf("2. Producing %d records/s of %d bytes to A. B mirrors %s.", d.Rate, recordBytes, strings.Join(d.topics, ", "))
-	if err := createAndStart(ctx, d.clientB, d.clientA, d.sourceAddr(), d.topics); err != nil {
+	if err := createAndStartMirror(ctx, d.clientB, d.clientA, d.sourceAddr(), d.topics); err != nil {
 		return errors.Join(err, load.finish(ctx, false))
 	}
-	if err := d.watch(ctx); err != nil {
+	if err := d.watchMirroring(ctx); err != nil {
 		return errors.Join(err, load.finish(ctx, false))
 	}
 	if err := d.checkReadOnly(ctx); err != nil {
@@ -152,7 +153,7 @@ func (d *demo) mirror(ctx context.Context) error {
 }
 
 func (d *demo) checkReadOnly(ctx context.Context) error {
-	_, err := produceOne(ctx, d.destination(), d.topics[0], "too early")
+	_, err := produceOne(ctx, d.destinationAddrs(), d.topics[0], "too early")
 	if err == nil {
 		return fmt.Errorf("destination B accepted a write to mirror topic %s", d.topics[0])
 	}
@@ -160,8 +161,8 @@ func (d *demo) checkReadOnly(ctx context.Context) error {
 	return nil
 }
 
-// progress prints offsets, lag and throughput twice a second for the given duration.
-func (d *demo) progress(ctx context.Context, duration time.Duration) error {
+// printProgress prints offsets, lag and throughput twice a second for the given duration.
+func (d *demo) printProgress(ctx context.Context, duration time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, duration)
 	defer cancel()
 	tick := time.NewTicker(500 * time.Millisecond)
@@ -192,13 +193,13 @@ func (d *demo) progress(ctx context.Context, duration time.Duration) error {
 			last = dst // the first sample has no throughput
 		}
 		d.logf("   source %8d  destination %8d  lag %6d  %6.1f MB/s  %s", src, dst, lag,
-			float64((dst-last)*recordBytes)/1e6/now.Sub(lastAt).Seconds(), stateCounts(states))
+			float64((dst-last)*recordBytes)/1e6/now.Sub(lastAt).Seconds(), formatStateCounts(states))
 		last, lastAt = dst, now
 	}
 }
 
-// stateCounts formats partition counts by state, such as "1 FAILED, 3 MIRRORING".
-func stateCounts(states map[string]int) string {
+// formatStateCounts formats partition counts by state, such as "1 FAILED, 3 MIRRORING".
+func formatStateCounts(states map[string]int) string {
 	var out []string
 	for _, s := range slices.Sorted(maps.Keys(states)) {
 		out = append(out, fmt.Sprintf("%d %s", states[s], s))
@@ -206,18 +207,18 @@ func stateCounts(states map[string]int) string {
 	return strings.Join(out, ", ")
 }
 
-// failover stops the mirror on B and then produces to B.
+// failover stops mirroring on destination B and then produces to B.
 func (d *demo) failover(ctx context.Context) error {
 	began := time.Now()
 	if err := stopAndWait(ctx, d.clientB, d.topics); err != nil {
 		return err
 	}
-	offset, err := produceOne(ctx, d.destination(), d.topics[0], "first write after the failover")
+	offset, err := produceOne(ctx, d.destinationAddrs(), d.topics[0], "first write after the failover")
 	if err != nil {
 		return fmt.Errorf("first write on B: %w", err)
 	}
 	d.logf("4. Failed over to B. It accepted its first write at offset %d after %d ms.", offset, time.Since(began).Milliseconds())
-	load, err := startLoad(ctx, d.destination(), d.topics, d.Rate)
+	load, err := startLoad(ctx, d.destinationAddrs(), d.topics, d.Rate)
 	if err != nil {
 		return err
 	}
@@ -235,7 +236,7 @@ func (d *demo) failover(ctx context.Context) error {
 	return nil
 }
 
-// failback brings A back as a mirror of B.
+// failback restarts the original source A and makes it mirror B, which took over at the failover.
 func (d *demo) failback(ctx context.Context) error {
 	if err := d.a.start(ctx); err != nil {
 		return err
@@ -250,7 +251,7 @@ func (d *demo) failback(ctx context.Context) error {
 	}
 	d.logf("5. Restarted A with %d records; B has %d. Failing back: A now mirrors B.", before, target)
 	began := time.Now()
-	if err := createAndStart(ctx, d.clientA, d.clientB, d.destination(), d.topics); err != nil {
+	if err := createAndStartMirror(ctx, d.clientA, d.clientB, d.destinationAddrs(), d.topics); err != nil {
 		return err
 	}
 	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
@@ -271,7 +272,7 @@ func (d *demo) failback(ctx context.Context) error {
 	return nil
 }
 
-// compareFailback verifies that A is an exact copy of B.
+// compareFailback verifies that, after the failback, cluster A is an exact copy of cluster B.
 func (d *demo) compareFailback(ctx context.Context) error {
 	if err := d.compare(ctx, d.a.kafka); err != nil {
 		return err
@@ -280,7 +281,8 @@ func (d *demo) compareFailback(ctx context.Context) error {
 	return nil
 }
 
-// compareMirror waits until B has caught up and verifies that it is an exact copy of A.
+// compareMirror waits until destination B has caught up and verifies that it is an exact copy of
+// source A.
 func (d *demo) compareMirror(ctx context.Context) error {
 	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
 		src, err := d.clientA.sumEndOffsets(ctx, d.topics)
@@ -292,7 +294,7 @@ func (d *demo) compareMirror(ctx context.Context) error {
 	}); err != nil {
 		return fmt.Errorf("catch up: %w", err)
 	}
-	if err := d.compare(ctx, d.destination()); err != nil {
+	if err := d.compare(ctx, d.destinationAddrs()); err != nil {
 		return err
 	}
 	d.logf("   Every batch on B equals the one on A, byte for byte.")
@@ -306,9 +308,9 @@ func (d *demo) compare(ctx context.Context, bootstrap string) error {
 	return nil
 }
 
-// createAndStart creates the mirror on dst and starts the topics, using their IDs and partition
+// createAndStartMirror creates the mirror on dst and starts the topics, using their IDs and partition
 // counts on src.
-func createAndStart(ctx context.Context, dst, src *clusterClient, bootstrap string, topics []string) error {
+func createAndStartMirror(ctx context.Context, dst, src *clusterClient, bootstrap string, topics []string) error {
 	if err := dst.mirrors.CreateClusterMirror(ctx, mirrorName, map[string]*string{"bootstrap.servers": &bootstrap}); err != nil {
 		return fmt.Errorf("create mirror: %w", err)
 	}
@@ -356,7 +358,7 @@ func stopAndWait(ctx context.Context, c *clusterClient, topics []string) error {
 		for _, p := range desc.Mirrors[mirrorName].Partitions {
 			states[p.State]++
 		}
-		return len(states) == 1 && states[messages.StateStopped.String()] > 0, "states " + stateCounts(states), nil
+		return len(states) == 1 && states[messages.StateStopped.String()] > 0, "states " + formatStateCounts(states), nil
 	})
 }
 

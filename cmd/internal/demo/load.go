@@ -36,22 +36,22 @@ func startLoad(ctx context.Context, bootstrap string, topics []string, perSecond
 	if err != nil {
 		return nil, fmt.Errorf("connect a producer to %s: %w", bootstrap, err)
 	}
-	running, cancel := context.WithCancel(ctx)
+	loopCtx, cancel := context.WithCancel(ctx)
 	l := &loadGenerator{client: cl, stop: cancel}
-	l.done.Go(func() { l.run(ctx, running, topics, perSecond) })
+	l.done.Go(func() { l.run(ctx, loopCtx, topics, perSecond) })
 	return l, nil
 }
 
-// run produces until running is canceled. Records use ctx, so those in flight at that point are
-// still delivered.
-func (l *loadGenerator) run(ctx, running context.Context, topics []string, perSecond int) {
+// run produces records until loopCtx is canceled. The records are sent with ctx, so those in
+// flight at that point are still delivered.
+func (l *loadGenerator) run(ctx, loopCtx context.Context, topics []string, perSecond int) {
 	tick := time.NewTicker(burstInterval)
 	defer tick.Stop()
 	burst := max(1, perSecond*int(burstInterval)/int(time.Second))
 	n := uint64(0)
 	for {
 		select {
-		case <-running.Done():
+		case <-loopCtx.Done():
 			return
 		case <-tick.C:
 		}

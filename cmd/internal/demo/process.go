@@ -39,7 +39,7 @@ func newNodeProcess(name, base string) (*nodeProcess, error) {
 	return n, os.MkdirAll(n.dir, 0o755)
 }
 
-func (n *nodeProcess) data() string { return filepath.Join(n.dir, "data") }
+func (n *nodeProcess) dataDir() string { return filepath.Join(n.dir, "data") }
 
 // start runs the node and waits until it is ready.
 func (n *nodeProcess) start(ctx context.Context) error {
@@ -54,7 +54,7 @@ func (n *nodeProcess) start(ctx context.Context) error {
 	defer func() { _ = out.Close() }() // the child inherits the descriptor
 	args := []string{"server"}
 	for _, setting := range append([]string{
-		"log.dirs=" + n.data(), "listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin, "mirror.metadata.refresh.interval.ms=2000",
+		"log.dirs=" + n.dataDir(), "listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin, "mirror.metadata.refresh.interval.ms=2000",
 	}, n.settings...) {
 		args = append(args, "--set", setting)
 	}
@@ -66,10 +66,10 @@ func (n *nodeProcess) start(ctx context.Context) error {
 	}
 	n.exited = make(chan error, 1)
 	go func() { n.exited <- n.cmd.Wait() }()
-	return n.waitUp(ctx)
+	return n.waitUntilHealthy(ctx)
 }
 
-func (n *nodeProcess) waitUp(ctx context.Context) error {
+func (n *nodeProcess) waitUntilHealthy(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, 30*time.Second, fmt.Errorf("node %s isn't up after 30 s, see %s", n.name, filepath.Join(n.dir, "node.log")))
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond)

@@ -37,8 +37,8 @@ func ACLs(ctx context.Context, args []string, s Streams) int {
 		f.args[name] = arg
 		return f.StringArray(name, nil, help)
 	}
-	t.bootstrap = f.text("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
-	t.commandConfig = f.text("command-config", "property file", "Properties file with the admin client's configs.")
+	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
+	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the admin client's configs.")
 	t.add = f.Bool("add", false, "Indicates you are trying to add ACLs.")
 	t.remove = f.Bool("remove", false, "Indicates you are trying to remove ACLs.")
 	t.list = f.Bool("list", false, "List ACLs for the specified resource, use --topic <topic> or --group <group> or --cluster to specify a resource.")
@@ -60,7 +60,7 @@ func ACLs(ctx context.Context, args []string, s Streams) int {
 }
 
 func (t *aclsTool) run(ctx context.Context) error {
-	if err := t.check(); err != nil {
+	if err := t.validateOptions(); err != nil {
 		return err
 	}
 	cl, err := Connect(*t.bootstrap, *t.commandConfig)
@@ -71,16 +71,16 @@ func (t *aclsTool) run(ctx context.Context) error {
 	t.client = cl
 	switch {
 	case *t.add:
-		err = t.addAll(ctx)
+		err = t.addACLs(ctx)
 	case *t.remove:
-		err = t.removeAll(ctx)
+		err = t.removeACLs(ctx)
 	default:
-		err = t.listAll(ctx)
+		err = t.listACLs(ctx)
 	}
 	return err
 }
 
-func (t *aclsTool) check() error {
+func (t *aclsTool) validateOptions() error {
 	actions := 0
 	for _, a := range []*bool{t.add, t.remove, t.list} {
 		if *a {
@@ -151,7 +151,8 @@ func (t *aclsTool) checkOperations() error {
 	return nil
 }
 
-// parseOperation ignores case and underscores, so AlterConfigs equals ALTER_CONFIGS.
+// parseOperation parses the name of an ACL operation. It ignores case and underscores, so
+// AlterConfigs equals ALTER_CONFIGS.
 func parseOperation(text string) (messages.ACLOperation, error) {
 	plain := func(s string) string { return strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(s), "_", "")) }
 	for op := messages.ACLAll; op <= messages.ACLTwoPhaseCommit; op++ {
@@ -162,9 +163,9 @@ func parseOperation(text string) (messages.ACLOperation, error) {
 	return 0, usagef("--operation %s is unknown", text)
 }
 
-// entries returns an ACL on resource r for each combination of the given principals, hosts and
-// operations.
-func (t *aclsTool) entries(r messages.ACL) []messages.ACL {
+// aclsForResource returns an ACL on resource r for each combination of the principals, hosts and
+// operations on the command line.
+func (t *aclsTool) aclsForResource(r messages.ACL) []messages.ACL {
 	ops := t.ops
 	if len(ops) == 0 {
 		ops = []messages.ACLOperation{messages.ACLAll}
@@ -189,7 +190,7 @@ func (t *aclsTool) entries(r messages.ACL) []messages.ACL {
 	return out
 }
 
-func (t *aclsTool) print(title string, r messages.ACL, entries []messages.ACL) {
+func (t *aclsTool) printACLs(title string, r messages.ACL, entries []messages.ACL) {
 	t.outf("%s ACLs for resource `ResourcePattern(resourceType=%s, name=%s, patternType=%s)`:\n", title, r.Type, r.Name, r.Pattern)
 	for _, e := range entries {
 		t.outf("      (principal=%s, host=%s, operation=%s, permissionType=%s)\n", e.Principal, e.Host, e.Operation, e.Permission)
@@ -207,9 +208,9 @@ func aclError(code int16, text *string) error {
 	return err
 }
 
-func (t *aclsTool) addAll(ctx context.Context) error {
+func (t *aclsTool) addACLs(ctx context.Context) error {
 	for _, r := range t.resources {
-		entries := t.entries(r)
+		entries := t.aclsForResource(r)
 		req := kmsg.NewPtrCreateACLsRequest()
 		for _, e := range entries {
 			req.Creations = append(req.Creations, kmsg.CreateACLsRequestCreation{
@@ -226,12 +227,12 @@ func (t *aclsTool) addAll(ctx context.Context) error {
 				return err
 			}
 		}
-		t.print("Adding", r, entries)
+		t.printACLs("Adding", r, entries)
 	}
 	return nil
 }
 
-func (t *aclsTool) removeAll(ctx context.Context) error {
+func (t *aclsTool) removeACLs(ctx context.Context) error {
 	req := kmsg.NewPtrDeleteACLsRequest()
 	filter := func(r messages.ACL) kmsg.DeleteACLsRequestFilter {
 		return kmsg.DeleteACLsRequestFilter{
@@ -239,7 +240,7 @@ func (t *aclsTool) removeAll(ctx context.Context) error {
 		}
 	}
 	for _, r := range t.resources {
-		entries := t.entries(r)
+		entries := t.aclsForResource(r)
 		if len(entries) == 0 { // Without a principal, remove all of the resource's ACLs.
 			req.Filters = append(req.Filters, filter(r))
 		}
@@ -262,26 +263,26 @@ func (t *aclsTool) removeAll(ctx context.Context) error {
 				Type: messages.ACLResourceType(m.ResourceType), Name: m.ResourceName, Pattern: messages.ACLPattern(m.ResourcePatternType),
 				Principal: m.Principal, Host: m.Host, Operation: messages.ACLOperation(m.Operation), Permission: messages.ACLPermission(m.PermissionType),
 			}
-			t.print("Removed", e, []messages.ACL{e})
+			t.printACLs("Removed", e, []messages.ACL{e})
 		}
 	}
 	return nil
 }
 
-// listAll prints the ACLs of the given resources, or all ACLs if none was given.
-func (t *aclsTool) listAll(ctx context.Context) error {
+// listACLs prints the ACLs of the given resources, or all ACLs if none was given.
+func (t *aclsTool) listACLs(ctx context.Context) error {
 	if len(t.resources) > 0 {
 		for _, r := range t.resources {
-			if err := t.listOne(ctx, r.Type, &r.Name, r.Pattern); err != nil {
+			if err := t.listMatchingACLs(ctx, r.Type, &r.Name, r.Pattern); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
-	return t.listOne(ctx, messages.ACLAnyResource, nil, messages.ACLPatternAny)
+	return t.listMatchingACLs(ctx, messages.ACLAnyResource, nil, messages.ACLPatternAny)
 }
 
-func (t *aclsTool) listOne(ctx context.Context, kind messages.ACLResourceType, name *string, pattern messages.ACLPattern) error {
+func (t *aclsTool) listMatchingACLs(ctx context.Context, kind messages.ACLResourceType, name *string, pattern messages.ACLPattern) error {
 	req := kmsg.NewPtrDescribeACLsRequest()
 	req.ResourceType, req.ResourceName, req.ResourcePatternType = kmsg.ACLResourceType(kind), name, kmsg.ACLResourcePatternType(pattern)
 	req.Operation, req.PermissionType = 1, 1
@@ -304,7 +305,7 @@ func (t *aclsTool) listOne(ctx context.Context, kind messages.ACLResourceType, n
 			entries = append(entries, e)
 		}
 		if len(entries) > 0 {
-			t.print("Current", r, entries)
+			t.printACLs("Current", r, entries)
 		}
 	}
 	return nil

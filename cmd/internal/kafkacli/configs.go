@@ -68,19 +68,19 @@ type configsTool struct {
 func Configs(ctx context.Context, args []string, s Streams) int {
 	f := newFlags("kafka-configs", "This tool helps to manipulate and describe entity config for a topic, broker, cluster mirror or client.")
 	t := &configsTool{Streams: s, flags: f, named: map[string]*string{}}
-	t.bootstrap = f.text("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
-	t.commandConfig = f.text("command-config", "property file", "Properties file with the admin client's configs.")
-	t.entityType = f.text("entity-type", "String", "Type of entity ("+entityTypes()+").")
-	t.entityName = f.text("entity-name", "String", "Name of entity (topic name, broker id, mirror name, client id).")
+	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "The Kafka servers to connect to.")
+	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the admin client's configs.")
+	t.entityType = f.stringOption("entity-type", "String", "Type of entity ("+entityTypes()+").")
+	t.entityName = f.stringOption("entity-name", "String", "Name of entity (topic name, broker id, mirror name, client id).")
 	t.entityDefault = f.Bool("entity-default", false, "Default entity for brokers and clients.")
-	t.addConfig = f.text("add-config", "String", "Key Value pairs of configs to add. Square brackets can be used to group values which contain commas: 'k1=v1,k2=[v1,v2,v2],k3=v3'.")
-	t.addConfigFile = f.text("add-config-file", "String", "Path to a properties file with configs to add.")
-	t.deleteConfig = f.text("delete-config", "String", "config keys to remove 'k1,k2'.")
+	t.addConfig = f.stringOption("add-config", "String", "Key Value pairs of configs to add. Square brackets can be used to group values which contain commas: 'k1=v1,k2=[v1,v2,v2],k3=v3'.")
+	t.addConfigFile = f.stringOption("add-config-file", "String", "Path to a properties file with configs to add.")
+	t.deleteConfig = f.stringOption("delete-config", "String", "config keys to remove 'k1,k2'.")
 	t.alter = f.Bool("alter", false, "Alter the configuration for the entity.")
 	t.describe = f.Bool("describe", false, "List configs for the given entity.")
 	t.all = f.Bool("all", false, "List all configs for the given entity, including static configs and defaults.")
 	for _, e := range entities() {
-		t.named[e.short] = f.text(e.short, "String", "The "+e.singular+"'s name or id.")
+		t.named[e.short] = f.stringOption(e.short, "String", "The "+e.singular+"'s name or id.")
 	}
 	t.brokerDefaults = f.Bool("broker-defaults", false, "The config defaults for all brokers.")
 	t.clientDefaults = f.Bool("client-defaults", false, "The config defaults for all clients.")
@@ -88,7 +88,7 @@ func Configs(ctx context.Context, args []string, s Streams) int {
 }
 
 func (t *configsTool) run(ctx context.Context) error {
-	if err := t.check(); err != nil {
+	if err := t.validateOptions(); err != nil {
 		return err
 	}
 	cl, err := Connect(*t.bootstrap, *t.commandConfig)
@@ -100,18 +100,18 @@ func (t *configsTool) run(ctx context.Context) error {
 	isClient := t.entity.typ == "clients"
 	switch {
 	case *t.describe && isClient:
-		err = t.describeClients(ctx)
+		err = t.describeClientQuotas(ctx)
 	case *t.describe:
-		err = t.describeAll(ctx)
+		err = t.describeEntities(ctx)
 	case isClient:
-		err = t.alterClient(ctx)
+		err = t.alterClientQuotas(ctx)
 	default:
 		err = t.alterResource(ctx)
 	}
 	return err
 }
 
-func (t *configsTool) check() error {
+func (t *configsTool) validateOptions() error {
 	if *t.alter == *t.describe {
 		return &usageError{"Command must include exactly one action: --describe, --alter", true}
 	}
@@ -179,16 +179,16 @@ func (t *configsTool) checkEntity() error {
 	return nil
 }
 
-var listSeparator = regexp.MustCompile(`\s*=\s*`)
+var keyValueSeparator = regexp.MustCompile(`\s*=\s*`)
 
-// additions returns the configs from --add-config or --add-config-file.
-func (t *configsTool) additions() (map[string]string, error) {
+// configsToAdd returns the configs from --add-config or --add-config-file.
+func (t *configsTool) configsToAdd() (map[string]string, error) {
 	if *t.addConfigFile != "" {
 		return loadProperties(*t.addConfigFile)
 	}
 	out := map[string]string{}
 	for _, item := range splitOutsideBrackets(*t.addConfig) {
-		parts := listSeparator.Split(item, 2)
+		parts := keyValueSeparator.Split(item, 2)
 		if len(parts) != 2 || parts[0] == "" {
 			return nil, usagef(`Invalid entity config: all configs to be added must be in the format "key=val".`)
 		}
@@ -218,7 +218,7 @@ func splitOutsideBrackets(s string) []string {
 }
 
 func (t *configsTool) alterResource(ctx context.Context) error {
-	add, err := t.additions()
+	add, err := t.configsToAdd()
 	if err != nil {
 		return err
 	}
@@ -280,11 +280,11 @@ func (t *configsTool) isDynamic(e kmsg.DescribeConfigsResponseResourceConfig) bo
 	}
 }
 
-func (t *configsTool) describeAll(ctx context.Context) error {
+func (t *configsTool) describeEntities(ctx context.Context) error {
 	names := []string{t.name}
 	if t.name == "" && !t.isDefault {
 		var err error
-		if names, err = t.list(ctx); err != nil {
+		if names, err = t.listEntityNames(ctx); err != nil {
 			return err
 		}
 	}
@@ -306,8 +306,8 @@ func (t *configsTool) describeAll(ctx context.Context) error {
 	return nil
 }
 
-// list returns the names of all topics or the ids of all brokers.
-func (t *configsTool) list(ctx context.Context) ([]string, error) {
+// listEntityNames returns the names of all topics or the ids of all brokers.
+func (t *configsTool) listEntityNames(ctx context.Context) ([]string, error) {
 	meta, err := kadm.NewClient(t.client).Metadata(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w", t.entity.typ, err)

@@ -32,7 +32,7 @@ func supportsAPI(ctx context.Context, cl *kgo.Client, key int16) (bool, error) {
 	return false, nil
 }
 
-func (t *configsTool) needQuotas(ctx context.Context, key int16) error {
+func (t *configsTool) checkQuotasSupported(ctx context.Context, key int16) error {
 	ok, err := supportsAPI(ctx, t.client, key)
 	if err == nil && !ok {
 		err = fmt.Errorf("the server does not support client quotas (%s): run this against a cluster that does, such as the source of a mirror", kmsg.NameForKey(key))
@@ -40,8 +40,8 @@ func (t *configsTool) needQuotas(ctx context.Context, key int16) error {
 	return err
 }
 
-func (t *configsTool) alterClient(ctx context.Context) error {
-	add, err := t.additions()
+func (t *configsTool) alterClientQuotas(ctx context.Context) error {
+	add, err := t.configsToAdd()
 	if err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func (t *configsTool) alterClient(ctx context.Context) error {
 		entry.Ops = append(entry.Ops, kmsg.AlterClientQuotasRequestEntryOp{Key: key, Remove: true})
 	}
 	req.Entries = append(req.Entries, entry)
-	if err := t.needQuotas(ctx, req.Key()); err != nil {
+	if err := t.checkQuotasSupported(ctx, req.Key()); err != nil {
 		return err
 	}
 	resp, err := req.RequestWith(ctx, t.client)
@@ -79,7 +79,7 @@ func (t *configsTool) alterClient(ctx context.Context) error {
 	return nil
 }
 
-func (t *configsTool) describeClients(ctx context.Context) error {
+func (t *configsTool) describeClientQuotas(ctx context.Context) error {
 	req := kmsg.NewPtrDescribeClientQuotasRequest()
 	c := kmsg.DescribeClientQuotasRequestComponent{EntityType: clientEntity, MatchType: kmsg.QuotasMatchTypeAny}
 	switch {
@@ -89,7 +89,7 @@ func (t *configsTool) describeClients(ctx context.Context) error {
 		c.MatchType, c.Match = kmsg.QuotasMatchTypeExact, &t.name
 	}
 	req.Components, req.Strict = append(req.Components, c), true
-	if err := t.needQuotas(ctx, req.Key()); err != nil {
+	if err := t.checkQuotasSupported(ctx, req.Key()); err != nil {
 		return err
 	}
 	resp, err := req.RequestWith(ctx, t.client)
@@ -109,7 +109,7 @@ func (t *configsTool) describeClients(ctx context.Context) error {
 			}
 		}
 		for _, v := range e.Values {
-			values = append(values, v.Key+"="+javaDouble(v.Value))
+			values = append(values, v.Key+"="+formatJavaDouble(v.Value))
 		}
 		sort.Strings(values)
 		t.outf("Quota configs for %s are %s\n", strings.Join(who, ", "), strings.Join(values, ", "))
@@ -117,8 +117,8 @@ func (t *configsTool) describeClients(ctx context.Context) error {
 	return nil
 }
 
-// javaDouble prints 1024 as 1024.0, as Java does.
-func javaDouble(v float64) string {
+// formatJavaDouble prints 1024 as 1024.0, as Java does.
+func formatJavaDouble(v float64) string {
 	s := strconv.FormatFloat(v, 'f', -1, 64)
 	if !strings.Contains(s, ".") {
 		s += ".0"

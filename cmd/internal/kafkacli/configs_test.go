@@ -10,12 +10,12 @@ import (
 	"kagami/messages/wire/wiretest"
 )
 
-func configs(t *testing.T, args ...string) (code int, stdout, stderr string) {
+func runConfigs(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	return run(t, func(s Streams) int { return Configs(t.Context(), args, s) })
 }
 
-func TestConfigsCommandLine(t *testing.T) {
+func TestConfigsRejectsInvalidArguments(t *testing.T) {
 	const server = "--bootstrap-server=localhost:1"
 	for name, tc := range map[string]struct {
 		args []string
@@ -33,7 +33,7 @@ func TestConfigsCommandLine(t *testing.T) {
 		"not key=val":          {[]string{server, "--alter", "--topic", "t", "--add-config", "a"}, `Invalid entity config: all configs to be added must be in the format "key=val".`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			code, out, errs := configs(t, tc.args...)
+			code, out, errs := runConfigs(t, tc.args...)
 			require.Equal(t, 1, code)
 			require.Empty(t, out)
 			first, _, _ := strings.Cut(errs, "\n")
@@ -42,7 +42,7 @@ func TestConfigsCommandLine(t *testing.T) {
 	}
 }
 
-func TestAddConfigForms(t *testing.T) {
+func TestAddConfigParsesPairsAndBracketedLists(t *testing.T) {
 	for name, tc := range map[string]struct {
 		in   string
 		want map[string]string
@@ -56,15 +56,15 @@ func TestAddConfigForms(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			empty := ""
-			got, err := (&configsTool{addConfig: &tc.in, addConfigFile: &empty}).additions()
+			got, err := (&configsTool{addConfig: &tc.in, addConfigFile: &empty}).configsToAdd()
 			require.NoError(t, err)
 			require.Equal(t, tc.want, got)
 		})
 	}
 }
 
-// fakeConfigs starts a fake broker that serves DescribeConfigs and IncrementalAlterConfigs.
-func fakeConfigs(t *testing.T) *wiretest.Cluster {
+// startFakeConfigBroker starts a fake broker that serves DescribeConfigs and IncrementalAlterConfigs.
+func startFakeConfigBroker(t *testing.T) *wiretest.Cluster {
 	t.Helper()
 	c, err := wiretest.NewCluster(1)
 	require.NoError(t, err)
@@ -102,8 +102,8 @@ func fakeConfigs(t *testing.T) *wiretest.Cluster {
 	return c
 }
 
-func TestConfigsOutput(t *testing.T) {
-	c := fakeConfigs(t)
+func TestConfigsPrintsAlterAndDescribeResults(t *testing.T) {
+	c := startFakeConfigBroker(t)
 	server := []string{"--bootstrap-server", c.Addr(0)}
 	for name, tc := range map[string]struct {
 		args []string
@@ -154,7 +154,7 @@ func TestConfigsOutput(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			code, out, errs := configs(t, append(tc.args, server...)...)
+			code, out, errs := runConfigs(t, append(tc.args, server...)...)
 			require.Equal(t, tc.out, out)
 			require.Equal(t, tc.errs, errs)
 			require.Equal(t, tc.code, code)

@@ -27,8 +27,8 @@ func loadProperties(file string) (map[string]string, error) {
 	return p.Map(), nil
 }
 
-// seeds splits a bootstrap list. An address without a host, such as :9094, means localhost.
-func seeds(bootstrap string) ([]string, error) {
+// parseBootstrapServers splits a bootstrap list. An address without a host, such as :9094, means localhost.
+func parseBootstrapServers(bootstrap string) ([]string, error) {
 	var out []string
 	for item := range strings.SplitSeq(bootstrap, ",") {
 		item = strings.TrimSpace(item)
@@ -52,7 +52,7 @@ func seeds(bootstrap string) ([]string, error) {
 // Connect returns a client for the cluster at bootstrap. commandConfig is an optional properties
 // file that accepts the same security settings as a mirror. The caller must close the client.
 func Connect(bootstrap, commandConfig string) (*kgo.Client, error) {
-	list, err := seeds(bootstrap)
+	list, err := parseBootstrapServers(bootstrap)
 	if err != nil {
 		return nil, err
 	}

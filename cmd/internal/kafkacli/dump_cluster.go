@@ -64,7 +64,7 @@ func (t *dumpTool) dumpPartition(ctx context.Context, cl *kgo.Client, id kadm.To
 	pr := &printer{tool: t}
 	position := int64(0)
 	for offset < end {
-		records, err := fetchAt(ctx, cl.Broker(int(p.Leader)), id, p.Partition, offset)
+		records, err := fetchStateBatches(ctx, cl.Broker(int(p.Leader)), id, p.Partition, offset)
 		if err != nil {
 			return withACLHint(fmt.Errorf("fetch %s-%d at %d: %w", messages.MirrorStateTopic, p.Partition, offset, err))
 		}
@@ -75,7 +75,7 @@ func (t *dumpTool) dumpPartition(ctx context.Context, cl *kgo.Client, id kadm.To
 				break // The last batch of a response may be incomplete.
 			}
 			if h.LastOffset() >= before {
-				if err := pr.batch(slices.Clone(raw), position); err != nil {
+				if err := pr.printBatch(slices.Clone(raw), position); err != nil {
 					return err
 				}
 				position += int64(len(raw))
@@ -90,7 +90,7 @@ func (t *dumpTool) dumpPartition(ctx context.Context, cl *kgo.Client, id kadm.To
 	return nil
 }
 
-func fetchAt(ctx context.Context, broker *kgo.Broker, id kadm.TopicID, partition int32, offset int64) ([]byte, error) {
+func fetchStateBatches(ctx context.Context, broker *kgo.Broker, id kadm.TopicID, partition int32, offset int64) ([]byte, error) {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = -1, 500, 1, fetchBytes
 	req.SessionEpoch = -1

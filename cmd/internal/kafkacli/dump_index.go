@@ -43,7 +43,8 @@ func readEntries(file string, entrySize int) ([][]byte, int, error) {
 	return out, len(b) % entrySize, nil
 }
 
-// sanityCheck performs --index-sanity-check and reports whether that option was given.
+// sanityCheck prints the result of --index-sanity-check for one index file. It returns false, and
+// prints nothing, if that option was not given.
 func (t *dumpTool) sanityCheck(file string, rest int, last, base int64) bool {
 	if !*t.sanity {
 		return false

@@ -34,10 +34,10 @@ type dumpTool struct {
 func DumpLog(ctx context.Context, args []string, s Streams) int {
 	f := newFlags("kafka-dump-log", "This tool helps to parse a log file and dump its contents to the console, useful for debugging a seemingly corrupt log segment.")
 	t := &dumpTool{Streams: s, flags: f}
-	t.files = f.text("files", "String: file1, file2, ...", "The comma separated list of data and index log files to be dumped. A directory selects the .log files in it. With --mirror-state-decoder, a data directory selects its "+messages.MirrorStateTopic+" partitions.")
-	t.bootstrap = f.text("bootstrap-server", "server to connect to", "Instead of --files: dump "+messages.MirrorStateTopic+" of a running cluster.")
-	t.commandConfig = f.text("command-config", "property file", "Properties file with the client's configs. Only valid with --bootstrap-server.")
-	t.format = f.text("format", "String", "text, or json-lines: one JSON object per record of "+messages.MirrorStateTopic+", as MirrorStateMessageFormatter prints it. (default: text)")
+	t.files = f.stringOption("files", "String: file1, file2, ...", "The comma separated list of data and index log files to be dumped. A directory selects the .log files in it. With --mirror-state-decoder, a data directory selects its "+messages.MirrorStateTopic+" partitions.")
+	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "Instead of --files: dump "+messages.MirrorStateTopic+" of a running cluster.")
+	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the client's configs. Only valid with --bootstrap-server.")
+	t.format = f.stringOption("format", "String", "text, or json-lines: one JSON object per record of "+messages.MirrorStateTopic+", as MirrorStateMessageFormatter prints it. (default: text)")
 	t.deep = f.Bool("deep-iteration", false, "If set, uses deep instead of shallow iteration. Automatically set if print-data-log is enabled.")
 	t.printData = f.Bool("print-data-log", false, "If set, printing the messages content when dumping data logs. Automatically set if any decoder option is specified.")
 	t.mirrorState = f.Bool("mirror-state-decoder", false, "If set, log data will be parsed as mirror states from the "+messages.MirrorStateTopic+" topic.")
@@ -51,7 +51,7 @@ func DumpLog(ctx context.Context, args []string, s Streams) int {
 }
 
 func (t *dumpTool) run(ctx context.Context) error {
-	if err := t.check(); err != nil {
+	if err := t.validateOptions(); err != nil {
 		return err
 	}
 	if *t.bootstrap != "" {
@@ -60,7 +60,7 @@ func (t *dumpTool) run(ctx context.Context) error {
 	return t.dumpFiles()
 }
 
-func (t *dumpTool) check() error {
+func (t *dumpTool) validateOptions() error {
 	if *t.format == "" {
 		*t.format = formatText
 	}
@@ -188,7 +188,7 @@ func (t *dumpTool) dumpSegment(file string) error {
 		if err != nil {
 			break // The remaining bytes are reported below, as in Kafka's tool.
 		}
-		if err := p.batch(b, pos); err != nil {
+		if err := p.printBatch(b, pos); err != nil {
 			return err
 		}
 		pos += int64(len(b))
@@ -199,9 +199,9 @@ func (t *dumpTool) dumpSegment(file string) error {
 	return nil
 }
 
-// ReadBatch reads the batch at position pos of a segment of size bytes. It fails if no
-// complete batch starts there. It does not verify the CRC.
-func ReadBatch(f io.ReaderAt, pos, size int64) ([]byte, error) {
+// ReadBatch reads the batch at byte position pos of a segment file. It fails if no complete batch
+// starts there. It does not verify the CRC.
+func ReadBatch(f io.ReaderAt, pos, fileSize int64) ([]byte, error) {
 	head := make([]byte, batch.HeaderSize)
 	if _, err := f.ReadAt(head, pos); err != nil {
 		return nil, err
@@ -210,7 +210,7 @@ func ReadBatch(f io.ReaderAt, pos, size int64) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if int64(h.Size()) > size-pos || h.Size() > batchSizeMax {
+	if int64(h.Size()) > fileSize-pos || h.Size() > batchSizeMax {
 		return nil, batch.ErrCorrupt
 	}
 	b := make([]byte, h.Size())

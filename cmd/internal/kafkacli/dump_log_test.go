@@ -13,12 +13,12 @@ import (
 	"kagami/messages/wire"
 )
 
-func dump(t *testing.T, args ...string) (code int, stdout, stderr string) {
+func runDumpLog(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	return run(t, func(s Streams) int { return DumpLog(t.Context(), args, s) })
 }
 
-func place(b []byte, base int64, epoch int32) []byte {
+func withOffsetAndEpoch(b []byte, base int64, epoch int32) []byte {
 	batch.SetOffsetAndEpoch(b, base, epoch)
 	return b
 }
@@ -35,7 +35,7 @@ func mirrorStateSegment() []byte {
 	epochs := wire.NewPtrLastMirrorEpochsValue()
 	epochs.Topics = []wire.LastMirrorEpochsValueTopicEpochs{{Name: "my-topic", Partitions: []wire.LastMirrorEpochsValuePartitionEpoch{{PartitionIndex: 0, LastMirrorEpoch: 5}}}}
 	var b []byte
-	add := func(offset int64, one []byte) { b = append(b, place(one, offset, 3)...) }
+	add := func(offset int64, one []byte) { b = append(b, withOffsetAndEpoch(one, offset, 3)...) }
 	add(0, batch.Single(1771239071191, key, stateRecord(0, 16, 0)))
 	add(1, batch.Single(1771239071200, key, stateRecord(2, 16, 0), batch.RecordHeader{Key: "cause", Value: []byte("x")}, batch.RecordHeader{Key: "principal"}))
 	add(2, batch.Single(1771239071300, (&wire.LastMirrorEpochsKey{MirrorName: "my-mirror"}).AppendTo(nil), epochs.AppendTo(nil)))
@@ -53,10 +53,10 @@ func writeFile(t *testing.T, name string, b []byte) string {
 
 const segmentName = "00000000000000000000.log"
 
-func TestDumpMirrorState(t *testing.T) {
+func TestDumpLogDecodesMirrorStateRecords(t *testing.T) {
 	dir := t.TempDir()
 	file := writeFile(t, filepath.Join(dir, "__mirror_state-12", segmentName), mirrorStateSegment())
-	code, out, errs := dump(t, "--mirror-state-decoder", "--files", file)
+	code, out, errs := runDumpLog(t, "--mirror-state-decoder", "--files", file)
 	require.Zero(t, code, errs)
 	var records []string
 	for line := range strings.Lines(out) {
@@ -73,10 +73,10 @@ func TestDumpMirrorState(t *testing.T) {
 	}, records))
 }
 
-func TestDumpJSONLines(t *testing.T) {
+func TestDumpLogPrintsMirrorStatesAsJSONLines(t *testing.T) {
 	dir := t.TempDir()
 	writeFile(t, filepath.Join(dir, "__mirror_state-12", segmentName), mirrorStateSegment())
-	code, out, errs := dump(t, "--format", "json-lines", "--mirror-state-decoder", "--files", dir)
+	code, out, errs := runDumpLog(t, "--format", "json-lines", "--mirror-state-decoder", "--files", dir)
 	require.Zero(t, code, errs)
 	require.Empty(t, cmp.Diff(strings.Join([]string{
 		`{"key":{"type":2,"data":{"mirrorName":"my-mirror"}},"value":{"version":0,"data":{"topicName":"my-topic","partition":0,"state":0,"previousState":16,"retryAttempt":0}}}`,
@@ -87,8 +87,7 @@ func TestDumpJSONLines(t *testing.T) {
 	}, "\n"), out))
 }
 
-// A path with nothing to dump fails with an error that names the path.
-func TestDumpMissingFiles(t *testing.T) {
+func TestDumpLogErrorNamesPathWithNothingToDump(t *testing.T) {
 	dir := t.TempDir()
 	missing := filepath.Join(dir, segmentName)
 	for name, args := range map[string][]string{
@@ -98,7 +97,7 @@ func TestDumpMissingFiles(t *testing.T) {
 		"no mirror states":           {"--files", dir, "--mirror-state-decoder"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			code, _, errs := dump(t, args...)
+			code, _, errs := runDumpLog(t, args...)
 			require.Equal(t, 1, code)
 			require.Contains(t, errs, args[1])
 		})

@@ -18,13 +18,13 @@ type printer struct {
 	tool *dumpTool
 }
 
-func (p *printer) batch(b []byte, pos int64) error {
+func (p *printer) printBatch(b []byte, pos int64) error {
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		return err
 	}
 	if *p.tool.format == formatText {
-		p.header(h, b, pos)
+		p.printBatchHeader(h, b, pos)
 	}
 	if !*p.tool.deep {
 		return nil
@@ -36,16 +36,16 @@ func (p *printer) batch(b []byte, pos int64) error {
 		}
 		if *p.tool.format == formatJSONLines {
 			if !h.IsControl() {
-				p.jsonLine(r)
+				p.printJSONLine(r)
 			}
 			continue
 		}
-		p.record(h, r)
+		p.printRecord(h, r)
 	}
 	return nil
 }
 
-func (p *printer) header(h batch.Header, b []byte, pos int64) {
+func (p *printer) printBatchHeader(h batch.Header, b []byte, pos int64) {
 	horizon := "OptionalLong.empty"
 	if h.Attributes&batch.AttrDeleteHorizon != 0 {
 		horizon = fmt.Sprintf("OptionalLong[%d]", h.BaseTimestamp)
@@ -54,18 +54,18 @@ func (p *printer) header(h batch.Header, b []byte, pos int64) {
 		" partitionLeaderEpoch: %d isTransactional: %t isControl: %t deleteHorizonMs: %s position: %d %s: %d size: %d magic: %d"+
 		" compresscodec: %s crc: %d isvalid: %t\n",
 		h.BaseOffset, h.LastOffset(), h.Records, h.BaseSequence, h.LastSequence(), h.ProducerID, h.ProducerEpoch,
-		h.LeaderEpoch, h.IsTransactional(), h.IsControl(), horizon, pos, timeKind(h), h.MaxTimestamp, h.Size(), h.Magic,
+		h.LeaderEpoch, h.IsTransactional(), h.IsControl(), horizon, pos, timestampType(h), h.MaxTimestamp, h.Size(), h.Magic,
 		h.Codec(), h.CRC, batch.CheckCRC(b) == nil)
 }
 
-func timeKind(h batch.Header) string {
+func timestampType(h batch.Header) string {
 	if h.Attributes&batch.AttrLogAppendTime != 0 {
 		return "LogAppendTime"
 	}
 	return "CreateTime"
 }
 
-func (p *printer) record(h batch.Header, r batch.Record) {
+func (p *printer) printRecord(h batch.Header, r batch.Record) {
 	var line strings.Builder
 	if *p.tool.skipMeta && h.IsControl() {
 		p.tool.outln() // Kafka's tool prints an empty line here too.
@@ -73,7 +73,7 @@ func (p *printer) record(h batch.Header, r batch.Record) {
 	}
 	line.WriteString("|")
 	if !*p.tool.skipMeta {
-		fmt.Fprintf(&line, " offset: %d %s: %d keySize: %d valueSize: %d", r.Offset, timeKind(h), r.Timestamp, size(r.Key), size(r.Value))
+		fmt.Fprintf(&line, " offset: %d %s: %d keySize: %d valueSize: %d", r.Offset, timestampType(h), r.Timestamp, nullableLength(r.Key), nullableLength(r.Value))
 		keys := make([]string, len(r.Headers))
 		for i, hd := range r.Headers {
 			keys[i] = hd.Key
@@ -99,7 +99,7 @@ func (p *printer) record(h batch.Header, r batch.Record) {
 	p.tool.outln(line.String())
 }
 
-func size(b []byte) int {
+func nullableLength(b []byte) int {
 	if b == nil {
 		return -1
 	}
@@ -192,9 +192,9 @@ func mirrorStateText(r batch.Record) (key, payload string) {
 	return key, fmt.Sprintf(` payload: {"version":"%d","data":%s}`, m.version, toJSON(m.value))
 }
 
-// jsonLine prints a record like MirrorStateMessageFormatter, which writes type and version as
+// printJSONLine prints a record like MirrorStateMessageFormatter, which writes type and version as
 // numbers and skips unknown record types.
-func (p *printer) jsonLine(r batch.Record) {
+func (p *printer) printJSONLine(r batch.Record) {
 	m, err := decodeMirrorState(r)
 	if err != nil {
 		return

@@ -63,14 +63,14 @@ func newFlags(name, purpose string) *flags {
 	return f
 }
 
-// text defines an option that takes a string argument.
-func (f *flags) text(name, arg, help string) *string {
+// stringOption defines an option that takes a string argument.
+func (f *flags) stringOption(name, arg, help string) *string {
 	f.args[name] = arg
 	return f.String(name, "", help)
 }
 
 func (f *flags) parse(args []string) error {
-	expanded, err := f.expand(args)
+	expanded, err := f.expandAbbreviations(args)
 	if err != nil {
 		return err
 	}
@@ -87,8 +87,8 @@ func (f *flags) parse(args []string) error {
 	return nil
 }
 
-// expand replaces abbreviated options with their full names.
-func (f *flags) expand(args []string) ([]string, error) {
+// expandAbbreviations replaces abbreviated options with their full names.
+func (f *flags) expandAbbreviations(args []string) ([]string, error) {
 	out := slices.Clone(args)
 	for i := 0; i < len(out); i++ {
 		name, isOption := strings.CutPrefix(out[i], "--")
@@ -96,7 +96,7 @@ func (f *flags) expand(args []string) ([]string, error) {
 			continue
 		}
 		name, value, hasValue := strings.Cut(name, "=")
-		full, err := f.find(name)
+		full, err := f.resolveOptionName(name)
 		if err != nil {
 			return nil, err
 		}
@@ -105,7 +105,7 @@ func (f *flags) expand(args []string) ([]string, error) {
 			continue
 		}
 		out[i] = "--" + full
-		if f.args[full] != "" { // Attach the argument, because it may look like an option.
+		if f.args[full] != "" { // Rewrite to --option=value, because the value may look like an option.
 			i++
 			if i < len(out) {
 				out[i-1] += "=" + out[i]
@@ -117,7 +117,7 @@ func (f *flags) expand(args []string) ([]string, error) {
 	return out, nil
 }
 
-func (f *flags) find(name string) (string, error) {
+func (f *flags) resolveOptionName(name string) (string, error) {
 	if f.Lookup(name) != nil {
 		return name, nil
 	}
@@ -151,7 +151,7 @@ func (f *flags) printUsage(w io.Writer) {
 		if arg := f.args[fl.Name]; arg != "" {
 			name += " <" + arg + ">"
 		}
-		for i, line := range wrap(fl.Usage, usageTextWidth) {
+		for i, line := range wrapText(fl.Usage, usageTextWidth) {
 			if i > 0 {
 				name = ""
 			}
@@ -160,7 +160,7 @@ func (f *flags) printUsage(w io.Writer) {
 	})
 }
 
-func wrap(text string, width int) []string {
+func wrapText(text string, width int) []string {
 	var lines []string
 	line := ""
 	for word := range strings.FieldsSeq(text) {
@@ -173,15 +173,15 @@ func wrap(text string, width int) []string {
 	return append(lines, line)
 }
 
-// finish prints err, with a hint if there is one, and returns the exit code.
-func (f *flags) finish(err error, s Streams) int {
+// reportError prints err, with a hint if there is one, and returns the exit code.
+func (f *flags) reportError(err error, s Streams) int {
 	if err == nil {
 		return 0
 	}
 	if text := err.Error(); text != "" {
 		s.errln(text)
 	}
-	var connErr *fetch.ConnectionError // Its message already includes the advice.
+	var connErr *fetch.ConnectionError // A ConnectionError's message already includes the advice.
 	if advice := auth.Advice(err); advice != "" && !errors.As(err, &connErr) {
 		s.errln("(" + advice + ")")
 	}
@@ -208,7 +208,7 @@ func (f *flags) execute(ctx context.Context, args []string, s Streams, run func(
 	default:
 		err = run(ctx)
 	}
-	return f.finish(err, s)
+	return f.reportError(err, s)
 }
 
 // Version returns the module version of this build.

@@ -29,11 +29,11 @@ var batchOrRecord = regexp.MustCompile(`(?m)^(baseOffset|\|).*$`)
 
 // Dumping __mirror_state over the network gives the same output as dumping its files. The test
 // uses Apache Kafka to show that only standard APIs are needed.
-func TestDumpRunningCluster(t *testing.T) {
+func TestDumpOfRunningClusterMatchesDumpOfItsFiles(t *testing.T) {
 	c := kafka.Start(t, kafka.Options{})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	code, out, errs := dump(t, "--bootstrap-server", c.Bootstrap())
+	code, out, errs := runDumpLog(t, "--bootstrap-server", c.Bootstrap())
 	require.Equal(t, 1, code)
 	require.Empty(t, out)
 	require.Contains(t, errs, "__mirror_state")
@@ -49,26 +49,26 @@ func TestDumpRunningCluster(t *testing.T) {
 		require.NoError(t, cl.ProduceSync(ctx, r).FirstErr())
 	}
 
-	code, live, errs := dump(t, "--mirror-state-decoder", "--bootstrap-server", c.Bootstrap())
+	code, live, errs := runDumpLog(t, "--mirror-state-decoder", "--bootstrap-server", c.Bootstrap())
 	require.Zero(t, code, errs)
 	require.Contains(t, live, "Dumping __mirror_state-0\nLog starting offset: 0\nbaseOffset: 0 ")
 	require.NotContains(t, live, "__mirror_state-1\n", "empty partitions are skipped")
 	require.Equal(t, 50, strings.Count(live, "\n| offset: "))
 
-	code, lines, errs := dump(t, "--format", "json-lines", "--bootstrap-server", c.Bootstrap())
+	code, lines, errs := runDumpLog(t, "--format", "json-lines", "--bootstrap-server", c.Bootstrap())
 	require.Zero(t, code, errs)
 	require.Equal(t, 50, strings.Count(lines, "\n"))
 
 	require.NoError(t, c.Stop(c.IDs()[0]))
-	code, files, errs := dump(t, "--mirror-state-decoder", "--files", c.LogDir(c.IDs()[0]))
+	code, files, errs := runDumpLog(t, "--mirror-state-decoder", "--files", c.LogDir(c.IDs()[0]))
 	require.Zero(t, code, errs)
 	require.Contains(t, files, filepath.Join("__mirror_state-2", segmentName))
 	require.Empty(t, cmp.Diff(batchOrRecord.FindAllString(files, -1), batchOrRecord.FindAllString(live, -1)))
 }
 
-// realKafka starts an Apache Kafka broker whose topic "t" has an aborted and a committed
+// startKafkaWithTransactions starts an Apache Kafka broker whose topic "t" has an aborted and a committed
 // transaction.
-func realKafka(t *testing.T) *kafka.Cluster {
+func startKafkaWithTransactions(t *testing.T) *kafka.Cluster {
 	t.Helper()
 	c := kafka.Start(t, kafka.Options{Properties: map[string]string{
 		"offsets.topic.num.partitions": "1", "transaction.state.log.num.partitions": "1",
@@ -91,7 +91,7 @@ func realKafka(t *testing.T) *kafka.Cluster {
 
 // Our kafka-configs must print the same output as Apache Kafka's.
 func TestConfigsToolMatchesApacheKafka(t *testing.T) {
-	c := realKafka(t)
+	c := startKafkaWithTransactions(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	id := strconv.Itoa(c.IDs()[0])
@@ -115,7 +115,7 @@ func TestConfigsToolMatchesApacheKafka(t *testing.T) {
 		t.Run(strings.Join(args, " "), func(t *testing.T) {
 			want, err := c.Tool(ctx, kafka.Configs, args...)
 			require.NoError(t, err)
-			code, out, errs := configs(t, append(args, "--bootstrap-server", c.Bootstrap())...)
+			code, out, errs := runConfigs(t, append(args, "--bootstrap-server", c.Bootstrap())...)
 			require.Zero(t, code, errs)
 			require.Empty(t, cmp.Diff(sortEntities(want.Stdout), sortEntities(out)))
 		})
@@ -134,7 +134,7 @@ func sortEntities(out string) string {
 
 // Both dump tools must print the same for every kind of file that an Apache Kafka broker writes.
 func TestDumpLogReadsApacheKafkaFiles(t *testing.T) {
-	c := realKafka(t)
+	c := startKafkaWithTransactions(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	require.NoError(t, c.Stop(c.IDs()[0])) // A clean shutdown writes the producer snapshot.
@@ -153,7 +153,7 @@ func TestDumpLogReadsApacheKafkaFiles(t *testing.T) {
 			args := []string{"--files", filepath.Join(dir, e.Name()), "--print-data-log"}
 			want, err := kafka.Tool(ctx, kafka.DumpLog, args...)
 			require.NoError(t, err)
-			code, out, errs := dump(t, args...)
+			code, out, errs := runDumpLog(t, args...)
 			require.Zero(t, code, errs)
 			require.Empty(t, cmp.Diff(want.Stdout, out))
 		})
@@ -185,13 +185,13 @@ func dataSegment() []byte {
 		{7, batch.CommitMarker(4001, 0, 0, 3001)},
 		{20, appendTime},
 	} {
-		b = append(b, place(part.bytes, part.base, 5)...)
+		b = append(b, withOffsetAndEpoch(part.bytes, part.base, 5)...)
 	}
 	return b
 }
 
-// compressed returns a batch whose records are compressed with the given codec.
-func compressed(t *testing.T, codec string) []byte {
+// compressedBatch returns a batch whose records are compressed with the given codec.
+func compressedBatch(t *testing.T, codec string) []byte {
 	t.Helper()
 	code := map[string]int8{"gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}[codec]
 	c := map[string]kgo.CompressionCodec{"gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(), "lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression()}[codec]
@@ -259,7 +259,7 @@ func TestDumpLogMatchesApacheKafka(t *testing.T) {
 		"transaction index":    {"--files", txnIndex},
 	}
 	for _, codec := range []string{"gzip", "snappy", "lz4", "zstd"} {
-		rows[codec] = []string{"--files", writeFile(t, filepath.Join(dir, codec+"-0", segmentName), compressed(t, codec)), "--print-data-log"}
+		rows[codec] = []string{"--files", writeFile(t, filepath.Join(dir, codec+"-0", segmentName), compressedBatch(t, codec)), "--print-data-log"}
 	}
 	for name, args := range rows {
 		t.Run(name, func(t *testing.T) {
@@ -267,7 +267,7 @@ func TestDumpLogMatchesApacheKafka(t *testing.T) {
 			if err != nil {
 				t.Logf("Kafka's tool: %v", err)
 			}
-			code, out, errs := dump(t, args...)
+			code, out, errs := runDumpLog(t, args...)
 			require.Zero(t, code, errs)
 			require.Empty(t, cmp.Diff(want.Stdout, out))
 		})

@@ -18,19 +18,19 @@ const metadataPageBytes = 4 << 20
 var ErrMetadataRefused = errors.New("not authorized to read the metadata log")
 
 // MetadataLog reads the metadata log of a running cluster, with secrets redacted. Every node has a
-// replica, so consecutive pages may come from different nodes.
+// replica of that log, so each request may go to a different node.
 type MetadataLog struct{ cl kmsg.Requestor }
 
 // NewMetadataLog returns a MetadataLog that sends its requests through cl.
 func NewMetadataLog(cl kmsg.Requestor) MetadataLog { return MetadataLog{cl} }
 
-// Snapshot returns the snapshot that replaces the log below offset. It returns no batches and
-// offset 0 if the log is still complete.
+// Snapshot returns the batches of the metadata snapshot, and the offset below which the snapshot
+// replaces the log. It returns no batches and offset 0 if the log is still complete.
 func (l MetadataLog) Snapshot(ctx context.Context) (batches []byte, offset int64, err error) {
 	const snapshotGone = 98
 	req := wire.NewPtrReadMetadataLogRequest()
 	for tries := 0; ; {
-		resp, err := l.page(ctx, req)
+		resp, err := l.requestPage(ctx, req)
 		if e, ok := errors.AsType[*wire.Error](err); ok && e.Code == snapshotGone && tries < 3 {
 			tries++ // A newer snapshot replaced this one, so start over.
 			req, batches = wire.NewPtrReadMetadataLogRequest(), nil
@@ -55,7 +55,7 @@ func (l MetadataLog) Snapshot(ctx context.Context) (batches []byte, offset int64
 func (l MetadataLog) Read(ctx context.Context, offset int64) ([]byte, error) {
 	req := wire.NewPtrReadMetadataLogRequest()
 	req.Offset = offset
-	resp, err := l.page(ctx, req)
+	resp, err := l.requestPage(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func (l MetadataLog) Read(ctx context.Context, offset int64) ([]byte, error) {
 	return resp.Batches, nil
 }
 
-func (l MetadataLog) page(ctx context.Context, req *wire.ReadMetadataLogRequest) (*wire.ReadMetadataLogResponse, error) {
+func (l MetadataLog) requestPage(ctx context.Context, req *wire.ReadMetadataLogRequest) (*wire.ReadMetadataLogResponse, error) {
 	req.MaxBytes = metadataPageBytes
 	resp, err := req.RequestWith(ctx, l.cl)
 	if err != nil {

@@ -60,8 +60,8 @@ func ClusterMirrors(ctx context.Context, args []string, s Streams) int {
 func newMirrorsTool(s Streams) *mirrorsTool {
 	f := newFlags("kafka-cluster-mirrors", "This tool creates cluster mirrors and manages mirrored topics.")
 	t := &mirrorsTool{Streams: s, flags: f, actions: map[string]*bool{}, source: openSource, pollInterval: waitPollInterval}
-	t.bootstrap = f.text("bootstrap-server", "server to connect to", "REQUIRED: The destination cluster. :9094 means localhost:9094.")
-	t.commandConfig = f.text("command-config", "property file", "Properties file with the admin client's configs for the destination cluster.")
+	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "REQUIRED: The destination cluster. :9094 means localhost:9094.")
+	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the admin client's configs for the destination cluster.")
 	for name, help := range map[string]string{
 		"create":   "Create a mirror. Requires --mirror and --mirror-config.",
 		"start":    "Start mirroring topics. Requires --mirror and --topics.",
@@ -75,10 +75,10 @@ func newMirrorsTool(s Streams) *mirrorsTool {
 	} {
 		t.actions[name] = f.Bool(name, false, help)
 	}
-	t.mirror = f.text("mirror", "mirror name", "The name of the mirror. Required for all actions except --list and --describe.")
-	t.mirrorConfig = f.text("mirror-config", "property file", "Properties file with the source cluster's configs. Required for --create. With --start, it overrides the stored configs and supplies passwords, which the cluster never returns.")
-	t.topics = f.text("topics", "names or regex", "Comma separated list of topic names or regular expressions, such as my-topic,orders-.*,payments. Required for --start, --stop, --pause, --resume and --recover.")
-	t.exclude = f.text("exclude", "names or regex", "Comma separated list of topic names or regular expressions that are not mirrored. Only with --start.")
+	t.mirror = f.stringOption("mirror", "mirror name", "The name of the mirror. Required for all actions except --list and --describe.")
+	t.mirrorConfig = f.stringOption("mirror-config", "property file", "Properties file with the source cluster's configs. Required for --create. With --start, it overrides the stored configs and supplies passwords, which the cluster never returns.")
+	t.topics = f.stringOption("topics", "names or regex", "Comma separated list of topic names or regular expressions, such as my-topic,orders-.*,payments. Required for --start, --stop, --pause, --resume and --recover.")
+	t.exclude = f.stringOption("exclude", "names or regex", "Comma separated list of topic names or regular expressions that are not mirrored. Only with --start.")
 	t.asJSON = f.Bool("json", false, "Print JSON. Only with --describe.")
 	t.failed = f.Bool("failed", false, "Show failed partitions only, with retry counter and error. Only with --describe.")
 	t.dryRun = f.Bool("dry-run", false, "Change nothing. For each partition, print what would be truncated (--start) or has not been mirrored yet (--stop).")
@@ -88,7 +88,7 @@ func newMirrorsTool(s Streams) *mirrorsTool {
 }
 
 func (t *mirrorsTool) run(ctx context.Context) error {
-	a, err := t.check()
+	a, err := t.validateOptions()
 	if err != nil {
 		return err
 	}
@@ -101,8 +101,8 @@ func (t *mirrorsTool) run(ctx context.Context) error {
 	return a.run(t, ctx)
 }
 
-// check validates the options and returns the selected action.
-func (t *mirrorsTool) check() (action, error) {
+// validateOptions validates the options and returns the selected action.
+func (t *mirrorsTool) validateOptions() (action, error) {
 	var a action
 	n := 0
 	for _, candidate := range mirrorActions() {
@@ -162,9 +162,9 @@ func (t *mirrorsTool) delete(ctx context.Context) error {
 	return nil
 }
 
-// mirrorTopics returns the mirror's topics that match --topics, sorted. It also finds topics by
-// their mirror.name config, because a failover must include topics whose partitions have no state
-// to describe.
+// mirrorTopics returns the mirror's topics that match --topics, sorted. DescribeClusterMirrors
+// omits topics that have no partition state yet, but a failover must include them, so topics are
+// also looked up by their mirror.name config.
 func (t *mirrorsTool) mirrorTopics(ctx context.Context) ([]string, *client.DescribedMirror, error) {
 	patterns, err := messages.CompilePatterns(messages.ParseList(*t.topics))
 	if err != nil {
@@ -214,13 +214,14 @@ func (t *mirrorsTool) stop(ctx context.Context) error {
 		t.outf("No matching topics found in mirror %s. Patterns moved to its exclude list.\n", *t.mirror)
 		return nil
 	}
-	t.reportOffsets(results)
-	t.warnIncomplete(m, results.Accepted())
-	return t.reportAndWait(ctx, results, "Stopped mirroring for %d topic(s) in mirror %s: [%s]\n", messages.StateStopped)
+	t.printOffsetSyncAges(results)
+	t.warnIfNotCaughtUp(m, results.Accepted())
+	return t.printResultsAndWait(ctx, results, "Stopped mirroring for %d topic(s) in mirror %s: [%s]\n", messages.StateStopped)
 }
 
-// warnIncomplete reports the stopped partitions that were not known to be caught up.
-func (t *mirrorsTool) warnIncomplete(before *client.DescribedMirror, topics []string) {
+// warnIfNotCaughtUp prints a warning if any partition of the topics had a non-zero or unknown lag
+// just before it was stopped.
+func (t *mirrorsTool) warnIfNotCaughtUp(before *client.DescribedMirror, topics []string) {
 	count := 0
 	for _, p := range before.Partitions {
 		if p.Lag != 0 && p.State != messages.StateStopped.String() && slices.Contains(topics, p.Topic) {
@@ -232,8 +233,9 @@ func (t *mirrorsTool) warnIncomplete(before *client.DescribedMirror, topics []st
 	}
 }
 
-// reportOffsets prints the age of the stopped topics' group offsets to standard error.
-func (t *mirrorsTool) reportOffsets(results client.TopicResults) {
+// printOffsetSyncAges prints to standard error how long ago the group offsets of the stopped
+// topics were copied from the source.
+func (t *mirrorsTool) printOffsetSyncAges(results client.TopicResults) {
 	topics := map[messages.OffsetSync][]string{}
 	for _, r := range results {
 		if r.Offsets != nil {
@@ -285,12 +287,12 @@ func (t *mirrorsTool) applyToTopics(ctx context.Context, send func(context.Conte
 	if err != nil {
 		return err
 	}
-	return t.report(results, format)
+	return t.printResults(results, format)
 }
 
-// report prints one summary line for the accepted topics, and one line to standard error for each
+// printResults prints one summary line for the accepted topics, and one line to standard error for each
 // rejected topic.
-func (t *mirrorsTool) report(results client.TopicResults, format string) error {
+func (t *mirrorsTool) printResults(results client.TopicResults, format string) error {
 	if ok := results.Accepted(); len(ok) > 0 {
 		t.outf(format, len(ok), *t.mirror, strings.Join(ok, ", "))
 	}
@@ -304,11 +306,12 @@ func (t *mirrorsTool) report(results client.TopicResults, format string) error {
 	return nil
 }
 
-// reportAndWait calls report. With --wait, it then waits for the accepted topics to reach state.
-func (t *mirrorsTool) reportAndWait(ctx context.Context, results client.TopicResults, format string, state messages.State) error {
-	err := t.report(results, format)
+// printResultsAndWait prints the result for each topic. With --wait, it then waits for the
+// accepted topics to reach the given state.
+func (t *mirrorsTool) printResultsAndWait(ctx context.Context, results client.TopicResults, format string, state messages.State) error {
+	err := t.printResults(results, format)
 	if accepted := results.Accepted(); *t.waits && len(accepted) > 0 {
-		if werr := t.wait(ctx, accepted, state); werr != nil {
+		if werr := t.waitForState(ctx, accepted, state); werr != nil {
 			return werr
 		}
 	}
@@ -332,8 +335,8 @@ func (t *mirrorsTool) list(ctx context.Context) error {
 	return nil
 }
 
-// notFound returns the error of --start for a mirror that does not exist.
-func (t *mirrorsTool) notFound() error {
+// mirrorNotFoundError returns the error of --start for a mirror that does not exist.
+func (t *mirrorsTool) mirrorNotFoundError() error {
 	return fmt.Errorf("Mirror '%s' not found or has no configuration", *t.mirror) //nolint:staticcheck // The capitalized message is part of the tool's stable output.
 }
 

@@ -65,7 +65,7 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 			}
 		}
 	}
-	defer t.explainRows(rows)
+	defer t.printPartitionNotes(rows)
 	if *t.asJSON {
 		return t.describeJSON(rows)
 	}
@@ -78,8 +78,9 @@ type partitionRow struct {
 	client.DescribedPartition
 }
 
-// failure returns the last error and, for a held partition, the commands that resolve the hold.
-func (r partitionRow) failure() string {
+// failureText returns the partition's last error. If the partition is held for an operator's
+// decision, the text includes the commands that resolve the hold.
+func (r partitionRow) failureText() string {
 	if r.Hold == "" {
 		return r.ErrorText
 	}
@@ -102,8 +103,8 @@ func (t *mirrorsTool) describeTable(rows []partitionRow) {
 	printHeader(t.Out, columns)
 	for _, r := range rows {
 		values := []string{
-			r.mirror, r.Topic, number(r.Partition), number(r.SourceOffset),
-			number(r.DestinationOffset), number(r.Lag), r.State, number(r.RetryAttempt), oneLine(r.failure()),
+			r.mirror, r.Topic, formatNumber(r.Partition), formatNumber(r.SourceOffset),
+			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt), oneLine(r.failureText()),
 		}
 		printRow(t.Out, columns, values[:len(columns)]...)
 	}

@@ -35,7 +35,7 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 	var oldest time.Duration
 	unknown, stale := 0, 0
 	for _, p := range m.Partitions {
-		txns := number(p.OpenTransactions)
+		txns := formatNumber(p.OpenTransactions)
 		if p.OpenTransactions < 0 {
 			txns = open[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
 		}
@@ -52,9 +52,9 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		case p.State != messages.StateStopped.String():
 			unknown++
 		}
-		printRow(t.Out, columns, p.Topic, number(p.Partition), p.State, number(lag), ageText(age), txns)
+		printRow(t.Out, columns, p.Topic, formatNumber(p.Partition), p.State, formatNumber(lag), formatAge(age), txns)
 	}
-	t.outf("Would lose %d records, based on source offsets that are up to %s old.\n", lost, ageText(oldest))
+	t.outf("Would lose %d records, based on source offsets that are up to %s old.\n", lost, formatAge(oldest))
 	if stale > 0 {
 		t.errf("Warning: the lag of %d partition(s) is not current. Records that the source accepted since would be lost too.\n", stale)
 	}
@@ -77,8 +77,8 @@ func lastKnownLag(p client.DescribedPartition) (lag int64, age time.Duration) {
 	return p.Lag, -1
 }
 
-// ageText rounds d to seconds. It returns "-" if d is negative, which means unknown.
-func ageText(d time.Duration) string {
+// formatAge rounds d to seconds. It returns "-" if d is negative, which means unknown.
+func formatAge(d time.Duration) string {
 	if d < 0 {
 		return "-"
 	}
@@ -93,7 +93,7 @@ func (t *mirrorsTool) openTransactions(ctx context.Context, topics []string) map
 	ends, err2 := adm.ListEndOffsets(ctx, topics...)
 	out := map[messages.TopicPartition]string{}
 	if err1 != nil || err2 != nil {
-		return out // The table shows "-".
+		return out // The OPEN-TRANSACTIONS column then shows "-" for unknown.
 	}
 	ends.Each(func(end kadm.ListedOffset) {
 		lso, ok := stable.Lookup(end.Topic, end.Partition)
@@ -109,8 +109,8 @@ func (t *mirrorsTool) openTransactions(ctx context.Context, topics []string) map
 	return out
 }
 
-// dryRunStart prints what a start would truncate on the destination. The destination cluster
-// queries the source, because the tool lacks the credentials.
+// dryRunStart prints what --start would truncate on the destination. The destination cluster
+// computes this, because the tool may lack the credentials for the source.
 func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string) error {
 	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, client.StartOptions{IncludePatterns: include, ExcludePatterns: exclude, Force: *t.force})
 	if err != nil {
@@ -143,13 +143,13 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		case p.Refused:
 			reason = "refused: " + reason
 		}
-		printRow(t.Out, columns, p.Topic, number(p.Partition), number(p.LogEnd), number(p.TruncateTo), number(p.Records), number(p.Bytes), oneLine(reason))
+		printRow(t.Out, columns, p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo), formatNumber(p.Records), formatNumber(p.Bytes), oneLine(reason))
 	}
 	t.outf("Would truncate %d records, %d bytes in %d partition(s).\n%s\n", sum.records, sum.bytes, sum.truncated, dryRunEnd)
-	return sum.failure(len(plan.Unreachable))
+	return sum.checkStartable(len(plan.Unreachable))
 }
 
-// planTotals sums the partitions of a start plan.
+// planTotals holds the totals over all partitions in the output of --start --dry-run.
 type planTotals struct {
 	records, bytes              int64
 	truncated, unknown, refused int
@@ -169,12 +169,12 @@ func (s *planTotals) add(p messages.PlannedStart) {
 	}
 }
 
-// failure returns an error if the plan is incomplete or the start would be refused. nodes is the
-// number of nodes that did not respond.
-func (s *planTotals) failure(nodes int) error {
+// checkStartable returns an error if --start would be refused, or if the dry run could not
+// determine its effect on every partition.
+func (s *planTotals) checkStartable(unreachableNodes int) error {
 	switch {
-	case s.unknown > 0 || nodes > 0:
-		return fmt.Errorf("the truncation could not be determined for %d partition(s) and %d node(s)", s.unknown, nodes)
+	case s.unknown > 0 || unreachableNodes > 0:
+		return fmt.Errorf("the truncation could not be determined for %d partition(s) and %d node(s)", s.unknown, unreachableNodes)
 	case s.refused > 0:
 		return fmt.Errorf("the start would be refused for %d partition(s)", s.refused)
 	}

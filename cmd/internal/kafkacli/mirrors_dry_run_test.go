@@ -49,7 +49,7 @@ func (b *fakeDestination) servePlan(resp wire.PlanMirrorStartResponse) {
 	b.Handle(wire.KeyPlanMirrorStart, func(int32, kmsg.Request) kmsg.Response { return &resp })
 }
 
-func TestDryRunStart(t *testing.T) {
+func TestDryRunStartPrintsPlannedTruncations(t *testing.T) {
 	b := newFakeDestination(t)
 	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1"), "sasl.jaas.config": nil}) // A dry run needs no credentials.
 	type planned = wire.PlanMirrorStartResponsePlannedPartition
@@ -69,7 +69,7 @@ old                                      0          100              90         
 old                                      1          50               0                40           4000           no last mirror epoch on the source: all is copied again
 Would truncate 50 records, 4700 bytes in 2 partition(s).
 Dry run: nothing was changed.
-`, trimmed(out)))
+`, trimLineEnds(out)))
 	require.Empty(t, b.Requests(wire.KeyStartMirrorTopics))
 	requested := b.Requests(wire.KeyPlanMirrorStart)[0].(*wire.PlanMirrorStartRequest)
 	require.Equal(t, []string{"new", "old"}, requested.IncludePatterns)
@@ -101,16 +101,16 @@ Dry run: nothing was changed.
 	require.Equal(t, "mirror m: the source is unreachable\n", errs)
 }
 
-func TestDryRunStop(t *testing.T) {
+func TestDryRunStopPrintsLagAndOpenTransactions(t *testing.T) {
 	b := newFakeDestination(t)
 	b.serveLogs(map[string][]destLog{"foo": {{stable: 50, end: 66}, {stable: 84, end: 84}, {stable: 90, end: 90}}, "bar": {{}, {}, {}}})
-	known := detail(0, 7, 5, 2, "LOG_TRUNCATION")
+	known := describedPartition(0, 7, 5, 2, "LOG_TRUNCATION")
 	known.OpenTransactions = 4
-	failed := detail(1, -1, -1, -1, "FAILED") // The source has been down for two hours.
+	failed := describedPartition(1, -1, -1, -1, "FAILED") // The source has been down for two hours.
 	failed.OpenTransactions, failed.LogEnd, failed.SeenSourceOffset, failed.SeenSourceAgeMs = 0, 100, 130, 7_200_400
-	stopped := detail(2, -1, -1, -1, "STOPPED")
+	stopped := describedPartition(2, -1, -1, -1, "STOPPED")
 	stopped.LogEnd, stopped.SeenSourceOffset, stopped.SeenSourceAgeMs = 10, 20, 5
-	paused := detail(3, -1, -1, -1, "PAUSED") // The node restarted while the source was down.
+	paused := describedPartition(3, -1, -1, -1, "PAUSED") // The node restarted while the source was down.
 	paused.LogEnd = 10
 	mirrors := map[string]map[string][]part{"my-mirror": {"foo": sampleMirrors["my-mirror"]["foo"], "bar": {known, failed, stopped, paused}}}
 	b.serveDescribe(mirrors)
@@ -127,6 +127,6 @@ foo                                      2          MIRRORING      4            
 Would lose 49 records, based on source offsets that are up to 2h0m0s old.
 The lag of 1 partition(s) is unknown: the source has never responded.
 Dry run: nothing was changed.
-`, trimmed(out)))
+`, trimLineEnds(out)))
 	require.Empty(t, b.Requests(wire.KeyStopMirrorTopics))
 }

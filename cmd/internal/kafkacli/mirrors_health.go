@@ -6,18 +6,19 @@ import (
 	"kagami/messages"
 )
 
-// notesMax bounds the lines of each kind that --describe prints on standard error.
+// notesMax limits how many warnings, and how many notes about stopped partitions, --describe
+// prints to standard error.
 const notesMax = 20
 
-// explainRows prints warnings and failover details that have no column in KIP-1279's table. It
+// printPartitionNotes prints warnings and failover details that have no column in KIP-1279's table. It
 // uses standard error to keep the table unchanged.
-func (t *mirrorsTool) explainRows(rows []partitionRow) {
+func (t *mirrorsTool) printPartitionNotes(rows []partitionRow) {
 	var warnings, stops []string
 	for _, r := range rows {
 		name := fmt.Sprintf("%s-%d in mirror %s", r.Topic, r.Partition, r.mirror)
 		last := "No lag was ever known."
 		if r.SeenLag >= 0 {
-			last = fmt.Sprintf("The last known lag was %d, %s ago.", r.SeenLag, ageText(r.SeenSourceAge))
+			last = fmt.Sprintf("The last known lag was %d, %s ago.", r.SeenLag, formatAge(r.SeenSourceAge))
 		}
 		if r.CompactionRisk {
 			warnings = append(warnings, fmt.Sprintf("Warning: %s: %s.", name, messages.CompactionRiskWarning))
@@ -46,7 +47,8 @@ type healthJSON struct {
 	Stale          bool `json:"stale,omitempty"`
 	Stalled        bool `json:"stalled,omitempty"`
 	CompactionRisk bool `json:"compactionRisk,omitempty"`
-	// The last known values appear when the current ones are -1.
+	// The LastKnown fields are set only while the current lag is unknown, for example because the
+	// source is down.
 	LastKnownSourceOffset *int64 `json:"lastKnownSourceOffset,omitempty"`
 	LastKnownLag          *int64 `json:"lastKnownLag,omitempty"`
 	LastKnownAgeMillis    *int64 `json:"lastKnownAgeMs,omitempty"`

@@ -34,12 +34,12 @@ func openSource(_ context.Context, mirror string, configs map[string]string) (mi
 	return fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: mirror, Node: messages.NoNode, RequestTimeout: sourceTimeout, Log: zap.NewNop()})
 }
 
-// storedConfigs reads the mirror's configs from the destination. Passwords are not returned;
-// hidden lists their keys.
-func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]string, hidden []string, err error) {
+// storedConfigs reads the mirror's configs from the destination. The cluster does not return
+// passwords, so secretKeys lists the keys whose values are missing.
+func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]string, secretKeys []string, err error) {
 	entries, err := describeResource(ctx, t.client.Kgo(), messages.ResourceClusterMirror, *t.mirror, false, config.Mirror().Names()...)
 	if isUnknownMirror(err) {
-		return nil, nil, t.notFound()
+		return nil, nil, t.mirrorNotFoundError()
 	}
 	if err != nil {
 		return nil, nil, err
@@ -51,17 +51,17 @@ func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]str
 		case e.Value != nil && isSet:
 			configs[e.Name] = *e.Value
 		case e.IsSensitive && isSet:
-			hidden = append(hidden, e.Name)
+			secretKeys = append(secretKeys, e.Name)
 		}
 	}
 	if configs["bootstrap.servers"] == "" {
-		return nil, nil, t.notFound()
+		return nil, nil, t.mirrorNotFoundError()
 	}
-	return configs, hidden, nil
+	return configs, secretKeys, nil
 }
 
 func (t *mirrorsTool) start(ctx context.Context) error {
-	configs, hidden, err := t.storedConfigs(ctx)
+	configs, secretKeys, err := t.storedConfigs(ctx)
 	if err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	connection, err := t.sourceConfigs(configs, hidden)
+	connection, err := t.sourceConfigs(configs, secretKeys)
 	if err != nil {
 		return err
 	}
@@ -89,7 +89,8 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	var topics, excluded []string
 	meta := map[string]client.TopicMetadata{}
 	for name, st := range cluster.Topics {
-		// A topic that is named literally is always sent, so that a refusal is reported.
+		// Also request a topic that --topics names exactly but the mirror's stored patterns
+		// exclude, so that the user sees why the cluster rejects it.
 		if st.Err == nil && (selector.Discovers(name) || len(exclude) == 0 && slices.Contains(include, name)) {
 			topics = append(topics, name)
 			meta[name] = client.TopicMetadata{ID: st.ID, Partitions: int32(len(st.Partitions))}
@@ -120,12 +121,12 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 			t.errf("%s: the logs could not be compared yet; local records that the source lacks will be truncated.\n", r.Topic)
 		}
 	}
-	return t.reportAndWait(ctx, results, "Started %d mirror topic(s) in mirror %s: [%s]\n", messages.StateMirroring)
+	return t.printResultsAndWait(ctx, results, "Started %d mirror topic(s) in mirror %s: [%s]\n", messages.StateMirroring)
 }
 
-// sourceConfigs overlays --mirror-config on the stored configs. It fails if the file does not
-// supply every hidden password.
-func (t *mirrorsTool) sourceConfigs(stored map[string]string, hidden []string) (map[string]string, error) {
+// sourceConfigs overlays the --mirror-config file on the mirror's stored configs. It fails unless
+// the file supplies a value for each of secretKeys.
+func (t *mirrorsTool) sourceConfigs(stored map[string]string, secretKeys []string) (map[string]string, error) {
 	out := maps.Clone(stored)
 	if *t.mirrorConfig != "" {
 		props, err := loadProperties(*t.mirrorConfig)
@@ -135,7 +136,7 @@ func (t *mirrorsTool) sourceConfigs(stored map[string]string, hidden []string) (
 		maps.Copy(out, props)
 	}
 	var missing []string
-	for _, key := range hidden {
+	for _, key := range secretKeys {
 		if _, given := out[key]; !given {
 			missing = append(missing, key)
 		}

@@ -62,8 +62,8 @@ func (b *fakeDestination) runMirrors(t *testing.T, args ...string) (code int, st
 	return code, out.String(), errs.String()
 }
 
-// trimmed removes the padding at the end of every line.
-func trimmed(s string) string {
+// trimLineEnds removes the padding at the end of every line.
+func trimLineEnds(s string) string {
 	lines := strings.Split(s, "\n")
 	for i := range lines {
 		lines[i] = strings.TrimRight(lines[i], " ")
@@ -115,7 +115,7 @@ func (b *fakeDestination) acceptTopics(codes map[string]int16, message *string) 
 
 type part = wire.DescribeClusterMirrorsResponsePartitionDetail
 
-func detail(partition int32, source, dest, lag int64, state string) part {
+func describedPartition(partition int32, source, dest, lag int64, state string) part {
 	p := wire.NewDescribeClusterMirrorsResponsePartitionDetail()
 	p.PartitionIndex, p.SourceOffset, p.DestinationOffset, p.Lag, p.State = partition, source, dest, lag, state
 	return p
@@ -168,7 +168,7 @@ func (b *fakeDestination) serveConfigs(configs map[string]*string) {
 	})
 }
 
-func TestMirrorsUsageErrors(t *testing.T) {
+func TestMirrorsToolRejectsInvalidArguments(t *testing.T) {
 	b := newFakeDestination(t)
 	for name, tc := range map[string]struct {
 		args  []string
@@ -219,7 +219,7 @@ func TestBootstrapServerIsRequired(t *testing.T) {
 	require.Equal(t, "--bootstrap-server must be specified\n", errs)
 }
 
-func TestHelpAndVersion(t *testing.T) {
+func TestHelpAndVersionPrintToStandardOutput(t *testing.T) {
 	code, out, errs := run(t, func(s Streams) int { return ClusterMirrors(t.Context(), []string{"--help"}, s) })
 	require.Zero(t, code)
 	require.Empty(t, errs)
@@ -232,7 +232,7 @@ func TestHelpAndVersion(t *testing.T) {
 	require.Equal(t, Version()+"\n", out)
 }
 
-func TestCreateMirror(t *testing.T) {
+func TestCreateSendsConfigsFromPropertiesFile(t *testing.T) {
 	b := newFakeDestination(t)
 	code16 := int16(0)
 	b.Handle(wire.KeyCreateClusterMirror, func(int32, kmsg.Request) kmsg.Response {
@@ -259,7 +259,7 @@ func TestCreateMirror(t *testing.T) {
 	require.Equal(t, "Mirror 'my-mirror' already exists.\n", errs)
 }
 
-func TestDeleteMirror(t *testing.T) {
+func TestDeletePrintsConfirmation(t *testing.T) {
 	b := newFakeDestination(t)
 	b.Handle(wire.KeyDeleteClusterMirror, func(int32, kmsg.Request) kmsg.Response { return wire.NewPtrDeleteClusterMirrorResponse() })
 	code, out, errs := b.runMirrors(t, "--delete", "--mirror", "my-mirror")
@@ -267,7 +267,7 @@ func TestDeleteMirror(t *testing.T) {
 	require.Equal(t, "Deleted mirror my-mirror\n", out)
 }
 
-func TestListMirrors(t *testing.T) {
+func TestListPrintsMirrorsSortedByName(t *testing.T) {
 	b := newFakeDestination(t)
 	var mirrors []wire.ListClusterMirrorsResponseListedMirror
 	b.Handle(wire.KeyListClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
@@ -290,18 +290,18 @@ func TestListMirrors(t *testing.T) {
 my-mirror                      2          lBq12jYZRp-9wF3M9MPopg     localhost:9091,localhost:9092
 new-mirror                     1          lBq12jYZRp-9wF3M9MPopg     localhost:9091,localhost:9092
 ...with-a-name-of-more-than-30 0          -                          ...91,localhost:9092,localhost:9091,localhost:9092
-`, trimmed(out)), "widths")
+`, trimLineEnds(out)), "widths")
 }
 
 var sampleMirrors = map[string]map[string][]part{
 	"my-mirror": {
-		"foo": {detail(2, 94, 90, 4, "MIRRORING"), detail(0, 69, 66, 3, "MIRRORING"), detail(1, 94, 84, 10, "MIRRORING")},
-		"bar": {detail(0, -1, -1, -1, "STOPPED")},
+		"foo": {describedPartition(2, 94, 90, 4, "MIRRORING"), describedPartition(0, 69, 66, 3, "MIRRORING"), describedPartition(1, 94, 84, 10, "MIRRORING")},
+		"bar": {describedPartition(0, -1, -1, -1, "STOPPED")},
 	},
-	"new-mirror": {"baz": {detail(0, -1, -1, -1, "PAUSED"), detail(1, -1, -1, -1, "PAUSED")}},
+	"new-mirror": {"baz": {describedPartition(0, -1, -1, -1, "PAUSED"), describedPartition(1, -1, -1, -1, "PAUSED")}},
 }
 
-func TestDescribeTable(t *testing.T) {
+func TestDescribePrintsOneRowPerPartition(t *testing.T) {
 	b := newFakeDestination(t)
 	b.serveDescribe(nil)
 	_, out, _ := b.runMirrors(t, "--describe")
@@ -321,7 +321,7 @@ my-mirror                      foo                                      1       
 my-mirror                      foo                                      2          94              90                 4        MIRRORING
 new-mirror                     baz                                      0          -               -                  -        PAUSED
 new-mirror                     baz                                      1          -               -                  -        PAUSED
-`, trimmed(out)))
+`, trimLineEnds(out)))
 	require.Equal(t, 139, len(strings.SplitN(out, "\n", 2)[0]), "the last column is padded")
 
 	_, out, _ = b.runMirrors(t, "--describe", "--mirror", "new-mirror")
@@ -332,13 +332,13 @@ new-mirror                     baz                                      1       
 	require.Contains(t, errs, "does not exist")
 }
 
-func TestDescribeJSON(t *testing.T) {
+func TestDescribeJSONIncludesTruncatedAndSkippedOffsets(t *testing.T) {
 	b := newFakeDestination(t)
-	p := detail(0, 10, 4, 6, "MIRRORING")
+	p := describedPartition(0, 10, 4, 6, "MIRRORING")
 	p.LastMirrorEpoch = 5
 	p.CutRecords, p.CutBytes, p.CutFrom, p.CutTo = 3, 200, 7, 10
 	p.GapFrom, p.GapTo, p.GapAtMs = 0, 4, 1771239071191
-	b.serveDescribe(map[string]map[string][]part{"m": {"a": {p}, "b": {detail(0, -1, -1, -1, "PAUSED")}}})
+	b.serveDescribe(map[string]map[string][]part{"m": {"a": {p}, "b": {describedPartition(0, -1, -1, -1, "PAUSED")}}})
 	code, out, errs := b.runMirrors(t, "--describe", "--json")
 	require.Zero(t, code, errs)
 	require.Empty(t, cmp.Diff(`[{"mirror":"m","topic":"a","partition":0,"sourceOffset":10,"destinationOffset":4,"lag":6,"state":"MIRRORING","lastMirrorEpoch":5,`+
@@ -346,17 +346,16 @@ func TestDescribeJSON(t *testing.T) {
 		`{"mirror":"m","topic":"b","partition":0,"sourceOffset":-1,"destinationOffset":-1,"lag":-1,"state":"PAUSED","lastMirrorEpoch":-1}]`+"\n", out))
 }
 
-// --failed shows only failed partitions and adds the RETRY and ERROR columns.
-func TestDescribeFailed(t *testing.T) {
+func TestDescribeFailedShowsOnlyFailedPartitionsWithErrors(t *testing.T) {
 	b := newFakeDestination(t)
-	p := detail(1, 10, 4, 6, "FAILED")
+	p := describedPartition(1, 10, 4, 6, "FAILED")
 	p.RetryAttempt, p.ErrorText = 3, "connect to source: refused\nagain"
-	b.serveDescribe(map[string]map[string][]part{"m": {"a": {p, detail(0, 5, 5, 0, "MIRRORING")}}})
+	b.serveDescribe(map[string]map[string][]part{"m": {"a": {p, describedPartition(0, 5, 5, 0, "MIRRORING")}}})
 	code, out, errs := b.runMirrors(t, "--describe", "--failed")
 	require.Zero(t, code, errs)
 	require.Empty(t, cmp.Diff(`MIRROR                         TOPIC                                    PARTITION  SOURCE-OFFSET   DESTINATION-OFFSET LAG      STATE        RETRY    ERROR
 m                              a                                        1          10              4                  6        FAILED       3        connect to source: refused again
-`, trimmed(out)))
+`, trimLineEnds(out)))
 	_, out, _ = b.runMirrors(t, "--describe", "--failed", "--json")
 	var rows []map[string]any
 	require.NoError(t, json.Unmarshal([]byte(out), &rows))
@@ -367,12 +366,12 @@ m                              a                                        1       
 
 func TestStateColumnIsNeverShortened(t *testing.T) {
 	b := newFakeDestination(t)
-	b.serveDescribe(map[string]map[string][]part{"m": {"a": {detail(0, 1234567890, -1, 123456789, "LOG_TRUNCATION")}}})
+	b.serveDescribe(map[string]map[string][]part{"m": {"a": {describedPartition(0, 1234567890, -1, 123456789, "LOG_TRUNCATION")}}})
 	_, out, _ := b.runMirrors(t, "--describe")
 	require.Contains(t, out, "1234567890      -                  ...56789 LOG_TRUNCATION\n")
 }
 
-func TestStopPauseResumeRecoverOutput(t *testing.T) {
+func TestTopicActionsPrintTheMatchingTopics(t *testing.T) {
 	for _, tc := range []struct {
 		args []string
 		want string
@@ -411,7 +410,7 @@ func TestStopPauseResumeRecoverOutput(t *testing.T) {
 }
 
 // A topic without any partition state can be stopped, because its config names the mirror.
-func TestStopTopicWithoutState(t *testing.T) {
+func TestStopIncludesTopicWithoutPartitionState(t *testing.T) {
 	b := newFakeDestination(t)
 	b.serveDescribe(map[string]map[string][]part{"my-mirror": {}})
 	b.SetTopic("orphan", wiretest.Topic{Leaders: []int32{0}})
@@ -473,7 +472,7 @@ func TestStartSelectsSourceTopics(t *testing.T) {
 	require.Contains(t, errs, "1 topic(s) match, such as orders-us, but the mirror's mirror.topics.exclude excludes them: __.*,.*.")
 }
 
-func TestStartErrors(t *testing.T) {
+func TestStartReportsMirrorSourceAndTopicErrors(t *testing.T) {
 	b := newFakeDestination(t)
 	b.serveConfigs(nil)
 	code, out, errs := b.runMirrors(t, "--start", "--mirror", "my-mirror", "--topics", "a")
@@ -514,13 +513,12 @@ func TestStartNeedsSecretsFromFile(t *testing.T) {
 	require.Equal(t, map[string]string{"bootstrap.servers": "a:1", "sasl.jaas.config": "secret"}, b.connection)
 }
 
-// If a node is down, --describe warns about it, still lists its partitions and exits with 0.
-func TestDescribeWithDeadNode(t *testing.T) {
+func TestDescribeWarnsAboutDeadNodeAndListsItsPartitions(t *testing.T) {
 	c, err := wiretest.NewCluster(2)
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	b := &fakeDestination{Cluster: c}
-	b.serveDescribe(map[string]map[string][]part{"m": {"t": {detail(0, 5, 5, 0, "MIRRORING")}}})
+	b.serveDescribe(map[string]map[string][]part{"m": {"t": {describedPartition(0, 5, 5, 0, "MIRRORING")}}})
 	b.SetTopic("t", wiretest.Topic{Leaders: []int32{0, 1}})
 	b.serveConfigs(map[string]*string{"mirror.name": new("m")})
 	b.Down(1)

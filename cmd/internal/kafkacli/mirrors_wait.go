@@ -16,9 +16,9 @@ const (
 	waitFailedPollsMax = 10
 )
 
-// wait polls until every partition of the topics is in the given state, and prints progress to
+// waitForState polls until every partition of the topics is in the given state, and prints progress to
 // standard error. It returns an error if the remaining partitions stay FAILED.
-func (t *mirrorsTool) wait(ctx context.Context, topics []string, state messages.State) error {
+func (t *mirrorsTool) waitForState(ctx context.Context, topics []string, state messages.State) error {
 	want := make(map[string]struct{}, len(topics))
 	for _, topic := range topics {
 		want[topic] = struct{}{}
@@ -26,7 +26,7 @@ func (t *mirrorsTool) wait(ctx context.Context, topics []string, state messages.
 	var last waitCount
 	failedPolls := 0
 	for polls := 0; ; polls++ {
-		now, err := t.poll(ctx, want, state)
+		now, err := t.countPartitionStates(ctx, want, state)
 		if err != nil {
 			return err
 		}
@@ -59,7 +59,7 @@ type waitCount struct {
 	example             string // one of the failed partitions
 }
 
-func (t *mirrorsTool) poll(ctx context.Context, topics map[string]struct{}, state messages.State) (waitCount, error) {
+func (t *mirrorsTool) countPartitionStates(ctx context.Context, topics map[string]struct{}, state messages.State) (waitCount, error) {
 	var n waitCount
 	d, err := t.client.DescribeClusterMirrors(ctx, []string{*t.mirror}, client.DescribeOptions{})
 	if err != nil {

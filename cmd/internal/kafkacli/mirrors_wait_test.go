@@ -10,9 +10,9 @@ import (
 	"kagami/messages/wire"
 )
 
-// serveStates returns the next set of partition states for topic "big" on each
-// DescribeClusterMirrors request, and then repeats the last set. It adds a second topic that
-// --wait must ignore.
+// serveStates scripts the responses to DescribeClusterMirrors. Each element of polls gives the
+// partition states of topic "big" for one response, and the last element repeats. Responses also
+// contain a second topic, which --wait must ignore.
 func (b *fakeDestination) serveStates(polls ...[]string) {
 	n := 0
 	b.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
@@ -22,9 +22,9 @@ func (b *fakeDestination) serveStates(polls ...[]string) {
 		m.MirrorName = "m"
 		big := wire.DescribeClusterMirrorsResponseTopicPartitions{TopicName: "big"}
 		for i, s := range now {
-			big.Partitions = append(big.Partitions, detail(int32(i), -1, -1, -1, s))
+			big.Partitions = append(big.Partitions, describedPartition(int32(i), -1, -1, -1, s))
 		}
-		other := wire.DescribeClusterMirrorsResponseTopicPartitions{TopicName: "other", Partitions: []part{detail(0, 1, 1, 0, "MIRRORING")}}
+		other := wire.DescribeClusterMirrorsResponseTopicPartitions{TopicName: "other", Partitions: []part{describedPartition(0, 1, 1, 0, "MIRRORING")}}
 		m.Topics = []wire.DescribeClusterMirrorsResponseTopicPartitions{big, other}
 		resp := wire.NewPtrDescribeClusterMirrorsResponse()
 		resp.Mirrors = append(resp.Mirrors, m)
@@ -32,7 +32,7 @@ func (b *fakeDestination) serveStates(polls ...[]string) {
 	})
 }
 
-func TestStopWaits(t *testing.T) {
+func TestStopWithWaitPollsUntilStoppedOrFailed(t *testing.T) {
 	b := newFakeDestination(t)
 	b.acceptTopics(nil, nil)
 	const m, g, s, f = "MIRRORING", "STOPPING", "STOPPED", "FAILED"
@@ -78,7 +78,7 @@ func TestStopWaitsForManyPartitions(t *testing.T) {
 	require.Equal(t, incompleteWarning(10000)+want, errs)
 }
 
-func TestStartWaits(t *testing.T) {
+func TestStartWithWaitPollsUntilMirroring(t *testing.T) {
 	b := newFakeDestination(t)
 	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1")})
 	b.source.topics = sourceTopics("big")

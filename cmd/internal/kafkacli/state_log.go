@@ -13,8 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// StateLog is the partition of __mirror_state of a running cluster that holds the
-// records of one mirror.
+// StateLog reads, from a running cluster, the __mirror_state partition that holds one mirror's
+// records.
 type StateLog struct {
 	Start, End int64 // log start offset and high watermark when the log was opened
 
@@ -23,7 +23,7 @@ type StateLog struct {
 	partition int32
 }
 
-// withACLHint adds the missing ACL to an authorization error on __mirror_state.
+// withACLHint extends an authorization error on __mirror_state with the name of the required ACL.
 func withACLHint(err error) error {
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
 		return fmt.Errorf("%w (READ on the topic %s is needed)", err, messages.MirrorStateTopic)
@@ -31,7 +31,8 @@ func withACLHint(err error) error {
 	return err
 }
 
-// OpenStateLog finds the mirror's partition and its leader. Call it again after a leader change.
+// OpenStateLog finds the mirror's __mirror_state partition and its leader. Call it again after a
+// leader change.
 func OpenStateLog(ctx context.Context, cl *kgo.Client, mirror string) (*StateLog, error) {
 	const name = messages.MirrorStateTopic
 	adm := kadm.NewClient(cl)
@@ -72,7 +73,7 @@ func OpenStateLog(ctx context.Context, cl *kgo.Client, mirror string) (*StateLog
 // Fetch returns batches starting with the one that contains offset. The last may be incomplete. At
 // the end of the log it waits up to 500 ms for new records.
 func (l *StateLog) Fetch(ctx context.Context, offset int64) ([]byte, error) {
-	b, err := fetchAt(ctx, l.broker, l.id, l.partition, offset)
+	b, err := fetchStateBatches(ctx, l.broker, l.id, l.partition, offset)
 	if err != nil {
 		return nil, withACLHint(fmt.Errorf("fetch %s-%d at %d: %w", messages.MirrorStateTopic, l.partition, offset, err))
 	}
@@ -101,7 +102,7 @@ func PrintStates(w io.Writer, rows []StateRow) {
 		column{title: "LME", width: 6}, column{title: "SINCE", width: 24}, column{title: "RETRY", width: 8}, column{title: "ERROR", overflow: true})
 	printHeader(w, columns)
 	for _, r := range rows {
-		printRow(w, columns, r.Mirror, r.Topic, number(r.Partition), "-", "-", "-", r.State,
-			number(r.LastMirrorEpoch), r.Since, number(r.Retry), oneLine(r.Error))
+		printRow(w, columns, r.Mirror, r.Topic, formatNumber(r.Partition), "-", "-", "-", r.State,
+			formatNumber(r.LastMirrorEpoch), r.Since, formatNumber(r.Retry), oneLine(r.Error))
 	}
 }

@@ -15,7 +15,7 @@ type column struct {
 	overflow bool
 }
 
-func (c column) cell(v string) string {
+func (c column) formatCell(v string) string {
 	if v == "" {
 		v = "-"
 	}
@@ -28,7 +28,7 @@ func (c column) cell(v string) string {
 func printRow(w io.Writer, columns []column, values ...string) {
 	cells := make([]string, len(columns))
 	for i, c := range columns {
-		cells[i] = c.cell(values[i])
+		cells[i] = c.formatCell(values[i])
 	}
 	printf(w, "%s\n", strings.Join(cells, " "))
 }
@@ -41,8 +41,8 @@ func printHeader(w io.Writer, columns []column) {
 	printRow(w, columns, titles...)
 }
 
-// number formats n, or returns "-" for -1.
-func number[T int16 | int32 | int64](n T) string {
+// formatNumber formats n for a table cell. It returns "-" for -1, which means unknown.
+func formatNumber[T int16 | int32 | int64](n T) string {
 	if n == -1 {
 		return "-"
 	}

@@ -24,7 +24,7 @@ var (
 
 // Parse parses a single JAAS entry. Errors never quote the text, which may contain a password.
 func Parse(text string) (Entry, error) {
-	tokens, err := split(text)
+	tokens, err := tokenize(text)
 	if err != nil {
 		return Entry{}, err
 	}
@@ -60,9 +60,9 @@ type token struct {
 	quoted bool
 }
 
-// split tokenizes an entry into words, '=', ';' and quoted strings with backslash escapes, like
+// tokenize splits an entry into words, '=', ';' and quoted strings with backslash escapes, like
 // Java's StreamTokenizer.
-func split(text string) ([]token, error) {
+func tokenize(text string) ([]token, error) {
 	var out []token
 	for i := 0; i < len(text); {
 		switch c := text[i]; c {
@@ -72,7 +72,7 @@ func split(text string) ([]token, error) {
 			out = append(out, token{text: string(c)})
 			i++
 		case '"', '\'':
-			value, n, ok := quoted(text[i:])
+			value, n, ok := parseQuoted(text[i:])
 			if !ok {
 				return nil, errQuote
 			}
@@ -90,7 +90,7 @@ func split(text string) ([]token, error) {
 	return out, nil
 }
 
-func quoted(text string) (value string, n int, ok bool) {
+func parseQuoted(text string) (value string, n int, ok bool) {
 	var b strings.Builder
 	for i := 1; i < len(text); i++ {
 		switch {

@@ -9,8 +9,8 @@ import (
 	"os"
 )
 
-// A store may be half-written, a device, or crafted to exhaust memory or CPU. These limits are
-// checked before it reaches the third-party parsers, which trust their input.
+// A key store or trust store may be half-written, or crafted to exhaust memory or CPU. These
+// limits are checked before the file reaches the third-party parsers, which trust their input.
 const (
 	// fileBytesMax is the maximum size of a store. A system trust store has about 300 KB.
 	fileBytesMax = 16 << 20
@@ -56,8 +56,8 @@ const (
 	jksDigest     = 20
 )
 
-// checkJKS validates the length fields of a JKS file, which the parser would allocate unchecked.
-// The format is:
+// checkJKS validates the length fields of a JKS file, because the parser allocates memory for them
+// without any check. The format is:
 //
 //	magic, version, entry count
 //	per entry: tag, alias, time, and
@@ -65,46 +65,47 @@ const (
 //	  tag 2 (trusted cert): one certificate, preceded by its type since version 2
 //	SHA-1 digest
 func checkJKS(b []byte) error {
-	w := jksWalk{rest: b}
+	w := jksCursor{rest: b}
 	w.skip(4)
-	w.version = w.number()
-	for range w.number() {
-		tag := w.number()
-		w.text()
+	w.version = w.readUint32()
+	for range w.readUint32() {
+		tag := w.readUint32()
+		w.skipString()
 		w.skip(8)
 		switch tag {
 		case jksPrivateKey:
-			w.skip(w.number())
-			for range w.number() {
-				if w.certificate(); w.short {
+			w.skip(w.readUint32())
+			for range w.readUint32() {
+				if w.skipCertificate(); w.truncated {
 					return errLength
 				}
 			}
 		case jksTrusted:
-			w.certificate()
+			w.skipCertificate()
 		default:
 			return errLength // an unknown tag usually follows a wrong length
 		}
-		if w.short {
+		if w.truncated {
 			return errLength
 		}
 	}
-	if w.skip(jksDigest); w.short {
+	if w.skip(jksDigest); w.truncated {
 		return errLength
 	}
 	return nil
 }
 
-// jksWalk is a cursor in a JKS file. Once short is set, all reads return zeros.
-type jksWalk struct {
-	rest    []byte
-	version uint32
-	short   bool
+// jksCursor reads through a JKS file. A read past the end sets truncated, after which all reads
+// return zeros.
+type jksCursor struct {
+	rest      []byte
+	version   uint32
+	truncated bool
 }
 
-func (w *jksWalk) skip(n uint32) []byte {
-	if w.short || uint64(n) > uint64(len(w.rest)) {
-		w.short = true
+func (w *jksCursor) skip(n uint32) []byte {
+	if w.truncated || uint64(n) > uint64(len(w.rest)) {
+		w.truncated = true
 		return make([]byte, min(n, 4))
 	}
 	b := w.rest[:n]
@@ -112,15 +113,15 @@ func (w *jksWalk) skip(n uint32) []byte {
 	return b
 }
 
-func (w *jksWalk) number() uint32 { return binary.BigEndian.Uint32(w.skip(4)) }
+func (w *jksCursor) readUint32() uint32 { return binary.BigEndian.Uint32(w.skip(4)) }
 
-func (w *jksWalk) text() { w.skip(uint32(binary.BigEndian.Uint16(w.skip(2)))) }
+func (w *jksCursor) skipString() { w.skip(uint32(binary.BigEndian.Uint16(w.skip(2)))) }
 
-func (w *jksWalk) certificate() {
+func (w *jksCursor) skipCertificate() {
 	if w.version != 1 {
-		w.text()
+		w.skipString()
 	}
-	w.skip(w.number())
+	w.skip(w.readUint32())
 }
 
 // checkIterations rejects excessive iteration counts in a PKCS12 file. It recognizes a count as an

@@ -47,11 +47,11 @@ func TestCorruptJKSIsRejected(t *testing.T) {
 		binary.BigEndian.PutUint32(bad[at:], 0xffffffff)
 		_, err := Store{Type: "JKS", Password: "storepass"}.decodeKey(bad)
 		require.Error(t, err, "at %d", at)
-		_, err = Store{Type: "JKS", Password: "storepass"}.decodeTrust(bad)
+		_, err = Store{Type: "JKS", Password: "storepass"}.decodeTrustStore(bad)
 		require.Error(t, err, "at %d", at)
 	}
 	for n := range good {
-		_, err := Store{Type: "JKS", Password: "storepass"}.decodeTrust(good[:n])
+		_, err := Store{Type: "JKS", Password: "storepass"}.decodeTrustStore(good[:n])
 		require.Error(t, err, "first %d bytes", n)
 	}
 	runtime.ReadMemStats(&after)
@@ -71,7 +71,7 @@ func TestExcessiveIterationsAreRejected(t *testing.T) {
 			require.NotEqual(t, der, many, name)
 			_, err = Store{Type: "PKCS12", Password: "storepass"}.decodeKey(many)
 			require.ErrorIs(t, err, ErrIterations, name)
-			_, err = Store{Type: "PKCS12", Password: "storepass"}.decodeTrust(many)
+			_, err = Store{Type: "PKCS12", Password: "storepass"}.decodeTrustStore(many)
 			require.ErrorIs(t, err, ErrIterations, name)
 		}
 	}
@@ -94,7 +94,7 @@ func FuzzStores(f *testing.F) {
 		for _, typ := range Types() {
 			s := Store{Type: typ, Password: "p"}
 			_, _ = s.decodeKey(b)
-			_, _ = s.decodeTrust(b)
+			_, _ = s.decodeTrustStore(b)
 		}
 		if took := time.Since(began); took > 30*time.Second {
 			t.Fatalf("%d bytes took %s", len(b), took)

@@ -12,8 +12,8 @@ import (
 	"github.com/youmark/pkcs8"
 )
 
-// Limits on scrypt parameters. A key specifies its own decryption cost, and any user who can
-// create a mirror can supply one.
+// These limits on scrypt parameters prevent a denial of service. An encrypted key specifies its
+// own decryption cost, and any user who can create a mirror can supply such a key.
 const (
 	scryptBytesMax = 256 << 20
 	scryptLanesMax = 16
@@ -58,7 +58,7 @@ func decrypt(der []byte, password string) ([]byte, error) {
 	}
 	key, err := pkcs8.ParsePKCS8PrivateKey(der, []byte(password))
 	switch {
-	case err != nil && strings.Contains(err.Error(), "unsupported"): // safe to include: it names only an algorithm
+	case err != nil && strings.Contains(err.Error(), "unsupported"): // this error is safe to show, because it names only an algorithm
 		return nil, fmt.Errorf("%w: %w", ErrKeyForm, err)
 	case err != nil:
 		return nil, ErrPassword

@@ -17,8 +17,7 @@ func fixture(tb testing.TB, name string) string {
 	return string(b)
 }
 
-// TestEncryptedKeys loads keys that OpenSSL encrypted, both inline and from a file.
-func TestEncryptedKeys(t *testing.T) {
+func TestOpenSSLEncryptedKeysLoadOnlyIfSupported(t *testing.T) {
 	cert := fixture(t, "cert.pem")
 	for name, want := range map[string]error{
 		"aes256.key": nil, "aes128sha1.key": nil, "des3.key": nil, "scrypt.key": nil,
@@ -27,7 +26,7 @@ func TestEncryptedKeys(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			key := fixture(t, name)
 			texts := Store{Type: "PEM", Key: key, Chain: cert, KeyPassword: "keypass"}
-			file := Store{Type: "PEM", File: write(t, "both.pem", []byte(cert+key)), KeyPassword: "keypass"}
+			file := Store{Type: "PEM", File: writeTempFile(t, "both.pem", []byte(cert+key)), KeyPassword: "keypass"}
 			for _, s := range []Store{texts, file} {
 				pair, err := s.KeyPair()
 				if want != nil {
@@ -50,7 +49,7 @@ func TestEncryptedKeys(t *testing.T) {
 
 // A key password is rejected for an unencrypted key, and for PKCS12 if it differs from the
 // store's.
-func TestKeyPasswords(t *testing.T) {
+func TestUnusableKeyPasswordIsRejected(t *testing.T) {
 	clear, err := decryptPEM([]byte(fixture(t, "aes256.key")), "keypass")
 	require.NoError(t, err)
 	s := Store{Type: "PEM", Key: string(clear), Chain: fixture(t, "cert.pem")}

@@ -87,16 +87,16 @@ func (s Store) decodeKey(b []byte) (tls.Certificate, error) {
 	switch s.Type {
 	case "PEM":
 		if b != nil {
-			return pemPair(b, b, s.KeyPassword)
+			return decodePEMKeyPair(b, b, s.KeyPassword)
 		}
-		return pemPair([]byte(s.Key), []byte(s.Chain), s.KeyPassword)
+		return decodePEMKeyPair([]byte(s.Key), []byte(s.Chain), s.KeyPassword)
 	case "JKS", "PKCS12":
 	default:
 		return tls.Certificate{}, ErrType
 	}
 	switch {
 	case bytes.HasPrefix(b, jksMagic):
-		return s.jksPair(b)
+		return s.decodeJKSKeyPair(b)
 	case bytes.Contains(b, pemMark):
 		return tls.Certificate{}, ErrIsPEM
 	}
@@ -105,8 +105,8 @@ func (s Store) decodeKey(b []byte) (tls.Certificate, error) {
 	}
 	key, leaf, chain, err := pkcs12.DecodeChain(b, s.Password)
 	if err != nil {
-		// The store password is verified first, so a failure to decrypt the key means that it has
-		// a different one.
+		// The store password is verified first, so a failure to decrypt the key means that the key
+		// has a different password.
 		if text := err.Error(); strings.Contains(text, "shrouded key bag") || strings.Contains(text, "private key: ") {
 			err = ErrTwoPasswords
 		}
@@ -133,7 +133,7 @@ func (s Store) pkcs12Error(err error) error {
 	return fmt.Errorf("as PKCS12: %w", err)
 }
 
-func (s Store) jks(b []byte) (keystore.KeyStore, error) {
+func (s Store) loadJKS(b []byte) (keystore.KeyStore, error) {
 	ks := keystore.New(keystore.WithOrderedAliases())
 	if err := checkJKS(b); err != nil {
 		return ks, err
@@ -147,8 +147,8 @@ func (s Store) jks(b []byte) (keystore.KeyStore, error) {
 	return ks, nil
 }
 
-func (s Store) jksPair(b []byte) (tls.Certificate, error) {
-	ks, err := s.jks(b)
+func (s Store) decodeJKSKeyPair(b []byte) (tls.Certificate, error) {
+	ks, err := s.loadJKS(b)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
@@ -183,14 +183,14 @@ func (s Store) Certificates() (*x509.CertPool, error) {
 	if err != nil {
 		return nil, err
 	}
-	pool, err := s.decodeTrust(b)
+	pool, err := s.decodeTrustStore(b)
 	if err != nil {
 		return nil, s.wrapError(err)
 	}
 	return pool, nil
 }
 
-func (s Store) decodeTrust(b []byte) (*x509.CertPool, error) {
+func (s Store) decodeTrustStore(b []byte) (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	switch {
 	case s.Type == "PEM":
@@ -204,7 +204,7 @@ func (s Store) decodeTrust(b []byte) (*x509.CertPool, error) {
 	case s.Type != "JKS" && s.Type != "PKCS12":
 		return nil, ErrType
 	case bytes.HasPrefix(b, jksMagic):
-		return s.jksTrust(b, pool)
+		return s.decodeJKSTrustStore(b, pool)
 	case bytes.Contains(b, pemMark):
 		return nil, ErrIsPEM
 	}
@@ -224,8 +224,8 @@ func (s Store) decodeTrust(b []byte) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-func (s Store) jksTrust(b []byte, pool *x509.CertPool) (*x509.CertPool, error) {
-	ks, err := s.jks(b)
+func (s Store) decodeJKSTrustStore(b []byte, pool *x509.CertPool) (*x509.CertPool, error) {
+	ks, err := s.loadJKS(b)
 	if err != nil {
 		return nil, err
 	}
@@ -251,8 +251,8 @@ func (s Store) jksTrust(b []byte, pool *x509.CertPool) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// pemPair parses a PEM key and chain. It replaces the parser's errors, which could quote the key.
-func pemPair(key, chain []byte, password string) (tls.Certificate, error) {
+// decodePEMKeyPair parses a PEM key and chain. It replaces the parser's errors, which could quote the key.
+func decodePEMKeyPair(key, chain []byte, password string) (tls.Certificate, error) {
 	key, err := decryptPEM(key, password)
 	if err != nil {
 		return tls.Certificate{}, err

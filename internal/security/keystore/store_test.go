@@ -17,7 +17,7 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-func write(tb testing.TB, name string, b []byte) string {
+func writeTempFile(tb testing.TB, name string, b []byte) string {
 	tb.Helper()
 	path := filepath.Join(tb.TempDir(), name)
 	require.NoError(tb, os.WriteFile(path, b, 0o600))
@@ -38,8 +38,8 @@ func jksFile(tb testing.TB, p pki.Pair, storePassword, keyPassword string) strin
 	return path
 }
 
-// blocks returns the PEM blocks of a type.
-func blocks(b []byte, suffix string) string {
+// pemBlocks returns the PEM blocks of a type.
+func pemBlocks(b []byte, suffix string) string {
 	var out strings.Builder
 	for block, rest := pem.Decode(b); block != nil; block, rest = pem.Decode(rest) {
 		if strings.HasSuffix(block.Type, suffix) {
@@ -49,17 +49,17 @@ func blocks(b []byte, suffix string) string {
 	return out.String()
 }
 
-func TestStores(t *testing.T) {
+func TestStoresLoadInEachFormatOrExplainFailure(t *testing.T) {
 	p := pki.SelfSigned(t, pkix.Name{CommonName: "node"})
 	p12, err := pkcs12.Modern.Encode(p.Key, p.Cert, nil, "storepass")
 	require.NoError(t, err)
 	p12Trust, err := pkcs12.Modern.EncodeTrustStore([]*x509.Certificate{p.Cert}, "storepass")
 	require.NoError(t, err)
 	jks := jksFile(t, p, "storepass", "keypass")
-	pemFile := write(t, "node.pem", p.PEM(t))
-	p12File, p12TrustFile := write(t, "node.p12", p12), write(t, "trust.p12", p12Trust)
+	pemFile := writeTempFile(t, "node.pem", p.PEM(t))
+	p12File, p12TrustFile := writeTempFile(t, "node.p12", p12), writeTempFile(t, "trust.p12", p12Trust)
 	other := pki.SelfSigned(t, pkix.Name{CommonName: "other"})
-	keyOnly, certOnly := blocks(p.PEM(t), "PRIVATE KEY"), blocks(p.PEM(t), "CERTIFICATE")
+	keyOnly, certOnly := pemBlocks(p.PEM(t), "PRIVATE KEY"), pemBlocks(p.PEM(t), "CERTIFICATE")
 	for name, tc := range map[string]struct {
 		store, trust Store
 		wantErr      error
@@ -72,13 +72,13 @@ func TestStores(t *testing.T) {
 		"JKS, wrong":                    {store: Store{Type: "JKS", File: jks, Password: "s3cret-wrong", KeyPassword: "keypass"}, wantErr: ErrPassword},
 		"JKS, wrong key":                {store: Store{Type: "JKS", File: jks, Password: "storepass", KeyPassword: "s3cret-wrong"}, wantErr: ErrPassword},
 		"PKCS12, wrong":                 {store: Store{Type: "PKCS12", File: p12File, Password: "s3cret-wrong"}, wantErr: ErrPassword},
-		"PEM, garbage":                  {store: Store{Type: "PEM", File: write(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrNoKey},
+		"PEM, garbage":                  {store: Store{Type: "PEM", File: writeTempFile(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrNoKey},
 		"PEM, other key":                {store: Store{Type: "PEM", Key: string(other.PEM(t)), Chain: string(p.PEM(t))}, wantErr: ErrBadPair},
 		"PEM, no key":                   {store: Store{Type: "PEM", Key: certOnly, Chain: certOnly}, wantErr: ErrNoKey},
 		"PEM, no chain":                 {store: Store{Type: "PEM", Key: keyOnly, Chain: keyOnly}, wantErr: ErrNoCerts},
 		"JKS, none":                     {store: Store{Type: "JKS", File: jks, KeyPassword: "keypass"}, wantErr: ErrNoPassword},
 		"PKCS12, none":                  {store: Store{Type: "PKCS12", File: p12File}, wantErr: ErrNoPassword},
-		"JKS, garbage":                  {store: Store{Type: "JKS", File: write(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrStore},
+		"JKS, garbage":                  {store: Store{Type: "JKS", File: writeTempFile(t, "x", []byte("s3cret-garbage"))}, wantErr: ErrStore},
 		"PEM declared as JKS":           {store: Store{Type: "JKS", File: pemFile, Password: "storepass"}, wantErr: ErrIsPEM},
 		"no file":                       {store: Store{Type: "PEM", File: "/does/not/exist"}, wantErr: os.ErrNotExist},
 		"another type":                  {store: Store{Type: "BKS", File: pemFile}, wantErr: ErrType},

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestParseVersions(t *testing.T) {
+func TestParseVersionsCombinesProtocolsAndCipherSuites(t *testing.T) {
 	const v12, v13 = tls.VersionTLS12, tls.VersionTLS13
 	const ecdsa, rsa = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"
 	const of13 = "TLS_AES_128_GCM_SHA256,TLS_AES_256_GCM_SHA384,TLS_CHACHA20_POLY1305_SHA256"

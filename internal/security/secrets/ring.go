@@ -43,8 +43,9 @@ var (
 // binding, so it cannot be moved to another config or user.
 type Binding []string
 
-// bytes prefixes each part with its length, so that different bindings never encode the same.
-func (p Binding) bytes() []byte {
+// encode serializes the binding. Each part is prefixed with its length, so that different bindings
+// never have the same encoding.
+func (p Binding) encode() []byte {
 	var out []byte
 	for _, part := range p {
 		out = binary.AppendUvarint(out, uint64(len(part)))
@@ -170,7 +171,7 @@ func (r *Ring) Seal(value string, at Binding) (string, error) {
 	if _, err := io.ReadFull(rand.Reader, nonce); err != nil {
 		return "", fmt.Errorf("encrypt a secret: %w", err)
 	}
-	sealed := k.aead.Seal(nonce, nonce, []byte(value), at.bytes())
+	sealed := k.aead.Seal(nonce, nonce, []byte(value), at.encode())
 	return prefix + version + k.id + ":" + base64.RawStdEncoding.EncodeToString(sealed), nil
 }
 
@@ -192,7 +193,7 @@ func (r *Ring) Open(value string, at Binding) (string, error) {
 	if err != nil || len(b) < k.aead.NonceSize() || strings.ContainsAny(text, "\r\n") {
 		return "", fmt.Errorf("a secret is encrypted with key %s: %w", id, ErrCorrupt)
 	}
-	opened, err := k.aead.Open(nil, b[:k.aead.NonceSize()], b[k.aead.NonceSize():], at.bytes())
+	opened, err := k.aead.Open(nil, b[:k.aead.NonceSize()], b[k.aead.NonceSize():], at.encode())
 	if err != nil {
 		return "", fmt.Errorf("a secret is encrypted with key %s: %w", id, ErrCorrupt)
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// ring returns a ring with one deterministic key per seed.
-func ring(t *testing.T, seeds ...byte) *Ring {
+// newTestRing returns a ring with one deterministic key per seed.
+func newTestRing(t *testing.T, seeds ...byte) *Ring {
 	t.Helper()
 	var lines []string
 	for _, s := range seeds {
@@ -26,7 +26,7 @@ func ring(t *testing.T, seeds ...byte) *Ring {
 
 // Sealed values can be opened after the keys are reordered, and sealing twice gives different
 // ciphertexts.
-func TestRoundTrip(t *testing.T) {
+func TestSealedValuesOpenAfterKeysAreReordered(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	random := func(n int) string {
 		b := make([]byte, rng.IntN(n))
@@ -35,7 +35,7 @@ func TestRoundTrip(t *testing.T) {
 		}
 		return string(b)
 	}
-	a, turned := ring(t, 1, 2), ring(t, 2, 1)
+	a, turned := newTestRing(t, 1, 2), newTestRing(t, 2, 1)
 	for range 2000 {
 		value, at := random(200), Binding{random(20), random(20), random(5)}
 		sealed, err := a.Seal(value, at)
@@ -56,7 +56,7 @@ func TestRoundTrip(t *testing.T) {
 }
 
 func TestOpenRejectsTampering(t *testing.T) {
-	r, at := ring(t, 1), Binding{"config", "8", "m", "sasl.jaas.config"}
+	r, at := newTestRing(t, 1), Binding{"config", "8", "m", "sasl.jaas.config"}
 	sealed, err := r.Seal("hunter2", at)
 	require.NoError(t, err)
 	for name, other := range map[string]Binding{
@@ -66,7 +66,7 @@ func TestOpenRejectsTampering(t *testing.T) {
 		_, err := r.Open(sealed, other)
 		require.ErrorIs(t, err, ErrCorrupt, name)
 	}
-	_, err = ring(t, 2).Open(sealed, at)
+	_, err = newTestRing(t, 2).Open(sealed, at)
 	require.ErrorIs(t, err, ErrNoKey)
 	require.ErrorContains(t, err, r.Primary())
 	_, err = (*Ring)(nil).Open(sealed, at)
@@ -87,8 +87,8 @@ func TestOpenRejectsTampering(t *testing.T) {
 }
 
 // A nil ring and a "clear" ring do not encrypt, but the latter still decrypts.
-func TestClear(t *testing.T) {
-	r := ring(t, 1)
+func TestDisabledEncryptionPassesPlaintextThrough(t *testing.T) {
+	r := newTestRing(t, 1)
 	sealed, err := r.Seal("v", nil)
 	require.NoError(t, err)
 	key := base64.StdEncoding.EncodeToString(bytes.Repeat([]byte{1}, KeyBytes))
@@ -108,7 +108,7 @@ func TestClear(t *testing.T) {
 	require.Equal(t, "v", got)
 }
 
-func TestParse(t *testing.T) {
+func TestParseRejectsInvalidKeyFilesWithoutQuotingThem(t *testing.T) {
 	key, err := NewKey()
 	require.NoError(t, err)
 	for name, text := range map[string]string{
@@ -123,7 +123,7 @@ func TestParse(t *testing.T) {
 }
 
 func TestFormatOmitsKeys(t *testing.T) {
-	r := ring(t, 'k')
+	r := newTestRing(t, 'k')
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%d", "%x", "%q"} {
 		text := fmt.Sprintf(verb, r)
 		require.Equal(t, "secrets keys ["+r.Primary()+"]", text, verb)

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestHeapPercent(t *testing.T) {
+func TestGCPercentShrinksAsHeapGrows(t *testing.T) {
 	for _, row := range []struct {
 		name string
 		live uint64
@@ -19,11 +19,11 @@ func TestHeapPercent(t *testing.T) {
 		{"heap equals the headroom", heapHeadroom, percentDefault},
 		{"many partitions", 1 << 30, percentDefault},
 	} {
-		t.Run(row.name, func(t *testing.T) { require.Equal(t, row.want, heapPercent(row.live)) })
+		t.Run(row.name, func(t *testing.T) { require.Equal(t, row.want, gcPercentForHeap(row.live)) })
 	}
 }
 
-func TestGCTuner(t *testing.T) {
+func TestGCTunerRaisesGOGCOnlyWhileBusy(t *testing.T) {
 	now := time.Unix(1000, 0)
 	var cycles uint64
 	var percents []int

@@ -18,8 +18,8 @@ const (
 	// Mirroring allocates every fetch response but retains little, so with Go's default a node
 	// with few partitions would collect every few responses.
 	heapHeadroom = 96 << 20
-	// The tuner samples the collector every heapTick. The node counts as idle after heapIdleAfter
-	// without a collection.
+	// The gcTuner reads the garbage collector's statistics every heapTick. The node counts as idle
+	// after heapIdleAfter without a collection.
 	heapTick      = 250 * time.Millisecond
 	heapIdleAfter = 5 * time.Second
 
@@ -27,9 +27,9 @@ const (
 	percentMax     = 2000
 )
 
-// heapPercent returns the GOGC value that lets a live heap of the given size grow by heapHeadroom.
+// gcPercentForHeap returns the GOGC value that lets a live heap of the given size grow by heapHeadroom.
 // It is never below Go's default.
-func heapPercent(live uint64) int {
+func gcPercentForHeap(live uint64) int {
 	if live == 0 {
 		return percentMax
 	}
@@ -74,7 +74,7 @@ func (k *gcTuner) tick(now time.Time) {
 	switch {
 	case seen > 1 || (k.busy && seen > 0):
 		k.last, k.busy = now, true
-		k.set(heapPercent(live))
+		k.set(gcPercentForHeap(live))
 	case k.busy && now.Sub(k.last) >= heapIdleAfter:
 		k.busy = false
 		k.set(percentDefault)

@@ -16,37 +16,41 @@ import (
 
 const (
 	filesUnlimited = math.MaxInt32
-	// heapPercentOfMemory leaves room for the program's code and for socket buffers.
+	// heapPercentOfMemory is the share of the available memory that the Go runtime may use. The
+	// rest is left for the program's code and for socket buffers.
 	heapPercentOfMemory = 75
 )
 
-// resources are the limits of this process, from which caches and buffers are sized.
-type resources struct {
+// processLimits holds this process's limits on open files and memory, from which caches and
+// buffers are sized.
+type processLimits struct {
 	files       int
 	memoryBytes int64 // memory limit of the Go runtime
 }
 
-func readResources() resources {
-	r := resources{files: openFilesLimit(), memoryBytes: memoryLimit(os.DirFS("/")) / 100 * heapPercentOfMemory}
+func readProcessLimits() processLimits {
+	r := processLimits{files: openFilesLimit(), memoryBytes: memoryLimit(os.DirFS("/")) / 100 * heapPercentOfMemory}
 	if os.Getenv("GOMEMLIMIT") != "" {
 		r.memoryBytes = debug.SetMemoryLimit(-1)
 	}
 	return r
 }
 
-// cachedFiles is how many segment and index files stay open.
-func (r resources) cachedFiles() int { return min(4096, r.files/4) }
+// maxCachedFiles returns how many segment and index files may stay open.
+func (r processLimits) maxCachedFiles() int { return min(4096, r.files/4) }
 
-// diskParallel is how many logs may be flushed at once, and how many sealed or truncated.
-// Each holds a few files open outside the cache.
-func (r resources) diskParallel() int { return max(1, min(256, r.files/32)) }
+// diskParallelism returns how many logs may be flushed at once. The same limit applies separately
+// to sealing and truncating logs. It depends on the open file limit, because each such operation
+// opens a few extra files.
+func (r processLimits) diskParallelism() int { return max(1, min(256, r.files/32)) }
 
-// bufferBytes is the size of each of the node's large buffers.
-func (r resources) bufferBytes() int64 { return max(1<<20, min(256<<20, r.memoryBytes/8)) }
+// bufferBytes returns the memory budget for each of these: mirror fetches, queued requests, queued
+// responses and the log cleaner's offset map.
+func (r processLimits) bufferBytes() int64 { return max(1<<20, min(256<<20, r.memoryBytes/8)) }
 
-// lowerDefaults sets the configs that the operator has not set and whose defaults do not
-// fit into the limits.
-func (r resources) lowerDefaults(static map[string]string) {
+// lowerDefaults adds smaller values to the static configs where a default would need too many
+// files or too much memory. It keeps every value that the operator has set.
+func (r processLimits) lowerDefaults(static map[string]string) {
 	v := config.BrokerValues(nil, static)
 	for key, most := range map[string]int64{
 		"max.connections":          int64(r.files / 2),
@@ -90,7 +94,7 @@ func memoryLimit(root fs.FS) int64 {
 // ApplyProcessLimits sets the Go runtime's memory limit and lowers the defaults that do not
 // fit the process's limits. Call it before Start if the node is the only one in its process.
 func (s *Config) ApplyProcessLimits(log *zap.Logger) {
-	debug.SetMemoryLimit(s.resources.memoryBytes)
-	s.resources.lowerDefaults(s.static)
-	log.Info("caches are sized from the process's limits", zap.Int("open_files", s.resources.files), zap.Int64("memory_bytes", s.resources.memoryBytes))
+	debug.SetMemoryLimit(s.limits.memoryBytes)
+	s.limits.lowerDefaults(s.static)
+	log.Info("sized caches and buffers to fit the process's file and memory limits", zap.Int("open_files_limit", s.limits.files), zap.Int64("memory_limit_bytes", s.limits.memoryBytes))
 }

@@ -10,7 +10,7 @@ import (
 	"kagami/internal/config"
 )
 
-func TestMemoryLimit(t *testing.T) {
+func TestMemoryLimitIsSmallestOfMachineAndCgroups(t *testing.T) {
 	for name, row := range map[string]struct {
 		files map[string]string
 		want  int64
@@ -34,9 +34,9 @@ func TestMemoryLimit(t *testing.T) {
 
 func TestLimitsLowerOnlyUnsetConfigs(t *testing.T) {
 	static := map[string]string{config.QueuedResponseBytes: "999999999"}
-	resources{files: filesUnlimited, memoryBytes: math.MaxInt64}.lowerDefaults(static)
+	processLimits{files: filesUnlimited, memoryBytes: math.MaxInt64}.lowerDefaults(static)
 	require.Len(t, static, 1)
-	resources{files: 1024, memoryBytes: 256 << 20}.lowerDefaults(static)
+	processLimits{files: 1024, memoryBytes: 256 << 20}.lowerDefaults(static)
 	require.Equal(t, map[string]string{
 		"max.connections": "512", config.CleanerMapBytes: "33554432", config.QueuedResponseBytes: "999999999", config.QueuedRequestBytes: "104857600",
 	}, static)
