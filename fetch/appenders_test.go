@@ -54,7 +54,7 @@ func TestAppendConcurrencyDependsOnSize(t *testing.T) {
 		{name: "no higher limit configured", value: 10, want: few},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			c := oneTopic(t, partitions, func(_ *stub.State, topic *stub.Topic) {
+			c := startStubWithTopic(t, partitions, func(_ *stub.State, topic *stub.Topic) {
 				for _, p := range topic.Partitions {
 					p.Put(stub.Build(stub.Spec{Records: recordOfSize(row.value)}))
 				}
@@ -82,7 +82,7 @@ func TestAppendConcurrencyDependsOnSize(t *testing.T) {
 }
 
 func TestResponseIsSplitIntoAppends(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		for i, size := range []int{300, 300, 300, 5000, 300} {
 			b := stub.Build(stub.Spec{Records: recordOfSize(size)})
 			batch.SetOffsetAndEpoch(b, int64(i), 0)

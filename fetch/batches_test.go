@@ -13,8 +13,8 @@ import (
 )
 
 // The batches exceed the configured fetch sizes, and responses end in a partial batch.
-func TestBatchesLargerThanFetchSize(t *testing.T) {
-	c := oneTopic(t, 2, func(st *stub.State, topic *stub.Topic) {
+func TestBatchesLargerThanFetchSizeAreMirrored(t *testing.T) {
+	c := startStubWithTopic(t, 2, func(st *stub.State, topic *stub.Topic) {
 		st.PartialLastBatch = true
 		for _, p := range topic.Partitions {
 			p.Put(stub.Build(stub.Spec{Base: 0, Records: recordOfSize(3000000)}), stub.Build(stub.Spec{Base: 1, Records: recordOfSize(10)}),
@@ -34,7 +34,7 @@ func TestBatchesLargerThanFetchSize(t *testing.T) {
 // This source sends a partial first batch unless the request has room for all of it.
 func TestPartialFirstBatchRaisesFetchSize(t *testing.T) {
 	largeBatch := stub.Build(stub.Spec{Base: 0, Records: recordOfSize(3000000)})
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Put(largeBatch) })
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Put(largeBatch) })
 	c.Edit(keyFetch, func(req *stub.Request, resp kmsg.Response) {
 		r := resp.(*kmsg.FetchResponse)
 		for i := range r.Topics {
@@ -58,7 +58,7 @@ func TestPartialFirstBatchRaisesFetchSize(t *testing.T) {
 func TestCorruptBatchLengthFailsPartition(t *testing.T) {
 	b := stub.Build(stub.Spec{Base: 0, Records: recordOfSize(100)})
 	b[9] = 0x10 // The length field now claims one megabyte.
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].PutRaw(0, 0, 0, b) })
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].PutRaw(0, 0, 0, b) })
 	s := newMemSink()
 	startMirroring(t, c, s, nil)
 	failed := waitEvent[fetch.Failed](t, s)
@@ -70,7 +70,7 @@ func TestCorruptBatchLengthFailsPartition(t *testing.T) {
 // that they are never decompressed.
 func TestBatchesAreMirroredUnchanged(t *testing.T) {
 	junk := []byte("this payload is not valid for any compression codec")
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		p := topic.Partitions[0]
 		p.Epoch = 9
 		for codec := range int16(5) {
@@ -102,7 +102,7 @@ func TestCorruptBatchFailsOnlyItsPartition(t *testing.T) {
 		}
 		return stub.Build(stub.Spec{Base: from, Records: rs})
 	}
-	c := oneTopic(t, 5, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 5, func(_ *stub.State, topic *stub.Topic) {
 		flipped := good(5, 10)
 		flipped[70] ^= 1
 		topic.Partitions[0].Put(good(0, 5), flipped)
@@ -146,7 +146,7 @@ func TestCorruptBatchFailsOnlyItsPartition(t *testing.T) {
 }
 
 func TestBatchAboveTheResponseLimitFailsOnlyItsPartition(t *testing.T) {
-	c := oneTopic(t, 3, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 3, func(_ *stub.State, topic *stub.Topic) {
 		for _, p := range topic.Partitions {
 			p.Fill(5)
 		}

@@ -69,7 +69,7 @@ func benchSource(b *testing.B, parts, batchBytes int) (*stub.Cluster, int64, int
 	const total = 32 << 20
 	one := stub.Build(stub.Spec{Records: recordOfSize(batchBytes - 80)})
 	n := total / parts / len(one)
-	c := oneTopic(b, parts, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(b, parts, func(_ *stub.State, topic *stub.Topic) {
 		for _, p := range topic.Partitions {
 			for i := range n {
 				bytes := append([]byte{}, one...)

@@ -10,7 +10,7 @@ import (
 	"kagami/fetch"
 )
 
-func TestBudget(t *testing.T) {
+func TestExhaustedBudgetBlocksUntilBytesAreReleased(t *testing.T) {
 	b := fetch.NewBudget(100)
 	require.NoError(t, b.Reserve(t.Context(), 150), "the first reservation may exceed the limit")
 	ctx, cancel := context.WithCancelCause(t.Context())

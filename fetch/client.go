@@ -47,7 +47,7 @@ func (o clientOptions) dial(ctx context.Context, network, address string) (net.C
 	return o.latency.wrap(c, err)
 }
 
-func (o clientOptions) level() kgo.LogLevel {
+func (o clientOptions) logLevel() kgo.LogLevel {
 	if o.quiet != nil && o.quiet() {
 		return kgo.LogLevelNone
 	}
@@ -75,7 +75,7 @@ func newClient(o clientOptions) (*kgo.Client, error) {
 		kgo.RequestTimeoutOverhead(max(o.timeout, time.Second)),
 		kgo.BrokerMaxReadBytes(frameBytesMax),
 		kgo.DisableClientMetrics(),
-		kgo.WithLogger(kzap.New(o.log.WithOptions(zap.AddStacktrace(zapcore.DPanicLevel)), kzap.LevelFn(o.level))),
+		kgo.WithLogger(kzap.New(o.log.WithOptions(zap.AddStacktrace(zapcore.DPanicLevel)), kzap.LevelFn(o.logLevel))),
 		kgo.Dialer(o.dial),
 	}
 	return kgo.NewClient(append(opts, authOpts...)...)

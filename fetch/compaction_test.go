@@ -13,13 +13,13 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-func TestMissedCompaction(t *testing.T) {
+func TestPartitionFailsIfItMayHaveMissedTombstones(t *testing.T) {
 	recent, old := time.Now().Add(-time.Minute).UnixMilli(), time.Now().Add(-2*time.Hour).UnixMilli()
-	gap := shared(5).with(8, 10, 1, "new")
+	gap := sharedHistory(5).with(8, 10, 1, "new")
 	failedOver := func(at int64) history {
 		marker := batch.MirrorPIDReset(1, at, "cluster")
 		batch.SetOffsetAndEpoch(marker, 5, 1)
-		return append(shared(5), marker).with(8, 10, 1, "new")
+		return append(sharedHistory(5), marker).with(8, 10, 1, "new")
 	}
 	for name, tc := range map[string]struct {
 		source   history
@@ -31,11 +31,11 @@ func TestMissedCompaction(t *testing.T) {
 		"batches removed":             {source: gap[2:], progress: messages.Progress{CompleteAt: old}, heldAt: 5},
 		"last mirrored batch removed": {source: gap[5:], progress: messages.Progress{CompleteAt: old}, heldAt: 5},
 		"records removed from a batch": {
-			source: shared(7).batch(stub.Spec{Base: 7, Epoch: 1, LastOffsetDelta: 2, Records: recordOfSize(1)}), progress: messages.Progress{CompleteAt: old}, heldAt: 7,
+			source: sharedHistory(7).withBatch(stub.Spec{Base: 7, Epoch: 1, LastOffsetDelta: 2, Records: recordOfSize(1)}), progress: messages.Progress{CompleteAt: old}, heldAt: 7,
 		},
 		"short pause":        {source: gap, progress: messages.Progress{CompleteAt: recent}},
-		"idle topic":         {source: shared(5)[3:], progress: messages.Progress{CompleteAt: old}},
-		"new data is intact": {source: shared(10)[5:], progress: messages.Progress{CompleteAt: old}},
+		"idle topic":         {source: sharedHistory(5)[3:], progress: messages.Progress{CompleteAt: old}},
+		"new data is intact": {source: sharedHistory(10)[5:], progress: messages.Progress{CompleteAt: old}},
 		"empty copy":         {source: gap, progress: messages.Progress{CompleteAt: old, CompactionRiskAt: old}, empty: true},
 		"quick initial copy": {source: gap, progress: messages.Progress{CopyStartedAt: recent}},
 		"slow initial copy":  {source: gap, progress: messages.Progress{CopyStartedAt: old, CompleteAt: old}, warns: true},
@@ -43,15 +43,15 @@ func TestMissedCompaction(t *testing.T) {
 		"late failback":      {source: failedOver(old), heldAt: 6},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := oneTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
-				tc.source.replace(st)
+			c := startStubWithTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
+				tc.source.replaceSourceLog(st)
 				topic.Configs["delete.retention.ms"] = "3600000"
 			})
-			s, lag := shared(5).sink(t), fetch.NewLag()
+			s, lag := sharedHistory(5).toSink(t), fetch.NewLag()
 			if tc.empty {
 				s = newMemSink()
 			}
-			s.holds = true
+			s.refuseRemoval = true
 			lag.Update(time.Now(), func(p *messages.Progress) { *p = tc.progress })
 			resume := func() { startMirroring(t, c, s, func(a *fetch.Assignment) { anyEpoch(a); a.Lag = lag }) }
 			resume()
@@ -74,7 +74,7 @@ func TestMissedCompaction(t *testing.T) {
 // The source log has offset gaps between batches, a batch whose last records were compacted away,
 // and an empty final batch.
 func TestCompactionGapsArePreserved(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Put(
 			stub.Build(stub.Spec{Base: 0, Records: recordOfSize(3)}),
 			stub.Build(stub.Spec{Base: 2, Records: recordOfSize(3)}),

@@ -13,7 +13,7 @@ import (
 
 const plainJAAS = `org.apache.kafka.common.security.plain.PlainLoginModule required username="alice" password="s3cret \"quoted\"";`
 
-func TestParseConfig(t *testing.T) {
+func TestParseConfigValidatesSettingsAndHidesSecrets(t *testing.T) {
 	base := func(more ...string) map[string]string {
 		m := map[string]string{"bootstrap.servers": "a:1"}
 		for i := 0; i < len(more); i += 2 {

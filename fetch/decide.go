@@ -6,8 +6,8 @@ import (
 	"kagami/messages"
 )
 
-// epochBumpMargin triggers a bump of the local leader epoch when the source's epoch is less than
-// this far below it.
+// epochBumpMargin is the lead that the local leader epoch should keep over the source's. A smaller
+// lead triggers an epoch bump.
 const epochBumpMargin = 3
 
 // PartitionResponse is the part of a Fetch response that concerns one partition.
@@ -16,8 +16,8 @@ type PartitionResponse struct {
 	HighWatermark int64
 	LogStart      int64 // NoOffset before Fetch v5
 	Batches       []byte
-	// DivergingEpoch is non-negative if the source's log diverges from the local one. On the
-	// source, that epoch ends at DivergingEnd.
+	// DivergingEpoch is non-negative if the source's log diverges from the local one. DivergingEnd
+	// is then the offset at which that epoch ends on the source.
 	DivergingEpoch int32
 	DivergingEnd   int64
 	// Leader is the current leader, if the response names one. Otherwise its ID is NoNode.
@@ -39,7 +39,8 @@ type View struct {
 	BatchBytesMax  int
 }
 
-// EpochEnds has the signature and meaning of [LocalLog.EpochEndOffset].
+// EpochEnds returns the largest local leader epoch that is at most the given one, and the offset
+// at which it ends. See [LocalLog.EpochEndOffset].
 type EpochEnds func(epoch int32) (e int32, end int64, found bool)
 
 // Verdict is the action that a [Decision] calls for.
@@ -91,10 +92,10 @@ func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 		return Decision{Verdict: VerdictDrop, Reason: fmt.Sprintf("fetched at %d, log end is %d", v.FetchOffset, v.Local.End)}
 	}
 	if r.Code != 0 {
-		return decideCode(v, r)
+		return decideOnErrorCode(v, r)
 	}
 	if r.DivergingEpoch >= 0 || r.DivergingEnd >= 0 {
-		return decideDiverging(v, r, ends)
+		return decideOnDivergingEpoch(v, r, ends)
 	}
 	s := Scan(v.TopicPartition, r.Batches, v.FetchOffset, v.BatchBytesMax)
 	d := Decision{Verdict: VerdictAppend, Scan: s, LogStart: messages.NoOffset, Restart: messages.NoOffset}
@@ -117,10 +118,11 @@ func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 		d.Fail = s.Err
 	}
 	if s.Below >= 0 {
-		// The log start lies inside the first batch. Like a Kafka follower
-		// (Partition.appendRecordsToFollowerOrFutureReplica), restart the empty log at the batch's
-		// base offset and keep the log start. A log that lies entirely below the source's log
-		// start is restarted too, as after any gap.
+		// The first batch begins before the fetch offset. That is expected if the log start offset
+		// lies inside the batch and no local record needs to be kept. Like a Kafka follower
+		// (Partition.appendRecordsToFollowerOrFutureReplica), restart the local log at the batch's
+		// base offset and then restore the log start offset. In any other case the logs have
+		// diverged.
 		start := max(v.Local.LogStart, r.LogStart)
 		if start < v.Local.End {
 			return Decision{Verdict: VerdictTruncate, Offset: s.Below, Reason: "one of its batches spans the end of the copy"}
@@ -133,7 +135,7 @@ func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 	return d
 }
 
-func decideCode(v View, r PartitionResponse) Decision {
+func decideOnErrorCode(v View, r PartitionResponse) Decision {
 	d := Decision{Verdict: VerdictCode, Offset: v.FetchOffset}
 	if policyFor(r.Code).Action != actionLeader {
 		return d
@@ -152,11 +154,11 @@ func decideCode(v View, r PartitionResponse) Decision {
 	return d
 }
 
-// decideDiverging truncates to the lower of two offsets: the end of the diverging epoch on the
+// decideOnDivergingEpoch truncates to the lower of two offsets: the end of the diverging epoch on the
 // source, and the end of the latest local epoch that is not newer. The source's offset alone would
 // leave divergent records after two quick elections (KIP-279). If the local log has no epoch that
 // old, all of it diverges.
-func decideDiverging(v View, r PartitionResponse, ends EpochEnds) Decision {
+func decideOnDivergingEpoch(v View, r PartitionResponse, ends EpochEnds) Decision {
 	d := Decision{Verdict: VerdictTruncate, Offset: v.Local.LogStart}
 	e, end, found := ends(r.DivergingEpoch)
 	if found {

@@ -9,7 +9,7 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-func TestDecide(t *testing.T) {
+func TestDecideSelectsVerdictForEachFetchResponse(t *testing.T) {
 	batchOf := func(base int64, epoch int32) []byte {
 		return stub.Build(stub.Spec{Base: base, Epoch: epoch, Records: recordOfSize(3)})
 	}

@@ -1,10 +1,13 @@
 package fetch
 
-// A source can lose records that were already mirrored, and write others in their place.
-// Leader epochs do not always show that: the epoch may be unchanged, and a source before
-// Kafka 2.7 does not check them in a fetch. So when fetching begins, after a reconnect and
-// after a source leader change, the partition is fetched from one offset below its log end
-// until the batch there has been compared. This overlap travels in the normal fetch request.
+// This file detects that the source has lost records that were already mirrored, and has possibly
+// written different records at the same offsets. Leader epochs do not always reveal this: the
+// epoch may be unchanged, and brokers before Kafka 2.7 do not report diverging epochs in Fetch
+// responses.
+//
+// The worker therefore fetches the last mirrored batch again and compares it with the local one
+// whenever fetching starts, the connection is reopened or the source leader changes. This needs no
+// extra request: the regular Fetch simply starts one offset before the local log end.
 
 import (
 	"context"
@@ -19,21 +22,25 @@ import (
 func (p *partition) requireComparison() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.generation++
+	p.comparisonsRequested++
 }
 
-// markCompared records that the response showed the source's log to continue the local one.
+// markCompared allows appends again, unless requireComparison was called after the given response
+// arrived.
 func (p *partition) markCompared(queued queuedResponse) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.compared = queued.generation
+	p.comparisonsDone = queued.comparison
 }
 
-func (p *partition) needsOverlapLocked() bool { return p.compared != p.generation && !p.empty }
+func (p *partition) needsComparisonLocked() bool {
+	return p.comparisonsDone != p.comparisonsRequested && !p.empty
+}
 
-// noteConnection runs before a successful response is delivered. The client reconnects
-// without reporting it, and only a fetch session that survived rules out a broker restart.
-func (w *Worker) noteConnection(incremental bool) {
+// requireComparisonAfterReconnect makes every partition compare its last batch with the source if
+// kgo has opened a new connection, because the broker may have restarted and lost data. An
+// incremental response proves that the broker kept its fetch session and so did not restart.
+func (w *Worker) requireComparisonAfterReconnect(incremental bool) {
 	dials := w.latency.dials.Load()
 	if dials != w.seenDials && !incremental {
 		for _, p := range w.order {
@@ -43,29 +50,32 @@ func (w *Worker) noteConnection(incremental bool) {
 	w.seenDials = dials
 }
 
-// repeatShortResponse handles a partition that an incremental response omits. A fetch session
-// reports a high watermark below our end only once, but the check of its cause may have failed.
-func (w *Worker) repeatShortResponse(ctx context.Context, p *partition, requested fetchEntry) {
+// recheckLowHighWatermark queues an empty response for a partition whose last known source high
+// watermark is below the local log end, so that the logs are compared again. The previous
+// comparison may have failed, and an incremental fetch session does not repeat an unchanged high
+// watermark.
+func (w *Worker) recheckLowHighWatermark(ctx context.Context, p *partition, requested fetchEntry) {
 	end := requested.position.offset + 1
-	if !requested.overlap || p.reportedHW >= end {
+	if !requested.refetchLast || p.reportedHW >= end {
 		return
 	}
 	reply := PartitionResponse{HighWatermark: p.reportedHW, DivergingEpoch: messages.NoEpoch, DivergingEnd: messages.NoOffset}
-	if _, wake := p.enqueue(queuedResponse{offset: end, overlap: true, response: reply}, frameBytesMax); wake {
-		w.schedule(ctx, p)
+	if _, wake := p.enqueue(queuedResponse{offset: end, refetchLast: true, response: reply}, frameBytesMax); wake {
+		w.scheduleAppender(ctx, p)
 	}
 }
 
-// checkOverlap compares the start of a response with the last local batch. If the logs
-// agree, it returns the batches that follow. Otherwise it has dealt with the response.
-func (w *Worker) checkOverlap(ctx context.Context, p *partition, local LocalState, queued queuedResponse) (rest []byte, ok bool) {
-	first, size, err := peek(queued.response.Batches, frameBytesMax)
+// verifyLastBatch compares the first batch of a response with the last local batch. If the logs
+// agree, it returns the remaining batches. If ok is false, the caller must not process the
+// response any further.
+func (w *Worker) verifyLastBatch(ctx context.Context, p *partition, local LocalState, queued queuedResponse) (rest []byte, ok bool) {
+	first, size, err := peekHeader(queued.response.Batches, frameBytesMax)
 	switch {
 	case err != nil:
-		w.fail(p, &CorruptError{TopicPartition: p.tp, Offset: local.End - 1, Reason: err.Error()})
+		w.failPartition(p, &CorruptError{TopicPartition: p.tp, Offset: local.End - 1, Reason: err.Error()})
 		return nil, false
 	case size <= 0:
-		w.awaitOverlap(ctx, p, local, queued, -size)
+		w.handleMissingLastBatch(ctx, p, local, queued, -size)
 		return nil, false
 	}
 	if local.LogStart < local.End {
@@ -76,7 +86,7 @@ func (w *Worker) checkOverlap(ctx context.Context, p *partition, local LocalStat
 		}
 		c := compareBatches(last, queued.response.Batches, local.End)
 		if c.differsAt >= 0 {
-			w.diverged(ctx, p, local, c.differsAt, "it has other records at the end of the copy")
+			w.resolveDivergence(ctx, p, local, c.differsAt, "it has other records at the end of the copy")
 			return nil, false
 		}
 		if c.equalEnd < 0 && !w.epochsAgree(ctx, p, local) {
@@ -91,51 +101,53 @@ func (w *Worker) checkOverlap(ctx context.Context, p *partition, local LocalStat
 	return queued.response.Batches, true
 }
 
-// awaitOverlap handles a response that has no complete batch to compare. partial is the declared
-// size of an incomplete batch in it, or zero.
-func (w *Worker) awaitOverlap(ctx context.Context, p *partition, local LocalState, queued queuedResponse, partial int) {
+// handleMissingLastBatch handles a response that should have repeated the last local batch but
+// contains no complete batch. partial is the declared size of an incomplete batch in the response,
+// or zero.
+func (w *Worker) handleMissingLastBatch(ctx context.Context, p *partition, local LocalState, queued queuedResponse, partial int) {
 	switch {
 	case queued.response.HighWatermark < local.End:
-		// Either a new leader's high watermark trails, or its log lacks exactly one record.
+		// Either a new source leader's high watermark has not caught up yet, or the source lost
+		// exactly the last record. Leader epochs distinguish the two cases.
 		if w.epochsAgree(ctx, p, local) {
 			w.retryLater(ctx, p, fmt.Errorf("compare %s at offset %d: %w", p.tp, local.End-1, errNotReadable))
 		}
 	case len(queued.response.Batches) > 0:
 		queued.offset--
 		w.handlePartialBatch(p, queued, Scanned{Partial: partial})
-	default: // The response was full, or compaction removed the end of the source's log.
-		p.lag.observeProcessed(queued.exchange, queued.response.HighWatermark, local.End)
+	default: // Other partitions filled the response, or the source has compacted the batch away.
+		p.lag.observeProcessed(queued.fetchTiming, queued.response.HighWatermark, local.End)
 	}
 }
 
 // epochsAgree compares the logs by leader epoch when there is no batch to compare. If it returns
 // false, the partition has been truncated, has failed or is backing off.
 func (w *Worker) epochsAgree(ctx context.Context, p *partition, local LocalState) bool {
-	requestCtx, cancel := p.abortable(ctx)
+	requestCtx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
-	end, err := epochCandidate(requestCtx, w.remoteLog(p), p.sink, local.LogStart, local.End)
+	end, err := prefixEndByEpochs(requestCtx, w.sourceLog(p), p.sink, local.LogStart, local.End)
 	switch {
 	case err != nil && !errors.Is(err, ErrUnsupported):
 		w.retryLater(ctx, p, err)
 	case end < local.End:
-		w.diverged(ctx, p, local, end, "its leader epochs end earlier")
+		w.resolveDivergence(ctx, p, local, end, "its leader epochs end earlier")
 	default:
 		return true
 	}
 	return false
 }
 
-// diverged finds the common prefix at or below limit and asks the sink to truncate to it.
-// symptom says what raised the suspicion. A topic that was recreated under the same name
-// has the same symptoms, so its id is checked first.
-func (w *Worker) diverged(ctx context.Context, p *partition, local LocalState, limit int64, symptom string) {
-	p.requireComparison() // The symptom may vanish before a retry, when the source grows.
+// resolveDivergence finds the offset, at most limit, up to which both logs match, and asks the
+// sink to truncate to it. symptom tells the operator how the divergence was noticed. The topic id
+// is checked first, because a recreated topic also looks like a diverged log.
+func (w *Worker) resolveDivergence(ctx context.Context, p *partition, local LocalState, limit int64, symptom string) {
+	p.requireComparison() // If this attempt fails, new source records must not hide the divergence.
 	if !w.confirmTopic(ctx, p) {
 		return
 	}
-	requestCtx, cancel := p.abortable(ctx)
+	requestCtx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
-	prefix, err := commonPrefix(requestCtx, w.remoteLog(p), p.sink, limit)
+	prefix, err := commonPrefix(requestCtx, w.sourceLog(p), p.sink, limit)
 	if err != nil {
 		w.retryLater(ctx, p, err)
 		return
@@ -150,7 +162,7 @@ func (w *Worker) diverged(ctx context.Context, p *partition, local LocalState, l
 	}
 	err = fmt.Errorf("%w: %s at %d, source has %d to %d", ErrSourceRange, p.tp, local.End, prefix.SourceStart, prefix.SourceEnd)
 	if p.rangeTries++; p.rangeTries >= rangeTriesMax {
-		w.fail(p, err)
+		w.failPartition(p, err)
 		return
 	}
 	w.retryLater(ctx, p, err)
@@ -160,7 +172,7 @@ func (w *Worker) diverged(ctx context.Context, p *partition, local LocalState, l
 func (w *Worker) truncate(ctx context.Context, p *partition, offset int64, detail string) {
 	truncation, err := p.sink.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: detail})
 	if err != nil {
-		w.sinkFailed(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
+		w.handleSinkError(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
 		return
 	}
 	w.reportTruncation(p, truncation, detail)

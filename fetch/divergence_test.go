@@ -24,14 +24,14 @@ type history [][]byte
 // with adds a batch of one record for each offset in [from, to).
 func (h history) with(from, to int64, epoch int32, text string) history {
 	for o := from; o < to; o++ {
-		h = h.batch(stub.Spec{Base: o, Epoch: epoch, Records: []stub.Record{{Value: []byte(text)}}})
+		h = h.withBatch(stub.Spec{Base: o, Epoch: epoch, Records: []stub.Record{{Value: []byte(text)}}})
 	}
 	return h
 }
 
-func (h history) batch(s stub.Spec) history { return append(slices.Clip(h), stub.Build(s)) }
+func (h history) withBatch(s stub.Spec) history { return append(slices.Clip(h), stub.Build(s)) }
 
-func (h history) sink(t *testing.T) *memSink {
+func (h history) toSink(t *testing.T) *memSink {
 	t.Helper()
 	s := newMemSink()
 	_, err := s.AppendMirror(t.Context(), 0, slices.Concat(h...))
@@ -39,16 +39,17 @@ func (h history) sink(t *testing.T) *memSink {
 	return s
 }
 
-func (h history) replace(st *stub.State) *stub.Partition {
+func (h history) replaceSourceLog(st *stub.State) *stub.Partition {
 	p := st.Topics["t"].Partitions[0]
 	p.Batches = nil
 	p.Put(h...)
 	return p
 }
 
-func shared(n int64) history { return history{}.with(0, n, 1, "shared") }
+func sharedHistory(n int64) history { return history{}.with(0, n, 1, "shared") }
 
-// requireHold waits for the hold, and then lets the sink allow removals, as --force does.
+// requireHold waits until the partition fails with the given HoldError. It then lets the sink
+// remove records, as --force does.
 func requireHold(t *testing.T, s *memSink, want messages.Hold, detail string) {
 	t.Helper()
 	err := waitEvent[fetch.Failed](t, s).Err
@@ -59,12 +60,12 @@ func requireHold(t *testing.T, s *memSink, want messages.Hold, detail string) {
 	require.False(t, fetch.Retriable(err))
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.holds, s.events = false, nil
+	s.refuseRemoval, s.events = false, nil
 }
 
 func anyEpoch(a *fetch.Assignment) { a.LeaderEpoch = messages.NoEpoch }
 
-func TestCommonPrefix(t *testing.T) {
+func TestCommonPrefixEndsWhereLogsDiverge(t *testing.T) {
 	pair := stub.Spec{Base: 10, Epoch: 1, Records: make([]stub.Record, 2)}
 	cleaned := stub.Spec{Base: 10, Epoch: 1, LastOffsetDelta: 1, Records: make([]stub.Record, 1)}
 	for name, tc := range map[string]struct {
@@ -74,31 +75,31 @@ func TestCommonPrefix(t *testing.T) {
 		proven        bool
 	}{
 		"both empty":                         {},
-		"local empty":                        {source: shared(5)},
-		"source empty":                       {local: shared(5)},
-		"source ahead":                       {local: shared(5), source: shared(9), want: 5, proven: true},
-		"local ahead":                        {local: shared(9), source: shared(5), want: 5, proven: true},
-		"limit":                              {local: shared(9), source: shared(9), limit: 4, want: 4, proven: true},
-		"unrelated":                          {local: shared(50), source: history{}.with(0, 60, 1, "other")},
-		"stop markers":                       {local: shared(5).with(5, 7, 11, "marker"), source: shared(9), want: 5, proven: true},
-		"same epoch on both sides":           {local: shared(5).with(5, 90, 2, "a"), source: shared(5).with(5, 99, 2, "b"), want: 5, proven: true},
-		"interleaved epochs":                 {local: shared(7).with(7, 9, 3, "a"), source: shared(5).with(5, 8, 2, "b").with(8, 12, 4, "b"), want: 5, proven: true},
-		"rewritten on the source":            {local: shared(10).batch(pair), source: shared(10).batch(cleaned), want: 12, proven: true},
-		"rewritten locally":                  {local: shared(10).batch(cleaned), source: shared(10).batch(pair), want: 12, proven: true},
-		"compacted away":                     {local: shared(50), source: shared(60)[55:], want: 50},
-		"removed by retention":               {local: shared(50), source: shared(60)[55:], start: 55, want: 50},
-		"difference above a compacted range": {local: shared(90), source: shared(3).with(80, 90, 1, "b"), want: 3, proven: true},
+		"local empty":                        {source: sharedHistory(5)},
+		"source empty":                       {local: sharedHistory(5)},
+		"source ahead":                       {local: sharedHistory(5), source: sharedHistory(9), want: 5, proven: true},
+		"local ahead":                        {local: sharedHistory(9), source: sharedHistory(5), want: 5, proven: true},
+		"limit":                              {local: sharedHistory(9), source: sharedHistory(9), limit: 4, want: 4, proven: true},
+		"unrelated":                          {local: sharedHistory(50), source: history{}.with(0, 60, 1, "other")},
+		"stop markers":                       {local: sharedHistory(5).with(5, 7, 11, "marker"), source: sharedHistory(9), want: 5, proven: true},
+		"same epoch on both sides":           {local: sharedHistory(5).with(5, 90, 2, "a"), source: sharedHistory(5).with(5, 99, 2, "b"), want: 5, proven: true},
+		"interleaved epochs":                 {local: sharedHistory(7).with(7, 9, 3, "a"), source: sharedHistory(5).with(5, 8, 2, "b").with(8, 12, 4, "b"), want: 5, proven: true},
+		"rewritten on the source":            {local: sharedHistory(10).withBatch(pair), source: sharedHistory(10).withBatch(cleaned), want: 12, proven: true},
+		"rewritten locally":                  {local: sharedHistory(10).withBatch(cleaned), source: sharedHistory(10).withBatch(pair), want: 12, proven: true},
+		"compacted away":                     {local: sharedHistory(50), source: sharedHistory(60)[55:], want: 50},
+		"removed by retention":               {local: sharedHistory(50), source: sharedHistory(60)[55:], start: 55, want: 50},
+		"difference above a compacted range": {local: sharedHistory(90), source: sharedHistory(3).with(80, 90, 1, "b"), want: 3, proven: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			want := fetch.Prefix{End: tc.want, Proven: tc.proven, SourceStart: tc.start}
-			c := oneTopic(t, 1, func(st *stub.State, _ *stub.Topic) {
-				p := tc.source.replace(st)
+			c := startStubWithTopic(t, 1, func(st *stub.State, _ *stub.Topic) {
+				p := tc.source.replaceSourceLog(st)
 				p.LogStart, want.SourceEnd = tc.start, p.End()
 			})
 			if tc.limit == 0 {
 				tc.limit = math.MaxInt64
 			}
-			got, err := newSource(t, c.Address()).CommonPrefix(t.Context(), tp("t", 0), tc.local.sink(t), tc.limit)
+			got, err := newSource(t, c.Address()).CommonPrefix(t.Context(), tp("t", 0), tc.local.toSink(t), tc.limit)
 			require.NoError(t, err)
 			require.Equal(t, want, got)
 		})
@@ -109,10 +110,10 @@ func TestCommonPrefixNeedsFewRequests(t *testing.T) {
 	const n = 1000
 	padding := string(make([]byte, 30_000))
 	ours, theirs := history{}.with(0, n, 1, "a"+padding), history{}.with(0, n, 1, "b"+padding)
-	c, local := oneTopic(t, 1, nil), ours.sink(t)
+	c, local := startStubWithTopic(t, 1, nil), ours.toSink(t)
 	source := newSource(t, c.Address())
 	for _, at := range append(rand.New(rand.NewPCG(1, 1)).Perm(n)[:20], 0, 1, n-1, n) {
-		c.Update(func(st *stub.State) { slices.Concat(ours[:at], theirs[at:]).replace(st) })
+		c.Update(func(st *stub.State) { slices.Concat(ours[:at], theirs[at:]).replaceSourceLog(st) })
 		before := len(c.Seen(keyFetch))
 		got, err := source.CommonPrefix(t.Context(), tp("t", 0), local, n)
 		require.NoError(t, err)
@@ -121,39 +122,39 @@ func TestCommonPrefixNeedsFewRequests(t *testing.T) {
 	}
 }
 
-func TestSourceDataLossIsHeldUntilForced(t *testing.T) {
+func TestSourceDataLossTruncatesMirrorOnlyWhenForced(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		source history
 		at     int64
 	}{
 		"everything lost":        {nil, 0},
-		"tail lost":              {shared(20), 20},
-		"one record lost":        {shared(24), 24},
-		"regrown in a new epoch": {shared(20).with(20, 27, 2, "new"), 20},
-		"regrown past our end":   {shared(20).with(20, 27, 1, "new"), 20},
-		"regrown to our end":     {shared(20).with(20, 25, 1, "new"), 20},
-		"regrown in part":        {shared(10).with(10, 15, 1, "new"), 10},
-		"regrown and compacted":  {shared(20).with(20, 21, 2, "new").with(26, 27, 2, "new"), 20},
-		"regrown in one batch":   {shared(20).batch(stub.Spec{Base: 20, Epoch: 1, Records: make([]stub.Record, 9)}), 20},
+		"tail lost":              {sharedHistory(20), 20},
+		"one record lost":        {sharedHistory(24), 24},
+		"regrown in a new epoch": {sharedHistory(20).with(20, 27, 2, "new"), 20},
+		"regrown past our end":   {sharedHistory(20).with(20, 27, 1, "new"), 20},
+		"regrown to our end":     {sharedHistory(20).with(20, 25, 1, "new"), 20},
+		"regrown in part":        {sharedHistory(10).with(10, 15, 1, "new"), 10},
+		"regrown and compacted":  {sharedHistory(20).with(20, 21, 2, "new").with(26, 27, 2, "new"), 20},
+		"regrown in one batch":   {sharedHistory(20).withBatch(stub.Spec{Base: 20, Epoch: 1, Records: make([]stub.Record, 9)}), 20},
 		"epoch went back":        {history{}.with(0, 30, 0, "new"), 0},
 	} {
 		for _, version := range []int16{11, 18} {
 			t.Run(fmt.Sprintf("%s, Fetch v%d", name, version), func(t *testing.T) {
-				c := oneTopic(t, 1, func(st *stub.State, _ *stub.Topic) {
+				c := startStubWithTopic(t, 1, func(st *stub.State, _ *stub.Topic) {
 					st.Versions[keyFetch] = stub.Range{Min: 4, Max: version}
-					shared(25).replace(st)
+					sharedHistory(25).replaceSourceLog(st)
 				})
 				s := newMemSink()
-				s.holds = true
+				s.refuseRemoval = true
 				startMirroring(t, c, s, anyEpoch)
 				s.waitEnd(t, 25)
 				c.Broker(0).Down()
 				var end int64
-				c.Update(func(st *stub.State) { end = tc.source.replace(st).End() })
+				c.Update(func(st *stub.State) { end = tc.source.replaceSourceLog(st).End() })
 				require.NoError(t, c.Broker(0).Up())
 				requireHold(t, s, messages.HoldSourceDiverged, fmt.Sprintf("at offset %d ", tc.at))
-				require.Equal(t, slices.Concat(shared(25)...), s.bytes())
+				require.Equal(t, slices.Concat(sharedHistory(25)...), s.bytes())
 
 				startMirroring(t, c, s, anyEpoch)
 				require.Equal(t, tc.at, waitEvent[fetch.Truncated](t, s).Truncation.From)
@@ -165,17 +166,17 @@ func TestSourceDataLossIsHeldUntilForced(t *testing.T) {
 	}
 }
 
-func TestReelectedLeaderIsCompared(t *testing.T) {
-	c := oneTopic(t, 1, func(st *stub.State, _ *stub.Topic) { shared(25).replace(st).Epoch = 1 })
+func TestDivergenceIsDetectedAfterSourceLeaderReelection(t *testing.T) {
+	c := startStubWithTopic(t, 1, func(st *stub.State, _ *stub.Topic) { sharedHistory(25).replaceSourceLog(st).Epoch = 1 })
 	s := newMemSink()
-	s.holds = true
+	s.refuseRemoval = true
 	startMirroring(t, c, s, nil)
 	s.waitEnd(t, 25)
-	c.Update(func(st *stub.State) { shared(20).with(20, 27, 1, "new").replace(st).Epoch = 2 })
+	c.Update(func(st *stub.State) { sharedHistory(20).with(20, 27, 1, "new").replaceSourceLog(st).Epoch = 2 })
 	requireHold(t, s, messages.HoldSourceDiverged, "at offset 20 ")
 }
 
-func TestHealthySourceCausesNoHold(t *testing.T) {
+func TestHealthySourceIsNotMistakenForDiverged(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		change      func(*stub.Partition)
@@ -191,8 +192,8 @@ func TestHealthySourceCausesNoHold(t *testing.T) {
 		"last batch compacted":                         {change: func(p *stub.Partition) { p.Fill(1); p.Batches = slices.Delete(p.Batches, 20, 25) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := oneTopic(t, 1, func(st *stub.State, _ *stub.Topic) {
-				p := shared(25).replace(st)
+			c := startStubWithTopic(t, 1, func(st *stub.State, _ *stub.Topic) {
+				p := sharedHistory(25).replaceSourceLog(st)
 				p.Epoch = 2
 				tc.change(p)
 			})
@@ -205,10 +206,10 @@ func TestHealthySourceCausesNoHold(t *testing.T) {
 			c.Edit(keyListOffsets, func(_ *stub.Request, resp kmsg.Response) {
 				resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].ErrorCode = tc.listOffsets
 			})
-			s := shared(25).sink(t)
-			s.holds = true
+			s := sharedHistory(25).toSink(t)
+			s.refuseRemoval = true
 			startMirroring(t, c, s, anyEpoch)
-			require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetches(seen)) > 5 }))
+			require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) > 5 }))
 			healed.Store(true)
 			c.Update(func(st *stub.State) {
 				p := st.Topics["t"].Partitions[0]
@@ -221,17 +222,17 @@ func TestHealthySourceCausesNoHold(t *testing.T) {
 	}
 }
 
-func TestComparisonNeedsNoRequestPerPartition(t *testing.T) {
+func TestDivergenceCheckNeedsNoRequestPerPartition(t *testing.T) {
 	sinks := make([]*memSink, 2000)
-	c := oneTopic(t, len(sinks), func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, len(sinks), func(_ *stub.State, topic *stub.Topic) {
 		for _, p := range topic.Partitions {
-			p.Put(shared(2)...)
+			p.Put(sharedHistory(2)...)
 		}
 	})
 	c.Broker(0).Down()
 	w := newWorker(t, c.Address(), nil)
 	for i := range sinks {
-		sinks[i] = shared(2).sink(t)
+		sinks[i] = sharedHistory(2).toSink(t)
 		require.NoError(t, w.Add(t.Context(), assignment(sinks[i], int32(i))))
 	}
 	require.NoError(t, c.Broker(0).Up())
@@ -245,7 +246,7 @@ func TestComparisonNeedsNoRequestPerPartition(t *testing.T) {
 // After two quick leader elections on the source, the local log contains an epoch that the new
 // leader never had. Those records must be truncated too (KIP-279).
 func TestTruncatesAfterTwoQuickElections(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		p := topic.Partitions[0]
 		p.Epoch = 1
 		p.Fill(18)
@@ -271,7 +272,7 @@ func TestTruncatesAfterTwoQuickElections(t *testing.T) {
 		}
 	}
 	require.Equal(t, sourceBytes(c, 0)[len(sourceBytes(c, 0))-100:], s.bytes()[len(s.bytes())-100:])
-	for _, r := range fetches(c.Seen(keyFetch)) {
+	for _, r := range fetchRequests(c.Seen(keyFetch)) {
 		require.Equal(t, int32(-1), r.ReplicaID)
 		require.Equal(t, int8(0), r.IsolationLevel)
 	}

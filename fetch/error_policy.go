@@ -16,7 +16,7 @@ const (
 	actionRefresh
 	// actionOutOfRange checks whether the source deleted or lost records.
 	actionOutOfRange
-	// actionLeader follows the leader that the response names.
+	// actionLeader switches to the source leader that the response names.
 	actionLeader
 	// actionNewSession starts a new fetch session.
 	actionNewSession

@@ -32,7 +32,7 @@ func TestConnectionErrorSuggestsConfig(t *testing.T) {
 	require.Empty(t, auth.Advice(errors.New("broken pipe")))
 }
 
-func TestRetriable(t *testing.T) {
+func TestOnlyTransientErrorsAreRetriable(t *testing.T) {
 	for name, row := range map[string]struct {
 		err  error
 		want bool
@@ -57,7 +57,7 @@ func TestPartitionRecoversFromErrorCodes(t *testing.T) {
 	t.Parallel()
 	for _, code := range []int16{2, 3, 5, 9, 29, 35, 56, 75, 87, 100, 103, 109, 42} {
 		t.Run(strconv.Itoa(int(code)), func(t *testing.T) {
-			c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5); topic.Partitions[0].Code = code })
+			c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5); topic.Partitions[0].Code = code })
 			s := newMemSink()
 			w, lag := startMirroring(t, c, s, nil)
 			require.Eventually(t, func() bool { return lag.Snapshot().LastError != nil }, 10*time.Second, time.Millisecond)

@@ -17,9 +17,9 @@ import (
 const (
 	// fetchVersionByName is the last Fetch version that identifies topics by name.
 	fetchVersionByName = 12
-	// busyPause is how long the loop waits for pending appends before it fetches without the busy
-	// partitions. busyWait caps the long poll of such a request, so that those partitions can
-	// rejoin soon.
+	// busyPause is how long the fetch loop waits for partitions that are still appending before it
+	// sends a request without them. busyWait caps the MaxWaitMillis of that request, so that those
+	// partitions are fetched again soon.
 	busyPause = 10 * time.Millisecond
 	busyWait  = 50 * time.Millisecond
 	// throttlePollInterval is how often an exhausted throttle is checked again.
@@ -36,7 +36,7 @@ type fetchPlan struct {
 	byID       bool // every topic has an id
 	members    map[messages.TopicPartition]plannedPartition
 	names      map[messages.TopicID]string
-	partitions []*partition // parallel to entries
+	partitions []*partition // partitions[i] belongs to entries[i]
 	serial     uint64       // changes whenever entries change
 	busy       bool         // a partition was left out because of pending appends
 	retryAt    time.Time    // earliest end of a partition's backoff, or zero
@@ -45,10 +45,10 @@ type fetchPlan struct {
 }
 
 type plannedPartition struct {
-	p        *partition
-	offset   int64
-	maxBytes int32
-	overlap  bool
+	p           *partition
+	offset      int64
+	maxBytes    int32
+	refetchLast bool
 }
 
 // run plans and sends Fetch requests until ctx ends.
@@ -61,27 +61,27 @@ func (w *Worker) run(ctx context.Context) {
 			}
 			continue
 		}
-		plan := w.plan(now)
+		plan := w.planFetch(now)
 		if plan.busy {
-			w.pause(ctx, busyPause)
-			plan = w.plan(w.clock.Now())
+			w.waitForWakeup(ctx, busyPause)
+			plan = w.planFetch(w.clock.Now())
 		}
 		switch {
 		case ctx.Err() != nil:
 		case len(plan.entries) > 0:
 			w.fetch(ctx, plan)
 		case !plan.retryAt.IsZero():
-			w.pause(ctx, plan.retryAt.Sub(w.clock.Now()))
+			w.waitForWakeup(ctx, plan.retryAt.Sub(w.clock.Now()))
 		case plan.throttled:
-			w.pause(ctx, throttlePollInterval)
+			w.waitForWakeup(ctx, throttlePollInterval)
 		default:
-			w.pause(ctx, -1)
+			w.waitForWakeup(ctx, -1)
 		}
 	}
 }
 
-// pause waits until d has passed, wakeLoop is called or ctx ends. A negative d means no timeout.
-func (w *Worker) pause(ctx context.Context, d time.Duration) {
+// waitForWakeup waits until d has passed, wakeLoop is called or ctx ends. A negative d means no timeout.
+func (w *Worker) waitForWakeup(ctx context.Context, d time.Duration) {
 	var expired chan struct{}
 	if d >= 0 {
 		expired = make(chan struct{})
@@ -95,8 +95,8 @@ func (w *Worker) pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// plan selects the partitions for the next request.
-func (w *Worker) plan(now time.Time) fetchPlan {
+// planFetch selects the partitions for the next request.
+func (w *Worker) planFetch(now time.Time) fetchPlan {
 	orderChanged := w.refreshOrder()
 	plan := fetchPlan{entries: w.spareEntries[:0], partitions: w.sparePartitions[:0]}
 	quotaExceeded, remaining, throttled := false, Unlimited, 0
@@ -104,7 +104,7 @@ func (w *Worker) plan(now time.Time) fetchPlan {
 		quotaExceeded, remaining = w.cfg.Throttle.Exceeded(), w.cfg.Throttle.Remaining()
 	}
 	for _, p := range w.order {
-		entry, ready, until := p.ready(now, w.cfg.Credit, quotaExceeded, &w.window)
+		entry, ready, until := p.nextFetchEntry(now, w.cfg.Credit, quotaExceeded, &w.window)
 		switch ready {
 		case fetchable:
 			if entry.throttled {
@@ -146,7 +146,7 @@ func (w *Worker) completePlan(plan fetchPlan, orderChanged bool) fetchPlan {
 	plan.serial, plan.byID = last.serial+1, true
 	plan.members, plan.names = make(map[messages.TopicPartition]plannedPartition, len(plan.entries)), make(map[messages.TopicID]string)
 	for i, p := range plan.partitions {
-		plan.members[p.tp] = plannedPartition{p: p, offset: plan.entries[i].position.offset, maxBytes: plan.entries[i].position.maxBytes, overlap: plan.entries[i].overlap}
+		plan.members[p.tp] = plannedPartition{p: p, offset: plan.entries[i].position.offset, maxBytes: plan.entries[i].position.maxBytes, refetchLast: plan.entries[i].refetchLast}
 		plan.byID = plan.byID && !p.id.IsZero()
 		plan.names[p.id] = p.tp.Topic
 	}
@@ -192,7 +192,7 @@ type cappedFetch struct {
 	highest int16
 }
 
-func capFetch(req *kmsg.FetchRequest, byID bool) cappedFetch {
+func capFetchVersion(req *kmsg.FetchRequest, byID bool) cappedFetch {
 	if byID {
 		return cappedFetch{req, req.MaxVersion()}
 	}
@@ -219,9 +219,9 @@ func (w *Worker) fetch(ctx context.Context, plan fetchPlan) {
 	for _, entry := range plan.entries {
 		req.MaxBytes = max(req.MaxBytes, entry.position.maxBytes)
 	}
-	w.session.request(req, plan.entries, plan.byID, plan.serial)
+	w.session.fillRequest(req, plan.entries, plan.byID, plan.serial)
 	plan.sent = w.clock.Now()
-	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capFetch(req, plan.byID))
+	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capFetchVersion(req, plan.byID))
 	resp, ok := kresp.(*kmsg.FetchResponse)
 	elapsed := w.clock.Now().Sub(plan.sent)
 	if err == nil {
@@ -229,14 +229,14 @@ func (w *Worker) fetch(ctx context.Context, plan fetchPlan) {
 	}
 	if err == nil && ok {
 		wait := w.latency.last()
-		if w.backlogged() {
+		if w.hasAppendBacklog() {
 			wait = 0 // Appends are the bottleneck, so larger responses would only use memory.
 		}
 		bounded := w.handleResponse(ctx, plan, resp, int64(limit))
 		w.window.adjust(bounded, wait, elapsed)
 	} else if ctx.Err() == nil {
 		if isOversized(err) {
-			w.failOversized(ctx, plan)
+			w.failOversizedPartitions(ctx, plan)
 		}
 		w.handleConnectionError(plan, &ConnectionError{Address: w.cfg.Address, Request: "Fetch", Err: err})
 	}
@@ -264,7 +264,7 @@ func (w *Worker) handleConnectionError(plan fetchPlan, err *ConnectionError) {
 	case auth.IsFailure(err), errors.Is(err, ErrOtherCluster):
 		level = zapcore.ErrorLevel
 	}
-	w.log.Log(level, "fetch from source broker failed, backing off", zap.Error(err), zap.Duration("backoff", w.cfg.Backoff))
+	w.log.Log(level, "fetch from source broker failed; retrying after a backoff", zap.Error(err), zap.Duration("backoff", w.cfg.Backoff))
 }
 
 // handleResponse distributes a response to its partitions. limit is the requested maximum response
@@ -285,17 +285,17 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 	}
 	incremental := w.session.epoch != 0
 	if !w.session.handleResponse(resp.Version, resp.SessionID) {
-		w.log.Debug("dropped response with unexpected fetch session id", zap.Int32("session_id", resp.SessionID))
+		w.log.Debug("discarded a fetch response with an unexpected session id; starting a new fetch session", zap.Int32("session_id", resp.SessionID))
 		return false
 	}
 	w.sessionErrors = 0
-	w.noteConnection(incremental)
+	w.requireComparisonAfterReconnect(incremental)
 	brokers := make(map[int32]kmsg.FetchResponseBroker, len(resp.Brokers))
 	for _, b := range resp.Brokers {
 		brokers[b.NodeID] = b
 	}
 	var total int64
-	e := exchange{sent: plan.sent, received: now, throttled: resp.ThrottleMillis > 0}
+	e := fetchTiming{sent: plan.sent, received: now, throttled: resp.ThrottleMillis > 0}
 	inResponse := make(map[messages.TopicPartition]struct{}, len(resp.Topics))
 	for _, t := range resp.Topics {
 		name := t.Topic
@@ -306,7 +306,7 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 			tp := messages.TopicPartition{Topic: name, Partition: t.Partitions[i].Partition}
 			if m, ok := plan.members[tp]; ok {
 				inResponse[tp] = struct{}{}
-				n := w.deliver(ctx, m, &t.Partitions[i], brokers, queuedResponse{version: resp.Version, exchange: e})
+				n := w.queueResponse(ctx, m, &t.Partitions[i], brokers, queuedResponse{version: resp.Version, fetchTiming: e})
 				total += n
 				bounded = bounded || n > int64(m.maxBytes/2)
 			}
@@ -318,15 +318,15 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 		case e.throttled:
 			p.lag.setDelay(delaySourceQuota)
 		case incremental:
-			w.repeatShortResponse(ctx, p, plan.entries[i])
-			if !p.confirm(e) {
+			w.recheckLowHighWatermark(ctx, p, plan.entries[i])
+			if !p.observeUnchanged(e) {
 				w.session.restart(true)
 			}
 		}
 	}
 	w.lastBytes = total
 	w.stats.recordResponse(total)
-	w.rotate(resp, plan)
+	w.rotateFetchOrder(resp, plan)
 	return resp.ThrottleMillis == 0 && (bounded || total > limit/2)
 }
 
@@ -334,7 +334,7 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 func (w *Worker) handleResponseError(plan fetchPlan, now time.Time, code int16) {
 	policy := policyFor(code)
 	err := codeError("Fetch", code, nil)
-	w.log.Log(policy.Level, "source rejected fetch request", zap.Int16("error_code", code), zap.String("error_name", policy.Name), zap.String("action", policy.Action.String()))
+	w.log.Log(policy.Level, "source broker rejected a fetch request; the request will be retried", zap.Int16("error_code", code), zap.String("error_name", policy.Name), zap.String("action", policy.Action.String()))
 	const sessionIDNotFound = 70
 	w.session.restart(code != sessionIDNotFound)
 	w.sessionErrors++
@@ -349,8 +349,8 @@ func (w *Worker) handleResponseError(plan fetchPlan, now time.Time, code int16) 
 	}
 }
 
-// deliver queues one partition's response and returns the size of its batches in bytes.
-func (w *Worker) deliver(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
+// queueResponse queues one partition's response and returns the size of its batches in bytes.
+func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
 	reply := PartitionResponse{
 		Code: kp.ErrorCode, HighWatermark: kp.HighWatermark, LogStart: kp.LogStartOffset, Batches: kp.RecordBatches,
 		DivergingEpoch: kp.DivergingEpoch.Epoch, DivergingEnd: kp.DivergingEpoch.EndOffset,
@@ -364,7 +364,7 @@ func (w *Worker) deliver(ctx context.Context, m plannedPartition, kp *kmsg.Fetch
 		w.cfg.Throttle.Record(int(n))
 	}
 	queued.offset, queued.response, m.p.reportedHW = m.offset, reply, reply.HighWatermark
-	if queued.overlap = m.overlap; queued.overlap {
+	if queued.refetchLast = m.refetchLast; queued.refetchLast {
 		queued.offset++
 	}
 	taken, wake := m.p.enqueue(queued, frameBytesMax)
@@ -373,14 +373,14 @@ func (w *Worker) deliver(ctx context.Context, m plannedPartition, kp *kmsg.Fetch
 	}
 	w.cfg.Budget.Take(n)
 	if wake {
-		w.schedule(ctx, m.p)
+		w.scheduleAppender(ctx, m.p)
 	}
 	return n
 }
 
-// rotate moves the partitions that received data to the end of the order, so that a full response
+// rotateFetchOrder moves the partitions that received data to the end of the order, so that a full response
 // cannot starve the others. Within a fetch session the source does this itself.
-func (w *Worker) rotate(resp *kmsg.FetchResponse, plan fetchPlan) {
+func (w *Worker) rotateFetchOrder(resp *kmsg.FetchResponse, plan fetchPlan) {
 	if w.session.epoch != 0 || len(w.order) < 2 {
 		return
 	}

@@ -32,14 +32,13 @@ func idleWorker(partitions int) *Worker {
 // idleRound builds one request and simulates an empty response to it.
 func (w *Worker) idleRound() *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
-	r := w.plan(w.clock.Now())
-	w.session.request(req, r.entries, r.byID, r.serial)
+	r := w.planFetch(w.clock.Now())
+	w.session.fillRequest(req, r.entries, r.byID, r.serial)
 	w.session.handleResponse(req.GetVersion()+17, 7)
 	return req
 }
 
-// Reusing the previous plan must not hide changes from the fetch session.
-func TestIdleRounds(t *testing.T) {
+func TestReusedFetchPlanDoesNotHidePartitionChanges(t *testing.T) {
 	named := func(req *kmsg.FetchRequest) (n int) {
 		for _, topic := range req.Topics {
 			n += len(topic.Partitions)
@@ -68,7 +67,7 @@ func TestIdleRounds(t *testing.T) {
 	require.Equal(t, 1, forgotten(w.idleRound()))
 	// A plan that is never sent does not affect the session.
 	p.backoff(time.Time{})
-	w.plan(w.clock.Now())
+	w.planFetch(w.clock.Now())
 	p.backoff(w.clock.Now().Add(time.Hour))
 	require.Zero(t, forgotten(w.idleRound())+named(w.idleRound()))
 	p.backoff(time.Time{})
@@ -76,7 +75,7 @@ func TestIdleRounds(t *testing.T) {
 	require.Zero(t, named(w.idleRound()))
 
 	p.mu.Lock()
-	p.next, p.compared = 5, p.generation
+	p.next, p.comparisonsDone = 5, p.comparisonsRequested
 	p.mu.Unlock()
 	req := w.idleRound()
 	require.Equal(t, 1, named(req))
@@ -86,7 +85,7 @@ func TestIdleRounds(t *testing.T) {
 	// A partition that is added again starts a new session, even at the same offset.
 	w.mu.Lock()
 	again := newPartition(Assignment{TopicPartition: tp, TopicID: p.id, Sink: idleSink{}}, 1<<20)
-	again.next, again.compared = 5, again.generation
+	again.next, again.comparisonsDone = 5, again.comparisonsRequested
 	w.partitions[tp], w.changed, w.removedPartitions = again, true, []messages.TopicPartition{tp}
 	w.mu.Unlock()
 	require.Equal(t, partitions, named(w.idleRound()))
@@ -105,7 +104,7 @@ func BenchmarkIdleRound(b *testing.B) {
 
 // An unchanged request must not allocate per partition, and a worker that loses most of its
 // partitions must release their memory.
-func TestIdleRoundsAllocateLittle(t *testing.T) {
+func TestIdleFetchRequestsAllocateLittle(t *testing.T) {
 	const partitions = 2000
 	w := &Worker{cfg: WorkerConfig{Credit: 1 << 20, PartitionMaxBytes: 1 << 20}}
 	for n := range int32(partitions) {
@@ -114,10 +113,10 @@ func TestIdleRoundsAllocateLittle(t *testing.T) {
 	}
 	now := time.Unix(1, 0)
 	nextRequest := func() *kmsg.FetchRequest {
-		r, req := w.plan(now), kmsg.NewPtrFetchRequest()
+		r, req := w.planFetch(now), kmsg.NewPtrFetchRequest()
 		require.Len(t, r.entries, len(w.order))
 		require.Len(t, r.members, len(w.order))
-		w.session.request(req, r.entries, r.byID, r.serial)
+		w.session.fillRequest(req, r.entries, r.byID, r.serial)
 		return req
 	}
 	require.Len(t, nextRequest().Topics[0].Partitions, partitions)

@@ -34,8 +34,8 @@ func startStub(tb testing.TB, brokers int) *stub.Cluster {
 	return c
 }
 
-// oneTopic starts a single stub broker with topic "t".
-func oneTopic(tb testing.TB, partitions int, change func(*stub.State, *stub.Topic)) *stub.Cluster {
+// startStubWithTopic starts a single stub broker with topic "t".
+func startStubWithTopic(tb testing.TB, partitions int, change func(*stub.State, *stub.Topic)) *stub.Cluster {
 	tb.Helper()
 	c := startStub(tb, 1)
 	c.Update(func(s *stub.State) {
@@ -76,7 +76,7 @@ func timeoutContext(tb testing.TB, d time.Duration) context.Context {
 	return ctx
 }
 
-func fetches(seen []stub.Seen) []*kmsg.FetchRequest {
+func fetchRequests(seen []stub.Seen) []*kmsg.FetchRequest {
 	var out []*kmsg.FetchRequest
 	for _, s := range seen {
 		if r, ok := s.Body.(*kmsg.FetchRequest); ok {

@@ -27,21 +27,21 @@ func (w *Worker) verifyClusterID(ctx context.Context) error {
 		return err
 	}
 	defer client.Close()
-	if _, err := w.metadata(ctx, client, ""); err != nil {
+	if _, err := w.requestMetadata(ctx, client, ""); err != nil {
 		w.otherCluster = w.otherCluster || errors.Is(err, ErrOtherCluster)
 		return err
 	}
 	w.checkedDials = dials
-	if w.otherCluster { // The address may have changed back after the response was sent.
+	if w.otherCluster { // The fetch response may still have come from the other cluster, so discard it.
 		w.otherCluster = false
 		return ErrOtherCluster
 	}
 	return nil
 }
 
-// metadata requests the metadata of one topic, or of none if topic is empty. It returns
+// requestMetadata requests the metadata of one topic, or of none if topic is empty. It returns
 // ErrOtherCluster if the broker reports an unexpected cluster id.
-func (w *Worker) metadata(ctx context.Context, client *kgo.Client, topic string) (*kmsg.MetadataResponse, error) {
+func (w *Worker) requestMetadata(ctx context.Context, client *kgo.Client, topic string) (*kmsg.MetadataResponse, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{}
 	if topic != "" {
@@ -63,16 +63,17 @@ func (w *Worker) metadata(ctx context.Context, client *kgo.Client, topic string)
 	return resp, nil
 }
 
-// sameTopic checks that the source topic has not been recreated. It also returns true if the
+// checkNotRecreated checks that the source topic has not been recreated. It also returns true if the
 // source has no topic ids or does not know the topic, because the metadata refresh handles
 // deletion. If it returns false, the partition has failed or is backing off.
-func (w *Worker) sameTopic(ctx context.Context, p *partition) bool {
+func (w *Worker) checkNotRecreated(ctx context.Context, p *partition) bool {
 	return w.checkTopic(ctx, p, false)
 }
 
-// confirmTopic is like sameTopic, but backs off if the source does not know the topic. It guards
-// changes to the log that rely on the topic name alone. While a topic is being recreated, Kafka
-// 3.0 can report a diverging epoch that ends at 0 before the topic appears in its metadata.
+// confirmTopic checks that the source topic exists and has not been recreated. If it returns
+// false, the partition has failed or is backing off. Call it before changing the log because of a
+// response that has no topic id: while a topic is being recreated, Kafka 3.0 can report a
+// divergence at offset 0 before the new topic appears in its metadata.
 func (w *Worker) confirmTopic(ctx context.Context, p *partition) bool {
 	return w.checkTopic(ctx, p, true)
 }
@@ -94,16 +95,16 @@ func (w *Worker) checkTopic(ctx context.Context, p *partition, strict bool) bool
 	case id.IsZero() || id == p.id:
 		return true
 	}
-	w.fail(p, fmt.Errorf("%w: topic %s has id %s on the source and %s locally; delete the local topic to mirror the new one", ErrTopicRecreated, p.tp.Topic, id, p.id))
+	w.failPartition(p, fmt.Errorf("%w: topic %s has id %s on the source and %s locally; delete the local topic to mirror the new one", ErrTopicRecreated, p.tp.Topic, id, p.id))
 	return false
 }
 
 // topicID returns the topic's current id on the source. It is zero if the topic does not exist or
 // the source has no topic ids.
 func (w *Worker) topicID(ctx context.Context, p *partition) (messages.TopicID, error) {
-	ctx, cancel := p.abortable(ctx)
+	ctx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
-	resp, err := w.metadata(ctx, w.client, p.tp.Topic)
+	resp, err := w.requestMetadata(ctx, w.client, p.tp.Topic)
 	if err != nil {
 		return messages.TopicID{}, &ConnectionError{Address: w.cfg.Address, Request: "Metadata", Err: err}
 	}

@@ -32,7 +32,7 @@ func TestResponsesFromAnotherClusterAreIgnored(t *testing.T) {
 		"unknown topic id":      {messages.TopicID{9}, func(p *stub.Partition) { p.Code = 100 }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := oneTopic(t, 1, func(s *stub.State, topic *stub.Topic) {
+			c := startStubWithTopic(t, 1, func(s *stub.State, topic *stub.Topic) {
 				s.ClusterID = "right"
 				topic.ID = row.id
 				topic.Partitions[0].Fill(10)
@@ -55,7 +55,7 @@ func TestResponsesFromAnotherClusterAreIgnored(t *testing.T) {
 			})
 			before := len(c.Seen(keyFetch))
 			require.NoError(t, c.Broker(0).Up())
-			require.NoError(t, c.Wait(timeoutContext(t, 30*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetches(seen)) >= before+3 }))
+			require.NoError(t, c.Wait(timeoutContext(t, 30*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= before+3 }))
 			require.ErrorIs(t, a.Lag.Snapshot().LastError.Err, fetch.ErrOtherCluster)
 			require.ErrorContains(t, a.Lag.Snapshot().LastError.Err, "other")
 			require.Equal(t, want, sink.bytes())
@@ -75,10 +75,9 @@ func TestResponsesFromAnotherClusterAreIgnored(t *testing.T) {
 	}
 }
 
-// The cluster id is verified once per connection, not once per fetch.
-func TestClusterCheckIsPerConnection(t *testing.T) {
+func TestClusterIDIsVerifiedOncePerConnection(t *testing.T) {
 	t.Parallel()
-	c := oneTopic(t, 1, func(s *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(s *stub.State, topic *stub.Topic) {
 		s.ClusterID = "right"
 		topic.ID = topicID
 		topic.Partitions[0].Fill(10)
@@ -91,7 +90,7 @@ func TestClusterCheckIsPerConnection(t *testing.T) {
 	sink.waitEnd(t, 10)
 	for round := 1; round <= 3; round++ {
 		before := len(c.Seen(keyFetch))
-		require.NoError(t, c.Wait(timeoutContext(t, 30*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetches(seen)) >= before+30 }))
+		require.NoError(t, c.Wait(timeoutContext(t, 30*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= before+30 }))
 		require.Len(t, c.Seen(keyMetadata), round)
 		c.Broker(0).Down()
 		require.NoError(t, c.Broker(0).Up())
@@ -103,7 +102,7 @@ func TestRecreatedTopicFailsPartition(t *testing.T) {
 	for name, records := range map[string]int{"longer than the copy": 15, "shorter than the copy": 5} {
 		for version, max := range map[string]int16{"by id": 18, "by name": 12} {
 			t.Run(name+" "+version, func(t *testing.T) {
-				c := oneTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
+				c := startStubWithTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
 					topic.Partitions[0].Fill(10)
 					st.Versions[keyFetch] = stub.Range{Min: 4, Max: max}
 					st.NewTopic("other", messages.TopicID{9}, 1)
@@ -136,7 +135,7 @@ func TestRecreatedTopicFailsPartition(t *testing.T) {
 // before its metadata shows the new topic id. The local log must not be truncated.
 func TestRecreatedTopicCausesNoTruncation(t *testing.T) {
 	t.Parallel()
-	c := oneTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Fill(10)
 		st.Versions[keyFetch] = stub.Range{Min: 4, Max: 12}
 	})

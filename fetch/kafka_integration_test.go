@@ -63,7 +63,7 @@ func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 			for _, epoch := range []int32{0, 10} { // The source has reached epoch 0 but not epoch 10.
 				local := history{sinks[0].batches[0].b}
 				end := sinks[0].batches[0].h.LastOffset() + 1
-				prefix, err := src.CommonPrefix(t.Context(), tp("t", 0), local.with(end, 300, epoch, "local").sink(t), 300)
+				prefix, err := src.CommonPrefix(t.Context(), tp("t", 0), local.with(end, 300, epoch, "local").toSink(t), 300)
 				require.NoError(t, err)
 				require.Equal(t, fetch.Prefix{End: end, Proven: true, SourceEnd: 254}, prefix)
 			}
@@ -267,7 +267,7 @@ func TestWorkerTruncatesAfterApacheKafkaUncleanElection(t *testing.T) {
 	cl, err := c.Client(kgo.DefaultProduceTopic("t"), kgo.RequiredAcks(kgo.AllISRAcks()))
 	require.NoError(t, err)
 	defer cl.Close()
-	assignTopic(t, cl, "t", []int32{1, 2})
+	createTopicOnReplicas(t, cl, "t", []int32{1, 2})
 	write := func(n int, text string) {
 		for range n {
 			require.NoError(t, cl.ProduceSync(t.Context(), kgo.StringRecord(text)).FirstErr())
@@ -304,7 +304,7 @@ func TestWorkerTruncatesAfterApacheKafkaUncleanElection(t *testing.T) {
 	require.True(t, bytes.Equal(want, s.bytes()))
 }
 
-func assignTopic(t *testing.T, cl *kgo.Client, topic string, replicas []int32) {
+func createTopicOnReplicas(t *testing.T, cl *kgo.Client, topic string, replicas []int32) {
 	t.Helper()
 	req := kmsg.NewPtrCreateTopicsRequest()
 	kt := kmsg.NewCreateTopicsRequestTopic()

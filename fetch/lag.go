@@ -14,13 +14,13 @@ const StaleAfter = 15 * time.Second
 // longPollMax caps replica.fetch.wait.max.ms, so that an idle partition never looks stale.
 const longPollMax = StaleAfter / 3
 
-// targetSpacing thins out the targets of a copy that is far behind: two targets are at
-// least 1/targetSpacing of the backlog's age apart. Their number then grows with the
-// logarithm of that age, to a few hundred after a week.
-const targetSpacing = 16
+// sampleSpacing limits the high watermark samples kept for a partition that is far behind. The
+// time between two samples is at least the oldest sample's age divided by sampleSpacing. Even a
+// week of lag then needs only a few hundred samples.
+const sampleSpacing = 16
 
-// Lag tracks how far one partition's copy is behind. It is safe for concurrent use. The
-// owner keeps it when the partition moves between workers.
+// Lag tracks how far a mirror partition is behind its source. It is safe for concurrent use. The
+// partition's owner keeps the same Lag when the partition moves between workers.
 type Lag struct {
 	processing atomic.Bool // responses are queued or being processed
 
@@ -29,13 +29,15 @@ type Lag struct {
 	// processedHW is the high watermark of the last response that was fully processed,
 	// or NoOffset if the current worker has processed none.
 	processedHW int64
-	// targets are earlier high watermarks that the copy has not reached, oldest first.
-	// Under constant load the lag is never zero, and CompleteAt advances by passing them.
-	targets []target
+	// samples holds past source high watermarks that the local log has not reached, oldest first.
+	// When the log reaches one, Progress.CompleteAt advances to the sample's time. This works even
+	// under constant load, when the lag is never zero.
+	samples []watermarkSample
 }
 
-// target records that the source's high watermark was at most offset at a time (ms).
-type target struct{ at, offset int64 }
+// watermarkSample is a source high watermark and the Unix time in milliseconds at which it was
+// requested.
+type watermarkSample struct{ at, offset int64 }
 
 // LagError is a partition's most recent fetch error and its time.
 type LagError struct {
@@ -50,7 +52,7 @@ type LagSnapshot struct {
 	// response.
 	Lag        int64
 	Bytes      int64     // total appended since the process started
-	AdvancedAt time.Time // when the copy last grew or was found to be caught up
+	AdvancedAt time.Time // when the local log last grew or was found to be caught up
 	LastError  *LagError // nil after a successful response
 	Delay      string    // why the partition waits although nothing failed; empty if it does not
 }
@@ -82,23 +84,24 @@ func (l *Lag) Restore(p messages.Progress) {
 	}
 }
 
-// Update changes the progress after something other than fetching changed the log.
+// Update applies a change to the progress that does not come from an append, for example after a
+// truncation.
 func (l *Lag) Update(now time.Time, change func(*messages.Progress)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	change(&l.state.Progress)
-	l.targets = nil
+	l.samples = nil
 	l.nextVersionLocked(now)
 }
 
 // nextVersionLocked advances the progress version. Versions are based on the clock, so that a new
-// leader supersedes versions of the previous leader that it never received.
+// leader's versions exceed even those of the previous leader that the new one never saw.
 func (l *Lag) nextVersionLocked(now time.Time) {
 	l.state.Progress.Version = max(l.state.Progress.Version+1, now.UnixMilli())
 }
 
 // reset marks the lag unknown when the partition leaves its worker. It keeps the last error, which
-// may explain why.
+// may explain why the partition left.
 func (l *Lag) reset() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -112,25 +115,25 @@ func (l *Lag) sourceHighWatermark() int64 {
 	return l.processedHW
 }
 
-// exchange is the timing of one request. The source read its log between the two times.
-type exchange struct {
+// fetchTiming records when a Fetch request was sent and when its response arrived.
+type fetchTiming struct {
 	sent, received time.Time
-	throttled      bool // the source delays the next request
+	throttled      bool // the response had a throttle time
 }
 
 // observeReceived records a response's high watermark before the response is processed, so that
 // the lag is visible even if the append hangs.
-func (l *Lag) observeReceived(e exchange, sourceHW int64) {
+func (l *Lag) observeReceived(e fetchTiming, sourceHW int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.state.Progress.SourceOffset, l.state.Progress.SeenAt = sourceHW, e.received.UnixMilli()
 	l.nextVersionLocked(e.received)
 }
 
-// confirm records an incremental response that omits the partition because its high watermark is
+// observeUnchanged records an incremental response that omits the partition because its high watermark is
 // still sourceHW. It returns false if the response that reported sourceHW has not been processed
 // successfully.
-func (l *Lag) confirm(e exchange, sourceHW int64) bool {
+func (l *Lag) observeUnchanged(e fetchTiming, sourceHW int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.processedHW != sourceHW || l.state.LastError != nil {
@@ -141,19 +144,19 @@ func (l *Lag) confirm(e exchange, sourceHW int64) bool {
 }
 
 // observeProcessed records a successfully processed response and the new log end offset.
-func (l *Lag) observeProcessed(e exchange, sourceHW, end int64) {
+func (l *Lag) observeProcessed(e fetchTiming, sourceHW, end int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.processedHW, l.state.Progress.End, l.state.LastError = sourceHW, end, nil
 	l.observeLocked(e, sourceHW)
 }
 
-func (l *Lag) observeLocked(e exchange, sourceHW int64) {
+func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 	if sourceHW < 0 {
 		return
 	}
 	p, sent := &l.state.Progress, e.sent.UnixMilli()
-	// A later response, which still waits to be processed, may have reported more.
+	// Do not overwrite a higher offset from a newer response that is still queued.
 	if received := e.received.UnixMilli(); received > p.SeenAt || sourceHW >= p.SourceOffset {
 		p.SourceOffset, p.SeenAt = sourceHW, received
 	}
@@ -163,18 +166,18 @@ func (l *Lag) observeLocked(e exchange, sourceHW int64) {
 	}
 	l.nextVersionLocked(e.received)
 	if sourceHW <= p.End {
-		p.CompleteAt, l.state.AdvancedAt, l.targets = sent, e.received, nil
+		p.CompleteAt, l.state.AdvancedAt, l.samples = sent, e.received, nil
 		p.CopyStartedAt = 0
 		return
 	}
-	for len(l.targets) > 0 && l.targets[0].offset <= p.End {
-		p.CompleteAt, l.targets = l.targets[0].at, l.targets[1:]
+	for len(l.samples) > 0 && l.samples[0].offset <= p.End {
+		p.CompleteAt, l.samples = l.samples[0].at, l.samples[1:]
 	}
 	if p.CompleteAt >= max(p.CopyStartedAt, sent-StaleAfter.Milliseconds()) {
-		p.CopyStartedAt = 0 // Caught up, although constant load keeps the lag above zero.
+		p.CopyStartedAt = 0 // The initial copy is done, although constant load keeps the lag above zero.
 	}
-	if n := len(l.targets); n == 0 || sent-l.targets[n-1].at > (sent-l.targets[0].at)/targetSpacing {
-		l.targets = append(l.targets, target{at: sent, offset: sourceHW})
+	if n := len(l.samples); n == 0 || sent-l.samples[n-1].at > (sent-l.samples[0].at)/sampleSpacing {
+		l.samples = append(l.samples, watermarkSample{at: sent, offset: sourceHW})
 	}
 }
 

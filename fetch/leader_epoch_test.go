@@ -11,7 +11,7 @@ import (
 )
 
 func TestBatchAboveLocalEpochRejectsResponse(t *testing.T) {
-	c := oneTopic(t, 2, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 2, func(_ *stub.State, topic *stub.Topic) {
 		p := topic.Partitions[0]
 		p.Fill(3)
 		p.Epoch = 7
@@ -34,7 +34,7 @@ func TestBatchAboveLocalEpochRejectsResponse(t *testing.T) {
 }
 
 func TestBatchAboveSourceEpochIsReported(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Put(stub.Build(stub.Spec{Base: 0, Epoch: 5, Records: recordOfSize(3)}))
 	})
 	s := newMemSink()
@@ -43,8 +43,8 @@ func TestBatchAboveSourceEpochIsReported(t *testing.T) {
 	require.Zero(t, s.State().End)
 }
 
-func TestNearEpochOncePerEpoch(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+func TestEpochBumpIsRequestedOncePerSourceEpoch(t *testing.T) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Epoch = 8
 		topic.Partitions[0].Fill(3)
 	})
@@ -61,8 +61,8 @@ func TestNearEpochOncePerEpoch(t *testing.T) {
 
 // Re-electing the same source leader raises its epoch. The worker must report an epoch close to
 // the local one even if no record has been written in it.
-func TestNearEpochOfTheSameLeader(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
+func TestSourceLeaderReelectionRequestsEpochBump(t *testing.T) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
 	s := newMemSink()
 	s.leaderEpoch = 100
 	startMirroring(t, c, s, nil)
@@ -74,7 +74,7 @@ func TestNearEpochOfTheSameLeader(t *testing.T) {
 	require.Equal(t, fetch.NearEpoch{BatchEpoch: messages.NoEpoch, SourceEpoch: 98, LeaderEpoch: 100}, waitEvent[fetch.NearEpoch](t, s))
 }
 
-func TestLeaderMoves(t *testing.T) {
+func TestWorkerDetectsSourceLeaderChange(t *testing.T) {
 	for name, want := range map[string]struct {
 		change func(*stub.State)
 		event  func(*testing.T, *memSink, *stub.Cluster)

@@ -12,7 +12,7 @@ import (
 // The local log start follows DeleteRecords on the source, even if the worker has no new records
 // to fetch.
 func TestLogStartFollowsSource(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(3382) })
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(3382) })
 	s := newMemSink()
 	w, _ := startMirroring(t, c, s, nil)
 	s.waitEnd(t, 3382)
@@ -25,7 +25,7 @@ func TestLogStartFollowsSource(t *testing.T) {
 }
 
 func TestGapIsSkippedWhenRetentionOvertakesMirror(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(50) })
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(50) })
 	s := newMemSink()
 	w, _ := startMirroring(t, c, s, nil)
 	s.waitEnd(t, 50)
@@ -46,7 +46,7 @@ func TestGapIsSkippedWhenRetentionOvertakesMirror(t *testing.T) {
 }
 
 func TestNewMirrorStartsAtSourceLogStart(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Fill(30)
 		topic.Partitions[0].Trim(20)
 	})
@@ -59,12 +59,12 @@ func TestNewMirrorStartsAtSourceLogStart(t *testing.T) {
 
 // DeleteRecords can move the source's log start into the middle of a batch. The complete batch is
 // mirrored, and both logs have the same start offset.
-func TestLogStartInsideBatch(t *testing.T) {
+func TestBatchContainingLogStartIsMirroredInFull(t *testing.T) {
 	ten := make([]stub.Record, 10)
 	for i := range ten {
 		ten[i].Value = []byte("x")
 	}
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		p := topic.Partitions[0]
 		p.Put(stub.Build(stub.Spec{Base: 0, Records: ten}), stub.Build(stub.Spec{Base: 10, Records: ten}), stub.Build(stub.Spec{Base: 20, Records: ten}))
 		p.Trim(15)

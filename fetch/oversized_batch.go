@@ -15,16 +15,17 @@ func isOversized(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "invalid large response size")
 }
 
-// failOversized finds the partitions of the plan whose next batch does not fit in a response and
-// fails them, so that the others can continue. A broker sends such a batch only for the
-// first partition that has data, so every subset that returns data is split further.
-func (w *Worker) failOversized(ctx context.Context, r fetchPlan) {
-	if _, err := w.probe(ctx, nil, r.byID); err != nil {
+// failOversizedPartitions finds the partitions whose next batch exceeds the response size limit
+// and fails them, so that the others can continue. It bisects the plan with trial fetches. A
+// broker returns an oversized batch only for the first partition that has data, so a half that
+// returns ordinary data must be searched too.
+func (w *Worker) failOversizedPartitions(ctx context.Context, r fetchPlan) {
+	if _, err := w.fetchOneBatch(ctx, nil, r.byID); err != nil {
 		return // Even an empty fetch fails, so the peer may not be a Kafka broker.
 	}
 	var search func(entries []fetchEntry)
 	search = func(entries []fetchEntry) {
-		hasData, err := w.probe(ctx, entries, r.byID)
+		hasData, err := w.fetchOneBatch(ctx, entries, r.byID)
 		switch {
 		case len(entries) > 1 && (hasData || isOversized(err)):
 			search(entries[:len(entries)/2])
@@ -32,18 +33,18 @@ func (w *Worker) failOversized(ctx context.Context, r fetchPlan) {
 		case isOversized(err):
 			m := r.members[entries[0].tp]
 			fail := fmt.Errorf("the batch of %s at offset %d exceeds the limit of %d bytes; stop the topic, or delete the batch on the source", m.p.tp, m.offset, frameBytesMax)
-			w.deliver(ctx, m, &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code}, nil, queuedResponse{fail: fail})
+			w.queueResponse(ctx, m, &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.MessageTooLarge.Code}, nil, queuedResponse{fail: fail})
 		}
 	}
 	search(r.entries)
 }
 
-// probe fetches at most one batch, outside the fetch session.
-func (w *Worker) probe(ctx context.Context, entries []fetchEntry, byID bool) (hasData bool, err error) {
+// fetchOneBatch fetches at most one batch, outside the fetch session.
+func (w *Worker) fetchOneBatch(ctx context.Context, entries []fetchEntry, byID bool) (hasData bool, err error) {
 	req := kmsg.NewPtrFetchRequest()
-	new(session).request(req, entries, byID, 0)
+	new(session).fillRequest(req, entries, byID, 0)
 	req.ReplicaID, req.MaxBytes, req.SessionEpoch = -1, 1, -1
-	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capFetch(req, byID))
+	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capFetchVersion(req, byID))
 	if resp, ok := kresp.(*kmsg.FetchResponse); ok && err == nil {
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {

@@ -17,8 +17,8 @@ type partitionState int8
 const (
 	// stateFetching means that the next fetch offset is known, even if appends are pending.
 	stateFetching partitionState = iota + 1
-	// stateSuspended means that a queued response, such as an error, must be processed
-	// before the next fetch offset is known. rewind ends this state.
+	// stateSuspended means that a queued response, such as an error, must be processed before the
+	// next fetch offset is known. resumeAtLogEnd ends this state.
 	stateSuspended
 	// stateRemoved is final: the partition has left the worker.
 	stateRemoved
@@ -43,7 +43,7 @@ type partition struct {
 	throttled         bool
 	sourceLeaderEpoch int32
 	next              int64 // next fetch offset: the log end after all queued appends
-	lastEpoch         int32 // epoch of the batch before next
+	lastEpoch         int32 // leader epoch of the last fetched batch
 	backoffUntil      time.Time
 	pending           int // bytes queued or being appended
 	queue             []queuedResponse
@@ -51,10 +51,11 @@ type partition struct {
 	running           chan struct{} // closed when the current response has been processed; nil when idle
 	abort             context.CancelFunc
 	maxSize           int32 // PartitionMaxBytes of the next request
-	empty             bool  // the local log has no batch to compare
-	// generation rises whenever the source's log may have been replaced. compared is the
-	// generation in which the last local batch was last found to match.
-	generation, compared uint64
+	empty             bool  // the local log has no records
+	// comparisonsRequested is incremented whenever the source may have lost records, for example
+	// after a reconnect. comparisonsDone catches up with it once the last local batch has been
+	// found to match the source. Nothing is appended while the two differ.
+	comparisonsRequested, comparisonsDone uint64
 
 	// reportedHW is the high watermark in the latest response that listed the partition,
 	// which may not have been processed yet. Owned by the worker's loop.
@@ -74,26 +75,26 @@ type partition struct {
 
 // queuedResponse is a partition's response that is waiting for an appender.
 type queuedResponse struct {
-	offset     int64 // the local log end that the response continues
-	response   PartitionResponse
-	version    int16
-	overlap    bool   // the request began one offset lower, to compare the last local batch
-	generation uint64 // the partition's generation when the response arrived
-	fail       error  // if set, the partition fails with this error
-	exchange
+	offset      int64 // the local log end offset at which the new batches belong
+	response    PartitionResponse
+	version     int16
+	refetchLast bool   // the request also asked for the last local batch, to compare it
+	comparison  uint64 // the value of partition.comparisonsRequested when the response arrived
+	fail        error  // if set, the partition fails with this error
+	fetchTiming
 }
 
 func newPartition(a Assignment, maxSize int32) *partition {
 	p := &partition{
 		tp: a.TopicPartition, id: a.TopicID, sink: a.Sink, lag: a.Lag, notifyFn: a.Notify, baseBytes: maxSize,
 		sourceLeaderEpoch: a.LeaderEpoch, throttled: a.Throttled, maxSize: maxSize, nearEpoch: messages.NoEpoch,
-		state:      stateFetching,
-		generation: 1,
+		state:                stateFetching,
+		comparisonsRequested: 1,
 	}
 	if p.lag == nil {
 		p.lag = NewLag()
 	}
-	p.rewind()
+	p.resumeAtLogEnd()
 	return p
 }
 
@@ -121,8 +122,8 @@ func (p *partition) sourceEpoch() int32 {
 	return p.sourceLeaderEpoch
 }
 
-// rewind resets the fetch position to the end of the local log and resumes fetching.
-func (p *partition) rewind() {
+// resumeAtLogEnd resets the fetch position to the end of the local log and resumes fetching.
+func (p *partition) resumeAtLogEnd() {
 	local := p.sink.State()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -194,9 +195,9 @@ func (p *partition) finishResponse(queued queuedResponse) {
 	p.running = nil
 }
 
-// abortable returns a context for a network call that is canceled when the partition is removed.
-// Appends do not use it, because their outcome must be known.
-func (p *partition) abortable(ctx context.Context) (context.Context, context.CancelFunc) {
+// cancelOnRemoval returns a context that is canceled when the partition is removed. It is meant
+// for requests to the source. Appends do not use it, because their outcome must be known.
+func (p *partition) cancelOnRemoval(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -215,18 +216,18 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 	if p.state != stateFetching || queued.offset != p.next {
 		return false, false
 	}
-	queued.generation = p.generation
+	queued.comparison = p.comparisonsRequested
 	switch {
 	case !queued.response.isData():
 		p.state = stateSuspended
-	case queued.overlap:
+	case queued.refetchLast:
 		if len(queued.response.Batches) > 0 || queued.response.HighWatermark < queued.offset {
 			p.state = stateSuspended
 		}
-	case p.needsOverlapLocked():
+	case p.needsComparisonLocked():
 		return false, false
 	case len(queued.response.Batches) > 0:
-		p.compared, p.empty = p.generation, false
+		p.comparisonsDone, p.empty = p.comparisonsRequested, false
 		if next, epoch, ok := nextFetchPosition(queued.response.Batches, queued.offset, batchBytesMax); ok {
 			p.next, p.lastEpoch = next, epoch
 		} else {
@@ -234,7 +235,7 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 		}
 	}
 	if queued.response.isData() && queued.response.HighWatermark > queued.offset {
-		p.lag.observeReceived(queued.exchange, queued.response.HighWatermark)
+		p.lag.observeReceived(queued.fetchTiming, queued.response.HighWatermark)
 	}
 	p.queue = append(p.queue, queued)
 	p.pending += len(queued.response.Batches)
@@ -244,12 +245,13 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 	return true, wake
 }
 
-// confirm handles an incremental response that omits the partition. It returns false if the last
-// response that listed it was dropped, so that the source must list it again.
-func (p *partition) confirm(e exchange) bool {
+// observeUnchanged updates the lag after an incremental response has omitted the partition. It
+// returns false if the partition's previous response was discarded. The caller must then start a
+// new fetch session to make the source send that response again.
+func (p *partition) observeUnchanged(e fetchTiming) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.state == stateRemoved || p.scheduled || p.lag.confirm(e, p.reportedHW)
+	return p.state == stateRemoved || p.scheduled || p.lag.observeUnchanged(e, p.reportedHW)
 }
 
 // readiness says whether a partition can be fetched now and, if not, why.
@@ -263,8 +265,8 @@ const (
 	skipThrottled
 )
 
-// ready returns the partition's entry for the next request, or the reason to leave it out.
-func (p *partition) ready(now time.Time, credit int, quotaExceeded bool, window *window) (w fetchEntry, r readiness, until time.Time) {
+// nextFetchEntry returns the partition's entry for the next request, or the reason to leave it out.
+func (p *partition) nextFetchEntry(now time.Time, credit int, quotaExceeded bool, window *window) (w fetchEntry, r readiness, until time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	size := p.maxSize
@@ -283,7 +285,7 @@ func (p *partition) ready(now time.Time, credit int, quotaExceeded bool, window 
 		return w, skipThrottled, until
 	}
 	w = fetchEntry{tp: p.tp, id: p.id, position: position{offset: p.next, leaderEpoch: p.sourceLeaderEpoch, lastEpoch: p.lastEpoch, maxBytes: size}, throttled: p.throttled && !p.caughtUp()}
-	if w.overlap = p.needsOverlapLocked(); w.overlap {
+	if w.refetchLast = p.needsComparisonLocked(); w.refetchLast {
 		w.position.offset--
 	}
 	return w, fetchable, until

@@ -24,20 +24,20 @@ const idCheckEvery = 4
 // and never concurrently for the same partition.
 func (w *Worker) processResponse(ctx context.Context, p *partition, queued queuedResponse) {
 	if queued.fail != nil {
-		w.fail(p, queued.fail)
+		w.failPartition(p, queued.fail)
 		return
 	}
 	local := p.sink.State()
-	if queued.overlap && queued.response.isData() && queued.offset == local.End {
-		rest, ok := w.checkOverlap(ctx, p, local, queued)
+	if queued.refetchLast && queued.response.isData() && queued.offset == local.End {
+		rest, ok := w.verifyLastBatch(ctx, p, local, queued)
 		if !ok {
 			return
 		}
 		queued.response.Batches = rest
-		if _, size, err := peek(rest, frameBytesMax); err == nil && size <= 0 {
+		if _, size, err := peekHeader(rest, frameBytesMax); err == nil && size <= 0 {
 			queued.response.Batches = nil // Only the first batch of a response is guaranteed to be complete.
 		}
-		defer p.rewind()
+		defer p.resumeAtLogEnd()
 	}
 	view := View{
 		TopicPartition: p.tp, FetchOffset: queued.offset, SourceEpoch: p.sourceEpoch(), SourceBroker: w.cfg.SourceBroker,
@@ -46,36 +46,37 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 	d := Decide(view, queued.response, p.sink.EpochEndOffset)
 	switch d.Verdict {
 	case VerdictDrop:
-		p.rewind()
+		p.resumeAtLogEnd()
 	case VerdictCode:
 		w.handleErrorCode(ctx, p, view, queued)
 	case VerdictNewEpoch:
-		w.log.Info("source leader was re-elected with a higher epoch", p.logField(), zap.Int32("epoch", queued.response.Leader.Epoch))
+		w.log.Info("source leader was re-elected with a higher epoch", p.logField(), zap.Int32("source_leader_epoch", queued.response.Leader.Epoch))
 		p.setSourceEpoch(queued.response.Leader.Epoch)
 		p.requireComparison()
-		p.rewind()
+		p.resumeAtLogEnd()
 		if queued.response.Leader.Epoch > local.LeaderEpoch-epochBumpMargin {
 			p.notify(NearEpoch{BatchEpoch: messages.NoEpoch, SourceEpoch: queued.response.Leader.Epoch, LeaderEpoch: local.LeaderEpoch})
 		}
 	case VerdictMoved:
-		w.evict(p, SourceLeaderMoved{Leader: queued.response.Leader})
+		w.evictPartition(p, SourceLeaderMoved{Leader: queued.response.Leader})
 	case VerdictLeaderUnknown:
-		w.evict(p, LeaderUnknown{Err: codeError("Fetch of "+p.tp.String(), queued.response.Code, nil)})
+		w.evictPartition(p, LeaderUnknown{Err: codeError("Fetch of "+p.tp.String(), queued.response.Code, nil)})
 	case VerdictTruncate:
-		w.diverged(ctx, p, local, d.Offset, d.Reason)
+		w.resolveDivergence(ctx, p, local, d.Offset, d.Reason)
 	case VerdictAboveLocalEpoch:
-		w.evict(p, BatchEpochAboveLocal{BatchEpoch: d.Scan.MaxEpoch, LeaderEpoch: local.LeaderEpoch})
+		w.evictPartition(p, BatchEpochAboveLocal{BatchEpoch: d.Scan.MaxEpoch, LeaderEpoch: local.LeaderEpoch})
 	case VerdictAboveSourceEpoch:
-		w.evict(p, BatchEpochAboveSource{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: view.SourceEpoch})
+		w.evictPartition(p, BatchEpochAboveSource{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: view.SourceEpoch})
 	case VerdictAppend:
 		w.appendUnlessCompacted(ctx, p, local, queued, d)
 	}
 }
 
-// append writes the valid batches to the sink, advances the log start and updates the lag.
-func (w *Worker) append(ctx context.Context, p *partition, queued queuedResponse, d Decision) {
+// appendBatches writes the valid batches to the sink, advances the log start and updates the lag.
+func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedResponse, d Decision) {
 	changesLog := d.Scan.Batches > 0 || d.Restart >= 0 || d.LogStart > p.sink.State().LogStart
-	// The flag is set before the check, so that a reconnect during the check clears it again.
+	// A response without topic ids may belong to a recreated topic. topicVerified is set before
+	// confirmTopic runs, so that a concurrent reconnect can clear it again.
 	if changesLog && queued.version <= fetchVersionByName && !p.topicVerified.Swap(true) && !w.confirmTopic(ctx, p) {
 		p.topicVerified.Store(false)
 		return
@@ -85,7 +86,7 @@ func (w *Worker) append(ctx context.Context, p *partition, queued queuedResponse
 		at = d.Restart
 		why := messages.Removal{Reason: messages.RemovalSourceGap, Detail: fmt.Sprintf("log start %d lies within a batch", queued.offset)}
 		if _, err := p.sink.RestartAt(ctx, at, why); err != nil {
-			w.sinkFailed(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, at, err))
+			w.handleSinkError(ctx, p, fmt.Errorf("restart %s at %d: %w", p.tp, at, err))
 			return
 		}
 	}
@@ -100,11 +101,11 @@ func (w *Worker) append(ctx context.Context, p *partition, queued queuedResponse
 		if err != nil {
 			if end := p.sink.State().End; end != at {
 				// Another writer moved the log end, so this response is stale.
-				w.log.Debug("dropped fetched data because the log end offset changed", p.logField(), zap.Int64(messages.FieldOffset, end), zap.Error(err))
-				p.rewind()
+				w.log.Debug("discarded fetched batches because the local log end offset changed; fetching from the new end", p.logField(), zap.Int64(messages.FieldOffset, end), zap.Error(err))
+				p.resumeAtLogEnd()
 				return
 			}
-			w.sinkFailed(ctx, p, fmt.Errorf("append %s at %d: %w", p.tp, at, err))
+			w.handleSinkError(ctx, p, fmt.Errorf("append %s at %d: %w", p.tp, at, err))
 			return
 		}
 		end = got.End
@@ -113,20 +114,20 @@ func (w *Worker) append(ctx context.Context, p *partition, queued queuedResponse
 		p.setMaxSize(p.baseBytes)
 	}
 	if err := w.raiseLogStart(ctx, p, d.LogStart, queued.response.HighWatermark); err != nil {
-		w.sinkFailed(ctx, p, fmt.Errorf("raise log start of %s to %d: %w", p.tp, d.LogStart, err))
+		w.handleSinkError(ctx, p, fmt.Errorf("raise log start of %s to %d: %w", p.tp, d.LogStart, err))
 		return
 	}
 	if d.Restart >= 0 {
-		p.rewind() // enqueue suspended fetching for this response.
+		p.resumeAtLogEnd() // enqueue suspended fetching for this response.
 	}
-	p.lag.observeProcessed(queued.exchange, queued.response.HighWatermark, end)
+	p.lag.observeProcessed(queued.fetchTiming, queued.response.HighWatermark, end)
 	p.errorCount, p.refreshSent = 0, false
 	if d.Near && d.Scan.MaxEpoch != p.nearEpoch {
 		p.nearEpoch = d.Scan.MaxEpoch
 		p.notify(NearEpoch{BatchEpoch: d.Scan.MaxEpoch, SourceEpoch: messages.NoEpoch, LeaderEpoch: p.sink.State().LeaderEpoch})
 	}
 	if d.Fail != nil {
-		w.fail(p, d.Fail)
+		w.failPartition(p, d.Fail)
 		return
 	}
 	if !p.succeeded && (d.Scan.Batches > 0 || queued.response.HighWatermark <= end) {
@@ -138,18 +139,18 @@ func (w *Worker) append(ctx context.Context, p *partition, queued queuedResponse
 	}
 }
 
-// raiseLogStart advances the local log start towards the source's, but not beyond the local high
-// watermark. A later response completes the move.
-func (w *Worker) raiseLogStart(ctx context.Context, p *partition, to, sourceEnd int64) error {
-	if to < 0 {
+// raiseLogStart advances the local log start offset towards the source's, but not beyond the local
+// high watermark. Later responses advance it the rest of the way.
+func (w *Worker) raiseLogStart(ctx context.Context, p *partition, newStart, sourceEnd int64) error {
+	if newStart < 0 {
 		return nil
 	}
 	local := p.sink.State()
-	to = min(to, local.HighWatermark)
-	if to <= local.LogStart {
+	newStart = min(newStart, local.HighWatermark)
+	if newStart <= local.LogStart {
 		return nil
 	}
-	return p.sink.RaiseLogStart(ctx, to, messages.Removal{Reason: messages.RemovalSourceDeleted, SourceEnd: sourceEnd})
+	return p.sink.RaiseLogStart(ctx, newStart, messages.Removal{Reason: messages.RemovalSourceDeleted, SourceEnd: sourceEnd})
 }
 
 // handlePartialBatch handles a response that contains only an incomplete batch. Brokers normally
@@ -164,44 +165,44 @@ func (w *Worker) handlePartialBatch(p *partition, queued queuedResponse, s Scann
 		}
 	}
 	if p.partialResponses >= partialResponsesMax {
-		w.fail(p, &CorruptError{
+		w.failPartition(p, &CorruptError{
 			TopicPartition: p.tp, Offset: queued.offset,
 			Reason: fmt.Sprintf("batch declares %d bytes, but the source sent only %d in %d consecutive responses", s.Partial, len(queued.response.Batches), p.partialResponses),
 		})
 		return
 	}
 	p.backoff(until)
-	p.rewind()
+	p.resumeAtLogEnd()
 }
 
-// sinkFailed handles an error from the local log. After a leadership or mode change it only drops
+// handleSinkError handles an error from the local log. After a leadership or mode change it only drops
 // the data, because the partition's owner is about to react. Other errors fail the partition.
-func (w *Worker) sinkFailed(ctx context.Context, p *partition, err error) {
+func (w *Worker) handleSinkError(ctx context.Context, p *partition, err error) {
 	switch {
 	case ctx.Err() != nil:
 		return
 	case errors.Is(err, messages.ErrNotLeader), errors.Is(err, messages.ErrFencedLeaderEpoch), errors.Is(err, messages.ErrReadOnlyTopic):
-		w.log.Debug("dropped fetched data that the local log rejected", p.logField(), zap.Error(err))
+		w.log.Debug("local log rejected fetched batches after a leader or mode change; retrying after a backoff", p.logField(), zap.Error(err))
 		p.lag.recordError(w.clock.Now(), err)
 		p.backoff(w.clock.Now().Add(w.cfg.Backoff))
-		p.rewind()
+		p.resumeAtLogEnd()
 	default:
-		w.fail(p, err)
+		w.failPartition(p, err)
 	}
 }
 
-// fail removes the partition from the worker and reports err to its owner.
-func (w *Worker) fail(p *partition, err error) {
-	w.log.Error("partition failed", p.logField(), zap.Error(err))
-	w.evict(p, Failed{Err: err})
+// failPartition removes the partition from the worker and reports err to its owner.
+func (w *Worker) failPartition(p *partition, err error) {
+	w.log.Error("partition failed during fetching and was removed from its fetcher", p.logField(), zap.Error(err))
+	w.evictPartition(p, Failed{Err: err})
 	p.lag.recordError(w.clock.Now(), err)
 }
 
 // reportTruncation notifies the owner of a truncation and resumes at the new log end.
 func (w *Worker) reportTruncation(p *partition, truncation Truncation, reason string) {
-	w.log.Warn("local log truncated", p.logField(), zap.String("reason", reason), zap.Int64("from_offset", truncation.From), zap.Int64("to_offset", truncation.To), zap.Int64("records", truncation.Records))
+	w.log.Warn("removed records from the local log to match the source", p.logField(), zap.String("reason", reason), zap.Int64("old_end", truncation.To), zap.Int64("first_removed_offset", truncation.From), zap.Int64("removed_records", truncation.Records))
 	p.notify(Truncated{Truncation: truncation, Reason: reason})
-	p.rewind()
+	p.resumeAtLogEnd()
 }
 
 // handleErrorCode applies the errorPolicy for a partition's error code.
@@ -212,24 +213,24 @@ func (w *Worker) handleErrorCode(ctx context.Context, p *partition, v View, queu
 	p.lag.recordError(now, err)
 	p.errorCount++
 	if policy.Action != actionOutOfRange {
-		p.requireComparison() // The source may recover from the error with another log.
+		p.requireComparison() // The source may have lost records by the time the error clears.
 	}
 	level := policy.Level
 	if p.errorCount > 1 && level > zapcore.DebugLevel {
 		level = zapcore.DebugLevel // Repeated errors would flood the log.
 	}
-	w.log.Log(level, "source returned a fetch error for a partition", p.logField(), zap.String("error_name", policy.Name), zap.Int16("error_code", queued.response.Code), zap.Int64(messages.FieldOffset, queued.offset))
+	w.log.Log(level, "source broker returned a fetch error for a partition", p.logField(), zap.String("error_name", policy.Name), zap.Int16("error_code", queued.response.Code), zap.Int64(messages.FieldOffset, queued.offset))
 	if policy.Action == actionRefresh {
 		p.topicVerified.Store(false)
 	}
 	if policy.CheckID {
-		if (p.errorCount-1)%idCheckEvery == 0 && !w.sameTopic(ctx, p) {
+		if (p.errorCount-1)%idCheckEvery == 0 && !w.checkNotRecreated(ctx, p) {
 			return
 		}
 	}
 	switch policy.Action {
 	case actionOutOfRange:
-		w.outOfRange(ctx, p, v, queued)
+		w.handleOutOfRange(ctx, p, v, queued)
 		return
 	case actionRefresh:
 		if !p.refreshSent {
@@ -239,7 +240,7 @@ func (w *Worker) handleErrorCode(ctx context.Context, p *partition, v View, queu
 	case actionBackoff, actionLeader, actionNewSession:
 	}
 	p.backoff(w.clock.Now().Add(w.cfg.Backoff))
-	p.rewind()
+	p.resumeAtLogEnd()
 }
 
 // retryLater records a transient error and fetches the partition again after a backoff.
@@ -250,5 +251,5 @@ func (w *Worker) retryLater(ctx context.Context, p *partition, err error) {
 	now := w.clock.Now()
 	p.lag.recordError(now, err)
 	p.backoff(now.Add(w.cfg.Backoff))
-	p.rewind()
+	p.resumeAtLogEnd()
 }

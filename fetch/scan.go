@@ -33,14 +33,14 @@ type Scanned struct {
 }
 
 // Scan validates the batches in b without copying them. Each must have magic 2, a correct CRC and
-// a consistent header. Offsets must increase, starting at from, but may have gaps caused by
+// a consistent header. Offsets must increase, starting at fetchOffset, but may have gaps caused by
 // compaction. A declared length above batchBytesMax counts as corruption, because such a batch
 // could never be fetched completely.
-func Scan(tp messages.TopicPartition, b []byte, from int64, batchBytesMax int) Scanned {
-	s := emptyScan(from)
+func Scan(tp messages.TopicPartition, b []byte, fetchOffset int64, batchBytesMax int) Scanned {
+	s := emptyScan(fetchOffset)
 	pos := 0
 	for pos < len(b) {
-		h, n, err := scanOne(b[pos:], s.Next, batchBytesMax, s.Batches == 0)
+		h, n, err := validateBatch(b[pos:], s.Next, batchBytesMax, s.Batches == 0)
 		if err != nil {
 			s.Err = &CorruptError{TopicPartition: tp, Offset: max(s.Next, h.BaseOffset), Reason: err.Error()}
 			break
@@ -68,19 +68,20 @@ func Scan(tp messages.TopicPartition, b []byte, from int64, batchBytesMax int) S
 	return s
 }
 
-func emptyScan(from int64) Scanned {
-	return Scanned{Next: from, MaxEpoch: messages.NoEpoch, LastEpoch: messages.NoEpoch, MinEpoch: messages.NoEpoch, Below: messages.NoOffset}
+func emptyScan(fetchOffset int64) Scanned {
+	return Scanned{Next: fetchOffset, MaxEpoch: messages.NoEpoch, LastEpoch: messages.NoEpoch, MinEpoch: messages.NoEpoch, Below: messages.NoOffset}
 }
 
-// scanOne validates the batch at the start of b. It returns the size as peek does.
-func scanOne(b []byte, from int64, batchBytesMax int, first bool) (batch.Header, int, error) {
-	h, n, err := peek(b, batchBytesMax)
+// validateBatch checks the batch at the start of b and returns its header and size. The size is
+// zero or negative if the batch is incomplete; see peekHeader.
+func validateBatch(b []byte, fetchOffset int64, batchBytesMax int, first bool) (batch.Header, int, error) {
+	h, n, err := peekHeader(b, batchBytesMax)
 	if err != nil || n <= 0 {
 		return h, n, err
 	}
 	switch {
-	case h.BaseOffset < from && (!first || h.LastOffset() < from):
-		return h, 0, fmt.Errorf("base offset %d is below offset %d", h.BaseOffset, from)
+	case h.BaseOffset < fetchOffset && (!first || h.LastOffset() < fetchOffset):
+		return h, 0, fmt.Errorf("base offset %d is below offset %d", h.BaseOffset, fetchOffset)
 	case int64(h.Records) > int64(h.LastOffsetDelta)+1:
 		return h, 0, fmt.Errorf("%d records within %d offsets", h.Records, int64(h.LastOffsetDelta)+1)
 	case h.Attributes&batch.AttrCompressionMask == 0 && int64(h.Records)*recordBytesMin > int64(n-batch.HeaderSize):
@@ -94,9 +95,9 @@ func scanOne(b []byte, from int64, batchBytesMax int, first bool) (batch.Header,
 	return h, n, nil
 }
 
-// peek parses the batch header at the start of b and returns the batch's size. For an incomplete
+// peekHeader parses the batch header at the start of b and returns the batch's size. For an incomplete
 // batch it returns the negated size, or 0 if even the length field is missing.
-func peek(b []byte, batchBytesMax int) (batch.Header, int, error) {
+func peekHeader(b []byte, batchBytesMax int) (batch.Header, int, error) {
 	if len(b) < batch.Overhead {
 		return batch.Header{}, 0, nil
 	}
@@ -128,10 +129,10 @@ func peek(b []byte, batchBytesMax int) (batch.Header, int, error) {
 // nextFetchPosition returns the end offset and leader epoch of the last complete batch, without
 // checking CRCs. ok is false if there is no such batch or a header is invalid. The worker must
 // then not fetch ahead.
-func nextFetchPosition(b []byte, from int64, batchBytesMax int) (next int64, epoch int32, ok bool) {
-	next, epoch = from, messages.NoEpoch
+func nextFetchPosition(b []byte, fetchOffset int64, batchBytesMax int) (next int64, epoch int32, ok bool) {
+	next, epoch = fetchOffset, messages.NoEpoch
 	for len(b) > 0 {
-		h, n, err := peek(b, batchBytesMax)
+		h, n, err := peekHeader(b, batchBytesMax)
 		if err != nil || (n > 0 && h.BaseOffset < next) {
 			return next, epoch, false
 		}
@@ -141,5 +142,5 @@ func nextFetchPosition(b []byte, from int64, batchBytesMax int) (next int64, epo
 		next, epoch = h.LastOffset()+1, h.LeaderEpoch
 		b = b[n:]
 	}
-	return next, epoch, next > from
+	return next, epoch, next > fetchOffset
 }

@@ -14,8 +14,8 @@ type fetchEntry struct {
 	id       messages.TopicID
 	position position
 
-	throttled bool // subject to the throttle and not known to be caught up
-	overlap   bool // position is one offset below the log end
+	throttled   bool // subject to the throttle and not known to be caught up
+	refetchLast bool // fetch from one offset before the log end, to compare the last local batch
 }
 
 // position is the per-partition state of a fetch session. An incremental request lists a partition
@@ -36,7 +36,8 @@ type session struct {
 	id    int32
 	epoch int32 // 0 if the next request must be a full one
 	byID  bool  // topics are identified by id; fixed for the life of a session
-	// serial identifies the plan from which known was built.
+	// serial is the fetchPlan.serial of the last request. While it stays the same, no partition
+	// has changed.
 	serial uint64
 	known  map[messages.TopicPartition]fetchEntry
 	// removed holds the partitions that were removed during this session. Adding one again starts
@@ -56,9 +57,9 @@ func (s *session) restart(keepID bool) {
 	s.known, s.removed = nil, nil
 }
 
-// request sets the topics, forgotten topics, session id and session epoch of req. byID must be
+// fillRequest sets the topics, forgotten topics, session id and session epoch of req. byID must be
 // true only if every entry has a topic id. serial must change whenever the entries do.
-func (s *session) request(req *kmsg.FetchRequest, entries []fetchEntry, byID bool, serial uint64) {
+func (s *session) fillRequest(req *kmsg.FetchRequest, entries []fetchEntry, byID bool, serial uint64) {
 	if s.epoch != 0 && serial == s.serial {
 		req.SessionID, req.SessionEpoch = s.id, s.epoch
 		return
@@ -103,7 +104,7 @@ func (s *session) request(req *kmsg.FetchRequest, entries []fetchEntry, byID boo
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	if !full {
-		s.forget(req, wanted)
+		s.addForgottenTopics(req, wanted)
 	}
 }
 
@@ -130,7 +131,7 @@ func (s *session) markRemoved(tp messages.TopicPartition) {
 	}
 }
 
-func (s *session) forget(req *kmsg.FetchRequest, wanted map[messages.TopicPartition]struct{}) {
+func (s *session) addForgottenTopics(req *kmsg.FetchRequest, wanted map[messages.TopicPartition]struct{}) {
 	index := make(map[string]int)
 	for tp, previous := range s.known {
 		if _, ok := wanted[tp]; ok {

@@ -16,7 +16,7 @@ import (
 // A removed partition is dropped from the fetch session. Adding it again starts a new session, so
 // that it cannot receive data for its old offset.
 func TestSessionForgetsRemovedPartition(t *testing.T) {
-	c := oneTopic(t, 3, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 3, func(_ *stub.State, topic *stub.Topic) {
 		for _, p := range topic.Partitions {
 			p.Fill(20)
 		}
@@ -31,7 +31,7 @@ func TestSessionForgetsRemovedPartition(t *testing.T) {
 		s.waitEnd(t, 20)
 	}
 	require.NoError(t, w.Remove(t.Context(), tp("t", 1)))
-	require.NoError(t, c.Wait(timeoutContext(t, 10*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return forgets(seen, 1) }))
+	require.NoError(t, c.Wait(timeoutContext(t, 10*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return anyFetchForgets(seen, 1) }))
 	_, err := sinks[1].Truncate(t.Context(), 10, messages.Removal{})
 	require.NoError(t, err)
 	c.Update(func(st *stub.State) { st.StickySessions = true })
@@ -41,8 +41,8 @@ func TestSessionForgetsRemovedPartition(t *testing.T) {
 	require.Len(t, c.Broker(0).Sessions(), 1, "the old session is closed by the request that opens the new one")
 }
 
-func forgets(seen []stub.Seen, partition int32) bool {
-	for _, r := range fetches(seen) {
+func anyFetchForgets(seen []stub.Seen, partition int32) bool {
+	for _, r := range fetchRequests(seen) {
 		for _, f := range r.ForgottenTopics {
 			if slices.Contains(f.Partitions, partition) {
 				return true
@@ -57,7 +57,7 @@ func forgets(seen []stub.Seen, partition int32) bool {
 func TestEvictedSessionIsReopened(t *testing.T) {
 	for _, sessions := range []bool{true, false} {
 		t.Run(fmt.Sprint("sessions ", sessions), func(t *testing.T) {
-			c := oneTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
+			c := startStubWithTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
 				topic.Partitions[0].Fill(5)
 				st.NoSessions = !sessions
 			})

@@ -35,10 +35,10 @@ type LocalLog interface {
 // The worker only detects that records should be removed; the sink applies the removal policy. It
 // may refuse with a *messages.HoldError, truncate further than requested, or ignore RaiseLogStart.
 type SinkWriter interface {
-	// AppendMirror appends complete batches unchanged. at is the expected log end offset. The
-	// first batch may start above it because of compaction. The implementation must not retain the
-	// slice.
-	AppendMirror(ctx context.Context, at int64, batches []byte) (Appended, error)
+	// AppendMirror appends complete batches unchanged. It fails unless the log ends at
+	// expectedEnd. The first batch may start at a higher offset because of compaction. The
+	// implementation must not retain the slice.
+	AppendMirror(ctx context.Context, expectedEnd int64, batches []byte) (Appended, error)
 	// Truncate removes the batch that contains offset and all later batches.
 	Truncate(ctx context.Context, offset int64, why messages.Removal) (Truncation, error)
 	// RestartAt empties the log and sets its start and end to offset.

@@ -24,11 +24,11 @@ type memSink struct {
 	batches     []memBatch
 	events      []fetch.Event
 
-	appendErr func() error  // if set, injects append errors
-	gate      chan struct{} // if set, appends block until it is closed
-	appends   int
-	inAppend  bool
-	holds     bool // refuse to remove records, as the removal policy does without --force
+	appendErr     func() error  // if set, injects append errors
+	gate          chan struct{} // if set, appends block until it is closed
+	appends       int
+	inAppend      bool
+	refuseRemoval bool // refuse to remove records, as the removal policy does without --force
 }
 
 type memBatch struct {
@@ -38,7 +38,7 @@ type memBatch struct {
 
 func newMemSink() *memSink { return &memSink{leaderEpoch: 1 << 20, changed: make(chan struct{})} }
 
-func (s *memSink) touchLocked() {
+func (s *memSink) signalChangeLocked() {
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
@@ -141,14 +141,14 @@ func (s *memSink) AppendMirror(_ context.Context, at int64, b []byte) (fetch.App
 		s.end = h.LastOffset() + 1
 		b = b[h.Size():]
 	}
-	s.touchLocked()
+	s.signalChangeLocked()
 	return fetch.Appended{End: s.end}, nil
 }
 
 func (s *memSink) Truncate(_ context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.holds {
+	if s.refuseRemoval {
 		return fetch.Truncation{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
 	}
 	truncation := fetch.Truncation{To: s.end}
@@ -161,19 +161,19 @@ func (s *memSink) Truncate(_ context.Context, offset int64, why messages.Removal
 	}
 	s.start, s.end = min(s.start, offset), min(s.end, offset)
 	truncation.From = s.end
-	s.touchLocked()
+	s.signalChangeLocked()
 	return truncation, nil
 }
 
 func (s *memSink) RestartAt(_ context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.holds {
+	if s.refuseRemoval {
 		return fetch.Truncation{}, &messages.HoldError{Hold: messages.Hold(why.Reason), Detail: why.Detail}
 	}
 	truncation := fetch.Truncation{From: offset, To: s.end}
 	s.batches, s.start, s.end = nil, offset, offset
-	s.touchLocked()
+	s.signalChangeLocked()
 	return truncation, nil
 }
 
@@ -187,7 +187,7 @@ func (s *memSink) RaiseLogStart(_ context.Context, offset int64, _ messages.Remo
 	for len(s.batches) > 0 && s.batches[0].h.LastOffset() < s.start {
 		s.batches = s.batches[1:]
 	}
-	s.touchLocked()
+	s.signalChangeLocked()
 	return nil
 }
 
@@ -195,7 +195,7 @@ func (s *memSink) notify(e fetch.Event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.events = append(s.events, e)
-	s.touchLocked()
+	s.signalChangeLocked()
 }
 
 // waitFor waits until ok returns true. It calls ok with the lock held.

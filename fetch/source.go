@@ -109,23 +109,23 @@ type SourcePartition struct {
 
 // ClusterID returns the source's cluster id.
 func (s *Source) ClusterID(ctx context.Context) (string, error) {
-	c, err := s.metadata(ctx, []string{})
+	c, err := s.requestMetadata(ctx, []string{})
 	return c.ID, err
 }
 
 // Brokers returns the source's live brokers.
 func (s *Source) Brokers(ctx context.Context) ([]Broker, error) {
-	c, err := s.metadata(ctx, []string{})
+	c, err := s.requestMetadata(ctx, []string{})
 	return c.Brokers, err
 }
 
 // Topics describes the named topics, or all topics including internal ones if names is nil. It
 // never triggers automatic topic creation.
 func (s *Source) Topics(ctx context.Context, names []string) (Cluster, error) {
-	return s.metadata(ctx, names)
+	return s.requestMetadata(ctx, names)
 }
 
-func (s *Source) metadata(ctx context.Context, names []string) (Cluster, error) {
+func (s *Source) requestMetadata(ctx context.Context, names []string) (Cluster, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.AllowAutoTopicCreation = false
 	if names != nil {

@@ -25,14 +25,14 @@ type SourceACL struct {
 
 // ACLs returns all ACLs of the source, and never a partial list. The error wraps
 // [ErrSecurityDisabled] if the source has no authorizer.
-func (s *Source) ACLs(ctx context.Context) ([]SourceACL, error) { return s.acls(ctx, s.client) }
+func (s *Source) ACLs(ctx context.Context) ([]SourceACL, error) { return s.describeACLs(ctx, s.client) }
 
 // ACLsOf is like [Source.ACLs] but queries one broker, whose metadata may be out of date.
 func (s *Source) ACLsOf(ctx context.Context, b Broker) ([]SourceACL, error) {
-	return s.acls(ctx, s.client.Broker(int(b.ID)))
+	return s.describeACLs(ctx, s.client.Broker(int(b.ID)))
 }
 
-func (s *Source) acls(ctx context.Context, from kmsg.Requestor) ([]SourceACL, error) {
+func (s *Source) describeACLs(ctx context.Context, from kmsg.Requestor) ([]SourceACL, error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
 	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
 	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny

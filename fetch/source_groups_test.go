@@ -10,7 +10,7 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-func TestSourceGroups(t *testing.T) {
+func TestSourceListsGroupsAndCommittedOffsets(t *testing.T) {
 	t.Parallel()
 	for name, versions := range map[string]map[int16]stub.Range{"newest": stub.NewestVersions(), "2.1": stub.Versions21()} {
 		t.Run(name, func(t *testing.T) {

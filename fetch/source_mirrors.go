@@ -22,12 +22,12 @@ type Mirrors struct {
 	// Disabled is set if the source supports cluster mirroring but has mirror.version=0.
 	Disabled bool
 	Mirrors  map[string]SourceMirror
-	// Unlisted holds the possible mirror topics that have partitions which no broker listed.
-	// Either a leader is moving, or ACLs hide the mirror.
+	// Unlisted holds the topics that may belong to a mirror although some of their partitions were
+	// in no broker's response. That happens during a leader change, or if ACLs hide the mirror.
 	Unlisted map[string]UnlistedTopic
 }
 
-// UnlistedTopic is a topic's mirror.name on the source, or the error of reading it.
+// UnlistedTopic holds a source topic's parsed mirror.name config, or the error from reading it.
 type UnlistedTopic struct {
 	Mirror  string
 	Desired messages.Desired
@@ -46,9 +46,9 @@ type MirroredPartition struct {
 	LastMirrorEpoch int32  // NoEpoch if there is none
 }
 
-// LastMirrorEpochs returns the last mirror epochs of the source's STOPPED copy of a
-// topic of cluster ownID. A mirror that does not report which cluster it copies counts
-// if it has the given name, as in KIP-1279.
+// LastMirrorEpochs returns, for each partition of a topic, the last mirror epoch that the source
+// stored when it stopped mirroring from this cluster, whose id is ownID. If a mirror on the source
+// does not report which cluster it reads from, it is matched by name, as in KIP-1279.
 func (m Mirrors) LastMirrorEpochs(mirror, ownID, topic string, partitions int) messages.Epochs {
 	epochs := slices.Repeat(messages.Epochs{messages.NoEpoch}, partitions)
 	for name, sm := range m.Mirrors {
@@ -80,12 +80,12 @@ func (m Mirrors) CheckLoop(topic string) error {
 			}
 		}
 	}
-	return m.unlistedLoop(topic)
+	return m.checkLoopByTopicConfig(topic)
 }
 
-// unlistedLoop checks for a loop by using the topic's mirror.name config on the source. It covers
+// checkLoopByTopicConfig checks for a loop by using the topic's mirror.name config on the source. It covers
 // partitions that no broker has listed.
-func (m Mirrors) unlistedLoop(topic string) error {
+func (m Mirrors) checkLoopByTopicConfig(topic string) error {
 	u, unlisted := m.Unlisted[topic]
 	_, visible := m.Mirrors[u.Mirror]
 	switch {
@@ -105,11 +105,11 @@ func (m Mirrors) unlistedLoop(topic string) error {
 
 // AllMirrors queries every source broker for the mirrors that exist on the source.
 func (s *Source) AllMirrors(ctx context.Context) (Mirrors, error) {
-	m, err := s.mirrors(ctx)
+	m, err := s.describeMirrors(ctx)
 	if err != nil || !m.Supported && !m.Disabled {
 		return m, err
 	}
-	if m.Unlisted, err = s.unlisted(ctx, m); err != nil {
+	if m.Unlisted, err = s.findUnlistedTopics(ctx, m); err != nil {
 		return Mirrors{}, err
 	}
 	return m, nil
@@ -118,16 +118,17 @@ func (s *Source) AllMirrors(ctx context.Context) (Mirrors, error) {
 // unlistedChunk is the maximum number of topics in one DescribeConfigs request.
 const unlistedChunk = 2000
 
-// unlisted reads mirror.name for the topics that have partitions which no broker listed. It must
-// run after the listing, so that it sees topics that have since joined or left a mirror.
-func (s *Source) unlisted(ctx context.Context, m Mirrors) (map[string]UnlistedTopic, error) {
+// findUnlistedTopics reads mirror.name for the topics that have partitions missing from m. It must
+// run after DescribeClusterMirrors, so that it sees topics that have since joined or left a
+// mirror.
+func (s *Source) findUnlistedTopics(ctx context.Context, m Mirrors) (map[string]UnlistedTopic, error) {
 	listed := make(map[messages.TopicPartition]struct{})
 	for _, sm := range m.Mirrors {
 		for tp := range sm.Partitions {
 			listed[tp] = struct{}{}
 		}
 	}
-	c, err := s.metadata(ctx, nil)
+	c, err := s.requestMetadata(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +163,7 @@ func (s *Source) unlisted(ctx context.Context, m Mirrors) (map[string]UnlistedTo
 
 var errMixedSource = errors.New("only some source brokers support DescribeClusterMirrors; an upgrade may be in progress")
 
-func (s *Source) mirrors(ctx context.Context) (Mirrors, error) {
+func (s *Source) describeMirrors(ctx context.Context) (Mirrors, error) {
 	out := Mirrors{Mirrors: make(map[string]SourceMirror)}
 	brokers, err := s.Brokers(ctx)
 	if err != nil {
@@ -171,7 +172,7 @@ func (s *Source) mirrors(ctx context.Context) (Mirrors, error) {
 	var unreachable []error
 	supporting, lacking := 0, 0
 	for _, b := range brokers {
-		known, err := s.mirrorsOf(ctx, b, &out)
+		known, err := s.describeMirrorsOnBroker(ctx, b, &out)
 		switch {
 		case IsConnection(err) && ctx.Err() == nil:
 			unreachable = append(unreachable, err)
@@ -196,9 +197,9 @@ func (s *Source) mirrors(ctx context.Context) (Mirrors, error) {
 	return out, nil
 }
 
-// mirrorsOf queries one broker and merges its response into the result. It returns false if the
+// describeMirrorsOnBroker queries one broker and merges its response into the result. It returns false if the
 // broker lacks the API or has the feature disabled.
-func (s *Source) mirrorsOf(ctx context.Context, b Broker, into *Mirrors) (known bool, err error) {
+func (s *Source) describeMirrorsOnBroker(ctx context.Context, b Broker, into *Mirrors) (known bool, err error) {
 	broker := redialingBroker{s.client.Broker(int(b.ID))}
 	if known, err = s.supportsAPI(ctx, broker, b, wire.KeyDescribeClusterMirrors); !known || err != nil {
 		return false, err
@@ -223,7 +224,7 @@ func (s *Source) mirrorsOf(ctx context.Context, b Broker, into *Mirrors) (known 
 	}
 	for _, m := range resp.Mirrors {
 		if m.ErrorCode == wire.CodeUnknownClusterMirror || m.ErrorCode == wire.CodeClusterMirrorAuthorizationFailed {
-			continue // Topics of a hidden mirror are recognized by their mirror.name.
+			continue // findUnlistedTopics detects this mirror's topics by their mirror.name.
 		}
 		if err := codeError("DescribeClusterMirrors of "+m.MirrorName, m.ErrorCode, nil); err != nil {
 			return false, err

@@ -14,7 +14,7 @@ import (
 
 // During a leader change on the source, no broker lists the mirror partition. Treating it as never
 // mirrored would truncate the entire local log.
-func TestUnlistedMirrorPartition(t *testing.T) {
+func TestLoopCheckCoversPartitionsThatNoBrokerReports(t *testing.T) {
 	const mirrored, others, plain, code = "m.stopped", "other.stopped", "", 0
 	for name, row := range map[string]struct {
 		value  string // mirror.name of the topic on the source
@@ -75,7 +75,7 @@ func requireLastMirrorEpoch(t *testing.T, want int32, m fetch.Mirrors, tp messag
 	require.Equal(t, want, got)
 }
 
-func TestLastMirrorEpochs(t *testing.T) {
+func TestLastMirrorEpochsAreMergedFromAllBrokers(t *testing.T) {
 	t.Parallel()
 	c := startStub(t, 2)
 	s := newSource(t, c.Address())

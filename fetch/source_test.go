@@ -24,7 +24,7 @@ func newSource(tb testing.TB, address string) *fetch.Source {
 	return s
 }
 
-func TestSourceTopology(t *testing.T) {
+func TestSourceDescribesBrokersTopicsAndLeaders(t *testing.T) {
 	c := startStub(t, 3)
 	c.Update(func(st *stub.State) {
 		topic := st.NewTopic("t", topicID, 3)
@@ -66,8 +66,8 @@ func TestSourceTopology(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestSourceTopicConfigs(t *testing.T) {
-	c := oneTopic(t, 1, func(st *stub.State, topic *stub.Topic) { topic.Configs["retention.ms"] = "5" })
+func TestSourceReadsTopicConfigOverrides(t *testing.T) {
+	c := startStubWithTopic(t, 1, func(st *stub.State, topic *stub.Topic) { topic.Configs["retention.ms"] = "5" })
 	got, err := newSource(t, c.Address()).TopicConfigs(t.Context(), []string{"t", "nope"})
 	require.NoError(t, err)
 	require.Equal(t, map[string]string{"retention.ms": "5"}, got["t"].Overrides)
@@ -75,7 +75,7 @@ func TestSourceTopicConfigs(t *testing.T) {
 	require.Error(t, got["nope"].Err)
 }
 
-func TestSourceSASLAuthentication(t *testing.T) {
+func TestSourceAuthenticatesWithPlainAndSCRAM(t *testing.T) {
 	t.Parallel()
 	for _, mechanism := range []string{"PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"} {
 		for _, password := range []string{"right", "wr0ng-secret"} {
@@ -107,7 +107,7 @@ func TestSourceSASLAuthentication(t *testing.T) {
 	}
 }
 
-func TestSourceACLs(t *testing.T) {
+func TestSourceListsACLsOrReportsSecurityDisabled(t *testing.T) {
 	c := startStub(t, 1)
 	s := newSource(t, c.Address())
 	c.Update(func(st *stub.State) {

@@ -67,7 +67,7 @@ type workerStats struct {
 	rate     *Meter
 }
 
-func (s *Stats) worker(c WorkerConfig) *workerStats {
+func (s *Stats) registerWorker(c WorkerConfig) *workerStats {
 	w := &workerStats{node: s, rate: NewMeter(s.clock, Unlimited), labels: WorkerSample{ClientID: c.ClientID(), Mirror: c.Mirror}}
 	w.labels.Host, w.labels.Port, _ = net.SplitHostPort(c.Address)
 	s.mu.Lock()

@@ -12,9 +12,9 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-func TestStatsOfWorkers(t *testing.T) {
+func TestStatsCountRequestsAndBytesPerWorker(t *testing.T) {
 	one := stub.Build(stub.Spec{Records: recordOfSize(100)})
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 		for i := range 3 {
 			b := append([]byte{}, one...)
 			batch.SetOffsetAndEpoch(b, int64(i), 0)

@@ -20,7 +20,7 @@ import (
 func TestSourceThrottleTimeIsHonoured(t *testing.T) {
 	t.Parallel()
 	const pause = 60 * time.Millisecond
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
 	left := 10
 	c.Intercept(keyFetch, func(req *stub.Request) stub.Reply {
 		if left == 0 {
@@ -47,7 +47,7 @@ func TestSourceThrottleTimeIsHonoured(t *testing.T) {
 // delayed.
 func TestThrottleDelaysOnlyThrottledPartitions(t *testing.T) {
 	t.Parallel()
-	c := oneTopic(t, 2, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 2, func(_ *stub.State, topic *stub.Topic) {
 		topic.Partitions[0].Put(stub.Build(stub.Spec{Records: recordOfSize(50000)}))
 	})
 	s, free := newMemSink(), newMemSink()
@@ -68,7 +68,7 @@ func TestThrottleDelaysOnlyThrottledPartitions(t *testing.T) {
 
 func TestThrottledPartitionsShareTheQuota(t *testing.T) {
 	const parts, rate = 20, 300_000
-	c := oneTopic(t, parts, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, parts, func(_ *stub.State, topic *stub.Topic) {
 		for _, p := range topic.Partitions {
 			p.Put(stub.Build(stub.Spec{Records: recordOfSize(900_000)}))
 		}
@@ -96,7 +96,7 @@ func TestThrottledPartitionsShareTheQuota(t *testing.T) {
 
 // A broker that enforces a quota sends empty responses, as it does for idle partitions.
 func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
-	c := oneTopic(t, 1, nil)
+	c := startStubWithTopic(t, 1, nil)
 	var throttling atomic.Bool
 	c.Edit(keyFetch, func(_ *stub.Request, r kmsg.Response) {
 		if resp := r.(*kmsg.FetchResponse); throttling.Load() {
@@ -114,7 +114,7 @@ func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
 	throttling.Store(true)
 	require.Eventually(t, func() bool { return strings.Contains(lag.Snapshot().Delay, "quota") }, 20*time.Second, time.Millisecond)
 	before, requests := lag.Snapshot().Progress, len(c.Seen(keyFetch))
-	require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetches(seen)) >= requests+3 }))
+	require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool { return len(fetchRequests(seen)) >= requests+3 }))
 	require.Equal(t, before, lag.Snapshot().Progress)
 
 	throttling.Store(false)

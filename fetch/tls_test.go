@@ -28,11 +28,11 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// javaStores writes a key store with a certificate signed by ca and a trust store that contains
+// writeJavaStores writes a key store with a certificate signed by ca and a trust store that contains
 // ca. It returns their paths.
-func javaStores(t *testing.T, ca *authority, typ string) (key, trust string) {
+func writeJavaStores(t *testing.T, ca *authority, typ string) (key, trust string) {
 	t.Helper()
-	keyPEM, chainPEM := ca.leaf(t, "client")
+	keyPEM, chainPEM := ca.issueCertificate(t, "client")
 	pair, err := tls.X509KeyPair([]byte(chainPEM), []byte(keyPEM))
 	require.NoError(t, err)
 	leaf, err := x509.ParseCertificate(pair.Certificate[0])
@@ -66,13 +66,12 @@ func javaStores(t *testing.T, ca *authority, typ string) (key, trust string) {
 	return key, trust
 }
 
-// JKS and PKCS12 stores work with a source that requires mutual TLS.
-func TestJavaStores(t *testing.T) {
+func TestMutualTLSWorksWithJKSAndPKCS12Stores(t *testing.T) {
 	t.Parallel()
 	ca := newAuthority(t)
 	source := tlsStub(t, ca, true, "127.0.0.1")
 	for _, typ := range []string{"JKS", "PKCS12"} {
-		key, trust := javaStores(t, ca, typ)
+		key, trust := writeJavaStores(t, ca, typ)
 		with := func(more ...string) map[string]string {
 			m := map[string]string{
 				"bootstrap.servers": source.Address(), "security.protocol": "SSL",
@@ -87,7 +86,7 @@ func TestJavaStores(t *testing.T) {
 			}
 			return m
 		}
-		t.Run(typ, func(t *testing.T) { require.NoError(t, clusterIDWith(t, with())) })
+		t.Run(typ, func(t *testing.T) { require.NoError(t, tryConnect(t, with())) })
 		for name, row := range map[string]struct {
 			change  []string
 			wantErr error
@@ -97,7 +96,7 @@ func TestJavaStores(t *testing.T) {
 			"no such file":               {[]string{"ssl.keystore.location", "/does/not/exist"}, os.ErrNotExist},
 		} {
 			t.Run(typ+" "+name, func(t *testing.T) {
-				err := clusterIDWith(t, with(row.change...))
+				err := tryConnect(t, with(row.change...))
 				require.ErrorIs(t, err, row.wantErr)
 				conn, ok := errors.AsType[*fetch.ConnectionError](err)
 				require.True(t, ok)
@@ -133,7 +132,7 @@ func newAuthority(t *testing.T) *authority {
 	return &authority{cert, key, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))}
 }
 
-func (a *authority) leaf(t *testing.T, names ...string) (key, chain string) {
+func (a *authority) issueCertificate(t *testing.T, names ...string) (key, chain string) {
 	t.Helper()
 	k, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -155,7 +154,7 @@ func (a *authority) leaf(t *testing.T, names ...string) (key, chain string) {
 
 func tlsStub(t *testing.T, ca *authority, clients bool, names ...string) *stub.Cluster {
 	t.Helper()
-	key, chain := ca.leaf(t, names...)
+	key, chain := ca.issueCertificate(t, names...)
 	pair, err := tls.X509KeyPair([]byte(chain), []byte(key))
 	require.NoError(t, err)
 	settings := &tls.Config{Certificates: []tls.Certificate{pair}}
@@ -169,7 +168,7 @@ func tlsStub(t *testing.T, ca *authority, clients bool, names ...string) *stub.C
 	return c
 }
 
-func clusterIDWith(t *testing.T, configs map[string]string) error {
+func tryConnect(t *testing.T, configs map[string]string) error {
 	t.Helper()
 	cfg, err := fetch.ParseConfig(configs)
 	require.NoError(t, err)
@@ -180,13 +179,13 @@ func clusterIDWith(t *testing.T, configs map[string]string) error {
 	return err
 }
 
-func TestTLS(t *testing.T) {
+func TestTLSVerifiesCertificatesAndHostName(t *testing.T) {
 	t.Parallel()
 	ca, otherCA := newAuthority(t), newAuthority(t)
 	right := tlsStub(t, ca, false, "127.0.0.1")
 	misnamed := tlsStub(t, ca, false, "other.example")
 	mutual := tlsStub(t, ca, true, "127.0.0.1")
-	key, chain := ca.leaf(t, "client")
+	key, chain := ca.issueCertificate(t, "client")
 	with := func(c *stub.Cluster, trust string, more ...string) map[string]string {
 		m := map[string]string{"bootstrap.servers": c.Address(), "security.protocol": "SSL", "ssl.truststore.type": "PEM", "ssl.truststore.certificates": trust}
 		for i := 0; i < len(more); i += 2 {
@@ -209,7 +208,7 @@ func TestTLS(t *testing.T) {
 		"older TLS only":                  {with(right, ca.pem, "ssl.enabled.protocols", "TLSv1.2"), true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			err := clusterIDWith(t, row.configs)
+			err := tryConnect(t, row.configs)
 			if row.ok {
 				require.NoError(t, err)
 				return

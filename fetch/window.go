@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// highLatency is the time to first byte from which the window may grow.
+	// highLatency is the time to first byte at or above which fetch sizes may be scaled up.
 	highLatency = 10 * time.Millisecond
-	// latencyShare stops the window from growing once the time to first byte is at most
-	// 1/latencyShare of a request's duration. The link is then nearly saturated.
+	// Fetch sizes stop growing once the time to first byte is at most 1/latencyShare of a
+	// request's duration, because the link is then nearly saturated.
 	latencyShare = 16
 	scaleMax     = 1 << 10
 )

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestWindow(t *testing.T) {
+func TestFetchWindowAdaptsToLatencyWithinLimits(t *testing.T) {
 	const base, limit = 1 << 20, 32 << 20
 	far, near := 100*time.Millisecond, time.Millisecond
 	w := window{limit: limit, scale: 1}

@@ -31,7 +31,7 @@ func TestFetchSizeGrowsOnHighLatencyLink(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			const batches, batchBytes = 192, 128 << 10
 			one := stub.Build(stub.Spec{Records: recordOfSize(batchBytes - 80)})
-			c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
+			c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) {
 				for i := range batches {
 					b := append([]byte{}, one...)
 					batch.SetOffsetAndEpoch(b, int64(i), 0)
@@ -50,7 +50,7 @@ func TestFetchSizeGrowsOnHighLatencyLink(t *testing.T) {
 				t.Fatalf("timed out at offset %d of %d", sink.end.Load(), batches)
 			}
 			var largest int32
-			for _, r := range fetches(c.Seen(keyFetch)) {
+			for _, r := range fetchRequests(c.Seen(keyFetch)) {
 				for _, topic := range r.Topics {
 					for _, p := range topic.Partitions {
 						largest = max(largest, p.PartitionMaxBytes)

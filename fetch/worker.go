@@ -49,11 +49,11 @@ type Worker struct {
 
 	mu                sync.Mutex
 	partitions        map[messages.TopicPartition]*partition
-	changed           bool // partitions has changed since order was built
+	changed           bool // a partition was added or removed since the last refreshOrder
 	removedPartitions []messages.TopicPartition
 	ready             []*partition // partitions that are waiting for an appender
 	appenders         int
-	appending         int // bytes that were queued when the running appenders took their partitions
+	appending         int // approximate number of bytes that the appenders are processing
 	closed            bool
 }
 
@@ -76,7 +76,7 @@ func NewWorker(ctx context.Context, cfg WorkerConfig) (*Worker, error) {
 	w := &Worker{
 		cfg: cfg, log: log, clock: cfg.Clock, client: client, cancel: cancel, outage: outage,
 		wake: make(chan struct{}, 1), partitions: make(map[messages.TopicPartition]*partition), lastBytes: 64 << 10,
-		latency: wait, stats: cfg.Stats.worker(cfg), window: window{limit: cfg.WindowMaxBytes, scale: 1},
+		latency: wait, stats: cfg.Stats.registerWorker(cfg), window: window{limit: cfg.WindowMaxBytes, scale: 1},
 	}
 	w.done.Go(func() { w.run(ctx) })
 	return w, nil
@@ -184,8 +184,8 @@ func (w *Worker) wakeLoop() {
 	}
 }
 
-// schedule queues a partition for an appender, and starts one if the limit allows.
-func (w *Worker) schedule(ctx context.Context, p *partition) {
+// scheduleAppender queues a partition for an appender, and starts one if the limit allows.
+func (w *Worker) scheduleAppender(ctx context.Context, p *partition) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.ready = append(w.ready, p)
@@ -196,8 +196,9 @@ func (w *Worker) schedule(ctx context.Context, p *partition) {
 	w.done.Go(func() { w.appendLoop(ctx) })
 }
 
-// backlogged reports whether bulk data of earlier responses is still being appended.
-func (w *Worker) backlogged() bool {
+// hasAppendBacklog reports whether at least AppendersBytes of earlier responses are still being
+// appended.
+func (w *Worker) hasAppendBacklog() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.appending >= AppendersBytes
@@ -226,15 +227,15 @@ func (w *Worker) appendLoop(ctx context.Context) {
 		bytes := p.pendingBytes()
 		w.appending += bytes
 		w.mu.Unlock()
-		w.drain(ctx, p)
+		w.drainResponses(ctx, p)
 		w.mu.Lock()
 		w.appending -= bytes
 		w.mu.Unlock()
 	}
 }
 
-// drain processes a partition's queued responses in order.
-func (w *Worker) drain(ctx context.Context, p *partition) {
+// drainResponses processes a partition's queued responses in order.
+func (w *Worker) drainResponses(ctx context.Context, p *partition) {
 	for {
 		item, ok := p.dequeue()
 		if !ok {
@@ -247,8 +248,8 @@ func (w *Worker) drain(ctx context.Context, p *partition) {
 	}
 }
 
-// evict removes a partition on the worker's initiative and sends the reason to its owner.
-func (w *Worker) evict(p *partition, e Event) {
+// evictPartition removes a partition on the worker's initiative and sends the reason to its owner.
+func (w *Worker) evictPartition(p *partition, e Event) {
 	p.remove(w.cfg.Budget)
 	w.mu.Lock()
 	w.changed = true

@@ -46,8 +46,9 @@ type WorkerConfig struct {
 	Credit int
 	// Appenders is the number of partitions that may append concurrently; default 8.
 	Appenders int
-	// AppendersMax replaces Appenders while less than AppendersBytes is being appended. It helps
-	// when small appends mostly wait for replication. The default is Appenders.
+	// AppendersMax is a higher limit on concurrent appends that applies while their total size is
+	// below AppendersBytes. It helps when small appends mostly wait for replication. The default
+	// is Appenders.
 	AppendersMax int
 	// AppendBytesMax splits a response into appends of at most this size; a larger
 	// batch is appended alone. Default: responses are not split.
@@ -76,8 +77,8 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 	if c.Budget == nil {
 		c.Budget = NewBudget(1 << 62)
 	}
-	// A response must fit into a frame with its headers, and must leave most of the
-	// budget to other workers.
+	// Cap the fetch sizes, so that a response stays well below frameBytesMax and leaves most of
+	// the shared memory budget to other workers.
 	sizeLimit := int32(min(frameBytesMax/2, max(c.Budget.limit/4, 1<<20)))
 	c.MaxBytes, c.PartitionMaxBytes, c.WindowMaxBytes = min(c.MaxBytes, sizeLimit), min(c.PartitionMaxBytes, sizeLimit), min(c.WindowMaxBytes, sizeLimit)
 	if c.AppendBytesMax == 0 {

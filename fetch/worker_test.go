@@ -36,7 +36,7 @@ func TestMirrorsFromKafka21Protocol(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, c.Dropped(), "sent a request or version that the source does not support")
 	require.Empty(t, c.Seen(keyEpochEnd))
-	for _, r := range fetches(c.Seen(keyFetch)) {
+	for _, r := range fetchRequests(c.Seen(keyFetch)) {
 		require.Equal(t, int16(10), r.Version)
 	}
 }
@@ -79,9 +79,8 @@ func TestUnreachableBrokerAffectsOnlyItsPartitions(t *testing.T) {
 	require.Nil(t, a.Lag.Snapshot().LastError)
 }
 
-// A partition stays on its worker during a source outage and catches up afterwards.
-func TestOutageKeepsMirroring(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
+func TestPartitionCatchesUpAfterSourceOutage(t *testing.T) {
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
 	s := newMemSink()
 	w, lag := startMirroring(t, c, s, nil)
 	s.waitEnd(t, 5)
@@ -96,7 +95,7 @@ func TestOutageKeepsMirroring(t *testing.T) {
 }
 
 func TestUnresponsiveSourceDoesNotBlockRemoveOrClose(t *testing.T) {
-	c := oneTopic(t, 1, nil)
+	c := startStubWithTopic(t, 1, nil)
 	c.Broker(0).BlackHole(true)
 	s := newMemSink()
 	w, _ := startMirroring(t, c, s, nil)
@@ -109,7 +108,7 @@ func TestUnresponsiveSourceDoesNotBlockRemoveOrClose(t *testing.T) {
 
 // An append that is rejected because of a leadership or mode change is fetched again. Any other
 // append error fails the partition.
-func TestAppendErrors(t *testing.T) {
+func TestAppendIsRetriedOnlyAfterLeaderOrModeChange(t *testing.T) {
 	for name, want := range map[string]struct {
 		err   error
 		fails bool
@@ -120,7 +119,7 @@ func TestAppendErrors(t *testing.T) {
 		"disk failure": {messages.ErrStorage, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
+			c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
 			s := newMemSink()
 			refusals := 3
 			s.appendErr = func() error {
@@ -143,7 +142,7 @@ func TestAppendErrors(t *testing.T) {
 
 // Remove waits for the running append, and no append starts after it returns.
 func TestRemoveWaitsForTheAppend(t *testing.T) {
-	c := oneTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
+	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
 	s := newMemSink()
 	gate := make(chan struct{})
 	s.gate = gate
@@ -167,9 +166,10 @@ func TestRemoveWaitsForTheAppend(t *testing.T) {
 	require.Equal(t, end, s.State().End)
 }
 
-// A partition whose append hangs is no longer fetched once it has used its credit.
+// A partition whose append hangs is no longer fetched once WorkerConfig.Credit bytes are queued
+// for it.
 func TestSlowPartitionDoesNotBlockOthers(t *testing.T) {
-	c := oneTopic(t, 2, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 2, func(_ *stub.State, topic *stub.Topic) {
 		for range 200 {
 			topic.Partitions[0].Put(stub.Build(stub.Spec{Base: topic.Partitions[0].End(), Records: recordOfSize(10000)}))
 		}
@@ -195,8 +195,8 @@ func TestSlowPartitionDoesNotBlockOthers(t *testing.T) {
 	require.Zero(t, budget.Used())
 }
 
-func TestWorkerClientID(t *testing.T) {
-	c := oneTopic(t, 1, nil)
+func TestWorkerClientIDNamesNodeFetcherAndMirror(t *testing.T) {
+	c := startStubWithTopic(t, 1, nil)
 	s := newMemSink()
 	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Number = 3 })
 	require.NoError(t, w.Add(t.Context(), assignment(s, 0)))
@@ -208,14 +208,14 @@ func TestWorkerClientID(t *testing.T) {
 	require.Equal(t, "MirrorFetcherThread-3-0-m", w.Config().Name())
 }
 
-func TestAddressOfLeader(t *testing.T) {
+func TestAddressPutsIPv6HostInBrackets(t *testing.T) {
 	require.Equal(t, "[::1]:9", fetch.Leader{Host: "::1", Port: 9}.Address())
 	require.Empty(t, fetch.Leader{}.Address())
 	_, _, err := net.SplitHostPort(fetch.Broker{Host: "fe80::1%lo", Port: 9092}.Address())
 	require.NoError(t, err)
 }
 
-func TestIPv6Source(t *testing.T) {
+func TestWorkerMirrorsOverIPv6(t *testing.T) {
 	c, err := stub.Start(stub.Options{Host: "::1"})
 	if err != nil {
 		t.Skip("this machine has no IPv6: ", err)
@@ -243,7 +243,7 @@ func produce(tb testing.TB, address string, topic string, partition int32, from,
 	}
 }
 
-func TestCopiesFromKfake(t *testing.T) {
+func TestWorkerMirrorsFromKfakeBroker(t *testing.T) {
 	c, address := fakeCluster(t, 3)
 	_, _, err := net.SplitHostPort(address)
 	require.NoError(t, err)

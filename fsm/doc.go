@@ -9,7 +9,7 @@
 // the partition actor and the simulation in test/sim run the same code. The subpackages hold the
 // coordinators' state machines in the same style.
 //
-// Three terms recur. The last mirror epoch (LME in identifiers) is the leader epoch of the last
-// batch mirrored before a stop; a failback truncates to it. The gate is the check that admits or
-// rejects client writes. A hold is a FAILED state that is not retried on a timer.
+// Three terms recur. The last mirror epoch is the leader epoch of the last batch mirrored before a
+// stop; a failback truncates the log to the end of that epoch. The gate is the check that admits
+// or rejects client writes. A hold is a FAILED state that is not retried on a timer.
 package fsm

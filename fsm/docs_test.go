@@ -19,7 +19,7 @@ func TestStateDiagramIsUpToDate(t *testing.T) {
 	before, rest, _ := strings.Cut(string(page), begin)
 	_, after, found := strings.Cut(rest, end)
 	require.True(t, found, "%s must contain %s followed by %s", path, begin, end)
-	golden(t, path, before+begin+"\n"+stateDiagram()+end+after)
+	checkGolden(t, path, before+begin+"\n"+stateDiagram()+end+after)
 }
 
 func TestTransitionReferenceIsUpToDate(t *testing.T) {
@@ -27,9 +27,9 @@ func TestTransitionReferenceIsUpToDate(t *testing.T) {
 	b.WriteString(referenceHeader)
 	for _, tr := range transitions {
 		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s | %s | %s | %s | %s |\n",
-			tr.Name, join(tr.From), join(tr.On), tr.If.Name, tr.To, join(tr.Before), tr.Persist, join(tr.Then), tr.Why)
+			tr.Name, joinWithCommas(tr.From), joinWithCommas(tr.On), tr.If.Name, tr.To, joinWithCommas(tr.Before), tr.Persist, joinWithCommas(tr.Then), tr.Why)
 	}
-	golden(t, "../docs/reference/states.md", b.String())
+	checkGolden(t, "../docs/reference/states.md", b.String())
 }
 
 const referenceHeader = `# Mirror partition state transitions
@@ -76,7 +76,7 @@ func stateDiagram() string {
 		"\nFailures and retries:\n\n" + begin + "    direction LR\n" + failures.String() + end
 }
 
-func join[T fmt.Stringer](items []T) string {
+func joinWithCommas[T fmt.Stringer](items []T) string {
 	out := make([]string, len(items))
 	for i, v := range items {
 		out[i] = v.String()

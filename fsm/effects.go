@@ -2,8 +2,9 @@ package fsm
 
 import "kagami/messages"
 
-// workOf returns the input's work number, or false if it has none.
-func workOf(in Input) (uint32, bool) {
+// workNumberOf returns the Work field that links a result to the [Output] that requested it. It
+// returns false if the input is not such a result.
+func workNumberOf(in Input) (uint32, bool) {
 	switch in := in.(type) {
 	case Truncated:
 		return in.Work, true
@@ -27,7 +28,7 @@ func workOf(in Input) (uint32, bool) {
 	return 0, false
 }
 
-func (p *Partition) nextWork() uint32 {
+func (p *Partition) nextWorkNumber() uint32 {
 	p.work++
 	return p.work
 }
@@ -39,22 +40,22 @@ func (p *Partition) emitEffects(list []Effect, env Env) {
 		case CloseGate:
 			p.emit(ClosePartition{})
 		case OpenGate:
-			p.emit(OpenPartition{Work: p.nextWork()})
+			p.emit(OpenPartition{Work: p.nextWorkNumber()})
 		case StartTruncation:
 			p.truncated = false
-			p.emit(Align{Work: p.nextWork()})
+			p.emit(Align{Work: p.nextWorkNumber()})
 		case CreateFetcher:
-			p.emit(Fetch{Work: p.nextWork()})
+			p.emit(Fetch{Work: p.nextWorkNumber()})
 		case RemoveFetcher:
-			p.emit(Unfetch{Work: p.nextWork()})
+			p.emit(Unfetch{Work: p.nextWorkNumber()})
 		case RequestBump:
-			p.emit(RaiseEpoch{Work: p.nextWork(), BatchEpoch: p.batchEpoch})
+			p.emit(RaiseEpoch{Work: p.nextWorkNumber(), BatchEpoch: p.batchEpoch})
 			p.batchEpoch = messages.NoEpoch
 		case RunStopSequence:
-			p.stopLME = messages.NoEpoch
-			p.emit(RunStep{Work: p.nextWork(), Step: StepDetach, Min: messages.NoEpoch})
+			p.stopMinEpoch = messages.NoEpoch
+			p.emit(RunStep{Work: p.nextWorkNumber(), Step: StepDetach, Min: messages.NoEpoch})
 		case CancelWork:
-			p.nextWork()
+			p.nextWorkNumber()
 			p.emit(Cancel{})
 		case ScheduleRetry:
 			p.scheduleRetry(env)
@@ -65,7 +66,7 @@ func (p *Partition) emitEffects(list []Effect, env Env) {
 			}
 			p.emit(StopTimer{})
 		case RetryNow:
-			p.fire(EventRetry, env, eventDetails{})
+			p.fireEvent(EventRetry, env, eventDetails{})
 		case GiveUp:
 			p.giveUp()
 		case DropState:
@@ -74,12 +75,12 @@ func (p *Partition) emitEffects(list []Effect, env Env) {
 	}
 }
 
-// scheduleRetry sets the retry timer, unless the partition is held or has no attempts left.
+// scheduleRetry sets the retry timer, unless a hold forbids timed retries or no attempts are left.
 func (p *Partition) scheduleRetry(env Env) {
 	if p.stored.Hold != "" {
 		return
 	}
-	attempt := p.attempts()
+	attempt := p.failedAttempts()
 	if env.Policy.Permanent(attempt) {
 		p.giveUp()
 		return
@@ -91,10 +92,11 @@ func (p *Partition) scheduleRetry(env Env) {
 
 func (p *Partition) giveUp() {
 	p.retry = retryExhausted
-	p.emit(Permanent{Attempt: p.attempts()})
+	p.emit(Permanent{Attempt: p.failedAttempts()})
 }
 
-// onWorkResult handles a result of the current work.
+// onWorkResult handles the result of the work that was started last, such as a truncation, an
+// epoch bump or a stop step.
 func (p *Partition) onWorkResult(in Input, env Env) {
 	switch in := in.(type) {
 	case Truncated:
@@ -103,24 +105,24 @@ func (p *Partition) onWorkResult(in Input, env Env) {
 		p.emit(AwaitReplicas{Work: in.Work})
 	case Converged:
 		if p.truncated && in.Done() {
-			p.fire(EventAligned, env, eventDetails{facts: func(f *Facts) { f.Converged = true }})
+			p.fireEvent(EventAligned, env, eventDetails{facts: func(f *Facts) { f.Converged = true }})
 		}
 	case Failed:
-		p.fire(EventError, env, eventDetails{cause: in.Cause, hold: in.Hold, text: in.Text})
+		p.fireEvent(EventError, env, eventDetails{cause: in.Cause, hold: in.Hold, text: in.Text})
 	case Healthy:
 		if p.State() == messages.StateMirroring && p.stored.RetryAttempt != 0 {
 			w := NewWrite(p.mirror, p.tp)
 			w.State, w.Cause = messages.StateMirroring, "healthy"
-			p.send(pendingWrite{kind: writeHealth}, w)
+			p.sendWrite(pendingWrite{kind: writeHealth}, w)
 		}
 	case EpochAhead:
 		p.batchEpoch = in.BatchEpoch
-		p.fire(EventEpochAhead, env, eventDetails{})
+		p.fireEvent(EventEpochAhead, env, eventDetails{})
 	case Raised:
-		p.fire(EventEpochRaised, env, eventDetails{facts: func(f *Facts) { f.EpochRaised = in.Epoch > in.Min }})
+		p.fireEvent(EventEpochRaised, env, eventDetails{facts: func(f *Facts) { f.EpochRaised = in.Epoch > in.Min }})
 	case FetcherGone:
 		if p.State() == messages.StatePausing {
-			p.fire(EventFetcherGone, env, eventDetails{})
+			p.fireEvent(EventFetcherGone, env, eventDetails{})
 		}
 	case Sealed:
 		p.onSealed(in, env)
@@ -139,14 +141,14 @@ func (p *Partition) onNotification(in Input, env Env) {
 			return
 		}
 		p.retry = retryNone
-		p.fire(EventRetry, env, eventDetails{})
+		p.fireEvent(EventRetry, env, eventDetails{})
 	case Recover:
 		if failed {
 			d := eventDetails{by: in.By}
 			if in.Force {
 				d.auditName = "recover --force"
 			}
-			p.fire(EventRecover, env, d)
+			p.fireEvent(EventRecover, env, d)
 		}
 	case PolicyChanged:
 		if failed && p.retry != retryScheduled {
@@ -154,15 +156,15 @@ func (p *Partition) onNotification(in Input, env Env) {
 		}
 	case Reconnect:
 		if p.State() == messages.StateMirroring {
-			p.fire(EventReenter, env, eventDetails{})
+			p.fireEvent(EventReenter, env, eventDetails{})
 		}
 	case Refreshed:
 		p.onRefreshed(in.OK, env)
 	case Fault:
-		p.hold(in, env)
+		p.placeHold(in, env)
 	case FaultCleared:
 		if p.stored.Hold != "" && !p.stored.Hold.NeedsOperator() {
-			p.fire(EventRecover, env, eventDetails{})
+			p.fireEvent(EventRecover, env, eventDetails{})
 		}
 	}
 }
@@ -180,27 +182,30 @@ func (p *Partition) onRefreshed(ok bool, env Env) {
 	case p.cause == CauseUnknown:
 		p.cause = CauseConnection
 	case p.cause == CauseConnection && ok && p.retry == retryExhausted, ok && p.stored.Hold == messages.HoldSourceChanged:
-		p.fire(EventRecover, env, eventDetails{})
+		p.fireEvent(EventRecover, env, eventDetails{})
 	}
 }
 
-// hold fails the partition without a retry timer. It leaves a failed stop alone, because
-// a stop does not need the source. It never replaces a hold that needs an operator,
-// because the new hold would end by itself.
-func (p *Partition) hold(in Fault, env Env) {
+// placeHold moves the partition to FAILED without a retry timer, after a metadata refresh has
+// found a problem with the source. A partition that failed while stopping keeps retrying, because
+// a stop does not need the source. A hold that only an operator may clear is never replaced,
+// because the new hold could clear automatically.
+func (p *Partition) placeHold(in Fault, env Env) {
 	d := eventDetails{hold: in.Hold, text: in.Text}
 	switch p.State() {
 	case messages.StateFailed:
-		if !p.facts(env).fromStop() && p.stored.Hold != in.Hold && !p.stored.Hold.NeedsOperator() {
-			p.fire(EventError, env, d)
+		if !p.guardFacts(env).failedWhileStopping() && p.stored.Hold != in.Hold && !p.stored.Hold.NeedsOperator() {
+			p.fireEvent(EventError, env, d)
 		}
 	case messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring, messages.StatePausing, messages.StatePaused:
-		p.fire(EventSourceChanged, env, d)
+		p.fireEvent(EventSourceChanged, env, d)
 	case messages.StateUnknown, messages.StateStopping, messages.StateStopped:
 	}
 }
 
-// recordLoss adds a truncation or gap to the diagnostics and stores them if possible.
+// recordLoss adds a local truncation, or an offset range that the source deleted before it was
+// mirrored, to the diagnostics. If they cannot be sent to the coordinator now, the next write
+// carries them.
 func (p *Partition) recordLoss(truncation Truncation, gap Gap) {
 	p.addTruncation(truncation)
 	if gap.To > gap.From {
@@ -222,10 +227,11 @@ func (p *Partition) addTruncation(c Truncation) {
 	p.unreported = true
 }
 
-// mergeDiagnostics returns the loaded state plus the truncations and gaps that the coordinator
-// lacks: those that only the journal counted, and those from a rejected write. Totals only grow,
-// so the larger total wins. Truncations seen before the first read are not totals yet and are
-// added instead.
+// mergeDiagnostics returns the state read from the coordinator, plus any truncations and skipped
+// offsets that the coordinator missed because a leader crashed or a write was rejected.
+//
+// Truncation totals only grow, so the larger total wins. The exception is the first read of a
+// leadership: until then this leader has counted from zero, so its counts are added.
 func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 	s, local := in.State, p.stored
 	if in.Truncations.Records > s.TruncatedRecords || in.Truncations.Bytes > s.TruncatedBytes {
@@ -251,12 +257,12 @@ func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 
 // sendDiagnostics stores the diagnostics without changing the state. In FAILED such a write would
 // reset the retry attempts, and in STOPPING it would remove the last mirror epoch, so in those
-// states they wait for the next write.
+// states the diagnostics are sent with the next regular write.
 func (p *Partition) sendDiagnostics() {
 	if s := p.State(); s == messages.StateFailed || s == messages.StateStopping {
 		return
 	}
 	w := NewWrite(p.mirror, p.tp)
 	w.Cause = "cut or gap"
-	p.send(pendingWrite{kind: writeDiagnostics}, w)
+	p.sendWrite(pendingWrite{kind: writeDiagnostics}, w)
 }

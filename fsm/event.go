@@ -74,7 +74,7 @@ const (
 	RequestBump                       // Raise the local leader epoch above the source's.
 	RunStopSequence                   // Run the stop steps that are not done yet.
 	CancelWork                        // Abandon a truncation, epoch bump or stop step.
-	ScheduleRetry                     // Set the retry timer, unless held or out of attempts.
+	ScheduleRetry                     // Set the retry timer, if a timed retry is allowed.
 	CancelRetry                       // Stop the retry timer.
 	RetryNow                          // Fire EventRetry immediately.
 	GiveUp                            // Report the failure as permanent.

@@ -1,7 +1,7 @@
 package fsm
 
-// CurrentWork returns the work number that the next result must carry.
+// CurrentWork returns the Work value that a result needs in order not to be dropped as stale.
 func (p *Partition) CurrentWork() uint32 { return p.work }
 
-// LastWriteNumber returns the number of the most recent read or write.
+// LastWriteNumber returns the sequence number of the latest request to the coordinator.
 func (p *Partition) LastWriteNumber() int64 { return p.writeNumber }

@@ -26,9 +26,11 @@ type Facts struct {
 
 func (f Facts) attemptsLeft() bool { return f.Limit == 0 || int32(f.Attempts) < f.Limit }
 
-// fromStop reports whether the stop sequence itself failed. Previous alone is not enough: a stop
-// that interrupted LOG_TRUNCATION keeps that previous state when it fails.
-func (f Facts) fromStop() bool { return f.StopFailed || f.Previous == messages.StateStopping }
+// failedWhileStopping reports whether the partition entered FAILED from STOPPING. Previous alone
+// cannot show this: if the stop interrupted LOG_TRUNCATION, Previous remains LOG_TRUNCATION.
+func (f Facts) failedWhileStopping() bool {
+	return f.StopFailed || f.Previous == messages.StateStopping
+}
 
 // Guard is a named precondition of a transition.
 type Guard struct {
@@ -46,7 +48,7 @@ var (
 	converged    = Guard{"replicas converged", func(f Facts) bool { return f.Converged }}
 	epochRaised  = Guard{"leader epoch above the minimum", func(f Facts) bool { return f.EpochRaised }}
 	resetAcked   = Guard{"MIRROR_PID_RESET acknowledged", func(f Facts) bool { return f.ResetAcked }}
-	notFromStop  = Guard{"stop itself did not fail", func(f Facts) bool { return !f.fromStop() }}
+	notFromStop  = Guard{"stop itself did not fail", func(f Facts) bool { return !f.failedWhileStopping() }}
 	allStopped   = Guard{"all partitions of the mirror STOPPED", func(f Facts) bool { return f.AllStopped }}
 	exhausted    = Guard{"attempts exhausted", func(f Facts) bool { return !f.attemptsLeft() }}
 	retryStopped = Guard{"attempts left, desired stopped", func(f Facts) bool {
@@ -60,13 +62,13 @@ var (
 		return f.attemptsLeft() && f.Previous == messages.StateLogTruncation &&
 			(f.Desired == messages.DesiredActive || f.Desired == messages.DesiredPaused)
 	}}
-	retryFencing   = retryActive(messages.StateEpochFencing)
-	retryPausing   = retryActive(messages.StatePausing)
-	retryStopping  = retryActive(messages.StateStopping)
-	retryMirroring = retryActive(messages.StateMirroring, messages.StatePaused, messages.StateUnknown)
+	retryFencing   = activeRetryGuard(messages.StateEpochFencing)
+	retryPausing   = activeRetryGuard(messages.StatePausing)
+	retryStopping  = activeRetryGuard(messages.StateStopping)
+	retryMirroring = activeRetryGuard(messages.StateMirroring, messages.StatePaused, messages.StateUnknown)
 )
 
-func retryActive(previous ...messages.State) Guard {
+func activeRetryGuard(previous ...messages.State) Guard {
 	name := "attempts left, desired active, previous " + strings.Join(stateNames(previous), " or ")
 	return Guard{name, func(f Facts) bool {
 		return f.attemptsLeft() && f.Desired == messages.DesiredActive && slices.Contains(previous, f.Previous)

@@ -8,12 +8,14 @@ import (
 )
 
 // Input is a message to a [Partition]. An input with a Work field is the result of the [Output]
-// with the same number, and is dropped if newer work has started.
+// that had the same Work value. The Partition drops that result if it has since started other
+// work.
 type Input interface{ input() }
 
 type (
 	// Lead reports that this node leads the partition in Epoch. It is sent again when the epoch is
-	// bumped or the desired state changes. NowMillis seeds the write numbers.
+	// bumped or the desired state changes. NowMillis is the current Unix time, from which the
+	// first sequence number for coordinator writes is derived.
 	//
 	// If another node has claimed the partition since the last Lead, the owner must send Resign
 	// first, even if it never saw that leader in metadata. Otherwise running work would continue
@@ -30,8 +32,9 @@ type (
 		State    messages.PartitionState
 		LogEmpty bool  // The log end offset is 0.
 		Ticket   int64 // Identifies the coordinator instance; later writes carry it.
-		// Truncations holds the journal's totals. They exceed the stored totals if a leader
-		// crashed before reporting a truncation. The zero value adds nothing.
+		// Truncations holds the truncation totals that the journal keeps with the log. They exceed
+		// the totals in State if a leader crashed before it reported a truncation to the
+		// coordinator.
 		Truncations Truncation
 	}
 	// DesiredChanged reports that the topic's mirror.name changed.
@@ -83,8 +86,8 @@ type (
 	}
 	// FetcherGone reports that the fetcher has no append in flight and cannot start one.
 	FetcherGone struct{ Work uint32 }
-	// LossObserved reports a truncation or gap that occurred while fetching. It has no work number
-	// because it must be recorded however late it arrives.
+	// LossObserved reports that the fetcher truncated the log or skipped offsets that the source
+	// had deleted. It has no Work field, because it must be recorded however late it arrives.
 	LossObserved struct {
 		Truncation Truncation
 		Gap        Gap
@@ -92,8 +95,8 @@ type (
 	// Sealed is the result of StepDetach: the log accepts no more mirrored batches.
 	Sealed struct {
 		Work       uint32
-		LastEpoch  int32 // The epoch of the last batch before the seal, or NoEpoch.
-		ResetEpoch int32 // The epoch of a final MIRROR_PID_RESET after the seal, or NoEpoch.
+		LastEpoch  int32 // The leader epoch of the last mirrored batch, or NoEpoch.
+		ResetEpoch int32 // The epoch of this stop's MIRROR_PID_RESET if already written, or NoEpoch.
 	}
 	// StepDone is the result of every stop step except StepDetach.
 	StepDone struct {
@@ -115,7 +118,8 @@ type (
 	Reconnect struct{}
 	// Refreshed reports whether a refresh of the source metadata succeeded.
 	Refreshed struct{ OK bool }
-	// Fault reports that a metadata refresh found a reason to hold the partition.
+	// Fault reports that a metadata refresh found a problem that retries cannot fix, such as a
+	// missing source topic.
 	Fault struct {
 		Hold messages.Hold
 		Text string
@@ -188,9 +192,10 @@ func (s StopStep) String() string {
 type Output interface{ output() }
 
 type (
-	// ReadState reads the partition's state from the coordinator. The result is Loaded. Epoch and
-	// Number let the coordinator fence older leaders. Again is set after a rejected write, and the
-	// owner then backs off to avoid a busy loop.
+	// ReadState reads the partition's state from the coordinator. The result is Loaded. Afterwards
+	// the coordinator rejects writes from leader epochs before Epoch, and writes with a sequence
+	// number up to Number. Again is set after a rejected write, and the owner then backs off to
+	// avoid a busy loop.
 	ReadState struct {
 		Again  bool
 		Epoch  int32
@@ -200,11 +205,12 @@ type (
 	// result is Written or WriteRefused.
 	PersistWrite struct{ Write Write }
 
-	// Align seals the log, checks for a mirror loop, looks up the last mirror epoch on the source
-	// and truncates to it. The result is Truncated or Failed.
+	// Align prepares the log for mirroring. It blocks appends, checks for a mirror loop, looks up
+	// the last mirror epoch on the source and truncates the log to the end of that epoch. The
+	// result is Truncated or Failed.
 	Align struct{ Work uint32 }
-	// AwaitReplicas requests a Converged input now and after every change, until the work is
-	// cancelled.
+	// AwaitReplicas asks the owner to send a Converged input now, and again whenever the replica
+	// counts change, until the work is cancelled.
 	AwaitReplicas struct{ Work uint32 }
 	// Fetch puts the log in mirroring mode and starts or replaces the fetcher at the log end
 	// offset. Healthy, EpochAhead or Failed may follow at any time.

@@ -31,7 +31,7 @@ type Change struct {
 // [Machine.Release]. The next event rebuilds it in the same state.
 type Machine struct {
 	active     *fsm.FSM       // Nil while the machine is released.
-	releasedIn messages.State // Valid only while active is nil.
+	releasedIn messages.State // The current state while active is nil.
 }
 
 // NewMachine returns a machine in state s, which is usually the persisted state.
@@ -52,7 +52,7 @@ func (m *Machine) State() messages.State {
 // several, selected by guards. Each transition is therefore registered under its own
 // name, and Propose fires the event's transitions until the machine accepts one.
 func (m *Machine) Propose(on Event, f Facts) (Change, error) {
-	machine := m.acquire()
+	machine := m.ensureFSM()
 	for i := range transitions {
 		tr := &transitions[i]
 		if !slices.Contains(tr.On, on) {
@@ -68,13 +68,13 @@ func (m *Machine) Propose(on Event, f Facts) (Change, error) {
 }
 
 // Commit moves the machine to the target of a change that has been persisted.
-func (m *Machine) Commit(c Change) { m.acquire().SetState(c.To.String()) }
+func (m *Machine) Commit(c Change) { m.ensureFSM().SetState(c.To.String()) }
 
 // Release frees the looplab machine and remembers only its state.
 func (m *Machine) Release() { *m = NewMachine(m.State()) }
 
-// acquire returns the looplab machine, building it first if it was released.
-func (m *Machine) acquire() *fsm.FSM {
+// ensureFSM returns the looplab machine, building it first if it was released.
+func (m *Machine) ensureFSM() *fsm.FSM {
 	if m.active == nil {
 		m.active = fsm.NewFSM(m.releasedIn.String(), looplabEvents, fsm.Callbacks{"before_event": beforeEvent})
 	}

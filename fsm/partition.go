@@ -13,7 +13,8 @@ type Env struct {
 	Random float64 // Retry jitter, in [0, 1).
 }
 
-// deferredMax limits the inputs queued behind a write. At most one input of each type is queued.
+// deferredMax limits the inputs that wait for a coordinator write to finish. At most one input of
+// each type is queued.
 const deferredMax = 16
 
 // Partition drives the state machine of one mirror partition on its leader. It changes only in
@@ -39,10 +40,10 @@ type Partition struct {
 
 	logEmpty    bool
 	writeNumber int64 // The sequence number of the last read or write.
-	ticket      int64 // The coordinator's ticket from the last read.
+	ticket      int64 // Identifies the coordinator instance that served the last read.
 	pending     *pendingWrite
 	deferred    []Input
-	unreported  bool // A truncation or gap has not been sent to the coordinator yet.
+	unreported  bool // The diagnostics have changed since they were last sent to the coordinator.
 
 	work  uint32
 	timer uint32
@@ -50,11 +51,11 @@ type Partition struct {
 
 	cause        Cause
 	stopFailed   bool  // This leader saw STOPPING change to FAILED.
-	stopFailures int16 // Counted here because a stop from LOG_TRUNCATION resets the stored attempt.
+	stopFailures int16 // Failed stop attempts. The coordinator does not total them for a stop from LOG_TRUNCATION.
 
-	truncated  bool // In LOG_TRUNCATION, only the replicas remain to be truncated.
-	batchEpoch int32
-	stopLME    int32 // In STOPPING, the epoch that the bump must exceed.
+	truncated    bool // The leader has truncated its log and is waiting for the other replicas.
+	batchEpoch   int32
+	stopMinEpoch int32 // In STOPPING, the new leader epoch must exceed this value.
 
 	staleInputs uint64
 	out         []Output
@@ -73,7 +74,7 @@ const (
 type retryState int8
 
 const (
-	retryNone      retryState = iota // No timer is set, for example during a hold.
+	retryNone      retryState = iota // No retry timer is set.
 	retryScheduled                   // The retry timer is running.
 	retryExhausted                   // No attempts are left.
 )
@@ -81,21 +82,21 @@ const (
 type writeKind int8
 
 const (
-	writeState       writeKind = iota + 1 // Stores the target state of a transition.
-	writeReset                            // Resets the retry attempts before a recovery.
-	writeHealth                           // Clears the failure history after a successful fetch.
-	writeLME                              // Stores the last mirror epoch during a stop.
-	writeDiagnostics                      // Records a truncation or gap.
+	writeState           writeKind = iota + 1 // Stores the target state of a transition.
+	writeReset                                // Resets the retry attempts before a recovery.
+	writeHealth                               // Clears the failure history after a successful fetch.
+	writeLastMirrorEpoch                      // Stores the last mirror epoch during a stop.
+	writeDiagnostics                          // Records a truncation or gap.
 )
 
 type pendingWrite struct {
-	kind   writeKind
-	number int64
-	epoch  int32
-	change Change
-	cause  Cause
-	hold   messages.Hold
-	lme    int32
+	kind            writeKind
+	number          int64
+	epoch           int32
+	change          Change
+	cause           Cause
+	hold            messages.Hold
+	lastMirrorEpoch int32
 }
 
 // NewPartition returns a partition that this node does not lead yet. created is the metadata
@@ -103,7 +104,7 @@ type pendingWrite struct {
 func NewPartition(mirror string, tp messages.TopicPartition, created int64) *Partition {
 	return &Partition{
 		mirror: mirror, tp: tp, created: created, machine: NewMachine(messages.StateUnknown), desired: messages.DesiredNone,
-		epoch: messages.NoEpoch, stored: messages.UnknownPartitionState(), batchEpoch: messages.NoEpoch, stopLME: messages.NoEpoch,
+		epoch: messages.NoEpoch, stored: messages.UnknownPartitionState(), batchEpoch: messages.NoEpoch, stopMinEpoch: messages.NoEpoch,
 	}
 }
 
@@ -137,7 +138,7 @@ func (p *Partition) State() messages.State { return p.machine.State() }
 func (p *Partition) Step(in Input, env Env) []Output {
 	p.out = nil
 	p.step(in, env)
-	if p.idle() {
+	if p.isIdle() {
 		p.machine.Release()
 	}
 	out := p.out
@@ -145,9 +146,9 @@ func (p *Partition) Step(in Input, env Env) []Output {
 	return out
 }
 
-// idle reports whether the partition is in a state that it can stay in indefinitely,
+// isIdle reports whether the partition is in a state that it can stay in indefinitely,
 // with no transition in progress.
-func (p *Partition) idle() bool {
+func (p *Partition) isIdle() bool {
 	switch p.State() {
 	case sTruncation, sFencing, sPausing, sStopping:
 		return false
@@ -179,9 +180,9 @@ func (p *Partition) step(in Input, env Env) {
 		case p.cache != cacheValid:
 			p.staleInputs++
 		case p.pending != nil:
-			p.postpone(in)
+			p.deferInput(in)
 		default:
-			if w, ok := workOf(in); ok {
+			if w, ok := workNumberOf(in); ok {
 				if w != p.work {
 					p.keepStaleTruncation(in)
 					p.staleInputs++
@@ -201,8 +202,8 @@ func (p *Partition) onLead(in Lead, env Env) {
 		// Derive write numbers from the clock, so that they exceed those of an earlier process
 		// with the same leader epoch whose last write may still be in flight.
 		p.writeNumber = max(p.writeNumber+1, in.NowMillis<<16)
-		// The gate may still be open from before the topic was mirrored, because this node can
-		// skip the metadata image that started the mirror.
+		// Client writes may still be admitted from before the topic was mirrored, because this
+		// node may have skipped the metadata image that started the mirror.
 		p.emit(ClosePartition{})
 		p.emit(ReadState{Epoch: p.epoch, Number: p.writeNumber})
 		return
@@ -216,11 +217,12 @@ func (p *Partition) setDesired(d messages.Desired, env Env) {
 		return
 	}
 	p.desired = d
-	p.evaluate(ReasonDesired, env)
+	p.pursueDesiredState(ReasonDesired, env)
 }
 
 // resign stops all work and discards the state, which is read again if this node regains
-// leadership. The counters survive so that late results stay stale.
+// leadership. The work, timer and write counters are kept, so that late results from this
+// leadership are still recognized as stale.
 func (p *Partition) resign() {
 	wasLeader := p.epoch != messages.NoEpoch
 	work, timer, stale, number := p.work+1, p.timer+1, p.staleInputs, p.writeNumber
@@ -251,15 +253,15 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 	} else if in.State.State == messages.StateFailed {
 		p.cause = CauseUnknown
 	}
-	p.evaluate(ReasonRead, env)
+	p.pursueDesiredState(ReasonRead, env)
 	if p.unreported && p.pending == nil {
 		p.sendDiagnostics()
 	}
 }
 
-// reload stops all work and reads the state again, because the cached state no longer matches the
+// reloadState stops all work and reads the state again, because the cached state no longer matches the
 // coordinator's.
-func (p *Partition) reload() {
+func (p *Partition) reloadState() {
 	p.pending, p.deferred, p.cache = nil, nil, cacheStale
 	p.machine = NewMachine(messages.StateUnknown)
 	p.retry, p.stopFailed = retryNone, false
@@ -286,27 +288,27 @@ func (p *Partition) onWriteRefused(in WriteRefused) {
 	}
 	// This node is still the leader, but another leader or coordinator may have changed the state
 	// since it was read.
-	p.reload()
+	p.reloadState()
 }
 
-// evaluate fires the event, if any, that moves the partition towards its desired state.
-func (p *Partition) evaluate(reason Reason, env Env) {
+// pursueDesiredState fires the event, if any, that moves the partition towards its desired state.
+func (p *Partition) pursueDesiredState(reason Reason, env Env) {
 	if p.cache != cacheValid || p.pending != nil {
 		return
 	}
-	if on, ok := Evaluate(p.desired, p.State(), p.facts(env).fromStop(), reason); ok {
-		p.fire(on, env, eventDetails{})
+	if on, ok := Evaluate(p.desired, p.State(), p.guardFacts(env).failedWhileStopping(), reason); ok {
+		p.fireEvent(on, env, eventDetails{})
 	}
 }
 
-func (p *Partition) facts(env Env) Facts {
+func (p *Partition) guardFacts(env Env) Facts {
 	return Facts{
-		Desired: p.desired, Previous: p.stored.Previous, Attempts: p.attempts(), Limit: env.Policy.MaxAttempts,
+		Desired: p.desired, Previous: p.stored.Previous, Attempts: p.failedAttempts(), Limit: env.Policy.MaxAttempts,
 		LogEmpty: p.logEmpty, StopFailed: p.stopFailed,
 	}
 }
 
-func (p *Partition) attempts() int16 { return max(p.stored.RetryAttempt, p.stopFailures) }
+func (p *Partition) failedAttempts() int16 { return max(p.stored.RetryAttempt, p.stopFailures) }
 
 // eventDetails holds the optional arguments of an event.
 type eventDetails struct {
@@ -318,10 +320,10 @@ type eventDetails struct {
 	by        messages.Requester
 }
 
-// fire proposes an event to the machine. If it is accepted, fire emits the Before effects and the
+// fireEvent proposes an event to the machine. If it is accepted, fire emits the Before effects and the
 // state write. A transition that stores nothing completes at once.
-func (p *Partition) fire(on Event, env Env, d eventDetails) {
-	f := p.facts(env)
+func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
+	f := p.guardFacts(env)
 	if d.facts != nil {
 		d.facts(&f)
 	}
@@ -351,11 +353,12 @@ func (p *Partition) fire(on Event, env Env, d eventDetails) {
 	w.Cause = fmt.Sprintf("%s (%s)", what, change.Transition.Name)
 	w.Principal, w.RequestID = d.by.Principal, d.by.RequestID
 	w.Diagnostics.Error = d.text
-	p.send(pw, w)
+	p.sendWrite(pw, w)
 }
 
-// send numbers a write and emits it. Every write carries the full diagnostics.
-func (p *Partition) send(pw pendingWrite, w Write) {
+// sendWrite gives a write its sequence number and the current diagnostics, and emits it for the
+// coordinator.
+func (p *Partition) sendWrite(pw pendingWrite, w Write) {
 	p.writeNumber++
 	pw.number, pw.epoch = p.writeNumber, p.epoch
 	w.LeaderEpoch, w.Number, w.Ticket, w.Created = p.epoch, p.writeNumber, p.ticket, p.created
@@ -390,12 +393,12 @@ func (p *Partition) onWritten(in Written, env Env) {
 		p.emitEffects(pw.change.Transition.Then, env)
 	case writeHealth:
 		p.stored.Error = ""
-	case writeLME:
-		p.stored.LastMirrorEpoch = pw.lme
-		p.stopBump(pw.lme)
+	case writeLastMirrorEpoch:
+		p.stored.LastMirrorEpoch = pw.lastMirrorEpoch
+		p.bumpEpochForStop(pw.lastMirrorEpoch)
 	case writeDiagnostics:
 	}
-	p.evaluate(ReasonDone, env)
+	p.pursueDesiredState(ReasonDone, env)
 	p.drainDeferred(env)
 }
 
@@ -420,7 +423,7 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 		}
 	case messages.StateStopping:
 		if p.stored.Previous == messages.StateUnknown {
-			p.stored.LastMirrorEpoch = messages.NoEpoch // The record removed the previous stop's epoch.
+			p.stored.LastMirrorEpoch = messages.NoEpoch // Storing STOPPING removed it at the coordinator.
 		}
 		if change.From != messages.StateFailed || change.Event == EventStopped {
 			p.stopFailures = 0
@@ -444,10 +447,10 @@ func (p *Partition) drainDeferred(env Env) {
 	}
 }
 
-// postpone queues an input until the pending write completes. It drops results of the state that
-// is being left, because the next state starts new work.
-func (p *Partition) postpone(in Input) {
-	if _, ok := workOf(in); ok && (p.pending.kind == writeState || p.pending.kind == writeReset) {
+// deferInput queues an input until the pending write completes. If that write changes the state,
+// results of the old state's work are dropped instead, because the next state starts new work.
+func (p *Partition) deferInput(in Input) {
+	if _, ok := workNumberOf(in); ok && (p.pending.kind == writeState || p.pending.kind == writeReset) {
 		p.keepStaleTruncation(in)
 		p.staleInputs++
 		return

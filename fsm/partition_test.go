@@ -25,7 +25,7 @@ type fixture struct {
 	desired     messages.Desired
 	path        []string   // The states entered, in order.
 	outputs     []string   // The names of the outputs, in order.
-	last        fsm.Output // The last output that had a work number.
+	last        fsm.Output // The last output that had a Work field.
 	timer       fsm.SetTimer
 	deferWrites bool
 	deferred    []fsm.PersistWrite
@@ -45,26 +45,26 @@ func (r *fixture) restart() {
 	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
 	r.outputs, r.deferred, r.timer = nil, nil, fsm.SetTimer{}
 	r.millis++
-	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
+	r.sendInput(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
 }
 
-func (r *fixture) feed(in fsm.Input) {
+func (r *fixture) sendInput(in fsm.Input) {
 	r.t.Helper()
 	for _, o := range r.part.Step(in, r.env) {
-		r.handle(o)
+		r.handleOutput(o)
 	}
 }
 
-func (r *fixture) handle(o fsm.Output) {
+func (r *fixture) handleOutput(o fsm.Output) {
 	switch o := o.(type) {
 	case fsm.ReadState:
-		r.feed(fsm.Loaded{State: r.shard.Read("m", testPartition, messages.NoOffset, o.Epoch, o.Number), LogEmpty: r.empty, Ticket: r.shard.Ticket()})
+		r.sendInput(fsm.Loaded{State: r.shard.Read("m", testPartition, messages.NoOffset, o.Epoch, o.Number), LogEmpty: r.empty, Ticket: r.shard.Ticket()})
 	case fsm.PersistWrite:
 		if r.deferWrites {
 			r.deferred = append(r.deferred, o)
 			return
 		}
-		r.store(o)
+		r.storeWrite(o)
 	case fsm.Moved:
 		r.path = append(r.path, o.To.String())
 	case fsm.SetTimer:
@@ -88,50 +88,52 @@ func outputName(o fsm.Output) string {
 	return name
 }
 
-func (r *fixture) store(o fsm.PersistWrite) {
+func (r *fixture) storeWrite(o fsm.PersistWrite) {
 	p := r.shard.Plan([]fsm.Write{o.Write})
 	a := p.Results[0]
 	if a.Err != nil {
-		r.feed(fsm.WriteRefused{Number: o.Write.Number, Text: a.Err.Error()})
+		r.sendInput(fsm.WriteRefused{Number: o.Write.Number, Text: a.Err.Error()})
 		return
 	}
 	r.shard.Commit(p)
-	r.feed(fsm.Written{Number: o.Write.Number, Previous: a.Previous, Attempt: a.Attempt})
+	r.sendInput(fsm.Written{Number: o.Write.Number, Previous: a.Previous, Attempt: a.Attempt})
 }
 
-func (r *fixture) work() uint32 { return r.part.CurrentWork() }
+func (r *fixture) currentWork() uint32 { return r.part.CurrentWork() }
 
 func (r *fixture) setDesired(desired messages.Desired) {
 	r.desired = desired
-	r.feed(fsm.DesiredChanged{Desired: desired})
+	r.sendInput(fsm.DesiredChanged{Desired: desired})
 }
 
-func (r *fixture) align() {
-	r.feed(fsm.Truncated{Work: r.work()})
-	r.feed(fsm.Converged{Work: r.work(), Convergence: fsm.Convergence{Assigned: 1}})
+func (r *fixture) completeTruncation() {
+	r.sendInput(fsm.Truncated{Work: r.currentWork()})
+	r.sendInput(fsm.Converged{Work: r.currentWork(), Convergence: fsm.Convergence{Assigned: 1}})
 }
 
-func (r *fixture) fail(c fsm.Cause) { r.feed(fsm.Failed{Work: r.work(), Cause: c, Text: "injected"}) }
+func (r *fixture) failCurrentWork(c fsm.Cause) {
+	r.sendInput(fsm.Failed{Work: r.currentWork(), Cause: c, Text: "injected"})
+}
 
 func (r *fixture) fireRetryTimer() {
 	r.t.Helper()
 	require.NotZero(r.t, r.timer.Delay, "a timer is set")
 	due := r.timer
 	r.timer = fsm.SetTimer{}
-	r.feed(fsm.RetryDue{Timer: due.Timer})
+	r.sendInput(fsm.RetryDue{Timer: due.Timer})
 }
 
-// stop completes a stop sequence that is waiting for the result of StepDetach.
-func (r *fixture) stop(lastEpoch int32) {
-	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: lastEpoch, ResetEpoch: messages.NoEpoch})
+// completeStop completes a stop sequence that is waiting for the result of StepDetach.
+func (r *fixture) completeStop(lastEpoch int32) {
+	r.sendInput(fsm.Sealed{Work: r.currentWork(), LastEpoch: lastEpoch, ResetEpoch: messages.NoEpoch})
 	r.epoch++
-	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
-	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
-	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort})
-	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
+	r.sendInput(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepBump, Epoch: r.epoch})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepAbort})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepReset})
 }
 
-func (r *fixture) stored() string {
+func (r *fixture) storedSummary() string {
 	st := r.shard.Get("m", testPartition, messages.NoOffset)
 	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LastMirrorEpoch)
 }
@@ -150,29 +152,29 @@ var testPartition = messages.TopicPartition{Topic: "t"}
 func newMirroringFixture(t *testing.T) *fixture {
 	t.Helper()
 	r := newFixture(t, messages.DesiredActive)
-	r.align()
+	r.completeTruncation()
 	require.Equal(t, messages.StateMirroring, r.part.State())
 	r.path, r.outputs = nil, nil
 	return r
 }
 
-func TestStartToMirroring(t *testing.T) {
+func TestNewPartitionTruncatesBeforeMirroring(t *testing.T) {
 	r := newFixture(t, messages.DesiredActive)
 	require.Equal(t, []string{"ClosePartition", "ClosePartition", "Align"}, r.outputs, "closed before anything is read")
-	r.feed(fsm.Converged{Work: r.work(), Convergence: fsm.Convergence{Assigned: 1}})
+	r.sendInput(fsm.Converged{Work: r.currentWork(), Convergence: fsm.Convergence{Assigned: 1}})
 	require.Equal(t, messages.StateLogTruncation, r.part.State(), "convergence must not count before the truncation")
-	r.align()
+	r.completeTruncation()
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING"}, r.path)
 	require.Equal(t, []string{"ClosePartition", "ClosePartition", "Align", "AwaitReplicas", "Fetch"}, r.outputs)
 }
 
-func TestPersistBeforeActing(t *testing.T) {
+func TestStateIsPersistedBeforeFetchingStarts(t *testing.T) {
 	r := newFixture(t, messages.DesiredActive)
 	r.deferWrites = true
-	r.align()
+	r.completeTruncation()
 	require.NotContains(t, r.outputs, "Fetch")
 	require.Equal(t, messages.StateLogTruncation, r.part.State())
-	r.store(r.deferred[0])
+	r.storeWrite(r.deferred[0])
 	require.Contains(t, r.outputs, "Fetch")
 }
 
@@ -180,7 +182,7 @@ func TestRetryBackoffDoublesUntilAttemptsAreExhausted(t *testing.T) {
 	r := newMirroringFixture(t)
 	var delays []time.Duration
 	for range 9 {
-		r.fail(fsm.CauseInternal)
+		r.failCurrentWork(fsm.CauseInternal)
 		require.Equal(t, messages.StateFailed, r.part.State())
 		delays = append(delays, r.timer.Delay)
 		r.fireRetryTimer()
@@ -188,21 +190,21 @@ func TestRetryBackoffDoublesUntilAttemptsAreExhausted(t *testing.T) {
 	}
 	s := time.Second
 	require.Equal(t, []time.Duration{2 * s, 4 * s, 8 * s, 16 * s, 32 * s, 64 * s, 128 * s, 256 * s, 300 * s}, delays)
-	r.fail(fsm.CauseInternal)
+	r.failCurrentWork(fsm.CauseInternal)
 	require.Zero(t, r.timer.Delay)
 	require.True(t, r.part.View().Permanent)
-	require.Equal(t, "FAILED prev=2 attempt=10 lme=-1", r.stored())
+	require.Equal(t, "FAILED prev=2 attempt=10 lme=-1", r.storedSummary())
 	r.restart()
 	require.Zero(t, r.timer.Delay, "the failure stays permanent after a restart")
 
 	t.Run("a raised limit makes it eligible again", func(t *testing.T) {
 		r.env.Policy.MaxAttempts = 11
-		r.feed(fsm.PolicyChanged{})
+		r.sendInput(fsm.PolicyChanged{})
 		require.Equal(t, 300*s, r.timer.Delay)
 	})
 }
 
-func TestRetryPolicy(t *testing.T) {
+func TestRetryPolicyAppliesJitterAndLimits(t *testing.T) {
 	p := fsm.DefaultRetryPolicy()
 	tests := map[string]struct {
 		policy  fsm.RetryPolicy
@@ -231,52 +233,52 @@ func TestRetryPolicy(t *testing.T) {
 func TestNewLeaderKeepsAttemptCount(t *testing.T) {
 	r := newMirroringFixture(t)
 	for range 3 {
-		r.fail(fsm.CauseInternal)
+		r.failCurrentWork(fsm.CauseInternal)
 		r.fireRetryTimer()
 	}
-	r.fail(fsm.CauseInternal)
+	r.failCurrentWork(fsm.CauseInternal)
 	r.epoch++
 	r.restart()
 	require.Equal(t, 16*time.Second, r.timer.Delay, "the delay of attempt 4, from now")
 	r.fireRetryTimer()
-	r.fail(fsm.CauseInternal)
-	require.Equal(t, "FAILED prev=2 attempt=5 lme=-1", r.stored())
+	r.failCurrentWork(fsm.CauseInternal)
+	require.Equal(t, "FAILED prev=2 attempt=5 lme=-1", r.storedSummary())
 }
 
 func TestSuccessfulFetchClearsFailureHistory(t *testing.T) {
 	r := newMirroringFixture(t)
-	r.feed(fsm.Healthy{Work: r.work()})
-	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.stored(), "nothing to clear, nothing written")
-	r.fail(fsm.CauseInternal)
+	r.sendInput(fsm.Healthy{Work: r.currentWork()})
+	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.storedSummary(), "nothing to clear, nothing written")
+	r.failCurrentWork(fsm.CauseInternal)
 	r.fireRetryTimer()
-	require.Equal(t, "MIRRORING prev=2 attempt=1 lme=-1", r.stored())
-	r.feed(fsm.Healthy{Work: r.work()})
-	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.stored())
+	require.Equal(t, "MIRRORING prev=2 attempt=1 lme=-1", r.storedSummary())
+	r.sendInput(fsm.Healthy{Work: r.currentWork()})
+	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=-1", r.storedSummary())
 	require.Equal(t, []string{"FAILED", "MIRRORING"}, r.path, "the health write is no transition")
 }
 
 func TestStopAndStartClearPermanentFailure(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.env.Policy.MaxAttempts = 1
-	r.fail(fsm.CauseInternal)
+	r.failCurrentWork(fsm.CauseInternal)
 	require.True(t, r.part.View().Permanent)
 	r.path = nil
 	r.setDesired(messages.DesiredStopped)
-	r.stop(3)
+	r.completeStop(3)
 	r.setDesired(messages.DesiredActive)
-	r.align()
+	r.completeTruncation()
 	require.Equal(t, []string{"STOPPING", "STOPPED", "LOG_TRUNCATION", "MIRRORING"}, r.path)
-	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=3", r.stored())
+	require.Equal(t, "MIRRORING prev=16 attempt=0 lme=3", r.storedSummary())
 }
 
 func TestFailedPartitionStopsImmediately(t *testing.T) {
 	r := newMirroringFixture(t)
-	r.fail(fsm.CauseInternal)
+	r.failCurrentWork(fsm.CauseInternal)
 	r.setDesired(messages.DesiredStopped)
 	require.Zero(t, r.timer.Delay, "the retry timer is cancelled")
-	r.stop(7)
+	r.completeStop(7)
 	require.Equal(t, []string{"FAILED", "STOPPING", "STOPPED"}, r.path)
-	require.Equal(t, "STOPPED prev=16 attempt=0 lme=7", r.stored())
+	require.Equal(t, "STOPPED prev=16 attempt=0 lme=7", r.storedSummary())
 	require.Equal(t, "OpenPartition", r.outputs[len(r.outputs)-1])
 }
 
@@ -284,7 +286,7 @@ func TestPauseAndResumeWithoutTruncation(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.setDesired(messages.DesiredPaused)
 	require.Equal(t, messages.StatePausing, r.part.State())
-	r.feed(fsm.FetcherGone{Work: r.work()})
+	r.sendInput(fsm.FetcherGone{Work: r.currentWork()})
 	require.Equal(t, messages.StatePaused, r.part.State())
 	r.outputs = nil
 	r.setDesired(messages.DesiredActive)
@@ -301,22 +303,22 @@ func TestStopResumesAfterCrashAtEachStep(t *testing.T) {
 			log := fsm.Sealed{LastEpoch: 7, ResetEpoch: messages.NoEpoch}
 			steps := []func(){
 				func() {},
-				func() { r.deferWrites = true; log.Work = r.work(); r.feed(log); r.deferWrites = false }, // The epoch is not stored yet.
+				func() { r.deferWrites = true; log.Work = r.currentWork(); r.sendInput(log); r.deferWrites = false }, // The last mirror epoch is not stored yet.
 				func() {
 					if len(r.deferred) > 0 {
-						r.store(r.deferred[0])
+						r.storeWrite(r.deferred[0])
 						r.deferred = nil
 					}
 				},
 				func() {
 					r.epoch++
-					r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
-					r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
+					r.sendInput(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
+					r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepBump, Epoch: r.epoch})
 				},
-				func() { r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort}) },
+				func() { r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepAbort}) },
 				func() {
 					r.deferWrites = true
-					r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
+					r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepReset})
 					r.deferWrites = false
 					log.ResetEpoch = r.epoch
 				},
@@ -326,38 +328,38 @@ func TestStopResumesAfterCrashAtEachStep(t *testing.T) {
 			}
 			r.restart()
 			require.Equal(t, []string{"ClosePartition", "ClosePartition", "RunStep detach"}, r.outputs, "the stop resumes at its first step")
-			log.Work = r.work()
+			log.Work = r.currentWork()
 			if killAfter >= 2 {
-				log.LastEpoch = 99 // The stored epoch must take precedence.
+				log.LastEpoch = 99 // The stored last mirror epoch must take precedence.
 				if killAfter == 5 {
 					log.LastEpoch = 7
 				}
 			}
 			before := r.epoch
-			r.feed(log)
+			r.sendInput(log)
 			if log.ResetEpoch == messages.NoEpoch {
 				r.epoch++
-				r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
-				r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
-				r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort})
-				r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
+				r.sendInput(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
+				r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepBump, Epoch: r.epoch})
+				r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepAbort})
+				r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepReset})
 			} else {
 				require.Equal(t, before, r.epoch, "no second bump")
 			}
-			require.Equal(t, "STOPPED prev=16 attempt=0 lme=7", r.stored())
+			require.Equal(t, "STOPPED prev=16 attempt=0 lme=7", r.storedSummary())
 		})
 	}
 }
 
 func TestHigherBatchEpochTriggersBump(t *testing.T) {
 	r := newMirroringFixture(t)
-	r.feed(fsm.EpochAhead{Work: r.work(), BatchEpoch: 9})
+	r.sendInput(fsm.EpochAhead{Work: r.currentWork(), BatchEpoch: 9})
 	require.Equal(t, messages.StateEpochFencing, r.part.State())
 	require.Equal(t, []string{"Unfetch", "RaiseEpoch"}, r.outputs)
 	require.Equal(t, int32(9), r.last.(fsm.RaiseEpoch).BatchEpoch)
-	r.feed(fsm.Raised{Work: r.work(), Epoch: 19, Min: 19})
+	r.sendInput(fsm.Raised{Work: r.currentWork(), Epoch: 19, Min: 19})
 	require.Equal(t, messages.StateEpochFencing, r.part.State(), "must be above the minimum")
-	r.feed(fsm.Raised{Work: r.work(), Epoch: 20, Min: 19})
+	r.sendInput(fsm.Raised{Work: r.currentWork(), Epoch: 20, Min: 19})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 	require.Equal(t, "Fetch", r.outputs[len(r.outputs)-1])
 	target, err := fsm.BumpTarget(9)
@@ -367,8 +369,8 @@ func TestHigherBatchEpochTriggersBump(t *testing.T) {
 	require.Error(t, err)
 
 	t.Run("a failed bump is retried in EPOCH_FENCING", func(t *testing.T) {
-		r.feed(fsm.EpochAhead{Work: r.work(), BatchEpoch: 30})
-		r.fail(fsm.CauseInternal)
+		r.sendInput(fsm.EpochAhead{Work: r.currentWork(), BatchEpoch: 30})
+		r.failCurrentWork(fsm.CauseInternal)
 		r.fireRetryTimer()
 		require.Equal(t, messages.StateEpochFencing, r.part.State())
 	})
@@ -395,7 +397,7 @@ func TestClientWritesAreAdmittedOnlyWhenStopped(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.setDesired(messages.DesiredStopped)
 	require.NotContains(t, r.outputs, "OpenPartition")
-	r.stop(3)
+	r.completeStop(3)
 	require.Equal(t, "OpenPartition", r.outputs[len(r.outputs)-1])
 	r.outputs, r.deferWrites = nil, true
 	r.setDesired(messages.DesiredActive)
@@ -405,8 +407,8 @@ func TestClientWritesAreAdmittedOnlyWhenStopped(t *testing.T) {
 
 func TestPauseBeforeStartStillTruncates(t *testing.T) {
 	r := newFixture(t, messages.DesiredPaused)
-	r.align()
-	r.feed(fsm.FetcherGone{Work: r.work()})
+	r.completeTruncation()
+	r.sendInput(fsm.FetcherGone{Work: r.currentWork()})
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING", "PAUSING", "PAUSED"}, r.path)
 }
 
@@ -414,69 +416,69 @@ func TestPauseBeforeStartStillTruncates(t *testing.T) {
 func TestStopAlwaysBumpsEpoch(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.setDesired(messages.DesiredStopped)
-	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: 2, ResetEpoch: messages.NoEpoch})
+	r.sendInput(fsm.Sealed{Work: r.currentWork(), LastEpoch: 2, ResetEpoch: messages.NoEpoch})
 	step := r.last.(fsm.RunStep)
 	require.Equal(t, fsm.StepBump, step.Step)
 	require.Equal(t, int32(2), step.Min)
-	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: 2})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepBump, Epoch: 2})
 	require.Equal(t, fsm.StepBump, r.last.(fsm.RunStep).Step, "the bump repeats until it exceeds the last mirror epoch")
 }
 
 func TestFailedTruncationIsRetriedBeforePause(t *testing.T) {
 	r := newFixture(t, messages.DesiredActive)
-	r.fail(fsm.CauseConnection)
+	r.failCurrentWork(fsm.CauseConnection)
 	r.path = nil
 	r.setDesired(messages.DesiredPaused)
 	require.Equal(t, messages.StateFailed, r.part.State(), "the pause waits for the retry timer")
 	r.fireRetryTimer()
-	r.align()
-	r.feed(fsm.FetcherGone{Work: r.work()})
+	r.completeTruncation()
+	r.sendInput(fsm.FetcherGone{Work: r.currentWork()})
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING", "PAUSING", "PAUSED"}, r.path)
 }
 
 func TestRecoverResetsAttempts(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.env.Policy.MaxAttempts = 1
-	r.fail(fsm.CauseInternal)
+	r.failCurrentWork(fsm.CauseInternal)
 	r.outputs = nil
-	r.feed(fsm.Recover{By: messages.Requester{Principal: "User:op"}})
+	r.sendInput(fsm.Recover{By: messages.Requester{Principal: "User:op"}})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 	require.Equal(t, []string{"Fetch"}, r.outputs)
-	require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.stored())
+	require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.storedSummary())
 	r.outputs = nil
-	r.feed(fsm.Recover{})
+	r.sendInput(fsm.Recover{})
 	require.Empty(t, r.outputs)
 }
 
-func TestChangedSourceHoldsPartitionUntilRestored(t *testing.T) {
+func TestPartitionStaysFailedUntilOriginalSourceReturns(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.deferWrites = true
-	r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
+	r.sendInput(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
 	require.Equal(t, []string{"Cancel", "Unfetch"}, r.outputs, "before the record is stored")
 	r.deferWrites = false
-	r.store(r.deferred[0])
+	r.storeWrite(r.deferred[0])
 	require.Equal(t, messages.StateFailed, r.part.State())
 	require.Zero(t, r.timer.Delay)
 	require.Equal(t, "want A, got B", r.shard.Get("m", testPartition, messages.NoOffset).Error)
-	r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
-	r.feed(fsm.Refreshed{OK: false})
+	r.sendInput(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "want A, got B"})
+	r.sendInput(fsm.Refreshed{OK: false})
 	require.Equal(t, messages.StateFailed, r.part.State())
-	r.feed(fsm.Refreshed{OK: true})
+	r.sendInput(fsm.Refreshed{OK: true})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 
 	t.Run("paused", func(t *testing.T) {
 		r.setDesired(messages.DesiredPaused)
-		r.feed(fsm.FetcherGone{Work: r.work()})
-		r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "x"})
-		r.feed(fsm.Refreshed{OK: true})
-		r.feed(fsm.FetcherGone{Work: r.work()})
+		r.sendInput(fsm.FetcherGone{Work: r.currentWork()})
+		r.sendInput(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "x"})
+		r.sendInput(fsm.Refreshed{OK: true})
+		r.sendInput(fsm.FetcherGone{Work: r.currentWork()})
 		require.Equal(t, messages.StatePaused, r.part.State())
 	})
 	t.Run("cancels the retry timer of a failed partition", func(t *testing.T) {
 		r.setDesired(messages.DesiredActive)
-		r.fail(fsm.CauseInternal)
+		r.failCurrentWork(fsm.CauseInternal)
 		require.NotZero(t, r.timer.Delay)
-		r.feed(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "x"})
+		r.sendInput(fsm.Fault{Hold: messages.HoldSourceChanged, Text: "x"})
 		require.Zero(t, r.timer.Delay)
 	})
 }
@@ -486,9 +488,9 @@ func TestPermanentFailureRecoversAfterOutage(t *testing.T) {
 		t.Helper()
 		r := newMirroringFixture(t)
 		r.env.Policy.MaxAttempts = 2
-		r.fail(c)
+		r.failCurrentWork(c)
 		r.fireRetryTimer()
-		r.fail(c)
+		r.failCurrentWork(c)
 		require.True(t, r.part.View().Permanent)
 		r.path = nil
 		return r
@@ -496,30 +498,30 @@ func TestPermanentFailureRecoversAfterOutage(t *testing.T) {
 	t.Run("connection", func(t *testing.T) {
 		r := permanent(t, fsm.CauseConnection)
 		require.Contains(t, r.outputs, "RefreshSource")
-		r.feed(fsm.Refreshed{OK: false})
+		r.sendInput(fsm.Refreshed{OK: false})
 		require.Equal(t, messages.StateFailed, r.part.State())
-		r.feed(fsm.Refreshed{OK: true})
-		require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.stored())
+		r.sendInput(fsm.Refreshed{OK: true})
+		require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.storedSummary())
 	})
 	t.Run("other causes stay failed", func(t *testing.T) {
 		r := permanent(t, fsm.CauseInternal)
-		r.feed(fsm.Refreshed{OK: false})
-		r.feed(fsm.Refreshed{OK: true})
+		r.sendInput(fsm.Refreshed{OK: false})
+		r.sendInput(fsm.Refreshed{OK: true})
 		require.Equal(t, messages.StateFailed, r.part.State())
 	})
 	t.Run("restarted in the outage", func(t *testing.T) {
 		r := permanent(t, fsm.CauseInternal)
 		r.restart()
-		r.feed(fsm.Refreshed{OK: false})
-		r.feed(fsm.Refreshed{OK: true})
+		r.sendInput(fsm.Refreshed{OK: false})
+		r.sendInput(fsm.Refreshed{OK: true})
 		require.Equal(t, messages.StateMirroring, r.part.State())
 	})
 	t.Run("restarted without an outage", func(t *testing.T) {
 		r := permanent(t, fsm.CauseInternal)
 		r.restart()
-		r.feed(fsm.Refreshed{OK: true})
-		r.feed(fsm.Refreshed{OK: false})
-		r.feed(fsm.Refreshed{OK: true})
+		r.sendInput(fsm.Refreshed{OK: true})
+		r.sendInput(fsm.Refreshed{OK: false})
+		r.sendInput(fsm.Refreshed{OK: true})
 		require.Equal(t, messages.StateFailed, r.part.State())
 	})
 }
@@ -527,13 +529,13 @@ func TestPermanentFailureRecoversAfterOutage(t *testing.T) {
 func TestStopDuringTruncationKeepsLastMirrorEpoch(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.setDesired(messages.DesiredStopped)
-	r.stop(4)
+	r.completeStop(4)
 	r.setDesired(messages.DesiredActive)
 	r.setDesired(messages.DesiredStopped)
 	require.Equal(t, messages.StateStopping, r.part.State())
 	r.restart()
-	r.stop(9)
-	require.Equal(t, "STOPPED prev=16 attempt=0 lme=4", r.stored())
+	r.completeStop(9)
+	require.Equal(t, "STOPPED prev=16 attempt=0 lme=4", r.storedSummary())
 }
 
 // A failed stop is retried with backoff up to the attempt limit, and --recover resumes it. This
@@ -543,13 +545,13 @@ func TestFailedStopIsRetriedUpToLimit(t *testing.T) {
 		t.Run(from, func(t *testing.T) {
 			r := newFixture(t, messages.DesiredActive)
 			if from == "MIRRORING" {
-				r.align()
+				r.completeTruncation()
 			}
 			r.setDesired(messages.DesiredStopped)
 			r.env.Policy.MaxAttempts = 3
 			for n := range 3 {
 				require.Equal(t, messages.StateStopping, r.part.State())
-				r.fail(fsm.CauseInternal)
+				r.failCurrentWork(fsm.CauseInternal)
 				require.Equal(t, messages.StateFailed, r.part.State(), "the retry waits for its timer")
 				if n < 2 {
 					require.Equal(t, time.Duration(2<<n)*time.Second, r.timer.Delay)
@@ -557,15 +559,15 @@ func TestFailedStopIsRetriedUpToLimit(t *testing.T) {
 				}
 			}
 			require.True(t, r.part.View().Permanent)
-			r.feed(fsm.Recover{})
+			r.sendInput(fsm.Recover{})
 			require.Equal(t, messages.StateStopping, r.part.State())
-			r.stop(6)
+			r.completeStop(6)
 			require.Equal(t, messages.StateStopped, r.part.State())
 		})
 	}
 }
 
-func TestStopWithoutStoredState(t *testing.T) {
+func TestStopWithoutStoredStateWritesNoLastMirrorEpoch(t *testing.T) {
 	t.Run("empty log", func(t *testing.T) {
 		r := &fixture{t: t, shard: mirrorstate.NewShard(1), env: fsm.Env{Policy: fsm.DefaultRetryPolicy()}, epoch: 50, desired: messages.DesiredStopped, empty: true}
 		r.restart()
@@ -573,7 +575,7 @@ func TestStopWithoutStoredState(t *testing.T) {
 	})
 	t.Run("data in the log", func(t *testing.T) {
 		r := newFixture(t, messages.DesiredStopped)
-		r.stop(3)
+		r.completeStop(3)
 		require.Equal(t, []string{"STOPPING", "STOPPED"}, r.path)
 		// The log may have been written locally, so its last epoch is not a mirror epoch.
 		require.Equal(t, messages.NoEpoch, r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
@@ -581,10 +583,10 @@ func TestStopWithoutStoredState(t *testing.T) {
 	t.Run("a stored last mirror epoch is kept", func(t *testing.T) {
 		r := newFixture(t, messages.DesiredActive)
 		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordEpochs, Mirror: "m", Epochs: map[messages.TopicPartition]int32{testPartition: 2}}))
-		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordStatesTombstone, Mirror: "m"})) // The states are lost.
+		require.NoError(t, r.shard.Apply(mirrorstate.Record{Kind: mirrorstate.RecordStatesTombstone, Mirror: "m"})) // The coordinator loses the partition states.
 		r.desired = messages.DesiredStopped
 		r.restart()
-		r.stop(3)
+		r.completeStop(3)
 		require.Equal(t, "STOPPED", r.path[len(r.path)-1])
 		require.Equal(t, int32(2), r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 	})
@@ -595,22 +597,22 @@ func TestStopWithoutStoredState(t *testing.T) {
 func TestTruncationTotalsSurviveRejectedWrite(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.deferWrites = true
-	r.feed(fsm.LossObserved{Truncation: fsm.Truncation{From: 5, To: 9, Records: 4, Bytes: 40}})
-	r.feed(fsm.LossObserved{Gap: fsm.Gap{From: 9, To: 12, AtMillis: 1}})
+	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 5, To: 9, Records: 4, Bytes: 40}})
+	r.sendInput(fsm.LossObserved{Gap: fsm.Gap{From: 9, To: 12, AtMillis: 1}})
 	require.Len(t, r.deferred, 1)
 	r.deferWrites = false
 	lost := r.deferred[0].Write.Number
-	r.feed(fsm.WriteRefused{Number: lost, Text: "another coordinator"})
+	r.sendInput(fsm.WriteRefused{Number: lost, Text: "another coordinator"})
 	s := r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, [3]int64{4, 5, 9}, [3]int64{s.TruncatedRecords, s.TruncatedFrom, s.TruncatedTo})
 	require.Equal(t, [2]int64{9, 12}, [2]int64{s.GapFrom, s.GapTo})
 
-	// The journal's count is a total, so it replaces the stored count.
+	// After a restart, the journal's total of 6 truncated records replaces the stored total of 4.
 	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
 	r.millis++
 	r.part.Step(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis}, r.env)
-	r.feed(fsm.LossObserved{Truncation: fsm.Truncation{From: 2, To: 3, Records: 1}}) // Added to the total once it is read.
-	r.feed(fsm.Loaded{State: s, Ticket: r.shard.Ticket(), Truncations: fsm.Truncation{From: 4, To: 5, Records: 6}})
+	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 2, To: 3, Records: 1}}) // This record raises the total to 7.
+	r.sendInput(fsm.Loaded{State: s, Ticket: r.shard.Ticket(), Truncations: fsm.Truncation{From: 4, To: 5, Records: 6}})
 	s = r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, int64(7), s.TruncatedRecords)
 }
@@ -620,8 +622,8 @@ func TestTruncationTotalsSurviveRejectedWrite(t *testing.T) {
 func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.setDesired(messages.DesiredStopped)
-	r.feed(fsm.Sealed{Work: r.work(), LastEpoch: 7, ResetEpoch: messages.NoEpoch})
-	r.feed(fsm.LossObserved{Truncation: fsm.Truncation{From: 5, To: 9, Records: 4, Bytes: 40}})
+	r.sendInput(fsm.Sealed{Work: r.currentWork(), LastEpoch: 7, ResetEpoch: messages.NoEpoch})
+	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 5, To: 9, Records: 4, Bytes: 40}})
 	require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 
 	w := fsm.NewWrite("m", testPartition) // The coordinator enforces the same rule.
@@ -633,10 +635,10 @@ func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
 	}
 
 	r.epoch++
-	r.feed(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
-	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepBump, Epoch: r.epoch})
-	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepAbort})
-	r.feed(fsm.StepDone{Work: r.work(), Step: fsm.StepReset})
+	r.sendInput(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepBump, Epoch: r.epoch})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepAbort})
+	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepReset})
 	s := r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, messages.StateStopped, s.State)
 	require.Equal(t, int64(4), s.TruncatedRecords)
@@ -645,16 +647,16 @@ func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
 
 func TestStaleResultsAreDropped(t *testing.T) {
 	r := newMirroringFixture(t)
-	old := r.work()
+	old := r.currentWork()
 	r.setDesired(messages.DesiredPaused)
-	r.feed(fsm.FetcherGone{Work: r.work()})
+	r.sendInput(fsm.FetcherGone{Work: r.currentWork()})
 	r.setDesired(messages.DesiredActive)
 	r.path, r.outputs = nil, nil
-	r.feed(fsm.Failed{Work: old, Cause: fsm.CauseInternal})
-	r.feed(fsm.EpochAhead{Work: old, BatchEpoch: 99})
-	r.feed(fsm.FetcherGone{Work: old})
-	r.feed(fsm.RetryDue{Timer: 1})
-	r.feed(fsm.Written{Number: 1})
+	r.sendInput(fsm.Failed{Work: old, Cause: fsm.CauseInternal})
+	r.sendInput(fsm.EpochAhead{Work: old, BatchEpoch: 99})
+	r.sendInput(fsm.FetcherGone{Work: old})
+	r.sendInput(fsm.RetryDue{Timer: 1})
+	r.sendInput(fsm.Written{Number: 1})
 	require.Empty(t, r.path)
 	require.Empty(t, r.outputs)
 	require.Equal(t, uint64(5), r.part.View().Stale)
@@ -662,17 +664,17 @@ func TestStaleResultsAreDropped(t *testing.T) {
 
 func TestInputsWaitForPendingWrite(t *testing.T) {
 	r := newMirroringFixture(t)
-	r.fail(fsm.CauseInternal)
+	r.failCurrentWork(fsm.CauseInternal)
 	r.fireRetryTimer()
 	r.path = nil
 	r.deferWrites = true
-	r.feed(fsm.Healthy{Work: r.work()})
-	r.feed(fsm.LossObserved{Truncation: fsm.Truncation{From: 8, To: 10, Records: 2}, Gap: fsm.Gap{From: 50, To: 100, AtMillis: 1}})
-	r.fail(fsm.CauseInternal)
+	r.sendInput(fsm.Healthy{Work: r.currentWork()})
+	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 8, To: 10, Records: 2}, Gap: fsm.Gap{From: 50, To: 100, AtMillis: 1}})
+	r.failCurrentWork(fsm.CauseInternal)
 	r.setDesired(messages.DesiredStopped)
 	require.Len(t, r.deferred, 1, "one write at a time")
 	r.deferWrites = false
-	r.store(r.deferred[0])
+	r.storeWrite(r.deferred[0])
 	// The stop takes precedence, and the error from MIRRORING is dropped as stale.
 	require.Equal(t, []string{"STOPPING"}, r.path)
 	st := r.shard.Get("m", testPartition, messages.NoOffset)
@@ -684,8 +686,8 @@ func TestFencedLeaderStops(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.storeAsOtherLeader(messages.StateFailed, 90)
 	r.deferWrites = true
-	r.fail(fsm.CauseInternal)
-	r.feed(fsm.WriteRefused{Number: r.deferred[0].Write.Number, Fenced: true})
+	r.failCurrentWork(fsm.CauseInternal)
+	r.sendInput(fsm.WriteRefused{Number: r.deferred[0].Write.Number, Fenced: true})
 	require.Equal(t, []string{"Cancel", "Fenced", "Cancel", "ClosePartition", "Unfetch"}, r.outputs)
 	require.Equal(t, messages.StateUnknown, r.part.State())
 }
@@ -695,20 +697,20 @@ func TestRejectedWriteReloadsState(t *testing.T) {
 	r.storeAsOtherLeader(messages.StatePausing, messages.NoEpoch)
 	r.storeAsOtherLeader(messages.StatePaused, messages.NoEpoch)
 	r.path = nil
-	r.feed(fsm.EpochAhead{Work: r.work(), BatchEpoch: 9})
+	r.sendInput(fsm.EpochAhead{Work: r.currentWork(), BatchEpoch: 9})
 	require.Equal(t, []string{"MIRRORING"}, r.path, "read again, and resumed from what is stored")
 }
 
-func TestResignAndReconnect(t *testing.T) {
+func TestReconnectRestartsFetcherAndResignStopsIt(t *testing.T) {
 	r := newMirroringFixture(t)
-	r.feed(fsm.Reconnect{})
+	r.sendInput(fsm.Reconnect{})
 	require.Equal(t, []string{"ClosePartition", "Fetch"}, r.outputs)
 	r.outputs = nil
-	r.feed(fsm.Resign{})
+	r.sendInput(fsm.Resign{})
 	require.Equal(t, []string{"Cancel", "ClosePartition", "Unfetch"}, r.outputs)
 	r.outputs = nil
-	r.feed(fsm.Failed{Work: r.work()})
-	r.feed(fsm.Recover{})
-	r.feed(fsm.Resign{})
+	r.sendInput(fsm.Failed{Work: r.currentWork()})
+	r.sendInput(fsm.Recover{})
+	r.sendInput(fsm.Resign{})
 	require.Empty(t, r.outputs)
 }

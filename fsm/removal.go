@@ -15,7 +15,7 @@ type RemovalFacts struct {
 	Compacted bool
 }
 
-// RemovalAction is the outcome of [DecideRemoval].
+// RemovalAction is what [DecideRemoval] allows to happen to the local log.
 type RemovalAction int8
 
 // The possible outcomes of a request to remove records.
@@ -67,15 +67,16 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 // Lineage holds the last mirror epochs (KIP-1279) of one topic on both clusters. The
 // cluster with the newer epoch took over from the other one most recently.
 type Lineage struct {
-	// Source is from the source's STOPPED copy of this cluster's topic.
+	// Source holds the epochs that the source stored when it stopped mirroring the topic from this
+	// cluster.
 	Source messages.Epochs
-	// Own is the last epoch before this cluster last stopped mirroring the topic.
+	// Own holds the epochs that this cluster stored when it last stopped mirroring the topic.
 	Own messages.Epochs
 }
 
-// IsFailback reports whether the source took over the partition from this cluster. A
-// partition for which the source has no epoch, because it was empty or was added later,
-// follows the rest of its topic.
+// IsFailback reports whether the latest failover moved the partition from this cluster to the
+// source. If the source has no last mirror epoch for the partition, because the partition was
+// empty or was added later, the topic's other partitions decide.
 func (l Lineage) IsFailback(partition int32) bool {
 	if source := l.Source.At(partition); source != messages.NoEpoch {
 		return source > l.Own.At(partition)

@@ -9,7 +9,7 @@ import (
 	"kagami/messages"
 )
 
-func TestDecideRemoval(t *testing.T) {
+func TestRecordsAreRemovedOnlyWhenPolicyAllows(t *testing.T) {
 	for _, tc := range []struct {
 		reason   messages.RemovalReason
 		facts    fsm.RemovalFacts
@@ -37,7 +37,7 @@ func TestDecideRemoval(t *testing.T) {
 	}
 }
 
-func TestIsFailback(t *testing.T) {
+func TestFailbackRequiresNewerEpochOnSource(t *testing.T) {
 	for name, tc := range map[string]struct {
 		source, own string
 		want        []bool
@@ -57,28 +57,28 @@ func TestIsFailback(t *testing.T) {
 	}
 }
 
-func TestHoldSurvivesRestartAndOnlyAnOperatorEndsIt(t *testing.T) {
+func TestDivergedPartitionStaysFailedUntilOperatorActs(t *testing.T) {
 	r := newMirroringFixture(t)
-	r.feed(fsm.Failed{Work: r.work(), Hold: messages.HoldSourceDiverged, Text: "shorter"})
+	r.sendInput(fsm.Failed{Work: r.currentWork(), Hold: messages.HoldSourceDiverged, Text: "shorter"})
 	r.restart()
 	for _, in := range []fsm.Input{fsm.Refreshed{}, fsm.Fault{Hold: messages.HoldTopicMissing}, fsm.FaultCleared{}, fsm.Refreshed{OK: true}, fsm.PolicyChanged{}} {
-		r.feed(in)
+		r.sendInput(in)
 		require.Equal(t, messages.HoldSourceDiverged, r.part.View().Hold, "after %T", in)
 		require.Zero(t, r.timer.Delay)
 	}
 	r.setDesired(messages.DesiredStopped)
-	r.stop(3)
+	r.completeStop(3)
 	require.Equal(t, messages.StateStopped, r.part.State())
 	require.Empty(t, r.shard.Get("m", testPartition, messages.NoOffset).Hold)
 }
 
-func TestHoldOnAFailedPartitionIsStoredAndEndsWithItsCause(t *testing.T) {
+func TestMissingSourceTopicBlocksRetriesUntilTopicReturns(t *testing.T) {
 	r := newMirroringFixture(t)
-	r.fail(fsm.CauseConnection)
-	r.feed(fsm.Fault{Hold: messages.HoldTopicMissing, Text: "missing"})
+	r.failCurrentWork(fsm.CauseConnection)
+	r.sendInput(fsm.Fault{Hold: messages.HoldTopicMissing, Text: "missing"})
 	r.restart()
 	require.Equal(t, messages.HoldTopicMissing, r.part.View().Hold)
 	require.Zero(t, r.timer.Delay)
-	r.feed(fsm.FaultCleared{})
+	r.sendInput(fsm.FaultCleared{})
 	require.Equal(t, messages.StateMirroring, r.part.State())
 }

@@ -35,7 +35,7 @@ func (p RetryPolicy) Delay(attempt int16, random float64) time.Duration {
 	return time.Duration(d * (0.8 + 0.4*random))
 }
 
-// Permanent reports whether that many consecutive failures exhaust the attempts.
+// Permanent reports whether the given number of consecutive failures has reached MaxAttempts.
 func (p RetryPolicy) Permanent(attempt int16) bool {
 	return p.MaxAttempts > 0 && int32(attempt) >= p.MaxAttempts
 }
@@ -68,8 +68,8 @@ type Convergence struct {
 }
 
 // Done reports whether the partition may enter MIRRORING. The ISR must have its minimum size and
-// all its members must have truncated. With unclean elections any replica can become the leader,
-// so all assigned replicas must have.
+// all its members must have truncated. With unclean leader elections any replica can become the
+// leader, so all assigned replicas must have truncated.
 func (c Convergence) Done() bool {
 	switch {
 	case c.Assigned <= 1:

@@ -17,32 +17,33 @@ func (p *Partition) onSealed(in Sealed, env Env) {
 	if p.State() != messages.StateStopping {
 		return
 	}
-	lme := p.stored.LastMirrorEpoch
-	if in.ResetEpoch != messages.NoEpoch && in.ResetEpoch > lme {
-		p.stopDone(env)
+	lastMirrorEpoch := p.stored.LastMirrorEpoch
+	if in.ResetEpoch != messages.NoEpoch && in.ResetEpoch > lastMirrorEpoch {
+		p.finishStop(env)
 		return
 	}
 	switch {
 	case p.stored.Previous == messages.StateLogTruncation:
-		// The log was never aligned with the source, so keep the previous stop's epoch.
-		p.stopBump(lme)
-	case lme != messages.NoEpoch:
-		if in.LastEpoch != messages.NoEpoch && in.LastEpoch != lme {
-			p.emit(Mismatch{Stored: lme, Computed: in.LastEpoch})
+		// The stop interrupted LOG_TRUNCATION, so nothing new was mirrored and the stored last
+		// mirror epoch remains valid.
+		p.bumpEpochForStop(lastMirrorEpoch)
+	case lastMirrorEpoch != messages.NoEpoch:
+		if in.LastEpoch != messages.NoEpoch && in.LastEpoch != lastMirrorEpoch {
+			p.emit(Mismatch{Stored: lastMirrorEpoch, Computed: in.LastEpoch})
 		}
-		p.stopBump(lme)
+		p.bumpEpochForStop(lastMirrorEpoch)
 	case in.LastEpoch == messages.NoEpoch:
-		p.stopBump(messages.NoEpoch)
+		p.bumpEpochForStop(messages.NoEpoch)
 	default:
 		w := NewWrite(p.mirror, p.tp)
 		w.LastMirrorEpoch, w.Cause = in.LastEpoch, "stop step 2: last mirror epoch"
-		p.send(pendingWrite{kind: writeLME, lme: in.LastEpoch}, w)
+		p.sendWrite(pendingWrite{kind: writeLastMirrorEpoch, lastMirrorEpoch: in.LastEpoch}, w)
 	}
 }
 
-func (p *Partition) stopBump(lme int32) {
-	p.stopLME = lme
-	p.emit(RunStep{Work: p.nextWork(), Step: StepBump, Min: lme})
+func (p *Partition) bumpEpochForStop(lastMirrorEpoch int32) {
+	p.stopMinEpoch = lastMirrorEpoch
+	p.emit(RunStep{Work: p.nextWorkNumber(), Step: StepBump, Min: lastMirrorEpoch})
 }
 
 func (p *Partition) onStepDone(in StepDone, env Env) {
@@ -51,20 +52,20 @@ func (p *Partition) onStepDone(in StepDone, env Env) {
 	}
 	switch in.Step {
 	case StepBump:
-		if in.Epoch <= p.stopLME {
-			p.stopBump(p.stopLME) // The epoch is still too low.
+		if in.Epoch <= p.stopMinEpoch {
+			p.bumpEpochForStop(p.stopMinEpoch) // The epoch is still too low.
 			return
 		}
-		p.emit(RunStep{Work: p.nextWork(), Step: StepAbort, Min: messages.NoEpoch})
+		p.emit(RunStep{Work: p.nextWorkNumber(), Step: StepAbort, Min: messages.NoEpoch})
 	case StepAbort:
-		p.emit(RunStep{Work: p.nextWork(), Step: StepReset, Min: messages.NoEpoch})
+		p.emit(RunStep{Work: p.nextWorkNumber(), Step: StepReset, Min: messages.NoEpoch})
 	case StepReset:
-		p.stopDone(env)
+		p.finishStop(env)
 	case StepDetach:
 		// This step reports Sealed instead.
 	}
 }
 
-func (p *Partition) stopDone(env Env) {
-	p.fire(EventStopDone, env, eventDetails{facts: func(f *Facts) { f.ResetAcked = true }})
+func (p *Partition) finishStop(env Env) {
+	p.fireEvent(EventStopDone, env, eventDetails{facts: func(f *Facts) { f.ResetAcked = true }})
 }

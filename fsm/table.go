@@ -6,8 +6,8 @@ import (
 	"kagami/messages"
 )
 
-// Transition is one entry of the state machine: in a From state, an On event leads to
-// the To state if the guard holds.
+// Transition is one entry of the state machine. It moves a partition that is in one of the From
+// states to the To state, when one of the On events occurs and the If guard is satisfied.
 type Transition struct {
 	Name    string // Shown in logs and the audit trail.
 	From    []messages.State

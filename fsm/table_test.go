@@ -16,7 +16,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite golden files")
 
-func golden(t *testing.T, path, got string) {
+func checkGolden(t *testing.T, path, got string) {
 	t.Helper()
 	if *update {
 		require.NoError(t, os.WriteFile(path, []byte(got), 0o644))
@@ -29,10 +29,10 @@ func golden(t *testing.T, path, got string) {
 }
 
 func TestTransitionTableIsValid(t *testing.T) {
-	require.NoError(t, validate(transitions))
+	require.NoError(t, validateTable(transitions))
 }
 
-func TestValidateFindsFaults(t *testing.T) {
+func TestMalformedTransitionsFailValidation(t *testing.T) {
 	good := Transition{Name: "x", From: states{sUnknown}, On: events{EventActive}, If: always, To: sTruncation, Persist: PersistState, Why: "w"}
 	tests := map[string]struct {
 		change func(*Transition)
@@ -54,7 +54,7 @@ func TestValidateFindsFaults(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			transition := good
 			tt.change(&transition)
-			err := validate([]Transition{transition})
+			err := validateTable([]Transition{transition})
 			require.ErrorContains(t, err, tt.want)
 		})
 	}
@@ -112,7 +112,7 @@ func TestTransitionsAreUnambiguous(t *testing.T) {
 			got.WriteString("\n")
 		}
 	}
-	golden(t, "testdata/pairs.txt", got.String())
+	checkGolden(t, "testdata/pairs.txt", got.String())
 }
 
 func TestMachineMovesOnlyOnCommit(t *testing.T) {
@@ -218,7 +218,7 @@ func TestMachineAcceptsEventsAfterARefusal(t *testing.T) {
 	require.Equal(t, sTruncation, change.To)
 }
 
-func TestPartitionKeepsItsMachineUntilIdle(t *testing.T) {
+func TestPartitionReleasesStateMachineWhenIdle(t *testing.T) {
 	p := NewPartition("m", messages.TopicPartition{Topic: "t"}, messages.NoOffset)
 	p.Step(Lead{Epoch: 1, Desired: messages.DesiredActive}, Env{})
 	p.Step(Loaded{State: messages.UnknownPartitionState()}, Env{})
@@ -251,7 +251,7 @@ func expectedTransition(from messages.State, on Event, f Facts) *Transition {
 }
 
 // The golden file has one line per desired and stored state, and one column per Reason.
-func TestDesiredVersusStored(t *testing.T) {
+func TestEvaluateSelectsEventForEveryDesiredAndStoredState(t *testing.T) {
 	var got strings.Builder
 	for _, d := range []messages.Desired{messages.DesiredStopped, messages.DesiredPaused, messages.DesiredActive, messages.DesiredNone} {
 		for _, s := range messages.States() {
@@ -278,7 +278,7 @@ func TestDesiredVersusStored(t *testing.T) {
 			}
 		}
 	}
-	golden(t, "testdata/desired.txt", got.String())
+	checkGolden(t, "testdata/desired.txt", got.String())
 }
 
 func BenchmarkPropose(b *testing.B) {

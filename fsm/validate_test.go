@@ -8,9 +8,9 @@ import (
 	"kagami/messages"
 )
 
-// validate reports every mistake in a transition table. looplab/fsm silently accepts
+// validateTable reports every mistake in a transition table. looplab/fsm silently accepts
 // duplicate transitions and unknown states.
-func validate(table []Transition) error {
+func validateTable(table []Transition) error {
 	var faults []error
 	fault := func(r Transition, format string, args ...any) {
 		faults = append(faults, fmt.Errorf("transition %s: "+format, append([]any{r.Name}, args...)...))
@@ -37,7 +37,7 @@ func validate(table []Transition) error {
 		validateCodes(r, fault)
 		reached[r.To] = true
 		for _, from := range r.From {
-			if reason := forbidden(r, from); reason != "" {
+			if reason := unsafeTransitionReason(r, from); reason != "" {
 				fault(r, "%s", reason)
 			}
 			for _, on := range r.On {
@@ -92,8 +92,8 @@ func validateCodes(r Transition, fault func(Transition, string, ...any)) {
 	}
 }
 
-// forbidden explains why a transition would be unsafe, or returns "" if it is allowed.
-func forbidden(r Transition, from messages.State) string {
+// unsafeTransitionReason explains why a transition would be unsafe, or returns "" if it is allowed.
+func unsafeTransitionReason(r Transition, from messages.State) string {
 	switch {
 	case from == messages.StatePaused && r.To == messages.StateLogTruncation:
 		return "PAUSED never goes to LOG_TRUNCATION"

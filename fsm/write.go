@@ -7,26 +7,31 @@ import "kagami/messages"
 type Write struct {
 	Mirror    string
 	Partition messages.TopicPartition
-	// State is the state to store. StateUnknown keeps the current state; on a FAILED partition it
-	// also resets the retry attempts, unless LastMirrorEpoch is set.
+	// State is the state to store. StateUnknown keeps the current state. If the partition is
+	// FAILED, a write with StateUnknown and no LastMirrorEpoch resets the retry attempts.
 	State           messages.State
 	LastMirrorEpoch int32 // The last mirror epoch to store, or NoEpoch.
-	// Hold is stored with StateFailed and ignored with any other state.
+	// Hold is the reason why a FAILED partition must not be retried on a timer, if there is one.
+	// It is ignored unless State is StateFailed.
 	Hold messages.Hold
 
-	// LeaderEpoch and Number let the coordinator detect outdated and duplicate writes. NoEpoch
-	// disables both checks, and Number 0 disables the duplicate check.
+	// LeaderEpoch is the writer's leader epoch. The coordinator rejects the write if it knows of a
+	// newer leader. NoEpoch disables that check and the checks on Number.
 	LeaderEpoch int32
-	Number      int64
-	// Ticket comes from the writer's last read, or is 0. A different coordinator instance rejects
-	// the write, because the writer's view may be outdated.
+	// Number is a sequence number that grows with every write, so that the coordinator can detect
+	// retried and delayed writes. A write with the value 0 is never treated as a retry.
+	Number int64
+	// Ticket identifies the coordinator instance from which the writer last read the state. Any
+	// other instance rejects the write, because the state may have changed since that read. 0
+	// disables the check.
 	Ticket int64
 
 	// Diagnostics holds totals, not increments. Unset fields keep their stored values. A change
 	// produces a record even if the state stays the same.
 	Diagnostics Diagnostics
 
-	// Progress is included if the write produces a record, but never triggers one.
+	// Progress says how far the partition has been mirrored. It is stored only if the write
+	// produces a record for another reason.
 	Progress messages.Progress
 
 	// These fields are stored as record headers for the audit trail.
@@ -37,8 +42,9 @@ type Write struct {
 	Created int64
 }
 
-// Diagnostics holds the last error, the truncations and the last gap of a partition. They are a
-// Kagami extension to KIP-1279's state record.
+// Diagnostics holds a partition's last error, the records that truncations removed, and the last
+// offset range that the source deleted before it was mirrored. These fields are a Kagami extension
+// to KIP-1279's state record.
 type Diagnostics struct {
 	Error                            string
 	TruncatedRecords, TruncatedBytes int64

@@ -340,7 +340,7 @@ func (n *testNode) awaitSync() {
 // requireNoPartitionFailed fails the test if any partition has logged a failure.
 func (n *testNode) requireNoPartitionFailed() {
 	n.t.Helper()
-	if l := n.logs.FilterMessage("partition failed").All(); len(l) > 0 {
+	if l := n.logs.FilterMessageSnippet("partition failed").All(); len(l) > 0 {
 		n.t.Errorf("a partition failed: %v", l[0].ContextMap())
 	}
 }

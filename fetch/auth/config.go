@@ -91,7 +91,7 @@ func Parse(configs map[string]string) (Config, error) {
 	case "SASL_SSL":
 		useTLS, useSASL = true, true
 	default:
-		errs = append(errs, invalid(keyProtocol, "%q is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL", c.Protocol))
+		errs = append(errs, invalidConfigError(keyProtocol, "%q is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL", c.Protocol))
 	}
 	errs = append(errs, c.parseSASL(configs, useSASL)...)
 	settings, tlsErrs := parseTLS(configs)
@@ -119,7 +119,7 @@ func (c Config) Dial(ctx context.Context, network, address string) (net.Conn, er
 	if err != nil {
 		return nil, err
 	}
-	settings, err := c.tls.config(host)
+	settings, err := c.tls.loadConfig(host)
 	if err != nil {
 		return nil, err
 	}
@@ -133,6 +133,6 @@ func valueOr(configs map[string]string, key, otherwise string) string {
 	return otherwise
 }
 
-func invalid(key, format string, args ...any) error {
+func invalidConfigError(key, format string, args ...any) error {
 	return fmt.Errorf("%w: %s: %s", messages.ErrInvalidConfig, key, fmt.Sprintf(format, args...))
 }

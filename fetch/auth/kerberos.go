@@ -43,25 +43,25 @@ func (c *Config) parseKerberos(service string, options map[string]string) []erro
 	var errs []error
 	switch other := options["serviceName"]; {
 	case service == "" && other == "":
-		errs = append(errs, invalid(keyKerberosService, "is required with GSSAPI: set it to the first component of the brokers' principal"))
+		errs = append(errs, invalidConfigError(keyKerberosService, "is required with GSSAPI: set it to the first component of the brokers' principal"))
 	case service != "" && other != "" && service != other:
-		errs = append(errs, invalid(keyKerberosService, "differs from serviceName in %s", keyJAAS))
+		errs = append(errs, invalidConfigError(keyKerberosService, "differs from serviceName in %s", keyJAAS))
 	case service == "":
 		service = other
 	}
 	if options["keyTab"] == "" || options["principal"] == "" {
-		errs = append(errs, invalid(keyJAAS, "keyTab and principal are required with GSSAPI"))
+		errs = append(errs, invalidConfigError(keyJAAS, "keyTab and principal are required with GSSAPI"))
 	}
 	if options["useKeyTab"] != "true" || options["useTicketCache"] == "true" {
-		errs = append(errs, invalid(keyJAAS, "GSSAPI requires useKeyTab=true and does not support useTicketCache=true"))
+		errs = append(errs, invalidConfigError(keyJAAS, "GSSAPI requires useKeyTab=true and does not support useTicketCache=true"))
 	}
 	c.User = options["principal"]
 	c.kerberos = &kerberosCredentials{keytab: options["keyTab"], principal: options["principal"], service: service}
 	return errs
 }
 
-// auth creates a Kerberos client for a single SASL session.
-func (k *kerberosCredentials) auth(context.Context) (kerberos.Auth, error) {
+// newSessionAuth creates a Kerberos client for a single SASL session.
+func (k *kerberosCredentials) newSessionAuth(context.Context) (kerberos.Auth, error) {
 	file := os.Getenv("KRB5_CONFIG")
 	if file == "" {
 		file = krb5File

@@ -27,7 +27,7 @@ func TestKerberosSessionsReloadKeytab(t *testing.T) {
 		"sasl.jaas.config": `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="` + kdc.Keytabs["mirror"] + `" principal="mirror@` + kafka.Realm + `";`,
 	})
 	require.NoError(t, err)
-	mechanism := kerberos.Kerberos(c.kerberos.auth)
+	mechanism := kerberos.Kerberos(c.kerberos.newSessionAuth)
 	session := func() error {
 		_, first, err := mechanism.Authenticate(t.Context(), "127.0.0.1:9092")
 		if err == nil && len(first) == 0 {

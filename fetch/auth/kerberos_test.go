@@ -15,7 +15,7 @@ import (
 )
 
 // The error names each missing file. Once all files exist, the client contacts the KDC.
-func TestKerberosFiles(t *testing.T) {
+func TestKerberosErrorNamesMissingFile(t *testing.T) {
 	dir := t.TempDir()
 	realms, keys := filepath.Join(dir, "krb5.conf"), filepath.Join(dir, "mirror.keytab")
 	t.Setenv("KRB5_CONFIG", realms)
@@ -24,7 +24,7 @@ func TestKerberosFiles(t *testing.T) {
 		"sasl.jaas.config": `com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab="` + keys + `" principal="mirror@EXAMPLE.COM";`,
 	})
 	require.NoError(t, err)
-	mechanism := kerberos.Kerberos(c.kerberos.auth)
+	mechanism := kerberos.Kerberos(c.kerberos.newSessionAuth)
 	fails := func() error {
 		t.Helper()
 		_, _, err := mechanism.Authenticate(t.Context(), "127.0.0.1:9092")
@@ -60,8 +60,7 @@ func TestKerberosFiles(t *testing.T) {
 	require.NoError(t, kdc.Close())
 }
 
-// The error for a truncated or corrupt keytab must not reveal the file's contents.
-func TestDamagedKeytab(t *testing.T) {
+func TestCorruptKeytabErrorHidesFileContents(t *testing.T) {
 	kt := keytab.New()
 	require.NoError(t, kt.AddEntry("mirror-principal", "EXAMPLE.COM", "password", time.Unix(1, 0), 1, 18))
 	valid, err := kt.Marshal()

@@ -76,9 +76,9 @@ func parseEndpoint(text string) (string, error) {
 	u, err := url.Parse(text)
 	switch {
 	case err != nil || u.Host == "" || u.Hostname() == "" || (u.Scheme != "https" && u.Scheme != "http"):
-		return "", invalid(keyTokenEndpoint, "must have the form https://host[:port]/path") // err would quote the URL, which may contain a password.
+		return "", invalidConfigError(keyTokenEndpoint, "must have the form https://host[:port]/path") // err would quote the URL, which may contain a password.
 	case u.User != nil:
-		return "", invalid(keyTokenEndpoint, "must not contain credentials: set clientId and clientSecret in %s", keyJAAS)
+		return "", invalidConfigError(keyTokenEndpoint, "must not contain credentials: set clientId and clientSecret in %s", keyJAAS)
 	}
 	return text, nil
 }
@@ -90,10 +90,10 @@ var extensionName = regexp.MustCompile(`^[A-Za-z]+$`)
 func (c *Config) parseOAuth(endpoint string, options map[string]string) []error {
 	var errs []error
 	if endpoint == "" {
-		errs = append(errs, invalid(keyTokenEndpoint, "is required with OAUTHBEARER"))
+		errs = append(errs, invalidConfigError(keyTokenEndpoint, "is required with OAUTHBEARER"))
 	}
 	if options["clientId"] == "" || options["clientSecret"] == "" {
-		errs = append(errs, invalid(keyJAAS, "clientId and clientSecret are required with OAUTHBEARER"))
+		errs = append(errs, invalidConfigError(keyJAAS, "clientId and clientSecret are required with OAUTHBEARER"))
 	}
 	settings, tlsErrs := parseTLS(options)
 	for _, err := range tlsErrs {
@@ -106,7 +106,7 @@ func (c *Config) parseOAuth(endpoint string, options map[string]string) []error 
 			continue
 		}
 		if !extensionName.MatchString(name) || name == "auth" || strings.ContainsFunc(value, func(r rune) bool { return r < ' ' && r != '\t' || r > '~' }) {
-			errs = append(errs, invalid(keyJAAS, "an extension name must consist of letters and must not be \"auth\", and its value must be printable ASCII"))
+			errs = append(errs, invalidConfigError(keyJAAS, "an extension name must consist of letters and must not be \"auth\", and its value must be printable ASCII"))
 			continue
 		}
 		extensions[name] = value
@@ -136,9 +136,9 @@ func newTokenSource(credentials clientcredentials.Config, settings *tlsSettings,
 	return t
 }
 
-// auth returns the token for a new SASL session, refreshing it if necessary. Callers that wait
+// currentToken returns the token for a new SASL session, refreshing it if necessary. Callers that wait
 // during a failing request share its error, so a hanging endpoint costs one timeout in total.
-func (t *tokenSource) auth(ctx context.Context) (oauth.Auth, error) {
+func (t *tokenSource) currentToken(ctx context.Context) (oauth.Auth, error) {
 	before := t.failed.Load()
 	select {
 	case <-t.lock:
@@ -182,7 +182,7 @@ func (t *tokenSource) Name() string { return "OAUTHBEARER" }
 
 // Authenticate implements sasl.Mechanism.
 func (t *tokenSource) Authenticate(ctx context.Context, host string) (sasl.Session, []byte, error) {
-	auth, err := t.auth(ctx)
+	auth, err := t.currentToken(ctx)
 	if err != nil {
 		return nil, nil, err
 	}

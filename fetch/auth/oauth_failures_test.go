@@ -39,7 +39,7 @@ func (h *hangingEndpoint) RoundTrip(r *http.Request) (*http.Response, error) {
 	return rec.Result(), nil
 }
 
-func (h *hangingEndpoint) set(hangs bool) {
+func (h *hangingEndpoint) setHanging(hangs bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.hangs = hangs
@@ -47,7 +47,7 @@ func (h *hangingEndpoint) set(hangs bool) {
 
 // All sessions that wait for a hanging endpoint share one timeout. They still succeed if the
 // cached token has not expired.
-func TestTokenEndpointHangs(t *testing.T) {
+func TestHangingTokenEndpointCostsOneTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &hangingEndpoint{hangs: true}
 		tokens := oauthConfig(t, "https://idp:1", "app-4711", "").tokens
@@ -58,7 +58,7 @@ func TestTokenEndpointHangs(t *testing.T) {
 			got = map[string]int{}
 			for range 20 {
 				wg.Go(func() {
-					auth, err := tokens.auth(t.Context())
+					auth, err := tokens.currentToken(t.Context())
 					mu.Lock()
 					defer mu.Unlock()
 					if err != nil {
@@ -81,7 +81,7 @@ func TestTokenEndpointHangs(t *testing.T) {
 		require.Equal(t, tokenTimeout, time.Since(began))
 		require.Equal(t, 1, h.requests)
 
-		h.set(false)
+		h.setHanging(false)
 		errs, got := all()
 		require.Empty(t, errs)
 		require.Equal(t, map[string]int{"token-2": 20}, got)
@@ -89,7 +89,7 @@ func TestTokenEndpointHangs(t *testing.T) {
 		// The endpoint hangs during a refresh. The refresh is retried periodically, and the cached
 		// token stays in use.
 		time.Sleep(9 * time.Minute)
-		h.set(true)
+		h.setHanging(true)
 		for round := range 3 {
 			began = time.Now()
 			errs, got = all()
@@ -107,13 +107,12 @@ func TestTokenEndpointHangs(t *testing.T) {
 		time.Sleep(time.Minute)
 		errs, _ = all()
 		require.Len(t, errs, 20, "the cached token has expired")
-		h.set(false)
+		h.setHanging(false)
 		errs, _ = all()
 		require.Empty(t, errs)
 	})
 }
 
-// Canceling one session's token request must not fail the sessions that are waiting for it.
 func TestCanceledTokenRequestDoesNotFailOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &hangingEndpoint{hangs: true}
@@ -121,11 +120,11 @@ func TestCanceledTokenRequestDoesNotFailOthers(t *testing.T) {
 		tokens.http.Transport = h
 		ctx, cancel := context.WithCancel(t.Context())
 		first, second := make(chan error, 1), make(chan error, 1)
-		go func() { _, err := tokens.auth(ctx); first <- err }()
+		go func() { _, err := tokens.currentToken(ctx); first <- err }()
 		synctest.Wait()
-		go func() { _, err := tokens.auth(t.Context()); second <- err }()
+		go func() { _, err := tokens.currentToken(t.Context()); second <- err }()
 		synctest.Wait()
-		h.set(false)
+		h.setHanging(false)
 		cancel()
 		require.ErrorIs(t, <-first, context.Canceled)
 		require.NoError(t, <-second)
@@ -134,7 +133,7 @@ func TestCanceledTokenRequestDoesNotFailOthers(t *testing.T) {
 }
 
 // A token that the source rejects is replaced early, but at most once per tokenRetryInterval.
-func TestTokenRefusedBySource(t *testing.T) {
+func TestRejectedTokenIsReplacedEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &hangingEndpoint{}
 		tokens := oauthConfig(t, "https://idp:1", "app-4711", "").tokens
@@ -163,7 +162,7 @@ func TestTokenRefusedBySource(t *testing.T) {
 }
 
 // Malformed responses produce short errors that do not quote the body, and leak no connections.
-func TestMalformedTokenResponses(t *testing.T) {
+func TestMalformedTokenResponsesProduceRedactedErrors(t *testing.T) {
 	e := &endpoint{}
 	server := httptest.NewServer(e)
 	defer server.Close()
@@ -212,10 +211,10 @@ func TestMalformedTokenResponses(t *testing.T) {
 		{"negative lifetime", json(`{"access_token":"x","token_type":"Bearer","expires_in":-5}`), ""},
 		{"lifetime overflows", json(`{"access_token":"x","token_type":"Bearer","expires_in":1e30}`), "not a token"},
 	} {
-		e.set(row.respond)
+		e.setResponder(row.respond)
 		tokens.cached = nil
 		for range 3 {
-			auth, err := tokens.auth(t.Context())
+			auth, err := tokens.currentToken(t.Context())
 			if row.want == "" {
 				require.NoError(t, err, row.name)
 				require.Equal(t, "x", auth.Token, row.name)
@@ -227,9 +226,9 @@ func TestMalformedTokenResponses(t *testing.T) {
 			require.Less(t, len(err.Error()), 200, row.name)
 		}
 	}
-	e.set(nil)
+	e.setResponder(nil)
 	tokens.cached = nil
-	_, err := tokens.auth(t.Context())
+	_, err := tokens.currentToken(t.Context())
 	require.NoError(t, err)
 	server.CloseClientConnections()
 	for until := time.Now().Add(30 * time.Second); ; time.Sleep(10 * time.Millisecond) {

@@ -37,7 +37,7 @@ type endpoint struct {
 	respond  func(w http.ResponseWriter) // if nil, the endpoint issues a token valid for ten minutes
 }
 
-func (e *endpoint) set(f func(http.ResponseWriter)) {
+func (e *endpoint) setResponder(f func(http.ResponseWriter)) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.respond = f
@@ -83,7 +83,7 @@ func TestTokenIsCachedAndRefreshed(t *testing.T) {
 	tokens.clock = at
 	want := func(token string, requests int) {
 		t.Helper()
-		got, err := tokens.auth(t.Context())
+		got, err := tokens.currentToken(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, token, got.Token)
 		require.Equal(t, map[string]string{"cluster": "c1"}, got.Extensions)
@@ -94,25 +94,25 @@ func TestTokenIsCachedAndRefreshed(t *testing.T) {
 	}
 	var wg sync.WaitGroup
 	for range 8 {
-		wg.Go(func() { _, _ = tokens.auth(t.Context()) })
+		wg.Go(func() { _, _ = tokens.currentToken(t.Context()) })
 	}
 	wg.Wait()
 	want("token-1", 1)
 	at.offset = 7 * time.Minute
 	want("token-1", 1)
 	at.offset = 9 * time.Minute
-	e.set(func(w http.ResponseWriter) { w.WriteHeader(http.StatusServiceUnavailable) })
+	e.setResponder(func(w http.ResponseWriter) { w.WriteHeader(http.StatusServiceUnavailable) })
 	want("token-1", 2)
 	at.offset = 11 * time.Minute
-	_, err := tokens.auth(t.Context())
+	_, err := tokens.currentToken(t.Context())
 	require.ErrorContains(t, err, "HTTP status 503")
 	require.False(t, IsFailure(err), "HTTP 503 is transient")
-	e.set(nil)
+	e.setResponder(nil)
 	at.offset = 0
 	tokens.cached = nil
 	want("token-4", 4)
 
-	e.set(func(w http.ResponseWriter) { fmt.Fprint(w, `{"access_token":"endless","token_type":"Bearer"}`) })
+	e.setResponder(func(w http.ResponseWriter) { fmt.Fprint(w, `{"access_token":"endless","token_type":"Bearer"}`) })
 	tokens.cached = nil
 	want("endless", 5)
 	want("endless", 6)
@@ -148,8 +148,8 @@ func TestTokenErrorsHideSecrets(t *testing.T) {
 		"server without TLS": {strings.Replace(server.URL, "http:", "https:", 1), "app-4711", nil, "HTTPS client", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			e.set(row.respond)
-			_, err := oauthConfig(t, row.url, row.secret, "").tokens.auth(t.Context())
+			e.setResponder(row.respond)
+			_, err := oauthConfig(t, row.url, row.secret, "").tokens.currentToken(t.Context())
 			require.ErrorContains(t, err, row.want)
 			require.ErrorContains(t, err, row.url)
 			require.NotContains(t, err.Error(), "-4711")
@@ -163,14 +163,13 @@ func TestTokenErrorsHideSecrets(t *testing.T) {
 	require.Zero(t, other.requests, "redirects must not be followed")
 }
 
-// The trust store for the token endpoint is configured in sasl.jaas.config.
-func TestTokenEndpointTLS(t *testing.T) {
+func TestTokenEndpointUsesTrustStoreFromJAASConfig(t *testing.T) {
 	server := httptest.NewTLSServer(&endpoint{})
 	defer server.Close()
 	file := filepath.Join(t.TempDir(), "idp.pem")
 	require.NoError(t, os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
 	c := oauthConfig(t, server.URL, "app-4711", `ssl.truststore.type="PEM" ssl.truststore.location="`+file+`"`)
-	got, err := c.tokens.auth(t.Context())
+	got, err := c.tokens.currentToken(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, "token-1", got.Token)
 }

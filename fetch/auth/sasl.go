@@ -34,12 +34,12 @@ func (c *Config) parseSASL(configs map[string]string, use bool) []error {
 	mechanism := valueOr(configs, keyMechanism, "PLAIN")
 	module, known := loginModules[mechanism]
 	if !known {
-		return []error{invalid(keyMechanism, "%q is not supported; %s", mechanism, mechanisms)}
+		return []error{invalidConfigError(keyMechanism, "%q is not supported; %s", mechanism, mechanisms)}
 	}
 	for _, key := range []string{keyClientCallback, keyLoginCallback, keyLoginClass} {
 		builtIn := key == keyLoginCallback && mechanism == "OAUTHBEARER" && slices.Contains(tokenHandlers, configs[key])
 		if configs[key] != "" && use && !builtIn {
-			c.unusable = invalid(key, "Java classes are not supported; remove this config and put the credentials in %s", keyJAAS)
+			c.unusable = invalidConfigError(key, "Java classes are not supported; remove this config and put the credentials in %s", keyJAAS)
 		}
 	}
 	endpoint, err := parseEndpoint(configs[keyTokenEndpoint])
@@ -49,18 +49,18 @@ func (c *Config) parseSASL(configs map[string]string, use bool) []error {
 	text := configs[keyJAAS]
 	if text == "" {
 		if use && c.unusable == nil {
-			errs = append(errs, invalid(keyJAAS, "is required with security.protocol %s", c.Protocol))
+			errs = append(errs, invalidConfigError(keyJAAS, "is required with security.protocol %s", c.Protocol))
 		}
 		return errs
 	}
 	entry, err := jaas.Parse(text)
 	switch {
 	case err != nil:
-		return append(errs, invalid(keyJAAS, "%s", err.Error()))
+		return append(errs, invalidConfigError(keyJAAS, "%s", err.Error()))
 	case !use || c.unusable != nil:
 		return errs
 	case entry.Module[strings.LastIndexByte(entry.Module, '.')+1:] != module:
-		return append(errs, invalid(keyJAAS, "login module for %s must be %s", mechanism, module))
+		return append(errs, invalidConfigError(keyJAAS, "login module for %s must be %s", mechanism, module))
 	case mechanism == "OAUTHBEARER":
 		c.Mechanism = mechanism
 		return append(errs, c.parseOAuth(endpoint, entry.Options)...)
@@ -68,9 +68,9 @@ func (c *Config) parseSASL(configs map[string]string, use bool) []error {
 		c.Mechanism = mechanism
 		return append(errs, c.parseKerberos(valueOr(configs, keyKerberosService, ""), entry.Options)...)
 	case entry.Options["tokenauth"] == "true":
-		return append(errs, invalid(keyJAAS, "delegation tokens (tokenauth) are not supported"))
+		return append(errs, invalidConfigError(keyJAAS, "delegation tokens (tokenauth) are not supported"))
 	case entry.Options["username"] == "" || entry.Options["password"] == "":
-		return append(errs, invalid(keyJAAS, "username and password are required"))
+		return append(errs, invalidConfigError(keyJAAS, "username and password are required"))
 	}
 	c.Mechanism, c.User, c.password = mechanism, entry.Options["username"], entry.Options["password"]
 	return errs
@@ -89,7 +89,7 @@ func (c Config) saslOptions() []kgo.Opt {
 	case "OAUTHBEARER":
 		return []kgo.Opt{kgo.SASL(c.tokens)}
 	case "GSSAPI":
-		return []kgo.Opt{kgo.SASL(kerberos.Kerberos(c.kerberos.auth))}
+		return []kgo.Opt{kgo.SASL(kerberos.Kerberos(c.kerberos.newSessionAuth))}
 	}
 	return nil
 }

@@ -44,42 +44,42 @@ func parseTLS(configs map[string]string) (*tlsSettings, []error) {
 	case v == "":
 		t.checkHost = false
 	default:
-		add(invalid(keyTLSIdentify, "%q is neither https nor empty", v))
+		add(invalidConfigError(keyTLSIdentify, "%q is neither https nor empty", v))
 	}
 	versions, wrong := keystore.ParseVersions(configs[keyTLSProtocol], messages.ParseList(configs[keyTLSProtocols]), messages.ParseList(configs[keyTLSCiphers]))
 	t.versions = versions
 	for _, f := range wrong {
-		add(invalid(f.Setting, "%s", f.Reason))
+		add(invalidConfigError(f.Setting, "%s", f.Reason))
 	}
-	add(t.parseTrust(configs))
-	add(t.parseKeys(configs))
+	add(t.parseTrustStore(configs))
+	add(t.parseKeyStore(configs))
 	return t, errs
 }
 
-func (t *tlsSettings) parseTrust(configs map[string]string) error {
+func (t *tlsSettings) parseTrustStore(configs map[string]string) error {
 	t.trust = keystore.Store{
 		Type: valueOr(configs, keyTrustType, "JKS"), File: configs[keyTrustFile], Password: configs[keyTrustPassword], Chain: configs[keyTrustCerts],
 	}
 	switch {
 	case !slices.Contains(keystore.Types(), t.trust.Type):
-		return invalid(keyTrustType, "%q is not supported: use JKS, PKCS12 or PEM", t.trust.Type)
+		return invalidConfigError(keyTrustType, "%q is not supported: use JKS, PKCS12 or PEM", t.trust.Type)
 	case t.trust.Empty():
 		return nil
 	case t.trust.File != "" && t.trust.Chain != "":
-		return invalid(keyTrustCerts, "cannot be set together with %s", keyTrustFile)
+		return invalidConfigError(keyTrustCerts, "cannot be set together with %s", keyTrustFile)
 	case t.trust.Chain != "" && t.trust.Type != "PEM":
-		return invalid(keyTrustType, "%s: set it to PEM with %s", t.trust.Type, keyTrustCerts)
+		return invalidConfigError(keyTrustType, "%s: set it to PEM with %s", t.trust.Type, keyTrustCerts)
 	case t.trust.Type == "PEM" && t.trust.Password != "":
-		return invalid(keyTrustPassword, "must not be set for a PEM trust store")
+		return invalidConfigError(keyTrustPassword, "must not be set for a PEM trust store")
 	case t.trust.Chain != "":
 		if _, err := t.trust.Certificates(); err != nil {
-			return invalid(keyTrustCerts, "%v", err)
+			return invalidConfigError(keyTrustCerts, "%v", err)
 		}
 	}
 	return nil
 }
 
-func (t *tlsSettings) parseKeys(configs map[string]string) error {
+func (t *tlsSettings) parseKeyStore(configs map[string]string) error {
 	t.key = keystore.Store{
 		Type: valueOr(configs, keyKeyStoreType, "JKS"), File: configs[keyKeyStoreFile], Password: configs[keyKeyStorePassword],
 		KeyPassword: configs[keyKeyPassword], Key: configs[keyKey], Chain: configs[keyCertChain],
@@ -88,27 +88,27 @@ func (t *tlsSettings) parseKeys(configs map[string]string) error {
 	text := k.Key != "" || k.Chain != ""
 	switch {
 	case !slices.Contains(keystore.Types(), k.Type):
-		return invalid(keyKeyStoreType, "%q is not supported: use JKS, PKCS12 or PEM", k.Type)
+		return invalidConfigError(keyKeyStoreType, "%q is not supported: use JKS, PKCS12 or PEM", k.Type)
 	case k.Empty():
 		return nil
 	case k.File != "" && text:
-		return invalid(keyKey, "cannot be set together with %s", keyKeyStoreFile)
+		return invalidConfigError(keyKey, "cannot be set together with %s", keyKeyStoreFile)
 	case text && !isPEM:
-		return invalid(keyKeyStoreType, "%s: set it to PEM with %s", k.Type, keyKey)
+		return invalidConfigError(keyKeyStoreType, "%s: set it to PEM with %s", k.Type, keyKey)
 	case isPEM && k.Password != "":
-		return invalid(keyKeyStorePassword, "must not be set for a PEM key store")
+		return invalidConfigError(keyKeyStorePassword, "must not be set for a PEM key store")
 	case text && (k.Key == "" || k.Chain == ""):
-		return invalid(keyKey, "must be set together with %s", keyCertChain)
+		return invalidConfigError(keyKey, "must be set together with %s", keyCertChain)
 	case text:
 		if _, err := k.KeyPair(); err != nil {
-			return invalid(keyKey, "%v", err)
+			return invalidConfigError(keyKey, "%v", err)
 		}
 	}
 	return nil
 }
 
-// config loads the stores and returns the TLS configuration for one connection to host.
-func (t *tlsSettings) config(host string) (*tls.Config, error) {
+// loadConfig loads the stores and returns the TLS configuration for one connection to host.
+func (t *tlsSettings) loadConfig(host string) (*tls.Config, error) {
 	c := &tls.Config{MinVersion: t.versions.Min, MaxVersion: t.versions.Max, CipherSuites: t.versions.Suites, ServerName: host}
 	if !t.trust.Empty() {
 		pool, err := t.trust.Certificates()

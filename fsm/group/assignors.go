@@ -34,11 +34,11 @@ func (s assignmentSpec) assign(assignor string) [][]partition {
 	case len(s.members) == 0:
 		return nil
 	case assignor == AssignorRange:
-		out = s.byRange()
-	case s.homogeneous():
-		out = s.uniformHomogeneous()
+		out = s.assignRange()
+	case s.isHomogeneous():
+		out = s.assignUniformHomogeneous()
 	default:
-		out = s.uniformHeterogeneous()
+		out = s.assignUniformHeterogeneous()
 	}
 	for _, ps := range out {
 		slices.SortFunc(ps, comparePartitions)
@@ -46,8 +46,8 @@ func (s assignmentSpec) assign(assignor string) [][]partition {
 	return out
 }
 
-// homogeneous reports whether all members subscribe to the same topics.
-func (s assignmentSpec) homogeneous() bool {
+// isHomogeneous reports whether all members subscribe to the same topics.
+func (s assignmentSpec) isHomogeneous() bool {
 	for _, m := range s.members[1:] {
 		if !slices.Equal(m.topics, s.members[0].topics) {
 			return false
@@ -71,10 +71,10 @@ func (s assignmentSpec) sortedTopics() []messages.TopicID {
 	return slices.SortedFunc(maps.Keys(s.topics), func(a, b messages.TopicID) int { return bytes.Compare(a[:], b[:]) })
 }
 
-// byRange gives each subscriber a contiguous range of a topic's partitions. It orders the members
+// assignRange gives each subscriber a contiguous range of a topic's partitions. It orders the members
 // the same way for every topic, static members first, so topics with the same subscribers are
 // co-partitioned.
-func (s assignmentSpec) byRange() [][]partition {
+func (s assignmentSpec) assignRange() [][]partition {
 	out := make([][]partition, len(s.members))
 	subscribers := s.subscribers()
 	for _, topic := range s.sortedTopics() {
@@ -102,10 +102,10 @@ func (s assignmentSpec) byRange() [][]partition {
 	return out
 }
 
-// uniformHomogeneous balances the partitions to within one per member, moving as few as possible.
-// All members must have the same subscription.
-func (s assignmentSpec) uniformHomogeneous() [][]partition {
-	out, free := s.retained(s.subscribers())
+// assignUniformHomogeneous gives the members partition counts that differ by at most one, moving
+// as few partitions as possible. All members must have the same subscription.
+func (s assignmentSpec) assignUniformHomogeneous() [][]partition {
+	out, free := s.retainValidAssignments(s.subscribers())
 	total := len(free)
 	for _, ps := range out {
 		total += len(ps)
@@ -134,9 +134,9 @@ func (s assignmentSpec) uniformHomogeneous() [][]partition {
 	return out
 }
 
-// retained returns the still valid part of each member's previous target, and the partitions that
+// retainValidAssignments returns the still valid part of each member's previous target, and the partitions that
 // are unassigned.
-func (s assignmentSpec) retained(subscribers map[messages.TopicID][]int) (out [][]partition, free []partition) {
+func (s assignmentSpec) retainValidAssignments(subscribers map[messages.TopicID][]int) (out [][]partition, free []partition) {
 	out = make([][]partition, len(s.members))
 	taken := map[partition]struct{}{}
 	for i, m := range s.members {
@@ -162,12 +162,12 @@ func (s assignmentSpec) retained(subscribers map[messages.TopicID][]int) (out []
 	return out, free
 }
 
-// uniformHeterogeneous handles members with different subscriptions. It gives each unassigned
+// assignUniformHeterogeneous handles members with different subscriptions. It gives each unassigned
 // partition to the least loaded subscriber, starting with the topics that have the fewest
 // subscribers. It then moves partitions while that improves the balance.
-func (s assignmentSpec) uniformHeterogeneous() [][]partition {
+func (s assignmentSpec) assignUniformHeterogeneous() [][]partition {
 	subscribers := s.subscribers()
-	out, free := s.retained(subscribers)
+	out, free := s.retainValidAssignments(subscribers)
 	slices.SortStableFunc(free, func(a, b partition) int {
 		return cmp.Or(cmp.Compare(len(subscribers[a.topic]), len(subscribers[b.topic])), comparePartitions(a, b))
 	})
@@ -180,10 +180,10 @@ func (s assignmentSpec) uniformHeterogeneous() [][]partition {
 		}
 		out[to] = append(out[to], p)
 	}
-	for moved := true; moved; { // This ends because each move lowers the sum of squared loads.
+	for moved := true; moved; { // The loop ends because every move improves the balance.
 		moved = false
 		for _, topic := range s.sortedTopics() {
-			for s.move(out, topic, subscribers[topic]) {
+			for s.moveOnePartition(out, topic, subscribers[topic]) {
 				moved = true
 			}
 		}
@@ -191,9 +191,9 @@ func (s assignmentSpec) uniformHeterogeneous() [][]partition {
 	return out
 }
 
-// move transfers one partition of a topic from its most loaded owner to its least loaded
+// moveOnePartition transfers one partition of a topic from its most loaded owner to its least loaded
 // subscriber. It returns false if that would not improve the balance.
-func (s assignmentSpec) move(out [][]partition, topic messages.TopicID, members []int) bool {
+func (s assignmentSpec) moveOnePartition(out [][]partition, topic messages.TopicID, members []int) bool {
 	from, to, at := -1, -1, -1
 	for _, m := range members {
 		if to < 0 || len(out[m]) < len(out[to]) {

@@ -13,7 +13,7 @@ func BenchmarkConsumer(b *testing.B) {
 		config := testConfig()
 		config.ConsumerSizeMax = members + 1
 		core := New(config)
-		core.SetTopics((&fakeTopics{}).set("t", int32(members)))
+		core.SetTopics((&fakeTopics{}).withTopic("t", int32(members)))
 		store := func(e Effects) Effects {
 			var out Effects
 			for len(e.Writes) > 0 {

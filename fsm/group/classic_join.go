@@ -8,8 +8,8 @@ import (
 	"kagami/messages/groups"
 )
 
-// join handles JoinGroup. The response usually waits until the next generation starts.
-func (c *Core) join(now int64, t Ticket, uniqueID string, r groups.Join) {
+// handleJoinGroup handles JoinGroup. The response usually waits until the next generation starts.
+func (c *Core) handleJoinGroup(now int64, t Ticket, uniqueID string, r groups.Join) {
 	if err := c.checkJoin(r); err != nil {
 		c.refuseJoin(t, r, err)
 		return
@@ -20,8 +20,8 @@ func (c *Core) join(now int64, t Ticket, uniqueID string, r groups.Join) {
 			c.joinConsumer(now, t, uniqueID, g, r)
 			return
 		}
-		c.propose(g, g.consumer.tombstones(g.id)...) // An empty group can switch protocols.
-		c.flush(g)
+		c.applyAndQueue(g, g.consumer.tombstones(g.id)...) // An empty group can switch protocols.
+		c.flushRecords(g)
 	}
 	if g == nil {
 		if r.Member != "" {
@@ -32,14 +32,14 @@ func (c *Core) join(now int64, t Ticket, uniqueID string, r groups.Join) {
 		g.since = now
 	}
 	switch {
-	case c.full(g, r.Member):
+	case c.isGroupFull(g, r.Member):
 		c.refuseJoin(t, r, fmt.Errorf("%w: group %q has %d members", messages.ErrGroupFull, g.id, len(g.members)))
 	case !g.supportsAny(r.ProtocolType, r.Protocols):
 		c.refuseJoin(t, r, fmt.Errorf("%w: no offered protocol is supported by all members of group %q", messages.ErrInconsistentProtocol, g.id))
 	case r.Member == "":
-		c.joinNew(now, g, t, uniqueID, r)
+		c.joinNewMember(now, g, t, uniqueID, r)
 	default:
-		c.joinKnown(now, g, t, r)
+		c.joinKnownMember(now, g, t, r)
 	}
 	c.removeIfUnused(g)
 }
@@ -58,9 +58,9 @@ func (c *Core) refuseJoin(t Ticket, r groups.Join, err error) {
 	c.reply(t, &groups.Joined{Err: err, Generation: -1, Member: r.Member})
 }
 
-// full reports whether the group has no room for the member. During a rebalance, only the members
+// isGroupFull reports whether the group has no room for the member. During a rebalance, only the members
 // that have already rejoined count.
-func (c *Core) full(g *group, id string) bool {
+func (c *Core) isGroupFull(g *group, id string) bool {
 	switch {
 	case g.members[id] != nil && (g.state != PreparingRebalance || g.members[id].join != 0):
 		return false
@@ -79,12 +79,12 @@ func (c *Core) full(g *group, id string) bool {
 	}
 }
 
-func (c *Core) joinNew(now int64, g *group, t Ticket, uniqueID string, r groups.Join) {
+func (c *Core) joinNewMember(now int64, g *group, t Ticket, uniqueID string, r groups.Join) {
 	id := r.ClientID + "-" + uniqueID
 	if r.Instance != "" {
 		id = r.Instance + "-" + uniqueID
 		if old, ok := g.statics[r.Instance]; ok {
-			c.replaceStatic(now, g, t, old, id, r)
+			c.replaceStaticMember(now, g, t, old, id, r)
 			return
 		}
 	} else if r.NeedsID {
@@ -114,12 +114,12 @@ func (c *Core) addMember(now int64, g *group, t Ticket, id string, r groups.Join
 		g.delay = delayExtend
 	}
 	c.awaitJoin(now, g, m, t, r)
-	c.rebalance(now, g)
+	c.prepareRebalance(now, g)
 }
 
-// awaitJoin updates a member and holds its JoinGroup until the next generation.
+// awaitJoin updates a member and delays its JoinGroup response until the next generation starts.
 func (c *Core) awaitJoin(now int64, g *group, m *member, t Ticket, r groups.Join) {
-	c.replyToJoin(m, &groups.Joined{Err: messages.ErrRebalanceInProgress, Generation: -1, Member: m.id}) // Fail the request that this one replaces.
+	c.replyToJoin(m, &groups.Joined{Err: messages.ErrRebalanceInProgress, Generation: -1, Member: m.id}) // Fail any earlier JoinGroup.
 	m.clientID, m.host, m.protocols = r.ClientID, r.ClientHost, r.Protocols
 	m.sessionTimeout, m.rebalanceTimeout, m.join = int64(r.SessionMillis), int64(r.RebalanceMillis), t
 	c.renewSession(now, m)
@@ -128,12 +128,12 @@ func (c *Core) awaitJoin(now int64, g *group, m *member, t Ticket, r groups.Join
 	}
 }
 
-func (c *Core) joinKnown(now int64, g *group, t Ticket, r groups.Join) {
+func (c *Core) joinKnownMember(now int64, g *group, t Ticket, r groups.Join) {
 	if _, ok := g.pending[r.Member]; ok && r.Instance == "" {
 		c.addMember(now, g, t, r.Member, r)
 		return
 	}
-	m, err := g.find(r.Member, r.Instance)
+	m, err := g.findMember(r.Member, r.Instance)
 	if err != nil {
 		c.refuseJoin(t, r, err)
 		return
@@ -149,14 +149,14 @@ func (c *Core) joinKnown(now int64, g *group, t Ticket, r groups.Join) {
 		c.reply(t, g.joinResponse(m))
 	case g.state == CompletingRebalance, g.state == Stable:
 		c.awaitJoin(now, g, m, t, r)
-		c.rebalance(now, g)
+		c.prepareRebalance(now, g)
 	default:
 		c.refuseJoin(t, r, messages.ErrUnknownMember)
 	}
 }
 
-// find returns a member, checking that it still owns its instance ID.
-func (g *group) find(id, instance string) (*member, error) {
+// findMember returns a member, checking that it still owns its instance ID.
+func (g *group) findMember(id, instance string) (*member, error) {
 	if instance != "" {
 		switch known, ok := g.statics[instance]; {
 		case !ok:
@@ -174,7 +174,7 @@ func (g *group) find(id, instance string) (*member, error) {
 func (g *group) joinResponse(m *member) *groups.Joined {
 	out := &groups.Joined{Generation: g.generation, ProtocolType: g.protocolType, Protocol: g.protocol, Leader: g.leader, Member: m.id}
 	if m.id == g.leader {
-		for _, other := range g.sorted() {
+		for _, other := range g.sortedMembers() {
 			out.Members = append(out.Members, groups.JoinedMember{Member: other.id, Instance: other.instance, Metadata: other.metadata(g.protocol)})
 		}
 	}
@@ -191,9 +191,9 @@ func (c *Core) replyToSync(m *member, a *groups.Synced) {
 	m.sync = 0
 }
 
-// replaceStatic gives a restarted static member a new member ID and fences the old one. A stable
+// replaceStaticMember gives a restarted static member a new member ID and fences the old one. A stable
 // group does not rebalance unless its protocol changes (KIP-345).
-func (c *Core) replaceStatic(now int64, g *group, t Ticket, old, id string, r groups.Join) {
+func (c *Core) replaceStaticMember(now int64, g *group, t Ticket, old, id string, r groups.Join) {
 	leader, previous := g.leader, g.members[old]
 	fenced := fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, r.Instance)
 	c.replyToJoin(previous, &groups.Joined{Err: fenced, Generation: -1, Member: old})
@@ -211,7 +211,7 @@ func (c *Core) replaceStatic(now int64, g *group, t Ticket, old, id string, r gr
 		c.maybeCompleteJoin(now, g)
 	case g.state == Stable && g.selectProtocol() == g.protocol:
 		generation := g.generation
-		c.store(write{records: []groups.Record{g.record(nil)}, groups: []*group{g}, then: func(now int64) {
+		c.emitWrite(write{records: []groups.Record{g.toRecord(nil)}, groups: []*group{g}, then: func(now int64) {
 			if g.state != Stable || g.generation != generation || m.join != t {
 				return // A rebalance began or the member left during the write.
 			}
@@ -219,7 +219,7 @@ func (c *Core) replaceStatic(now int64, g *group, t Ticket, old, id string, r gr
 			c.renewSession(now, &m)
 		}})
 	default:
-		c.rebalance(now, g)
+		c.prepareRebalance(now, g)
 	}
 }
 
@@ -235,14 +235,14 @@ func (g *group) staticRejoinResponse(m *member, leaderBefore string, maySkip boo
 	return out
 }
 
-// rebalance moves the group to PreparingRebalance, unless it is already there.
-func (c *Core) rebalance(now int64, g *group) {
+// prepareRebalance moves the group to PreparingRebalance, unless it is already there.
+func (c *Core) prepareRebalance(now int64, g *group) {
 	switch g.state {
 	case PreparingRebalance:
 		c.maybeCompleteJoin(now, g)
 		return
 	case CompletingRebalance:
-		for _, m := range g.sorted() {
+		for _, m := range g.sortedMembers() {
 			m.assignment = nil
 			c.replyToSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress})
 		}
@@ -273,40 +273,40 @@ func (c *Core) maybeCompleteJoin(now int64, g *group) {
 	c.startGeneration(now, g)
 }
 
-// joinTimeout extends the initial delay if new members have joined. Otherwise it removes the
+// onJoinTimeout extends the initial delay if new members have joined. Otherwise it removes the
 // dynamic members that did not rejoin and starts the next generation.
-func (c *Core) joinTimeout(now int64, g *group) {
+func (c *Core) onJoinTimeout(now int64, g *group) {
 	if g.delay == delayExtend && g.delayLeft > 0 {
 		wait := min(c.config.InitialDelay, g.delayLeft)
 		g.delay, g.delayLeft = delayRunning, g.delayLeft-wait
 		g.joinBy = c.wakeBy(now + wait)
 		return
 	}
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		if m.join == 0 && m.instance == "" {
-			c.remove(g, m)
+			c.removeClassicMember(g, m)
 		}
 	}
-	if !slices.ContainsFunc(g.sorted(), func(m *member) bool { return m.join != 0 }) && len(g.members) > 0 {
-		g.joinBy = c.wakeBy(now + max(1, g.rebalanceTimeout())) // Only absent static members remain, so keep waiting.
+	if !slices.ContainsFunc(g.sortedMembers(), func(m *member) bool { return m.join != 0 }) && len(g.members) > 0 {
+		g.joinBy = c.wakeBy(now + max(1, g.rebalanceTimeout())) // Only static members remain, and none has rejoined yet.
 		return
 	}
 	c.startGeneration(now, g)
 }
 
-// startGeneration selects the leader and protocol and sends the JoinGroup responses. Absent static
-// members stay in the group.
+// startGeneration selects the leader and protocol and sends the JoinGroup responses. Static
+// members stay in the group even if they have not rejoined.
 func (c *Core) startGeneration(now int64, g *group) {
 	g.generation++
 	g.delay = delayNone
 	if len(g.members) == 0 {
 		g.protocol, g.leader = "", ""
 		g.setState(Empty, now)
-		c.store(write{records: []groups.Record{g.record(nil)}, groups: []*group{g}})
+		c.emitWrite(write{records: []groups.Record{g.toRecord(nil)}, groups: []*group{g}})
 		return
 	}
 	if m := g.members[g.leader]; m == nil || m.join == 0 {
-		for _, m := range g.sorted() {
+		for _, m := range g.sortedMembers() {
 			if m.join != 0 {
 				g.leader = m.id
 				break
@@ -316,7 +316,7 @@ func (c *Core) startGeneration(now int64, g *group) {
 	g.protocol = g.selectProtocol()
 	g.setState(CompletingRebalance, now)
 	g.assigning = false
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		c.replyToJoin(m, g.joinResponse(m))
 		m.isNew, m.synced = false, false
 		c.renewSession(now, m)

@@ -15,8 +15,8 @@ func (c *Core) renewSession(now int64, m *member) {
 	m.expires = c.wakeBy(now + wait)
 }
 
-// leave handles LeaveGroup for both group protocols.
-func (c *Core) leave(now int64, t Ticket, r groups.Leave) {
+// handleLeaveGroup handles LeaveGroup for both group protocols.
+func (c *Core) handleLeaveGroup(now int64, t Ticket, r groups.Leave) {
 	if g := c.groups[r.Group]; g != nil && g.consumer != nil {
 		c.leaveConsumerGroup(now, t, g, r)
 		return
@@ -24,8 +24,8 @@ func (c *Core) leave(now int64, t Ticket, r groups.Leave) {
 	c.reply(t, c.leaveClassicGroup(now, r))
 }
 
-// member returns the sender of a request, after checking its generation.
-func (c *Core) member(w groups.Sender) (*group, *member, error) {
+// validateSender returns the sender of a request, after checking its generation.
+func (c *Core) validateSender(w groups.Sender) (*group, *member, error) {
 	if w.Group == "" {
 		return nil, nil, messages.ErrInvalidGroupID
 	}
@@ -33,20 +33,20 @@ func (c *Core) member(w groups.Sender) (*group, *member, error) {
 	if g == nil {
 		return nil, nil, messages.ErrUnknownMember
 	}
-	m, err := g.find(w.Member, w.Instance)
+	m, err := g.findMember(w.Member, w.Instance)
 	if err == nil && w.Generation != g.generation {
 		err = fmt.Errorf("%w: got %d, expected %d", messages.ErrIllegalGeneration, w.Generation, g.generation)
 	}
 	return g, m, err
 }
 
-// sync handles SyncGroup. The group becomes Stable once the leader's assignment is stored.
-func (c *Core) sync(now int64, t Ticket, r groups.Sync) {
+// handleSyncGroup handles SyncGroup. The group becomes Stable once the leader's assignment is stored.
+func (c *Core) handleSyncGroup(now int64, t Ticket, r groups.Sync) {
 	if g := c.groups[r.Group]; g != nil && g.consumer != nil {
 		c.syncConsumer(now, t, g, r)
 		return
 	}
-	g, m, err := c.member(r.Sender)
+	g, m, err := c.validateSender(r.Sender)
 	switch {
 	case err != nil:
 	case r.ProtocolType != nil && *r.ProtocolType != g.protocolType, r.Protocol != nil && *r.Protocol != g.protocol:
@@ -59,11 +59,11 @@ func (c *Core) sync(now int64, t Ticket, r groups.Sync) {
 		c.reply(t, g.syncResponse(m))
 		return
 	case g.state == CompletingRebalance:
-		c.replyToSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress}) // Fail the request that this one replaces.
+		c.replyToSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress}) // Fail any earlier SyncGroup.
 		m.sync, m.synced = t, true
 		c.renewSession(now, m)
 		if m.id == g.leader && !g.assigning {
-			c.assign(g, r.Assignments)
+			c.storeAssignment(g, r.Assignments)
 		}
 		return
 	default:
@@ -76,21 +76,21 @@ func (g *group) syncResponse(m *member) *groups.Synced {
 	return &groups.Synced{ProtocolType: g.protocolType, Protocol: g.protocol, Assignment: m.assignment}
 }
 
-// assign stores the leader's assignment and then sends the SyncGroup responses.
-func (c *Core) assign(g *group, assignments map[string][]byte) {
+// storeAssignment stores the leader's assignment and then sends the SyncGroup responses.
+func (c *Core) storeAssignment(g *group, assignments map[string][]byte) {
 	given := map[string][]byte{}
 	for id := range g.members {
 		given[id] = assignments[id]
 	}
 	g.assigning = true
 	generation, since := g.generation, g.since
-	c.store(write{records: []groups.Record{g.record(given)}, groups: []*group{g}, then: func(now int64) {
+	c.emitWrite(write{records: []groups.Record{g.toRecord(given)}, groups: []*group{g}, then: func(now int64) {
 		if g.state != CompletingRebalance || g.generation != generation || g.since != since || !g.assigning {
 			return // Another rebalance began during the write.
 		}
 		g.assigning = false
 		g.setState(Stable, now)
-		for _, m := range g.sorted() {
+		for _, m := range g.sortedMembers() {
 			m.assignment = given[m.id]
 			if m.sync != 0 {
 				c.replyToSync(m, g.syncResponse(m))
@@ -100,11 +100,11 @@ func (c *Core) assign(g *group, assignments map[string][]byte) {
 	}})
 }
 
-func (c *Core) heartbeat(now int64, r groups.Heartbeat) error {
+func (c *Core) handleHeartbeat(now int64, r groups.Heartbeat) error {
 	if g := c.groups[r.Group]; g != nil && g.consumer != nil {
 		return c.heartbeatClassicMember(now, g, r)
 	}
-	g, m, err := c.member(r.Sender)
+	g, m, err := c.validateSender(r.Sender)
 	if err != nil {
 		return err
 	}
@@ -141,22 +141,22 @@ func (c *Core) leaveClassicGroup(now int64, r groups.Leave) *groups.Left {
 			gone = true
 			continue
 		}
-		m, err := g.find(id, l.Instance)
+		m, err := g.findMember(id, l.Instance)
 		if err != nil {
 			out.Members[i] = err
 			continue
 		}
-		c.remove(g, m)
+		c.removeClassicMember(g, m)
 		gone = true
 	}
 	if gone {
-		c.afterLeave(now, g)
+		c.rebalanceAfterLeave(now, g)
 	}
 	return out
 }
 
-// remove deletes a member and fails its pending requests.
-func (c *Core) remove(g *group, m *member) {
+// removeClassicMember deletes a member and fails its pending requests.
+func (c *Core) removeClassicMember(g *group, m *member) {
 	c.replyToJoin(m, &groups.Joined{Err: messages.ErrUnknownMember, Generation: -1, Member: m.id})
 	c.replyToSync(m, &groups.Synced{Err: messages.ErrUnknownMember})
 	delete(g.members, m.id)
@@ -165,18 +165,18 @@ func (c *Core) remove(g *group, m *member) {
 	}
 	if g.leader == m.id {
 		g.leader = ""
-		if left := g.sorted(); len(left) > 0 {
+		if left := g.sortedMembers(); len(left) > 0 {
 			g.leader = left[0].id
 		}
 	}
 	m.expires = noWake
 }
 
-// afterLeave starts or completes a rebalance after members were removed.
-func (c *Core) afterLeave(now int64, g *group) {
+// rebalanceAfterLeave starts or completes a rebalance after members were removed.
+func (c *Core) rebalanceAfterLeave(now int64, g *group) {
 	switch g.state {
 	case Stable, CompletingRebalance:
-		c.rebalance(now, g)
+		c.prepareRebalance(now, g)
 	case PreparingRebalance:
 		c.maybeCompleteJoin(now, g)
 	case Empty, Dead:

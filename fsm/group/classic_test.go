@@ -9,9 +9,7 @@ import (
 	"kagami/messages/groups"
 )
 
-// The first rebalance waits for the initial delay, which is extended while new members keep
-// joining.
-func TestInitialDelay(t *testing.T) {
+func TestNewMembersExtendInitialRebalanceDelay(t *testing.T) {
 	w := newFixture(t)
 	a := w.send(joinRequest("", ""))
 	w.advance(delay - 1)
@@ -27,7 +25,7 @@ func TestInitialDelay(t *testing.T) {
 	require.Empty(t, jb.Members, "only the leader gets the member list")
 }
 
-func TestJoinRefusals(t *testing.T) {
+func TestInvalidJoinGroupIsRejected(t *testing.T) {
 	short, long, none, other := joinRequest("", ""), joinRequest("", ""), joinRequest("", ""), joinRequest("", "")
 	short.SessionMillis, long.SessionMillis, none.Protocols, other.ProtocolType = 5_999, 1_800_001, nil, "connect"
 	nameless := joinRequest("", "")
@@ -52,7 +50,7 @@ func TestJoinRefusals(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			w := newFixture(t)
 			if row.members > 0 {
-				w.stable(row.members)
+				w.createStableGroup(row.members)
 			}
 			got := responseTo[*groups.Joined](w, w.send(row.req))
 			require.ErrorIs(t, got.Err, row.want)
@@ -82,11 +80,9 @@ func TestJoinRequiresMemberID(t *testing.T) {
 	require.Zero(t, w.core.Groups())
 }
 
-// A new member triggers a rebalance. A member that does not rejoin is removed after the rebalance
-// timeout.
-func TestRebalance(t *testing.T) {
+func TestRebalanceRemovesMemberThatDoesNotRejoin(t *testing.T) {
 	w := newFixture(t)
-	m := w.stable(2)
+	m := w.createStableGroup(2)
 	c := w.send(joinRequest("", ""))
 	require.ErrorIs(t, w.heartbeat(m[0]), messages.ErrRebalanceInProgress)
 	a := w.send(joinRequest(m[0].Member, ""))
@@ -95,21 +91,21 @@ func TestRebalance(t *testing.T) {
 		require.ErrorIs(t, w.heartbeat(m[1]), messages.ErrRebalanceInProgress)
 	}
 	w.advance(session)
-	next := w.settle(a, c)
+	next := w.syncMembers(a, c)
 	require.Equal(t, int32(2), next[0].Generation)
 	require.ErrorIs(t, w.heartbeat(m[1]), messages.ErrUnknownMember)
 	require.ErrorIs(t, w.heartbeat(m[0]), messages.ErrIllegalGeneration)
 	require.NoError(t, w.heartbeat(next[0]))
 }
 
-func TestSessionEnds(t *testing.T) {
+func TestSessionTimeoutRemovesClassicMember(t *testing.T) {
 	w := newFixture(t)
-	m := w.stable(2)
+	m := w.createStableGroup(2)
 	w.advance(session - 1)
 	require.NoError(t, w.heartbeat(m[0]))
 	w.advance(1)
 	require.ErrorIs(t, w.heartbeat(m[0]), messages.ErrRebalanceInProgress)
-	next := w.settle(w.send(joinRequest(m[0].Member, "")))
+	next := w.syncMembers(w.send(joinRequest(m[0].Member, "")))
 	require.Equal(t, int32(2), next[0].Generation)
 	w.advance(session)
 	require.Equal(t, "Empty", w.state())
@@ -120,7 +116,7 @@ func TestMemberThatNeverSyncsIsRemoved(t *testing.T) {
 	a, b := w.send(joinRequest("", "")), w.send(joinRequest("", ""))
 	w.advance(2 * delay)
 	ja, jb := responseTo[*groups.Joined](w, a), responseTo[*groups.Joined](w, b)
-	w.send(groups.Sync{Sender: who(ja)})
+	w.send(groups.Sync{Sender: senderOf(ja)})
 	require.Equal(t, "Stable", w.state())
 	for range 4 {
 		w.advance(session - 1)
@@ -130,11 +126,11 @@ func TestMemberThatNeverSyncsIsRemoved(t *testing.T) {
 	require.ErrorIs(t, w.heartbeat(jb), messages.ErrUnknownMember)
 }
 
-func TestSyncRefusals(t *testing.T) {
+func TestInvalidSyncGroupIsRejected(t *testing.T) {
 	w := newFixture(t)
-	m := w.stable(1)[0]
+	m := w.createStableGroup(1)[0]
 	syncWith := func(change func(*groups.Sync)) error {
-		s := groups.Sync{Sender: who(m)}
+		s := groups.Sync{Sender: senderOf(m)}
 		change(&s)
 		return responseTo[*groups.Synced](w, w.send(s)).Err
 	}
@@ -150,31 +146,31 @@ func TestSyncRefusals(t *testing.T) {
 
 // SyncGroup responses wait until the assignment is durable, and fail if another rebalance begins
 // first.
-func TestAssignmentIsStoredFirst(t *testing.T) {
+func TestSyncGroupWaitsUntilAssignmentIsStored(t *testing.T) {
 	w := newFixture(t)
 	a := w.send(joinRequest("", ""))
 	w.advance(delay)
 	j := responseTo[*groups.Joined](w, a)
 	w.deferWrites = true
-	s := w.send(groups.Sync{Sender: who(j), Assignments: map[string][]byte{j.Member: []byte("x")}})
+	s := w.send(groups.Sync{Sender: senderOf(j), Assignments: map[string][]byte{j.Member: []byte("x")}})
 	require.NotContains(t, w.responses, s)
 	require.Equal(t, "CompletingRebalance", w.state())
 	w.send(joinRequest("", ""))
 	require.ErrorIs(t, responseTo[*groups.Synced](w, s).Err, messages.ErrRebalanceInProgress)
 	w.deferWrites = false
-	w.store()
+	w.storeWrites()
 	require.Equal(t, "PreparingRebalance", w.state())
 }
 
-func TestLeave(t *testing.T) {
+func TestLeaveGroupTriggersRebalance(t *testing.T) {
 	w := newFixture(t)
-	m := w.stable(2)
+	m := w.createStableGroup(2)
 	left := responseTo[*groups.Left](w, w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m[0].Member}, {Member: "x"}}}))
 	require.NoError(t, left.Err)
 	require.NoError(t, left.Members[0])
 	require.ErrorIs(t, left.Members[1], messages.ErrUnknownMember)
 	require.ErrorIs(t, w.heartbeat(m[1]), messages.ErrRebalanceInProgress)
-	next := w.settle(w.send(joinRequest(m[1].Member, "")))
+	next := w.syncMembers(w.send(joinRequest(m[1].Member, "")))
 	require.Equal(t, m[1].Member, next[0].Leader)
 	w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m[1].Member}}})
 	require.Equal(t, "Empty", w.state())
@@ -184,21 +180,21 @@ func TestLeave(t *testing.T) {
 
 // A static member rejoins with a new member ID without a rebalance, and its old ID is fenced. The
 // change survives a coordinator restart (KIP-345, KIP-814).
-func TestStaticMember(t *testing.T) {
+func TestStaticMemberRejoinsWithoutRebalance(t *testing.T) {
 	w := newFixture(t)
 	a, b := w.send(joinRequest("", "one")), w.send(joinRequest("", "two"))
 	w.advance(2 * delay)
-	m := w.settle(a, b)
+	m := w.syncMembers(a, b)
 	back := responseTo[*groups.Joined](w, w.send(joinRequest("", "one")))
 	require.NoError(t, back.Err)
 	require.NotEqual(t, m[0].Member, back.Member)
 	require.Equal(t, m[0].Generation, back.Generation)
 	require.True(t, back.SkipAssignment, "a returning leader must skip the assignment")
 	require.Len(t, back.Members, 2)
-	old := groups.Heartbeat{Sender: who(m[0])}
+	old := groups.Heartbeat{Sender: senderOf(m[0])}
 	old.Instance = "one"
 	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(old)).Err, messages.ErrFencedInstance)
-	s := responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: who(back)}))
+	s := responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: senderOf(back)}))
 	require.Equal(t, "for "+m[0].Member, string(s.Assignment), "the member keeps its assignment")
 
 	w.replay()
@@ -216,7 +212,7 @@ func TestStaticMember(t *testing.T) {
 
 // A repeated JoinGroup triggers a rebalance only if it comes from the leader or changes the
 // protocols.
-func TestRepeatedJoin(t *testing.T) {
+func TestRepeatedJoinRebalancesOnlyWhenNeeded(t *testing.T) {
 	for _, row := range []struct {
 		name    string
 		member  int
@@ -229,7 +225,7 @@ func TestRepeatedJoin(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			w := newFixture(t)
-			m := w.stable(2)
+			m := w.createStableGroup(2)
 			j := joinRequest(m[row.member].Member, "")
 			if row.changed {
 				j = joinRequest(m[row.member].Member, "", "range", "sticky")
@@ -243,7 +239,7 @@ func TestRepeatedJoin(t *testing.T) {
 	}
 }
 
-func TestProtocolVote(t *testing.T) {
+func TestGroupSelectsMostPreferredProtocol(t *testing.T) {
 	w := newFixture(t)
 	a := w.send(joinRequest("", "", "range", "sticky"))
 	w.send(joinRequest("", "", "sticky", "range"))
@@ -254,14 +250,14 @@ func TestProtocolVote(t *testing.T) {
 
 func TestGenerationAndOffsetsSurviveReplay(t *testing.T) {
 	w := newFixture(t)
-	m := w.stable(2)
-	require.NoError(t, w.commit(who(m[1]), "t", 5))
+	m := w.createStableGroup(2)
+	require.NoError(t, w.commit(senderOf(m[1]), "t", 5))
 	w.replay()
 	require.Equal(t, "Stable", w.state())
 	require.NoError(t, w.heartbeat(m[0]))
 	require.NoError(t, w.heartbeat(m[1]))
 	require.Equal(t, int64(5), w.offset("t"))
-	require.NoError(t, w.commit(who(m[0]), "t", 6))
+	require.NoError(t, w.commit(senderOf(m[0]), "t", 6))
 	w.advance(session)
 	require.Equal(t, "Empty", w.state(), "sessions restart when the log is loaded")
 	w.replay()

@@ -36,8 +36,8 @@ func (h partitionEpochs) sorted() []partition {
 	return slices.SortedFunc(maps.Keys(h), comparePartitions)
 }
 
-// record converts h to its stored form.
-func (h partitionEpochs) record() []groups.TopicPartitions {
+// toRecord converts h to its stored form.
+func (h partitionEpochs) toRecord() []groups.TopicPartitions {
 	var out []groups.TopicPartitions
 	for _, p := range h.sorted() {
 		if n := len(out); n == 0 || out[n-1].Topic != p.topic {
@@ -52,7 +52,7 @@ func (h partitionEpochs) record() []groups.TopicPartitions {
 
 // sameKeys reports whether both hold the same partitions, ignoring epochs.
 func (h partitionEpochs) sameKeys(other partitionEpochs) bool {
-	return len(h) == len(other) && h.subset(other)
+	return len(h) == len(other) && h.isSubsetOf(other)
 }
 
 func newPartitionEpochs(partitions []groups.TopicPartitions, epoch int32) partitionEpochs {
@@ -91,7 +91,7 @@ type consumer struct {
 	members       map[string]*consumerMember
 	statics       map[string]string // Maps instance IDs to member IDs.
 	targets       map[string][]partition
-	owners        map[partition]string // Includes members that are still revoking.
+	owners        map[partition]string // A member owns a partition until it has revoked it.
 	regexes       map[string]groups.Regex
 	topicsVersion int64 // The Topics.Version that hash was last checked against, or -1.
 }
@@ -124,9 +124,9 @@ func (s assignmentState) equal(o assignmentState) bool {
 	return s.epoch == o.epoch && s.previous == o.previous && s.stage == o.stage && maps.Equal(s.assigned, o.assigned) && maps.Equal(s.revoking, o.revoking)
 }
 
-func (s assignmentState) record(group, member string) groups.Record {
+func (s assignmentState) toRecord(group, member string) groups.Record {
 	return groups.Record{Group: group, Member: member, Kind: groups.KindCurrent, Current: &groups.Current{
-		Epoch: s.epoch, Previous: s.previous, State: s.stage, Assigned: s.assigned.record(), Revoking: s.revoking.record(),
+		Epoch: s.epoch, Previous: s.previous, State: s.stage, Assigned: s.assigned.toRecord(), Revoking: s.revoking.toRecord(),
 	}}
 }
 
@@ -142,9 +142,9 @@ type consumerMember struct {
 	rejoinBy int64
 }
 
-func (m *consumerMember) classic() bool { return m.info.Classic != nil }
+func (m *consumerMember) usesClassicProtocol() bool { return m.info.Classic != nil }
 
-func (con *consumer) sorted() []*consumerMember {
+func (con *consumer) sortedMembers() []*consumerMember {
 	out := make([]*consumerMember, 0, len(con.members))
 	for _, id := range sortedKeys(con.members) {
 		out = append(out, con.members[id])
@@ -176,7 +176,7 @@ func (con *consumer) apply(r groups.Record) {
 			con.deleteMember(r.Member)
 			return
 		}
-		m := con.member(r.Member)
+		m := con.getOrCreateMember(r.Member)
 		m.info = *r.ConsumerMember
 		if m.info.Instance != "" {
 			con.statics[m.info.Instance] = m.id
@@ -193,7 +193,7 @@ func (con *consumer) apply(r groups.Record) {
 		}
 	case groups.KindCurrent:
 		if !r.Tombstone {
-			m := con.member(r.Member)
+			m := con.getOrCreateMember(r.Member)
 			con.setAssignment(m, assignmentState{
 				epoch: r.Current.Epoch, previous: r.Current.Previous, stage: r.Current.State,
 				assigned: newPartitionEpochs(r.Current.Assigned, r.Current.Epoch), revoking: newPartitionEpochs(r.Current.Revoking, r.Current.Previous),
@@ -210,9 +210,9 @@ func (con *consumer) apply(r groups.Record) {
 	}
 }
 
-// member returns a member, creating it if needed, because its records can be replayed in any
+// getOrCreateMember returns a member, creating it if needed, because its records can be replayed in any
 // order.
-func (con *consumer) member(id string) *consumerMember {
+func (con *consumer) getOrCreateMember(id string) *consumerMember {
 	m := con.members[id]
 	if m == nil {
 		m = &consumerMember{id: id}
@@ -250,14 +250,14 @@ func (con *consumer) setAssignment(m *consumerMember, s assignmentState) {
 	}
 }
 
-// free reports whether no other member owns the partition.
-func (con *consumer) free(p partition, member string) bool {
+// isAvailableTo reports whether no other member owns the partition.
+func (con *consumer) isAvailableTo(p partition, member string) bool {
 	owner, taken := con.owners[p]
 	return !taken || owner == member
 }
 
-// assignor returns the assignor that most members prefer, or the first known one.
-func (con *consumer) assignor(known []string) string {
+// preferredAssignor returns the assignor that most members prefer, or the first known one.
+func (con *consumer) preferredAssignor(known []string) string {
 	votes := map[string]int{}
 	for _, m := range con.members {
 		if m.info.Assignor != "" {

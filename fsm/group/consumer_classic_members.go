@@ -40,8 +40,8 @@ func (c *Core) joinConsumer(now int64, t Ticket, uniqueID string, g *group, r gr
 	}
 	info := classicInfo(r.Instance, r.ClientID, r.ClientHost, r.SessionMillis, r.RebalanceMillis, r.Protocols, sub)
 	changed := c.updateMember(g, m, id, info, nil, now)
-	m = con.member(id)
-	c.advance(now, g, m, changed, partitionsOf(sub.Owned, c.topics), true)
+	m = con.getOrCreateMember(id)
+	c.reconcileMember(now, g, m, changed, partitionsOf(sub.Owned, c.topics), true)
 	m.expires = c.wakeBy(now + int64(r.SessionMillis))
 	m.rejoinBy = c.wakeBy(now + int64(r.RebalanceMillis))
 	c.replyWhenStored(g, t, &groups.Joined{Generation: m.epoch, ProtocolType: consumerType, Protocol: r.Protocols[0].Name, Member: id})
@@ -51,7 +51,7 @@ func (c *Core) joinConsumer(now int64, t Ticket, uniqueID string, g *group, r gr
 func (con *consumer) supportsAny(protocols []groups.Protocol) bool {
 	return slices.ContainsFunc(protocols, func(p groups.Protocol) bool {
 		for _, m := range con.members {
-			if m.classic() && !slices.ContainsFunc(m.info.Classic.Protocols, func(q groups.Protocol) bool { return q.Name == p.Name }) {
+			if m.usesClassicProtocol() && !slices.ContainsFunc(m.info.Classic.Protocols, func(q groups.Protocol) bool { return q.Name == p.Name }) {
 				return false
 			}
 		}
@@ -78,7 +78,7 @@ func (con *consumer) joiningMember(r groups.Join, uniqueID string) (*consumerMem
 		return nil, "", fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, r.Instance)
 	case m == nil:
 		return nil, r.Instance + "-" + uniqueID, nil
-	case r.Member == "" && !m.classic() && m.epoch != groups.EpochStaticLeave:
+	case r.Member == "" && !m.usesClassicProtocol() && m.epoch != groups.EpochStaticLeave:
 		return nil, "", fmt.Errorf("%w: member %s has group.instance.id %q", messages.ErrUnreleasedInstance, m.id, r.Instance)
 	case r.Member == "":
 		return m, r.Instance + "-" + uniqueID, nil
@@ -100,7 +100,7 @@ func (con *consumer) classicSender(w groups.Sender) (*consumerMember, error) {
 		}
 	}
 	switch {
-	case m == nil || !m.classic():
+	case m == nil || !m.usesClassicProtocol():
 		return nil, messages.ErrUnknownMember
 	case w.Generation != m.epoch:
 		return nil, fmt.Errorf("%w: got %d, expected %d", messages.ErrIllegalGeneration, w.Generation, m.epoch)
@@ -117,7 +117,7 @@ func (c *Core) syncConsumer(now int64, t Ticket, g *group, r groups.Sync) {
 	case r.ProtocolType != nil && *r.ProtocolType != consumerType, r.Protocol != nil && *r.Protocol != m.info.Classic.Protocols[0].Name:
 		err = fmt.Errorf("%w: expected %s", messages.ErrInconsistentProtocol, m.info.Classic.Protocols[0].Name)
 	case con.epoch > m.epoch && m.stage != groups.StageUnrevoked:
-		c.mustRejoin(now, m)
+		c.startRejoinTimeout(now, m)
 		err = messages.ErrRebalanceInProgress
 	}
 	if err != nil {
@@ -129,8 +129,8 @@ func (c *Core) syncConsumer(now int64, t Ticket, g *group, r groups.Sync) {
 	c.replyWhenStored(g, t, &groups.Synced{ProtocolType: consumerType, Protocol: m.info.Classic.Protocols[0].Name, Assignment: c.encodeAssignment(m)})
 }
 
-// mustRejoin starts the member's rebalance timeout, unless it is already running.
-func (c *Core) mustRejoin(now int64, m *consumerMember) {
+// startRejoinTimeout starts the member's rebalance timeout, unless it is already running.
+func (c *Core) startRejoinTimeout(now int64, m *consumerMember) {
 	if m.rejoinBy == 0 {
 		m.rejoinBy = c.wakeBy(now + int64(m.info.RebalanceMillis))
 	}
@@ -147,7 +147,7 @@ func (c *Core) heartbeatClassicMember(now int64, g *group, r groups.Heartbeat) e
 	m.expires = c.wakeBy(now + int64(m.info.Classic.SessionMillis))
 	if m.epoch < con.epoch || c.topicsChanged(con) ||
 		m.stage == groups.StageUnrevoked || m.stage == groups.StageUnreleased && !con.awaitsRelease(m) {
-		c.mustRejoin(now, m)
+		c.startRejoinTimeout(now, m)
 		return messages.ErrRebalanceInProgress
 	}
 	return nil
@@ -162,7 +162,7 @@ func (c *Core) topicsChanged(con *consumer) bool {
 	if c.topicsHash(con) != con.hash {
 		return true
 	}
-	if len(con.regexes) == 0 { // Regular expressions must still be resolved again.
+	if len(con.regexes) == 0 { // With regex subscriptions, the old version makes refreshRegexes run later.
 		con.topicsVersion = c.topics.Version()
 	}
 	return false
@@ -170,7 +170,7 @@ func (c *Core) topicsChanged(con *consumer) bool {
 
 // awaitsRelease reports whether another member still owns part of m's target.
 func (con *consumer) awaitsRelease(m *consumerMember) bool {
-	return slices.ContainsFunc(con.targets[m.id], func(p partition) bool { return !con.free(p, m.id) })
+	return slices.ContainsFunc(con.targets[m.id], func(p partition) bool { return !con.isAvailableTo(p, m.id) })
 }
 
 // leaveConsumerGroup handles LeaveGroup, which admin clients also use to remove members of either

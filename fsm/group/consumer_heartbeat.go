@@ -31,7 +31,7 @@ func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.
 	}
 	if r.Epoch == groups.EpochJoin && (g == nil || g.consumer == nil) {
 		var err error
-		if g, err = c.makeConsumer(now, r); err != nil {
+		if g, err = c.createConsumerGroup(now, r); err != nil {
 			c.rejectHeartbeat(t, r, err)
 			return
 		}
@@ -46,7 +46,7 @@ func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.
 	}
 	if err != nil {
 		c.rejectHeartbeat(t, r, err)
-		c.flush(g)
+		c.flushRecords(g)
 		return
 	}
 	c.applyHeartbeat(now, t, g, m, r)
@@ -98,7 +98,7 @@ func (con *consumer) heartbeatSender(r groups.ConsumerHeartbeat) (*consumerMembe
 			return con.members[r.Member], nil
 		case m == nil:
 			return nil, fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, r.Instance)
-		case joins && m.id != r.Member && m.epoch != groups.EpochStaticLeave && !m.classic():
+		case joins && m.id != r.Member && m.epoch != groups.EpochStaticLeave && !m.usesClassicProtocol():
 			return nil, fmt.Errorf("%w: member %s has group.instance.id %q", messages.ErrUnreleasedInstance, m.id, r.Instance)
 		case joins:
 			return m, nil
@@ -123,7 +123,7 @@ func (m *consumerMember) checkEpoch(r groups.ConsumerHeartbeat) error {
 	switch {
 	case r.Epoch == m.epoch:
 		return nil
-	case r.Epoch < m.epoch && r.Epoch == m.previous && r.Owned != nil && newPartitionEpochs(r.Owned, 0).subset(m.assigned):
+	case r.Epoch < m.epoch && r.Epoch == m.previous && r.Owned != nil && newPartitionEpochs(r.Owned, 0).isSubsetOf(m.assigned):
 		return nil
 	default:
 		return fmt.Errorf("%w: got %d, expected %d; the member must revoke its partitions and rejoin", messages.ErrFencedMemberEpoch, r.Epoch, m.epoch)
@@ -138,13 +138,13 @@ func (c *Core) applyHeartbeat(now int64, t Ticket, g *group, m *consumerMember, 
 	}
 	subscribed := c.updateMember(g, m, r.Member, mergeMemberInfo(m, r), r.Visible, now)
 	if m == nil {
-		m = con.member(r.Member)
+		m = con.getOrCreateMember(r.Member)
 	}
 	before := m.assignmentState
-	c.advance(now, g, m, subscribed, newPartitionEpochs(r.Owned, 0), r.Owned != nil)
+	c.reconcileMember(now, g, m, subscribed, newPartitionEpochs(r.Owned, 0), r.Owned != nil)
 	m.rejoinBy = 0
-	m.expires = c.wakeBy(now + c.config.consumerOf(g.id).Session)
-	response := &groups.ConsumerHeartbeatResponse{Member: m.id, Epoch: m.epoch, IntervalMillis: int32(c.config.consumerOf(g.id).Interval)}
+	m.expires = c.wakeBy(now + c.config.consumerConfigFor(g.id).Session)
+	response := &groups.ConsumerHeartbeatResponse{Member: m.id, Epoch: m.epoch, IntervalMillis: int32(c.config.consumerConfigFor(g.id).Interval)}
 	full := r.Epoch == groups.EpochJoin || r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil)
 	if full || !before.assigned.sameKeys(m.assigned) {
 		response.Assigned = topicPartitions(m.assigned.sorted())
@@ -187,13 +187,13 @@ func (c *Core) updateMember(g *group, m *consumerMember, id string, info groups.
 		}
 		return false
 	}
-	subscribed, assignor := true, con.assignor(c.config.Assignors)
+	subscribed, assignor := true, con.preferredAssignor(c.config.Assignors)
 	if m != nil {
 		subscribed = m.info.Regex != info.Regex || !slices.Equal(m.info.Topics, info.Topics)
 	}
-	c.propose(g, groups.Record{Group: g.id, Member: id, Kind: groups.KindConsumerMember, ConsumerMember: &info})
+	c.applyAndQueue(g, groups.Record{Group: g.id, Member: id, Kind: groups.KindConsumerMember, ConsumerMember: &info})
 	c.refreshRegexes(now, g, visible)
-	return subscribed || con.assignor(c.config.Assignors) != assignor
+	return subscribed || con.preferredAssignor(c.config.Assignors) != assignor
 }
 
 func sameInfo(a, b groups.ConsumerMember) bool {
@@ -208,24 +208,24 @@ func sameClassic(a, b *groups.ClassicMember) bool {
 	return a.SessionMillis == b.SessionMillis && sameProtocols(a.Protocols, b.Protocols)
 }
 
-// advance updates the group epoch and target assignment if needed, and then moves the member one
+// reconcileMember updates the group epoch and target assignment if needed, and then moves the member one
 // step towards its target.
-func (c *Core) advance(now int64, g *group, m *consumerMember, changed bool, owned partitionEpochs, known bool) {
+func (c *Core) reconcileMember(now int64, g *group, m *consumerMember, changed bool, owned partitionEpochs, known bool) {
 	con := g.consumer
 	if changed || con.topicsVersion != c.topics.Version() {
 		hash := c.topicsHash(con)
 		con.topicsVersion = c.topics.Version()
 		if changed || hash != con.hash {
-			c.propose(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: hash}})
+			c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: hash}})
 		}
 	}
-	first := len(con.members) == 1 && m.epoch == groups.EpochJoin // The first member skips the assignment interval.
-	if con.epoch > con.targetEpoch && (first || now >= con.targetAt+c.config.consumerOf(g.id).Assignment) {
+	first := len(con.members) == 1 && m.epoch == groups.EpochJoin // The first member is assigned without delay.
+	if con.epoch > con.targetEpoch && (first || now >= con.targetAt+c.config.consumerConfigFor(g.id).Assignment) {
 		c.updateTarget(now, g)
 	}
-	next := m.reconcile(goal{epoch: con.targetEpoch, target: con.targets[m.id], free: func(p partition) bool { return con.free(p, m.id) }}, owned, known)
+	next := m.reconcile(goal{epoch: con.targetEpoch, target: con.targets[m.id], free: func(p partition) bool { return con.isAvailableTo(p, m.id) }}, owned, known)
 	if !next.equal(m.assignmentState) {
-		c.propose(g, next.record(g.id, m.id))
+		c.applyAndQueue(g, next.toRecord(g.id, m.id))
 	}
 	switch {
 	case m.stage != groups.StageUnrevoked:
@@ -238,7 +238,7 @@ func (c *Core) advance(now int64, g *group, m *consumerMember, changed bool, own
 // updateTarget computes and stores a new target assignment.
 func (c *Core) updateTarget(now int64, g *group) {
 	con := g.consumer
-	members := con.sorted()
+	members := con.sortedMembers()
 	s := assignmentSpec{topics: map[messages.TopicID]int32{}}
 	for _, m := range members {
 		sm := specMember{id: m.id, instance: m.info.Instance, current: con.targets[m.id]}
@@ -251,27 +251,28 @@ func (c *Core) updateTarget(now int64, g *group) {
 		slices.SortFunc(sm.topics, func(a, b messages.TopicID) int { return slices.Compare(a[:], b[:]) })
 		s.members = append(s.members, sm)
 	}
-	for i, target := range s.assign(con.assignor(c.config.Assignors)) {
+	for i, target := range s.assign(con.preferredAssignor(c.config.Assignors)) {
 		id := members[i].id
 		if previous, ok := con.targets[id]; !ok || !slices.Equal(previous, target) {
-			c.propose(g, groups.Record{Group: g.id, Member: id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(target)}})
+			c.applyAndQueue(g, groups.Record{Group: g.id, Member: id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(target)}})
 		}
 	}
-	c.propose(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
+	c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
 }
 
-// propose applies records immediately and queues them for the next flush. This is safe because
-// responses wait for the write, and a failed write discards the Core.
-func (c *Core) propose(g *group, records ...groups.Record) {
-	g.proposed = append(g.proposed, records...)
+// applyAndQueue applies records in memory and queues them for the next flushRecords. Applying them
+// before they are durable is safe, because responses wait for the write and a failed write
+// discards the Core.
+func (c *Core) applyAndQueue(g *group, records ...groups.Record) {
+	g.queuedRecords = append(g.queuedRecords, records...)
 	for _, r := range records {
 		c.Apply(r)
 	}
 }
 
-// replyWhenStored responds once all of the group's proposed records are durable.
+// replyWhenStored responds once all of the group's queued records are durable.
 func (c *Core) replyWhenStored(g *group, t Ticket, a groups.Response) {
-	c.flush(g)
+	c.flushRecords(g)
 	if w := c.inFlight[g.lastFlush]; w != nil {
 		w.replies = append(w.replies, Reply{Ticket: t, Response: a})
 		return
@@ -279,11 +280,11 @@ func (c *Core) replyWhenStored(g *group, t Ticket, a groups.Response) {
 	c.reply(t, a)
 }
 
-// flush emits one write with the group's proposed records.
-func (c *Core) flush(g *group) {
-	if len(g.proposed) == 0 {
+// flushRecords emits one write with the records that applyAndQueue has collected for the group.
+func (c *Core) flushRecords(g *group) {
+	if len(g.queuedRecords) == 0 {
 		return
 	}
-	c.store(write{records: g.proposed, groups: []*group{g}, applied: true})
-	g.proposed, g.lastFlush = nil, c.lastWriteID
+	c.emitWrite(write{records: g.queuedRecords, groups: []*group{g}, applied: true})
+	g.queuedRecords, g.lastFlush = nil, c.lastWriteID
 }

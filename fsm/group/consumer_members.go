@@ -26,7 +26,7 @@ func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.ConsumerHea
 	case r.Epoch == groups.EpochStaticLeave:
 		s := assignmentState{epoch: groups.EpochStaticLeave, previous: m.epoch, stage: groups.StageStable, assigned: m.assigned}
 		m.revokeBy = 0
-		c.propose(g, s.record(g.id, m.id))
+		c.applyAndQueue(g, s.toRecord(g.id, m.id))
 	default:
 		c.removeMembers(now, g, m)
 	}
@@ -39,15 +39,15 @@ func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.ConsumerHea
 func (c *Core) removeMembers(now int64, g *group, gone ...*consumerMember) {
 	con := g.consumer
 	for _, m := range gone {
-		c.propose(g, memberTombstones(g.id, m.id)...)
+		c.applyAndQueue(g, memberTombstones(g.id, m.id)...)
 	}
-	if c.downgrade(now, g) {
+	if c.downgradeToClassicProtocol(now, g) {
 		return
 	}
-	c.dropRegexes(g)
-	c.propose(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.topicsHash(con)}})
-	if len(con.members) == 0 { // No heartbeat will update the target, so do it now.
-		c.propose(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
+	c.dropUnusedRegexes(g)
+	c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.topicsHash(con)}})
+	if len(con.members) == 0 { // No member is left whose heartbeat would update the target assignment.
+		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
 	}
 }
 
@@ -62,7 +62,7 @@ func memberTombstones(group, member string) []groups.Record {
 // tombstones returns the records that delete a consumer group but keep its offsets.
 func (con *consumer) tombstones(group string) []groups.Record {
 	var out []groups.Record
-	for _, m := range con.sorted() {
+	for _, m := range con.sortedMembers() {
 		out = append(out, memberTombstones(group, m.id)...)
 	}
 	for _, pattern := range sortedKeys(con.regexes) {
@@ -79,25 +79,25 @@ func (c *Core) replaceMember(g *group, previous *consumerMember, id string) *con
 	con := g.consumer
 	info, target := previous.info, con.targets[previous.id]
 	s := assignmentState{stage: groups.StageStable, assigned: previous.assigned}
-	c.propose(g, memberTombstones(g.id, previous.id)...)
-	c.propose(g,
+	c.applyAndQueue(g, memberTombstones(g.id, previous.id)...)
+	c.applyAndQueue(g,
 		groups.Record{Group: g.id, Member: id, Kind: groups.KindConsumerMember, ConsumerMember: &info},
 		groups.Record{Group: g.id, Member: id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(target)}},
-		s.record(g.id, id))
+		s.toRecord(g.id, id))
 	return con.members[id]
 }
 
 // tickConsumer removes the members whose session or rebalance timeout has expired.
 func (c *Core) tickConsumer(now int64, g *group) {
 	var gone []*consumerMember
-	for _, m := range g.consumer.sorted() {
+	for _, m := range g.consumer.sortedMembers() {
 		if m.expires <= now || m.revokeBy != 0 && m.revokeBy <= now || m.rejoinBy != 0 && m.rejoinBy <= now {
 			gone = append(gone, m)
 		}
 	}
 	if len(gone) > 0 {
 		c.removeMembers(now, g, gone...)
-		c.flush(g)
+		c.flushRecords(g)
 	}
 }
 
@@ -113,18 +113,18 @@ func (c *Core) scheduleConsumerDeadlines(con *consumer) {
 	}
 }
 
-// sessionOf returns a member's session timeout in milliseconds.
-func (c *Core) sessionOf(g *group, m *consumerMember) int64 {
-	if m.classic() {
+// sessionTimeoutOf returns a member's session timeout in milliseconds.
+func (c *Core) sessionTimeoutOf(g *group, m *consumerMember) int64 {
+	if m.usesClassicProtocol() {
 		return int64(m.info.Classic.SessionMillis)
 	}
-	return c.config.consumerOf(g.id).Session
+	return c.config.consumerConfigFor(g.id).Session
 }
 
-// loadedConsumer starts the timeouts of the members restored from the log.
-func (c *Core) loadedConsumer(now int64, g *group) {
+// startConsumerTimeouts starts the timeouts of the members restored from the log.
+func (c *Core) startConsumerTimeouts(now int64, g *group) {
 	for _, m := range g.consumer.members {
-		m.expires = c.wakeBy(now + c.sessionOf(g, m))
+		m.expires = c.wakeBy(now + c.sessionTimeoutOf(g, m))
 		if m.stage == groups.StageUnrevoked {
 			m.revokeBy = c.wakeBy(now + int64(m.info.RebalanceMillis))
 		}
@@ -143,8 +143,8 @@ func (c *Core) describeConsumer(t Ticket, r groups.DescribeConsumer) {
 		return
 	}
 	con := g.consumer
-	out := &groups.ConsumerDescribed{State: con.state(), Epoch: con.epoch, TargetEpoch: con.targetEpoch, Assignor: con.assignor(c.config.Assignors)}
-	for _, m := range con.sorted() {
+	out := &groups.ConsumerDescribed{State: con.state(), Epoch: con.epoch, TargetEpoch: con.targetEpoch, Assignor: con.preferredAssignor(c.config.Assignors)}
+	for _, m := range con.sortedMembers() {
 		out.Members = append(out.Members, groups.ConsumerDescribedMember{
 			ConsumerMember: m.info, Member: m.id, Epoch: m.epoch,
 			Assigned: topicPartitions(m.owned().sorted()), Target: topicPartitions(con.targets[m.id]),
@@ -166,11 +166,11 @@ func (c *Core) validateConsumerCommit(con *consumer, r groups.Commit) error {
 		return fmt.Errorf("%w: group %q has no member %q", messages.ErrUnknownMember, w.Group, w.Member)
 	case w.Instance != "" && m.info.Instance != "" && con.statics[w.Instance] != m.id:
 		return fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, w.Instance)
-	case r.PreMemberEpoch && !m.classic():
+	case r.PreMemberEpoch && !m.usesClassicProtocol():
 		return fmt.Errorf("%w: the consumer protocol requires OffsetCommit version 9 or later", messages.ErrUnsupportedVersion)
 	case w.Generation == m.epoch:
 		return nil
-	case m.classic():
+	case m.usesClassicProtocol():
 		return fmt.Errorf("%w: got %d, expected %d", messages.ErrIllegalGeneration, w.Generation, m.epoch)
 	case w.Generation > m.epoch:
 		return fmt.Errorf("%w: got %d, expected %d", messages.ErrStaleMemberEpoch, w.Generation, m.epoch)

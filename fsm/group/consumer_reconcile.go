@@ -75,8 +75,8 @@ func (h partitionEpochs) overlaps(other partitionEpochs) bool {
 	return false
 }
 
-// subset reports whether all of h is in other.
-func (h partitionEpochs) subset(other partitionEpochs) bool {
+// isSubsetOf reports whether all of h is in other.
+func (h partitionEpochs) isSubsetOf(other partitionEpochs) bool {
 	for p := range h {
 		if _, ok := other[p]; !ok {
 			return false

@@ -41,8 +41,8 @@ func (s *fakeTopics) Name(id messages.TopicID) (string, bool) {
 
 func (s *fakeTopics) Names() iter.Seq[string] { return maps.Keys(s.counts) }
 
-// set returns a new version with the given partition count. 0 deletes the topic.
-func (s *fakeTopics) set(name string, partitions int32) *fakeTopics {
+// withTopic returns a new version with the given partition count. 0 deletes the topic.
+func (s *fakeTopics) withTopic(name string, partitions int32) *fakeTopics {
 	next := &fakeTopics{version: s.version + 1, counts: maps.Clone(s.counts)}
 	if next.counts == nil {
 		next.counts = map[string]int32{}
@@ -57,7 +57,7 @@ func (s *fakeTopics) set(name string, partitions int32) *fakeTopics {
 func newConsumerFixture(t *testing.T, partitions int32) *fixture {
 	t.Helper()
 	w := newFixture(t)
-	w.setTopics((&fakeTopics{}).set("t", partitions))
+	w.setTopics((&fakeTopics{}).withTopic("t", partitions))
 	return w
 }
 
@@ -124,8 +124,8 @@ func (p *testConsumer) partitions(topic string) []int32 {
 	return out
 }
 
-// settle sends enough heartbeats for the assignment to converge.
-func settle(peers ...*testConsumer) {
+// heartbeatUntilStable sends enough heartbeats for the assignment to converge.
+func heartbeatUntilStable(peers ...*testConsumer) {
 	for range 2 + len(peers)*3 {
 		for _, p := range peers {
 			p.heartbeat()
@@ -133,28 +133,27 @@ func settle(peers ...*testConsumer) {
 	}
 }
 
-func (w *fixture) described() *groups.ConsumerDescribed {
+func (w *fixture) describeGroup() *groups.ConsumerDescribed {
 	return responseTo[*groups.ConsumerDescribed](w, w.send(groups.DescribeConsumer{Group: "g"}))
 }
 
-// A partition moves to its new owner only after the old owner has revoked it.
-func TestConsumerReconciles(t *testing.T) {
+func TestPartitionMovesOnlyAfterOldOwnerRevokesIt(t *testing.T) {
 	w := newConsumerFixture(t, 4)
 	a, b := w.newClient("a"), w.newClient("b")
 	require.NoError(t, a.join().Err)
 	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
 	require.Equal(t, int32(2), a.epoch)
-	require.Equal(t, "Stable", w.described().State)
+	require.Equal(t, "Stable", w.describeGroup().State)
 
 	require.NoError(t, b.join().Err)
 	require.Empty(t, b.partitions("t"), "a still owns every partition")
 	require.Equal(t, int32(3), b.epoch)
-	require.Equal(t, "Reconciling", w.described().State)
+	require.Equal(t, "Reconciling", w.describeGroup().State)
 	kept := a.assigned
 	got := a.heartbeat()
 	require.Equal(t, int32(2), got.Epoch, "the epoch advances only after the revocation")
 	require.Equal(t, []int32{0, 1}, a.partitions("t"))
-	require.Equal(t, []int32{0, 1, 2, 3}, w.described().Members[0].Assigned[0].Partitions, "a still owns the partitions")
+	require.Equal(t, []int32{0, 1, 2, 3}, w.describeGroup().Members[0].Assigned[0].Partitions, "a still owns the partitions")
 	require.Nil(t, b.heartbeat().Assigned)
 	now := a.assigned
 	a.assigned = kept // Member a has not revoked them yet.
@@ -164,19 +163,19 @@ func TestConsumerReconciles(t *testing.T) {
 	require.Equal(t, int32(3), a.heartbeat().Epoch)
 	b.heartbeat()
 	require.Equal(t, []int32{2, 3}, b.partitions("t"))
-	require.Equal(t, "Stable", w.described().State)
+	require.Equal(t, "Stable", w.describeGroup().State)
 	require.Equal(t, int32(-1), b.sendEpoch(groups.EpochLeave).Epoch)
-	require.Equal(t, "Assigning", w.described().State)
-	settle(a)
+	require.Equal(t, "Assigning", w.describeGroup().State)
+	heartbeatUntilStable(a)
 	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
 	require.NoError(t, a.sendEpoch(groups.EpochLeave).Err)
-	require.Equal(t, "Empty", w.described().State)
-	require.Equal(t, w.described().Epoch, w.described().TargetEpoch)
+	require.Equal(t, "Empty", w.describeGroup().State)
+	require.Equal(t, w.describeGroup().Epoch, w.describeGroup().TargetEpoch)
 }
 
 // A new target is not computed before the assignment interval has passed, even after a replay. The
 // first member of an empty group does not wait (KIP-1263).
-func TestConsumerAssignmentInterval(t *testing.T) {
+func TestNewTargetWaitsForAssignmentInterval(t *testing.T) {
 	w := newConsumerFixture(t, 4)
 	config := testConfig()
 	config.Consumer.Assignment = 2000
@@ -187,30 +186,29 @@ func TestConsumerAssignmentInterval(t *testing.T) {
 	w.advance(1000)
 	require.NoError(t, b.join().Err)
 	require.Equal(t, int32(2), b.epoch, "the epoch of the current target")
-	settle(a, b)
+	heartbeatUntilStable(a, b)
 	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
-	require.Equal(t, "Assigning", w.described().State)
+	require.Equal(t, "Assigning", w.describeGroup().State)
 	w.replay()
 	w.core.SetConfig(config)
 	w.core.SetTopics(w.topics)
-	settle(a, b)
+	heartbeatUntilStable(a, b)
 	require.Empty(t, b.partitions("t"))
 	w.advance(1000)
-	settle(a, b)
+	heartbeatUntilStable(a, b)
 	require.Len(t, a.partitions("t"), 2)
 	require.Len(t, b.partitions("t"), 2)
 	require.Equal(t, int32(3), b.epoch)
-	require.Equal(t, "Stable", w.described().State)
+	require.Equal(t, "Stable", w.describeGroup().State)
 	a.sendEpoch(groups.EpochLeave)
-	settle(b)
+	heartbeatUntilStable(b)
 	require.Len(t, b.partitions("t"), 2, "the last remaining member also waits")
 	b.sendEpoch(groups.EpochLeave)
 	require.NoError(t, a.join().Err)
 	require.Equal(t, []int32{0, 1, 2, 3}, a.partitions("t"))
 }
 
-// A member that does not revoke its partitions in time is removed.
-func TestConsumerRebalanceTimeout(t *testing.T) {
+func TestMemberThatDoesNotRevokeInTimeIsRemoved(t *testing.T) {
 	w := newConsumerFixture(t, 2)
 	a, b := w.newClient("a"), w.newClient("b")
 	a.join()
@@ -227,17 +225,17 @@ func TestConsumerRebalanceTimeout(t *testing.T) {
 	require.ErrorIs(t, a.heartbeat().Err, messages.ErrUnknownMember)
 }
 
-func TestConsumerSessionEnds(t *testing.T) {
+func TestSessionTimeoutRemovesConsumerMember(t *testing.T) {
 	w := newConsumerFixture(t, 2)
 	a, b := w.newClient("a"), w.newClient("b")
 	a.join()
 	b.join()
-	settle(a, b)
+	heartbeatUntilStable(a, b)
 	w.advance(consumerSession - 1)
 	require.NoError(t, b.heartbeat().Err)
 	w.advance(1)
 	require.ErrorIs(t, a.heartbeat().Err, messages.ErrUnknownMember)
-	settle(b)
+	heartbeatUntilStable(b)
 	require.Equal(t, []int32{0, 1}, b.partitions("t"))
 	w.core.SetConfig(func() Config {
 		c := testConfig()
@@ -249,7 +247,7 @@ func TestConsumerSessionEnds(t *testing.T) {
 	require.NoError(t, b.heartbeat().Err)
 }
 
-func TestConsumerRefusals(t *testing.T) {
+func TestInvalidConsumerHeartbeatIsRejected(t *testing.T) {
 	text := func(s string) *string { return &s }
 	join := func(change func(*groups.ConsumerHeartbeat)) groups.ConsumerHeartbeat {
 		b := groups.ConsumerHeartbeat{Group: "g", Member: "x", RebalanceMillis: 1, Topics: []string{"t"}, Owned: []groups.TopicPartitions{}}
@@ -303,7 +301,7 @@ func TestConsumerRefusals(t *testing.T) {
 
 // A member that missed its new epoch may use the previous one, unless it claims partitions that
 // are no longer assigned to it.
-func TestConsumerEpochLost(t *testing.T) {
+func TestPreviousMemberEpochIsAcceptedAfterLostResponse(t *testing.T) {
 	w := newConsumerFixture(t, 2)
 	a, b := w.newClient("a"), w.newClient("b")
 	a.join()
@@ -323,33 +321,33 @@ func TestConsumerEpochLost(t *testing.T) {
 
 // A static member that leaves keeps its assignment until its session expires, so a restarted
 // process can take it over.
-func TestConsumerStatic(t *testing.T) {
+func TestStaticConsumerKeepsAssignmentAcrossRestart(t *testing.T) {
 	w := newConsumerFixture(t, 2)
 	a, b := w.newClient("a"), w.newClient("b")
 	a.joinRequest.Instance = "i"
 	a.join()
 	b.join()
-	settle(a, b)
-	epoch := w.described().Epoch
+	heartbeatUntilStable(a, b)
+	epoch := w.describeGroup().Epoch
 	require.Equal(t, groups.EpochStaticLeave, a.sendEpoch(groups.EpochStaticLeave).Epoch)
 	require.Nil(t, b.heartbeat().Assigned)
 	again := w.newClient("a2")
 	again.joinRequest.Instance = "i"
 	require.NoError(t, again.join().Err)
 	require.Equal(t, a.partitions("t"), again.partitions("t"))
-	require.Equal(t, epoch, w.described().Epoch, "nothing changes for others")
+	require.Equal(t, epoch, w.describeGroup().Epoch, "nothing changes for others")
 	require.ErrorIs(t, a.heartbeat().Err, messages.ErrFencedInstance)
 
 	again.sendEpoch(groups.EpochStaticLeave)
 	w.advance(consumerSession - 1)
 	b.heartbeat()
 	w.advance(1)
-	settle(b)
+	heartbeatUntilStable(b)
 	require.Equal(t, []int32{0, 1}, b.partitions("t"), "the static member's session expired")
 }
 
 // A pattern matches entire names and picks up new topics, except unauthorized ones.
-func TestConsumerRegex(t *testing.T) {
+func TestRegexSubscriptionTracksMatchingTopics(t *testing.T) {
 	w := newConsumerFixture(t, 2)
 	a := w.newClient("a")
 	pattern := "t.*"
@@ -357,15 +355,15 @@ func TestConsumerRegex(t *testing.T) {
 	a.joinRequest.Visible = func(name string) bool { return name != "t-secret" }
 	a.join()
 	require.Equal(t, []int32{0, 1}, a.partitions("t"))
-	w.setTopics(w.topics.set("t-secret", 1).set("not-t", 1))
+	w.setTopics(w.topics.withTopic("t-secret", 1).withTopic("not-t", 1))
 	r := a.joinRequest
 	r.Epoch, r.Owned = a.epoch, a.assigned
 	a.receive(w.send(r))
 	require.Equal(t, []string{"t"}, w.core.groups["g"].consumer.regexes[pattern].Topics)
-	w.setTopics(w.topics.set("t2", 1))
+	w.setTopics(w.topics.withTopic("t2", 1))
 	a.receive(w.send(r))
 	require.Equal(t, []int32{0}, a.partitions("t2"))
-	w.setTopics(w.topics.set("t", 3))
+	w.setTopics(w.topics.withTopic("t", 3))
 	r.Epoch, r.Owned = a.epoch, a.assigned
 	a.receive(w.send(r))
 	require.Equal(t, []int32{0, 1, 2}, a.partitions("t"), "more partitions")
@@ -378,7 +376,7 @@ func TestConsumerRegex(t *testing.T) {
 
 // A commit with an older member epoch is accepted only for partitions that the member has owned
 // since that epoch (KIP-1251).
-func TestConsumerCommits(t *testing.T) {
+func TestOffsetRequestsValidateMemberEpoch(t *testing.T) {
 	w := newConsumerFixture(t, 2)
 	a, b := w.newClient("a"), w.newClient("b")
 	a.join()
@@ -393,7 +391,7 @@ func TestConsumerCommits(t *testing.T) {
 	require.ErrorIs(t, commit("x", 2, 0), messages.ErrUnknownMember)
 	require.ErrorIs(t, commit("", -1, 0), messages.ErrUnknownMember)
 	b.join()
-	settle(a, b)
+	heartbeatUntilStable(a, b)
 	require.Equal(t, int32(3), a.epoch)
 	require.NoError(t, commit("a", 3, a.partitions("t")[0]))
 	require.NoError(t, commit("a", 2, a.partitions("t")[0]), "it has had it since epoch 2")
@@ -431,7 +429,7 @@ func TestConsumerResponsesWaitForWrite(t *testing.T) {
 	again := groups.ConsumerHeartbeat{Group: "g", Member: "a", Epoch: 2, RebalanceMillis: -1}
 	tc, td := w.send(again), w.send(groups.DescribeConsumer{Group: "g"})
 	require.Empty(t, w.responses)
-	w.store()
+	w.storeWrites()
 	require.Equal(t, int32(2), a.receive(ta).Epoch)
 	require.Equal(t, int32(3), b.receive(tb).Epoch)
 	a.receive(tc)
@@ -439,8 +437,7 @@ func TestConsumerResponsesWaitForWrite(t *testing.T) {
 	require.Equal(t, []int32{0, 1}, a.partitions("t"))
 }
 
-// Offsets of subscribed topics do not expire.
-func TestConsumerOffsetsExpire(t *testing.T) {
+func TestOnlyOffsetsOfUnsubscribedTopicsExpire(t *testing.T) {
 	w := newConsumerFixture(t, 1)
 	a := w.newClient("a")
 	a.join()
@@ -448,15 +445,15 @@ func TestConsumerOffsetsExpire(t *testing.T) {
 		require.NoError(t, w.commit(groups.Sender{Group: "g", Member: "a", Generation: a.epoch}, topic, 1))
 	}
 	w.now += retention
-	w.perform(w.core.Expire(w.now))
+	w.applyEffects(w.core.Expire(w.now))
 	require.Equal(t, int64(1), w.offset("t"))
 	require.Equal(t, int64(-1), w.offset("u"))
 	a.sendEpoch(groups.EpochLeave)
-	w.perform(w.core.Expire(w.now))
+	w.applyEffects(w.core.Expire(w.now))
 	require.Zero(t, w.core.Groups())
 }
 
-func TestAssignors(t *testing.T) {
+func TestAssignorsBalancePartitions(t *testing.T) {
 	ids := func(names ...string) (out []messages.TopicID) {
 		for _, n := range names {
 			out = append(out, topicID(n))

@@ -45,7 +45,7 @@ type ConsumerConfig struct {
 	Assignment int64
 }
 
-func (c Config) consumerOf(group string) ConsumerConfig {
+func (c Config) consumerConfigFor(group string) ConsumerConfig {
 	if own, ok := c.ConsumerOf[group]; ok {
 		return own
 	}
@@ -136,13 +136,13 @@ func (c *Core) Apply(r groups.Record) {
 	case r.Kind == groups.KindOffset && r.Tombstone:
 		if g != nil {
 			delete(g.offsets, offsetKey{r.Topic, r.Partition})
-			g.supersede(offsetKey{r.Topic, r.Partition})
+			g.discardPendingOffsets(offsetKey{r.Topic, r.Partition})
 			c.removeIfUnused(g)
 		}
 	case r.Kind == groups.KindOffset:
 		g = c.getOrCreate(r.Group)
 		g.offsets[offsetKey{r.Topic, r.Partition}] = *r.Offset
-		g.supersede(offsetKey{r.Topic, r.Partition})
+		g.discardPendingOffsets(offsetKey{r.Topic, r.Partition})
 	case r.Tombstone:
 		if g != nil {
 			if g.stored = false; g.state == Empty {
@@ -193,7 +193,7 @@ func (c *Core) Loaded(now int64) {
 			c.renewSession(now, m)
 		}
 		if g.consumer != nil {
-			c.loadedConsumer(now, g)
+			c.startConsumerTimeouts(now, g)
 		}
 	}
 }
@@ -209,7 +209,7 @@ func (c *Core) getOrCreate(id string) *group {
 
 // removeIfUnused drops a group that has no members, stored data or pending work.
 func (c *Core) removeIfUnused(g *group) {
-	if g.consumer == nil && g.share == nil && g.state == Empty && !g.stored && len(g.proposed) == 0 && g.writesInFlight == 0 && len(g.offsets) == 0 && len(g.members) == 0 && len(g.pending) == 0 && len(g.txns) == 0 && c.groups[g.id] == g {
+	if g.consumer == nil && g.share == nil && g.state == Empty && !g.stored && len(g.queuedRecords) == 0 && g.writesInFlight == 0 && len(g.offsets) == 0 && len(g.members) == 0 && len(g.pending) == 0 && len(g.txns) == 0 && c.groups[g.id] == g {
 		delete(c.groups, g.id)
 	}
 }
@@ -223,21 +223,21 @@ func (c *Core) Handle(now int64, ticket Ticket, uniqueID string, req groups.Requ
 	}
 	switch r := req.(type) {
 	case groups.Join:
-		c.join(now, ticket, uniqueID, r)
+		c.handleJoinGroup(now, ticket, uniqueID, r)
 	case groups.Sync:
-		c.sync(now, ticket, r)
+		c.handleSyncGroup(now, ticket, r)
 	case groups.Heartbeat:
-		c.reply(ticket, &groups.Done{Err: c.heartbeat(now, r)})
+		c.reply(ticket, &groups.Done{Err: c.handleHeartbeat(now, r)})
 	case groups.Leave:
-		c.leave(now, ticket, r)
+		c.handleLeaveGroup(now, ticket, r)
 	case groups.Commit:
-		c.commit(now, ticket, r)
+		c.commitOffsets(now, ticket, r)
 	case groups.Fetch:
-		c.reply(ticket, c.fetch(r))
+		c.reply(ticket, c.handleOffsetFetch(r))
 	case groups.DeleteOffsets:
 		c.afterWrites(r.Group, func() { c.deleteOffsets(ticket, r) })
 	case groups.Describe:
-		c.reply(ticket, c.describe(r))
+		c.reply(ticket, c.describeClassicGroup(r))
 	case groups.ConsumerHeartbeat:
 		c.consumerHeartbeat(now, ticket, uniqueID, r)
 	case groups.DescribeConsumer:
@@ -249,9 +249,9 @@ func (c *Core) Handle(now int64, ticket Ticket, uniqueID string, req groups.Requ
 	case groups.AlterShare:
 		c.afterWrites(r.Group, func() { c.alterShare(ticket, r) })
 	case groups.LookupOffsets:
-		c.reply(ticket, c.committed(r))
+		c.reply(ticket, c.lookupOffsets(r))
 	case groups.Clamp:
-		c.clamp(now, ticket, r)
+		c.clampOffsets(now, ticket, r)
 	case groups.Follow:
 		c.afterWrites(r.Group, func() { c.syncOffsets(now, ticket, r) })
 	case groups.Delete:
@@ -332,8 +332,9 @@ func (c *Core) reply(t Ticket, a groups.Response) {
 	}
 }
 
-// store emits a write. w.then runs once the write is durable.
-func (c *Core) store(w write) {
+// emitWrite asks the owner to append w to the log. The callback w.then runs once the write is
+// durable.
+func (c *Core) emitWrite(w write) {
 	c.lastWriteID++
 	w.classic = slices.ContainsFunc(w.records, func(r groups.Record) bool { return r.Kind == groups.KindGroup })
 	for _, g := range w.groups {
@@ -362,7 +363,7 @@ func (c *Core) List() []groups.Listed {
 			l.ProtocolType, l.State, l.Type = consumerType, g.consumer.state(), groups.TypeConsumer
 		}
 		if g.share != nil {
-			l.Offsets, l.Epoch = g.share.partitions(), g.share.epoch
+			l.Offsets, l.Epoch = g.share.partitionCount(), g.share.epoch
 			l.ProtocolType, l.State, l.Type = groups.TypeShare, Empty.String(), groups.TypeShare
 		}
 		out = append(out, l)

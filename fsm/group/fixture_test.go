@@ -10,7 +10,7 @@ import (
 )
 
 // fixture runs a Core on an in-memory log. Writes are stored immediately, unless deferWrites is
-// set and they wait for a call to store.
+// set and they wait for a call to storeWrites.
 type fixture struct {
 	t           *testing.T
 	core        *Core
@@ -44,30 +44,30 @@ func newFixture(t *testing.T) *fixture {
 	return &fixture{t: t, core: New(testConfig()), now: 1_000_000, responses: map[Ticket]groups.Response{}}
 }
 
-func (w *fixture) perform(e Effects) {
+func (w *fixture) applyEffects(e Effects) {
 	for _, r := range e.Replies {
 		require.NotContains(w.t, w.responses, r.Ticket, "a request must get only one response")
 		w.responses[r.Ticket] = r.Response
 	}
 	w.out = append(w.out, e.Writes...)
 	if !w.deferWrites {
-		w.store()
+		w.storeWrites()
 	}
 }
 
-func (w *fixture) store() {
+func (w *fixture) storeWrites() {
 	for len(w.out) > 0 {
 		next := w.out[0]
 		w.out = w.out[1:]
 		w.log = append(w.log, next.Records...)
-		w.perform(w.core.Stored(w.now, next.ID))
+		w.applyEffects(w.core.Stored(w.now, next.ID))
 	}
 }
 
 // send submits a request. Pass the returned ticket to responseTo.
 func (w *fixture) send(req groups.Request) Ticket {
 	w.ticket++
-	w.perform(w.core.Handle(w.now, w.ticket, fmt.Sprint("u", w.ticket), req))
+	w.applyEffects(w.core.Handle(w.now, w.ticket, fmt.Sprint("u", w.ticket), req))
 	return w.ticket
 }
 
@@ -80,7 +80,7 @@ func (w *fixture) advance(millis int64) {
 			break
 		}
 		w.now = max(w.now, at)
-		w.perform(w.core.Tick(w.now))
+		w.applyEffects(w.core.Tick(w.now))
 	}
 	w.now = until
 }
@@ -105,8 +105,8 @@ func responseTo[A groups.Response](w *fixture, t Ticket) A {
 	return a
 }
 
-// metadata encodes a classic consumer's subscription.
-func metadata(topics ...string) []byte {
+// encodeSubscription encodes a classic consumer's subscription.
+func encodeSubscription(topics ...string) []byte {
 	out := []byte{0, 0, 0, 0, 0, byte(len(topics))}
 	for _, t := range topics {
 		out = append(append(out, 0, byte(len(t))), t...)
@@ -123,28 +123,28 @@ func joinRequest(member, instance string, protocols ...string) groups.Join {
 		protocols = []string{"range"}
 	}
 	for _, p := range protocols {
-		j.Protocols = append(j.Protocols, groups.Protocol{Name: p, Metadata: metadata("t")})
+		j.Protocols = append(j.Protocols, groups.Protocol{Name: p, Metadata: encodeSubscription("t")})
 	}
 	return j
 }
 
-func who(j *groups.Joined) groups.Sender {
+func senderOf(j *groups.Joined) groups.Sender {
 	return groups.Sender{Group: "g", Generation: j.Generation, Member: j.Member}
 }
 
-// stable creates a Stable group of n members. The first is the leader.
-func (w *fixture) stable(n int) []*groups.Joined {
+// createStableGroup creates a Stable group of n members. The first is the leader.
+func (w *fixture) createStableGroup(n int) []*groups.Joined {
 	w.t.Helper()
 	var tickets []Ticket
 	for range n {
 		tickets = append(tickets, w.send(joinRequest("", "")))
 	}
 	w.advance(int64(n) * delay)
-	return w.settle(tickets...)
+	return w.syncMembers(tickets...)
 }
 
-// settle completes SyncGroup for the members with the given JoinGroup tickets.
-func (w *fixture) settle(tickets ...Ticket) []*groups.Joined {
+// syncMembers completes SyncGroup for the members with the given JoinGroup tickets.
+func (w *fixture) syncMembers(tickets ...Ticket) []*groups.Joined {
 	w.t.Helper()
 	var joined []*groups.Joined
 	var syncs []Ticket
@@ -152,7 +152,7 @@ func (w *fixture) settle(tickets ...Ticket) []*groups.Joined {
 		j := responseTo[*groups.Joined](w, t)
 		require.NoError(w.t, j.Err)
 		joined = append(joined, j)
-		s := groups.Sync{Sender: who(j)}
+		s := groups.Sync{Sender: senderOf(j)}
 		if j.Leader == j.Member {
 			s.Assignments = map[string][]byte{}
 			for _, m := range j.Members {
@@ -170,7 +170,7 @@ func (w *fixture) settle(tickets ...Ticket) []*groups.Joined {
 }
 
 func (w *fixture) heartbeat(j *groups.Joined) error {
-	return responseTo[*groups.Done](w, w.send(groups.Heartbeat{Sender: who(j)})).Err
+	return responseTo[*groups.Done](w, w.send(groups.Heartbeat{Sender: senderOf(j)})).Err
 }
 
 func (w *fixture) state() string {

@@ -73,10 +73,10 @@ type group struct {
 	classicWrites      int // The writes in flight that contain a classic group record.
 	afterClassicWrites []func(now int64)
 
-	share     *share          // Set only for a share group.
-	consumer  *consumer       // Set only for a consumer-protocol group.
-	proposed  []groups.Record // Records that are applied but not yet flushed.
-	lastFlush int64           // The ID of the latest write of proposed records.
+	share         *share          // Set only for a share group.
+	consumer      *consumer       // Set only for a consumer-protocol group.
+	queuedRecords []groups.Record // Records that are applied but not yet flushed.
+	lastFlush     int64           // The ID of the write that flushRecords emitted last.
 }
 
 // initialDelay is the state of the wait that lets more members join before an empty
@@ -128,8 +128,8 @@ func sameProtocols(a, b []groups.Protocol) bool {
 	return slices.EqualFunc(a, b, func(x, y groups.Protocol) bool { return x.Name == y.Name && string(x.Metadata) == string(y.Metadata) })
 }
 
-// sorted returns the members in join order.
-func (g *group) sorted() []*member {
+// sortedMembers returns the members in join order.
+func (g *group) sortedMembers() []*member {
 	out := make([]*member, 0, len(g.members))
 	for _, m := range g.members {
 		out = append(out, m)
@@ -138,8 +138,8 @@ func (g *group) sorted() []*member {
 	return out
 }
 
-// empty reports whether a group has no members.
-func (g *group) empty() bool {
+// isEmpty reports whether a group has no members.
+func (g *group) isEmpty() bool {
 	if g.consumer != nil {
 		return len(g.consumer.members) == 0
 	}
@@ -172,11 +172,11 @@ func (g *group) load(s *groups.State) {
 	}
 }
 
-// record returns the group's metadata record. If assignments is not nil, it replaces the members'
+// toRecord returns the group's metadata record. If assignments is not nil, it replaces the members'
 // current assignments.
-func (g *group) record(assignments map[string][]byte) groups.Record {
+func (g *group) toRecord(assignments map[string][]byte) groups.Record {
 	s := &groups.State{ProtocolType: g.protocolType, Generation: g.generation, Protocol: g.protocol, Leader: g.leader, SinceMillis: g.since}
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		assignment := m.assignment
 		if assignments != nil {
 			assignment = assignments[m.id]
@@ -223,7 +223,7 @@ func (g *group) allSupport(protocol string) bool {
 func (g *group) selectProtocol() string {
 	votes := map[string]int{}
 	best := ""
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		for _, p := range m.protocols {
 			if g.allSupport(p.Name) {
 				votes[p.Name]++

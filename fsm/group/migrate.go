@@ -46,19 +46,19 @@ func ParseMigration(s string) Migration {
 	return MigrateBoth
 }
 
-// makeConsumer creates a consumer-protocol group, or converts the classic group that has the same
+// createConsumerGroup creates a consumer-protocol group, or converts the classic group that has the same
 // ID.
-func (c *Core) makeConsumer(now int64, r groups.ConsumerHeartbeat) (*group, error) {
+func (c *Core) createConsumerGroup(now int64, r groups.ConsumerHeartbeat) (*group, error) {
 	g := c.getOrCreate(r.Group)
 	if len(g.members) > 0 {
 		if err := c.validateUpgrade(g); err != nil {
 			return nil, err
 		}
-		c.upgrade(now, g)
+		c.upgradeToConsumerProtocol(now, g)
 		return g, nil
 	}
 	if g.stored {
-		c.propose(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
+		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
 	}
 	g.resetClassic()
 	g.consumer = newConsumer()
@@ -94,17 +94,17 @@ func (c *Core) validateUpgrade(g *group) error {
 	return nil
 }
 
-// upgrade converts a classic group with members to the consumer protocol. The members keep their
+// upgradeToConsumerProtocol converts a classic group with members to the consumer protocol. The members keep their
 // assignments and continue to send classic requests.
-func (c *Core) upgrade(now int64, g *group) {
+func (c *Core) upgradeToConsumerProtocol(now int64, g *group) {
 	con := newConsumer()
-	generation, members := g.generation, g.sorted()
+	generation, members := g.generation, g.sortedMembers()
 	for _, m := range members {
 		c.replyToJoin(m, &groups.Joined{Err: messages.ErrRebalanceInProgress, Generation: -1, Member: m.id})
 		c.replyToSync(m, &groups.Synced{Err: messages.ErrRebalanceInProgress})
 	}
 	assignments := g.decodeAssignments(c.topics)
-	c.propose(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
+	c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
 	g.resetClassic()
 	g.consumer = con
 	for _, m := range members {
@@ -114,13 +114,13 @@ func (c *Core) upgrade(now int64, g *group) {
 		for _, p := range assignments[m.id] {
 			s.assigned[p] = generation
 		}
-		c.propose(g,
+		c.applyAndQueue(g,
 			groups.Record{Group: g.id, Member: m.id, Kind: groups.KindConsumerMember, ConsumerMember: &info},
 			groups.Record{Group: g.id, Member: m.id, Kind: groups.KindTarget, Target: &groups.Target{Partitions: topicPartitions(s.assigned.sorted())}},
-			s.record(g.id, m.id))
+			s.toRecord(g.id, m.id))
 		con.members[m.id].expires = c.wakeBy(now + m.sessionTimeout)
 	}
-	c.propose(g,
+	c.applyAndQueue(g,
 		groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: generation, Millis: now}},
 		groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: generation, Hash: c.topicsHash(con)}})
 }
@@ -129,7 +129,7 @@ func (c *Core) upgrade(now int64, g *group) {
 // the older member keeps it.
 func (g *group) decodeAssignments(topics Topics) map[string][]partition {
 	out, taken := map[string][]partition{}, map[partition]struct{}{}
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		assigned, ok := wire.DecodeAssignment(m.assignment)
 		if !ok {
 			continue
@@ -178,16 +178,16 @@ func (c *Core) encodeAssignment(m *consumerMember) []byte {
 	return wire.EncodeAssignment(sub.Version, out)
 }
 
-// downgrade converts a group that has only classic members back to the classic protocol and
+// downgradeToClassicProtocol converts a group that has only classic members back to the classic protocol and
 // triggers a rebalance. It returns false if that is not possible.
-func (c *Core) downgrade(now int64, g *group) bool {
+func (c *Core) downgradeToClassicProtocol(now int64, g *group) bool {
 	con := g.consumer
 	if c.config.Migration != MigrateDown && c.config.Migration != MigrateBoth || len(con.members) == 0 || len(con.members) > c.config.SizeMax {
 		return false
 	}
 	next := newGroup(g.id)
-	for _, m := range con.sorted() {
-		if !m.classic() {
+	for _, m := range con.sortedMembers() {
+		if !m.usesClassicProtocol() {
 			return false
 		}
 		c.seq++
@@ -202,9 +202,9 @@ func (c *Core) downgrade(now int64, g *group) bool {
 		return false
 	}
 	epoch := con.epoch
-	c.propose(g, con.tombstones(g.id)...)
+	c.applyAndQueue(g, con.tombstones(g.id)...)
 	g.members, g.protocolType, g.protocol, g.generation = next.members, consumerType, protocol, epoch
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		if m.instance != "" {
 			g.statics[m.instance] = m.id
 		}
@@ -214,8 +214,8 @@ func (c *Core) downgrade(now int64, g *group) bool {
 		c.renewSession(now, m)
 	}
 	g.setState(Stable, now)
-	c.propose(g, g.record(nil))
-	c.flush(g)
-	c.rebalance(now, g)
+	c.applyAndQueue(g, g.toRecord(nil))
+	c.flushRecords(g)
+	c.prepareRebalance(now, g)
 	return true
 }

@@ -10,8 +10,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// classicPair creates a stable classic group whose two members each own half of topic t.
-func classicPair(w *fixture) []*groups.Joined {
+// createTwoMemberClassicGroup creates a stable classic group whose two members each own half of topic t.
+func createTwoMemberClassicGroup(w *fixture) []*groups.Joined {
 	w.t.Helper()
 	joins := []Ticket{w.send(joinRequest("", "")), w.send(joinRequest("", ""))}
 	w.advance(2 * delay)
@@ -24,7 +24,7 @@ func classicPair(w *fixture) []*groups.Joined {
 		assignments[j.Member] = wire.EncodeAssignment(1, []groups.Partitions{{Topic: "t", Partitions: []int32{int32(i * 2), int32(i*2 + 1)}}})
 	}
 	for _, j := range out {
-		require.NoError(w.t, responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: who(j), Assignments: assignments})).Err)
+		require.NoError(w.t, responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: senderOf(j), Assignments: assignments})).Err)
 	}
 	return out
 }
@@ -34,7 +34,7 @@ func (w *fixture) rejoin(id string) (*groups.Joined, []groups.Partitions) {
 	w.t.Helper()
 	j := responseTo[*groups.Joined](w, w.send(joinRequest(id, "")))
 	require.NoError(w.t, j.Err)
-	s := responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: who(j)}))
+	s := responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: senderOf(j)}))
 	require.NoError(w.t, s.Err)
 	got, ok := wire.DecodeAssignment(s.Assignment)
 	require.True(w.t, ok)
@@ -43,19 +43,19 @@ func (w *fixture) rejoin(id string) (*groups.Joined, []groups.Partitions) {
 
 // A classic group is upgraded when a consumer-protocol member joins, and downgraded when it
 // leaves. Both changes survive a replay.
-func TestUpgrade(t *testing.T) {
+func TestGroupMigratesToConsumerProtocolAndBack(t *testing.T) {
 	w := newConsumerFixture(t, 4)
-	m := classicPair(w)
-	require.NoError(t, w.commit(who(m[0]), "t", 7))
+	m := createTwoMemberClassicGroup(w)
+	require.NoError(t, w.commit(senderOf(m[0]), "t", 7))
 	n := w.newClient("n")
 	require.NoError(t, n.join().Err)
 	require.Empty(t, n.partitions("t"))
-	d := w.described()
+	d := w.describeGroup()
 	require.Equal(t, "Reconciling", d.State)
 	require.Len(t, d.Members, 3)
 	require.ErrorIs(t, responseTo[*groups.Described](w, w.send(groups.Describe{Group: "g"})).Err, messages.ErrUnknownGroup)
 	require.Equal(t, groups.TypeConsumer, w.core.List()[0].Type)
-	require.NoError(t, w.commit(who(m[0]), "t", 8), "the classic member keeps its generation")
+	require.NoError(t, w.commit(senderOf(m[0]), "t", 8), "the classic member keeps its generation")
 	require.ErrorIs(t, w.heartbeat(m[0]), messages.ErrRebalanceInProgress)
 	w.replay()
 	require.ErrorIs(t, w.heartbeat(m[1]), messages.ErrRebalanceInProgress)
@@ -66,9 +66,9 @@ func TestUpgrade(t *testing.T) {
 		require.NoError(t, w.heartbeat(j))
 		old.Generation = j.Generation
 	}
-	settle(n)
+	heartbeatUntilStable(n)
 	require.Len(t, n.partitions("t"), 1)
-	require.Equal(t, "Stable", w.described().State)
+	require.Equal(t, "Stable", w.describeGroup().State)
 	require.Equal(t, int64(8), w.offset("t"))
 
 	require.NoError(t, n.sendEpoch(groups.EpochLeave).Err)
@@ -85,18 +85,18 @@ func TestUpgrade(t *testing.T) {
 
 func TestClassicMembersRejoinWhenTheirTopicsChange(t *testing.T) {
 	w := newConsumerFixture(t, 4)
-	m := classicPair(w)
+	m := createTwoMemberClassicGroup(w)
 	n := w.newClient("n")
 	n.join()
 	joined := make([]*groups.Joined, 2)
 	for i, old := range m {
 		joined[i], _ = w.rejoin(old.Member)
 	}
-	settle(n)
-	w.setTopics(w.topics.set("other", 1))
+	heartbeatUntilStable(n)
+	w.setTopics(w.topics.withTopic("other", 1))
 	require.NoError(t, w.heartbeat(joined[0]))
 	require.Equal(t, w.topics.version, w.core.groups["g"].consumer.topicsVersion)
-	w.setTopics(w.topics.set("t", 6))
+	w.setTopics(w.topics.withTopic("t", 6))
 	require.ErrorIs(t, w.heartbeat(joined[0]), messages.ErrRebalanceInProgress)
 	_, got := w.rejoin(joined[0].Member)
 	require.Len(t, got[0].Partitions, 2)
@@ -110,7 +110,7 @@ func TestMigrationRespectsPolicyAndProtocolType(t *testing.T) {
 			config := testConfig()
 			config.Migration = policy
 			w.core.SetConfig(config)
-			m := classicPair(w)
+			m := createTwoMemberClassicGroup(w)
 			n := w.newClient("n")
 			if policy == MigrateNever || policy == MigrateDown {
 				require.ErrorIs(t, n.join().Err, messages.ErrUnknownGroup)
@@ -136,7 +136,7 @@ func TestMigrationRespectsPolicyAndProtocolType(t *testing.T) {
 
 func TestEmptyGroupSwitchesProtocolAndKeepsOffsets(t *testing.T) {
 	w := newConsumerFixture(t, 4)
-	for _, m := range classicPair(w) {
+	for _, m := range createTwoMemberClassicGroup(w) {
 		w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m.Member}}})
 	}
 	require.NoError(t, w.commit(nonMember, "t", 7))
@@ -146,16 +146,16 @@ func TestEmptyGroupSwitchesProtocolAndKeepsOffsets(t *testing.T) {
 	w.replay()
 	require.NoError(t, n.heartbeat().Err)
 	n.sendEpoch(groups.EpochLeave)
-	require.Len(t, classicPair(w), 2)
+	require.Len(t, createTwoMemberClassicGroup(w), 2)
 	require.Equal(t, groups.TypeClassic, w.core.List()[0].Type)
 	require.Equal(t, int64(7), w.offset("t"))
 	w.replay()
 	require.Equal(t, "Stable", w.state())
 }
 
-func TestClassicMembersLeave(t *testing.T) {
+func TestLeaveGroupRemovesMembersOfMixedProtocolGroup(t *testing.T) {
 	w := newConsumerFixture(t, 4)
-	m := classicPair(w)
+	m := createTwoMemberClassicGroup(w)
 	n := w.newClient("n")
 	n.joinRequest.Instance = "i"
 	n.join()
@@ -167,14 +167,14 @@ func TestClassicMembersLeave(t *testing.T) {
 	require.NoError(t, errs[0])
 	require.ErrorIs(t, errs[1], messages.ErrUnknownMember)
 	require.ErrorIs(t, errs[2], messages.ErrFencedInstance)
-	settle(n)
+	heartbeatUntilStable(n)
 	require.Equal(t, []int32{1}, n.partitions("t"), "the classic member must revoke partition 3 first")
 	for range 2 { // Keep n's shorter session alive.
 		w.advance(session / 2)
 		n.heartbeat()
 	}
-	settle(n)
-	require.Len(t, w.described().Members, 1, "the session of the classic member is over")
+	heartbeatUntilStable(n)
+	require.Len(t, w.describeGroup().Members, 1, "the session of the classic member is over")
 	n.heartbeat()
 	require.NoError(t, leave(groups.LeavingMember{Instance: "i"})[0], "by an administrator")
 	require.ErrorIs(t, n.heartbeat().Err, messages.ErrUnknownMember)

@@ -9,20 +9,20 @@ import (
 	"kagami/messages/groups"
 )
 
-// committed returns a group's state and its offsets for the requested topics.
-func (c *Core) committed(r groups.LookupOffsets) *groups.LookupOffsetsResponse {
+// lookupOffsets returns a group's state and its offsets for the requested topics.
+func (c *Core) lookupOffsets(r groups.LookupOffsets) *groups.LookupOffsetsResponse {
 	out := &groups.LookupOffsetsResponse{}
 	g := c.groups[r.Group]
 	if g == nil {
 		return out
 	}
-	out.Type, out.State, out.Live = groups.TypeClassic, g.state.String(), !g.empty()
+	out.Type, out.State, out.Live = groups.TypeClassic, g.state.String(), !g.isEmpty()
 	if g.consumer != nil {
 		out.Type, out.State = groups.TypeConsumer, g.consumer.state()
 	}
 	for _, p := range g.offsetKeys() {
 		if _, ok := r.Topics[p.topic]; ok {
-			out.Positions = append(out.Positions, g.position(p, false))
+			out.Positions = append(out.Positions, g.committedPosition(p, false))
 		}
 	}
 	return out
@@ -37,7 +37,7 @@ const refreshDivisor = 4
 // in flight.
 func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 	g := c.groups[r.Group]
-	if g != nil && !g.empty() {
+	if g != nil && !g.isEmpty() {
 		c.reply(t, &groups.Committed{Err: fmt.Errorf("%w: %q has active members on this cluster", messages.ErrNonEmptyGroup, r.Group)})
 		return
 	}
@@ -68,7 +68,7 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 		c.reply(t, out)
 		return
 	}
-	c.store(write{records: records, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
+	c.emitWrite(write{records: records, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
 }
 
 func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset, p groups.FollowPosition, follows func(topic string) bool) error {
@@ -79,7 +79,7 @@ func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset
 	switch {
 	case !follows(p.Topic):
 		return fmt.Errorf("%w: topic %s is no longer active in the mirror", messages.ErrSettingsChanged, p.Topic)
-	case g != nil && g.unstable(at):
+	case g != nil && g.hasPendingTxnOffset(at):
 		return messages.ErrUnstableOffset
 	case previous != p.Expected:
 		return fmt.Errorf("%w: the committed offset is %d, expected %d", messages.ErrSettingsChanged, previous, p.Expected)
@@ -87,9 +87,11 @@ func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset
 	return nil
 }
 
-// clamp lowers offsets above the end of a truncated partition. A transaction's pending
-// offset above the end is superseded by the committed one, because it may still abort.
-func (c *Core) clamp(now int64, t Ticket, r groups.Clamp) {
+// clampOffsets lowers committed offsets that lie beyond the end of a truncated partition. If an
+// open transaction has a pending offset beyond the end, the group's committed offset is written
+// again, which discards the pending one. Committing a lowered pending offset would be wrong,
+// because the transaction may still abort.
+func (c *Core) clampOffsets(now int64, t Ticket, r groups.Clamp) {
 	at := offsetKey{r.Topic, r.Partition}
 	committed, above := map[string]*groups.Offset{}, map[string]struct{}{}
 	note := func(id string, o *groups.Offset, pending bool) {
@@ -110,7 +112,7 @@ func (c *Core) clamp(now int64, t Ticket, r groups.Clamp) {
 			}
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(c.inFlight)) { // Writes in flight precede this one in the log.
+	for _, id := range slices.Sorted(maps.Keys(c.inFlight)) { // Commits in flight will be applied first, so include them.
 		for _, rec := range c.inFlight[id].records {
 			if rec.Kind == groups.KindOffset && at == (offsetKey{rec.Topic, rec.Partition}) {
 				note(rec.Group, rec.Offset, c.inFlight[id].txn != nil)
@@ -130,5 +132,5 @@ func (c *Core) clamp(now int64, t Ticket, r groups.Clamp) {
 		w.records = append(w.records, groups.Record{Group: id, Kind: groups.KindOffset, Topic: r.Topic, Partition: r.Partition, Offset: o, Tombstone: o == nil})
 		w.groups = append(w.groups, c.getOrCreate(id))
 	}
-	c.store(w)
+	c.emitWrite(w)
 }

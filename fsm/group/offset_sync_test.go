@@ -12,10 +12,10 @@ import (
 	"kagami/messages/groups"
 )
 
-func always(string) bool { return true }
+func anyTopic(string) bool { return true }
 
 func offsetSyncRequest(topic string, previous, offset int64) groups.Follow {
-	return groups.Follow{Group: "g", Follows: always, Positions: []groups.FollowPosition{{
+	return groups.Follow{Group: "g", Follows: anyTopic, Positions: []groups.FollowPosition{{
 		Position: groups.Position{Topic: topic, Offset: offset, LeaderEpoch: 3, Metadata: "m"}, Expected: previous,
 	}}}
 }
@@ -55,9 +55,9 @@ func TestOffsetSyncComparesAndSets(t *testing.T) {
 func TestOffsetSyncKeepsLocalProgress(t *testing.T) {
 	w := newFixture(t)
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 50)))
-	m := w.stable(1)[0]
+	m := w.createStableGroup(1)[0]
 	require.ErrorIs(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), messages.ErrNonEmptyGroup)
-	require.NoError(t, w.commit(who(m), "t", 120))
+	require.NoError(t, w.commit(senderOf(m), "t", 120))
 	w.send(groups.Leave{Group: "g", Members: []groups.LeavingMember{{Member: m.Member}}})
 	require.ErrorIs(t, w.syncOffsets(offsetSyncRequest("t", 50, 40)), messages.ErrSettingsChanged)
 	require.Equal(t, int64(120), w.offset("t"))
@@ -71,7 +71,7 @@ func TestOffsetSyncWaitsForCommitsInFlight(t *testing.T) {
 	follow := w.send(offsetSyncRequest("t", 50, 40))
 	require.NotContains(t, w.responses, follow)
 	w.deferWrites = false
-	w.store()
+	w.storeWrites()
 	require.NoError(t, responseTo[*groups.Committed](w, commit).Err)
 	require.ErrorIs(t, responseTo[*groups.Committed](w, follow).Positions[0], messages.ErrSettingsChanged)
 	require.Equal(t, int64(70), w.offset("t"))
@@ -88,13 +88,13 @@ func TestOffsetSyncSkipsUnchangedOffsets(t *testing.T) {
 	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", 50, 50)))
 	require.Greater(t, len(w.log), stored)
 	w.advance(retention * 2 / 3)
-	w.perform(w.core.Expire(w.now))
+	w.applyEffects(w.core.Expire(w.now))
 	require.Equal(t, int64(50), w.offset("t"))
 }
 
 // Under random commits, joins and crashes, a sync must only replace the offset that it read, and
 // must never change a group that has members.
-func TestOffsetSyncSimulation(t *testing.T) {
+func TestOffsetSyncNeverOverwritesConcurrentCommits(t *testing.T) {
 	for seed := range uint64(200) {
 		w := newFixture(t)
 		rng := rand.New(rand.NewPCG(seed, 9))
@@ -116,7 +116,7 @@ func TestOffsetSyncSimulation(t *testing.T) {
 				r := offsetSyncRequest("t", previous, rng.Int64N(100))
 				r.Positions[0].Metadata = fmt.Sprint("f", previous)
 				g := w.core.groups["g"]
-				active, queued := g != nil && !g.empty(), len(w.out)
+				active, queued := g != nil && !g.isEmpty(), len(w.out)
 				w.send(r)
 				if active && len(w.out) > queued {
 					t.Fatalf("seed %d: offsets were synced into a group with members", seed)
@@ -125,15 +125,15 @@ func TestOffsetSyncSimulation(t *testing.T) {
 				w.send(commitRequest(nonMember, "t", rng.Int64N(100)))
 			case 5:
 				w.deferWrites = false
-				w.store()
-				if g := w.core.groups["g"]; member == nil && (g == nil || g.empty()) {
-					member = w.stable(1)[0]
+				w.storeWrites()
+				if g := w.core.groups["g"]; member == nil && (g == nil || g.isEmpty()) {
+					member = w.createStableGroup(1)[0]
 				} else if member == nil {
 					w.advance(2 * rebalance) // Expire a member whose leave was lost.
 				}
 			case 6:
 				if member != nil {
-					w.send(commitRequest(who(member), "t", rng.Int64N(100)))
+					w.send(commitRequest(senderOf(member), "t", rng.Int64N(100)))
 				}
 			case 7:
 				if member != nil {
@@ -151,7 +151,7 @@ func TestOffsetSyncSimulation(t *testing.T) {
 			}
 		}
 		w.deferWrites = false
-		w.store()
+		w.storeWrites()
 		at, followed := messages.NoOffset, 0
 		for i, r := range w.log {
 			if r.Kind != groups.KindOffset {
@@ -180,7 +180,7 @@ func (w *fixture) storeOldest() {
 	w.log = append(w.log, next.Records...)
 	hold := w.deferWrites
 	w.deferWrites = true
-	w.perform(w.core.Stored(w.now, next.ID))
+	w.applyEffects(w.core.Stored(w.now, next.ID))
 	w.deferWrites = hold
 }
 
@@ -210,9 +210,9 @@ func TestTruncationLowersCommittedOffsets(t *testing.T) {
 			row.before(w)
 			require.NoError(t, responseTo[*groups.Committed](w.fixture, w.send(groups.Clamp{Topic: "t", End: 10})).Err)
 			w.send(groups.Clamp{Topic: "t", Partition: 1})
-			require.NoError(t, w.end(1, true))
-			w.core = w.replayed()
-			got, _ := w.committed()
+			require.NoError(t, w.endTxn(1, true))
+			w.core = w.replayedCore()
+			got, _ := w.committedOffset()
 			require.Equal(t, row.want, got)
 		})
 	}

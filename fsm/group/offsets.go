@@ -10,8 +10,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// commit handles OffsetCommit and TxnOffsetCommit. It responds once the offsets are stored.
-func (c *Core) commit(now int64, t Ticket, r groups.Commit) {
+// commitOffsets handles OffsetCommit and TxnOffsetCommit. It responds once the offsets are stored.
+func (c *Core) commitOffsets(now int64, t Ticket, r groups.Commit) {
 	if err := c.validateCommit(now, r); err != nil {
 		c.reply(t, &groups.Committed{Err: err})
 		return
@@ -33,7 +33,7 @@ func (c *Core) commit(now int64, t Ticket, r groups.Commit) {
 		c.reply(t, out)
 		return
 	}
-	c.store(write{records: records, txn: r.Txn, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
+	c.emitWrite(write{records: records, txn: r.Txn, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
 }
 
 // validateCommit accepts commits from members of the current generation, and from any client if
@@ -62,7 +62,7 @@ func (c *Core) validateCommit(now int64, r groups.Commit) error {
 	case anonymous:
 		return fmt.Errorf("%w: group %q is active, so only its members can commit", messages.ErrUnknownMember, g.id)
 	}
-	m, err := g.find(w.Member, w.Instance)
+	m, err := g.findMember(w.Member, w.Instance)
 	switch {
 	case err != nil:
 		return err
@@ -79,8 +79,8 @@ func (c *Core) validateCommit(now int64, r groups.Commit) error {
 	return nil
 }
 
-// fetch handles OffsetFetch.
-func (c *Core) fetch(r groups.Fetch) *groups.Fetched {
+// handleOffsetFetch handles OffsetFetch.
+func (c *Core) handleOffsetFetch(r groups.Fetch) *groups.Fetched {
 	g := c.groups[r.Group]
 	if g != nil && g.consumer != nil {
 		if err := g.consumer.validateFetch(r); err != nil {
@@ -96,7 +96,7 @@ func (g *group) fetchOffsets(r groups.Fetch) *groups.Fetched {
 	if r.All {
 		if g != nil {
 			for _, p := range g.offsetKeys() {
-				out.Positions = append(out.Positions, g.position(p, r.RequireStable))
+				out.Positions = append(out.Positions, g.committedPosition(p, r.RequireStable))
 			}
 		}
 		return out
@@ -107,7 +107,7 @@ func (g *group) fetchOffsets(r groups.Fetch) *groups.Fetched {
 			if g == nil {
 				out.Positions = append(out.Positions, noOffset(p))
 			} else {
-				out.Positions = append(out.Positions, g.position(p, r.RequireStable))
+				out.Positions = append(out.Positions, g.committedPosition(p, r.RequireStable))
 			}
 		}
 	}
@@ -118,10 +118,10 @@ func noOffset(p offsetKey) groups.Position {
 	return groups.Position{Topic: p.topic, Partition: p.partition, Offset: messages.NoOffset, LeaderEpoch: messages.NoEpoch}
 }
 
-// position returns a committed offset. If stable is set, it reports an error while a transaction
+// committedPosition returns a committed offset. If stable is set, it reports an error while a transaction
 // has a pending offset for the partition.
-func (g *group) position(p offsetKey, stable bool) groups.Position {
-	if stable && g.unstable(p) {
+func (g *group) committedPosition(p offsetKey, stable bool) groups.Position {
+	if stable && g.hasPendingTxnOffset(p) {
 		out := noOffset(p)
 		out.Err = messages.ErrUnstableOffset
 		return out
@@ -133,8 +133,8 @@ func (g *group) position(p offsetKey, stable bool) groups.Position {
 	return groups.Position{Topic: p.topic, Partition: p.partition, Offset: o.Offset, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata}
 }
 
-// unstable reports whether an open transaction has a pending offset for p.
-func (g *group) unstable(p offsetKey) bool {
+// hasPendingTxnOffset reports whether an open transaction has a pending offset for p.
+func (g *group) hasPendingTxnOffset(p offsetKey) bool {
 	for _, offsets := range g.txns {
 		if _, ok := offsets[p]; ok {
 			return true
@@ -166,7 +166,7 @@ func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 	case g == nil:
 		c.reply(t, &groups.Committed{Err: fmt.Errorf("%w: %q", messages.ErrUnknownGroup, r.Group)})
 		return
-	case !g.empty() && !g.hasSubscriptions():
+	case !g.isEmpty() && !g.hasSubscriptions():
 		c.reply(t, &groups.Committed{Err: fmt.Errorf("%w: %q", messages.ErrNonEmptyGroup, r.Group)})
 		return
 	}
@@ -177,7 +177,7 @@ func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 		for _, n := range topic.Partitions {
 			var err error
 			p := offsetKey{topic.Topic, n}
-			if _, ok := g.offsets[p]; !g.empty() && (reads || !known) {
+			if _, ok := g.offsets[p]; !g.isEmpty() && (reads || !known) {
 				err = fmt.Errorf("%w: %q", messages.ErrGroupSubscribed, topic.Topic)
 			} else if ok {
 				records = append(records, g.tombstone(p))
@@ -189,7 +189,7 @@ func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 		c.reply(t, out)
 		return
 	}
-	c.store(write{records: records, groups: []*group{g}, then: func(int64) { c.reply(t, out) }})
+	c.emitWrite(write{records: records, groups: []*group{g}, then: func(int64) { c.reply(t, out) }})
 }
 
 // consumerType is the protocol type that Kafka consumers send in JoinGroup.
@@ -202,36 +202,36 @@ func (c *Core) deleteGroup(t Ticket, r groups.Delete) {
 	case g == nil:
 		c.reply(t, &groups.Done{Err: fmt.Errorf("%w: %q", messages.ErrUnknownGroup, r.Group)})
 		return
-	case !g.empty():
+	case !g.isEmpty():
 		c.reply(t, &groups.Done{Err: fmt.Errorf("%w: %q", messages.ErrNonEmptyGroup, r.Group)})
 		return
 	}
 	clear(g.pending)
-	c.erase(g, g.allOffsetKeys(), func(int64) { c.reply(t, &groups.Done{}) })
+	c.writeTombstones(g, g.allOffsetKeys(), func(int64) { c.reply(t, &groups.Done{}) })
 }
 
-// erase writes tombstones for offsets, and for the group if it then has neither offsets nor
-// members.
-func (c *Core) erase(g *group, gone []offsetKey, then func(now int64)) {
+// writeTombstones deletes the given offsets. It also deletes the group if that leaves the group
+// with neither offsets nor members.
+func (c *Core) writeTombstones(g *group, gone []offsetKey, then func(now int64)) {
 	var records []groups.Record
 	for _, p := range gone {
 		records = append(records, g.tombstone(p))
 	}
-	if g.empty() && len(gone) >= len(g.offsets) {
+	if g.isEmpty() && len(gone) >= len(g.offsets) {
 		if g.stored {
 			records = append(records, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
 		}
 		if g.consumer != nil {
-			c.propose(g, g.consumer.tombstones(g.id)...) // Apply now, so that a concurrent join creates a new group.
-			c.flush(g)
+			c.applyAndQueue(g, g.consumer.tombstones(g.id)...) // Apply now, so that a concurrent join creates a new group.
+			c.flushRecords(g)
 		}
 	}
-	for len(records) > eraseMax {
-		c.store(write{records: records[:eraseMax], groups: []*group{g}})
-		records = records[eraseMax:]
+	for len(records) > tombstonesPerBatch {
+		c.emitWrite(write{records: records[:tombstonesPerBatch], groups: []*group{g}})
+		records = records[tombstonesPerBatch:]
 	}
 	if len(records) > 0 {
-		c.store(write{records: records, groups: []*group{g}, then: then})
+		c.emitWrite(write{records: records, groups: []*group{g}, then: then})
 		return
 	}
 	switch w := c.inFlight[g.lastFlush]; {
@@ -244,8 +244,8 @@ func (c *Core) erase(g *group, gone []offsetKey, then func(now int64)) {
 	c.removeIfUnused(g)
 }
 
-// eraseMax limits the tombstones in one batch.
-const eraseMax = 1000
+// tombstonesPerBatch limits the tombstones in one batch.
+const tombstonesPerBatch = 1000
 
 // Expire deletes expired offsets, and groups that have neither members nor offsets.
 func (c *Core) Expire(now int64) Effects {
@@ -256,23 +256,24 @@ func (c *Core) Expire(now int64) Effects {
 		}
 		var gone []offsetKey
 		for _, p := range g.offsetKeys() {
-			if c.expired(now, g, p) {
+			if c.offsetExpired(now, g, p) {
 				gone = append(gone, p)
 			}
 		}
-		if len(gone) > 0 || g.empty() && (g.stored || g.consumer != nil) && len(g.offsets) == 0 && len(g.pending) == 0 {
-			c.erase(g, gone, nil)
+		if len(gone) > 0 || g.isEmpty() && (g.stored || g.consumer != nil) && len(g.offsets) == 0 && len(g.pending) == 0 {
+			c.writeTombstones(g, gone, nil)
 		}
 	}
 	return c.takeEffects()
 }
 
-// expired implements KIP-211. Retention counts from when a classic group became empty. For
-// standalone consumers and unsubscribed topics, it counts from the commit.
-func (c *Core) expired(now int64, g *group, p offsetKey) bool {
+// offsetExpired reports whether an offset has outlived its retention (KIP-211). Retention counts
+// from when a classic group became empty. For standalone consumers and unsubscribed topics, it
+// counts from the commit.
+func (c *Core) offsetExpired(now int64, g *group, p offsetKey) bool {
 	o := g.offsets[p]
 	if o.ExpireMillis != -1 {
-		return (g.empty() || g.hasSubscriptions()) && now >= o.ExpireMillis && !g.subscribesTo(p.topic)
+		return (g.isEmpty() || g.hasSubscriptions()) && now >= o.ExpireMillis && !g.subscribesTo(p.topic)
 	}
 	from := o.CommitMillis
 	switch {
@@ -292,7 +293,7 @@ func (c *Core) expired(now int64, g *group, p offsetKey) bool {
 // subscribesTo reports whether a member subscribes to a topic, assuming that it does if its
 // subscription cannot be decoded.
 func (g *group) subscribesTo(topic string) bool {
-	if g.empty() {
+	if g.isEmpty() {
 		return false
 	}
 	yes, known := g.subscribed(topic, wire.SubscribedTopics)
@@ -305,7 +306,7 @@ func (c *Core) TopicsGone(exists func(topic string) bool) Effects {
 		g := c.groups[id]
 		c.afterWrites(id, func() {
 			if g.share != nil {
-				c.shareTopicsGone(g, exists)
+				c.removeDeletedShareTopics(g, exists)
 			}
 			var gone []offsetKey
 			for _, p := range g.offsetKeys() {
@@ -314,15 +315,15 @@ func (c *Core) TopicsGone(exists func(topic string) bool) Effects {
 				}
 			}
 			if len(gone) > 0 {
-				c.erase(g, gone, nil)
+				c.writeTombstones(g, gone, nil)
 			}
 		})
 	}
 	return c.takeEffects()
 }
 
-// describe handles DescribeGroups for one group.
-func (c *Core) describe(r groups.Describe) *groups.Described {
+// describeClassicGroup handles DescribeGroups for one group.
+func (c *Core) describeClassicGroup(r groups.Describe) *groups.Described {
 	g := c.groups[r.Group]
 	if g == nil {
 		return &groups.Described{Err: fmt.Errorf("%w: group %s", messages.ErrUnknownGroup, r.Group), State: Dead.String()}
@@ -334,7 +335,7 @@ func (c *Core) describe(r groups.Describe) *groups.Described {
 	if g.state == Stable {
 		out.Protocol = g.protocol
 	}
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		d := groups.DescribedMember{Member: m.id, Instance: m.instance, ClientID: m.clientID, ClientHost: m.host}
 		if g.state == Stable {
 			d.Metadata, d.Assignment = m.metadata(g.protocol), m.assignment

@@ -9,29 +9,28 @@ import (
 	"kagami/messages/groups"
 )
 
-func TestCommitFencing(t *testing.T) {
+func TestCommitRequiresCurrentMemberAndGeneration(t *testing.T) {
 	w := newFixture(t)
 	require.ErrorIs(t, w.commit(groups.Sender{Group: "g", Generation: 1, Member: "x"}, "t", 1), messages.ErrIllegalGeneration)
 	require.Zero(t, w.core.Groups())
 	require.NoError(t, w.commit(nonMember, "t", 1), "an empty group accepts any commit")
-	m := w.stable(1)[0]
+	m := w.createStableGroup(1)[0]
 	require.ErrorIs(t, w.commit(nonMember, "t", 2), messages.ErrUnknownMember)
-	stale := who(m)
+	stale := senderOf(m)
 	stale.Generation--
 	require.ErrorIs(t, w.commit(stale, "t", 2), messages.ErrIllegalGeneration)
-	require.NoError(t, w.commit(who(m), "t", 3))
+	require.NoError(t, w.commit(senderOf(m), "t", 3))
 	require.Equal(t, int64(3), w.offset("t"))
 	other := w.send(joinRequest("", ""))
-	require.NoError(t, w.commit(who(m), "t", 4), "a member may commit before it rejoins")
+	require.NoError(t, w.commit(senderOf(m), "t", 4), "a member may commit before it rejoins")
 	again := w.send(joinRequest(m.Member, ""))
 	next := responseTo[*groups.Joined](w, again)
-	require.ErrorIs(t, w.commit(who(next), "t", 5), messages.ErrRebalanceInProgress)
-	w.settle(again, other)
-	require.NoError(t, w.commit(who(next), "t", 5))
+	require.ErrorIs(t, w.commit(senderOf(next), "t", 5), messages.ErrRebalanceInProgress)
+	w.syncMembers(again, other)
+	require.NoError(t, w.commit(senderOf(next), "t", 5))
 }
 
-// A commit is neither acknowledged nor visible before it is durable.
-func TestCommitIsStoredFirst(t *testing.T) {
+func TestCommitIsAcknowledgedAndVisibleOnlyWhenDurable(t *testing.T) {
 	w := newFixture(t)
 	w.deferWrites = true
 	c := w.send(commitRequest(nonMember, "t", 9))
@@ -40,7 +39,7 @@ func TestCommitIsStoredFirst(t *testing.T) {
 	del := w.send(groups.Delete{Group: "g"})
 	require.NotContains(t, w.responses, del, "the deletion waits for the commit")
 	w.deferWrites = false
-	w.store()
+	w.storeWrites()
 	require.NoError(t, responseTo[*groups.Committed](w, c).Err)
 	require.NoError(t, responseTo[*groups.Done](w, del).Err)
 	require.Zero(t, w.core.Groups())
@@ -48,7 +47,7 @@ func TestCommitIsStoredFirst(t *testing.T) {
 	require.Zero(t, w.core.Groups(), "the tombstones are in the log")
 }
 
-func TestCommitOfManyPositions(t *testing.T) {
+func TestOversizedCommitMetadataFailsOnlyItsPartition(t *testing.T) {
 	w := newFixture(t)
 	got := responseTo[*groups.Committed](w, w.send(groups.Commit{Sender: nonMember, RetentionMillis: -1, Positions: []groups.Position{
 		{Topic: "a", Offset: 1, Metadata: "0123456789"}, {Topic: "b", Offset: 2, Metadata: "01234567890"},
@@ -59,14 +58,14 @@ func TestCommitOfManyPositions(t *testing.T) {
 	require.Equal(t, []groups.Position{{Topic: "a", Offset: 1, Metadata: "0123456789"}}, all.Positions)
 }
 
-func TestDeletes(t *testing.T) {
+func TestGroupsAndOffsetsInUseCannotBeDeleted(t *testing.T) {
 	w := newFixture(t)
 	del := groups.DeleteOffsets{Group: "g", Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}, {Topic: "u", Partitions: []int32{0}}}}
 	require.ErrorIs(t, responseTo[*groups.Committed](w, w.send(del)).Err, messages.ErrUnknownGroup)
 	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err, messages.ErrUnknownGroup)
-	m := w.stable(1)[0]
-	require.NoError(t, w.commit(who(m), "t", 1))
-	require.NoError(t, w.commit(who(m), "u", 1))
+	m := w.createStableGroup(1)[0]
+	require.NoError(t, w.commit(senderOf(m), "t", 1))
+	require.NoError(t, w.commit(senderOf(m), "u", 1))
 	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err, messages.ErrNonEmptyGroup)
 	got := responseTo[*groups.Committed](w, w.send(del))
 	require.ErrorIs(t, got.Positions[0], messages.ErrGroupSubscribed)
@@ -81,31 +80,31 @@ func TestDeletes(t *testing.T) {
 
 func TestOffsetsExpireAfterRetention(t *testing.T) {
 	w := newFixture(t)
-	m := w.stable(1)[0]
-	require.NoError(t, w.commit(who(m), "t", 1))
-	require.NoError(t, w.commit(who(m), "unread", 1))
+	m := w.createStableGroup(1)[0]
+	require.NoError(t, w.commit(senderOf(m), "t", 1))
+	require.NoError(t, w.commit(senderOf(m), "unread", 1))
 	for range retention / (session - 1) {
 		w.advance(session - 1)
 		require.NoError(t, w.heartbeat(m))
 	}
 	w.advance(session - 1)
-	w.perform(w.core.Expire(w.now))
+	w.applyEffects(w.core.Expire(w.now))
 	require.Equal(t, []int64{1, -1}, []int64{w.offset("t"), w.offset("unread")}, "the members read t")
 	w.advance(session)
 	require.Equal(t, "Empty", w.state())
 	w.advance(retention - session)
-	w.perform(w.core.Expire(w.now))
+	w.applyEffects(w.core.Expire(w.now))
 	require.Equal(t, int64(1), w.offset("t"), "the time counts from when it became empty")
 	w.advance(session)
-	w.perform(w.core.Expire(w.now))
+	w.applyEffects(w.core.Expire(w.now))
 	require.Zero(t, w.core.Groups())
 
 	require.NoError(t, w.commit(nonMember, "t", 1))
 	w.advance(retention - 1)
-	w.perform(w.core.Expire(w.now))
+	w.applyEffects(w.core.Expire(w.now))
 	require.Equal(t, int64(1), w.offset("t"))
 	w.advance(1)
-	w.perform(w.core.Expire(w.now))
+	w.applyEffects(w.core.Expire(w.now))
 	require.Zero(t, w.core.Groups())
 }
 
@@ -113,7 +112,7 @@ func TestOffsetsOfDeletedTopicsAreRemoved(t *testing.T) {
 	w := newFixture(t)
 	require.NoError(t, w.commit(nonMember, "t", 1))
 	require.NoError(t, w.commit(nonMember, "gone", 1))
-	w.perform(w.core.TopicsGone(func(topic string) bool { return topic == "t" }))
+	w.applyEffects(w.core.TopicsGone(func(topic string) bool { return topic == "t" }))
 	require.Equal(t, []int64{1, -1}, []int64{w.offset("t"), w.offset("gone")})
 }
 

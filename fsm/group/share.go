@@ -18,13 +18,13 @@ type share struct {
 	topics map[messages.TopicID]groups.ShareTopic
 }
 
-func (s *share) sorted() []groups.ShareTopic {
+func (s *share) sortedTopics() []groups.ShareTopic {
 	out := slices.AppendSeq([]groups.ShareTopic{}, maps.Values(s.topics))
 	slices.SortFunc(out, func(a, b groups.ShareTopic) int { return bytes.Compare(a.ID[:], b.ID[:]) })
 	return out
 }
 
-func (s *share) partitions() (n int) {
+func (s *share) partitionCount() (n int) {
 	for _, t := range s.topics {
 		n += len(t.Partitions)
 	}
@@ -61,7 +61,7 @@ func (c *Core) handleShare(t Ticket, g *group, req groups.Request) {
 	other := fmt.Errorf("%w: group %s is a share group", messages.ErrUnknownGroup, g.id)
 	switch r := req.(type) {
 	case groups.LookupShare:
-		c.reply(t, &groups.LookupShareResponse{State: Empty.String(), Epoch: g.share.epoch, Topics: g.share.sorted()})
+		c.reply(t, &groups.LookupShareResponse{State: Empty.String(), Epoch: g.share.epoch, Topics: g.share.sortedTopics()})
 	case groups.AlterShare:
 		c.afterWrites(g.id, func() { c.alterShare(t, r) })
 	case groups.Delete:
@@ -117,7 +117,7 @@ func (c *Core) alterShare(t Ticket, r groups.AlterShare) {
 		c.reply(t, &groups.Done{})
 		return
 	}
-	records = append(records, groups.Record{Group: r.Group, Kind: groups.KindSharePartitions, SharePartitions: &groups.SharePartitions{Topics: updated.sorted()}})
+	records = append(records, groups.Record{Group: r.Group, Kind: groups.KindSharePartitions, SharePartitions: &groups.SharePartitions{Topics: updated.sortedTopics()}})
 	c.storeShare(t, c.getOrCreate(r.Group), records)
 }
 
@@ -127,7 +127,7 @@ func (c *Core) storeShare(t Ticket, g *group, records []groups.Record) {
 	for _, r := range records {
 		c.applyShare(r)
 	}
-	c.store(write{records: records, applied: true, groups: []*group{g}, then: func(int64) { c.reply(t, &groups.Done{}) }})
+	c.emitWrite(write{records: records, applied: true, groups: []*group{g}, then: func(int64) { c.reply(t, &groups.Done{}) }})
 }
 
 func sameShare(a, b map[messages.TopicID]groups.ShareTopic) bool {
@@ -145,8 +145,8 @@ func (c *Core) deleteShare(t Ticket, id string) {
 	c.storeShare(t, g, []groups.Record{{Group: id, Kind: groups.KindSharePartitions, Tombstone: true}, {Group: id, Kind: groups.KindShare, Tombstone: true}})
 }
 
-// shareTopicsGone removes deleted topics from a share group.
-func (c *Core) shareTopicsGone(g *group, exists func(topic string) bool) {
+// removeDeletedShareTopics removes deleted topics from a share group.
+func (c *Core) removeDeletedShareTopics(g *group, exists func(topic string) bool) {
 	var gone []messages.TopicID
 	for id, t := range g.share.topics {
 		if !exists(t.Name) {

@@ -15,15 +15,15 @@ func (w *fixture) alterShare(r groups.AlterShare) error {
 	return responseTo[*groups.Done](w, w.send(r)).Err
 }
 
-func (w *fixture) share() *groups.LookupShareResponse {
+func (w *fixture) lookupShareGroup() *groups.LookupShareResponse {
 	w.t.Helper()
 	return responseTo[*groups.LookupShareResponse](w, w.send(groups.LookupShare{Group: "g"}))
 }
 
-func TestShareGroup(t *testing.T) {
+func TestShareGroupPersistsAndRejectsOtherGroupRequests(t *testing.T) {
 	w := newFixture(t)
 	one, two := messages.TopicID{1}, messages.TopicID{2}
-	require.ErrorIs(t, w.share().Err, messages.ErrUnknownGroup)
+	require.ErrorIs(t, w.lookupShareGroup().Err, messages.ErrUnknownGroup)
 	require.ErrorIs(t, w.alterShare(groups.AlterShare{Remove: []messages.TopicID{one}}), messages.ErrUnknownGroup)
 	require.NoError(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: two, Name: "u", Partitions: []int32{1}}, {ID: one, Name: "t", Partitions: []int32{2, 0}}}}))
 	require.NoError(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1, 0}}}}))
@@ -31,9 +31,9 @@ func TestShareGroup(t *testing.T) {
 	require.NoError(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1}}}}))
 	require.Len(t, w.log, stored, "an unchanged group is not stored again")
 	want := &groups.LookupShareResponse{State: "Empty", Epoch: 1, Topics: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{0, 1, 2}}, {ID: two, Name: "u", Partitions: []int32{1}}}}
-	require.Equal(t, want, w.share())
+	require.Equal(t, want, w.lookupShareGroup())
 	w.replay()
-	require.Equal(t, want, w.share())
+	require.Equal(t, want, w.lookupShareGroup())
 	require.Equal(t, groups.Listed{Group: "g", ProtocolType: "share", State: "Empty", Type: "share", Offsets: 4, Epoch: 1}, w.core.List()[0])
 
 	// Requests for other group types are rejected.
@@ -45,18 +45,18 @@ func TestShareGroup(t *testing.T) {
 	require.ErrorIs(t, responseTo[*groups.Committed](w, w.send(offsetSyncRequest("t", messages.NoOffset, 5))).Err, messages.ErrUnknownGroup)
 	require.Equal(t, groups.TypeShare, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g"})).Type)
 	w.advance(retention * 2)
-	w.perform(w.core.Expire(w.now))
-	require.Equal(t, want, w.share(), "share groups do not expire")
+	w.applyEffects(w.core.Expire(w.now))
+	require.Equal(t, want, w.lookupShareGroup(), "share groups do not expire")
 
-	w.perform(w.core.TopicsGone(func(topic string) bool { return topic == "u" }))
-	require.Equal(t, want.Topics[1:], w.share().Topics)
+	w.applyEffects(w.core.TopicsGone(func(topic string) bool { return topic == "u" }))
+	require.Equal(t, want.Topics[1:], w.lookupShareGroup().Topics)
 	require.NoError(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err)
 	require.Zero(t, w.core.Groups())
 	w.replay()
 	require.Zero(t, w.core.Groups())
 	require.NoError(t, w.commit(nonMember, "t", 1))
 	require.ErrorIs(t, w.alterShare(groups.AlterShare{Add: []groups.ShareTopic{{ID: one, Name: "t", Partitions: []int32{1}}}}), messages.ErrUnknownGroup, "a group of another type is never overwritten")
-	require.ErrorIs(t, w.share().Err, messages.ErrUnknownGroup)
+	require.ErrorIs(t, w.lookupShareGroup().Err, messages.ErrUnknownGroup)
 }
 
 func TestShareGroupRejectsJoinWhileBeingCreated(t *testing.T) {
@@ -66,6 +66,6 @@ func TestShareGroupRejectsJoinWhileBeingCreated(t *testing.T) {
 	require.NotContains(t, w.responses, alter)
 	require.ErrorIs(t, responseTo[*groups.Joined](w, w.send(joinRequest("", ""))).Err, messages.ErrInconsistentProtocol)
 	w.deferWrites = false
-	w.store()
+	w.storeWrites()
 	require.NoError(t, responseTo[*groups.Done](w, alter).Err)
 }

@@ -52,7 +52,7 @@ func (s *sim) fail(format string, args ...any) {
 	for _, l := range last {
 		s.t.Log(l)
 	}
-	s.t.Fatalf("seed %d: %s (GROUP_SIM_SEED=%d go test ./fsm/group -run TestConsumerSim)", s.seed, fmt.Sprintf(format, args...), s.seed)
+	s.t.Fatalf("seed %d: %s (GROUP_SIM_SEED=%d go test ./fsm/group -run TestAssignmentsConvergeUnderRandomFaults)", s.seed, fmt.Sprintf(format, args...), s.seed)
 }
 
 func (p *simConsumer) name() string { return p.id + "/" + p.instance }
@@ -177,7 +177,7 @@ func (s *sim) receive() {
 			s.onJoinResponse(p, a)
 		case *groups.Synced:
 			if p.joinResponse = nil; a.Err != nil {
-				s.fenced(p, a.Err)
+				s.resetAfterError(p, a.Err)
 				continue
 			}
 			assigned, ok := wire.DecodeAssignment(a.Assignment)
@@ -188,13 +188,13 @@ func (s *sim) receive() {
 			}
 		case *groups.Done:
 			if a.Err != nil {
-				s.fenced(p, a.Err)
+				s.resetAfterError(p, a.Err)
 			}
 		}
 	}
 }
 
-func (s *sim) fenced(p *simConsumer, err error) {
+func (s *sim) resetAfterError(p *simConsumer, err error) {
 	s.tracef("%s: %v", p.name(), err)
 	id := p.id
 	p.reset()
@@ -213,7 +213,7 @@ func (s *sim) onJoinResponse(p *simConsumer, a *groups.Joined) {
 	case errors.Is(a.Err, messages.ErrMemberIDRequired):
 		p.id = a.Member
 	case a.Err != nil:
-		s.fenced(p, a.Err)
+		s.resetAfterError(p, a.Err)
 	default:
 		p.id, p.epoch, p.joinResponse = a.Member, a.Generation, a
 	}
@@ -221,7 +221,7 @@ func (s *sim) onJoinResponse(p *simConsumer, a *groups.Joined) {
 
 func (s *sim) onHeartbeatResponse(p *simConsumer, a *groups.ConsumerHeartbeatResponse) {
 	if a.Err != nil {
-		s.fenced(p, a.Err)
+		s.resetAfterError(p, a.Err)
 		return
 	}
 	if p.joined && a.Epoch < p.epoch {
@@ -302,7 +302,7 @@ func (s *sim) checkReplayMatches() {
 		out.Epoch, out.Target, out.Hash, out.Statics, out.Regexes = con.epoch, con.targetEpoch, con.hash, con.statics, con.regexes
 		out.Members, out.Current, out.Targets, out.Owners = map[string]groups.ConsumerMember{}, map[string]groups.Record{}, map[string][]groups.TopicPartitions{}, map[string]string{}
 		for id, m := range con.members {
-			out.Members[id], out.Current[id] = m.info, m.record("g", id)
+			out.Members[id], out.Current[id] = m.info, m.toRecord("g", id)
 		}
 		for id, ps := range con.targets {
 			out.Targets[id] = topicPartitions(ps)
@@ -341,18 +341,18 @@ func (s *sim) step() {
 		p.alive = false
 		s.send(groups.ConsumerHeartbeat{Group: "g", Member: p.id, Instance: p.instance, Epoch: epoch, RebalanceMillis: -1})
 	case n < 77:
-		s.setTopics(s.topics.set([]string{"t", "u", "v"}[s.rng.IntN(3)], int32(2+s.rng.IntN(4))))
+		s.setTopics(s.topics.withTopic([]string{"t", "u", "v"}[s.rng.IntN(3)], int32(2+s.rng.IntN(4))))
 	case n < 79:
 		s.reload()
 	case n < 90:
 		s.storeOldest()
 	default:
-		s.store()
+		s.storeWrites()
 	}
 	s.advance(int64(s.rng.IntN(150)))
 	for _, p := range s.peers { // Keep the sessions of running clients alive.
 		if p.alive && s.now-p.lastRequest > 2_000 {
-			s.store()
+			s.storeWrites()
 			s.receive()
 			s.sendNext(p)
 		}
@@ -365,7 +365,7 @@ func (s *sim) step() {
 // converge lets the group settle and checks that every partition is assigned.
 func (s *sim) converge() {
 	s.deferWrites = false
-	s.store()
+	s.storeWrites()
 	for range 60 {
 		for _, p := range s.peers {
 			s.receive()
@@ -374,7 +374,7 @@ func (s *sim) converge() {
 				s.sendNext(p)
 			}
 		}
-		s.store()
+		s.storeWrites()
 		s.receive()
 		s.advance(900)
 		s.checkSingleOwner()
@@ -399,7 +399,7 @@ func (s *sim) converge() {
 		want += s.topics.counts[topic]
 	}
 	if int32(owned) != want {
-		s.fail("%d of %d partitions are owned in the end; %+v", owned, want, s.described())
+		s.fail("%d of %d partitions are owned in the end; %+v", owned, want, s.describeGroup())
 	}
 }
 
@@ -420,10 +420,10 @@ func runSim(t *testing.T, seed uint64) {
 	s.converge()
 }
 
-// TestConsumerSim runs clients of both protocols through crashes, lost responses, topic changes
+// TestAssignmentsConvergeUnderRandomFaults runs clients of both protocols through crashes, lost responses, topic changes
 // and coordinator changes. No partition may have two owners, member epochs must not decrease, a
 // replay must match the live state, and every partition must be assigned in the end.
-func TestConsumerSim(t *testing.T) {
+func TestAssignmentsConvergeUnderRandomFaults(t *testing.T) {
 	if seed, err := strconv.ParseUint(os.Getenv("GROUP_SIM_SEED"), 10, 64); err == nil {
 		runSim(t, seed)
 		return

@@ -9,7 +9,7 @@ func (c *Core) Tick(now int64) Effects {
 			c.tickConsumer(now, g)
 		}
 		if g.consumer == nil {
-			c.tick(now, g)
+			c.tickClassic(now, g)
 		}
 		c.scheduleDeadlines(g)
 		c.removeIfUnused(g)
@@ -17,47 +17,47 @@ func (c *Core) Tick(now int64) Effects {
 	return c.takeEffects()
 }
 
-func (c *Core) tick(now int64, g *group) {
+func (c *Core) tickClassic(now int64, g *group) {
 	lost := false
 	for _, id := range sortedKeys(g.pending) {
 		if g.pending[id] <= now {
 			delete(g.pending, id)
 		}
 	}
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		switch {
 		case m.expires > now:
 		case m.join != 0 && !m.isNew, m.sync != 0:
 			c.renewSession(now, m) // A member cannot heartbeat while its request is pending.
 		default:
-			c.remove(g, m)
+			c.removeClassicMember(g, m)
 			lost = true
 		}
 	}
 	if lost {
-		c.afterLeave(now, g)
+		c.rebalanceAfterLeave(now, g)
 	}
 	c.maybeCompleteJoin(now, g) // The rebalance may have been waiting for an expired member ID.
 	if g.state == PreparingRebalance && g.joinBy <= now {
-		c.joinTimeout(now, g)
+		c.onJoinTimeout(now, g)
 	}
 	if (g.state == CompletingRebalance || g.state == Stable) && g.syncBy != 0 && g.syncBy <= now {
-		c.syncTimeout(now, g)
+		c.onSyncTimeout(now, g)
 	}
 }
 
-// syncTimeout removes the members that joined but never sent SyncGroup.
-func (c *Core) syncTimeout(now int64, g *group) {
+// onSyncTimeout removes the members that joined but never sent SyncGroup.
+func (c *Core) onSyncTimeout(now int64, g *group) {
 	g.syncBy = 0
 	lost := false
-	for _, m := range g.sorted() {
+	for _, m := range g.sortedMembers() {
 		if !m.synced {
-			c.remove(g, m)
+			c.removeClassicMember(g, m)
 			lost = true
 		}
 	}
 	if lost {
-		c.afterLeave(now, g)
+		c.rebalanceAfterLeave(now, g)
 	}
 }
 

@@ -45,12 +45,12 @@ func compileRegex(pattern string) (*regexp.Regexp, error) {
 	return re, nil
 }
 
-// resolve returns the sorted topics that match a pattern and pass the visible filter.
-func (c *Core) resolve(pattern string, visible func(string) bool) []string {
+// resolveRegex returns the sorted topics that match a pattern and pass the visible filter.
+func (c *Core) resolveRegex(pattern string, visible func(string) bool) []string {
 	out := []string{}
 	re, err := compileRegex(pattern)
 	if err != nil {
-		return out // The log may hold a pattern that only another version accepts.
+		return out // The pattern may have been stored by a release that accepted it.
 	}
 	for name := range c.topics.Names() {
 		if re.MatchString(name) && (visible == nil || visible(name)) {
@@ -104,8 +104,8 @@ func (c *Core) topicsHash(con *consumer) int64 {
 	return int64(h.Sum64())
 }
 
-// dropRegexes deletes the patterns that no member uses, and returns those in use.
-func (c *Core) dropRegexes(g *group) (used map[string]struct{}) {
+// dropUnusedRegexes deletes the patterns that no member uses, and returns those in use.
+func (c *Core) dropUnusedRegexes(g *group) (used map[string]struct{}) {
 	con := g.consumer
 	used = map[string]struct{}{}
 	for _, m := range con.members {
@@ -115,7 +115,7 @@ func (c *Core) dropRegexes(g *group) (used map[string]struct{}) {
 	}
 	for _, pattern := range sortedKeys(con.regexes) {
 		if _, ok := used[pattern]; !ok {
-			c.propose(g, groups.Record{Group: g.id, Kind: groups.KindRegex, Pattern: pattern, Tombstone: true})
+			c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindRegex, Pattern: pattern, Tombstone: true})
 		}
 	}
 	return used
@@ -124,14 +124,14 @@ func (c *Core) dropRegexes(g *group) (used map[string]struct{}) {
 // refreshRegexes resolves new patterns, or all patterns if the topics have changed.
 func (c *Core) refreshRegexes(now int64, g *group, visible func(string) bool) {
 	con := g.consumer
-	used := c.dropRegexes(g)
+	used := c.dropUnusedRegexes(g)
 	for _, pattern := range sortedKeys(used) {
 		previous, known := con.regexes[pattern]
 		if known && con.topicsVersion == c.topics.Version() {
 			continue
 		}
-		if topics := c.resolve(pattern, visible); !known || !slices.Equal(topics, previous.Topics) {
-			c.propose(g, groups.Record{Group: g.id, Kind: groups.KindRegex, Pattern: pattern, Regex: &groups.Regex{Topics: topics, Version: c.topics.Version(), Millis: now}})
+		if topics := c.resolveRegex(pattern, visible); !known || !slices.Equal(topics, previous.Topics) {
+			c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindRegex, Pattern: pattern, Regex: &groups.Regex{Topics: topics, Version: c.topics.Version(), Millis: now}})
 		}
 	}
 }

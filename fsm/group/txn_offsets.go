@@ -52,8 +52,9 @@ func (c *Core) ApplyMarker(producer int64, commit bool) {
 	delete(c.txns, producer)
 }
 
-// supersede discards the pending offsets for a partition that has a newer record.
-func (g *group) supersede(p offsetKey) {
+// discardPendingOffsets drops the offsets that open transactions have written for a partition,
+// because a later commit or deletion overrides them.
+func (g *group) discardPendingOffsets(p offsetKey) {
 	for producer, offsets := range g.txns {
 		if delete(offsets, p); len(offsets) == 0 {
 			delete(g.txns, producer)
@@ -86,7 +87,7 @@ func (c *Core) endTxn(t Ticket, r groups.EndTxn) {
 	}
 	c.ending[producer.ID]++
 	marker := r.Marker
-	c.store(write{marker: &marker, then: func(int64) {
+	c.emitWrite(write{marker: &marker, then: func(int64) {
 		delete(c.ending, producer.ID)
 		c.reply(t, &groups.Done{})
 	}})

@@ -24,22 +24,22 @@ func newTxnFixture(t *testing.T) *txnFixture {
 	return w
 }
 
-func (w *txnFixture) stored() {
+func (w *txnFixture) storeTxnWrites() {
 	for len(w.out) > 0 {
 		next := w.out[0]
 		w.out = w.out[1:]
 		w.writes = append(w.writes, next)
-		w.perform(w.core.Stored(w.now, next.ID))
+		w.applyEffects(w.core.Stored(w.now, next.ID))
 	}
 }
 
 func (w *txnFixture) send(req groups.Request) Ticket {
 	t := w.fixture.send(req)
-	w.stored()
+	w.storeTxnWrites()
 	return t
 }
 
-func (w *txnFixture) replayed() *Core {
+func (w *txnFixture) replayedCore() *Core {
 	c := New(testConfig())
 	for _, wr := range w.writes {
 		if wr.Marker != nil {
@@ -62,12 +62,12 @@ func (w *txnFixture) commitTxn(producer int64, offset int64) Ticket {
 	return w.send(c)
 }
 
-func (w *txnFixture) end(producer int64, commit bool) error {
+func (w *txnFixture) endTxn(producer int64, commit bool) error {
 	return responseTo[*groups.Done](w.fixture, w.send(groups.EndTxn{Marker: txns.Marker{Producer: txns.Producer{ID: producer, Epoch: 2}, Commit: commit}})).Err
 }
 
-// committed returns the committed offset and whether it is stable.
-func (w *txnFixture) committed() (int64, bool) {
+// committedOffset returns the committed offset and whether it is stable.
+func (w *txnFixture) committedOffset() (int64, bool) {
 	w.t.Helper()
 	fetch := func(stable bool) groups.Position {
 		return responseTo[*groups.Fetched](w.fixture, w.send(groups.Fetch{Group: "g", Epoch: -1, RequireStable: stable, Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}})).Positions[0]
@@ -77,7 +77,7 @@ func (w *txnFixture) committed() (int64, bool) {
 
 // Transactional offsets stay pending until the marker. A later plain commit or group deletion
 // takes precedence.
-func TestTxnOffsets(t *testing.T) {
+func TestTxnOffsetsStayPendingUntilMarker(t *testing.T) {
 	for _, row := range []struct {
 		name    string
 		between func(w *txnFixture)
@@ -90,27 +90,27 @@ func TestTxnOffsets(t *testing.T) {
 		{"twice", func(w *txnFixture) { w.commitTxn(1, 10) }, true, 10},
 		{"another transaction ends first", func(w *txnFixture) {
 			w.commitTxn(2, 8)
-			require.NoError(w.t, w.end(2, true))
+			require.NoError(w.t, w.endTxn(2, true))
 		}, true, 9},
 		{"deleted", func(w *txnFixture) {
 			require.NoError(w.t, responseTo[*groups.Done](w.fixture, w.send(groups.Delete{Group: "g"})).Err)
 		}, true, -1},
 		{"expired", func(w *txnFixture) {
 			w.now += 2 * retention
-			w.perform(w.core.Expire(w.now))
-			w.stored()
+			w.applyEffects(w.core.Expire(w.now))
+			w.storeTxnWrites()
 		}, true, 9},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			w := newTxnFixture(t)
 			w.send(commitRequest(nonMember, "t", 5))
 			require.NoError(t, responseTo[*groups.Committed](w.fixture, w.commitTxn(1, 9)).Err)
-			at, stable := w.committed()
+			at, stable := w.committedOffset()
 			require.Equal(t, int64(5), at)
 			require.False(t, stable)
 			row.between(w)
-			require.NoError(t, w.end(1, row.commit))
-			at, stable = w.committed()
+			require.NoError(t, w.endTxn(1, row.commit))
+			at, stable = w.committedOffset()
 			require.Equal(t, row.want, at)
 			require.True(t, stable)
 		})
@@ -118,7 +118,7 @@ func TestTxnOffsets(t *testing.T) {
 }
 
 // While a marker is being written, more offsets and a second marker are rejected.
-func TestTxnOffsetsWhileEnding(t *testing.T) {
+func TestTxnOffsetsAreRejectedDuringMarkerWrite(t *testing.T) {
 	w := newTxnFixture(t)
 	w.commitTxn(1, 9)
 	end := groups.EndTxn{Marker: txns.Marker{Producer: txns.Producer{ID: 1, Epoch: 2}, Commit: true}}
@@ -128,13 +128,13 @@ func TestTxnOffsetsWhileEnding(t *testing.T) {
 	late := commitRequest(nonMember, "t", 11)
 	late.Txn = &txns.Producer{ID: 1, Epoch: 1}
 	require.ErrorIs(t, responseTo[*groups.Committed](w.fixture, w.fixture.send(late)).Err, messages.ErrCoordinatorLoading)
-	w.stored()
+	w.storeTxnWrites()
 	require.NoError(t, responseTo[*groups.Done](w.fixture, first).Err)
 	require.NoError(t, responseTo[*groups.Committed](w.fixture, w.commitTxn(1, 12)).Err)
 }
 
 // A replay must match the live state after any sequence of commits, markers and deletions.
-func TestTxnOffsetsReplay(t *testing.T) {
+func TestReplayReproducesTxnOffsets(t *testing.T) {
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 3))
 		w := newTxnFixture(t)
@@ -148,11 +148,11 @@ func TestTxnOffsetsReplay(t *testing.T) {
 			case 2:
 				w.send(groups.DeleteOffsets{Group: "g", Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}})
 			case 3, 4:
-				require.NoError(t, w.end(producer, r.IntN(2) == 0))
+				require.NoError(t, w.endTxn(producer, r.IntN(2) == 0))
 			default:
 				w.commitTxn(producer, int64(step))
 			}
-			again := w.replayed()
+			again := w.replayedCore()
 			g, o := w.core.groups["g"], again.groups["g"]
 			require.Equal(t, g == nil, o == nil, "seed %d step %d", seed, step)
 			if g != nil {

@@ -9,12 +9,13 @@ import (
 	"kagami/messages"
 )
 
-// planner overlays a shard with the uncommitted changes of one plan.
+// planner builds a Plan. It tracks the changes planned so far, so that each write sees the earlier
+// writes of its batch while the Shard stays unmodified.
 type planner struct {
 	base   *Shard
 	plan   Plan
 	states map[partitionKey]entry
-	epochs map[string]map[messages.TopicPartition]int32 // Copies that are safe to modify.
+	epochs map[string]map[messages.TopicPartition]int32 // Modifiable copies of the last mirror epochs, by mirror.
 	dirty  map[string]fsm.Write                         // The last write that changed each mirror's epochs.
 	order  []string
 }
@@ -33,7 +34,7 @@ func (s *Shard) Plan(writes []fsm.Write) Plan {
 		epochs: map[string]map[messages.TopicPartition]int32{}, dirty: map[string]fsm.Write{},
 	}
 	for _, w := range writes {
-		p.plan.Results = append(p.plan.Results, p.write(w))
+		p.plan.Results = append(p.plan.Results, p.planWrite(w))
 	}
 	for _, mirror := range p.order {
 		w := p.dirty[mirror]
@@ -45,23 +46,23 @@ func (s *Shard) Plan(writes []fsm.Write) Plan {
 	return p.plan
 }
 
-func (p *planner) entry(k partitionKey, created int64) entry {
+func (p *planner) currentEntry(k partitionKey, created int64) entry {
 	e, ok := p.states[k]
 	if !ok {
 		if m := p.base.mirrors[k.mirror]; m != nil {
 			e, ok = m.states[k.tp]
 		}
 	}
-	if !ok || recreated(e.created, created) {
+	if !ok || topicWasRecreated(e.created, created) {
 		u := messages.UnknownPartitionState()
 		return entry{state: u, created: created}
 	}
 	return e
 }
 
-func (p *planner) write(w fsm.Write) Result {
+func (p *planner) planWrite(w fsm.Write) Result {
 	k := partitionKey{w.Mirror, w.Partition}
-	cur := p.entry(k, w.Created)
+	cur := p.currentEntry(k, w.Created)
 	next, changed, drop, err := nextState(cur.state, w)
 	if err == nil && !isDuplicate(cur.state, w) {
 		err = p.base.checkFence(k, w)
@@ -81,18 +82,18 @@ func (p *planner) write(w fsm.Write) Result {
 			Cause: w.Cause, Principal: w.Principal, RequestID: w.RequestID,
 		})
 		if drop {
-			p.dropLME(w.Mirror, w.Partition)
+			p.dropLastMirrorEpoch(w.Mirror, w.Partition)
 		}
 	}
 	if w.LastMirrorEpoch != messages.NoEpoch && !isDuplicate(cur.state, w) {
-		p.setLME(w)
+		p.setLastMirrorEpoch(w)
 	}
 	return Result{Previous: next.Previous, Attempt: next.RetryAttempt}
 }
 
-// dropLME removes a last mirror epoch from the overlay. No record is needed, because applying the
-// STOPPING record removes it too.
-func (p *planner) dropLME(mirror string, tp messages.TopicPartition) {
+// dropLastMirrorEpoch removes a partition's last mirror epoch from the planned state. No
+// LastMirrorEpochs record is needed, because applying the STOPPING record also removes the epoch.
+func (p *planner) dropLastMirrorEpoch(mirror string, tp messages.TopicPartition) {
 	if epochs, ok := p.epochs[mirror]; ok {
 		delete(epochs, tp)
 		return
@@ -102,11 +103,11 @@ func (p *planner) dropLME(mirror string, tp messages.TopicPartition) {
 		return
 	}
 	if _, ok := m.epochs[tp]; ok {
-		p.epochs[mirror] = without(m.epochs, tp)
+		p.epochs[mirror] = withoutPartition(m.epochs, tp)
 	}
 }
 
-func (p *planner) setLME(w fsm.Write) {
+func (p *planner) setLastMirrorEpoch(w fsm.Write) {
 	epochs, ok := p.epochs[w.Mirror]
 	if !ok {
 		epochs = map[messages.TopicPartition]int32{}
@@ -141,20 +142,20 @@ func (s *Shard) PlanDeleteMirror(mirror, cause string) Plan {
 // not exist.
 type TopicLookup func(topic string) (created int64, ok bool)
 
-// PlanForget discards the data of deleted and recreated topics. States are removed from memory
-// immediately and need no record, because they carry the topic's creation offset and are ignored
-// after a replay. The returned plan removes the last mirror epochs.
+// PlanForget discards the data of deleted and recreated topics. It removes their partition states
+// from memory immediately. That needs no record, because a replayed state is ignored if it belongs
+// to an earlier topic of the same name. The returned plan removes the last mirror epochs.
 func (s *Shard) PlanForget(lookup TopicLookup, cause string) Plan {
 	maps.DeleteFunc(s.fences, func(k partitionKey, f fence) bool {
 		created, ok := lookup(k.tp.Topic)
-		return !ok || recreated(f.created, created)
+		return !ok || topicWasRecreated(f.created, created)
 	})
 	var plan Plan
 	for _, mirror := range s.Mirrors() {
 		m := s.mirrors[mirror]
 		gone := map[messages.TopicPartition]struct{}{}
 		for tp, e := range m.states {
-			if created, ok := lookup(tp.Topic); !ok || recreated(e.created, created) {
+			if created, ok := lookup(tp.Topic); !ok || topicWasRecreated(e.created, created) {
 				gone[tp] = struct{}{}
 			}
 		}
@@ -173,7 +174,7 @@ func (s *Shard) PlanForget(lookup TopicLookup, cause string) Plan {
 				Kind: RecordEpochs, Mirror: mirror, Epochs: left, Created: messages.NoOffset, Cause: cause,
 			})
 		}
-		s.forgetEmpty(mirror)
+		s.removeMirrorIfEmpty(mirror)
 	}
 	return plan
 }

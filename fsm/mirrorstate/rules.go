@@ -23,9 +23,9 @@ func applyDiagnostics(s messages.PartitionState, n fsm.Diagnostics) messages.Par
 }
 
 // nextState returns the state that results from a write. changed says whether a record
-// must be stored, and dropLME whether that record removes the last mirror epoch. An
+// must be stored, and dropLastMirrorEpoch whether that record removes the last mirror epoch. An
 // error wraps [messages.ErrFencedLeaderEpoch] or [messages.ErrInvalidMirrorStates].
-func nextState(cur messages.PartitionState, w fsm.Write) (next messages.PartitionState, changed, dropLME bool, err error) {
+func nextState(cur messages.PartitionState, w fsm.Write) (next messages.PartitionState, changed, dropLastMirrorEpoch bool, err error) {
 	if err := checkOrder(cur, w); err != nil {
 		return cur, false, false, err
 	}
@@ -33,9 +33,10 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		return cur, false, false, nil
 	}
 	next = applyDiagnostics(cur, w.Diagnostics)
-	// In STOPPING, diagnostics alone produce no record. Such a record would remove the last mirror
-	// epoch, or make the retry of a partly stored write look like a duplicate. The next write
-	// carries the same totals.
+	// In STOPPING, a change to only the diagnostics is not stored; the leader sends them again
+	// with its next write. A second STOPPING record would remove the last mirror epoch. If the
+	// coordinator crashed right after that record, it would also mistake the retried write for a
+	// duplicate.
 	newDiagnostics := next != cur && cur.State != messages.StateStopping
 	switch {
 	case w.State == messages.StateUnknown && w.LastMirrorEpoch == messages.NoEpoch && cur.State == messages.StateFailed:
@@ -57,7 +58,7 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		if err := checkTransition(cur, w.State); err != nil {
 			return cur, false, false, err
 		}
-		next, dropLME = enterState(next, cur, w.State)
+		next, dropLastMirrorEpoch = enterState(next, cur, w.State)
 		if w.State == messages.StateFailed {
 			next.Hold = w.Hold
 		}
@@ -72,7 +73,7 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 	if w.LeaderEpoch != messages.NoEpoch {
 		next.LeaderEpoch, next.WriteNumber = w.LeaderEpoch, w.Number
 	}
-	return next, true, dropLME, nil
+	return next, true, dropLastMirrorEpoch, nil
 }
 
 // checkOrder rejects writes from an older leader and delayed copies of older writes.
@@ -127,7 +128,8 @@ func enterState(next, cur messages.PartitionState, to messages.State) (messages.
 		switch {
 		case cur.State == messages.StateFailed:
 		case cur.State == messages.StateStopping && cur.Previous == messages.StateLogTruncation:
-			// Keep LOG_TRUNCATION, so that the retried stop stores no last mirror epoch.
+			// Keep LOG_TRUNCATION as the previous state, so that the retried stop stores no new
+			// last mirror epoch.
 		default:
 			next.Previous = cur.State
 		}
@@ -144,15 +146,18 @@ func enterState(next, cur messages.PartitionState, to messages.State) (messages.
 	return next, false
 }
 
-// enterStopping uses the previous state to record how the stop treats the last mirror epoch:
-// LOG_TRUNCATION keeps the old one, STOPPING resumes a failed stop, and UNKNOWN removes the old
-// one so that it is computed again.
+// enterStopping returns the STOPPING state to store, and whether to remove the last mirror epoch.
+// The Previous field tells the leader how to run the stop:
+//
+//	LOG_TRUNCATION  keep the existing last mirror epoch
+//	STOPPING        resume a stop that failed
+//	UNKNOWN         compute a new last mirror epoch
 func enterStopping(next, cur messages.PartitionState) (messages.PartitionState, bool) {
 	switch {
 	case cur.State == messages.StateLogTruncation, cur.State == messages.StateFailed && cur.Previous == messages.StateLogTruncation, cur.State == messages.StateUnknown:
-		// The log is not known to match the source, so its last epoch may be local. Storing it as
-		// the last mirror epoch would make the other cluster keep different records with the same
-		// epoch number at failback.
+		// The log is not known to match the source, so local clients may have written its last
+		// batch. If that batch's epoch became the last mirror epoch, a failback would wrongly
+		// assume that both clusters have the same records in that epoch.
 		next.Previous, next.RetryAttempt = messages.StateLogTruncation, 0
 		return next, false
 	case cur.State == messages.StateFailed && cur.Previous == messages.StateStopping:

@@ -1,9 +1,9 @@
-// Package mirrorstate is the state machine of the mirror coordinator, which stores
-// partition states and last mirror epochs (LME in identifiers) in __mirror_state.
+// Package mirrorstate is the state machine of the mirror coordinator, which stores partition
+// states and last mirror epochs in __mirror_state.
 //
-// Start with [Shard]. Its owner turns writes into a [Plan], appends the plan's records
-// to the log and then commits the plan. Commit and replay apply the same records, so
-// they produce the same state. The package does no I/O.
+// Start with [Shard]. Its owner turns writes into a [Plan], appends the plan's records to the log
+// and then commits the plan. Commit and replay apply the same records, so they produce the same
+// state. The package does no I/O.
 package mirrorstate
 
 import (
@@ -51,7 +51,7 @@ type Record struct {
 
 	Partition messages.TopicPartition // Set for RecordState.
 	State     messages.PartitionState // Set for RecordState, without the last mirror epoch.
-	Created   int64                   // The topic's creation offset, or NoOffset.
+	Created   int64                   // Metadata offset of the topic's creation, or NoOffset.
 
 	Epochs map[messages.TopicPartition]int32 // Set for RecordEpochs. Must not be modified.
 
@@ -97,12 +97,13 @@ type Shard struct {
 	fences  map[partitionKey]fence
 }
 
-// fence records a leader's latest read. readNumber identifies the read, and later writes must be
-// numbered above number.
+// fence records a leader's latest read, so that writes sent before that read can be rejected.
+// readNumber is the read's sequence number, and later writes need a sequence number above
+// writeFloor.
 type fence struct {
-	epoch              int32
-	readNumber, number int64
-	created            int64 // Leader epochs restart when a topic is recreated.
+	epoch                  int32
+	readNumber, writeFloor int64
+	created                int64 // Identifies the topic, whose leader epochs restart if it is recreated.
 }
 
 // NewShard returns an empty shard. ticket must differ for each coordinator instance. A ticket of 0
@@ -111,15 +112,16 @@ func NewShard(ticket int64) *Shard {
 	return &Shard{mirrors: map[string]*mirrorStates{}, ticket: ticket, fences: map[partitionKey]fence{}}
 }
 
-// Ticket returns the ticket to include in read responses.
+// Ticket identifies this coordinator instance. Leaders receive it in read responses and send it
+// back with their writes.
 func (s *Shard) Ticket() int64 { return s.ticket }
 
-// fenceJump is how far a reader with an outdated number skips ahead. It exceeds the number of
-// writes that an earlier leader can have in flight.
+// fenceJump is added to the highest known write sequence number when a leader reads with a number
+// that is not higher. It exceeds the number of writes that an earlier leader can have in flight.
 const fenceJump = 1 << 12
 
-// Read is like [Shard.Get] but also sets a fence. The leader must number its writes above the
-// returned WriteNumber, which skips ahead if the leader's clock is behind. Repeating a read
+// Read is like [Shard.Get], but also fences the writes that were sent before this read. The
+// leader's later writes need sequence numbers above the returned WriteNumber. Repeating a read
 // returns the same result.
 //
 // Read must not be called while a plan is being stored, because that plan was not checked against
@@ -128,24 +130,24 @@ func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, e
 	out := s.Get(mirror, tp, created)
 	k := partitionKey{mirror, tp}
 	f, ok := s.fences[k]
-	ok = ok && !recreated(f.created, created)
+	ok = ok && !topicWasRecreated(f.created, created)
 	switch {
 	case epoch == messages.NoEpoch || ok && epoch < f.epoch || epoch < out.LeaderEpoch:
 		return out // Only the current leader sets a fence.
 	case ok && epoch == f.epoch && number == f.readNumber:
 		// A retried read keeps its fence.
 	default:
-		known := out.WriteNumber // Write numbers also grow across epochs.
+		known := out.WriteNumber // Sequence numbers keep growing when the leader changes.
 		if ok {
-			known = max(known, f.number)
+			known = max(known, f.writeFloor)
 		}
-		f = fence{epoch: epoch, readNumber: number, number: number, created: created}
+		f = fence{epoch: epoch, readNumber: number, writeFloor: number, created: created}
 		if number <= known {
-			f.number = known + fenceJump
+			f.writeFloor = known + fenceJump
 		}
 		s.fences[k] = f
 	}
-	out.WriteNumber = max(out.WriteNumber, f.number)
+	out.WriteNumber = max(out.WriteNumber, f.writeFloor)
 	return out
 }
 
@@ -156,17 +158,17 @@ func (s *Shard) checkFence(k partitionKey, w fsm.Write) error {
 	}
 	f, ok := s.fences[k]
 	switch {
-	case !ok || recreated(f.created, w.Created) || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > f.epoch:
+	case !ok || topicWasRecreated(f.created, w.Created) || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > f.epoch:
 		return nil
 	case w.LeaderEpoch < f.epoch:
 		return fmt.Errorf("%w: write has leader epoch %d, but the state was read in epoch %d", messages.ErrFencedLeaderEpoch, w.LeaderEpoch, f.epoch)
-	case w.Number <= f.number:
-		return fmt.Errorf("%w: write %d was superseded by read %d", messages.ErrInvalidMirrorStates, w.Number, f.number)
+	case w.Number <= f.writeFloor:
+		return fmt.Errorf("%w: write %d was superseded by read %d", messages.ErrInvalidMirrorStates, w.Number, f.writeFloor)
 	}
 	return nil
 }
 
-func (s *Shard) mirror(name string) *mirrorStates {
+func (s *Shard) getOrCreateMirror(name string) *mirrorStates {
 	m := s.mirrors[name]
 	if m == nil {
 		m = &mirrorStates{states: map[messages.TopicPartition]entry{}}
@@ -182,17 +184,17 @@ func (s *Shard) Apply(r Record) error {
 	case RecordState:
 		return s.applyState(r)
 	case RecordEpochs:
-		s.mirror(r.Mirror).epochs = r.Epochs
-		s.forgetEmpty(r.Mirror)
+		s.getOrCreateMirror(r.Mirror).epochs = r.Epochs
+		s.removeMirrorIfEmpty(r.Mirror)
 	case RecordStatesTombstone:
 		if m := s.mirrors[r.Mirror]; m != nil {
 			m.states = map[messages.TopicPartition]entry{}
-			s.forgetEmpty(r.Mirror)
+			s.removeMirrorIfEmpty(r.Mirror)
 		}
 	case RecordEpochsTombstone:
 		if m := s.mirrors[r.Mirror]; m != nil {
 			m.epochs = nil
-			s.forgetEmpty(r.Mirror)
+			s.removeMirrorIfEmpty(r.Mirror)
 		}
 	default:
 		return fmt.Errorf("%w: record of kind %s", messages.ErrInvalidRequest, r.Kind)
@@ -200,30 +202,30 @@ func (s *Shard) Apply(r Record) error {
 	return nil
 }
 
-func (s *Shard) forgetEmpty(mirror string) {
+func (s *Shard) removeMirrorIfEmpty(mirror string) {
 	if m := s.mirrors[mirror]; m != nil && len(m.states) == 0 && len(m.epochs) == 0 {
 		delete(s.mirrors, mirror)
 	}
 }
 
 func (s *Shard) applyState(r Record) error {
-	m := s.mirror(r.Mirror)
+	m := s.getOrCreateMirror(r.Mirror)
 	st := r.State
 	if !st.State.Storable() || st.Previous != messages.StateUnknown && !st.Previous.Storable() {
 		delete(m.states, r.Partition)
-		s.forgetEmpty(r.Mirror)
+		s.removeMirrorIfEmpty(r.Mirror)
 		return fmt.Errorf("state record of %s in mirror %s has an invalid state code: state %d, previous %d", r.Partition, r.Mirror, int8(st.State), int8(st.Previous))
 	}
 	st.RetryAttempt = max(st.RetryAttempt, 0)
 	st.LastMirrorEpoch = messages.NoEpoch
 	if st.State == messages.StateStopping && st.Previous == messages.StateUnknown {
-		m.epochs = without(m.epochs, r.Partition)
+		m.epochs = withoutPartition(m.epochs, r.Partition)
 	}
 	m.states[r.Partition] = entry{state: st, created: r.Created}
 	return nil
 }
 
-func without(epochs map[messages.TopicPartition]int32, tp messages.TopicPartition) map[messages.TopicPartition]int32 {
+func withoutPartition(epochs map[messages.TopicPartition]int32, tp messages.TopicPartition) map[messages.TopicPartition]int32 {
 	if _, ok := epochs[tp]; !ok {
 		return epochs
 	}
@@ -241,20 +243,20 @@ func (s *Shard) Get(mirror string, tp messages.TopicPartition, created int64) me
 		return out
 	}
 	e, ok := m.states[tp]
-	if ok && recreated(e.created, created) {
+	if ok && topicWasRecreated(e.created, created) {
 		return out
 	}
 	if ok {
 		out = e.state
 	}
 	out.LastMirrorEpoch = messages.NoEpoch
-	if lme, ok := m.epochs[tp]; ok {
-		out.LastMirrorEpoch = lme
+	if lastMirrorEpoch, ok := m.epochs[tp]; ok {
+		out.LastMirrorEpoch = lastMirrorEpoch
 	}
 	return out
 }
 
-func recreated(a, b int64) bool {
+func topicWasRecreated(a, b int64) bool {
 	return a != messages.NoOffset && b != messages.NoOffset && a != b
 }
 
@@ -274,10 +276,10 @@ func (s *Shard) Partitions(mirror string) []messages.TopicPartition {
 	for tp := range m.epochs {
 		seen[tp] = struct{}{}
 	}
-	return slices.SortedFunc(maps.Keys(seen), compareTP)
+	return slices.SortedFunc(maps.Keys(seen), compareTopicPartitions)
 }
 
-func compareTP(a, b messages.TopicPartition) int {
+func compareTopicPartitions(a, b messages.TopicPartition) int {
 	if c := strings.Compare(a.Topic, b.Topic); c != 0 {
 		return c
 	}

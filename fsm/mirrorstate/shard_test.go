@@ -33,7 +33,7 @@ func write(n int32, s messages.State) fsm.Write {
 	return w
 }
 
-func lme(n, epoch int32) fsm.Write {
+func epochWrite(n, epoch int32) fsm.Write {
 	w := fsm.NewWrite("m", tp(n))
 	w.LastMirrorEpoch = epoch
 	return w
@@ -47,12 +47,12 @@ func commitWrites(t *testing.T, s *Shard, writes ...fsm.Write) Plan {
 	return p
 }
 
-func stored(s *Shard, n int32) string {
+func storedSummary(s *Shard, n int32) string {
 	st := s.Get("m", tp(n), messages.NoOffset)
 	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LastMirrorEpoch)
 }
 
-func TestWritingAState(t *testing.T) {
+func TestWritesTrackPreviousStateAttemptsAndLastMirrorEpoch(t *testing.T) {
 	tests := []struct {
 		name   string
 		writes []fsm.Write
@@ -90,20 +90,20 @@ func TestWritingAState(t *testing.T) {
 			"FAILED prev=5 attempt=1 lme=-1", 1,
 		},
 		{
-			"a resumed stop keeps counting attempts", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateFailed), write(0, stateStopping), write(0, stateFailed)},
+			"a resumed stop keeps counting attempts", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7), write(0, stateFailed), write(0, stateStopping), write(0, stateFailed)},
 			"FAILED prev=5 attempt=2 lme=7", 1,
 		},
 		{
-			"a new stop drops the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)},
+			"a new stop drops the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping)},
 			"STOPPING prev=16 attempt=0 lme=-1", 1,
 		},
 		{
-			"a stop from truncation keeps the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), lme(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateStopping), write(0, stateStopped)},
+			"a stop from truncation keeps the last mirror epoch", []fsm.Write{write(0, stateTruncation), write(0, stateMirroring), write(0, stateStopping), epochWrite(0, 7), write(0, stateStopped), write(0, stateTruncation), write(0, stateStopping), write(0, stateStopped)},
 			"STOPPED prev=16 attempt=0 lme=7", 1,
 		},
 		{"stopped directly", []fsm.Write{write(0, stateStopped)}, "STOPPED prev=16 attempt=0 lme=-1", 1},
-		{"LME only", []fsm.Write{lme(0, 3)}, "UNKNOWN prev=16 attempt=0 lme=3", 1},
-		{"LME again", []fsm.Write{lme(0, 3), lme(0, 3)}, "UNKNOWN prev=16 attempt=0 lme=3", 0},
+		{"LME only", []fsm.Write{epochWrite(0, 3)}, "UNKNOWN prev=16 attempt=0 lme=3", 1},
+		{"LME again", []fsm.Write{epochWrite(0, 3), epochWrite(0, 3)}, "UNKNOWN prev=16 attempt=0 lme=3", 0},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -113,13 +113,13 @@ func TestWritingAState(t *testing.T) {
 				last = commitWrites(t, s, w)
 				require.NoError(t, last.Results[0].Err)
 			}
-			require.Equal(t, tt.want, stored(s, 0))
+			require.Equal(t, tt.want, storedSummary(s, 0))
 			require.Len(t, last.Records, tt.record)
 		})
 	}
 }
 
-func TestWritesOutsideTheTableAreRefused(t *testing.T) {
+func TestIllegalStateTransitionsAreRejected(t *testing.T) {
 	for _, from := range messages.States() {
 		for _, to := range messages.States() {
 			for _, previous := range messages.States() {
@@ -154,7 +154,7 @@ func permissiveFacts(tr fsm.Transition, previous messages.State) fsm.Facts {
 	return f
 }
 
-func TestFencedWrites(t *testing.T) {
+func TestStaleWritesAreRejectedAndDuplicatesIgnored(t *testing.T) {
 	by := func(w fsm.Write, epoch int32, number int64) fsm.Write {
 		w.LeaderEpoch, w.Number = epoch, number
 		return w
@@ -175,15 +175,15 @@ func TestFencedWrites(t *testing.T) {
 		require.NoError(t, commitWrites(t, s, by(write(0, stateStopping), 6, 1)).Results[0].Err)
 	})
 	t.Run("the old leader wakes up", func(t *testing.T) {
-		p := commitWrites(t, s, by(write(0, stateFailed), 5, 4), by(lme(0, 9), 5, 5))
+		p := commitWrites(t, s, by(write(0, stateFailed), 5, 4), by(epochWrite(0, 9), 5, 5))
 		require.ErrorIs(t, p.Results[0].Err, messages.ErrFencedLeaderEpoch)
 		require.ErrorIs(t, p.Results[1].Err, messages.ErrFencedLeaderEpoch)
 		require.Empty(t, p.Records)
-		require.Equal(t, "STOPPING prev=16 attempt=0 lme=-1", stored(s, 0))
+		require.Equal(t, "STOPPING prev=16 attempt=0 lme=-1", storedSummary(s, 0))
 	})
 }
 
-func TestFencesAndTickets(t *testing.T) {
+func TestReadFencesEarlierWrites(t *testing.T) {
 	by := func(w fsm.Write, epoch int32, number, ticket int64) fsm.Write {
 		w.LeaderEpoch, w.Number, w.Ticket = epoch, number, ticket
 		return w
@@ -213,7 +213,7 @@ func TestLastMirrorEpochsShareOneRecord(t *testing.T) {
 	commitWrites(t, s, write(0, stateTruncation), write(1, stateTruncation))
 	commitWrites(t, s, write(0, stateMirroring), write(1, stateMirroring))
 	commitWrites(t, s, write(0, stateStopping), write(1, stateStopping))
-	p := commitWrites(t, s, lme(0, 3), lme(1, 4))
+	p := commitWrites(t, s, epochWrite(0, 3), epochWrite(1, 4))
 	require.Len(t, p.Records, 1, "both epochs share one record")
 	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 3, tp(1): 4}, p.Records[0].Epochs)
 	commitWrites(t, s, write(0, stateStopped), write(1, stateStopped))
@@ -221,9 +221,9 @@ func TestLastMirrorEpochsShareOneRecord(t *testing.T) {
 	commitWrites(t, s, write(0, stateMirroring), write(1, stateMirroring))
 
 	commitWrites(t, s, write(0, stateStopping), write(1, stateStopping))
-	p = commitWrites(t, s, lme(0, 8))
+	p = commitWrites(t, s, epochWrite(0, 8))
 	require.Equal(t, map[messages.TopicPartition]int32{tp(0): 8}, p.Records[0].Epochs, "the outdated epoch of partition 1 must be gone")
-	require.Equal(t, "STOPPING prev=16 attempt=0 lme=-1", stored(s, 1))
+	require.Equal(t, "STOPPING prev=16 attempt=0 lme=-1", storedSummary(s, 1))
 }
 
 func TestNewDiagnosticsProduceRecord(t *testing.T) {
@@ -248,23 +248,23 @@ func TestReplayRejectsCorruptRecords(t *testing.T) {
 	}
 	require.NoError(t, s.Apply(rec(stateMirroring, stateUnknown)))
 	require.Error(t, s.Apply(rec(9, stateUnknown)), "code 9 is corrupt")
-	require.Equal(t, "UNKNOWN prev=16 attempt=0 lme=-1", stored(s, 0))
+	require.Equal(t, "UNKNOWN prev=16 attempt=0 lme=-1", storedSummary(s, 0))
 	require.Error(t, s.Apply(rec(stateUnknown, stateUnknown)), "UNKNOWN is never stored")
 	require.Error(t, s.Apply(rec(stateFailed, 9)))
 	require.NoError(t, s.Apply(rec(stateFailed, stateMirroring)))
-	require.Equal(t, "FAILED prev=2 attempt=0 lme=-1", stored(s, 0))
+	require.Equal(t, "FAILED prev=2 attempt=0 lme=-1", storedSummary(s, 0))
 	require.NoError(t, s.Apply(Record{Kind: RecordStatesTombstone, Mirror: "m"}))
 	require.Empty(t, s.Mirrors())
 }
 
-func TestDeleteAndForget(t *testing.T) {
+func TestDeletedTopicsAndMirrorsLoseTheirState(t *testing.T) {
 	s := NewShard(1)
 	a := write(0, stateStopped)
 	a.Created = 10
 	b := write(1, stateStopped)
 	b.Partition.Topic, b.Created = "u", 11
 	commitWrites(t, s, a, b)
-	la, lb := lme(0, 3), lme(1, 4)
+	la, lb := epochWrite(0, 3), epochWrite(1, 4)
 	lb.Partition.Topic = "u"
 	commitWrites(t, s, la, lb)
 
@@ -293,7 +293,7 @@ func TestDeleteAndForget(t *testing.T) {
 
 // Replaying the records of random batches must reproduce the live state, and an uncommitted plan
 // must have no effect.
-func TestReplayEqualsLive(t *testing.T) {
+func TestReplayReproducesLiveState(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		live := NewShard(1)
@@ -317,7 +317,7 @@ func TestReplayEqualsLive(t *testing.T) {
 		for _, r := range log {
 			require.NoError(t, replayed.Apply(r))
 		}
-		if d := cmp.Diff(dump(live), dump(replayed)); d != "" {
+		if d := cmp.Diff(dumpStates(live), dumpStates(replayed)); d != "" {
 			t.Fatalf("seed %d: %s", seed, d)
 		}
 	}
@@ -347,7 +347,7 @@ func randomWrite(rng *rand.Rand, s *Shard) fsm.Write {
 	return w
 }
 
-func dump(s *Shard) map[string]string {
+func dumpStates(s *Shard) map[string]string {
 	out := map[string]string{}
 	for _, m := range s.Mirrors() {
 		for _, p := range s.Partitions(m) {

@@ -73,7 +73,7 @@ func (c *Core) Apply(r groups.ShareRecord) {
 // Handle processes a request. Its reads are served after its writes are stored.
 func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 	var records []groups.ShareRecord
-	for _, s := range slices.Concat(r.Set, c.clamped(r.Clamp)) {
+	for _, s := range slices.Concat(r.Set, c.clampStartOffsets(r.Clamp)) {
 		previous, ok := c.states[s.Key]
 		if ok && previous.Start == s.Start {
 			continue
@@ -90,13 +90,14 @@ func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 		}
 	}
 	if len(records) == 0 {
-		return Effects{Replies: []Reply{{Ticket: t, Response: c.read(r.Get)}}}
+		return Effects{Replies: []Reply{{Ticket: t, Response: c.readStates(r.Get)}}}
 	}
-	return c.store(pendingWrite{records: records, ticket: t, get: r.Get})
+	return c.emitWrite(pendingWrite{records: records, ticket: t, get: r.Get})
 }
 
-// clamped returns the changes that lower all states on a partition to a limit.
-func (c *Core) clamped(limit *groups.ShareSet) (out []groups.ShareSet) {
+// clampStartOffsets returns the updates that lower every group's start offset on one partition to
+// at most limit.Start.
+func (c *Core) clampStartOffsets(limit *groups.ShareSet) (out []groups.ShareSet) {
 	if limit == nil {
 		return nil
 	}
@@ -109,7 +110,7 @@ func (c *Core) clamped(limit *groups.ShareSet) (out []groups.ShareSet) {
 	return out
 }
 
-func (c *Core) store(o pendingWrite) Effects {
+func (c *Core) emitWrite(o pendingWrite) Effects {
 	c.lastWriteID++
 	c.inFlight[c.lastWriteID] = o
 	return Effects{Writes: []Write{{ID: c.lastWriteID, Records: o.records}}}
@@ -128,10 +129,10 @@ func (c *Core) Stored(id int64) Effects {
 	if o.ticket == 0 {
 		return Effects{}
 	}
-	return Effects{Replies: []Reply{{Ticket: o.ticket, Response: c.read(o.get)}}}
+	return Effects{Replies: []Reply{{Ticket: o.ticket, Response: c.readStates(o.get)}}}
 }
 
-func (c *Core) read(keys []groups.ShareKey) *groups.ShareStatesResponse {
+func (c *Core) readStates(keys []groups.ShareKey) *groups.ShareStatesResponse {
 	out := &groups.ShareStatesResponse{States: make([]groups.ShareState, len(keys))}
 	for i, k := range keys {
 		s, ok := c.states[k]
@@ -155,7 +156,7 @@ func (c *Core) TopicsGone(exists func(messages.TopicID) bool) Effects {
 		return Effects{}
 	}
 	slices.SortFunc(records, func(a, b groups.ShareRecord) int { return compareKeys(a.Key, b.Key) })
-	return c.store(pendingWrite{records: records})
+	return c.emitWrite(pendingWrite{records: records})
 }
 
 func compareKeys(a, b groups.ShareKey) int { return strings.Compare(a.String(), b.String()) }

@@ -8,8 +8,8 @@ import (
 	"kagami/messages/txns"
 )
 
-// add handles AddPartitionsToTxn, which begins or extends a transaction.
-func (c *Core) add(now int64, ticket Ticket, r txns.Add) {
+// handleAddPartitions handles AddPartitionsToTxn, which begins or extends a transaction.
+func (c *Core) handleAddPartitions(now int64, ticket Ticket, r txns.Add) {
 	t := c.ids[r.TransactionalID()]
 	out := &txns.Added{}
 	switch {
@@ -27,7 +27,7 @@ func (c *Core) add(now int64, ticket Ticket, r txns.Add) {
 	case t.Status.Preparing():
 		out.Err = concurrentError(t)
 	case r.VerifyOnly:
-		out.Partitions = t.verify(r.Partitions)
+		out.Partitions = t.verifyPartitions(r.Partitions)
 	default:
 		c.addPartitions(now, ticket, t, r)
 		return
@@ -35,18 +35,18 @@ func (c *Core) add(now int64, ticket Ticket, r txns.Add) {
 	c.reply(ticket, out)
 }
 
-// verify returns an error for each partition that is not in the transaction (KIP-890).
-func (t *txn) verify(partitions []messages.TopicPartition) []error {
+// verifyPartitions returns an error for each partition that is not in the transaction (KIP-890).
+func (t *txn) verifyPartitions(partitions []messages.TopicPartition) []error {
 	out := make([]error, len(partitions))
 	for i, p := range partitions {
-		if t.Status != txns.Ongoing || !t.has(p) {
+		if t.Status != txns.Ongoing || !t.hasPartition(p) {
 			out[i] = fmt.Errorf("%w: %s is not part of the transaction of %q", messages.ErrTransactionAbortable, p, t.id)
 		}
 	}
 	return out
 }
 
-func (t *txn) has(p messages.TopicPartition) bool {
+func (t *txn) hasPartition(p messages.TopicPartition) bool {
 	_, ok := slices.BinarySearchFunc(t.Partitions, p, txns.Compare)
 	return ok
 }
@@ -68,7 +68,7 @@ func (c *Core) addPartitions(now int64, ticket Ticket, t *txn, r txns.Add) {
 		return
 	}
 	next.Status, next.UpdatedMillis, next.Version = txns.Ongoing, now, r.Version
-	c.store(t, &next, func(int64) {
+	c.storeState(t, &next, func(int64) {
 		c.wakeBy(t.deadline())
 		c.reply(ticket, &txns.Added{})
 	})

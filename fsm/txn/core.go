@@ -41,8 +41,8 @@ type Write struct {
 	Record txns.Record
 }
 
-// Marking is a transaction marker to write to its partitions. The owner retries until all have it
-// and reports progress through [Core.Marked].
+// Marking asks the owner to write a transaction marker to the transaction's partitions. The owner
+// retries until every partition has the marker, and reports progress through [Core.Marked].
 type Marking struct {
 	Txn    string
 	Number int64
@@ -83,7 +83,7 @@ type txn struct {
 	lastEpoch int16                                // The epoch that a retried request may use (KIP-360). Not persisted.
 	pending   bool                                 // A write is in flight.
 	unmarked  map[messages.TopicPartition]struct{} // The partitions that still need the marker.
-	marking   int64                                // The Number of the current Marking.
+	marking   int64                                // Identifies the latest Marking, so that stale results are ignored.
 }
 
 // busy reports whether a write or markers are in flight, which blocks other changes.
@@ -97,7 +97,7 @@ type write struct {
 // idWaiter is an operation that is waiting for a new producer ID.
 type idWaiter struct {
 	ticket Ticket
-	req    txns.Request // Nil if the operation is the timeout of txn.
+	req    txns.Request // Nil if the operation aborts a timed-out transaction.
 	txn    string
 }
 
@@ -162,11 +162,11 @@ func (c *Core) Handle(now int64, ticket Ticket, req txns.Request) Effects {
 func (c *Core) handle(now int64, ticket Ticket, req txns.Request) {
 	switch r := req.(type) {
 	case txns.Init:
-		c.init(now, ticket, r)
+		c.handleInitProducerID(now, ticket, r)
 	case txns.Add:
-		c.add(now, ticket, r)
+		c.handleAddPartitions(now, ticket, r)
 	case txns.End:
-		c.end(now, ticket, r)
+		c.handleEndTxn(now, ticket, r)
 	case txns.Describe:
 		c.reply(ticket, c.describe(r))
 	default:
@@ -191,8 +191,9 @@ func (c *Core) Stored(now, id int64) Effects {
 	return c.takeEffects()
 }
 
-// store emits a write and runs then once it is durable. A nil state is a tombstone.
-func (c *Core) store(t *txn, s *txns.State, then func(now int64)) {
+// storeState emits a write of the state, or of a tombstone if the state is nil. The callback runs
+// once the write is durable.
+func (c *Core) storeState(t *txn, s *txns.State, then func(now int64)) {
 	t.pending = true
 	c.lastWriteID++
 	w := write{record: txns.Record{ID: t.id, State: s}, then: then}
@@ -200,8 +201,8 @@ func (c *Core) store(t *txn, s *txns.State, then func(now int64)) {
 	c.out.Writes = append(c.out.Writes, Write{ID: c.lastWriteID, Record: w.record})
 }
 
-// producerID takes a spare producer ID. If there is none, it queues w for a retry.
-func (c *Core) producerID(w idWaiter) (int64, bool) {
+// takeProducerID takes a spare producer ID. If there is none, it queues w for a retry.
+func (c *Core) takeProducerID(w idWaiter) (int64, bool) {
 	if len(c.spareIDs) == 0 {
 		c.idWaiters = append(c.idWaiters, w)
 		c.out.NeedID = true
@@ -221,7 +222,7 @@ func (c *Core) Supply(now int64, ids ...int64) Effects {
 		if w.req != nil {
 			c.handle(now, w.ticket, w.req)
 		} else if t := c.ids[w.txn]; t != nil {
-			c.timeout(now, t)
+			c.abortIfTimedOut(now, t)
 		}
 	}
 	return c.takeEffects()

@@ -27,34 +27,34 @@ func newFixture(t *testing.T, states ...txns.Record) *fixture {
 	for _, r := range states {
 		d.c.Apply(r)
 	}
-	d.perform(d.c.Loaded(d.now))
+	d.applyEffects(d.c.Loaded(d.now))
 	return d
 }
 
-func (d *fixture) perform(e Effects) {
+func (d *fixture) applyEffects(e Effects) {
 	for _, r := range e.Replies {
 		d.last = r.Response
 	}
 	d.marks = append(d.marks, e.Markers...)
 	for _, w := range e.Writes {
-		d.perform(d.c.Stored(d.now, w.ID))
+		d.applyEffects(d.c.Stored(d.now, w.ID))
 	}
 	if e.NeedID {
 		d.ids++
-		d.perform(d.c.Supply(d.now, d.ids))
+		d.applyEffects(d.c.Supply(d.now, d.ids))
 	}
 }
 
 func (d *fixture) writeMarkers() {
 	for _, m := range d.marks {
-		d.perform(d.c.Marked(d.now, m.Txn, m.Number, m.Marker.Partitions...))
+		d.applyEffects(d.c.Marked(d.now, m.Txn, m.Number, m.Marker.Partitions...))
 	}
 	d.marks = nil
 }
 
 func (d *fixture) request(req txns.Request) txns.Response {
 	d.last = nil
-	d.perform(d.c.Handle(d.now, 1, req))
+	d.applyEffects(d.c.Handle(d.now, 1, req))
 	return d.last
 }
 
@@ -62,7 +62,7 @@ func (d *fixture) init(p txns.Producer) *txns.Initialized {
 	return d.request(txns.Init{Txn: "x", TimeoutMillis: 1000, Producer: p}).(*txns.Initialized)
 }
 
-func stored(status txns.Status, v txns.Version, epoch int16) txns.Record {
+func stateRecord(status txns.Status, v txns.Version, epoch int16) txns.Record {
 	s := &txns.State{Producer: txns.Producer{ID: 5, Epoch: epoch}, PreviousID: -1, NextID: -1, TimeoutMillis: 1000, Status: status, StartedMillis: 100, UpdatedMillis: 100, Version: v}
 	if status == txns.Ongoing || status.Preparing() {
 		s.Partitions = []messages.TopicPartition{{Topic: "t", Partition: 1}}
@@ -96,7 +96,7 @@ func TestInitProducerIDInEveryState(t *testing.T) {
 		{"fenced at the last epoch", txns.CompleteAbort, math.MaxInt16, none, txns.Producer{ID: 51, Epoch: 0}, nil},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			d := newFixture(t, stored(row.status, txns.V2, row.epoch))
+			d := newFixture(t, stateRecord(row.status, txns.V2, row.epoch))
 			got := d.init(row.current)
 			require.ErrorIs(t, got.Err, row.err)
 			require.Equal(t, row.want, got.Producer)
@@ -108,9 +108,8 @@ func TestInitProducerIDInEveryState(t *testing.T) {
 	}
 }
 
-// A retried InitProducerId gets the same epoch as the original request (KIP-360).
-func TestInitRepeated(t *testing.T) {
-	d := newFixture(t, stored(txns.Empty, txns.V2, 3))
+func TestRetriedInitProducerIDGetsSameEpoch(t *testing.T) {
+	d := newFixture(t, stateRecord(txns.Empty, txns.V2, 3))
 	was := txns.Producer{ID: 5, Epoch: 3}
 	require.Equal(t, txns.Producer{ID: 5, Epoch: 4}, d.init(was).Producer)
 	require.Equal(t, txns.Producer{ID: 5, Epoch: 4}, d.init(was).Producer)
@@ -152,20 +151,20 @@ func TestEndTxnInEveryState(t *testing.T) {
 			if commit {
 				want = row.commit
 			}
-			d := newFixture(t, stored(row.status, row.v, 3))
+			d := newFixture(t, stateRecord(row.status, row.v, 3))
 			got := d.request(txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: row.epoch}, Version: row.v, Commit: commit}).(*txns.Ended)
 			require.ErrorIs(t, got.Err, want.err, "%s, commit %v", row.name, commit)
 			require.Equal(t, want.epoch, got.Epoch, "%s, commit %v", row.name, commit)
 		}
 	}
-	d := newFixture(t, stored(txns.Ongoing, txns.V2, 3))
+	d := newFixture(t, stateRecord(txns.Ongoing, txns.V2, 3))
 	other := d.request(txns.End{Txn: "x", Producer: txns.Producer{ID: 6, Epoch: 3}, Version: txns.V2}).(*txns.Ended)
 	require.ErrorIs(t, other.Err, messages.ErrInvalidProducerIDMapping)
 }
 
 func TestEndTxnRotatesExhaustedProducerID(t *testing.T) {
 	const last = math.MaxInt16 - 1
-	d := newFixture(t, stored(txns.Ongoing, txns.V2, last))
+	d := newFixture(t, stateRecord(txns.Ongoing, txns.V2, last))
 	end := txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: last}, Version: txns.V2, Commit: true}
 	require.Equal(t, txns.Producer{ID: 51}, d.request(end).(*txns.Ended).Producer)
 	require.Equal(t, int16(math.MaxInt16), d.marks[0].Marker.Epoch)
@@ -177,15 +176,15 @@ func TestEndTxnRotatesExhaustedProducerID(t *testing.T) {
 
 func TestTransactionTimesOutAndIdleIDExpires(t *testing.T) {
 	for _, v := range []txns.Version{txns.V0, txns.V2} {
-		d := newFixture(t, stored(txns.Ongoing, v, 3))
+		d := newFixture(t, stateRecord(txns.Ongoing, v, 3))
 		at, ok := d.c.Wake()
 		require.True(t, ok)
 		require.Equal(t, int64(1100), at)
 		d.now = 1099
-		d.perform(d.c.Tick(d.now))
+		d.applyEffects(d.c.Tick(d.now))
 		require.Empty(t, d.marks)
 		d.now = at
-		d.perform(d.c.Tick(d.now))
+		d.applyEffects(d.c.Tick(d.now))
 		require.Len(t, d.marks, 1)
 		require.Equal(t, txns.Marker{Producer: txns.Producer{ID: 5, Epoch: 4}, CoordinatorEpoch: 7, Version: v, Partitions: []messages.TopicPartition{{Topic: "t", Partition: 1}}}, d.marks[0].Marker)
 		d.writeMarkers()
@@ -194,10 +193,10 @@ func TestTransactionTimesOutAndIdleIDExpires(t *testing.T) {
 		late := d.request(txns.End{Txn: "x", Producer: txns.Producer{ID: 5, Epoch: 3}, Version: v, Commit: true}).(*txns.Ended)
 		require.Error(t, late.Err)
 		d.now += 4999
-		d.perform(d.c.Expire(d.now))
+		d.applyEffects(d.c.Expire(d.now))
 		require.Equal(t, 1, d.c.Size())
 		d.now++
-		d.perform(d.c.Expire(d.now))
+		d.applyEffects(d.c.Expire(d.now))
 		require.Zero(t, d.c.Size())
 		require.ErrorIs(t, d.request(txns.Describe{Txn: "x"}).(*txns.Described).Err, messages.ErrTransactionalIDNotFound)
 	}
@@ -208,18 +207,18 @@ func TestVerifyAcceptsOnlyAddedPartitions(t *testing.T) {
 		return d.request(txns.Add{Txn: "x", Producer: p, VerifyOnly: true, Partitions: []messages.TopicPartition{{Topic: "t", Partition: 1}, {Topic: "t", Partition: 2}}}).(*txns.Added)
 	}
 	me := txns.Producer{ID: 5, Epoch: 3}
-	got := verify(newFixture(t, stored(txns.Ongoing, txns.V0, 3)), me)
+	got := verify(newFixture(t, stateRecord(txns.Ongoing, txns.V0, 3)), me)
 	require.NoError(t, got.Err)
 	require.NoError(t, got.Partitions[0])
 	require.ErrorIs(t, got.Partitions[1], messages.ErrTransactionAbortable)
-	require.ErrorIs(t, verify(newFixture(t, stored(txns.CompleteCommit, txns.V0, 3)), me).Partitions[0], messages.ErrTransactionAbortable)
-	require.ErrorIs(t, verify(newFixture(t, stored(txns.PrepareCommit, txns.V0, 3)), me).Err, messages.ErrConcurrentTransactions)
-	require.ErrorIs(t, verify(newFixture(t, stored(txns.Ongoing, txns.V0, 4)), me).Err, messages.ErrProducerFenced)
+	require.ErrorIs(t, verify(newFixture(t, stateRecord(txns.CompleteCommit, txns.V0, 3)), me).Partitions[0], messages.ErrTransactionAbortable)
+	require.ErrorIs(t, verify(newFixture(t, stateRecord(txns.PrepareCommit, txns.V0, 3)), me).Err, messages.ErrConcurrentTransactions)
+	require.ErrorIs(t, verify(newFixture(t, stateRecord(txns.Ongoing, txns.V0, 4)), me).Err, messages.ErrProducerFenced)
 	require.ErrorIs(t, verify(newFixture(t), me).Err, messages.ErrInvalidProducerIDMapping)
 }
 
 func TestPreparedCommitCompletesAfterReplay(t *testing.T) {
-	d := newFixture(t, stored(txns.PrepareCommit, txns.V2, 3))
+	d := newFixture(t, stateRecord(txns.PrepareCommit, txns.V2, 3))
 	require.Len(t, d.marks, 1)
 	require.True(t, d.marks[0].Marker.Commit)
 	d.writeMarkers()
@@ -233,9 +232,9 @@ func TestProducerRecoversFromCoordinatorAbort(t *testing.T) {
 		me := txns.Producer{ID: 5, Epoch: 3}
 		fenced := txns.Producer{ID: 5, Epoch: 4}
 		late := func() *fixture {
-			d := newFixture(t, stored(txns.Ongoing, v, 3))
+			d := newFixture(t, stateRecord(txns.Ongoing, v, 3))
 			d.now = 2000
-			d.perform(d.c.Tick(d.now))
+			d.applyEffects(d.c.Tick(d.now))
 			d.writeMarkers()
 			return d
 		}
@@ -245,7 +244,7 @@ func TestProducerRecoversFromCoordinatorAbort(t *testing.T) {
 		require.Equal(t, int16(5), d.init(txns.None()).Producer.Epoch)
 		require.ErrorIs(t, d.init(me).Err, messages.ErrProducerFenced)
 
-		d = newFixture(t, stored(txns.Ongoing, v, 3))
+		d = newFixture(t, stateRecord(txns.Ongoing, v, 3))
 		require.ErrorIs(t, d.init(me).Err, messages.ErrConcurrentTransactions)
 		d.writeMarkers()
 		require.Equal(t, fenced, d.init(me).Producer, "after aborting its open transaction")

@@ -9,8 +9,8 @@ import (
 	"kagami/messages/txns"
 )
 
-// end handles EndTxn. It responds once the outcome is stored, before the markers are written.
-func (c *Core) end(now int64, ticket Ticket, r txns.End) {
+// handleEndTxn handles EndTxn. It responds once the outcome is stored, before the markers are written.
+func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 	t := c.ids[r.TransactionalID()]
 	var err error
 	done := false
@@ -30,7 +30,7 @@ func (c *Core) end(now int64, ticket Ticket, r txns.End) {
 	case done:
 		c.reply(ticket, &txns.Ended{Producer: t.Producer})
 	default:
-		c.prepare(now, t, r.Commit, r.Version, idWaiter{ticket: ticket, req: r}, func(next txns.State) {
+		c.prepareEnd(now, t, r.Commit, r.Version, idWaiter{ticket: ticket, req: r}, func(next txns.State) {
 			p := next.Producer
 			if next.NextID != txns.NoProducer {
 				p = txns.Producer{ID: next.NextID}
@@ -45,8 +45,9 @@ func (c *Core) end(now int64, ticket Ticket, r txns.End) {
 // retry of a completed transaction.
 func (t *txn) validateEnd(r txns.End) (done bool, err error) {
 	idRotated := t.PreviousID == r.Producer.ID && r.Epoch == 1<<15-2 && t.Epoch == 0
-	// Unlike Kafka, also check the version of the completed transaction. Otherwise a fenced
-	// producer would get a success after an older client ended a transaction in the next epoch.
+	// Unlike Kafka, also require that the completed transaction used transaction.version 2.
+	// Otherwise, after an older client has completed a transaction in the next epoch, a fenced
+	// producer's request would look like a retry and succeed.
 	isRetry := (idRotated || t.Epoch == r.Epoch+1) && t.Version.Bumps() && (t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort)
 	switch {
 	case t.busy():
@@ -90,28 +91,28 @@ func (t *txn) invalidStateError(r txns.End) error {
 	return fmt.Errorf("%w: cannot %s the transaction of %q in state %s", messages.ErrInvalidTxnState, what, t.id, t.Status)
 }
 
-// abort aborts an open transaction and fences its producer by bumping the epoch. It returns false
+// abortAndFence aborts an open transaction and fences its producer by bumping the epoch. It returns false
 // if it must first wait for a new producer ID.
-func (c *Core) abort(now int64, t *txn, w idWaiter) bool {
+func (c *Core) abortAndFence(now int64, t *txn, w idWaiter) bool {
 	fence := t.State
 	if !t.Version.Bumps() && fence.Epoch < 1<<15-1 {
-		fence.Epoch++ // Under version 2, prepareFrom bumps the epoch.
+		fence.Epoch++ // With transaction.version 2, prepareEndFrom bumps the epoch instead.
 	}
-	return c.prepareFrom(now, t, fence, false, t.Version, w, nil)
+	return c.prepareEndFrom(now, t, fence, false, t.Version, w, nil)
 }
 
-func (c *Core) prepare(now int64, t *txn, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) {
-	c.prepareFrom(now, t, t.State, commit, v, w, then)
+func (c *Core) prepareEnd(now int64, t *txn, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) {
+	c.prepareEndFrom(now, t, t.State, commit, v, w, then)
 }
 
-// prepareFrom stores PrepareCommit or PrepareAbort and then emits the markers. It returns false if
+// prepareEndFrom stores PrepareCommit or PrepareAbort and then emits the markers. It returns false if
 // it must first wait for a new producer ID.
-func (c *Core) prepareFrom(now int64, t *txn, next txns.State, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) bool {
+func (c *Core) prepareEndFrom(now int64, t *txn, next txns.State, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) bool {
 	if next.Status != txns.Ongoing { // This is the abort of an empty transaction.
 		next.StartedMillis, next.Partitions = now, nil
 	}
-	if v.Bumps() && exhausted(t.Epoch) {
-		id, ok := c.producerID(w)
+	if v.Bumps() && isEpochExhausted(t.Epoch) {
+		id, ok := c.takeProducerID(w)
 		if !ok {
 			return false
 		}
@@ -122,14 +123,14 @@ func (c *Core) prepareFrom(now int64, t *txn, next txns.State, commit bool, v tx
 	case v.Bumps() && next.Epoch < 1<<15-1:
 		next.Epoch, last = next.Epoch+1, next.Epoch
 	case next.Epoch != t.Epoch:
-		last = t.Epoch // abort already bumped the epoch.
+		last = t.Epoch // abortAndFence has already bumped the epoch.
 	}
 	next.Status = txns.PrepareAbort
 	if commit {
 		next.Status = txns.PrepareCommit
 	}
 	next.UpdatedMillis, next.Version = now, v
-	c.store(t, &next, func(now int64) {
+	c.storeState(t, &next, func(now int64) {
 		t.lastEpoch = last
 		if then != nil {
 			then(next)
@@ -143,7 +144,7 @@ func (c *Core) prepareFrom(now int64, t *txn, next txns.State, commit bool, v tx
 // are none.
 func (c *Core) emitMarkers(now int64, t *txn) {
 	if len(t.unmarked) == 0 {
-		c.complete(now, t)
+		c.completeTxn(now, t)
 		return
 	}
 	c.lastMarking++
@@ -165,13 +166,13 @@ func (c *Core) Marked(now int64, id string, number int64, partitions ...messages
 		delete(t.unmarked, p)
 	}
 	if len(t.unmarked) == 0 {
-		c.complete(now, t)
+		c.completeTxn(now, t)
 	}
 	return c.takeEffects()
 }
 
-// complete stores CompleteCommit or CompleteAbort after all markers are written.
-func (c *Core) complete(now int64, t *txn) {
+// completeTxn stores CompleteCommit or CompleteAbort after all markers are written.
+func (c *Core) completeTxn(now int64, t *txn) {
 	next := t.State
 	next.Status = txns.CompleteAbort
 	if t.Status == txns.PrepareCommit {
@@ -181,5 +182,5 @@ func (c *Core) complete(now int64, t *txn) {
 		next.Producer, next.PreviousID = txns.Producer{ID: t.NextID}, t.ID
 	}
 	next.NextID, next.Partitions, next.UpdatedMillis = txns.NoProducer, nil, now
-	c.store(t, &next, nil)
+	c.storeState(t, &next, nil)
 }

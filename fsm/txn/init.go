@@ -7,12 +7,12 @@ import (
 	"kagami/messages/txns"
 )
 
-// exhausted reports whether the producer needs a new ID. The highest int16 epoch is reserved for
+// isEpochExhausted reports whether the producer needs a new ID. The highest int16 epoch is reserved for
 // fencing.
-func exhausted(epoch int16) bool { return epoch >= 1<<15-2 }
+func isEpochExhausted(epoch int16) bool { return epoch >= 1<<15-2 }
 
-// init handles InitProducerId. It aborts any open transaction and then bumps the epoch.
-func (c *Core) init(now int64, ticket Ticket, r txns.Init) {
+// handleInitProducerID handles InitProducerId. It aborts any open transaction and then bumps the epoch.
+func (c *Core) handleInitProducerID(now int64, ticket Ticket, r txns.Init) {
 	refuse := func(err error) { c.reply(ticket, txns.ErrorResponse(r, err)) }
 	if r.TimeoutMillis <= 0 || r.TimeoutMillis > c.config.TimeoutMax {
 		refuse(fmt.Errorf("%w: %d ms is not between 1 and %d (transaction.max.timeout.ms)", messages.ErrInvalidTxnTimeout, r.TimeoutMillis, c.config.TimeoutMax))
@@ -20,7 +20,7 @@ func (c *Core) init(now int64, ticket Ticket, r txns.Init) {
 	}
 	t := c.ids[r.TransactionalID()]
 	if t == nil {
-		id, ok := c.producerID(idWaiter{ticket: ticket, req: r})
+		id, ok := c.takeProducerID(idWaiter{ticket: ticket, req: r})
 		if !ok {
 			return
 		}
@@ -37,7 +37,7 @@ func (c *Core) init(now int64, ticket Ticket, r txns.Init) {
 		refuse(fencedError(t, r.Producer))
 	case t.Status == txns.Ongoing:
 		// The client retries until the abort completes.
-		if c.abort(now, t, idWaiter{ticket: ticket, req: r}) {
+		if c.abortAndFence(now, t, idWaiter{ticket: ticket, req: r}) {
 			refuse(concurrentError(t))
 		}
 	default:
@@ -48,7 +48,7 @@ func (c *Core) init(now int64, ticket Ticket, r txns.Init) {
 // acceptsProducer reports whether p has the current producer ID, or is retrying the request that
 // replaced its exhausted ID.
 func (t *txn) acceptsProducer(p txns.Producer) bool {
-	return t.Epoch == txns.NoEpoch || p.ID == t.ID || p.ID == t.PreviousID && exhausted(p.Epoch)
+	return t.Epoch == txns.NoEpoch || p.ID == t.ID || p.ID == t.PreviousID && isEpochExhausted(p.Epoch)
 }
 
 // bumpEpoch assigns the next epoch, or a new producer ID if the epochs are exhausted.
@@ -56,8 +56,8 @@ func (c *Core) bumpEpoch(now int64, ticket Ticket, t *txn, r txns.Init, known bo
 	next, last := t.State, txns.NoEpoch
 	next.Status, next.Partitions, next.TimeoutMillis, next.StartedMillis, next.UpdatedMillis = txns.Empty, nil, r.TimeoutMillis, -1, now
 	switch {
-	case exhausted(t.Epoch) && (!known || r.Epoch == t.Epoch):
-		id, ok := c.producerID(idWaiter{ticket: ticket, req: r})
+	case isEpochExhausted(t.Epoch) && (!known || r.Epoch == t.Epoch):
+		id, ok := c.takeProducerID(idWaiter{ticket: ticket, req: r})
 		if !ok {
 			return
 		}
@@ -75,7 +75,7 @@ func (c *Core) bumpEpoch(now int64, ticket Ticket, t *txn, r txns.Init, known bo
 		c.reply(ticket, txns.ErrorResponse(r, fencedError(t, r.Producer)))
 		return
 	}
-	c.store(t, &next, func(int64) {
+	c.storeState(t, &next, func(int64) {
 		t.lastEpoch = last
 		c.reply(ticket, &txns.Initialized{Producer: next.Producer})
 	})

@@ -57,7 +57,7 @@ func newSimCluster(t *testing.T, seed uint64) *simCluster {
 	for i := range 4 {
 		w.parts = append(w.parts, &simPartition{tp: messages.TopicPartition{Topic: "t", Partition: int32(i)}, producers: map[int64]*producerState{}, guards: map[int64]int16{}})
 	}
-	w.load()
+	w.startCoordinator()
 	return w
 }
 
@@ -71,11 +71,11 @@ func (w *simCluster) replay() *Core {
 	return c
 }
 
-// load starts a new coordinator from the log.
-func (w *simCluster) load() {
+// startCoordinator starts a new coordinator from the log.
+func (w *simCluster) startCoordinator() {
 	w.epoch++
 	w.core, w.writes, w.marks = w.replay(), nil, nil
-	w.perform(w.core.Loaded(w.now))
+	w.applyEffects(w.core.Loaded(w.now))
 }
 
 // crash restarts the coordinator. Pending requests are lost, and a random prefix of the writes in
@@ -89,14 +89,14 @@ func (w *simCluster) crash() {
 	}
 	w.late = append(w.late, w.marks...)
 	clear(w.wait)
-	w.load()
+	w.startCoordinator()
 }
 
 func (w *simCluster) tracef(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf(format, args...))
 }
 
-func (w *simCluster) perform(e Effects) {
+func (w *simCluster) applyEffects(e Effects) {
 	for _, r := range e.Replies {
 		if f := w.wait[r.Ticket]; f != nil {
 			delete(w.wait, r.Ticket)
@@ -107,11 +107,11 @@ func (w *simCluster) perform(e Effects) {
 	w.marks = append(w.marks, e.Markers...)
 	if e.NeedID {
 		if w.noIDs {
-			w.perform(w.core.NoIDs(w.now, messages.ErrCoordinatorNotAvailable))
+			w.applyEffects(w.core.NoIDs(w.now, messages.ErrCoordinatorNotAvailable))
 			return
 		}
 		w.nextID++
-		w.perform(w.core.Supply(w.now, w.nextID))
+		w.applyEffects(w.core.Supply(w.now, w.nextID))
 	}
 }
 
@@ -120,32 +120,32 @@ func (w *simCluster) request(req txns.Request, f func(txns.Response)) {
 	if f != nil {
 		w.wait[w.ticket] = f
 	}
-	w.perform(w.core.Handle(w.now, w.ticket, req))
+	w.applyEffects(w.core.Handle(w.now, w.ticket, req))
 }
 
-// store makes the oldest pending write durable.
-func (w *simCluster) store() {
+// storeOldestWrite makes the oldest pending write durable.
+func (w *simCluster) storeOldestWrite() {
 	if len(w.writes) == 0 {
 		return
 	}
 	wr := w.writes[0]
 	w.writes = w.writes[1:]
 	w.log = append(w.log, wr.Record)
-	w.perform(w.core.Stored(w.now, wr.ID))
+	w.applyEffects(w.core.Stored(w.now, wr.ID))
 }
 
-// deliver writes one marker to one partition. The response may be lost.
-func (w *simCluster) deliver() {
+// deliverMarker writes one marker to one partition. The response may be lost.
+func (w *simCluster) deliverMarker() {
 	if len(w.marks) == 0 {
 		return
 	}
 	i := w.r.IntN(len(w.marks))
 	m := w.marks[i]
 	tp := m.Marker.Partitions[w.r.IntN(len(m.Marker.Partitions))]
-	ok := w.parts[tp.Partition].mark(m.Marker)
+	ok := w.parts[tp.Partition].applyMarker(m.Marker)
 	w.tracef("marker of %s %v to %d: commit %v, %v", m.Txn, m.Marker.Producer, tp.Partition, m.Marker.Commit, ok)
 	if ok && w.r.IntN(4) > 0 {
-		w.perform(w.core.Marked(w.now, m.Txn, m.Number, tp))
+		w.applyEffects(w.core.Marked(w.now, m.Txn, m.Number, tp))
 	}
 	if w.r.IntN(3) == 0 {
 		w.late = append(w.late, m)
@@ -155,9 +155,9 @@ func (w *simCluster) deliver() {
 	}
 }
 
-// deliverLate delivers a delayed marker, possibly from an earlier coordinator. Only
+// deliverLateMarker delivers a delayed marker, possibly from an earlier coordinator. Only
 // transaction.version 2 protects against those, so older versions are skipped.
-func (w *simCluster) deliverLate() {
+func (w *simCluster) deliverLateMarker() {
 	if len(w.late) == 0 {
 		return
 	}
@@ -167,23 +167,23 @@ func (w *simCluster) deliverLate() {
 	}
 	for _, tp := range m.Marker.Partitions {
 		w.tracef("late marker of %s %v to %d: commit %v", m.Txn, m.Marker.Producer, tp.Partition, m.Marker.Commit)
-		ok := w.parts[tp.Partition].mark(m.Marker)
+		ok := w.parts[tp.Partition].applyMarker(m.Marker)
 		if ok && m.Marker.CoordinatorEpoch == w.epoch { // Only the sender gets the response.
-			w.perform(w.core.Marked(w.now, m.Txn, m.Number, tp))
+			w.applyEffects(w.core.Marked(w.now, m.Txn, m.Number, tp))
 		}
 	}
 }
 
-func (p *simPartition) get(id int64) *producerState {
+func (p *simPartition) stateOfProducer(id int64) *producerState {
 	if p.producers[id] == nil {
 		p.producers[id] = &producerState{epoch: -1, coordinator: -1}
 	}
 	return p.producers[id]
 }
 
-// mark applies a marker as a partition leader would, and reports whether it succeeded.
-func (p *simPartition) mark(m txns.Marker) bool {
-	k := p.get(m.ID)
+// applyMarker applies a marker as a partition leader would, and reports whether it succeeded.
+func (p *simPartition) applyMarker(m txns.Marker) bool {
+	k := p.stateOfProducer(m.ID)
 	switch {
 	case m.CoordinatorEpoch < k.coordinator:
 		return false
@@ -207,7 +207,7 @@ func (p *simPartition) mark(m txns.Marker) bool {
 
 // write appends a transactional batch and reports whether it was accepted.
 func (p *simPartition) write(txn int, producer txns.Producer) bool {
-	k := p.get(producer.ID)
+	k := p.stateOfProducer(producer.ID)
 	if int32(producer.Epoch) < k.epoch {
 		return false
 	}
@@ -226,8 +226,8 @@ func (w *simCluster) settle() {
 		if len(w.writes) == 0 && len(w.marks) == 0 {
 			return
 		}
-		w.store()
-		w.deliver()
+		w.storeOldestWrite()
+		w.deliverMarker()
 	}
 	w.fatal("the simulation did not settle: %d writes and %d markers remain", len(w.writes), len(w.marks))
 }

@@ -35,10 +35,10 @@ type sim struct {
 	acknowledged map[int]bool // The outcome returned for each transaction; true is a commit.
 }
 
-// TestSimulation runs random producers with coordinator crashes and lost or duplicated messages.
+// TestTransactionsStayAtomicUnderRandomFaults runs random producers with coordinator crashes and lost or duplicated messages.
 // Transactions must be atomic, acknowledged outcomes must hold, fenced producers must not commit,
 // and a replay must reproduce the live state.
-func TestSimulation(t *testing.T) {
+func TestTransactionsStayAtomicUnderRandomFaults(t *testing.T) {
 	for seed := range uint64(*simSeeds) {
 		s := &sim{simCluster: newSimCluster(t, seed), acknowledged: map[int]bool{}}
 		for range 400 {
@@ -49,12 +49,12 @@ func TestSimulation(t *testing.T) {
 			p.busy = false
 		}
 		s.now += 2 * int64(simConfig.TimeoutMax)
-		s.perform(s.core.Tick(s.now))
+		s.applyEffects(s.core.Tick(s.now))
 		s.settle()
 		s.requireReplayMatches()
-		s.check(seed)
+		s.checkOutcomes(seed)
 		if t.Failed() {
-			t.Fatalf("seed %d failed; reproduce with: go test ./fsm/txn -run TestSimulation", seed)
+			t.Fatalf("seed %d failed; reproduce with: go test ./fsm/txn -run TestTransactionsStayAtomicUnderRandomFaults", seed)
 		}
 	}
 }
@@ -63,22 +63,22 @@ func (s *sim) step() {
 	s.now += int64(s.r.IntN(200))
 	switch n := s.r.IntN(100); {
 	case n < 35:
-		s.store()
+		s.storeOldestWrite()
 	case n < 60:
-		s.deliver()
+		s.deliverMarker()
 	case n < 65:
-		s.deliverLate()
+		s.deliverLateMarker()
 	case n < 67:
 		s.crash()
 	case n < 70:
 		s.now += int64(s.r.IntN(40_000))
 		if at, ok := s.core.Wake(); ok && at <= s.now {
-			s.perform(s.core.Tick(s.now))
+			s.applyEffects(s.core.Tick(s.now))
 		}
 	case n < 71:
 		s.noIDs = !s.noIDs
 	case n < 72:
-		s.perform(s.core.Expire(s.now))
+		s.applyEffects(s.core.Expire(s.now))
 	case n < 75 || len(s.instances) == 0:
 		id := fmt.Sprintf("id-%d", s.r.IntN(3))
 		v := txns.V2
@@ -87,31 +87,31 @@ func (s *sim) step() {
 		}
 		s.instances = append(s.instances, &producer{w: s.simCluster, id: id, v: v, p: txns.None()})
 	default:
-		s.act(s.instances[s.r.IntN(len(s.instances))])
+		s.stepProducer(s.instances[s.r.IntN(len(s.instances))])
 	}
 	s.requireReplayMatches()
 }
 
-// act performs a producer's next operation.
-func (s *sim) act(p *producer) {
+// stepProducer performs a producer's next operation.
+func (s *sim) stepProducer(p *producer) {
 	switch {
 	case p.busy:
 		if s.r.IntN(5) == 0 {
 			p.busy = false // The request times out.
 		}
 	case !p.ready:
-		s.init(p)
+		s.initProducer(p)
 	case p.ending, p.txn != 0 && s.r.IntN(3) == 0:
 		if !p.ending {
 			p.ending, p.commit = true, s.r.IntN(3) > 0
 		}
-		s.end(p)
+		s.endTxn(p)
 	default:
 		s.write(p)
 	}
 }
 
-func (s *sim) init(p *producer) {
+func (s *sim) initProducer(p *producer) {
 	p.busy = true
 	s.request(txns.Init{Txn: txns.Txn(p.id), TimeoutMillis: 50_000, Producer: txns.None()}, func(a txns.Response) {
 		p.busy = false
@@ -143,7 +143,7 @@ func (s *sim) write(p *producer) {
 	s.request(txns.Add{Txn: txns.Txn(p.id), Producer: me, Version: p.v, Partitions: []messages.TopicPartition{to.tp}}, func(a txns.Response) {
 		p.busy = false
 		if err := a.(*txns.Added).Err; err != nil {
-			s.failed(p, err)
+			s.restartIfFatal(p, err)
 			return
 		}
 		if !p.v.Bumps() {
@@ -155,8 +155,8 @@ func (s *sim) write(p *producer) {
 	})
 }
 
-// failed restarts a producer after a fatal error.
-func (s *sim) failed(p *producer, err error) {
+// restartIfFatal restarts a producer after a fatal error.
+func (s *sim) restartIfFatal(p *producer, err error) {
 	if !errors.Is(err, messages.ErrConcurrentTransactions) && !errors.Is(err, messages.ErrCoordinatorNotAvailable) {
 		p.ready, p.txn, p.ending = false, 0, false
 		p.p = txns.None()
@@ -166,14 +166,14 @@ func (s *sim) failed(p *producer, err error) {
 	}
 }
 
-func (s *sim) end(p *producer) {
+func (s *sim) endTxn(p *producer) {
 	txn, commit := p.txn, p.commit
 	p.busy = true
 	s.request(txns.End{Txn: txns.Txn(p.id), Producer: p.p, Version: p.v, Commit: commit}, func(a txns.Response) {
 		p.busy = false
 		out := a.(*txns.Ended)
 		if out.Err != nil {
-			s.failed(p, out.Err)
+			s.restartIfFatal(p, out.Err)
 			return
 		}
 		if p.fenced && commit {
@@ -190,8 +190,8 @@ func (s *sim) end(p *producer) {
 	})
 }
 
-// check verifies the outcome of every transaction on every partition.
-func (s *sim) check(seed uint64) {
+// checkOutcomes verifies the outcome of every transaction on every partition.
+func (s *sim) checkOutcomes(seed uint64) {
 	outcome := map[int]byte{}
 	for _, p := range s.parts {
 		for _, d := range p.data {

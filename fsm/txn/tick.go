@@ -7,7 +7,8 @@ import (
 	"kagami/messages/txns"
 )
 
-// timeoutRetry is the delay in milliseconds before a blocked timeout abort is retried.
+// timeoutRetry is how many milliseconds to wait before trying again to abort a timed-out
+// transaction.
 const timeoutRetry = 1000
 
 // deadline returns the time at which the transaction times out.
@@ -19,13 +20,13 @@ func (c *Core) Tick(now int64) Effects {
 	for _, id := range slices.Sorted(maps.Keys(c.ids)) {
 		t := c.ids[id]
 		if t.Status == txns.Ongoing {
-			c.timeout(now, t)
+			c.abortIfTimedOut(now, t)
 		}
 	}
 	return c.takeEffects()
 }
 
-func (c *Core) timeout(now int64, t *txn) {
+func (c *Core) abortIfTimedOut(now int64, t *txn) {
 	switch {
 	case t.Status != txns.Ongoing:
 	case t.deadline() > now:
@@ -33,7 +34,7 @@ func (c *Core) timeout(now int64, t *txn) {
 	case t.pending:
 		c.wakeBy(now + timeoutRetry)
 	default:
-		if c.abort(now, t, idWaiter{txn: t.id}) {
+		if c.abortAndFence(now, t, idWaiter{txn: t.id}) {
 			c.out.TimedOut++
 		}
 	}
@@ -45,7 +46,7 @@ func (c *Core) Expire(now int64) Effects {
 		t := c.ids[id]
 		idle := t.Status == txns.Empty || t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort
 		if t.stored && !t.pending && idle && now-t.UpdatedMillis >= c.config.Expiration {
-			c.store(t, nil, nil)
+			c.storeState(t, nil, nil)
 		}
 	}
 	return c.takeEffects()

@@ -32,7 +32,8 @@ type topicImage struct {
 	epoch   int32
 }
 
-// cluster is one simulated cluster. Its image, replicas and log survive crashes.
+// cluster is one simulated cluster. Its metadata, partition logs and __mirror_state records
+// survive crashes.
 type cluster struct {
 	w        *simulation
 	name     string
@@ -43,7 +44,7 @@ type cluster struct {
 	nodes    []*node
 	coord    coordinator
 	log      []mirrorstate.Record // The records of __mirror_state.
-	replayed *mirrorstate.Shard   // A replay of log, used as the reference state.
+	replayed *mirrorstate.Shard   // The reference state, built by replaying those records.
 	audits   []audit
 
 	link   link
@@ -68,58 +69,58 @@ func newCluster(w *simulation, name string) *cluster {
 	return c
 }
 
-// publish sends the current metadata image to every node.
-func (c *cluster) publish() {
+// publishMetadata sends the current metadata image to every node.
+func (c *cluster) publishMetadata() {
 	c.version++
 	version, image := c.version, slices.Clone(c.image)
 	for _, n := range c.nodes {
-		n.local("image", func(bool) { n.applyImage(version, image) })
+		n.scheduleLocal("image", func(bool) { n.applyImage(version, image) })
 	}
 }
 
-// bump raises the leader epoch above both its current value and minEpoch.
-func (c *cluster) bump(p int, minEpoch int32) {
+// bumpLeaderEpoch raises the leader epoch above both its current value and minEpoch.
+func (c *cluster) bumpLeaderEpoch(p int, minEpoch int32) {
 	c.image[p].epoch = max(minEpoch, c.image[p].epoch) + 1
-	c.publish()
+	c.publishMetadata()
 }
 
-func (c *cluster) stored(p int) messages.PartitionState {
+func (c *cluster) storedState(p int) messages.PartitionState {
 	return c.replayed.Get(simMirror, topicOf(p), messages.NoOffset)
 }
 
-// append stores one __mirror_state record and checks the invariants on it.
-func (c *cluster) append(r mirrorstate.Record) {
+// appendStateRecord stores one __mirror_state record and checks the invariants on it.
+func (c *cluster) appendStateRecord(r mirrorstate.Record) {
 	before := make([]messages.PartitionState, simPartitions)
 	for p := range before {
-		before[p] = c.stored(p)
+		before[p] = c.storedState(p)
 	}
 	c.log = append(c.log, r)
 	if err := c.replayed.Apply(r); err != nil {
 		c.w.fail(invRecord, "%s: %v", c.name, err)
 	}
 	for p := range before {
-		c.checkRecord(p, r, before[p], c.stored(p))
+		c.checkRecord(p, r, before[p], c.storedState(p))
 	}
 }
 
 // described is a partition's entry in a DescribeClusterMirrors response.
 type described struct {
-	listed bool // The topic belongs to a mirror on this cluster.
-	known  bool // A leader reported the partition.
-	state  messages.State
-	lme    int32
+	listed          bool // The topic belongs to a mirror on this cluster.
+	known           bool // A leader reported the partition.
+	state           messages.State
+	lastMirrorEpoch int32
 }
 
-// describe merges the responses of all nodes. A mirror partition without a leader is listed but
-// not known. Treating it as not mirrored would miss a mirror loop and truncate the original log to
-// zero.
-func (c *cluster) describe(p int) described {
-	d := described{listed: c.image[p].desired != messages.DesiredNone, lme: messages.NoEpoch}
+// describeMirror merges the DescribeClusterMirrors responses of all nodes for one partition. A
+// mirror partition without a leader is reported with an unknown state. Treating it as not mirrored
+// would miss a mirror loop and truncate the original log to zero.
+func (c *cluster) describeMirror(p int) described {
+	d := described{listed: c.image[p].desired != messages.DesiredNone, lastMirrorEpoch: messages.NoEpoch}
 	for _, n := range c.nodes {
 		pt := n.parts[p]
-		if v := pt.core.View(); d.listed && pt.epoch >= 0 && (!d.known || v.LastMirrorEpoch >= d.lme) {
-			d.known, d.state, d.lme = true, v.State, v.LastMirrorEpoch
-			if v.State == messages.StateStopped && !n.gates[p].open() {
+		if v := pt.core.View(); d.listed && pt.epoch >= 0 && (!d.known || v.LastMirrorEpoch >= d.lastMirrorEpoch) {
+			d.known, d.state, d.lastMirrorEpoch = true, v.State, v.LastMirrorEpoch
+			if v.State == messages.StateStopped && !n.gates[p].isOpen() {
 				d.state = messages.StateStopping // STOPPED is stored, but clients cannot write yet.
 			}
 		}
@@ -127,11 +128,11 @@ func (c *cluster) describe(p int) described {
 	return d
 }
 
-// loops reports whether mirroring from this partition would create a mirror loop.
-func (d described) loops() bool { return d.listed && d.state != messages.StateStopped }
+// wouldLoop reports whether mirroring from this partition would create a mirror loop.
+func (d described) wouldLoop() bool { return d.listed && d.state != messages.StateStopped }
 
 // writable reports whether the metadata and the stored state allow client writes.
 func (c *cluster) writable(p int) bool {
 	d := c.image[p].desired
-	return d == messages.DesiredNone || d == messages.DesiredStopped && c.stored(p).State == messages.StateStopped
+	return d == messages.DesiredNone || d == messages.DesiredStopped && c.storedState(p).State == messages.StateStopped
 }

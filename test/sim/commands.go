@@ -15,32 +15,32 @@ type externalCommand struct {
 }
 
 // externalCommands lists all commands except run, fail, lose and twice, which act on a pending
-// action (see [simulation.act]).
+// action (see [simulation.resolveAction]).
 var externalCommands = map[string]externalCommand{
 	"write":    {"CLUSTER TOPIC [N]: a client writes", onPartition(func(c *cluster, p int, arg string) bool { return c.writeMany(p, arg) })},
 	"begin":    {"CLUSTER TOPIC: a client writes in a new transaction", onPartition(func(c *cluster, p int, _ string) bool { return c.produce(p, kindTxn) >= 0 })},
 	"commit":   {"CLUSTER TOPIC: the oldest transaction is committed", onPartition(func(c *cluster, p int, _ string) bool { return c.produce(p, kindCommit) >= 0 })},
-	"elect":    {"CLUSTER TOPIC [N]: N elections", onPartition((*cluster).elect)},
-	"unclean":  {"CLUSTER TOPIC N: an unclean election that loses N records", onPartition((*cluster).unclean)},
-	"revive":   {"CLUSTER TOPIC: an unclean election that brings back what the last one lost", onPartition((*cluster).revive)},
-	"retain":   {"CLUSTER TOPIC N: retention or DeleteRecords removes the oldest N", onPartition((*cluster).retain)},
+	"elect":    {"CLUSTER TOPIC [N]: N elections", onPartition((*cluster).electLeader)},
+	"unclean":  {"CLUSTER TOPIC N: an unclean election that loses N records", onPartition((*cluster).electUnclean)},
+	"revive":   {"CLUSTER TOPIC: an unclean election that brings back what the last one lost", onPartition((*cluster).electFormerLeader)},
+	"retain":   {"CLUSTER TOPIC N: retention or DeleteRecords removes the oldest N", onPartition((*cluster).deleteOldestRecords)},
 	"want":     {"CLUSTER TOPIC active|paused|stopped: an operator sets the desired state", onPartition((*cluster).setDesired)},
 	"all":      {"CLUSTER active|paused|stopped: an operator sets the desired state of all topics", onCluster((*cluster).setAllDesired)},
 	"recover":  {"CLUSTER TOPIC: RecoverMirrorTopics", toLeader(fsm.Recover{})},
 	"fault":    {"CLUSTER TOPIC: a refresh finds a topic mismatch", toLeader(fsm.Fault{Hold: messages.HoldTopicMismatch, Text: "a fault"})},
 	"over":     {"CLUSTER TOPIC: a refresh finds the mismatch resolved", toLeader(fsm.FaultCleared{})},
 	"policy":   {"CLUSTER TOPIC: the retry limits change", toLeader(fsm.PolicyChanged{})},
-	"refresh":  {"CLUSTER: the periodic refresh of source metadata", onCluster((*cluster).refresh)},
+	"refresh":  {"CLUSTER: the periodic refresh of source metadata", onCluster((*cluster).refreshSourceMetadata)},
 	"reconn":   {"CLUSTER: connection settings change", onCluster((*cluster).reconnect)},
 	"link":     {"CLUSTER up|down|foreign: the connection to its source", onCluster((*cluster).setLink)},
 	"lookup":   {"CLUSTER ok|blind|silent: last mirror epoch lookups succeed, find nothing or fail", onCluster((*cluster).setLookup)},
-	"hints":    {"CLUSTER on|off: whether it names leaders in its errors", onCluster((*cluster).setHints)},
+	"hints":    {"CLUSTER on|off: whether it names leaders in its errors", onCluster((*cluster).setLeaderHints)},
 	"follower": {"CLUSTER up|lagging|down: the second replica of its partitions", onCluster((*cluster).setFollower)},
-	"support":  {"CLUSTER on|off: mirror.support.unclean.leader.election", onCluster((*cluster).setSupport)},
+	"support":  {"CLUSTER on|off: mirror.support.unclean.leader.election", onCluster((*cluster).setUncleanSupport)},
 	"crash":    {"NODE|CLUSTER: a node, or a cluster's coordinator", crash},
 	"resend":   {"NODE: pending coordinator requests are retried", onNode(func(n *node, _ int) bool { n.resend(); return true })},
 	"fetch":    {"NODE TOPIC: a fetcher sends a request", onNode((*node).sendFetch)},
-	"timer":    {"NODE TOPIC: a retry timer fires", onNode((*node).timerDue)},
+	"timer":    {"NODE TOPIC: a retry timer fires", onNode((*node).fireRetryTimer)},
 }
 
 func partitionOf(topic string) int { return slices.Index(topics, topic) }
@@ -123,13 +123,13 @@ func crash(w *simulation, args []string) bool {
 func (c *cluster) produce(p int, k kind) int {
 	for _, n := range c.nodes {
 		r := c.replicas[p]
-		if !n.gates[p].open() || !n.logAcceptsWrites(p) {
+		if !n.gates[p].isOpen() || !n.logAcceptsWrites(p) {
 			continue
 		}
-		if s := c.stored(p).State; !n.mayWrite(p, s) {
+		if s := c.storedState(p).State; !n.mayWrite(p, s) {
 			c.w.fail(invGate, "%s %s: takes a client write in %s", n.name, topics[p], s)
 		}
-		b := record{epoch: r.claimed, kind: k, id: c.w.id()}
+		b := record{epoch: r.claimed, kind: k, id: c.w.nextRecordID()}
 		switch open := r.openTransactions(); {
 		case k == kindTxn:
 			b.txn = b.id
@@ -141,7 +141,7 @@ func (c *cluster) produce(p int, k kind) int {
 		offset := r.append(b)
 		r.acked[b.id] = offset
 		if k != kindData {
-			c.w.event("%s %s: %s at %d", c.name, topics[p], k, offset)
+			c.w.recordEvent("%s %s: %s at %d", c.name, topics[p], k, offset)
 		}
 		return offset
 	}
@@ -150,7 +150,7 @@ func (c *cluster) produce(p int, k kind) int {
 
 func (c *cluster) writeMany(p int, arg string) bool {
 	first, last := -1, -1
-	for range max(1, number(arg)) {
+	for range max(1, atoiOrZero(arg)) {
 		if last = c.produce(p, kindData); last < 0 {
 			return false
 		}
@@ -158,52 +158,53 @@ func (c *cluster) writeMany(p int, arg string) bool {
 			first = last
 		}
 	}
-	c.w.event("%s %s: writes acknowledged at %d-%d", c.name, topics[p], first, last)
+	c.w.recordEvent("%s %s: writes acknowledged at %d-%d", c.name, topics[p], first, last)
 	return true
 }
 
-func number(s string) int {
+func atoiOrZero(s string) int {
 	n, _ := strconv.Atoi(s)
 	return n
 }
 
-func (c *cluster) elect(p int, arg string) bool {
-	n := max(1, number(arg))
+func (c *cluster) electLeader(p int, arg string) bool {
+	n := max(1, atoiOrZero(arg))
 	t := &c.image[p]
 	t.leader = (t.leader + n) % simNodes
 	t.epoch += int32(n)
-	c.publish()
+	c.publishMetadata()
 	return true
 }
 
-// unclean holds an unclean election that loses the last records of a writable partition.
-func (c *cluster) unclean(p int, arg string) bool {
+// electUnclean simulates an unclean leader election that loses the last records of a writable
+// partition.
+func (c *cluster) electUnclean(p int, arg string) bool {
 	rep := c.replicas[p]
-	n := min(number(arg), len(rep.log))
+	n := min(atoiOrZero(arg), len(rep.log))
 	if rep.mode != messages.ModeWritable || !c.writable(p) || n <= 0 {
 		return false
 	}
-	c.elect(p, "")
-	rep.lose(n)
+	c.electLeader(p, "")
+	rep.loseTail(n)
 	rep.claim(c.image[p].epoch, c.image[p].leader)
 	return true
 }
 
-// revive holds an unclean election whose winner has the records that the previous one lost, and
-// none written since.
-func (c *cluster) revive(p int, _ string) bool {
+// electFormerLeader simulates a second unclean leader election. The winner still has the records
+// that the first election lost, but none that were written since.
+func (c *cluster) electFormerLeader(p int, _ string) bool {
 	rep := c.replicas[p]
-	if rep.mode != messages.ModeWritable || !c.writable(p) || !rep.revive() {
+	if rep.mode != messages.ModeWritable || !c.writable(p) || !rep.restoreLostTail() {
 		return false
 	}
-	c.elect(p, "")
+	c.electLeader(p, "")
 	rep.claim(c.image[p].epoch, c.image[p].leader)
 	return true
 }
 
-func (c *cluster) retain(p int, arg string) bool {
+func (c *cluster) deleteOldestRecords(p int, arg string) bool {
 	rep := c.replicas[p]
-	n := min(number(arg), len(rep.log))
+	n := min(atoiOrZero(arg), len(rep.log))
 	if rep.mode != messages.ModeWritable || !c.writable(p) || n <= 0 {
 		return false
 	}
@@ -215,13 +216,13 @@ func (c *cluster) retain(p int, arg string) bool {
 // or STOPPED, and a source that is not itself mirroring the topic.
 func (c *cluster) setDesired(p int, arg string) bool {
 	t := &c.image[p]
-	from, stored := t.desired, c.stored(p).State
+	from, stored := t.desired, c.storedState(p).State
 	to := map[string]messages.Desired{"active": messages.DesiredActive, "paused": messages.DesiredPaused, "stopped": messages.DesiredStopped}[arg]
 	ok := false
 	switch {
 	case from == to:
 	case to == messages.DesiredActive && from != messages.DesiredPaused:
-		loop := c.link == linkUp && c.source.describe(p).loops()
+		loop := c.link == linkUp && c.source.describeMirror(p).wouldLoop()
 		ok = !loop && (stored == messages.StateStopped || stored == messages.StateUnknown)
 	case to == messages.DesiredActive:
 		ok = true
@@ -232,7 +233,7 @@ func (c *cluster) setDesired(p int, arg string) bool {
 	}
 	if ok {
 		t.desired = to
-		c.publish()
+		c.publishMetadata()
 	}
 	return ok
 }
@@ -244,16 +245,16 @@ func (c *cluster) setAllDesired(arg string) (did bool) {
 	return did
 }
 
-// refresh simulates the periodic refresh of source metadata, including early epoch bumps.
-func (c *cluster) refresh(string) bool {
+// refreshSourceMetadata simulates the periodic refresh of source metadata, including early epoch bumps.
+func (c *cluster) refreshSourceMetadata(string) bool {
 	for p := range c.image {
 		switch c.link {
 		case linkUp:
 			c.notifyLeaders(p, fsm.Refreshed{OK: true})
 			c.notifyLeaders(p, fsm.Refreshed{OK: true})
 			for _, n := range c.nodes {
-				if s := c.stored(p).State; n.holdsClaim(p) && s != messages.StateStopped && s != messages.StateStopping {
-					n.bumpAhead(p)
+				if s := c.storedState(p).State; n.holdsClaim(p) && s != messages.StateStopped && s != messages.StateStopping {
+					n.bumpEpochIfSourceIsNear(p)
 				}
 			}
 		case linkDown:
@@ -287,9 +288,9 @@ func (c *cluster) setLookup(arg string) bool {
 	return true
 }
 
-func (c *cluster) setHints(arg string) bool { c.hints = arg == "on"; return true }
+func (c *cluster) setLeaderHints(arg string) bool { c.hints = arg == "on"; return true }
 
-func (c *cluster) setSupport(arg string) bool { c.uncleanSupport = arg == "on"; return true }
+func (c *cluster) setUncleanSupport(arg string) bool { c.uncleanSupport = arg == "on"; return true }
 
 // follower is the condition of the second replica of a cluster's partitions.
 type follower int8
@@ -318,7 +319,7 @@ func (c *cluster) truncateFollower(p int) {
 	}
 }
 
-func (c *cluster) convergence(p int) fsm.Convergence {
+func (c *cluster) countTruncatedReplicas(p int) fsm.Convergence {
 	out := fsm.Convergence{Assigned: 2, InSync: 2, InSyncTruncated: 2, AssignedTruncated: 2, MinInSync: 1, Unclean: c.uncleanSupport}
 	if c.behind[p] {
 		out.InSyncTruncated, out.AssignedTruncated = 1, 1

@@ -21,7 +21,7 @@ type waitingWrite struct {
 func (k *coordinator) crash(c *cluster) {
 	k.shard, k.queue = nil, nil
 	k.incarnation++
-	c.w.later(&action{name: c.name + ":load", run: func(bool) {
+	c.w.schedule(&action{name: c.name + ":load", run: func(bool) {
 		if k.shard == nil {
 			k.load(c)
 		}
@@ -38,24 +38,24 @@ func (k *coordinator) load(c *cluster) {
 	}
 }
 
-func (k *coordinator) write(c *cluster, ww waitingWrite) {
+func (k *coordinator) queueWrite(c *cluster, ww waitingWrite) {
 	if k.shard == nil {
 		return // The sender gets no response and retries.
 	}
 	k.queue = append(k.queue, ww)
 	if len(k.queue) == 1 {
 		incarnation := k.incarnation
-		c.w.later(&action{name: c.name + ":store", run: func(fault bool) {
+		c.w.schedule(&action{name: c.name + ":store", run: func(fault bool) {
 			if k.incarnation == incarnation && k.shard != nil {
-				k.store(c, fault)
+				k.storeQueuedWrites(c, fault)
 			}
 		}})
 	}
 }
 
-// store appends the records of the queued writes. With a fault, the coordinator crashes after half
-// of them.
-func (k *coordinator) store(c *cluster, fault bool) {
+// storeQueuedWrites appends the records of the queued writes. If fault is set, the coordinator
+// crashes after appending half of the records.
+func (k *coordinator) storeQueuedWrites(c *cluster, fault bool) {
 	group := k.queue
 	k.queue = nil
 	writes := make([]fsm.Write, len(group))
@@ -67,7 +67,7 @@ func (k *coordinator) store(c *cluster, fault bool) {
 		if fault && 2*i >= len(plan.Records) {
 			break
 		}
-		c.append(r)
+		c.appendStateRecord(r)
 	}
 	if fault {
 		k.crash(c)
@@ -82,7 +82,7 @@ func (k *coordinator) store(c *cluster, fault bool) {
 
 func (k *coordinator) checkReplayMatches(c *cluster) {
 	for p := range simPartitions {
-		live, again := k.shard.Get(simMirror, topicOf(p), -1), c.stored(p)
+		live, again := k.shard.Get(simMirror, topicOf(p), -1), c.storedState(p)
 		if live != again {
 			c.w.fail(invReplay, "%s %s: live %+v, replayed %+v", c.name, topics[p], live, again)
 		}

@@ -22,7 +22,7 @@ func (v *coverage) add(w *simulation) {
 	reached := map[string]bool{}
 	for _, c := range w.clusters {
 		for p := range simPartitions {
-			v.history(c, p, reached)
+			v.collectSituations(c, p, reached)
 		}
 	}
 	for what := range reached {
@@ -30,8 +30,8 @@ func (v *coverage) add(w *simulation) {
 	}
 }
 
-// history derives the situations that a partition reached from __mirror_state.
-func (v *coverage) history(c *cluster, p int, reached map[string]bool) {
+// collectSituations derives the situations that a partition reached from __mirror_state.
+func (v *coverage) collectSituations(c *cluster, p int, reached map[string]bool) {
 	was, stops := messages.StateUnknown, 0
 	for _, r := range c.log {
 		if r.Kind != mirrorstate.RecordState || r.Partition != topicOf(p) {
@@ -67,9 +67,9 @@ func (v *coverage) String() string {
 	return b.String()
 }
 
-// require checks that a run of at least 1000 seeds covered every persisted transition, failbacks
+// requireComplete checks that a run of at least 1000 seeds covered every persisted transition, failbacks
 // in both directions, truncations and gaps.
-func (v *coverage) require(t *testing.T, seeds int) {
+func (v *coverage) requireComplete(t *testing.T, seeds int) {
 	t.Helper()
 	if seeds < 1000 {
 		return

@@ -6,7 +6,7 @@
 // A run is a list of text commands, such as "crash b0" or "fail b0:align:t0", so it can be
 // replayed, shortened and saved as a script in testdata. A seed generates such a list. The
 // invariants are checked after every command. At the end all faults stop, and every partition must
-// reach its desired state and match its source. In identifiers and script output, LME is the last
+// reach its desired state and match its source. In script output, LME is the last
 // mirror epoch.
 //
 // Start with simulation.go, then commands.go and invariants.go. node.go, jobs.go, fetcher.go and

@@ -32,22 +32,22 @@ type fetchResponse struct {
 	records []record
 }
 
-func (n *node) fetch(p int, o fsm.Fetch, fault bool) fsm.Input {
+func (n *node) startFetcher(p int, o fsm.Fetch, fault bool) fsm.Input {
 	switch {
 	case !n.holdsClaim(p) || fault:
 		return fsm.Failed{Work: o.Work, Cause: fsm.CauseInternal, Text: "not leader"}
 	case n.c.link != linkUp:
 		return fsm.Failed{Work: o.Work, Cause: fsm.CauseConnection, Text: "leader unknown"}
 	}
-	n.unfetch(p)
+	n.removeFetcher(p)
 	n.c.replicas[p].setMode(messages.ModeMirroring)
 	t := n.c.source.image[p]
 	n.parts[p].fetcher = &fetcher{work: o.Work, sourceEpoch: t.epoch, broker: t.leader}
 	return nil
 }
 
-// unfetch removes the fetcher, which also discards its pending append.
-func (n *node) unfetch(p int) {
+// removeFetcher removes the fetcher, which also discards its pending append.
+func (n *node) removeFetcher(p int) {
 	if f := n.parts[p].fetcher; f != nil {
 		f.removed = true
 		n.parts[p].fetcher = nil
@@ -62,9 +62,9 @@ func (n *node) sendFetch(p int) bool {
 	}
 	f.inFlight = true
 	rep := n.c.replicas[p]
-	got := n.c.source.serve(p, f, rep.end(), rep.latestEpoch())
+	got := n.c.source.serveFetch(p, f, rep.end(), rep.latestEpoch())
 	n.c.checkLogsMatch(n, p, got)
-	n.c.w.later(&action{
+	n.c.w.schedule(&action{
 		name: n.name + ":reply:" + topics[p], node: n, net: true,
 		lost: func() { f.inFlight = false },
 		run:  func(fault bool) { n.onFetchResponse(p, f, got, fault) },
@@ -72,8 +72,8 @@ func (n *node) sendFetch(p int) bool {
 	return true
 }
 
-// serve handles a fetch request as a source broker would.
-func (c *cluster) serve(p int, f *fetcher, offset int, lastEpoch int32) fetchResponse {
+// serveFetch handles a fetch request as a source broker would.
+func (c *cluster) serveFetch(p int, f *fetcher, offset int, lastEpoch int32) fetchResponse {
 	rep, t := c.replicas[p], c.image[p]
 	got := fetchResponse{offset: offset, reply: fetch.PartitionResponse{
 		HighWatermark: int64(rep.end()), LogStart: int64(rep.start), DivergingEpoch: -1, DivergingEnd: -1, Leader: fetch.Leader{ID: messages.NoNode},
@@ -93,7 +93,7 @@ func (c *cluster) serve(p int, f *fetcher, offset int, lastEpoch int32) fetchRes
 		r.Code = codeUnknownLeaderEpoch
 		return got
 	}
-	if epoch, end, differs := rep.diverging(lastEpoch, offset); differs {
+	if epoch, end, differs := rep.findDivergingEpoch(lastEpoch, offset); differs {
 		r.DivergingEpoch, r.DivergingEnd = epoch, end
 		return got
 	}
@@ -111,8 +111,8 @@ func (c *cluster) serve(p int, f *fetcher, offset int, lastEpoch int32) fetchRes
 	return got
 }
 
-// diverging checks the fetcher's last epoch against this log (KIP-595).
-func (r *replica) diverging(lastEpoch int32, offset int) (epoch int32, end int64, differs bool) {
+// findDivergingEpoch checks the fetcher's last epoch against this log (KIP-595).
+func (r *replica) findDivergingEpoch(lastEpoch int32, offset int) (epoch int32, end int64, differs bool) {
 	if lastEpoch < 0 || len(r.log) == 0 {
 		return -1, -1, false
 	}
@@ -149,9 +149,9 @@ func (n *node) onFetchResponse(p int, f *fetcher, got fetchResponse, fault bool)
 	case fetch.VerdictNewEpoch:
 		f.sourceEpoch = got.reply.Leader.Epoch
 	case fetch.VerdictMoved:
-		n.unfetch(p)
+		n.removeFetcher(p)
 		if pt := n.parts[p]; pt.core.State() == messages.StateMirroring {
-			n.enqueue(p, fsm.Fetch{Work: f.work}, true)
+			n.enqueueJob(p, fsm.Fetch{Work: f.work}, true)
 		}
 	case fetch.VerdictLeaderUnknown:
 		n.stopFetcher(p, f, fsm.Failed{Work: f.work, Cause: fsm.CauseConnection, Text: "source leader unknown"})
@@ -164,7 +164,7 @@ func (n *node) onFetchResponse(p int, f *fetcher, got fetchResponse, fault bool)
 	case fetch.VerdictAppend:
 		f.inFlight = true
 		generation := rep.generation
-		n.local("append:"+topics[p], func(fault bool) { n.append(p, f, got, d, generation, fault) })
+		n.scheduleLocal("append:"+topics[p], func(fault bool) { n.appendFetched(p, f, got, d, generation, fault) })
 	}
 }
 
@@ -177,9 +177,9 @@ func (n *node) stopFetcher(p int, f *fetcher, in fsm.Input) {
 	n.notify(p, in)
 }
 
-// append stores fetched batches, follows the source's log start offset and bumps the leader epoch
+// appendFetched stores fetched batches, follows the source's log start offset and bumps the leader epoch
 // if the batches come close to it.
-func (n *node) append(p int, f *fetcher, got fetchResponse, d fetch.Decision, generation int64, fault bool) {
+func (n *node) appendFetched(p int, f *fetcher, got fetchResponse, d fetch.Decision, generation int64, fault bool) {
 	f.inFlight = false
 	rep := n.c.replicas[p]
 	if f.removed {
@@ -202,7 +202,7 @@ func (n *node) append(p int, f *fetcher, got fetchResponse, d fetch.Decision, ge
 		rep.raiseStart(int(d.LogStart))
 	}
 	if d.Near && n.c.link == linkUp {
-		n.bumpAhead(p)
+		n.bumpEpochIfSourceIsNear(p)
 	}
 	if !f.succeeded {
 		f.succeeded = true
@@ -210,14 +210,14 @@ func (n *node) append(p int, f *fetcher, got fetchResponse, d fetch.Decision, ge
 	}
 }
 
-// bumpAhead raises the leader epoch before the source's epoch can overtake it.
-func (n *node) bumpAhead(p int) {
+// bumpEpochIfSourceIsNear raises the leader epoch before the source's epoch can overtake it.
+func (n *node) bumpEpochIfSourceIsNear(p int) {
 	sourceEpoch := n.c.source.image[p].epoch
 	if sourceEpoch <= n.c.replicas[p].claimed-fsm.BumpThreshold {
 		return
 	}
 	if minEpoch, err := fsm.BumpTarget(sourceEpoch); err == nil && n.c.image[p].epoch <= minEpoch {
-		n.c.bump(p, minEpoch)
+		n.c.bumpLeaderEpoch(p, minEpoch)
 	}
 }
 
@@ -243,7 +243,7 @@ func (n *node) onFetchError(p int, f *fetcher, got fetchResponse) {
 		fresh := rep.end() == 0 && rep.start == 0
 		n.c.checkAppend(n, p)
 		rep.restartAt(src.start)
-		n.c.w.event("%s %s: log restarts at %d", n.c.name, topics[p], src.start)
+		n.c.w.recordEvent("%s %s: log restarts at %d", n.c.name, topics[p], src.start)
 		if !fresh {
 			n.notify(p, fsm.LossObserved{Gap: fsm.Gap{From: int64(got.offset), To: int64(src.start), AtMillis: 1}})
 			n.c.audits[p].gaps++

@@ -26,49 +26,49 @@ type generator struct {
 // commandKind is a kind of external command that the generator can draw.
 type commandKind struct {
 	weight int
-	always bool // The weight is never zero.
-	storm  bool // The weight is raised in seeds that simulate a fault storm.
+	always bool // Every seed uses this kind of command.
+	storm  bool // Seeds that simulate frequent faults use it more often.
 	make   func(g *generator) string
 }
 
 var commandKinds = []commandKind{
-	{12, true, false, func(g *generator) string { return "write " + g.partition(g.producing) }},
-	{3, false, false, func(g *generator) string { return "begin " + g.partition(g.producing) }},
-	{3, false, false, func(g *generator) string { return "commit " + g.partition(g.producing) }},
-	{10, true, false, (*generator).want},
+	{12, true, false, func(g *generator) string { return "write " + g.randomPartition(g.isProduceTarget) }},
+	{3, false, false, func(g *generator) string { return "begin " + g.randomPartition(g.isProduceTarget) }},
+	{3, false, false, func(g *generator) string { return "commit " + g.randomPartition(g.isProduceTarget) }},
+	{10, true, false, (*generator).desiredStateCommand},
 	{2, false, false, func(g *generator) string {
-		return "all " + g.cluster().name + " " + []string{"active", "stopped"}[g.rng.IntN(2)]
+		return "all " + g.randomCluster().name + " " + []string{"active", "stopped"}[g.rng.IntN(2)]
 	}},
-	{14, true, false, func(g *generator) string { return "fetch " + g.leader() }},
-	{3, true, true, func(g *generator) string { return "resend " + g.node().name }},
-	{3, true, false, func(g *generator) string { return "timer " + g.leader() }},
-	{2, true, false, func(g *generator) string { return "refresh " + g.cluster().name }},
-	{2, false, true, func(g *generator) string { return "crash " + g.node().name }},
-	{2, false, true, func(g *generator) string { return "crash " + g.cluster().name }},
-	{2, false, true, func(g *generator) string { return fmt.Sprintf("elect %s %d", g.partition(nil), 1+g.rng.IntN(3)) }},
-	{1, false, true, func(g *generator) string { return fmt.Sprintf("elect %s %d", g.partition(nil), 1+g.rng.IntN(15)) }},
+	{14, true, false, func(g *generator) string { return "fetch " + g.randomLeader() }},
+	{3, true, true, func(g *generator) string { return "resend " + g.randomNode().name }},
+	{3, true, false, func(g *generator) string { return "timer " + g.randomLeader() }},
+	{2, true, false, func(g *generator) string { return "refresh " + g.randomCluster().name }},
+	{2, false, true, func(g *generator) string { return "crash " + g.randomNode().name }},
+	{2, false, true, func(g *generator) string { return "crash " + g.randomCluster().name }},
+	{2, false, true, func(g *generator) string { return fmt.Sprintf("elect %s %d", g.randomPartition(nil), 1+g.rng.IntN(3)) }},
+	{1, false, true, func(g *generator) string { return fmt.Sprintf("elect %s %d", g.randomPartition(nil), 1+g.rng.IntN(15)) }},
 	{2, false, false, func(g *generator) string {
-		return fmt.Sprintf("unclean %s %d", g.partition(g.producing), 1+g.rng.IntN(4))
+		return fmt.Sprintf("unclean %s %d", g.randomPartition(g.isProduceTarget), 1+g.rng.IntN(4))
 	}},
 	{1, false, false, func(g *generator) string {
-		return fmt.Sprintf("retain %s %d", g.partition(g.producing), 1+g.rng.IntN(6))
+		return fmt.Sprintf("retain %s %d", g.randomPartition(g.isProduceTarget), 1+g.rng.IntN(6))
 	}},
-	{2, false, false, func(g *generator) string { return "link " + g.cluster().name + " down" }},
-	{3, true, false, func(g *generator) string { return "link " + g.cluster().name + " up" }},
-	{1, false, false, func(g *generator) string { return "link " + g.cluster().name + " foreign" }},
+	{2, false, false, func(g *generator) string { return "link " + g.randomCluster().name + " down" }},
+	{3, true, false, func(g *generator) string { return "link " + g.randomCluster().name + " up" }},
+	{1, false, false, func(g *generator) string { return "link " + g.randomCluster().name + " foreign" }},
 	{1, false, false, func(g *generator) string {
-		return "lookup " + g.cluster().name + " " + []string{"ok", "blind", "silent"}[g.rng.IntN(3)]
+		return "lookup " + g.randomCluster().name + " " + []string{"ok", "blind", "silent"}[g.rng.IntN(3)]
 	}},
-	{1, false, false, func(g *generator) string { return "hints " + g.cluster().name + " " + g.onOff() }},
+	{1, false, false, func(g *generator) string { return "hints " + g.randomCluster().name + " " + g.randomOnOff() }},
 	{1, false, false, func(g *generator) string {
-		return "follower " + g.cluster().name + " " + []string{"up", "up", "lagging", "down"}[g.rng.IntN(4)]
+		return "follower " + g.randomCluster().name + " " + []string{"up", "up", "lagging", "down"}[g.rng.IntN(4)]
 	}},
-	{1, false, false, func(g *generator) string { return "support " + g.cluster().name + " " + g.onOff() }},
-	{2, true, false, func(g *generator) string { return "recover " + g.partition(nil) }},
-	{1, false, false, func(g *generator) string { return "fault " + g.partition(nil) }},
-	{1, false, false, func(g *generator) string { return "over " + g.partition(nil) }},
-	{1, false, false, func(g *generator) string { return "policy " + g.partition(nil) }},
-	{1, false, false, func(g *generator) string { return "reconn " + g.cluster().name }},
+	{1, false, false, func(g *generator) string { return "support " + g.randomCluster().name + " " + g.randomOnOff() }},
+	{2, true, false, func(g *generator) string { return "recover " + g.randomPartition(nil) }},
+	{1, false, false, func(g *generator) string { return "fault " + g.randomPartition(nil) }},
+	{1, false, false, func(g *generator) string { return "over " + g.randomPartition(nil) }},
+	{1, false, false, func(g *generator) string { return "policy " + g.randomPartition(nil) }},
+	{1, false, false, func(g *generator) string { return "reconn " + g.randomCluster().name }},
 }
 
 func newGenerator(w *simulation, seed uint64) *generator {
@@ -97,7 +97,7 @@ func newGenerator(w *simulation, seed uint64) *generator {
 	return g
 }
 
-func (g *generator) next() string {
+func (g *generator) nextCommand() string {
 	if len(g.w.actions) == 0 || g.rng.IntN(100) < g.external {
 		return g.nextExternal()
 	}
@@ -129,14 +129,14 @@ func (g *generator) nextExternal() string {
 	return ""
 }
 
-func (g *generator) cluster() *cluster { return g.w.clusters[g.rng.IntN(2)] }
+func (g *generator) randomCluster() *cluster { return g.w.clusters[g.rng.IntN(2)] }
 
-func (g *generator) node() *node { return g.cluster().nodes[g.rng.IntN(simNodes)] }
+func (g *generator) randomNode() *node { return g.randomCluster().nodes[g.rng.IntN(simNodes)] }
 
-func (g *generator) onOff() string { return []string{"on", "on", "off"}[g.rng.IntN(3)] }
+func (g *generator) randomOnOff() string { return []string{"on", "on", "off"}[g.rng.IntN(3)] }
 
-// partition returns "CLUSTER TOPIC", preferring a cluster for which fits is true.
-func (g *generator) partition(fits func(c *cluster, p int) bool) string {
+// randomPartition returns "CLUSTER TOPIC", preferring a cluster for which fits is true.
+func (g *generator) randomPartition(fits func(c *cluster, p int) bool) string {
 	p, i := g.rng.IntN(g.partitions), g.rng.IntN(2)
 	if fits != nil && !fits(g.w.clusters[i], p) {
 		i = 1 - i
@@ -144,15 +144,15 @@ func (g *generator) partition(fits func(c *cluster, p int) bool) string {
 	return g.w.clusters[i].name + " " + topics[p]
 }
 
-// producing reports whether clients should write to c. They start on cluster a and use b only
+// isProduceTarget reports whether clients should write to c. They start on cluster a and use b only
 // after a failover.
-func (g *generator) producing(c *cluster, p int) bool {
+func (g *generator) isProduceTarget(c *cluster, p int) bool {
 	return c.writable(p) && (c.name == "a" || c.image[p].desired != messages.DesiredNone)
 }
 
-// leader returns "NODE TOPIC" for a partition leader, preferring one with a fetcher.
-func (g *generator) leader() string {
-	p, c := g.rng.IntN(g.partitions), g.cluster()
+// randomLeader returns "NODE TOPIC" for a partition leader, preferring one with a fetcher.
+func (g *generator) randomLeader() string {
+	p, c := g.rng.IntN(g.partitions), g.randomCluster()
 	i := c.image[p].leader
 	if at := slices.IndexFunc(c.nodes, func(n *node) bool { return n.parts[p].fetcher != nil }); at >= 0 {
 		i = at
@@ -160,10 +160,10 @@ func (g *generator) leader() string {
 	return c.nodes[i].name + " " + topics[p]
 }
 
-// want returns a command that changes a desired state. A topic is always mirrored from a to b
+// desiredStateCommand returns a command that changes a desired state. A topic is always mirrored from a to b
 // first.
-func (g *generator) want() string {
-	p, c := g.rng.IntN(g.partitions), g.cluster()
+func (g *generator) desiredStateCommand() string {
+	p, c := g.rng.IntN(g.partitions), g.randomCluster()
 	to := []string{"active", "active", "paused", "stopped", "stopped"}[g.rng.IntN(5)]
 	if c.name == "a" && c.image[p].desired == messages.DesiredNone && g.w.clusters[1].image[p].desired == messages.DesiredNone {
 		c, to = g.w.clusters[1], "active"

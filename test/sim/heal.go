@@ -7,8 +7,8 @@ import (
 	"kagami/messages"
 )
 
-// drain runs up to limit pending actions, oldest first.
-func (w *simulation) drain(limit int) {
+// runPendingActions runs up to limit pending actions, oldest first.
+func (w *simulation) runPendingActions(limit int) {
 	for range limit {
 		if len(w.actions) == 0 || w.violation != "" {
 			return
@@ -17,9 +17,9 @@ func (w *simulation) drain(limit int) {
 	}
 }
 
-// round retries requests, fetches, optionally fires timers, and then runs the resulting actions
-// without faults.
-func (w *simulation) round(timers bool) {
+// runRound makes every node retry its coordinator requests, send its fetches and, if timers is
+// set, fire its retry timers. It then runs the resulting actions without faults.
+func (w *simulation) runRound(timers bool) {
 	for _, c := range w.clusters {
 		if c.coord.shard == nil {
 			c.coord.load(c)
@@ -29,12 +29,12 @@ func (w *simulation) round(timers bool) {
 			for p := range simPartitions {
 				n.sendFetch(p)
 				if timers {
-					n.timerDue(p)
+					n.fireRetryTimer(p)
 				}
 			}
 		}
 	}
-	w.drain(400)
+	w.runPendingActions(400)
 }
 
 const (
@@ -55,24 +55,24 @@ func (w *simulation) heal() {
 		clear(c.behind)
 	}
 	if !w.runUntil(w.stopsDone) {
-		w.fail(invNoSource, "%s", w.unsettled(true))
+		w.fail(invNoSource, "%s", w.describeUnsettled(true))
 		return
 	}
 	for p := range simPartitions {
 		a, b := w.clusters[0], w.clusters[1]
-		if a.mirrors(p) && b.mirrors(p) { // Resolve a mirror loop as an operator would.
+		if a.isMirroring(p) && b.isMirroring(p) { // Resolve a mirror loop as an operator would.
 			a.setDesired(p, "stopped")
 		}
 	}
 	for _, c := range w.clusters {
 		c.link = linkUp
 	}
-	if !w.runUntil(func() bool { return w.unsettled(false) == "" }) {
-		w.fail(invHeal, "%s", w.unsettled(false))
+	if !w.runUntil(func() bool { return w.describeUnsettled(false) == "" }) {
+		w.fail(invHeal, "%s", w.describeUnsettled(false))
 	}
 }
 
-func (c *cluster) mirrors(p int) bool {
+func (c *cluster) isMirroring(p int) bool {
 	d := c.image[p].desired
 	return d == messages.DesiredActive || d == messages.DesiredPaused
 }
@@ -89,7 +89,7 @@ func (w *simulation) runUntil(done func() bool) bool {
 		}
 		for _, c := range w.clusters {
 			if i%refreshEach == refreshEach-1 {
-				c.refresh("")
+				c.refreshSourceMetadata("")
 			}
 			for p := range simPartitions {
 				if i%recoverEach == recoverEach-1 {
@@ -98,21 +98,21 @@ func (w *simulation) runUntil(done func() bool) bool {
 				}
 			}
 		}
-		w.round(true)
+		w.runRound(true)
 	}
 	return false
 }
 
-func (w *simulation) stopsDone() bool { return w.unsettled(true) == "" }
+func (w *simulation) stopsDone() bool { return w.describeUnsettled(true) == "" }
 
-// unsettled describes the first partition or action that has not settled, or returns "".
-func (w *simulation) unsettled(stopsOnly bool) string {
+// describeUnsettled describes the first partition or action that has not settled, or returns "".
+func (w *simulation) describeUnsettled(stopsOnly bool) string {
 	for _, c := range w.clusters {
 		for p := range simPartitions {
 			if c.image[p].desired == messages.DesiredNone || stopsOnly && c.image[p].desired != messages.DesiredStopped {
 				continue
 			}
-			if why := c.unsettled(p); why != "" {
+			if why := c.describeUnsettled(p); why != "" {
 				return fmt.Sprintf("%s %s: %s", c.name, topics[p], why)
 			}
 		}
@@ -123,11 +123,11 @@ func (w *simulation) unsettled(stopsOnly bool) string {
 	return ""
 }
 
-func (c *cluster) unsettled(p int) string {
+func (c *cluster) describeUnsettled(p int) string {
 	want := map[messages.Desired]messages.State{
 		messages.DesiredActive: messages.StateMirroring, messages.DesiredPaused: messages.StatePaused, messages.DesiredStopped: messages.StateStopped,
 	}[c.image[p].desired]
-	pt, stored := c.nodes[c.image[p].leader].parts[p], c.stored(p)
+	pt, stored := c.nodes[c.image[p].leader].parts[p], c.storedState(p)
 	switch {
 	case stored.State != want:
 		return fmt.Sprintf("%s is stored, wanted %s", stored.State, want)
@@ -135,20 +135,20 @@ func (c *cluster) unsettled(p int) string {
 		return fmt.Sprintf("its leader is in %s, wanted %s", pt.core.State(), want)
 	case want == messages.StateMirroring && pt.fetcher == nil:
 		return "no fetcher is running"
-	case want == messages.StateStopped && !c.nodes[c.image[p].leader].gates[p].open():
+	case want == messages.StateStopped && !c.nodes[c.image[p].leader].gates[p].isOpen():
 		return "clients may not write"
 	case stored.TruncatedRecords != c.audits[p].removed:
 		return fmt.Sprintf("%s: %d records counted, %d removed", invCounted, stored.TruncatedRecords, c.audits[p].removed)
 	case c.audits[p].gaps > 0 && stored.GapTo == 0:
 		return invGap
 	case want == messages.StateMirroring:
-		return c.differs(p)
+		return c.diffAgainstSource(p)
 	}
 	return ""
 }
 
-// differs describes how a mirror differs from its source, or returns "".
-func (c *cluster) differs(p int) string {
+// diffAgainstSource describes how a mirror differs from its source, or returns "".
+func (c *cluster) diffAgainstSource(p int) string {
 	rep, src := c.replicas[p], c.source.replicas[p]
 	if rep.end() != src.end() {
 		return fmt.Sprintf("the log ends at %d, the source's at %d", rep.end(), src.end())

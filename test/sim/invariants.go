@@ -10,41 +10,41 @@ import (
 
 // The invariants. A violation is reported with the text given here.
 const (
-	invTable       = "stored transitions are in the table, and their leader epochs never decrease"
-	invRecord      = "every record of __mirror_state can be applied"
-	invReplay      = "a coordinator's state equals a replay of its log"
-	invRising      = "batch epochs never decrease within a log"
-	invLeaderEpoch = "no batch epoch exceeds the local leader epoch"
-	invGate        = "only a STOPPED mirror partition accepts client writes"
-	invAcked       = "only a counted truncation, retention or an unclean election removes an acknowledged record"
-	invOnce        = "a record is stored only once"
-	invAppend      = "no fetched batch is appended in STOPPED, PAUSED or LOG_TRUNCATION"
-	invMatching    = "a mirror's log equals the source's below the fetch offset"
-	invTruncation  = "only the leader of an active mirror partition truncates its log"
-	invView        = "a leader's state equals the stored state unless a write is in flight"
-	invRetry       = "a failed partition waits for its timer, unless the failure is permanent or held"
-	invLoop        = "a log is never truncated to match a cluster that is mirroring it"
-	invCounted     = "the truncation count equals the number of records removed"
-	invGap         = "every gap is recorded"
-	invConverge    = "MIRRORING begins when the replicas have converged"
-	invLME         = "the last mirror epoch matches the log, is written once per stop, and is removed only by the next stop"
-	invStopped     = "a STOPPED log is sealed, has no open transaction, and ends with the stop's batches in a higher epoch"
-	invReset       = "a stop writes MIRROR_PID_RESET once"
-	invLost        = "a partition without a stored state skips the stop sequence only if its log is empty"
-	invNoSource    = "a stop finishes without the source"
-	invHeal        = "after faults end, partitions reach their desired state and mirrors equal their source"
+	invTable           = "stored transitions are in the table, and their leader epochs never decrease"
+	invRecord          = "every record of __mirror_state can be applied"
+	invReplay          = "a coordinator's state equals a replay of its log"
+	invRising          = "batch epochs never decrease within a log"
+	invLeaderEpoch     = "no batch epoch exceeds the local leader epoch"
+	invGate            = "only a STOPPED mirror partition accepts client writes"
+	invAcked           = "only a counted truncation, retention or an unclean election removes an acknowledged record"
+	invOnce            = "a record is stored only once"
+	invAppend          = "no fetched batch is appended in STOPPED, PAUSED or LOG_TRUNCATION"
+	invMatching        = "a mirror's log equals the source's below the fetch offset"
+	invTruncation      = "only the leader of an active mirror partition truncates its log"
+	invView            = "a leader's state equals the stored state unless a write is in flight"
+	invRetry           = "a failed partition waits for its timer, unless the failure is permanent or held"
+	invLoop            = "a log is never truncated to match a cluster that is mirroring it"
+	invCounted         = "the truncation count equals the number of records removed"
+	invGap             = "every gap is recorded"
+	invConverge        = "MIRRORING begins when the replicas have converged"
+	invLastMirrorEpoch = "the last mirror epoch matches the log, is written once per stop, and is removed only by the next stop"
+	invStopped         = "a STOPPED log is sealed, has no open transaction, and ends with the stop's batches in a higher epoch"
+	invReset           = "a stop writes MIRROR_PID_RESET once"
+	invLost            = "a partition without a stored state skips the stop sequence only if its log is empty"
+	invNoSource        = "a stop finishes without the source"
+	invHeal            = "after faults end, partitions reach their desired state and mirrors equal their source"
 )
 
 // audit is the history of one partition that the invariant checks need.
 type audit struct {
-	stopping  bool // A stop has begun and not finished, even if it failed.
-	stopEpoch int32
-	lmes      int // Last mirror epochs stored during this stop.
-	resets    int // MIRROR_PID_RESET batches appended during this stop.
-	converged bool
-	removed   int64 // Records that the mirror truncated.
-	gaps      int
-	disturbed bool // The leader crashed or changed during this stop.
+	stopping    bool // A stop has begun and not finished, even if it failed.
+	stopEpoch   int32
+	epochWrites int // Last mirror epochs stored during this stop.
+	resets      int // MIRROR_PID_RESET batches appended during this stop.
+	converged   bool
+	removed     int64 // Records that the mirror truncated.
+	gaps        int
+	disturbed   bool // The leader crashed or changed during this stop.
 }
 
 func newAudit() audit { return audit{stopEpoch: messages.NoEpoch} }
@@ -56,8 +56,8 @@ func (w *simulation) fail(invariant, format string, args ...any) {
 	}
 }
 
-// check verifies the invariants that must hold after every command.
-func (w *simulation) check() {
+// checkInvariants verifies the invariants that must hold after every command.
+func (w *simulation) checkInvariants() {
 	for _, c := range w.clusters {
 		for p, r := range c.replicas {
 			if r.dirty {
@@ -65,14 +65,14 @@ func (w *simulation) check() {
 				w.checkLog(c, p, r)
 			}
 			for _, n := range c.nodes {
-				w.checkNode(n, p, c.stored(p).State)
+				w.checkNode(n, p, c.storedState(p).State)
 			}
 		}
 	}
 }
 
 func (w *simulation) checkNode(n *node, p int, stored messages.State) {
-	if n.gates[p].open() && n.logAcceptsWrites(p) && !n.mayWrite(p, stored) {
+	if n.gates[p].isOpen() && n.logAcceptsWrites(p) && !n.mayWrite(p, stored) {
 		w.fail(invGate, "%s %s: the gate is open in %s", n.name, topics[p], stored)
 	}
 	if !n.holdsClaim(p) {
@@ -127,13 +127,13 @@ func (c *cluster) truncate(p, offset int) fsm.Truncation {
 	if offset >= rep.end() {
 		return fsm.Truncation{}
 	}
-	s := c.stored(p).State
+	s := c.storedState(p).State
 	if rep.mode == messages.ModeWritable || s == messages.StateStopped || s == messages.StatePaused || s == messages.StateUnknown {
 		c.w.fail(invTruncation, "%s %s: truncated to %d in %s, %s", c.name, topics[p], offset, s, rep.mode)
 	}
 	before := len(rep.log)
 	truncation := rep.truncate(offset)
-	c.w.event("%s %s: truncated to %d, %d records removed", c.name, topics[p], offset, truncation.Records)
+	c.w.recordEvent("%s %s: truncated to %d, %d records removed", c.name, topics[p], offset, truncation.Records)
 	a.removed += int64(before - len(rep.log))
 	a.converged = false
 	c.truncateFollower(p)
@@ -142,7 +142,7 @@ func (c *cluster) truncate(p, offset int) fsm.Truncation {
 
 // checkAppend verifies that n may append a fetched batch now.
 func (c *cluster) checkAppend(n *node, p int) {
-	s := c.stored(p).State
+	s := c.storedState(p).State
 	switch s {
 	case messages.StateStopped, messages.StatePaused, messages.StateLogTruncation, messages.StateUnknown:
 		c.w.fail(invAppend, "%s %s: a fetched batch is appended in %s", n.name, topics[p], s)
@@ -168,11 +168,11 @@ func (c *cluster) checkLogsMatch(n *node, p int, got fetchResponse) {
 	}
 }
 
-// reset appends a MIRROR_PID_RESET.
-func (c *cluster) reset(p int, b record) {
+// appendPIDReset appends a MIRROR_PID_RESET.
+func (c *cluster) appendPIDReset(p int, b record) {
 	a := &c.audits[p]
 	a.resets++
-	c.w.event("%s %s: MIRROR_PID_RESET at %d, epoch %d", c.name, topics[p], c.replicas[p].end(), b.epoch)
+	c.w.recordEvent("%s %s: MIRROR_PID_RESET at %d, epoch %d", c.name, topics[p], c.replicas[p].end(), b.epoch)
 	if a.resets > 1 {
 		c.w.fail(invReset, "%s %s: %d of them (leader disturbed: %v)", c.name, topics[p], a.resets, a.disturbed)
 	}
@@ -183,14 +183,14 @@ func (c *cluster) reset(p int, b record) {
 func (c *cluster) checkRecord(p int, r mirrorstate.Record, before, after messages.PartitionState) {
 	isStateRecord := r.Kind == mirrorstate.RecordState && r.Partition == topicOf(p)
 	if before.LastMirrorEpoch != after.LastMirrorEpoch {
-		c.lmeChanged(p, r, isStateRecord, before, after)
+		c.checkLastMirrorEpochChange(p, r, isStateRecord, before, after)
 	}
 	if !isStateRecord {
 		return
 	}
 	to := r.State.State
 	if before.State != to {
-		c.w.event("%s %s: %s -> %s", c.name, topics[p], before.State, to)
+		c.w.recordEvent("%s %s: %s -> %s", c.name, topics[p], before.State, to)
 	}
 	if before.State != to && !fsm.CanTransition(before.State, to) {
 		c.w.fail(invTable, "%s %s: %s follows %s", c.name, topics[p], to, before.State)
@@ -244,8 +244,8 @@ func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 		c.w.fail(invStopped, "%s %s: no MIRROR_PID_RESET at the end", c.name, topics[p])
 	case reset <= before.LastMirrorEpoch || a.resets > 0 && reset <= a.stopEpoch:
 		c.w.fail(invStopped, "%s %s: reset epoch %d, LME %d, epoch at the stop %d", c.name, topics[p], reset, before.LastMirrorEpoch, a.stopEpoch)
-	case before.Previous != messages.StateLogTruncation && before.LastMirrorEpoch != rep.lastBelow(rep.modeOffset):
-		c.w.fail(invLME, "%s %s: LME %d is stored, the log says %d", c.name, topics[p], before.LastMirrorEpoch, rep.lastBelow(rep.modeOffset))
+	case before.Previous != messages.StateLogTruncation && before.LastMirrorEpoch != rep.epochBefore(rep.modeOffset):
+		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is stored, the log says %d", c.name, topics[p], before.LastMirrorEpoch, rep.epochBefore(rep.modeOffset))
 	}
 	resets := 0
 	for i := max(rep.modeOffset, rep.start); i < rep.end(); i++ {
@@ -262,22 +262,22 @@ func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 	}
 }
 
-func (c *cluster) lmeChanged(p int, r mirrorstate.Record, isStateRecord bool, before, after messages.PartitionState) {
+func (c *cluster) checkLastMirrorEpochChange(p int, r mirrorstate.Record, isStateRecord bool, before, after messages.PartitionState) {
 	a, rep := &c.audits[p], c.replicas[p]
-	c.w.event("%s %s: LME %d -> %d", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
+	c.w.recordEvent("%s %s: LME %d -> %d", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
 	if after.LastMirrorEpoch == messages.NoEpoch {
 		if !isStateRecord || r.State.State != messages.StateStopping || r.State.Previous != messages.StateUnknown {
-			c.w.fail(invLME, "%s %s: LME %d is dropped by a record of kind %s", c.name, topics[p], before.LastMirrorEpoch, r.Kind)
+			c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is dropped by a record of kind %s", c.name, topics[p], before.LastMirrorEpoch, r.Kind)
 		}
 		return
 	}
-	a.lmes++
+	a.epochWrites++
 	switch {
 	case before.State != messages.StateStopping || before.Previous == messages.StateLogTruncation:
-		c.w.fail(invLME, "%s %s: LME %d is written in %s, previous %s", c.name, topics[p], after.LastMirrorEpoch, before.State, before.Previous)
-	case a.lmes > 1:
-		c.w.fail(invLME, "%s %s: LME %d becomes %d in one stop", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
-	case rep.mode != messages.ModeSealed || after.LastMirrorEpoch != rep.lastBelow(rep.modeOffset):
-		c.w.fail(invLME, "%s %s: LME %d is written, the log says %d, journal %s", c.name, topics[p], after.LastMirrorEpoch, rep.lastBelow(rep.modeOffset), rep.mode)
+		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is written in %s, previous %s", c.name, topics[p], after.LastMirrorEpoch, before.State, before.Previous)
+	case a.epochWrites > 1:
+		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d becomes %d in one stop", c.name, topics[p], before.LastMirrorEpoch, after.LastMirrorEpoch)
+	case rep.mode != messages.ModeSealed || after.LastMirrorEpoch != rep.epochBefore(rep.modeOffset):
+		c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is written, the log says %d, journal %s", c.name, topics[p], after.LastMirrorEpoch, rep.epochBefore(rep.modeOffset), rep.mode)
 	}
 }

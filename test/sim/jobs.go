@@ -11,21 +11,21 @@ import (
 // job carries out one fsm.Output. Its result is delivered by a separate action, so a crash or
 // cancellation can come in between.
 type job struct {
-	out       fsm.Output
-	name      string
-	keep      bool // The job cannot be cancelled.
-	cancelled bool
-	requested bool  // The job has sent its request and awaits the result.
-	minEpoch  int32 // The job waits for a leader epoch above this one.
-	lme       int32 // The last mirror epoch that the source returned.
+	out             fsm.Output
+	name            string
+	keep            bool // The job cannot be cancelled.
+	cancelled       bool
+	requested       bool  // The job has sent its request and awaits the result.
+	minEpoch        int32 // The job waits for a leader epoch above this one.
+	lastMirrorEpoch int32 // The last mirror epoch that the source returned.
 }
 
-func (n *node) enqueue(p int, o fsm.Output, keep bool) {
+func (n *node) enqueueJob(p int, o fsm.Output, keep bool) {
 	n.parts[p].jobs = append(n.parts[p].jobs, &job{out: o, keep: keep, name: jobName(o) + ":" + topics[p]})
-	n.next(p)
+	n.startNextJob(p)
 }
 
-func (n *node) next(p int) {
+func (n *node) startNextJob(p int) {
 	pt := n.parts[p]
 	if pt.running != nil || len(pt.jobs) == 0 {
 		return
@@ -35,41 +35,41 @@ func (n *node) next(p int) {
 }
 
 func (n *node) runLater(p int, j *job) {
-	n.local(j.name, func(fault bool) { n.runJob(p, j, fault) })
+	n.scheduleLocal(j.name, func(fault bool) { n.runJob(p, j, fault) })
 }
 
 func (n *node) runJob(p int, j *job, fault bool) {
 	if j.cancelled {
-		n.finish(p, nil)
+		n.finishJob(p, nil)
 		return
 	}
-	in, again := n.work(p, j, fault)
+	in, again := n.advanceJob(p, j, fault)
 	switch {
 	case again:
 		n.runLater(p, j)
 	case in == nil:
-		n.finish(p, nil)
+		n.finishJob(p, nil)
 	default:
 		term := n.parts[p].term
-		n.local(j.name+":done", func(bool) {
+		n.scheduleLocal(j.name+":done", func(bool) {
 			if n.parts[p].term != term {
 				in = nil // The leadership that started the job has ended.
 			}
-			n.finish(p, in)
+			n.finishJob(p, in)
 		})
 	}
 }
 
-func (n *node) finish(p int, in fsm.Input) {
+func (n *node) finishJob(p int, in fsm.Input) {
 	n.parts[p].running = nil
 	if in != nil {
-		n.feed(p, in)
+		n.stepPartition(p, in)
 	}
-	n.next(p)
+	n.startNextJob(p)
 }
 
-// cancel abandons all running and queued jobs that can be cancelled.
-func (n *node) cancel(p int) {
+// cancelJobs abandons all running and queued jobs that can be cancelled.
+func (n *node) cancelJobs(p int) {
 	pt := n.parts[p]
 	if pt.running != nil && !pt.running.keep {
 		pt.running.cancelled = true
@@ -105,12 +105,12 @@ func inputName(in fsm.Input) string {
 	return strings.ToLower(strings.TrimPrefix(fmt.Sprintf("%T", in), "fsm."))
 }
 
-// work runs one part of a job. again is true if the job must run once more.
-func (n *node) work(p int, j *job, fault bool) (in fsm.Input, again bool) {
+// advanceJob runs one part of a job. again is true if the job must run once more.
+func (n *node) advanceJob(p int, j *job, fault bool) (in fsm.Input, again bool) {
 	pt, rep := n.parts[p], n.c.replicas[p]
 	switch o := j.out.(type) {
 	case fsm.Unfetch:
-		n.unfetch(p)
+		n.removeFetcher(p)
 		return fsm.FetcherGone(o), false
 	case fsm.OpenPartition:
 		if fault || !n.holdsClaim(p) {
@@ -119,81 +119,81 @@ func (n *node) work(p int, j *job, fault bool) (in fsm.Input, again bool) {
 		rep.setMode(messages.ModeWritable)
 		if pt.opening == o.Work {
 			pt.opening = opened
-			n.admit(p)
+			n.admitWritesIfStopped(p)
 		}
 	case fsm.Align:
-		return n.align(p, j, o, fault)
+		return n.runAlign(p, j, o, fault)
 	case fsm.AwaitReplicas:
-		c := n.c.convergence(p)
+		c := n.c.countTruncatedReplicas(p)
 		if c.Done() {
 			n.c.audits[p].converged = true
 		} else {
-			n.feed(p, fsm.Converged{Work: o.Work, Convergence: c})
+			n.stepPartition(p, fsm.Converged{Work: o.Work, Convergence: c})
 			return nil, true
 		}
 		return fsm.Converged{Work: o.Work, Convergence: c}, false
 	case fsm.Fetch:
-		return n.fetch(p, o, fault), false
+		return n.startFetcher(p, o, fault), false
 	case fsm.RaiseEpoch:
-		return n.raise(p, j, o, fault)
+		return n.runEpochBump(p, j, o, fault)
 	case fsm.RunStep:
-		return n.step(p, j, o, fault)
+		return n.runStopStep(p, j, o, fault)
 	}
 	return nil, false
 }
 
-func failed(work uint32, cause fsm.Cause, text string) (fsm.Input, bool) {
+func jobFailure(work uint32, cause fsm.Cause, text string) (fsm.Input, bool) {
 	return fsm.Failed{Work: work, Cause: cause, Text: text}, false
 }
 
-// align seals the log and looks up the last mirror epoch on its first run, and truncates on its
-// second.
-func (n *node) align(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool) {
+// runAlign carries out fsm.Align in two calls. The first seals the log and looks up the last
+// mirror epoch, and the second truncates the log.
+func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool) {
 	rep, src := n.c.replicas[p], n.c.source
 	if !n.holdsClaim(p) {
-		return failed(o.Work, fsm.CauseInternal, "not leader")
+		return jobFailure(o.Work, fsm.CauseInternal, "not leader")
 	}
 	if n.parts[p].fetcher != nil {
 		n.c.w.fail(invTruncation, "%s %s: truncation started while a fetcher is running", n.name, topics[p])
 	}
 	if !j.requested {
 		if rep.mode == messages.ModeSealed {
-			rep.setMode(messages.ModeMirroring) // Sealing twice would keep the previous stop's offset.
+			rep.setMode(messages.ModeMirroring) // Unseal first, so that the seal below records the current log end.
 		}
 		rep.setMode(messages.ModeSealed)
 		if fault || n.c.link != linkUp || n.c.lookup == lookupFails {
-			return failed(o.Work, fsm.CauseConnection, "no response")
+			return jobFailure(o.Work, fsm.CauseConnection, "no response")
 		}
-		d := src.describe(p)
+		d := src.describeMirror(p)
 		switch {
 		case d.listed && !d.known:
-			return failed(o.Work, fsm.CauseConnection, "the source partition has no leader")
-		case d.loops():
+			return jobFailure(o.Work, fsm.CauseConnection, "the source partition has no leader")
+		case d.wouldLoop():
 			return fsm.Failed{Work: o.Work, Hold: messages.HoldMirrorLoop, Text: "a loop"}, false
 		}
-		j.requested, j.lme = true, d.lme
+		j.requested, j.lastMirrorEpoch = true, d.lastMirrorEpoch
 		if n.c.lookup == lookupEmpty {
-			j.lme = messages.NoEpoch
+			j.lastMirrorEpoch = messages.NoEpoch
 		}
 		return nil, true
 	}
 	offset := int64(0)
-	if j.lme != messages.NoEpoch {
-		_, offset, _ = rep.epochEnd(j.lme)
+	if j.lastMirrorEpoch != messages.NoEpoch {
+		_, offset, _ = rep.epochEnd(j.lastMirrorEpoch)
 	}
 	if theirs := src.replicas[p]; theirs.mode == messages.ModeMirroring && int(offset) < rep.end() {
-		n.c.w.fail(invLoop, "%s %s: to %d, while %s is %s", n.name, topics[p], offset, src.name, src.stored(p).State)
+		n.c.w.fail(invLoop, "%s %s: to %d, while %s is %s", n.name, topics[p], offset, src.name, src.storedState(p).State)
 	}
 	truncation := n.c.truncate(p, int(offset))
 	return fsm.Truncated{Work: o.Work, Truncation: truncation}, false
 }
 
-// raise requests the epoch bump of EPOCH_FENCING and waits for it.
-func (n *node) raise(p int, j *job, o fsm.RaiseEpoch, fault bool) (fsm.Input, bool) {
+// runEpochBump requests the epoch bump of EPOCH_FENCING and waits for it.
+func (n *node) runEpochBump(p int, j *job, o fsm.RaiseEpoch, fault bool) (fsm.Input, bool) {
 	pt := n.parts[p]
 	if !j.requested {
 		if fault || n.c.link != linkUp {
-			return failed(o.Work, fsm.CauseConnection, "no response")
+			return jobFailure(o.Work, fsm.CauseConnection, "no response")
 		}
 		sourceEpoch := n.c.source.image[p].epoch
 		if o.BatchEpoch == messages.NoEpoch && sourceEpoch <= pt.epoch-fsm.BumpThreshold {
@@ -201,62 +201,62 @@ func (n *node) raise(p int, j *job, o fsm.RaiseEpoch, fault bool) (fsm.Input, bo
 		}
 		minEpoch, err := fsm.BumpTarget(max(sourceEpoch, o.BatchEpoch))
 		if err != nil {
-			return failed(o.Work, fsm.CauseInternal, err.Error())
+			return jobFailure(o.Work, fsm.CauseInternal, err.Error())
 		}
-		n.c.bump(p, minEpoch)
+		n.c.bumpLeaderEpoch(p, minEpoch)
 		j.requested, j.minEpoch = true, minEpoch
 		return nil, true
 	}
 	switch {
 	case fault:
-		return failed(o.Work, fsm.CauseInternal, "timed out")
+		return jobFailure(o.Work, fsm.CauseInternal, "timed out")
 	case pt.epoch <= j.minEpoch || !n.holdsClaim(p):
 		return nil, true
 	}
 	return fsm.Raised{Work: o.Work, Epoch: pt.epoch, Min: j.minEpoch}, false
 }
 
-// step runs one step of the stop sequence.
-func (n *node) step(p int, j *job, o fsm.RunStep, fault bool) (fsm.Input, bool) {
+// runStopStep runs one step of the stop sequence.
+func (n *node) runStopStep(p int, j *job, o fsm.RunStep, fault bool) (fsm.Input, bool) {
 	pt, rep := n.parts[p], n.c.replicas[p]
 	if !n.holdsClaim(p) && !(o.Step == fsm.StepBump && j.requested) {
-		return failed(o.Work, fsm.CauseInternal, "not leader")
+		return jobFailure(o.Work, fsm.CauseInternal, "not leader")
 	}
 	switch o.Step {
 	case fsm.StepDetach:
-		n.unfetch(p)
+		n.removeFetcher(p)
 		seal := rep.setMode(messages.ModeSealed)
 		if fault {
-			return failed(o.Work, fsm.CauseInternal, "injected")
+			return jobFailure(o.Work, fsm.CauseInternal, "injected")
 		}
-		return fsm.Sealed{Work: o.Work, LastEpoch: rep.lastBelow(seal), ResetEpoch: rep.resetEpoch(seal)}, false
+		return fsm.Sealed{Work: o.Work, LastEpoch: rep.epochBefore(seal), ResetEpoch: rep.resetEpoch(seal)}, false
 	case fsm.StepBump:
 		if !j.requested {
 			j.requested, j.minEpoch = true, max(o.Min, pt.epoch)
-			n.c.bump(p, o.Min)
+			n.c.bumpLeaderEpoch(p, o.Min)
 			return nil, true
 		}
 		switch {
 		case fault:
-			return failed(o.Work, fsm.CauseInternal, "injected")
+			return jobFailure(o.Work, fsm.CauseInternal, "injected")
 		case pt.epoch <= j.minEpoch || !n.holdsClaim(p):
 			return nil, true
 		}
 		return fsm.StepDone{Work: o.Work, Step: o.Step, Epoch: pt.epoch}, false
 	case fsm.StepAbort:
 		for _, txn := range rep.openTransactions() {
-			rep.append(record{epoch: rep.claimed, kind: kindAbort, id: n.c.w.id(), txn: txn})
+			rep.append(record{epoch: rep.claimed, kind: kindAbort, id: n.c.w.nextRecordID(), txn: txn})
 			if fault {
-				return failed(o.Work, fsm.CauseInternal, "half of the markers")
+				return jobFailure(o.Work, fsm.CauseInternal, "half of the markers")
 			}
 		}
 	case fsm.StepReset:
 		if fault && len(rep.log)%2 == 0 {
-			return failed(o.Work, fsm.CauseInternal, "injected") // Fail before the append.
+			return jobFailure(o.Work, fsm.CauseInternal, "injected") // Fail before the append.
 		}
-		n.c.reset(p, record{epoch: rep.claimed, kind: kindReset, id: n.c.w.id()})
+		n.c.appendPIDReset(p, record{epoch: rep.claimed, kind: kindReset, id: n.c.w.nextRecordID()})
 		if fault {
-			return failed(o.Work, fsm.CauseInternal, "no acknowledgement")
+			return jobFailure(o.Work, fsm.CauseInternal, "no acknowledgement")
 		}
 	}
 	return fsm.StepDone{Work: o.Work, Step: o.Step}, false

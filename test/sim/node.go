@@ -13,7 +13,7 @@ import (
 // gate decides whether a node accepts client writes for a partition.
 type gate struct{ admit, forcedClosed bool }
 
-func (g gate) open() bool { return g.admit && !g.forcedClosed }
+func (g gate) isOpen() bool { return g.admit && !g.forcedClosed }
 
 // node runs a real fsm.Partition for each partition. A crash loses all its state.
 type node struct {
@@ -60,7 +60,7 @@ func (n *node) reset() {
 
 func (n *node) restart() {
 	n.incarnation++
-	n.c.w.drop(n)
+	n.c.w.dropActionsOf(n)
 	for p, pt := range n.parts {
 		if pt.epoch >= 0 {
 			n.c.audits[p].disturbed = true
@@ -68,12 +68,12 @@ func (n *node) restart() {
 	}
 	n.reset()
 	version, image := n.c.version, append([]topicImage(nil), n.c.image...)
-	n.local("image", func(bool) { n.applyImage(version, image) })
+	n.scheduleLocal("image", func(bool) { n.applyImage(version, image) })
 }
 
-// local schedules an action that is lost if the node crashes first.
-func (n *node) local(name string, run func(fault bool)) {
-	n.c.w.later(&action{name: n.name + ":" + name, node: n, run: run})
+// scheduleLocal schedules an action that is lost if the node crashes first.
+func (n *node) scheduleLocal(name string, run func(fault bool)) {
+	n.c.w.schedule(&action{name: n.name + ":" + name, node: n, run: run})
 }
 
 // applyImage applies a metadata image unless the node already has a newer one.
@@ -83,11 +83,11 @@ func (n *node) applyImage(version int, image []topicImage) {
 	}
 	n.version, n.image = version, image
 	for p, t := range image {
-		n.lead(p, t)
+		n.updateLeadership(p, t)
 	}
 }
 
-func (n *node) lead(p int, t topicImage) {
+func (n *node) updateLeadership(p int, t topicImage) {
 	pt, rep, g := n.parts[p], n.c.replicas[p], &n.gates[p]
 	g.forcedClosed = t.desired != messages.DesiredStopped && t.desired != messages.DesiredNone
 	if g.forcedClosed {
@@ -101,7 +101,7 @@ func (n *node) lead(p int, t topicImage) {
 		pt.epoch = -1
 		pt.term++
 		n.c.audits[p].disturbed = true
-		n.feed(p, fsm.Resign{})
+		n.stepPartition(p, fsm.Resign{})
 	}
 	if !leads {
 		return
@@ -115,18 +115,19 @@ func (n *node) lead(p int, t topicImage) {
 		pt.priorTruncations = rep.truncations
 		pt.term++
 	}
-	n.feed(p, fsm.Lead{Epoch: t.epoch, Desired: t.desired, NowMillis: int64(n.incarnation)})
-	n.admit(p)
+	n.stepPartition(p, fsm.Lead{Epoch: t.epoch, Desired: t.desired, NowMillis: int64(n.incarnation)})
+	n.admitWritesIfStopped(p)
 }
 
-// holdsClaim reports whether the journal would accept this node's operations.
+// holdsClaim reports whether this node is the leader that the partition's log accepts writes from.
 func (n *node) holdsClaim(p int) bool {
 	rep := n.c.replicas[p]
 	return n.parts[p].epoch >= 0 && n.parts[p].epoch == rep.claimed && rep.node == n.id
 }
 
-// admit opens the gate once the log is writable and the partition is meant to stay STOPPED.
-func (n *node) admit(p int) {
+// admitWritesIfStopped lets clients write once the log is writable and the partition is meant to
+// stay STOPPED.
+func (n *node) admitWritesIfStopped(p int) {
 	if pt := n.parts[p]; pt.opening == opened && pt.core.State() == messages.StateStopped && pt.core.View().Desired == messages.DesiredStopped {
 		n.gates[p].admit = true
 	}
@@ -137,21 +138,21 @@ const opened = ^uint32(0)
 
 func (n *node) notify(p int, in fsm.Input) {
 	pt, term := n.parts[p], n.parts[p].term
-	n.local("notify:"+topics[p]+":"+inputName(in), func(bool) {
+	n.scheduleLocal("notify:"+topics[p]+":"+inputName(in), func(bool) {
 		if pt.term == term {
-			n.feed(p, in)
+			n.stepPartition(p, in)
 		}
 	})
 }
 
-func (n *node) feed(p int, in fsm.Input) {
+func (n *node) stepPartition(p int, in fsm.Input) {
 	env := fsm.Env{Policy: fsm.DefaultRetryPolicy(), Random: 0.5}
 	for _, o := range n.parts[p].core.Step(in, env) {
-		n.perform(p, o)
+		n.handleOutput(p, o)
 	}
 }
 
-func (n *node) perform(p int, o fsm.Output) {
+func (n *node) handleOutput(p int, o fsm.Output) {
 	pt := n.parts[p]
 	switch o := o.(type) {
 	case fsm.ReadState:
@@ -164,20 +165,20 @@ func (n *node) perform(p int, o fsm.Output) {
 	case fsm.ClosePartition:
 		n.gates[p].admit, pt.opening = false, 0
 	case fsm.Cancel:
-		n.cancel(p)
+		n.cancelJobs(p)
 	case fsm.SetTimer:
 		pt.timer, pt.timerSet = o.Timer, true
 	case fsm.StopTimer:
 		pt.timerSet = false
 	case fsm.OpenPartition:
 		pt.opening = o.Work
-		n.enqueue(p, o, false)
+		n.enqueueJob(p, o, false)
 	case fsm.Unfetch, fsm.Fetch:
-		n.enqueue(p, o, true)
+		n.enqueueJob(p, o, true)
 	case fsm.Align, fsm.AwaitReplicas, fsm.RaiseEpoch, fsm.RunStep:
-		n.enqueue(p, o, false)
+		n.enqueueJob(p, o, false)
 	case fsm.Mismatch:
-		n.c.w.fail(invLME, "%s %s: LME %d is stored, the log says %d", n.name, topics[p], o.Stored, o.Computed)
+		n.c.w.fail(invLastMirrorEpoch, "%s %s: LME %d is stored, the log says %d", n.name, topics[p], o.Stored, o.Computed)
 	case fsm.Refused:
 		if !errors.Is(o.Err, fsm.ErrRefused) {
 			n.c.w.fail(invTable, "%s %s: %v", n.name, topics[p], o.Err)
@@ -185,13 +186,13 @@ func (n *node) perform(p int, o fsm.Output) {
 	}
 }
 
-func (n *node) timerDue(p int) bool {
+func (n *node) fireRetryTimer(p int) bool {
 	pt := n.parts[p]
 	if !pt.timerSet {
 		return false
 	}
 	pt.timerSet = false
-	n.feed(p, fsm.RetryDue{Timer: pt.timer})
+	n.stepPartition(p, fsm.RetryDue{Timer: pt.timer})
 	return true
 }
 
@@ -211,9 +212,9 @@ func (n *node) resend() {
 func (n *node) sendWrite(p int, w fsm.Write) {
 	incarnation, c := n.incarnation, n.c
 	name := n.name + ":write:" + topics[p] + ":" + strings.ToLower(w.State.String())
-	c.w.later(&action{name: name, net: true, run: func(bool) {
-		c.coord.write(c, waitingWrite{write: w, respond: func(a mirrorstate.Result) {
-			c.w.later(&action{name: name + ":response", net: true, run: func(bool) {
+	c.w.schedule(&action{name: name, net: true, run: func(bool) {
+		c.coord.queueWrite(c, waitingWrite{write: w, respond: func(a mirrorstate.Result) {
+			c.w.schedule(&action{name: name + ":response", net: true, run: func(bool) {
 				if n.incarnation == incarnation {
 					n.onWriteResponse(p, w, a)
 				}
@@ -227,37 +228,37 @@ func (n *node) onWriteResponse(p int, w fsm.Write, a mirrorstate.Result) {
 		pt.write = nil
 	}
 	if a.Err != nil {
-		n.feed(p, fsm.WriteRefused{Number: w.Number, Fenced: errors.Is(a.Err, messages.ErrFencedLeaderEpoch), Text: a.Err.Error()})
+		n.stepPartition(p, fsm.WriteRefused{Number: w.Number, Fenced: errors.Is(a.Err, messages.ErrFencedLeaderEpoch), Text: a.Err.Error()})
 		return
 	}
-	n.feed(p, fsm.Written{Number: w.Number, Previous: a.Previous, Attempt: a.Attempt})
+	n.stepPartition(p, fsm.Written{Number: w.Number, Previous: a.Previous, Attempt: a.Attempt})
 }
 
 func (n *node) sendRead(p int, r fsm.ReadState) {
 	incarnation, c, name := n.incarnation, n.c, n.name+":read:"+topics[p]
-	c.w.later(&action{name: name, net: true, run: func(bool) {
+	c.w.schedule(&action{name: name, net: true, run: func(bool) {
 		shard := c.coord.shard
 		if shard == nil {
 			return
 		}
 		state, ticket := shard.Read(simMirror, topicOf(p), messages.NoOffset, r.Epoch, r.Number), shard.Ticket()
-		c.w.later(&action{name: name + ":response", net: true, run: func(bool) {
+		c.w.schedule(&action{name: name + ":response", net: true, run: func(bool) {
 			pt := n.parts[p]
 			if n.incarnation == incarnation && pt.reading != nil && *pt.reading == r {
 				pt.reading = nil
-				n.loaded(p, state, ticket)
+				n.onStateLoaded(p, state, ticket)
 			}
 		}})
 	}})
 }
 
-// loaded passes the stored state to the partition, with any truncations that an earlier leader
+// onStateLoaded passes the stored state to the partition, with any truncations that an earlier leader
 // failed to report.
-func (n *node) loaded(p int, state messages.PartitionState, ticket int64) {
+func (n *node) onStateLoaded(p int, state messages.PartitionState, ticket int64) {
 	pt, rep := n.parts[p], n.c.replicas[p]
 	in := fsm.Loaded{State: state, LogEmpty: rep.end() == 0, Ticket: ticket}
 	if pt.priorTruncations.Records > state.TruncatedRecords {
 		in.Truncations = pt.priorTruncations
 	}
-	n.feed(p, in)
+	n.stepPartition(p, in)
 }

@@ -57,24 +57,25 @@ type tail struct {
 	log    []record
 }
 
-// lose moves the last n records to r.tail.
-func (r *replica) lose(n int) {
+// loseTail moves the last n records to r.tail.
+func (r *replica) loseTail(n int) {
 	t := tail{offset: r.end() - n, log: slices.Clone(r.log[len(r.log)-n:])}
 	if t.offset > r.start {
 		t.below = r.at(t.offset - 1).id
 	}
-	r.drop(t.offset)
+	r.dropFrom(t.offset)
 	r.tail = t
 }
 
-// revive replaces the records written since the last loss with r.tail. It returns false if the
-// tail no longer fits the log.
-func (r *replica) revive() bool {
+// restoreLostTail replaces the records written since the last unclean election with the records
+// that the election lost. It returns false if the record that preceded them is no longer in the
+// log.
+func (r *replica) restoreLostTail() bool {
 	t := r.tail
 	if len(t.log) == 0 || t.offset <= r.start || t.offset > r.end() || r.at(t.offset-1).id != t.below {
 		return false
 	}
-	r.lose(r.end() - t.offset)
+	r.loseTail(r.end() - t.offset)
 	r.log = append(r.log, t.log...)
 	return true
 }
@@ -121,14 +122,14 @@ func (r *replica) truncate(offset int) fsm.Truncation {
 		return fsm.Truncation{}
 	}
 	c.Records = int64(r.end() - max(offset, r.start))
-	r.drop(offset)
+	r.dropFrom(offset)
 	r.truncations = fsm.Truncation{From: c.From, To: c.To, Records: r.truncations.Records + c.Records}
 	r.generation++
 	return c
 }
 
-// drop removes the records from offset on without counting them.
-func (r *replica) drop(offset int) {
+// dropFrom removes the records from offset on without counting them.
+func (r *replica) dropFrom(offset int) {
 	for i := max(offset, r.start); i < r.end(); i++ {
 		delete(r.acked, r.at(i).id)
 	}
@@ -144,7 +145,7 @@ func (r *replica) drop(offset int) {
 // restartAt empties the log and continues at offset, after source retention has overtaken the
 // mirror.
 func (r *replica) restartAt(offset int) {
-	r.drop(r.start)
+	r.dropFrom(r.start)
 	r.start, r.modeOffset = offset, offset
 	r.generation++
 }
@@ -195,16 +196,16 @@ func (r *replica) openTransactions() (open []uint32) {
 	return open
 }
 
-// lastBelow returns the epoch of the last record before the seal offset, or NoEpoch.
-func (r *replica) lastBelow(seal int) int32 {
+// epochBefore returns the leader epoch of the record before the given offset, or NoEpoch.
+func (r *replica) epochBefore(seal int) int32 {
 	if seal <= r.start || seal > r.end() {
 		return messages.NoEpoch
 	}
 	return r.at(seal - 1).epoch
 }
 
-// resetEpoch returns the epoch of a final MIRROR_PID_RESET at or after the seal offset, or
-// NoEpoch.
+// resetEpoch returns the epoch of the last record if that record is a MIRROR_PID_RESET written
+// after the log was sealed. Otherwise it returns NoEpoch.
 func (r *replica) resetEpoch(seal int) int32 {
 	last := r.end() - 1
 	if last >= max(seal, r.start) && len(r.log) > 0 && r.at(last).kind == kindReset {

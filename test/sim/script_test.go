@@ -13,10 +13,10 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the expected output of scripts in testdata")
 
-// TestScripts runs the scenarios in testdata. Each block has commands, a "----" line and the
+// TestScriptsProduceExpectedOutput runs the scenarios in testdata. Each block has commands, a "----" line and the
 // expected output, which lists the events and the resulting state. Run "go test ./test/sim -run
 // Scripts -update" to rewrite the output, and review the diff.
-func TestScripts(t *testing.T) {
+func TestScriptsProduceExpectedOutput(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no scripts: %v", err)
@@ -52,16 +52,16 @@ func TestCommandsAreUniqueAndDocumented(t *testing.T) {
 // scripted lists the commands that only scripts can use.
 var scripted = map[string]func(w *simulation, arg string){
 	healCommand: func(w *simulation, _ string) { w.heal() },
-	// settle runs everything that does not need a timer.
+	// "settle" runs everything that does not need a timer.
 	"settle": func(w *simulation, _ string) { w.settle(false) },
-	// time fires the retry timers once and then settles.
-	"time": func(w *simulation, _ string) { w.round(true); w.settle(false) },
-	// until runs pending actions, oldest first, and stops before the named one.
+	// "time" fires the retry timers once and then settles.
+	"time": func(w *simulation, _ string) { w.runRound(true); w.settle(false) },
+	// "until NAME" runs pending actions, oldest first, and stops before the named one.
 	"until": func(w *simulation, name string) {
 		for range 2000 {
 			switch {
 			case len(w.actions) == 0:
-				w.event("action never became pending: %s", name)
+				w.recordEvent("action never became pending: %s", name)
 				return
 			case w.actions[0].name == name:
 				return
@@ -74,20 +74,20 @@ var scripted = map[string]func(w *simulation, arg string){
 // settle runs rounds until one changes nothing.
 func (w *simulation) settle(timers bool) {
 	for range 60 {
-		before := w.show()
-		w.round(timers)
-		if len(w.actions) == 0 && w.show() == before {
+		before := w.formatState()
+		w.runRound(timers)
+		if len(w.actions) == 0 && w.formatState() == before {
 			return
 		}
 	}
-	w.event("doesn't settle")
+	w.recordEvent("doesn't settle")
 }
 
 func playScript(text string) string {
 	var out strings.Builder
 	w := newSimulation()
 	w.recordEvents = true
-	w.drain(100)
+	w.runPendingActions(100)
 	inOutput := false
 	for line := range strings.SplitSeq(strings.TrimRight(text, "\n"), "\n") {
 		switch {
@@ -98,7 +98,7 @@ func playScript(text string) string {
 			if w.violation != "" {
 				fmt.Fprintf(&out, "BROKEN %s\n", w.violation)
 			}
-			out.WriteString(w.show())
+			out.WriteString(w.formatState())
 		case line == "":
 			inOutput = false
 			out.WriteString("\n")
@@ -121,6 +121,6 @@ func playLine(w *simulation, line string) {
 		return
 	}
 	if !w.exec(line) {
-		w.event("no effect: %s", line)
+		w.recordEvent("no effect: %s", line)
 	}
 }

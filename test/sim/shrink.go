@@ -8,9 +8,9 @@ import (
 // healCommand ends a run by calling [simulation.heal].
 const healCommand = "heal"
 
-// play runs commands in a new simulation until an invariant is violated. It also returns the
+// playCommands runs commands in a new simulation until an invariant is violated. It also returns the
 // commands that had an effect.
-func play(commands []string, tracing bool) (*simulation, []string) {
+func playCommands(commands []string, tracing bool) (*simulation, []string) {
 	w := newSimulation()
 	w.tracing = tracing
 	var done []string
@@ -29,10 +29,10 @@ func play(commands []string, tracing bool) (*simulation, []string) {
 	return w, done
 }
 
-// breaks returns a predicate for shrink that tests whether commands violate the given invariant.
-func breaks(invariant string) func(commands []string) (done []string, broke bool) {
+// violatesInvariant returns a predicate for shrink that tests whether commands violate the given invariant.
+func violatesInvariant(invariant string) func(commands []string) (done []string, broke bool) {
 	return func(commands []string) ([]string, bool) {
-		w, done := play(commands, false)
+		w, done := playCommands(commands, false)
 		return done, strings.HasPrefix(w.violation, invariant+": ")
 	}
 }

@@ -25,7 +25,7 @@ func runSeed(seed uint64, steps int) (*simulation, []string) {
 	g := newGenerator(w, seed)
 	commands := make([]string, 0, steps+1)
 	for range steps {
-		c := g.next()
+		c := g.nextCommand()
 		commands = append(commands, c)
 		if w.exec(c); w.violation != "" {
 			return w, commands
@@ -35,22 +35,22 @@ func runSeed(seed uint64, steps int) (*simulation, []string) {
 	return w, append(commands, healCommand)
 }
 
-// report describes a violation, how to reproduce it, and a minimized command list that can be
+// formatViolation describes a violation, how to reproduce it, and a minimized command list that can be
 // saved in testdata.
-func report(seed uint64, w *simulation, commands []string) string {
+func formatViolation(seed uint64, w *simulation, commands []string) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "repeat: make sim SEED=%d\n%s\n%s", seed, w.violation, w.show())
+	fmt.Fprintf(&b, "repeat: make sim SEED=%d\n%s\n%s", seed, w.violation, w.formatState())
 	if *simTries > 0 {
 		invariant, _, _ := strings.Cut(w.violation, ": ")
-		short := shrink(commands, *simTries, breaks(invariant))
-		again, _ := play(short, true)
+		short := shrink(commands, *simTries, violatesInvariant(invariant))
+		again, _ := playCommands(short, true)
 		fmt.Fprintf(&b, "shortened from %d to %d commands, %s\n%s\n%strace:\n%s", len(commands), len(short), again.violation,
-			strings.Join(short, "\n"), again.show(), strings.Join(again.trace[max(0, len(again.trace)-150):], "\n"))
+			strings.Join(short, "\n"), again.formatState(), strings.Join(again.trace[max(0, len(again.trace)-150):], "\n"))
 	}
 	return b.String()
 }
 
-// seedRange returns the seeds that the flags select, by default the first count.
+// seedRange returns the seeds that the -seed and -seeds flags select. The default is [0, count).
 func seedRange(t *testing.T, count uint64) (from, to uint64) {
 	t.Helper()
 	var err error
@@ -68,9 +68,9 @@ func seedRange(t *testing.T, count uint64) (from, to uint64) {
 	return from, from + count
 }
 
-// TestSim checks the invariants on a sample of seeds. TestSimCoversEveryTransition in the
+// TestMirroringInvariantsHoldUnderRandomFaults checks the invariants on a sample of seeds. TestSimCoversEveryTransition in the
 // integration tier runs many more.
-func TestSim(t *testing.T) { runSeeds(t, 100) }
+func TestMirroringInvariantsHoldUnderRandomFaults(t *testing.T) { runSeeds(t, 100) }
 
 func runSeeds(t *testing.T, count uint64) {
 	t.Helper()
@@ -79,21 +79,20 @@ func runSeeds(t *testing.T, count uint64) {
 	for seed := from; seed < to; seed++ {
 		w, commands := runSeed(seed, *simSteps)
 		if w.violation != "" {
-			t.Fatal(report(seed, w, commands))
+			t.Fatal(formatViolation(seed, w, commands))
 		}
 		seen.add(w)
 	}
 	t.Log(seen)
-	seen.require(t, int(to-from))
+	seen.requireComplete(t, int(to-from))
 }
 
-// Replaying a seed's commands must produce the same state.
-func TestSimIsRepeatable(t *testing.T) {
+func TestReplayingCommandsReproducesState(t *testing.T) {
 	for seed := range uint64(5) {
 		w, commands := runSeed(seed, 300)
-		again, _ := play(commands, false)
-		if w.show() != again.show() || len(w.clusters[1].log) != len(again.clusters[1].log) {
-			t.Fatalf("seed %d: its commands lead to\n%snot to\n%s", seed, again.show(), w.show())
+		again, _ := playCommands(commands, false)
+		if w.formatState() != again.formatState() || len(w.clusters[1].log) != len(again.clusters[1].log) {
+			t.Fatalf("seed %d: its commands lead to\n%snot to\n%s", seed, again.formatState(), w.formatState())
 		}
 	}
 }
@@ -108,26 +107,26 @@ func TestShrinkKeepsOnlyNecessaryCommands(t *testing.T) {
 	if short := shrink(commands, 4000, fails); !slices.Equal(short, []string{"first", "second"}) {
 		t.Fatal(short)
 	}
-	if _, broke := breaks(invHeal)(commands); broke {
+	if _, broke := violatesInvariant(invHeal)(commands); broke {
 		t.Fatal("a passing run must not report a violation")
 	}
 }
 
-// show summarizes each partition in one line.
-func (w *simulation) show() string {
+// formatState summarizes each partition in one line.
+func (w *simulation) formatState() string {
 	var b strings.Builder
 	for p := range simPartitions {
 		for _, c := range w.clusters {
 			if c.replicas[p].end() > 0 || c.image[p].desired != messages.DesiredNone {
-				b.WriteString(c.show(p) + "\n")
+				b.WriteString(c.formatState(p) + "\n")
 			}
 		}
 	}
 	return b.String()
 }
 
-func (c *cluster) show(p int) string {
-	t, s, rep := c.image[p], c.stored(p), c.replicas[p]
+func (c *cluster) formatState(p int) string {
+	t, s, rep := c.image[p], c.storedState(p), c.replicas[p]
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s %s: leader %s epoch %d", c.name, topics[p], c.nodes[t.leader].name, t.epoch)
 	if t.desired != messages.DesiredNone {

@@ -47,7 +47,7 @@ func newSimulation() *simulation {
 	w.clusters[0].source, w.clusters[1].source = w.clusters[1], w.clusters[0]
 	for _, c := range w.clusters {
 		c.coord.load(c)
-		c.publish()
+		c.publishMetadata()
 	}
 	return w
 }
@@ -58,8 +58,8 @@ func (w *simulation) tracef(format string, args ...any) {
 	}
 }
 
-// event records a line of script output.
-func (w *simulation) event(format string, args ...any) {
+// recordEvent records a line of script output.
+func (w *simulation) recordEvent(format string, args ...any) {
 	if w.tracing || w.recordEvents {
 		line := fmt.Sprintf(format, args...)
 		w.tracef("    %s", line)
@@ -67,9 +67,9 @@ func (w *simulation) event(format string, args ...any) {
 	}
 }
 
-func (w *simulation) later(a *action) { w.actions = append(w.actions, a) }
+func (w *simulation) schedule(a *action) { w.actions = append(w.actions, a) }
 
-func (w *simulation) id() uint32 { w.ids++; return w.ids }
+func (w *simulation) nextRecordID() uint32 { w.ids++; return w.ids }
 
 // nameOf returns the name by which commands refer to action i. Duplicate names get a "#N" suffix.
 func (w *simulation) nameOf(i int) string {
@@ -85,7 +85,7 @@ func (w *simulation) nameOf(i int) string {
 	return w.actions[i].name + "#" + strconv.Itoa(nth)
 }
 
-func (w *simulation) find(name string) int {
+func (w *simulation) findAction(name string) int {
 	nth := 1
 	if base, n, ok := strings.Cut(name, "#"); ok {
 		name = base
@@ -113,19 +113,19 @@ func (w *simulation) exec(command string) bool {
 	did := false
 	switch f[0] {
 	case "run", "fail", "lose", "twice":
-		did = len(f) == 2 && w.act(f[0], f[1])
+		did = len(f) == 2 && w.resolveAction(f[0], f[1])
 	default:
 		if o, ok := externalCommands[f[0]]; ok {
 			did = o.run(w, f[1:])
 		}
 	}
-	w.check()
+	w.checkInvariants()
 	return did
 }
 
-// act runs, fails, loses or duplicates a pending action.
-func (w *simulation) act(how, name string) bool {
-	i := w.find(name)
+// resolveAction runs, fails, loses or duplicates a pending action.
+func (w *simulation) resolveAction(how, name string) bool {
+	i := w.findAction(name)
 	if i < 0 {
 		return false
 	}
@@ -138,7 +138,7 @@ func (w *simulation) act(how, name string) bool {
 		}
 	case how == "twice" && a.net:
 		again := *a
-		w.later(&again)
+		w.schedule(&again)
 		a.run(false)
 	default:
 		a.run(how == "fail")
@@ -146,8 +146,8 @@ func (w *simulation) act(how, name string) bool {
 	return true
 }
 
-// drop discards the pending actions of a crashed node.
-func (w *simulation) drop(n *node) {
+// dropActionsOf discards the pending actions of a crashed node.
+func (w *simulation) dropActionsOf(n *node) {
 	w.actions = slices.DeleteFunc(w.actions, func(a *action) bool { return a.node == n })
 }
 

@@ -13,10 +13,10 @@ type FollowerOptions struct {
 
 // Follower models the stream consumer of a node. It takes messages in any order through Deliver
 // and returns them in order, exactly once, through Next. Messages that do not fit its buffer are
-// dropped, and Hole reports which to fetch again. It is not safe for concurrent use.
+// dropped, and MissingRange reports which to fetch again. It is not safe for concurrent use.
 type Follower struct {
 	opts FollowerOptions
-	next uint64 // The sequence that Next returns next.
+	next uint64 // The sequence number of the next message to consume.
 	// first and last are the known bounds of the stream.
 	first, last uint64
 	rewound     bool
@@ -28,7 +28,7 @@ type Follower struct {
 	bytes    int
 }
 
-// NewFollower returns a Follower that starts at sequence next.
+// NewFollower returns a Follower that starts at the given sequence number.
 func NewFollower(next uint64, o FollowerOptions) *Follower {
 	if o.MessagesMax <= 0 {
 		o.MessagesMax = followerMessagesMax
@@ -41,7 +41,7 @@ func NewFollower(next uint64, o FollowerOptions) *Follower {
 	return f
 }
 
-// Resume discards the buffer and continues at sequence next.
+// Resume discards the buffer and continues at the given sequence number.
 func (f *Follower) Resume(next uint64) {
 	next = max(next, 1)
 	f.next, f.top, f.buffered, f.bytes = next, next, 0, 0
@@ -52,9 +52,9 @@ func (f *Follower) Resume(next uint64) {
 // Expected returns the sequence that Next is waiting for.
 func (f *Follower) Expected() uint64 { return f.next }
 
-// Available reports the stream's first and last sequence. An empty stream has first = last+1.
-// Reports may arrive late or out of order.
-func (f *Follower) Available(first, last uint64) {
+// SetBounds records the stream's first and last sequence numbers. An empty stream has first =
+// last+1. Bounds may arrive late or out of order.
+func (f *Follower) SetBounds(first, last uint64) {
 	f.first, f.last = max(f.first, first), max(f.last, last)
 	f.rewound = last+1 < f.next
 }
@@ -66,11 +66,11 @@ func (f *Follower) Rewound() bool { return f.rewound }
 // NeedCopy reports whether the next message was purged from the stream, so that replicas must be
 // copied from another node.
 func (f *Follower) NeedCopy() bool {
-	return f.first > f.next && f.at(f.next) == nil
+	return f.first > f.next && f.bufferedMessage(f.next) == nil
 }
 
-// at returns a buffered message, or nil.
-func (f *Follower) at(sequence uint64) []byte {
+// bufferedMessage returns a buffered message, or nil.
+func (f *Follower) bufferedMessage(sequence uint64) []byte {
 	if sequence < f.next || sequence >= f.top {
 		return nil
 	}
@@ -81,7 +81,7 @@ func (f *Follower) at(sequence uint64) []byte {
 // always accepted.
 func (f *Follower) Deliver(sequence uint64, payload []byte) {
 	f.last = max(f.last, sequence)
-	if sequence < f.next || len(payload) == 0 || f.at(sequence) != nil {
+	if sequence < f.next || len(payload) == 0 || f.bufferedMessage(sequence) != nil {
 		return
 	}
 	if sequence-f.next >= uint64(f.opts.MessagesMax) {
@@ -109,14 +109,14 @@ func (f *Follower) dropHighest() {
 	f.buffered--
 	*at = nil
 	f.top--
-	for f.top > f.next && f.at(f.top-1) == nil {
+	for f.top > f.next && f.bufferedMessage(f.top-1) == nil {
 		f.top--
 	}
 }
 
 // Next consumes the next message. It returns false if that message is missing.
 func (f *Follower) Next() (sequence uint64, payload []byte, ok bool) {
-	payload = f.at(f.next)
+	payload = f.bufferedMessage(f.next)
 	if payload == nil {
 		return 0, nil, false
 	}
@@ -129,21 +129,21 @@ func (f *Follower) Next() (sequence uint64, payload []byte, ok bool) {
 	return sequence, payload, true
 }
 
-// Hole returns the first inclusive range of missing messages, at most limit long. It returns false
+// MissingRange returns the first inclusive range of missing messages, at most limit long. It returns false
 // if none are missing or they were purged.
-func (f *Follower) Hole(limit int) (from, to uint64, ok bool) {
-	if f.first > f.next && f.at(f.next) == nil {
+func (f *Follower) MissingRange(limit int) (from, to uint64, ok bool) {
+	if f.first > f.next && f.bufferedMessage(f.next) == nil {
 		return 0, 0, false
 	}
 	from = f.next
-	for f.at(from) != nil {
+	for f.bufferedMessage(from) != nil {
 		from++
 	}
 	end := min(f.last, f.next+uint64(f.opts.MessagesMax)-1, from+uint64(max(limit, 1))-1)
 	if from > end || limit <= 0 {
 		return 0, 0, false
 	}
-	for to = from; to < end && f.at(to+1) == nil; {
+	for to = from; to < end && f.bufferedMessage(to+1) == nil; {
 		to++
 	}
 	return from, to, true

@@ -24,72 +24,72 @@ func drain(t *testing.T, f *Follower) (got []uint64) {
 	}
 }
 
-func mustHole(t *testing.T, f *Follower, limit int, from, to uint64) {
+func requireMissingRange(t *testing.T, f *Follower, limit int, from, to uint64) {
 	t.Helper()
-	a, b, ok := f.Hole(limit)
+	a, b, ok := f.MissingRange(limit)
 	require.True(t, ok, "no hole")
 	require.Equal(t, [2]uint64{from, to}, [2]uint64{a, b})
 }
 
-func mustNoHole(t *testing.T, f *Follower) {
+func requireNothingMissing(t *testing.T, f *Follower) {
 	t.Helper()
-	a, b, ok := f.Hole(100)
+	a, b, ok := f.MissingRange(100)
 	require.False(t, ok, "hole %d to %d", a, b)
 }
 
-func TestFollowerFillsHoles(t *testing.T) {
+func TestFollowerReportsMissingMessages(t *testing.T) {
 	f := NewFollower(5, FollowerOptions{MessagesMax: 10})
-	mustNoHole(t, f)
-	f.Deliver(4, payloadOf(4, 8)) // This one precedes the start.
+	requireNothingMissing(t, f)
+	f.Deliver(4, payloadOf(4, 8)) // Message 4 is ignored, because the follower starts at 5.
 	f.Deliver(5, payloadOf(5, 8))
 	require.Equal(t, []uint64{5}, drain(t, f))
 	f.Deliver(8, payloadOf(8, 8))
 	f.Deliver(8, payloadOf(8, 8))
 	f.Deliver(10, payloadOf(10, 8))
 	require.Empty(t, drain(t, f))
-	mustHole(t, f, 100, 6, 7)
-	mustHole(t, f, 1, 6, 6)
+	requireMissingRange(t, f, 100, 6, 7)
+	requireMissingRange(t, f, 1, 6, 6)
 	f.Deliver(7, payloadOf(7, 8))
 	f.Deliver(6, payloadOf(6, 8))
 	require.Equal(t, []uint64{6, 7, 8}, drain(t, f))
-	mustHole(t, f, 100, 9, 9)
-	f.Available(1, 30) // The stream has undelivered messages.
+	requireMissingRange(t, f, 100, 9, 9)
+	f.SetBounds(1, 30) // The stream has undelivered messages.
 	f.Deliver(9, payloadOf(9, 8))
 	require.Equal(t, []uint64{9, 10}, drain(t, f))
-	mustHole(t, f, 100, 11, 20) // The range is limited by the buffer size.
+	requireMissingRange(t, f, 100, 11, 20) // The range is limited by the buffer size.
 	f.Deliver(21, payloadOf(21, 8))
 	buffered, size := f.Buffered()
 	require.Zero(t, buffered+size, "a message beyond the buffer must be dropped")
 }
 
-func TestFollowerNeedsCopy(t *testing.T) {
+func TestFollowerNeedsCopyWhenNextMessageIsPurged(t *testing.T) {
 	f := NewFollower(5, FollowerOptions{})
-	f.Available(5, 20)
+	f.SetBounds(5, 20)
 	require.False(t, f.NeedCopy())
-	f.Available(6, 20)
+	f.SetBounds(6, 20)
 	require.True(t, f.NeedCopy())
-	mustNoHole(t, f)
+	requireNothingMissing(t, f)
 	f.Deliver(6, payloadOf(6, 8))
 	require.Empty(t, drain(t, f))
-	f.Deliver(5, payloadOf(5, 8)) // It was in flight when it was purged.
+	f.Deliver(5, payloadOf(5, 8)) // Message 5 was already in flight when the stream purged it.
 	require.False(t, f.NeedCopy())
 	require.Equal(t, []uint64{5, 6}, drain(t, f))
 	require.False(t, f.NeedCopy())
-	f.Available(15, 20)
+	f.SetBounds(15, 20)
 	require.True(t, f.NeedCopy())
 	f.Resume(18)
 	require.False(t, f.NeedCopy())
 	require.Equal(t, uint64(18), f.Expected())
-	mustHole(t, f, 100, 18, 20)
+	requireMissingRange(t, f, 100, 18, 20)
 }
 
-func TestFollowerRewound(t *testing.T) {
+func TestFollowerDetectsRewoundStream(t *testing.T) {
 	f := NewFollower(11, FollowerOptions{})
-	f.Available(1, 10)
+	f.SetBounds(1, 10)
 	require.False(t, f.Rewound())
-	f.Available(1, 9)
+	f.SetBounds(1, 9)
 	require.True(t, f.Rewound())
-	f.Available(1, 12)
+	f.SetBounds(1, 12)
 	require.False(t, f.Rewound())
 }
 
@@ -100,11 +100,11 @@ func TestFollowerEvictsHighestSequenceFirst(t *testing.T) {
 	}
 	buffered, size := f.Buffered()
 	require.Equal(t, []int{3, 900}, []int{buffered, size})
-	mustHole(t, f, 100, 1, 2)
+	requireMissingRange(t, f, 100, 1, 2)
 	f.Deliver(8, payloadOf(8, 300)) // The buffer is full, and no higher message can be evicted.
 	f.Deliver(1, payloadOf(1, 5000))
 	require.Equal(t, []uint64{1}, drain(t, f))
-	mustHole(t, f, 100, 2, 9)
+	requireMissingRange(t, f, 100, 2, 9)
 }
 
 func TestFollowerReturnsEachMessageOnceInOrder(t *testing.T) {
@@ -126,9 +126,9 @@ func TestFollowerReturnsEachMessageOnceInOrder(t *testing.T) {
 				}
 			case 2:
 				if rnd.IntN(5) == 0 {
-					f.Available(1, live)
+					f.SetBounds(1, live)
 				}
-				if from, to, ok := f.Hole(1 + rnd.IntN(10)); ok {
+				if from, to, ok := f.MissingRange(1 + rnd.IntN(10)); ok {
 					if from < want || to > live {
 						t.Fatalf("seed %d: hole %d to %d, expected %d, live %d", seed, from, to, want, live)
 					}

@@ -20,7 +20,7 @@ type modelLog struct {
 	synced     int64   // The offset up to which the log survives a power failure.
 }
 
-func mix(b batch) uint64 {
+func hashBatch(b batch) uint64 {
 	h := b.id*0x9e3779b97f4a7c15 ^ uint64(b.base)*0xff51afd7ed558ccd ^ uint64(b.end)<<32
 	h ^= h >> 29
 	return h * 0xc4ceb9fe1a85ec53
@@ -32,7 +32,7 @@ func (l *modelLog) append(b batch) error {
 	}
 	l.batches = append(l.batches, b)
 	l.end = b.end
-	l.sum += mix(b)
+	l.sum += hashBatch(b)
 	return nil
 }
 
@@ -44,7 +44,7 @@ func (l *modelLog) truncate(offset int64) {
 	n := len(l.batches)
 	for n > 0 && l.batches[n-1].end > offset {
 		n--
-		l.sum -= mix(l.batches[n])
+		l.sum -= hashBatch(l.batches[n])
 	}
 	l.batches = slices.Clip(l.batches[:n]) // Snapshots share the array.
 	l.end = offset
@@ -55,27 +55,27 @@ func (l *modelLog) restartAt(offset int64) {
 	*l = modelLog{start: offset, end: offset, synced: offset}
 }
 
-func (l *modelLog) raise(offset int64) {
+func (l *modelLog) raiseStart(offset int64) {
 	offset = min(offset, l.end)
 	if offset <= l.start {
 		return
 	}
 	l.start = offset
 	for len(l.batches) > 0 && l.batches[0].end <= offset {
-		l.sum -= mix(l.batches[0])
+		l.sum -= hashBatch(l.batches[0])
 		l.batches = l.batches[1:]
 	}
 }
 
-func (l *modelLog) last() uint64 {
+func (l *modelLog) lastBatchID() uint64 {
 	if len(l.batches) == 0 {
 		return 0
 	}
 	return l.batches[len(l.batches)-1].id
 }
 
-// from returns up to n batches, starting at offset.
-func (l *modelLog) from(offset int64, n int) []batch {
+// batchesFrom returns up to n batches, starting at offset.
+func (l *modelLog) batchesFrom(offset int64, n int) []batch {
 	i, _ := slices.BinarySearchFunc(l.batches, offset, func(b batch, at int64) int { return int(b.base - at) })
 	return l.batches[i:min(len(l.batches), i+n)]
 }
@@ -86,15 +86,15 @@ func (l *modelLog) clone() *modelLog {
 	return &c
 }
 
-// boundary returns the first offset of batch i, or the log end if there is no such batch.
-func (l *modelLog) boundary(i int) int64 {
+// batchStartOffset returns the first offset of batch i, or the log end if there is no such batch.
+func (l *modelLog) batchStartOffset(i int) int64 {
 	if i >= len(l.batches) {
 		return l.end
 	}
 	return max(l.batches[i].base, l.start)
 }
 
-// bytesOf encodes a proposal ID as the payload of an append.
-func bytesOf(id uint64) []byte { return binary.BigEndian.AppendUint64(nil, id) }
+// encodeProposalID encodes a proposal ID as the payload of an append.
+func encodeProposalID(id uint64) []byte { return binary.BigEndian.AppendUint64(nil, id) }
 
-func idOf(b []byte) uint64 { return binary.BigEndian.Uint64(b) }
+func decodeProposalID(b []byte) uint64 { return binary.BigEndian.Uint64(b) }

@@ -53,8 +53,8 @@ func (w *simulation) imageOf(l *modelLog) image {
 	return img
 }
 
-// deleted reports whether the image shows that the partition was deleted.
-func (i image) deleted(key messages.PartitionKey) bool {
+// isDeleted reports whether the image shows that the partition was deleted.
+func (i image) isDeleted(key messages.PartitionKey) bool {
 	if key == metaKey || key.CreatedAt >= i.end {
 		return false
 	}
@@ -62,8 +62,8 @@ func (i image) deleted(key messages.PartitionKey) bool {
 	return part >= len(i.parts) || i.parts[part].key != key
 }
 
-func (w *simulation) deleted(key messages.PartitionKey) bool {
-	return w.imageOf(&w.oracleOf(metaKey).log).deleted(key)
+func (w *simulation) isDeleted(key messages.PartitionKey) bool {
+	return w.imageOf(&w.oracleOf(metaKey).log).isDeleted(key)
 }
 
 // applyMetadata rebuilds the node's image and opens or removes replicas to match it.
@@ -85,7 +85,7 @@ func (n *node) applyMetadata() {
 		if r.key == metaKey {
 			continue
 		}
-		if n.image.deleted(r.key) || !slices.Contains(n.image.parts[r.key.TopicID[0]].replicas, n.id) {
+		if n.image.isDeleted(r.key) || !slices.Contains(n.image.parts[r.key.TopicID[0]].replicas, n.id) {
 			n.removeReplica(r)
 		}
 	}
@@ -94,7 +94,7 @@ func (n *node) applyMetadata() {
 func (n *node) removeReplica(r *replica) {
 	n.w.tracef("node %d removes its replica of %s", n.id, r.key)
 	if r.pending != nil {
-		n.settle(r.pending, unknown)
+		n.completeProposal(r.pending, unknown)
 	}
 	// Write the checkpoint before deleting the log, even for a deleted partition. After a crash
 	// the node may have older metadata that still contains it.
@@ -105,7 +105,8 @@ func (n *node) removeReplica(r *replica) {
 	n.list = slices.DeleteFunc(n.list, func(o *replica) bool { return o == r })
 }
 
-// reconcile proposes the leadership claims and baselines that the node's image requires.
+// reconcile claims the partitions that the metadata tells this node to lead, and adds any
+// partitions from a former single-node cluster to the journal.
 func (n *node) reconcile() {
 	n.applyMetadata()
 	allJournaled := true
@@ -161,7 +162,7 @@ func (n *node) changeMetadata() {
 		return
 	}
 	meta := n.replicas[metaKey]
-	if !meta.leads() {
+	if !meta.canPropose() {
 		return
 	}
 	w, img := n.w, n.w.imageOf(meta.log)
@@ -172,13 +173,13 @@ func (n *node) changeMetadata() {
 		rec.created = true
 		rec.replicas = n.pickReplicas(rec.part)
 		rec.leader = rec.replicas[0]
-	case w.chance(15):
+	case w.oneIn(15):
 		rec.created, rec.replicas = true, n.pickReplicas(rec.part) // Delete and recreate it.
 		rec.leader = rec.replicas[0]
 	default:
 		p := img.parts[rec.part]
 		rec.epoch = p.epoch + 1
-		rec.replicas = n.reassign(p)
+		rec.replicas = n.reassignReplicas(p)
 		rec.leader = rec.replicas[w.rng.IntN(len(rec.replicas))]
 	}
 	id := uint64(len(w.proposals) + 1)
@@ -212,12 +213,13 @@ func (n *node) pickReplicas(part int) []messages.NodeID {
 // inSync reports whether the node has applied the entire stream and its reported checkpoint is
 // still within the stream.
 func (n *node) inSync(shard int) bool {
-	return n.w.reports[n.id][shard] >= n.w.streams[shard].first && n.running() && !n.shards[shard].stopped && n.shards[shard].applied.Sequence == n.w.streams[shard].last()
+	return n.w.reports[n.id][shard] >= n.w.streams[shard].first && n.running() && !n.shards[shard].stopped && n.shards[shard].applied.Sequence == n.w.streams[shard].lastSequence()
 }
 
-// reassign may add or remove one replica. It removes one only if a remaining replica is both
-// complete and in sync, because a lagging node might still meet a baseline, which carries no data.
-func (n *node) reassign(p imagePart) []messages.NodeID {
+// reassignReplicas may add or remove one replica. It removes one only if a remaining replica is
+// complete and has applied the entire stream. A lagging node may yet reach an OpBaseline, and
+// would then need another replica to copy the data from.
+func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 	w := n.w
 	id := messages.NodeID(w.rng.IntN(len(w.nodes)))
 	i := slices.Index(p.replicas, id)

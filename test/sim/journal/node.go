@@ -10,14 +10,15 @@ import (
 	"kagami/messages"
 )
 
-// disk is the state that survives a crash. Writes to checkpoints and records are durable
-// immediately.
+// disk is the node state that survives a crash. Everything except the logs is durable as soon as
+// it is written.
 type disk struct {
 	logs        map[messages.PartitionKey]*modelLog
 	checkpoints map[messages.PartitionKey]checkpoint
 	records     [shards]journal.ShardRecord
-	// highest is the newest message that any checkpoint refers to. It can be ahead of records,
-	// because a truncation writes its checkpoint first.
+	// highest holds, for each journal shard, the newest message that any partition checkpoint
+	// refers to. It can be ahead of the shard's own record, because a truncation checkpoints its
+	// partition immediately.
 	highest [shards]journal.ShardRecord
 }
 
@@ -37,12 +38,12 @@ func newDisk() *disk {
 }
 
 // markSkipped records that the node skipped operations of a partition for which it had no open
-// replica. before is the position up to which the partition had no operations.
-func (d *disk) markSkipped(key messages.PartitionKey, before int64) {
+// replica. emptyUntil is the journal position up to which the partition had no operations.
+func (d *disk) markSkipped(key messages.PartitionKey, emptyUntil int64) {
 	cp, known := d.checkpoints[key]
 	if !known {
 		cp = absentReplica
-		cp.state.Sequence = before
+		cp.state.Sequence = emptyUntil
 	}
 	cp.behind, cp.pending = true, 0
 	d.checkpoints[key] = cp
@@ -63,7 +64,7 @@ type node struct {
 	incarnation  int
 	up, paused   bool
 	disk, backup *disk
-	unreported   bool         // The node was abandoned or its last progress report is no longer valid.
+	unreported   bool         // Trimming may purge messages that this node needs, until it reports its progress again.
 	holeExpected [shards]bool // A purge legitimately removed messages that the node needed.
 	author       journal.Author
 
@@ -71,37 +72,38 @@ type node struct {
 	replicas  map[messages.PartitionKey]*replica
 	list      []*replica // The replicas in a deterministic order.
 	image     image
-	current   bool   // The image has caught up since the process started.
+	current   bool   // The metadata image has caught up since the process started.
 	heartbeat uint64 // The number of the last heartbeat sent on the metadata shard.
 }
 
-// nodeShard is a node's in-memory state for one shard.
+// nodeShard is a node's in-memory state for one journal shard.
 type nodeShard struct {
 	proposer      *journal.Proposer
 	follower      *Follower
 	waiting       map[journal.Ticket]*proposal
 	applied       journal.ShardRecord
-	stopped       bool // The node must compare its checkpoint with the stream first.
+	stopped       bool // No messages are applied until resumeShard has run.
 	checkpointing bool
-	// skipped holds the position before the first skipped operation of each partition, or 0 if
-	// unknown. It is not durable until the next checkpoint.
+	// skipped lists the partitions whose operations were ignored because the node had no replica.
+	// Each value is the journal position before the first such operation, or 0 if unknown. The map
+	// is not durable until the next checkpoint.
 	skipped       map[messages.PartitionKey]int64
-	skipHeartbeat uint64 // applied.Covered stays unbounded until this heartbeat returns.
+	skipHeartbeat uint64 // After missed messages, the heartbeat that will prove the metadata current again.
 }
 
 func (n *node) running() bool { return n.up && !n.paused }
 
-// later schedules an action in the node's current process.
-func (n *node) later(name string, run func()) { n.laterIn(n.incarnation, name, run) }
+// schedule schedules an action in the node's current process.
+func (n *node) schedule(name string, run func()) { n.scheduleInIncarnation(n.incarnation, name, run) }
 
-// laterIn schedules an action that runs only if the given incarnation is still alive.
-func (n *node) laterIn(incarnation int, name string, run func()) {
+// scheduleInIncarnation schedules an action that runs only if the given incarnation is still alive.
+func (n *node) scheduleInIncarnation(incarnation int, name string, run func()) {
 	n.w.actions = append(n.w.actions, action{name: name, node: n, incarnation: incarnation, run: run})
 }
 
 // maybeCrash marks a point at which the node may crash.
 func (n *node) maybeCrash() {
-	if n.w.chance(200) {
+	if n.w.oneIn(200) {
 		panic(crashed{node: n, power: n.w.rng.IntN(2) == 0})
 	}
 }
@@ -120,7 +122,7 @@ func (n *node) crash(power bool) {
 			for i < len(r.log.batches) && r.log.batches[i].base < r.log.synced {
 				i++
 			}
-			r.log.truncate(max(r.log.start, r.log.boundary(i+n.w.rng.IntN(len(r.log.batches)-i+1))))
+			r.log.truncate(max(r.log.start, r.log.batchStartOffset(i+n.w.rng.IntN(len(r.log.batches)-i+1))))
 		}
 	}
 	n.list, n.replicas, n.shards = nil, nil, nil
@@ -144,7 +146,7 @@ func (n *node) restoreDisk() {
 		return
 	}
 	for shard := range shards {
-		if n.indispensable(shard) {
+		if n.isIndispensable(shard) {
 			return
 		}
 	}
@@ -178,38 +180,38 @@ func (n *node) start() {
 	n.openReplica(metaKey)
 	n.applyMetadata()
 	for shard := range shards {
-		n.later("compares its record", func() { n.compare(shard) })
+		n.schedule("compares its record", func() { n.resumeShard(shard) })
 	}
 }
 
-// compare checks the node's checkpoint against the stream and decides where to resume.
-func (n *node) compare(shard int) {
+// resumeShard checks the node's checkpoint against the stream and decides where to resume.
+func (n *node) resumeShard(shard int) {
 	s, sh := n.w.streams[shard], n.shards[shard]
 	if !sh.stopped {
 		return
 	}
 	if !s.up {
-		n.later("compares its record", func() { n.compare(shard) })
+		n.schedule("compares its record", func() { n.resumeShard(shard) })
 		return
 	}
-	how := sh.applied.Compare(s.first, s.last(), s.get(sh.applied.Sequence))
-	if high := n.disk.highest[shard]; high.Sequence > sh.applied.Sequence && high.Compare(s.first, s.last(), s.get(high.Sequence)) == journal.StartRewound {
+	how := sh.applied.Compare(s.first, s.lastSequence(), s.get(sh.applied.Sequence))
+	if high := n.disk.highest[shard]; high.Sequence > sh.applied.Sequence && high.Compare(s.first, s.lastSequence(), s.get(high.Sequence)) == journal.StartRewound {
 		how = journal.StartRewound
 	}
-	n.w.tracef("node %d: shard %d: %s at %d (stream %d to %d)", n.id, shard, how, sh.applied.Sequence, s.first, s.last())
+	n.w.tracef("node %d: shard %d: %s at %d (stream %d to %d)", n.id, shard, how, sh.applied.Sequence, s.first, s.lastSequence())
 	switch how {
 	case journal.StartCopy:
-		n.skip(shard, max(s.first, 1)-1, false)
+		n.skipMessages(shard, max(s.first, 1)-1, false)
 	case journal.StartRewound:
-		n.skip(shard, max(s.first, 1)-1, true)
+		n.skipMessages(shard, max(s.first, 1)-1, true)
 	case journal.StartFollow:
 	}
 	sh.stopped = false
 }
 
-// skip resumes after sequence without applying the messages up to it. Every replica of the shard
-// must then be copied from another node.
-func (n *node) skip(shard int, sequence uint64, rewound bool) {
+// skipMessages resumes after the given sequence number without applying the messages up to it.
+// Every replica on the journal shard must then be copied from another node.
+func (n *node) skipMessages(shard int, sequence uint64, rewound bool) {
 	sh := n.shards[shard]
 	n.w.count.holes++
 	if !rewound && !n.holeExpected[shard] {
@@ -219,7 +221,7 @@ func (n *node) skip(shard int, sequence uint64, rewound bool) {
 	n.w.tracef("node %d skips shard %d to %d", n.id, shard, sequence)
 	for _, r := range n.list {
 		if shardOf(r.key) == shard {
-			r.miss(journal.At(sequence+1, 0)-1, rewound)
+			r.markMissed(journal.At(sequence+1, 0)-1, rewound)
 		}
 	}
 	for key, cp := range n.disk.checkpoints { // Also mark the replicas that are not open yet.
@@ -233,17 +235,17 @@ func (n *node) skip(shard int, sequence uint64, rewound bool) {
 	}
 	record := journal.AfterGap(sequence)
 	n.unreported = true
-	n.later("reports", func() { n.w.report(n) })
+	n.schedule("reports", func() { n.w.reportProgress(n) })
 	n.disk.records[shard], sh.applied = record, record
 	if rewound {
 		n.disk.highest[shard] = journal.ShardRecord{}
 	}
 	sh.skipHeartbeat = n.heartbeat + 1
 	sh.follower.Resume(sequence + 1)
-	n.settleAll(shard, sh.proposer.Skipped(sequence), unknown)
+	n.completeProposals(shard, sh.proposer.Skipped(sequence), unknown)
 	for _, r := range n.list { // The outcome of pending proposals can no longer be determined.
 		if shardOf(r.key) == shard && r.pending != nil {
-			n.settle(r.pending, unknown)
+			n.completeProposal(r.pending, unknown)
 		}
 	}
 }
@@ -270,7 +272,7 @@ func (n *node) tick() {
 	if s.up && !sh.stopped && w.rng.IntN(2) == 0 {
 		n.fetchMissing(shard)
 	}
-	n.apply(shard)
+	n.applyMessages(shard)
 	switch w.rng.IntN(6) {
 	case 0:
 		n.beginCheckpoint(shard)
@@ -281,35 +283,35 @@ func (n *node) tick() {
 			n.sendHeartbeat()
 		}
 	case 3, 4:
-		n.repair()
+		n.requestNextChunk()
 	}
 }
 
 // fetchMissing reads the stream's bounds and requests missing messages.
 func (n *node) fetchMissing(shard int) {
 	sh, s := n.shards[shard], n.w.streams[shard]
-	sh.follower.Available(s.first, s.last())
+	sh.follower.SetBounds(s.first, s.lastSequence())
 	if sh.follower.NeedCopy() {
-		n.skip(shard, s.first-1, false)
+		n.skipMessages(shard, s.first-1, false)
 		return
 	}
-	if from, to, ok := sh.follower.Hole(5); ok {
-		n.later("receives missing messages", func() {
+	if from, to, ok := sh.follower.MissingRange(5); ok {
+		n.schedule("receives missing messages", func() {
 			for sequence := from; sequence <= to && !sh.stopped; sequence++ {
 				if payload := s.get(sequence); payload != nil && s.up {
 					sh.follower.Deliver(sequence, payload)
 				}
 			}
-			n.apply(shard)
+			n.applyMessages(shard)
 		})
 	}
 }
 
-// apply applies the available messages in order.
-func (n *node) apply(shard int) {
+// applyMessages applies the available messages in order.
+func (n *node) applyMessages(shard int) {
 	sh := n.shards[shard]
 	for !sh.stopped {
-		if n.blocked(shard) {
+		if n.mustWaitForMetadata(shard) {
 			return
 		}
 		sequence, payload, ok := sh.follower.Next()
@@ -322,21 +324,21 @@ func (n *node) apply(shard int) {
 		if string(payload) != string(n.w.streams[shard].history[sequence-1]) {
 			n.w.fail("node %d applies something else as %d of shard %d", n.id, sequence, shard)
 		}
-		n.execute(shard, sequence, payload)
+		n.applyMessage(shard, sequence, payload)
 		sh.applied.Sequence, sh.applied.Fingerprint = sequence, journal.Fingerprint(payload)
 		n.maybeCrash()
-		if n.w.chance(4) {
+		if n.w.oneIn(4) {
 			return
 		}
 	}
 }
 
-// blocked reports whether the next message must wait for newer metadata. Otherwise the node could
+// mustWaitForMetadata reports whether the next message must wait for newer metadata. Otherwise the node could
 // skip operations of a replica that it does not know about yet.
-func (n *node) blocked(shard int) bool {
+func (n *node) mustWaitForMetadata(shard int) bool {
 	sh := n.shards[shard]
 	next := sh.follower.Expected()
-	if shard == metaShard || next > n.w.streams[shard].last() {
+	if shard == metaShard || next > n.w.streams[shard].lastSequence() {
 		return false
 	}
 	if !n.current && !n.w.fault.oldMetadata {
@@ -354,7 +356,7 @@ func (n *node) blocked(shard int) bool {
 	return false
 }
 
-func (n *node) execute(shard int, sequence uint64, payload []byte) {
+func (n *node) applyMessage(shard int, sequence uint64, payload []byte) {
 	sh := n.shards[shard]
 	m, err := journal.Parse(payload)
 	if err != nil {
@@ -377,20 +379,20 @@ func (n *node) execute(shard int, sequence uint64, payload []byte) {
 		r, a := n.replicas[e.Key], unknown
 		if r != nil {
 			a = r.apply(journal.At(sequence, i), e.Op, x)
-		} else if !n.image.deleted(e.Key) {
-			if !n.current && n.hasCompleteReplica(e.Key) && n.w.assigned(e.Key, n.id) {
+		} else if !n.image.isDeleted(e.Key) {
+			if !n.current && n.hasCompleteReplica(e.Key) && n.w.isAssigned(e.Key, n.id) {
 				n.w.fail("node %d skips an operation of %s although it has a complete replica", n.id, e.Key)
 			}
 			if _, again := sh.skipped[e.Key]; !again {
-				before := int64(0)
+				emptyUntil := int64(0)
 				if n.isNewPartition(e.Key) {
-					before = journal.At(sequence, i) - 1
+					emptyUntil = journal.At(sequence, i) - 1
 				}
-				sh.skipped[e.Key] = before
+				sh.skipped[e.Key] = emptyUntil
 			}
 		}
 		if x != nil {
-			n.settle(x, a)
+			n.completeProposal(x, a)
 		}
 	}
 }
@@ -410,21 +412,22 @@ func (n *node) sendHeartbeat() {
 	n.w.send(n, metaShard, 0, payload)
 }
 
-// onHeartbeat handles the return of the node's heartbeat, which proves that its metadata includes
-// everything written before the heartbeat was sent.
+// onHeartbeat runs when the node reads its own heartbeat from the metadata stream. That proves
+// that the node has all metadata written before the heartbeat was sent.
 func (n *node) onHeartbeat(number uint64) {
 	meta := n.replicas[metaKey]
 	if meta.behind {
 		return
 	}
 	if !n.current {
-		n.current, n.image.end = true, 0 // Reapply the image, this time with removals.
+		n.current, n.image.end = true, 0 // Make applyMetadata run again, now that it may remove replicas.
 	}
 	n.applyMetadata()
 	for shard, sh := range n.shards {
 		if sh.applied.Covered == math.MaxInt64 && number >= sh.skipHeartbeat {
-			// Persist Covered before a replica is treated as new because of it. After a crash it
-			// would be computed again with a higher value.
+			// Partitions created from this metadata offset on cannot have had operations in the
+			// missed messages, so their replicas may start empty. Persist the offset now, because
+			// after a crash it would be recomputed with a higher value.
 			sh.applied.Covered = meta.state.LogEnd
 			n.disk.records[shard].Covered = meta.state.LogEnd
 		}
@@ -442,7 +445,7 @@ func (n *node) beginCheckpoint(shard int) {
 	record, skipped := sh.applied, maps.Clone(sh.skipped)
 	var taken []*replica
 	var cps []checkpoint
-	n.later(fmt.Sprintf("flushes for a checkpoint of shard %d at %d", shard, record.Sequence), func() {
+	n.schedule(fmt.Sprintf("flushes for a checkpoint of shard %d at %d", shard, record.Sequence), func() {
 		for _, r := range n.list {
 			if shardOf(r.key) == shard && r.dirty && !r.baseline {
 				r.log.synced = r.log.end
@@ -451,23 +454,23 @@ func (n *node) beginCheckpoint(shard int) {
 				n.maybeCrash()
 			}
 		}
-		n.later(fmt.Sprintf("writes a checkpoint of shard %d at %d", shard, record.Sequence), func() {
+		n.schedule(fmt.Sprintf("writes a checkpoint of shard %d at %d", shard, record.Sequence), func() {
 			sh.checkpointing = false
 			for i, r := range taken {
 				if n.replicas[r.key] != r {
 					continue
 				}
 				if r.behind {
-					cps[i] = r.checkpoint() // Otherwise it would appear complete after a crash.
+					cps[i] = r.checkpoint() // The replica fell behind after the flush and must not appear complete.
 				}
 				if n.w.fault.staleCheckpoint || journal.Newer(cps[i].state, n.disk.checkpoints[r.key].state) {
 					n.writeCheckpoint(r.key, cps[i])
 				}
 				n.maybeCrash()
 			}
-			for key, before := range skipped {
+			for key, emptyUntil := range skipped {
 				if n.replicas[key] == nil { // An open replica writes its checkpoint itself.
-					n.disk.markSkipped(key, before)
+					n.disk.markSkipped(key, emptyUntil)
 				}
 			}
 			if n.disk.records[shard].Sequence < record.Sequence {
@@ -475,7 +478,7 @@ func (n *node) beginCheckpoint(shard int) {
 				n.disk.records[shard] = record
 			}
 			if n.w.rng.IntN(2) == 0 {
-				n.w.report(n)
+				n.w.reportProgress(n)
 			}
 		})
 	})
@@ -484,7 +487,7 @@ func (n *node) beginCheckpoint(shard int) {
 func (n *node) writeCheckpoint(key messages.PartitionKey, cp checkpoint) {
 	shard := shardOf(key)
 	n.disk.checkpoints[key] = cp
-	if at := journal.SequenceOf(cp.state.Sequence); at > n.disk.highest[shard].Sequence && at <= n.w.streams[shard].last() {
+	if at := journal.SequenceOf(cp.state.Sequence); at > n.disk.highest[shard].Sequence && at <= n.w.streams[shard].lastSequence() {
 		n.disk.highest[shard] = journal.ShardRecord{Sequence: at, Fingerprint: journal.Fingerprint(n.w.streams[shard].history[at-1])}
 	}
 }

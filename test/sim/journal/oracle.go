@@ -16,9 +16,10 @@ type oracle struct {
 	key       messages.PartitionKey
 	state     journal.State
 	log       modelLog
-	positions []int64    // The positions of its operations, ascending.
+	positions []int64    // The journal positions of the partition's operations, ascending.
 	snapshots []snapshot // The state after each operation.
-	// The remaining fields are tracked independently of the journal rules, to check them.
+	// The remaining fields are maintained without journal.Decide, so that they can be used to
+	// check its decisions.
 	generation int64
 	owners     map[int32]messages.NodeID
 	appended   map[uint64]int64 // The positions of accepted appends, by proposal ID.
@@ -44,8 +45,8 @@ func (w *simulation) oracleOf(key messages.PartitionKey) *oracle {
 	return t
 }
 
-// at returns the state that a replica must have at a position.
-func (t *oracle) at(position int64) snapshot {
+// snapshotAt returns the state that a replica must have at a position.
+func (t *oracle) snapshotAt(position int64) snapshot {
 	i := sort.Search(len(t.positions), func(i int) bool { return t.positions[i] > position })
 	if i == 0 {
 		return snapshot{state: journal.NewState()}
@@ -70,7 +71,7 @@ func (t *oracle) apply(w *simulation, position int64, op journal.Operation, auth
 func (t *oracle) execute(w *simulation, x *proposal, position int64, op journal.Operation, next journal.State) {
 	switch op.Kind {
 	case journal.OpAppend:
-		id := idOf(op.Batches)
+		id := decodeProposalID(op.Batches)
 		if err := t.log.append(batch{base: t.log.end, end: next.LogEnd, id: id}); err != nil {
 			w.fail("%s: %v", t.key, err)
 		}
@@ -85,7 +86,7 @@ func (t *oracle) execute(w *simulation, x *proposal, position int64, op journal.
 	case journal.OpRestartAt:
 		t.log.restartAt(op.Offset)
 	case journal.OpRaiseLogStart:
-		t.log.raise(next.LogStart)
+		t.log.raiseStart(next.LogStart)
 		t.maxStart = max(t.maxStart, next.LogStart)
 	case journal.OpBaseline:
 		t.log = *x.baseline
@@ -102,8 +103,8 @@ func (t *oracle) execute(w *simulation, x *proposal, position int64, op journal.
 // saw.
 func (t *oracle) checkAccepted(w *simulation, x *proposal, before journal.State, op journal.Operation, author messages.NodeID) {
 	switch {
-	case op.Kind == journal.OpAppend && (x.end != t.log.end || x.last != t.log.last() && x.last != 0 && t.log.last() != 0): // An ID of 0 means that the log had no batches.
-		w.fail("%s: append of node %d built on a log that ended at %d with %d, and landed at %d behind %d", t.key, author, x.end, x.last, t.log.end, t.log.last())
+	case op.Kind == journal.OpAppend && (x.end != t.log.end || x.last != t.log.lastBatchID() && x.last != 0 && t.log.lastBatchID() != 0): // An ID of 0 means that the log had no batches.
+		w.fail("%s: append of node %d built on a log that ended at %d with %d, and landed at %d behind %d", t.key, author, x.end, x.last, t.log.end, t.log.lastBatchID())
 	case x.reportedRefused:
 		w.fail("%s: %s of node %d took effect after it was reported as refused", t.key, op.Kind, author)
 	case op.Kind != journal.OpClaim && x.generation != t.generation && !w.fault.noGeneration:
@@ -133,30 +134,30 @@ func (t *oracle) checkAccepted(w *simulation, x *proposal, before journal.State,
 	}
 }
 
-// check compares every changed replica with its oracle.
-func (w *simulation) check() {
+// checkReplicas compares every changed replica with its oracle.
+func (w *simulation) checkReplicas() {
 	for _, n := range w.nodes {
 		for _, r := range n.list {
 			if r.changed && !n.shards[shardOf(r.key)].stopped {
 				r.changed = false
-				w.compare(n, r)
+				w.compareWithOracle(n, r)
 			}
 		}
 	}
 }
 
-func (w *simulation) compare(n *node, r *replica) {
+func (w *simulation) compareWithOracle(n *node, r *replica) {
 	if r.behind || r.baseline || w.violation != "" {
 		return
 	}
-	want := w.oracleOf(r.key).at(r.state.Sequence)
+	want := w.oracleOf(r.key).snapshotAt(r.state.Sequence)
 	got := r.state
 	got.Sequence = want.state.Sequence
 	sum, start := want.log.sum, want.log.start
 	if r.log.start > start && r.log.start <= w.oracles[r.key].maxStart && got.LogStart == r.log.start {
 		// The log start was raised before a crash, and that operation is not replayed yet.
 		raised := want.log
-		raised.raise(r.log.start)
+		raised.raiseStart(r.log.start)
 		sum, start = raised.sum, raised.start
 		want.state.LogStart = start
 		if r.log.end < r.log.start {
@@ -165,7 +166,7 @@ func (w *simulation) compare(n *node, r *replica) {
 	}
 	if got != want.state || r.log.sum != sum || r.log.start != start || r.log.end != want.log.end {
 		w.fail("node %d: %s at %s\n is     %+v, log %d to %d %s\n not    %+v, log %d to %d %s", n.id, r.key, formatPosition(r.state.Sequence),
-			got, r.log.start, r.log.end, show(r.log), want.state, start, want.log.end, show(&want.log))
+			got, r.log.start, r.log.end, formatBatches(r.log), want.state, start, want.log.end, formatBatches(&want.log))
 	}
 }
 
@@ -173,7 +174,7 @@ func formatPosition(position int64) string {
 	return fmt.Sprintf("%d/%d", journal.SequenceOf(position), position&(journal.MessageEntriesMax-1))
 }
 
-func show(l *modelLog) string {
+func formatBatches(l *modelLog) string {
 	var s []string
 	for _, b := range l.batches {
 		s = append(s, strconv.FormatInt(b.base, 10)+":"+strconv.FormatUint(b.id, 10))

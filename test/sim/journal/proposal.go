@@ -36,7 +36,7 @@ type proposal struct {
 	position        int64 // The journal position at which it was accepted.
 }
 
-func (x *proposal) settled() bool { return x.result != 0 }
+func (x *proposal) hasResult() bool { return x.result != 0 }
 
 // rewind resets the proposal's bookkeeping before a rewound stream is replayed.
 func (x *proposal) rewind(shard int, to uint64) {
@@ -61,10 +61,10 @@ func (w *simulation) proposalOf(op journal.Operation) *proposal {
 // propose submits an operation. A replica has at most one pending proposal.
 func (n *node) propose(r *replica, op journal.Operation, then func(result)) *proposal {
 	w := n.w
-	x := &proposal{id: uint64(len(w.proposals) + 1), node: n, key: r.key, generation: op.Generation, end: r.state.LogEnd, last: r.log.last(), mode: r.state.Mode, then: then}
+	x := &proposal{id: uint64(len(w.proposals) + 1), node: n, key: r.key, generation: op.Generation, end: r.state.LogEnd, last: r.log.lastBatchID(), mode: r.state.Mode, then: then}
 	op.Reason = strconv.FormatUint(x.id, 10)
 	if op.Kind == journal.OpAppend {
-		op.Batches = bytesOf(x.id)
+		op.Batches = encodeProposalID(x.id)
 	}
 	if op.Kind == journal.OpBaseline {
 		x.baseline = r.log.clone()
@@ -83,9 +83,9 @@ func (n *node) propose(r *replica, op journal.Operation, then func(result)) *pro
 	return x
 }
 
-// settle reports a proposal's result and checks it against the oracle.
-func (n *node) settle(x *proposal, a result) {
-	if x.settled() {
+// completeProposal reports a proposal's result and checks it against the oracle.
+func (n *node) completeProposal(x *proposal, a result) {
+	if x.hasResult() {
 		n.w.fail("proposal %d got two results", x.id)
 		return
 	}
@@ -121,22 +121,22 @@ func (n *node) settle(x *proposal, a result) {
 	}
 }
 
-// settleAll reports the same result for the proposals with the given tickets.
-func (n *node) settleAll(shard int, tickets []journal.Ticket, a result) {
+// completeProposals reports the same result for the proposals with the given tickets.
+func (n *node) completeProposals(shard int, tickets []journal.Ticket, a result) {
 	for _, t := range tickets {
 		if x := n.shards[shard].waiting[t]; x != nil {
-			n.settle(x, a)
+			n.completeProposal(x, a)
 		}
 	}
 }
 
-// timeout makes a random pending proposal time out.
-func (n *node) timeout() {
+// timeOutRandomProposal makes a random pending proposal time out.
+func (n *node) timeOutRandomProposal() {
 	if !n.running() {
 		return
 	}
 	if r := n.randomReplica(); r != nil && r.pending != nil {
-		n.settle(r.pending, unknown)
+		n.completeProposal(r.pending, unknown)
 	}
 }
 
@@ -150,10 +150,10 @@ func (n *node) proposeRandom() bool {
 	op := journal.Operation{Generation: s.Generation}
 	switch p := rng.IntN(100); {
 	case p < 55 && s.Mode != messages.ModeSealed || p < 15:
-		n.appendTo(r, nil)
+		n.proposeAppend(r, nil)
 		return true
 	case p < 60 && s.LogEnd > 0:
-		op.Kind, op.Offset = journal.OpRaiseLogStart, r.log.boundary(rng.IntN(len(r.log.batches)+1))
+		op.Kind, op.Offset = journal.OpRaiseLogStart, r.log.batchStartOffset(rng.IntN(len(r.log.batches)+1))
 	case p < 80 && s.Mode != messages.ModeMirroring:
 		n.startMirroring(r)
 		return true
@@ -163,14 +163,14 @@ func (n *node) proposeRandom() bool {
 		n.stopMirroring(r)
 		return true
 	case s.Mode != messages.ModeWritable:
-		op.Kind, op.Base, op.Offset = journal.OpTruncate, s.LogEnd, r.log.boundary(rng.IntN(len(r.log.batches)+1))
+		op.Kind, op.Base, op.Offset = journal.OpTruncate, s.LogEnd, r.log.batchStartOffset(rng.IntN(len(r.log.batches)+1))
 	default:
 		op.Kind, op.Epoch, op.Node = journal.OpClaim, s.Epoch, n.id // Claim the current epoch again.
 	}
 	x := n.propose(r, op, nil)
-	if op.Kind == journal.OpTruncate && n.w.chance(3) { // Time out, and race the truncation with an append.
-		n.settle(x, unknown)
-		n.appendTo(r, nil)
+	if op.Kind == journal.OpTruncate && n.w.oneIn(3) { // Time out, and race the truncation with an append.
+		n.completeProposal(x, unknown)
+		n.proposeAppend(r, nil)
 	}
 	return true
 }
@@ -182,21 +182,21 @@ func (n *node) randomLedReplica() *replica {
 	}
 	first := n.w.rng.IntN(len(n.list))
 	for i := range n.list {
-		if r := n.list[(first+i)%len(n.list)]; r.key != metaKey && r.leads() {
+		if r := n.list[(first+i)%len(n.list)]; r.key != metaKey && r.canPropose() {
 			return r
 		}
 	}
 	return nil
 }
 
-// appendTo proposes an append of the class that fits the replica's mode, or occasionally an
+// proposeAppend proposes an append of the class that fits the replica's mode, or occasionally an
 // internal one.
-func (n *node) appendTo(r *replica, then func(result)) {
+func (n *node) proposeAppend(r *replica, then func(result)) {
 	rng, s := n.w.rng, r.state
 	class := map[messages.Mode]messages.Class{
 		messages.ModeWritable: messages.ClassClient, messages.ModeSealed: messages.ClassInternal, messages.ModeMirroring: messages.ClassMirror,
 	}[s.Mode]
-	if s.Mode != messages.ModeSealed && n.w.chance(10) {
+	if s.Mode != messages.ModeSealed && n.w.oneIn(10) {
 		class = messages.ClassInternal
 	}
 	n.propose(r, journal.Operation{
@@ -204,41 +204,41 @@ func (n *node) appendTo(r *replica, then func(result)) {
 	}, then)
 }
 
-// after returns a callback that schedules next if the proposal succeeded and the node is still the
-// leader.
-func (n *node) after(r *replica, next func()) func(result) {
+// onSuccess returns a proposal callback that schedules the given function if the proposal
+// succeeded and the node is still the leader.
+func (n *node) onSuccess(r *replica, next func()) func(result) {
 	return func(a result) {
-		if a != done || !r.leads() || r.pending != nil {
+		if a != done || !r.canPropose() || r.pending != nil {
 			return
 		}
-		n.later("proposes the next step", func() {
-			if r.leads() && r.pending == nil && n.replicas[r.key] == r {
+		n.schedule("proposes the next step", func() {
+			if r.canPropose() && r.pending == nil && n.replicas[r.key] == r {
 				next()
 			}
 		})
 	}
 }
 
-func (n *node) mode(r *replica, m messages.Mode, then func(result)) {
+func (n *node) proposeMode(r *replica, m messages.Mode, then func(result)) {
 	n.propose(r, journal.Operation{Kind: journal.OpMode, Generation: r.state.Generation, Mode: m}, then)
 }
 
 // startMirroring seals the log, truncates it and switches to mirroring mode.
 func (n *node) startMirroring(r *replica) {
-	n.mode(r, messages.ModeSealed, n.after(r, func() {
-		offset := r.log.boundary(n.w.rng.IntN(len(r.log.batches) + 1))
-		n.propose(r, journal.Operation{Kind: journal.OpTruncate, Generation: r.state.Generation, Base: r.state.LogEnd, Offset: offset}, n.after(r, func() {
-			n.mode(r, messages.ModeMirroring, nil)
+	n.proposeMode(r, messages.ModeSealed, n.onSuccess(r, func() {
+		offset := r.log.batchStartOffset(n.w.rng.IntN(len(r.log.batches) + 1))
+		n.propose(r, journal.Operation{Kind: journal.OpTruncate, Generation: r.state.Generation, Base: r.state.LogEnd, Offset: offset}, n.onSuccess(r, func() {
+			n.proposeMode(r, messages.ModeMirroring, nil)
 		}))
 	}))
 }
 
 // stopMirroring seals the log, appends markers and makes it writable.
 func (n *node) stopMirroring(r *replica) {
-	n.mode(r, messages.ModeSealed, n.after(r, func() {
+	n.proposeMode(r, messages.ModeSealed, n.onSuccess(r, func() {
 		if r.state.Mode != messages.ModeSealed {
 			return
 		}
-		n.appendTo(r, n.after(r, func() { n.mode(r, messages.ModeWritable, nil) }))
+		n.proposeAppend(r, n.onSuccess(r, func() { n.proposeMode(r, messages.ModeWritable, nil) }))
 	}))
 }

@@ -26,7 +26,8 @@ type replica struct {
 	buffer        []bufferedOperation
 	bufferedAfter int64 // The buffer holds every operation after this position.
 	copy          *copySession
-	// replaying is set while the buffer is applied. After a crash the replica is behind again.
+	// replaying is set while the buffered operations are applied after a copy. A crash during that
+	// time must leave the replica marked as behind.
 	replaying bool
 
 	changed bool // The replica must be compared with the oracle again.
@@ -95,7 +96,7 @@ func (r *replica) restore(cp checkpoint) {
 		}
 		r.n.w.fail("node %d: log of %s ends at %d, its checkpoint says %d", r.n.id, r.key, r.log.end, cp.state.LogEnd)
 	}
-	r.log.raise(cp.state.LogStart)
+	r.log.raiseStart(cp.state.LogStart)
 	r.state.LogStart = r.log.start
 }
 
@@ -109,7 +110,7 @@ func (r *replica) truncate(kind journal.OpKind, offset int64) {
 
 func (r *replica) checkpoint() checkpoint { return checkpoint{state: r.state, behind: r.behind} }
 
-func (r *replica) leads() bool {
+func (r *replica) canPropose() bool {
 	return r.claimed && !r.behind && r.state.Node == r.n.id && r.pending == nil && !r.n.shards[shardOf(r.key)].stopped
 }
 
@@ -118,11 +119,11 @@ func (r *replica) fallBehind() {
 	r.behind, r.claimed, r.buffer, r.copy = true, false, nil, nil
 }
 
-// miss durably records that the operations up to position were missed. rewound means that the log
+// markMissed durably records that the operations up to position were missed. rewound means that the log
 // may contain operations that the stream no longer has.
-func (r *replica) miss(position int64, rewound bool) {
+func (r *replica) markMissed(position int64, rewound bool) {
 	if r.baseline {
-		return // The journal has no operations for it yet.
+		return // The journal has no operations for this partition yet.
 	}
 	r.fallBehind()
 	r.bufferedAfter = position
@@ -139,7 +140,7 @@ func (r *replica) apply(position int64, op journal.Operation, x *proposal) resul
 	switch {
 	case r.behind && w.fault.dropOldOperations && position <= r.state.Sequence:
 		return unknown
-	case r.behind: // Buffer even old operations, because the copy may be older still.
+	case r.behind: // Buffer even operations that were already applied, because the state copied from another node may predate them.
 		if len(r.buffer) >= bufferedMax {
 			r.buffer, r.bufferedAfter = nil, position
 		} else {
@@ -147,12 +148,12 @@ func (r *replica) apply(position int64, op journal.Operation, x *proposal) resul
 		}
 		return unknown
 	case position <= r.state.Sequence && !r.baseline:
-		return unknown // The installed copy already contains it.
+		return unknown // The replica's state already includes this operation.
 	}
 	before := r.state.Generation
 	a := r.execute(position, op)
 	if x == nil && r.pending != nil && r.state.Generation != before && r.pending.op.Kind != journal.OpClaim && !r.behind {
-		r.n.settle(r.pending, refused) // Its generation has ended, so it can never be accepted.
+		r.n.completeProposal(r.pending, refused) // The proposal names an outdated partition generation, so it can never be accepted.
 	}
 	if x != nil && a == done && op.Kind == journal.OpClaim {
 		r.claimed = true
@@ -180,13 +181,13 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 	}
 	switch op.Kind {
 	case journal.OpAppend:
-		if err := r.log.append(batch{base: r.state.LogEnd, end: next.LogEnd, id: idOf(op.Batches)}); err != nil {
+		if err := r.log.append(batch{base: r.state.LogEnd, end: next.LogEnd, id: decodeProposalID(op.Batches)}); err != nil {
 			w.fail("node %d: %s: %v", r.n.id, r.key, err)
 		}
 	case journal.OpTruncate, journal.OpRestartAt:
 		r.applyTruncation(next, op)
 	case journal.OpRaiseLogStart:
-		r.log.raise(next.LogStart)
+		r.log.raiseStart(next.LogStart)
 		r.n.maybeCrash()
 	case journal.OpBaseline:
 		if !r.baseline {
@@ -216,8 +217,9 @@ func (r *replica) adoptLogStart() {
 	}
 }
 
-// applyTruncation checkpoints the intent before truncating, so that recovery finishes an
-// interrupted truncation and never uses an older checkpoint.
+// applyTruncation records the truncation in a checkpoint before it changes the log. Recovery can
+// then finish an interrupted truncation, and never pairs the truncated log with an older
+// checkpoint.
 func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
 	w, n := r.n.w, r.n
 	behind := r.replaying && !w.fault.completeTooEarly
@@ -238,7 +240,7 @@ func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
 	n.maybeCrash()
 	n.writeCheckpoint(r.key, checkpoint{state: next, behind: behind})
 	n.maybeCrash()
-	if r.replaying && w.chance(4) { // This path is rare, so crash here more often.
+	if r.replaying && w.oneIn(4) { // This path is rare, so crash here more often.
 		panic(crashed{node: n})
 	}
 }
@@ -258,8 +260,8 @@ type chunk struct {
 	batches  []batch
 }
 
-// repair requests the next chunk for a random replica that is behind.
-func (n *node) repair() {
+// requestNextChunk requests the next chunk for a random replica that is behind.
+func (n *node) requestNextChunk() {
 	var behind []*replica
 	for _, r := range n.list {
 		if r.behind && !n.shards[shardOf(r.key)].stopped {
@@ -270,7 +272,7 @@ func (n *node) repair() {
 		return
 	}
 	r := behind[n.w.rng.IntN(len(behind))]
-	if c := r.copy; c == nil || !c.from.running() || c.from.incarnation != c.incarnation || n.w.chance(10) {
+	if c := r.copy; c == nil || !c.from.running() || c.from.incarnation != c.incarnation || n.w.oneIn(10) {
 		from := n.w.nodes[n.w.rng.IntN(len(n.w.nodes))]
 		if from == n || !from.running() {
 			return
@@ -278,9 +280,9 @@ func (n *node) repair() {
 		r.copy = &copySession{from: from, incarnation: from.incarnation}
 	}
 	c, offset, minPosition := r.copy, r.log.end, r.bufferedAfter
-	c.from.later("receives a chunk request", func() {
+	c.from.schedule("receives a chunk request", func() {
 		p, ok := c.from.serveChunk(r.key, offset, minPosition)
-		if !ok || n.w.chance(10) {
+		if !ok || n.w.oneIn(10) {
 			if r.copy == c {
 				r.copy = nil
 			}
@@ -289,7 +291,7 @@ func (n *node) repair() {
 		if !n.up {
 			return
 		}
-		n.later("receives a chunk", func() {
+		n.schedule("receives a chunk", func() {
 			if n.replicas[r.key] == r && r.behind && r.copy == c && offset == r.log.end {
 				r.applyChunk(p)
 			}
@@ -316,7 +318,7 @@ func (n *node) emptyUntil(key messages.PartitionKey) (position int64, ok bool) {
 // messages.
 func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) (chunk, bool) {
 	r, sh := n.replicas[key], n.shards[shardOf(key)]
-	if r == nil && n.current && key.CreatedAt < n.image.end && !n.image.deleted(key) && !sh.stopped {
+	if r == nil && n.current && key.CreatedAt < n.image.end && !n.image.isDeleted(key) && !sh.stopped {
 		if position, ok := n.emptyUntil(key); ok && position >= minPosition {
 			return chunk{state: journal.NewState(), position: position}, true
 		}
@@ -329,7 +331,7 @@ func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) 
 		return chunk{}, false
 	}
 	if offset >= r.log.start && offset < r.log.end {
-		p.batches = slices.Clone(r.log.from(offset, 3))
+		p.batches = slices.Clone(r.log.batchesFrom(offset, 3))
 	}
 	return p, true
 }
@@ -345,7 +347,7 @@ func (r *replica) applyChunk(p chunk) {
 			r.log.restartAt(p.state.LogStart)
 			r.state.Sequence, p.batches = p.state.TruncatedAt, nil
 		} else {
-			r.log.raise(p.state.LogStart)
+			r.log.raiseStart(p.state.LogStart)
 		}
 		c.begun, c.truncatedAt = true, p.state.TruncatedAt
 		r.n.writeCheckpoint(r.key, r.checkpoint())
@@ -364,7 +366,7 @@ func (r *replica) applyChunk(p chunk) {
 		return
 	}
 	if r.log.end > p.state.LogEnd {
-		r.copy = nil // The response is older than an earlier one.
+		r.copy = nil // This chunk is stale: more has already been copied.
 		return
 	}
 	state, ok := journal.Install(p.state, p.position, r.bufferedAfter)
@@ -375,7 +377,7 @@ func (r *replica) applyChunk(p chunk) {
 	if w.fault.wrongCopy {
 		state.Sequence = journal.At(r.n.shards[shardOf(r.key)].applied.Sequence+1, 0) - 1
 	}
-	r.log.raise(state.LogStart)
+	r.log.raiseStart(state.LogStart)
 	r.log.synced = r.log.end
 	r.n.maybeCrash()
 	w.count.copies++
@@ -383,8 +385,8 @@ func (r *replica) applyChunk(p chunk) {
 	buffered := r.buffer
 	r.state, r.behind, r.buffer, r.copy, r.dirty, r.changed = state, false, nil, nil, true, true
 	r.adoptLogStart() // An earlier chunk may have had a higher log start.
-	// The shard's checkpoint may be ahead of the copy, so the replica stays marked as behind on
-	// disk until the buffered operations are applied and flushed.
+	// After a crash, the node may resume the stream beyond the buffered operations. The replica
+	// therefore stays marked as behind on disk until those operations are applied and flushed.
 	r.replaying = true
 	for _, k := range buffered {
 		r.apply(k.position, k.op, nil)

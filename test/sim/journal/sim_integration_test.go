@@ -10,11 +10,11 @@ import (
 // faultSeeds limits the seeds tried to detect one injected fault.
 const faultSeeds = 1000
 
-func TestJournalSimManySeeds(t *testing.T) { runSeeds(t, 800) }
+func TestReplicasConvergeForManySeeds(t *testing.T) { runSeeds(t, 800) }
 
 // Disabling any one safety rule must cause a violation in some seed. This shows that the rule is
 // needed and that the simulation can detect its absence.
-func TestJournalSimFindsFaults(t *testing.T) {
+func TestJournalSimulationDetectsInjectedBugs(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		fault faults
@@ -38,7 +38,7 @@ func TestJournalSimFindsFaults(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			broken := 0
 			for seed := tc.from; seed < tc.from+faultSeeds; seed++ {
-				w := run(seed, tc.fault, simSteps, false)
+				w := runSeed(seed, tc.fault, simSteps, false)
 				if w.violation == "" {
 					continue
 				}

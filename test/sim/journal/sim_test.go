@@ -10,8 +10,8 @@ import (
 
 const simSteps = 5000
 
-// run simulates one seed and stops at the first violation.
-func run(seed uint64, f faults, steps int, tracing bool) *simulation {
+// runSeed simulates one seed and stops at the first violation.
+func runSeed(seed uint64, f faults, steps int, tracing bool) *simulation {
 	w := newSimulation(seed, f, tracing)
 	for range steps {
 		if w.step(); w.violation != "" {
@@ -22,8 +22,8 @@ func run(seed uint64, f faults, steps int, tracing bool) *simulation {
 	return w
 }
 
-// seeds returns KAGAMI_SIM_SEEDS, or count if it is not set.
-func seeds(t *testing.T, count uint64) uint64 {
+// seedCount returns KAGAMI_SIM_SEEDS, or count if it is not set.
+func seedCount(t *testing.T, count uint64) uint64 {
 	t.Helper()
 	s := os.Getenv("KAGAMI_SIM_SEEDS")
 	if s == "" {
@@ -36,13 +36,13 @@ func seeds(t *testing.T, count uint64) uint64 {
 	return n
 }
 
-func report(w *simulation) string {
+func formatViolation(w *simulation) string {
 	return w.violation + "\n" + strings.Join(w.trace, "\n")
 }
 
-// TestJournalSim checks the invariants on a sample of seeds. TestJournalSimManySeeds in
+// TestReplicasConvergeUnderRandomFaults checks the invariants on a sample of seeds. TestReplicasConvergeForManySeeds in
 // the integration tier runs many more.
-func TestJournalSim(t *testing.T) { runSeeds(t, 80) }
+func TestReplicasConvergeUnderRandomFaults(t *testing.T) { runSeeds(t, 80) }
 
 func runSeeds(t *testing.T, count uint64) {
 	t.Helper()
@@ -51,16 +51,16 @@ func runSeeds(t *testing.T, count uint64) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if w := run(seed, faults{}, simSteps, true); w.violation != "" {
-			t.Fatal(report(w))
+		if w := runSeed(seed, faults{}, simSteps, true); w.violation != "" {
+			t.Fatal(formatViolation(w))
 		}
 		return
 	}
 	var sum counters
-	for seed := range seeds(t, count) {
-		w := run(seed, faults{}, simSteps, false)
+	for seed := range seedCount(t, count) {
+		w := runSeed(seed, faults{}, simSteps, false)
 		if w.violation != "" {
-			t.Fatalf("KAGAMI_SIM_SEED=%d go test -run TestJournalSim$ ./test/sim/journal\n%s", seed, w.violation)
+			t.Fatalf("KAGAMI_SIM_SEED=%d go test -run TestReplicasConvergeUnderRandomFaults$ ./test/sim/journal\n%s", seed, w.violation)
 		}
 		sum.add(w.count)
 	}
@@ -68,9 +68,9 @@ func runSeeds(t *testing.T, count uint64) {
 }
 
 // A seed must always produce the same trace, so that failures can be reproduced.
-func TestJournalSimRepeats(t *testing.T) {
+func TestSameSeedProducesSameTrace(t *testing.T) {
 	for seed := range uint64(20) {
-		a, b := run(seed, faults{}, simSteps, true).trace, run(seed, faults{}, simSteps, true).trace
+		a, b := runSeed(seed, faults{}, simSteps, true).trace, runSeed(seed, faults{}, simSteps, true).trace
 		for i := range min(len(a), len(b)) {
 			if a[i] != b[i] {
 				t.Fatalf("seed %d, line %d:\n%s\n%s", seed, i, a[i], b[i])
@@ -117,7 +117,7 @@ func (w *simulation) heal() {
 			return
 		}
 		if round%200 == 199 {
-			if why = w.unsettled(); why == "" {
+			if why = w.describeUnsettled(); why == "" {
 				break
 			}
 		}
@@ -127,19 +127,19 @@ func (w *simulation) heal() {
 		return
 	}
 	for _, x := range w.proposals {
-		if !x.settled() {
+		if !x.hasResult() {
 			w.fail("proposal %d has no result", x.id)
 		}
 	}
 }
 
-// unsettled describes the first thing that has not converged, or returns "".
-func (w *simulation) unsettled() string {
+// describeUnsettled describes the first thing that has not converged, or returns "".
+func (w *simulation) describeUnsettled() string {
 	img := w.imageOf(&w.oracleOf(metaKey).log)
 	for _, n := range w.nodes {
 		for shard, sh := range n.shards {
 			entries, _ := sh.proposer.Len()
-			if at, last := sh.applied.Sequence, w.streams[shard].last(); at != last || entries > 0 || sh.stopped {
+			if at, last := sh.applied.Sequence, w.streams[shard].lastSequence(); at != last || entries > 0 || sh.stopped {
 				return fmt.Sprintf("node %d is at %d of %d in shard %d (image %d of %d), %d entries wait, stopped %v", n.id, at, last, shard, n.image.end, img.end, entries, sh.stopped)
 			}
 		}
@@ -158,7 +158,7 @@ func (w *simulation) unsettled() string {
 			if r == nil {
 				return fmt.Sprintf("node %d has no replica of %s", id, p.key)
 			}
-			if id == p.leader && (!r.leads() || r.state.Epoch != p.epoch) {
+			if id == p.leader && (!r.canPropose() || r.state.Epoch != p.epoch) {
 				return fmt.Sprintf("node %d doesn't lead %s", id, p.key)
 			}
 		}

@@ -17,19 +17,19 @@ const (
 
 // faults selects deliberate bugs, each of which the simulation must be able to detect.
 type faults struct {
-	noGeneration       bool // Accept operations from an ended generation.
+	noGeneration       bool // Accept operations proposed before a leader change, mode change or truncation.
 	noTruncationBase   bool // Accept a truncation despite later appends.
 	noBase             bool // Append at the log end, ignoring the proposed offset.
 	noCheckpoint       bool // Truncate without writing a checkpoint first.
 	trimTooFar         bool // Purge one message that a node still needs.
-	wrongCopy          bool // Install a copy at the receiver's position.
+	wrongCopy          bool // Give a copied replica the receiver's journal position, not the sender's.
 	alwaysNew          bool // Treat every replica without a checkpoint as new.
 	staleCheckpoint    bool // Overwrite newer checkpoints with older ones.
-	oldMetadata        bool // Apply shards before the metadata has caught up.
+	oldMetadata        bool // Apply partition operations before the metadata has caught up.
 	dropOldOperations  bool // Do not buffer operations older than the replica's state.
 	completeTooEarly   bool // Checkpoint a replica as complete during buffer replay.
-	lateBaseline       bool // Do not checkpoint a baseline immediately.
-	abandonOnlyReplica bool // Let trimming abandon the only complete replica.
+	lateBaseline       bool // Do not write a checkpoint right after OpBaseline.
+	abandonOnlyReplica bool // Purge messages that the only complete replica still needs.
 }
 
 // simulation holds all state of one run.
@@ -43,7 +43,7 @@ type simulation struct {
 	records   map[uint64]record       // Metadata records by batch ID.
 	proposals []*proposal
 	actions   []action
-	reports   [][shards]uint64 // The oldest sequence that each node reported it needs.
+	reports   [][shards]uint64 // By node and journal shard, the oldest sequence number still needed.
 	healing   bool             // Random faults are disabled.
 	grown     bool             // The cluster started as a single node.
 	tracing   bool
@@ -108,10 +108,10 @@ func (w *simulation) fail(format string, args ...any) {
 	}
 }
 
-// chance returns true with probability 1/n, and never while healing.
-func (w *simulation) chance(n int) bool { return !w.healing && w.rng.IntN(n) == 0 }
+// oneIn returns true with probability 1/n, and never while healing.
+func (w *simulation) oneIn(n int) bool { return !w.healing && w.rng.IntN(n) == 0 }
 
-func (w *simulation) later(name string, run func()) {
+func (w *simulation) schedule(name string, run func()) {
 	w.actions = append(w.actions, action{name: name, run: run})
 }
 
@@ -136,7 +136,7 @@ func (w *simulation) step() {
 			w.catchCrash(a.run)
 		}
 	}
-	w.check()
+	w.checkReplicas()
 }
 
 // catchCrash calls run and turns a crashed panic into a node crash.
@@ -170,7 +170,7 @@ func (w *simulation) randomEvent() {
 			}
 		}
 	case p < 720:
-		n.timeout()
+		n.timeOutRandomProposal()
 	case p < 724:
 		if n.running() {
 			n.crash(w.rng.IntN(3) == 0)
@@ -201,26 +201,26 @@ func (w *simulation) randomEvent() {
 	case p < 930:
 		n.changeMetadata()
 	case p < 980:
-		w.trim(w.rng.IntN(shards))
+		w.trimStream(w.rng.IntN(shards))
 	case p < 985:
 		n.restoreDisk()
 	case p < 990:
 		n.backUpDisk()
 	case p < 993:
-		w.rewind(1 + w.rng.IntN(shards-1))
+		w.rewindStream(1 + w.rng.IntN(shards-1))
 	default:
-		w.report(n)
+		w.reportProgress(n)
 	}
 }
 
-func (w *simulation) report(n *node) {
+func (w *simulation) reportProgress(n *node) {
 	n.unreported = false
 	for s := range shards {
 		w.reports[n.id][s] = n.disk.records[s].Needs()
 	}
 }
 
-// shardOf returns the shard that carries a partition's operations.
+// shardOf returns the journal shard that carries a partition's operations.
 func shardOf(key messages.PartitionKey) int {
 	if key.TopicID[0] == 0xff {
 		return metaShard

@@ -8,32 +8,33 @@ import (
 	"kagami/messages"
 )
 
-// stream is the message log of one shard. history also keeps the messages below first, which nodes
-// see as purged.
+// stream is the message log of one journal shard. Nodes cannot read purged messages, but the
+// history field keeps them for the simulation's checks.
 type stream struct {
 	history [][]byte
 	first   uint64
 	size    int64 // The bytes that are not purged.
 	up      bool
 	ids     map[string]uint64 // Sequences by message ID, for deduplication.
-	// rewound limits a stream to one rewind. After a second one, no node might be able to confirm
-	// that an empty partition is empty.
+	// rewound is set once the stream has been restored from an older copy. The simulation does
+	// that only once per stream, because after a second restore there may be no node left that can
+	// confirm that a partition was empty.
 	rewound bool
 }
 
-func (s *stream) last() uint64 { return uint64(len(s.history)) }
+func (s *stream) lastSequence() uint64 { return uint64(len(s.history)) }
 
 // get returns a message, or nil if it was purged or does not exist.
 func (s *stream) get(sequence uint64) []byte {
-	if sequence < s.first || sequence > s.last() {
+	if sequence < s.first || sequence > s.lastSequence() {
 		return nil
 	}
 	return s.history[sequence-1]
 }
 
-// purge removes the messages below sequence keep.
+// purge removes the messages below the given sequence number.
 func (s *stream) purge(keep uint64) {
-	for ; s.first < keep && s.first <= s.last(); s.first++ {
+	for ; s.first < keep && s.first <= s.lastSequence(); s.first++ {
 		s.size -= int64(len(s.history[s.first-1]))
 	}
 }
@@ -47,34 +48,34 @@ func (w *simulation) send(n *node, shard int, number uint64, payload []byte) {
 	}
 	lost := func() {
 		if number > 0 {
-			n.laterIn(incarnation, fmt.Sprintf("message %d of shard %d counts as lost", number, shard), func() {
+			n.scheduleInIncarnation(incarnation, fmt.Sprintf("message %d of shard %d counts as lost", number, shard), func() {
 				n.shards[shard].proposer.Lost(number)
 				n.publish(shard)
 			})
 		}
 	}
-	if w.chance(10) {
+	if w.oneIn(10) {
 		lost()
 		return
 	}
 	times := 1
-	if w.chance(15) {
+	if w.oneIn(15) {
 		times = 2
 	}
-	timedOut := w.chance(12) // The publish times out but still arrives.
+	timedOut := w.oneIn(12) // The publish times out but still arrives.
 	if timedOut {
 		lost()
 	}
 	for range times {
-		w.later(fmt.Sprintf("message %d of node %d arrives in shard %d", number, n.id, shard), func() {
+		w.schedule(fmt.Sprintf("message %d of node %d arrives in shard %d", number, n.id, shard), func() {
 			sequence, ok := w.appendToStream(shard, id, payload)
 			switch {
 			case timedOut:
-			case !ok || w.chance(10):
+			case !ok || w.oneIn(10):
 				lost()
 			case number > 0:
-				n.laterIn(incarnation, fmt.Sprintf("message %d of shard %d is acknowledged at %d", number, shard, sequence), func() {
-					n.settleAll(shard, n.shards[shard].proposer.Acked(number, sequence), unknown)
+				n.scheduleInIncarnation(incarnation, fmt.Sprintf("message %d of shard %d is acknowledged at %d", number, shard, sequence), func() {
+					n.completeProposals(shard, n.shards[shard].proposer.Acked(number, sequence), unknown)
 					n.publish(shard)
 				})
 			}
@@ -88,7 +89,7 @@ func (w *simulation) appendToStream(shard int, id string, payload []byte) (uint6
 	if !s.up {
 		return 0, false
 	}
-	if w.chance(8) {
+	if w.oneIn(8) {
 		delete(s.ids, id) // The deduplication window has expired.
 	}
 	if at, again := s.ids[id]; again && id != "" {
@@ -96,7 +97,7 @@ func (w *simulation) appendToStream(shard int, id string, payload []byte) (uint6
 	}
 	s.history = append(s.history, payload)
 	s.size += int64(len(payload))
-	sequence := s.last()
+	sequence := s.lastSequence()
 	s.ids[id] = sequence
 	w.count.appended++
 	m, err := journal.Parse(payload)
@@ -117,25 +118,25 @@ func (w *simulation) appendToStream(shard int, id string, payload []byte) (uint6
 
 // deliver schedules the delivery of a message to the node.
 func (n *node) deliver(shard int, sequence uint64, payload []byte) {
-	n.later("gets a message", func() {
+	n.schedule("gets a message", func() {
 		sh := n.shards[shard]
 		if sh.stopped || string(n.w.streams[shard].get(sequence)) != string(payload) && n.w.streams[shard].get(sequence) != nil {
-			return // The stream may have been rewound since.
+			return // The stream may have been rewound since the message was sent.
 		}
 		sh.follower.Deliver(sequence, payload)
-		n.apply(shard)
+		n.applyMessages(shard)
 	})
 }
 
-// trim purges the messages that no node needs according to its progress report.
-func (w *simulation) trim(shard int) {
+// trimStream purges the messages that no node needs according to its progress report.
+func (w *simulation) trimStream(shard int) {
 	s := w.streams[shard]
 	if !s.up {
 		return
 	}
 	var nodes []journal.Progress
 	for _, n := range w.nodes {
-		p := journal.Progress{Node: n.id, Needs: w.reports[n.id][shard], Live: n.running(), Sole: n.indispensable(shard) && !w.fault.abandonOnlyReplica}
+		p := journal.Progress{Node: n.id, Needs: w.reports[n.id][shard], Live: n.running(), Sole: n.isIndispensable(shard) && !w.fault.abandonOnlyReplica}
 		nodes = append(nodes, p)
 	}
 	keep, abandoned := journal.Trim(s.first, s.size, limitBytes, nodes)
@@ -157,9 +158,10 @@ func (w *simulation) trim(shard int) {
 	s.purge(keep)
 }
 
-// indispensable reports whether n is assigned a replica that no other live node has in full, or
+// isIndispensable reports whether losing this node's replicas on a journal shard could lose data.
+// That is the case if no other live node has a complete copy of one of them, or if replica
 // assignments are changing.
-func (n *node) indispensable(shard int) bool {
+func (n *node) isIndispensable(shard int) bool {
 	for key, cp := range n.disk.checkpoints {
 		if shardOf(key) == shard && cp.direct {
 			return true
@@ -176,11 +178,11 @@ func (n *node) indispensable(shard int) bool {
 	return n.w.metadataPending()
 }
 
-// hasOtherReplica reports whether a live node other than except has a complete replica.
+// hasOtherReplica reports whether any live node besides the given one has a complete replica.
 func (w *simulation) hasOtherReplica(key messages.PartitionKey, except *node) bool {
 	for _, n := range w.nodes {
 		safe := n.running() && w.reports[n.id][shardOf(key)] >= w.streams[shardOf(key)].first
-		if n != except && safe && n.hasCompleteReplica(key) && w.assigned(key, n.id) {
+		if n != except && safe && n.hasCompleteReplica(key) && w.isAssigned(key, n.id) {
 			return true
 		}
 	}
@@ -190,15 +192,15 @@ func (w *simulation) hasOtherReplica(key messages.PartitionKey, except *node) bo
 // metadataPending reports whether a metadata record is in flight.
 func (w *simulation) metadataPending() bool {
 	for i := len(w.proposals) - 1; i >= 0 && i > len(w.proposals)-200; i-- {
-		if x := w.proposals[i]; x.key == metaKey && x.op.Kind == journal.OpAppend && !x.settled() {
+		if x := w.proposals[i]; x.key == metaKey && x.op.Kind == journal.OpAppend && !x.hasResult() {
 			return true
 		}
 	}
 	return false
 }
 
-// assigned reports whether the latest metadata assigns the partition to the node.
-func (w *simulation) assigned(key messages.PartitionKey, id messages.NodeID) bool {
+// isAssigned reports whether the latest metadata assigns the partition to the node.
+func (w *simulation) isAssigned(key messages.PartitionKey, id messages.NodeID) bool {
 	if key == metaKey {
 		return true
 	}
@@ -230,19 +232,19 @@ func (w *simulation) alwaysAssigned(key messages.PartitionKey, id messages.NodeI
 func (n *node) survivesRewind(shard int, to uint64) bool {
 	s := n.w.streams[shard]
 	for _, r := range []journal.ShardRecord{n.disk.records[shard], n.disk.highest[shard]} {
-		if r.Sequence > to || r.Compare(s.first, s.last(), s.get(r.Sequence)) == journal.StartRewound {
+		if r.Sequence > to || r.Compare(s.first, s.lastSequence(), s.get(r.Sequence)) == journal.StartRewound {
 			return false
 		}
 	}
 	return n.disk.records[shard].Needs() >= s.first
 }
 
-// rewind restores a stream from an older copy and crashes all nodes. It does nothing unless every
+// rewindStream restores a stream from an older copy and crashes all nodes. It does nothing unless every
 // partition has a complete replica that survives, because recovery would otherwise need an
 // operator.
-func (w *simulation) rewind(shard int) {
+func (w *simulation) rewindStream(shard int) {
 	s := w.streams[shard]
-	if s.last() <= s.first || s.rewound {
+	if s.lastSequence() <= s.first || s.rewound {
 		return
 	}
 	for _, n := range w.nodes {
@@ -250,12 +252,12 @@ func (w *simulation) rewind(shard int) {
 			return // This node also missed messages, so it could not detect the rewind.
 		}
 	}
-	to := s.first + w.rng.Uint64N(s.last()-s.first)
+	to := s.first + w.rng.Uint64N(s.lastSequence()-s.first)
 	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.survivesRewind(shard, to) }) {
 		return
 	}
 	for _, key := range w.keys {
-		if shardOf(key) != shard || w.deleted(key) {
+		if shardOf(key) != shard || w.isDeleted(key) {
 			continue
 		}
 		ok := false
@@ -267,7 +269,7 @@ func (w *simulation) rewind(shard int) {
 			return
 		}
 	}
-	w.tracef("shard %d is rewound to %d from %d", shard, to, s.last())
+	w.tracef("shard %d is rewound to %d from %d", shard, to, s.lastSequence())
 	w.count.rewinds++
 	s.rewound = true
 	for _, n := range w.nodes {

@@ -16,35 +16,36 @@ import (
 // readWaitMillis gives a source with tiered storage time to load a batch.
 const readWaitMillis = 500
 
-// errNotReadable means that a comparison must be repeated later.
+// errNotReadable means that the source cannot serve an offset yet, so the logs must be compared
+// later.
 var errNotReadable = errors.New("the source does not serve this offset yet: its high watermark is behind, or it throttles the mirror")
 
-// remoteLog reads one partition from its leader on the source, outside any fetch session.
-type remoteLog struct {
+// sourceLog reads one partition from its leader on the source, outside any fetch session.
+type sourceLog struct {
 	leader  kmsg.Requestor
 	address string
 	tp      messages.TopicPartition
-	epoch   int32 // current leader epoch; fences all requests, so that they see the same log
+	epoch   int32 // source leader epoch, sent with every request to detect a leader change
 }
 
-// leaderLog looks up the partition's current leader.
-func (s *Source) leaderLog(ctx context.Context, tp messages.TopicPartition) (remoteLog, error) {
-	c, err := s.metadata(ctx, []string{tp.Topic})
+// openLog looks up the partition's leader on the source and returns a reader for its log.
+func (s *Source) openLog(ctx context.Context, tp messages.TopicPartition) (sourceLog, error) {
+	c, err := s.requestMetadata(ctx, []string{tp.Topic})
 	if err != nil {
-		return remoteLog{}, err
+		return sourceLog{}, err
 	}
 	topic := c.Topics[tp.Topic]
 	if topic.Err != nil {
-		return remoteLog{}, topic.Err
+		return sourceLog{}, topic.Err
 	}
 	if int(tp.Partition) >= len(topic.Partitions) {
-		return remoteLog{}, codeError("Metadata of "+tp.String(), codeUnknownTopic, nil)
+		return sourceLog{}, codeError("Metadata of "+tp.String(), codeUnknownTopic, nil)
 	}
 	leader := topic.Partitions[tp.Partition].Leader
 	if leader.ID < 0 {
-		return remoteLog{}, codeError("Metadata of "+tp.String(), kerr.LeaderNotAvailable.Code, nil)
+		return sourceLog{}, codeError("Metadata of "+tp.String(), kerr.LeaderNotAvailable.Code, nil)
 	}
-	return remoteLog{leader: redialingBroker{s.client.Broker(int(leader.ID))}, address: leader.Address(), tp: tp, epoch: leader.Epoch}, nil
+	return sourceLog{leader: redialingBroker{s.client.Broker(int(leader.ID))}, address: leader.Address(), tp: tp, epoch: leader.Epoch}, nil
 }
 
 // redialingBroker repeats a read-only request once if its connection was closed. The
@@ -60,7 +61,7 @@ func (b redialingBroker) Request(ctx context.Context, req kmsg.Request) (kmsg.Re
 	return resp, err
 }
 
-func (r remoteLog) request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+func (r sourceLog) request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	resp, err := r.leader.Request(ctx, req)
 	if err != nil {
 		return nil, &ConnectionError{Address: r.address, Request: kmsg.NameForKey(req.Key()), Err: err}
@@ -68,8 +69,8 @@ func (r remoteLog) request(ctx context.Context, req kmsg.Request) (kmsg.Response
 	return resp, nil
 }
 
-// extent returns the log start and the high watermark.
-func (r remoteLog) extent(ctx context.Context) (start, end int64, err error) {
+// offsetRange returns the log start and the high watermark.
+func (r sourceLog) offsetRange(ctx context.Context) (start, end int64, err error) {
 	if start, err = r.listOffset(ctx, timestampEarliest); err != nil {
 		return 0, 0, err
 	}
@@ -77,17 +78,17 @@ func (r remoteLog) extent(ctx context.Context) (start, end int64, err error) {
 	return start, end, err
 }
 
-func (r remoteLog) listOffset(ctx context.Context, timestamp int64) (int64, error) {
+func (r sourceLog) listOffset(ctx context.Context, timestamp int64) (int64, error) {
 	resp, err := r.request(ctx, listOffsetsRequest(r.tp, timestamp, r.epoch))
 	if err != nil {
 		return 0, err
 	}
-	return listedOffset(resp, r.tp)
+	return parseListOffsetsResponse(resp, r.tp)
 }
 
-// epochEnd returns the source's largest epoch at or below epoch, and its end offset.
-// The offset is negative if the source does not know the epoch.
-func (r remoteLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, error) {
+// epochEnd returns the source's largest leader epoch that is at most the given one, and the offset
+// at which it ends. The offset is negative if the source does not know the epoch.
+func (r sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, error) {
 	part := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 	part.Partition, part.CurrentLeaderEpoch, part.LeaderEpoch = r.tp.Partition, r.epoch, epoch
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
@@ -102,15 +103,17 @@ func (r remoteLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, err
 		return 0, 0, fmt.Errorf("find epoch end of %s: %w", r.tp, errNotInResponse)
 	}
 	got := resp.Topics[0].Partitions[0]
-	// Version 0 does not name the epoch. Before Kafka 2.3 only brokers are authorized.
+	// A version 0 response has no leader epoch, and before Kafka 2.3 only brokers may send this
+	// request.
 	if resp.Version == 0 || got.ErrorCode == kerr.ClusterAuthorizationFailed.Code {
 		return 0, 0, ErrUnsupported
 	}
 	return got.LeaderEpoch, got.EndOffset, codeError("OffsetForLeaderEpoch of "+r.tp.String(), got.ErrorCode, nil)
 }
 
-// read returns batches from the one that contains offset. The last one may be incomplete.
-func (r remoteLog) read(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
+// readBatches returns batches, starting with the one that contains offset. The last batch may be
+// incomplete.
+func (r sourceLog) readBatches(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
 	part := kmsg.NewFetchRequestTopicPartition()
 	part.Partition, part.CurrentLeaderEpoch, part.FetchOffset, part.PartitionMaxBytes = r.tp.Partition, r.epoch, offset, int32(maxBytes)
 	req := kmsg.NewPtrFetchRequest()
@@ -129,8 +132,8 @@ func (r remoteLog) read(ctx context.Context, offset int64, maxBytes int) ([]byte
 	return nil, fmt.Errorf("compare %s at offset %d: %w", r.tp, offset, errNotReadable)
 }
 
-func (w *Worker) remoteLog(p *partition) remoteLog {
-	return remoteLog{leader: w.client.SeedBrokers()[0], address: w.cfg.Address, tp: p.tp, epoch: p.sourceEpoch()}
+func (w *Worker) sourceLog(p *partition) sourceLog {
+	return sourceLog{leader: w.client.SeedBrokers()[0], address: w.cfg.Address, tp: p.tp, epoch: p.sourceEpoch()}
 }
 
 func listOffsetsRequest(tp messages.TopicPartition, timestamp int64, epoch int32) *kmsg.ListOffsetsRequest {
@@ -145,7 +148,7 @@ func listOffsetsRequest(tp messages.TopicPartition, timestamp int64, epoch int32
 	return req
 }
 
-func listedOffset(kresp kmsg.Response, tp messages.TopicPartition) (int64, error) {
+func parseListOffsetsResponse(kresp kmsg.Response, tp messages.TopicPartition) (int64, error) {
 	resp, ok := kresp.(*kmsg.ListOffsetsResponse)
 	if !ok {
 		return 0, fmt.Errorf("list offsets of %s: unexpected response type", tp)
