@@ -132,20 +132,20 @@ func (s *Server) loggerConfigs(r *request, name string) (resourceConfigs, error)
 }
 
 // describe describes the named configs, or all configs if names is empty.
-func (d resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []string) []kmsg.DescribeConfigsResponseResourceConfig {
+func (r resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := []kmsg.DescribeConfigsResponseResourceConfig{}
 	wanted := make(map[string]bool, len(names))
 	for _, name := range names {
 		wanted[name] = true
 	}
-	for _, name := range d.set.Names() {
-		def := d.set.Lookup(name)
+	for _, name := range r.set.Names() {
+		def := r.set.Lookup(name)
 		if (def.Internal || len(names) > 0) && !wanted[name] {
 			continue
 		}
-		all := d.set.Candidates(name, d.own, d.node)
+		all := r.set.Candidates(name, r.own, r.node)
 		unset := all[0].Source == config.SourceDefault
-		if unset && (d.setOnly || def.Change == config.ChangeNever) {
+		if unset && (r.setOnly || def.Change == config.ChangeNever) {
 			continue // for example, mirror.name on a topic that is not mirrored
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
@@ -156,7 +156,7 @@ func (d resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []stri
 			for _, syn := range all {
 				// As in Kafka, a default value is listed as a synonym only if it comes from a
 				// broker config.
-				if syn.Written != nil && (!d.noBrokerDefaults && len(d.node) == 0 || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
+				if syn.Written != nil && (!r.noBrokerDefaults && len(r.node) == 0 || len(def.Synonyms) > 0 || syn.Source != config.SourceDefault) {
 					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: syn.Name, Value: redactIfSensitive(def, syn.Written), Source: kmsg.ConfigSource(syn.Source)})
 				}
 			}

@@ -135,10 +135,10 @@ func TestSASLAcceptsWrappedAndRawTokens(t *testing.T) {
 }
 
 // lastRequester returns the sender of the last controller command.
-func (w *fakeNode) lastRequester() messages.Requester {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.who
+func (fn *fakeNode) lastRequester() messages.Requester {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	return fn.who
 }
 
 func TestSASLFailureClosesConnection(t *testing.T) {

@@ -193,30 +193,30 @@ const (
 )
 
 // check sets the next read deadline, or returns an error if the request has stalled.
-func (p *stallDetector) check(got int, reservedBytes int64) error {
-	now := p.c.s.clock.Now()
-	if p.since.IsZero() {
-		p.since, p.progress, p.got = now, now, got
+func (d *stallDetector) check(got int, reservedBytes int64) error {
+	now := d.c.s.clock.Now()
+	if d.since.IsZero() {
+		d.since, d.progress, d.got = now, now, got
 	}
-	if now.Sub(p.since) >= stallInterval {
-		received := got - p.got
+	if now.Sub(d.since) >= stallInterval {
+		received := got - d.got
 		if received > 0 {
-			p.progress = now
+			d.progress = now
 		}
-		if reservedBytes > 0 && received < stallBytesMin && p.budget.waiting.Load() > 0 {
-			return fmt.Errorf("%d bytes in %s: %w", received, now.Sub(p.since), errOverloaded)
+		if reservedBytes > 0 && received < stallBytesMin && d.budget.waiting.Load() > 0 {
+			return fmt.Errorf("%d bytes in %s: %w", received, now.Sub(d.since), errOverloaded)
 		}
-		if now.Sub(p.progress) >= p.c.s.cfg.FrameTimeout {
+		if now.Sub(d.progress) >= d.c.s.cfg.FrameTimeout {
 			return os.ErrDeadlineExceeded
 		}
-		p.since, p.got = now, got
+		d.since, d.got = now, got
 	}
-	p.c.mu.Lock()
-	defer p.c.mu.Unlock()
-	if p.c.stopped {
+	d.c.mu.Lock()
+	defer d.c.mu.Unlock()
+	if d.c.stopped {
 		return ErrServerClosed
 	}
-	_ = p.c.nc.SetReadDeadline(p.since.Add(stallInterval))
+	_ = d.c.nc.SetReadDeadline(d.since.Add(stallInterval))
 	return nil
 }
 

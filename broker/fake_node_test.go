@@ -115,23 +115,23 @@ func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 	return w
 }
 
-func (w *fakeNode) apply(records ...metadata.Record) int64 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.applyLocked(records...)
+func (fn *fakeNode) apply(records ...metadata.Record) int64 {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	return fn.applyLocked(records...)
 }
 
-func (w *fakeNode) applyLocked(records ...metadata.Record) int64 {
-	require.NoError(w.t, w.tryApplyLocked(records...))
-	return w.img.Offset()
+func (fn *fakeNode) applyLocked(records ...metadata.Record) int64 {
+	require.NoError(fn.t, fn.tryApplyLocked(records...))
+	return fn.img.Offset()
 }
 
-func (w *fakeNode) tryApplyLocked(records ...metadata.Record) error {
-	d, err := w.img.Apply(w.img.Offset()+1, records)
+func (fn *fakeNode) tryApplyLocked(records ...metadata.Record) error {
+	d, err := fn.img.Apply(fn.img.Offset()+1, records)
 	if err != nil {
 		return fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err)
 	}
-	w.img = d.New
+	fn.img = d.New
 	return nil
 }
 
@@ -139,13 +139,13 @@ func (w *fakeNode) tryApplyLocked(records ...metadata.Record) error {
 const partitionsMax = 100
 
 // createTopic creates a topic with one replica on node 1 per partition.
-func (w *fakeNode) createTopic(name string, partitions int32, configs map[string]string) *metadata.Topic {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.addTopicLocked(name, messages.TopicID{}, partitions, configs)
+func (fn *fakeNode) createTopic(name string, partitions int32, configs map[string]string) *metadata.Topic {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	return fn.addTopicLocked(name, messages.TopicID{}, partitions, configs)
 }
 
-func (w *fakeNode) addTopicLocked(name string, id messages.TopicID, partitions int32, configs map[string]string) *metadata.Topic {
+func (fn *fakeNode) addTopicLocked(name string, id messages.TopicID, partitions int32, configs map[string]string) *metadata.Topic {
 	if id.IsZero() {
 		id = messages.NewTopicID()
 	}
@@ -154,30 +154,30 @@ func (w *fakeNode) addTopicLocked(name string, id messages.TopicID, partitions i
 	records := []metadata.Record{t}
 	for n := range partitions {
 		records = append(records, metadata.PartitionRecord(id, n, metadata.Partition{Leader: 1, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1}}))
-		w.parts[messages.TopicPartition{Topic: name, Partition: n}] = w.newPartition(name, n)
+		fn.parts[messages.TopicPartition{Topic: name, Partition: n}] = fn.newPartition(name, n)
 	}
 	for k, v := range configs {
 		records = append(records, metadata.ConfigRecord(messages.ResourceTopic, name, k, &v))
 	}
-	w.applyLocked(records...)
-	return w.img.Topic(name)
+	fn.applyLocked(records...)
+	return fn.img.Topic(name)
 }
 
-func (w *fakeNode) newPartition(topic string, n int32) *fakePartition {
+func (fn *fakeNode) newPartition(topic string, n int32) *fakePartition {
 	tp := messages.TopicPartition{Topic: topic, Partition: n}
 	info := persistence.Info{TopicPartition: tp, Key: messages.PartitionKey{TopicID: messages.NewTopicID(), Partition: n}}
-	if w.disk == nil {
-		return newFakePartition(logtest.NewLog(w.t))
+	if fn.disk == nil {
+		return newFakePartition(logtest.NewLog(fn.t))
 	}
-	if w.parts[tp] != nil { // the topic was recreated
-		require.NoError(w.t, w.disk.Delete(w.t.Context(), tp))
+	if fn.parts[tp] != nil { // the topic was recreated
+		require.NoError(fn.t, fn.disk.Delete(fn.t.Context(), tp))
 	}
-	log, err := w.disk.Create(w.t.Context(), info, persistence.Config{})
-	require.NoError(w.t, err)
+	log, err := fn.disk.Create(fn.t.Context(), info, persistence.Config{})
+	require.NoError(fn.t, err)
 	return newFakePartition(log)
 }
 
-func (w *fakeNode) createMirror(name string, configs map[string]string) {
+func (fn *fakeNode) createMirror(name string, configs map[string]string) {
 	if configs == nil {
 		configs = map[string]string{"bootstrap.servers": "127.0.0.1:1"}
 	}
@@ -185,38 +185,38 @@ func (w *fakeNode) createMirror(name string, configs map[string]string) {
 	for k, v := range configs {
 		records = append(records, metadata.ConfigRecord(messages.ResourceClusterMirror, name, k, &v))
 	}
-	w.apply(records...)
+	fn.apply(records...)
 }
 
-func (w *fakeNode) partition(topic string, n int32) *fakePartition {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.parts[messages.TopicPartition{Topic: topic, Partition: n}]
+func (fn *fakeNode) partition(topic string, n int32) *fakePartition {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	return fn.parts[messages.TopicPartition{Topic: topic, Partition: n}]
 }
 
 // client returns a kgo client that can also send the mirror APIs.
-func (w *fakeNode) client(opts ...kgo.Opt) *kgo.Client {
-	w.t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.addr), kgo.MaxVersions(mirrorVersions())}, opts...)...)
-	require.NoError(w.t, err)
-	w.t.Cleanup(cl.Close)
+func (fn *fakeNode) client(opts ...kgo.Opt) *kgo.Client {
+	fn.t.Helper()
+	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(fn.addr), kgo.MaxVersions(mirrorVersions())}, opts...)...)
+	require.NoError(fn.t, err)
+	fn.t.Cleanup(cl.Close)
 	return cl
 }
 
 // The methods below implement the interfaces in Deps.
 
-func (w *fakeNode) Image() *metadata.Image {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.img
+func (fn *fakeNode) Image() *metadata.Image {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	return fn.img
 }
 
-func (w *fakeNode) WaitFor(context.Context, int64) error { return nil }
+func (fn *fakeNode) WaitFor(context.Context, int64) error { return nil }
 
-func (w *fakeNode) Partition(tp messages.TopicPartition, id messages.TopicID) (Partition, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	p, t := w.parts[tp], w.img.Topic(tp.Topic)
+func (fn *fakeNode) Partition(tp messages.TopicPartition, id messages.TopicID) (Partition, error) {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	p, t := fn.parts[tp], fn.img.Topic(tp.Topic)
 	switch {
 	case t == nil || p == nil:
 		return nil, messages.ErrUnknownTopicOrPartition
@@ -228,10 +228,10 @@ func (w *fakeNode) Partition(tp messages.TopicPartition, id messages.TopicID) (P
 	return p, nil
 }
 
-func (w *fakeNode) Allowed(who messages.Requester, op Operation, on ResourceKind, name string) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.deny == nil || !w.deny(who, op, Resource{on, name})
+func (fn *fakeNode) Allowed(who messages.Requester, op Operation, on ResourceKind, name string) bool {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	return fn.deny == nil || !fn.deny(who, op, Resource{on, name})
 }
 
 // Resource identifies an ACL resource for fakeNode.deny.
@@ -240,78 +240,78 @@ type Resource struct {
 	Name string
 }
 
-func (w *fakeNode) AllowedAny(who messages.Requester, op Operation, on ResourceKind) bool {
-	return w.Allowed(who, op, on, "")
+func (fn *fakeNode) AllowedAny(who messages.Requester, op Operation, on ResourceKind) bool {
+	return fn.Allowed(who, op, on, "")
 }
 
-func (w *fakeNode) Submit(_ context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.who = who
-	w.commands = append(w.commands, cmd)
+func (fn *fakeNode) Submit(_ context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	fn.who = who
+	fn.commands = append(fn.commands, cmd)
 	var out messages.Outcome
 	switch c := cmd.(type) {
 	case messages.CreateTopics:
 		for _, t := range c.Topics {
-			out.Items = append(out.Items, w.applyCreateTopicLocked(t, c.ValidateOnly))
+			out.Items = append(out.Items, fn.applyCreateTopicLocked(t, c.ValidateOnly))
 		}
 	case messages.DeleteTopics:
 		for _, name := range c.Names {
 			r := wire.NewPtrRemoveTopicRecord()
-			r.TopicID = w.img.Topic(name).ID
-			w.applyLocked(r)
+			r.TopicID = fn.img.Topic(name).ID
+			fn.applyLocked(r)
 			out.Items = append(out.Items, messages.Item{Name: name})
 		}
 	case messages.CreatePartitions:
 		for _, t := range c.Topics {
-			out.Items = append(out.Items, messages.Item{Name: t.Topic, Err: w.addPartitionsLocked(t)})
+			out.Items = append(out.Items, messages.Item{Name: t.Topic, Err: fn.addPartitionsLocked(t)})
 		}
 	case messages.AlterConfigs:
 		for _, r := range c.Resources {
 			item := messages.Item{Name: r.Name}
 			for _, ch := range r.Changes {
 				if !c.ValidateOnly && item.Err == nil {
-					item.Err = w.tryApplyLocked(metadata.ConfigRecord(r.Type, r.Name, ch.Name, ch.Value))
+					item.Err = fn.tryApplyLocked(metadata.ConfigRecord(r.Type, r.Name, ch.Name, ch.Value))
 				}
 			}
 			out.Items = append(out.Items, item)
 		}
 	case messages.CreateMirror:
 		for _, ch := range c.Configs {
-			w.applyLocked(metadata.ConfigRecord(messages.ResourceClusterMirror, c.Name, ch.Name, ch.Value))
+			fn.applyLocked(metadata.ConfigRecord(messages.ResourceClusterMirror, c.Name, ch.Name, ch.Value))
 		}
 	case messages.DeleteMirror:
-		for k := range maps.Clone(w.img.Mirror(c.Name).Configs) {
-			w.applyLocked(metadata.ConfigRecord(messages.ResourceClusterMirror, c.Name, k, nil))
+		for k := range maps.Clone(fn.img.Mirror(c.Name).Configs) {
+			fn.applyLocked(metadata.ConfigRecord(messages.ResourceClusterMirror, c.Name, k, nil))
 		}
 	case messages.StartMirrorTopics:
-		out.Items = w.setMirrorNameLocked(c.Topics, c.Mirror)
+		out.Items = fn.setMirrorNameLocked(c.Topics, c.Mirror)
 	case messages.StopMirrorTopics:
-		out.Items = w.setMirrorNameLocked(c.Topics, c.Mirror+".stopped")
+		out.Items = fn.setMirrorNameLocked(c.Topics, c.Mirror+".stopped")
 	case messages.PauseMirrorTopics:
-		out.Items = w.setMirrorNameLocked(c.Topics, c.Mirror+".paused")
+		out.Items = fn.setMirrorNameLocked(c.Topics, c.Mirror+".paused")
 	case messages.ResumeMirrorTopics:
-		out.Items = w.setMirrorNameLocked(c.Topics, c.Mirror)
+		out.Items = fn.setMirrorNameLocked(c.Topics, c.Mirror)
 	case messages.BumpLeaderEpochs:
-		out.Items = w.bumpLeaderEpochsLocked(c)
+		out.Items = fn.bumpLeaderEpochsLocked(c)
 	case messages.AllocateProducerIDs:
-		out.Items = []messages.Item{{FirstProducerID: w.nextPID, Count: c.Count}}
-		w.nextPID += int64(c.Count)
+		out.Items = []messages.Item{{FirstProducerID: fn.nextPID, Count: c.Count}}
+		fn.nextPID += int64(c.Count)
 	default:
 		var ok bool
-		if out.Items, ok = w.applySecurityCommandLocked(cmd); ok {
+		if out.Items, ok = fn.applySecurityCommandLocked(cmd); ok {
 			break
 		}
-		if out.Items, ok = w.applyAdminCommandLocked(cmd); !ok {
+		if out.Items, ok = fn.applyAdminCommandLocked(cmd); !ok {
 			out.Err = fmt.Errorf("%w: %T", errFake, cmd)
 		}
 	}
-	out.Offset = w.img.Offset()
+	out.Offset = fn.img.Offset()
 	return out
 }
 
-func (w *fakeNode) applyCreateTopicLocked(t messages.NewTopic, validateOnly bool) messages.Item {
-	if w.img.Topic(t.Name) != nil {
+func (fn *fakeNode) applyCreateTopicLocked(t messages.NewTopic, validateOnly bool) messages.Item {
+	if fn.img.Topic(t.Name) != nil {
 		return messages.Item{Name: t.Name, Err: fmt.Errorf("%w: %q", messages.ErrTopicExists, t.Name)}
 	}
 	n := max(t.Partitions, 1)
@@ -326,13 +326,13 @@ func (w *fakeNode) applyCreateTopicLocked(t messages.NewTopic, validateOnly bool
 	}
 	item := messages.Item{Name: t.Name, Partitions: n, Replication: 1}
 	if !validateOnly {
-		item.TopicID = w.addTopicLocked(t.Name, t.ID, n, configs).ID
+		item.TopicID = fn.addTopicLocked(t.Name, t.ID, n, configs).ID
 	}
 	return item
 }
 
-func (w *fakeNode) addPartitionsLocked(c messages.PartitionCount) error {
-	t := w.img.Topic(c.Topic)
+func (fn *fakeNode) addPartitionsLocked(c messages.PartitionCount) error {
+	t := fn.img.Topic(c.Topic)
 	if t.Mirror != "" && t.Desired != messages.DesiredStopped {
 		return fmt.Errorf("%w: topic %s belongs to mirror %s", messages.ErrReadOnlyTopic, t.Name, t.Mirror)
 	}
@@ -340,23 +340,23 @@ func (w *fakeNode) addPartitionsLocked(c messages.PartitionCount) error {
 		return messages.ErrInvalidPartitions
 	}
 	for n := int32(len(t.Partitions)); n < c.Count; n++ {
-		w.applyLocked(metadata.PartitionRecord(t.ID, n, metadata.Partition{Leader: 1, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1}}))
-		w.parts[messages.TopicPartition{Topic: c.Topic, Partition: n}] = w.newPartition(c.Topic, n)
+		fn.applyLocked(metadata.PartitionRecord(t.ID, n, metadata.Partition{Leader: 1, Replicas: []messages.NodeID{1}, ISR: []messages.NodeID{1}}))
+		fn.parts[messages.TopicPartition{Topic: c.Topic, Partition: n}] = fn.newPartition(c.Topic, n)
 	}
 	return nil
 }
 
-func (w *fakeNode) setMirrorNameLocked(topics []messages.MirrorTopic, value string) []messages.Item {
+func (fn *fakeNode) setMirrorNameLocked(topics []messages.MirrorTopic, value string) []messages.Item {
 	var items []messages.Item
 	for _, t := range topics {
 		item := messages.Item{Name: t.Name}
 		switch {
-		case w.img.Topic(t.Name) != nil:
-			w.applyLocked(metadata.ConfigRecord(messages.ResourceTopic, t.Name, messages.MirrorNameConfig, &value))
-		case w.img.TopicByID(t.ID) != nil || t.NumPartitions > partitionsMax:
+		case fn.img.Topic(t.Name) != nil:
+			fn.applyLocked(metadata.ConfigRecord(messages.ResourceTopic, t.Name, messages.MirrorNameConfig, &value))
+		case fn.img.TopicByID(t.ID) != nil || t.NumPartitions > partitionsMax:
 			item.Err = messages.ErrTopicExists
 		case t.NumPartitions > 0:
-			w.addTopicLocked(t.Name, t.ID, t.NumPartitions, map[string]string{messages.MirrorNameConfig: value})
+			fn.addTopicLocked(t.Name, t.ID, t.NumPartitions, map[string]string{messages.MirrorNameConfig: value})
 		default:
 			item.Err = messages.ErrUnknownTopicOrPartition
 		}
@@ -365,10 +365,10 @@ func (w *fakeNode) setMirrorNameLocked(topics []messages.MirrorTopic, value stri
 	return items
 }
 
-func (w *fakeNode) bumpLeaderEpochsLocked(c messages.BumpLeaderEpochs) []messages.Item {
+func (fn *fakeNode) bumpLeaderEpochsLocked(c messages.BumpLeaderEpochs) []messages.Item {
 	var items []messages.Item
 	for _, b := range c.Bumps {
-		t := w.img.TopicByID(b.TopicID)
+		t := fn.img.TopicByID(b.TopicID)
 		item := messages.Item{TopicID: b.TopicID, Partition: b.Partition}
 		switch {
 		case t == nil:
@@ -378,7 +378,7 @@ func (w *fakeNode) bumpLeaderEpochsLocked(c messages.BumpLeaderEpochs) []message
 		default:
 			p := t.Partitions[b.Partition]
 			p.LeaderEpoch = max(b.MinLeaderEpoch, p.LeaderEpoch) + 1
-			w.applyLocked(metadata.PartitionRecord(t.ID, b.Partition, p))
+			fn.applyLocked(metadata.PartitionRecord(t.ID, b.Partition, p))
 			item.Name = t.Name
 		}
 		items = append(items, item)
@@ -386,75 +386,75 @@ func (w *fakeNode) bumpLeaderEpochsLocked(c messages.BumpLeaderEpochs) []message
 	return items
 }
 
-func (w *fakeNode) Describe(_ context.Context, mirror string) ([]MirrorPartition, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (fn *fakeNode) Describe(_ context.Context, mirror string) ([]MirrorPartition, error) {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
 	var out []MirrorPartition
-	for _, p := range w.described {
-		if t := w.img.Topic(p.Topic); t != nil && t.Mirror == mirror {
+	for _, p := range fn.described {
+		if t := fn.img.Topic(p.Topic); t != nil && t.Mirror == mirror {
 			out = append(out, p)
 		}
 	}
 	return out, nil
 }
 
-func (w *fakeNode) PlanStart(context.Context, messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
-	return w.planned, w.planErr
+func (fn *fakeNode) PlanStart(context.Context, messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
+	return fn.planned, fn.planErr
 }
 
-func (w *fakeNode) ReadPage(req metadata.PageRequest) (metadata.Page, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.pageRequest = req
-	return w.page, w.pageErr
+func (fn *fakeNode) ReadPage(req metadata.PageRequest) (metadata.Page, error) {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	fn.pageRequest = req
+	return fn.page, fn.pageErr
 }
 
-func (w *fakeNode) State(tp messages.TopicPartition) messages.State {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if s, ok := w.states[tp]; ok {
+func (fn *fakeNode) State(tp messages.TopicPartition) messages.State {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	if s, ok := fn.states[tp]; ok {
 		return s
 	}
 	return messages.StateUnknown
 }
 
-func (w *fakeNode) CheckStart(_ context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (fn *fakeNode) CheckStart(_ context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
 	checks := make([]messages.StartCheck, len(cmd.Topics))
 	for i, t := range cmd.Topics {
-		checks[i].Err = w.startErrs[t.Name]
+		checks[i].Err = fn.startErrs[t.Name]
 	}
 	return checks
 }
 
-func (w *fakeNode) FinalOffsetSync(context.Context, string) map[string]messages.OffsetSync {
+func (fn *fakeNode) FinalOffsetSync(context.Context, string) map[string]messages.OffsetSync {
 	return nil
 }
 
-func (w *fakeNode) Conflicts(string) []string { return nil }
+func (fn *fakeNode) Conflicts(string) []string { return nil }
 
-func (w *fakeNode) CheckDelete(context.Context, string) (map[string]messages.Epochs, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return nil, w.deleteErr
+func (fn *fakeNode) CheckDelete(context.Context, string) (map[string]messages.Epochs, error) {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	return nil, fn.deleteErr
 }
 
-func (w *fakeNode) Recover(_ context.Context, r messages.RecoverMirrorTopics) []messages.Item {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (fn *fakeNode) Recover(_ context.Context, r messages.RecoverMirrorTopics) []messages.Item {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
 	var items []messages.Item
 	for _, t := range r.Topics {
-		items = append(items, messages.Item{Name: t, Err: w.recoverErr[t]})
+		items = append(items, messages.Item{Name: t, Err: fn.recoverErr[t]})
 	}
 	return items
 }
 
-func (w *fakeNode) ReadMirrorStates(_ context.Context, _ string, body []byte) ([]byte, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.busErr != nil {
-		return nil, w.busErr
+func (fn *fakeNode) ReadMirrorStates(_ context.Context, _ string, body []byte) ([]byte, error) {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	if fn.busErr != nil {
+		return nil, fn.busErr
 	}
 	req := wire.NewReadMirrorStatesRequest()
 	if err := req.ReadFrom(body); err != nil {
@@ -474,11 +474,11 @@ func (w *fakeNode) ReadMirrorStates(_ context.Context, _ string, body []byte) ([
 	return resp.AppendTo(nil), nil
 }
 
-func (w *fakeNode) WriteMirrorStates(_ context.Context, _ string, body []byte) ([]byte, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.busErr != nil {
-		return nil, w.busErr
+func (fn *fakeNode) WriteMirrorStates(_ context.Context, _ string, body []byte) ([]byte, error) {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	if fn.busErr != nil {
+		return nil, fn.busErr
 	}
 	req := wire.NewWriteMirrorStatesRequest()
 	if err := req.ReadFrom(body); err != nil {
@@ -498,19 +498,19 @@ func (w *fakeNode) WriteMirrorStates(_ context.Context, _ string, body []byte) (
 	return resp.AppendTo(nil), nil
 }
 
-func (w *fakeNode) lastCommand() messages.Command {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.commands[len(w.commands)-1]
+func (fn *fakeNode) lastCommand() messages.Command {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	return fn.commands[len(fn.commands)-1]
 }
 
 // applyAdminCommandLocked applies quota, feature and replica commands. ok is false for other commands.
-func (w *fakeNode) applyAdminCommandLocked(cmd messages.Command) (items []messages.Item, ok bool) {
+func (fn *fakeNode) applyAdminCommandLocked(cmd messages.Command) (items []messages.Item, ok bool) {
 	switch c := cmd.(type) {
 	case messages.AlterClientQuotas:
 		for _, e := range c.Entries {
 			for _, v := range e.Values {
-				w.applyLocked(metadata.QuotaRecord(e.Entity, v.Key, v.Value))
+				fn.applyLocked(metadata.QuotaRecord(e.Entity, v.Key, v.Value))
 			}
 			items = append(items, messages.Item{})
 		}
@@ -518,14 +518,14 @@ func (w *fakeNode) applyAdminCommandLocked(cmd messages.Command) (items []messag
 		for _, u := range c.Updates {
 			r := wire.NewPtrFeatureLevelRecord()
 			r.Name, r.FeatureLevel = u.Name, u.Level
-			w.applyLocked(r)
+			fn.applyLocked(r)
 			items = append(items, messages.Item{})
 		}
 	case messages.ElectLeaders:
 		for _, e := range c.Elections {
 			r := wire.NewPtrPartitionChangeRecord()
 			r.TopicID, r.PartitionID, r.Leader = e.TopicID, e.Partition, int32(e.Node)
-			w.applyLocked(r)
+			fn.applyLocked(r)
 			items = append(items, messages.Item{})
 		}
 	case messages.ReassignPartitions:
@@ -537,22 +537,22 @@ func (w *fakeNode) applyAdminCommandLocked(cmd messages.Command) (items []messag
 }
 
 // applySecurityCommandLocked applies ACL and SCRAM commands. ok is false for other commands.
-func (w *fakeNode) applySecurityCommandLocked(cmd messages.Command) (items []messages.Item, ok bool) {
+func (fn *fakeNode) applySecurityCommandLocked(cmd messages.Command) (items []messages.Item, ok bool) {
 	switch c := cmd.(type) {
 	case messages.CreateACLs:
 		for _, a := range c.Entries {
-			if w.img.ACL(a) == nil {
-				w.applyLocked(metadata.ACLRecord(metadata.StoredACL{ACL: a, ID: messages.NewTopicID()}))
+			if fn.img.ACL(a) == nil {
+				fn.applyLocked(metadata.ACLRecord(metadata.StoredACL{ACL: a, ID: messages.NewTopicID()}))
 			}
 			items = append(items, messages.Item{Err: a.Check()})
 		}
 	case messages.DeleteACLs:
 		for _, f := range c.Filters {
 			var item messages.Item
-			for _, a := range w.img.ACLs() {
+			for _, a := range fn.img.ACLs() {
 				if f.Matches(a.ACL) {
 					item.ACLs = append(item.ACLs, a.ACL)
-					w.applyLocked(metadata.RemoveACLRecord(a.ID))
+					fn.applyLocked(metadata.RemoveACLRecord(a.ID))
 				}
 			}
 			items = append(items, item)
@@ -561,7 +561,7 @@ func (w *fakeNode) applySecurityCommandLocked(cmd messages.Command) (items []mes
 		for _, ch := range c.Changes {
 			err := messages.CheckScram(ch)
 			if err == nil {
-				w.applyLocked(metadata.ScramRecord(metadata.ScramUser{Name: ch.User, Mechanism: ch.Mechanism}, ch.Set))
+				fn.applyLocked(metadata.ScramRecord(metadata.ScramUser{Name: ch.User, Mechanism: ch.Mechanism}, ch.Set))
 			}
 			items = append(items, messages.Item{Err: err})
 		}

@@ -96,11 +96,11 @@ func (f *fakeTxns) WriteMarkers(_ context.Context, markers []txns.Marker) []erro
 	return f.w.writeMarkers(markers)
 }
 
-func (w *fakeNode) writeMarkers(markers []txns.Marker) []error {
+func (fn *fakeNode) writeMarkers(markers []txns.Marker) []error {
 	var errs []error
 	for _, m := range markers {
 		for _, tp := range m.Partitions {
-			p, err := w.Partition(tp, messages.TopicID{})
+			p, err := fn.Partition(tp, messages.TopicID{})
 			if fake, ok := p.(*fakePartition); ok && err == nil {
 				err = fake.appendMarker(m)
 			}

@@ -33,11 +33,11 @@ type resolvedTopic struct {
 }
 
 // checkPartition returns the topic's error, or an error if the partition does not exist.
-func (n resolvedTopic) checkPartition(partition int32) error {
-	if n.err == nil && (partition < 0 || partition >= n.partitions) {
-		return fmt.Errorf("%w: %s-%d", messages.ErrUnknownTopicOrPartition, n.name, partition)
+func (t resolvedTopic) checkPartition(partition int32) error {
+	if t.err == nil && (partition < 0 || partition >= t.partitions) {
+		return fmt.Errorf("%w: %s-%d", messages.ErrUnknownTopicOrPartition, t.name, partition)
 	}
-	return n.err
+	return t.err
 }
 
 // resolveTopic looks up a topic by name or ID and authorizes op on it.

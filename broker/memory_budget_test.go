@@ -25,13 +25,13 @@ func heapBytes() int64 {
 }
 
 // sendWithoutReading sends b on a new connection and never reads from it.
-func (w *fakeNode) sendWithoutReading(b []byte) {
-	w.t.Helper()
+func (fn *fakeNode) sendWithoutReading(b []byte) {
+	fn.t.Helper()
 	var d net.Dialer
-	c, err := d.DialContext(w.t.Context(), "tcp", w.addr)
-	require.NoError(w.t, err)
-	stop := context.AfterFunc(w.t.Context(), func() { _ = c.Close() })
-	w.t.Cleanup(func() { stop(); _ = c.Close() })
+	c, err := d.DialContext(fn.t.Context(), "tcp", fn.addr)
+	require.NoError(fn.t, err)
+	stop := context.AfterFunc(fn.t.Context(), func() { _ = c.Close() })
+	fn.t.Cleanup(func() { stop(); _ = c.Close() })
 	go func() { _, _ = c.Write(b) }() // returns when the connection closes
 }
 

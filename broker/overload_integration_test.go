@@ -81,9 +81,9 @@ func TestHostileClientsCannotExhaustBrokerMemory(t *testing.T) {
 }
 
 // tryRequest sends one request on a new connection. ok is false if the server closed it.
-func (w *fakeNode) tryRequest(req kmsg.Request) (resp kmsg.Response, ok bool) {
-	w.t.Helper()
-	c := w.dial()
+func (fn *fakeNode) tryRequest(req kmsg.Request) (resp kmsg.Response, ok bool) {
+	fn.t.Helper()
+	c := fn.dial()
 	defer c.Close()
 	if _, err := c.Write(encodeRequest(req, 1, "try")); err != nil {
 		return nil, false

@@ -21,9 +21,9 @@ type rawConn struct {
 	seq int32
 }
 
-func (w *fakeNode) dial() *rawConn {
-	w.t.Helper()
-	return dialRaw(w.t, w.addr)
+func (fn *fakeNode) dial() *rawConn {
+	fn.t.Helper()
+	return dialRaw(fn.t, fn.addr)
 }
 
 func dialRaw(tb testing.TB, addr string) *rawConn {

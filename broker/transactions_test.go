@@ -21,24 +21,24 @@ type txnClient struct {
 	txns.Producer
 }
 
-func (p *txnClient) initProducerID(version int16) int16 {
+func (c *txnClient) initProducerID(version int16) int16 {
 	req := kmsg.NewPtrInitProducerIDRequest()
-	req.Version, req.TransactionalID, req.TransactionTimeoutMillis = version, &p.id, 60_000
-	resp := p.c.call(req).(*kmsg.InitProducerIDResponse)
-	p.Producer = txns.Producer{ID: resp.ProducerID, Epoch: resp.ProducerEpoch}
+	req.Version, req.TransactionalID, req.TransactionTimeoutMillis = version, &c.id, 60_000
+	resp := c.c.call(req).(*kmsg.InitProducerIDResponse)
+	c.Producer = txns.Producer{ID: resp.ProducerID, Epoch: resp.ProducerEpoch}
 	return resp.ErrorCode
 }
 
-func (p *txnClient) addPartitions(version int16, topics ...string) []int16 {
+func (c *txnClient) addPartitions(version int16, topics ...string) []int16 {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
-	req.Version, req.TransactionalID, req.ProducerID, req.ProducerEpoch = version, p.id, p.ID, p.Epoch
+	req.Version, req.TransactionalID, req.ProducerID, req.ProducerEpoch = version, c.id, c.ID, c.Epoch
 	for _, name := range topics {
 		t := kmsg.NewAddPartitionsToTxnRequestTopic()
 		t.Topic, t.Partitions = name, []int32{0}
 		req.Topics = append(req.Topics, t)
 	}
 	var codes []int16
-	for _, t := range p.c.call(req).(*kmsg.AddPartitionsToTxnResponse).Topics {
+	for _, t := range c.c.call(req).(*kmsg.AddPartitionsToTxnResponse).Topics {
 		for _, part := range t.Partitions {
 			codes = append(codes, part.ErrorCode)
 		}
@@ -46,18 +46,18 @@ func (p *txnClient) addPartitions(version int16, topics ...string) []int16 {
 	return codes
 }
 
-func (p *txnClient) produce(version int16, topic string, sequence int32, value string) int16 {
-	req := produceRequest(version, -1, topic, messages.TopicID{}, 0, idempotentBatch(p.ID, p.Epoch, sequence, batch.AttrTransactional, value))
-	req.TransactionID = &p.id
-	return produceOne(p.t, p.c, req).ErrorCode
+func (c *txnClient) produce(version int16, topic string, sequence int32, value string) int16 {
+	req := produceRequest(version, -1, topic, messages.TopicID{}, 0, idempotentBatch(c.ID, c.Epoch, sequence, batch.AttrTransactional, value))
+	req.TransactionID = &c.id
+	return produceOne(c.t, c.c, req).ErrorCode
 }
 
-func (p *txnClient) endTxn(version int16, commit bool) int16 {
+func (c *txnClient) endTxn(version int16, commit bool) int16 {
 	req := kmsg.NewPtrEndTxnRequest()
-	req.Version, req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = version, p.id, p.ID, p.Epoch, commit
-	resp := p.c.call(req).(*kmsg.EndTxnResponse)
+	req.Version, req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = version, c.id, c.ID, c.Epoch, commit
+	resp := c.c.call(req).(*kmsg.EndTxnResponse)
 	if version >= endTxnBumps && resp.ErrorCode == 0 {
-		p.Producer = txns.Producer{ID: resp.ProducerID, Epoch: resp.ProducerEpoch}
+		c.Producer = txns.Producer{ID: resp.ProducerID, Epoch: resp.ProducerEpoch}
 	}
 	return resp.ErrorCode
 }

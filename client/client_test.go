@@ -84,7 +84,7 @@ type instantClock struct{ pauses int }
 
 func (*instantClock) Now() time.Time                               { return time.Unix(0, 0) }
 func (*instantClock) AfterFunc(time.Duration, func()) func() bool  { return func() bool { return true } }
-func (n *instantClock) Sleep(context.Context, time.Duration) error { n.pauses++; return nil }
+func (c *instantClock) Sleep(context.Context, time.Duration) error { c.pauses++; return nil }
 
 func TestUnavailableCoordinatorIsRetried(t *testing.T) {
 	for name, tc := range map[string]struct {

@@ -61,46 +61,46 @@ func (b redialingBroker) Request(ctx context.Context, req kmsg.Request) (kmsg.Re
 	return resp, err
 }
 
-func (r sourceLog) request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	resp, err := r.leader.Request(ctx, req)
+func (l sourceLog) request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	resp, err := l.leader.Request(ctx, req)
 	if err != nil {
-		return nil, &ConnectionError{Address: r.address, Request: kmsg.NameForKey(req.Key()), Err: err}
+		return nil, &ConnectionError{Address: l.address, Request: kmsg.NameForKey(req.Key()), Err: err}
 	}
 	return resp, nil
 }
 
 // offsetRange returns the log start and the high watermark.
-func (r sourceLog) offsetRange(ctx context.Context) (start, end int64, err error) {
-	if start, err = r.listOffset(ctx, timestampEarliest); err != nil {
+func (l sourceLog) offsetRange(ctx context.Context) (start, end int64, err error) {
+	if start, err = l.listOffset(ctx, timestampEarliest); err != nil {
 		return 0, 0, err
 	}
-	end, err = r.listOffset(ctx, timestampLatest)
+	end, err = l.listOffset(ctx, timestampLatest)
 	return start, end, err
 }
 
-func (r sourceLog) listOffset(ctx context.Context, timestamp int64) (int64, error) {
-	resp, err := r.request(ctx, listOffsetsRequest(r.tp, timestamp, r.epoch))
+func (l sourceLog) listOffset(ctx context.Context, timestamp int64) (int64, error) {
+	resp, err := l.request(ctx, listOffsetsRequest(l.tp, timestamp, l.epoch))
 	if err != nil {
 		return 0, err
 	}
-	return parseListOffsetsResponse(resp, r.tp)
+	return parseListOffsetsResponse(resp, l.tp)
 }
 
 // epochEnd returns the source's largest leader epoch that is at most the given one, and the offset
 // at which it ends. The offset is negative if the source does not know the epoch.
-func (r sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, error) {
+func (l sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, error) {
 	part := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-	part.Partition, part.CurrentLeaderEpoch, part.LeaderEpoch = r.tp.Partition, r.epoch, epoch
+	part.Partition, part.CurrentLeaderEpoch, part.LeaderEpoch = l.tp.Partition, l.epoch, epoch
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
-	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: r.tp.Topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{part}}}
-	kresp, err := r.request(ctx, req)
+	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: l.tp.Topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{part}}}
+	kresp, err := l.request(ctx, req)
 	if err != nil {
 		return 0, 0, err
 	}
 	resp, ok := kresp.(*kmsg.OffsetForLeaderEpochResponse)
 	if !ok || len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
-		return 0, 0, fmt.Errorf("find epoch end of %s: %w", r.tp, errNotInResponse)
+		return 0, 0, fmt.Errorf("find epoch end of %s: %w", l.tp, errNotInResponse)
 	}
 	got := resp.Topics[0].Partitions[0]
 	// A version 0 response has no leader epoch, and before Kafka 2.3 only brokers may send this
@@ -108,28 +108,28 @@ func (r sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, err
 	if resp.Version == 0 || got.ErrorCode == kerr.ClusterAuthorizationFailed.Code {
 		return 0, 0, ErrUnsupported
 	}
-	return got.LeaderEpoch, got.EndOffset, codeError("OffsetForLeaderEpoch of "+r.tp.String(), got.ErrorCode, nil)
+	return got.LeaderEpoch, got.EndOffset, codeError("OffsetForLeaderEpoch of "+l.tp.String(), got.ErrorCode, nil)
 }
 
 // readBatches returns batches, starting with the one that contains offset. The last batch may be
 // incomplete.
-func (r sourceLog) readBatches(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
+func (l sourceLog) readBatches(ctx context.Context, offset int64, maxBytes int) ([]byte, error) {
 	part := kmsg.NewFetchRequestTopicPartition()
-	part.Partition, part.CurrentLeaderEpoch, part.FetchOffset, part.PartitionMaxBytes = r.tp.Partition, r.epoch, offset, int32(maxBytes)
+	part.Partition, part.CurrentLeaderEpoch, part.FetchOffset, part.PartitionMaxBytes = l.tp.Partition, l.epoch, offset, int32(maxBytes)
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID, req.MinBytes, req.MaxWaitMillis = -1, 1, readWaitMillis
-	req.Topics = []kmsg.FetchRequestTopic{{Topic: r.tp.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
-	kresp, err := r.request(ctx, cappedFetch{FetchRequest: req, highest: fetchVersionByName})
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: l.tp.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
+	kresp, err := l.request(ctx, cappedFetch{FetchRequest: req, highest: fetchVersionByName})
 	if err != nil {
 		return nil, err
 	}
 	if resp, ok := kresp.(*kmsg.FetchResponse); ok && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == 1 {
 		got := resp.Topics[0].Partitions[0]
 		if got.ErrorCode != 0 || len(got.RecordBatches) > 0 || (got.HighWatermark > offset && resp.ThrottleMillis == 0) {
-			return got.RecordBatches, codeError("Fetch of "+r.tp.String(), got.ErrorCode, nil)
+			return got.RecordBatches, codeError("Fetch of "+l.tp.String(), got.ErrorCode, nil)
 		}
 	}
-	return nil, fmt.Errorf("compare %s at offset %d: %w", r.tp, offset, errNotReadable)
+	return nil, fmt.Errorf("compare %s at offset %d: %w", l.tp, offset, errNotReadable)
 }
 
 func (w *Worker) sourceLog(p *partition) sourceLog {

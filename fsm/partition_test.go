@@ -41,42 +41,42 @@ func newFixture(t *testing.T, desired messages.Desired) *fixture {
 }
 
 // restart simulates a crash: the Partition is replaced and the shard is kept.
-func (r *fixture) restart() {
-	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
-	r.outputs, r.deferred, r.timer = nil, nil, fsm.SetTimer{}
-	r.millis++
-	r.sendInput(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
+func (f *fixture) restart() {
+	f.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
+	f.outputs, f.deferred, f.timer = nil, nil, fsm.SetTimer{}
+	f.millis++
+	f.sendInput(fsm.Lead{Epoch: f.epoch, Desired: f.desired, NowMillis: f.millis})
 }
 
-func (r *fixture) sendInput(in fsm.Input) {
-	r.t.Helper()
-	for _, o := range r.part.Step(in, r.env) {
-		r.handleOutput(o)
+func (f *fixture) sendInput(in fsm.Input) {
+	f.t.Helper()
+	for _, o := range f.part.Step(in, f.env) {
+		f.handleOutput(o)
 	}
 }
 
-func (r *fixture) handleOutput(o fsm.Output) {
+func (f *fixture) handleOutput(o fsm.Output) {
 	switch o := o.(type) {
 	case fsm.ReadState:
-		r.sendInput(fsm.Loaded{State: r.shard.Read("m", testPartition, messages.NoOffset, o.Epoch, o.Number), LogEmpty: r.empty, Ticket: r.shard.Ticket()})
+		f.sendInput(fsm.Loaded{State: f.shard.Read("m", testPartition, messages.NoOffset, o.Epoch, o.Number), LogEmpty: f.empty, Ticket: f.shard.Ticket()})
 	case fsm.PersistWrite:
-		if r.deferWrites {
-			r.deferred = append(r.deferred, o)
+		if f.deferWrites {
+			f.deferred = append(f.deferred, o)
 			return
 		}
-		r.storeWrite(o)
+		f.storeWrite(o)
 	case fsm.Moved:
-		r.path = append(r.path, o.To.String())
+		f.path = append(f.path, o.To.String())
 	case fsm.SetTimer:
-		r.timer = o
-		r.outputs = append(r.outputs, "timer")
+		f.timer = o
+		f.outputs = append(f.outputs, "timer")
 	case fsm.StopTimer:
-		r.timer = fsm.SetTimer{}
+		f.timer = fsm.SetTimer{}
 	case fsm.Align, fsm.AwaitReplicas, fsm.Fetch, fsm.Unfetch, fsm.RaiseEpoch, fsm.RunStep, fsm.OpenPartition:
-		r.last = o
-		r.outputs = append(r.outputs, outputName(o))
+		f.last = o
+		f.outputs = append(f.outputs, outputName(o))
 	case fsm.ClosePartition, fsm.Cancel, fsm.RefreshSource, fsm.Refused, fsm.Permanent, fsm.Fenced, fsm.Mismatch:
-		r.outputs = append(r.outputs, outputName(o))
+		f.outputs = append(f.outputs, outputName(o))
 	}
 }
 
@@ -88,63 +88,63 @@ func outputName(o fsm.Output) string {
 	return name
 }
 
-func (r *fixture) storeWrite(o fsm.PersistWrite) {
-	p := r.shard.Plan([]fsm.Write{o.Write})
+func (f *fixture) storeWrite(o fsm.PersistWrite) {
+	p := f.shard.Plan([]fsm.Write{o.Write})
 	a := p.Results[0]
 	if a.Err != nil {
-		r.sendInput(fsm.WriteRefused{Number: o.Write.Number, Text: a.Err.Error()})
+		f.sendInput(fsm.WriteRefused{Number: o.Write.Number, Text: a.Err.Error()})
 		return
 	}
-	r.shard.Commit(p)
-	r.sendInput(fsm.Written{Number: o.Write.Number, Previous: a.Previous, Attempt: a.Attempt})
+	f.shard.Commit(p)
+	f.sendInput(fsm.Written{Number: o.Write.Number, Previous: a.Previous, Attempt: a.Attempt})
 }
 
-func (r *fixture) currentWork() uint32 { return r.part.CurrentWork() }
+func (f *fixture) currentWork() uint32 { return f.part.CurrentWork() }
 
-func (r *fixture) setDesired(desired messages.Desired) {
-	r.desired = desired
-	r.sendInput(fsm.DesiredChanged{Desired: desired})
+func (f *fixture) setDesired(desired messages.Desired) {
+	f.desired = desired
+	f.sendInput(fsm.DesiredChanged{Desired: desired})
 }
 
-func (r *fixture) completeTruncation() {
-	r.sendInput(fsm.Truncated{Work: r.currentWork()})
-	r.sendInput(fsm.Converged{Work: r.currentWork(), Convergence: fsm.Convergence{Assigned: 1}})
+func (f *fixture) completeTruncation() {
+	f.sendInput(fsm.Truncated{Work: f.currentWork()})
+	f.sendInput(fsm.Converged{Work: f.currentWork(), Convergence: fsm.Convergence{Assigned: 1}})
 }
 
-func (r *fixture) failCurrentWork(c fsm.Cause) {
-	r.sendInput(fsm.Failed{Work: r.currentWork(), Cause: c, Text: "injected"})
+func (f *fixture) failCurrentWork(c fsm.Cause) {
+	f.sendInput(fsm.Failed{Work: f.currentWork(), Cause: c, Text: "injected"})
 }
 
-func (r *fixture) fireRetryTimer() {
-	r.t.Helper()
-	require.NotZero(r.t, r.timer.Delay, "a timer is set")
-	due := r.timer
-	r.timer = fsm.SetTimer{}
-	r.sendInput(fsm.RetryDue{Timer: due.Timer})
+func (f *fixture) fireRetryTimer() {
+	f.t.Helper()
+	require.NotZero(f.t, f.timer.Delay, "a timer is set")
+	due := f.timer
+	f.timer = fsm.SetTimer{}
+	f.sendInput(fsm.RetryDue{Timer: due.Timer})
 }
 
 // completeStop completes a stop sequence that is waiting for the result of StepDetach.
-func (r *fixture) completeStop(lastEpoch int32) {
-	r.sendInput(fsm.Sealed{Work: r.currentWork(), LastEpoch: lastEpoch, ResetEpoch: messages.NoEpoch})
-	r.epoch++
-	r.sendInput(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis})
-	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepBump, Epoch: r.epoch})
-	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepAbort})
-	r.sendInput(fsm.StepDone{Work: r.currentWork(), Step: fsm.StepReset})
+func (f *fixture) completeStop(lastEpoch int32) {
+	f.sendInput(fsm.Sealed{Work: f.currentWork(), LastEpoch: lastEpoch, ResetEpoch: messages.NoEpoch})
+	f.epoch++
+	f.sendInput(fsm.Lead{Epoch: f.epoch, Desired: f.desired, NowMillis: f.millis})
+	f.sendInput(fsm.StepDone{Work: f.currentWork(), Step: fsm.StepBump, Epoch: f.epoch})
+	f.sendInput(fsm.StepDone{Work: f.currentWork(), Step: fsm.StepAbort})
+	f.sendInput(fsm.StepDone{Work: f.currentWork(), Step: fsm.StepReset})
 }
 
-func (r *fixture) storedSummary() string {
-	st := r.shard.Get("m", testPartition, messages.NoOffset)
+func (f *fixture) storedSummary() string {
+	st := f.shard.Get("m", testPartition, messages.NoOffset)
 	return fmt.Sprintf("%s prev=%d attempt=%d lme=%d", st.State, st.Previous, st.RetryAttempt, st.LastMirrorEpoch)
 }
 
 // storeAsOtherLeader stores a state at the coordinator without the partition's knowledge.
-func (r *fixture) storeAsOtherLeader(state messages.State, epoch int32) {
+func (f *fixture) storeAsOtherLeader(state messages.State, epoch int32) {
 	w := fsm.NewWrite("m", testPartition)
 	w.State, w.LeaderEpoch, w.Number = state, epoch, 1
-	plan := r.shard.Plan([]fsm.Write{w})
-	require.Len(r.t, plan.Results, 1)
-	r.shard.Commit(plan)
+	plan := f.shard.Plan([]fsm.Write{w})
+	require.Len(f.t, plan.Results, 1)
+	f.shard.Commit(plan)
 }
 
 var testPartition = messages.TopicPartition{Topic: "t"}

@@ -130,8 +130,8 @@ func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
 
 // Start returns the lists after a start request. It moves the include patterns to Include, and
 // then the exclude patterns to Exclude.
-func (l TopicPatterns) Start(include, exclude []string) TopicPatterns {
-	out := l.movePatterns(include, true).movePatterns(exclude, false)
+func (t TopicPatterns) Start(include, exclude []string) TopicPatterns {
+	out := t.movePatterns(include, true).movePatterns(exclude, false)
 	for _, p := range include {
 		out.History = append(out.History, "+"+p)
 	}
@@ -139,14 +139,14 @@ func (l TopicPatterns) Start(include, exclude []string) TopicPatterns {
 }
 
 // StartSelector returns the selector for the topics of a start request with these patterns.
-func (l TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, error) {
-	return TopicPatterns{Include: include, Exclude: l.Start(include, exclude).configuredExcludes()}.Compile()
+func (t TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, error) {
+	return TopicPatterns{Include: include, Exclude: t.Start(include, exclude).configuredExcludes()}.Compile()
 }
 
 // Stop returns the lists after a stop request. It moves the patterns to Exclude, so that discovery
 // does not select those topics again.
-func (l TopicPatterns) Stop(patterns []string) TopicPatterns {
-	out, configured := l.movePatterns(patterns, false), l.configuredExcludes()
+func (t TopicPatterns) Stop(patterns []string) TopicPatterns {
+	out, configured := t.movePatterns(patterns, false), t.configuredExcludes()
 	for _, p := range patterns {
 		if !slices.Contains(configured, p) {
 			out.History = append(out.History, "-"+p)
@@ -156,27 +156,27 @@ func (l TopicPatterns) Stop(patterns []string) TopicPatterns {
 }
 
 // configuredExcludes returns the exclude patterns other than those added by stop requests.
-func (l TopicPatterns) configuredExcludes() []string {
-	return slices.DeleteFunc(slices.Clone(l.Exclude), func(p string) bool { return slices.Contains(l.History, "-"+p) })
+func (t TopicPatterns) configuredExcludes() []string {
+	return slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool { return slices.Contains(t.History, "-"+p) })
 }
 
-// withPrunedHistory returns l without the History entries that have no effect: those whose pattern
+// withPrunedHistory returns t without the History entries that have no effect: those whose pattern
 // is no longer in Include or Exclude, and start entries that no stop entry precedes.
-func (l TopicPatterns) withPrunedHistory() TopicPatterns {
-	history := l.History
-	l.History = nil
+func (t TopicPatterns) withPrunedHistory() TopicPatterns {
+	history := t.History
+	t.History = nil
 	for _, entry := range history {
 		stop := entry[0] == '-'
-		if stop && slices.Contains(l.Exclude, entry[1:]) || !stop && len(l.History) > 0 && slices.Contains(l.Include, entry[1:]) {
-			l.History = append(l.History, entry)
+		if stop && slices.Contains(t.Exclude, entry[1:]) || !stop && len(t.History) > 0 && slices.Contains(t.Include, entry[1:]) {
+			t.History = append(t.History, entry)
 		}
 	}
-	return l
+	return t
 }
 
-func (l TopicPatterns) movePatterns(patterns []string, toInclude bool) TopicPatterns {
-	out := TopicPatterns{Include: slices.Clone(l.Include), Exclude: slices.Clone(l.Exclude)}
-	out.History = slices.DeleteFunc(slices.Clone(l.History), func(entry string) bool { return slices.Contains(patterns, entry[1:]) })
+func (t TopicPatterns) movePatterns(patterns []string, toInclude bool) TopicPatterns {
+	out := TopicPatterns{Include: slices.Clone(t.Include), Exclude: slices.Clone(t.Exclude)}
+	out.History = slices.DeleteFunc(slices.Clone(t.History), func(entry string) bool { return slices.Contains(patterns, entry[1:]) })
 	to, from := &out.Exclude, &out.Include
 	if toInclude {
 		to, from = from, to
@@ -191,17 +191,17 @@ func (l TopicPatterns) movePatterns(patterns []string, toInclude bool) TopicPatt
 }
 
 // Compile returns the selector for the lists.
-func (l TopicPatterns) Compile() (TopicSelector, error) {
-	include, err := CompilePatterns(l.Include)
+func (t TopicPatterns) Compile() (TopicSelector, error) {
+	include, err := CompilePatterns(t.Include)
 	if err != nil {
 		return TopicSelector{}, fmt.Errorf("%s: %w", MirrorTopicsIncludeConfig, err)
 	}
-	exclude, err := CompilePatterns(l.configuredExcludes())
+	exclude, err := CompilePatterns(t.configuredExcludes())
 	if err != nil {
 		return TopicSelector{}, fmt.Errorf("%s: %w", MirrorTopicsExcludeConfig, err)
 	}
 	s := TopicSelector{Include: include, Exclude: exclude}
-	for _, entry := range slices.Backward(l.History) {
+	for _, entry := range slices.Backward(t.History) {
 		re, err := compilePattern(entry[1:])
 		if err != nil {
 			return TopicSelector{}, err

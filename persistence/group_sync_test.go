@@ -33,11 +33,11 @@ func newGroupSyncFixture() *groupSyncFixture {
 }
 
 // sync starts n syncs and waits until all of them are blocked.
-func (b *groupSyncFixture) sync(n int) {
+func (f *groupSyncFixture) sync(n int) {
 	for range n {
-		b.all.Go(func() {
-			_ = b.g.sync("f", func() error { b.fsyncs.Add(1); <-b.releaseFsync; return nil })
-			b.done.Add(1)
+		f.all.Go(func() {
+			_ = f.g.sync("f", func() error { f.fsyncs.Add(1); <-f.releaseFsync; return nil })
+			f.done.Add(1)
 		})
 	}
 	synctest.Wait()

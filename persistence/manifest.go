@@ -46,7 +46,7 @@ type manifestSegment struct {
 	txns                                 int64 // number of transaction index entries
 }
 
-func (e *manifestLog) encode() []byte {
+func (l *manifestLog) encode() []byte {
 	var b []byte
 	str := func(s string) { b = append(binary.AppendUvarint(b, uint64(len(s))), s...) }
 	num := func(vs ...int64) {
@@ -54,27 +54,27 @@ func (e *manifestLog) encode() []byte {
 			b = binary.AppendVarint(b, v)
 		}
 	}
-	str(e.topic)
-	str(e.dirName)
-	b = append(b, e.topicID[:]...)
+	str(l.topic)
+	str(l.dirName)
+	b = append(b, l.topicID[:]...)
 	has := int64(0)
-	if e.hasProducers {
+	if l.hasProducers {
 		has = 1
 	}
-	num(int64(e.partition), e.createdAt, int64(e.sequence), e.start, e.end, has, e.firstTS, e.lastIndexedTS)
-	num(int64(len(e.epochs)))
-	for _, x := range e.epochs {
+	num(int64(l.partition), l.createdAt, int64(l.sequence), l.start, l.end, has, l.firstTS, l.lastIndexedTS)
+	num(int64(len(l.epochs)))
+	for _, x := range l.epochs {
 		num(int64(x.Epoch), x.StartOffset)
 	}
-	num(int64(len(e.segs)))
-	for _, s := range e.segs {
+	num(int64(len(l.segs)))
+	for _, s := range l.segs {
 		num(s.base, s.size, s.next-s.base, s.maxTS, s.maxTSOffset-s.base, s.txns)
 	}
-	if e.cleanedTo != 0 || e.purgedTo != 0 || e.cleaningTo != 0 {
-		num(e.cleanedTo, e.purgedTo)
+	if l.cleanedTo != 0 || l.purgedTo != 0 || l.cleaningTo != 0 {
+		num(l.cleanedTo, l.purgedTo)
 	}
-	if e.cleaningTo != 0 {
-		num(e.cleaningTo)
+	if l.cleaningTo != 0 {
+		num(l.cleaningTo)
 	}
 	return b
 }
@@ -142,19 +142,19 @@ func decodeManifestLog(encoded []byte) (*manifestLog, error) {
 	return e, nil
 }
 
-func (e *manifestLog) latestEpoch() int32 { return (&epochCache{entries: e.epochs}).latest() }
+func (l *manifestLog) latestEpoch() int32 { return (&epochCache{entries: l.epochs}).latest() }
 
-func (e *manifestLog) size() int64 {
+func (l *manifestLog) size() int64 {
 	n := int64(0)
-	for _, s := range e.segs {
+	for _, s := range l.segs {
 		n += s.size
 	}
 	return n
 }
 
-func (e *manifestLog) segments(dir string) []*segment {
-	segs := make([]*segment, len(e.segs))
-	for i, m := range e.segs {
+func (l *manifestLog) segments(dir string) []*segment {
+	segs := make([]*segment, len(l.segs))
+	for i, m := range l.segs {
 		s := newSegment(dir, m.base)
 		s.size, s.next, s.maxTS, s.maxTSOffset = m.size, m.next, m.maxTS, m.maxTSOffset
 		s.tsKnown, s.synced = true, true
@@ -162,14 +162,14 @@ func (e *manifestLog) segments(dir string) []*segment {
 		segs[i] = s
 	}
 	a := segs[len(segs)-1]
-	a.firstTS, a.lastIndexedTS, a.synced = e.firstTS, e.lastIndexedTS, false
+	a.firstTS, a.lastIndexedTS, a.synced = l.firstTS, l.lastIndexedTS, false
 	return segs
 }
 
-func (e *manifestLog) state(key messages.PartitionKey) logState {
-	st := newLogState(key, e.start)
-	st.sequence, st.recoveryPoint, st.indexCheckpoint = e.sequence, e.end, e.end
-	st.cleanedTo, st.purgedTo, st.cleaningTo = e.cleanedTo, e.purgedTo, e.cleaningTo
+func (l *manifestLog) state(key messages.PartitionKey) logState {
+	st := newLogState(key, l.start)
+	st.sequence, st.recoveryPoint, st.indexCheckpoint = l.sequence, l.end, l.end
+	st.cleanedTo, st.purgedTo, st.cleaningTo = l.cleanedTo, l.purgedTo, l.cleaningTo
 	return st
 }
 

@@ -39,19 +39,19 @@ func newTruncationFixture(t *testing.T, batches int) *truncationFixture {
 	return g
 }
 
-func (g *truncationFixture) appendBatch(t *testing.T, l persistence.Log, epoch int32) {
+func (f *truncationFixture) appendBatch(t *testing.T, l persistence.Log, epoch int32) {
 	t.Helper()
 	b := logtest.Build(logtest.Spec{Base: l.End(), Count: 2, Epoch: epoch, Value: strings.Repeat("v", 40)})
 	_, err := l.Append(b, persistence.AppendOptions{})
 	require.NoError(t, err)
 }
 
-func (g *truncationFixture) requireMatchesModel(t *testing.T) {
+func (f *truncationFixture) requireMatchesModel(t *testing.T) {
 	t.Helper()
-	require.Equal(t, []int64{g.model.LogStart(), g.model.End()}, []int64{g.log.LogStart(), g.log.End()})
-	require.Equal(t, logtest.Contents(t, g.model, 1<<20), logtest.Contents(t, g.log, 1<<20))
-	require.Equal(t, g.model.Epochs(), g.log.Epochs())
-	require.Equal(t, g.model.Producers(), g.log.Producers())
+	require.Equal(t, []int64{f.model.LogStart(), f.model.End()}, []int64{f.log.LogStart(), f.log.End()})
+	require.Equal(t, logtest.Contents(t, f.model, 1<<20), logtest.Contents(t, f.log, 1<<20))
+	require.Equal(t, f.model.Epochs(), f.log.Epochs())
+	require.Equal(t, f.model.Producers(), f.log.Producers())
 }
 
 // removalCase is an operation that removes records.
@@ -105,46 +105,46 @@ func TestTruncationResumesAfterDiskFull(t *testing.T) {
 
 // runWithWriteLimit runs c with disk space for the given number of writes, and retries without a
 // limit if it fails.
-func (g *truncationFixture) runWithWriteLimit(t *testing.T, c removalCase, writes int, reopen bool) (failed, hidden bool) {
+func (f *truncationFixture) runWithWriteLimit(t *testing.T, c removalCase, writes int, reopen bool) (failed, hidden bool) {
 	t.Helper()
-	end := g.log.End()
-	g.limitWrites(writes)
-	result, err := c.do(g.log)
-	want, modelErr := c.do(g.model)
+	end := f.log.End()
+	f.limitWrites(writes)
+	result, err := c.do(f.log)
+	want, modelErr := c.do(f.model)
 	require.NoError(t, modelErr)
 	if failed = err != nil; failed {
 		require.ErrorIs(t, err, persistence.ErrStorage)
-		if hidden = g.log.End() != end; hidden {
-			_, err = c.do(g.log)
+		if hidden = f.log.End() != end; hidden {
+			_, err = c.do(f.log)
 			require.ErrorIs(t, err, persistence.ErrStorage, "the disk is still full")
-			require.ErrorIs(t, g.log.Flush(), persistence.ErrStorage)
-			_, err = g.log.Append(logtest.Build(logtest.Spec{Base: g.log.End(), Count: 1}), persistence.AppendOptions{})
+			require.ErrorIs(t, f.log.Flush(), persistence.ErrStorage)
+			_, err = f.log.Append(logtest.Build(logtest.Spec{Base: f.log.End(), Count: 1}), persistence.AppendOptions{})
 			require.ErrorIs(t, err, persistence.ErrStorage, "appends must fail while a truncation is pending")
-			require.Equal(t, logtest.Contents(t, g.model, 1<<20), logtest.Contents(t, g.log, 1<<20))
+			require.Equal(t, logtest.Contents(t, f.model, 1<<20), logtest.Contents(t, f.log, 1<<20))
 		}
-		g.limitWrites(-1)
+		f.limitWrites(-1)
 		if reopen {
-			g.reopen(t, writes%2 == 0)
+			f.reopen(t, writes%2 == 0)
 		}
-		result, err = c.do(g.log)
+		result, err = c.do(f.log)
 		require.NoError(t, err, "after %d writes", writes)
 	}
-	g.limitWrites(-1)
+	f.limitWrites(-1)
 	if !reopen || !failed { // otherwise recovery may already have removed the records
 		require.Equal(t, want, result, "after %d writes", writes)
 	}
-	g.requireMatchesModel(t)
+	f.requireMatchesModel(t)
 	return failed, hidden
 }
 
 // limitWrites returns ENOSPC after the given number of writes and file creations. -1 removes the
 // limit.
-func (g *truncationFixture) limitWrites(writes int) {
+func (f *truncationFixture) limitWrites(writes int) {
 	if writes < 0 {
-		g.fsys.Fault = nil
+		f.fsys.Fault = nil
 		return
 	}
-	g.fsys.Fault = func(op faultfs.Op) error {
+	f.fsys.Fault = func(op faultfs.Op) error {
 		if op.Kind != "write" && op.Kind != "create" {
 			return nil
 		}
@@ -202,16 +202,16 @@ func TestChunkSurvivesTruncationOnFullDisk(t *testing.T) {
 }
 
 // reopen reopens the log after a clean shutdown or a crash.
-func (g *truncationFixture) reopen(t *testing.T, clean bool) {
+func (f *truncationFixture) reopen(t *testing.T, clean bool) {
 	t.Helper()
 	if clean {
-		require.NoError(t, g.m.Close())
+		require.NoError(t, f.m.Close())
 	} else {
-		g.fsys.Crash()
-		_ = g.m.Close()
-		g.fsys = g.fsys.Restart(faultfs.LoseNothing, rand.New(rand.NewPCG(1, 1)))
+		f.fsys.Crash()
+		_ = f.m.Close()
+		f.fsys = f.fsys.Restart(faultfs.LoseNothing, rand.New(rand.NewPCG(1, 1)))
 	}
 	var err error
-	g.m, g.log, err = openCrashTestLog(t, g.fsys)
+	f.m, f.log, err = openCrashTestLog(t, f.fsys)
 	require.NoError(t, err)
 }

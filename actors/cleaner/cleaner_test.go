@@ -108,10 +108,10 @@ func newTestCleaner(t *testing.T, static map[string]string, logs ...*fakeLog) *t
 	return w
 }
 
-func (w *testCleaner) each(f func(Replica, replica.CompactionSettings) bool) {
-	w.mu.Lock()
-	logs, s := slices.Clone(w.logs), w.settings
-	w.mu.Unlock()
+func (c *testCleaner) each(f func(Replica, replica.CompactionSettings) bool) {
+	c.mu.Lock()
+	logs, s := slices.Clone(c.logs), c.settings
+	c.mu.Unlock()
 	for _, l := range logs {
 		if !f(l, s) {
 			return

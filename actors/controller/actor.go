@@ -95,9 +95,9 @@ type pendingReply struct {
 
 // reencryptedSecrets reports whether the command re-encrypted secrets. If so, more secrets may
 // still need re-encryption.
-func (f pendingReply) reencryptedSecrets() bool {
-	_, ok := f.to.cmd.(messages.ResealSecrets)
-	return ok && f.change >= 0
+func (r pendingReply) reencryptedSecrets() bool {
+	_, ok := r.to.cmd.(messages.ResealSecrets)
+	return ok && r.change >= 0
 }
 
 // Receive implements [actor.Actor].

@@ -88,41 +88,41 @@ type Candidacy struct {
 // Eligible reports whether the node may become or remain the controller. The incumbent keeps the role
 // until it misses its heartbeats or shuts down. The highest-ranked live node then takes over. If
 // that has not happened after three times DeadAfter, any node may.
-func (v Candidacy) Eligible() bool {
+func (c Candidacy) Eligible() bool {
 	switch {
-	case v.Isolated, len(v.Live) > 0 && !slices.Contains(v.Live, v.Node):
+	case c.Isolated, len(c.Live) > 0 && !slices.Contains(c.Live, c.Node):
 		return false
-	case v.Incumbent == messages.NoNode:
-		return v.mayBootstrap()
-	case v.Incumbent == v.Node:
+	case c.Incumbent == messages.NoNode:
+		return c.mayBootstrap()
+	case c.Incumbent == c.Node:
 		return true
-	case v.Silence < v.DeadAfter && !v.IncumbentLeaving:
+	case c.Silence < c.DeadAfter && !c.IncumbentLeaving:
 		return false
-	case v.Silence > 3*v.DeadAfter:
+	case c.Silence > 3*c.DeadAfter:
 		return true
 	}
-	return v.ranksFirst()
+	return c.ranksFirst()
 }
 
 // mayBootstrap reports whether the node may write the first claim. When a single-node cluster is
 // expanded, only the original node may, and only if it still has its metadata log: any other claim
 // would permanently supersede that log. If all nodes started empty, the others may step in once
 // the bootstrap node has been down for long enough.
-func (v Candidacy) mayBootstrap() bool {
+func (c Candidacy) mayBootstrap() bool {
 	switch {
-	case v.Origin == membership.OriginSingleNode:
-		return v.Node == v.BootstrapNode && v.HasLog
-	case v.Node == v.BootstrapNode:
+	case c.Origin == membership.OriginSingleNode:
+		return c.Node == c.BootstrapNode && c.HasLog
+	case c.Node == c.BootstrapNode:
 		return true
-	case v.Origin != membership.OriginEmpty || slices.Contains(v.Live, v.BootstrapNode):
+	case c.Origin != membership.OriginEmpty || slices.Contains(c.Live, c.BootstrapNode):
 		return false
 	}
-	return v.Silence > 3*v.DeadAfter && v.ranksFirst() || v.Silence > 6*v.DeadAfter
+	return c.Silence > 3*c.DeadAfter && c.ranksFirst() || c.Silence > 6*c.DeadAfter
 }
 
-func (v Candidacy) ranksFirst() bool {
-	return len(v.Live) > 0 &&
-		slices.MinFunc(v.Live, func(a, b messages.NodeID) int { return cmp.Compare(controllerRank(a), controllerRank(b)) }) == v.Node
+func (c Candidacy) ranksFirst() bool {
+	return len(c.Live) > 0 &&
+		slices.MinFunc(c.Live, func(a, b messages.NodeID) int { return cmp.Compare(controllerRank(a), controllerRank(b)) }) == c.Node
 }
 
 // controllerRank hashes a node id, so that controller elections do not favor low or high ids. The

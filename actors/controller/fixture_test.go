@@ -30,62 +30,62 @@ func newFixture(t *testing.T, nodes ...messages.NodeID) *fixture {
 	return w
 }
 
-func (w *fixture) apply(records []metadata.Record) {
-	w.t.Helper()
+func (f *fixture) apply(records []metadata.Record) {
+	f.t.Helper()
 	if len(records) == 0 {
 		return
 	}
-	d, err := w.img.Apply(w.img.Offset()+1, records)
+	d, err := f.img.Apply(f.img.Offset()+1, records)
 	if err != nil {
-		w.t.Fatalf("apply records: %v", err)
+		f.t.Fatalf("apply records: %v", err)
 	}
-	w.img = d.New
+	f.img = d.New
 }
 
 // run decides a command and applies its records.
-func (w *fixture) run(cmd messages.Command) messages.Outcome {
-	w.t.Helper()
-	d := decide(w.img, cmd, w.env)
+func (f *fixture) run(cmd messages.Command) messages.Outcome {
+	f.t.Helper()
+	d := decide(f.img, cmd, f.env)
 	if d.outcome.Err != nil && len(d.records) > 0 {
-		w.t.Fatalf("%T is refused and has records", cmd)
+		f.t.Fatalf("%T is refused and has records", cmd)
 	}
-	w.apply(d.records)
+	f.apply(d.records)
 	return d.outcome
 }
 
 // mustRun runs a command and fails the test unless every item succeeds.
-func (w *fixture) mustRun(cmd messages.Command) messages.Outcome {
-	w.t.Helper()
-	out := w.run(cmd)
+func (f *fixture) mustRun(cmd messages.Command) messages.Outcome {
+	f.t.Helper()
+	out := f.run(cmd)
 	if out.Err != nil {
-		w.t.Fatalf("%T: %v", cmd, out.Err)
+		f.t.Fatalf("%T: %v", cmd, out.Err)
 	}
 	for _, i := range out.Items {
 		if i.Err != nil {
-			w.t.Fatalf("%T: %s: %v", cmd, i.Name, i.Err)
+			f.t.Fatalf("%T: %s: %v", cmd, i.Name, i.Err)
 		}
 	}
 	return out
 }
 
-func (w *fixture) topicConfig(topic, key string) string {
-	w.t.Helper()
-	t := w.img.Topic(topic)
+func (f *fixture) topicConfig(topic, key string) string {
+	f.t.Helper()
+	t := f.img.Topic(topic)
 	if t == nil {
-		w.t.Fatalf("no topic %s", topic)
+		f.t.Fatalf("no topic %s", topic)
 	}
 	return t.Configs[key]
 }
 
-func (w *fixture) createMirror(name string) {
-	w.t.Helper()
-	w.mustRun(messages.CreateMirror{Name: name, Configs: set("bootstrap.servers", "h:9092")})
+func (f *fixture) createMirror(name string) {
+	f.t.Helper()
+	f.mustRun(messages.CreateMirror{Name: name, Configs: set("bootstrap.servers", "h:9092")})
 }
 
 // startTopics starts mirroring topics, creating them with one partition if necessary.
-func (w *fixture) startTopics(mirror string, topics ...string) {
-	w.t.Helper()
-	w.mustRun(messages.StartMirrorTopics{Mirror: mirror, Topics: mirrorTopics(1, topics...)})
+func (f *fixture) startTopics(mirror string, topics ...string) {
+	f.t.Helper()
+	f.mustRun(messages.StartMirrorTopics{Mirror: mirror, Topics: mirrorTopics(1, topics...)})
 }
 
 func mirrorTopics(partitions int32, names ...string) []messages.MirrorTopic {
@@ -123,7 +123,7 @@ func requireItemErrors(t *testing.T, out messages.Outcome, want ...error) {
 }
 
 // createTopic creates an ordinary topic with the id 200.
-func (w *fixture) createTopic(name string, partitions int32) {
-	w.t.Helper()
-	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, ID: messages.TopicID{200}, Partitions: partitions, ReplicationFactor: 1}}})
+func (f *fixture) createTopic(name string, partitions int32) {
+	f.t.Helper()
+	f.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, ID: messages.TopicID{200}, Partitions: partitions, ReplicationFactor: 1}}})
 }

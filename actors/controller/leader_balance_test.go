@@ -14,9 +14,9 @@ import (
 
 // countPreferredLeaders counts preferred leaderships per node for one topic, or for all user topics if topic
 // is empty.
-func (w *fixture) countPreferredLeaders(topic string) map[messages.NodeID]int {
+func (f *fixture) countPreferredLeaders(topic string) map[messages.NodeID]int {
 	out := map[messages.NodeID]int{}
-	for _, t := range w.img.Topics() {
+	for _, t := range f.img.Topics() {
 		for _, p := range t.Partitions {
 			if topic == "" && !messages.IsInternalTopic(t.Name) || t.Name == topic {
 				out[p.Replicas[0]]++
@@ -28,14 +28,14 @@ func (w *fixture) countPreferredLeaders(topic string) map[messages.NodeID]int {
 
 // placeUntilStable repeats a placement command until it changes nothing, and returns the number of leader
 // moves. It fails if a round exceeds the command's limit.
-func (w *fixture) placeUntilStable(t *testing.T, cmd messages.PlaceLeaders) (moved int) {
+func (f *fixture) placeUntilStable(t *testing.T, cmd messages.PlaceLeaders) (moved int) {
 	t.Helper()
-	for step := 0; PlacementDue(w.img, cmd, 1, w.env.static); step++ {
+	for step := 0; PlacementDue(f.img, cmd, 1, f.env.static); step++ {
 		require.Less(t, step, 10_000, "placement does not terminate")
-		before := w.img
-		w.mustRun(cmd)
+		before := f.img
+		f.mustRun(cmd)
 		changed := 0
-		for _, topic := range w.img.Topics() {
+		for _, topic := range f.img.Topics() {
 			for i, p := range topic.Partitions {
 				if p.Leader != before.TopicByID(topic.ID).Partitions[i].Leader {
 					changed++

@@ -196,28 +196,28 @@ type desiredStates struct {
 	changed map[string]messages.Desired
 }
 
-func (w *desiredStates) get(t *metadata.Topic) messages.Desired {
-	if d, ok := w.changed[t.Name]; ok {
+func (s *desiredStates) get(t *metadata.Topic) messages.Desired {
+	if d, ok := s.changed[t.Name]; ok {
 		return d
 	}
 	return t.Desired
 }
 
-func (w *desiredStates) set(topic string, d messages.Desired) {
-	if w.changed == nil {
-		w.changed = make(map[string]messages.Desired)
+func (s *desiredStates) set(topic string, d messages.Desired) {
+	if s.changed == nil {
+		s.changed = make(map[string]messages.Desired)
 	}
-	w.changed[topic] = d
-	value := messages.FormatMirrorName(w.mirror, d)
-	w.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
+	s.changed[topic] = d
+	value := messages.FormatMirrorName(s.mirror, d)
+	s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
 }
 
 // stopMatching stops the mirror's topics that match the patterns and whose desired state is one of
 // the given states.
-func (w *desiredStates) stopMatching(patterns *messages.Patterns, from ...messages.Desired) {
-	for _, t := range w.plan.img.TopicsOfMirror(w.mirror) {
-		if slices.Contains(from, w.get(t)) && patterns.Match(t.Name) {
-			w.set(t.Name, messages.DesiredStopped)
+func (s *desiredStates) stopMatching(patterns *messages.Patterns, from ...messages.Desired) {
+	for _, t := range s.plan.img.TopicsOfMirror(s.mirror) {
+		if slices.Contains(from, s.get(t)) && patterns.Match(t.Name) {
+			s.set(t.Name, messages.DesiredStopped)
 		}
 	}
 }

@@ -38,15 +38,15 @@ const (
 
 // findActor returns a mirror's actor. It waits briefly if the mirror is already in the image but its
 // actor has not started yet.
-func (l Client) findActor(ctx context.Context, mirror string) (*actor.PID, error) {
-	for until := l.Clock.Now().Add(actorStartTimeout); ; {
-		if to := l.Mirror(mirror); to != nil {
+func (cli Client) findActor(ctx context.Context, mirror string) (*actor.PID, error) {
+	for until := cli.Clock.Now().Add(actorStartTimeout); ; {
+		if to := cli.Mirror(mirror); to != nil {
 			return to, nil
 		}
-		if l.Image().Mirror(mirror) == nil || !l.Clock.Now().Before(until) {
+		if cli.Image().Mirror(mirror) == nil || !cli.Clock.Now().Before(until) {
 			return nil, fmt.Errorf("%w: mirror %s", messages.ErrUnknownMirror, mirror)
 		}
-		if err := l.Clock.Sleep(ctx, actorStartPoll); err != nil {
+		if err := cli.Clock.Sleep(ctx, actorStartPoll); err != nil {
 			return nil, err
 		}
 	}
@@ -56,13 +56,13 @@ var errMirrorStopped = errors.New("the mirror actor stopped before responding")
 
 // request sends a message to a mirror and waits for the response. It uses a temporary actor that
 // also watches the mirror, because messages to a stopped actor are silently dropped.
-func (l Client) request(ctx context.Context, mirror string, request any) (any, error) {
-	to, err := l.findActor(ctx, mirror)
+func (cli Client) request(ctx context.Context, mirror string, request any) (any, error) {
+	to, err := cli.findActor(ctx, mirror)
 	if err != nil {
 		return nil, err
 	}
 	response := make(chan any, 1)
-	self := l.System.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
+	self := cli.System.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
 		switch m := c.Message().(type) {
 		case *actor.Started:
 			c.Watch(to)
@@ -77,9 +77,9 @@ func (l Client) request(ctx context.Context, mirror string, request any) (any, e
 			}
 		}
 	}))
-	defer l.System.Root.Stop(self)
+	defer cli.System.Root.Stop(self)
 	limit := make(chan struct{})
-	stop := l.Clock.AfterFunc(responseTimeout, func() { close(limit) })
+	stop := cli.Clock.AfterFunc(responseTimeout, func() { close(limit) })
 	defer stop()
 	select {
 	case a := <-response:
@@ -98,8 +98,8 @@ func (l Client) request(ctx context.Context, mirror string, request any) (any, e
 }
 
 // SourceMirrors describes the source's own mirrors, using a lookup that starts after the call.
-func (l Client) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
-	resp, err := call[sourceMirrorsResponse](ctx, l, mirror, sourceMirrorsRequest{})
+func (cli Client) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
+	resp, err := call[sourceMirrorsResponse](ctx, cli, mirror, sourceMirrorsRequest{})
 	return resp.mirrors, cmp.Or(err, resp.err)
 }
 
@@ -113,14 +113,14 @@ type (
 )
 
 // Source returns the mirror's connection to its source. The caller must not close it.
-func (l Client) Source(ctx context.Context, mirror string) (*fetch.Source, error) {
-	resp, err := call[sourceResponse](ctx, l, mirror, sourceRequest{})
+func (cli Client) Source(ctx context.Context, mirror string) (*fetch.Source, error) {
+	resp, err := call[sourceResponse](ctx, cli, mirror, sourceRequest{})
 	return resp.source, cmp.Or(err, resp.err)
 }
 
 // CommonPrefix calls [fetch.Source.CommonPrefix] on the mirror's connection.
-func (l Client) CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error) {
-	source, err := l.Source(ctx, mirror)
+func (cli Client) CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error) {
+	source, err := cli.Source(ctx, mirror)
 	if err != nil {
 		return fetch.Prefix{}, err
 	}
@@ -128,15 +128,15 @@ func (l Client) CommonPrefix(ctx context.Context, mirror string, tp messages.Top
 }
 
 // AwaitRefresh returns the result of a metadata refresh that starts after the call.
-func (l Client) AwaitRefresh(ctx context.Context, mirror string) (*SourceView, error) {
-	resp, err := call[refreshResponse](ctx, l, mirror, refreshRequest{})
+func (cli Client) AwaitRefresh(ctx context.Context, mirror string) (*SourceView, error) {
+	resp, err := call[refreshResponse](ctx, cli, mirror, refreshRequest{})
 	return resp.view, cmp.Or(err, resp.err)
 }
 
 // SourceEpoch refreshes the source's metadata and returns the partition's leader epoch there. The
 // error wraps [fetch.ErrTopicRecreated] if the source topic has a different id.
-func (l Client) SourceEpoch(ctx context.Context, mirror string, tp messages.TopicPartition) (int32, error) {
-	view, err := l.AwaitRefresh(ctx, mirror)
+func (cli Client) SourceEpoch(ctx context.Context, mirror string, tp messages.TopicPartition) (int32, error) {
+	view, err := cli.AwaitRefresh(ctx, mirror)
 	if err != nil {
 		return messages.NoEpoch, err
 	}
@@ -144,7 +144,7 @@ func (l Client) SourceEpoch(ctx context.Context, mirror string, tp messages.Topi
 	if !ok {
 		return messages.NoEpoch, view.noLeaderError(tp)
 	}
-	if t := l.Image().Topic(tp.Topic); t != nil && !id.IsZero() && id != t.ID {
+	if t := cli.Image().Topic(tp.Topic); t != nil && !id.IsZero() && id != t.ID {
 		return messages.NoEpoch, fmt.Errorf("%w: its id there is %s, here %s", fetch.ErrTopicRecreated, id, t.ID)
 	}
 	return leader.Epoch, nil
@@ -161,48 +161,48 @@ func call[Resp any](ctx context.Context, l Client, mirror string, request any) (
 }
 
 // SourceClusterID returns the stored cluster id of the source, or "" if it is unknown.
-func (l Client) SourceClusterID(mirror string) string {
-	if m := l.Image().Mirror(mirror); m != nil {
+func (cli Client) SourceClusterID(mirror string) string {
+	if m := cli.Image().Mirror(mirror); m != nil {
 		return m.Configs[config.MirrorSourceClusterID]
 	}
 	return ""
 }
 
 // Refresh requests a metadata refresh without waiting for it.
-func (l Client) Refresh(mirror, reason string) {
-	if to := l.Mirror(mirror); to != nil {
-		l.System.Root.Send(to, mirrorRefreshNow{reason: reason})
+func (cli Client) Refresh(mirror, reason string) {
+	if to := cli.Mirror(mirror); to != nil {
+		cli.System.Root.Send(to, mirrorRefreshNow{reason: reason})
 	}
 }
 
 // Suspect makes the next metadata refreshes check whether a topic was deleted or recreated on the
 // source. If loop is true, they also check whether the source is itself mirroring the topic.
-func (l Client) Suspect(mirror, topic string, loop bool) {
-	if to := l.Mirror(mirror); to != nil {
-		l.System.Root.Send(to, suspectTopic{topic: topic, loop: loop})
+func (cli Client) Suspect(mirror, topic string, loop bool) {
+	if to := cli.Mirror(mirror); to != nil {
+		cli.System.Root.Send(to, suspectTopic{topic: topic, loop: loop})
 	}
 }
 
 // Fetch assigns a partition to a fetcher. A non-nil leader overrides the cached metadata.
-func (l Client) Fetch(ctx context.Context, mirror string, a fetch.Assignment, leader *fetch.Leader) error {
-	return l.changeAssignment(ctx, mirror, fetchRequest{
+func (cli Client) Fetch(ctx context.Context, mirror string, a fetch.Assignment, leader *fetch.Leader) error {
+	return cli.changeAssignment(ctx, mirror, fetchRequest{
 		tp: a.TopicPartition, sink: a.Sink, lag: a.Lag, notify: a.Notify, leader: leader, throttled: a.Throttled,
 	})
 }
 
 // Unfetch stops fetching a partition and returns once no append to it is running.
-func (l Client) Unfetch(ctx context.Context, mirror string, tp messages.TopicPartition) error {
-	if l.Mirror(mirror) == nil {
+func (cli Client) Unfetch(ctx context.Context, mirror string, tp messages.TopicPartition) error {
+	if cli.Mirror(mirror) == nil {
 		return nil
 	}
-	err := l.changeAssignment(ctx, mirror, unfetchRequest{tp: tp})
+	err := cli.changeAssignment(ctx, mirror, unfetchRequest{tp: tp})
 	if errors.Is(err, messages.ErrUnknownMirror) {
 		return nil // the mirror has just been deleted
 	}
 	return err
 }
 
-func (l Client) changeAssignment(ctx context.Context, mirror string, request any) error {
-	resp, err := call[fetchResponse](ctx, l, mirror, request)
+func (cli Client) changeAssignment(ctx context.Context, mirror string, request any) error {
+	resp, err := call[fetchResponse](ctx, cli, mirror, request)
 	return cmp.Or(err, resp.err)
 }

@@ -27,54 +27,54 @@ type mirrorChild struct {
 }
 
 // Receive implements [actor.Actor].
-func (p *supervisor) Receive(c actor.Context) {
+func (s *supervisor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
-		if image := p.owner.newest.Load(); image != nil { // set after a restart
-			p.reconcile(c, imageApplied{image: image})
+		if image := s.owner.newest.Load(); image != nil { // set after a restart
+			s.reconcile(c, imageApplied{image: image})
 		}
 	case imageApplied:
-		p.reconcile(c, m)
+		s.reconcile(c, m)
 	case nodeSettingsChanged:
-		for _, child := range p.children {
+		for _, child := range s.children {
 			c.Send(child.pid, settingsChanged{})
 		}
 	case *actor.Restarting, *actor.Stopping:
-		p.owner.handles.Clear() // protoactor stops the children together with their parent
-		clear(p.children)
+		s.owner.handles.Clear() // protoactor stops the children together with their parent
+		clear(s.children)
 	}
 }
 
-func (p *supervisor) reconcile(c actor.Context, m imageApplied) {
-	old := p.image
-	p.image = m.image
+func (s *supervisor) reconcile(c actor.Context, m imageApplied) {
+	old := s.image
+	s.image = m.image
 	disabled := m.image.MirrorVersion() < 1
-	for name, child := range p.children {
+	for name, child := range s.children {
 		if disabled || m.image.Mirror(name) == nil {
-			p.owner.handles.Delete(name)
+			s.owner.handles.Delete(name)
 			c.Stop(child.pid)
-			delete(p.children, name)
+			delete(s.children, name)
 		}
 	}
 	if disabled {
 		return
 	}
-	touched := p.mirrorsToRefresh(old, m)
+	touched := s.mirrorsToRefresh(old, m)
 	for _, mi := range m.image.Mirrors() {
-		child, ok := p.children[mi.Name]
+		child, ok := s.children[mi.Name]
 		switch {
 		case !ok:
-			p.children[mi.Name] = mirrorChild{pid: p.spawn(c, mi.Name), seen: mi}
+			s.children[mi.Name] = mirrorChild{pid: s.spawn(c, mi.Name), seen: mi}
 		case child.seen != mi || touched[mi.Name]:
 			child.seen = mi
-			p.children[mi.Name] = child
+			s.children[mi.Name] = child
 			c.Send(child.pid, mirrorChanged{})
 		}
 	}
-	p.notifyThrottleChanges(c, old, m)
+	s.notifyThrottleChanges(c, old, m)
 }
 
-func (p *supervisor) notifyThrottleChanges(c actor.Context, old *metadata.Image, m imageApplied) {
+func (s *supervisor) notifyThrottleChanges(c actor.Context, old *metadata.Image, m imageApplied) {
 	if old == nil {
 		return
 	}
@@ -83,14 +83,14 @@ func (p *supervisor) notifyThrottleChanges(c actor.Context, old *metadata.Image,
 		if current == nil || before == nil || current.Configs[config.MirrorThrottledReplicas] == before.Configs[config.MirrorThrottledReplicas] {
 			continue
 		}
-		if child, ok := p.children[current.Mirror]; ok {
+		if child, ok := s.children[current.Mirror]; ok {
 			c.Send(child.pid, mirrorThrottle{topic: name})
 		}
 	}
 }
 
 // mirrorsToRefresh returns the mirrors in which a topic has become active or gained partitions.
-func (p *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[string]bool {
+func (s *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[string]bool {
 	out := map[string]bool{}
 	for name := range m.topics {
 		current := m.image.Topic(name)
@@ -108,21 +108,21 @@ func (p *supervisor) mirrorsToRefresh(old *metadata.Image, m imageApplied) map[s
 	return out
 }
 
-func (p *supervisor) spawn(c actor.Context, name string) *actor.PID {
-	config, h := p.owner.config, &mirrorHandle{}
+func (s *supervisor) spawn(c actor.Context, name string) *actor.PID {
+	config, h := s.owner.config, &mirrorHandle{}
 	h.offsets = &offsetSync{mirror: name, host: config.Host, clock: config.Clock, requests: make(chan chan struct{})}
 	baseLog := config.Log.Named("mirror")
 	log := baseLog.With(zap.String(messages.FieldMirror, name))
 	h.pid = c.SpawnPrefix(actors.Props(config.Clock, log, func() actor.Actor {
 		m := &mirrorActor{
-			name: name, node: config.Node, host: config.Host, peers: config.Peers, listener: p.owner.listener, settings: config.Settings, secrets: config.Secrets,
-			view: &h.view, fetcherNames: &h.fetchers, sequence: &h.sequence, failures: &p.owner.failures, syncs: &p.owner.syncs, clock: config.Clock, log: log, baseLog: baseLog, workers: &p.owner.workers,
+			name: name, node: config.Node, host: config.Host, peers: config.Peers, listener: s.owner.listener, settings: config.Settings, secrets: config.Secrets,
+			view: &h.view, fetcherNames: &h.fetchers, sequence: &h.sequence, failures: &s.owner.failures, syncs: &s.owner.syncs, clock: config.Clock, log: log, baseLog: baseLog, workers: &s.owner.workers,
 			fetchers: map[fetcher.Key]*fetcherChild{}, children: map[int64]*fetcherChild{}, assignments: map[messages.TopicPartition]*assignment{},
 			waiting: map[messages.TopicPartition]*waitingFetch{}, suspects: map[string]suspect{}, logged: &logOnce{}, offsets: h.offsets,
 		}
-		m.ctx, m.cancel = context.WithCancel(p.ctx)
+		m.ctx, m.cancel = context.WithCancel(s.ctx)
 		return m
 	}), "mirror-"+name)
-	p.owner.handles.Store(name, h)
+	s.owner.handles.Store(name, h)
 	return h.pid
 }

@@ -195,28 +195,28 @@ func (n *Node) Close() error {
 // host implements [mirror.Host] and [partition.EpochBumper].
 type host struct{ n *Node }
 
-func (o host) Image() *metadata.Image { return o.n.config.Store.Image() }
+func (h host) Image() *metadata.Image { return h.n.config.Store.Image() }
 
-func (o host) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
-	return o.n.config.Controller.Submit(ctx, who, cmd)
+func (h host) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+	return h.n.config.Controller.Submit(ctx, who, cmd)
 }
 
-func (o host) Coordinates(mirrorName string) bool {
-	return o.n.Coordinators.Coordinates(mirrorName)
+func (h host) Coordinates(mirrorName string) bool {
+	return h.n.Coordinators.Coordinates(mirrorName)
 }
 
-func (o host) FinalOffsetSync(ctx context.Context, mirrorName string) {
-	o.n.FinalOffsetSync(ctx, mirrorName)
+func (h host) FinalOffsetSync(ctx context.Context, mirrorName string) {
+	h.n.FinalOffsetSync(ctx, mirrorName)
 }
 
-func (o host) States(ctx context.Context, mirrorName string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
-	return o.n.Partitions.ReadStates(ctx, mirrorName, tps)
+func (h host) States(ctx context.Context, mirrorName string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
+	return h.n.Partitions.ReadStates(ctx, mirrorName, tps)
 }
 
 // Bump sends BumpLeaderEpochs to the active controller. Retries are safe, because an extra bump is
 // harmless.
-func (o host) Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error) {
-	return controller.BumpEpochs(ctx, o.n.config.Bus, o.n.config.Store.Image, o.n.config.Clock, o.n.config.Node, bumps)
+func (h host) Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error) {
+	return controller.BumpEpochs(ctx, h.n.config.Bus, h.n.config.Store.Image, h.n.config.Clock, h.n.config.Node, bumps)
 }
 
 // Conflicts lists the source topics that match a mirror's patterns but are not mirrored,

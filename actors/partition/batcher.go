@@ -105,30 +105,30 @@ type mirrorQueue struct {
 }
 
 // Receive implements [actor.Actor].
-func (k *batcher) Receive(c actor.Context) {
+func (bat *batcher) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Stopping, *actor.Restarting:
-		k.cancel()
+		bat.cancel()
 	case writeRequest:
-		q := k.queueFor(m.write.Mirror)
+		q := bat.queueFor(m.write.Mirror)
 		q.writes = append(q.writes, m)
-		k.sendQueuedWrites(c, m.write.Mirror)
+		bat.sendQueuedWrites(c, m.write.Mirror)
 	case readRequest:
-		q := k.queueFor(m.mirror)
+		q := bat.queueFor(m.mirror)
 		q.reads = append(q.reads, m)
-		k.sendQueuedReads(c, m.mirror)
+		bat.sendQueuedReads(c, m.mirror)
 	case bumpRequest:
-		k.bumps = append(k.bumps, m)
-		k.scheduleBumps(c)
+		bat.bumps = append(bat.bumps, m)
+		bat.scheduleBumps(c)
 	case flushBumps:
-		k.bumping = false
-		k.sendQueuedBumps(c)
+		bat.bumping = false
+		bat.sendQueuedBumps(c)
 	case writesDone:
-		k.onWritesDone(c, m)
+		bat.onWritesDone(c, m)
 	case readsDone:
-		k.onReadsDone(c, m)
+		bat.onReadsDone(c, m)
 	case bumpsDone:
-		k.bumping = false
+		bat.bumping = false
 		for i, b := range m.sent {
 			err := m.err
 			if err == nil {
@@ -136,29 +136,29 @@ func (k *batcher) Receive(c actor.Context) {
 			}
 			b.reply <- err
 		}
-		k.scheduleBumps(c)
+		bat.scheduleBumps(c)
 	case retryBatch:
 		if m.write {
-			k.queueFor(m.mirror).writing = false
-			k.sendQueuedWrites(c, m.mirror)
+			bat.queueFor(m.mirror).writing = false
+			bat.sendQueuedWrites(c, m.mirror)
 		} else {
-			k.queueFor(m.mirror).reading = false
-			k.sendQueuedReads(c, m.mirror)
+			bat.queueFor(m.mirror).reading = false
+			bat.sendQueuedReads(c, m.mirror)
 		}
 	}
 }
 
-func (k *batcher) queueFor(mirror string) *mirrorQueue {
-	q := k.mirrors[mirror]
+func (bat *batcher) queueFor(mirror string) *mirrorQueue {
+	q := bat.mirrors[mirror]
 	if q == nil {
 		q = &mirrorQueue{}
-		k.mirrors[mirror] = q
+		bat.mirrors[mirror] = q
 	}
 	return q
 }
 
-func (k *batcher) sendQueuedWrites(c actor.Context, mirror string) {
-	q := k.queueFor(mirror)
+func (bat *batcher) sendQueuedWrites(c actor.Context, mirror string) {
+	q := bat.queueFor(mirror)
 	if q.writing {
 		return
 	}
@@ -171,33 +171,33 @@ func (k *batcher) sendQueuedWrites(c actor.Context, mirror string) {
 	}
 	q.writes = append(q.writes[:0:0], q.writes[n:]...)
 	if len(sent) == 0 {
-		k.dropIfEmpty(mirror)
+		bat.dropIfEmpty(mirror)
 		return
 	}
 	q.writing = true
-	root, self, ctx := c.ActorSystem().Root, c.Self(), k.ctx
-	k.workers.Go(func() {
+	root, self, ctx := c.ActorSystem().Root, c.Self(), bat.ctx
+	bat.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
 		writes := make([]fsm.Write, len(sent))
 		for i, s := range sent {
 			writes[i] = s.write
 		}
-		outcomes, err := coordinator.WriteStates(ctx, k.states, mirror, writes)
+		outcomes, err := coordinator.WriteStates(ctx, bat.states, mirror, writes)
 		root.Send(self, writesDone{mirror: mirror, sent: sent, outcomes: outcomes, err: err})
 	})
 }
 
-func (k *batcher) dropIfEmpty(mirror string) {
-	if q := k.mirrors[mirror]; q != nil && !q.writing && !q.reading && len(q.writes) == 0 && len(q.reads) == 0 {
-		delete(k.mirrors, mirror)
+func (bat *batcher) dropIfEmpty(mirror string) {
+	if q := bat.mirrors[mirror]; q != nil && !q.writing && !q.reading && len(q.writes) == 0 && len(q.reads) == 0 {
+		delete(bat.mirrors, mirror)
 	}
 }
 
 // onWritesDone delivers final outcomes to the partitions and schedules a retry for the remaining
 // writes.
-func (k *batcher) onWritesDone(c actor.Context, m writesDone) {
-	q := k.queueFor(m.mirror)
+func (bat *batcher) onWritesDone(c actor.Context, m writesDone) {
+	q := bat.queueFor(m.mirror)
 	var retries []writeRequest
 	for i, s := range m.sent {
 		in := m.outcomes[i]
@@ -210,12 +210,12 @@ func (k *batcher) onWritesDone(c actor.Context, m writesDone) {
 	}
 	if len(retries) == 0 {
 		q.writing, q.writeDelay = false, 0
-		k.sendQueuedWrites(c, m.mirror)
+		bat.sendQueuedWrites(c, m.mirror)
 		return
 	}
 	q.writes = append(retries, q.writes...)
 	q.writeDelay = nextBackoff(q.writeDelay, m.err)
-	k.scheduleRetry(c, retryBatch{mirror: m.mirror, write: true}, q.writeDelay, len(retries), m.err)
+	bat.scheduleRetry(c, retryBatch{mirror: m.mirror, write: true}, q.writeDelay, len(retries), m.err)
 }
 
 // nextBackoff doubles the delay up to a limit. The limit is lower while the coordinator is moving
@@ -228,14 +228,14 @@ func nextBackoff(delay time.Duration, cause error) time.Duration {
 	return min(max(2*delay, backoffMin), limit)
 }
 
-func (k *batcher) scheduleRetry(c actor.Context, m retryBatch, delay time.Duration, n int, cause error) {
-	k.log.Warn("request to the mirror coordinator failed, retrying", zap.String(messages.FieldMirror, m.mirror), zap.Bool("write", m.write),
+func (bat *batcher) scheduleRetry(c actor.Context, m retryBatch, delay time.Duration, n int, cause error) {
+	bat.log.Warn("request to the mirror coordinator failed, retrying", zap.String(messages.FieldMirror, m.mirror), zap.Bool("write", m.write),
 		zap.Int("partitions", n), zap.Duration("backoff", delay), zap.Error(cause))
-	actors.SendAfter(c, k.clock, delay, m)
+	actors.SendAfter(c, bat.clock, delay, m)
 }
 
-func (k *batcher) sendQueuedReads(c actor.Context, mirror string) {
-	q := k.queueFor(mirror)
+func (bat *batcher) sendQueuedReads(c actor.Context, mirror string) {
+	q := bat.queueFor(mirror)
 	if q.reading {
 		return
 	}
@@ -248,25 +248,25 @@ func (k *batcher) sendQueuedReads(c actor.Context, mirror string) {
 	}
 	q.reads = append(q.reads[:0:0], q.reads[n:]...)
 	if len(sent) == 0 {
-		k.dropIfEmpty(mirror)
+		bat.dropIfEmpty(mirror)
 		return
 	}
 	q.reading = true
-	root, self, ctx := c.ActorSystem().Root, c.Self(), k.ctx
-	k.workers.Go(func() {
+	root, self, ctx := c.ActorSystem().Root, c.Self(), bat.ctx
+	bat.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
 		reads := make([]coordinator.Read, len(sent))
 		for i, s := range sent {
 			reads[i] = s.read
 		}
-		results, err := coordinator.ReadStates(ctx, k.states, mirror, reads)
+		results, err := coordinator.ReadStates(ctx, bat.states, mirror, reads)
 		root.Send(self, readsDone{mirror: mirror, sent: sent, results: results, err: err})
 	})
 }
 
-func (k *batcher) onReadsDone(c actor.Context, m readsDone) {
-	q := k.queueFor(m.mirror)
+func (bat *batcher) onReadsDone(c actor.Context, m readsDone) {
+	q := bat.queueFor(m.mirror)
 	var retries []readRequest
 	for _, s := range m.sent {
 		response, ok := m.results[s.read.Partition]
@@ -278,44 +278,44 @@ func (k *batcher) onReadsDone(c actor.Context, m readsDone) {
 	}
 	if len(retries) == 0 {
 		q.reading, q.readDelay = false, 0
-		k.sendQueuedReads(c, m.mirror)
+		bat.sendQueuedReads(c, m.mirror)
 		return
 	}
 	q.reads = append(retries, q.reads...)
 	q.readDelay = nextBackoff(q.readDelay, m.err)
-	k.scheduleRetry(c, retryBatch{mirror: m.mirror}, q.readDelay, len(retries), m.err)
+	bat.scheduleRetry(c, retryBatch{mirror: m.mirror}, q.readDelay, len(retries), m.err)
 }
 
 var errIncompleteBumpResponse = errors.New("the controller's response is missing partitions")
 
 // scheduleBumps waits briefly for more bumps. Every request produces a new metadata image, which
 // costs about the same for one partition as for a thousand.
-func (k *batcher) scheduleBumps(c actor.Context) {
-	if k.bumping || len(k.bumps) == 0 {
+func (bat *batcher) scheduleBumps(c actor.Context) {
+	if bat.bumping || len(bat.bumps) == 0 {
 		return
 	}
-	k.bumping = true
-	actors.SendAfter(c, k.clock, bumpLinger, flushBumps{})
+	bat.bumping = true
+	actors.SendAfter(c, bat.clock, bumpLinger, flushBumps{})
 }
 
-func (k *batcher) sendQueuedBumps(c actor.Context) {
-	if k.bumping || len(k.bumps) == 0 {
+func (bat *batcher) sendQueuedBumps(c actor.Context) {
+	if bat.bumping || len(bat.bumps) == 0 {
 		return
 	}
-	n := min(len(k.bumps), batchPartitionsMax)
-	sent := append([]bumpRequest(nil), k.bumps[:n]...)
-	k.bumps = append(k.bumps[:0:0], k.bumps[n:]...)
-	k.bumping = true
+	n := min(len(bat.bumps), batchPartitionsMax)
+	sent := append([]bumpRequest(nil), bat.bumps[:n]...)
+	bat.bumps = append(bat.bumps[:0:0], bat.bumps[n:]...)
+	bat.bumping = true
 	bumps := make([]messages.EpochBump, len(sent))
 	for i, b := range sent {
 		bumps[i] = b.bump
 	}
-	root, self, ctx := c.ActorSystem().Root, c.Self(), k.ctx
-	k.workers.Go(func() {
+	root, self, ctx := c.ActorSystem().Root, c.Self(), bat.ctx
+	bat.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, bumpRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
 		actors.FaultPoint("keeper", "bump", "before")
-		errs, err := k.bumper.Bump(ctx, bumps)
+		errs, err := bat.bumper.Bump(ctx, bumps)
 		actors.FaultPoint("keeper", "bump", "after")
 		if err == nil && len(errs) != len(bumps) {
 			err = fmt.Errorf("%w: %d of %d", errIncompleteBumpResponse, len(errs), len(bumps))

@@ -22,31 +22,31 @@ type toggledReplica struct {
 	last     int
 }
 
-func (h *toggledReplica) LeadershipVersion() uint64 {
-	return h.Replica.LeadershipVersion() + h.toggles.Load()
+func (r *toggledReplica) LeadershipVersion() uint64 {
+	return r.Replica.LeadershipVersion() + r.toggles.Load()
 }
 
-func (h *toggledReplica) Watch(f func()) func() {
-	cancel := h.Replica.Watch(f)
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.last++
-	number := h.last
-	h.watchers[number] = f
+func (r *toggledReplica) Watch(f func()) func() {
+	cancel := r.Replica.Watch(f)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.last++
+	number := r.last
+	r.watchers[number] = f
 	return func() {
 		cancel()
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		delete(h.watchers, number)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.watchers, number)
 	}
 }
 
 // toggleLeadership loses or regains leadership n times without a new metadata image.
-func (h *toggledReplica) toggleLeadership(n uint64) {
-	h.toggles.Add(n)
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, f := range h.watchers {
+func (r *toggledReplica) toggleLeadership(n uint64) {
+	r.toggles.Add(n)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, f := range r.watchers {
 		f()
 	}
 }

@@ -138,14 +138,14 @@ func NewManager(ctx context.Context, config Config) *Manager {
 // Apply starts, updates and stops actors to match a metadata image that the replicas have already
 // applied. Images must be passed in order. topics names the changed topics, and nil means all.
 // Apply does not block.
-func (ps *Manager) Apply(image *metadata.Image, topics map[string]struct{}) {
-	ps.image.Store(image)
-	ps.config.System.Root.Send(ps.pid, imageApplied{image: image, topics: topics})
+func (m *Manager) Apply(image *metadata.Image, topics map[string]struct{}) {
+	m.image.Store(image)
+	m.config.System.Root.Send(m.pid, imageApplied{image: image, topics: topics})
 }
 
 // Get returns the handle of a mirror partition, or nil if this node does not lead it.
-func (ps *Manager) Get(tp messages.TopicPartition) *Handle {
-	if h, ok := ps.handles.Load(tp); ok {
+func (m *Manager) Get(tp messages.TopicPartition) *Handle {
+	if h, ok := m.handles.Load(tp); ok {
 		return h.(*Handle) //nolint:forcetypeassert // the map holds only *Handle values
 	}
 	return nil
@@ -153,17 +153,17 @@ func (ps *Manager) Get(tp messages.TopicPartition) *Handle {
 
 // Range calls f for every partition that this node leads, in no order, until it
 // returns false.
-func (ps *Manager) Range(f func(*Handle) bool) {
-	ps.handles.Range(func(_, h any) bool { return f(h.(*Handle)) }) //nolint:forcetypeassert // the map holds only *Handle values
+func (m *Manager) Range(f func(*Handle) bool) {
+	m.handles.Range(func(_, h any) bool { return f(h.(*Handle)) }) //nolint:forcetypeassert // the map holds only *Handle values
 }
 
 // Recover retries the FAILED partitions of a topic that this node leads and returns their number.
-func (ps *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, topic string) (recovered int, err error) {
+func (m *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, topic string) (recovered int, err error) {
 	var replies []chan bool
-	ps.Range(func(h *Handle) bool {
+	m.Range(func(h *Handle) bool {
 		if h.Mirror == mirror && h.TopicPartition.Topic == topic {
 			reply := make(chan bool, 1)
-			ps.config.System.Root.Send(h.pid, recoverRequest{request: request, reply: reply})
+			m.config.System.Root.Send(h.pid, recoverRequest{request: request, reply: reply})
 			replies = append(replies, reply)
 		}
 		return true
@@ -186,14 +186,14 @@ const readStatesLimit = 10 * time.Second
 
 // ReadStates reads stored states from the mirror's coordinator. It retries for up to ten seconds
 // while the coordinator is moving or loading, and fails if any partition cannot be read.
-func (ps *Manager) ReadStates(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
+func (m *Manager) ReadStates(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
 	reads := make([]coordinator.Read, len(tps))
 	for i, tp := range tps {
 		reads[i] = coordinator.Read{Partition: tp, Epoch: messages.NoEpoch}
 	}
-	until := ps.config.Clock.Now().Add(readStatesLimit)
+	until := m.config.Clock.Now().Add(readStatesLimit)
 	for {
-		results, err := coordinator.ReadStates(ctx, ps.config.States, mirror, reads)
+		results, err := coordinator.ReadStates(ctx, m.config.States, mirror, reads)
 		if err == nil {
 			states := make(map[messages.TopicPartition]messages.PartitionState, len(results))
 			for tp, r := range results {
@@ -202,22 +202,22 @@ func (ps *Manager) ReadStates(ctx context.Context, mirror string, tps []messages
 			return states, nil
 		}
 		moving := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading)
-		if !moving || !ps.config.Clock.Now().Before(until) || ps.config.Clock.Sleep(ctx, backoffMin) != nil {
+		if !moving || !m.config.Clock.Now().Before(until) || m.config.Clock.Sleep(ctx, backoffMin) != nil {
 			return nil, err
 		}
 	}
 }
 
 // PolicyChanged notifies FAILED partitions that the retry policy has changed.
-func (ps *Manager) PolicyChanged() { ps.broadcast("", "", true, fsm.PolicyChanged{}) }
+func (m *Manager) PolicyChanged() { m.broadcast("", "", true, fsm.PolicyChanged{}) }
 
 // The next four methods implement mirror.Listener and do not block.
 
 // Refreshed notifies a mirror's FAILED partitions of a metadata refresh, and clears the faults of
 // the healthy topics. A partition that misses one call catches up at the next refresh.
-func (ps *Manager) Refreshed(mirror string, ok bool, healthy map[string]struct{}) {
-	root := ps.config.System.Root
-	ps.Range(func(h *Handle) bool {
+func (m *Manager) Refreshed(mirror string, ok bool, healthy map[string]struct{}) {
+	root := m.config.System.Root
+	m.Range(func(h *Handle) bool {
 		if h.Mirror != mirror || h.Status().State != messages.StateFailed {
 			return true
 		}
@@ -231,49 +231,49 @@ func (ps *Manager) Refreshed(mirror string, ok bool, healthy map[string]struct{}
 
 // SourceChanged puts all of a mirror's partitions on hold because the source's cluster id has
 // changed.
-func (ps *Manager) SourceChanged(mirror, text string) {
-	ps.broadcast(mirror, "", false, fsm.Fault{Hold: messages.HoldSourceChanged, Text: text})
+func (m *Manager) SourceChanged(mirror, text string) {
+	m.broadcast(mirror, "", false, fsm.Fault{Hold: messages.HoldSourceChanged, Text: text})
 }
 
 // TopicFault moves a topic's partitions to FAILED with a hold, which suspends timed retries.
-func (ps *Manager) TopicFault(mirror, topic string, hold messages.Hold, text string) {
-	ps.broadcast(mirror, topic, false, fsm.Fault{Hold: hold, Text: text})
+func (m *Manager) TopicFault(mirror, topic string, hold messages.Hold, text string) {
+	m.broadcast(mirror, topic, false, fsm.Fault{Hold: hold, Text: text})
 }
 
 // Reconnect makes a mirror's partitions request new fetchers.
-func (ps *Manager) Reconnect(mirror string) { ps.broadcast(mirror, "", false, fsm.Reconnect{}) }
+func (m *Manager) Reconnect(mirror string) { m.broadcast(mirror, "", false, fsm.Reconnect{}) }
 
 // broadcast sends an input to the partitions of a mirror and topic. An empty name matches all.
-func (ps *Manager) broadcast(mirror, topic string, failedOnly bool, in fsm.Input) {
-	ps.Range(func(h *Handle) bool {
+func (m *Manager) broadcast(mirror, topic string, failedOnly bool, in fsm.Input) {
+	m.Range(func(h *Handle) bool {
 		switch {
 		case mirror != "" && h.Mirror != mirror, topic != "" && h.TopicPartition.Topic != topic:
 		case failedOnly && h.Status().State != messages.StateFailed:
 		default:
-			ps.config.System.Root.Send(h.pid, externalInput{in: in})
+			m.config.System.Root.Send(h.pid, externalInput{in: in})
 		}
 		return true
 	})
 }
 
-func (ps *Manager) logStepFailure(tp messages.TopicPartition, what string, err error) {
-	ps.config.Log.Warn("partition operation failed and will be retried", zap.String("step", what),
+func (m *Manager) logStepFailure(tp messages.TopicPartition, what string, err error) {
+	m.config.Log.Warn("partition operation failed and will be retried", zap.String("step", what),
 		zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition), zap.Error(err))
 }
 
 // Close stops all partition actors and waits for their jobs. Stop the fetchers first. Close is
 // idempotent.
-func (ps *Manager) Close() error {
-	if ps.closed.Swap(true) {
-		ps.workers.Wait()
+func (m *Manager) Close() error {
+	if m.closed.Swap(true) {
+		m.workers.Wait()
 		return nil
 	}
-	ps.cancel()
-	err := ps.config.System.Root.StopFuture(ps.pid).Wait()
-	if kerr := ps.config.System.Root.StopFuture(ps.batcher).Wait(); err == nil {
+	m.cancel()
+	err := m.config.System.Root.StopFuture(m.pid).Wait()
+	if kerr := m.config.System.Root.StopFuture(m.batcher).Wait(); err == nil {
 		err = kerr
 	}
-	ps.workers.Wait()
+	m.workers.Wait()
 	if err != nil {
 		return fmt.Errorf("stop partitions: %w", err)
 	}

@@ -75,9 +75,9 @@ func (t ProgressTable) Merge(encoded []byte) error {
 
 // CurrentProgress returns a copy of the table, updated with the live values of the partitions that
 // this node leads.
-func (ps *Manager) CurrentProgress() ProgressTable {
-	t := maps.Clone(*ps.progress.Load())
-	ps.Range(func(h *Handle) bool {
+func (m *Manager) CurrentProgress() ProgressTable {
+	t := maps.Clone(*m.progress.Load())
+	m.Range(func(h *Handle) bool {
 		t.putIfNewer(h.Key, h.lag.Snapshot().Progress)
 		return true
 	})
@@ -86,15 +86,15 @@ func (ps *Manager) CurrentProgress() ProgressTable {
 
 // SaveProgress merges this node's progress into t and drops deleted topics. It then makes t the
 // current table and, if anything has changed, writes it to the file.
-func (ps *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTable) error {
-	for key, p := range ps.CurrentProgress() {
+func (m *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTable) error {
+	for key, p := range m.CurrentProgress() {
 		t.putIfNewer(key, p)
 	}
 	maps.DeleteFunc(t, func(key messages.PartitionKey, _ messages.Progress) bool {
 		topic := image.TopicByID(key.TopicID)
 		return key.CreatedAt <= image.Offset() && (topic == nil || topic.CreatedAt != key.CreatedAt)
 	})
-	if old := ps.progress.Swap(&t); maps.Equal(*old, t) {
+	if old := m.progress.Swap(&t); maps.Equal(*old, t) {
 		return nil
 	}
 	encoded, err := t.Encode()
@@ -158,19 +158,19 @@ func (w worker) reconcileProgress(endOffset int64) {
 }
 
 // LoadProgress reads the table that SaveProgress wrote. It logs and ignores a damaged file.
-func (ps *Manager) LoadProgress(file string) {
+func (m *Manager) LoadProgress(file string) {
 	loaded := ProgressTable{}
 	encoded, err := os.ReadFile(file)
 	if err == nil {
 		err = loaded.Merge(encoded)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		ps.config.Log.Warn("cannot read the mirror progress file; lag and RPO may be outdated until the source responds", zap.String("file", file), zap.Error(err))
+		m.config.Log.Warn("cannot read the mirror progress file; lag and RPO may be outdated until the source responds", zap.String("file", file), zap.Error(err))
 	}
-	ps.progress.Store(&loaded)
+	m.progress.Store(&loaded)
 }
 
 // ProgressInterval returns how long to wait between two calls of SaveProgress.
-func (ps *Manager) ProgressInterval() time.Duration {
-	return max(progressIntervalMin, time.Duration(len(*ps.progress.Load()))*progressIntervalPerRow)
+func (m *Manager) ProgressInterval() time.Duration {
+	return max(progressIntervalMin, time.Duration(len(*m.progress.Load()))*progressIntervalPerRow)
 }

@@ -118,46 +118,46 @@ type memoryNode struct {
 	bus        *actortest.LocalBus
 }
 
-func (c *memoryNode) start(t *testing.T, replicas func(messages.TopicPartition) (Replica, error)) *fakeFetchers {
+func (m *memoryNode) start(t *testing.T, replicas func(messages.TopicPartition) (Replica, error)) *fakeFetchers {
 	t.Helper()
 	system, fetchers := actors.NewSystem(zap.NewNop()), &fakeFetchers{assigned: map[messages.TopicPartition]fetch.Assignment{}}
-	c.bus = &actortest.LocalBus{}
+	m.bus = &actortest.LocalBus{}
 	states := coordinator.New(t.Context(), coordinator.Config{
-		System: system, Node: 1, Server: c.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
-		Replica: func(messages.TopicPartition) (shard.Replica, error) { return c.log, nil },
+		System: system, Node: 1, Server: m.bus, Clock: clock.Wall{}, Log: zap.NewNop(),
+		Replica: func(messages.TopicPartition) (shard.Replica, error) { return m.log, nil },
 	})
-	states.Apply(c.image, nil)
-	c.partitions = NewManager(t.Context(), Config{
-		System: system, Node: 1, Source: &fakeSource{lastMirrorEpoch: messages.NoEpoch}, Bumper: c, States: c, Clock: clock.Wall{}, Log: zap.NewNop(),
+	states.Apply(m.image, nil)
+	m.partitions = NewManager(t.Context(), Config{
+		System: system, Node: 1, Source: &fakeSource{lastMirrorEpoch: messages.NoEpoch}, Bumper: m, States: m, Clock: clock.Wall{}, Log: zap.NewNop(),
 		Fetchers: fetchers, Replica: replicas, Policy: fsm.DefaultRetryPolicy, Random: func() float64 { return 0 },
 	})
 	t.Cleanup(func() {
-		require.NoError(t, errors.Join(c.partitions.Close(), states.Close()))
+		require.NoError(t, errors.Join(m.partitions.Close(), states.Close()))
 		system.Shutdown()
 	})
 	return fetchers
 }
 
-func (c *memoryNode) ReadMirrorStates(ctx context.Context, _ string, body []byte) ([]byte, error) {
-	c.requests.Add(1)
-	return c.bus.Request(ctx, c.bus.MirrorRead(0, 5), body)
+func (m *memoryNode) ReadMirrorStates(ctx context.Context, _ string, body []byte) ([]byte, error) {
+	m.requests.Add(1)
+	return m.bus.Request(ctx, m.bus.MirrorRead(0, 5), body)
 }
 
-func (c *memoryNode) WriteMirrorStates(ctx context.Context, _ string, body []byte) ([]byte, error) {
-	c.requests.Add(1)
-	return c.bus.Request(ctx, c.bus.MirrorWrite(0, 5), body)
+func (m *memoryNode) WriteMirrorStates(ctx context.Context, _ string, body []byte) ([]byte, error) {
+	m.requests.Add(1)
+	return m.bus.Request(ctx, m.bus.MirrorWrite(0, 5), body)
 }
 
-func (c *memoryNode) Bump(_ context.Context, bumps []messages.EpochBump) ([]error, error) {
-	c.bumps.Add(1)
+func (m *memoryNode) Bump(_ context.Context, bumps []messages.EpochBump) ([]error, error) {
+	m.bumps.Add(1)
 	for _, b := range bumps {
-		c.replicas[b.Partition].raiseEpoch(6)
+		m.replicas[b.Partition].raiseEpoch(6)
 	}
 	return make([]error, len(bumps)), nil
 }
 
-func (c *memoryNode) countInState(s messages.State) (n int) {
-	c.partitions.Range(func(h *Handle) bool {
+func (m *memoryNode) countInState(s messages.State) (n int) {
+	m.partitions.Range(func(h *Handle) bool {
 		if st := h.Status(); st.State == s && !st.Writing {
 			n++
 		}

@@ -36,105 +36,105 @@ type partitionWatch struct {
 type recheck struct{ tp messages.TopicPartition }
 
 // Receive implements [actor.Actor].
-func (p *supervisor) Receive(c actor.Context) {
+func (s *supervisor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case imageApplied:
-		p.apply(c, m)
+		s.apply(c, m)
 	case *actor.Terminated:
-		if tp, ok := p.ids[m.Who.GetId()]; ok {
-			delete(p.ids, m.Who.GetId())
-			delete(p.stopping, tp)
-			p.recheck(c, tp)
+		if tp, ok := s.ids[m.Who.GetId()]; ok {
+			delete(s.ids, m.Who.GetId())
+			delete(s.stopping, tp)
+			s.recheck(c, tp)
 		}
 	case recheck:
-		p.recheck(c, m.tp)
+		s.recheck(c, m.tp)
 	case *actor.Stopping, *actor.Restarting:
-		for _, w := range p.watches {
+		for _, w := range s.watches {
 			w.cancel()
 		}
-		clear(p.watches)
+		clear(s.watches)
 	}
 }
 
-func (p *supervisor) recheck(c actor.Context, tp messages.TopicPartition) {
-	if t := p.image.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) {
-		p.reconcile(c, t, tp.Partition)
+func (s *supervisor) recheck(c actor.Context, tp messages.TopicPartition) {
+	if t := s.image.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) {
+		s.reconcile(c, t, tp.Partition)
 	}
 }
 
-func (p *supervisor) apply(c actor.Context, m imageApplied) {
-	toggled := p.image != nil && p.image.MirrorVersion() != m.image.MirrorVersion()
-	previous := cmp.Or(p.image, m.image)
-	p.image = m.image
+func (s *supervisor) apply(c actor.Context, m imageApplied) {
+	toggled := s.image != nil && s.image.MirrorVersion() != m.image.MirrorVersion()
+	previous := cmp.Or(s.image, m.image)
+	s.image = m.image
 	if m.topics != nil && !toggled {
 		for name := range m.topics {
-			p.reconcileTopic(c, name, previous)
+			s.reconcileTopic(c, name, previous)
 		}
 		return
 	}
 	for _, t := range m.image.Topics() {
-		p.reconcileTopic(c, t.Name, previous)
+		s.reconcileTopic(c, t.Name, previous)
 	}
-	for tp, h := range p.children {
+	for tp, h := range s.children {
 		if m.image.Topic(tp.Topic) == nil {
-			p.stop(c, h)
+			s.stop(c, h)
 		}
 	}
-	for tp := range p.watches {
+	for tp := range s.watches {
 		if m.image.Topic(tp.Topic) == nil {
-			p.unwatch(tp)
+			s.unwatch(tp)
 		}
 	}
 }
 
 // reconcileTopic starts and stops the actors of a topic, including those of partitions that
 // exist only in the previous image.
-func (p *supervisor) reconcileTopic(c actor.Context, name string, previous *metadata.Image) {
+func (s *supervisor) reconcileTopic(c actor.Context, name string, previous *metadata.Image) {
 	count := 0
-	if t := p.image.Topic(name); t != nil {
+	if t := s.image.Topic(name); t != nil {
 		count = len(t.Partitions)
 		for n := range t.Partitions {
-			p.reconcile(c, t, int32(n))
+			s.reconcile(c, t, int32(n))
 		}
 	}
 	old := previous.Topic(name)
 	for n := count; old != nil && n < len(old.Partitions); n++ {
 		tp := messages.TopicPartition{Topic: name, Partition: int32(n)}
-		p.unwatch(tp)
-		if h := p.children[tp]; h != nil {
-			p.stop(c, h)
+		s.unwatch(tp)
+		if h := s.children[tp]; h != nil {
+			s.stop(c, h)
 		}
 	}
 }
 
 // watchLeadership subscribes to the leadership of a partition. If the replica is unavailable, it schedules a
 // retry and returns nil.
-func (p *supervisor) watchLeadership(c actor.Context, tp messages.TopicPartition) *partitionWatch {
-	config := p.manager.config
+func (s *supervisor) watchLeadership(c actor.Context, tp messages.TopicPartition) *partitionWatch {
+	config := s.manager.config
 	replica, err := config.Replica(tp)
 	if err != nil {
-		p.unwatch(tp)
+		s.unwatch(tp)
 		config.Log.Error("cannot start mirror partition: its replica is unavailable", zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition), zap.Error(err))
 		actors.SendAfter(c, config.Clock, replicaRetryDelay, recheck{tp: tp})
 		return nil
 	}
-	w := p.watches[tp]
+	w := s.watches[tp]
 	if w == nil || w.replica != replica {
-		p.unwatch(tp)
+		s.unwatch(tp)
 		w = &partitionWatch{replica: replica, cancel: actors.WatchLeadership(c, replica, recheck{tp: tp})}
-		p.watches[tp] = w
+		s.watches[tp] = w
 	}
 	return w
 }
 
 // leaderReplica returns the local replica and its LeadershipVersion if the metadata image assigns
 // the partition to this node and the replica confirms that it leads. Otherwise it returns nil.
-func (p *supervisor) leaderReplica(c actor.Context, tp messages.TopicPartition, led bool) (Replica, uint64) {
+func (s *supervisor) leaderReplica(c actor.Context, tp messages.TopicPartition, led bool) (Replica, uint64) {
 	if !led {
-		p.unwatch(tp)
+		s.unwatch(tp)
 		return nil, 0
 	}
-	w := p.watchLeadership(c, tp)
+	w := s.watchLeadership(c, tp)
 	if w == nil {
 		return nil, 0
 	}
@@ -145,36 +145,36 @@ func (p *supervisor) leaderReplica(c actor.Context, tp messages.TopicPartition, 
 	return w.replica, term
 }
 
-func (p *supervisor) unwatch(tp messages.TopicPartition) {
-	if w := p.watches[tp]; w != nil {
+func (s *supervisor) unwatch(tp messages.TopicPartition) {
+	if w := s.watches[tp]; w != nil {
 		w.cancel()
-		delete(p.watches, tp)
+		delete(s.watches, tp)
 	}
 }
 
-func (p *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
+func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	part := t.Partitions[n]
 	tp := messages.TopicPartition{Topic: t.Name, Partition: n}
 	want := assignment{
 		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch, replicas: len(part.Replicas),
-		throttled: actors.Throttled(t.Configs[config.MirrorThrottledReplicas], n, p.manager.config.Node),
+		throttled: actors.Throttled(t.Configs[config.MirrorThrottledReplicas], n, s.manager.config.Node),
 	}
-	replica, term := p.leaderReplica(c, tp, part.Leader == p.manager.config.Node && NeedsActors(p.image, t))
+	replica, term := s.leaderReplica(c, tp, part.Leader == s.manager.config.Node && NeedsActors(s.image, t))
 	led := replica != nil
-	h := p.children[tp]
+	h := s.children[tp]
 	switch {
 	case h != nil && (!led || h.Key != want.key || h.Mirror != want.mirror || h.term != term || h.replica != replica):
 		if h.Key == want.key {
 			h.assigned.Store(&want) // if the topic has left the mirror, the stopping actor must not block writes
 		}
-		p.stop(c, h)
+		s.stop(c, h)
 	case h != nil:
 		if old := h.assigned.Swap(&want); *old != want || want.desired == messages.DesiredStopped {
 			c.Send(h.pid, assignmentChanged{})
 		}
 	case led:
-		if _, ending := p.stopping[tp]; !ending {
-			p.spawn(c, want, replica, term)
+		if _, ending := s.stopping[tp]; !ending {
+			s.spawn(c, want, replica, term)
 		}
 	}
 }
@@ -186,17 +186,17 @@ func NeedsActors(image *metadata.Image, t *metadata.Topic) bool {
 	return t.Mirror != "" && (image.MirrorVersion() >= 1 || t.Desired == messages.DesiredStopped)
 }
 
-func (p *supervisor) stop(c actor.Context, h *Handle) {
-	delete(p.children, h.TopicPartition)
-	p.manager.handles.Delete(h.TopicPartition)
-	p.stopping[h.TopicPartition] = struct{}{}
-	p.ids[h.pid.GetId()] = h.TopicPartition
+func (s *supervisor) stop(c actor.Context, h *Handle) {
+	delete(s.children, h.TopicPartition)
+	s.manager.handles.Delete(h.TopicPartition)
+	s.stopping[h.TopicPartition] = struct{}{}
+	s.ids[h.pid.GetId()] = h.TopicPartition
 	c.Watch(h.pid)
 	c.Send(h.pid, resign{})
 }
 
-func (p *supervisor) spawn(c actor.Context, a assignment, replica Replica, term uint64) {
-	ps := p.manager
+func (s *supervisor) spawn(c actor.Context, a assignment, replica Replica, term uint64) {
+	ps := s.manager
 	h := &Handle{TopicPartition: a.tp, Mirror: a.mirror, Key: a.key, replica: replica, term: term, lag: fetch.NewLag()}
 	h.assigned.Store(&a)
 	h.pid = c.SpawnPrefix(actors.Props(ps.config.Clock, ps.config.Log, func() actor.Actor {
@@ -206,9 +206,9 @@ func (p *supervisor) spawn(c actor.Context, a assignment, replica Replica, term 
 			log: ps.config.Log.Named("partition").With(zap.String(messages.FieldMirror, a.mirror),
 				zap.String(messages.FieldTopic, a.tp.Topic), zap.Int32(messages.FieldPartition, a.tp.Partition)),
 		}
-		w.ctx, w.cancel = context.WithCancel(p.ctx)
+		w.ctx, w.cancel = context.WithCancel(s.ctx)
 		return w
 	}), "partition-"+a.tp.String())
-	p.children[a.tp] = h
+	s.children[a.tp] = h
 	ps.handles.Store(a.tp, h)
 }

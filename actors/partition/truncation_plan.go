@@ -186,14 +186,14 @@ func visitHeaders(log persistence.Log, offset int64, visit func(batch.Header)) (
 
 // PlanStart determines what starting the mirror would truncate from the partition given by
 // row.Topic and row.Partition, and stores the result in row. It does not change the log.
-func (ps *Manager) PlanStart(ctx context.Context, mirror string, facts StartFacts, row *messages.PlannedStart) error {
+func (m *Manager) PlanStart(ctx context.Context, mirror string, facts StartFacts, row *messages.PlannedStart) error {
 	tp := messages.TopicPartition{Topic: row.Topic, Partition: row.Partition}
-	replica, err := ps.config.Replica(tp)
+	replica, err := m.config.Replica(tp)
 	if err != nil {
 		return err
 	}
 	row.LogEnd, row.LastMirrorEpoch = replica.State().End, facts.Source.At(tp.Partition)
-	w := worker{manager: ps, replica: replica, tp: tp, mirror: mirror}
+	w := worker{manager: m, replica: replica, tp: tp, mirror: mirror}
 	plan, err := w.planTruncation(ctx, facts)
 	if err != nil {
 		return err

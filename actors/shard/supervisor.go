@@ -44,53 +44,53 @@ type supervisor struct {
 }
 
 // Receive implements [actor.Actor].
-func (p *supervisor) Receive(c actor.Context) {
+func (s *supervisor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case imageApplied:
-		p.apply(c, m.image)
+		s.apply(c, m.image)
 		if m.prune {
-			for _, ref := range p.set.Running() {
+			for _, ref := range s.set.Running() {
 				c.Send(ref.pid, Prune{})
 			}
 		}
 	case leadershipChanged:
-		p.reconcile(c, m.number)
+		s.reconcile(c, m.number)
 	case *actor.Stopping, *actor.Restarting:
-		for _, a := range p.assigned {
+		for _, a := range s.assigned {
 			a.unwatch()
 		}
-		clear(p.assigned)
-		for _, ref := range *p.set.running.Swap(&map[int32]*Ref{}) {
+		clear(s.assigned)
+		for _, ref := range *s.set.running.Swap(&map[int32]*Ref{}) {
 			ref.cancel() // protoactor stops the actor together with its parent
 		}
 	}
 }
 
-func (p *supervisor) apply(c actor.Context, image *metadata.Image) {
+func (s *supervisor) apply(c actor.Context, image *metadata.Image) {
 	keep := map[int32]bool{}
-	if t := image.Topic(p.set.config.Topic); t != nil {
+	if t := image.Topic(s.set.config.Topic); t != nil {
 		for n := range int32(len(t.Partitions)) {
-			keep[n] = t.Partitions[n].Leader == p.set.config.Node && p.assign(c, t, n)
+			keep[n] = t.Partitions[n].Leader == s.set.config.Node && s.assign(c, t, n)
 		}
 	}
-	for n, a := range p.assigned {
+	for n, a := range s.assigned {
 		if !keep[n] {
 			a.unwatch()
-			delete(p.assigned, n)
+			delete(s.assigned, n)
 		}
-		p.reconcile(c, n)
+		s.reconcile(c, n)
 	}
 }
 
 // assign records that this node should lead partition n. It returns false if the replica is not
 // open, in which case the next image retries.
-func (p *supervisor) assign(c actor.Context, t *metadata.Topic, n int32) bool {
-	local, err := p.set.config.Replica(messages.TopicPartition{Topic: t.Name, Partition: n})
+func (s *supervisor) assign(c actor.Context, t *metadata.Topic, n int32) bool {
+	local, err := s.set.config.Replica(messages.TopicPartition{Topic: t.Name, Partition: n})
 	if err != nil {
-		p.set.config.Log.Error("cannot start coordinator shard: its replica is unavailable", zap.String(messages.FieldTopic, t.Name), zap.Int32("shard", n), zap.Error(err))
+		s.set.config.Log.Error("cannot start coordinator shard: its replica is unavailable", zap.String(messages.FieldTopic, t.Name), zap.Int32("shard", n), zap.Error(err))
 		return false
 	}
-	a, known := p.assigned[n]
+	a, known := s.assigned[n]
 	if a.replica != local {
 		if known {
 			a.unwatch()
@@ -98,43 +98,43 @@ func (p *supervisor) assign(c actor.Context, t *metadata.Topic, n int32) bool {
 		a.replica, a.unwatch = local, actors.WatchLeadership(c, local, leadershipChanged{number: n})
 	}
 	a.key, a.epoch = t.Key(n), t.Partitions[n].LeaderEpoch
-	p.assigned[n] = a
+	s.assigned[n] = a
 	return true
 }
 
 // reconcile starts or stops the actor of shard n. Every term gets a new actor, because another
 // node may have written to the log between two terms.
-func (p *supervisor) reconcile(c actor.Context, n int32) {
-	a, leads := p.assigned[n]
+func (s *supervisor) reconcile(c actor.Context, n int32) {
+	a, leads := s.assigned[n]
 	current := term{key: a.key, epoch: a.epoch}
 	if leads {
 		current.leadership, leads = actors.Leading(a.replica)
 	}
-	if ref := p.set.Running()[n]; ref != nil {
+	if ref := s.set.Running()[n]; ref != nil {
 		if leads && ref.term == current {
 			return
 		}
-		p.setRunningShard(n, nil)
+		s.setRunningShard(n, nil)
 		ref.cancel()
 		c.Stop(ref.pid)
 	}
 	if !leads {
 		return
 	}
-	cfg := p.set.config
-	ctx, cancel := context.WithCancel(p.ctx)
+	cfg := s.set.config
+	ctx, cancel := context.WithCancel(s.ctx)
 	log := cfg.Log.Named(cfg.Name).With(zap.Int32("shard", n), zap.Int32(messages.FieldEpoch, a.epoch))
 	pid := c.SpawnPrefix(actors.Props(cfg.Clock, cfg.Log, func() actor.Actor {
-		return cfg.NewActor(Env{Number: n, Epoch: a.epoch, Replica: a.replica, Log: log, set: p.set, ctx: ctx})
+		return cfg.NewActor(Env{Number: n, Epoch: a.epoch, Replica: a.replica, Log: log, set: s.set, ctx: ctx})
 	}), fmt.Sprintf("%s-%d", cfg.Name, n))
-	p.setRunningShard(n, &Ref{root: cfg.System.Root, pid: pid, term: current, stopped: ctx.Done(), cancel: cancel})
+	s.setRunningShard(n, &Ref{root: cfg.System.Root, pid: pid, term: current, stopped: ctx.Done(), cancel: cancel})
 }
 
-func (p *supervisor) setRunningShard(n int32, ref *Ref) {
-	next := maps.Clone(p.set.Running())
+func (s *supervisor) setRunningShard(n int32, ref *Ref) {
+	next := maps.Clone(s.set.Running())
 	delete(next, n)
 	if ref != nil {
 		next[n] = ref
 	}
-	p.set.running.Store(&next)
+	s.set.running.Store(&next)
 }

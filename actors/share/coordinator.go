@@ -64,30 +64,30 @@ func New(ctx context.Context, config Config) *Coordinator {
 // Apply updates the actors to match a metadata image that the replicas have already applied.
 // Images must be passed in order. topics names the changed topics, and nil means all. Apply does
 // not block.
-func (s *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
-	s.states.Apply(image, s.states.DeletesTopic(image, topics))
+func (c *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
+	c.states.Apply(image, c.states.DeletesTopic(image, topics))
 }
 
 // Close stops all shards and waits for their workers. It is idempotent.
-func (s *Coordinator) Close() error { return s.states.Close() }
+func (c *Coordinator) Close() error { return c.states.Close() }
 
 // HandleQuery serves an encoded pb.Query from any node of the cluster.
-func (s *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, error) {
+func (c *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, error) {
 	var q pb.Query
 	if err := proto.Unmarshal(msg, &q); err != nil {
 		return nil, fmt.Errorf("%w: decode query: %w", messages.ErrInvalidRequest, err)
 	}
 	switch kind := q.GetQuery().(type) {
 	case *pb.Query_ShareStates:
-		result, err := s.serveStates(ctx, kind.ShareStates)
+		result, err := c.serveStates(ctx, kind.ShareStates)
 		if err != nil {
 			return nil, err
 		}
 		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_ShareStates{ShareStates: result}})
 	case *pb.Query_FollowShareGroups:
-		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: s.storeMirroredOffsets(ctx, kind.FollowShareGroups)}})
+		return proto.Marshal(&pb.QueryResult{Result: &pb.QueryResult_FollowedGroups{FollowedGroups: c.storeMirroredOffsets(ctx, kind.FollowShareGroups)}})
 	case *pb.Query_ClampOffsets:
-		return nil, s.clampStartOffsets(ctx, kind.ClampOffsets)
+		return nil, c.clampStartOffsets(ctx, kind.ClampOffsets)
 	default:
 		return nil, fmt.Errorf("%w: the share coordinator does not support this query", messages.ErrInvalidRequest)
 	}
@@ -95,8 +95,8 @@ func (s *Coordinator) HandleQuery(ctx context.Context, msg []byte) ([]byte, erro
 
 // DescribeOffsets returns a share group that this node coordinates and its state for each partition. The
 // error wraps ErrUnknownGroup if the group does not exist.
-func (s *Coordinator) DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error) {
-	described, err := callGroup[*groups.LookupShareResponse](ctx, s.config.Groups, groups.LookupShare{Group: group})
+func (c *Coordinator) DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error) {
+	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
 		err = described.Err
 	}
@@ -109,15 +109,15 @@ func (s *Coordinator) DescribeOffsets(ctx context.Context, group string) (*group
 			keys = append(keys, groups.ShareKey{Group: group, Topic: t.ID, Partition: p})
 		}
 	}
-	states, err := s.requestStates(ctx, groups.ShareStates{Get: keys})
+	states, err := c.requestStates(ctx, groups.ShareStates{Get: keys})
 	return described, states, err
 }
 
 // Alter resets the start offsets of a share group, creating the group if necessary. It fails with
 // ErrUnknownGroup if a group of another type has that name. The caller checks that the topics
 // exist.
-func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.ShareSet) error {
-	described, err := callGroup[*groups.LookupOffsetsResponse](ctx, s.config.Groups, groups.LookupOffsets{Group: group})
+func (c *Coordinator) Alter(ctx context.Context, group string, set []groups.ShareSet) error {
+	described, err := callGroup[*groups.LookupOffsetsResponse](ctx, c.config.Groups, groups.LookupOffsets{Group: group})
 	if err == nil {
 		err = described.Err
 	}
@@ -130,7 +130,7 @@ func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 	if len(set) == 0 {
 		return nil
 	}
-	if _, err := s.requestStates(ctx, groups.ShareStates{Set: set}); err != nil {
+	if _, err := c.requestStates(ctx, groups.ShareStates{Set: set}); err != nil {
 		return err
 	}
 	byTopic := map[messages.TopicID]int{}
@@ -138,7 +138,7 @@ func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 	for _, one := range set {
 		i, ok := byTopic[one.Key.Topic]
 		if !ok {
-			t := s.config.Image().TopicByID(one.Key.Topic)
+			t := c.config.Image().TopicByID(one.Key.Topic)
 			if t == nil {
 				continue // the topic has just been deleted
 			}
@@ -148,12 +148,12 @@ func (s *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 		}
 		alter.Add[i].Partitions = append(alter.Add[i].Partitions, one.Key.Partition)
 	}
-	return s.runGroupCommand(ctx, alter)
+	return c.runGroupCommand(ctx, alter)
 }
 
 // DeleteOffsets deletes a share group's state for the given topics and reports which of them had any.
-func (s *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
-	described, err := callGroup[*groups.LookupShareResponse](ctx, s.config.Groups, groups.LookupShare{Group: group})
+func (c *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
+	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
 		err = described.Err
 	}
@@ -170,10 +170,10 @@ func (s *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []
 			keys = append(keys, shareKeysOf(group, t)...)
 		}
 	}
-	if err := s.runGroupCommand(ctx, groups.AlterShare{Group: group, Remove: topics}); err != nil {
+	if err := c.runGroupCommand(ctx, groups.AlterShare{Group: group, Remove: topics}); err != nil {
 		return nil, err
 	}
-	_, err = s.requestStates(ctx, groups.ShareStates{Forget: keys})
+	_, err = c.requestStates(ctx, groups.ShareStates{Forget: keys})
 	return had, err
 }
 
@@ -187,29 +187,29 @@ func shareKeysOf(group string, t groups.ShareTopic) []groups.ShareKey {
 
 // Delete deletes a share group with its states. The error wraps ErrUnknownGroup if there
 // is none.
-func (s *Coordinator) Delete(ctx context.Context, group string) error {
-	described, err := callGroup[*groups.LookupShareResponse](ctx, s.config.Groups, groups.LookupShare{Group: group})
+func (c *Coordinator) Delete(ctx context.Context, group string) error {
+	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
 		err = described.Err
 	}
 	if err != nil {
 		return err
 	}
-	if err := s.runGroupCommand(ctx, groups.Delete{Group: group}); err != nil {
+	if err := c.runGroupCommand(ctx, groups.Delete{Group: group}); err != nil {
 		return err
 	}
 	var keys []groups.ShareKey
 	for _, t := range described.Topics {
 		keys = append(keys, shareKeysOf(group, t)...)
 	}
-	if _, err := s.requestStates(ctx, groups.ShareStates{Forget: keys}); err != nil {
-		s.config.Log.Warn("cannot remove the partition states of a deleted share group", zap.String("group", group), zap.Error(err))
+	if _, err := c.requestStates(ctx, groups.ShareStates{Forget: keys}); err != nil {
+		c.config.Log.Warn("cannot remove the partition states of a deleted share group", zap.String("group", group), zap.Error(err))
 	}
 	return nil
 }
 
-func (s *Coordinator) runGroupCommand(ctx context.Context, req groups.Request) error {
-	d, err := callGroup[*groups.Done](ctx, s.config.Groups, req)
+func (c *Coordinator) runGroupCommand(ctx context.Context, req groups.Request) error {
+	d, err := callGroup[*groups.Done](ctx, c.config.Groups, req)
 	if err == nil {
 		err = d.Err
 	}
@@ -226,11 +226,11 @@ func callGroup[A groups.Response](ctx context.Context, gs GroupCoordinator, req 
 
 // storeMirroredOffsets stores start offsets that a mirror has copied and clamped to the local logs. It
 // skips groups that have a different type in this cluster.
-func (s *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
+func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
-		err := s.Alter(ctx, g.GetGroup(), s.startOffsetUpdates(q.GetMirror(), g))
+		err := c.Alter(ctx, g.GetGroup(), c.startOffsetUpdates(q.GetMirror(), g))
 		other := errors.Is(err, messages.ErrUnknownGroup)
 		if other {
 			err = nil
@@ -240,9 +240,9 @@ func (s *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGrou
 	return out
 }
 
-func (s *Coordinator) startOffsetUpdates(mirror string, g *pb.GroupOffsets) []groups.ShareSet {
+func (c *Coordinator) startOffsetUpdates(mirror string, g *pb.GroupOffsets) []groups.ShareSet {
 	var out []groups.ShareSet
-	image := s.states.Image()
+	image := c.states.Image()
 	for _, o := range g.GetOffsets() {
 		t := image.Topic(o.GetTopic())
 		if t == nil || t.Mirror != mirror || t.Desired != messages.DesiredActive || int(o.GetPartition()) >= len(t.Partitions) {
@@ -253,13 +253,13 @@ func (s *Coordinator) startOffsetUpdates(mirror string, g *pb.GroupOffsets) []gr
 	return out
 }
 
-func (s *Coordinator) clampStartOffsets(ctx context.Context, q *pb.ClampOffsets) error {
-	t := s.config.Image().Topic(q.GetTopic())
+func (c *Coordinator) clampStartOffsets(ctx context.Context, q *pb.ClampOffsets) error {
+	t := c.config.Image().Topic(q.GetTopic())
 	if t == nil {
 		return nil
 	}
 	limit := &groups.ShareSet{Key: groups.ShareKey{Topic: t.ID, Partition: q.GetPartition()}, Start: q.GetEnd()}
-	return s.states.Each(ctx, q.GetShards(), func(ctx context.Context, ref *shard.Ref) error {
-		return s.callShard(ctx, ref, groups.ShareStates{Clamp: limit}).Err
+	return c.states.Each(ctx, q.GetShards(), func(ctx context.Context, ref *shard.Ref) error {
+		return c.callShard(ctx, ref, groups.ShareStates{Clamp: limit}).Err
 	})
 }

@@ -16,15 +16,15 @@ const stateRequestTimeout = 10 * time.Second
 
 // requestStates splits a request among the nodes that coordinate its keys and merges their
 // responses.
-func (s *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (map[groups.ShareKey]groups.ShareState, error) {
+func (c *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (map[groups.ShareKey]groups.ShareState, error) {
 	out := map[groups.ShareKey]groups.ShareState{}
 	if len(r.Set)+len(r.Forget)+len(r.Get) == 0 {
 		return out, nil
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 	defer cancel()
-	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", s.config.Node), ClientID: "shares"}
-	t, err := actors.InternalTopics{Image: s.config.Image, Submit: s.config.Submit, Clock: s.config.Clock}.Ensure(ctx, who, messages.ShareGroupStateTopic)
+	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", c.config.Node), ClientID: "shares"}
+	t, err := actors.InternalTopics{Image: c.config.Image, Submit: c.config.Submit, Clock: c.config.Clock}.Ensure(ctx, who, messages.ShareGroupStateTopic)
 	if err != nil {
 		return nil, err
 	}
@@ -53,8 +53,8 @@ func (s *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (
 			return nil, fmt.Errorf("share states: %w", messages.ErrCoordinatorNotAvailable)
 		}
 		q := &pb.Query{Query: &pb.Query_ShareStates{ShareStates: encodeShareStates(*part)}}
-		err := actors.RetryUntilReady(ctx, s.config.Clock, func() error {
-			res, err := s.peers.Query(ctx, node, actors.SharesActor, q)
+		err := actors.RetryUntilReady(ctx, c.config.Clock, func() error {
+			res, err := c.peers.Query(ctx, node, actors.SharesActor, q)
 			for i, st := range res.GetShareStates().GetStates() {
 				out[part.Get[i]] = groups.ShareState{Start: st.GetStart(), StateEpoch: st.GetStateEpoch(), LeaderEpoch: st.GetLeaderEpoch()}
 			}
@@ -68,7 +68,7 @@ func (s *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (
 }
 
 // serveStates executes a request on this node's shards.
-func (s *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.ShareStatesResult, error) {
+func (c *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.ShareStatesResult, error) {
 	r, err := decodeShareStates(q)
 	if err != nil {
 		return nil, err
@@ -79,7 +79,7 @@ func (s *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 	}
 	parts := map[*shard.Ref]*part{}
 	of := func(k groups.ShareKey) (*part, error) {
-		ref, err := s.states.ForKey(k.String())
+		ref, err := c.states.ForKey(k.String())
 		if err != nil {
 			return nil, err
 		}
@@ -111,7 +111,7 @@ func (s *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 	}
 	out := &pb.ShareStatesResult{States: make([]*pb.ShareState, len(r.Get))}
 	for ref, p := range parts {
-		a := s.callShard(ctx, ref, p.req)
+		a := c.callShard(ctx, ref, p.req)
 		if a.Err != nil {
 			return nil, a.Err
 		}
@@ -123,7 +123,7 @@ func (s *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 	return out, nil
 }
 
-func (s *Coordinator) callShard(ctx context.Context, ref *shard.Ref, r groups.ShareStates) *groups.ShareStatesResponse {
+func (c *Coordinator) callShard(ctx context.Context, ref *shard.Ref, r groups.ShareStates) *groups.ShareStatesResponse {
 	resp, err := shard.Call[*groups.ShareStatesResponse](ctx, ref, r, nil)
 	if err != nil {
 		return &groups.ShareStatesResponse{Err: err}

@@ -97,11 +97,11 @@ func txnImage(t *testing.T, epoch int32, mirror string) *metadata.Image {
 }
 
 // call sends a request and retries on the errors that a Kafka client would retry.
-func (w *fixture) call(req txns.Request) txns.Response {
-	w.t.Helper()
+func (f *fixture) call(req txns.Request) txns.Response {
+	f.t.Helper()
 	var a txns.Response
-	require.Eventually(w.t, func() bool {
-		a = w.coordinator.Handle(w.t.Context(), req)
+	require.Eventually(f.t, func() bool {
+		a = f.coordinator.Handle(f.t.Context(), req)
 		var err error
 		switch a := a.(type) {
 		case *txns.Initialized:
@@ -119,19 +119,19 @@ func (w *fixture) call(req txns.Request) txns.Response {
 	return a
 }
 
-func (w *fixture) awaitStatus(want txns.Status) {
-	w.t.Helper()
-	require.Eventually(w.t, func() bool {
-		return w.call(txns.Describe{Txn: "x"}).(*txns.Described).Status == want
+func (f *fixture) awaitStatus(want txns.Status) {
+	f.t.Helper()
+	require.Eventually(f.t, func() bool {
+		return f.call(txns.Describe{Txn: "x"}).(*txns.Described).Status == want
 	}, 10*time.Second, time.Millisecond)
 }
 
-func (w *fixture) begin() txns.Producer {
-	w.t.Helper()
-	in := w.call(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Initialized)
-	require.NoError(w.t, in.Err)
-	added := w.call(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}).(*txns.Added)
-	require.NoError(w.t, added.Err)
+func (f *fixture) begin() txns.Producer {
+	f.t.Helper()
+	in := f.call(txns.Init{Txn: "x", TimeoutMillis: 60_000, Producer: txns.None()}).(*txns.Initialized)
+	require.NoError(f.t, in.Err)
+	added := f.call(txns.Add{Txn: "x", Producer: in.Producer, Version: txns.V2, Partitions: []messages.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}).(*txns.Added)
+	require.NoError(f.t, added.Err)
 	return in.Producer
 }
 
@@ -163,11 +163,11 @@ func TestMarkersAreRetried(t *testing.T) {
 }
 
 // initError waits for the shard to load and returns the error of an Init request.
-func (w *fixture) initError(req txns.Request) error {
-	w.t.Helper()
+func (f *fixture) initError(req txns.Request) error {
+	f.t.Helper()
 	var err error
-	require.Eventually(w.t, func() bool {
-		in, ok := w.coordinator.Handle(w.t.Context(), req).(*txns.Initialized)
+	require.Eventually(f.t, func() bool {
+		in, ok := f.coordinator.Handle(f.t.Context(), req).(*txns.Initialized)
 		err = in.Err
 		return ok && !errors.Is(err, messages.ErrCoordinatorLoading) && !errors.Is(err, messages.ErrNotCoordinator)
 	}, 10*time.Second, time.Millisecond)

@@ -109,12 +109,12 @@ func (*typeIndex) hasRule(entries []entry, requester messages.Requester, op mess
 }
 
 // isNameDenied reports whether name is denied by the given literal entries or by a prefixed ACL.
-func (k *typeIndex) isNameDenied(requester messages.Requester, op messages.ACLOperation, name string, literal []entry) bool {
-	if k.hasRule(literal, requester, op, true) {
+func (i *typeIndex) isNameDenied(requester messages.Requester, op messages.ACLOperation, name string, literal []entry) bool {
+	if i.hasRule(literal, requester, op, true) {
 		return true
 	}
-	for _, n := range k.lengths {
-		if n <= len(name) && k.hasRule(k.prefixed[name[:n]], requester, op, true) {
+	for _, n := range i.lengths {
+		if n <= len(name) && i.hasRule(i.prefixed[name[:n]], requester, op, true) {
 			return true
 		}
 	}

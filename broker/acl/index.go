@@ -65,8 +65,8 @@ func newIndex(acls []metadata.StoredACL) *index {
 
 // builtFrom reports whether the index was built from acls. Images are immutable, so comparing slice
 // identity is enough.
-func (x *index) builtFrom(acls []metadata.StoredACL) bool {
-	return x != nil && len(x.source) == len(acls) && (len(acls) == 0 || &x.source[0] == &acls[0])
+func (i *index) builtFrom(acls []metadata.StoredACL) bool {
+	return i != nil && len(i.source) == len(acls) && (len(acls) == 0 || &i.source[0] == &acls[0])
 }
 
 // verdict accumulates the effect of the ACLs that match a resource.
@@ -86,14 +86,14 @@ func (v *verdict) add(entries []entry, who messages.Requester, op messages.ACLOp
 	}
 }
 
-func (k *typeIndex) evaluate(who messages.Requester, op messages.ACLOperation, name string) (v verdict) {
-	v.add(k.literal[name], who, op)
+func (i *typeIndex) evaluate(who messages.Requester, op messages.ACLOperation, name string) (v verdict) {
+	v.add(i.literal[name], who, op)
 	if name != messages.ACLWildcard {
-		v.add(k.literal[messages.ACLWildcard], who, op)
+		v.add(i.literal[messages.ACLWildcard], who, op)
 	}
-	for _, n := range k.lengths {
+	for _, n := range i.lengths {
 		if n <= len(name) {
-			v.add(k.prefixed[name[:n]], who, op)
+			v.add(i.prefixed[name[:n]], who, op)
 		}
 	}
 	return v

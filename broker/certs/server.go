@@ -40,14 +40,14 @@ type Server struct {
 // no file.
 type fileStamps [2]os.FileInfo
 
-func (a fileStamps) same(b fileStamps) bool {
-	for i := range a {
+func (s fileStamps) same(b fileStamps) bool {
+	for i := range s {
 		switch {
-		case a[i] == nil || b[i] == nil:
-			if a[i] != b[i] {
+		case s[i] == nil || b[i] == nil:
+			if s[i] != b[i] {
 				return false
 			}
-		case !os.SameFile(a[i], b[i]), a[i].Size() != b[i].Size(), !a[i].ModTime().Equal(b[i].ModTime()):
+		case !os.SameFile(s[i], b[i]), s[i].Size() != b[i].Size(), !s[i].ModTime().Equal(b[i].ModTime()):
 			return false
 		}
 	}

@@ -83,19 +83,19 @@ func ForClient(img *metadata.Image, who messages.Requester, quotaName string) (s
 }
 
 // Take consumes amount tokens and returns the resulting throttle time.
-func (q *Limiter) Take(now time.Time, s Quota, amount float64) time.Duration {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	b := q.bucketLocked(now, s)
+func (l *Limiter) Take(now time.Time, s Quota, amount float64) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.bucketLocked(now, s)
 	b.tokens -= amount
 	return throttleTime(b, s)
 }
 
 // Delay returns the current throttle time without consuming tokens.
-func (q *Limiter) Delay(now time.Time, s Quota) time.Duration {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return throttleTime(q.bucketLocked(now, s), s)
+func (l *Limiter) Delay(now time.Time, s Quota) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return throttleTime(l.bucketLocked(now, s), s)
 }
 
 func throttleTime(b *bucket, s Quota) time.Duration {
@@ -110,15 +110,15 @@ func throttleTime(b *bucket, s Quota) time.Duration {
 }
 
 // bucketLocked returns the quota's bucket, refilled up to now.
-func (q *Limiter) bucketLocked(now time.Time, s Quota) *bucket {
-	full := s.Rate * q.window.Seconds()
-	b := q.buckets[s.key]
+func (l *Limiter) bucketLocked(now time.Time, s Quota) *bucket {
+	full := s.Rate * l.window.Seconds()
+	b := l.buckets[s.key]
 	if b == nil {
-		if len(q.buckets) >= bucketsMax {
-			q.dropIdleLocked(now)
+		if len(l.buckets) >= bucketsMax {
+			l.dropIdleLocked(now)
 		}
 		b = &bucket{tokens: full, at: now}
-		q.buckets[s.key] = b
+		l.buckets[s.key] = b
 	}
 	if passed := now.Sub(b.at).Seconds(); passed > 0 {
 		b.tokens, b.at = min(full, b.tokens+passed*s.Rate), now
@@ -129,17 +129,17 @@ func (q *Limiter) bucketLocked(now time.Time, s Quota) *bucket {
 
 // dropIdleLocked evicts idle buckets, and then arbitrary ones until the map is half empty, so that
 // eviction is rare. At worst a client's throttle time is forgotten.
-func (q *Limiter) dropIdleLocked(now time.Time) {
-	for k, b := range q.buckets {
-		if now.Sub(b.at) >= q.window {
-			delete(q.buckets, k)
+func (l *Limiter) dropIdleLocked(now time.Time) {
+	for k, b := range l.buckets {
+		if now.Sub(b.at) >= l.window {
+			delete(l.buckets, k)
 		}
 	}
-	for k := range q.buckets {
-		if len(q.buckets) <= bucketsMax/2 {
+	for k := range l.buckets {
+		if len(l.buckets) <= bucketsMax/2 {
 			return
 		}
-		delete(q.buckets, k)
+		delete(l.buckets, k)
 	}
 }
 
@@ -159,13 +159,13 @@ func ForIP(img *metadata.Image, host string) (s Quota, ok bool) {
 
 // TryTake consumes one token and returns 0. If no token is available, it consumes nothing and
 // returns the wait for the next token, capped at the Limiter's window.
-func (q *Limiter) TryTake(now time.Time, s Quota) time.Duration {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	b := q.bucketLocked(now, s)
+func (l *Limiter) TryTake(now time.Time, s Quota) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	b := l.bucketLocked(now, s)
 	if b.tokens < 1 {
 		missing := bucket{tokens: b.tokens - 1}
-		return min(throttleTime(&missing, s), q.window)
+		return min(throttleTime(&missing, s), l.window)
 	}
 	b.tokens--
 	return 0

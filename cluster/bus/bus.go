@@ -43,15 +43,15 @@ type Config struct {
 	Logger      *zap.Logger
 }
 
-func (o Config) withDefaults() Config {
-	o.MessageBytesMax = cmp.Or(o.MessageBytesMax, batchBytesMax+busHeadroom)
-	o.RequestTimeout = cmp.Or(o.RequestTimeout, 5*time.Second)
-	o.DrainTimeout = cmp.Or(o.DrainTimeout, 5*time.Second)
-	o.HandlersMax = cmp.Or(o.HandlersMax, 64)
-	if o.Clock == nil {
-		o.Clock = clock.Wall{}
+func (c Config) withDefaults() Config {
+	c.MessageBytesMax = cmp.Or(c.MessageBytesMax, batchBytesMax+busHeadroom)
+	c.RequestTimeout = cmp.Or(c.RequestTimeout, 5*time.Second)
+	c.DrainTimeout = cmp.Or(c.DrainTimeout, 5*time.Second)
+	c.HandlersMax = cmp.Or(c.HandlersMax, 64)
+	if c.Clock == nil {
+		c.Clock = clock.Wall{}
 	}
-	return o
+	return c
 }
 
 // Handler serves one request and may keep the payload. ctx is cancelled at the requester's

@@ -138,41 +138,41 @@ func newBootstrapper(o BootstrapOptions) *bootstrapper {
 
 // broadcastStatus publishes this node's status repeatedly, so that peers that start later receive
 // it too.
-func (f *bootstrapper) broadcastStatus(ctx context.Context) {
-	payload, err := json.Marshal(f.status)
+func (b *bootstrapper) broadcastStatus(ctx context.Context) {
+	payload, err := json.Marshal(b.status)
 	if err != nil {
-		f.log.Error("encoding the bootstrap status failed", zap.Error(err))
+		b.log.Error("encoding the bootstrap status failed", zap.Error(err))
 		return
 	}
 	for {
-		if err := f.streams.Conn().Publish(statusSubject, payload); err != nil {
-			f.log.Warn("publishing the bootstrap status failed", zap.Error(err))
+		if err := b.streams.Conn().Publish(statusSubject, payload); err != nil {
+			b.log.Warn("publishing the bootstrap status failed", zap.Error(err))
 		}
-		if f.opts.Clock.Sleep(ctx, f.opts.Interval) != nil {
+		if b.opts.Clock.Sleep(ctx, b.opts.Interval) != nil {
 			return
 		}
 	}
 }
 
-func (f *bootstrapper) receiveStatus(m *nats.Msg) {
+func (b *bootstrapper) receiveStatus(m *nats.Msg) {
 	var s nodeStatus
 	if err := json.Unmarshal(m.Data, &s); err != nil || s.Version != statusVersion {
-		f.log.Warn("ignoring an unreadable bootstrap status; the peer may run a newer version", zap.Int("version", s.Version), zap.Error(err))
+		b.log.Warn("ignoring an unreadable bootstrap status; the peer may run a newer version", zap.Int("version", s.Version), zap.Error(err))
 		return
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	switch {
-	case s.Node != f.status.Node:
-		f.statuses[s.Node] = s
-	case s.Process != f.status.Process:
-		f.duplicates++
+	case s.Node != b.status.Node:
+		b.statuses[s.Node] = s
+	case s.Process != b.status.Process:
+		b.duplicates++
 	}
 }
 
-func (f *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
+func (b *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 	for {
-		v, existing, err := f.collectView(ctx)
+		v, existing, err := b.collectView(ctx)
 		if err != nil {
 			return BootstrapResult{}, err
 		}
@@ -182,50 +182,50 @@ func (f *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 		}
 		switch d.action {
 		case actionJoin:
-			f.log.Info("joined the existing cluster", zap.String("cluster", d.id), zap.Int32("creator", int32(existing.Creator)))
+			b.log.Info("joined the existing cluster", zap.String("cluster", d.id), zap.Int32("creator", int32(existing.Creator)))
 			return existing, nil
 		case actionCreate:
-			created, reason, err := f.tryCreate(ctx, cmp.Or(d.id, f.newID))
+			created, reason, err := b.tryCreate(ctx, cmp.Or(d.id, b.newID))
 			if err != nil {
 				return BootstrapResult{}, err
 			}
 			if created != "" {
-				f.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("reason", d.reason))
-				return BootstrapResult{ClusterID: created, Creator: f.status.Node, Created: true, Origin: f.origin()}, nil
+				b.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("reason", d.reason))
+				return BootstrapResult{ClusterID: created, Creator: b.status.Node, Created: true, Origin: b.origin()}, nil
 			}
 			d.reason = reason
 		case actionWait:
 		}
-		f.reportWaitReason(d.reason)
-		if err := f.opts.Clock.Sleep(ctx, f.opts.Interval); err != nil {
+		b.reportWaitReason(d.reason)
+		if err := b.opts.Clock.Sleep(ctx, b.opts.Interval); err != nil {
 			return BootstrapResult{}, fmt.Errorf("%w, while %s", err, d.reason)
 		}
 	}
 }
 
-func (f *bootstrapper) reportWaitReason(reason string) {
-	if reason == f.waitReason {
+func (b *bootstrapper) reportWaitReason(reason string) {
+	if reason == b.waitReason {
 		return
 	}
-	f.waitReason = reason
-	f.log.Info("waiting to join or bootstrap the cluster", zap.String("reason", reason))
-	f.opts.OnWait(reason)
+	b.waitReason = reason
+	b.log.Info("waiting to join or bootstrap the cluster", zap.String("reason", reason))
+	b.opts.OnWait(reason)
 }
 
 // duplicateStatusesMin is the number of statuses that prove a duplicate node ID. A single one
 // could be from a process that has just exited.
 const duplicateStatusesMin = 2
 
-func (f *bootstrapper) origin() Origin {
-	if f.status.Stored != "" {
+func (b *bootstrapper) origin() Origin {
+	if b.status.Stored != "" {
 		return OriginSingleNode
 	}
 	return OriginEmpty
 }
 
 // collectView combines the metadata stream's state with the statuses received so far.
-func (f *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existing BootstrapResult, err error) {
-	stored, err := f.streams.TryMetadata(ctx, MetadataJournal)
+func (b *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existing BootstrapResult, err error) {
+	stored, err := b.streams.TryMetadata(ctx, MetadataJournal)
 	switch {
 	case err == nil:
 		v.streamKnown, v.streamID = true, stored[metaClusterID]
@@ -242,20 +242,20 @@ func (f *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existi
 	case !stream.Retriable(err):
 		return v, existing, fmt.Errorf("look for stream %s: %w", MetadataJournal, err)
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.duplicates >= duplicateStatusesMin {
-		return v, existing, fmt.Errorf("node %d: %w", f.status.Node, cluster.ErrNodeIDTaken)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.duplicates >= duplicateStatusesMin {
+		return v, existing, fmt.Errorf("node %d: %w", b.status.Node, cluster.ErrNodeIDTaken)
 	}
-	v.self, v.peers, v.statuses = f.status, f.peers, maps.Clone(f.statuses)
+	v.self, v.peers, v.statuses = b.status, b.peers, maps.Clone(b.statuses)
 	return v, existing, nil
 }
 
 // tryCreate makes one attempt to create the metadata stream. If it returns neither a cluster ID
 // nor an error, the caller must check again whether the stream exists.
-func (f *bootstrapper) tryCreate(ctx context.Context, id string) (created, reason string, err error) {
-	stored, err := f.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: f.opts.Replicas, Metadata: map[string]string{
-		metaClusterID: id, metaCreator: strconv.Itoa(int(f.status.Node)), metaOrigin: string(f.origin()),
+func (b *bootstrapper) tryCreate(ctx context.Context, id string) (created, reason string, err error) {
+	stored, err := b.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: b.opts.Replicas, Metadata: map[string]string{
+		metaClusterID: id, metaCreator: strconv.Itoa(int(b.status.Node)), metaOrigin: string(b.origin()),
 	}})
 	switch {
 	case err == nil:
@@ -263,8 +263,8 @@ func (f *bootstrapper) tryCreate(ctx context.Context, id string) (created, reaso
 	case errors.Is(err, stream.ErrExists):
 		return "", "another node bootstrapped the cluster", nil
 	case errors.Is(err, stream.ErrTooFewServers):
-		return "", fmt.Sprintf("the metadata log needs %d nodes; connected: %s", f.opts.Replicas,
-			nodeList(append([]messages.NodeID{f.status.Node}, f.streams.Server().Connected()...))), nil
+		return "", fmt.Sprintf("the metadata log needs %d nodes; connected: %s", b.opts.Replicas,
+			nodeList(append([]messages.NodeID{b.status.Node}, b.streams.Server().Connected()...))), nil
 	case stream.Retriable(err):
 		return "", "the journal has no leader yet", nil
 	default:

@@ -39,31 +39,31 @@ const (
 
 var errInvalidHeartbeat = errors.New("invalid heartbeat")
 
-func (b *Heartbeat) encode() []byte {
-	out := make([]byte, 0, 64+8*len(b.Shards)+len(b.Extension))
+func (h *Heartbeat) encode() []byte {
+	out := make([]byte, 0, 64+8*len(h.Shards)+len(h.Extension))
 	var flags byte
-	if b.final {
+	if h.final {
 		flags |= flagFinal
 	}
-	if b.Leaving {
+	if h.Leaving {
 		flags |= flagLeaving
 	}
-	if b.Starting {
+	if h.Starting {
 		flags |= flagStarting
 	}
 	out = append(out, heartbeatVersion, flags)
-	out = binary.AppendVarint(out, int64(b.Node))
-	out = append(out, b.Incarnation[:]...)
-	out = binary.AppendUvarint(out, b.Number)
-	out = binary.AppendUvarint(out, uint64(max(0, b.Leads)))
-	out = binary.AppendUvarint(out, uint64(len(b.Shards)))
-	for _, s := range b.Shards {
+	out = binary.AppendVarint(out, int64(h.Node))
+	out = append(out, h.Incarnation[:]...)
+	out = binary.AppendUvarint(out, h.Number)
+	out = binary.AppendUvarint(out, uint64(max(0, h.Leads)))
+	out = binary.AppendUvarint(out, uint64(len(h.Shards)))
+	for _, s := range h.Shards {
 		out = binary.AppendVarint(out, int64(s.Shard))
 		out = binary.AppendUvarint(out, s.Applied)
 		out = binary.AppendUvarint(out, s.Checkpointed)
 	}
-	out = binary.AppendUvarint(out, uint64(len(b.Extension)))
-	return append(out, b.Extension...)
+	out = binary.AppendUvarint(out, uint64(len(h.Extension)))
+	return append(out, h.Extension...)
 }
 
 func decodeHeartbeat(in []byte) (*Heartbeat, error) {

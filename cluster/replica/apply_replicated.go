@@ -151,19 +151,19 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 }
 
 // restore completes a pending truncation and aligns the log's start and end with the checkpoint.
-func (s *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
-	log, key := s.local.log, s.local.key
+func (o *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
+	log, key := o.local.log, o.local.key
 	if cp.Pending != 0 {
-		s.local.incomplete = s.status != inSync && s.pin == unpinned
-		defer func() { s.local.incomplete = false }()
-		if _, err := s.local.truncate(journal.Operation{Kind: cp.Pending, Offset: cp.PendingOffset}); err != nil {
+		o.local.incomplete = o.status != inSync && o.pin == unpinned
+		defer func() { o.local.incomplete = false }()
+		if _, err := o.local.truncate(journal.Operation{Kind: cp.Pending, Offset: cp.PendingOffset}); err != nil {
 			return fmt.Errorf("repeat %s of %s at %d: %w", cp.Pending, key, cp.PendingOffset, err)
 		}
-		if err := s.local.persist(true); err != nil {
+		if err := o.local.persist(true); err != nil {
 			return err
 		}
 	}
-	if s.status != inSync && s.pin == unpinned {
+	if o.status != inSync && o.pin == unpinned {
 		return nil
 	}
 	if log.End() > cp.State.LogEnd {
@@ -174,7 +174,7 @@ func (s *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 	if log.End() != cp.State.LogEnd {
 		logger.Warn("log end does not match its checkpoint; copying the log from a peer", zap.Stringer("key", key),
 			zap.Int64("log_end", log.End()), zap.Int64("checkpoint_end", cp.State.LogEnd))
-		s.status, s.pin = missingOperations, unpinned
+		o.status, o.pin = missingOperations, unpinned
 		return nil
 	}
 	if log.LogStart() < cp.State.LogStart {
@@ -186,15 +186,15 @@ func (s *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 }
 
 // Propose implements orderer. After any error other than a refusal, op may still be applied later.
-func (s *replicatedOrderer) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
-	s.mu.Lock()
-	baseline, state := s.origin == originSingleNode, s.local.state
-	s.mu.Unlock()
+func (o *replicatedOrderer) Propose(ctx context.Context, op journal.Operation) (Applied, error) {
+	o.mu.Lock()
+	baseline, state := o.origin == originSingleNode, o.local.state
+	o.mu.Unlock()
 	if baseline {
 		grown := journal.Operation{
 			Kind: journal.OpBaseline, Mode: state.Mode, Epoch: state.Epoch, Node: state.Node, Offset: state.LogStart, End: state.LogEnd,
 		}
-		done, err := s.propose(ctx, grown)
+		done, err := o.propose(ctx, grown)
 		if err != nil {
 			return done, fmt.Errorf("publish the partition's baseline: %w", err)
 		}
@@ -202,167 +202,167 @@ func (s *replicatedOrderer) Propose(ctx context.Context, op journal.Operation) (
 			op.Generation = done.State.Generation
 		}
 	}
-	return s.propose(ctx, op)
+	return o.propose(ctx, op)
 }
 
-func (s *replicatedOrderer) propose(ctx context.Context, op journal.Operation) (Applied, error) {
+func (o *replicatedOrderer) propose(ctx context.Context, op journal.Operation) (Applied, error) {
 	if err := ctx.Err(); err != nil {
-		return Applied{State: s.State()}, context.Cause(ctx)
+		return Applied{State: o.State()}, context.Cause(ctx)
 	}
 	p := shard.NewProposal()
-	s.mu.Lock()
-	if err := s.checkUsableLocked(); err != nil {
-		s.mu.Unlock()
+	o.mu.Lock()
+	if err := o.checkUsableLocked(); err != nil {
+		o.mu.Unlock()
 		return Applied{}, err
 	}
-	s.inFlight, s.inFlightKind = p, op.Kind
-	s.mu.Unlock()
-	result, err := s.shard.Propose(ctx, p, journal.Entry{Key: s.local.key, Op: op})
+	o.inFlight, o.inFlightKind = p, op.Kind
+	o.mu.Unlock()
+	result, err := o.shard.Propose(ctx, p, journal.Entry{Key: o.local.key, Op: op})
 	done, _ := result.(Applied) // absent if the operation was not delivered
-	s.mu.Lock()
-	s.inFlight = nil
-	s.mu.Unlock()
+	o.mu.Lock()
+	o.inFlight = nil
+	o.mu.Unlock()
 	return done, err
 }
 
-func (s *replicatedOrderer) checkUsableLocked() error {
+func (o *replicatedOrderer) checkUsableLocked() error {
 	switch {
-	case s.closed:
+	case o.closed:
 		return fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader)
-	case s.status != inSync && s.cause != nil:
-		return s.cause
-	case s.status != inSync:
+	case o.status != inSync && o.cause != nil:
+		return o.cause
+	case o.status != inSync:
 		return errBehind
 	default:
 		return nil
 	}
 }
 
-func (s *replicatedOrderer) abort(cause error) {
-	s.mu.Lock()
-	own := s.inFlight
-	s.mu.Unlock()
+func (o *replicatedOrderer) abort(cause error) {
+	o.mu.Lock()
+	own := o.inFlight
+	o.mu.Unlock()
 	if own != nil {
 		own.Resolve(nil, cause)
 	}
 }
 
-func (s *replicatedOrderer) stopApplying() {
-	s.mu.Lock()
-	s.closed = true
-	s.mu.Unlock()
+func (o *replicatedOrderer) stopApplying() {
+	o.mu.Lock()
+	o.closed = true
+	o.mu.Unlock()
 }
 
 // apply handles an operation that the journal has delivered. awaited is true if this process
 // proposed the operation and is waiting for the result. The error is a refusal, errAlreadyApplied,
 // errBehind or a disk error.
-func (s *replicatedOrderer) apply(position int64, op journal.Operation, awaited bool) (Applied, error) {
-	s.mu.Lock()
-	done, err := s.applyLocked(position, op)
+func (o *replicatedOrderer) apply(position int64, op journal.Operation, awaited bool) (Applied, error) {
+	o.mu.Lock()
+	done, err := o.applyLocked(position, op)
 	var lost *shard.Proposal
-	if !awaited && s.inFlight != nil && s.inFlightKind != journal.OpClaim && done.State.Generation == position && !s.closed {
-		lost = s.inFlight // op started a new generation, so the proposal in flight is certain to be refused
+	if !awaited && o.inFlight != nil && o.inFlightKind != journal.OpClaim && done.State.Generation == position && !o.closed {
+		lost = o.inFlight // op started a new generation, so the proposal in flight is certain to be refused
 	}
-	s.mu.Unlock()
+	o.mu.Unlock()
 	if lost != nil {
 		lost.Resolve(nil, fmt.Errorf("the partition's generation ended: %w", messages.ErrNotLeader))
 	}
 	if !errors.Is(err, errAlreadyApplied) && !errors.Is(err, errBehind) {
-		s.applied()
+		o.applied()
 	}
 	return done, err
 }
 
-func (s *replicatedOrderer) applyLocked(position int64, op journal.Operation) (Applied, error) {
+func (o *replicatedOrderer) applyLocked(position int64, op journal.Operation) (Applied, error) {
 	switch {
-	case s.closed:
+	case o.closed:
 		return Applied{}, fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader)
-	case s.status != inSync: // buffer even already applied operations, because a repair may adopt an older state from a peer
-		s.bufferLocked(position, op)
+	case o.status != inSync: // buffer even already applied operations, because a repair may adopt an older state from a peer
+		o.bufferLocked(position, op)
 		return Applied{}, errBehind
-	case position <= s.local.state.Sequence:
-		return Applied{State: s.local.state}, errAlreadyApplied
+	case position <= o.local.state.Sequence:
+		return Applied{State: o.local.state}, errAlreadyApplied
 	}
-	done, err := s.executeLocked(position, op)
-	if err != nil && s.status != inSync {
-		s.startBufferingLocked(position - 1)
-		s.bufferLocked(position, op)
+	done, err := o.executeLocked(position, op)
+	if err != nil && o.status != inSync {
+		o.startBufferingLocked(position - 1)
+		o.bufferLocked(position, op)
 	}
 	return done, err
 }
 
 // startBufferingLocked handles a disk error. The replica buffers the operations after the given
 // position in memory, keeps the journal from being trimmed, and schedules a repair.
-func (s *replicatedOrderer) startBufferingLocked(position int64) {
-	s.buffer, s.bufferBytes, s.bufferAfter, s.status = nil, 0, position, buffering
-	s.pin, s.replayFrom, s.pinnedRounds = pinned, journal.SequenceOf(position+1), 0
-	s.markDirtyLocked()
-	s.shard.replicator.scheduleRepair(s)
+func (o *replicatedOrderer) startBufferingLocked(position int64) {
+	o.buffer, o.bufferBytes, o.bufferAfter, o.status = nil, 0, position, buffering
+	o.pin, o.replayFrom, o.pinnedRounds = pinned, journal.SequenceOf(position+1), 0
+	o.markDirtyLocked()
+	o.shard.replicator.scheduleRepair(o)
 }
 
 // executeLocked validates and applies op. The status must be inSync. It becomes buffering after a
 // disk error, or missingOperations if the log must be copied.
-func (s *replicatedOrderer) executeLocked(position int64, op journal.Operation) (Applied, error) {
-	if s.local.failed != nil {
-		if s.local.retry() != nil {
-			s.status, s.cause = buffering, s.local.failed
-			return Applied{State: s.local.state}, s.local.failed
+func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) (Applied, error) {
+	if o.local.failed != nil {
+		if o.local.retry() != nil {
+			o.status, o.cause = buffering, o.local.failed
+			return Applied{State: o.local.state}, o.local.failed
 		}
-		if s.markDirtyLocked(); position <= s.local.state.Sequence {
-			return Applied{State: s.local.state}, nil // op was the truncation that has just been retried
+		if o.markDirtyLocked(); position <= o.local.state.Sequence {
+			return Applied{State: o.local.state}, nil // op was the truncation that has just been retried
 		}
 	}
-	if s.cleanedTooFarLocked(position, op) {
-		s.status, s.cause, s.pin, s.bufferAfter = missingOperations, nil, unpinned, max(s.bufferAfter, position)
-		s.markDirtyLocked()
-		s.shard.replicator.scheduleRepair(s)
-		return Applied{State: s.local.state}, nil
+	if o.cleanedTooFarLocked(position, op) {
+		o.status, o.cause, o.pin, o.bufferAfter = missingOperations, nil, unpinned, max(o.bufferAfter, position)
+		o.markDirtyLocked()
+		o.shard.replicator.scheduleRepair(o)
+		return Applied{State: o.local.state}, nil
 	}
-	done, decided, err := s.local.apply(position, op)
+	done, decided, err := o.local.apply(position, op)
 	if !decided {
-		s.status, s.cause = buffering, err
+		o.status, o.cause = buffering, err
 		return done, err
 	}
-	s.markDirtyLocked()
+	o.markDirtyLocked()
 	if op.Kind == journal.OpBaseline && err == nil {
-		if s.origin = originJournal; s.local.log.End() != op.End {
+		if o.origin = originJournal; o.local.log.End() != op.End {
 			// The baseline describes another node's log, which this replica must copy.
-			s.status, s.pin, s.buffer, s.bufferBytes, s.bufferAfter = missingOperations, unpinned, nil, 0, position
-			s.shard.replicator.scheduleRepair(s)
+			o.status, o.pin, o.buffer, o.bufferBytes, o.bufferAfter = missingOperations, unpinned, nil, 0, position
+			o.shard.replicator.scheduleRepair(o)
 		}
 	}
 	return done, err
 }
 
-func (s *replicatedOrderer) markDirtyLocked() {
-	if !s.dirty.Swap(true) {
-		s.shard.markDirty(s)
+func (o *replicatedOrderer) markDirtyLocked() {
+	if !o.dirty.Swap(true) {
+		o.shard.markDirty(o)
 	}
 }
 
 // bufferLocked buffers an operation. On overflow it discards the whole buffer.
-func (s *replicatedOrderer) bufferLocked(position int64, op journal.Operation) {
-	if s.bufferBytes += len(op.Batches) + bufferOverhead; s.bufferBytes > bufferBytesMax {
-		s.buffer, s.bufferBytes, s.bufferAfter, s.status = nil, 0, position, missingOperations
+func (o *replicatedOrderer) bufferLocked(position int64, op journal.Operation) {
+	if o.bufferBytes += len(op.Batches) + bufferOverhead; o.bufferBytes > bufferBytesMax {
+		o.buffer, o.bufferBytes, o.bufferAfter, o.status = nil, 0, position, missingOperations
 		return
 	}
 	op.Batches = slices.Clone(op.Batches)
-	s.buffer = append(s.buffer, bufferedOperation{position: position, op: op})
+	o.buffer = append(o.buffer, bufferedOperation{position: position, op: op})
 }
 
 // tryApplyBuffer applies the buffered operations unless earlier ones are missing, and reports
 // whether the replica is now in sync. False without an error means that operations are missing.
-func (s *replicatedOrderer) tryApplyBuffer() (bool, error) {
-	s.mu.Lock()
-	tried := s.status == buffering
+func (o *replicatedOrderer) tryApplyBuffer() (bool, error) {
+	o.mu.Lock()
+	tried := o.status == buffering
 	if tried {
-		s.applyBufferLocked()
+		o.applyBufferLocked()
 	}
-	caughtUp, cause := s.status == inSync, s.cause
-	s.mu.Unlock()
+	caughtUp, cause := o.status == inSync, o.cause
+	o.mu.Unlock()
 	switch {
 	case caughtUp:
-		s.applied()
+		o.applied()
 		return true, nil
 	case tried:
 		return false, cause
@@ -374,37 +374,37 @@ func (s *replicatedOrderer) tryApplyBuffer() (bool, error) {
 // applyBufferLocked applies the buffered operations and, if all succeed, leaves the replica in
 // sync. Unless the replica is pinned, the journal may not redeliver these operations after a
 // crash. Any checkpoint written partway through is then marked as Behind.
-func (s *replicatedOrderer) applyBufferLocked() {
-	buffered, before := s.buffer, s.status
-	s.status, s.local.incomplete = inSync, s.pin == unpinned
-	defer func() { s.local.incomplete = false }()
+func (o *replicatedOrderer) applyBufferLocked() {
+	buffered, before := o.buffer, o.status
+	o.status, o.local.incomplete = inSync, o.pin == unpinned
+	defer func() { o.local.incomplete = false }()
 	for i, k := range buffered {
-		if k.position <= s.local.state.Sequence {
+		if k.position <= o.local.state.Sequence {
 			continue
 		}
-		if _, err := s.executeLocked(k.position, k.op); s.status == inSync {
+		if _, err := o.executeLocked(k.position, k.op); o.status == inSync {
 			continue
 		} else if err == nil { // the replica has to be copied
-			s.buffer, s.bufferBytes = buffered[i+1:], bufferSize(buffered[i+1:])
+			o.buffer, o.bufferBytes = buffered[i+1:], bufferSize(buffered[i+1:])
 		} else {
-			s.status = before
-			s.buffer, s.bufferBytes, s.bufferAfter = buffered[i:], bufferSize(buffered[i:]), k.position-1
+			o.status = before
+			o.buffer, o.bufferBytes, o.bufferAfter = buffered[i:], bufferSize(buffered[i:]), k.position-1
 		}
 		return
 	}
-	s.buffer, s.bufferBytes, s.bufferAfter = nil, 0, max(s.bufferAfter, s.local.state.Sequence)
-	s.local.incomplete = false
-	err := s.local.log.Flush()
+	o.buffer, o.bufferBytes, o.bufferAfter = nil, 0, max(o.bufferAfter, o.local.state.Sequence)
+	o.local.incomplete = false
+	err := o.local.log.Flush()
 	if err == nil {
-		err = s.local.checkpoints.Put(true, s.checkpointLocked())
+		err = o.local.checkpoints.Put(true, o.checkpointLocked())
 	}
 	// The replica counts as in sync only once its checkpoint is durable, because peers assume that
 	// an in-sync replica keeps its data across a crash.
-	if s.cause = err; err != nil {
-		s.status = buffering
+	if o.cause = err; err != nil {
+		o.status = buffering
 		return
 	}
-	s.pin, s.local.durable = unpinned, s.local.state
+	o.pin, o.local.durable = unpinned, o.local.state
 }
 
 func bufferSize(buffered []bufferedOperation) (n int) {
@@ -420,95 +420,95 @@ const bufferOverhead = 128
 // attach makes an out-of-sync replica start buffering operations. It is called once the journal
 // shard can route operations to the replica. A message that is being delivered during the call
 // counts as missed.
-func (s *replicatedOrderer) attach() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.status == missingOperations {
-		s.buffer, s.bufferBytes = nil, 0
-		s.bufferAfter = max(s.bufferAfter, journal.At(s.shard.Applied()+2, 0)-1)
-		s.markDirtyLocked()
+func (o *replicatedOrderer) attach() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.status == missingOperations {
+		o.buffer, o.bufferBytes = nil, 0
+		o.bufferAfter = max(o.bufferAfter, journal.At(o.shard.Applied()+2, 0)-1)
+		o.markDirtyLocked()
 	}
 }
 
 // markGap records that operations up to position were missed. The caller must make the returned
 // checkpoint durable before it advances the shard record.
-func (s *replicatedOrderer) markGap(position int64) Checkpoint {
-	s.mu.Lock()
-	s.status, s.cause, s.pin = missingOperations, nil, unpinned
-	s.buffer, s.bufferBytes, s.bufferAfter = nil, 0, position
-	cp := s.checkpointLocked()
-	s.mu.Unlock()
-	s.applied()
+func (o *replicatedOrderer) markGap(position int64) Checkpoint {
+	o.mu.Lock()
+	o.status, o.cause, o.pin = missingOperations, nil, unpinned
+	o.buffer, o.bufferBytes, o.bufferAfter = nil, 0, position
+	cp := o.checkpointLocked()
+	o.mu.Unlock()
+	o.applied()
 	return cp
 }
 
-func (s *replicatedOrderer) checkpointLocked() Checkpoint {
-	cp := s.local.checkpoint(s.local.state)
-	if s.local.failed != nil { // the checkpoint must still show the failed truncation as pending
-		cp = s.local.pendingCheckpoint
+func (o *replicatedOrderer) checkpointLocked() Checkpoint {
+	cp := o.local.checkpoint(o.local.state)
+	if o.local.failed != nil { // the checkpoint must still show the failed truncation as pending
+		cp = o.local.pendingCheckpoint
 	}
-	cp.Behind = s.status != inSync
+	cp.Behind = o.status != inSync
 	return cp
 }
 
 // pinsRecordLocked reports whether this node's checkpointed journal position must not advance,
 // because the journal may have the only durable copy of what this replica lacks.
-func (s *replicatedOrderer) pinsRecordLocked() bool { return s.status != inSync && s.pin == pinned }
+func (o *replicatedOrderer) pinsRecordLocked() bool { return o.status != inSync && o.pin == pinned }
 
-func (s *replicatedOrderer) State() journal.State {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.local.state
+func (o *replicatedOrderer) State() journal.State {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.local.state
 }
 
-func (s *replicatedOrderer) ready() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.status == inSync && !s.closed && !s.shard.Isolated()
+func (o *replicatedOrderer) ready() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.status == inSync && !o.closed && !o.shard.Isolated()
 }
 
-func (s *replicatedOrderer) connected() bool { return !s.shard.Isolated() }
+func (o *replicatedOrderer) connected() bool { return !o.shard.Isolated() }
 
-func (s *replicatedOrderer) isBehind() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.status != inSync
+func (o *replicatedOrderer) isBehind() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.status != inSync
 }
 
-func (s *replicatedOrderer) adoptLogBounds() {}
+func (o *replicatedOrderer) adoptLogBounds() {}
 
-func (s *replicatedOrderer) finalCheckpoint() (Checkpoint, bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.closed = true
-	if s.pinsRecordLocked() && s.origin != originSingleNode {
-		s.shard.pinnedAtClose.Store(true)
+func (o *replicatedOrderer) finalCheckpoint() (Checkpoint, bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.closed = true
+	if o.pinsRecordLocked() && o.origin != originSingleNode {
+		o.shard.pinnedAtClose.Store(true)
 		return Checkpoint{}, false
 	}
-	if s.origin == originSingleNode || !s.dirty.Load() {
+	if o.origin == originSingleNode || !o.dirty.Load() {
 		return Checkpoint{}, false
 	}
-	return s.checkpointLocked(), true
+	return o.checkpointLocked(), true
 }
 
-func (s *replicatedOrderer) truncationCount() TruncationCount {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.local.truncationCount()
+func (o *replicatedOrderer) truncationCount() TruncationCount {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.local.truncationCount()
 }
 
-func (s *replicatedOrderer) mergeTruncations(stored TruncationCount) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.local.mergeTruncations(stored)
+func (o *replicatedOrderer) mergeTruncations(stored TruncationCount) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.local.mergeTruncations(stored)
 }
 
 // resetTruncations zeroes the totals in memory and lets the next checkpoint round store them. An
 // immediate checkpoint could refer to unflushed records.
-func (s *replicatedOrderer) resetTruncations(mirror uint64) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.local.truncations = TruncationCount{Mirror: mirror}
-	s.markDirtyLocked()
+func (o *replicatedOrderer) resetTruncations(mirror uint64) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.local.truncations = TruncationCount{Mirror: mirror}
+	o.markDirtyLocked()
 	return nil
 }

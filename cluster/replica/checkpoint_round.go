@@ -152,48 +152,48 @@ func shardRecord(cp Checkpoint) journal.ShardRecord {
 // without the lock and is repeated if the replica was truncated or changed status meanwhile.
 // keepPosition is true if this node's checkpointed journal position must not advance. A failed
 // flush makes the replica out of sync.
-func (s *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) {
-	s.mu.Lock()
-	s.dirty.Store(false) // later changes belong to the next round
-	skip := s.closed || s.origin == originSingleNode
-	if keepPosition = s.pinsRecordLocked() && !skip; keepPosition {
-		s.pinnedRounds++
-		s.markDirtyLocked()
+func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) {
+	o.mu.Lock()
+	o.dirty.Store(false) // later changes belong to the next round
+	skip := o.closed || o.origin == originSingleNode
+	if keepPosition = o.pinsRecordLocked() && !skip; keepPosition {
+		o.pinnedRounds++
+		o.markDirtyLocked()
 	}
-	if s.status != inSync && !skip && !keepPosition {
-		s.pin = unpinned
+	if o.status != inSync && !skip && !keepPosition {
+		o.pin = unpinned
 	}
-	cp := s.checkpointLocked()
-	flush := s.local.log.RecoveryPoint() < s.local.log.End()
-	s.mu.Unlock()
+	cp := o.checkpointLocked()
+	flush := o.local.log.RecoveryPoint() < o.local.log.End()
+	o.mu.Unlock()
 	if skip || keepPosition {
 		return keepPosition, nil
 	}
 	if flush {
-		err = s.local.log.Flush()
+		err = o.local.log.Flush()
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.closed {
 		return err != nil, nil
 	}
-	if s.pinsRecordLocked() {
-		s.markDirtyLocked()
+	if o.pinsRecordLocked() {
+		o.markDirtyLocked()
 		return true, nil
 	}
-	if err == nil && (s.local.state.TruncatedAt != cp.State.TruncatedAt || s.local.durable.Sequence > cp.State.Sequence || (s.status != inSync) != cp.Behind || s.local.failed != nil) {
-		err = s.local.log.Flush()
-		cp = s.checkpointLocked()
+	if err == nil && (o.local.state.TruncatedAt != cp.State.TruncatedAt || o.local.durable.Sequence > cp.State.Sequence || (o.status != inSync) != cp.Behind || o.local.failed != nil) {
+		err = o.local.log.Flush()
+		cp = o.checkpointLocked()
 	}
-	if err != nil && s.status == inSync {
-		s.cause = fmt.Errorf("sync %s: %w", s.local.key, err)
-		s.startBufferingLocked(max(s.local.state.Sequence, journal.At(s.shard.Applied()+1, 0)-1))
+	if err != nil && o.status == inSync {
+		o.cause = fmt.Errorf("sync %s: %w", o.local.key, err)
+		o.startBufferingLocked(max(o.local.state.Sequence, journal.At(o.shard.Applied()+1, 0)-1))
 		return true, nil
 	}
 	// If the flush failed, the replica was already out of sync and will be copied from a peer, so
 	// the error can be ignored.
-	if err = s.local.checkpoints.Put(false, cp); err == nil && !cp.Behind {
-		s.local.durable = cp.State
+	if err = o.local.checkpoints.Put(false, cp); err == nil && !cp.Behind {
+		o.local.durable = cp.State
 	}
 	return false, err
 }

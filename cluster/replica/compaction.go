@@ -128,28 +128,28 @@ func (r *Replica) SuspendCleanup() (resume func()) {
 	return func() { r.suspensions.Add(-1) }
 }
 
-func (s *replicatedOrderer) canCompact() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.status == inSync && s.origin != originSingleNode && !s.closed && s.local.failed == nil
+func (o *replicatedOrderer) canCompact() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.status == inSync && o.origin != originSingleNode && !o.closed && o.local.failed == nil
 }
 
 // checkpointThrough writes a durable checkpoint whose log end is at least the given offset, before
 // the cleaner compacts up to that offset. Recovery truncates the log to the checkpointed end, and
 // a truncation inside a compacted range could leave the log too short.
-func (s *replicatedOrderer) checkpointThrough(offset int64) error {
-	if err := s.local.log.Flush(); err != nil { // do most of the I/O before taking the lock
+func (o *replicatedOrderer) checkpointThrough(offset int64) error {
+	if err := o.local.log.Flush(); err != nil { // do most of the I/O before taking the lock
 		return err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.status != inSync || s.origin == originSingleNode || s.closed || s.local.failed != nil || s.local.state.LogEnd < offset {
-		return fmt.Errorf("compact %s: %w", s.local.key, errBehind)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.status != inSync || o.origin == originSingleNode || o.closed || o.local.failed != nil || o.local.state.LogEnd < offset {
+		return fmt.Errorf("compact %s: %w", o.local.key, errBehind)
 	}
-	if err := s.local.log.Flush(); err != nil {
+	if err := o.local.log.Flush(); err != nil {
 		return err
 	}
-	return s.local.checkpoints.Put(true, s.checkpointLocked())
+	return o.local.checkpoints.Put(true, o.checkpointLocked())
 }
 
 // padLogTo appends empty batches until the log reaches endOffset. After a truncation all replicas

@@ -45,12 +45,12 @@ func TestCompactionSettingsComeFromTopicConfigs(t *testing.T) {
 }
 
 // createCompactedTopic creates a topic with small segments and cleanup.policy=compact.
-func (s *testCluster) createCompactedTopic(name string, id byte, replicas ...messages.NodeID) {
-	s.t.Helper()
+func (c *testCluster) createCompactedTopic(name string, id byte, replicas ...messages.NodeID) {
+	c.t.Helper()
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
 	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
-	s.nodes[replicas[0]].writeMetadata(r, p, topicConfig(name, config.CleanupPolicy, "compact"), topicConfig(name, config.SegmentBytes, "1000"))
+	c.nodes[replicas[0]].writeMetadata(r, p, topicConfig(name, config.CleanupPolicy, "compact"), topicConfig(name, config.SegmentBytes, "1000"))
 }
 
 func (n *clusterNode) put(topic, key, value string) {
@@ -101,14 +101,14 @@ func (n *clusterNode) compact(topic string, now int64) persistence.Compaction {
 
 // awaitEnds waits until all running replicas are in sync and have the same log end as the
 // reference node.
-func (s *testCluster) awaitEnds(reference messages.NodeID, topic string) {
-	s.t.Helper()
-	want := s.nodes[reference].get(topic).order.State()
-	for id, n := range s.nodes {
-		if !n.running || !s.nodes[reference].isAssigned(id, s.nodes[reference].get(topic).Key()) {
+func (c *testCluster) awaitEnds(reference messages.NodeID, topic string) {
+	c.t.Helper()
+	want := c.nodes[reference].get(topic).order.State()
+	for id, n := range c.nodes {
+		if !n.running || !c.nodes[reference].isAssigned(id, c.nodes[reference].get(topic).Key()) {
 			continue
 		}
-		require.Eventually(s.t, func() bool {
+		require.Eventually(c.t, func() bool {
 			r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
 			return err == nil && r.order.ready() && r.order.State().LogEnd == want.LogEnd && r.Log().End() == want.LogEnd
 		}, 20*time.Second, time.Millisecond, "node %d of %s: %d", id, topic, want.LogEnd)

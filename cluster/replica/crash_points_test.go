@@ -68,12 +68,12 @@ func countedTruncations(r *Replica) persistence.Truncation {
 }
 
 // close ignores errors, which are expected after a simulated crash.
-func (g *faultFixture) close() {
-	if g.checkpoints != nil {
-		_ = g.checkpoints.Close()
+func (f *faultFixture) close() {
+	if f.checkpoints != nil {
+		_ = f.checkpoints.Close()
 	}
-	if g.manager != nil {
-		_ = g.manager.Close()
+	if f.manager != nil {
+		_ = f.manager.Close()
 	}
 }
 

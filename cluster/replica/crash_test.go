@@ -52,72 +52,72 @@ func runCrashSeed(t *testing.T, seed uint64) {
 }
 
 // applyRandomOperation performs a random operation and updates the model.
-func (g *replicaFixture) applyRandomOperation(rnd *rand.Rand, m *crashModel) {
-	g.t.Helper()
-	ctx := g.t.Context()
+func (f *replicaFixture) applyRandomOperation(rnd *rand.Rand, m *crashModel) {
+	f.t.Helper()
+	ctx := f.t.Context()
 	switch rnd.IntN(8) {
 	case 0:
 		m.mode = messages.Mode(1 + rnd.IntN(3))
-		offset := g.setMode(m.mode)
+		offset := f.setMode(m.mode)
 		switch {
 		case m.mode != messages.ModeSealed:
 			m.seal = -1
 		case m.seal < 0: // a new seal flushes the log
 			m.seal, m.kept = offset, m.end
-			require.Equal(g.t, m.end, offset)
+			require.Equal(f.t, m.end, offset)
 		default:
-			require.Equal(g.t, m.seal, offset)
+			require.Equal(f.t, m.seal, offset)
 		}
 	case 1:
 		m.epoch += int32(rnd.IntN(2))
-		require.NoError(g.t, g.r.Claim(ctx, m.epoch))
+		require.NoError(f.t, f.r.Claim(ctx, m.epoch))
 	case 2:
-		require.NoError(g.t, g.log.Flush())
+		require.NoError(f.t, f.log.Flush())
 		m.kept = m.end
 	case 3:
-		g.truncate(rnd, m)
+		f.truncate(rnd, m)
 	default:
 		n := 1 + rnd.IntN(4)
 		var err error
 		switch m.mode {
 		case messages.ModeWritable:
-			_, err = g.r.AppendClient(ctx, records(0, n, 0), anyEpoch)
+			_, err = f.r.AppendClient(ctx, records(0, n, 0), anyEpoch)
 		case messages.ModeSealed:
-			_, err = g.r.AppendInternal(ctx, records(0, n, 0))
+			_, err = f.r.AppendInternal(ctx, records(0, n, 0))
 		case messages.ModeMirroring:
-			_, err = g.r.AppendMirror(ctx, m.end, records(m.end, n, 1))
+			_, err = f.r.AppendMirror(ctx, m.end, records(m.end, n, 1))
 		}
-		require.NoError(g.t, err)
+		require.NoError(f.t, err)
 		m.end += int64(n)
 	}
 }
 
-func (g *replicaFixture) truncate(rnd *rand.Rand, m *crashModel) {
-	g.t.Helper()
+func (f *replicaFixture) truncate(rnd *rand.Rand, m *crashModel) {
+	f.t.Helper()
 	if m.mode == messages.ModeWritable || m.end == 0 {
 		return
 	}
 	at := rnd.Int64N(m.end)
 	fails := rnd.IntN(3) == 0
-	g.log.beforeTruncate = func() error {
+	f.log.beforeTruncate = func() error {
 		if fails {
 			return errFault
 		}
 		return nil
 	}
-	want := g.r.batchBoundary(at)
-	_, err := g.r.Truncate(g.t.Context(), at, testRemoval)
-	g.log.beforeTruncate = nil
+	want := f.r.batchBoundary(at)
+	_, err := f.r.Truncate(f.t.Context(), at, testRemoval)
+	f.log.beforeTruncate = nil
 	if fails {
-		require.ErrorIs(g.t, err, errFault)
+		require.ErrorIs(f.t, err, errFault)
 		m.pending = want
 		return
 	}
-	require.NoError(g.t, err)
-	g.truncateModel(m, want)
+	require.NoError(f.t, err)
+	f.truncateModel(m, want)
 }
 
-func (g *replicaFixture) truncateModel(m *crashModel, end int64) {
+func (f *replicaFixture) truncateModel(m *crashModel, end int64) {
 	m.end, m.kept = end, min(m.kept, end)
 	if m.seal >= 0 {
 		m.seal = min(m.seal, end)
@@ -125,30 +125,30 @@ func (g *replicaFixture) truncateModel(m *crashModel, end int64) {
 }
 
 // crash simulates a process crash or a power failure and reopens the partition.
-func (g *replicaFixture) crash(rnd *rand.Rand, m *crashModel, seed uint64, step int) {
-	g.t.Helper()
-	g.kill()
+func (f *replicaFixture) crash(rnd *rand.Rand, m *crashModel, seed uint64, step int) {
+	f.t.Helper()
+	f.kill()
 	if rnd.IntN(2) == 0 {
-		g.log.powerLoss()
-		m.end = min(m.end, g.log.End())
+		f.log.powerLoss()
+		m.end = min(m.end, f.log.End())
 	}
-	g.open()
+	f.open()
 	if m.pending >= 0 {
-		g.truncateModel(m, min(m.end, m.pending))
+		f.truncateModel(m, min(m.end, m.pending))
 		m.pending = -1
 	}
 	if m.seal >= 0 {
 		m.seal = min(m.seal, m.end)
 	}
-	s := g.r.State()
+	s := f.r.State()
 	if s.End != m.end || s.End < m.kept || s.Mode != m.mode || s.LeaderEpoch != m.epoch {
-		g.t.Fatalf("seed %d, step %d, after a crash: state %+v, want %+v", seed, step, s, *m)
+		f.t.Fatalf("seed %d, step %d, after a crash: state %+v, want %+v", seed, step, s, *m)
 	}
-	require.NoError(g.t, g.r.Claim(g.t.Context(), m.epoch))
+	require.NoError(f.t, f.r.Claim(f.t.Context(), m.epoch))
 	if m.mode == messages.ModeSealed {
-		require.Equal(g.t, m.seal, g.setMode(messages.ModeSealed), "seed %d, step %d", seed, step)
+		require.Equal(f.t, m.seal, f.setMode(messages.ModeSealed), "seed %d, step %d", seed, step)
 	}
-	if errors.Is(g.r.order.(*directOrderer).failed, errFault) {
-		g.t.Fatal("a failed truncation is still pending after recovery")
+	if errors.Is(f.r.order.(*directOrderer).failed, errFault) {
+		f.t.Fatal("a failed truncation is still pending after recovery")
 	}
 }

@@ -14,29 +14,29 @@ import (
 // recoverLog makes the log writable again after a disk failure. If records were lost, it rolls the
 // replica back to its last checkpoint, so that the repair can replay the journal from there. If
 // that is not possible, the repair must copy a peer's log.
-func (s *replicatedOrderer) recoverLog() error {
-	if err := s.local.log.Renew(); err != nil {
+func (o *replicatedOrderer) recoverLog() error {
+	if err := o.local.log.Renew(); err != nil {
 		return err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	end, back := s.local.log.End(), s.local.durable
-	if s.closed || s.status != buffering || s.local.failed != nil || end >= s.local.state.LogEnd {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	end, back := o.local.log.End(), o.local.durable
+	if o.closed || o.status != buffering || o.local.failed != nil || end >= o.local.state.LogEnd {
 		return nil
 	}
-	s.shard.log.Warn("log lost unsynced records in a disk failure; restoring them from the journal or a peer", zap.Stringer("replica", s.local.key),
-		zap.Int64("log_end", end), zap.Int64("expected_end", s.local.state.LogEnd), zap.Bool("replayable", s.pin != unpinned))
-	s.status = missingOperations
-	if s.pin == unpinned || back.LogEnd > end || back.Sequence > s.local.state.Sequence {
-		s.pin = unpinned
+	o.shard.log.Warn("log lost unsynced records in a disk failure; restoring them from the journal or a peer", zap.Stringer("replica", o.local.key),
+		zap.Int64("log_end", end), zap.Int64("expected_end", o.local.state.LogEnd), zap.Bool("replayable", o.pin != unpinned))
+	o.status = missingOperations
+	if o.pin == unpinned || back.LogEnd > end || back.Sequence > o.local.state.Sequence {
+		o.pin = unpinned
 		return nil
 	}
-	if _, err := s.local.truncate(journal.Operation{Kind: journal.OpTruncate, Offset: back.LogEnd}); err != nil {
-		s.pin = unpinned
+	if _, err := o.local.truncate(journal.Operation{Kind: journal.OpTruncate, Offset: back.LogEnd}); err != nil {
+		o.pin = unpinned
 		return err
 	}
-	s.local.state = back
-	s.replayFrom = s.shard.firstNeededSequence()
+	o.local.state = back
+	o.replayFrom = o.shard.firstNeededSequence()
 	return nil
 }
 

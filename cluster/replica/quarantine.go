@@ -121,8 +121,8 @@ func (d *directOrderer) quarantineDeleted(op journal.Operation) error {
 // but this replica missed that operation. If the peer has truncated since, all the records are
 // quarantined. If only the log start of a mirror partition has advanced, the unexpired records
 // are.
-func (s *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, endOffset int64) error {
-	d := &s.local
+func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, endOffset int64) error {
+	d := &o.local
 	if d.quarantine == nil || d.failed != nil || d.state.Sequence == 0 {
 		return nil
 	}

@@ -107,13 +107,13 @@ func (r *Replica) TruncationNeedsRecopy(offset int64) bool {
 // cleanedTooFarLocked reports whether op is a truncation that this follower cannot apply, because
 // it has compacted further than the leader and lacks values that become current again. The
 // follower must then copy a peer's log.
-func (s *replicatedOrderer) cleanedTooFarLocked(position int64, op journal.Operation) bool {
-	if op.Kind != journal.OpTruncate || s.local.state.Node == s.shard.replicator.opts.Node {
+func (o *replicatedOrderer) cleanedTooFarLocked(position int64, op journal.Operation) bool {
+	if op.Kind != journal.OpTruncate || o.local.state.Node == o.shard.replicator.opts.Node {
 		return false
 	}
-	if _, verdict := journal.Decide(s.local.state, position, op); verdict != journal.Accepted {
+	if _, verdict := journal.Decide(o.local.state, position, op); verdict != journal.Accepted {
 		return false
 	}
-	depends, err := s.local.log.CleanerDependsOn(op.Offset)
+	depends, err := o.local.log.CleanerDependsOn(op.Offset)
 	return depends && err == nil // a failing disk also fails the truncation, which is then retried
 }

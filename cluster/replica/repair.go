@@ -132,39 +132,39 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 	})
 }
 
-func (s *replicatedOrderer) isClosed() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.closed
+func (o *replicatedOrderer) isClosed() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.closed
 }
 
 // repair brings a replica back in sync by the cheapest means that works: applying its buffer,
 // replaying the stream, or copying a peer's log.
-func (s *replicatedOrderer) repair(ctx context.Context, peers copier) error {
-	if err := s.recoverLog(); err != nil {
-		s.releasePinIfCopyable(ctx, peers)
+func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
+	if err := o.recoverLog(); err != nil {
+		o.releasePinIfCopyable(ctx, peers)
 		return err
 	}
-	if ok, err := s.tryApplyBuffer(); ok || err != nil {
+	if ok, err := o.tryApplyBuffer(); ok || err != nil {
 		if err != nil {
-			s.releasePinIfCopyable(ctx, peers)
+			o.releasePinIfCopyable(ctx, peers)
 		}
 		return err
 	}
-	if ok, err := s.replayStream(ctx); ok || err != nil {
+	if ok, err := o.replayStream(ctx); ok || err != nil {
 		return err
 	}
-	for at := s.local.log.End(); ; {
-		p, err := peers.Copy(ctx, s.local.key, at, s.bufferSequence())
-		if errors.Is(err, errAllBlank) && s.startEmpty(errors.Is(err, errOnlyReplica)) {
+	for at := o.local.log.End(); ; {
+		p, err := peers.Copy(ctx, o.local.key, at, o.bufferSequence())
+		if errors.Is(err, errAllBlank) && o.startEmpty(errors.Is(err, errOnlyReplica)) {
 			return nil
 		}
 		if err != nil {
 			return err
 		}
-		done, next, err := s.applyChunk(p, at)
+		done, next, err := o.applyChunk(p, at)
 		if done {
-			s.applied()
+			o.applied()
 		}
 		if done || err != nil {
 			return err
@@ -175,8 +175,8 @@ func (s *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 
 // hasNoStateLocked reports whether this replica has never had any state. Its log may still hold
 // records, from a deleted topic or after a lost checkpoint, but they are not trusted.
-func (s *replicatedOrderer) hasNoStateLocked() bool {
-	return s.status == missingOperations && s.cause == nil && s.local.state == journal.NewState()
+func (o *replicatedOrderer) hasNoStateLocked() bool {
+	return o.status == missingOperations && o.cause == nil && o.local.state == journal.NewState()
 }
 
 // startEmpty starts a partition with an empty log when no replica has any state for it, and
@@ -184,31 +184,31 @@ func (s *replicatedOrderer) hasNoStateLocked() bool {
 // created. But if this node has missed trimmed journal messages, the partition may have had
 // records. The replica then stays out of sync for an operator to investigate, unless it is the
 // only replica and its log is empty.
-func (s *replicatedOrderer) startEmpty(sole bool) bool {
-	startsEmpty := journal.StartsEmpty(s.local.key, s.shard.Covered(), false)
-	s.mu.Lock()
-	ok := s.hasNoStateLocked() && (startsEmpty || sole && s.local.log.End() == 0)
-	if ok && s.local.log.End() > 0 {
-		_, err := s.local.log.RestartAt(0)
+func (o *replicatedOrderer) startEmpty(sole bool) bool {
+	startsEmpty := journal.StartsEmpty(o.local.key, o.shard.Covered(), false)
+	o.mu.Lock()
+	ok := o.hasNoStateLocked() && (startsEmpty || sole && o.local.log.End() == 0)
+	if ok && o.local.log.End() > 0 {
+		_, err := o.local.log.RestartAt(0)
 		ok = err == nil
 	}
 	if ok {
-		s.applyBufferLocked()
-		s.markDirtyLocked()
-		ok = s.status == inSync
+		o.applyBufferLocked()
+		o.markDirtyLocked()
+		ok = o.status == inSync
 	}
-	s.mu.Unlock()
+	o.mu.Unlock()
 	if ok {
-		s.applied()
+		o.applied()
 	}
 	return ok
 }
 
 // bufferSequence returns the stream sequence after which all operations are buffered.
-func (s *replicatedOrderer) bufferSequence() uint64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return journal.SequenceOf(s.bufferAfter)
+func (o *replicatedOrderer) bufferSequence() uint64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return journal.SequenceOf(o.bufferAfter)
 }
 
 // applyChunk appends a chunk of a peer's log that was requested at fetchOffset. After the last
@@ -217,113 +217,113 @@ func (s *replicatedOrderer) bufferSequence() uint64 {
 //
 // The appends need no fsync until the replica is in sync, because they do not invalidate its last
 // checkpoint.
-func (s *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done bool, nextOffset int64, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	log, peer := s.local.log, p.state
+func (o *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done bool, nextOffset int64, err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	log, peer := o.local.log, p.state
 	peer.Sequence = max(peer.Sequence, p.position)
 	switch {
-	case s.closed:
+	case o.closed:
 		return false, 0, cluster.ErrClosed
-	case s.status == inSync:
+	case o.status == inSync:
 		return true, 0, nil
-	case !journal.Extends(s.local.state, log.End(), peer) || s.local.failed != nil || s.copy.missesTombstones(log, p):
+	case !journal.Extends(o.local.state, log.End(), peer) || o.local.failed != nil || o.copy.missesTombstones(log, p):
 		if fetchOffset != p.state.LogStart && p.state.LogStart < p.state.LogEnd {
 			return false, p.state.LogStart, nil
 		}
-		if err := s.beginCopyLocked(p); err != nil {
+		if err := o.beginCopyLocked(p); err != nil {
 			return false, 0, err
 		}
 	case fetchOffset != log.End():
 		return false, log.End(), nil
 	}
-	s.copy.notePeer(log, p)
-	if err := s.appendChunkLocked(p); err != nil {
+	o.copy.notePeer(log, p)
+	if err := o.appendChunkLocked(p); err != nil {
 		return false, 0, err
 	}
 	if end := log.End(); end < p.state.LogEnd {
 		if len(p.batches) == 0 {
-			return false, 0, fmt.Errorf("node %d returned no data for %s at offset %d, although its log ends at %d", p.from, s.local.key, end, p.state.LogEnd)
+			return false, 0, fmt.Errorf("node %d returned no data for %s at offset %d, although its log ends at %d", p.from, o.local.key, end, p.state.LogEnd)
 		}
 		return false, end, nil
 	} else if end > p.state.LogEnd {
-		return false, 0, fmt.Errorf("the log of %s on node %d ends at %d, before the local copy at %d", s.local.key, p.from, p.state.LogEnd, end)
+		return false, 0, fmt.Errorf("the log of %s on node %d ends at %d, before the local copy at %d", o.local.key, p.from, p.state.LogEnd, end)
 	}
-	state, ok := journal.Install(p.state, p.position, s.bufferAfter)
+	state, ok := journal.Install(p.state, p.position, o.bufferAfter)
 	if !ok {
 		return false, log.End(), nil // the buffer overflowed meanwhile, so a newer state is needed
 	}
 	state.LogStart = max(state.LogStart, min(log.LogStart(), state.LogEnd))
-	s.local.state, s.local.truncations, s.cause = state, p.truncations, nil
-	s.origin, s.status, s.pin = originJournal, buffering, unpinned
-	s.markDirtyLocked()
-	s.applyBufferLocked()
-	return s.status == inSync, log.End(), s.cause
+	o.local.state, o.local.truncations, o.cause = state, p.truncations, nil
+	o.origin, o.status, o.pin = originJournal, buffering, unpinned
+	o.markDirtyLocked()
+	o.applyBufferLocked()
+	return o.status == inSync, log.End(), o.cause
 }
 
 // beginCopyLocked empties a log that is not a prefix of the peer's. The new log starts at the
 // peer's first batch, which can begin below the peer's log start offset.
-func (s *replicatedOrderer) beginCopyLocked(p copyChunk) error {
+func (o *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 	start := p.state.LogStart
 	if len(p.batches) > 0 {
 		h, err := batch.ParseHeader(p.batches)
 		if err != nil {
-			return fmt.Errorf("copy of %s from node %d: %w", s.local.key, p.from, err)
+			return fmt.Errorf("copy of %s from node %d: %w", o.local.key, p.from, err)
 		}
 		start = min(start, h.BaseOffset)
 	}
-	if err := s.quarantineBeforeRepairLocked(p.state, s.local.log.End()); err != nil {
+	if err := o.quarantineBeforeRepairLocked(p.state, o.local.log.End()); err != nil {
 		return err
 	}
 	// Date the emptied log to the peer's last truncation. journal.Extends then accepts chunks from
 	// any peer state since that truncation.
-	begun := s.local.state
+	begun := o.local.state
 	begun.Sequence = max(p.state.TruncatedAt, 1)
-	cp := s.local.checkpoint(begun)
+	cp := o.local.checkpoint(begun)
 	cp.Behind, cp.Pending, cp.PendingOffset = true, journal.OpRestartAt, start
-	if err := s.local.checkpoints.Put(true, cp); err != nil {
+	if err := o.local.checkpoints.Put(true, cp); err != nil {
 		return err
 	}
-	if _, err := s.local.log.RestartAt(start); err != nil {
-		return fmt.Errorf("empty the log of %s: %w", s.local.key, err)
+	if _, err := o.local.log.RestartAt(start); err != nil {
+		return fmt.Errorf("empty the log of %s: %w", o.local.key, err)
 	}
-	s.local.state, s.local.failed, s.local.retry = begun, nil, nil
-	s.status, s.pin, s.cause = missingOperations, unpinned, nil
-	return s.local.checkpoints.Put(false, s.checkpointLocked())
+	o.local.state, o.local.failed, o.local.retry = begun, nil, nil
+	o.status, o.pin, o.cause = missingOperations, unpinned, nil
+	return o.local.checkpoints.Put(false, o.checkpointLocked())
 }
 
-func (s *replicatedOrderer) appendChunkLocked(p copyChunk) error {
-	log, had := s.local.log, s.local.log.End()
+func (o *replicatedOrderer) appendChunkLocked(p copyChunk) error {
+	log, had := o.local.log, o.local.log.End()
 	if len(p.batches) > 0 {
 		if _, err := log.Append(p.batches, persistence.AppendOptions{CheckCRC: true}); err != nil {
-			return fmt.Errorf("append a copy to %s: %w", s.local.key, err)
+			return fmt.Errorf("append a copy to %s: %w", o.local.key, err)
 		}
 	}
 	if start := min(p.state.LogStart, log.End()); start > log.LogStart() {
-		if err := s.quarantineBeforeRepairLocked(p.state, min(start, had)); err != nil {
+		if err := o.quarantineBeforeRepairLocked(p.state, min(start, had)); err != nil {
 			return err
 		}
 		if err := log.RaiseLogStart(start); err != nil {
-			return fmt.Errorf("raise the log start of %s: %w", s.local.key, err)
+			return fmt.Errorf("raise the log start of %s: %w", o.local.key, err)
 		}
 	}
 	return nil
 }
 
 // readChunk serves a peer's Copy request from this replica.
-func (s *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequence uint64) (copyChunk, error) {
-	if err := s.shard.WaitApplied(ctx, sequence); err != nil {
+func (o *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequence uint64) (copyChunk, error) {
+	if err := o.shard.WaitApplied(ctx, sequence); err != nil {
 		return copyChunk{}, err
 	}
-	p, err := s.stateOnlyChunk()
+	p, err := o.stateOnlyChunk()
 	if err != nil {
 		return p, err
 	}
-	log := s.local.log
+	log := o.local.log
 	if offset < max(p.state.LogStart, log.LogStart()) || offset >= p.state.LogEnd {
 		return p, nil
 	}
-	chunk, err := log.Read(offset, s.shard.replicator.opts.copyBytes, p.state.LogEnd, true)
+	chunk, err := log.Read(offset, o.shard.replicator.opts.copyBytes, p.state.LogEnd, true)
 	if err != nil {
 		return p, err
 	}
@@ -331,28 +331,28 @@ func (s *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequenc
 	if p.batches, err = chunk.ReadAll(); err != nil {
 		return p, err
 	}
-	again, err := s.stateOnlyChunk()
+	again, err := o.stateOnlyChunk()
 	if err == nil && again.state.TruncatedAt != p.state.TruncatedAt {
-		err = fmt.Errorf("%s was truncated during the read: %w", s.local.key, messages.ErrNotLeader)
+		err = fmt.Errorf("%s was truncated during the read: %w", o.local.key, messages.ErrNotLeader)
 	}
 	return p, err
 }
 
 // stateOnlyChunk returns a chunk without batches that describes this replica's current state.
-func (s *replicatedOrderer) stateOnlyChunk() (copyChunk, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.hasNoStateLocked() {
+func (o *replicatedOrderer) stateOnlyChunk() (copyChunk, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.hasNoStateLocked() {
 		return copyChunk{}, errBlank
 	}
-	if err := s.checkUsableLocked(); err != nil {
+	if err := o.checkUsableLocked(); err != nil {
 		return copyChunk{}, err
 	}
-	if s.origin == originSingleNode {
-		return copyChunk{}, fmt.Errorf("%s has no baseline in the journal yet: %w", s.local.key, messages.ErrNotLeader)
+	if o.origin == originSingleNode {
+		return copyChunk{}, fmt.Errorf("%s has no baseline in the journal yet: %w", o.local.key, messages.ErrNotLeader)
 	}
-	state := s.local.state
-	state.LogStart = max(state.LogStart, s.local.log.LogStart())
-	at := journal.At(s.shard.Applied()+1, 0) - 1
-	return copyChunk{from: s.shard.replicator.opts.Node, position: max(at, state.Sequence), state: state, truncations: s.local.truncations, purged: s.local.log.PurgedTo()}, nil
+	state := o.local.state
+	state.LogStart = max(state.LogStart, o.local.log.LogStart())
+	at := journal.At(o.shard.Applied()+1, 0) - 1
+	return copyChunk{from: o.shard.replicator.opts.Node, position: max(at, state.Sequence), state: state, truncations: o.local.truncations, purged: o.local.log.PurgedTo()}, nil
 }

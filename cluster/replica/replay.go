@@ -17,64 +17,64 @@ import (
 // replayStream rereads missed operations from the journal, which still has them if this replica is
 // pinned (see pinState). It reports whether the replica is now in sync. False without an error
 // means that the log must be copied from a peer.
-func (s *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
-	s.mu.Lock()
-	from, to, ok := s.replayFrom, journal.SequenceOf(s.bufferAfter), s.status == missingOperations && s.pin != unpinned && !s.closed
-	s.mu.Unlock()
+func (o *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
+	o.mu.Lock()
+	from, to, ok := o.replayFrom, journal.SequenceOf(o.bufferAfter), o.status == missingOperations && o.pin != unpinned && !o.closed
+	o.mu.Unlock()
 	if !ok {
 		return false, nil
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, copyTimeout, messages.ErrTimedOut)
 	defer cancel()
-	err := s.shard.Replay(ctx, from, to, func(position int64, e journal.Entry) error {
-		if e.Key != s.local.key {
+	err := o.shard.Replay(ctx, from, to, func(position int64, e journal.Entry) error {
+		if e.Key != o.local.key {
 			return nil
 		}
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		return s.replayOperationLocked(position, e.Op)
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		return o.replayOperationLocked(position, e.Op)
 	})
 	gap := (*journal.GapError)(nil)
-	s.mu.Lock()
+	o.mu.Lock()
 	switch {
 	case errors.As(err, &gap):
-		s.pin, err = unpinned, nil
-	case s.pin == unpinned: // an operation showed that the replica has to be copied
+		o.pin, err = unpinned, nil
+	case o.pin == unpinned: // an operation showed that the replica has to be copied
 		err = nil
 	case err != nil:
-		err = fmt.Errorf("replay %s: %w", s.local.key, err)
-	case s.closed || journal.SequenceOf(s.bufferAfter) > to:
-		err = fmt.Errorf("replay %s: the buffer overflowed meanwhile", s.local.key)
+		err = fmt.Errorf("replay %s: %w", o.local.key, err)
+	case o.closed || journal.SequenceOf(o.bufferAfter) > to:
+		err = fmt.Errorf("replay %s: the buffer overflowed meanwhile", o.local.key)
 	default:
-		s.status, s.cause = buffering, nil
-		s.applyBufferLocked()
-		if s.status != inSync {
-			err = s.cause
+		o.status, o.cause = buffering, nil
+		o.applyBufferLocked()
+		if o.status != inSync {
+			err = o.cause
 		}
 	}
-	caughtUp := s.status == inSync
-	s.mu.Unlock()
+	caughtUp := o.status == inSync
+	o.mu.Unlock()
 	if caughtUp {
-		s.applied()
+		o.applied()
 	}
 	return caughtUp, err
 }
 
-func (s *replicatedOrderer) replayOperationLocked(position int64, op journal.Operation) error {
+func (o *replicatedOrderer) replayOperationLocked(position int64, op journal.Operation) error {
 	switch {
-	case s.closed:
+	case o.closed:
 		return cluster.ErrClosed
-	case s.status != missingOperations || s.pin == unpinned:
-		return fmt.Errorf("replay %s: no longer needed", s.local.key)
-	case position <= s.local.state.Sequence || position > s.bufferAfter:
+	case o.status != missingOperations || o.pin == unpinned:
+		return fmt.Errorf("replay %s: no longer needed", o.local.key)
+	case position <= o.local.state.Sequence || position > o.bufferAfter:
 		return nil
 	}
-	s.status = inSync
-	_, err := s.executeLocked(position, op)
-	failed := s.status != inSync
-	s.status = missingOperations
-	if s.replayFrom = journal.SequenceOf(position + 1); failed && err != nil {
-		s.replayFrom = journal.SequenceOf(position)
+	o.status = inSync
+	_, err := o.executeLocked(position, op)
+	failed := o.status != inSync
+	o.status = missingOperations
+	if o.replayFrom = journal.SequenceOf(position + 1); failed && err != nil {
+		o.replayFrom = journal.SequenceOf(position)
 		return err
 	}
 	return nil
@@ -87,24 +87,24 @@ const pinnedRoundsMin = 12
 // releasePinIfCopyable lets the journal be trimmed again if this replica has blocked trimming for
 // pinnedRoundsMin rounds and a peer has its data. The replica must then be repaired by copying
 // from a peer.
-func (s *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copier) {
-	s.mu.Lock()
-	due, at := s.pinsRecordLocked() && s.pinnedRounds >= pinnedRoundsMin && !s.closed, s.bufferAfter
-	s.mu.Unlock()
+func (o *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copier) {
+	o.mu.Lock()
+	due, at := o.pinsRecordLocked() && o.pinnedRounds >= pinnedRoundsMin && !o.closed, o.bufferAfter
+	o.mu.Unlock()
 	if !due {
 		return
 	}
-	_, err := peers.Copy(ctx, s.local.key, s.local.log.End(), journal.SequenceOf(at))
+	_, err := peers.Copy(ctx, o.local.key, o.local.log.End(), journal.SequenceOf(at))
 	if err != nil {
-		s.shard.log.Error("replica cannot write to disk and no peer confirmed having its data; the journal shard is not trimmed until the disk recovers or a peer confirms",
-			zap.Stringer("replica", s.local.key), zap.NamedError("peer_error", err))
+		o.shard.log.Error("replica cannot write to disk and no peer confirmed having its data; the journal shard is not trimmed until the disk recovers or a peer confirms",
+			zap.Stringer("replica", o.local.key), zap.NamedError("peer_error", err))
 		return
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.pinsRecordLocked() && s.bufferAfter == at {
-		s.pin = releasable
-		s.markDirtyLocked()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.pinsRecordLocked() && o.bufferAfter == at {
+		o.pin = releasable
+		o.markDirtyLocked()
 	}
 }
 

@@ -40,33 +40,33 @@ func newReplicaFixture(tb testing.TB) *replicaFixture {
 	return g
 }
 
-func (g *replicaFixture) open() {
-	g.t.Helper()
-	require.NoError(g.t, g.tryOpen())
+func (f *replicaFixture) open() {
+	f.t.Helper()
+	require.NoError(f.t, f.tryOpen())
 }
 
-func (g *replicaFixture) tryOpen() (err error) {
-	if g.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, g.dir, zap.NewNop()); err != nil {
+func (f *replicaFixture) tryOpen() (err error) {
+	if f.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, f.dir, zap.NewNop()); err != nil {
 		return err
 	}
-	g.r, err = Open(Options{
+	f.r, err = Open(Options{
 		Key: testKey, Partition: messages.TopicPartition{Topic: "t"}, Node: 1,
-		Log: g.log, Checkpoints: g.checkpoints, Admit: true, Logger: zap.NewNop(),
+		Log: f.log, Checkpoints: f.checkpoints, Admit: true, Logger: zap.NewNop(),
 	})
 	return err
 }
 
 // kill simulates a process crash by closing the checkpoint file without a final write.
-func (g *replicaFixture) kill() {
-	g.t.Helper()
-	require.NoError(g.t, g.checkpoints.file.Close())
-	g.checkpoints.closed = true
+func (f *replicaFixture) kill() {
+	f.t.Helper()
+	require.NoError(f.t, f.checkpoints.file.Close())
+	f.checkpoints.closed = true
 }
 
-func (g *replicaFixture) setMode(m messages.Mode) int64 {
-	g.t.Helper()
-	offset, err := g.r.SetMode(g.t.Context(), m)
-	require.NoError(g.t, err)
+func (f *replicaFixture) setMode(m messages.Mode) int64 {
+	f.t.Helper()
+	offset, err := f.r.SetMode(f.t.Context(), m)
+	require.NoError(f.t, err)
 	return offset
 }
 

@@ -109,46 +109,46 @@ func newReplicasFixture(t *testing.T) *replicasFixture {
 	return w
 }
 
-func (w *replicasFixture) start() {
-	w.t.Helper()
+func (f *replicasFixture) start() {
+	f.t.Helper()
 	var err error
-	w.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, w.dir, zap.NewNop())
-	require.NoError(w.t, err)
-	w.rs = NewReplicas(w.t.Context(), ReplicasOptions{Node: 1, Logs: w.store, Checkpoints: w.checkpoints, Logger: zap.NewNop(), RetentionInterval: time.Hour})
-	if w.img.Offset() >= 0 {
+	f.checkpoints, err = OpenCheckpoints(persistence.OSFS{}, f.dir, zap.NewNop())
+	require.NoError(f.t, err)
+	f.rs = NewReplicas(f.t.Context(), ReplicasOptions{Node: 1, Logs: f.store, Checkpoints: f.checkpoints, Logger: zap.NewNop(), RetentionInterval: time.Hour})
+	if f.img.Offset() >= 0 {
 		all := map[string]struct{}{}
-		for _, t := range w.img.Topics() {
+		for _, t := range f.img.Topics() {
 			all[t.Name] = struct{}{}
 		}
-		w.rs.Apply(metadata.Delta{Old: metadata.EmptyImage(), New: w.img, Topics: all, Brokers: true})
-		require.NoError(w.t, w.rs.WaitApplied(w.t.Context(), w.img.Offset()))
+		f.rs.Apply(metadata.Delta{Old: metadata.EmptyImage(), New: f.img, Topics: all, Brokers: true})
+		require.NoError(f.t, f.rs.WaitApplied(f.t.Context(), f.img.Offset()))
 	}
 }
 
-func (w *replicasFixture) stop() {
-	w.t.Helper()
-	require.NoError(w.t, w.rs.Close())
-	require.NoError(w.t, w.checkpoints.Close())
+func (f *replicasFixture) stop() {
+	f.t.Helper()
+	require.NoError(f.t, f.rs.Close())
+	require.NoError(f.t, f.checkpoints.Close())
 }
 
-func (w *replicasFixture) applyAsync(records ...metadata.Record) {
-	w.t.Helper()
-	d, err := w.img.Apply(w.img.Offset()+1, records)
-	require.NoError(w.t, err)
-	w.img = d.New
-	w.rs.Apply(d)
+func (f *replicasFixture) applyAsync(records ...metadata.Record) {
+	f.t.Helper()
+	d, err := f.img.Apply(f.img.Offset()+1, records)
+	require.NoError(f.t, err)
+	f.img = d.New
+	f.rs.Apply(d)
 }
 
-func (w *replicasFixture) apply(records ...metadata.Record) {
-	w.t.Helper()
-	w.applyAsync(records...)
-	require.NoError(w.t, w.rs.WaitApplied(w.t.Context(), w.img.Offset()))
+func (f *replicasFixture) apply(records ...metadata.Record) {
+	f.t.Helper()
+	f.applyAsync(records...)
+	require.NoError(f.t, f.rs.WaitApplied(f.t.Context(), f.img.Offset()))
 }
 
-func (w *replicasFixture) get(topic string, partition int32) *Replica {
-	w.t.Helper()
-	r, err := w.rs.Get(messages.TopicPartition{Topic: topic, Partition: partition})
-	require.NoError(w.t, err)
+func (f *replicasFixture) get(topic string, partition int32) *Replica {
+	f.t.Helper()
+	r, err := f.rs.Get(messages.TopicPartition{Topic: topic, Partition: partition})
+	require.NoError(f.t, err)
 	return r
 }
 

@@ -47,23 +47,23 @@ func newTestCluster(t *testing.T, nodes ...messages.NodeID) *testCluster {
 	return (&testCluster{t: t}).startNodes(nodes...)
 }
 
-func (s *testCluster) startNodes(nodes ...messages.NodeID) *testCluster {
-	t := s.t
+func (c *testCluster) startNodes(nodes ...messages.NodeID) *testCluster {
+	t := c.t
 	t.Helper()
-	s.streams, s.nodes = map[int32]*journaltest.Stream{}, map[messages.NodeID]*clusterNode{}
+	c.streams, c.nodes = map[int32]*journaltest.Stream{}, map[messages.NodeID]*clusterNode{}
 	for id := journal.MetadataShard; id < testShards; id++ {
-		s.streams[id] = journaltest.NewStream()
+		c.streams[id] = journaltest.NewStream()
 	}
 	for _, id := range nodes {
-		s.nodes[id] = &clusterNode{s: s, id: id, dir: t.TempDir()}
-		s.nodes[id].start()
+		c.nodes[id] = &clusterNode{s: c, id: id, dir: t.TempDir()}
+		c.nodes[id].start()
 	}
 	t.Cleanup(func() {
-		for _, n := range s.nodes {
+		for _, n := range c.nodes {
 			n.stop()
 		}
 	})
-	return s
+	return c
 }
 
 // clusterNode is a restartable node of a testCluster.
@@ -209,20 +209,20 @@ func (n *clusterNode) writeMetadata(records ...metadata.Record) {
 }
 
 // createTopic creates a single-partition topic whose first replica is the leader.
-func (s *testCluster) createTopic(name string, id byte, replicas ...messages.NodeID) {
-	s.t.Helper()
+func (c *testCluster) createTopic(name string, id byte, replicas ...messages.NodeID) {
+	c.t.Helper()
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
 	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
-	s.nodes[replicas[0]].writeMetadata(r, p)
+	c.nodes[replicas[0]].writeMetadata(r, p)
 }
 
 // moveLeader moves the leadership of a topic's partition 0, which raises its epoch.
-func (s *testCluster) moveLeader(by messages.NodeID, id byte, leader messages.NodeID) {
-	s.t.Helper()
+func (c *testCluster) moveLeader(by messages.NodeID, id byte, leader messages.NodeID) {
+	c.t.Helper()
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Leader = messages.TopicID{id}, 0, int32(leader)
-	s.nodes[by].writeMetadata(r)
+	c.nodes[by].writeMetadata(r)
 }
 
 func (n *clusterNode) get(topic string) *Replica {
@@ -257,14 +257,14 @@ func (n *clusterNode) logBytes(topic string) []byte {
 
 // awaitEqual waits until the topic's log on every running node is identical to the log on the
 // reference node.
-func (s *testCluster) awaitEqual(reference messages.NodeID, topic string) {
-	s.t.Helper()
-	want := s.nodes[reference].get(topic).order.State()
-	for id, n := range s.nodes {
+func (c *testCluster) awaitEqual(reference messages.NodeID, topic string) {
+	c.t.Helper()
+	want := c.nodes[reference].get(topic).order.State()
+	for id, n := range c.nodes {
 		if !n.running {
 			continue
 		}
-		require.Eventually(s.t, func() bool {
+		require.Eventually(c.t, func() bool {
 			r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
 			if err != nil {
 				return false
@@ -272,7 +272,7 @@ func (s *testCluster) awaitEqual(reference messages.NodeID, topic string) {
 			got := r.order.State()
 			return got.Generation == want.Generation && got.LogEnd == want.LogEnd && got.Mode == want.Mode && r.order.ready()
 		}, 20*time.Second, time.Millisecond, "node %d of %s", id, topic)
-		require.True(s.t, bytes.Equal(s.nodes[reference].logBytes(topic), n.logBytes(topic)), "node %d of %s", id, topic)
+		require.True(c.t, bytes.Equal(c.nodes[reference].logBytes(topic), n.logBytes(topic)), "node %d of %s", id, topic)
 	}
 }
 
@@ -470,10 +470,10 @@ func TestSingleNodeLogIsReplicatedToAddedNode(t *testing.T) {
 	}
 }
 
-func (s *testCluster) purgeDataShards() {
+func (c *testCluster) purgeDataShards() {
 	for id := range int32(testShards) {
-		_, last, _ := s.streams[id].Bounds(s.t.Context())
-		s.streams[id].Drop(last)
+		_, last, _ := c.streams[id].Bounds(c.t.Context())
+		c.streams[id].Drop(last)
 	}
 }
 

@@ -41,9 +41,9 @@ func (fastClock) Sleep(ctx context.Context, d time.Duration) error {
 }
 
 // sleep waits for d on the nodes' clock.
-func (x *torture) sleep(d time.Duration) { time.Sleep(d / tortureSpeed) }
+func (tor *torture) sleep(d time.Duration) { time.Sleep(d / tortureSpeed) }
 
-func (x *torture) withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (tor *torture) withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeoutCause(ctx, d/tortureSpeed, messages.ErrTimedOut)
 }
 
@@ -69,20 +69,20 @@ type torture struct {
 	rnd   *rand.Rand
 }
 
-func (x *torture) intn(n int) int {
-	x.rndMu.Lock()
-	defer x.rndMu.Unlock()
-	return x.rnd.IntN(n)
+func (tor *torture) intn(n int) int {
+	tor.rndMu.Lock()
+	defer tor.rndMu.Unlock()
+	return tor.rnd.IntN(n)
 }
 
 // faultChance returns true with a probability of n percent, and false while faults are disabled.
-func (x *torture) faultChance(n int) bool { return !x.quiet.Load() && x.intn(100) < n }
+func (tor *torture) faultChance(n int) bool { return !tor.quiet.Load() && tor.intn(100) < n }
 
-func (x *torture) errorf(format string, args ...any) {
-	x.t.Helper()
+func (tor *torture) errorf(format string, args ...any) {
+	tor.t.Helper()
 	text := fmt.Sprintf(format, args...)
-	x.tracef(traceStep+"%s", text)
-	x.t.Errorf("seed %d at %s: %s", x.seed, time.Since(x.clock.began), text)
+	tor.tracef(traceStep+"%s", text)
+	tor.t.Errorf("seed %d at %s: %s", tor.seed, time.Since(tor.clock.began), text)
 }
 
 // TestReplicasSurviveRandomFaults runs KAGAMI_TORTURE_SEEDS seeds starting at
@@ -173,18 +173,18 @@ func runTorture(t *testing.T, seed uint64) {
 }
 
 // step performs one random action and checks the replicas.
-func (x *torture) step() {
-	n := x.nodes[x.intn(len(x.nodes))]
-	for k, i := x.intn(100), 0; i < len(tortureSteps); i++ {
+func (tor *torture) step() {
+	n := tor.nodes[tor.intn(len(tor.nodes))]
+	for k, i := tor.intn(100), 0; i < len(tortureSteps); i++ {
 		if k -= tortureSteps[i].percent; k < 0 {
-			fmt.Fprintf(&x.steps, "%s%d ", tortureSteps[i].name, n.id)
-			x.tracef(traceStep+"%s %d", tortureSteps[i].name, n.id)
-			tortureSteps[i].do(x, n)
+			fmt.Fprintf(&tor.steps, "%s%d ", tortureSteps[i].name, n.id)
+			tor.tracef(traceStep+"%s %d", tortureSteps[i].name, n.id)
+			tortureSteps[i].do(tor, n)
 			break
 		}
 	}
-	x.sleep(time.Duration(x.intn(80)) * time.Millisecond)
-	x.checkReplicaStates()
+	tor.sleep(time.Duration(tor.intn(80)) * time.Millisecond)
+	tor.checkReplicaStates()
 }
 
 var tortureSteps = []struct {
@@ -227,13 +227,13 @@ var tortureSteps = []struct {
 }
 
 // heal stops all faults and waits until every replica matches the oracle.
-func (x *torture) heal() {
-	x.quiet.Store(true)
-	x.tracef(traceStep + "heal")
-	for _, st := range x.shared {
+func (tor *torture) heal() {
+	tor.quiet.Store(true)
+	tor.tracef(traceStep + "heal")
+	for _, st := range tor.shared {
 		st.Stall(false)
 	}
-	for _, n := range x.nodes {
+	for _, n := range tor.nodes {
 		n.freeze(false)
 		n.pause(false)
 		n.diskFull.Store(0)
@@ -245,25 +245,25 @@ func (x *torture) heal() {
 			n.stop()
 		}
 	}
-	x.ops.Wait()
-	x.restartAll()
-	x.sleep(6 * time.Second) // let delayed messages arrive
+	tor.ops.Wait()
+	tor.restartAll()
+	tor.sleep(6 * time.Second) // let delayed messages arrive
 	var why, last string
 	began := time.Now()
-	since, applied := began, x.lowestAppliedSequence()
+	since, applied := began, tor.lowestAppliedSequence()
 	for time.Since(began) < healMax {
-		if why = x.firstMismatch(); why == "" {
-			x.checkAllLogBytes()
+		if why = tor.firstMismatch(); why == "" {
+			tor.checkAllLogBytes()
 			return
 		}
 		if why != last {
-			since, applied, last = time.Now(), x.lowestAppliedSequence(), why
-		} else if time.Since(since) > stuckFor && x.lowestAppliedSequence() > applied+stuckMessages {
+			since, applied, last = time.Now(), tor.lowestAppliedSequence(), why
+		} else if time.Since(since) > stuckFor && tor.lowestAppliedSequence() > applied+stuckMessages {
 			break
 		}
-		x.sleep(100 * time.Millisecond)
+		tor.sleep(100 * time.Millisecond)
 	}
-	x.errorf("not healed: %s", why)
+	tor.errorf("not healed: %s", why)
 }
 
 // The cluster is stuck if the same mismatch persists for stuckFor of real time while every shard
@@ -276,9 +276,9 @@ const (
 )
 
 // lowestAppliedSequence returns the lowest applied sequence over all nodes and shards.
-func (x *torture) lowestAppliedSequence() uint64 {
+func (tor *torture) lowestAppliedSequence() uint64 {
 	least := uint64(math.MaxUint64)
-	for _, n := range x.nodes {
+	for _, n := range tor.nodes {
 		if run := n.run.Load(); run != nil {
 			for _, s := range run.journal.shards {
 				least = min(least, s.Applied())
@@ -288,29 +288,29 @@ func (x *torture) lowestAppliedSequence() uint64 {
 	return least
 }
 
-func (x *torture) restartAll() {
+func (tor *torture) restartAll() {
 	var starting sync.WaitGroup
-	for _, n := range x.nodes {
+	for _, n := range tor.nodes {
 		starting.Go(func() {
 			for range 5 {
 				if n.start() {
 					return
 				}
 			}
-			x.errorf("node %d doesn't start", n.id)
+			tor.errorf("node %d doesn't start", n.id)
 		})
 	}
 	starting.Wait()
 }
 
 // firstMismatch describes the first deviation from the expected state, or returns "".
-func (x *torture) firstMismatch() string {
-	for _, n := range x.nodes {
+func (tor *torture) firstMismatch() string {
+	for _, n := range tor.nodes {
 		run := n.run.Load()
 		if run == nil {
 			return fmt.Sprintf("node %d doesn't run", n.id)
 		}
-		if why := x.diffFromOracle(n, run.meta); why != "" {
+		if why := tor.diffFromOracle(n, run.meta); why != "" {
 			return why
 		}
 		if why := run.pendingWork(); why != "" {
@@ -325,7 +325,7 @@ func (x *torture) firstMismatch() string {
 				if err != nil {
 					return fmt.Sprintf("node %d: %v", n.id, err)
 				}
-				if why := x.diffFromOracle(n, r); why != "" {
+				if why := tor.diffFromOracle(n, r); why != "" {
 					return why
 				}
 				if p.Leader == n.id && !r.Leads() {
@@ -337,59 +337,59 @@ func (x *torture) firstMismatch() string {
 	return ""
 }
 
-func (x *torture) diffFromOracle(n *tortureNode, r *Replica) string {
+func (tor *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	o := r.order.(*replicatedOrderer)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	want := x.oracle.latestState(r.key)
+	want := tor.oracle.latestState(r.key)
 	got := o.local.state
 	if o.status != inSync || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
 		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.local.log.End() != want.LogEnd {
-		x.markFailed(r.key, r.tp.String())
+		tor.markFailed(r.key, r.tp.String())
 		return fmt.Sprintf("node %d %s: behind=%t (%v) %+v log %d-%d, want %+v", n.id, r.tp, o.status != inSync, o.cause, got, o.local.log.LogStart(), o.local.log.End(), want)
 	}
 	return ""
 }
 
 // checkAllLogBytes checks the bytes of every in-sync replica against the oracle.
-func (x *torture) checkAllLogBytes() {
-	for _, n := range x.nodes {
+func (tor *torture) checkAllLogBytes() {
+	for _, n := range tor.nodes {
 		run := n.run.Load()
 		run.forEachReplica(func(r *Replica) {
 			if !r.order.(*replicatedOrderer).isBehind() { // an unassigned replica can stay behind forever
-				x.checkLogBytes(n, r)
+				tor.checkLogBytes(n, r)
 			}
 		})
 	}
 }
 
-func (x *torture) checkLogBytes(n *tortureNode, r *Replica) {
+func (tor *torture) checkLogBytes(n *tortureNode, r *Replica) {
 	log := r.Log()
 	start, end := log.LogStart(), log.End()
 	var got []byte
 	for at := start; at < end; {
 		c, err := log.Read(at, 1<<20, end, true)
 		if err != nil {
-			x.errorf("node %d read %s at %d: %v", n.id, r.tp, at, err)
+			tor.errorf("node %d read %s at %d: %v", n.id, r.tp, at, err)
 			return
 		}
 		b, err := c.ReadAll()
 		if err != nil {
-			x.errorf("node %d read %s at %d: %v", n.id, r.tp, at, err)
+			tor.errorf("node %d read %s at %d: %v", n.id, r.tp, at, err)
 		}
 		got = append(got, b...)
 		at = c.NextOffset
 		c.Release()
 	}
-	if want := x.oracle.bytes(r.key, start, end); !bytes.Equal(got, want) {
-		x.markFailed(r.key, r.tp.String())
-		x.errorf("node %d %s: %d bytes from %d to %d, not those of the journal (%d)", n.id, r.tp, len(got), start, end, len(want))
+	if want := tor.oracle.bytes(r.key, start, end); !bytes.Equal(got, want) {
+		tor.markFailed(r.key, r.tp.String())
+		tor.errorf("node %d %s: %d bytes from %d to %d, not those of the journal (%d)", n.id, r.tp, len(got), start, end, len(want))
 	}
 }
 
 // checkReplicaStates checks each in-sync replica against the oracle's state at the same position.
-func (x *torture) checkReplicaStates() {
-	for _, n := range x.nodes {
+func (tor *torture) checkReplicaStates() {
+	for _, n := range tor.nodes {
 		run := n.run.Load()
 		if run == nil || n.dead.Load() || n.frozen.active() {
 			continue
@@ -402,10 +402,10 @@ func (x *torture) checkReplicaStates() {
 			if skip {
 				return
 			}
-			want := x.oracle.stateAt(r.key, got.Sequence)
+			want := tor.oracle.stateAt(r.key, got.Sequence)
 			if got.LogEnd != want.LogEnd || got.Generation != want.Generation || got.Mode != want.Mode || got.TruncatedAt != want.TruncatedAt || end != got.LogEnd {
-				x.markFailed(r.key, r.tp.String())
-				x.errorf("node %d %s: %+v with a log to %d, want %+v", n.id, r.tp, got, end, want)
+				tor.markFailed(r.key, r.tp.String())
+				tor.errorf("node %d %s: %+v with a log to %d, want %+v", n.id, r.tp, got, end, want)
 			}
 		})
 	}

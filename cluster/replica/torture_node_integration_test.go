@@ -29,10 +29,10 @@ import (
 
 // tortureLog returns a logger that adds to the trace and fails the test on messages that indicate
 // data loss.
-func (x *torture) tortureLog(id messages.NodeID) *zap.Logger {
+func (tor *torture) tortureLog(id messages.NodeID) *zap.Logger {
 	c := zap.NewDevelopmentEncoderConfig()
 	c.TimeKey = zapcore.OmitKey
-	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(c), zapcore.AddSync(tortureWriter{x, id}), zapcore.DebugLevel))
+	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(c), zapcore.AddSync(tortureWriter{tor, id}), zapcore.DebugLevel))
 }
 
 type tortureWriter struct {
@@ -322,7 +322,7 @@ func (n *tortureNode) reboot() {
 
 // checkShardRecords verifies after a crash that no shard record is past an operation which an
 // in-sync replica's checkpoint lacks.
-func (x *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
+func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 	b, err := n.fs.ReadFile("/data/" + CheckpointFileName)
 	if err != nil {
 		return // the node crashed before it created the file
@@ -335,11 +335,11 @@ func (x *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 		if isShardKey(key) || cp.Behind || !cp.Replicated {
 			continue
 		}
-		record := shardRecord(live[shardKey(x.shardOf(key))])
-		if want := x.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1); want.Sequence > cp.State.Sequence {
-			x.markFailed(key, key.String())
-			x.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s, %d damaged)",
-				n.id, loss, x.shardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending, damaged)
+		record := shardRecord(live[shardKey(tor.shardOf(key))])
+		if want := tor.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1); want.Sequence > cp.State.Sequence {
+			tor.markFailed(key, key.String())
+			tor.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s, %d damaged)",
+				n.id, loss, tor.shardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending, damaged)
 		}
 	}
 }
@@ -383,9 +383,9 @@ func (n *tortureNode) trimView() shard.TrimView {
 }
 
 // image returns the newest metadata image that any node has seen.
-func (x *torture) image() *metadata.Image {
+func (tor *torture) image() *metadata.Image {
 	newest := &metadata.Image{}
-	for _, n := range x.nodes {
+	for _, n := range tor.nodes {
 		if run := n.run.Load(); run != nil {
 			n.image.Store(run.store.Image())
 		}
@@ -397,7 +397,7 @@ func (x *torture) image() *metadata.Image {
 }
 
 // hasOnlyInSyncReplica implements TrimView.Sole from the actual state of the nodes.
-func (x *torture) hasOnlyInSyncReplica(id messages.NodeID, shard int32) bool {
+func (tor *torture) hasOnlyInSyncReplica(id messages.NodeID, shard int32) bool {
 	whole := func(other *tortureNode, key messages.PartitionKey) bool {
 		run := other.run.Load()
 		if other.id == id || run == nil || other.unreachable() {
@@ -407,12 +407,12 @@ func (x *torture) hasOnlyInSyncReplica(id messages.NodeID, shard int32) bool {
 		return r != nil && !r.order.(*replicatedOrderer).isBehind()
 	}
 	has := func(key messages.PartitionKey, replicas []messages.NodeID) bool {
-		return slices.ContainsFunc(replicas, func(id messages.NodeID) bool { return whole(x.nodes[id-1], key) })
+		return slices.ContainsFunc(replicas, func(id messages.NodeID) bool { return whole(tor.nodes[id-1], key) })
 	}
 	if shard == journal.MetadataShard {
 		return !has(messages.PartitionKey{TopicID: MetadataTopicID}, []messages.NodeID{1, 2, 3})
 	}
-	for _, t := range x.image().Topics() {
+	for _, t := range tor.image().Topics() {
 		for i, p := range t.Partitions {
 			if key := t.Key(int32(i)); journal.ShardOf(key, testShards) == shard && slices.Contains(p.Replicas, id) && !has(key, p.Replicas) {
 				return true

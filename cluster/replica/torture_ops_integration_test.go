@@ -17,14 +17,14 @@ import (
 )
 
 // writeMetadata writes metadata through a random running node and reports whether it succeeded.
-func (x *torture) writeMetadata(build func(img *metadata.Image) []metadata.Record) bool {
+func (tor *torture) writeMetadata(build func(img *metadata.Image) []metadata.Record) bool {
 	for range 3 {
-		n := x.nodes[x.intn(len(x.nodes))]
+		n := tor.nodes[tor.intn(len(tor.nodes))]
 		run := n.run.Load()
 		if run == nil || n.frozen.active() {
 			continue
 		}
-		ctx, cancel := x.withTimeout(x.t.Context(), 3*time.Second)
+		ctx, cancel := tor.withTimeout(tor.t.Context(), 3*time.Second)
 		err := run.meta.Claim(ctx, run.meta.State().LeaderEpoch+1)
 		if err == nil {
 			if err = run.store.WaitFor(ctx, run.meta.State().End-1); err == nil {
@@ -42,42 +42,42 @@ func (x *torture) writeMetadata(build func(img *metadata.Image) []metadata.Recor
 }
 
 // createTopic creates a topic of two partitions.
-func (x *torture) createTopic() {
-	x.names++
-	name := fmt.Sprint("t", x.names)
-	x.writeMetadata(func(img *metadata.Image) []metadata.Record {
+func (tor *torture) createTopic() {
+	tor.names++
+	name := fmt.Sprint("t", tor.names)
+	tor.writeMetadata(func(img *metadata.Image) []metadata.Record {
 		if img.Topic(name) != nil {
 			return nil
 		}
-		return x.topicRecords(name)
+		return tor.topicRecords(name)
 	})
 }
 
-func (x *torture) topicRecords(name string) []metadata.Record {
+func (tor *torture) topicRecords(name string) []metadata.Record {
 	r := wire.NewPtrTopicRecord()
 	r.Name = name
 	copy(r.TopicID[:], name)
 	out := []metadata.Record{r}
 	for p := range int32(2) {
-		replicas := x.someNodes()
+		replicas := tor.someNodes()
 		out = append(out, metadata.PartitionRecord(r.TopicID, p, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas}))
 	}
 	return out
 }
 
-func (x *torture) someNodes() []messages.NodeID {
+func (tor *torture) someNodes() []messages.NodeID {
 	ids := []messages.NodeID{1, 2, 3}
-	x.rndMu.Lock()
-	x.rnd.Shuffle(3, func(i, rep int) { ids[i], ids[rep] = ids[rep], ids[i] })
-	x.rndMu.Unlock()
-	return ids[:1+x.intn(3)]
+	tor.rndMu.Lock()
+	tor.rnd.Shuffle(3, func(i, rep int) { ids[i], ids[rep] = ids[rep], ids[i] })
+	tor.rndMu.Unlock()
+	return ids[:1+tor.intn(3)]
 }
 
 // deleteTopic deletes a random topic and usually recreates it with the same ID.
-func (x *torture) deleteTopic() {
-	again := x.intn(3) > 0
-	x.writeMetadata(func(img *metadata.Image) []metadata.Record {
-		t := x.anyTopic(img)
+func (tor *torture) deleteTopic() {
+	again := tor.intn(3) > 0
+	tor.writeMetadata(func(img *metadata.Image) []metadata.Record {
+		t := tor.anyTopic(img)
 		if t == nil {
 			return nil
 		}
@@ -85,13 +85,13 @@ func (x *torture) deleteTopic() {
 		r.TopicID = t.ID
 		out := []metadata.Record{r}
 		if again {
-			out = append(out, x.topicRecords(t.Name)...)
+			out = append(out, tor.topicRecords(t.Name)...)
 		}
 		return out
 	})
 }
 
-func (x *torture) anyTopic(img *metadata.Image) *metadata.Topic {
+func (tor *torture) anyTopic(img *metadata.Image) *metadata.Topic {
 	var ts []*metadata.Topic
 	for _, t := range img.Topics() {
 		ts = append(ts, t)
@@ -99,39 +99,39 @@ func (x *torture) anyTopic(img *metadata.Image) *metadata.Topic {
 	if len(ts) == 0 {
 		return nil
 	}
-	return ts[x.intn(len(ts))]
+	return ts[tor.intn(len(ts))]
 }
 
-func (x *torture) moveLeader() {
-	x.writeMetadata(func(img *metadata.Image) []metadata.Record {
-		t := x.anyTopic(img)
+func (tor *torture) moveLeader() {
+	tor.writeMetadata(func(img *metadata.Image) []metadata.Record {
+		t := tor.anyTopic(img)
 		if t == nil {
 			return nil
 		}
-		i := x.intn(len(t.Partitions))
+		i := tor.intn(len(t.Partitions))
 		p := t.Partitions[i]
 		r := wire.NewPtrPartitionChangeRecord()
-		r.TopicID, r.PartitionID, r.Leader = t.ID, int32(i), int32(p.Replicas[x.intn(len(p.Replicas))])
+		r.TopicID, r.PartitionID, r.Leader = t.ID, int32(i), int32(p.Replicas[tor.intn(len(p.Replicas))])
 		return []metadata.Record{r}
 	})
 }
 
 // changeReplicas adds a replica, or removes one if another is in sync.
-func (x *torture) changeReplicas() {
-	x.writeMetadata(func(img *metadata.Image) []metadata.Record {
-		t := x.anyTopic(img)
+func (tor *torture) changeReplicas() {
+	tor.writeMetadata(func(img *metadata.Image) []metadata.Record {
+		t := tor.anyTopic(img)
 		if t == nil {
 			return nil
 		}
-		i := x.intn(len(t.Partitions))
+		i := tor.intn(len(t.Partitions))
 		p := t.Partitions[i]
-		id := messages.NodeID(1 + x.intn(3))
+		id := messages.NodeID(1 + tor.intn(3))
 		replicas := slices.Clone(p.Replicas)
 		if !slices.Contains(replicas, id) {
 			replicas = append(replicas, id)
 		} else {
 			replicas = slices.DeleteFunc(replicas, func(o messages.NodeID) bool { return o == id })
-			if id == p.Leader || !slices.ContainsFunc(replicas, func(o messages.NodeID) bool { return x.inSync(o, t.Key(int32(i))) }) {
+			if id == p.Leader || !slices.ContainsFunc(replicas, func(o messages.NodeID) bool { return tor.inSync(o, t.Key(int32(i))) }) {
 				return nil
 			}
 		}
@@ -145,8 +145,8 @@ func (x *torture) changeReplicas() {
 }
 
 // inSync reports whether the node is reachable and its replica has applied every operation.
-func (x *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
-	n := x.nodes[id-1]
+func (tor *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
+	n := tor.nodes[id-1]
 	run := n.run.Load()
 	if run == nil || n.unreachable() {
 		return false
@@ -155,8 +155,8 @@ func (x *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 	if r == nil {
 		return false
 	}
-	shard := x.shardOf(key)
-	st := x.shared[shard]
+	shard := tor.shardOf(key)
+	st := tor.shared[shard]
 	st.mu.Lock()
 	gap := run.journal.shards[shard].Applied()+1 < st.first // the node has not noticed this gap yet
 	st.mu.Unlock()
@@ -164,23 +164,23 @@ func (x *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 		return false
 	}
 	s := r.order.State()
-	return !r.order.(*replicatedOrderer).isBehind() && s.Sequence == x.oracle.latestState(key).Sequence
+	return !r.order.(*replicatedOrderer).isBehind() && s.Sequence == tor.oracle.latestState(key).Sequence
 }
 
 // startRandomOperation starts a random operation on a partition, usually on its leader.
-func (x *torture) startRandomOperation() {
-	n := x.nodes[x.intn(len(x.nodes))]
+func (tor *torture) startRandomOperation() {
+	n := tor.nodes[tor.intn(len(tor.nodes))]
 	run := n.run.Load()
 	if run == nil {
 		return
 	}
-	t := x.anyTopic(run.store.Image())
+	t := tor.anyTopic(run.store.Image())
 	if t == nil {
 		return
 	}
-	p := x.intn(len(t.Partitions))
-	if leader := t.Partitions[p].Leader; x.intn(10) > 0 && leader > 0 {
-		if run = x.nodes[leader-1].run.Load(); run == nil {
+	p := tor.intn(len(t.Partitions))
+	if leader := t.Partitions[p].Leader; tor.intn(10) > 0 && leader > 0 {
+		if run = tor.nodes[leader-1].run.Load(); run == nil {
 			return
 		}
 	}
@@ -188,28 +188,28 @@ func (x *torture) startRandomOperation() {
 	if err != nil {
 		return
 	}
-	kind := x.intn(100)
-	wait := time.Duration(1+x.intn(4000)) * time.Millisecond
-	x.ops.Go(func() {
-		ctx, cancel := x.withTimeout(x.t.Context(), wait)
+	kind := tor.intn(100)
+	wait := time.Duration(1+tor.intn(4000)) * time.Millisecond
+	tor.ops.Go(func() {
+		ctx, cancel := tor.withTimeout(tor.t.Context(), wait)
 		defer cancel()
-		x.runOperation(ctx, r, kind)
+		tor.runOperation(ctx, r, kind)
 	})
 }
 
-func (x *torture) runOperation(ctx context.Context, r *Replica, kind int) {
+func (tor *torture) runOperation(ctx context.Context, r *Replica, kind int) {
 	s := r.State()
 	switch {
 	case kind < 70:
-		x.append(ctx, r, s)
+		tor.append(ctx, r, s)
 	case kind < 82:
-		_, _ = r.SetMode(ctx, messages.Mode(1+x.intn(3)))
+		_, _ = r.SetMode(ctx, messages.Mode(1+tor.intn(3)))
 	case kind < 90:
-		_, _ = r.Truncate(ctx, max(0, s.End-int64(x.intn(12))), testRemoval)
+		_, _ = r.Truncate(ctx, max(0, s.End-int64(tor.intn(12))), testRemoval)
 	case kind < 93:
-		_, _, _ = r.RestartAt(ctx, max(0, s.End+int64(x.intn(20))-5), testRemoval)
+		_, _, _ = r.RestartAt(ctx, max(0, s.End+int64(tor.intn(20))-5), testRemoval)
 	case kind < 98:
-		_ = r.FollowLogStart(ctx, s.LogStart+int64(x.intn(8)), sourceDeleted)
+		_ = r.FollowLogStart(ctx, s.LogStart+int64(tor.intn(8)), sourceDeleted)
 	default:
 		_ = r.Claim(ctx, s.LeaderEpoch)
 	}
@@ -217,18 +217,18 @@ func (x *torture) runOperation(ctx context.Context, r *Replica, kind int) {
 
 // append appends a batch, usually of a class that the mode accepts. It then overwrites the buffer
 // to expose code that retains it.
-func (x *torture) append(ctx context.Context, r *Replica, s persistence.ReplicaState) {
-	rs := make([]batch.Record, 1+x.intn(4))
+func (tor *torture) append(ctx context.Context, r *Replica, s persistence.ReplicaState) {
+	rs := make([]batch.Record, 1+tor.intn(4))
 	for i := range rs {
-		rs[i].Value = fmt.Appendf(nil, "%d %0*d", x.intn(1<<30), x.intn(200), i)
+		rs[i].Value = fmt.Appendf(nil, "%d %0*d", tor.intn(1<<30), tor.intn(200), i)
 	}
 	b := batch.Append(nil, batch.Plain(), rs...)
 	var err error
-	class := x.intn(20)
+	class := tor.intn(20)
 	switch {
 	case s.Mode == messages.ModeMirroring && class > 0:
-		base := s.End + int64(x.intn(2)*x.intn(3))
-		batch.SetOffsetAndEpoch(b, base, max(0, min(s.LeaderEpoch, int32(x.intn(4)))))
+		base := s.End + int64(tor.intn(2)*tor.intn(3))
+		batch.SetOffsetAndEpoch(b, base, max(0, min(s.LeaderEpoch, int32(tor.intn(4)))))
 		if r.Log().LatestEpoch() > 0 {
 			batch.SetOffsetAndEpoch(b, base, s.LeaderEpoch)
 		}
@@ -239,7 +239,7 @@ func (x *torture) append(ctx context.Context, r *Replica, s persistence.ReplicaS
 		_, err = r.AppendClient(ctx, b, anyEpoch)
 	}
 	if err == nil {
-		x.checkAcknowledged(r.key, b)
+		tor.checkAcknowledged(r.key, b)
 	}
 	for i := range b {
 		b[i] = 0xee
@@ -248,7 +248,7 @@ func (x *torture) append(ctx context.Context, r *Replica, s persistence.ReplicaS
 
 // truncateAndCrash races truncations with checkpoint rounds and then crashes the node. A round
 // that started earlier must not overwrite a truncation's checkpoint.
-func (x *torture) truncateAndCrash(n *tortureNode) {
+func (tor *torture) truncateAndCrash(n *tortureNode) {
 	run := n.run.Load()
 	if run == nil || n.unreachable() {
 		return
@@ -262,63 +262,63 @@ func (x *torture) truncateAndCrash(n *tortureNode) {
 	})
 	n.truncating.Store(true)
 	for _, r := range truncation {
-		x.ops.Go(func() {
-			ctx, cancel := x.withTimeout(x.t.Context(), 4*time.Second)
+		tor.ops.Go(func() {
+			ctx, cancel := tor.withTimeout(tor.t.Context(), 4*time.Second)
 			defer cancel()
 			for ctx.Err() == nil && n.truncating.Load() {
-				x.runOperation(ctx, r, 0)
+				tor.runOperation(ctx, r, 0)
 				_, _ = r.SetMode(ctx, messages.ModeSealed)
-				_, _ = r.Truncate(ctx, max(0, r.State().End-int64(1+x.intn(8))), testRemoval)
+				_, _ = r.Truncate(ctx, max(0, r.State().End-int64(1+tor.intn(8))), testRemoval)
 				_, _ = r.SetMode(ctx, messages.ModeWritable)
 			}
 		})
 	}
-	x.sleep(time.Duration(500+x.intn(1500)) * time.Millisecond)
+	tor.sleep(time.Duration(500+tor.intn(1500)) * time.Millisecond)
 	n.crash()
 	n.truncating.Store(false)
 }
 
 // rewindStream stops all nodes and replaces the tail of a stream with different messages. Every
 // node must detect this and refuse to continue, or its logs would mix two histories.
-func (x *torture) rewindStream() {
-	id := int32(x.intn(testShards))
-	st := x.shared[id]
+func (tor *torture) rewindStream() {
+	id := int32(tor.intn(testShards))
+	st := tor.shared[id]
 	st.mu.Lock()
 	first, last := st.first, st.first+uint64(len(st.stored))
 	st.mu.Unlock()
-	for _, n := range x.nodes {
+	for _, n := range tor.nodes {
 		last = min(last, n.run.Load().journal.shards[id].Applied())
 	}
-	keep := last - 1 - uint64(x.intn(20)) // every node has applied messages after this one
+	keep := last - 1 - uint64(tor.intn(20)) // every node has applied messages after this one
 	if last < 22 || keep < first {
 		return
 	}
-	x.tracef(traceStep+"shard %d is rewound to %d", id, keep)
+	tor.tracef(traceStep+"shard %d is rewound to %d", id, keep)
 	before := make(map[messages.NodeID]map[messages.PartitionKey]journal.State)
-	for _, n := range x.nodes {
+	for _, n := range tor.nodes {
 		states := make(map[messages.PartitionKey]journal.State)
 		n.run.Load().forEachReplica(func(r *Replica) {
-			if x.shardOf(r.key) == id {
+			if tor.shardOf(r.key) == id {
 				states[r.key] = r.order.State()
 			}
 		})
 		before[n.id] = states
 		n.stop()
 	}
-	x.rewound.Store(true)
+	tor.rewound.Store(true)
 	st.mu.Lock()
 	other := journal.Message{Author: journal.Author{Node: 9, Incarnation: messages.NewTopicID()}}
 	lost := len(st.stored) - int(keep-st.first) - 1
 	st.stored = slices.Clone(st.stored[:len(st.stored)-lost])
-	for range lost + x.intn(5) {
+	for range lost + tor.intn(5) {
 		other.Number++
 		st.stored = append(st.stored, other.AppendTo(nil))
 	}
 	clear(st.ids)
 	st.mu.Unlock()
-	x.restartAll()
-	x.sleep(5 * time.Second)
-	for _, n := range x.nodes {
+	tor.restartAll()
+	tor.sleep(5 * time.Second)
+	for _, n := range tor.nodes {
 		run := n.run.Load()
 		if run == nil {
 			continue
@@ -329,12 +329,12 @@ func (x *torture) rewindStream() {
 				return
 			}
 			if now := r.order.State(); now != was || r.Leads() {
-				x.markFailed(r.key, r.tp.String())
-				x.errorf("node %d continued on a rewound journal: %s leads %t, %+v, was %+v", n.id, r.tp, r.Leads(), now, was)
+				tor.markFailed(r.key, r.tp.String())
+				tor.errorf("node %d continued on a rewound journal: %s leads %t, %+v, was %+v", n.id, r.tp, r.Leads(), now, was)
 			}
 		})
 		if s := run.journal.shards[id]; !s.Isolated() {
-			x.errorf("node %d follows shard %d, which was rewound", n.id, id)
+			tor.errorf("node %d follows shard %d, which was rewound", n.id, id)
 		}
 	}
 }

@@ -121,14 +121,14 @@ func (o *tortureOracle) bytes(key messages.PartitionKey, start, end int64) (out 
 }
 
 // checkAcknowledged checks that an acknowledged append is in the journal.
-func (x *torture) checkAcknowledged(key messages.PartitionKey, b []byte) {
-	x.oracle.mu.Lock()
-	l := x.oracle.logs[key]
+func (tor *torture) checkAcknowledged(key messages.PartitionKey, b []byte) {
+	tor.oracle.mu.Lock()
+	l := tor.oracle.logs[key]
 	ok := l != nil && l.accepted[appendHash(b)]
-	x.oracle.mu.Unlock()
-	x.acked.Add(1)
+	tor.oracle.mu.Unlock()
+	tor.acked.Add(1)
 	if !ok {
-		x.errorf("append to %s was acknowledged and isn't in the journal", key)
+		tor.errorf("append to %s was acknowledged and isn't in the journal", key)
 	}
 }
 
@@ -145,54 +145,54 @@ const (
 	traceOpsMax   = 60
 )
 
-func (x *torture) tracef(format string, args ...any) {
-	line := fmt.Sprintf("%7.3fs ", time.Since(x.clock.began).Seconds()*tortureSpeed) + fmt.Sprintf(format, args...)
-	x.trace.mu.Lock()
-	defer x.trace.mu.Unlock()
-	if len(x.trace.lines) >= traceLinesMax {
-		x.trace.lines = append(x.trace.lines[:0], x.trace.lines[traceLinesMax/2:]...)
+func (tor *torture) tracef(format string, args ...any) {
+	line := fmt.Sprintf("%7.3fs ", time.Since(tor.clock.began).Seconds()*tortureSpeed) + fmt.Sprintf(format, args...)
+	tor.trace.mu.Lock()
+	defer tor.trace.mu.Unlock()
+	if len(tor.trace.lines) >= traceLinesMax {
+		tor.trace.lines = append(tor.trace.lines[:0], tor.trace.lines[traceLinesMax/2:]...)
 	}
-	x.trace.lines = append(x.trace.lines, line)
+	tor.trace.lines = append(tor.trace.lines, line)
 }
 
 // markFailed includes a partition in the failure report.
-func (x *torture) markFailed(key messages.PartitionKey, name string) {
-	x.trace.mu.Lock()
-	defer x.trace.mu.Unlock()
-	if x.trace.bad == nil {
-		x.trace.bad = make(map[messages.PartitionKey]string)
+func (tor *torture) markFailed(key messages.PartitionKey, name string) {
+	tor.trace.mu.Lock()
+	defer tor.trace.mu.Unlock()
+	if tor.trace.bad == nil {
+		tor.trace.bad = make(map[messages.PartitionKey]string)
 	}
-	x.trace.bad[key] = name
+	tor.trace.bad[key] = name
 }
 
 // printTrace prints the history of the partitions that failed a check.
-func (x *torture) printTrace() {
-	x.trace.mu.Lock()
-	defer x.trace.mu.Unlock()
+func (tor *torture) printTrace() {
+	tor.trace.mu.Lock()
+	defer tor.trace.mu.Unlock()
 	shards := make(map[int32]bool)
-	for key, name := range x.trace.bad {
-		shard := x.shardOf(key)
+	for key, name := range tor.trace.bad {
+		shard := tor.shardOf(key)
 		shards[shard] = true
-		x.t.Logf("%s is %s, in shard %d; its operations:\n%s", name, key, shard, x.oracle.history(key))
-		for _, n := range x.nodes {
+		tor.t.Logf("%s is %s, in shard %d; its operations:\n%s", name, key, shard, tor.oracle.history(key))
+		for _, n := range tor.nodes {
 			if run := n.run.Load(); run != nil {
-				x.t.Logf("node %d: %s", n.id, run.describe(key))
+				tor.t.Logf("node %d: %s", n.id, run.describe(key))
 			}
 		}
 	}
 	var out strings.Builder
-	for _, line := range x.trace.lines {
-		if x.trace.relevant(line, shards) {
+	for _, line := range tor.trace.lines {
+		if tor.trace.relevant(line, shards) {
 			out.WriteString(line)
 			out.WriteByte('\n')
 		}
 	}
-	x.t.Logf("steps and logs, timed by the nodes' clock:\n%s", &out)
+	tor.t.Logf("steps and logs, timed by the nodes' clock:\n%s", &out)
 }
 
 // relevant reports whether a line concerns a failed partition, its shard or a whole node. Set
 // KAGAMI_TORTURE_LOG to print every line.
-func (s *tortureTrace) relevant(line string, shards map[int32]bool) bool {
+func (t *tortureTrace) relevant(line string, shards map[int32]bool) bool {
 	if os.Getenv("KAGAMI_TORTURE_LOG") != "" {
 		return true
 	}
@@ -205,7 +205,7 @@ func (s *tortureTrace) relevant(line string, shards map[int32]bool) bool {
 		}
 		return false
 	}
-	for key, name := range s.bad {
+	for key, name := range t.bad {
 		if strings.Contains(line, name) || strings.Contains(line, key.TopicID.String()) {
 			return true
 		}
@@ -216,7 +216,7 @@ func (s *tortureTrace) relevant(line string, shards map[int32]bool) bool {
 // traceStep marks lines that are about whole nodes.
 const traceStep = "-- "
 
-func (x *torture) shardOf(key messages.PartitionKey) int32 {
+func (tor *torture) shardOf(key messages.PartitionKey) int32 {
 	if key.TopicID == MetadataTopicID {
 		return journal.MetadataShard
 	}

@@ -82,13 +82,13 @@ type nodeStream struct {
 	n *tortureNode
 }
 
-func (v *nodeStream) Publish(id string, payload []byte, done func(uint64, error)) {
-	x := v.s.x
+func (n *nodeStream) Publish(id string, payload []byte, done func(uint64, error)) {
+	x := n.s.x
 	payload = slices.Clone(payload)
-	v.n.frozen.wait()
+	n.n.frozen.wait()
 	reported := done
 	done = func(sequence uint64, err error) {
-		v.n.frozen.wait()
+		n.n.frozen.wait()
 		reported(sequence, err)
 	}
 	response := sync.OnceFunc(func() { done(0, errTorture) })
@@ -100,12 +100,12 @@ func (v *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 	}
 	var arrive func()
 	arrive = func() {
-		if v.n.deferIfPaused(arrive) || v.s.deferIfStalled(arrive) {
+		if n.n.deferIfPaused(arrive) || n.s.deferIfStalled(arrive) {
 			return
 		}
-		sequence := v.s.store(id, payload)
+		sequence := n.s.store(id, payload)
 		if x.faultChance(2) {
-			v.s.store("", payload)
+			n.s.store("", payload)
 		}
 		if x.faultChance(4) {
 			later(0, response) // the message is stored, but its acknowledgement is lost
@@ -128,12 +128,12 @@ func (v *nodeStream) Publish(id string, payload []byte, done func(uint64, error)
 	}
 }
 
-func (v *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []byte) error) error {
-	s, x := v.s, v.s.x
+func (n *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []byte) error) error {
+	s, x := n.s, n.s.x
 	for {
-		v.n.holdMu.Lock()
-		paused, resumed := v.n.paused.Load(), v.n.resumed
-		v.n.holdMu.Unlock()
+		n.n.holdMu.Lock()
+		paused, resumed := n.n.paused.Load(), n.n.resumed
+		n.n.holdMu.Unlock()
 		if paused {
 			select {
 			case <-resumed:
@@ -157,7 +157,7 @@ func (v *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []b
 			if x.faultChance(10) {
 				x.sleep(time.Duration(x.intn(100)) * time.Millisecond)
 			}
-			v.n.frozen.wait()
+			n.n.frozen.wait()
 			err := f(from, b)
 			for i := range b {
 				b[i] = 0xdd // expose code that retains the payload
@@ -176,14 +176,14 @@ func (v *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []b
 	}
 }
 
-func (v *nodeStream) Bounds(ctx context.Context) (first, last uint64, err error) {
-	state, err := v.State(ctx)
+func (n *nodeStream) Bounds(ctx context.Context) (first, last uint64, err error) {
+	state, err := n.State(ctx)
 	return state.First, state.Last, err
 }
 
-func (v *nodeStream) Purge(_ context.Context, upTo uint64) error {
-	s := v.s
-	v.n.frozen.wait()
+func (n *nodeStream) Purge(_ context.Context, upTo uint64) error {
+	s := n.s
+	n.n.frozen.wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(s.stored) > 0 && s.first <= upTo {
@@ -193,11 +193,11 @@ func (v *nodeStream) Purge(_ context.Context, upTo uint64) error {
 	return nil
 }
 
-func (v *nodeStream) State(ctx context.Context) (journal.StreamState, error) {
-	if v.n.frozen.wait(); v.n.paused.Load() || v.s.x.faultChance(2) {
+func (n *nodeStream) State(ctx context.Context) (journal.StreamState, error) {
+	if n.n.frozen.wait(); n.n.paused.Load() || n.s.x.faultChance(2) {
 		return journal.StreamState{}, errTorture
 	}
-	v.s.mu.Lock()
-	defer v.s.mu.Unlock()
-	return journal.StreamState{First: v.s.first, Last: v.s.first + uint64(len(v.s.stored)) - 1, Bytes: uint64(v.s.bytes)}, ctx.Err()
+	n.s.mu.Lock()
+	defer n.s.mu.Unlock()
+	return journal.StreamState{First: n.s.first, Last: n.s.first + uint64(len(n.s.stored)) - 1, Bytes: uint64(n.s.bytes)}, ctx.Err()
 }

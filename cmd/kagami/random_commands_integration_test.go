@@ -72,23 +72,23 @@ func randomCommands() []randomCommand {
 	}
 }
 
-func (x *siteTopic) logf(format string, args ...any) {
-	x.trace = append(x.trace, fmt.Sprintf("%3d %s: ", x.step, x.site.name)+fmt.Sprintf(format, args...))
+func (s *siteTopic) logf(format string, args ...any) {
+	s.trace = append(s.trace, fmt.Sprintf("%3d %s: ", s.step, s.site.name)+fmt.Sprintf(format, args...))
 }
 
 var acceptedTopics = regexp.MustCompile(`topic\(s\) in mirror m: \[(.*)\]`)
 
 // runMirrorCommand runs kafka-cluster-mirrors. It returns the topics reported as accepted, and
 // whether the whole command succeeded.
-func (x *siteTopic) runMirrorCommand(command string) (accepted []*siteTopic, ok bool) {
+func (s *siteTopic) runMirrorCommand(command string) (accepted []*siteTopic, ok bool) {
 	args := strings.Fields(command)
 	if args[0] == "--create" || args[0] == "--start" {
-		args = append(args, "--mirror-config", x.site.peer.sourceConfig)
+		args = append(args, "--mirror-config", s.site.peer.sourceConfig)
 	}
-	code, out, errs := runMirrorsTool(x.t, x.site.node, args...)
-	x.logf("%s -> exit %d: %.400s", command, code, strings.Join(strings.Fields(out+errs), " "))
+	code, out, errs := runMirrorsTool(s.t, s.site.node, args...)
+	s.logf("%s -> exit %d: %.400s", command, code, strings.Join(strings.Fields(out+errs), " "))
 	list := acceptedTopics.FindStringSubmatch(out)
-	for _, y := range x.site.topics {
+	for _, y := range s.site.topics {
 		if list != nil && slices.Contains(messages.ParseList(list[1]), y.name) {
 			accepted = append(accepted, y)
 		}
@@ -97,41 +97,41 @@ func (x *siteTopic) runMirrorCommand(command string) (accepted []*siteTopic, ok 
 }
 
 // randomPattern returns the topic's name or a pattern that matches it.
-func (x *siteTopic) randomPattern() string {
-	return pickOne(x.randomRun, x.name, x.name, x.name, x.name[:1]+".*", ".*")
+func (s *siteTopic) randomPattern() string {
+	return pickOne(s.randomRun, s.name, s.name, s.name, s.name[:1]+".*", ".*")
 }
 
-func (x *siteTopic) matches(pattern string) bool {
-	return regexp.MustCompile("^" + pattern + "$").MatchString(x.name)
+func (s *siteTopic) matches(pattern string) bool {
+	return regexp.MustCompile("^" + pattern + "$").MatchString(s.name)
 }
 
 // anyOperatorCommand issues a command whether or not it suits the topic's state.
-func (x *siteTopic) anyOperatorCommand() {
-	pickOne(x.randomRun, x.start, x.start, x.stop, x.pause, x.resume, x.recover)()
+func (s *siteTopic) anyOperatorCommand() {
+	pickOne(s.randomRun, s.start, s.start, s.stop, s.pause, s.resume, s.recover)()
 }
 
-func (x *siteTopic) createMirror() {
-	_, x.site.hasMirror = x.runMirrorCommand("--create")
-	require.True(x.t, x.site.hasMirror)
+func (s *siteTopic) createMirror() {
+	_, s.site.hasMirror = s.runMirrorCommand("--create")
+	require.True(s.t, s.site.hasMirror)
 }
 
-func (x *siteTopic) deleteMirror() {
-	if x.chance(50) {
-		x.stopMatching(".*")
+func (s *siteTopic) deleteMirror() {
+	if s.chance(50) {
+		s.stopMatching(".*")
 	}
-	if _, ok := x.runMirrorCommand("--delete"); ok {
-		x.site.hasMirror = false
+	if _, ok := s.runMirrorCommand("--delete"); ok {
+		s.site.hasMirror = false
 	}
 }
 
-func (x *siteTopic) start() {
-	x.startMatching(x.randomPattern(), pickOne(x.randomRun, "", "", " --force"))
+func (s *siteTopic) start() {
+	s.startMatching(s.randomPattern(), pickOne(s.randomRun, "", "", " --force"))
 }
 
-func (x *siteTopic) startMatching(pattern, force string) {
-	accepted, _ := x.runMirrorCommand("--start --topics " + pattern + force)
+func (s *siteTopic) startMatching(pattern, force string) {
+	accepted, _ := s.runMirrorCommand("--start --topics " + pattern + force)
 	for _, y := range accepted {
-		require.True(x.t, y.matches(pattern), "invariant access: %s was started without a request", y)
+		require.True(s.t, y.matches(pattern), "invariant access: %s was started without a request", y)
 		// Starting a compacted topic may discard its log and copy it again. Without --force, that
 		// is allowed only if the source has every local record.
 		recopy := y.name == compactedTopic && y.containedInSource()
@@ -145,10 +145,10 @@ func (x *siteTopic) startMatching(pattern, force string) {
 
 // awaitStarted waits until the topic's partitions have acted on a start request. A stop before
 // that point would only cancel the request, and would not count as a failover.
-func (x *siteTopic) awaitStarted() {
+func (s *siteTopic) awaitStarted() {
 	for p := range int32(randomPartitions) {
-		nodetest.Await(x.t, fmt.Sprint("invariant convergence: start of ", x), func() error {
-			status, err := x.status(p)
+		nodetest.Await(s.t, fmt.Sprint("invariant convergence: start of ", s), func() error {
+			status, err := s.status(p)
 			if err == nil && slices.Contains([]string{"", client.StateUnavailable, "UNKNOWN", "STOPPED"}, status.State) {
 				return fmt.Errorf("status is %+v", status)
 			}
@@ -157,55 +157,55 @@ func (x *siteTopic) awaitStarted() {
 	}
 }
 
-func (x *siteTopic) containedInSource() bool {
-	for p, m := range x.partitions {
-		if slices.ContainsFunc(m.log.records, func(rec loggedRecord) bool { return !x.isPresentOrCompacted(rec, x.peer.partitions[p].log.records) }) {
+func (s *siteTopic) containedInSource() bool {
+	for p, m := range s.partitions {
+		if slices.ContainsFunc(m.log.records, func(rec loggedRecord) bool { return !s.isPresentOrCompacted(rec, s.peer.partitions[p].log.records) }) {
 			return false
 		}
 	}
 	return true
 }
 
-func (x *siteTopic) stop() { x.stopMatching(x.randomPattern()) }
+func (s *siteTopic) stop() { s.stopMatching(s.randomPattern()) }
 
-func (x *siteTopic) stopMatching(pattern string) {
-	for _, y := range x.failOver(pattern) {
+func (s *siteTopic) stopMatching(pattern string) {
+	for _, y := range s.failOver(pattern) {
 		for p := range int32(randomPartitions) {
-			require.NoError(x.t, y.write(p), "invariant stop: first write to %s", y)
+			require.NoError(s.t, y.write(p), "invariant stop: first write to %s", y)
 		}
 	}
 }
 
 // failOver stops the mirror topics that match pattern and returns them once they accept writes.
-func (x *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
-	if _, ok := x.runMirrorCommand("--stop --topics " + pattern); !ok {
-		require.True(x.t, x.site.disabled || !x.site.hasMirror, "invariant stop: the request was refused")
+func (s *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
+	if _, ok := s.runMirrorCommand("--stop --topics " + pattern); !ok {
+		require.True(s.t, s.site.disabled || !s.site.hasMirror, "invariant stop: the request was refused")
 		return nil
 	}
-	for _, y := range x.site.topics {
-		if t := x.site.node.Store.Image().Topic(y.name); t != nil && t.Desired == messages.DesiredStopped {
+	for _, y := range s.site.topics {
+		if t := s.site.node.Store.Image().Topic(y.name); t != nil && t.Desired == messages.DesiredStopped {
 			y.updateModelIfDiscovered() // the mirror may have discovered the topic just before the stop
 		}
 		if !y.isMirrorTopic() || !y.matches(pattern) {
 			continue
 		}
 		for p := range int32(randomPartitions) {
-			nodetest.Await(x.t, "invariant stop", func() error {
+			nodetest.Await(s.t, "invariant stop", func() error {
 				if !y.acceptsWrites(p) {
-					return fmt.Errorf("%s is still read-only: %s", y, x.site.mustRunTool("--describe --json"))
+					return fmt.Errorf("%s is still read-only: %s", y, s.site.mustRunTool("--describe --json"))
 				}
 				return nil
 			})
 		}
 		if y.mayExpire {
-			x.site.node.Replicas.RetainNow(x.t.Context())
+			s.site.node.Replicas.RetainNow(s.t.Context())
 			y.setRetention(longRetention)
 		}
-		if x.site.node.Store.Image().Topic(y.name).Configs[config.MirrorConfigsPending] == "true" {
+		if s.site.node.Store.Image().Topic(y.name).Configs[config.MirrorConfigsPending] == "true" {
 			y.setConfig(messages.ResourceTopic, y.name, config.MirrorConfigsPending, "false") // resumes retention
 		}
 		y.checkRecords()
-		y.role, y.paused, y.mayExpire, y.stoppedAt = roleWritable, false, false, x.nextSerial()
+		y.role, y.paused, y.mayExpire, y.stoppedAt = roleWritable, false, false, s.nextSerial()
 		for p, m := range y.partitions {
 			y.partitions[p] = partitionModel{log: m.log}
 		}
@@ -214,52 +214,52 @@ func (x *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 	return stopped
 }
 
-func (x *siteTopic) stopDuringOutage() { x.peer.restart(x.stop) }
+func (s *siteTopic) stopDuringOutage() { s.peer.restart(s.stop) }
 
 // awaitCaughtUp waits for mirroring to converge and reports whether the topic then equals its
 // source.
-func (x *siteTopic) awaitCaughtUp() bool {
-	x.awaitConvergence()
-	return x.peer.writable() && !x.hasHeldPartition()
+func (s *siteTopic) awaitCaughtUp() bool {
+	s.awaitConvergence()
+	return s.peer.writable() && !s.hasHeldPartition()
 }
 
 // runFailoverDrill fails over and then restarts mirroring without any local write in between. The
 // restart must not need --force.
-func (x *siteTopic) runFailoverDrill() {
-	if x.awaitCaughtUp() {
-		x.failOver(x.name)
-		x.peer.produce()
-		x.startMatching(x.name, "")
-		require.True(x.t, x.isMirrorTopic(), "invariant no force: drill of %s", x)
+func (s *siteTopic) runFailoverDrill() {
+	if s.awaitCaughtUp() {
+		s.failOver(s.name)
+		s.peer.produce()
+		s.startMatching(s.name, "")
+		require.True(s.t, s.isMirrorTopic(), "invariant no force: drill of %s", s)
 	}
 }
 
 // failOverAndBack fails over and then mirrors in the opposite direction. The old source first gets
 // records that are never mirrored, which the failback must truncate without --force.
-func (x *siteTopic) failOverAndBack() {
+func (s *siteTopic) failOverAndBack() {
 	// Skip empty topics. They have no last mirror epoch, so the server could not recognize the
 	// start as a failback.
-	if x.awaitCaughtUp() && !x.site.denies && len(x.partitions[0].log.records)+len(x.partitions[1].log.records) > 0 {
-		x.stopMatching(x.name)
-		x.peer.produce()
-		x.peer.startMatching(x.name, "")
-		require.True(x.t, x.peer.isMirrorTopic(), "invariant no force: failback of %s", x.peer)
+	if s.awaitCaughtUp() && !s.site.denies && len(s.partitions[0].log.records)+len(s.partitions[1].log.records) > 0 {
+		s.stopMatching(s.name)
+		s.peer.produce()
+		s.peer.startMatching(s.name, "")
+		require.True(s.t, s.peer.isMirrorTopic(), "invariant no force: failback of %s", s.peer)
 	}
 }
 
-func (x *siteTopic) pause()  { x.setPaused("--pause", true) }
-func (x *siteTopic) resume() { x.setPaused("--resume", false) }
+func (s *siteTopic) pause()  { s.setPaused("--pause", true) }
+func (s *siteTopic) resume() { s.setPaused("--resume", false) }
 
-func (x *siteTopic) setPaused(action string, paused bool) {
-	accepted, _ := x.runMirrorCommand(action + " --topics " + x.randomPattern())
+func (s *siteTopic) setPaused(action string, paused bool) {
+	accepted, _ := s.runMirrorCommand(action + " --topics " + s.randomPattern())
 	for _, y := range accepted {
 		y.paused = paused
 	}
 }
 
-func (x *siteTopic) recover() {
-	force := pickOne(x.randomRun, "", " --force")
-	accepted, _ := x.runMirrorCommand("--recover --topics " + x.randomPattern() + force)
+func (s *siteTopic) recover() {
+	force := pickOne(s.randomRun, "", " --force")
+	accepted, _ := s.runMirrorCommand("--recover --topics " + s.randomPattern() + force)
 	for _, y := range accepted {
 		if force != "" {
 			y.permitTruncation()
@@ -267,96 +267,96 @@ func (x *siteTopic) recover() {
 	}
 }
 
-func (x *siteTopic) setIncludePatterns() {
-	x.setConfig(messages.ResourceClusterMirror, "m", config.MirrorTopicsInclude, pickOne(x.randomRun, ".*", ".*", "t.*", ""))
+func (s *siteTopic) setIncludePatterns() {
+	s.setConfig(messages.ResourceClusterMirror, "m", config.MirrorTopicsInclude, pickOne(s.randomRun, ".*", ".*", "t.*", ""))
 }
 
 const longRetention = "604800000"
 
-func (x *siteTopic) setRetention(millis string) {
-	x.setConfig(messages.ResourceTopic, x.name, "retention.ms", millis)
+func (s *siteTopic) setRetention(millis string) {
+	s.setConfig(messages.ResourceTopic, s.name, "retention.ms", millis)
 }
 
-func (x *siteTopic) setConfig(kind messages.ResourceType, name, key, value string) {
-	x.logf("set %s=%s on %s", key, value, name)
+func (s *siteTopic) setConfig(kind messages.ResourceType, name, key, value string) {
+	s.logf("set %s=%s on %s", key, value, name)
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	req.Resources = []kmsg.IncrementalAlterConfigsRequestResource{{
 		ResourceType: kmsg.ConfigResourceType(kind), ResourceName: name,
 		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: key, Value: &value}},
 	}}
-	resp, err := req.RequestWith(x.t.Context(), x.site.cl)
-	require.NoError(x.t, err)
-	require.NoError(x.t, kerr.ErrorForCode(resp.Resources[0].ErrorCode))
-	x.awaitMetadata()
+	resp, err := req.RequestWith(s.t.Context(), s.site.cl)
+	require.NoError(s.t, err)
+	require.NoError(s.t, kerr.ErrorForCode(resp.Resources[0].ErrorCode))
+	s.awaitMetadata()
 }
 
-func (x *siteTopic) awaitMetadata() {
-	require.NoError(x.t, x.site.node.Replicas.WaitApplied(x.t.Context(), x.site.node.Store.Image().Offset()))
+func (s *siteTopic) awaitMetadata() {
+	require.NoError(s.t, s.site.node.Replicas.WaitApplied(s.t.Context(), s.site.node.Store.Image().Offset()))
 }
 
-func (x *siteTopic) createTopic() {
+func (s *siteTopic) createTopic() {
 	settings := map[string]*string{"segment.bytes": new("250")} // two or three batches
-	if x.name == compactedTopic {
+	if s.name == compactedTopic {
 		settings["cleanup.policy"], settings["min.cleanable.dirty.ratio"] = new("compact"), new("0.01")
 	}
-	_, err := x.site.adm.CreateTopic(x.t.Context(), randomPartitions, 1, settings, x.name)
+	_, err := s.site.adm.CreateTopic(s.t.Context(), randomPartitions, 1, settings, s.name)
 	if errors.Is(err, kerr.TopicAlreadyExists) {
 		return // the mirror has just discovered and created the topic
 	}
-	require.NoError(x.t, err)
-	x.logf("create topic %s", x.name)
-	x.topicModel = topicModel{role: roleWritable}
-	x.checkAccess()
-	x.produce()
+	require.NoError(s.t, err)
+	s.logf("create topic %s", s.name)
+	s.topicModel = topicModel{role: roleWritable}
+	s.checkAccess()
+	s.produce()
 }
 
-func (x *siteTopic) deleteTopic() {
-	x.logf("delete topic %s", x.name)
-	_, err := x.site.adm.DeleteTopic(x.t.Context(), x.name)
-	require.NoError(x.t, err)
-	x.topicModel = topicModel{}
-	x.peer.markSourceDamaged()
+func (s *siteTopic) deleteTopic() {
+	s.logf("delete topic %s", s.name)
+	_, err := s.site.adm.DeleteTopic(s.t.Context(), s.name)
+	require.NoError(s.t, err)
+	s.topicModel = topicModel{}
+	s.peer.markSourceDamaged()
 }
 
-func (x *siteTopic) newRecord() (key, value []byte) {
-	return fmt.Append(nil, "k", x.rand.IntN(6)), fmt.Append(nil, x.site.name, x.nextSerial())
+func (s *siteTopic) newRecord() (key, value []byte) {
+	return fmt.Append(nil, "k", s.rand.IntN(6)), fmt.Append(nil, s.site.name, s.nextSerial())
 }
 
-func (x *siteTopic) expectRecord(p int32, offset int64, key, value []byte) {
-	log := &x.partitions[p].log
+func (s *siteTopic) expectRecord(p int32, offset int64, key, value []byte) {
+	log := &s.partitions[p].log
 	log.records = append(log.records, loggedRecord{p, offset, string(key), string(value)})
 }
 
-func (x *siteTopic) produce() {
-	for range 1 + x.rand.IntN(3) {
-		require.NoError(x.t, x.write(x.rand.Int32N(randomPartitions)), "invariant access: write to %s", x)
+func (s *siteTopic) produce() {
+	for range 1 + s.rand.IntN(3) {
+		require.NoError(s.t, s.write(s.rand.Int32N(randomPartitions)), "invariant access: write to %s", s)
 	}
 }
 
 // write produces one batch.
-func (x *siteTopic) write(p int32) error {
-	records := make([]batch.Record, 1+x.rand.IntN(3))
+func (s *siteTopic) write(p int32) error {
+	records := make([]batch.Record, 1+s.rand.IntN(3))
 	for i := range records {
-		key, value := x.newRecord()
+		key, value := s.newRecord()
 		records[i] = batch.Record{Offset: int64(i), Timestamp: time.Now().UnixMilli(), Key: key, Value: value}
 	}
-	base, err := x.produceBatch(p, batch.Append(nil, batch.Plain(), records...))
+	base, err := s.produceBatch(p, batch.Append(nil, batch.Plain(), records...))
 	if err != nil {
 		return err
 	}
-	x.logf("produce %d record(s) to %s-%d at offset %d", len(records), x.name, p, base)
+	s.logf("produce %d record(s) to %s-%d at offset %d", len(records), s.name, p, base)
 	for _, rec := range records {
-		x.expectRecord(p, base+rec.Offset, rec.Key, rec.Value)
+		s.expectRecord(p, base+rec.Offset, rec.Key, rec.Value)
 	}
 	return nil
 }
 
-func (x *siteTopic) produceBatch(p int32, records []byte) (base int64, err error) {
-	t := x.site.node.Store.Image().Topic(x.name)
-	require.NotNil(x.t, t, "invariant durability: %s no longer exists", x)
+func (s *siteTopic) produceBatch(p int32, records []byte) (base int64, err error) {
+	t := s.site.node.Store.Image().Topic(s.name)
+	require.NotNil(s.t, t, "invariant durability: %s no longer exists", s)
 	req := kmsg.NewPtrProduceRequest()
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: x.name, TopicID: t.ID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: p, Records: records}}}}
-	resp, err := req.RequestWith(x.t.Context(), x.site.cl)
+	req.Topics = []kmsg.ProduceRequestTopic{{Topic: s.name, TopicID: t.ID, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: p, Records: records}}}}
+	resp, err := req.RequestWith(s.t.Context(), s.site.cl)
 	if err != nil {
 		return 0, err
 	}
@@ -365,30 +365,30 @@ func (x *siteTopic) produceBatch(p int32, records []byte) (base int64, err error
 }
 
 // transact writes a transaction and may leave it open, or ends the one that is open.
-func (x *siteTopic) transact() {
-	ctx, cancel := context.WithTimeout(x.t.Context(), nodetest.Timeout)
+func (s *siteTopic) transact() {
+	ctx, cancel := context.WithTimeout(s.t.Context(), nodetest.Timeout)
 	defer cancel()
-	if x.transaction == nil {
-		x.transaction = dialTransactional(x)
-		require.NoError(x.t, x.transaction.BeginTransaction())
+	if s.transaction == nil {
+		s.transaction = dialTransactional(s)
+		require.NoError(s.t, s.transaction.BeginTransaction())
 		for p := range int32(randomPartitions) {
-			rec := &kgo.Record{Topic: x.name, Partition: p}
-			rec.Key, rec.Value = x.newRecord()
-			require.NoError(x.t, x.transaction.ProduceSync(ctx, rec).FirstErr(), "invariant access: transactional write to %s", x)
-			x.logf("produce in a transaction to %s-%d at offset %d", x.name, p, rec.Offset)
-			x.expectRecord(p, rec.Offset, rec.Key, rec.Value)
-			x.produced[rec.ProducerID] = append(x.produced[rec.ProducerID], string(rec.Value))
+			rec := &kgo.Record{Topic: s.name, Partition: p}
+			rec.Key, rec.Value = s.newRecord()
+			require.NoError(s.t, s.transaction.ProduceSync(ctx, rec).FirstErr(), "invariant access: transactional write to %s", s)
+			s.logf("produce in a transaction to %s-%d at offset %d", s.name, p, rec.Offset)
+			s.expectRecord(p, rec.Offset, rec.Key, rec.Value)
+			s.produced[rec.ProducerID] = append(s.produced[rec.ProducerID], string(rec.Value))
 		}
-		if x.chance(40) {
+		if s.chance(40) {
 			return
 		}
 	}
 	// Ending the transaction may fail if the topic was made a mirror topic after the transaction
 	// began.
-	commit := x.chance(60)
-	x.logf("end the transaction on %s, commit=%t -> %v", x.name, commit, x.transaction.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
-	x.transaction.Close()
-	x.transaction = nil
+	commit := s.chance(60)
+	s.logf("end the transaction on %s, commit=%t -> %v", s.name, commit, s.transaction.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
+	s.transaction.Close()
+	s.transaction = nil
 }
 
 func dialTransactional(x *siteTopic) *kgo.Client {
@@ -401,112 +401,112 @@ func dialTransactional(x *siteTopic) *kgo.Client {
 }
 
 // forgetRecordsBelow removes deliberately deleted records from the partition's expected contents.
-func (x *siteTopic) forgetRecordsBelow(p int32, offset int64) {
-	log := &x.partitions[p].log
+func (s *siteTopic) forgetRecordsBelow(p int32, offset int64) {
+	log := &s.partitions[p].log
 	log.start = offset
 	log.records = slices.DeleteFunc(log.records, func(rec loggedRecord) bool { return rec.offset < offset })
 }
 
-func (x *siteTopic) deleteRecords() {
-	p := x.rand.Int32N(randomPartitions)
-	log := x.partitions[p].log
-	offset := log.start + x.rand.Int64N(log.end-log.start+1)
-	x.logf("delete records of %s-%d below offset %d", x.name, p, offset)
-	resp, err := x.site.adm.DeleteRecords(x.t.Context(), kadm.OffsetsList{{Topic: x.name, Partition: p, At: offset}}.Offsets())
-	require.NoError(x.t, errors.Join(err, resp.Error()))
-	x.forgetRecordsBelow(p, offset)
+func (s *siteTopic) deleteRecords() {
+	p := s.rand.Int32N(randomPartitions)
+	log := s.partitions[p].log
+	offset := log.start + s.rand.Int64N(log.end-log.start+1)
+	s.logf("delete records of %s-%d below offset %d", s.name, p, offset)
+	resp, err := s.site.adm.DeleteRecords(s.t.Context(), kadm.OffsetsList{{Topic: s.name, Partition: p, At: offset}}.Offsets())
+	require.NoError(s.t, errors.Join(err, resp.Error()))
+	s.forgetRecordsBelow(p, offset)
 }
 
 // expireRecords simulates an operator who sets retention.ms=1 by mistake and corrects it once the
 // topic is empty.
-func (x *siteTopic) expireRecords() {
-	x.peer.mayExpire = true
-	x.setRetention("1")
-	if x.chance(50) && x.peer.shouldBeMirroring() && x.peer.awaitCaughtUp() {
-		nodetest.Await(x.t, fmt.Sprint("invariant convergence: retention of ", x.peer), func() error {
-			if got := x.peer.site.node.Store.Image().Topic(x.name).Configs["retention.ms"]; got != "1" {
+func (s *siteTopic) expireRecords() {
+	s.peer.mayExpire = true
+	s.setRetention("1")
+	if s.chance(50) && s.peer.shouldBeMirroring() && s.peer.awaitCaughtUp() {
+		nodetest.Await(s.t, fmt.Sprint("invariant convergence: retention of ", s.peer), func() error {
+			if got := s.peer.site.node.Store.Image().Topic(s.name).Configs["retention.ms"]; got != "1" {
 				return fmt.Errorf("retention.ms is %q", got)
 			}
 			return nil
 		})
 	}
 	for p := range int32(randomPartitions) {
-		nodetest.Await(x.t, fmt.Sprint("retention empties ", x), func() error {
-			x.site.node.Replicas.RetainNow(x.t.Context())
-			if log := x.readLog(p); log.start < log.end {
+		nodetest.Await(s.t, fmt.Sprint("retention empties ", s), func() error {
+			s.site.node.Replicas.RetainNow(s.t.Context())
+			if log := s.readLog(p); log.start < log.end {
 				return fmt.Errorf("the log has %v", log)
 			}
 			return nil
 		})
 	}
-	x.setRetention(longRetention)
+	s.setRetention(longRetention)
 	for p := range int32(randomPartitions) {
-		x.forgetRecordsBelow(p, x.readLog(p).start)
+		s.forgetRecordsBelow(p, s.readLog(p).start)
 	}
 }
 
-func (x *siteTopic) restart(whileDown func()) {
-	x.logf("shut down")
-	x.site.cl.Close()
-	nodetest.Stop(x.t, x.site.node)
+func (s *siteTopic) restart(whileDown func()) {
+	s.logf("shut down")
+	s.site.cl.Close()
+	nodetest.Stop(s.t, s.site.node)
 	whileDown()
-	x.logf("start up")
-	x.site.start()
+	s.logf("start up")
+	s.site.start()
 }
 
 // loseRecords restarts the site without a partition's directory or newest segments.
 // Producers may then reuse the offsets before the mirror reconnects.
-func (x *siteTopic) loseRecords() {
-	p := x.rand.Int32N(randomPartitions)
-	x.restart(func() {
-		dir := filepath.Join(x.site.dir, fmt.Sprintf("%s-%d", x.name, p))
+func (s *siteTopic) loseRecords() {
+	p := s.rand.Int32N(randomPartitions)
+	s.restart(func() {
+		dir := filepath.Join(s.site.dir, fmt.Sprintf("%s-%d", s.name, p))
 		segments, err := filepath.Glob(filepath.Join(dir, "*.log"))
-		require.NoError(x.t, err)
+		require.NoError(s.t, err)
 		lost := []string{dir}
-		if len(segments) > 1 && x.chance(60) {
-			lost = segments[1+x.rand.IntN(len(segments)-1):]
+		if len(segments) > 1 && s.chance(60) {
+			lost = segments[1+s.rand.IntN(len(segments)-1):]
 		}
 		for _, path := range lost {
-			x.logf("lose %s", strings.TrimPrefix(path, x.site.dir))
-			require.NoError(x.t, os.RemoveAll(path))
+			s.logf("lose %s", strings.TrimPrefix(path, s.site.dir))
+			require.NoError(s.t, os.RemoveAll(path))
 		}
 	})
 	// Always bump the leader epoch of the compacted topic. Compaction rewrites batches, so the
 	// mirror cannot detect the loss by comparing them.
-	if x.chance(30) || x.name == compactedTopic {
-		x.logf("begin a new leader epoch of %s-%d", x.name, p)
-		t := x.site.node.Store.Image().Topic(x.name)
+	if s.chance(30) || s.name == compactedTopic {
+		s.logf("begin a new leader epoch of %s-%d", s.name, p)
+		t := s.site.node.Store.Image().Topic(s.name)
 		bump := messages.EpochBump{TopicID: t.ID, Partition: p, MinLeaderEpoch: t.Partitions[p].LeaderEpoch}
-		require.NoError(x.t, x.site.node.Controller.Submit(x.t.Context(), messages.Requester{}, messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump}}).Err)
-		x.awaitMetadata()
+		require.NoError(s.t, s.site.node.Controller.Submit(s.t.Context(), messages.Requester{}, messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump}}).Err)
+		s.awaitMetadata()
 	}
-	x.checkAccess()
-	x.updateModelAfterDataLoss(p)
-	for range pickOne(x.randomRun, 0, 0, 1, 5) {
-		require.NoError(x.t, x.write(p))
+	s.checkAccess()
+	s.updateModelAfterDataLoss(p)
+	for range pickOne(s.randomRun, 0, 0, 1, 5) {
+		require.NoError(s.t, s.write(p))
 	}
 }
 
-func (x *siteTopic) denyMirrorUser() {
-	denied := pickOne(x.randomRun,
+func (s *siteTopic) denyMirrorUser() {
+	denied := pickOne(s.randomRun,
 		nodetest.Allow("alice", messages.ACLClusterMirror, "m", messages.ACLDescribe),
-		nodetest.Allow("alice", messages.ACLTopic, x.name, pickOne(x.randomRun, messages.ACLRead, messages.ACLDescribe, messages.ACLDescribeConfigs)))
+		nodetest.Allow("alice", messages.ACLTopic, s.name, pickOne(s.randomRun, messages.ACLRead, messages.ACLDescribe, messages.ACLDescribeConfigs)))
 	allowed := denied
 	allowed.Operation, denied.PermissionType = kmsg.ACLOperationAll, kmsg.ACLPermissionTypeDeny
-	x.logf("deny the mirror's user %s on %s", denied.Operation, denied.ResourceName)
-	nodetest.CreateACLs(x.t, x.site.cl, allowed, denied)
-	x.site.denies = true
+	s.logf("deny the mirror's user %s on %s", denied.Operation, denied.ResourceName)
+	nodetest.CreateACLs(s.t, s.site.cl, allowed, denied)
+	s.site.denies = true
 }
 
-func (x *siteTopic) disableMirroring() {
-	x.logf("set mirror.version=0")
-	x.site.setMirrorVersion(0)
-	x.site.disabled = true
+func (s *siteTopic) disableMirroring() {
+	s.logf("set mirror.version=0")
+	s.site.setMirrorVersion(0)
+	s.site.disabled = true
 }
 
-func (x *siteTopic) clearInjectedFaults() {
-	x.logf("set mirror.version=1 and delete all ACLs")
-	x.site.setMirrorVersion(1)
-	nodetest.DeleteAllACLs(x.site.t, x.site.cl)
-	x.site.disabled, x.site.denies = false, false
+func (s *siteTopic) clearInjectedFaults() {
+	s.logf("set mirror.version=1 and delete all ACLs")
+	s.site.setMirrorVersion(1)
+	nodetest.DeleteAllACLs(s.site.t, s.site.cl)
+	s.site.disabled, s.site.denies = false, false
 }

@@ -80,43 +80,43 @@ type logContents struct {
 	records    []loggedRecord
 }
 
-func (x *siteTopic) String() string { return x.name + " on " + x.site.name }
+func (s *siteTopic) String() string { return s.name + " on " + s.site.name }
 
-func (x *siteTopic) absent() bool        { return x.role == roleAbsent }
-func (x *siteTopic) writable() bool      { return x.role == roleWritable }
-func (x *siteTopic) isMirrorTopic() bool { return x.role == roleCopy }
-func (x *siteTopic) shouldBeMirroring() bool {
-	return x.isMirrorTopic() && !x.paused && x.site.canMirror()
+func (s *siteTopic) absent() bool        { return s.role == roleAbsent }
+func (s *siteTopic) writable() bool      { return s.role == roleWritable }
+func (s *siteTopic) isMirrorTopic() bool { return s.role == roleCopy }
+func (s *siteTopic) shouldBeMirroring() bool {
+	return s.isMirrorTopic() && !s.paused && s.site.canMirror()
 }
 
-func (x *siteTopic) hasHeldPartition() bool {
-	return x.isMirrorTopic() && slices.ContainsFunc(x.partitions[:], func(p partitionModel) bool { return p.held })
+func (s *siteTopic) hasHeldPartition() bool {
+	return s.isMirrorTopic() && slices.ContainsFunc(s.partitions[:], func(p partitionModel) bool { return p.held })
 }
 
-func (x *siteTopic) permitTruncation() {
-	for p := range x.partitions {
-		x.partitions[p].mayTruncate = true
+func (s *siteTopic) permitTruncation() {
+	for p := range s.partitions {
+		s.partitions[p].mayTruncate = true
 	}
 }
 
-func (x *siteTopic) markSourceDamaged() {
-	for p := range x.partitions {
-		x.partitions[p].sourceDamaged = true
+func (s *siteTopic) markSourceDamaged() {
+	for p := range s.partitions {
+		s.partitions[p].sourceDamaged = true
 	}
 }
 
 // updateModelAfterDataLoss makes the records that survived an injected data loss the partition's
 // expected contents. Compaction may already have removed older values of the lost keys, so those
 // may be missing too, even if the other cluster still has them.
-func (x *siteTopic) updateModelAfterDataLoss(p int32) {
-	left := x.readLog(p)
-	x.partitions[p].log, x.peer.partitions[p].sourceDamaged = left, true
-	if x.peer.updateModelIfDiscovered(); x.peer.absent() {
+func (s *siteTopic) updateModelAfterDataLoss(p int32) {
+	left := s.readLog(p)
+	s.partitions[p].log, s.peer.partitions[p].sourceDamaged = left, true
+	if s.peer.updateModelIfDiscovered(); s.peer.absent() {
 		return
 	}
-	for _, rec := range x.peer.readLog(p).records {
-		if rec.offset < left.end && !x.isPresentOrCompacted(rec, left.records) {
-			x.compactable[rec.value] = true
+	for _, rec := range s.peer.readLog(p).records {
+		if rec.offset < left.end && !s.isPresentOrCompacted(rec, left.records) {
+			s.compactable[rec.value] = true
 		}
 	}
 }
@@ -129,24 +129,24 @@ func (r *randomRun) checkInvariants() {
 	}
 }
 
-func (x *siteTopic) updateModelIfDiscovered() {
-	if x.absent() && x.site.node.Store.Image().Topic(x.name) != nil {
-		x.logf("(discovered %s)", x.name)
-		x.role = roleCopy
+func (s *siteTopic) updateModelIfDiscovered() {
+	if s.absent() && s.site.node.Store.Image().Topic(s.name) != nil {
+		s.logf("(discovered %s)", s.name)
+		s.role = roleCopy
 	}
-	if x.isMirrorTopic() && !x.peer.writable() {
-		x.markSourceDamaged()
+	if s.isMirrorTopic() && !s.peer.writable() {
+		s.markSourceDamaged()
 	}
 }
 
 // acceptsWrites reports whether a partition is writable, without changing its log. It produces a
 // corrupt batch, which gets CORRUPT_MESSAGE from a writable partition and POLICY_VIOLATION from a
 // read-only one.
-func (x *siteTopic) acceptsWrites(p int32) (accepts bool) {
+func (s *siteTopic) acceptsWrites(p int32) (accepts bool) {
 	corrupt := batch.Single(0, []byte("k"), []byte("probe"))
 	corrupt[len(corrupt)-1]++
-	nodetest.Await(x.t, fmt.Sprint("invariant access: probe ", x), func() error {
-		_, err := x.produceBatch(p, corrupt)
+	nodetest.Await(s.t, fmt.Sprint("invariant access: probe ", s), func() error {
+		_, err := s.produceBatch(p, corrupt)
 		if accepts = errors.Is(err, kerr.CorruptMessage); accepts || errors.Is(err, kerr.PolicyViolation) {
 			return nil
 		}
@@ -155,68 +155,68 @@ func (x *siteTopic) acceptsWrites(p int32) (accepts bool) {
 	return accepts
 }
 
-func (x *siteTopic) checkAccess() {
+func (s *siteTopic) checkAccess() {
 	for p := range int32(randomPartitions) {
-		if !x.absent() && x.acceptsWrites(p) != x.writable() {
-			x.t.Fatalf("invariant access: partition %d of %s changed to writable=%t without a request", p, x, !x.writable())
+		if !s.absent() && s.acceptsWrites(p) != s.writable() {
+			s.t.Fatalf("invariant access: partition %d of %s changed to writable=%t without a request", p, s, !s.writable())
 		}
 	}
 }
 
 // checkRecords requires that each record that has disappeared since the last check was either
 // compacted, or removed for a permitted reason and quarantined.
-func (x *siteTopic) checkRecords() {
-	if x.absent() {
+func (s *siteTopic) checkRecords() {
+	if s.absent() {
 		return
 	}
-	before := len(x.quarantined)
+	before := len(s.quarantined)
 	for p := range int32(randomPartitions) {
-		m, now := &x.partitions[p], x.readLog(p)
-		m.deletedBelow = max(m.deletedBelow, x.peer.partitions[p].log.start)
+		m, now := &s.partitions[p], s.readLog(p)
+		m.deletedBelow = max(m.deletedBelow, s.peer.partitions[p].log.start)
 		for _, rec := range m.log.records {
-			if x.isPresentOrCompacted(rec, now.records) {
+			if s.isPresentOrCompacted(rec, now.records) {
 				continue
 			}
-			if !x.isMirrorTopic() || !m.mayTruncate && !x.mayExpire && rec.offset >= m.deletedBelow {
-				x.t.Fatalf("invariant removal: %s lost %+v; its log now spans %d to %d", x, rec, now.start, now.end)
+			if !s.isMirrorTopic() || !m.mayTruncate && !s.mayExpire && rec.offset >= m.deletedBelow {
+				s.t.Fatalf("invariant removal: %s lost %+v; its log now spans %d to %d", s, rec, now.start, now.end)
 			}
-			x.quarantined = append(x.quarantined, rec)
+			s.quarantined = append(s.quarantined, rec)
 		}
 		m.log = now
 	}
-	if removed := len(x.quarantined) - before; removed > 0 {
-		x.logf("(%d record(s) left %s)", removed, x.name)
-		x.checkQuarantine()
+	if removed := len(s.quarantined) - before; removed > 0 {
+		s.logf("(%d record(s) left %s)", removed, s.name)
+		s.checkQuarantine()
 	}
 }
 
 // isPresentOrCompacted reports whether records contains rec, or compaction explains why it does not.
-func (x *siteTopic) isPresentOrCompacted(rec loggedRecord, records []loggedRecord) bool {
+func (s *siteTopic) isPresentOrCompacted(rec loggedRecord, records []loggedRecord) bool {
 	supersedes := func(o loggedRecord) bool {
 		return o.partition == rec.partition && o.key == rec.key && o.offset > rec.offset
 	}
-	return slices.Contains(records, rec) || x.name == compactedTopic && (x.compactable[rec.value] || slices.ContainsFunc(records, supersedes))
+	return slices.Contains(records, rec) || s.name == compactedTopic && (s.compactable[rec.value] || slices.ContainsFunc(records, supersedes))
 }
 
-func (x *siteTopic) checkQuarantine() {
-	if len(x.quarantined) == 0 {
+func (s *siteTopic) checkQuarantine() {
+	if len(s.quarantined) == 0 {
 		return
 	}
-	nodetest.Await(x.t, "invariant durability", func() error {
-		q, err := x.site.mirrors.ListQuarantine(x.t.Context(), x.name)
+	nodetest.Await(s.t, "invariant durability", func() error {
+		q, err := s.site.mirrors.ListQuarantine(s.t.Context(), s.name)
 		if err != nil {
 			return err
 		}
 		var kept []loggedRecord
 		for _, e := range q.Entries {
-			err = errors.Join(err, x.site.mirrors.ExportQuarantine(x.t.Context(), e, client.ReadUncommitted, func(r *kgo.Record) error {
+			err = errors.Join(err, s.site.mirrors.ExportQuarantine(s.t.Context(), e, client.ReadUncommitted, func(r *kgo.Record) error {
 				kept = append(kept, loggedRecord{r.Partition, r.Offset, string(r.Key), string(r.Value)})
 				return nil
 			}))
 		}
-		for _, rec := range x.quarantined {
-			if !x.isPresentOrCompacted(rec, kept) {
-				return errors.Join(fmt.Errorf("%+v left %s and is not in quarantine", rec, x), err)
+		for _, rec := range s.quarantined {
+			if !s.isPresentOrCompacted(rec, kept) {
+				return errors.Join(fmt.Errorf("%+v left %s and is not in quarantine", rec, s), err)
 			}
 		}
 		return err
@@ -247,42 +247,42 @@ func (r *randomRun) awaitConvergence() {
 	}
 }
 
-func (x *siteTopic) status(p int32) (status client.DescribedPartition, _ error) {
-	described, err := x.site.mirrors.DescribeClusterMirrors(x.t.Context(), []string{"m"}, client.DescribeOptions{})
+func (s *siteTopic) status(p int32) (status client.DescribedPartition, _ error) {
+	described, err := s.site.mirrors.DescribeClusterMirrors(s.t.Context(), []string{"m"}, client.DescribeOptions{})
 	if err != nil {
 		return status, err
 	}
 	for _, d := range described.Mirrors["m"].Partitions {
-		if d.Topic == x.name && d.Partition == p {
+		if d.Topic == s.name && d.Partition == p {
 			status = d
 		}
 	}
 	return status, nil
 }
 
-func (x *siteTopic) checkConverged(p int32) (messages.Hold, error) {
-	status, err := x.status(p)
+func (s *siteTopic) checkConverged(p int32) (messages.Hold, error) {
+	status, err := s.status(p)
 	switch {
 	case err != nil:
 		return "", err
-	case status.State == "STOPPED" && x.acceptsWrites(p):
-		x.checkAccess()
+	case status.State == "STOPPED" && s.acceptsWrites(p):
+		s.checkAccess()
 	case status.Hold == messages.HoldLocalRecords: // the source may have changed after the start request was accepted
 		return status.Hold, nil
-	case status.Hold != "" && x.partitions[p].sourceDamaged:
+	case status.Hold != "" && s.partitions[p].sourceDamaged:
 		return status.Hold, nil
-	case status.State == "MIRRORING" && status.Lag == 0 && !x.peer.absent():
-		return "", x.compareWithSource(p)
+	case status.State == "MIRRORING" && status.Lag == 0 && !s.peer.absent():
+		return "", s.compareWithSource(p)
 	}
 	return "", fmt.Errorf("status is %+v", status)
 }
 
-func (x *siteTopic) compareWithSource(p int32) error {
-	ours, theirs := x.readLog(p), x.peer.readLog(p)
+func (s *siteTopic) compareWithSource(p int32) error {
+	ours, theirs := s.readLog(p), s.peer.readLog(p)
 	covers := func(a, b logContents) bool {
-		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !x.isPresentOrCompacted(rec, a.records) })
+		return !slices.ContainsFunc(b.records, func(rec loggedRecord) bool { return rec.offset >= a.start && !s.isPresentOrCompacted(rec, a.records) })
 	}
-	sameTopic := x.site.node.Store.Image().Topic(x.name).ID == x.peer.site.node.Store.Image().Topic(x.name).ID
+	sameTopic := s.site.node.Store.Image().Topic(s.name).ID == s.peer.site.node.Store.Image().Topic(s.name).ID
 	if !sameTopic || ours.end != theirs.end || ours.start < theirs.start || !covers(ours, theirs) || !covers(theirs, ours) {
 		return fmt.Errorf("MIRRORING with lag 0, but the copy has %v and the source has %v (same topic id: %t)", ours, theirs, sameTopic)
 	}
@@ -290,10 +290,10 @@ func (x *siteTopic) compareWithSource(p int32) error {
 }
 
 // readLog returns a partition's data records, committed or not.
-func (x *siteTopic) readLog(p int32) (c logContents) {
+func (s *siteTopic) readLog(p int32) (c logContents) {
 	var batches []byte
-	nodetest.Await(x.t, fmt.Sprint("read ", x), func() error {
-		replica, err := x.site.node.Replicas.Get(messages.TopicPartition{Topic: x.name, Partition: p})
+	nodetest.Await(s.t, fmt.Sprint("read ", s), func() error {
+		replica, err := s.site.node.Replicas.Get(messages.TopicPartition{Topic: s.name, Partition: p})
 		if err != nil {
 			return err
 		}
@@ -313,26 +313,26 @@ func (x *siteTopic) readLog(p int32) (c logContents) {
 		}
 		return nil
 	})
-	c.records = slices.DeleteFunc(x.decodeRecords(p, batches), func(rec loggedRecord) bool { return rec.offset < c.start })
+	c.records = slices.DeleteFunc(s.decodeRecords(p, batches), func(rec loggedRecord) bool { return rec.offset < c.start })
 	return c
 }
 
 // decodeRecords returns the data records in batches. It also marks the records of aborted
 // transactions as removable by compaction.
-func (x *siteTopic) decodeRecords(p int32, batches []byte) (records []loggedRecord) {
+func (s *siteTopic) decodeRecords(p int32, batches []byte) (records []loggedRecord) {
 	for len(batches) > 0 {
 		h, whole, rest, err := batch.Next(batches)
-		require.NoError(x.t, err)
+		require.NoError(s.t, err)
 		if batches = rest; h.IsControl() {
 			if marker, err := batch.ParseControl(whole); err == nil && marker.Type == batch.ControlAbort {
-				for _, value := range x.produced[h.ProducerID] {
-					x.compactable[value] = true
+				for _, value := range s.produced[h.ProducerID] {
+					s.compactable[value] = true
 				}
 			}
 			continue
 		}
 		for rec, err := range batch.DecompressRecords(whole, 1<<20) {
-			require.NoError(x.t, err)
+			require.NoError(s.t, err)
 			records = append(records, loggedRecord{p, rec.Offset, string(rec.Key), string(rec.Value)})
 		}
 	}

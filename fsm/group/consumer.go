@@ -32,27 +32,27 @@ func comparePartitions(a, b partition) int {
 // partitionEpochs maps a member's partitions to the member epoch in which each was assigned.
 type partitionEpochs map[partition]int32
 
-func (h partitionEpochs) sorted() []partition {
-	return slices.SortedFunc(maps.Keys(h), comparePartitions)
+func (e partitionEpochs) sorted() []partition {
+	return slices.SortedFunc(maps.Keys(e), comparePartitions)
 }
 
-// toRecord converts h to its stored form.
-func (h partitionEpochs) toRecord() []groups.TopicPartitions {
+// toRecord converts e to its stored form.
+func (e partitionEpochs) toRecord() []groups.TopicPartitions {
 	var out []groups.TopicPartitions
-	for _, p := range h.sorted() {
+	for _, p := range e.sorted() {
 		if n := len(out); n == 0 || out[n-1].Topic != p.topic {
 			out = append(out, groups.TopicPartitions{Topic: p.topic})
 		}
 		last := &out[len(out)-1]
 		last.Partitions = append(last.Partitions, p.number)
-		last.Epochs = append(last.Epochs, h[p])
+		last.Epochs = append(last.Epochs, e[p])
 	}
 	return out
 }
 
 // sameKeys reports whether both hold the same partitions, ignoring epochs.
-func (h partitionEpochs) sameKeys(other partitionEpochs) bool {
-	return len(h) == len(other) && h.isSubsetOf(other)
+func (e partitionEpochs) sameKeys(other partitionEpochs) bool {
+	return len(e) == len(other) && e.isSubsetOf(other)
 }
 
 func newPartitionEpochs(partitions []groups.TopicPartitions, epoch int32) partitionEpochs {

@@ -66,8 +66,8 @@ func (s assignmentState) reconcile(g goal, owned partitionEpochs, known bool) as
 	return next
 }
 
-func (h partitionEpochs) overlaps(other partitionEpochs) bool {
-	for p := range h {
+func (e partitionEpochs) overlaps(other partitionEpochs) bool {
+	for p := range e {
 		if _, ok := other[p]; ok {
 			return true
 		}
@@ -75,9 +75,9 @@ func (h partitionEpochs) overlaps(other partitionEpochs) bool {
 	return false
 }
 
-// isSubsetOf reports whether all of h is in other.
-func (h partitionEpochs) isSubsetOf(other partitionEpochs) bool {
-	for p := range h {
+// isSubsetOf reports whether all of e is in other.
+func (e partitionEpochs) isSubsetOf(other partitionEpochs) bool {
+	for p := range e {
 		if _, ok := other[p]; !ok {
 			return false
 		}

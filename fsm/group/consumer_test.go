@@ -23,15 +23,15 @@ func topicID(name string) (id messages.TopicID) {
 	return id
 }
 
-func (s *fakeTopics) Version() int64 { return s.version }
+func (t *fakeTopics) Version() int64 { return t.version }
 
-func (s *fakeTopics) Topic(name string) (messages.TopicID, int32, bool) {
-	n, ok := s.counts[name]
+func (t *fakeTopics) Topic(name string) (messages.TopicID, int32, bool) {
+	n, ok := t.counts[name]
 	return topicID(name), n, ok
 }
 
-func (s *fakeTopics) Name(id messages.TopicID) (string, bool) {
-	for name := range s.counts {
+func (t *fakeTopics) Name(id messages.TopicID) (string, bool) {
+	for name := range t.counts {
 		if topicID(name) == id {
 			return name, true
 		}
@@ -39,11 +39,11 @@ func (s *fakeTopics) Name(id messages.TopicID) (string, bool) {
 	return "", false
 }
 
-func (s *fakeTopics) Names() iter.Seq[string] { return maps.Keys(s.counts) }
+func (t *fakeTopics) Names() iter.Seq[string] { return maps.Keys(t.counts) }
 
 // withTopic returns a new version with the given partition count. 0 deletes the topic.
-func (s *fakeTopics) withTopic(name string, partitions int32) *fakeTopics {
-	next := &fakeTopics{version: s.version + 1, counts: maps.Clone(s.counts)}
+func (t *fakeTopics) withTopic(name string, partitions int32) *fakeTopics {
+	next := &fakeTopics{version: t.version + 1, counts: maps.Clone(t.counts)}
 	if next.counts == nil {
 		next.counts = map[string]int32{}
 	}
@@ -61,9 +61,9 @@ func newConsumerFixture(t *testing.T, partitions int32) *fixture {
 	return w
 }
 
-func (w *fixture) setTopics(s *fakeTopics) {
-	w.topics = s
-	w.core.SetTopics(s)
+func (f *fixture) setTopics(s *fakeTopics) {
+	f.topics = s
+	f.core.SetTopics(s)
 }
 
 // testConsumer is a well-behaved consumer-protocol client.
@@ -74,49 +74,49 @@ type testConsumer struct {
 	assigned    []groups.TopicPartitions
 }
 
-func (w *fixture) newClient(id string) *testConsumer {
-	return &testConsumer{w: w, joinRequest: groups.ConsumerHeartbeat{Group: "g", Member: id, RebalanceMillis: rebalance, Topics: []string{"t"}, ClientID: "c", ClientHost: "/h"}}
+func (f *fixture) newClient(id string) *testConsumer {
+	return &testConsumer{w: f, joinRequest: groups.ConsumerHeartbeat{Group: "g", Member: id, RebalanceMillis: rebalance, Topics: []string{"t"}, ClientID: "c", ClientHost: "/h"}}
 }
 
-func (p *testConsumer) join() *groups.ConsumerHeartbeatResponse {
-	p.w.t.Helper()
-	r := p.joinRequest
+func (c *testConsumer) join() *groups.ConsumerHeartbeatResponse {
+	c.w.t.Helper()
+	r := c.joinRequest
 	r.Owned = []groups.TopicPartitions{}
-	p.epoch, p.assigned = 0, nil
-	return p.receive(p.w.send(r))
+	c.epoch, c.assigned = 0, nil
+	return c.receive(c.w.send(r))
 }
 
 // heartbeat reports the member's epoch and owned partitions.
-func (p *testConsumer) heartbeat() *groups.ConsumerHeartbeatResponse {
-	p.w.t.Helper()
-	owned := p.assigned
+func (c *testConsumer) heartbeat() *groups.ConsumerHeartbeatResponse {
+	c.w.t.Helper()
+	owned := c.assigned
 	if owned == nil {
 		owned = []groups.TopicPartitions{}
 	}
-	return p.receive(p.w.send(groups.ConsumerHeartbeat{Group: "g", Member: p.joinRequest.Member, Instance: p.joinRequest.Instance, Epoch: p.epoch, RebalanceMillis: -1, Owned: owned, ClientID: "c", ClientHost: "/h"}))
+	return c.receive(c.w.send(groups.ConsumerHeartbeat{Group: "g", Member: c.joinRequest.Member, Instance: c.joinRequest.Instance, Epoch: c.epoch, RebalanceMillis: -1, Owned: owned, ClientID: "c", ClientHost: "/h"}))
 }
 
-func (p *testConsumer) sendEpoch(epoch int32) *groups.ConsumerHeartbeatResponse {
-	p.w.t.Helper()
-	return responseTo[*groups.ConsumerHeartbeatResponse](p.w, p.w.send(groups.ConsumerHeartbeat{Group: "g", Member: p.joinRequest.Member, Instance: p.joinRequest.Instance, Epoch: epoch, RebalanceMillis: -1}))
+func (c *testConsumer) sendEpoch(epoch int32) *groups.ConsumerHeartbeatResponse {
+	c.w.t.Helper()
+	return responseTo[*groups.ConsumerHeartbeatResponse](c.w, c.w.send(groups.ConsumerHeartbeat{Group: "g", Member: c.joinRequest.Member, Instance: c.joinRequest.Instance, Epoch: epoch, RebalanceMillis: -1}))
 }
 
-func (p *testConsumer) receive(t Ticket) *groups.ConsumerHeartbeatResponse {
-	p.w.t.Helper()
-	a := responseTo[*groups.ConsumerHeartbeatResponse](p.w, t)
+func (c *testConsumer) receive(t Ticket) *groups.ConsumerHeartbeatResponse {
+	c.w.t.Helper()
+	a := responseTo[*groups.ConsumerHeartbeatResponse](c.w, t)
 	if a.Err == nil {
-		p.epoch = a.Epoch
+		c.epoch = a.Epoch
 		if a.Assigned != nil {
-			p.assigned = a.Assigned
+			c.assigned = a.Assigned
 		}
 	}
 	return a
 }
 
 // partitions returns the member's partitions of a topic.
-func (p *testConsumer) partitions(topic string) []int32 {
+func (c *testConsumer) partitions(topic string) []int32 {
 	out := []int32{}
-	for _, t := range p.assigned {
+	for _, t := range c.assigned {
 		if t.Topic == topicID(topic) {
 			out = append(out, t.Partitions...)
 		}
@@ -133,8 +133,8 @@ func heartbeatUntilStable(peers ...*testConsumer) {
 	}
 }
 
-func (w *fixture) describeGroup() *groups.ConsumerDescribed {
-	return responseTo[*groups.ConsumerDescribed](w, w.send(groups.DescribeConsumer{Group: "g"}))
+func (f *fixture) describeGroup() *groups.ConsumerDescribed {
+	return responseTo[*groups.ConsumerDescribed](f, f.send(groups.DescribeConsumer{Group: "g"}))
 }
 
 func TestPartitionMovesOnlyAfterOldOwnerRevokesIt(t *testing.T) {

@@ -44,57 +44,57 @@ func newFixture(t *testing.T) *fixture {
 	return &fixture{t: t, core: New(testConfig()), now: 1_000_000, responses: map[Ticket]groups.Response{}}
 }
 
-func (w *fixture) applyEffects(e Effects) {
+func (f *fixture) applyEffects(e Effects) {
 	for _, r := range e.Replies {
-		require.NotContains(w.t, w.responses, r.Ticket, "a request must get only one response")
-		w.responses[r.Ticket] = r.Response
+		require.NotContains(f.t, f.responses, r.Ticket, "a request must get only one response")
+		f.responses[r.Ticket] = r.Response
 	}
-	w.out = append(w.out, e.Writes...)
-	if !w.deferWrites {
-		w.storeWrites()
+	f.out = append(f.out, e.Writes...)
+	if !f.deferWrites {
+		f.storeWrites()
 	}
 }
 
-func (w *fixture) storeWrites() {
-	for len(w.out) > 0 {
-		next := w.out[0]
-		w.out = w.out[1:]
-		w.log = append(w.log, next.Records...)
-		w.applyEffects(w.core.Stored(w.now, next.ID))
+func (f *fixture) storeWrites() {
+	for len(f.out) > 0 {
+		next := f.out[0]
+		f.out = f.out[1:]
+		f.log = append(f.log, next.Records...)
+		f.applyEffects(f.core.Stored(f.now, next.ID))
 	}
 }
 
 // send submits a request. Pass the returned ticket to responseTo.
-func (w *fixture) send(req groups.Request) Ticket {
-	w.ticket++
-	w.applyEffects(w.core.Handle(w.now, w.ticket, fmt.Sprint("u", w.ticket), req))
-	return w.ticket
+func (f *fixture) send(req groups.Request) Ticket {
+	f.ticket++
+	f.applyEffects(f.core.Handle(f.now, f.ticket, fmt.Sprint("u", f.ticket), req))
+	return f.ticket
 }
 
 // advance moves the clock forward, calling Tick at every deadline.
-func (w *fixture) advance(millis int64) {
-	until := w.now + millis
+func (f *fixture) advance(millis int64) {
+	until := f.now + millis
 	for {
-		at, ok := w.core.Wake()
+		at, ok := f.core.Wake()
 		if !ok || at > until {
 			break
 		}
-		w.now = max(w.now, at)
-		w.applyEffects(w.core.Tick(w.now))
+		f.now = max(f.now, at)
+		f.applyEffects(f.core.Tick(f.now))
 	}
-	w.now = until
+	f.now = until
 }
 
 // replay replaces the Core with one rebuilt from the log.
-func (w *fixture) replay() {
-	w.core, w.out = New(testConfig()), nil
-	if w.topics != nil {
-		w.core.SetTopics(w.topics)
+func (f *fixture) replay() {
+	f.core, f.out = New(testConfig()), nil
+	if f.topics != nil {
+		f.core.SetTopics(f.topics)
 	}
-	for _, r := range w.log {
-		w.core.ApplyLoaded(r)
+	for _, r := range f.log {
+		f.core.ApplyLoaded(r)
 	}
-	w.core.Loaded(w.now)
+	f.core.Loaded(f.now)
 }
 
 func responseTo[A groups.Response](w *fixture, t Ticket) A {
@@ -133,24 +133,24 @@ func senderOf(j *groups.Joined) groups.Sender {
 }
 
 // createStableGroup creates a Stable group of n members. The first is the leader.
-func (w *fixture) createStableGroup(n int) []*groups.Joined {
-	w.t.Helper()
+func (f *fixture) createStableGroup(n int) []*groups.Joined {
+	f.t.Helper()
 	var tickets []Ticket
 	for range n {
-		tickets = append(tickets, w.send(joinRequest("", "")))
+		tickets = append(tickets, f.send(joinRequest("", "")))
 	}
-	w.advance(int64(n) * delay)
-	return w.syncMembers(tickets...)
+	f.advance(int64(n) * delay)
+	return f.syncMembers(tickets...)
 }
 
 // syncMembers completes SyncGroup for the members with the given JoinGroup tickets.
-func (w *fixture) syncMembers(tickets ...Ticket) []*groups.Joined {
-	w.t.Helper()
+func (f *fixture) syncMembers(tickets ...Ticket) []*groups.Joined {
+	f.t.Helper()
 	var joined []*groups.Joined
 	var syncs []Ticket
 	for _, t := range tickets {
-		j := responseTo[*groups.Joined](w, t)
-		require.NoError(w.t, j.Err)
+		j := responseTo[*groups.Joined](f, t)
+		require.NoError(f.t, j.Err)
 		joined = append(joined, j)
 		s := groups.Sync{Sender: senderOf(j)}
 		if j.Leader == j.Member {
@@ -159,38 +159,38 @@ func (w *fixture) syncMembers(tickets ...Ticket) []*groups.Joined {
 				s.Assignments[m.Member] = []byte("for " + m.Member)
 			}
 		}
-		syncs = append(syncs, w.send(s))
+		syncs = append(syncs, f.send(s))
 	}
 	for i, t := range syncs {
-		s := responseTo[*groups.Synced](w, t)
-		require.NoError(w.t, s.Err)
-		require.Equal(w.t, "for "+joined[i].Member, string(s.Assignment))
+		s := responseTo[*groups.Synced](f, t)
+		require.NoError(f.t, s.Err)
+		require.Equal(f.t, "for "+joined[i].Member, string(s.Assignment))
 	}
 	return joined
 }
 
-func (w *fixture) heartbeat(j *groups.Joined) error {
-	return responseTo[*groups.Done](w, w.send(groups.Heartbeat{Sender: senderOf(j)})).Err
+func (f *fixture) heartbeat(j *groups.Joined) error {
+	return responseTo[*groups.Done](f, f.send(groups.Heartbeat{Sender: senderOf(j)})).Err
 }
 
-func (w *fixture) state() string {
-	return responseTo[*groups.Described](w, w.send(groups.Describe{Group: "g"})).State
+func (f *fixture) state() string {
+	return responseTo[*groups.Described](f, f.send(groups.Describe{Group: "g"})).State
 }
 
 func commitRequest(by groups.Sender, topic string, offset int64) groups.Commit {
 	return groups.Commit{Sender: by, RetentionMillis: -1, Positions: []groups.Position{{Topic: topic, Offset: offset, LeaderEpoch: -1}}}
 }
 
-func (w *fixture) commit(by groups.Sender, topic string, offset int64) error {
-	a := responseTo[*groups.Committed](w, w.send(commitRequest(by, topic, offset)))
+func (f *fixture) commit(by groups.Sender, topic string, offset int64) error {
+	a := responseTo[*groups.Committed](f, f.send(commitRequest(by, topic, offset)))
 	if a.Err != nil {
 		return a.Err
 	}
 	return a.Positions[0]
 }
 
-func (w *fixture) offset(topic string) int64 {
-	return responseTo[*groups.Fetched](w, w.send(groups.Fetch{Group: "g", Epoch: -1, Topics: []groups.Partitions{{Topic: topic, Partitions: []int32{0}}}})).Positions[0].Offset
+func (f *fixture) offset(topic string) int64 {
+	return responseTo[*groups.Fetched](f, f.send(groups.Fetch{Group: "g", Epoch: -1, Topics: []groups.Partitions{{Topic: topic, Partitions: []int32{0}}}})).Positions[0].Offset
 }
 
 var nonMember = groups.Sender{Group: "g", Generation: -1}

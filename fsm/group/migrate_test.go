@@ -30,14 +30,14 @@ func createTwoMemberClassicGroup(w *fixture) []*groups.Joined {
 }
 
 // rejoin sends JoinGroup and SyncGroup for a member that owns no partitions.
-func (w *fixture) rejoin(id string) (*groups.Joined, []groups.Partitions) {
-	w.t.Helper()
-	j := responseTo[*groups.Joined](w, w.send(joinRequest(id, "")))
-	require.NoError(w.t, j.Err)
-	s := responseTo[*groups.Synced](w, w.send(groups.Sync{Sender: senderOf(j)}))
-	require.NoError(w.t, s.Err)
+func (f *fixture) rejoin(id string) (*groups.Joined, []groups.Partitions) {
+	f.t.Helper()
+	j := responseTo[*groups.Joined](f, f.send(joinRequest(id, "")))
+	require.NoError(f.t, j.Err)
+	s := responseTo[*groups.Synced](f, f.send(groups.Sync{Sender: senderOf(j)}))
+	require.NoError(f.t, s.Err)
 	got, ok := wire.DecodeAssignment(s.Assignment)
-	require.True(w.t, ok)
+	require.True(f.t, ok)
 	return j, got
 }
 

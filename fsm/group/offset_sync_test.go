@@ -20,9 +20,9 @@ func offsetSyncRequest(topic string, previous, offset int64) groups.Follow {
 	}}}
 }
 
-func (w *fixture) syncOffsets(r groups.Follow) error {
-	w.t.Helper()
-	a := responseTo[*groups.Committed](w, w.send(r))
+func (f *fixture) syncOffsets(r groups.Follow) error {
+	f.t.Helper()
+	a := responseTo[*groups.Committed](f, f.send(r))
 	if a.Err != nil {
 		return a.Err
 	}
@@ -171,21 +171,21 @@ func TestOffsetSyncNeverOverwritesConcurrentCommits(t *testing.T) {
 	}
 }
 
-func (w *fixture) storeOldest() {
-	if len(w.out) == 0 {
+func (f *fixture) storeOldest() {
+	if len(f.out) == 0 {
 		return
 	}
-	next := w.out[0]
-	w.out = w.out[1:]
-	w.log = append(w.log, next.Records...)
-	hold := w.deferWrites
-	w.deferWrites = true
-	w.applyEffects(w.core.Stored(w.now, next.ID))
-	w.deferWrites = hold
+	next := f.out[0]
+	f.out = f.out[1:]
+	f.log = append(f.log, next.Records...)
+	hold := f.deferWrites
+	f.deferWrites = true
+	f.applyEffects(f.core.Stored(f.now, next.ID))
+	f.deferWrites = hold
 }
 
-func (w *fixture) hasMember(m *groups.Joined) bool {
-	g := w.core.groups["g"]
+func (f *fixture) hasMember(m *groups.Joined) bool {
+	g := f.core.groups["g"]
 	return g != nil && g.members[m.Member] != nil
 }
 

@@ -9,15 +9,15 @@ import (
 	"kagami/messages/groups"
 )
 
-func (w *fixture) alterShare(r groups.AlterShare) error {
-	w.t.Helper()
+func (f *fixture) alterShare(r groups.AlterShare) error {
+	f.t.Helper()
 	r.Group = "g"
-	return responseTo[*groups.Done](w, w.send(r)).Err
+	return responseTo[*groups.Done](f, f.send(r)).Err
 }
 
-func (w *fixture) lookupShareGroup() *groups.LookupShareResponse {
-	w.t.Helper()
-	return responseTo[*groups.LookupShareResponse](w, w.send(groups.LookupShare{Group: "g"}))
+func (f *fixture) lookupShareGroup() *groups.LookupShareResponse {
+	f.t.Helper()
+	return responseTo[*groups.LookupShareResponse](f, f.send(groups.LookupShare{Group: "g"}))
 }
 
 func TestShareGroupPersistsAndRejectsOtherGroupRequests(t *testing.T) {

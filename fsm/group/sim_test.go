@@ -55,16 +55,16 @@ func (s *sim) fail(format string, args ...any) {
 	s.t.Fatalf("seed %d: %s (GROUP_SIM_SEED=%d go test ./fsm/group -run TestAssignmentsConvergeUnderRandomFaults)", s.seed, fmt.Sprintf(format, args...), s.seed)
 }
 
-func (p *simConsumer) name() string { return p.id + "/" + p.instance }
+func (c *simConsumer) name() string { return c.id + "/" + c.instance }
 
 // reset clears the state of a client that was fenced or crashed.
-func (p *simConsumer) reset() {
-	p.assigned, p.received, p.joined, p.epoch, p.joinResponse = map[partition]struct{}{}, nil, false, 0, nil
+func (c *simConsumer) reset() {
+	c.assigned, c.received, c.joined, c.epoch, c.joinResponse = map[partition]struct{}{}, nil, false, 0, nil
 }
 
-func (p *simConsumer) owned() []groups.TopicPartitions {
+func (c *simConsumer) owned() []groups.TopicPartitions {
 	h := partitionEpochs{}
-	for q := range p.assigned {
+	for q := range c.assigned {
 		h[q] = 0
 	}
 	return topicPartitions(h.sorted())
@@ -108,8 +108,8 @@ func (s *sim) sendNext(p *simConsumer) {
 	}
 }
 
-func (p *simConsumer) subscribe(b *groups.ConsumerHeartbeat) {
-	if b.Topics = []string{"t"}; p.regex {
+func (c *simConsumer) subscribe(b *groups.ConsumerHeartbeat) {
+	if b.Topics = []string{"t"}; c.regex {
 		pattern := "[tu].*"
 		b.Topics, b.Regex = nil, &pattern
 	}

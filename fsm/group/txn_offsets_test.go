@@ -24,24 +24,24 @@ func newTxnFixture(t *testing.T) *txnFixture {
 	return w
 }
 
-func (w *txnFixture) storeTxnWrites() {
-	for len(w.out) > 0 {
-		next := w.out[0]
-		w.out = w.out[1:]
-		w.writes = append(w.writes, next)
-		w.applyEffects(w.core.Stored(w.now, next.ID))
+func (f *txnFixture) storeTxnWrites() {
+	for len(f.out) > 0 {
+		next := f.out[0]
+		f.out = f.out[1:]
+		f.writes = append(f.writes, next)
+		f.applyEffects(f.core.Stored(f.now, next.ID))
 	}
 }
 
-func (w *txnFixture) send(req groups.Request) Ticket {
-	t := w.fixture.send(req)
-	w.storeTxnWrites()
+func (f *txnFixture) send(req groups.Request) Ticket {
+	t := f.fixture.send(req)
+	f.storeTxnWrites()
 	return t
 }
 
-func (w *txnFixture) replayedCore() *Core {
+func (f *txnFixture) replayedCore() *Core {
 	c := New(testConfig())
-	for _, wr := range w.writes {
+	for _, wr := range f.writes {
 		if wr.Marker != nil {
 			c.ApplyMarker(wr.Marker.ID, wr.Marker.Commit)
 		}
@@ -56,21 +56,21 @@ func (w *txnFixture) replayedCore() *Core {
 	return c
 }
 
-func (w *txnFixture) commitTxn(producer int64, offset int64) Ticket {
+func (f *txnFixture) commitTxn(producer int64, offset int64) Ticket {
 	c := commitRequest(nonMember, "t", offset)
 	c.Txn = &txns.Producer{ID: producer, Epoch: 1}
-	return w.send(c)
+	return f.send(c)
 }
 
-func (w *txnFixture) endTxn(producer int64, commit bool) error {
-	return responseTo[*groups.Done](w.fixture, w.send(groups.EndTxn{Marker: txns.Marker{Producer: txns.Producer{ID: producer, Epoch: 2}, Commit: commit}})).Err
+func (f *txnFixture) endTxn(producer int64, commit bool) error {
+	return responseTo[*groups.Done](f.fixture, f.send(groups.EndTxn{Marker: txns.Marker{Producer: txns.Producer{ID: producer, Epoch: 2}, Commit: commit}})).Err
 }
 
 // committedOffset returns the committed offset and whether it is stable.
-func (w *txnFixture) committedOffset() (int64, bool) {
-	w.t.Helper()
+func (f *txnFixture) committedOffset() (int64, bool) {
+	f.t.Helper()
 	fetch := func(stable bool) groups.Position {
-		return responseTo[*groups.Fetched](w.fixture, w.send(groups.Fetch{Group: "g", Epoch: -1, RequireStable: stable, Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}})).Positions[0]
+		return responseTo[*groups.Fetched](f.fixture, f.send(groups.Fetch{Group: "g", Epoch: -1, RequireStable: stable, Topics: []groups.Partitions{{Topic: "t", Partitions: []int32{0}}}})).Positions[0]
 	}
 	return fetch(false).Offset, fetch(true).Err == nil
 }

@@ -31,35 +31,35 @@ func newFixture(t *testing.T, states ...txns.Record) *fixture {
 	return d
 }
 
-func (d *fixture) applyEffects(e Effects) {
+func (f *fixture) applyEffects(e Effects) {
 	for _, r := range e.Replies {
-		d.last = r.Response
+		f.last = r.Response
 	}
-	d.marks = append(d.marks, e.Markers...)
+	f.marks = append(f.marks, e.Markers...)
 	for _, w := range e.Writes {
-		d.applyEffects(d.c.Stored(d.now, w.ID))
+		f.applyEffects(f.c.Stored(f.now, w.ID))
 	}
 	if e.NeedID {
-		d.ids++
-		d.applyEffects(d.c.Supply(d.now, d.ids))
+		f.ids++
+		f.applyEffects(f.c.Supply(f.now, f.ids))
 	}
 }
 
-func (d *fixture) writeMarkers() {
-	for _, m := range d.marks {
-		d.applyEffects(d.c.Marked(d.now, m.Txn, m.Number, m.Marker.Partitions...))
+func (f *fixture) writeMarkers() {
+	for _, m := range f.marks {
+		f.applyEffects(f.c.Marked(f.now, m.Txn, m.Number, m.Marker.Partitions...))
 	}
-	d.marks = nil
+	f.marks = nil
 }
 
-func (d *fixture) request(req txns.Request) txns.Response {
-	d.last = nil
-	d.applyEffects(d.c.Handle(d.now, 1, req))
-	return d.last
+func (f *fixture) request(req txns.Request) txns.Response {
+	f.last = nil
+	f.applyEffects(f.c.Handle(f.now, 1, req))
+	return f.last
 }
 
-func (d *fixture) init(p txns.Producer) *txns.Initialized {
-	return d.request(txns.Init{Txn: "x", TimeoutMillis: 1000, Producer: p}).(*txns.Initialized)
+func (f *fixture) init(p txns.Producer) *txns.Initialized {
+	return f.request(txns.Init{Txn: "x", TimeoutMillis: 1000, Producer: p}).(*txns.Initialized)
 }
 
 func stateRecord(status txns.Status, v txns.Version, epoch int16) txns.Record {

@@ -63,113 +63,113 @@ func newSimCluster(t *testing.T, seed uint64) *simCluster {
 
 var simConfig = Config{TimeoutMax: 100_000, Expiration: 1_000_000}
 
-func (w *simCluster) replay() *Core {
-	c := New(simConfig, w.epoch)
-	for _, r := range w.log {
+func (s *simCluster) replay() *Core {
+	c := New(simConfig, s.epoch)
+	for _, r := range s.log {
 		c.Apply(r)
 	}
 	return c
 }
 
 // startCoordinator starts a new coordinator from the log.
-func (w *simCluster) startCoordinator() {
-	w.epoch++
-	w.core, w.writes, w.marks = w.replay(), nil, nil
-	w.applyEffects(w.core.Loaded(w.now))
+func (s *simCluster) startCoordinator() {
+	s.epoch++
+	s.core, s.writes, s.marks = s.replay(), nil, nil
+	s.applyEffects(s.core.Loaded(s.now))
 }
 
 // crash restarts the coordinator. Pending requests are lost, and a random prefix of the writes in
 // flight reaches the log.
-func (w *simCluster) crash() {
-	w.tracef("crash")
-	if len(w.writes) > 0 {
-		for _, wr := range w.writes[:w.r.IntN(len(w.writes)+1)] {
-			w.log = append(w.log, wr.Record)
+func (s *simCluster) crash() {
+	s.tracef("crash")
+	if len(s.writes) > 0 {
+		for _, wr := range s.writes[:s.r.IntN(len(s.writes)+1)] {
+			s.log = append(s.log, wr.Record)
 		}
 	}
-	w.late = append(w.late, w.marks...)
-	clear(w.wait)
-	w.startCoordinator()
+	s.late = append(s.late, s.marks...)
+	clear(s.wait)
+	s.startCoordinator()
 }
 
-func (w *simCluster) tracef(format string, args ...any) {
-	w.trace = append(w.trace, fmt.Sprintf(format, args...))
+func (s *simCluster) tracef(format string, args ...any) {
+	s.trace = append(s.trace, fmt.Sprintf(format, args...))
 }
 
-func (w *simCluster) applyEffects(e Effects) {
+func (s *simCluster) applyEffects(e Effects) {
 	for _, r := range e.Replies {
-		if f := w.wait[r.Ticket]; f != nil {
-			delete(w.wait, r.Ticket)
+		if f := s.wait[r.Ticket]; f != nil {
+			delete(s.wait, r.Ticket)
 			f(r.Response)
 		}
 	}
-	w.writes = append(w.writes, e.Writes...)
-	w.marks = append(w.marks, e.Markers...)
+	s.writes = append(s.writes, e.Writes...)
+	s.marks = append(s.marks, e.Markers...)
 	if e.NeedID {
-		if w.noIDs {
-			w.applyEffects(w.core.NoIDs(w.now, messages.ErrCoordinatorNotAvailable))
+		if s.noIDs {
+			s.applyEffects(s.core.NoIDs(s.now, messages.ErrCoordinatorNotAvailable))
 			return
 		}
-		w.nextID++
-		w.applyEffects(w.core.Supply(w.now, w.nextID))
+		s.nextID++
+		s.applyEffects(s.core.Supply(s.now, s.nextID))
 	}
 }
 
-func (w *simCluster) request(req txns.Request, f func(txns.Response)) {
-	w.ticket++
+func (s *simCluster) request(req txns.Request, f func(txns.Response)) {
+	s.ticket++
 	if f != nil {
-		w.wait[w.ticket] = f
+		s.wait[s.ticket] = f
 	}
-	w.applyEffects(w.core.Handle(w.now, w.ticket, req))
+	s.applyEffects(s.core.Handle(s.now, s.ticket, req))
 }
 
 // storeOldestWrite makes the oldest pending write durable.
-func (w *simCluster) storeOldestWrite() {
-	if len(w.writes) == 0 {
+func (s *simCluster) storeOldestWrite() {
+	if len(s.writes) == 0 {
 		return
 	}
-	wr := w.writes[0]
-	w.writes = w.writes[1:]
-	w.log = append(w.log, wr.Record)
-	w.applyEffects(w.core.Stored(w.now, wr.ID))
+	wr := s.writes[0]
+	s.writes = s.writes[1:]
+	s.log = append(s.log, wr.Record)
+	s.applyEffects(s.core.Stored(s.now, wr.ID))
 }
 
 // deliverMarker writes one marker to one partition. The response may be lost.
-func (w *simCluster) deliverMarker() {
-	if len(w.marks) == 0 {
+func (s *simCluster) deliverMarker() {
+	if len(s.marks) == 0 {
 		return
 	}
-	i := w.r.IntN(len(w.marks))
-	m := w.marks[i]
-	tp := m.Marker.Partitions[w.r.IntN(len(m.Marker.Partitions))]
-	ok := w.parts[tp.Partition].applyMarker(m.Marker)
-	w.tracef("marker of %s %v to %d: commit %v, %v", m.Txn, m.Marker.Producer, tp.Partition, m.Marker.Commit, ok)
-	if ok && w.r.IntN(4) > 0 {
-		w.applyEffects(w.core.Marked(w.now, m.Txn, m.Number, tp))
+	i := s.r.IntN(len(s.marks))
+	m := s.marks[i]
+	tp := m.Marker.Partitions[s.r.IntN(len(m.Marker.Partitions))]
+	ok := s.parts[tp.Partition].applyMarker(m.Marker)
+	s.tracef("marker of %s %v to %d: commit %v, %v", m.Txn, m.Marker.Producer, tp.Partition, m.Marker.Commit, ok)
+	if ok && s.r.IntN(4) > 0 {
+		s.applyEffects(s.core.Marked(s.now, m.Txn, m.Number, tp))
 	}
-	if w.r.IntN(3) == 0 {
-		w.late = append(w.late, m)
+	if s.r.IntN(3) == 0 {
+		s.late = append(s.late, m)
 	}
-	if t := w.core.ids[m.Txn]; t == nil || t.marking != m.Number || len(t.unmarked) == 0 {
-		w.marks = slices.DeleteFunc(w.marks, func(o Marking) bool { return o.Number == m.Number && o.Txn == m.Txn })
+	if t := s.core.ids[m.Txn]; t == nil || t.marking != m.Number || len(t.unmarked) == 0 {
+		s.marks = slices.DeleteFunc(s.marks, func(o Marking) bool { return o.Number == m.Number && o.Txn == m.Txn })
 	}
 }
 
 // deliverLateMarker delivers a delayed marker, possibly from an earlier coordinator. Only
 // transaction.version 2 protects against those, so older versions are skipped.
-func (w *simCluster) deliverLateMarker() {
-	if len(w.late) == 0 {
+func (s *simCluster) deliverLateMarker() {
+	if len(s.late) == 0 {
 		return
 	}
-	m := w.late[w.r.IntN(len(w.late))]
+	m := s.late[s.r.IntN(len(s.late))]
 	if !m.Marker.Version.Bumps() {
 		return
 	}
 	for _, tp := range m.Marker.Partitions {
-		w.tracef("late marker of %s %v to %d: commit %v", m.Txn, m.Marker.Producer, tp.Partition, m.Marker.Commit)
-		ok := w.parts[tp.Partition].applyMarker(m.Marker)
-		if ok && m.Marker.CoordinatorEpoch == w.epoch { // Only the sender gets the response.
-			w.applyEffects(w.core.Marked(w.now, m.Txn, m.Number, tp))
+		s.tracef("late marker of %s %v to %d: commit %v", m.Txn, m.Marker.Producer, tp.Partition, m.Marker.Commit)
+		ok := s.parts[tp.Partition].applyMarker(m.Marker)
+		if ok && m.Marker.CoordinatorEpoch == s.epoch { // Only the sender gets the response.
+			s.applyEffects(s.core.Marked(s.now, m.Txn, m.Number, tp))
 		}
 	}
 }
@@ -220,37 +220,37 @@ func (p *simPartition) write(txn int, producer txns.Producer) bool {
 }
 
 // settle completes all pending writes and markers.
-func (w *simCluster) settle() {
-	w.noIDs = false
+func (s *simCluster) settle() {
+	s.noIDs = false
 	for range 10_000 {
-		if len(w.writes) == 0 && len(w.marks) == 0 {
+		if len(s.writes) == 0 && len(s.marks) == 0 {
 			return
 		}
-		w.storeOldestWrite()
-		w.deliverMarker()
+		s.storeOldestWrite()
+		s.deliverMarker()
 	}
-	w.fatal("the simulation did not settle: %d writes and %d markers remain", len(w.writes), len(w.marks))
+	s.fatal("the simulation did not settle: %d writes and %d markers remain", len(s.writes), len(s.marks))
 }
 
-func (w *simCluster) requireReplayMatches() {
-	if len(w.writes) > 0 {
+func (s *simCluster) requireReplayMatches() {
+	if len(s.writes) > 0 {
 		return
 	}
-	replayed := w.replay()
-	for id, t := range w.core.ids {
+	replayed := s.replay()
+	for id, t := range s.core.ids {
 		o := replayed.ids[id]
 		if !t.stored || o == nil {
-			w.fatal("%s is in memory (%+v) but not in the log", id, t.State)
+			s.fatal("%s is in memory (%+v) but not in the log", id, t.State)
 		}
-		require.Equal(w.t, o.State, t.State)
+		require.Equal(s.t, o.State, t.State)
 	}
-	require.Len(w.t, w.core.ids, len(replayed.ids))
+	require.Len(s.t, s.core.ids, len(replayed.ids))
 }
 
-func (w *simCluster) fatal(format string, args ...any) {
-	w.t.Helper()
-	for _, line := range w.trace {
-		w.t.Log(line)
+func (s *simCluster) fatal(format string, args ...any) {
+	s.t.Helper()
+	for _, line := range s.trace {
+		s.t.Log(line)
 	}
-	w.t.Fatalf(format, args...)
+	s.t.Fatalf(format, args...)
 }

@@ -81,20 +81,20 @@ func adminTLS(static map[string]string, log *zap.Logger) (adminSecurity, error) 
 }
 
 // adminAuthenticates reports whether the admin server requires a password or a client certificate.
-func (s *Config) adminAuthenticates() bool {
-	return s.adminUser != "" || s.adminSecure.clientCertificate
+func (c *Config) adminAuthenticates() bool {
+	return c.adminUser != "" || c.adminSecure.clientCertificate
 }
 
 // checkAdminAddress rejects an admin server that is reachable from the network without TLS or
 // without authentication, unless the operator has explicitly allowed that.
-func (s *Config) checkAdminAddress(v config.Values, invalid func(key, reason string)) {
-	if checkHostPort(s.adminAddr) != nil || isLoopback(s.adminAddr) {
+func (c *Config) checkAdminAddress(v config.Values, invalid func(key, reason string)) {
+	if checkHostPort(c.adminAddr) != nil || isLoopback(c.adminAddr) {
 		return
 	}
-	if s.adminSecure.config == nil && v.String(config.AdminProtocol) != "SSL" && !v.Bool(config.AdminAllowClear) {
+	if c.adminSecure.config == nil && v.String(config.AdminProtocol) != "SSL" && !v.Bool(config.AdminAllowClear) {
 		invalid(config.AdminListen, "isn't a loopback address, and the admin server has no TLS: set "+config.AdminProtocol+"=SSL, or "+config.AdminAllowClear+"=true on a trusted network")
 	}
-	if !s.adminAuthenticates() && !v.Bool(config.AdminAllowAnonymous) {
+	if !c.adminAuthenticates() && !v.Bool(config.AdminAllowAnonymous) {
 		invalid(config.AdminListen, "isn't a loopback address, and the admin server requires no authentication: set "+config.AdminUser+" and "+config.AdminPassword+" or kagami.admin.ssl.client.auth=required, or "+config.AdminAllowAnonymous+"=true")
 	}
 }

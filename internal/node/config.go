@@ -151,9 +151,9 @@ func parseConfig(static map[string]string) (Config, error) {
 }
 
 // parseCluster reads the settings of a multi-node cluster, if there are any.
-func (s *Config) parseCluster(v config.Values, invalid func(key, reason string)) error {
-	s.clusterID = v.String(config.ClusterID)
-	s.checkpointInterval = time.Duration(v.Int64(config.JournalCheckpointMs)) * time.Millisecond
+func (c *Config) parseCluster(v config.Values, invalid func(key, reason string)) error {
+	c.clusterID = v.String(config.ClusterID)
+	c.checkpointInterval = time.Duration(v.Int64(config.JournalCheckpointMs)) * time.Millisecond
 	peers, external := messages.ParseList(v.String(config.ClusterPeers)), messages.ParseList(v.String(config.NATSURL))
 	if len(peers) == 0 && len(external) == 0 {
 		return nil
@@ -161,7 +161,7 @@ func (s *Config) parseCluster(v config.Values, invalid func(key, reason string))
 	ms := func(key string) time.Duration { return time.Duration(v.Int64(key)) * time.Millisecond }
 	o := bus.ClusterOptions{
 		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),
-		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(s.DataDir, journalDir), SyncInterval: ms(config.JournalSyncMs),
+		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(c.DataDir, journalDir), SyncInterval: ms(config.JournalSyncMs),
 		AllowClear: v.Bool(config.ClusterAllowClear),
 		TLSCert:    v.String(config.ClusterTLSCertificate), TLSKey: v.String(config.ClusterTLSKey), TLSCA: v.String(config.ClusterTLSCA),
 		User: v.String(config.ClusterUser), Password: v.String(config.ClusterPassword),
@@ -177,8 +177,8 @@ func (s *Config) parseCluster(v config.Values, invalid func(key, reason string))
 			CredentialsFile: v.String(config.NATSCredentials),
 			TLSCert:         v.String(config.NATSTLSCertificate), TLSKey: v.String(config.NATSTLSKey), TLSCA: v.String(config.NATSTLSCA),
 		}
-		s.natsReplicas, s.cluster = v.Int(config.NATSReplicas), &o
-		return o.Validate(s.NodeID)
+		c.natsReplicas, c.cluster = v.Int(config.NATSReplicas), &o
+		return o.Validate(c.NodeID)
 	}
 	for _, peer := range peers {
 		idText, address, ok := strings.Cut(peer, "@")
@@ -193,13 +193,13 @@ func (s *Config) parseCluster(v config.Values, invalid func(key, reason string))
 		o.Peers[messages.NodeID(id)] = address
 	}
 	if o.Listen == "" {
-		if o.Listen = o.Peers[s.NodeID]; o.Listen == "" {
-			invalid(config.ClusterListen, fmt.Sprintf("not set, and node %d isn't among %s", s.NodeID, config.ClusterPeers))
+		if o.Listen = o.Peers[c.NodeID]; o.Listen == "" {
+			invalid(config.ClusterListen, fmt.Sprintf("not set, and node %d isn't among %s", c.NodeID, config.ClusterPeers))
 			return nil
 		}
 	}
-	s.cluster = &o
-	return o.Validate(s.NodeID)
+	c.cluster = &o
+	return o.Validate(c.NodeID)
 }
 
 // journalDir is the subdirectory of the data directory in which JetStream stores the journal.

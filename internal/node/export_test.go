@@ -25,4 +25,4 @@ type Row = row
 func (n *Node) Queries() admin.Queries                { return n.queries() }
 func (n *Node) Sample() admin.Sample                  { return n.sampleMetrics(context.Background()) }
 func (n *Node) Secrets() *secrets.Ring                { return n.cfg.secrets }
-func (s *Config) ClusterOptions() *bus.ClusterOptions { return s.cluster }
+func (c *Config) ClusterOptions() *bus.ClusterOptions { return c.cluster }

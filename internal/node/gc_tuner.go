@@ -67,19 +67,19 @@ func startGCTuner(ctx context.Context, c clock.Clock) (stop func()) {
 	}
 }
 
-func (k *gcTuner) tick(now time.Time) {
-	cycles, live := k.read()
-	seen := cycles - k.cycles
-	k.cycles = cycles
+func (t *gcTuner) tick(now time.Time) {
+	cycles, live := t.read()
+	seen := cycles - t.cycles
+	t.cycles = cycles
 	switch {
-	case seen > 1 || (k.busy && seen > 0):
-		k.last, k.busy = now, true
-		k.set(gcPercentForHeap(live))
-	case k.busy && now.Sub(k.last) >= heapIdleAfter:
-		k.busy = false
-		k.set(percentDefault)
-		k.collect()
-		k.cycles, _ = k.read()
+	case seen > 1 || (t.busy && seen > 0):
+		t.last, t.busy = now, true
+		t.set(gcPercentForHeap(live))
+	case t.busy && now.Sub(t.last) >= heapIdleAfter:
+		t.busy = false
+		t.set(percentDefault)
+		t.collect()
+		t.cycles, _ = t.read()
 	}
 }
 

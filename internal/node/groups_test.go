@@ -142,24 +142,24 @@ func newFaultyDialer(t *testing.T) *faultyDialer {
 	return c
 }
 
-func (c *faultyDialer) dial(ctx context.Context, network, host string) (net.Conn, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.offline {
+func (d *faultyDialer) dial(ctx context.Context, network, host string) (net.Conn, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.offline {
 		return nil, net.ErrClosed
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, network, host)
 	if err == nil {
-		c.conns = append(c.conns, conn)
+		d.conns = append(d.conns, conn)
 	}
 	return conn, err
 }
 
-func (c *faultyDialer) setOffline(gone bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.offline = gone
-	for _, conn := range c.conns {
+func (d *faultyDialer) setOffline(gone bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.offline = gone
+	for _, conn := range d.conns {
 		_ = conn.Close()
 	}
 }

@@ -70,14 +70,14 @@ type assignmentTracker struct {
 }
 
 // staleNodes returns the nodes whose last heartbeat predates the latest assignment change.
-func (s *assignmentTracker) staleNodes(img *metadata.Image, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
-	if s.image == nil || img != s.image && replicasDiffer(s.image, img) {
-		s.changedAt = img.Offset()
+func (t *assignmentTracker) staleNodes(img *metadata.Image, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
+	if t.image == nil || img != t.image && replicasDiffer(t.image, img) {
+		t.changedAt = img.Offset()
 	}
-	s.image = img
+	t.image = img
 	var out []messages.NodeID
 	for id, b := range heartbeats {
-		if opened, ok := replica.OpenedOf(b.Extension); ok && opened < s.changedAt {
+		if opened, ok := replica.OpenedOf(b.Extension); ok && opened < t.changedAt {
 			out = append(out, id)
 		}
 	}
@@ -118,19 +118,19 @@ type journalProgress struct {
 
 // laggingNodes returns the sorted IDs of the nodes that are still starting or trail the journal by more
 // than leaderLagMax.
-func (e *journalProgress) laggingNodes(now time.Time, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
+func (p *journalProgress) laggingNodes(now time.Time, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
 	ends := journalShardEnds(heartbeats)
 	switch {
-	case e.latest == nil:
-		e.previous, e.latest, e.sampledAt = ends, ends, now
-	case now.Sub(e.sampledAt) >= leaderLagMax:
-		e.previous, e.latest, e.sampledAt = e.latest, ends, now
+	case p.latest == nil:
+		p.previous, p.latest, p.sampledAt = ends, ends, now
+	case now.Sub(p.sampledAt) >= leaderLagMax:
+		p.previous, p.latest, p.sampledAt = p.latest, ends, now
 	}
 	var out []messages.NodeID
 	for _, id := range slices.Sorted(maps.Keys(heartbeats)) {
 		b, reached := heartbeats[id], 0
 		for _, s := range b.Shards {
-			if s.Applied >= e.previous[s.Shard] {
+			if s.Applied >= p.previous[s.Shard] {
 				reached++
 			}
 		}

@@ -24,7 +24,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func (s *Config) parseListeners(v config.Values, invalid func(key, reason string)) {
+func (c *Config) parseListeners(v config.Values, invalid func(key, reason string)) {
 	advertised := map[string]messages.Endpoint{}
 	for _, item := range messages.ParseList(v.String("advertised.listeners")) {
 		name, host, port, err := parseListener(item)
@@ -57,7 +57,7 @@ func (s *Config) parseListeners(v config.Values, invalid func(key, reason string
 				protocol = strings.ToUpper(to)
 			}
 		}
-		s.listeners = append(s.listeners, broker.Listener{Name: name, Protocol: protocol, Address: net.JoinHostPort(host, strconv.Itoa(int(port)))})
+		c.listeners = append(c.listeners, broker.Listener{Name: name, Protocol: protocol, Address: net.JoinHostPort(host, strconv.Itoa(int(port)))})
 		ep, ok := advertised[name]
 		if !ok {
 			ep = messages.Endpoint{Listener: name, Host: host, Port: port}
@@ -66,14 +66,14 @@ func (s *Config) parseListeners(v config.Values, invalid func(key, reason string
 			}
 		}
 		ep.Protocol = protocol
-		s.Advertised = append(s.Advertised, ep)
+		c.Advertised = append(c.Advertised, ep)
 	}
 	for _, name := range slices.Sorted(maps.Keys(advertised)) {
 		if !seen[name] {
 			invalid("advertised.listeners", fmt.Sprintf("there is no listener %s", name))
 		}
 	}
-	if len(s.listeners) == 0 {
+	if len(c.listeners) == 0 {
 		invalid("listeners", "want at least one, e.g. PLAINTEXT://localhost:9094")
 	}
 	for _, key := range []string{config.InterBrokerListenerName, "mirror.admin.listener.name"} {
@@ -118,43 +118,43 @@ type listenerSecurity struct {
 
 // configureListeners returns a copy of listeners with TLS and SASL configured. The error names every
 // misconfigured listener.
-func (x listenerSecurity) configureListeners(listeners []broker.Listener) ([]broker.Listener, error) {
+func (ls listenerSecurity) configureListeners(listeners []broker.Listener) ([]broker.Listener, error) {
 	var errs []error
 	out := slices.Clone(listeners)
 	for i := range out {
-		if err := x.configure(&out[i]); err != nil {
+		if err := ls.configure(&out[i]); err != nil {
 			errs = append(errs, fmt.Errorf("%w: listener %s (%s): %w", ErrConfigValue, out[i].Name, out[i].Protocol, err))
 		}
 	}
 	return out, errors.Join(errs...)
 }
 
-func (x listenerSecurity) configure(l *broker.Listener) error {
-	scoped := config.ListenerValues(l.Name, x.static)
+func (ls listenerSecurity) configure(l *broker.Listener) error {
+	scoped := config.ListenerValues(l.Name, ls.static)
 	switch l.Protocol {
 	case broker.ProtocolPlaintext:
 		return nil
 	case broker.ProtocolSSL:
-		return x.configureTLS(l, scoped.ForMechanism(""))
+		return ls.configureTLS(l, scoped.ForMechanism(""))
 	case broker.ProtocolSASLPlaintext:
-		return x.configureSASL(l, scoped)
+		return ls.configureSASL(l, scoped)
 	case broker.ProtocolSASLSSL:
-		return errors.Join(x.configureTLS(l, scoped.ForMechanism("")), x.configureSASL(l, scoped))
+		return errors.Join(ls.configureTLS(l, scoped.ForMechanism("")), ls.configureSASL(l, scoped))
 	default:
 		return fmt.Errorf("the security protocol is none of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL: set it in listener.security.protocol.map")
 	}
 }
 
-func (x listenerSecurity) configureTLS(l *broker.Listener, v config.Values) error {
+func (ls listenerSecurity) configureTLS(l *broker.Listener, v config.Values) error {
 	rules, err := certs.ParseRules(v.String(config.SSLPrincipalRules))
 	if err != nil {
 		return err
 	}
 	s := tlsSettings(v)
-	if l.Protocol == broker.ProtocolSASLSSL && !config.ListenerValues(l.Name, x.static).Has("", config.SSLClientAuth) {
+	if l.Protocol == broker.ProtocolSASLSSL && !config.ListenerValues(l.Name, ls.static).Has("", config.SSLClientAuth) {
 		s.ClientAuth = "none" // as in Kafka, SASL_SSL ignores the unprefixed ssl.client.auth
 	}
-	server, err := certs.NewServer(s, x.log.Named("tls").With(zap.String("listener", l.Name)))
+	server, err := certs.NewServer(s, ls.log.Named("tls").With(zap.String("listener", l.Name)))
 	if err != nil {
 		return err
 	}
@@ -177,7 +177,7 @@ func tlsSettings(v config.Values) certs.Settings {
 	}
 }
 
-func (x listenerSecurity) configureSASL(l *broker.Listener, scoped config.Listener) error {
+func (ls listenerSecurity) configureSASL(l *broker.Listener, scoped config.Listener) error {
 	v := scoped.ForMechanism("")
 	names := v.List(config.SASLMechanisms)
 	if len(names) == 0 {
@@ -187,7 +187,7 @@ func (x listenerSecurity) configureSASL(l *broker.Listener, scoped config.Listen
 	var errs []error
 	for _, name := range names {
 		values := scoped.ForMechanism(name)
-		m, err := x.newMechanism(name, values)
+		m, err := ls.newMechanism(name, values)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", name, err))
 			continue
@@ -197,7 +197,7 @@ func (x listenerSecurity) configureSASL(l *broker.Listener, scoped config.Listen
 	return errors.Join(errs...)
 }
 
-func (x listenerSecurity) newMechanism(name string, v config.Values) (sasl.Mechanism, error) {
+func (ls listenerSecurity) newMechanism(name string, v config.Values) (sasl.Mechanism, error) {
 	switch name {
 	case sasl.Plain:
 		users, err := parsePlainUsers(v.String(config.SASLJAAS))
@@ -206,11 +206,11 @@ func (x listenerSecurity) newMechanism(name string, v config.Values) (sasl.Mecha
 		}
 		return sasl.NewPlain(users), nil
 	case sasl.ScramSHA256:
-		return sasl.NewScram(messages.ScramSHA256, &scramUsers{image: x.image, mechanism: messages.ScramSHA256, secrets: x.secrets, log: x.log})
+		return sasl.NewScram(messages.ScramSHA256, &scramUsers{image: ls.image, mechanism: messages.ScramSHA256, secrets: ls.secrets, log: ls.log})
 	case sasl.ScramSHA512:
-		return sasl.NewScram(messages.ScramSHA512, &scramUsers{image: x.image, mechanism: messages.ScramSHA512, secrets: x.secrets, log: x.log})
+		return sasl.NewScram(messages.ScramSHA512, &scramUsers{image: ls.image, mechanism: messages.ScramSHA512, secrets: ls.secrets, log: ls.log})
 	case sasl.OAuthBearer:
-		return x.newOAuthMechanism(v)
+		return ls.newOAuthMechanism(v)
 	default:
 		return nil, fmt.Errorf("unsupported mechanism: use one of %s", strings.Join(config.Mechanisms(), ", "))
 	}
@@ -262,11 +262,11 @@ func (u *scramUsers) Credentials() []messages.ScramCredential {
 	return u.cached
 }
 
-func (x listenerSecurity) newOAuthMechanism(v config.Values) (sasl.Mechanism, error) {
+func (ls listenerSecurity) newOAuthMechanism(v config.Values) (sasl.Mechanism, error) {
 	if v.String(config.OAuthJWKS) == "" {
 		return nil, fmt.Errorf("%s isn't set: it must point to the token signing keys", config.OAuthJWKS)
 	}
-	keys, err := sasl.NewKeySet(v.String(config.OAuthJWKS), time.Duration(v.Int64(config.OAuthJWKSRefresh))*time.Millisecond, x.now, x.log.Named("oauth"))
+	keys, err := sasl.NewKeySet(v.String(config.OAuthJWKS), time.Duration(v.Int64(config.OAuthJWKSRefresh))*time.Millisecond, ls.now, ls.log.Named("oauth"))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", config.OAuthJWKS, err)
 	}
@@ -275,7 +275,7 @@ func (x listenerSecurity) newOAuthMechanism(v config.Values) (sasl.Mechanism, er
 	}
 	return sasl.NewOAuthBearer(sasl.OAuth{
 		Keys: keys, Issuer: v.String(config.OAuthIssuer), Audience: v.List(config.OAuthAudience), UserClaim: v.String(config.OAuthUserClaim),
-		ClockSkew: time.Duration(v.Int64(config.OAuthClockSkew)) * time.Second, Now: x.now,
+		ClockSkew: time.Duration(v.Int64(config.OAuthClockSkew)) * time.Second, Now: ls.now,
 	}), nil
 }
 

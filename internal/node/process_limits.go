@@ -37,26 +37,26 @@ func readProcessLimits() processLimits {
 }
 
 // maxCachedFiles returns how many segment and index files may stay open.
-func (r processLimits) maxCachedFiles() int { return min(4096, r.files/4) }
+func (l processLimits) maxCachedFiles() int { return min(4096, l.files/4) }
 
 // diskParallelism returns how many logs may be flushed at once. The same limit applies separately
 // to sealing and truncating logs. It depends on the open file limit, because each such operation
 // opens a few extra files.
-func (r processLimits) diskParallelism() int { return max(1, min(256, r.files/32)) }
+func (l processLimits) diskParallelism() int { return max(1, min(256, l.files/32)) }
 
 // bufferBytes returns the memory budget for each of these: mirror fetches, queued requests, queued
 // responses and the log cleaner's offset map.
-func (r processLimits) bufferBytes() int64 { return max(1<<20, min(256<<20, r.memoryBytes/8)) }
+func (l processLimits) bufferBytes() int64 { return max(1<<20, min(256<<20, l.memoryBytes/8)) }
 
 // lowerDefaults adds smaller values to the static configs where a default would need too many
 // files or too much memory. It keeps every value that the operator has set.
-func (r processLimits) lowerDefaults(static map[string]string) {
+func (l processLimits) lowerDefaults(static map[string]string) {
 	v := config.BrokerValues(nil, static)
 	for key, most := range map[string]int64{
-		"max.connections":          int64(r.files / 2),
-		config.CleanerMapBytes:     r.bufferBytes(),
-		config.QueuedResponseBytes: r.bufferBytes(),
-		config.QueuedRequestBytes:  max(r.bufferBytes(), v.Int64("socket.request.max.bytes")),
+		"max.connections":          int64(l.files / 2),
+		config.CleanerMapBytes:     l.bufferBytes(),
+		config.QueuedResponseBytes: l.bufferBytes(),
+		config.QueuedRequestBytes:  max(l.bufferBytes(), v.Int64("socket.request.max.bytes")),
 	} {
 		if _, set := static[key]; !set && v.Int64(key) > most {
 			static[key] = strconv.FormatInt(most, 10)
@@ -93,8 +93,8 @@ func memoryLimit(root fs.FS) int64 {
 
 // ApplyProcessLimits sets the Go runtime's memory limit and lowers the defaults that do not
 // fit the process's limits. Call it before Start if the node is the only one in its process.
-func (s *Config) ApplyProcessLimits(log *zap.Logger) {
-	debug.SetMemoryLimit(s.limits.memoryBytes)
-	s.limits.lowerDefaults(s.static)
-	log.Info("sized caches and buffers to fit the process's file and memory limits", zap.Int("open_files_limit", s.limits.files), zap.Int64("memory_limit_bytes", s.limits.memoryBytes))
+func (c *Config) ApplyProcessLimits(log *zap.Logger) {
+	debug.SetMemoryLimit(c.limits.memoryBytes)
+	c.limits.lowerDefaults(c.static)
+	log.Info("sized caches and buffers to fit the process's file and memory limits", zap.Int("open_files_limit", c.limits.files), zap.Int64("memory_limit_bytes", c.limits.memoryBytes))
 }

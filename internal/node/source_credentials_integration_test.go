@@ -136,22 +136,22 @@ func newRelayedPair(t *testing.T, source ...string) *relayedPair {
 	return w
 }
 
-func (w *relayedPair) startMirror(configs map[string]string) {
-	w.T.Helper()
-	set := map[string]*string{"bootstrap.servers": new(w.relay.Addr().String())}
+func (p *relayedPair) startMirror(configs map[string]string) {
+	p.T.Helper()
+	set := map[string]*string{"bootstrap.servers": new(p.relay.Addr().String())}
 	for k, v := range configs {
 		set[k] = &v
 	}
-	require.NoError(w.T, w.Mirrors.CreateClusterMirror(w.T.Context(), "m", set))
-	nodetest.StartTopics(w.T, w.Mirrors, w.Src, "m", "t")
-	w.AwaitCaughtUp("t")
+	require.NoError(p.T, p.Mirrors.CreateClusterMirror(p.T.Context(), "m", set))
+	nodetest.StartTopics(p.T, p.Mirrors, p.Src, "m", "t")
+	p.AwaitCaughtUp("t")
 }
 
-func (w *relayedPair) describePartition() client.DescribedPartition {
-	w.T.Helper()
-	output, err := w.Mirrors.DescribeClusterMirrors(w.T.Context(), []string{"m"}, client.DescribeOptions{})
-	require.NoError(w.T, err)
-	require.Len(w.T, output.Mirrors["m"].Partitions, 1)
+func (p *relayedPair) describePartition() client.DescribedPartition {
+	p.T.Helper()
+	output, err := p.Mirrors.DescribeClusterMirrors(p.T.Context(), []string{"m"}, client.DescribeOptions{})
+	require.NoError(p.T, err)
+	require.Len(p.T, output.Mirrors["m"].Partitions, 1)
 	return output.Mirrors["m"].Partitions[0]
 }
 

@@ -27,15 +27,15 @@ type restrictedMirror struct {
 
 // changeConfig changes a topic config on the source. The returned check succeeds once the change
 // is mirrored.
-func (l *restrictedMirror) changeConfig() func() error {
-	l.T.Helper()
-	l.value++
-	want := strconv.FormatInt(3_600_000+l.value, 10)
-	res, err := l.source.AlterTopicConfigs(l.T.Context(), []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: &want}}, "t")
-	require.NoError(l.T, err)
-	require.NoError(l.T, res[0].Err)
+func (m *restrictedMirror) changeConfig() func() error {
+	m.T.Helper()
+	m.value++
+	want := strconv.FormatInt(3_600_000+m.value, 10)
+	res, err := m.source.AlterTopicConfigs(m.T.Context(), []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: &want}}, "t")
+	require.NoError(m.T, err)
+	require.NoError(m.T, res[0].Err)
 	return func() error {
-		if got := l.Dst.Store.Image().Topic("t").Configs["retention.ms"]; got != want {
+		if got := m.Dst.Store.Image().Topic("t").Configs["retention.ms"]; got != want {
 			return fmt.Errorf("retention.ms is %q, want %s", got, want)
 		}
 		return nil
@@ -44,16 +44,16 @@ func (l *restrictedMirror) changeConfig() func() error {
 
 // commitOffset commits a group offset on the source. The returned check succeeds once it is
 // mirrored.
-func (l *restrictedMirror) commitOffset() func() error {
-	l.T.Helper()
-	l.value++
-	want := l.value
+func (m *restrictedMirror) commitOffset() func() error {
+	m.T.Helper()
+	m.value++
+	want := m.value
 	var offsets kadm.Offsets
 	offsets.AddOffset("t", 0, want, -1)
-	nodetest.Await(l.T, "the source's coordinator", func() error { return l.source.CommitAllOffsets(l.T.Context(), "g", offsets) })
-	here := kadm.NewClient(l.DstClient)
+	nodetest.Await(m.T, "the source's coordinator", func() error { return m.source.CommitAllOffsets(m.T.Context(), "g", offsets) })
+	here := kadm.NewClient(m.DstClient)
 	return func() error {
-		got, err := here.FetchOffsets(l.T.Context(), "g")
+		got, err := here.FetchOffsets(m.T.Context(), "g")
 		if err != nil {
 			return err
 		}
@@ -65,22 +65,22 @@ func (l *restrictedMirror) commitOffset() func() error {
 }
 
 // produceRecord produces to the source. The returned check succeeds once the record is mirrored.
-func (l *restrictedMirror) produceRecord() func() error {
-	l.T.Helper()
-	nodetest.Produce(l.T, l.SrcClient, "t", 1)
-	want := nodetest.EndOffset(l.T, l.source, "t")
+func (m *restrictedMirror) produceRecord() func() error {
+	m.T.Helper()
+	nodetest.Produce(m.T, m.SrcClient, "t", 1)
+	want := nodetest.EndOffset(m.T, m.source, "t")
 	return func() error {
-		if got := nodetest.EndOffset(l.T, kadm.NewClient(l.DstClient), "t"); got != want {
+		if got := nodetest.EndOffset(m.T, kadm.NewClient(m.DstClient), "t"); got != want {
 			return fmt.Errorf("t ends at %d, want %d", got, want)
 		}
 		return nil
 	}
 }
 
-func (l *restrictedMirror) errorOf(mirror, topic string) string {
-	l.T.Helper()
-	described, err := l.Mirrors.DescribeClusterMirrors(l.T.Context(), []string{mirror}, client.DescribeOptions{})
-	require.NoError(l.T, err)
+func (m *restrictedMirror) errorOf(mirror, topic string) string {
+	m.T.Helper()
+	described, err := m.Mirrors.DescribeClusterMirrors(m.T.Context(), []string{mirror}, client.DescribeOptions{})
+	require.NoError(m.T, err)
 	for _, p := range described.Mirrors[mirror].Partitions {
 		if p.Topic == topic {
 			return p.ErrorText

@@ -212,20 +212,20 @@ func newRawTxn(t *testing.T, cl *kgo.Client, id string) *rawTxn {
 	return p
 }
 
-func (p *rawTxn) commitOffset(group, topic string, offset int64) {
-	p.t.Helper()
+func (r *rawTxn) commitOffset(group, topic string, offset int64) {
+	r.t.Helper()
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
-	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch, req.Generation = p.id, group, p.pid, p.epoch, -1
+	req.TransactionalID, req.Group, req.ProducerID, req.ProducerEpoch, req.Generation = r.id, group, r.pid, r.epoch, -1
 	t := kmsg.NewTxnOffsetCommitRequestTopic()
 	part := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 	part.Offset = offset
 	t.Topic, t.Partitions = topic, append(t.Partitions, part)
-	if img, err := kadm.NewClient(p.cl).ListTopics(p.t.Context(), topic); err == nil {
+	if img, err := kadm.NewClient(r.cl).ListTopics(r.t.Context(), topic); err == nil {
 		t.TopicID = img[topic].ID
 	}
 	req.Topics = append(req.Topics, t)
-	nodetest.Await(p.t, "a transactional commit", func() error {
-		resp, err := req.RequestWith(p.t.Context(), p.cl)
+	nodetest.Await(r.t, "a transactional commit", func() error {
+		resp, err := req.RequestWith(r.t.Context(), r.cl)
 		if err != nil {
 			return err
 		}
@@ -233,15 +233,15 @@ func (p *rawTxn) commitOffset(group, topic string, offset int64) {
 	})
 }
 
-func (p *rawTxn) end(commit bool) {
-	p.t.Helper()
+func (r *rawTxn) end(commit bool) {
+	r.t.Helper()
 	req := kmsg.NewPtrEndTxnRequest()
-	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = p.id, p.pid, p.epoch, commit
-	nodetest.Await(p.t, "end of transaction", func() error {
-		resp, err := req.RequestWith(p.t.Context(), p.cl)
+	req.TransactionalID, req.ProducerID, req.ProducerEpoch, req.Commit = r.id, r.pid, r.epoch, commit
+	nodetest.Await(r.t, "end of transaction", func() error {
+		resp, err := req.RequestWith(r.t.Context(), r.cl)
 		if err == nil {
 			if err = kerr.ErrorForCode(resp.ErrorCode); err == nil {
-				p.pid, p.epoch = resp.ProducerID, resp.ProducerEpoch
+				r.pid, r.epoch = resp.ProducerID, resp.ProducerEpoch
 			}
 		}
 		return err

@@ -160,10 +160,10 @@ type Regex struct {
 const TypeConsumer = "consumer"
 
 // GroupID implements [Request].
-func (r ConsumerHeartbeat) GroupID() string { return r.Group }
+func (h ConsumerHeartbeat) GroupID() string { return h.Group }
 
 // GroupID implements [Request].
-func (r DescribeConsumer) GroupID() string { return r.Group }
+func (c DescribeConsumer) GroupID() string { return c.Group }
 
 func (*ConsumerHeartbeatResponse) response() {}
 func (*ConsumerDescribed) response()         {}

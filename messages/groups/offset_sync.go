@@ -35,10 +35,10 @@ type FollowPosition struct {
 }
 
 // GroupID implements [Request].
-func (r LookupOffsets) GroupID() string { return r.Group }
+func (o LookupOffsets) GroupID() string { return o.Group }
 
 // GroupID implements [Request].
-func (r Follow) GroupID() string { return r.Group }
+func (f Follow) GroupID() string { return f.Group }
 
 func (*LookupOffsetsResponse) response() {}
 

@@ -67,7 +67,7 @@ type Sender struct {
 }
 
 // GroupID implements [Request].
-func (w Sender) GroupID() string { return w.Group }
+func (s Sender) GroupID() string { return s.Group }
 
 // Sync is a SyncGroup request. The response is *Synced.
 type Sync struct {
@@ -141,7 +141,7 @@ type EndTxn struct{ Marker txns.Marker }
 
 // GroupID returns "", because the request addresses a partition of __consumer_offsets rather than
 // one group.
-func (r EndTxn) GroupID() string { return "" }
+func (t EndTxn) GroupID() string { return "" }
 
 // Committed is the response to Commit. Err fails the entire request; otherwise Positions has one
 // result per position.
@@ -227,22 +227,22 @@ type Listed struct {
 const TypeClassic = "classic"
 
 // GroupID implements [Request].
-func (r Join) GroupID() string { return r.Group }
+func (j Join) GroupID() string { return j.Group }
 
 // GroupID implements [Request].
-func (r Leave) GroupID() string { return r.Group }
+func (l Leave) GroupID() string { return l.Group }
 
 // GroupID implements [Request].
-func (r Fetch) GroupID() string { return r.Group }
+func (f Fetch) GroupID() string { return f.Group }
 
 // GroupID implements [Request].
-func (r DeleteOffsets) GroupID() string { return r.Group }
+func (o DeleteOffsets) GroupID() string { return o.Group }
 
 // GroupID implements [Request].
-func (r Describe) GroupID() string { return r.Group }
+func (d Describe) GroupID() string { return d.Group }
 
 // GroupID implements [Request].
-func (r Delete) GroupID() string { return r.Group }
+func (d Delete) GroupID() string { return d.Group }
 
 func (*Joined) response()    {}
 func (*Synced) response()    {}

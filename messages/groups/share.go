@@ -47,10 +47,10 @@ type AlterShare struct {
 }
 
 // GroupID implements [Request].
-func (r LookupShare) GroupID() string { return r.Group }
+func (s LookupShare) GroupID() string { return s.Group }
 
 // GroupID implements [Request].
-func (r AlterShare) GroupID() string { return r.Group }
+func (s AlterShare) GroupID() string { return s.Group }
 
 func (*LookupShareResponse) response() {}
 

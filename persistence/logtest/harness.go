@@ -60,39 +60,39 @@ func newFixture(tb testing.TB, h Harness, cfg persistence.Config) *fixture {
 }
 
 // reopen shuts the manager down cleanly and opens the log again.
-func (b *fixture) reopen() {
-	b.t.Helper()
-	require.NoError(b.t, b.s.Close())
-	b.open()
+func (f *fixture) reopen() {
+	f.t.Helper()
+	require.NoError(f.t, f.s.Close())
+	f.open()
 }
 
 // crash reopens the log after a process crash, or cleanly if the harness cannot crash.
-func (b *fixture) crash() {
-	b.t.Helper()
-	if b.h.Crash == nil {
-		b.reopen()
+func (f *fixture) crash() {
+	f.t.Helper()
+	if f.h.Crash == nil {
+		f.reopen()
 		return
 	}
-	b.h.Crash(b.t, b.s)
-	b.open()
+	f.h.Crash(f.t, f.s)
+	f.open()
 }
 
-func (b *fixture) open() {
-	b.t.Helper()
-	b.s = b.h.Open(b.t)
-	l, err := b.s.Open(b.t.Context(), b.tp, b.cfg)
-	require.NoError(b.t, err)
-	b.log = l
+func (f *fixture) open() {
+	f.t.Helper()
+	f.s = f.h.Open(f.t)
+	l, err := f.s.Open(f.t.Context(), f.tp, f.cfg)
+	require.NoError(f.t, err)
+	f.log = l
 }
 
-func (b *fixture) append(batches ...[]byte) persistence.AppendInfo {
-	b.t.Helper()
+func (f *fixture) append(batches ...[]byte) persistence.AppendInfo {
+	f.t.Helper()
 	var all []byte
 	for _, x := range batches {
 		all = append(all, x...)
 	}
-	info, err := b.log.Append(all, persistence.AppendOptions{CheckCRC: true})
-	require.NoError(b.t, err)
+	info, err := f.log.Append(all, persistence.AppendOptions{CheckCRC: true})
+	require.NoError(f.t, err)
 	return info
 }
 

@@ -25,79 +25,79 @@ func NewKeyed(rng *rand.Rand) *Keyed {
 }
 
 // Batch returns a random batch whose base offset is at least logEnd.
-func (s *Keyed) Batch(logEnd int64) []byte {
-	if s.rng.IntN(15) == 0 {
-		s.epoch++
+func (k *Keyed) Batch(logEnd int64) []byte {
+	if k.rng.IntN(15) == 0 {
+		k.epoch++
 	}
-	if s.rng.IntN(12) == 0 {
-		logEnd += int64(s.rng.IntN(5))
+	if k.rng.IntN(12) == 0 {
+		logEnd += int64(k.rng.IntN(5))
 	}
-	s.Now += int64(s.rng.IntN(20))
-	pid := int64(1 + s.rng.IntN(3))
-	if kind := s.rng.IntN(12); kind < 4 && s.open[pid] {
-		return s.endTransaction(pid, kind > 1, logEnd)
-	} else if kind == 4 && s.rng.IntN(8) == 0 {
-		clear(s.seq)
-		clear(s.open)
-		return withOffsetAndEpoch(batch.MirrorPIDReset(s.epoch, s.Now, "source"), logEnd, s.epoch)
+	k.Now += int64(k.rng.IntN(20))
+	pid := int64(1 + k.rng.IntN(3))
+	if kind := k.rng.IntN(12); kind < 4 && k.open[pid] {
+		return k.endTransaction(pid, kind > 1, logEnd)
+	} else if kind == 4 && k.rng.IntN(8) == 0 {
+		clear(k.seq)
+		clear(k.open)
+		return withOffsetAndEpoch(batch.MirrorPIDReset(k.epoch, k.Now, "source"), logEnd, k.epoch)
 	}
 	p := batch.Plain()
-	p.BaseOffset, p.LeaderEpoch = logEnd, s.epoch
-	n := 1 + s.rng.IntN(4)
-	switch s.rng.IntN(3) {
+	p.BaseOffset, p.LeaderEpoch = logEnd, k.epoch
+	n := 1 + k.rng.IntN(4)
+	switch k.rng.IntN(3) {
 	case 0:
 		p.Attributes |= batch.AttrTransactional
-		s.open[pid] = true
-		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, s.reserveSequences(pid, n)
+		k.open[pid] = true
+		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, k.reserveSequences(pid, n)
 	case 1:
 		pid += 10
-		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, s.reserveSequences(pid, n)
+		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, k.reserveSequences(pid, n)
 	}
 	recs := make([]batch.Record, n)
 	for i := range recs {
-		s.count++
-		recs[i] = batch.Record{Timestamp: s.Now - int64(s.rng.IntN(6)), Key: fmt.Appendf(nil, "key %d", s.rng.IntN(12)), Value: fmt.Appendf(nil, "value %d", s.count)}
-		if s.rng.IntN(5) == 0 {
+		k.count++
+		recs[i] = batch.Record{Timestamp: k.Now - int64(k.rng.IntN(6)), Key: fmt.Appendf(nil, "key %d", k.rng.IntN(12)), Value: fmt.Appendf(nil, "value %d", k.count)}
+		if k.rng.IntN(5) == 0 {
 			recs[i].Value = nil
 		}
-		if s.rng.IntN(6) == 0 {
+		if k.rng.IntN(6) == 0 {
 			recs[i].Headers = []batch.RecordHeader{{Key: "h", Value: []byte("x")}}
 		}
 	}
-	return s.varyEncoding(batch.Append(nil, p, recs...))
+	return k.varyEncoding(batch.Append(nil, p, recs...))
 }
 
 // EndAll returns a COMMIT or ABORT marker for every open transaction.
-func (s *Keyed) EndAll(end int64) (out []byte) {
+func (k *Keyed) EndAll(end int64) (out []byte) {
 	for pid := int64(1); pid < 4; pid++ {
-		if s.open[pid] {
-			out = append(out, s.endTransaction(pid, s.rng.IntN(2) == 0, end)...)
+		if k.open[pid] {
+			out = append(out, k.endTransaction(pid, k.rng.IntN(2) == 0, end)...)
 			end++
 		}
 	}
 	return out
 }
 
-func (s *Keyed) endTransaction(pid int64, commit bool, end int64) []byte {
-	s.open[pid] = false
+func (k *Keyed) endTransaction(pid int64, commit bool, end int64) []byte {
+	k.open[pid] = false
 	if commit {
-		return withOffsetAndEpoch(batch.CommitMarker(pid, 0, 1, s.Now), end, s.epoch)
+		return withOffsetAndEpoch(batch.CommitMarker(pid, 0, 1, k.Now), end, k.epoch)
 	}
-	return withOffsetAndEpoch(batch.AbortMarker(pid, 0, 1, s.Now), end, s.epoch)
+	return withOffsetAndEpoch(batch.AbortMarker(pid, 0, 1, k.Now), end, k.epoch)
 }
 
-func (s *Keyed) reserveSequences(pid int64, n int) int32 {
-	at := s.seq[pid]
-	s.seq[pid] += int32(n)
+func (k *Keyed) reserveSequences(pid int64, n int) int32 {
+	at := k.seq[pid]
+	k.seq[pid] += int32(n)
 	return at
 }
 
 // varyEncoding randomly applies compression and LogAppendTime to a batch.
-func (s *Keyed) varyEncoding(b []byte) []byte {
-	if s.rng.IntN(6) == 0 {
-		batch.SetLogAppendTime(b, s.Now)
+func (k *Keyed) varyEncoding(b []byte) []byte {
+	if k.rng.IntN(6) == 0 {
+		batch.SetLogAppendTime(b, k.Now)
 	}
-	codec := batch.Codec(max(s.rng.IntN(10)-5, 0))
+	codec := batch.Codec(max(k.rng.IntN(10)-5, 0))
 	h, err := batch.ParseHeader(b)
 	if err == nil && codec != batch.CodecNone {
 		b, err = batch.Recompress(b, h, codec, batch.DefaultLevel(codec), 1<<20)

@@ -57,11 +57,11 @@ func Run(t *testing.T, newHarness func(t *testing.T) Harness) {
 }
 
 // fill appends n batches of two records. Batch i has epoch i/10 and timestamp 1000+10*i.
-func (b *fixture) fill(n int) (all []byte) {
-	b.t.Helper()
+func (f *fixture) fill(n int) (all []byte) {
+	f.t.Helper()
 	for i := range n {
-		x := Build(Spec{Base: b.log.End(), Count: 2, Epoch: int32(i / 10), Time: 1000 + 10*int64(i), Value: "value"})
-		b.append(x)
+		x := Build(Spec{Base: f.log.End(), Count: 2, Epoch: int32(i / 10), Time: 1000 + 10*int64(i), Value: "value"})
+		f.append(x)
 		all = append(all, x...)
 	}
 	return all

@@ -32,7 +32,7 @@ type fixture struct {
 	free int64
 }
 
-func (g *fixture) Now() time.Time { return g.now }
+func (f *fixture) Now() time.Time { return f.now }
 
 // newFixture writes batches of two records, a minute apart.
 func newFixture(t *testing.T, batches int) *fixture {
@@ -52,36 +52,36 @@ func newFixture(t *testing.T, batches int) *fixture {
 	return g
 }
 
-func (g *fixture) reopen() {
+func (f *fixture) reopen() {
 	var err error
-	g.Store, err = Open(Options{FS: g.fs, DataDir: "/data", Clock: g, Logger: zap.NewNop(), Disk: func() (int64, int64) { return 1 << 40, g.free }})
-	require.NoError(g.t, err)
-	g.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: -1})
+	f.Store, err = Open(Options{FS: f.fs, DataDir: "/data", Clock: f, Logger: zap.NewNop(), Disk: func() (int64, int64) { return 1 << 40, f.free }})
+	require.NoError(f.t, err)
+	f.SetLimits(Limits{RetentionMillis: hourMillis, DeletedBytesMax: -1})
 }
 
-func (g *fixture) append(batches ...[]byte) {
+func (f *fixture) append(batches ...[]byte) {
 	for _, b := range batches {
-		batch.SetOffsetAndEpoch(b, g.log.End(), 0)
-		_, err := g.log.Append(b, persistence.AppendOptions{})
-		require.NoError(g.t, err)
+		batch.SetOffsetAndEpoch(b, f.log.End(), 0)
+		_, err := f.log.Append(b, persistence.AppendOptions{})
+		require.NoError(f.t, err)
 	}
 }
 
-func (g *fixture) keep(reason messages.RemovalReason, from, to int64) (id string) {
+func (f *fixture) keep(reason messages.RemovalReason, from, to int64) (id string) {
 	r := Request{Info: info, From: from, To: to, Removal: messages.Removal{Reason: reason}, Scope: string(reason)}
-	require.NoError(g.t, g.Keep(g.log, r))
+	require.NoError(f.t, f.Keep(f.log, r))
 	return r.entryID()
 }
 
 // committedOffsets returns the offsets of an entry's committed records.
-func (g *fixture) committedOffsets(id string) (offsets []int64) {
-	m, _ := g.getEntry(id)
+func (f *fixture) committedOffsets(id string) (offsets []int64) {
+	m, _ := f.getEntry(id)
 	for at := (Cursor{Offset: m.StartOffset}); at.Offset < m.EndOffset; {
-		page, err := g.Read("t", id, at, true)
-		require.NoError(g.t, err)
+		page, err := f.Read("t", id, at, true)
+		require.NoError(f.t, err)
 		for b := page.Batches; len(b) > 0; {
 			h, _, rest, err := batch.Next(b)
-			require.NoError(g.t, err)
+			require.NoError(f.t, err)
 			offsets, b = append(offsets, offsetRange(max(h.BaseOffset, page.From), min(h.LastOffset()+1, page.To))...), rest
 		}
 		at = page.Next

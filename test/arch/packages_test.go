@@ -26,7 +26,7 @@ type listed struct {
 
 const module = "kagami/"
 
-func (p listed) path() string { return strings.TrimPrefix(p.ImportPath, module) }
+func (l listed) path() string { return strings.TrimPrefix(l.ImportPath, module) }
 
 func packages(t *testing.T) []listed {
 	t.Helper()

@@ -39,14 +39,14 @@ type NodeLoss struct {
 type NodeLosses []NodeLoss
 
 // Write prints the medians as a Markdown table.
-func (all NodeLosses) Write(w io.Writer) {
-	if len(all) == 0 {
+func (n NodeLosses) Write(w io.Writer) {
+	if len(n) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "\n| partitions | led by killed node | killed node | runs | failure detected | leaders assigned | leaders serving | half mirroring | all mirroring | slowest run | CPU s |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |")
 	groups := map[string]NodeLosses{}
-	for _, l := range all {
+	for _, l := range n {
 		k := fmt.Sprintf("%06d %s", l.Partitions, l.Victim)
 		groups[k] = append(groups[k], l)
 	}

@@ -113,34 +113,34 @@ func startMirroringOn(ctx context.Context, t *testing.T, source *failoverSource,
 }
 
 // awaitCaughtUp waits until the nodes have reached the source's log end offsets.
-func (w *mirrorCluster) awaitCaughtUp(ctx context.Context, t *testing.T) {
+func (c *mirrorCluster) awaitCaughtUp(ctx context.Context, t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("timed out waiting for the mirror to catch up"))
 	defer cancel()
-	want, err := sourceEndOffsets(ctx, w.source.node, topicDetails(ctx, t, w.source.side, w.topics))
+	want, err := sourceEndOffsets(ctx, c.source.node, topicDetails(ctx, t, c.source.side, c.topics))
 	require.NoError(t, err)
-	watch, err := newRecoveryWatcher(w.runningNodes(), -2, w.topics, want, &NodeLoss{})
+	watch, err := newRecoveryWatcher(c.runningNodes(), -2, c.topics, want, &NodeLoss{})
 	require.NoError(t, err)
 	defer watch.close()
 	require.NoError(t, watch.run(ctx, time.Now()))
 }
 
-func (w *mirrorCluster) runningNodes() []*e2e.Node {
+func (c *mirrorCluster) runningNodes() []*e2e.Node {
 	var out []*e2e.Node
-	for _, id := range w.nodes.Running() {
-		out = append(out, w.nodes.Node(id))
+	for _, id := range c.nodes.Running() {
+		out = append(out, c.nodes.Node(id))
 	}
 	return out
 }
 
 // leaderCounts returns the number of partitions that each node leads.
-func (w *mirrorCluster) leaderCounts(ctx context.Context, t *testing.T) map[int]int {
+func (c *mirrorCluster) leaderCounts(ctx context.Context, t *testing.T) map[int]int {
 	t.Helper()
-	side, err := w.nodes.Side()
+	side, err := c.nodes.Side()
 	require.NoError(t, err)
 	defer side.Close()
 	led := map[int]int{}
-	for _, d := range topicDetails(ctx, t, side, w.topics) {
+	for _, d := range topicDetails(ctx, t, side, c.topics) {
 		for _, p := range d.Partitions {
 			led[int(p.Leader)]++
 		}
@@ -150,12 +150,12 @@ func (w *mirrorCluster) leaderCounts(ctx context.Context, t *testing.T) map[int]
 
 // awaitBalanced waits until the node leads at least a quarter of the partitions, and returns their
 // number.
-func (w *mirrorCluster) awaitBalanced(ctx context.Context, t *testing.T, id int) int {
+func (c *mirrorCluster) awaitBalanced(ctx context.Context, t *testing.T, id int) int {
 	t.Helper()
 	led := 0
 	require.NoError(t, kafka.Poll(ctx, func() error {
-		if led = w.leaderCounts(ctx, t)[id]; led < w.n/4 {
-			return fmt.Errorf("node %d leads %d of %d partitions", id, led, w.n)
+		if led = c.leaderCounts(ctx, t)[id]; led < c.n/4 {
+			return fmt.Errorf("node %d leads %d of %d partitions", id, led, c.n)
 		}
 		return nil
 	}))
@@ -164,9 +164,9 @@ func (w *mirrorCluster) awaitBalanced(ctx context.Context, t *testing.T, id int)
 
 // busiestStreamLeader returns the node that leads the most journal streams. The metadata stream
 // counts for more than all other streams together.
-func (w *mirrorCluster) busiestStreamLeader(ctx context.Context, t *testing.T) int {
+func (c *mirrorCluster) busiestStreamLeader(ctx context.Context, t *testing.T) int {
 	t.Helper()
-	rows, err := w.runningNodes()[0].Query(ctx, "journal")
+	rows, err := c.runningNodes()[0].Query(ctx, "journal")
 	require.NoError(t, err)
 	leads, most := map[int]int{}, 0
 	for _, row := range rows {
@@ -186,39 +186,39 @@ func (w *mirrorCluster) busiestStreamLeader(ctx context.Context, t *testing.T) i
 }
 
 // killAndMeasure kills a node, measures the recovery and then restarts the node.
-func (w *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim string) NodeLoss {
+func (c *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim string) NodeLoss {
 	t.Helper()
 	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("the run timed out"))
 	defer cancel()
 	const restarted = 3
 	// Restart one node to get a node that leads no journal stream. A clean shutdown hands its
 	// streams to other leaders, and they do not move back.
-	require.NoError(t, w.nodes.Node(restarted).Stop())
-	require.NoError(t, w.nodes.Start(ctx, restarted))
-	w.awaitCaughtUp(ctx, t)
+	require.NoError(t, c.nodes.Node(restarted).Stop())
+	require.NoError(t, c.nodes.Start(ctx, restarted))
+	c.awaitCaughtUp(ctx, t)
 	dead := restarted
 	if victim == victimLeader {
-		dead = w.busiestStreamLeader(ctx, t)
+		dead = c.busiestStreamLeader(ctx, t)
 	}
-	l := NodeLoss{Partitions: w.n, Victim: victim, Led: w.awaitBalanced(ctx, t, dead)}
-	awaitSteadyCPU(ctx, t, w.nodes)
-	survivors := slices.DeleteFunc(w.runningNodes(), func(n *e2e.Node) bool { return n == w.nodes.Node(dead) })
-	topics := topicDetails(ctx, t, w.source.side, w.topics)
-	want, err := sourceEndOffsets(ctx, w.source.node, topics)
+	l := NodeLoss{Partitions: c.n, Victim: victim, Led: c.awaitBalanced(ctx, t, dead)}
+	awaitSteadyCPU(ctx, t, c.nodes)
+	survivors := slices.DeleteFunc(c.runningNodes(), func(n *e2e.Node) bool { return n == c.nodes.Node(dead) })
+	topics := topicDetails(ctx, t, c.source.side, c.topics)
+	want, err := sourceEndOffsets(ctx, c.source.node, topics)
 	require.NoError(t, err)
 	for _, ps := range want {
 		for n := range ps {
 			ps[n]++
 		}
 	}
-	watch, err := newRecoveryWatcher(survivors, dead, w.topics, want, &l)
+	watch, err := newRecoveryWatcher(survivors, dead, c.topics, want, &l)
 	require.NoError(t, err)
 	defer watch.close()
 	before := cpuOf(t, survivors)
-	profiled := startProfiles(ctx, t, fmt.Sprintf("loss-%d", w.n), "profile?seconds=8", survivors[0])
+	profiled := startProfiles(ctx, t, fmt.Sprintf("loss-%d", c.n), "profile?seconds=8", survivors[0])
 	start := time.Now()
-	require.NoError(t, w.nodes.Node(dead).Kill9())
-	_, err = ProbeWritable(ctx, ProbeOptions{Bootstrap: w.source.node.Bootstrap(), Topics: topics, Start: start})
+	require.NoError(t, c.nodes.Node(dead).Kill9())
+	_, err = ProbeWritable(ctx, ProbeOptions{Bootstrap: c.source.node.Bootstrap(), Topics: topics, Start: start})
 	require.NoError(t, err)
 	require.NoError(t, watch.run(ctx, start))
 	l.CPU = cpuOf(t, survivors) - before
@@ -231,7 +231,7 @@ func (w *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim
 	for i, n := range survivors {
 		saveLog(t, n, fmt.Sprintf("loss-%d", i))
 	}
-	require.NoError(t, w.nodes.Start(ctx, dead))
-	w.awaitCaughtUp(ctx, t)
+	require.NoError(t, c.nodes.Start(ctx, dead))
+	c.awaitCaughtUp(ctx, t)
 	return l
 }

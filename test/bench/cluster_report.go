@@ -19,19 +19,19 @@ const (
 type ClusterRuns []Run
 
 // Write prints the table in Markdown.
-func (all ClusterRuns) Write(w io.Writer) {
-	if len(all) == 0 {
+func (c ClusterRuns) Write(w io.Writer) {
+	if len(c) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "\n| partitions | setup | MB/s | vs one node | vs raw journal | CPU s/GB | note |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- |")
-	for _, run := range all {
-		fmt.Fprintf(w, "| %d | %s | %.0f | %s | %s | %.1f | %s |\n", run.Partitions, run.Setup, run.MBps(), all.ratio(run, oneNode), all.ratio(run, rawJournal), run.CPUPerGB(), run.Note)
+	for _, run := range c {
+		fmt.Fprintf(w, "| %d | %s | %.0f | %s | %s | %.1f | %s |\n", run.Partitions, run.Setup, run.MBps(), c.ratio(run, oneNode), c.ratio(run, rawJournal), run.CPUPerGB(), run.Note)
 	}
 	fmt.Fprintln(w)
 }
 
-func (all ClusterRuns) ratio(run Run, to string) string {
-	r := Report{Runs: all}
+func (c ClusterRuns) ratio(run Run, to string) string {
+	r := Report{Runs: c}
 	return r.ratio(run, to)
 }

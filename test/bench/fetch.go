@@ -97,17 +97,17 @@ type partitionFiles struct {
 	open map[int32]*os.File
 }
 
-func (w partitionFiles) append(partition int32, b []byte) error {
-	if w.dir == "" || len(b) == 0 {
+func (p partitionFiles) append(partition int32, b []byte) error {
+	if p.dir == "" || len(b) == 0 {
 		return nil
 	}
-	f := w.open[partition]
+	f := p.open[partition]
 	if f == nil {
 		var err error
-		if f, err = os.Create(filepath.Join(w.dir, strconv.Itoa(int(partition)))); err != nil {
+		if f, err = os.Create(filepath.Join(p.dir, strconv.Itoa(int(partition)))); err != nil {
 			return fmt.Errorf("create partition file: %w", err)
 		}
-		w.open[partition] = f
+		p.open[partition] = f
 	}
 	if _, err := f.Write(b); err != nil {
 		return fmt.Errorf("write partition file: %w", err)
@@ -115,8 +115,8 @@ func (w partitionFiles) append(partition int32, b []byte) error {
 	return nil
 }
 
-func (w partitionFiles) close() {
-	for _, f := range w.open {
+func (p partitionFiles) close() {
+	for _, f := range p.open {
 		_ = f.Close() // The files are never read.
 	}
 }

@@ -29,15 +29,15 @@ type ProduceResult struct {
 type ProduceResults []ProduceResult
 
 // Write prints a Markdown table, with throughput relative to a single node.
-func (all ProduceResults) Write(w io.Writer) {
-	if len(all) == 0 {
+func (r ProduceResults) Write(w io.Writer) {
+	if len(r) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "\n| partitions | setup | p50 ms | p99 ms | records/s | vs one node | CPU us per record |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- |")
-	for _, p := range all {
+	for _, p := range r {
 		ratio := "-"
-		for _, o := range all {
+		for _, o := range r {
 			if o.Partitions == p.Partitions && o.Setup == oneNode && p.Setup != oneNode {
 				ratio = fmt.Sprintf("%.2f", p.PerSecond/o.PerSecond)
 			}

@@ -45,49 +45,49 @@ func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	}
 }
 
-func (w *fixture) runRound(steps int) {
-	w.t.Helper()
-	w.poll(settleWithin, "create the mirror", func(ctx context.Context) error {
-		if err := w.createMirror(ctx); err != nil {
+func (fix *fixture) runRound(steps int) {
+	fix.t.Helper()
+	fix.poll(settleWithin, "create the mirror", func(ctx context.Context) error {
+		if err := fix.createMirror(ctx); err != nil {
 			return err
 		}
-		return w.alterBootstrap(ctx, false)
+		return fix.alterBootstrap(ctx, false)
 	})
-	w.mirrorAll()
-	for _, name := range w.topicNames("t") {
-		w.startSourceProducer(name)
+	fix.mirrorAll()
+	for _, name := range fix.topicNames("t") {
+		fix.startSourceProducer(name)
 	}
 	all := allOperations()
 	for range steps {
-		w.runFor(20, 700)
-		o := pickOperation(w, all)
-		o.run(w)
+		fix.runFor(20, 700)
+		o := pickOperation(fix, all)
+		o.run(fix)
 	}
-	w.recoverAndCheckInvariants()
+	fix.recoverAndCheckInvariants()
 }
 
 // checkRestartKeepsStates puts topics in different states and checks that they survive a restart or
 // crash of the destination.
-func (w *fixture) checkRestartKeepsStates() {
-	w.t.Helper()
-	names := w.topicNames("t")
-	paused, stopped := names[w.rng.IntN(len(names))], ""
+func (fix *fixture) checkRestartKeepsStates() {
+	fix.t.Helper()
+	names := fix.topicNames("t")
+	paused, stopped := names[fix.rng.IntN(len(names))], ""
 	want := map[string]string{}
 	for _, name := range names {
 		want[name] = "MIRRORING"
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	require.NoError(w.t, w.sendRequest(ctx, "pause", paused))
+	require.NoError(fix.t, fix.sendRequest(ctx, "pause", paused))
 	want[paused] = "PAUSED"
 	if len(names) > 2 {
-		stopped = names[w.rng.IntN(len(names))]
-		require.NoError(w.t, w.sendRequest(ctx, "stop", stopped))
+		stopped = names[fix.rng.IntN(len(names))]
+		require.NoError(fix.t, fix.sendRequest(ctx, "stop", stopped))
 		want[stopped] = "STOPPED"
 	}
 	check := func(ctx context.Context) error {
 		var errs []error
-		ps, err := w.partitions(ctx)
+		ps, err := fix.partitions(ctx)
 		for _, name := range names {
 			for _, p := range ps[name] {
 				if p.State != want[name] || p.RetryAttempt != 0 {
@@ -100,18 +100,18 @@ func (w *fixture) checkRestartKeepsStates() {
 		}
 		return errors.Join(append(errs, err)...)
 	}
-	w.poll(settleWithin, "states before a restart", check)
-	before, err := w.partitions(ctx)
-	require.NoError(w.t, err)
-	if w.rng.IntN(2) == 0 {
-		w.kill(w.dest())
+	fix.poll(settleWithin, "states before a restart", check)
+	before, err := fix.partitions(ctx)
+	require.NoError(fix.t, err)
+	if fix.rng.IntN(2) == 0 {
+		fix.kill(fix.dest())
 	} else {
-		w.terminate(w.dest())
+		fix.terminate(fix.dest())
 	}
-	w.ensureRunning(w.dest())
-	w.poll(settleWithin, "states after a restart", check)
-	w.poll(settleWithin, "the same epochs and ends after a restart", func(ctx context.Context) error {
-		after, err := w.partitions(ctx)
+	fix.ensureRunning(fix.dest())
+	fix.poll(settleWithin, "states after a restart", check)
+	fix.poll(settleWithin, "the same epochs and ends after a restart", func(ctx context.Context) error {
+		after, err := fix.partitions(ctx)
 		if err != nil {
 			return err
 		}
@@ -125,116 +125,116 @@ func (w *fixture) checkRestartKeepsStates() {
 		}
 		return nil
 	})
-	w.mirrorAll()
-	w.poll(settleWithin, "every partition MIRRORING again", w.checkAllMirroring)
+	fix.mirrorAll()
+	fix.poll(settleWithin, "every partition MIRRORING again", fix.checkAllMirroring)
 }
 
 // failover stops all topics while the source is dead, unreachable or healthy, and then swaps
 // the nodes' roles.
-func (w *fixture) failover() {
-	w.t.Helper()
-	names := w.topicNames("t")
+func (fix *fixture) failover() {
+	fix.t.Helper()
+	names := fix.topicNames("t")
 	for _, name := range names {
-		w.poll(settleWithin, name+" equal before the failover", func(ctx context.Context) error {
-			return e2e.Compare(ctx, w.source().side, w.dest().side, name, true)
+		fix.poll(settleWithin, name+" equal before the failover", func(ctx context.Context) error {
+			return e2e.Compare(ctx, fix.source().side, fix.dest().side, name, true)
 		})
 	}
-	loss := w.rng.IntN(3)
+	loss := fix.rng.IntN(3)
 	if loss > 0 { // Write records that the destination never receives.
-		w.setNetworkFault(proxy.BlackHole)
+		fix.setNetworkFault(proxy.BlackHole)
 		for _, name := range names {
-			w.startSourceProducer(name)
+			fix.startSourceProducer(name)
 		}
-		w.runFor(100, 400)
+		fix.runFor(100, 400)
 		for _, name := range names {
-			if err := w.topics[name].stopProducer(); err != nil {
-				w.t.Fatalf("the producer of %s: %v", name, err)
+			if err := fix.topics[name].stopProducer(); err != nil {
+				fix.t.Fatalf("the producer of %s: %v", name, err)
 			}
 		}
 	}
-	switch w.rng.IntN(4) {
+	switch fix.rng.IntN(4) {
 	case 0:
-		w.kill(w.source())
+		fix.kill(fix.source())
 	case 1:
-		w.freeze(w.source())
+		fix.freeze(fix.source())
 	case 2:
-		w.setNetworkFault(proxy.BlackHole)
+		fix.setNetworkFault(proxy.BlackHole)
 	default:
 	}
-	w.stopAll(names)
-	lastMirrorEpochs := w.checkStopped(names)
-	w.removeFaults()
-	w.tracef("last mirror epochs %v", lastMirrorEpochs)
-	mirroredTo := w.checkPrefix(names)
+	fix.stopAll(names)
+	lastMirrorEpochs := fix.checkStopped(names)
+	fix.removeFaults()
+	fix.tracef("last mirror epochs %v", lastMirrorEpochs)
+	mirroredTo := fix.checkPrefix(names)
 	for _, name := range names {
-		n := w.topics[name].forgetRecords(func(p recordPosition) bool { return p.offset < mirroredTo[name][p.partition] })
+		n := fix.topics[name].forgetRecords(func(p recordPosition) bool { return p.offset < mirroredTo[name][p.partition] })
 		if n > 0 {
-			w.tracef("%d records of %s were on %s only", n, name, w.source().name)
+			fix.tracef("%d records of %s were on %s only", n, name, fix.source().name)
 		}
 	}
-	w.checkStored(w.dest(), "t")
-	if w.force = w.rng.IntN(5) == 0; w.force {
-		w.deleteMirror()
+	fix.checkStored(fix.dest(), "t")
+	if fix.force = fix.rng.IntN(5) == 0; fix.force {
+		fix.deleteMirror()
 	}
-	w.src = 1 - w.src
+	fix.src = 1 - fix.src
 }
 
 // stopAll stops the topics, sometimes with crashes in between, and waits until they are
 // STOPPED.
-func (w *fixture) stopAll(names []string) {
-	w.t.Helper()
-	crash := w.rng.IntN(3) == 0
+func (fix *fixture) stopAll(names []string) {
+	fix.t.Helper()
+	crash := fix.rng.IntN(3) == 0
 	stop := func(ctx context.Context) error {
-		res, err := w.dest().adm.StopMirrorTopics(ctx, mirror, names, pattern)
+		res, err := fix.dest().adm.StopMirrorTopics(ctx, mirror, names, pattern)
 		return errors.Join(err, res.Err())
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
 	begun := time.Now()
 	if crash {
 		go func() { _ = stop(ctx) }()
-		for range 1 + w.rng.IntN(4) { // Later crashes interrupt the resumed stop.
-			w.runFor(0, 60)
-			w.kill(w.dest())
-			w.ensureRunning(w.dest())
+		for range 1 + fix.rng.IntN(4) { // Later crashes interrupt the resumed stop.
+			fix.runFor(0, 60)
+			fix.kill(fix.dest())
+			fix.ensureRunning(fix.dest())
 		}
 		begun = time.Now()
-		w.poll(stopWithin, "stop again", stop)
+		fix.poll(stopWithin, "stop again", stop)
 	} else {
-		require.NoError(w.t, stop(ctx))
+		require.NoError(fix.t, stop(ctx))
 	}
-	w.poll(stopWithin, "STOPPED", func(ctx context.Context) error {
-		return e2e.AwaitStates(ctx, w.dest().adm, mirror, names, 0, "STOPPED")
+	fix.poll(stopWithin, "STOPPED", func(ctx context.Context) error {
+		return e2e.AwaitStates(ctx, fix.dest().adm, mirror, names, 0, "STOPPED")
 	})
-	w.tracef("stopped in %s", time.Since(begun).Round(time.Millisecond))
+	fix.tracef("stopped in %s", time.Since(begun).Round(time.Millisecond))
 }
 
 // checkStopped verifies that each log ends with a control batch whose leader epoch exceeds the
 // last mirror epoch, and that the batch before it has exactly the last mirror epoch. It returns
 // the last mirror epochs.
-func (w *fixture) checkStopped(names []string) map[string]map[int32]int32 {
-	w.t.Helper()
+func (fix *fixture) checkStopped(names []string) map[string]map[int32]int32 {
+	fix.t.Helper()
 	const controlBit = 1 << 5
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	ps, err := w.partitions(ctx)
-	require.NoError(w.t, err)
+	ps, err := fix.partitions(ctx)
+	require.NoError(fix.t, err)
 	out := map[string]map[int32]int32{}
 	for _, name := range names {
 		out[name] = map[int32]int32{}
-		for n, batches := range w.fetchBatches(w.dest(), name) {
+		for n, batches := range fix.fetchBatches(fix.dest(), name) {
 			p := ps[name][n]
 			out[name][n] = p.LastMirrorEpoch
 			if len(batches) == 0 || batches[len(batches)-1].Attributes&controlBit == 0 {
-				w.t.Fatalf("%s-%d: the log doesn't end with a control batch: %v", name, n, batches)
+				fix.t.Fatalf("%s-%d: the log doesn't end with a control batch: %v", name, n, batches)
 			}
 			reset := batches[len(batches)-1]
 			if reset.Epoch <= p.LastMirrorEpoch || p.LeaderEpoch < reset.Epoch {
-				w.t.Fatalf("%s-%d: MIRROR_PID_RESET has epoch %d, last mirror epoch %d, leader epoch %d", name, n, reset.Epoch, p.LastMirrorEpoch, p.LeaderEpoch)
+				fix.t.Fatalf("%s-%d: MIRROR_PID_RESET has epoch %d, last mirror epoch %d, leader epoch %d", name, n, reset.Epoch, p.LastMirrorEpoch, p.LeaderEpoch)
 			}
 			if len(batches) > 1 {
 				if last := batches[len(batches)-2]; last.Epoch != p.LastMirrorEpoch {
-					w.t.Fatalf("%s-%d: last mirror epoch %d, last mirrored batch %v", name, n, p.LastMirrorEpoch, last)
+					fix.t.Fatalf("%s-%d: last mirror epoch %d, last mirrored batch %v", name, n, p.LastMirrorEpoch, last)
 				}
 			}
 		}
@@ -244,12 +244,12 @@ func (w *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 
 // checkPrefix verifies that the mirrored batches are identical to the source's. It returns the
 // offset at which each partition's local records begin.
-func (w *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
-	w.t.Helper()
+func (fix *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
+	fix.t.Helper()
 	out := map[string]map[int32]int64{}
 	for _, name := range names {
 		out[name] = map[int32]int64{}
-		from, to := w.fetchBatches(w.source(), name), w.fetchBatches(w.dest(), name)
+		from, to := fix.fetchBatches(fix.source(), name), fix.fetchBatches(fix.dest(), name)
 		for n, batches := range to {
 			reset := batches[len(batches)-1]
 			out[name][n] = reset.Base
@@ -259,7 +259,7 @@ func (w *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
 			}
 			for _, b := range batches[:len(batches)-1] {
 				if gone := len(from[n]) == 0 || b.Base < from[n][0].Base; !gone && theirs[b.Base] != b { // Retention may have deleted the source's batch.
-					w.t.Fatalf("%s-%d: %v on %s, %v on %s", name, n, b, w.dest().name, theirs[b.Base], w.source().name)
+					fix.t.Fatalf("%s-%d: %v on %s, %v on %s", name, n, b, fix.dest().name, theirs[b.Base], fix.source().name)
 				}
 			}
 		}
@@ -269,26 +269,26 @@ func (w *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
 
 // deleteMirror deletes the mirror and its last mirror epochs, so the next failback must be
 // forced.
-func (w *fixture) deleteMirror() {
-	w.t.Helper()
-	ctx, cancel := w.requestContext()
+func (fix *fixture) deleteMirror() {
+	fix.t.Helper()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	require.NoError(w.t, w.dest().adm.DeleteClusterMirror(ctx, mirror))
-	w.tracef("deleted the mirror on %s", w.dest().name)
-	if w.rng.IntN(2) == 0 {
-		w.kill(w.dest())
-		w.ensureRunning(w.dest())
-		have, err := w.dest().adm.ListClusterMirrors(ctx)
-		require.NoError(w.t, err)
-		require.Empty(w.t, have, "mirrors after a restart")
+	require.NoError(fix.t, fix.dest().adm.DeleteClusterMirror(ctx, mirror))
+	fix.tracef("deleted the mirror on %s", fix.dest().name)
+	if fix.rng.IntN(2) == 0 {
+		fix.kill(fix.dest())
+		fix.ensureRunning(fix.dest())
+		have, err := fix.dest().adm.ListClusterMirrors(ctx)
+		require.NoError(fix.t, err)
+		require.Empty(fix.t, have, "mirrors after a restart")
 	}
 }
 
 // shutDown shuts both nodes down gracefully. A detected data race makes the exit code nonzero.
-func (w *fixture) shutDown() {
-	w.t.Helper()
-	w.removeFaults()
-	for _, c := range w.nodes {
-		w.terminate(c)
+func (fix *fixture) shutDown() {
+	fix.t.Helper()
+	fix.removeFaults()
+	for _, c := range fix.nodes {
+		fix.terminate(c)
 	}
 }

@@ -17,55 +17,55 @@ import (
 
 // newDisposableTopic mirrors a topic that the source may later delete or recreate. Its name
 // does not match the discovery pattern.
-func (w *fixture) newDisposableTopic() {
-	if !w.source().usable() || !w.dest().usable() || len(w.topicNames("v")) >= 3 {
+func (fix *fixture) newDisposableTopic() {
+	if !fix.source().usable() || !fix.dest().usable() || len(fix.topicNames("v")) >= 3 {
 		return
 	}
-	if w.newTopic("v", 1+w.rng.Int32N(2)) != nil {
+	if fix.newTopic("v", 1+fix.rng.Int32N(2)) != nil {
 		return
 	}
-	name := fmt.Sprintf("v-%d", w.created-1)
-	ctx, cancel := w.requestContext()
+	name := fmt.Sprintf("v-%d", fix.created-1)
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	err := e2e.Produce(ctx, w.source().node.Bootstrap(), name, e2e.Records{Count: 20}, batchFitsSegment)
-	w.tracef("disposable topic %s: %v, start: %v", name, err, w.start(ctx, []string{name}))
+	err := e2e.Produce(ctx, fix.source().node.Bootstrap(), name, e2e.Records{Count: 20}, batchFitsSegment)
+	fix.tracef("disposable topic %s: %v, start: %v", name, err, fix.start(ctx, []string{name}))
 }
 
-func (w *fixture) deleteSourceTopic(again bool) {
-	name := w.randomTopic("v")
-	if name == "" || !w.source().usable() {
+func (fix *fixture) deleteSourceTopic(again bool) {
+	name := fix.randomTopic("v")
+	if name == "" || !fix.source().usable() {
 		return
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	adm := w.source().side.Admin
+	adm := fix.source().side.Admin
 	_, err := adm.DeleteTopic(ctx, name)
-	w.tracef("delete %s on %s: %v", name, w.source().name, err)
+	fix.tracef("delete %s on %s: %v", name, fix.source().name, err)
 	if err != nil || !again {
 		return
 	}
-	w.runFor(0, 1500)
-	_, err = adm.CreateTopic(ctx, 1+w.rng.Int32N(3), 1, nil, name)
-	w.tracef("recreated %s: %v", name, err)
+	fix.runFor(0, 1500)
+	_, err = adm.CreateTopic(ctx, 1+fix.rng.Int32N(3), 1, nil, name)
+	fix.tracef("recreated %s: %v", name, err)
 	if err == nil {
-		_ = e2e.Produce(ctx, w.source().node.Bootstrap(), name, e2e.Records{Count: 30, From: 5000}, batchFitsSegment)
+		_ = e2e.Produce(ctx, fix.source().node.Bootstrap(), name, e2e.Records{Count: 30, From: 5000}, batchFitsSegment)
 	}
 }
 
 // checkDisposableTopics verifies that topics deleted or recreated on the source are FAILED and
 // that the others are mirroring. It then deletes all disposable topics.
-func (w *fixture) checkDisposableTopics() {
-	w.t.Helper()
-	for _, name := range w.topicNames("v") {
-		w.poll(settleWithin, name+" in its expected state", func(ctx context.Context) error { return w.checkDisposableState(ctx, name) })
-		ctx, cancel := w.requestContext()
-		for _, c := range []*cluster{w.dest(), w.source()} {
+func (fix *fixture) checkDisposableTopics() {
+	fix.t.Helper()
+	for _, name := range fix.topicNames("v") {
+		fix.poll(settleWithin, name+" in its expected state", func(ctx context.Context) error { return fix.checkDisposableState(ctx, name) })
+		ctx, cancel := fix.requestContext()
+		for _, c := range []*cluster{fix.dest(), fix.source()} {
 			_, _ = c.side.Admin.DeleteTopic(ctx, name)
 		}
 		cancel()
-		delete(w.topics, name)
-		w.poll(settleWithin, name+" forgotten", func(ctx context.Context) error {
-			ps, err := w.partitions(ctx)
+		delete(fix.topics, name)
+		fix.poll(settleWithin, name+" forgotten", func(ctx context.Context) error {
+			ps, err := fix.partitions(ctx)
 			if err == nil && len(ps[name]) > 0 {
 				return fmt.Errorf("still described: %v", ps[name])
 			}
@@ -74,8 +74,8 @@ func (w *fixture) checkDisposableTopics() {
 	}
 }
 
-func (w *fixture) checkDisposableState(ctx context.Context, name string) error {
-	members, err := w.dest().adm.MirrorTopics(ctx)
+func (fix *fixture) checkDisposableState(ctx context.Context, name string) error {
+	members, err := fix.dest().adm.MirrorTopics(ctx)
 	if err != nil {
 		return err
 	}
@@ -83,15 +83,15 @@ func (w *fixture) checkDisposableState(ctx context.Context, name string) error {
 	if !member {
 		return nil
 	}
-	ps, err := w.partitions(ctx)
+	ps, err := fix.partitions(ctx)
 	if err != nil {
 		return err
 	}
-	theirs, err := freshTopics(ctx, w.source(), name)
+	theirs, err := freshTopics(ctx, fix.source(), name)
 	if err != nil {
 		return err
 	}
-	ours, err := freshTopics(ctx, w.dest(), name)
+	ours, err := freshTopics(ctx, fix.dest(), name)
 	if err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func (w *fixture) checkDisposableState(ctx context.Context, name string) error {
 		}
 	}
 	if want[0] == "MIRRORING" {
-		return e2e.Compare(ctx, w.source().side, w.dest().side, name, true)
+		return e2e.Compare(ctx, fix.source().side, fix.dest().side, name, true)
 	}
 	return nil
 }
@@ -130,29 +130,29 @@ func freshTopics(ctx context.Context, c *cluster, name string) (kadm.TopicDetail
 
 // disableRetention disables size-based retention on the source, which could otherwise delete
 // records that a failback cannot restore.
-func (w *fixture) disableRetention() {
-	w.t.Helper()
-	ctx, cancel := w.requestContext()
+func (fix *fixture) disableRetention() {
+	fix.t.Helper()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
 	value := "-1"
-	res, err := w.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, w.topicNames("t")...)
+	res, err := fix.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, fix.topicNames("t")...)
 	for _, r := range res {
 		err = errors.Join(err, r.Err)
 	}
 	if err != nil {
-		w.t.Fatal(err)
+		fix.t.Fatal(err)
 	}
 }
 
 // setRandomRetention sets a random retention.bytes on a source topic.
-func (w *fixture) setRandomRetention() {
-	name := w.randomTopic("t")
-	if name == "" || !w.source().usable() {
+func (fix *fixture) setRandomRetention() {
+	name := fix.randomTopic("t")
+	if name == "" || !fix.source().usable() {
 		return
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	value := strconv.Itoa([]int{-1, 1, 70_000, 200_000}[w.rng.IntN(4)])
-	_, err := w.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, name)
-	w.tracef("retention.bytes of %s: %s: %v", name, value, err)
+	value := strconv.Itoa([]int{-1, 1, 70_000, 200_000}[fix.rng.IntN(4)])
+	_, err := fix.source().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.bytes", Value: &value}}, name)
+	fix.tracef("retention.bytes of %s: %s: %v", name, value, err)
 }

@@ -200,29 +200,29 @@ func newEmptyFixture(t *testing.T, seed uint64) *fixture {
 	return w
 }
 
-func (w *fixture) source() *cluster { return w.nodes[w.src] }
-func (w *fixture) dest() *cluster   { return w.nodes[1-w.src] }
+func (fix *fixture) source() *cluster { return fix.nodes[fix.src] }
+func (fix *fixture) dest() *cluster   { return fix.nodes[1-fix.src] }
 
-func (w *fixture) tracef(format string, args ...any) {
-	w.trace = append(w.trace, fmt.Sprintf("%7.2fs %s", time.Since(w.begun).Seconds(), fmt.Sprintf(format, args...)))
+func (fix *fixture) tracef(format string, args ...any) {
+	fix.trace = append(fix.trace, fmt.Sprintf("%7.2fs %s", time.Since(fix.begun).Seconds(), fmt.Sprintf(format, args...)))
 }
 
 // requestContext returns a context for one request.
-func (w *fixture) requestContext() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(w.ctx, opWithin)
+func (fix *fixture) requestContext() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(fix.ctx, opWithin)
 }
 
 // runFor lets the workload run for a random number of milliseconds. Do not use it to wait for
 // a condition.
-func (w *fixture) runFor(least, most int) {
-	time.Sleep(time.Duration(least+w.rng.IntN(most-least+1)) * time.Millisecond)
+func (fix *fixture) runFor(least, most int) {
+	time.Sleep(time.Duration(least+fix.rng.IntN(most-least+1)) * time.Millisecond)
 }
 
 // poll retries f until it succeeds, and fails the test with its last error after the time
 // limit.
-func (w *fixture) poll(within time.Duration, what string, f func(ctx context.Context) error) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, within)
+func (fix *fixture) poll(within time.Duration, what string, f func(ctx context.Context) error) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, within)
 	defer cancel()
 	var last error // error of the last attempt that the overall deadline did not interrupt
 	if err := kafka.Poll(ctx, func() error {
@@ -234,14 +234,14 @@ func (w *fixture) poll(within time.Duration, what string, f func(ctx context.Con
 		}
 		return err
 	}); err != nil {
-		w.tracef("FAILED: %s: %v", what, last)
-		w.t.Fatalf("%s, within %s: %v", what, within, last)
+		fix.tracef("FAILED: %s: %v", what, last)
+		fix.t.Fatalf("%s, within %s: %v", what, within, last)
 	}
 }
 
-func (w *fixture) topicNames(prefix string) []string {
+func (fix *fixture) topicNames(prefix string) []string {
 	var out []string
-	for name := range w.topics {
+	for name := range fix.topics {
 		if strings.HasPrefix(name, prefix) {
 			out = append(out, name)
 		}
@@ -250,39 +250,39 @@ func (w *fixture) topicNames(prefix string) []string {
 	return out
 }
 
-func (w *fixture) randomTopic(prefix string) string {
-	names := w.topicNames(prefix)
+func (fix *fixture) randomTopic(prefix string) string {
+	names := fix.topicNames(prefix)
 	if len(names) == 0 {
 		return ""
 	}
-	return names[w.rng.IntN(len(names))]
+	return names[fix.rng.IntN(len(names))]
 }
 
 // newTopic creates a source topic and begins tracking it.
-func (w *fixture) newTopic(prefix string, partitions int32) error {
-	name := fmt.Sprintf("%s-%d", prefix, w.created)
-	w.created++
-	ctx, cancel := w.requestContext()
+func (fix *fixture) newTopic(prefix string, partitions int32) error {
+	name := fmt.Sprintf("%s-%d", prefix, fix.created)
+	fix.created++
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	if _, err := w.source().side.Admin.CreateTopic(ctx, partitions, 1, nil, name); err != nil {
-		w.tracef("create %s: %v", name, err)
+	if _, err := fix.source().side.Admin.CreateTopic(ctx, partitions, 1, nil, name); err != nil {
+		fix.tracef("create %s: %v", name, err)
 		if errors.Is(err, context.DeadlineExceeded) {
-			_, _ = w.source().side.Admin.DeleteTopic(w.ctx, name)
+			_, _ = fix.source().side.Admin.DeleteTopic(fix.ctx, name)
 		}
 		return err
 	}
-	w.topics[name] = newTopic(name)
-	w.tracef("created %s with %d partitions on %s", name, partitions, w.source().name)
+	fix.topics[name] = newTopic(name)
+	fix.tracef("created %s with %d partitions on %s", name, partitions, fix.source().name)
 	return nil
 }
 
 // start starts mirroring the given topics and the discovery pattern.
-func (w *fixture) start(ctx context.Context, topics []string) error {
-	list, err := w.source().side.Admin.ListTopics(ctx, topics...)
+func (fix *fixture) start(ctx context.Context, topics []string) error {
+	list, err := fix.source().side.Admin.ListTopics(ctx, topics...)
 	if err != nil {
 		return err
 	}
-	opts := client.StartOptions{Force: w.force, IncludePatterns: []string{pattern}, TopicMetadata: map[string]client.TopicMetadata{}}
+	opts := client.StartOptions{Force: fix.force, IncludePatterns: []string{pattern}, TopicMetadata: map[string]client.TopicMetadata{}}
 	for _, name := range topics {
 		d := list[name]
 		if d.Err != nil {
@@ -290,84 +290,84 @@ func (w *fixture) start(ctx context.Context, topics []string) error {
 		}
 		opts.TopicMetadata[name] = client.TopicMetadata{ID: messages.TopicID(d.ID), Partitions: int32(len(d.Partitions))}
 	}
-	res, err := w.dest().adm.StartMirrorTopics(ctx, mirror, topics, opts)
+	res, err := fix.dest().adm.StartMirrorTopics(ctx, mirror, topics, opts)
 	if err != nil {
 		return err
 	}
 	return res.Err()
 }
 
-func (w *fixture) bootstrap(direct bool) string {
+func (fix *fixture) bootstrap(direct bool) string {
 	if direct {
-		return w.source().node.Bootstrap()
+		return fix.source().node.Bootstrap()
 	}
-	return w.source().proxy.Addr()
+	return fix.source().proxy.Addr()
 }
 
 // createMirror creates the mirror on the destination unless it exists.
-func (w *fixture) createMirror(ctx context.Context) error {
-	have, err := w.dest().adm.ListClusterMirrors(ctx)
+func (fix *fixture) createMirror(ctx context.Context) error {
+	have, err := fix.dest().adm.ListClusterMirrors(ctx)
 	if err != nil {
 		return err
 	}
 	if slices.ContainsFunc(have, func(m client.ListedMirror) bool { return m.Name == mirror }) {
 		return nil
 	}
-	b := w.bootstrap(false)
-	return w.dest().adm.CreateClusterMirror(ctx, mirror, map[string]*string{"bootstrap.servers": &b})
+	b := fix.bootstrap(false)
+	return fix.dest().adm.CreateClusterMirror(ctx, mirror, map[string]*string{"bootstrap.servers": &b})
 }
 
-func (w *fixture) kill(c *cluster) {
-	w.t.Helper()
-	w.tracef("kill -9 %s", c.name)
-	require.NoError(w.t, c.node.Kill9())
+func (fix *fixture) kill(c *cluster) {
+	fix.t.Helper()
+	fix.tracef("kill -9 %s", c.name)
+	require.NoError(fix.t, c.node.Kill9())
 	c.up, c.frozen = false, false
-	w.checkLog(c)
+	fix.checkLog(c)
 }
 
-func (w *fixture) terminate(c *cluster) {
-	w.t.Helper()
-	w.tracef("stop %s", c.name)
-	require.NoError(w.t, c.node.Stop())
+func (fix *fixture) terminate(c *cluster) {
+	fix.t.Helper()
+	fix.tracef("stop %s", c.name)
+	require.NoError(fix.t, c.node.Stop())
 	c.up = false
-	w.checkLog(c)
+	fix.checkLog(c)
 }
 
-func (w *fixture) ensureRunning(c *cluster) {
-	w.t.Helper()
+func (fix *fixture) ensureRunning(c *cluster) {
+	fix.t.Helper()
 	if c.frozen {
-		w.tracef("thaw %s", c.name)
-		require.NoError(w.t, c.node.Process().Signal(syscall.SIGCONT))
+		fix.tracef("thaw %s", c.name)
+		require.NoError(fix.t, c.node.Process().Signal(syscall.SIGCONT))
 		c.frozen = false
 	}
 	if !c.up {
-		w.tracef("start %s", c.name)
-		ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
+		fix.tracef("start %s", c.name)
+		ctx, cancel := context.WithTimeout(fix.ctx, time.Minute)
 		defer cancel()
-		require.NoError(w.t, c.node.Start(ctx), c.name)
+		require.NoError(fix.t, c.node.Start(ctx), c.name)
 		c.up = true
 	}
 }
 
-func (w *fixture) freeze(c *cluster) {
-	w.t.Helper()
-	w.tracef("freeze %s", c.name)
-	require.NoError(w.t, c.node.Process().Signal(syscall.SIGSTOP))
+func (fix *fixture) freeze(c *cluster) {
+	fix.t.Helper()
+	fix.tracef("freeze %s", c.name)
+	require.NoError(fix.t, c.node.Process().Signal(syscall.SIGSTOP))
 	c.frozen = true
 }
 
-func (w *fixture) removeFaults() {
-	w.t.Helper()
-	for _, c := range w.nodes {
-		w.ensureRunning(c)
+func (fix *fixture) removeFaults() {
+	fix.t.Helper()
+	for _, c := range fix.nodes {
+		fix.ensureRunning(c)
 		c.proxy.Set(proxy.Open)
 	}
-	w.tracef("healed")
+	fix.tracef("healed")
 }
 
 // partitions returns the mirror's partitions by topic and partition number.
-func (w *fixture) partitions(ctx context.Context) (map[string]map[int32]client.DescribedPartition, error) {
-	ps, err := e2e.Partitions(ctx, w.dest().adm, mirror)
+func (fix *fixture) partitions(ctx context.Context) (map[string]map[int32]client.DescribedPartition, error) {
+	ps, err := e2e.Partitions(ctx, fix.dest().adm, mirror)
 	if err != nil {
 		return nil, err
 	}

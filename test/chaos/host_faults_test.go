@@ -220,8 +220,8 @@ func TestLargeStartAndStopCompleteAfterCrash(t *testing.T) {
 }
 
 // startMissing starts the topics whose desired state is not active.
-func (w *fixture) startMissing(ctx context.Context, names []string) error {
-	members, err := w.dest().adm.MirrorTopics(ctx)
+func (fix *fixture) startMissing(ctx context.Context, names []string) error {
+	members, err := fix.dest().adm.MirrorTopics(ctx)
 	if err != nil {
 		return err
 	}
@@ -234,29 +234,29 @@ func (w *fixture) startMissing(ctx context.Context, names []string) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	return w.start(ctx, missing)
+	return fix.start(ctx, missing)
 }
 
 // stopWithCrash kills the node during a stop, repeats the stop and waits for STOPPED.
-func (w *fixture) stopWithCrash(names []string) {
-	w.t.Helper()
+func (fix *fixture) stopWithCrash(names []string) {
+	fix.t.Helper()
 	go func() {
-		ctx, cancel := w.requestContext()
+		ctx, cancel := fix.requestContext()
 		defer cancel()
-		_, _ = w.dest().adm.StopMirrorTopics(ctx, mirror, names, pattern)
+		_, _ = fix.dest().adm.StopMirrorTopics(ctx, mirror, names, pattern)
 	}()
-	w.runFor(0, 200)
-	w.kill(w.dest())
-	w.ensureRunning(w.dest())
-	w.poll(settleWithin, "stop again", func(ctx context.Context) error {
-		res, err := w.dest().adm.StopMirrorTopics(ctx, mirror, names, pattern)
+	fix.runFor(0, 200)
+	fix.kill(fix.dest())
+	fix.ensureRunning(fix.dest())
+	fix.poll(settleWithin, "stop again", func(ctx context.Context) error {
+		res, err := fix.dest().adm.StopMirrorTopics(ctx, mirror, names, pattern)
 		return errors.Join(err, res.Err())
 	})
 	begun := time.Now()
-	w.poll(settleWithin, "STOPPED", func(ctx context.Context) error {
-		return e2e.AwaitStates(ctx, w.dest().adm, mirror, names, 0, "STOPPED")
+	fix.poll(settleWithin, "STOPPED", func(ctx context.Context) error {
+		return e2e.AwaitStates(ctx, fix.dest().adm, mirror, names, 0, "STOPPED")
 	})
-	w.tracef("%d topics stopped in %s", len(names), time.Since(begun).Round(time.Millisecond))
+	fix.tracef("%d topics stopped in %s", len(names), time.Since(begun).Round(time.Millisecond))
 }
 
 // The node skips a corrupt metadata snapshot and recovers from an older one or from the log.
@@ -309,25 +309,25 @@ func TestNodeSkipsCorruptSnapshots(t *testing.T) {
 }
 
 // triggerSnapshot writes 10,000 metadata records, enough to trigger a snapshot.
-func (w *fixture) triggerSnapshot() {
-	w.t.Helper()
+func (fix *fixture) triggerSnapshot() {
+	fix.t.Helper()
 	keys := []string{
 		"retention.ms", "retention.bytes", "segment.bytes", "segment.ms", "flush.ms",
 		"delete.retention.ms", "file.delete.delay.ms", "max.message.bytes", "index.interval.bytes", "segment.jitter.ms",
 	}
-	names := w.topicNames("t")
+	names := fix.topicNames("t")
 	for i := range 10_000/(len(names)*len(keys)) + 1 {
 		var alter []kadm.AlterConfig
 		for _, key := range keys {
 			value := strconv.Itoa(1_000_000 + i)
 			alter = append(alter, kadm.AlterConfig{Op: kadm.SetConfig, Name: key, Value: &value})
 		}
-		ctx, cancel := w.requestContext()
-		res, err := w.source().side.Admin.AlterTopicConfigs(ctx, alter, names...)
+		ctx, cancel := fix.requestContext()
+		res, err := fix.source().side.Admin.AlterTopicConfigs(ctx, alter, names...)
 		cancel()
-		require.NoError(w.t, err)
+		require.NoError(fix.t, err)
 		for _, r := range res {
-			require.NoError(w.t, r.Err)
+			require.NoError(fix.t, r.Err)
 		}
 	}
 }

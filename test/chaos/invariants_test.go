@@ -21,12 +21,12 @@ import (
 )
 
 // checkLog fails the test if a node logged a data race, a panic or an invariant violation.
-func (w *fixture) checkLog(c *cluster) {
-	w.t.Helper()
+func (fix *fixture) checkLog(c *cluster) {
+	fix.t.Helper()
 	for line := range strings.Lines(c.node.Process().Log()) {
 		for _, bad := range []string{"DATA RACE", "actor panicked", "invariant violated", "panic:", "goroutine 1 [", "fatal error:"} {
 			if strings.Contains(line, bad) {
-				w.t.Fatalf("log of %s: %s", c.name, line)
+				fix.t.Fatalf("log of %s: %s", c.name, line)
 			}
 		}
 	}
@@ -34,44 +34,44 @@ func (w *fixture) checkLog(c *cluster) {
 
 // recoverAndCheckInvariants removes all faults, resumes mirroring of every topic and checks all
 // invariants.
-func (w *fixture) recoverAndCheckInvariants() {
-	w.t.Helper()
-	w.removeFaults()
-	w.mirrorAll()
-	for _, name := range w.topicNames("t") {
-		if err := w.topics[name].stopProducer(); err != nil {
-			w.tracef("writer of %s: %v", name, err)
-			w.t.Fatalf("the producer of %s on %s: %v", name, w.source().name, err)
+func (fix *fixture) recoverAndCheckInvariants() {
+	fix.t.Helper()
+	fix.removeFaults()
+	fix.mirrorAll()
+	for _, name := range fix.topicNames("t") {
+		if err := fix.topics[name].stopProducer(); err != nil {
+			fix.tracef("writer of %s: %v", name, err)
+			fix.t.Fatalf("the producer of %s on %s: %v", name, fix.source().name, err)
 		}
 	}
-	w.disableRetention()
-	w.poll(settleWithin, "every partition MIRRORING and healthy", w.checkAllMirroring)
-	for _, name := range w.topicNames("t") {
-		w.poll(settleWithin, name+" equal on both sides", func(ctx context.Context) error {
-			return e2e.Compare(ctx, w.source().side, w.dest().side, name, true)
+	fix.disableRetention()
+	fix.poll(settleWithin, "every partition MIRRORING and healthy", fix.checkAllMirroring)
+	for _, name := range fix.topicNames("t") {
+		fix.poll(settleWithin, name+" equal on both sides", func(ctx context.Context) error {
+			return e2e.Compare(ctx, fix.source().side, fix.dest().side, name, true)
 		})
 	}
-	w.tracef("equal")
-	w.checkDisposableTopics()
-	w.checkStored(w.source(), "t")
-	w.checkStored(w.dest(), "t")
-	w.checkEpochs()
-	for _, c := range w.nodes {
-		w.checkLog(c)
-		w.checkUsage(c)
+	fix.tracef("equal")
+	fix.checkDisposableTopics()
+	fix.checkStored(fix.source(), "t")
+	fix.checkStored(fix.dest(), "t")
+	fix.checkEpochs()
+	for _, c := range fix.nodes {
+		fix.checkLog(c)
+		fix.checkUsage(c)
 	}
-	w.tracef("settled")
+	fix.tracef("settled")
 }
 
 // mirrorAll starts or resumes every topic that is not being mirrored.
-func (w *fixture) mirrorAll() {
-	w.t.Helper()
-	adm := w.dest().adm
-	w.poll(settleWithin, "start or resume every topic", func(ctx context.Context) error {
-		if err := w.createMirror(ctx); err != nil {
+func (fix *fixture) mirrorAll() {
+	fix.t.Helper()
+	adm := fix.dest().adm
+	fix.poll(settleWithin, "start or resume every topic", func(ctx context.Context) error {
+		if err := fix.createMirror(ctx); err != nil {
 			return err
 		}
-		if err := w.alterBootstrap(ctx, false); err != nil {
+		if err := fix.alterBootstrap(ctx, false); err != nil {
 			return err
 		}
 		members, err := adm.MirrorTopics(ctx)
@@ -79,11 +79,11 @@ func (w *fixture) mirrorAll() {
 			return err
 		}
 		var errs []error
-		for _, name := range w.topicNames("t") {
+		for _, name := range fix.topicNames("t") {
 			m, member := members[name]
 			switch {
 			case !member || m.Desired.String() == "stopped":
-				errs = append(errs, w.start(ctx, []string{name}))
+				errs = append(errs, fix.start(ctx, []string{name}))
 			case m.Desired.String() == "paused":
 				res, err := adm.ResumeMirrorTopics(ctx, mirror, []string{name})
 				errs = append(errs, err, res.Err())
@@ -93,18 +93,18 @@ func (w *fixture) mirrorAll() {
 	})
 }
 
-func (w *fixture) checkAllMirroring(ctx context.Context) error {
-	ps, err := w.partitions(ctx)
+func (fix *fixture) checkAllMirroring(ctx context.Context) error {
+	ps, err := fix.partitions(ctx)
 	if err != nil {
 		return err
 	}
-	for _, name := range w.topicNames("t") {
-		detail, err := w.source().side.Topic(ctx, name)
+	for _, name := range fix.topicNames("t") {
+		detail, err := fix.source().side.Topic(ctx, name)
 		if err != nil {
 			return err
 		}
 		if len(ps[name]) != len(detail.Partitions) {
-			return fmt.Errorf("%s has %d partitions on %s, %d on %s", name, len(detail.Partitions), w.source().name, len(ps[name]), w.dest().name)
+			return fmt.Errorf("%s has %d partitions on %s, %d on %s", name, len(detail.Partitions), fix.source().name, len(ps[name]), fix.dest().name)
 		}
 		for _, p := range ps[name] {
 			if p.State != "MIRRORING" || p.RetryAttempt != 0 {
@@ -116,8 +116,8 @@ func (w *fixture) checkAllMirroring(ctx context.Context) error {
 }
 
 // readPositions returns all positions of each value in a topic, and the partitions' offset ranges.
-func (w *fixture) readPositions(c *cluster, name string) (map[string][]recordPosition, map[int32]e2e.Ends, error) {
-	ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
+func (fix *fixture) readPositions(c *cluster, name string) (map[string][]recordPosition, map[int32]e2e.Ends, error) {
+	ctx, cancel := context.WithTimeout(fix.ctx, time.Minute)
 	defer cancel()
 	ends, err := c.side.TopicEnds(ctx, name)
 	if err != nil {
@@ -162,83 +162,83 @@ func (w *fixture) readPositions(c *cluster, name string) (map[string][]recordPos
 
 // checkStored verifies that every acknowledged record is at its offset and that no record is
 // duplicated.
-func (w *fixture) checkStored(c *cluster, prefix string) {
-	w.t.Helper()
+func (fix *fixture) checkStored(c *cluster, prefix string) {
+	fix.t.Helper()
 	total := 0
-	for _, name := range w.topicNames(prefix) {
-		got, ends, err := w.readPositions(c, name)
+	for _, name := range fix.topicNames(prefix) {
+		got, ends, err := fix.readPositions(c, name)
 		if err != nil {
-			w.t.Fatal(err)
+			fix.t.Fatal(err)
 		}
-		tp := w.topics[name]
+		tp := fix.topics[name]
 		tp.mu.Lock()
 		for value, at := range tp.acked {
 			if at.offset < ends[at.partition].Start {
 				continue
 			}
 			if len(got[value]) != 1 || got[value][0] != at {
-				w.t.Errorf("%s of %s: %.40q was acknowledged at %v and is at %v", name, c.name, value, at, got[value])
+				fix.t.Errorf("%s of %s: %.40q was acknowledged at %v and is at %v", name, c.name, value, at, got[value])
 			}
 			total++
 		}
 		tp.mu.Unlock()
 		for value, at := range got {
 			if len(at) > 1 {
-				w.t.Errorf("%s of %s: %.40q is there twice: %v", name, c.name, value, at)
+				fix.t.Errorf("%s of %s: %.40q is there twice: %v", name, c.name, value, at)
 			}
 		}
 	}
-	w.tracef("%s: %d acknowledged records are in place", c.name, total)
-	if w.t.Failed() {
-		w.t.FailNow()
+	fix.tracef("%s: %d acknowledged records are in place", c.name, total)
+	if fix.t.Failed() {
+		fix.t.FailNow()
 	}
 }
 
 // checkEpochs verifies that batch epochs on the destination never decrease or exceed the
 // leader epoch.
-func (w *fixture) checkEpochs() {
-	w.t.Helper()
-	ctx, cancel := w.requestContext()
+func (fix *fixture) checkEpochs() {
+	fix.t.Helper()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	ps, err := w.partitions(ctx)
+	ps, err := fix.partitions(ctx)
 	if err != nil {
-		w.t.Fatal(err)
+		fix.t.Fatal(err)
 	}
-	for _, name := range w.topicNames("t") {
-		for p, batches := range w.fetchBatches(w.dest(), name) {
+	for _, name := range fix.topicNames("t") {
+		for p, batches := range fix.fetchBatches(fix.dest(), name) {
 			last := int32(-1)
 			for _, b := range batches {
 				if b.Epoch < last {
-					w.t.Errorf("%s-%d of %s: epoch %d after %d at %d", name, p, w.dest().name, b.Epoch, last, b.Base)
+					fix.t.Errorf("%s-%d of %s: epoch %d after %d at %d", name, p, fix.dest().name, b.Epoch, last, b.Base)
 				}
 				last = max(last, b.Epoch)
 			}
 			if leaderEpoch := ps[name][p].LeaderEpoch; leaderEpoch < last {
-				w.t.Errorf("%s-%d of %s: leader epoch %d, batch epoch %d", name, p, w.dest().name, leaderEpoch, last)
+				fix.t.Errorf("%s-%d of %s: leader epoch %d, batch epoch %d", name, p, fix.dest().name, leaderEpoch, last)
 			}
 		}
 	}
-	if w.t.Failed() {
-		w.t.FailNow()
+	if fix.t.Failed() {
+		fix.t.FailNow()
 	}
 }
 
-func (w *fixture) fetchBatches(c *cluster, name string) map[int32][]e2e.Batch {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, 30*time.Second)
+func (fix *fixture) fetchBatches(c *cluster, name string) map[int32][]e2e.Batch {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, 30*time.Second)
 	defer cancel()
 	detail, err := c.side.Topic(ctx, name)
 	if err != nil {
-		w.t.Fatal(err)
+		fix.t.Fatal(err)
 	}
 	ends, err := c.side.TopicEnds(ctx, name)
 	if err != nil {
-		w.t.Fatal(err)
+		fix.t.Fatal(err)
 	}
 	out := map[int32][]e2e.Batch{}
 	for _, p := range slices.Sorted(maps.Keys(ends)) {
 		if out[p], err = c.side.Batches(ctx, detail, p, ends[p].Start, ends[p].End); err != nil {
-			w.t.Fatal(err)
+			fix.t.Fatal(err)
 		}
 	}
 	return out
@@ -251,8 +251,8 @@ var goroutineCount = regexp.MustCompile(`goroutine profile: total (\d+)`)
 
 // checkUsage verifies that goroutines and open files have grown no more than new partitions
 // explain.
-func (w *fixture) checkUsage(c *cluster) {
-	w.t.Helper()
+func (fix *fixture) checkUsage(c *cluster) {
+	fix.t.Helper()
 	const slack = 40 // allows for client connections
 	pid := c.node.Process().Pid()
 	measure := func(ctx context.Context) (usage, error) {
@@ -274,11 +274,11 @@ func (w *fixture) checkUsage(c *cluster) {
 		return u, err
 	}
 	var now usage
-	w.poll(settleWithin, "goroutines and files of "+c.name+" as before", func(ctx context.Context) (err error) {
+	fix.poll(settleWithin, "goroutines and files of "+c.name+" as before", func(ctx context.Context) (err error) {
 		if now, err = measure(ctx); err != nil {
 			return err
 		}
-		if before, known := w.usage[pid]; known {
+		if before, known := fix.usage[pid]; known {
 			grown := now.partitions - before.partitions
 			if now.goroutines > before.goroutines+8*grown+slack || now.files > before.files+8*grown+slack {
 				return fmt.Errorf("before %+v, now %+v", before, now)
@@ -286,10 +286,10 @@ func (w *fixture) checkUsage(c *cluster) {
 		}
 		return nil
 	})
-	if _, known := w.usage[pid]; !known {
-		w.usage[pid] = now
+	if _, known := fix.usage[pid]; !known {
+		fix.usage[pid] = now
 	}
-	w.tracef("%s: %+v", c.name, now)
+	fix.tracef("%s: %+v", c.name, now)
 }
 
 // openFiles counts a process's file descriptors. It excludes existing data files, which a

@@ -74,36 +74,36 @@ func pickOperation(w *fixture, all []op) op {
 	return all[0]
 }
 
-func (w *fixture) setNetworkFault(f proxy.Fault) {
-	w.tracef("network to %s: %s", w.source().name, f)
-	w.source().proxy.Set(f)
+func (fix *fixture) setNetworkFault(f proxy.Fault) {
+	fix.tracef("network to %s: %s", fix.source().name, f)
+	fix.source().proxy.Set(f)
 }
 
 // restartNode kills or gracefully stops a node and restarts it after a random delay.
-func (w *fixture) restartNode(c *cluster, hard bool) {
-	w.ensureRunning(c)
+func (fix *fixture) restartNode(c *cluster, hard bool) {
+	fix.ensureRunning(c)
 	if hard {
-		w.kill(c)
+		fix.kill(c)
 	} else {
-		w.terminate(c)
+		fix.terminate(c)
 	}
-	w.runFor(0, 600)
-	w.ensureRunning(c)
+	fix.runFor(0, 600)
+	fix.ensureRunning(c)
 }
 
-func (w *fixture) freezeBriefly(c *cluster) {
-	w.ensureRunning(c)
-	w.freeze(c)
-	w.runFor(200, 2500)
-	w.ensureRunning(c)
+func (fix *fixture) freezeBriefly(c *cluster) {
+	fix.ensureRunning(c)
+	fix.freeze(c)
+	fix.runFor(200, 2500)
+	fix.ensureRunning(c)
 }
 
 // sendRequest sends a pause, resume, recover, stop or start request for one topic to the
 // destination.
-func (w *fixture) sendRequest(ctx context.Context, what, name string) error {
+func (fix *fixture) sendRequest(ctx context.Context, what, name string) error {
 	var res client.TopicResults
 	var err error
-	adm, list := w.dest().adm, []string{name}
+	adm, list := fix.dest().adm, []string{name}
 	switch what {
 	case "pause":
 		res, err = adm.PauseMirrorTopics(ctx, mirror, list)
@@ -114,48 +114,48 @@ func (w *fixture) sendRequest(ctx context.Context, what, name string) error {
 	case "stop":
 		res, err = adm.StopMirrorTopics(ctx, mirror, list)
 	case "start":
-		if !w.source().usable() {
+		if !fix.source().usable() {
 			return errors.New("the source is down")
 		}
-		return w.start(ctx, list)
+		return fix.start(ctx, list)
 	}
 	return errors.Join(err, res.Err())
 }
 
-func (w *fixture) requestForRandomTopic(what string) {
-	name := w.randomTopic("t")
-	if name == "" || !w.dest().usable() {
+func (fix *fixture) requestForRandomTopic(what string) {
+	name := fix.randomTopic("t")
+	if name == "" || !fix.dest().usable() {
 		return
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	err := w.sendRequest(ctx, what, name)
-	w.tracef("%s %s: %v", what, name, err)
+	err := fix.sendRequest(ctx, what, name)
+	fix.tracef("%s %s: %v", what, name, err)
 	if errors.Is(err, context.DeadlineExceeded) {
-		w.t.Fatalf("%s of %s took longer than %s", what, name, opWithin)
+		fix.t.Fatalf("%s of %s took longer than %s", what, name, opWithin)
 	}
 }
 
 // stopRandomTopic stops a random topic, which must become writable regardless of the source's
 // condition.
-func (w *fixture) stopRandomTopic() {
-	name := w.randomTopic("t")
-	if name == "" || !w.dest().usable() {
+func (fix *fixture) stopRandomTopic() {
+	name := fix.randomTopic("t")
+	if name == "" || !fix.dest().usable() {
 		return
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	err := w.sendRequest(ctx, "stop", name)
-	w.tracef("stop %s: %v", name, err)
+	err := fix.sendRequest(ctx, "stop", name)
+	fix.tracef("stop %s: %v", name, err)
 	if err != nil {
 		return // The topic does not exist or is not in the mirror.
 	}
-	w.poll(stopWithin, name+" STOPPED", func(ctx context.Context) error {
-		return e2e.AwaitStates(ctx, w.dest().adm, mirror, []string{name}, 1, "STOPPED")
+	fix.poll(stopWithin, name+" STOPPED", func(ctx context.Context) error {
+		return e2e.AwaitStates(ctx, fix.dest().adm, mirror, []string{name}, 1, "STOPPED")
 	})
-	w.tracef("%s is stopped", name)
-	if err := w.produceOnce(w.dest(), name, -1); err != nil {
-		w.t.Fatalf("%s is STOPPED but rejects writes: %v", name, err)
+	fix.tracef("%s is stopped", name)
+	if err := fix.produceOnce(fix.dest(), name, -1); err != nil {
+		fix.t.Fatalf("%s is STOPPED but rejects writes: %v", name, err)
 	}
 }
 
@@ -163,7 +163,7 @@ func (w *fixture) stopRandomTopic() {
 var valueCounter atomic.Int64
 
 // produceOnce writes one record without retries.
-func (w *fixture) produceOnce(c *cluster, name string, acks int16) error {
+func (fix *fixture) produceOnce(c *cluster, name string, acks int16) error {
 	o := append(retryingProducer(c.node.Bootstrap()), kgo.RecordRetries(0), kgo.UnknownTopicRetries(0), kgo.DisableIdempotentWrite())
 	switch acks {
 	case 0:
@@ -176,108 +176,108 @@ func (w *fixture) produceOnce(c *cluster, name string, acks int16) error {
 		return err
 	}
 	defer cl.Close()
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
 	return cl.ProduceSync(ctx, &kgo.Record{Topic: name, Value: fmt.Appendf(nil, "intruder %d %d", acks, valueCounter.Add(1))}).FirstErr()
 }
 
 // requestAndKill kills the destination in the middle of a request.
-func (w *fixture) requestAndKill() {
-	name := w.randomTopic("t")
-	if name == "" || !w.dest().usable() {
+func (fix *fixture) requestAndKill() {
+	name := fix.randomTopic("t")
+	if name == "" || !fix.dest().usable() {
 		return
 	}
-	what := []string{"pause", "resume", "recover", "stop", "start"}[w.rng.IntN(5)]
-	ctx, cancel := w.requestContext()
+	what := []string{"pause", "resume", "recover", "stop", "start"}[fix.rng.IntN(5)]
+	ctx, cancel := fix.requestContext()
 	defer cancel()
 	done := make(chan error, 1)
-	go func() { done <- w.sendRequest(ctx, what, name) }()
-	w.runFor(0, 120)
-	w.kill(w.dest())
+	go func() { done <- fix.sendRequest(ctx, what, name) }()
+	fix.runFor(0, 120)
+	fix.kill(fix.dest())
 	cancel()
-	w.tracef("%s %s before the kill: %v", what, name, <-done)
-	w.runFor(0, 300)
-	w.ensureRunning(w.dest())
+	fix.tracef("%s %s before the kill: %v", what, name, <-done)
+	fix.runFor(0, 300)
+	fix.ensureRunning(fix.dest())
 }
 
-func (w *fixture) newTopicAndWriter(partitions int32) {
-	if !w.source().usable() || len(w.topicNames("t")) >= 8 {
+func (fix *fixture) newTopicAndWriter(partitions int32) {
+	if !fix.source().usable() || len(fix.topicNames("t")) >= 8 {
 		return
 	}
-	if w.newTopic("t", partitions) != nil {
+	if fix.newTopic("t", partitions) != nil {
 		return
 	}
-	name := fmt.Sprintf("t-%d", w.created-1)
-	w.startSourceProducer(name)
+	name := fmt.Sprintf("t-%d", fix.created-1)
+	fix.startSourceProducer(name)
 }
 
-func (w *fixture) startSourceProducer(name string) {
-	w.t.Helper()
-	if err := w.topics[name].startProducer(w.source().node.Bootstrap(), time.Duration(10+w.rng.IntN(60))*time.Millisecond); err != nil {
-		w.t.Fatal(err)
+func (fix *fixture) startSourceProducer(name string) {
+	fix.t.Helper()
+	if err := fix.topics[name].startProducer(fix.source().node.Bootstrap(), time.Duration(10+fix.rng.IntN(60))*time.Millisecond); err != nil {
+		fix.t.Fatal(err)
 	}
 }
 
-func (w *fixture) addSourcePartition() {
-	name := w.randomTopic("t")
-	if name == "" || !w.source().usable() {
+func (fix *fixture) addSourcePartition() {
+	name := fix.randomTopic("t")
+	if name == "" || !fix.source().usable() {
 		return
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	res, err := w.source().side.Admin.CreatePartitions(ctx, 1, name)
+	res, err := fix.source().side.Admin.CreatePartitions(ctx, 1, name)
 	if err == nil {
 		err = res.Error()
 	}
-	w.tracef("one more partition of %s: %v", name, err)
+	fix.tracef("one more partition of %s: %v", name, err)
 }
 
-func (w *fixture) deleteRecords() {
-	name := w.randomTopic("t")
-	if name == "" || !w.source().usable() {
+func (fix *fixture) deleteRecords() {
+	name := fix.randomTopic("t")
+	if name == "" || !fix.source().usable() {
 		return
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	ends, err := w.source().side.TopicEnds(ctx, name)
+	ends, err := fix.source().side.TopicEnds(ctx, name)
 	if err != nil {
 		return
 	}
 	var offsets kadm.Offsets
 	for p, e := range ends {
-		if span := e.End - e.Start; span > 0 && w.rng.IntN(2) == 0 {
-			offsets.AddOffset(name, p, e.Start+w.rng.Int64N(span+1), -1)
+		if span := e.End - e.Start; span > 0 && fix.rng.IntN(2) == 0 {
+			offsets.AddOffset(name, p, e.Start+fix.rng.Int64N(span+1), -1)
 		}
 	}
-	res, err := w.source().side.Admin.DeleteRecords(ctx, offsets)
+	res, err := fix.source().side.Admin.DeleteRecords(ctx, offsets)
 	if err == nil {
 		err = res.Error()
 	}
-	w.tracef("delete records of %s %v: %v", name, offsets[name], err)
+	fix.tracef("delete records of %s %v: %v", name, offsets[name], err)
 }
 
 // deleteMirrorTopic deletes a topic on the destination. Discovery must mirror it again from
 // the beginning.
-func (w *fixture) deleteMirrorTopic() {
-	name := w.randomTopic("t")
-	if name == "" || !w.dest().usable() {
+func (fix *fixture) deleteMirrorTopic() {
+	name := fix.randomTopic("t")
+	if name == "" || !fix.dest().usable() {
 		return
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	_, err := w.dest().side.Admin.DeleteTopic(ctx, name)
-	w.tracef("delete %s on %s: %v", name, w.dest().name, err)
+	_, err := fix.dest().side.Admin.DeleteTopic(ctx, name)
+	fix.tracef("delete %s on %s: %v", name, fix.dest().name, err)
 }
 
 // checkReadOnly tries to modify each topic that is not stopped and fails the test if that
 // succeeds.
-func (w *fixture) checkReadOnly() {
-	if !w.dest().usable() {
+func (fix *fixture) checkReadOnly() {
+	if !fix.dest().usable() {
 		return
 	}
-	ctx, cancel := w.requestContext()
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	members, err := w.dest().adm.MirrorTopics(ctx)
+	members, err := fix.dest().adm.MirrorTopics(ctx)
 	if err != nil {
 		return
 	}
@@ -287,48 +287,48 @@ func (w *fixture) checkReadOnly() {
 		}
 		// The topic exists, so POLICY_VIOLATION is the only valid error.
 		for _, acks := range []int16{-1, 1} {
-			if err := w.produceOnce(w.dest(), name, acks); !errors.Is(err, kerr.PolicyViolation) {
-				w.t.Fatalf("produce to %s (%s), acks %d: %v", name, m.Desired, acks, err)
+			if err := fix.produceOnce(fix.dest(), name, acks); !errors.Is(err, kerr.PolicyViolation) {
+				fix.t.Fatalf("produce to %s (%s), acks %d: %v", name, m.Desired, acks, err)
 			}
 		}
-		_ = w.produceOnce(w.dest(), name, 0) // acks=0 has no response; the log comparison detects a stored record.
-		res, err := w.dest().side.Admin.CreatePartitions(ctx, 1, name)
+		_ = fix.produceOnce(fix.dest(), name, 0) // acks=0 has no response; the log comparison detects a stored record.
+		res, err := fix.dest().side.Admin.CreatePartitions(ctx, 1, name)
 		if err == nil && res.Error() == nil {
-			w.t.Fatalf("%s (%s) can be grown", name, m.Desired)
+			fix.t.Fatalf("%s (%s) can be grown", name, m.Desired)
 		}
 		var offsets kadm.Offsets
 		offsets.AddOffset(name, 0, -1, -1)
-		gone, err := w.dest().side.Admin.DeleteRecords(ctx, offsets)
+		gone, err := fix.dest().side.Admin.DeleteRecords(ctx, offsets)
 		if err == nil && gone.Error() == nil {
-			w.t.Fatalf("records of %s (%s) can be deleted", name, m.Desired)
+			fix.t.Fatalf("records of %s (%s) can be deleted", name, m.Desired)
 		}
 		empty := ""
-		_, err = w.dest().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: messages.MirrorNameConfig, Value: &empty}}, name)
+		_, err = fix.dest().side.Admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: messages.MirrorNameConfig, Value: &empty}}, name)
 		if err != nil && ctx.Err() != nil {
-			w.t.Fatal(err)
+			fix.t.Fatal(err)
 		}
-		after, err := w.dest().adm.MirrorTopics(ctx)
+		after, err := fix.dest().adm.MirrorTopics(ctx)
 		if err == nil && after[name] != m {
-			w.t.Fatalf("%s was %v and is %v", name, m, after[name])
+			fix.t.Fatalf("%s was %v and is %v", name, m, after[name])
 		}
-		w.tracef("%s is read-only", name)
+		fix.tracef("%s is read-only", name)
 	}
 }
 
-func (w *fixture) moveBootstrap() {
-	if !w.dest().usable() {
+func (fix *fixture) moveBootstrap() {
+	if !fix.dest().usable() {
 		return
 	}
-	direct := w.rng.IntN(2) == 0
-	ctx, cancel := w.requestContext()
+	direct := fix.rng.IntN(2) == 0
+	ctx, cancel := fix.requestContext()
 	defer cancel()
-	w.tracef("bootstrap direct=%t: %v", direct, w.alterBootstrap(ctx, direct))
+	fix.tracef("bootstrap direct=%t: %v", direct, fix.alterBootstrap(ctx, direct))
 }
 
 // alterBootstrap points the mirror at the source itself or at its proxy.
-func (w *fixture) alterBootstrap(ctx context.Context, direct bool) error {
-	value := w.bootstrap(direct)
-	have, err := w.dest().adm.ListClusterMirrors(ctx)
+func (fix *fixture) alterBootstrap(ctx context.Context, direct bool) error {
+	value := fix.bootstrap(direct)
+	have, err := fix.dest().adm.ListClusterMirrors(ctx)
 	if err != nil {
 		return err
 	}
@@ -343,7 +343,7 @@ func (w *fixture) alterBootstrap(ctx context.Context, direct bool) error {
 	c.Name, c.Value = "bootstrap.servers", &value
 	res.Configs = append(res.Configs, c)
 	req.Resources = append(req.Resources, res)
-	resp, err := req.RequestWith(ctx, w.dest().adm.Kgo())
+	resp, err := req.RequestWith(ctx, fix.dest().adm.Kgo())
 	if err != nil {
 		return err
 	}

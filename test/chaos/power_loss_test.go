@@ -67,9 +67,9 @@ func TestSourcePowerLossNeedsForcedRecovery(t *testing.T) {
 
 // copyDir copies a data directory. It retries because cp fails if a running node
 // renames or deletes a file during the copy.
-func (w *fixture) copyDir(from, to string) {
-	w.t.Helper()
-	w.poll(settleWithin, "copy "+from, func(ctx context.Context) error {
+func (fix *fixture) copyDir(from, to string) {
+	fix.t.Helper()
+	fix.poll(settleWithin, "copy "+from, func(ctx context.Context) error {
 		return errors.Join(os.RemoveAll(to), exec.CommandContext(ctx, "cp", "-a", from, to).Run())
 	})
 }

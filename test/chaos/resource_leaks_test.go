@@ -19,14 +19,14 @@ import (
 var heapInUse = regexp.MustCompile(`(?m)^# HeapInuse = (\d+)`)
 
 // heapBytes returns a node's heap usage in bytes after a garbage collection.
-func (w *fixture) heapBytes(c *cluster) int64 {
-	w.t.Helper()
-	body, err := c.node.Get(w.ctx, "/debug/pprof/heap?gc=1&debug=1")
-	require.NoError(w.t, err)
+func (fix *fixture) heapBytes(c *cluster) int64 {
+	fix.t.Helper()
+	body, err := c.node.Get(fix.ctx, "/debug/pprof/heap?gc=1&debug=1")
+	require.NoError(fix.t, err)
 	m := heapInUse.FindSubmatch(body)
-	require.NotNil(w.t, m, "%s", body)
+	require.NotNil(fix.t, m, "%s", body)
 	n, err := strconv.ParseInt(string(m[1]), 10, 64)
-	require.NoError(w.t, err)
+	require.NoError(fix.t, err)
 	return n
 }
 

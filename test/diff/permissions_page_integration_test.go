@@ -70,11 +70,11 @@ type denial struct {
 	codes    [2]map[string]bool
 }
 
-func (r denials) add(key, version int16, responses [2]flatResponse) {
-	one := r[key]
+func (d denials) add(key, version int16, responses [2]flatResponse) {
+	one := d[key]
 	if one == nil {
 		one = &denial{from: version, to: version, codes: [2]map[string]bool{{}, {}}}
-		r[key] = one
+		d[key] = one
 	}
 	one.from, one.to = min(one.from, version), max(one.to, version)
 	for i, response := range responses {
@@ -86,11 +86,11 @@ func (r denials) add(key, version int16, responses [2]flatResponse) {
 	}
 }
 
-func (r denials) renderPage() string {
+func (d denials) renderPage() string {
 	var out strings.Builder
 	out.WriteString(permissionsHeader)
 	codesCell := func(key int16, side int) string {
-		codes := r[key].codes[side]
+		codes := d[key].codes[side]
 		switch {
 		case side == 0 && wire.KeyName(key) != "":
 			return "-"
@@ -99,8 +99,8 @@ func (r denials) renderPage() string {
 		}
 		return strings.Join(slices.Sorted(maps.Keys(codes)), ", ")
 	}
-	for _, key := range slices.Sorted(maps.Keys(r)) {
-		one := r[key]
+	for _, key := range slices.Sorted(maps.Keys(d)) {
+		one := d[key]
 		fmt.Fprintf(&out, "| %d | %s | %d to %d | %s | %s |\n", key, apiName(key), one.from, one.to, codesCell(key, 0), codesCell(key, 1))
 	}
 	return out.String()
@@ -108,15 +108,15 @@ func (r denials) renderPage() string {
 
 // checkPage compares the permissions page with the observed responses. With -update it rewrites the
 // page.
-func (r denials) checkPage(t *testing.T) {
+func (d denials) checkPage(t *testing.T) {
 	t.Helper()
 	if *update {
-		require.NoError(t, os.WriteFile(permissionsPage, []byte(r.renderPage()), 0o644))
+		require.NoError(t, os.WriteFile(permissionsPage, []byte(d.renderPage()), 0o644))
 		return
 	}
 	b, err := os.ReadFile(permissionsPage)
 	require.NoError(t, err)
-	require.Equal(t, string(b), r.renderPage(), "the page is out of date: run this test with -update")
+	require.Equal(t, string(b), d.renderPage(), "the page is out of date: run this test with -update")
 }
 
 // mirrorRequests returns one request for each Kagami-only API. The mirror does not exist, which an
@@ -145,7 +145,7 @@ func mirrorRequests() []kmsg.Request {
 }
 
 // addMirrorAPIs records Kagami's responses for the APIs that Kafka lacks.
-func (r denials) addMirrorAPIs(t *testing.T, ours *side) {
+func (d denials) addMirrorAPIs(t *testing.T, ours *side) {
 	t.Helper()
 	for _, req := range mirrorRequests() {
 		for version := range req.MaxVersion() + 1 {
@@ -153,10 +153,10 @@ func (r denials) addMirrorAPIs(t *testing.T, ours *side) {
 			o, err := ours.call(req, nil)
 			require.NoError(t, err)
 			require.NotNil(t, o.resp, "%s v%d: %s", apiName(req.Key()), version, o.failure)
-			r.add(req.Key(), version, [2]flatResponse{1: flatten(ours, o)})
+			d.add(req.Key(), version, [2]flatResponse{1: flatten(ours, o)})
 		}
 	}
 	for _, key := range wire.Keys() {
-		require.Contains(t, r, key, "%s is missing from mirrorRequests", wire.KeyName(key))
+		require.Contains(t, d, key, "%s is missing from mirrorRequests", wire.KeyName(key))
 	}
 }

@@ -38,7 +38,7 @@ type tlsFixture struct {
 	address string // address of the TLS listener
 }
 
-func (w *tlsFixture) path(name string) string { return filepath.Join(w.dir, name) }
+func (f *tlsFixture) path(name string) string { return filepath.Join(f.dir, name) }
 
 func newTLSFixture(ctx context.Context, t *testing.T) *tlsFixture {
 	t.Helper()
@@ -64,13 +64,13 @@ func newTLSFixture(ctx context.Context, t *testing.T) *tlsFixture {
 
 // clientTLS returns a client TLS config with the named certificate, or with none if the name
 // is empty.
-func (w *tlsFixture) clientTLS(certificate string) *tls.Config {
+func (f *tlsFixture) clientTLS(certificate string) *tls.Config {
 	pool := x509.NewCertPool()
-	pool.AddCert(w.servers.Cert)
+	pool.AddCert(f.servers.Cert)
 	c := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: pool}
 	if certificate != "" {
 		c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			pair, err := tls.LoadX509KeyPair(w.path(certificate+".pem"), w.path(certificate+".pem"))
+			pair, err := tls.LoadX509KeyPair(f.path(certificate+".pem"), f.path(certificate+".pem"))
 			return &pair, err
 		}
 	}
@@ -78,31 +78,31 @@ func (w *tlsFixture) clientTLS(certificate string) *tls.Config {
 }
 
 // newClient returns a new client for the TLS listener.
-func (w *tlsFixture) newClient(certificate string, opts ...kgo.Opt) *kgo.Client {
-	w.t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.address), kgo.DialTLSConfig(w.clientTLS(certificate))}, opts...)...)
-	require.NoError(w.t, err)
-	w.t.Cleanup(cl.Close)
+func (f *tlsFixture) newClient(certificate string, opts ...kgo.Opt) *kgo.Client {
+	f.t.Helper()
+	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(f.address), kgo.DialTLSConfig(f.clientTLS(certificate))}, opts...)...)
+	require.NoError(f.t, err)
+	f.t.Cleanup(cl.Close)
 	return cl
 }
 
 // tryConnect opens a new connection and returns the error, if any.
-func (w *tlsFixture) tryConnect(certificate string) error {
-	w.t.Helper()
-	cl := w.newClient(certificate, kgo.RequestRetries(0), kgo.RetryTimeout(5*time.Second))
+func (f *tlsFixture) tryConnect(certificate string) error {
+	f.t.Helper()
+	cl := f.newClient(certificate, kgo.RequestRetries(0), kgo.RetryTimeout(5*time.Second))
 	defer cl.Close()
-	ctx, cancel := context.WithTimeout(w.ctx, 10*time.Second)
+	ctx, cancel := context.WithTimeout(f.ctx, 10*time.Second)
 	defer cancel()
 	return cl.Ping(ctx)
 }
 
-func (w *tlsFixture) awaitLog(line string) {
-	w.t.Helper()
+func (f *tlsFixture) awaitLog(line string) {
+	f.t.Helper()
 	b := func() bool {
-		text, err := os.ReadFile(filepath.Join(w.node.dir, "kagami.log"))
+		text, err := os.ReadFile(filepath.Join(f.node.dir, "kagami.log"))
 		return err == nil && bytes.Contains(text, []byte(line))
 	}
-	require.Eventually(w.t, b, convergeTimeout, 20*time.Millisecond, line)
+	require.Eventually(f.t, b, convergeTimeout, 20*time.Millisecond, line)
 }
 
 // tlsLoad is a franz-go producer and consumer that run in the background.
@@ -116,16 +116,16 @@ type tlsLoad struct {
 	read   map[string]int
 }
 
-func (w *tlsFixture) startLoad(topic string) *tlsLoad {
-	w.t.Helper()
+func (f *tlsFixture) startLoad(topic string) *tlsLoad {
+	f.t.Helper()
 	l := &tlsLoad{stop: make(chan struct{}), read: map[string]int{}}
-	producer := w.newClient("old", kgo.DefaultProduceTopic(topic))
-	consumer := w.newClient("old", kgo.ConsumeTopics(topic), kgo.FetchMaxWait(200*time.Millisecond))
+	producer := f.newClient("old", kgo.DefaultProduceTopic(topic))
+	consumer := f.newClient("old", kgo.ConsumeTopics(topic), kgo.FetchMaxWait(200*time.Millisecond))
 	l.ended.Go(func() {
 		for n := 0; ; n++ {
 			select {
 			case <-l.stop:
-				err := producer.Flush(w.ctx)
+				err := producer.Flush(f.ctx)
 				l.mu.Lock()
 				defer l.mu.Unlock()
 				if l.failed == nil {
@@ -134,7 +134,7 @@ func (w *tlsFixture) startLoad(topic string) *tlsLoad {
 				return
 			case <-time.After(5 * time.Millisecond):
 			}
-			producer.Produce(w.ctx, &kgo.Record{Value: fmt.Append(nil, "v-", n)}, func(_ *kgo.Record, err error) {
+			producer.Produce(f.ctx, &kgo.Record{Value: fmt.Append(nil, "v-", n)}, func(_ *kgo.Record, err error) {
 				if err == nil {
 					l.acked.Add(1)
 					return
@@ -145,8 +145,8 @@ func (w *tlsFixture) startLoad(topic string) *tlsLoad {
 			})
 		}
 	})
-	ctx, cancel := context.WithCancel(w.ctx)
-	w.t.Cleanup(cancel)
+	ctx, cancel := context.WithCancel(f.ctx)
+	f.t.Cleanup(cancel)
 	go func() {
 		for ctx.Err() == nil {
 			consumer.PollFetches(ctx).EachRecord(func(r *kgo.Record) {
@@ -167,31 +167,31 @@ func (l *tlsLoad) consumedCount() int {
 
 // awaitProgress waits until both the Go and the Java clients have produced and consumed more
 // records.
-func (w *tlsFixture) awaitProgress(l *tlsLoad, j *kafka.Java) {
-	w.t.Helper()
+func (f *tlsFixture) awaitProgress(l *tlsLoad, j *kafka.Java) {
+	f.t.Helper()
 	acked, read := l.acked.Load(), l.consumedCount()
 	javaAcked, javaRead := len(j.Events("p", "acked")), len(j.Events("c", "record"))
-	require.Eventually(w.t, func() bool {
+	require.Eventually(f.t, func() bool {
 		return l.acked.Load() > acked+20 && l.consumedCount() > read+20 && len(j.Events("p", "acked")) > javaAcked+20 && len(j.Events("c", "record")) > javaRead+20
 	}, convergeTimeout, 20*time.Millisecond, "%v", j.Tail(10))
-	require.Empty(w.t, j.Events("p", "failed", "error"))
-	require.Empty(w.t, j.Events("c", "error"))
+	require.Empty(f.t, j.Events("p", "failed", "error"))
+	require.Empty(f.t, j.Events("c", "error"))
 }
 
 // expireServerCertificate installs a short-lived server certificate and waits until new
 // connections fail because it has expired.
-func (w *tlsFixture) expireServerCertificate() {
-	w.t.Helper()
+func (f *tlsFixture) expireServerCertificate() {
+	f.t.Helper()
 	for life := 2 * time.Second; ; life *= 2 { // Retry with a longer lifetime on a slow machine.
-		pki.Put(w.t, w.path("server.pem"), w.servers.Issue(w.t, "short", time.Now().Add(life)).PEM(w.t))
-		if w.tryConnect("old") == nil {
+		pki.Put(f.t, f.path("server.pem"), f.servers.Issue(f.t, "short", time.Now().Add(life)).PEM(f.t))
+		if f.tryConnect("old") == nil {
 			break
 		}
-		require.Less(w.t, life, time.Minute)
+		require.Less(f.t, life, time.Minute)
 	}
 	var err error
-	require.Eventually(w.t, func() bool { err = w.tryConnect("old"); return err != nil }, convergeTimeout, 200*time.Millisecond)
-	require.ErrorContains(w.t, err, "certificate has expired")
+	require.Eventually(f.t, func() bool { err = f.tryConnect("old"); return err != nil }, convergeTimeout, 200*time.Millisecond)
+	require.ErrorContains(f.t, err, "certificate has expired")
 }
 
 // The server certificate expires under load. New connections fail with a clear error until it is

@@ -52,19 +52,19 @@ type clientFailover struct {
 
 const groupParts = 4
 
-func (u *clientFailover) topicNames() (produce, transact, input, group string) {
-	return u.prefix + "-produce", u.prefix + "-transact", u.prefix + "-input", u.prefix + "-group"
+func (f *clientFailover) topicNames() (produce, transact, input, group string) {
+	return f.prefix + "-produce", f.prefix + "-transact", f.prefix + "-input", f.prefix + "-group"
 }
 
 // runOnSource runs the client against the source and returns the topics it used.
-func (u *clientFailover) runOnSource(t *testing.T) []string {
+func (f *clientFailover) runOnSource(t *testing.T) []string {
 	t.Helper()
-	produce, transact, input, group := u.topicNames()
-	a := u.w.source.Bootstrap()
+	produce, transact, input, group := f.topicNames()
+	a := f.w.source.Bootstrap()
 	for topic, partitions := range map[string]int32{produce: 2, transact: 1, input: 1, group: groupParts} {
-		u.w.createTopic(topic, partitions, 1)
+		f.w.createTopic(topic, partitions, 1)
 	}
-	cl, err := u.w.source.Client(kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	cl, err := f.w.source.Client(kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(t, err)
 	defer cl.Close()
 	for i := range 100 {
@@ -72,46 +72,46 @@ func (u *clientFailover) runOnSource(t *testing.T) []string {
 		if i >= 20 {
 			topic, partition = group, i%groupParts
 		}
-		require.NoError(t, cl.ProduceSync(u.ctx, &kgo.Record{Topic: topic, Partition: int32(partition), Value: fmt.Appendf(nil, "v%d", i)}).FirstErr())
+		require.NoError(t, cl.ProduceSync(f.ctx, &kgo.Record{Topic: topic, Partition: int32(partition), Value: fmt.Appendf(nil, "v%d", i)}).FirstErr())
 	}
-	u.acked = parseAcks(t, u.c.job(u.ctx, t, "produce", u.jobArgs("bootstrap="+a, "topic="+produce, "mode=idempotent", "codec=none", "count=40")...))
-	u.runTransactions(t, a, "a")
+	f.acked = parseAcks(t, f.c.job(f.ctx, t, "produce", f.jobArgs("bootstrap="+a, "topic="+produce, "mode=idempotent", "codec=none", "count=40")...))
+	f.runTransactions(t, a, "a")
 	return []string{produce, transact, input, group}
 }
 
 // runTransactions runs the transactional job against one cluster. The job uses a different
 // consumer group on each cluster, so that it reads its input from the beginning both times.
-func (u *clientFailover) runTransactions(t *testing.T, bootstrap, side string) {
+func (f *clientFailover) runTransactions(t *testing.T, bootstrap, side string) {
 	t.Helper()
-	_, transact, input, _ := u.topicNames()
-	out := u.c.job(u.ctx, t, "transact", u.jobArgs("bootstrap="+bootstrap, "topic="+transact, "input="+input, "group="+u.prefix+"-copy-"+side, "id="+u.prefix)...)
+	_, transact, input, _ := f.topicNames()
+	out := f.c.job(f.ctx, t, "transact", f.jobArgs("bootstrap="+bootstrap, "topic="+transact, "input="+input, "group="+f.prefix+"-copy-"+side, "id="+f.prefix)...)
 	require.Contains(t, strings.Join(out, "\n"), "\nfenced ")
 }
 
 // runOnDestination runs the client against the destination after the failover.
-func (u *clientFailover) runOnDestination(t *testing.T) {
-	produce, transact, _, group := u.topicNames()
-	acks := parseAcks(t, u.c.job(u.ctx, t, "produce", u.jobArgs("topic="+produce, "mode=idempotent", "codec=none", "from=40", "count=40")...))
-	maps.Copy(acks, u.acked)
-	u.checkProduced(t, produce, 80, acks)
+func (f *clientFailover) runOnDestination(t *testing.T) {
+	produce, transact, _, group := f.topicNames()
+	acks := parseAcks(t, f.c.job(f.ctx, t, "produce", f.jobArgs("topic="+produce, "mode=idempotent", "codec=none", "from=40", "count=40")...))
+	maps.Copy(acks, f.acked)
+	f.checkProduced(t, produce, 80, acks)
 
-	u.runTransactions(t, u.address(), "b")
-	require.NoError(t, kafka.Poll(u.ctx, func() error { return u.side.checkNoOpenTransaction(u.ctx, transact) }))
+	f.runTransactions(t, f.address(), "b")
+	require.NoError(t, kafka.Poll(f.ctx, func() error { return f.side.checkNoOpenTransaction(f.ctx, transact) }))
 	var seen []string
-	for _, r := range u.readBack(t, transact, committed) {
+	for _, r := range f.readBack(t, transact, committed) {
 		seen = append(seen, r.value)
 	}
 	once := []string{"c0", "c1", "c2", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "c5"}
 	require.Equal(t, append(append([]string{}, once...), once...), seen)
 
-	m, _ := u.joinAndLeave(t, group, u.prefix+"-members", "classic", groupParts)
+	m, _ := f.joinAndLeave(t, group, f.prefix+"-members", "classic", groupParts)
 	records, _, err := m.recordsAfter(0)
 	require.NoError(t, err)
 	read := map[seenRecord]bool{}
 	for _, r := range records {
 		read[seenRecord{partition: r.partition, offset: r.offset, value: r.value}] = true
 	}
-	stored := u.readBack(t, group, uncommitted)
+	stored := f.readBack(t, group, uncommitted)
 	for _, r := range stored {
 		require.True(t, read[seenRecord{partition: r.partition, offset: r.offset, value: r.value}], "skipped record: %v", r)
 	}

@@ -28,8 +28,8 @@ type clientRun struct {
 }
 
 // jobArgs prepends the common job arguments to pairs.
-func (u clientRun) jobArgs(pairs ...string) []string {
-	return append([]string{"bootstrap=" + u.address(), "name=" + u.prefix}, pairs...)
+func (c clientRun) jobArgs(pairs ...string) []string {
+	return append([]string{"bootstrap=" + c.address(), "name=" + c.prefix}, pairs...)
 }
 
 // seenRecord is a consumed record.
@@ -41,9 +41,9 @@ type seenRecord struct {
 }
 
 // readBack consumes a topic with both franz-go and kcat and requires identical results.
-func (u clientRun) readBack(t *testing.T, topic, isolation string) []seenRecord {
+func (c clientRun) readBack(t *testing.T, topic, isolation string) []seenRecord {
 	t.Helper()
-	res, err := kafka.Kcat(u.ctx, nil, "-C", "-b", u.node.Bootstrap(), "-t", topic, "-o", "beginning", "-e", "-q",
+	res, err := kafka.Kcat(c.ctx, nil, "-C", "-b", c.node.Bootstrap(), "-t", topic, "-o", "beginning", "-e", "-q",
 		"-f", `%p %o %k %h %s\n`, "-X", "isolation.level="+isolation, "-X", "check.crcs=true")
 	require.NoError(t, err)
 	byKcat := res.Lines()
@@ -51,7 +51,7 @@ func (u clientRun) readBack(t *testing.T, topic, isolation string) []seenRecord 
 	if isolation == committed {
 		level = kgo.ReadCommitted()
 	}
-	ends, err := u.side.TopicEnds(u.ctx, topic)
+	ends, err := c.side.TopicEnds(c.ctx, topic)
 	require.NoError(t, err)
 	from := map[int32]kgo.Offset{}
 	for p, e := range ends {
@@ -59,13 +59,13 @@ func (u clientRun) readBack(t *testing.T, topic, isolation string) []seenRecord 
 			from[p] = kgo.NewOffset().AtStart()
 		}
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(u.node.Bootstrap()), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: from}),
+	cl, err := kgo.NewClient(kgo.SeedBrokers(c.node.Bootstrap()), kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: from}),
 		kgo.FetchIsolationLevel(level), kgo.KeepControlRecords(), kgo.FetchMaxWait(100*time.Millisecond))
 	require.NoError(t, err)
 	defer cl.Close()
 	var out []seenRecord
 	for len(out) < len(byKcat) {
-		fetches := cl.PollFetches(u.ctx)
+		fetches := cl.PollFetches(c.ctx)
 		require.NoError(t, fetches.Err())
 		fetches.EachRecord(func(r *kgo.Record) {
 			if r.Attrs.IsControl() {
@@ -112,9 +112,9 @@ func parseAcks(t *testing.T, out []string) map[string]seenRecord {
 
 // checkProduced checks that records v0, v1, ... are each stored once at the acknowledged
 // offset, are ordered within partitions, and are partitioned by key.
-func (u clientRun) checkProduced(t *testing.T, topic string, count int, acks map[string]seenRecord) {
+func (c clientRun) checkProduced(t *testing.T, topic string, count int, acks map[string]seenRecord) {
 	t.Helper()
-	stored := u.readBack(t, topic, uncommitted)
+	stored := c.readBack(t, topic, uncommitted)
 	require.Len(t, stored, count)
 	keys, last := map[string]int32{}, map[int32]int{}
 	for _, r := range stored {
@@ -141,39 +141,39 @@ func (u clientRun) checkProduced(t *testing.T, topic string, count int, acks map
 
 const perCodec = 20
 
-func (u clientRun) testProduce(t *testing.T) string {
+func (c clientRun) testProduce(t *testing.T) string {
 	t.Helper()
-	topic := u.prefix + "-produce"
-	u.createTopic(u.ctx, t, topic, 2)
+	topic := c.prefix + "-produce"
+	c.createTopic(c.ctx, t, topic, 2)
 	var out []string
-	for i, codec := range u.c.codecs {
-		out = append(out, u.c.job(u.ctx, t, "produce", u.jobArgs("topic="+topic, "mode=plain", "codec="+codec,
+	for i, codec := range c.c.codecs {
+		out = append(out, c.c.job(c.ctx, t, "produce", c.jobArgs("topic="+topic, "mode=plain", "codec="+codec,
 			fmt.Sprintf("from=%d", i*perCodec), fmt.Sprintf("count=%d", perCodec))...)...)
 	}
 	acks := parseAcks(t, out)
-	if u.c.name == "kcat" { // kcat does not print acknowledgements.
+	if c.c.name == "kcat" { // kcat does not print acknowledgements.
 		acks = nil
 	}
-	u.checkProduced(t, topic, perCodec*len(u.c.codecs), acks)
-	return works + ": " + strings.Join(u.c.codecs, ", ")
+	c.checkProduced(t, topic, perCodec*len(c.c.codecs), acks)
+	return works + ": " + strings.Join(c.c.codecs, ", ")
 }
 
-func (u clientRun) testIdempotentProduce(t *testing.T) string {
+func (c clientRun) testIdempotentProduce(t *testing.T) string {
 	t.Helper()
-	topic := u.prefix + "-idempotent"
-	u.createTopic(u.ctx, t, topic, 2)
+	topic := c.prefix + "-idempotent"
+	c.createTopic(c.ctx, t, topic, 2)
 	const count = 40
-	u.proxy.dropNext(u.prefix, produceKey, 2)
-	acks := parseAcks(t, u.c.job(u.ctx, t, "produce", u.jobArgs("topic="+topic, "mode=idempotent", "codec=none", fmt.Sprintf("count=%d", count))...))
-	require.Equal(t, 2, u.proxy.droppedCount(u.prefix, produceKey), "dropped responses")
-	if u.c.name == "kcat" {
+	c.proxy.dropNext(c.prefix, produceKey, 2)
+	acks := parseAcks(t, c.c.job(c.ctx, t, "produce", c.jobArgs("topic="+topic, "mode=idempotent", "codec=none", fmt.Sprintf("count=%d", count))...))
+	require.Equal(t, 2, c.proxy.droppedCount(c.prefix, produceKey), "dropped responses")
+	if c.c.name == "kcat" {
 		acks = nil
 	}
-	u.checkProduced(t, topic, count, acks)
-	w := &fixture{t: t, ctx: u.ctx}
+	c.checkProduced(t, topic, count, acks)
+	w := &fixture{t: t, ctx: c.ctx}
 	for p := range int32(2) {
 		next := map[int64]int32{} // next sequence number by producer id
-		for _, b := range w.producedBatches(u.side, topic, p, 0) {
+		for _, b := range w.producedBatches(c.side, topic, p, 0) {
 			require.GreaterOrEqual(t, b.pid, int64(0), "it has a producer id")
 			require.Equal(t, next[b.pid], b.sequence, "gap in the sequence numbers of partition %d", p)
 			next[b.pid] += b.records
@@ -182,26 +182,26 @@ func (u clientRun) testIdempotentProduce(t *testing.T) string {
 	return works
 }
 
-func (u clientRun) testTransactions(t *testing.T) string {
+func (c clientRun) testTransactions(t *testing.T) string {
 	t.Helper()
-	topic, input, group := u.prefix+"-transact", u.prefix+"-input", u.prefix+"-copy"
-	u.createTopic(u.ctx, t, topic, 1)
-	u.createTopic(u.ctx, t, input, 1)
-	u.fillTopic(u.ctx, t, input, 20)
-	before := u.proxy.droppedCount(u.prefix, produceKey)
-	for _, key := range u.c.retriedKeys {
-		u.proxy.dropNext(u.prefix, key, 1)
+	topic, input, group := c.prefix+"-transact", c.prefix+"-input", c.prefix+"-copy"
+	c.createTopic(c.ctx, t, topic, 1)
+	c.createTopic(c.ctx, t, input, 1)
+	c.fillTopic(c.ctx, t, input, 20)
+	before := c.proxy.droppedCount(c.prefix, produceKey)
+	for _, key := range c.c.retriedKeys {
+		c.proxy.dropNext(c.prefix, key, 1)
 	}
-	out := u.c.job(u.ctx, t, "transact", u.jobArgs("topic="+topic, "input="+input, "group="+group, "id="+u.prefix)...)
+	out := c.c.job(c.ctx, t, "transact", c.jobArgs("topic="+topic, "input="+input, "group="+group, "id="+c.prefix)...)
 	acks := parseAcks(t, out)
-	if len(u.c.retriedKeys) > 0 {
-		require.Equal(t, before+1, u.proxy.droppedCount(u.prefix, produceKey), "dropped Produce responses")
+	if len(c.c.retriedKeys) > 0 {
+		require.Equal(t, before+1, c.proxy.droppedCount(c.prefix, produceKey), "dropped Produce responses")
 	}
-	if slices.Contains(u.c.retriedKeys, endTxnKey) {
-		require.Equal(t, 1, u.proxy.droppedCount(u.prefix, endTxnKey), "dropped EndTxn responses")
+	if slices.Contains(c.c.retriedKeys, endTxnKey) {
+		require.Equal(t, 1, c.proxy.droppedCount(c.prefix, endTxnKey), "dropped EndTxn responses")
 	}
 	require.True(t, slices.ContainsFunc(out, func(line string) bool { return strings.HasPrefix(line, "fenced ") }), "%v", out)
-	require.NoError(t, kafka.Poll(u.ctx, func() error { return u.side.checkNoOpenTransaction(u.ctx, topic) }), "a transaction is still open")
+	require.NoError(t, kafka.Poll(c.ctx, func() error { return c.side.checkNoOpenTransaction(c.ctx, topic) }), "a transaction is still open")
 	values := func(records []seenRecord) []string {
 		var all []string
 		for _, r := range records {
@@ -210,13 +210,13 @@ func (u clientRun) testTransactions(t *testing.T) string {
 		}
 		return all
 	}
-	seen := values(u.readBack(t, topic, committed))
+	seen := values(c.readBack(t, topic, committed))
 	require.Equal(t, []string{"c0", "c1", "c2", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "c5"}, seen)
-	all := values(u.readBack(t, topic, uncommitted))
+	all := values(c.readBack(t, topic, uncommitted))
 	require.Equal(t, []string{"c0", "c1", "c2", "a0", "a1", "c3", "c4", "pv0", "pv1", "pv2", "pv3", "pv4", "pv5", "pv6", "pv7", "pv8", "pv9", "f0", "c5"}, all)
-	require.Equal(t, map[int32]int64{0: 5}, u.committedOffsets(u.ctx, t, group, input), "only the committed transaction may advance the group")
-	if u.c.retryNote != "" {
-		return works + "; " + u.c.retryNote
+	require.Equal(t, map[int32]int64{0: 5}, c.committedOffsets(c.ctx, t, group, input), "only the committed transaction may advance the group")
+	if c.c.retryNote != "" {
+		return works + "; " + c.c.retryNote
 	}
 	return works
 }
@@ -231,12 +231,12 @@ var (
 
 const endTxnKey = int16(26)
 
-func (u clientRun) testAdmin(t *testing.T) string {
+func (c clientRun) testAdmin(t *testing.T) string {
 	t.Helper()
-	topic, records, group := u.prefix+"-admin", u.prefix+"-produce", u.prefix+"-classic"
-	settings := u.jobArgs("topic="+topic, "records="+records, "group="+group)
+	topic, records, group := c.prefix+"-admin", c.prefix+"-produce", c.prefix+"-classic"
+	settings := c.jobArgs("topic="+topic, "records="+records, "group="+group)
 	did, lacks := map[string]string{}, []string{}
-	for _, line := range u.c.job(u.ctx, t, "admin", append(settings, "phase=make")...) {
+	for _, line := range c.c.job(c.ctx, t, "admin", append(settings, "phase=make")...) {
 		f := strings.SplitN(line, " ", 3)
 		switch f[0] {
 		case "did":
@@ -258,25 +258,25 @@ func (u clientRun) testAdmin(t *testing.T) string {
 			require.Equal(t, want, got, step)
 		}
 	}
-	detail, err := u.side.Topic(u.ctx, topic)
+	detail, err := c.side.Topic(c.ctx, topic)
 	require.NoError(t, err)
 	require.Len(t, detail.Partitions, 3)
-	w := &fixture{t: t, ctx: u.ctx}
-	retention, _ := w.topicConfig(u.side, topic, "retention.ms")
+	w := &fixture{t: t, ctx: c.ctx}
+	retention, _ := w.topicConfig(c.side, topic, "retention.ms")
 	require.Equal(t, "7200000", retention)
-	ends, err := u.side.TopicEnds(u.ctx, records)
+	ends, err := c.side.TopicEnds(c.ctx, records)
 	require.NoError(t, err)
 	require.Equal(t, start, ends[0].Start)
-	require.Equal(t, int64(4), u.committedOffsets(u.ctx, t, group, records)[0])
+	require.Equal(t, int64(4), c.committedOffsets(c.ctx, t, group, records)[0])
 
-	u.c.job(u.ctx, t, "admin", append(settings, "phase=remove")...)
-	require.NoError(t, kafka.Poll(u.ctx, func() error { // The client's metadata cache may be slightly stale.
-		if _, err := u.side.Topic(u.ctx, topic); !errors.Is(err, kerr.UnknownTopicOrPartition) {
+	c.c.job(c.ctx, t, "admin", append(settings, "phase=remove")...)
+	require.NoError(t, kafka.Poll(c.ctx, func() error { // The client's metadata cache may be slightly stale.
+		if _, err := c.side.Topic(c.ctx, topic); !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			return errors.Join(fmt.Errorf("topic %s isn't removed", topic), err)
 		}
 		return nil
 	}))
-	groups, err := u.side.Admin.ListGroups(u.ctx)
+	groups, err := c.side.Admin.ListGroups(c.ctx)
 	require.NoError(t, err)
 	require.NotContains(t, groups, group)
 	if len(lacks) > 0 {
@@ -286,12 +286,12 @@ func (u clientRun) testAdmin(t *testing.T) string {
 }
 
 // awaitEmptyGroup waits until a group has no members.
-func (u clientRun) awaitEmptyGroup(t *testing.T, group string) {
+func (c clientRun) awaitEmptyGroup(t *testing.T, group string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(u.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, convergeTimeout)
 	defer cancel()
 	require.NoError(t, kafka.Poll(ctx, func() error {
-		listed, err := u.side.Admin.ListGroups(ctx)
+		listed, err := c.side.Admin.ListGroups(ctx)
 		if err != nil {
 			return err
 		}

@@ -128,39 +128,39 @@ func startMemberProcess(t *testing.T, command ...string) *membership {
 	return m
 }
 
-func (u clientRun) testClassicGroup(t *testing.T) string {
+func (c clientRun) testClassicGroup(t *testing.T) string {
 	t.Helper()
-	return u.testGroup(t, "classic")
+	return c.testGroup(t, "classic")
 }
 
-func (u clientRun) testConsumerProtocolGroup(t *testing.T) string {
+func (c clientRun) testConsumerProtocolGroup(t *testing.T) string {
 	t.Helper()
-	return u.testGroup(t, "consumer")
+	return c.testGroup(t, "consumer")
 }
 
 // testGroup checks that a consumer group skips no records during rebalances.
-func (u clientRun) testGroup(t *testing.T, protocol string) string {
+func (c clientRun) testGroup(t *testing.T, protocol string) string {
 	t.Helper()
 	const partitions = 4
-	topic, group := u.prefix+"-group-"+protocol, u.prefix+"-"+protocol
-	u.createTopic(u.ctx, t, topic, partitions)
-	m, ends := u.joinAndLeave(t, topic, group, protocol, partitions)
-	u.checkAllConsumed(t, m, ends)
+	topic, group := c.prefix+"-group-"+protocol, c.prefix+"-"+protocol
+	c.createTopic(c.ctx, t, topic, partitions)
+	m, ends := c.joinAndLeave(t, topic, group, protocol, partitions)
+	c.checkAllConsumed(t, m, ends)
 	return works
 }
 
 // joinAndLeave produces continuously while members a and b join and then leave in that order.
 // It returns their output and the log end offsets, which the group must have committed.
-func (u clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, partitions int) (*membership, map[int32]int64) {
+func (c clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, partitions int) (*membership, map[int32]int64) {
 	t.Helper()
-	quiet, stop := u.startProducer(t, topic, partitions)
-	m := u.c.members(t, u.jobArgs("topic="+topic, "group="+group, "protocol="+protocol)...)
+	quiet, stop := c.startProducer(t, topic, partitions)
+	m := c.c.members(t, c.jobArgs("topic="+topic, "group="+group, "protocol="+protocol)...)
 	// read waits until the predicate accepts the records that were consumed since the previous
 	// read.
 	at := 0
 	read := func(what string, enough func([]memberRecord) bool) {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(u.ctx, convergeTimeout)
+		ctx, cancel := context.WithTimeout(c.ctx, convergeTimeout)
 		defer cancel()
 		var all int
 		require.NoError(t, kafka.Poll(ctx, func() error {
@@ -191,31 +191,31 @@ func (u clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 	require.NoError(t, m.join("b"))
 	read("b has some", owns("b", 1))
 	read("both have some", func(records []memberRecord) bool { return owns("a", 1)(records) && owns("b", 1)(records) })
-	if u.c.name == "kcat" { // On SIGTERM, kcat can commit a record that it has not printed, so pause the producer.
+	if c.c.name == "kcat" { // On SIGTERM, kcat can commit a record that it has not printed, so pause the producer.
 		quiet.Lock()
-		u.awaitCaughtUp(t, m, topic)
+		c.awaitCaughtUp(t, m, topic)
 	}
 	require.NoError(t, m.leave("a"))
-	require.NoError(t, kafka.Poll(u.ctx, func() error { return m.checkLeft("a") }))
-	if u.c.name == "kcat" {
+	require.NoError(t, kafka.Poll(c.ctx, func() error { return m.checkLeft("a") }))
+	if c.c.name == "kcat" {
 		quiet.Unlock()
 	}
 	_, at, _ = m.recordsAfter(0)
 	read("b has all partitions", owns("b", partitions))
 	ends := stop()
-	u.awaitCaughtUp(t, m, topic)
+	c.awaitCaughtUp(t, m, topic)
 	require.NoError(t, m.leave("b"))
-	require.NoError(t, kafka.Poll(u.ctx, func() error { return m.checkLeft("b") }))
+	require.NoError(t, kafka.Poll(c.ctx, func() error { return m.checkLeft("b") }))
 	require.NoError(t, m.close())
-	u.awaitEmptyGroup(t, group)
-	require.Equal(t, ends, u.committedOffsets(u.ctx, t, group, topic), "the group must have committed the log end offsets")
+	c.awaitEmptyGroup(t, group)
+	require.Equal(t, ends, c.committedOffsets(c.ctx, t, group, topic), "the group must have committed the log end offsets")
 	return m, ends
 }
 
 // checkAllConsumed verifies that every record was consumed. A rebalance before a commit may
 // cause duplicates. Order is checked per member only, because members can be separate
 // processes.
-func (u clientRun) checkAllConsumed(t *testing.T, m *membership, ends map[int32]int64) {
+func (c clientRun) checkAllConsumed(t *testing.T, m *membership, ends map[int32]int64) {
 	t.Helper()
 	records, _, err := m.recordsAfter(0)
 	require.NoError(t, err)
@@ -261,11 +261,11 @@ func (u clientRun) checkAllConsumed(t *testing.T, m *membership, ends map[int32]
 }
 
 // awaitCaughtUp waits until the members have consumed the entire topic.
-func (u clientRun) awaitCaughtUp(t *testing.T, m *membership, topic string) {
+func (c clientRun) awaitCaughtUp(t *testing.T, m *membership, topic string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(u.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, convergeTimeout)
 	defer cancel()
-	ends := u.endOffsets(t, topic)
+	ends := c.endOffsets(t, topic)
 	require.NoError(t, kafka.Poll(ctx, func() error {
 		records, _, err := m.recordsAfter(0)
 		next := map[int32]int64{}
@@ -282,9 +282,9 @@ func (u clientRun) awaitCaughtUp(t *testing.T, m *membership, topic string) {
 }
 
 // endOffsets returns the log end offset of each partition.
-func (u clientRun) endOffsets(t *testing.T, topic string) map[int32]int64 {
+func (c clientRun) endOffsets(t *testing.T, topic string) map[int32]int64 {
 	t.Helper()
-	bounds, err := u.side.TopicEnds(u.ctx, topic)
+	bounds, err := c.side.TopicEnds(c.ctx, topic)
 	require.NoError(t, err)
 	ends := map[int32]int64{}
 	for p, e := range bounds {
@@ -295,11 +295,11 @@ func (u clientRun) endOffsets(t *testing.T, topic string) map[int32]int64 {
 
 // startProducer produces to all partitions in the background. The producer pauses while the
 // returned mutex is locked. The stop function ends the producer and returns the log end offsets.
-func (u clientRun) startProducer(t *testing.T, topic string, partitions int) (quiet *sync.Mutex, stop func() map[int32]int64) {
+func (c clientRun) startProducer(t *testing.T, topic string, partitions int) (quiet *sync.Mutex, stop func() map[int32]int64) {
 	t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(u.node.Bootstrap()), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(c.node.Bootstrap()), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(u.ctx)
+	ctx, cancel := context.WithCancel(c.ctx)
 	done := make(chan error, 1)
 	quiet = new(sync.Mutex)
 	go func() {
@@ -311,7 +311,7 @@ func (u clientRun) startProducer(t *testing.T, topic string, partitions int) (qu
 		t.Helper()
 		cancel()
 		require.NoError(t, <-done)
-		return u.endOffsets(t, topic)
+		return c.endOffsets(t, topic)
 	}
 }
 

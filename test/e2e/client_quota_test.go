@@ -14,19 +14,19 @@ import (
 const quotaRate = 50_000
 
 // testQuota checks that a quota limits the client's throughput and shows up in its metrics.
-func (u clientRun) testQuota(t *testing.T) string {
+func (c clientRun) testQuota(t *testing.T) string {
 	t.Helper()
 	const count, size = 25, 10_000 // about five seconds of data at the quota
-	topic, name := u.prefix+"-throttled", u.prefix+"-slow"
-	u.createTopic(u.ctx, t, topic, 1)
-	res, err := u.side.Admin.AlterClientQuotas(u.ctx, []kadm.AlterClientQuotaEntry{{
+	topic, name := c.prefix+"-throttled", c.prefix+"-slow"
+	c.createTopic(c.ctx, t, topic, 1)
+	res, err := c.side.Admin.AlterClientQuotas(c.ctx, []kadm.AlterClientQuotaEntry{{
 		Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: &name}},
 		Ops:    []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: quotaRate}, {Key: "consumer_byte_rate", Value: quotaRate}},
 	}})
 	require.NoError(t, err)
 	require.NoError(t, res[0].Err)
 	output := map[string][2]int64{}
-	for _, line := range u.c.job(u.ctx, t, "throttle", u.jobArgs("topic="+topic, "name="+name, fmt.Sprint("count=", count), fmt.Sprint("size=", size))...) {
+	for _, line := range c.c.job(c.ctx, t, "throttle", c.jobArgs("topic="+topic, "name="+name, fmt.Sprint("count=", count), fmt.Sprint("size=", size))...) {
 		var what string
 		var millis, longest int64
 		_, err := fmt.Sscanf(line, "throttled %s %d %d", &what, &millis, &longest)
@@ -41,6 +41,6 @@ func (u clientRun) testQuota(t *testing.T) string {
 		require.Positive(t, longest, "%s: the client's metrics show that it was throttled", what)
 		require.Less(t, rate, int64(2*quotaRate), "%s: throughput must be close to the quota", what)
 	}
-	require.Len(t, u.readBack(t, topic, uncommitted), count)
+	require.Len(t, c.readBack(t, topic, uncommitted), count)
 	return works
 }

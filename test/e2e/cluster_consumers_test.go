@@ -32,33 +32,33 @@ const (
 )
 
 // startReaders starts both groups on topics of the cluster.
-func (w *fixture) startReaders(topics ...string) *mirrorReaders {
-	w.t.Helper()
-	kafka.RequireJava(w.t)
-	kafka.RequireProgram(w.t, "kcat")
-	r := &mirrorReaders{w: w, topics: topics}
+func (fix *fixture) startReaders(topics ...string) *mirrorReaders {
+	fix.t.Helper()
+	kafka.RequireJava(fix.t)
+	kafka.RequireProgram(fix.t, "kcat")
+	r := &mirrorReaders{w: fix, topics: topics}
 	var err error
-	r.java, err = kafka.StartJava(w.ctx, w.t.TempDir(), kafka.JavaJob{
-		Kind: kafka.JavaGroup, Name: javaReaders, Bootstrap: w.nodes.Bootstrap(),
+	r.java, err = kafka.StartJava(fix.ctx, fix.t.TempDir(), kafka.JavaJob{
+		Kind: kafka.JavaGroup, Name: javaReaders, Bootstrap: fix.nodes.Bootstrap(),
 		Settings: map[string]string{"topics": strings.Join(topics, ",")},
 		Client:   settings("group.id="+javaReaders, "auto.offset.reset=earliest", "enable.auto.commit=false", "default.api.timeout.ms=20000", "request.timeout.ms=5000"),
 	})
-	require.NoError(w.t, err)
-	w.t.Cleanup(func() {
-		if w.t.Failed() {
-			w.t.Logf("--- Java:\n%s\n%s", r.java.Tail(15), strings.Join(lastLines(40, r.java.ClientLog(javaReaders, "INFO|WARN|ERROR")), "\n"))
+	require.NoError(fix.t, err)
+	fix.t.Cleanup(func() {
+		if fix.t.Failed() {
+			fix.t.Logf("--- Java:\n%s\n%s", r.java.Tail(15), strings.Join(lastLines(40, r.java.ClientLog(javaReaders, "INFO|WARN|ERROR")), "\n"))
 		}
 		_ = r.java.Kill()
 	})
 	args := []string{
-		"-b", w.nodes.Bootstrap(), "-G", kcatReaders, "-E", "-u", "-q", "-f", "@%t-%p %o\n", "-X", "auto.offset.reset=earliest", "-X", "check.crcs=true",
+		"-b", fix.nodes.Bootstrap(), "-G", kcatReaders, "-E", "-u", "-q", "-f", "@%t-%p %o\n", "-X", "auto.offset.reset=earliest", "-X", "check.crcs=true",
 		"-X", "auto.commit.interval.ms=500", "-X", "socket.timeout.ms=5000", "-X", "topic.metadata.refresh.interval.ms=2000",
 	}
-	r.kcat, err = proc.Start(proc.Spec{Name: "kcat", Path: "kcat", Args: append(args, topics...), Log: filepath.Join(w.t.TempDir(), "kcat.log")})
-	require.NoError(w.t, err)
-	w.t.Cleanup(func() {
-		if w.t.Failed() {
-			w.t.Logf("--- kcat:\n%s", r.kcat.Tail(15))
+	r.kcat, err = proc.Start(proc.Spec{Name: "kcat", Path: "kcat", Args: append(args, topics...), Log: filepath.Join(fix.t.TempDir(), "kcat.log")})
+	require.NoError(fix.t, err)
+	fix.t.Cleanup(func() {
+		if fix.t.Failed() {
+			fix.t.Logf("--- kcat:\n%s", r.kcat.Tail(15))
 		}
 		_ = r.kcat.Kill()
 	})

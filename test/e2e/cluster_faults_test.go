@@ -34,13 +34,13 @@ var (
 
 // nodeWithRole returns the node that currently has a role. "leader" is the leader of the
 // topic's partition 0, and "journal" is the node that leads the most journal streams.
-func (w *fixture) nodeWithRole(role, mirror, topic string) int {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
+func (fix *fixture) nodeWithRole(role, mirror, topic string) int {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
 	defer cancel()
 	var node int
-	require.NoError(w.t, kafka.Poll(ctx, func() (err error) {
-		node, err = w.findRole(ctx, role, mirror, topic)
+	require.NoError(fix.t, kafka.Poll(ctx, func() (err error) {
+		node, err = fix.findRole(ctx, role, mirror, topic)
 		if err == nil && node < 1 {
 			err = fmt.Errorf("no node is the %s", role)
 		}
@@ -49,23 +49,23 @@ func (w *fixture) nodeWithRole(role, mirror, topic string) int {
 	return node
 }
 
-func (w *fixture) findRole(ctx context.Context, role, mirror, topic string) (int, error) {
+func (fix *fixture) findRole(ctx context.Context, role, mirror, topic string) (int, error) {
 	switch role {
 	case "leader":
-		d, err := w.b.Topic(ctx, topic)
+		d, err := fix.b.Topic(ctx, topic)
 		return int(d.Partitions[0].Leader), err
 	case "coordinator":
-		d, err := w.b.Topic(ctx, messages.MirrorStateTopic)
+		d, err := fix.b.Topic(ctx, messages.MirrorStateTopic)
 		if err != nil {
 			return 0, err
 		}
 		shard := messages.CoordinatorShard(mirror, int32(len(d.Partitions)))
 		return int(d.Partitions[shard].Leader), nil
 	case "controller":
-		m, err := w.b.Admin.BrokerMetadata(ctx)
+		m, err := fix.b.Admin.BrokerMetadata(ctx)
 		return int(m.Controller), err
 	default:
-		rows, err := w.nodes.Node(w.nodes.Running()[0]).Query(ctx, "journal")
+		rows, err := fix.nodes.Node(fix.nodes.Running()[0]).Query(ctx, "journal")
 		if err != nil {
 			return 0, err
 		}
@@ -87,21 +87,21 @@ func (w *fixture) findRole(ctx context.Context, role, mirror, topic string) (int
 
 // surviveFault injects a fault and waits until the remaining nodes mirror all partitions. It
 // then undoes the fault and waits until the node is back in every ISR.
-func (w *fixture) surviveFault(fault string, id int, mirror string, mirrored, written []string) recoveryTimes {
-	w.t.Helper()
+func (fix *fixture) surviveFault(fault string, id int, mirror string, mirrored, written []string) recoveryTimes {
+	fix.t.Helper()
 	began := time.Now()
-	undo := w.injectFault(fault, id)
+	undo := fix.injectFault(fault, id)
 	all := slices.Concat([]string{messages.MirrorStateTopic}, mirrored, written)
-	alive := w.nodes.Others(id)
-	w.awaitLeadersAmong(alive, all...)
+	alive := fix.nodes.Others(id)
+	fix.awaitLeadersAmong(alive, all...)
 	out := recoveryTimes{led: time.Since(began)}
-	w.awaitFetchingOn(mirror, alive, mirrored...)
+	fix.awaitFetchingOn(mirror, alive, mirrored...)
 	out.fetching = time.Since(began)
-	w.viaNodes(alive, func(w *fixture) { w.awaitStateAndLag(mirror, "MIRRORING", math.MaxInt64, mirrored...) })
+	fix.viaNodes(alive, func(w *fixture) { w.awaitStateAndLag(mirror, "MIRRORING", math.MaxInt64, mirrored...) })
 	out.described = time.Since(began)
 	undone := time.Now()
 	undo()
-	w.awaitISR(all, w.nodes.IDs()...)
+	fix.awaitISR(all, fix.nodes.IDs()...)
 	out.inSync = time.Since(undone)
 	return out
 }
@@ -111,20 +111,20 @@ func (w *fixture) surviveFault(fault string, id int, mirror string, mirrored, wr
 // inSync starts when the fault is undone and ends when the node is back in every ISR.
 type recoveryTimes struct{ led, fetching, described, inSync time.Duration }
 
-func (h recoveryTimes) String() string {
+func (t recoveryTimes) String() string {
 	ms := func(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
-	return fmt.Sprintf("new leaders after %v, fetching after %v, MIRRORING after %v; in sync %v after the fault ended", ms(h.led), ms(h.fetching), ms(h.described), ms(h.inSync))
+	return fmt.Sprintf("new leaders after %v, fetching after %v, MIRRORING after %v; in sync %v after the fault ended", ms(t.led), ms(t.fetching), ms(t.described), ms(t.inSync))
 }
 
 // awaitLeadersAmong waits until the given nodes lead all partitions of the topics, according to
 // the metadata of each of those nodes.
-func (w *fixture) awaitLeadersAmong(ids []int, topics ...string) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
+func (fix *fixture) awaitLeadersAmong(ids []int, topics ...string) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
 	defer cancel()
 	for _, id := range ids {
-		require.NoError(w.t, w.poll(ctx, func() error {
-			leaders, err := w.nodes.Node(id).Leaders(ctx, topics...)
+		require.NoError(fix.t, fix.poll(ctx, func() error {
+			leaders, err := fix.nodes.Node(id).Leaders(ctx, topics...)
 			if err != nil {
 				return fmt.Errorf("node %d: %w", id, err)
 			}
@@ -142,11 +142,11 @@ func (w *fixture) awaitLeadersAmong(ids []int, topics ...string) {
 
 // awaitFetchingOn waits until every partition is led by one of the given nodes and has mirrored
 // new records. A producer must be writing to the source.
-func (w *fixture) awaitFetchingOn(mirror string, ids []int, topics ...string) {
-	w.t.Helper()
+func (fix *fixture) awaitFetchingOn(mirror string, ids []int, topics ...string) {
+	fix.t.Helper()
 	first := map[string]int64{}
-	w.eventually(recoveryTimeout, func(ctx context.Context) error {
-		rows, err := w.nodes.Node(ids[0]).MirrorRows(ctx, mirror)
+	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
+		rows, err := fix.nodes.Node(ids[0]).MirrorRows(ctx, mirror)
 		if err != nil {
 			return err
 		}
@@ -173,25 +173,25 @@ func (w *fixture) awaitFetchingOn(mirror string, ids []int, topics ...string) {
 
 // viaNodes runs f with clients that bootstrap from the given nodes only. An isolated or paused
 // node would return stale data or not respond.
-func (w *fixture) viaNodes(ids []int, f func(w *fixture)) {
-	w.t.Helper()
-	some := *w
+func (fix *fixture) viaNodes(ids []int, f func(w *fixture)) {
+	fix.t.Helper()
+	some := *fix
 	var err error
-	some.b, err = NewSide("B", w.nodes.BootstrapOf(ids...))
-	require.NoError(w.t, err)
+	some.b, err = NewSide("B", fix.nodes.BootstrapOf(ids...))
+	require.NoError(fix.t, err)
 	defer some.b.Close()
-	some.adm, err = w.nodes.AdminOf(ids...)
-	require.NoError(w.t, err)
+	some.adm, err = fix.nodes.AdminOf(ids...)
+	require.NoError(fix.t, err)
 	defer some.adm.Close()
 	f(&some)
 }
 
 // awaitISR waits until the ISR size of every partition equals the number of given nodes.
-func (w *fixture) awaitISR(topics []string, ids ...int) {
-	w.t.Helper()
-	w.eventually(recoveryTimeout, func(ctx context.Context) error {
+func (fix *fixture) awaitISR(topics []string, ids ...int) {
+	fix.t.Helper()
+	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
 		for _, topic := range topics {
-			d, err := w.b.Topic(ctx, topic)
+			d, err := fix.b.Topic(ctx, topic)
 			if err != nil {
 				return err
 			}
@@ -264,18 +264,18 @@ func TestClusterSurvivesNodeFaultsUnderLoad(t *testing.T) {
 
 // rollingRestart restarts the nodes one by one and waits for each to rejoin the ISRs. It repeats
 // this the given number of times.
-func (w *fixture) rollingRestart(times int, history *ProduceHistory, topics ...string) {
-	w.t.Helper()
+func (fix *fixture) rollingRestart(times int, history *ProduceHistory, topics ...string) {
+	fix.t.Helper()
 	for range times {
-		for _, id := range w.nodes.IDs() {
+		for _, id := range fix.nodes.IDs() {
 			history.TakeLongestStall()
 			began := time.Now()
-			require.NoError(w.t, w.nodes.Node(id).Stop(), "node %d", id)
+			require.NoError(fix.t, fix.nodes.Node(id).Stop(), "node %d", id)
 			stopped := time.Since(began)
-			require.NoError(w.t, w.nodes.Start(w.ctx, id))
+			require.NoError(fix.t, fix.nodes.Start(fix.ctx, id))
 			serves := time.Since(began)
-			w.awaitISR(topics, w.nodes.IDs()...)
-			w.t.Logf("rolling restart of node %d: exited after %v, ready after %v, in sync after %v, longest producer stall %v", id, stopped.Round(time.Millisecond), serves.Round(time.Millisecond), time.Since(began).Round(time.Millisecond), history.TakeLongestStall())
+			fix.awaitISR(topics, fix.nodes.IDs()...)
+			fix.t.Logf("rolling restart of node %d: exited after %v, ready after %v, in sync after %v, longest producer stall %v", id, stopped.Round(time.Millisecond), serves.Round(time.Millisecond), time.Since(began).Round(time.Millisecond), history.TakeLongestStall())
 		}
 	}
 }

@@ -85,15 +85,15 @@ func (s *stubFixture) startSourceLoad(topics ...string) (stop func()) {
 
 // awaitJournalCaughtUp waits until all replicas of every journal stream have caught up. Until
 // then, losing another node would break the quorum.
-func (w *fixture) awaitJournalCaughtUp() {
-	w.t.Helper()
-	w.eventually(recoveryTimeout, func(ctx context.Context) error {
-		rows, err := w.nodes.Node(w.nodes.Running()[0]).Query(ctx, "journal")
+func (fix *fixture) awaitJournalCaughtUp() {
+	fix.t.Helper()
+	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
+		rows, err := fix.nodes.Node(fix.nodes.Running()[0]).Query(ctx, "journal")
 		if err != nil {
 			return err
 		}
 		for _, row := range rows {
-			if raw, _ := row["current"].([]any); len(raw) != len(w.nodes.IDs()) {
+			if raw, _ := row["current"].([]any); len(raw) != len(fix.nodes.IDs()) {
 				return fmt.Errorf("journal %v is current on nodes %v: %v", row["shard"], raw, row["error"])
 			}
 		}

@@ -59,13 +59,13 @@ func TestSuspendedNodeCatchesUpBeyondJournalRetention(t *testing.T) {
 
 // setLargeConfig writes a large metadata record by setting a topic config that has no length
 // limit.
-func (w *fixture) setLargeConfig(topic, value string) error {
-	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
+func (fix *fixture) setLargeConfig(topic, value string) error {
+	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
 	defer cancel()
 	return kafka.Poll(ctx, func() error {
 		attempt, cancel := context.WithTimeout(ctx, 15*time.Second)
 		defer cancel()
-		res, err := w.b.Admin.AlterTopicConfigs(attempt, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "follower.replication.throttled.replicas", Value: &value}}, topic)
+		res, err := fix.b.Admin.AlterTopicConfigs(attempt, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "follower.replication.throttled.replicas", Value: &value}}, topic)
 		if err != nil {
 			return err
 		}

@@ -41,21 +41,21 @@ const clusterTestTimeout = 20 * time.Minute
 
 // awaitReplicas waits until every partition of the topics has the given number of replicas and
 // their logs are identical.
-func (w *fixture) awaitReplicas(want int, topics ...string) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
+func (fix *fixture) awaitReplicas(want int, topics ...string) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
 	defer cancel()
-	require.NoError(w.t, w.nodes.AwaitReplicas(ctx, w.b, want, topics...))
+	require.NoError(fix.t, fix.nodes.AwaitReplicas(ctx, fix.b, want, topics...))
 }
 
 // awaitLeaders waits until the given nodes lead all partitions of the topics, and returns the
 // leaders by topic and partition.
-func (w *fixture) awaitLeaders(topics []string, by ...int) map[string][]int32 {
-	w.t.Helper()
+func (fix *fixture) awaitLeaders(topics []string, by ...int) map[string][]int32 {
+	fix.t.Helper()
 	out := map[string][]int32{}
-	w.eventually(recoveryTimeout, func(ctx context.Context) error {
+	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
 		for _, topic := range topics {
-			d, err := w.b.Topic(ctx, topic)
+			d, err := fix.b.Topic(ctx, topic)
 			if err != nil {
 				return err
 			}
@@ -75,10 +75,10 @@ func (w *fixture) awaitLeaders(topics []string, by ...int) map[string][]int32 {
 
 // awaitStateAndLag waits until all partitions of the topics are in state and lag by at most
 // lagMax records.
-func (w *fixture) awaitStateAndLag(mirror, state string, lagMax int64, topics ...string) {
-	w.t.Helper()
-	w.eventually(recoveryTimeout, func(ctx context.Context) error {
-		ps, err := w.partitionsOf(ctx, mirror)
+func (fix *fixture) awaitStateAndLag(mirror, state string, lagMax int64, topics ...string) {
+	fix.t.Helper()
+	fix.eventually(recoveryTimeout, func(ctx context.Context) error {
+		ps, err := fix.partitionsOf(ctx, mirror)
 		if err != nil {
 			return err
 		}
@@ -101,39 +101,39 @@ func (w *fixture) awaitStateAndLag(mirror, state string, lagMax int64, topics ..
 
 // partitionsOf describes a mirror with a short timeout, because the request may go to a paused
 // node.
-func (w *fixture) partitionsOf(ctx context.Context, mirror string) ([]client.DescribedPartition, error) {
+func (fix *fixture) partitionsOf(ctx context.Context, mirror string) ([]client.DescribedPartition, error) {
 	ctx, cancel := context.WithTimeout(ctx, 8*time.Second)
 	defer cancel()
-	return Partitions(ctx, w.adm, mirror)
+	return Partitions(ctx, fix.adm, mirror)
 }
 
 // checkLeadership verifies that the nodes' metadata logs agree and assign only one leader per
 // partition and epoch.
-func (w *fixture) checkLeadership() {
-	w.t.Helper()
-	for _, id := range w.nodes.IDs() {
-		seen, err := w.nodes.Node(id).CheckLeadership()
-		require.NoError(w.t, err, "node %d", id)
-		require.Positive(w.t, seen)
+func (fix *fixture) checkLeadership() {
+	fix.t.Helper()
+	for _, id := range fix.nodes.IDs() {
+		seen, err := fix.nodes.Node(id).CheckLeadership()
+		require.NoError(fix.t, err, "node %d", id)
+		require.Positive(fix.t, seen)
 	}
-	require.NoError(w.t, w.nodes.CompareMetadata(w.nodes.IDs()...))
+	require.NoError(fix.t, fix.nodes.CompareMetadata(fix.nodes.IDs()...))
 }
 
 // killAndAwaitRecovery kills a node, waits until the other nodes mirror all partitions of the
 // topics, and returns the elapsed time.
-func (w *fixture) killAndAwaitRecovery(mirror string, id int, topics ...string) time.Duration {
-	w.t.Helper()
+func (fix *fixture) killAndAwaitRecovery(mirror string, id int, topics ...string) time.Duration {
+	fix.t.Helper()
 	began := time.Now()
-	require.NoError(w.t, w.nodes.Node(id).Kill9())
-	w.awaitLeaders(topics, w.nodes.Others(id)...)
-	w.awaitFetching(mirror, topics...)
+	require.NoError(fix.t, fix.nodes.Node(id).Kill9())
+	fix.awaitLeaders(topics, fix.nodes.Others(id)...)
+	fix.awaitFetching(mirror, topics...)
 	return time.Since(began)
 }
 
 // poll is like kafka.Poll. If KAGAMI_CLUSTER_TRACE is set, it logs each change in the result
 // of f.
-func (w *fixture) poll(ctx context.Context, f func() error) error {
-	w.t.Helper()
+func (fix *fixture) poll(ctx context.Context, f func() error) error {
+	fix.t.Helper()
 	if os.Getenv("KAGAMI_CLUSTER_TRACE") == "" {
 		return kafka.Poll(ctx, f)
 	}
@@ -143,7 +143,7 @@ func (w *fixture) poll(ctx context.Context, f func() error) error {
 		err := f()
 		if text := fmt.Sprint(err); text != last {
 			last = text
-			w.t.Logf("%s after %v, check took %v: %.300s", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Round(time.Millisecond), time.Since(requested).Round(time.Millisecond), text)
+			fix.t.Logf("%s after %v, check took %v: %.300s", time.Now().UTC().Format("15:04:05.000"), time.Since(began).Round(time.Millisecond), time.Since(requested).Round(time.Millisecond), text)
 		}
 		return err
 	})
@@ -151,17 +151,17 @@ func (w *fixture) poll(ctx context.Context, f func() error) error {
 
 // awaitFetching waits until the log end offset of every partition advances. The source must be
 // under load.
-func (w *fixture) awaitFetching(mirror string, topics ...string) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, recoveryTimeout)
+func (fix *fixture) awaitFetching(mirror string, topics ...string) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
 	defer cancel()
 	type at struct {
 		topic     string
 		partition int32
 	}
 	first := map[at]int64{}
-	require.NoError(w.t, w.poll(ctx, func() error {
-		ps, err := w.partitionsOf(ctx, mirror)
+	require.NoError(fix.t, fix.poll(ctx, func() error {
+		ps, err := fix.partitionsOf(ctx, mirror)
 		if err != nil {
 			return err
 		}

@@ -38,20 +38,20 @@ type crashSnapshot struct {
 }
 
 // summary formats the fields that must be equal with and without a crash.
-func (l crashSnapshot) summary() string {
-	return fmt.Sprintf("%s: %s, last mirror epoch %d, %d failures, %d open transactions, %d records truncated, last truncation %d to %d, gap %d to %d", l.Name, l.State,
-		l.LastMirrorEpoch, l.RetryAttempt, l.OpenTransactions, l.TruncatedRecords, l.TruncatedFrom, l.TruncatedTo, l.GapFrom, l.GapTo)
+func (s crashSnapshot) summary() string {
+	return fmt.Sprintf("%s: %s, last mirror epoch %d, %d failures, %d open transactions, %d records truncated, last truncation %d to %d, gap %d to %d", s.Name, s.State,
+		s.LastMirrorEpoch, s.RetryAttempt, s.OpenTransactions, s.TruncatedRecords, s.TruncatedFrom, s.TruncatedTo, s.GapFrom, s.GapTo)
 }
 
 // readOutcome completes the outcome from the stopped node's files.
-func (w *crashRun) readOutcome() error {
+func (r *crashRun) readOutcome() error {
 	var start int64
-	w.source.Read(func(s *stub.State) { start = s.Topics[crashTopic].Partitions[0].LogStart })
-	log, err := readLog(filepath.Join(w.node.DataDir(), crashTopic+"-0"))
+	r.source.Read(func(s *stub.State) { start = s.Topics[crashTopic].Partitions[0].LogStart })
+	log, err := readLog(filepath.Join(r.node.DataDir(), crashTopic+"-0"))
 	if err != nil {
 		return err
 	}
-	end := &w.outcome
+	end := &r.outcome
 	end.Stored = map[string][]int64{}
 	for rest := log; len(rest) > 0; {
 		h, raw, next, err := batch.Next(rest)
@@ -64,7 +64,7 @@ func (w *crashRun) readOutcome() error {
 		rest = next
 		switch {
 		case h.BaseOffset < start: // The batch is below the log start offset but not yet deleted.
-		case h.BaseOffset < w.mirroredTo:
+		case h.BaseOffset < r.mirroredTo:
 			one, err := splitBatches(raw)
 			if err != nil {
 				return err
@@ -76,36 +76,36 @@ func (w *crashRun) readOutcome() error {
 			}
 		}
 	}
-	end.States, _, err = readMirrorStates(w.node.DataDir())
+	end.States, _, err = readMirrorStates(r.node.DataDir())
 	return err
 }
 
-func (end *crashOutcome) addLocalBatch(h batch.Header, raw []byte) error {
-	end.TailEpochs = append(end.TailEpochs, h.LeaderEpoch)
+func (o *crashOutcome) addLocalBatch(h batch.Header, raw []byte) error {
+	o.TailEpochs = append(o.TailEpochs, h.LeaderEpoch)
 	if h.IsControl() {
 		c, err := batch.ParseControl(raw)
 		if err != nil {
 			return err
 		}
-		end.Tail = append(end.Tail, strings.TrimSuffix(fmt.Sprintf("%s of %d", c.Type, h.ProducerID), " of -1"))
+		o.Tail = append(o.Tail, strings.TrimSuffix(fmt.Sprintf("%s of %d", c.Type, h.ProducerID), " of -1"))
 		return nil
 	}
 	for r, err := range batch.Records(raw) {
 		if err != nil {
 			return err
 		}
-		end.Tail = append(end.Tail, string(r.Value))
-		end.Stored[string(r.Value)] = append(end.Stored[string(r.Value)], r.Offset)
+		o.Tail = append(o.Tail, string(r.Value))
+		o.Stored[string(r.Value)] = append(o.Stored[string(r.Value)], r.Offset)
 	}
 	return nil
 }
 
 // sourceBatches returns the source's batches up to the last stop.
-func (w *crashRun) sourceBatches() ([]Batch, error) {
+func (r *crashRun) sourceBatches() ([]Batch, error) {
 	var b []byte
-	w.source.Read(func(s *stub.State) { b = s.Topics[crashTopic].Partitions[0].Bytes() })
+	r.source.Read(func(s *stub.State) { b = s.Topics[crashTopic].Partitions[0].Bytes() })
 	all, err := splitBatches(b)
-	return slices.DeleteFunc(all, func(b Batch) bool { return b.Base >= w.mirroredTo }), err
+	return slices.DeleteFunc(all, func(b Batch) bool { return b.Base >= r.mirroredTo }), err
 }
 
 func readLog(dirName string) ([]byte, error) {
@@ -211,14 +211,14 @@ func epochRecordsPerStop(states []string) (counts []int) {
 
 // compareWithBaseline compares a run with the crash-free baseline. Only the leader epoch may differ,
 // because a crash can add or avoid an epoch bump.
-func (w *crashRun) compareWithBaseline(s *crashScenario, base crashOutcome) error {
+func (r *crashRun) compareWithBaseline(s *crashScenario, base crashOutcome) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
-	got := w.outcome
+	got := r.outcome
 	check(len(base.Snapshots) == len(got.Snapshots), "%d snapshots, want %d", len(got.Snapshots), len(base.Snapshots))
 	last := messages.NoEpoch
 	for i := range min(len(base.Snapshots), len(got.Snapshots)) {
@@ -229,20 +229,20 @@ func (w *crashRun) compareWithBaseline(s *crashScenario, base crashOutcome) erro
 		cmp.Diff(withoutRetries(base.States), withoutRetries(got.States)))
 	check(cmp.Equal(s.epochRecords, epochRecordsPerStop(got.States)), "last mirror epoch records per stop: %v, want %v", epochRecordsPerStop(got.States), s.epochRecords)
 	check(cmp.Equal(s.tail, got.Tail), "tail (-want +got):\n%s", cmp.Diff(s.tail, got.Tail))
-	want, err := w.sourceBatches()
+	want, err := r.sourceBatches()
 	check(err == nil && cmp.Equal(want, got.Copied), "copied batches differ (-source +node): %v\n%s", err, cmp.Diff(want, got.Copied))
 	check(slices.IsSorted(got.TailEpochs), "epochs decrease: %v", got.TailEpochs)
 	for _, e := range got.TailEpochs {
 		check(e > last && e <= got.LeaderEpoch, "local batch has epoch %d, last mirror epoch %d, leader epoch %d", e, last, got.LeaderEpoch)
 	}
-	check(got.LeaderEpoch >= base.LeaderEpoch-1-s.epochSlack && got.LeaderEpoch <= base.LeaderEpoch+int32(w.crashes)+s.epochSlack, "leader epoch %d after %d crashes, baseline %d", got.LeaderEpoch, w.crashes, base.LeaderEpoch)
-	for _, a := range w.acked {
+	check(got.LeaderEpoch >= base.LeaderEpoch-1-s.epochSlack && got.LeaderEpoch <= base.LeaderEpoch+int32(r.crashes)+s.epochSlack, "leader epoch %d after %d crashes, baseline %d", got.LeaderEpoch, r.crashes, base.LeaderEpoch)
+	for _, a := range r.acked {
 		if slices.Contains(s.tail, a.value) {
 			check(slices.Equal(got.Stored[a.value], []int64{a.offset}), "%q is at %v, acknowledged at %d", a.value, got.Stored[a.value], a.offset)
 		}
 	}
 	if len(errs) > 0 {
-		errs = append(errs, fmt.Errorf("%d crashes, states %v", w.crashes, got.States), errors.New(w.node.process.Tail(80)))
+		errs = append(errs, fmt.Errorf("%d crashes, states %v", r.crashes, got.States), errors.New(r.node.process.Tail(80)))
 	}
 	return errors.Join(errs...)
 }

@@ -75,13 +75,13 @@ func runScenario(t *testing.T, s *crashScenario, envs ...[]string) (w *crashRun,
 	return w, err
 }
 
-func (w *crashRun) runSteps(all ...crashStep) error {
+func (r *crashRun) runSteps(all ...crashStep) error {
 	for _, s := range all {
 		if err := s.do(); err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
-		if w.audit {
-			if err := w.checkAudit(); err != nil {
+		if r.audit {
+			if err := r.checkAudit(); err != nil {
 				return fmt.Errorf("after %s: %w", s.name, err)
 			}
 		}
@@ -96,34 +96,34 @@ type crashStep struct {
 
 // recordSnapshot saves the partition's description for comparison with the crash-free run. It
 // returns err unchanged.
-func (w *crashRun) recordSnapshot(name string, p client.DescribedPartition, err error) error {
-	w.outcome.Snapshots = append(w.outcome.Snapshots, crashSnapshot{name, p})
+func (r *crashRun) recordSnapshot(name string, p client.DescribedPartition, err error) error {
+	r.outcome.Snapshots = append(r.outcome.Snapshots, crashSnapshot{name, p})
 	return err
 }
 
 // updateSource modifies the source partition.
-func (w *crashRun) updateSource(f func(p *stub.Partition)) {
-	w.source.Update(func(s *stub.State) { f(s.Topics[crashTopic].Partitions[0]) })
+func (r *crashRun) updateSource(f func(p *stub.Partition)) {
+	r.source.Update(func(s *stub.State) { f(s.Topics[crashTopic].Partitions[0]) })
 }
 
-func (w *crashRun) sourceEnd() (end int64) {
-	w.source.Read(func(s *stub.State) { end = s.Topics[crashTopic].Partitions[0].End() })
+func (r *crashRun) sourceEnd() (end int64) {
+	r.source.Read(func(s *stub.State) { end = s.Topics[crashTopic].Partitions[0].End() })
 	return end
 }
 
 // awaitCopied waits until the node has caught up with the source.
-func (w *crashRun) awaitCopied() (client.DescribedPartition, error) {
-	return w.awaitEndOffset(w.sourceEnd())
+func (r *crashRun) awaitCopied() (client.DescribedPartition, error) {
+	return r.awaitEndOffset(r.sourceEnd())
 }
 
 // awaitTruncated waits until the node has caught up and reports the given number of truncated
 // records. gapTo is the expected end of the offset range that was lost to source retention, or -1
 // if there is none. The node may report both values after it has caught up.
-func (w *crashRun) awaitTruncated(records, gapTo int64) (client.DescribedPartition, error) {
-	if p, err := w.awaitCopied(); err != nil {
+func (r *crashRun) awaitTruncated(records, gapTo int64) (client.DescribedPartition, error) {
+	if p, err := r.awaitCopied(); err != nil {
 		return p, err
 	}
-	return w.awaitPartition(func(p client.DescribedPartition) error {
+	return r.awaitPartition(func(p client.DescribedPartition) error {
 		if p.TruncatedRecords != records || p.GapTo != gapTo {
 			return fmt.Errorf("%d records were truncated and the gap ends at %d, want %d and %d", p.TruncatedRecords, p.GapTo, records, gapTo)
 		}
@@ -132,25 +132,25 @@ func (w *crashRun) awaitTruncated(records, gapTo int64) (client.DescribedPartiti
 }
 
 // mirrorInitialRecords starts mirroring four source records and waits for them.
-func (w *crashRun) mirrorInitialRecords() error {
-	w.updateSource(func(p *stub.Partition) { p.Fill(4) })
-	err := w.createMirror(w.source.Address())
+func (r *crashRun) mirrorInitialRecords() error {
+	r.updateSource(func(p *stub.Partition) { p.Fill(4) })
+	err := r.createMirror(r.source.Address())
 	if err == nil {
-		err = w.forceStart()
+		err = r.forceStart()
 	}
 	if err == nil {
-		_, err = w.awaitCopied()
+		_, err = r.awaitCopied()
 	}
 	return err
 }
 
 // forceStart starts mirroring with --force, because the scenarios discard local writes. The
 // permission to truncate those writes must survive a crash.
-func (w *crashRun) forceStart() error { return w.startTopic(w.id, 1, true) }
+func (r *crashRun) forceStart() error { return r.startTopic(r.id, 1, true) }
 
 // setLastMirrorEpoch makes the source report a last mirror epoch.
-func (w *crashRun) setLastMirrorEpoch(lastMirrorEpoch int32) {
-	w.source.Update(func(s *stub.State) {
+func (r *crashRun) setLastMirrorEpoch(lastMirrorEpoch int32) {
+	r.source.Update(func(s *stub.State) {
 		s.Versions = stub.VersionsWithMirrors()
 		s.Mirrors[0] = append(s.Mirrors[0], stub.Mirror(crashMirror, messages.StateStopped,
 			map[messages.TopicPartition]int32{{Topic: crashTopic}: lastMirrorEpoch}))
@@ -158,25 +158,25 @@ func (w *crashRun) setLastMirrorEpoch(lastMirrorEpoch int32) {
 }
 
 // failover stops the topic and writes to it.
-func (w *crashRun) failover(name string) error {
-	p, err := w.stopTopic()
-	return w.writeAfterStop(name, p, err)
+func (r *crashRun) failover(name string) error {
+	p, err := r.stopTopic()
+	return r.writeAfterStop(name, p, err)
 }
 
 // writeAfterStop runs the writes that follow a stop. The source gets a record that must not be
 // fetched. Two producers write to the node, one starting in the middle of its sequence and one
 // at zero.
-func (w *crashRun) writeAfterStop(name string, p client.DescribedPartition, err error) error {
-	if err := w.recordSnapshot(name, p, err); err != nil {
+func (r *crashRun) writeAfterStop(name string, p client.DescribedPartition, err error) error {
+	if err := r.recordSnapshot(name, p, err); err != nil {
 		return err
 	}
-	w.mirroredTo = w.sourceEnd()
-	w.updateSource(func(p *stub.Partition) { p.Fill(1) })
-	if err := errors.Join(w.produce("kept 1", 5, 9), w.produce("kept 2", 5, 10), w.produce("kept other", 6, 0)); err != nil {
+	r.mirroredTo = r.sourceEnd()
+	r.updateSource(func(p *stub.Partition) { p.Fill(1) })
+	if err := errors.Join(r.produce("kept 1", 5, 9), r.produce("kept 2", 5, 10), r.produce("kept other", 6, 0)); err != nil {
 		return err
 	}
 	time.Sleep(strayFetchWait)
-	_, err = w.awaitState("STOPPED")
+	_, err = r.awaitState("STOPPED")
 	return err
 }
 
@@ -185,10 +185,10 @@ var stoppedTail = []string{"MIRROR_PID_RESET", "kept 1", "kept 2", "kept other"}
 
 // allowUncleanElections configures the mirror topic to truncate automatically when the source
 // loses records, instead of waiting for an operator.
-func (w *crashRun) allowUncleanElections() error {
-	return w.retry("alter topic config", func(ctx context.Context) error {
+func (r *crashRun) allowUncleanElections() error {
+	return r.retry("alter topic config", func(ctx context.Context) error {
 		set := []kadm.AlterConfig{{Name: "mirror.support.unclean.leader.election", Value: new("true")}}
-		res, err := kadm.NewClient(w.cl).AlterTopicConfigs(ctx, set, crashTopic)
+		res, err := kadm.NewClient(r.cl).AlterTopicConfigs(ctx, set, crashTopic)
 		if err != nil {
 			return err
 		}

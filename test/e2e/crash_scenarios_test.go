@@ -53,31 +53,31 @@ var scenarioAudit = crashScenario{
 
 // failback restarts mirroring from a source that reports last mirror epoch 0 and has new
 // records.
-func (w *crashRun) failback() error {
-	w.setLastMirrorEpoch(0)
-	w.updateSource(func(p *stub.Partition) { p.Epoch = 1; p.Fill(2) })
-	if err := w.forceStart(); err != nil {
+func (r *crashRun) failback() error {
+	r.setLastMirrorEpoch(0)
+	r.updateSource(func(p *stub.Partition) { p.Epoch = 1; p.Fill(2) })
+	if err := r.forceStart(); err != nil {
 		return err
 	}
-	p, err := w.awaitTruncated(3, -1) // two local records and the MIRROR_PID_RESET
+	p, err := r.awaitTruncated(3, -1) // two local records and the MIRROR_PID_RESET
 	if err == nil {
-		err = w.checkReadOnly()
+		err = r.checkReadOnly()
 	}
-	return w.recordSnapshot("failback", p, err)
+	return r.recordSnapshot("failback", p, err)
 }
 
 // failAndRecover makes the source partition temporarily leaderless and recovers from the resulting
 // failure.
-func (w *crashRun) failAndRecover() error {
+func (r *crashRun) failAndRecover() error {
 	const notLeader = 6
-	w.updateSource(func(p *stub.Partition) { p.Leader, p.Code, p.NoHint = -1, notLeader, true; p.Fill(1) })
-	if _, err := w.awaitState("FAILED"); err != nil {
+	r.updateSource(func(p *stub.Partition) { p.Leader, p.Code, p.NoHint = -1, notLeader, true; p.Fill(1) })
+	if _, err := r.awaitState("FAILED"); err != nil {
 		return err
 	}
-	w.updateSource(func(p *stub.Partition) { p.Leader, p.Code = 0, 0 })
+	r.updateSource(func(p *stub.Partition) { p.Leader, p.Code = 0, 0 })
 	// The partition may already have left FAILED through a retry or a restart.
-	err := w.retryTopicRequest("recover", func(ctx context.Context, m string, t []string) (client.TopicResults, error) {
-		res, err := w.adm.RecoverMirrorTopics(ctx, m, t)
+	err := r.retryTopicRequest("recover", func(ctx context.Context, m string, t []string) (client.TopicResults, error) {
+		res, err := r.adm.RecoverMirrorTopics(ctx, m, t)
 		if errors.Is(res.Err(), messages.ErrInvalidMirrorStates) {
 			return nil, err
 		}
@@ -86,26 +86,26 @@ func (w *crashRun) failAndRecover() error {
 	if err != nil {
 		return err
 	}
-	_, err = w.awaitCopied()
+	_, err = r.awaitCopied()
 	return err
 }
 
-func (w *crashRun) pauseAndResume() error {
-	if err := w.pauseTopic(); err != nil {
+func (r *crashRun) pauseAndResume() error {
+	if err := r.pauseTopic(); err != nil {
 		return err
 	}
-	w.updateSource(func(p *stub.Partition) { p.Fill(1) })
-	if err := w.resumeTopic(); err != nil {
+	r.updateSource(func(p *stub.Partition) { p.Fill(1) })
+	if err := r.resumeTopic(); err != nil {
 		return err
 	}
-	_, err := w.awaitCopied()
+	_, err := r.awaitCopied()
 	return err
 }
 
 // failOverWithOpenTransactions mirrors two open transactions, then stops the topic and writes to
 // it.
-func (w *crashRun) failOverWithOpenTransactions() error {
-	w.updateSource(func(p *stub.Partition) {
+func (r *crashRun) failOverWithOpenTransactions() error {
+	r.updateSource(func(p *stub.Partition) {
 		for pid := range int64(2) {
 			p.Put(stub.Build(stub.Spec{
 				Base: p.End(), Epoch: p.Epoch, Producer: true, ProducerID: 5 + pid, BaseSequence: 3, Transactional: true,
@@ -113,38 +113,38 @@ func (w *crashRun) failOverWithOpenTransactions() error {
 			}))
 		}
 	})
-	if _, err := w.awaitCopied(); err != nil {
+	if _, err := r.awaitCopied(); err != nil {
 		return err
 	}
-	return w.failover("second stop")
+	return r.failover("second stop")
 }
 
 // stopAfterFailedEpochLookup stops a partition that failed to look up the last mirror epoch on the
 // source.
-func (w *crashRun) stopAfterFailedEpochLookup() error {
+func (r *crashRun) stopAfterFailedEpochLookup() error {
 	const unknownServerError = -1
-	w.source.Update(func(s *stub.State) { s.Mirrors[0][0].ErrorCode = unknownServerError })
-	if err := w.forceStart(); err != nil {
+	r.source.Update(func(s *stub.State) { s.Mirrors[0][0].ErrorCode = unknownServerError })
+	if err := r.forceStart(); err != nil {
 		return err
 	}
-	if _, err := w.awaitState("FAILED"); err != nil {
+	if _, err := r.awaitState("FAILED"); err != nil {
 		return err
 	}
-	p, err := w.stopTopic()
-	return w.recordSnapshot("third stop", p, err)
+	p, err := r.stopTopic()
+	return r.recordSnapshot("third stop", p, err)
 }
 
 // deleteMirror deletes the mirror and checks that the topic remains writable.
-func (w *crashRun) deleteMirror() error {
-	err := w.retry("delete mirror", func(ctx context.Context) error { return w.adm.DeleteClusterMirror(ctx, crashMirror) }, messages.ErrUnknownMirror)
+func (r *crashRun) deleteMirror() error {
+	err := r.retry("delete mirror", func(ctx context.Context) error { return r.adm.DeleteClusterMirror(ctx, crashMirror) }, messages.ErrUnknownMirror)
 	if err != nil {
 		return err
 	}
-	if err := w.produce("kept last", 5, 11); err != nil {
+	if err := r.produce("kept last", 5, 11); err != nil {
 		return err
 	}
-	return w.retry("wait for tombstones", func(context.Context) error {
-		_, live, err := readMirrorStates(w.node.DataDir())
+	return r.retry("wait for tombstones", func(context.Context) error {
+		_, live, err := readMirrorStates(r.node.DataDir())
 		if err == nil && live > 0 {
 			err = fmt.Errorf("%d keys of the mirror are left", live)
 		}
@@ -338,20 +338,20 @@ var scenarioOtherCluster = crashScenario{
 
 // switchClusterID changes the source's cluster id and checks that the partition fails and
 // fetches nothing. It then restores the id and appends a record.
-func (w *crashRun) switchClusterID() error {
-	w.source.Update(func(s *stub.State) { s.ClusterID = "another" })
-	was, err := w.awaitState("FAILED")
+func (r *crashRun) switchClusterID() error {
+	r.source.Update(func(s *stub.State) { s.ClusterID = "another" })
+	was, err := r.awaitState("FAILED")
 	if err != nil {
 		return err
 	}
-	end := w.sourceEnd()
-	w.updateSource(func(p *stub.Partition) { p.Fill(2) })
+	end := r.sourceEnd()
+	r.updateSource(func(p *stub.Partition) { p.Fill(2) })
 	time.Sleep(strayFetchWait)
-	now, err := w.awaitState("FAILED")
+	now, err := r.awaitState("FAILED")
 	if err == nil && now.DestinationOffset != was.DestinationOffset {
 		err = fmt.Errorf("%d records were fetched from another cluster", now.DestinationOffset-was.DestinationOffset)
 	}
-	w.source.Update(func(s *stub.State) {
+	r.source.Update(func(s *stub.State) {
 		s.ClusterID = "the-source"
 		p := s.Topics[crashTopic].Partitions[0]
 		p.Truncate(end)

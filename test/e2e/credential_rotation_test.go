@@ -42,26 +42,26 @@ const (
 )
 
 // replaceMirrorConfigs replaces all configs of mirror "live" in one request.
-func (w *rotationFixture) replaceMirrorConfigs(configs map[string]string) {
-	w.t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(w.nodes.Bootstrap(), ",")...), client.MaxVersions())
-	require.NoError(w.t, err)
+func (f *rotationFixture) replaceMirrorConfigs(configs map[string]string) {
+	f.t.Helper()
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(f.nodes.Bootstrap(), ",")...), client.MaxVersions())
+	require.NoError(f.t, err)
 	defer cl.Close()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
 	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), "live"
 	for k, v := range configs {
 		res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: k, Value: &v})
 	}
-	for k := range w.now {
+	for k := range f.now {
 		if _, ok := configs[k]; !ok {
 			res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: k, Op: kmsg.IncrementalAlterConfigOpDelete})
 		}
 	}
-	w.now = configs
+	f.now = configs
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	req.Resources = append(req.Resources, res)
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
-		resp, err := req.RequestWith(w.ctx, cl)
+	require.NoError(f.t, kafka.Poll(f.ctx, func() error {
+		resp, err := req.RequestWith(f.ctx, cl)
 		if err == nil {
 			err = kerr.ErrorForCode(resp.Resources[0].ErrorCode)
 		}
@@ -70,21 +70,21 @@ func (w *rotationFixture) replaceMirrorConfigs(configs map[string]string) {
 }
 
 // awaitProgress waits until all partitions of both mirrors receive new records.
-func (w *rotationFixture) awaitProgress(what string) {
-	w.t.Helper()
+func (f *rotationFixture) awaitProgress(what string) {
+	f.t.Helper()
 	began := time.Now()
-	ids := w.nodes.Running()
-	w.awaitFetchingOn("live", ids, liveTopic)
-	w.awaitFetchingOn("calm", ids, calmTopic)
-	w.t.Logf("%s: mirroring after %s", what, time.Since(began).Round(time.Millisecond))
+	ids := f.nodes.Running()
+	f.awaitFetchingOn("live", ids, liveTopic)
+	f.awaitFetchingOn("calm", ids, calmTopic)
+	f.t.Logf("%s: mirroring after %s", what, time.Since(began).Round(time.Millisecond))
 }
 
 // awaitAuthFailure waits until mirror "live" reports an error that contains want. It checks
 // that this mirror copies nothing while the other one stays healthy.
-func (w *rotationFixture) awaitAuthFailure(want string) {
-	w.t.Helper()
-	w.eventually(recoveryTimeout, func(ctx context.Context) error {
-		ps, err := Partitions(ctx, w.adm, "live")
+func (f *rotationFixture) awaitAuthFailure(want string) {
+	f.t.Helper()
+	f.eventually(recoveryTimeout, func(ctx context.Context) error {
+		ps, err := Partitions(ctx, f.adm, "live")
 		if err != nil {
 			return err
 		}
@@ -99,39 +99,39 @@ func (w *rotationFixture) awaitAuthFailure(want string) {
 		}
 		return nil
 	})
-	w.eventually(recoveryTimeout, func(ctx context.Context) error {
-		rows, err := w.nodes.Node(w.nodes.Running()[0]).Query(ctx, "mirrors")
+	f.eventually(recoveryTimeout, func(ctx context.Context) error {
+		rows, err := f.nodes.Node(f.nodes.Running()[0]).Query(ctx, "mirrors")
 		if err != nil {
 			return err
 		}
 		for _, row := range rows {
 			if row["mirror"] == "live" && row["error"] != nil && strings.Contains(strings.ToUpper(fmt.Sprint(row["error"])), strings.ToUpper(want)) {
-				w.t.Logf("reported error: %v", row["error"])
+				f.t.Logf("reported error: %v", row["error"])
 				return nil
 			}
 		}
 		return fmt.Errorf("query mirrors: %v", rows)
 	})
-	before := w.destinationEnds(liveTopic)
-	w.awaitFetchingOn("calm", w.nodes.Running(), calmTopic)
-	require.Equal(w.t, before, w.destinationEnds(liveTopic), "nothing may be copied with wrong credentials")
-	ps, err := Partitions(w.ctx, w.adm, "calm")
-	require.NoError(w.t, err)
+	before := f.destinationEnds(liveTopic)
+	f.awaitFetchingOn("calm", f.nodes.Running(), calmTopic)
+	require.Equal(f.t, before, f.destinationEnds(liveTopic), "nothing may be copied with wrong credentials")
+	ps, err := Partitions(f.ctx, f.adm, "calm")
+	require.NoError(f.t, err)
 	for _, p := range ps {
-		require.Equal(w.t, "MIRRORING", p.State)
-		require.Empty(w.t, p.ErrorText)
+		require.Equal(f.t, "MIRRORING", p.State)
+		require.Empty(f.t, p.ErrorText)
 	}
 	for _, args := range [][]string{{"--describe", "--mirror", "live"}, {"--describe", "--mirror", "live", "--failed"}, {"--describe", "--json"}} {
-		w.requireNoSecret(w.runMirrorsTool(args...))
+		f.requireNoSecret(f.runMirrorsTool(args...))
 	}
 }
 
-func (w *rotationFixture) requireNoSecret(text string) {
-	w.t.Helper()
+func (f *rotationFixture) requireNoSecret(text string) {
+	f.t.Helper()
 	// The test's secrets end in these digits. Match the preceding character too, because a port or
 	// a duration can contain the same digits.
 	for _, secret := range []string{"-4711", ">4711", "-0815"} {
-		require.NotContains(w.t, text, secret)
+		require.NotContains(f.t, text, secret)
 	}
 }
 

@@ -23,9 +23,9 @@ type epochMonitor struct {
 	samples    func() int
 }
 
-func (w *fixture) watchClusterEpochs(mirror string, topics ...string) *epochMonitor {
-	w.t.Helper()
-	return startEpochMonitor(w.ctx, w.a, w.nodes, mirror, topics)
+func (fix *fixture) watchClusterEpochs(mirror string, topics ...string) *epochMonitor {
+	fix.t.Helper()
+	return startEpochMonitor(fix.ctx, fix.a, fix.nodes, mirror, topics)
 }
 
 func (e *epochMonitor) check(t *testing.T) {

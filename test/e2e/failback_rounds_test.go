@@ -289,7 +289,7 @@ type describeRow struct {
 }
 
 // UnmarshalJSON maps the output's field names to the embedded struct.
-func (s *describeRow) UnmarshalJSON(b []byte) error {
+func (r *describeRow) UnmarshalJSON(b []byte) error {
 	var row struct {
 		Partition                            int32
 		State                                string
@@ -298,7 +298,7 @@ func (s *describeRow) UnmarshalJSON(b []byte) error {
 	if err := json.Unmarshal(b, &row); err != nil {
 		return err
 	}
-	*s = describeRow{row.Partition, row.State, truncation{row.CutRecords, row.CutBytes, row.CutFrom, row.CutTo}}
+	*r = describeRow{row.Partition, row.State, truncation{row.CutRecords, row.CutBytes, row.CutFrom, row.CutTo}}
 	return nil
 }
 

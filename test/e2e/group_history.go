@@ -209,57 +209,57 @@ func newGroupChecker() *groupChecker {
 	return &groupChecker{offsets: map[groupPart]int64{}, classic: map[string]int32{}, next: map[string]int32{}, owners: map[string]map[string]*groups.Current{}}
 }
 
-func (j *groupChecker) addViolation(format string, args ...any) {
-	j.violations = append(j.violations, fmt.Sprintf(format, args...))
+func (g *groupChecker) addViolation(format string, args ...any) {
+	g.violations = append(g.violations, fmt.Sprintf(format, args...))
 }
 
-func (j *groupChecker) checkRecord(r groups.Record) {
+func (g *groupChecker) checkRecord(r groups.Record) {
 	switch r.Kind {
 	case groups.KindOffset:
 		at := groupPart{r.Group, r.Partition}
 		switch {
 		case r.Tombstone:
-			j.addViolation("%s: the offset of %d is gone", r.Group, r.Partition)
-		case r.Offset.Offset < j.offsets[at]:
-			j.addViolation("%s: the offset of %d goes back from %d to %d", r.Group, r.Partition, j.offsets[at], r.Offset.Offset)
+			g.addViolation("%s: the offset of %d is gone", r.Group, r.Partition)
+		case r.Offset.Offset < g.offsets[at]:
+			g.addViolation("%s: the offset of %d goes back from %d to %d", r.Group, r.Partition, g.offsets[at], r.Offset.Offset)
 		default:
-			j.offsets[at] = r.Offset.Offset
+			g.offsets[at] = r.Offset.Offset
 		}
 	case groups.KindGroup:
 		if !r.Tombstone {
-			j.checkGeneration(r.Group, r.State)
+			g.checkGeneration(r.Group, r.State)
 		}
 	case groups.KindConsumer:
 		switch {
 		case r.Tombstone:
-		case r.Consumer.Epoch < j.next[r.Group]:
-			j.addViolation("%s: epoch %d after %d", r.Group, r.Consumer.Epoch, j.next[r.Group])
+		case r.Consumer.Epoch < g.next[r.Group]:
+			g.addViolation("%s: epoch %d after %d", r.Group, r.Consumer.Epoch, g.next[r.Group])
 		default:
-			j.epochs++
-			j.next[r.Group] = r.Consumer.Epoch
+			g.epochs++
+			g.next[r.Group] = r.Consumer.Epoch
 		}
 	case groups.KindCurrent:
-		j.checkCurrentAssignment(r)
+		g.checkCurrentAssignment(r)
 	case groups.KindConsumerPartitions, groups.KindConsumerMember, groups.KindTargetEpoch, groups.KindTarget, groups.KindRegex:
 	}
 }
 
-func (j *groupChecker) checkGeneration(group string, s *groups.State) {
-	if s.Generation < j.classic[group] {
-		j.addViolation("%s: generation %d after %d", group, s.Generation, j.classic[group])
+func (g *groupChecker) checkGeneration(group string, s *groups.State) {
+	if s.Generation < g.classic[group] {
+		g.addViolation("%s: generation %d after %d", group, s.Generation, g.classic[group])
 	}
-	j.classic[group] = s.Generation
-	j.generations++
+	g.classic[group] = s.Generation
+	g.generations++
 	owner := map[int32]string{}
 	for _, m := range s.Members {
 		assigned, ok := wire.DecodeAssignment(m.Assignment)
 		if !ok {
-			j.addViolation("%s: member %s has an assignment of %d bytes", group, m.Member, len(m.Assignment))
+			g.addViolation("%s: member %s has an assignment of %d bytes", group, m.Member, len(m.Assignment))
 		}
 		for _, t := range assigned {
 			for _, p := range t.Partitions {
 				if other := owner[p]; other != "" {
-					j.addViolation("%s: in generation %d %d belongs to %s and %s", group, s.Generation, p, other, m.Member)
+					g.addViolation("%s: in generation %d %d belongs to %s and %s", group, s.Generation, p, other, m.Member)
 				}
 				owner[p] = m.Member
 			}
@@ -267,18 +267,18 @@ func (j *groupChecker) checkGeneration(group string, s *groups.State) {
 	}
 }
 
-func (j *groupChecker) checkCurrentAssignment(r groups.Record) {
-	of := j.owners[r.Group]
+func (g *groupChecker) checkCurrentAssignment(r groups.Record) {
+	of := g.owners[r.Group]
 	if of == nil {
 		of = map[string]*groups.Current{}
-		j.owners[r.Group] = of
+		g.owners[r.Group] = of
 	}
 	if r.Tombstone {
 		delete(of, r.Member)
 		return
 	}
 	if before := of[r.Member]; before != nil && r.Current.Epoch < before.Epoch && r.Current.Epoch > 0 {
-		j.addViolation("%s: member %s has epoch %d after %d", r.Group, r.Member, r.Current.Epoch, before.Epoch)
+		g.addViolation("%s: member %s has epoch %d after %d", r.Group, r.Member, r.Current.Epoch, before.Epoch)
 	}
 	of[r.Member] = r.Current
 	owner := map[int32]string{}
@@ -286,7 +286,7 @@ func (j *groupChecker) checkCurrentAssignment(r groups.Record) {
 		for _, t := range slices.Concat(c.Assigned, c.Revoking) {
 			for _, p := range t.Partitions {
 				if other := owner[p]; other != "" {
-					j.addViolation("%s: at epoch %d %d belongs to %s and %s", r.Group, j.next[r.Group], p, other, member)
+					g.addViolation("%s: at epoch %d %d belongs to %s and %s", r.Group, g.next[r.Group], p, other, member)
 				}
 				owner[p] = member
 			}
@@ -295,11 +295,11 @@ func (j *groupChecker) checkCurrentAssignment(r groups.Record) {
 }
 
 // findLostCommits reports acknowledged commits that are missing from the log.
-func (j *groupChecker) findLostCommits(commits map[groupPart]int64) []string {
+func (g *groupChecker) findLostCommits(commits map[groupPart]int64) []string {
 	var violations []string
 	for at, offset := range commits {
-		if j.offsets[at] < offset {
-			violations = append(violations, fmt.Sprintf("%s: %d was acknowledged for %d, the last offset is %d", at.group, offset, at.partition, j.offsets[at]))
+		if g.offsets[at] < offset {
+			violations = append(violations, fmt.Sprintf("%s: %d was acknowledged for %d, the last offset is %d", at.group, offset, at.partition, g.offsets[at]))
 		}
 	}
 	return violations

@@ -30,11 +30,11 @@ type epochWatch struct {
 // watchEpochs checks for the rest of the test that the leader epoch of partition 0 is never lower
 // on the destination than on the source. Each sample reads the source first, so an election
 // between the two reads cannot cause a false alarm.
-func (w *fixture) watchEpochs(topic string) *epochWatch {
-	w.t.Helper()
+func (fix *fixture) watchEpochs(topic string) *epochWatch {
+	fix.t.Helper()
 	e := &epochWatch{violation: make(chan string, 1), done: make(chan struct{})}
-	ctx, cancel := context.WithCancel(w.ctx)
-	w.t.Cleanup(func() {
+	ctx, cancel := context.WithCancel(fix.ctx)
+	fix.t.Cleanup(func() {
 		cancel()
 		<-e.done
 	})
@@ -42,11 +42,11 @@ func (w *fixture) watchEpochs(topic string) *epochWatch {
 		defer close(e.done)
 		var last int32
 		for ; ctx.Err() == nil; wait(ctx, 2*time.Millisecond) {
-			sourceEpoch, err := w.a.leaderEpoch(ctx, topic)
+			sourceEpoch, err := fix.a.leaderEpoch(ctx, topic)
 			if err != nil {
 				continue
 			}
-			destEpoch, err := w.b.leaderEpoch(ctx, topic)
+			destEpoch, err := fix.b.leaderEpoch(ctx, topic)
 			if err != nil {
 				continue // The node is down.
 			}
@@ -92,24 +92,24 @@ func (e *epochWatch) check(t *testing.T) {
 
 // electUntil moves the source leader of partition 0 back and forth until its leader epoch reaches
 // minEpoch. It calls afterElection after every move.
-func (w *fixture) electUntil(topic string, minEpoch int32, afterElection func()) {
-	w.t.Helper()
+func (fix *fixture) electUntil(topic string, minEpoch int32, afterElection func()) {
+	fix.t.Helper()
 	for {
-		id, epoch, err := w.source.Leader(w.ctx, topic, 0)
-		require.NoError(w.t, err)
+		id, epoch, err := fix.source.Leader(fix.ctx, topic, 0)
+		require.NoError(fix.t, err)
 		if epoch >= minEpoch {
 			return
 		}
-		require.NoError(w.t, w.source.ElectLeader(w.ctx, topic, 0, 3-id))
+		require.NoError(fix.t, fix.source.ElectLeader(fix.ctx, topic, 0, 3-id))
 		afterElection()
 	}
 }
 
 // epochEnd sends OffsetForLeaderEpoch to the destination.
-func (w *fixture) epochEnd(topic string, epoch int32) (int32, int64) {
-	w.t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(w.node.Bootstrap()))
-	require.NoError(w.t, err)
+func (fix *fixture) epochEnd(topic string, epoch int32) (int32, int64) {
+	fix.t.Helper()
+	cl, err := kgo.NewClient(kgo.SeedBrokers(fix.node.Bootstrap()))
+	require.NoError(fix.t, err)
 	defer cl.Close()
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
@@ -119,10 +119,10 @@ func (w *fixture) epochEnd(topic string, epoch int32) (int32, int64) {
 	rp.LeaderEpoch = epoch
 	rt.Partitions = append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
-	resp, err := req.RequestWith(w.ctx, cl)
-	require.NoError(w.t, err)
+	resp, err := req.RequestWith(fix.ctx, cl)
+	require.NoError(fix.t, err)
 	p := resp.Topics[0].Partitions[0]
-	require.NoError(w.t, kerr.ErrorForCode(p.ErrorCode))
+	require.NoError(fix.t, kerr.ErrorForCode(p.ErrorCode))
 	return p.LeaderEpoch, p.EndOffset
 }
 
@@ -247,11 +247,11 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 }
 
 // requireConsumedOffsets requires that a job has consumed exactly the offsets in want.
-func (w *fixture) requireConsumedOffsets(j *kafka.Java, job string, want []offsetValue) {
-	w.t.Helper()
-	got := w.awaitConsumed(j, job, want[len(want)-1].offset)
-	require.Len(w.t, got, len(want))
+func (fix *fixture) requireConsumedOffsets(j *kafka.Java, job string, want []offsetValue) {
+	fix.t.Helper()
+	got := fix.awaitConsumed(j, job, want[len(want)-1].offset)
+	require.Len(fix.t, got, len(want))
 	for i := range want {
-		require.Equal(w.t, want[i].offset, got[i].offset)
+		require.Equal(fix.t, want[i].offset, got[i].offset)
 	}
 }

@@ -76,10 +76,10 @@ func TestJavaClientsFailOver(t *testing.T) {
 	}
 }
 
-func (w *fixture) describePartitions() map[string]client.DescribedPartition {
-	w.t.Helper()
-	ps, err := Partitions(w.ctx, w.adm, "m")
-	require.NoError(w.t, err)
+func (fix *fixture) describePartitions() map[string]client.DescribedPartition {
+	fix.t.Helper()
+	ps, err := Partitions(fix.ctx, fix.adm, "m")
+	require.NoError(fix.t, err)
 	out := map[string]client.DescribedPartition{}
 	for _, p := range ps {
 		out[fmt.Sprintf("%s-%d", p.Topic, p.Partition)] = p
@@ -199,53 +199,53 @@ func (f *javaFailover) countLostRecords(w *fixture, name string) int {
 // checkReusedProducerID checks that sequence 0 from a producer id that occurs in the mirrored log is
 // stored instead of being treated as a duplicate. The test forces the id, because the
 // destination allocates from a different range.
-func (w *fixture) checkReusedProducerID() {
-	w.t.Helper()
-	mirrored := w.producedBatches(w.b, "payments", 0, 0)
+func (fix *fixture) checkReusedProducerID() {
+	fix.t.Helper()
+	mirrored := fix.producedBatches(fix.b, "payments", 0, 0)
 	pid := mirrored[0].pid
-	require.GreaterOrEqual(w.t, pid, int64(0))
-	end := w.endOffset(w.b, "payments", 0)
-	at := w.node.Bootstrap()
-	j := w.startJavaJobs(
+	require.GreaterOrEqual(fix.t, pid, int64(0))
+	end := fix.endOffset(fix.b, "payments", 0)
+	at := fix.node.Bootstrap()
+	j := fix.startJavaJobs(
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "first", Bootstrap: at, Topic: "payments", Settings: settings("count=1", "prefix=b", fmt.Sprintf("pid=%d", pid))},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments", Settings: settings("count=1", fmt.Sprintf("assign=0:%d", end))},
 	)
-	acked := w.awaitProducer(j, "first")
-	require.Equal(w.t, end, acked[0].Int(2), "acknowledged at the log end")
-	require.Equal(w.t, end+1, w.endOffset(w.b, "payments", 0))
-	stored := w.producedBatches(w.b, "payments", 0, end)
-	require.Len(w.t, stored, 1)
-	require.Equal(w.t, producedBatch{base: end, pid: pid, records: 1, leaderEpoch: stored[0].leaderEpoch}, stored[0], "want the source's producer id with sequence 0")
-	require.Greater(w.t, stored[0].leaderEpoch, mirrored[0].leaderEpoch)
-	require.Equal(w.t, []offsetValue{{end, "b-0"}}, w.awaitConsumed(j, "reader", end))
+	acked := fix.awaitProducer(j, "first")
+	require.Equal(fix.t, end, acked[0].Int(2), "acknowledged at the log end")
+	require.Equal(fix.t, end+1, fix.endOffset(fix.b, "payments", 0))
+	stored := fix.producedBatches(fix.b, "payments", 0, end)
+	require.Len(fix.t, stored, 1)
+	require.Equal(fix.t, producedBatch{base: end, pid: pid, records: 1, leaderEpoch: stored[0].leaderEpoch}, stored[0], "want the source's producer id with sequence 0")
+	require.Greater(fix.t, stored[0].leaderEpoch, mirrored[0].leaderEpoch)
+	require.Equal(fix.t, []offsetValue{{end, "b-0"}}, fix.awaitConsumed(j, "reader", end))
 }
 
 // checkCrashesWhileProducing crashes the node three times under an idempotent producer. Every record
 // must be stored once and in order.
-func (w *fixture) checkCrashesWhileProducing() {
-	w.t.Helper()
+func (fix *fixture) checkCrashesWhileProducing() {
+	fix.t.Helper()
 	const count = 6000
-	at, from := w.node.Bootstrap(), w.endOffset(w.b, "payments", 0)
-	j := w.startJavaJobs(
+	at, from := fix.node.Bootstrap(), fix.endOffset(fix.b, "payments", 0)
+	j := fix.startJavaJobs(
 		kafka.JavaJob{Kind: kafka.JavaProduce, Name: "again", Bootstrap: at, Topic: "payments", Settings: settings("from=1", fmt.Sprintf("count=%d", count), "prefix=b", "rate=2000")},
 		kafka.JavaJob{Kind: kafka.JavaConsume, Name: "reader", Bootstrap: at, Topic: "payments", Settings: settings(fmt.Sprintf("assign=0:%d", from)), Client: settings("auto.offset.reset=none")},
 	)
 	for _, killAfter := range []int{500, 2000, 3500} {
-		w.awaitEvents(j, "again", "acked", killAfter)
-		require.NoError(w.t, w.node.Kill9())
-		require.NoError(w.t, w.node.Start(w.ctx))
+		fix.awaitEvents(j, "again", "acked", killAfter)
+		require.NoError(fix.t, fix.node.Kill9())
+		require.NoError(fix.t, fix.node.Start(fix.ctx))
 	}
 	var want []offsetValue
 	for i := range count {
 		want = append(want, offsetValue{from + int64(i), fmt.Sprintf("b-%d", i+1)})
 	}
-	acked := w.awaitProducer(j, "again")
-	require.Len(w.t, acked, count)
+	acked := fix.awaitProducer(j, "again")
+	require.Len(fix.t, acked, count)
 	for _, e := range acked {
 		i := e.Int(2) - from
-		require.True(w.t, i >= 0 && i < count && want[i].value == e.Fields[0], "acknowledged %s at %d", e.Fields[0], e.Int(2))
+		require.True(fix.t, i >= 0 && i < count && want[i].value == e.Fields[0], "acknowledged %s at %d", e.Fields[0], e.Int(2))
 	}
-	w.requireRecords("the stored log", want, w.readValues(at, "payments", 0, Ends{Start: from, End: w.endOffset(w.b, "payments", 0)}))
-	w.requireRecords("Java's consumer", want, w.awaitConsumed(j, "reader", from+count-1))
-	w.checkConsumerStable(j, "reader", 1, 0)
+	fix.requireRecords("the stored log", want, fix.readValues(at, "payments", 0, Ends{Start: from, End: fix.endOffset(fix.b, "payments", 0)}))
+	fix.requireRecords("Java's consumer", want, fix.awaitConsumed(j, "reader", from+count-1))
+	fix.checkConsumerStable(j, "reader", 1, 0)
 }

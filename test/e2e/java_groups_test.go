@@ -42,31 +42,31 @@ func newJavaGroup(t *testing.T, bootstrap string) *javaGroup {
 	return &javaGroup{fixture: &fixture{t: t, ctx: ctx}, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl), members: map[string]*kafka.Java{}}
 }
 
-func (w *javaGroup) createInputTopic(name string, partitions int32) {
-	w.t.Helper()
-	resp, err := w.adm.CreateTopic(w.ctx, partitions, -1, nil, name)
-	require.NoError(w.t, err)
-	require.NoError(w.t, resp.Err)
+func (g *javaGroup) createInputTopic(name string, partitions int32) {
+	g.t.Helper()
+	resp, err := g.adm.CreateTopic(g.ctx, partitions, -1, nil, name)
+	require.NoError(g.t, err)
+	require.NoError(g.t, resp.Err)
 }
 
 // produce spreads count records over a topic's partitions.
-func (w *javaGroup) produce(topic string, partitions, count int) {
-	w.t.Helper()
+func (g *javaGroup) produce(topic string, partitions, count int) {
+	g.t.Helper()
 	records := make([]*kgo.Record, 0, count)
 	for range count {
-		records = append(records, &kgo.Record{Topic: topic, Partition: int32(w.values % partitions), Value: fmt.Appendf(nil, "v%06d", w.values)})
-		w.values++
+		records = append(records, &kgo.Record{Topic: topic, Partition: int32(g.values % partitions), Value: fmt.Appendf(nil, "v%06d", g.values)})
+		g.values++
 	}
-	require.NoError(w.t, w.cl.ProduceSync(w.ctx, records...).FirstErr())
+	require.NoError(g.t, g.cl.ProduceSync(g.ctx, records...).FirstErr())
 }
 
 // join starts a member with key=value job settings. Keys with the prefix "set." are client
 // configs.
-func (w *javaGroup) join(name string, pairs ...string) {
-	w.t.Helper()
+func (g *javaGroup) join(name string, pairs ...string) {
+	g.t.Helper()
 	job := kafka.JavaJob{
-		Kind: kafka.JavaGroup, Name: name, Bootstrap: w.bootstrap, Settings: map[string]string{},
-		Client: settings("group.id="+w.group, "auto.offset.reset=earliest", "enable.auto.commit=false", "metadata.max.age.ms=1000"),
+		Kind: kafka.JavaGroup, Name: name, Bootstrap: g.bootstrap, Settings: map[string]string{},
+		Client: settings("group.id="+g.group, "auto.offset.reset=earliest", "enable.auto.commit=false", "metadata.max.age.ms=1000"),
 	}
 	for _, pair := range pairs {
 		k, v, _ := strings.Cut(pair, "=")
@@ -76,21 +76,21 @@ func (w *javaGroup) join(name string, pairs ...string) {
 			job.Settings[k] = v
 		}
 	}
-	j, err := kafka.StartJava(w.ctx, w.t.TempDir(), job)
-	require.NoError(w.t, err)
-	w.members[name] = j
-	w.t.Cleanup(func() {
-		if w.t.Failed() {
-			w.t.Logf("--- member %s:\n%s\n%s", name, j.Tail(15), strings.Join(j.ClientLog(name, "INFO|WARN|ERROR"), "\n"))
+	j, err := kafka.StartJava(g.ctx, g.t.TempDir(), job)
+	require.NoError(g.t, err)
+	g.members[name] = j
+	g.t.Cleanup(func() {
+		if g.t.Failed() {
+			g.t.Logf("--- member %s:\n%s\n%s", name, j.Tail(15), strings.Join(j.ClientLog(name, "INFO|WARN|ERROR"), "\n"))
 		}
 		_ = j.Kill()
 	})
 }
 
 // assignedPartitions returns the partitions currently assigned to a member.
-func (w *javaGroup) assignedPartitions(name string) []string {
+func (g *javaGroup) assignedPartitions(name string) []string {
 	has := map[string]bool{}
-	for _, e := range w.members[name].Events(name, "given", "revoked", "lost") {
+	for _, e := range g.members[name].Events(name, "given", "revoked", "lost") {
 		for _, p := range e.Fields {
 			if has[p] = e.Kind == "given"; !has[p] {
 				delete(has, p)
@@ -107,16 +107,16 @@ func (w *javaGroup) assignedPartitions(name string) []string {
 
 // awaitAssignment waits until the members have disjoint assignments whose sorted sizes equal
 // want.
-func (w *javaGroup) awaitAssignment(want []int, names ...string) {
-	w.t.Helper()
-	w.waitFor("balanced assignment", func() error {
+func (g *javaGroup) awaitAssignment(want []int, names ...string) {
+	g.t.Helper()
+	g.waitFor("balanced assignment", func() error {
 		var all []string
 		var counts []int
 		for _, name := range names {
-			if broken := w.members[name].Events(name, "error"); len(broken) > 0 {
+			if broken := g.members[name].Events(name, "error"); len(broken) > 0 {
 				return fmt.Errorf("member %s failed: %v", name, broken[0].Fields)
 			}
-			owns := w.assignedPartitions(name)
+			owns := g.assignedPartitions(name)
 			all = append(all, owns...)
 			counts = append(counts, len(owns))
 		}
@@ -132,43 +132,43 @@ func (w *javaGroup) awaitAssignment(want []int, names ...string) {
 }
 
 // leave shuts a member down gracefully.
-func (w *javaGroup) leave(name string) {
-	w.t.Helper()
-	require.NoError(w.t, w.members[name].Signal(syscall.SIGTERM))
-	w.waitFor("member "+name+" ends", func() error {
-		if w.members[name].Running() {
+func (g *javaGroup) leave(name string) {
+	g.t.Helper()
+	require.NoError(g.t, g.members[name].Signal(syscall.SIGTERM))
+	g.waitFor("member "+name+" ends", func() error {
+		if g.members[name].Running() {
 			return fmt.Errorf("still running")
 		}
 		return nil
 	})
 }
 
-func (w *javaGroup) crash(name string) {
-	w.t.Helper()
-	require.NoError(w.t, w.members[name].Kill())
+func (g *javaGroup) crash(name string) {
+	g.t.Helper()
+	require.NoError(g.t, g.members[name].Kill())
 }
 
 // awaitAllConsumed waits until every produced record has been consumed and committed.
-func (w *javaGroup) awaitAllConsumed(topics ...string) {
-	w.t.Helper()
-	w.waitFor("everything is read", func() error {
+func (g *javaGroup) awaitAllConsumed(topics ...string) {
+	g.t.Helper()
+	g.waitFor("everything is read", func() error {
 		got := map[string]bool{}
-		for name, j := range w.members {
+		for name, j := range g.members {
 			for _, e := range j.Events(name, "record") {
 				got[e.Fields[0]] = true
 			}
 		}
-		if len(got) < w.values {
-			return fmt.Errorf("%d of %d values are read", len(got), w.values)
+		if len(got) < g.values {
+			return fmt.Errorf("%d of %d values are read", len(got), g.values)
 		}
 		return nil
 	})
-	w.waitFor("everything is committed", func() error {
-		ends, err := w.adm.ListEndOffsets(w.ctx, topics...)
+	g.waitFor("everything is committed", func() error {
+		ends, err := g.adm.ListEndOffsets(g.ctx, topics...)
 		if err != nil {
 			return err
 		}
-		committed, err := w.adm.FetchOffsets(w.ctx, w.group)
+		committed, err := g.adm.FetchOffsets(g.ctx, g.group)
 		if err != nil {
 			return err
 		}
@@ -184,14 +184,14 @@ func (w *javaGroup) awaitAllConsumed(topics ...string) {
 
 // checkExclusiveOwnership fails if a partition was assigned to a member while another live
 // member still owned it.
-func (w *javaGroup) checkExclusiveOwnership(dead ...string) {
-	w.t.Helper()
+func (g *javaGroup) checkExclusiveOwnership(dead ...string) {
+	g.t.Helper()
 	type change struct {
 		kafka.JavaEvent
 		partition string
 	}
 	var all []change
-	for name, j := range w.members {
+	for name, j := range g.members {
 		for _, e := range j.Events(name, "given", "revoked", "lost") {
 			for _, p := range e.Fields {
 				all = append(all, change{e, p})
@@ -213,18 +213,18 @@ func (w *javaGroup) checkExclusiveOwnership(dead ...string) {
 			continue
 		}
 		if o := owner[c.partition]; o != "" && o != c.Job && !slices.Contains(dead, o) {
-			w.t.Errorf("%s is given to %s at %s while %s has it", c.partition, c.Job, c.At, o)
+			g.t.Errorf("%s is given to %s at %s while %s has it", c.partition, c.Job, c.At, o)
 		}
 		owner[c.partition] = c.Job
 	}
 }
 
 // runGroupsTool runs kafka-consumer-groups.
-func (w *javaGroup) runGroupsTool(args ...string) string {
-	w.t.Helper()
-	res, err := JavaTool(w.ctx, kafka.ConsumerGroups, append([]string{"--bootstrap-server", w.bootstrap}, args...)...)
-	require.NoError(w.t, err)
-	require.Zero(w.t, res.Code, "%s%s", res.Stdout, res.Stderr)
+func (g *javaGroup) runGroupsTool(args ...string) string {
+	g.t.Helper()
+	res, err := JavaTool(g.ctx, kafka.ConsumerGroups, append([]string{"--bootstrap-server", g.bootstrap}, args...)...)
+	require.NoError(g.t, err)
+	require.Zero(g.t, res.Code, "%s%s", res.Stdout, res.Stderr)
 	return res.Stdout
 }
 

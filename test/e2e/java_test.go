@@ -26,46 +26,46 @@ func settings(pairs ...string) map[string]string {
 }
 
 // startJavaJobs runs Java client jobs for the duration of the test.
-func (w *fixture) startJavaJobs(jobs ...kafka.JavaJob) *kafka.Java {
-	w.t.Helper()
-	kafka.RequireJava(w.t)
-	j, err := kafka.StartJava(w.ctx, w.t.TempDir(), jobs...)
-	require.NoError(w.t, err)
-	w.t.Cleanup(func() {
-		if w.t.Failed() {
-			w.t.Logf("--- java clients:\n%s", j.Tail(15))
+func (fix *fixture) startJavaJobs(jobs ...kafka.JavaJob) *kafka.Java {
+	fix.t.Helper()
+	kafka.RequireJava(fix.t)
+	j, err := kafka.StartJava(fix.ctx, fix.t.TempDir(), jobs...)
+	require.NoError(fix.t, err)
+	fix.t.Cleanup(func() {
+		if fix.t.Failed() {
+			fix.t.Logf("--- java clients:\n%s", j.Tail(15))
 		}
-		require.NoError(w.t, j.Kill())
+		require.NoError(fix.t, j.Kill())
 	})
 	return j
 }
 
 // awaitEvents waits until a job has reported count events of a kind, and returns all such
 // events.
-func (w *fixture) awaitEvents(j *kafka.Java, job, kind string, count int) []kafka.JavaEvent {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
+func (fix *fixture) awaitEvents(j *kafka.Java, job, kind string, count int) []kafka.JavaEvent {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
 	defer cancel()
 	events, err := j.Await(ctx, job, kind, count)
-	require.NoError(w.t, err)
+	require.NoError(fix.t, err)
 	return events
 }
 
 // awaitProducer waits until a producer job completes without errors and returns its
 // acknowledgements.
-func (w *fixture) awaitProducer(j *kafka.Java, job string) []kafka.JavaEvent {
-	w.t.Helper()
-	done := w.awaitEvents(j, job, "done", 1)
-	require.Zero(w.t, done[0].Int(1), "job %s: failed writes: %v", job, j.Events(job, "failed"))
+func (fix *fixture) awaitProducer(j *kafka.Java, job string) []kafka.JavaEvent {
+	fix.t.Helper()
+	done := fix.awaitEvents(j, job, "done", 1)
+	require.Zero(fix.t, done[0].Int(1), "job %s: failed writes: %v", job, j.Events(job, "failed"))
 	return j.Events(job, "acked")
 }
 
 // awaitConsumed waits until a single-partition consumer job reaches offset and returns the
 // records it consumed.
-func (w *fixture) awaitConsumed(j *kafka.Java, job string, offset int64) []offsetValue {
-	w.t.Helper()
+func (fix *fixture) awaitConsumed(j *kafka.Java, job string, offset int64) []offsetValue {
+	fix.t.Helper()
 	var got []offsetValue
-	w.eventually(convergeTimeout, func(context.Context) error {
+	fix.eventually(convergeTimeout, func(context.Context) error {
 		if broken := j.Events(job, "error"); len(broken) > 0 {
 			return errors.New(strings.Join(broken[0].Fields, " "))
 		}
@@ -82,25 +82,25 @@ func (w *fixture) awaitConsumed(j *kafka.Java, job string, offset int64) []offse
 }
 
 // requireRecords compares two record lists and reports only the first difference.
-func (w *fixture) requireRecords(what string, want, got []offsetValue) {
-	w.t.Helper()
+func (fix *fixture) requireRecords(what string, want, got []offsetValue) {
+	fix.t.Helper()
 	for i := range min(len(want), len(got)) {
-		require.Equal(w.t, want[i], got[i], "%s, record %d of %d (want %d)", what, i, len(got), len(want))
+		require.Equal(fix.t, want[i], got[i], "%s, record %d of %d (want %d)", what, i, len(got), len(want))
 	}
-	require.Len(w.t, got, len(want), "%s", what)
+	require.Len(fix.t, got, len(want), "%s", what)
 }
 
 // checkConsumerStable fails the test if a Java consumer's log shows a metadata refresh loop,
 // metadata with a stale leader epoch, or more than maxResets offset resets and truncations after
 // startup.
-func (w *fixture) checkConsumerStable(j *kafka.Java, job string, partitions, maxResets int) {
-	w.t.Helper()
+func (fix *fixture) checkConsumerStable(j *kafka.Java, job string, partitions, maxResets int) {
+	fix.t.Helper()
 	lines := j.ClientLog(job, metadataRefreshLog)
-	w.t.Logf("job %s has refreshed its metadata %d times", job, len(lines))
-	require.LessOrEqual(w.t, len(lines), metadataRefreshesMax, "job %s refreshes its metadata in a loop", job)
-	require.Empty(w.t, j.ClientLog(job, staleEpochLog))
+	fix.t.Logf("job %s has refreshed its metadata %d times", job, len(lines))
+	require.LessOrEqual(fix.t, len(lines), metadataRefreshesMax, "job %s refreshes its metadata in a loop", job)
+	require.Empty(fix.t, j.ClientLog(job, staleEpochLog))
 	lines = j.ClientLog(job, offsetResetLog)
-	require.LessOrEqual(w.t, len(lines), partitions+maxResets, "job %s: %v", job, lines) // Each partition is reset once at startup.
+	require.LessOrEqual(fix.t, len(lines), partitions+maxResets, "job %s: %v", job, lines) // Each partition is reset once at startup.
 }
 
 // producedBatch holds the batch header fields that matter for producer state.
@@ -124,18 +124,18 @@ const (
 )
 
 // producedBatches fetches a partition's batch headers from the given offset to the log end.
-func (w *fixture) producedBatches(side *Side, topic string, partition int32, from int64) []producedBatch {
-	w.t.Helper()
-	detail, err := side.Topic(w.ctx, topic)
-	require.NoError(w.t, err)
-	end := w.endOffset(side, topic, partition)
+func (fix *fixture) producedBatches(side *Side, topic string, partition int32, from int64) []producedBatch {
+	fix.t.Helper()
+	detail, err := side.Topic(fix.ctx, topic)
+	require.NoError(fix.t, err)
+	end := fix.endOffset(side, topic, partition)
 	var out []producedBatch
 	for from < end {
-		raw, err := side.fetch(w.ctx, detail, partition, detail.Partitions[partition].Leader, from)
-		require.NoError(w.t, err)
+		raw, err := side.fetch(fix.ctx, detail, partition, detail.Partitions[partition].Leader, from)
+		require.NoError(fix.t, err)
 		batches, err := splitBatches(raw)
-		require.NoError(w.t, err)
-		require.NotEmpty(w.t, batches, "%s-%d at %d", topic, partition, from)
+		require.NoError(fix.t, err)
+		require.NotEmpty(fix.t, batches, "%s-%d at %d", topic, partition, from)
 		for _, b := range batches {
 			header := raw[:b.Size]
 			raw = raw[b.Size:]
@@ -154,14 +154,14 @@ func (w *fixture) producedBatches(side *Side, topic string, partition int32, fro
 
 // pidResetOffset returns the offset of the first control record. In a log without transactions, that
 // is the stop's MIRROR_PID_RESET.
-func (w *fixture) pidResetOffset(topic string, partition int32) int64 {
-	w.t.Helper()
-	for _, b := range w.producedBatches(w.b, topic, partition, 0) {
+func (fix *fixture) pidResetOffset(topic string, partition int32) int64 {
+	fix.t.Helper()
+	for _, b := range fix.producedBatches(fix.b, topic, partition, 0) {
 		if b.control {
 			return b.base
 		}
 	}
-	w.t.Fatalf("%s-%d has no control record", topic, partition)
+	fix.t.Fatalf("%s-%d has no control record", topic, partition)
 	return -1
 }
 

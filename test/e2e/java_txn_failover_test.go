@@ -86,9 +86,9 @@ func TestFailoverAbortsOpenJavaTransaction(t *testing.T) {
 }
 
 // awaitPosition waits until a consumer job's position equals offset.
-func (w *fixture) awaitPosition(j *kafka.Java, job string, offset int64) {
-	w.t.Helper()
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
+func (fix *fixture) awaitPosition(j *kafka.Java, job string, offset int64) {
+	fix.t.Helper()
+	require.NoError(fix.t, kafka.Poll(fix.ctx, func() error {
 		events := j.Events(job, "position")
 		if len(events) == 0 || events[len(events)-1].Int(1) != offset {
 			return fmt.Errorf("job %s is not at offset %d: %v", job, offset, events)
@@ -99,34 +99,34 @@ func (w *fixture) awaitPosition(j *kafka.Java, job string, offset int64) {
 
 // checkToolsOnStoppedTopic runs Kafka's tools on a stopped topic that holds count committed records and
 // the stop's control records. It leaves the node shut down.
-func (w *fixture) checkToolsOnStoppedTopic(topic string, count int) {
-	w.t.Helper()
-	at := w.node.Bootstrap()
-	_, err := kafka.ToolInput(w.ctx, strings.NewReader("key-a:console-1\nkey-b:console-2\n"), kafka.ConsoleProducer,
+func (fix *fixture) checkToolsOnStoppedTopic(topic string, count int) {
+	fix.t.Helper()
+	at := fix.node.Bootstrap()
+	_, err := kafka.ToolInput(fix.ctx, strings.NewReader("key-a:console-1\nkey-b:console-2\n"), kafka.ConsoleProducer,
 		"--bootstrap-server", at, "--topic", topic, "--reader-property", "parse.key=true", "--reader-property", "key.separator=:")
-	require.NoError(w.t, err)
-	res, err := w.node.JavaTool(w.ctx, kafka.VerifiableProducer, "--topic", topic, "--max-messages", "500", "--acks", "-1")
-	require.NoError(w.t, err)
-	require.Equal(w.t, 500, strings.Count(res.Stdout, `"name":"producer_send_success"`), "%.2000s", res.Stdout)
-	lines := w.readWithConsoleConsumer(at, topic, 0, committed, count+2+500)
+	require.NoError(fix.t, err)
+	res, err := fix.node.JavaTool(fix.ctx, kafka.VerifiableProducer, "--topic", topic, "--max-messages", "500", "--acks", "-1")
+	require.NoError(fix.t, err)
+	require.Equal(fix.t, 500, strings.Count(res.Stdout, `"name":"producer_send_success"`), "%.2000s", res.Stdout)
+	lines := fix.readWithConsoleConsumer(at, topic, 0, committed, count+2+500)
 	for _, line := range lines {
-		require.NotContains(w.t, line, "abort-")
-		require.NotContains(w.t, line, "open-")
+		require.NotContains(fix.t, line, "abort-")
+		require.NotContains(fix.t, line, "open-")
 	}
-	require.Contains(w.t, lines[count], "console-1")
+	require.Contains(fix.t, lines[count], "console-1")
 
-	require.NoError(w.t, w.node.Stop())
-	files := partitionFiles(w.t, w.node.DataDir(), topic+"-0", ".log")
-	dump := w.dumpBatches(files)
+	require.NoError(fix.t, fix.node.Stop())
+	files := partitionFiles(fix.t, fix.node.DataDir(), topic+"-0", ".log")
+	dump := fix.dumpBatches(files)
 	markers := slices.DeleteFunc(slices.Clone(dump), func(line string) bool {
 		return !strings.Contains(line, "endTxnMarker:") && !strings.Contains(line, "controlType:")
 	})
-	w.t.Logf("control records as kafka-dump-log shows them: %s", strings.Join(markers, " ; "))
-	require.Len(w.t, markers, 4, "COMMIT, ABORT, the ABORT of the stop, the reset")
-	require.Contains(w.t, markers[0], "endTxnMarker: COMMIT")
-	require.Contains(w.t, markers[1], "endTxnMarker: ABORT")
-	require.Contains(w.t, markers[2], "offset: 17 ")
-	require.Contains(w.t, markers[2], "endTxnMarker: ABORT")
-	require.Contains(w.t, markers[3], "offset: 18 ")
-	w.checkIndexesAndSnapshots(topic + "-0")
+	fix.t.Logf("control records as kafka-dump-log shows them: %s", strings.Join(markers, " ; "))
+	require.Len(fix.t, markers, 4, "COMMIT, ABORT, the ABORT of the stop, the reset")
+	require.Contains(fix.t, markers[0], "endTxnMarker: COMMIT")
+	require.Contains(fix.t, markers[1], "endTxnMarker: ABORT")
+	require.Contains(fix.t, markers[2], "offset: 17 ")
+	require.Contains(fix.t, markers[2], "endTxnMarker: ABORT")
+	require.Contains(fix.t, markers[3], "offset: 18 ")
+	fix.checkIndexesAndSnapshots(topic + "-0")
 }

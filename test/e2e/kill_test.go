@@ -94,23 +94,23 @@ func TestAcknowledgedWritesSurviveCrashes(t *testing.T) {
 }
 
 // runFor lets the workload run for d. Do not use it to wait for a condition.
-func (w *fixture) runFor(d time.Duration) {
-	w.t.Helper()
+func (fix *fixture) runFor(d time.Duration) {
+	fix.t.Helper()
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
-	case <-w.ctx.Done():
-		w.t.Fatal("test timed out")
+	case <-fix.ctx.Done():
+		fix.t.Fatal("test timed out")
 	}
 }
 
-func (w *fixture) allEnds(topics []string) map[string]map[int32]Ends {
-	w.t.Helper()
+func (fix *fixture) allEnds(topics []string) map[string]map[int32]Ends {
+	fix.t.Helper()
 	out := map[string]map[int32]Ends{}
 	for _, topic := range topics {
-		require.NoError(w.t, kafka.Poll(w.ctx, func() (err error) {
-			out[topic], err = w.b.TopicEnds(w.ctx, topic)
+		require.NoError(fix.t, kafka.Poll(fix.ctx, func() (err error) {
+			out[topic], err = fix.b.TopicEnds(fix.ctx, topic)
 			return err
 		}))
 	}
@@ -119,19 +119,19 @@ func (w *fixture) allEnds(topics []string) map[string]map[int32]Ends {
 
 // checkStoredOnce verifies that every acknowledged record is stored exactly once, at its
 // acknowledged offset.
-func (w *fixture) checkStoredOnce(topic string, load *Load) {
-	w.t.Helper()
+func (fix *fixture) checkStoredOnce(topic string, load *Load) {
+	fix.t.Helper()
 	places := map[string][]string{}
-	ends, err := w.b.TopicEnds(w.ctx, topic)
-	require.NoError(w.t, err)
+	ends, err := fix.b.TopicEnds(fix.ctx, topic)
+	require.NoError(fix.t, err)
 	for p := range ends {
-		for _, r := range w.readValues(w.node.Bootstrap(), topic, p, ends[p]) {
+		for _, r := range fix.readValues(fix.node.Bootstrap(), topic, p, ends[p]) {
 			places[r.value] = append(places[r.value], fmt.Sprintf("%d:%d", p, r.offset))
 		}
 	}
-	require.NotEmpty(w.t, load.Stored())
+	require.NotEmpty(fix.t, load.Stored())
 	for value, acked := range load.Stored() {
-		require.Len(w.t, acked, 1)
-		require.Equal(w.t, acked, places[value], "record %.40q: acknowledged at, stored at", value)
+		require.Len(fix.t, acked, 1)
+		require.Equal(fix.t, acked, places[value], "record %.40q: acknowledged at, stored at", value)
 	}
 }

@@ -29,8 +29,8 @@ func productDefaults() map[string]string {
 }
 
 // destinationRecordCount is the sum of a topic's log end offsets on the destination.
-func (w *fixture) destinationRecordCount(ctx context.Context, topic string) (n int64, err error) {
-	ends, err := w.b.TopicEnds(ctx, topic)
+func (fix *fixture) destinationRecordCount(ctx context.Context, topic string) (n int64, err error) {
+	ends, err := fix.b.TopicEnds(ctx, topic)
 	for _, e := range ends {
 		n += e.End
 	}
@@ -38,13 +38,13 @@ func (w *fixture) destinationRecordCount(ctx context.Context, topic string) (n i
 }
 
 // failOverAndWrite stops a topic and writes one record to each of its partitions.
-func (w *fixture) failOverAndWrite(mirror, topic string, partitions int32) {
-	w.t.Helper()
-	w.stop(mirror, topic)
-	cl, err := newProducer(w.nodes.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	require.NoError(w.t, err)
+func (fix *fixture) failOverAndWrite(mirror, topic string, partitions int32) {
+	fix.t.Helper()
+	fix.stop(mirror, topic)
+	cl, err := newProducer(fix.nodes.Bootstrap(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	require.NoError(fix.t, err)
 	defer cl.Close()
-	w.eventually(testTimeout, func(ctx context.Context) error {
+	fix.eventually(testTimeout, func(ctx context.Context) error {
 		records := make([]*kgo.Record, partitions)
 		for p := range partitions {
 			records[p] = &kgo.Record{Topic: topic, Partition: p, Value: []byte("after the failover")}

@@ -89,16 +89,16 @@ func newFixtureFor(t *testing.T, source *kafka.Cluster, opts NodeOptions) *fixtu
 }
 
 // connect creates the clients and starts the test's deadline.
-func (w *fixture) connect(timeout time.Duration) {
-	w.t.Helper()
+func (fix *fixture) connect(timeout time.Duration) {
+	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	w.t.Cleanup(cancel)
-	adm, err := client.New(kgo.SeedBrokers(strings.Split(w.bootstrap(), ",")...))
-	require.NoError(w.t, err)
-	w.t.Cleanup(adm.Close)
-	w.ctx, w.adm, w.b = ctx, adm, connectSide(w.t, "B", w.bootstrap())
-	if w.source != nil {
-		w.a = connectSide(w.t, "A", w.source.Bootstrap())
+	fix.t.Cleanup(cancel)
+	adm, err := client.New(kgo.SeedBrokers(strings.Split(fix.bootstrap(), ",")...))
+	require.NoError(fix.t, err)
+	fix.t.Cleanup(adm.Close)
+	fix.ctx, fix.adm, fix.b = ctx, adm, connectSide(fix.t, "B", fix.bootstrap())
+	if fix.source != nil {
+		fix.a = connectSide(fix.t, "A", fix.source.Bootstrap())
 	}
 }
 
@@ -111,141 +111,141 @@ func connectSide(t *testing.T, name, bootstrap string) *Side {
 }
 
 // bootstrap returns the destination's bootstrap servers.
-func (w *fixture) bootstrap() string {
-	if w.nodes != nil {
-		return w.nodes.Bootstrap()
+func (fix *fixture) bootstrap() string {
+	if fix.nodes != nil {
+		return fix.nodes.Bootstrap()
 	}
-	return w.node.Bootstrap()
+	return fix.node.Bootstrap()
 }
 
 // eventually polls check until it succeeds, and fails the test after timeout.
-func (w *fixture) eventually(timeout time.Duration, check func(context.Context) error, msgAndArgs ...any) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, timeout)
+func (fix *fixture) eventually(timeout time.Duration, check func(context.Context) error, msgAndArgs ...any) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, timeout)
 	defer cancel()
-	require.NoError(w.t, w.poll(ctx, func() error { return check(ctx) }), msgAndArgs...)
+	require.NoError(fix.t, fix.poll(ctx, func() error { return check(ctx) }), msgAndArgs...)
 }
 
 // waitFor polls check until it succeeds, and fails the test after convergeTimeout.
-func (w *fixture) waitFor(what string, check func() error) {
-	w.t.Helper()
-	w.eventually(convergeTimeout, func(context.Context) error { return check() }, what)
+func (fix *fixture) waitFor(what string, check func() error) {
+	fix.t.Helper()
+	fix.eventually(convergeTimeout, func(context.Context) error { return check() }, what)
 }
 
 // createTopic creates a source topic with key=value configs.
-func (w *fixture) createTopic(name string, partitions int32, replicas int16, configs ...string) {
-	w.t.Helper()
+func (fix *fixture) createTopic(name string, partitions int32, replicas int16, configs ...string) {
+	fix.t.Helper()
 	m := map[string]*string{}
 	for _, c := range configs {
 		k, v, _ := strings.Cut(c, "=")
 		m[k] = &v
 	}
-	_, err := w.a.Admin.CreateTopic(w.ctx, partitions, replicas, m, name)
-	require.NoError(w.t, err)
-	w.awaitSourceTopic(name, partitions)
+	_, err := fix.a.Admin.CreateTopic(fix.ctx, partitions, replicas, m, name)
+	require.NoError(fix.t, err)
+	fix.awaitSourceTopic(name, partitions)
 }
 
 // awaitSourceTopic waits until every source broker knows a topic and its leaders serve
 // it. Kafka acknowledges the creation before that.
-func (w *fixture) awaitSourceTopic(name string, partitions int32) {
-	w.t.Helper()
-	_, _, err := w.source.Leader(w.ctx, name, partitions-1)
-	require.NoError(w.t, err)
-	w.waitFor("leaders of "+name, func() error { _, err := w.a.TopicEnds(w.ctx, name); return err })
+func (fix *fixture) awaitSourceTopic(name string, partitions int32) {
+	fix.t.Helper()
+	_, _, err := fix.source.Leader(fix.ctx, name, partitions-1)
+	require.NoError(fix.t, err)
+	fix.waitFor("leaders of "+name, func() error { _, err := fix.a.TopicEnds(fix.ctx, name); return err })
 }
 
 // produceToSource produces records to a source topic.
-func (w *fixture) produceToSource(topic string, records Records) {
-	w.t.Helper()
-	require.NoError(w.t, Produce(w.ctx, w.source.Bootstrap(), topic, records))
+func (fix *fixture) produceToSource(topic string, records Records) {
+	fix.t.Helper()
+	require.NoError(fix.t, Produce(fix.ctx, fix.source.Bootstrap(), topic, records))
 }
 
 // tryMirrorsTool runs kafka-cluster-mirrors against the destination.
-func (w *fixture) tryMirrorsTool(args ...string) (kafka.Result, error) {
-	return Run(w.ctx, "kafka-cluster-mirrors", append([]string{"--bootstrap-server", w.bootstrap()}, args...)...)
+func (fix *fixture) tryMirrorsTool(args ...string) (kafka.Result, error) {
+	return Run(fix.ctx, "kafka-cluster-mirrors", append([]string{"--bootstrap-server", fix.bootstrap()}, args...)...)
 }
 
 // runMirrorsTool runs kafka-cluster-mirrors, requires success and returns its output.
-func (w *fixture) runMirrorsTool(args ...string) string {
-	w.t.Helper()
-	res, err := w.tryMirrorsTool(args...)
-	require.NoError(w.t, err)
-	require.Zero(w.t, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
+func (fix *fixture) runMirrorsTool(args ...string) string {
+	fix.t.Helper()
+	res, err := fix.tryMirrorsTool(args...)
+	require.NoError(fix.t, err)
+	require.Zero(fix.t, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
 	return strings.TrimRight(res.Stdout, "\n")
 }
 
 // runExpectingError runs kafka-cluster-mirrors and requires exit code 1 with text on standard
 // error.
-func (w *fixture) runExpectingError(text string, args ...string) {
-	w.t.Helper()
-	res, err := w.tryMirrorsTool(args...)
-	require.NoError(w.t, err)
-	require.Equal(w.t, 1, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
-	require.Contains(w.t, res.Stderr, text, "%v", args)
+func (fix *fixture) runExpectingError(text string, args ...string) {
+	fix.t.Helper()
+	res, err := fix.tryMirrorsTool(args...)
+	require.NoError(fix.t, err)
+	require.Equal(fix.t, 1, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
+	require.Contains(fix.t, res.Stderr, text, "%v", args)
 }
 
 // writeMirrorConfig writes a mirror's properties file and returns its path.
-func (w *fixture) writeMirrorConfig(lines ...string) string {
-	w.t.Helper()
-	file := filepath.Join(w.t.TempDir(), "mirror.properties")
-	require.NoError(w.t, os.WriteFile(file, []byte(strings.Join(lines, "\n")+"\n"), 0o644))
+func (fix *fixture) writeMirrorConfig(lines ...string) string {
+	fix.t.Helper()
+	file := filepath.Join(fix.t.TempDir(), "mirror.properties")
+	require.NoError(fix.t, os.WriteFile(file, []byte(strings.Join(lines, "\n")+"\n"), 0o644))
 	return file
 }
 
 // createMirror creates a mirror of the source with additional key=value configs.
-func (w *fixture) createMirror(mirror string, lines ...string) {
-	w.t.Helper()
-	file := w.writeMirrorConfig(append([]string{"bootstrap.servers=" + w.source.Bootstrap()}, lines...)...)
-	require.Equal(w.t, "Created mirror "+mirror, w.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", file))
+func (fix *fixture) createMirror(mirror string, lines ...string) {
+	fix.t.Helper()
+	file := fix.writeMirrorConfig(append([]string{"bootstrap.servers=" + fix.source.Bootstrap()}, lines...)...)
+	require.Equal(fix.t, "Created mirror "+mirror, fix.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", file))
 }
 
 // start starts topics and waits until all their partitions are MIRRORING.
-func (w *fixture) start(mirror string, topics ...string) {
-	w.t.Helper()
-	out := w.runMirrorsTool("--start", "--mirror", mirror, "--topics", strings.Join(topics, ","))
-	require.Contains(w.t, out, fmt.Sprintf("Started %d mirror topic(s) in mirror %s: [", len(topics), mirror))
-	w.awaitState(mirror, "MIRRORING", topics...)
+func (fix *fixture) start(mirror string, topics ...string) {
+	fix.t.Helper()
+	out := fix.runMirrorsTool("--start", "--mirror", mirror, "--topics", strings.Join(topics, ","))
+	require.Contains(fix.t, out, fmt.Sprintf("Started %d mirror topic(s) in mirror %s: [", len(topics), mirror))
+	fix.awaitState(mirror, "MIRRORING", topics...)
 }
 
 // stop fails a topic over and waits until all its partitions are STOPPED.
-func (w *fixture) stop(mirror, topic string) {
-	w.t.Helper()
-	w.runMirrorsTool("--stop", "--mirror", mirror, "--topics", topic)
-	w.awaitState(mirror, "STOPPED", topic)
+func (fix *fixture) stop(mirror, topic string) {
+	fix.t.Helper()
+	fix.runMirrorsTool("--stop", "--mirror", mirror, "--topics", topic)
+	fix.awaitState(mirror, "STOPPED", topic)
 }
 
-func (w *fixture) awaitState(mirror, state string, topics ...string) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
+func (fix *fixture) awaitState(mirror, state string, topics ...string) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
 	defer cancel()
-	require.NoError(w.t, AwaitStates(ctx, w.adm, mirror, topics, 0, state))
+	require.NoError(fix.t, AwaitStates(ctx, fix.adm, mirror, topics, 0, state))
 }
 
 // awaitEqual waits until the topics are identical on both clusters. It retries if a leader
 // moves during the comparison.
-func (w *fixture) awaitEqual(topics ...string) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
+func (fix *fixture) awaitEqual(topics ...string) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
 	defer cancel()
 	for {
-		err := AwaitEqual(ctx, w.a, w.b, topics...)
+		err := AwaitEqual(ctx, fix.a, fix.b, topics...)
 		if moved := (*kerr.Error)(nil); errors.As(err, &moved) && moved.Retriable && ctx.Err() == nil {
-			w.runFor(100 * time.Millisecond)
+			fix.runFor(100 * time.Millisecond)
 			continue
 		}
-		require.NoError(w.t, err)
+		require.NoError(fix.t, err)
 		return
 	}
 }
 
 // topicConfig returns a topic's effective config value and whether it has one.
-func (w *fixture) topicConfig(side *Side, topic, key string) (string, bool) {
-	w.t.Helper()
-	rc, err := side.Admin.DescribeTopicConfigs(w.ctx, topic)
-	require.NoError(w.t, err)
+func (fix *fixture) topicConfig(side *Side, topic, key string) (string, bool) {
+	fix.t.Helper()
+	rc, err := side.Admin.DescribeTopicConfigs(fix.ctx, topic)
+	require.NoError(fix.t, err)
 	r, err := rc.On(topic, nil)
-	require.NoError(w.t, err)
-	require.NoError(w.t, r.Err)
+	require.NoError(fix.t, err)
+	require.NoError(fix.t, r.Err)
 	for _, c := range r.Configs {
 		if c.Key == key && c.Value != nil {
 			return *c.Value, true
@@ -254,19 +254,19 @@ func (w *fixture) topicConfig(side *Side, topic, key string) (string, bool) {
 	return "", false
 }
 
-func (w *fixture) endOffset(side *Side, topic string, partition int32) int64 {
-	w.t.Helper()
-	ends, err := side.TopicEnds(w.ctx, topic)
-	require.NoError(w.t, err)
+func (fix *fixture) endOffset(side *Side, topic string, partition int32) int64 {
+	fix.t.Helper()
+	ends, err := side.TopicEnds(fix.ctx, topic)
+	require.NoError(fix.t, err)
 	return ends[partition].End
 }
 
 // deleteRecords advances the log start offset of a source partition.
-func (w *fixture) deleteRecords(topic string, partition int32, before int64) {
-	w.t.Helper()
+func (fix *fixture) deleteRecords(topic string, partition int32, before int64) {
+	fix.t.Helper()
 	var offsets kadm.Offsets
 	offsets.AddOffset(topic, partition, before, -1)
-	res, err := w.a.Admin.DeleteRecords(w.ctx, offsets)
-	require.NoError(w.t, err)
-	require.NoError(w.t, res.Error())
+	res, err := fix.a.Admin.DeleteRecords(fix.ctx, offsets)
+	require.NoError(fix.t, err)
+	require.NoError(fix.t, res.Error())
 }

@@ -50,38 +50,38 @@ func NewPeerNetwork(targets map[int]string) (*PeerNetwork, error) {
 }
 
 // Addr returns the address at which peers reach a node.
-func (c *PeerNetwork) Addr(node int) string { return c.proxies[node].Addr() }
+func (pn *PeerNetwork) Addr(node int) string { return pn.proxies[node].Addr() }
 
 // Isolate blocks all traffic between a node and its peers.
-func (c *PeerNetwork) Isolate(node int) { c.setIsolated(node, true) }
+func (pn *PeerNetwork) Isolate(node int) { pn.setIsolated(node, true) }
 
 // Reconnect unblocks a node's traffic.
-func (c *PeerNetwork) Reconnect(node int) { c.setIsolated(node, false) }
+func (pn *PeerNetwork) Reconnect(node int) { pn.setIsolated(node, false) }
 
-func (c *PeerNetwork) setIsolated(node int, isolated bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.isolated[node] = isolated
-	close(c.changed)
-	c.changed = make(chan struct{})
+func (pn *PeerNetwork) setIsolated(node int, isolated bool) {
+	pn.mu.Lock()
+	defer pn.mu.Unlock()
+	pn.isolated[node] = isolated
+	close(pn.changed)
+	pn.changed = make(chan struct{})
 }
 
 // Close stops all proxies. It is idempotent.
-func (c *PeerNetwork) Close() {
-	for id := range c.proxies {
-		c.Reconnect(id)
+func (pn *PeerNetwork) Close() {
+	for id := range pn.proxies {
+		pn.Reconnect(id)
 	}
-	for _, p := range c.proxies {
+	for _, p := range pn.proxies {
 		p.Close()
 	}
 }
 
 // awaitLink blocks while either node is isolated.
-func (c *PeerNetwork) awaitLink(a, b int) {
+func (pn *PeerNetwork) awaitLink(a, b int) {
 	for {
-		c.mu.Lock()
-		blocked, changed := c.isolated[a] || c.isolated[b], c.changed
-		c.mu.Unlock()
+		pn.mu.Lock()
+		blocked, changed := pn.isolated[a] || pn.isolated[b], pn.changed
+		pn.mu.Unlock()
 		if !blocked {
 			return
 		}
@@ -89,8 +89,8 @@ func (c *PeerNetwork) awaitLink(a, b int) {
 	}
 }
 
-func (c *PeerNetwork) serve(p *proxy.Server, client net.Conn, node int, target string) {
-	c.awaitLink(node, node)
+func (pn *PeerNetwork) serve(p *proxy.Server, client net.Conn, node int, target string) {
+	pn.awaitLink(node, node)
 	var peer atomic.Int64 // zero until the connecting node has identified itself
 	copyStream := func(dst net.Conn, src io.Reader) {
 		defer dst.Close()
@@ -98,7 +98,7 @@ func (c *PeerNetwork) serve(p *proxy.Server, client net.Conn, node int, target s
 		for {
 			n, readErr := src.Read(buf)
 			if n > 0 {
-				c.awaitLink(node, int(peer.Load()))
+				pn.awaitLink(node, int(peer.Load()))
 			}
 			if _, err := dst.Write(buf[:n]); err != nil || readErr != nil {
 				return

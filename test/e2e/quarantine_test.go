@@ -17,19 +17,19 @@ import (
 )
 
 // runQuarantineTool runs kagami quarantine and requires an exit code.
-func (w *fixture) runQuarantineTool(bootstrap string, code int, args ...string) kafka.Result {
-	w.t.Helper()
-	res, err := Run(w.ctx, "kagami", append([]string{"quarantine", "--bootstrap-server", bootstrap}, args...)...)
-	require.NoError(w.t, err)
-	require.Equal(w.t, code, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
+func (fix *fixture) runQuarantineTool(bootstrap string, code int, args ...string) kafka.Result {
+	fix.t.Helper()
+	res, err := Run(fix.ctx, "kagami", append([]string{"quarantine", "--bootstrap-server", bootstrap}, args...)...)
+	require.NoError(fix.t, err)
+	require.Equal(fix.t, code, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
 	return res
 }
 
 // awaitLogStart waits until the log start of partition 0 on B is at least offset.
-func (w *fixture) awaitLogStart(topic string, offset int64) {
-	w.t.Helper()
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error {
-		ends, err := w.b.TopicEnds(w.ctx, topic)
+func (fix *fixture) awaitLogStart(topic string, offset int64) {
+	fix.t.Helper()
+	require.NoError(fix.t, kafka.Poll(fix.ctx, func() error {
+		ends, err := fix.b.TopicEnds(fix.ctx, topic)
 		if err == nil && ends[0].Start < offset {
 			err = fmt.Errorf("%s starts at %d", topic, ends[0].Start)
 		}
@@ -38,14 +38,14 @@ func (w *fixture) awaitLogStart(topic string, offset int64) {
 }
 
 // committedContent reads count committed records, without their offsets.
-func (w *fixture) committedContent(bootstrap, topic string, count int) (out []kgo.Record) {
-	w.t.Helper()
+func (fix *fixture) committedContent(bootstrap, topic string, count int) (out []kgo.Record) {
+	fix.t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
-	require.NoError(w.t, err)
+	require.NoError(fix.t, err)
 	defer cl.Close()
 	for len(out) < count {
-		fetches := cl.PollFetches(w.ctx)
-		require.NoError(w.t, fetches.Err())
+		fetches := cl.PollFetches(fix.ctx)
+		require.NoError(fix.t, fetches.Err())
 		for _, r := range fetches.Records() {
 			out = append(out, kgo.Record{Key: r.Key, Value: r.Value, Headers: r.Headers, Timestamp: r.Timestamp})
 		}

@@ -41,41 +41,41 @@ func newResponseDropper(tb testing.TB) *responseDropper {
 }
 
 // dropNext drops the next count responses for a client and API key.
-func (p *responseDropper) dropNext(client string, key int16, count int) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.armed[requestKind{client, key}] = count
+func (d *responseDropper) dropNext(client string, key int16, count int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.armed[requestKind{client, key}] = count
 }
 
 // droppedCount returns how many responses have been dropped.
-func (p *responseDropper) droppedCount(client string, key int16) int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.lost[requestKind{client, key}]
+func (d *responseDropper) droppedCount(client string, key int16) int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.lost[requestKind{client, key}]
 }
 
-func (p *responseDropper) claimDrop(a requestKind) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.armed[a] == 0 {
+func (d *responseDropper) claimDrop(a requestKind) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.armed[a] == 0 {
 		return false
 	}
-	p.armed[a]--
-	p.lost[a]++
+	d.armed[a]--
+	d.lost[a]++
 	return true
 }
 
-func (p *responseDropper) serve(target string) {
-	p.Serve(func(client net.Conn) {
+func (d *responseDropper) serve(target string) {
+	d.Serve(func(client net.Conn) {
 		var inFlight sync.Map // request kinds by correlation id
-		p.Forward(client, target, copyFrames(func(request []byte) bool {
+		d.Forward(client, target, copyFrames(func(request []byte) bool {
 			if correlation, kind, ok := parseRequestHeader(request); ok {
 				inFlight.Store(correlation, kind)
 			}
 			return true
 		}), copyFrames(func(response []byte) bool {
 			kind, ok := inFlight.LoadAndDelete(binary.BigEndian.Uint32(response[4:]))
-			return !ok || !p.claimDrop(kind.(requestKind))
+			return !ok || !d.claimDrop(kind.(requestKind))
 		}))
 	})
 }

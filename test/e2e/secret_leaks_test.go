@@ -70,28 +70,28 @@ type leakFixture struct {
 
 // newSecret generates and registers a secret. It contains characters that encodings escape, and
 // is ASCII because properties files are Latin-1.
-func (w *leakFixture) newSecret(name string) string {
-	s := fmt.Sprintf("%s&s3cret/%d+x=~", strings.ReplaceAll(name, " ", "-"), 1000+len(w.secrets))
-	w.secrets[name] = s
+func (f *leakFixture) newSecret(name string) string {
+	s := fmt.Sprintf("%s&s3cret/%d+x=~", strings.ReplaceAll(name, " ", "-"), 1000+len(f.secrets))
+	f.secrets[name] = s
 	return s
 }
 
-func (w *leakFixture) path(name string) string { return filepath.Join(w.dir, name) }
+func (f *leakFixture) path(name string) string { return filepath.Join(f.dir, name) }
 
-func (w *leakFixture) writeFile(name, text string) string {
-	w.t.Helper()
-	require.NoError(w.t, os.WriteFile(w.path(name), []byte(text), 0o600))
-	return w.path(name)
+func (f *leakFixture) writeFile(name, text string) string {
+	f.t.Helper()
+	require.NoError(f.t, os.WriteFile(f.path(name), []byte(text), 0o600))
+	return f.path(name)
 }
 
 // registerKey registers a PEM private key as a secret, both as raw bytes and line by line.
-func (w *leakFixture) registerKey(name string, text []byte) {
+func (f *leakFixture) registerKey(name string, text []byte) {
 	block, _ := pem.Decode(text)
-	require.NotNil(w.t, block)
-	w.secrets[name] = string(block.Bytes[len(block.Bytes)-60:])
+	require.NotNil(f.t, block)
+	f.secrets[name] = string(block.Bytes[len(block.Bytes)-60:])
 	for i, line := range strings.Split(string(pem.EncodeToMemory(block)), "\n")[2:] { // The first base64 line mostly encodes the key type.
 		if len(line) > 20 && !strings.HasPrefix(line, "-") {
-			w.secrets[fmt.Sprint(name, ", line ", i)] = line
+			f.secrets[fmt.Sprint(name, ", line ", i)] = line
 		}
 	}
 }
@@ -173,43 +173,43 @@ func TestNoOutputContainsSecrets(t *testing.T) {
 }
 
 // checkNoLeaks scans all captured output and the data directories for secrets.
-func (w *leakFixture) checkNoLeaks() {
-	w.t.Helper()
-	everywhere := maps.Clone(w.secrets)
-	maps.Copy(everywhere, w.misplaced)
-	scanner, own := leak.New(w.t, everywhere), leak.New(w.t, w.secrets)
-	output := w.capturedOutput()
-	require.Subset(w.t, slices.Collect(maps.Keys(output)), []string{"responses", "pages", "tools", "log of src", "log of dst"})
+func (f *leakFixture) checkNoLeaks() {
+	f.t.Helper()
+	everywhere := maps.Clone(f.secrets)
+	maps.Copy(everywhere, f.misplaced)
+	scanner, own := leak.New(f.t, everywhere), leak.New(f.t, f.secrets)
+	output := f.capturedOutput()
+	require.Subset(f.t, slices.Collect(maps.Keys(output)), []string{"responses", "pages", "tools", "log of src", "log of dst"})
 	for who, b := range output {
 		h := scanner
 		if who == "responses" {
 			h = own
 		}
 		for _, found := range h.Find(b) {
-			w.t.Errorf("%s: %s", who, found)
+			f.t.Errorf("%s: %s", who, found)
 		}
-		require.Contains(w.t, string(b), leakMarker, "%s: the marker is missing, so the output was not captured", who)
-		w.t.Logf("%s: %d bytes", who, len(b))
+		require.Contains(f.t, string(b), leakMarker, "%s: the marker is missing, so the output was not captured", who)
+		f.t.Logf("%s: %d bytes", who, len(b))
 	}
-	for path, found := range scanner.ScanDir(w.t, w.dst.DataDir()) {
-		w.t.Errorf("%s: %s", path, found)
+	for path, found := range scanner.ScanDir(f.t, f.dst.DataDir()) {
+		f.t.Errorf("%s: %s", path, found)
 	}
-	for path, found := range scanner.ScanDir(w.t, w.src.DataDir()) {
-		w.t.Errorf("%s: %s", path, found)
+	for path, found := range scanner.ScanDir(f.t, f.src.DataDir()) {
+		f.t.Errorf("%s: %s", path, found)
 	}
-	require.NotEmpty(w.t, own.ScanDir(w.t, w.dir), "the scanner must find the secrets in the config files")
+	require.NotEmpty(f.t, own.ScanDir(f.t, f.dir), "the scanner must find the secrets in the config files")
 }
 
 // authenticate authenticates with valid and invalid credentials for every mechanism.
-func (w *leakFixture) authenticate() {
-	w.t.Helper()
-	wrong := w.newSecret("a wrong password")
-	good, ended := w.sign("svc", time.Hour), w.sign("svc", -time.Hour)
+func (f *leakFixture) authenticate() {
+	f.t.Helper()
+	wrong := f.newSecret("a wrong password")
+	good, ended := f.sign("svc", time.Hour), f.sign("svc", -time.Hour)
 	forged := good[:len(good)-12] + "AAAAAAAAAAAA"
-	w.secrets["token"], w.secrets["expired token"] = good[len(good)-40:], ended[len(ended)-40:]
-	w.secrets["forged token"] = forged[len(forged)-40:]
-	junk := w.newSecret("malformed token")
-	admin, first := w.secrets["password of admin"], w.secrets["password of first"]
+	f.secrets["token"], f.secrets["expired token"] = good[len(good)-40:], ended[len(ended)-40:]
+	f.secrets["forged token"] = forged[len(forged)-40:]
+	junk := f.newSecret("malformed token")
+	admin, first := f.secrets["password of admin"], f.secrets["password of first"]
 	token := func(t string) kgo.Opt { return kgo.SASL(oauth.Auth{Token: t}.AsMechanism()) }
 	for name, c := range map[string]struct {
 		opt kgo.Opt
@@ -225,62 +225,62 @@ func (w *leakFixture) authenticate() {
 		"token":       {token(good), true}, "ended": {token(ended), false}, "forged": {token(forged), false}, "junk": {token(junk), false},
 		"with extensions": {kgo.SASL(oauth.Auth{Token: good, Extensions: map[string]string{"auth": "x"}}.AsMechanism()), false},
 	} {
-		for address, config := range map[string]*tls.Config{w.clear: nil, w.secure: w.tls} {
-			ctx, cancel := context.WithTimeout(w.ctx, 20*time.Second)
-			err := w.client(address, config, c.opt).Ping(ctx)
+		for address, config := range map[string]*tls.Config{f.clear: nil, f.secure: f.tls} {
+			ctx, cancel := context.WithTimeout(f.ctx, 20*time.Second)
+			err := f.client(address, config, c.opt).Ping(ctx)
 			cancel()
-			require.Equal(w.t, c.ok, err == nil, "%s: %v", name, err)
+			require.Equal(f.t, c.ok, err == nil, "%s: %v", name, err)
 		}
 	}
-	w.sendMalformed(wrong)
+	f.sendMalformed(wrong)
 }
 
 // sendMalformed sends HTTP and malformed frames that contain a secret to the Kafka listeners.
-func (w *leakFixture) sendMalformed(wrong string) {
-	w.t.Helper()
+func (f *leakFixture) sendMalformed(wrong string) {
+	f.t.Helper()
 	for _, text := range []string{
 		"GET /?password=" + url.QueryEscape(wrong) + " HTTP/1.1\r\nHost: x\r\nAuthorization: Basic " + base64.StdEncoding.EncodeToString([]byte("u:"+wrong)) + "\r\n\r\n",
 		"\x00\x00\x00\x40" + wrong, "\x00\x11\x00\x00\x00\x00\x00\x01" + wrong,
 	} {
-		for _, address := range []string{w.dst.Bootstrap(), w.clear, w.secure} {
-			c, err := w.dial("responses", nil)(w.ctx, "tcp", address)
-			require.NoError(w.t, err)
+		for _, address := range []string{f.dst.Bootstrap(), f.clear, f.secure} {
+			c, err := f.dial("responses", nil)(f.ctx, "tcp", address)
+			require.NoError(f.t, err)
 			_, err = io.WriteString(c, text)
-			require.NoError(w.t, errors.Join(err, c.SetReadDeadline(time.Now().Add(300*time.Millisecond))))
+			require.NoError(f.t, errors.Join(err, c.SetReadDeadline(time.Now().Add(300*time.Millisecond))))
 			_, _ = io.ReadAll(c) // Read until EOF or the deadline.
-			require.NoError(w.t, c.Close())
+			require.NoError(f.t, c.Close())
 		}
 	}
 }
 
 // createMirrors creates mirrors with valid and invalid credentials.
-func (w *leakFixture) createMirrors() {
-	w.t.Helper()
-	source := kadm.NewClient(w.client(w.src.Bootstrap(), nil))
-	_, err := source.CreateTopic(w.ctx, 1, 1, nil, leakMarker)
-	require.NoError(w.t, err)
-	adm := client.Wrap(w.client(w.dst.Bootstrap(), nil))
-	clientSecret := w.newSecret("client secret")
+func (f *leakFixture) createMirrors() {
+	f.t.Helper()
+	source := kadm.NewClient(f.client(f.src.Bootstrap(), nil))
+	_, err := source.CreateTopic(f.ctx, 1, 1, nil, leakMarker)
+	require.NoError(f.t, err)
+	adm := client.Wrap(f.client(f.dst.Bootstrap(), nil))
+	clientSecret := f.newSecret("client secret")
 	endpoint := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { // The endpoint echoes the credentials.
 		user, password, _ := r.BasicAuth()
 		body, _ := io.ReadAll(r.Body)
 		if user == "talkative" {
 			rw.WriteHeader(http.StatusUnauthorized)
 		}
-		fmt.Fprintf(rw, `{"error":"invalid_client","error_description":"no %s %s %s %s","access_token":%q,"expires_in":60}`, user, password, r.Header.Get("Authorization"), body, w.secrets["forged token"])
+		fmt.Fprintf(rw, `{"error":"invalid_client","error_description":"no %s %s %s %s","access_token":%q,"expires_in":60}`, user, password, r.Header.Get("Authorization"), body, f.secrets["forged token"])
 	}))
 	defer endpoint.Close()
-	base := map[string]string{"bootstrap.servers": w.srcClear, "security.protocol": "SASL_PLAINTEXT"}
+	base := map[string]string{"bootstrap.servers": f.srcClear, "security.protocol": "SASL_PLAINTEXT"}
 	credentials := func(module, options string) string { return module + " required " + options + ";" }
-	keyPair := pki.SelfSigned(w.t, pki.NewAuthority(w.t).Cert.Subject).PEM(w.t)
-	w.registerKey("key of the mirror", keyPair)
+	keyPair := pki.SelfSigned(f.t, pki.NewAuthority(f.t).Cert.Subject).PEM(f.t)
+	f.registerKey("key of the mirror", keyPair)
 	key, chain, _ := strings.Cut(string(keyPair), "-----BEGIN CERTIFICATE")
-	storePassword := w.newSecret("password of a store")
-	store := w.writeFile("broken.jks", "this is no store")
+	storePassword := f.newSecret("password of a store")
+	store := f.writeFile("broken.jks", "this is no store")
 	for name, more := range map[string]map[string]string{
-		leakMarker:    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+w.secrets["password of mirror"]+`"`)},
-		"wrong":       {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+w.newSecret("wrong password of a mirror")+`"`)},
-		"scram":       {"sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": credentials(scramModule, `username="mirror" password="`+w.newSecret("wrong scram of a mirror")+`"`)},
+		leakMarker:    {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+f.secrets["password of mirror"]+`"`)},
+		"wrong":       {"sasl.mechanism": "PLAIN", "sasl.jaas.config": credentials(plainModule, `username="mirror" password="`+f.newSecret("wrong password of a mirror")+`"`)},
+		"scram":       {"sasl.mechanism": "SCRAM-SHA-512", "sasl.jaas.config": credentials(scramModule, `username="mirror" password="`+f.newSecret("wrong scram of a mirror")+`"`)},
 		"oauth":       {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": credentials(oauthModule, `clientId="quiet" clientSecret="`+clientSecret+`"`)},
 		"talkative":   {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": endpoint.URL, "sasl.jaas.config": credentials(oauthModule, `clientId="talkative" clientSecret="`+clientSecret+`"`)},
 		"no login":    {"sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": "http://127.0.0.1:1/token", "sasl.jaas.config": credentials(oauthModule, `clientId="c" clientSecret="`+clientSecret+`"`)},
@@ -294,10 +294,10 @@ func (w *leakFixture) createMirrors() {
 		for k, v := range more {
 			configs[k] = &v
 		}
-		require.NoError(w.t, adm.CreateClusterMirror(w.ctx, strings.ReplaceAll(name, " ", "-"), configs), name)
+		require.NoError(f.t, adm.CreateClusterMirror(f.ctx, strings.ReplaceAll(name, " ", "-"), configs), name)
 	}
 	// Validation errors must not quote the secret.
-	bad := w.newSecret("password of a bad login")
+	bad := f.newSecret("password of a bad login")
 	for name, more := range map[string]map[string]string{
 		"unfinished": {"sasl.mechanism": "PLAIN", "sasl.jaas.config": plainModule + ` required username="u" password="` + bad},
 		"no module":  {"sasl.mechanism": "PLAIN", "sasl.jaas.config": bad},
@@ -317,15 +317,15 @@ func (w *leakFixture) createMirrors() {
 		for k, v := range more {
 			configs[k] = &v
 		}
-		require.Error(w.t, adm.CreateClusterMirror(w.ctx, "bad", configs), name)
+		require.Error(f.t, adm.CreateClusterMirror(f.ctx, "bad", configs), name)
 	}
-	details, err := source.ListTopics(w.ctx, leakMarker)
-	require.NoError(w.t, err)
+	details, err := source.ListTopics(f.ctx, leakMarker)
+	require.NoError(f.t, err)
 	opts := client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{leakMarker: {ID: messages.TopicID(details[leakMarker].ID), Partitions: 1}}}
-	res, err := adm.StartMirrorTopics(w.ctx, leakMarker, []string{leakMarker}, opts)
-	require.NoError(w.t, errors.Join(err, res.Err()))
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error { // Wait until the valid mirror runs and the others have failed.
-		log := w.dst.Process().Log()
+	res, err := adm.StartMirrorTopics(f.ctx, leakMarker, []string{leakMarker}, opts)
+	require.NoError(f.t, errors.Join(err, res.Err()))
+	require.NoError(f.t, kafka.Poll(f.ctx, func() error { // Wait until the valid mirror runs and the others have failed.
+		log := f.dst.Process().Log()
 		for _, mirror := range []string{"wrong", "scram", "oauth", "talkative", "no-login", "store", "certificate"} {
 			if !slices.ContainsFunc(strings.Split(log, "\n"), func(line string) bool {
 				return strings.Contains(line, `"mirror": "`+mirror+`"`) && strings.Contains(line, "error")
@@ -333,7 +333,7 @@ func (w *leakFixture) createMirrors() {
 				return fmt.Errorf("mirror %s hasn't failed yet", mirror)
 			}
 		}
-		d, err := adm.DescribeClusterMirrors(w.ctx, []string{leakMarker}, client.DescribeOptions{})
+		d, err := adm.DescribeClusterMirrors(f.ctx, []string{leakMarker}, client.DescribeOptions{})
 		if err == nil && (len(d.Mirrors[leakMarker].Partitions) != 1 || d.Mirrors[leakMarker].Partitions[0].State != messages.StateMirroring.String()) {
 			err = fmt.Errorf("%+v", d.Mirrors)
 		}
@@ -342,11 +342,11 @@ func (w *leakFixture) createMirrors() {
 }
 
 // alterConfigs sends valid and invalid config changes that contain passwords.
-func (w *leakFixture) alterConfigs() {
-	w.t.Helper()
-	cl := w.client(w.secure, w.tls, kgo.SASL(plain.Auth{User: "admin", Pass: w.secrets["password of admin"]}.AsMechanism()))
-	secret, misplaced := w.newSecret("password of a change"), "misplaced-s3cret/4711"
-	w.misplaced["misplaced secret"] = misplaced
+func (f *leakFixture) alterConfigs() {
+	f.t.Helper()
+	cl := f.client(f.secure, f.tls, kgo.SASL(plain.Auth{User: "admin", Pass: f.secrets["password of admin"]}.AsMechanism()))
+	secret, misplaced := f.newSecret("password of a change"), "misplaced-s3cret/4711"
+	f.misplaced["misplaced secret"] = misplaced
 	mirror := kmsg.ConfigResourceType(messages.ResourceClusterMirror)
 	for _, c := range []struct {
 		kind       kmsg.ConfigResourceType
@@ -369,14 +369,14 @@ func (w *leakFixture) alterConfigs() {
 		for op := range kmsg.IncrementalAlterConfigOp(4) { // set, delete, append, subtract
 			r.Configs = []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: c.key, Op: op, Value: &c.value}}
 			one.Resources = []kmsg.IncrementalAlterConfigsRequestResource{r}
-			_, err := one.RequestWith(w.ctx, cl)
-			require.NoError(w.t, err)
+			_, err := one.RequestWith(f.ctx, cl)
+			require.NoError(f.t, err)
 		}
 		replace := kmsg.NewPtrAlterConfigsRequest()
 		replace.ValidateOnly = c.name == leakMarker
 		replace.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: c.kind, ResourceName: c.name, Configs: []kmsg.AlterConfigsRequestResourceConfig{{Name: c.key, Value: &c.value}}}}
-		_, err := replace.RequestWith(w.ctx, cl)
-		require.NoError(w.t, err)
+		_, err := replace.RequestWith(f.ctx, cl)
+		require.NoError(f.t, err)
 	}
 	for _, kind := range []kmsg.ConfigResourceType{mirror, kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeTopic} {
 		req := kmsg.NewPtrDescribeConfigsRequest()
@@ -384,19 +384,19 @@ func (w *leakFixture) alterConfigs() {
 		for _, name := range []string{leakMarker, "store", "certificate", "oauth", "1", ""} {
 			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kind, ResourceName: name})
 		}
-		_, err := req.RequestWith(w.ctx, cl)
-		require.NoError(w.t, err)
+		_, err := req.RequestWith(f.ctx, cl)
+		require.NoError(f.t, err)
 	}
 }
 
 // createSCRAMUsers creates SCRAM users and registers their derived keys as secrets.
-func (w *leakFixture) createSCRAMUsers() {
-	w.t.Helper()
-	cl := w.client(w.clear, nil, kgo.SASL(scram.Auth{User: "first", Pass: w.secrets["password of first"]}.AsSha512Mechanism()))
-	password, salt := w.newSecret("password of a scram user"), []byte("salt-for-the-test")
+func (f *leakFixture) createSCRAMUsers() {
+	f.t.Helper()
+	cl := f.client(f.clear, nil, kgo.SASL(scram.Auth{User: "first", Pass: f.secrets["password of first"]}.AsSha512Mechanism()))
+	password, salt := f.newSecret("password of a scram user"), []byte("salt-for-the-test")
 	for mechanism, h := range map[int8]func() hash.Hash{1: sha256.New, 2: sha512.New} {
 		salted, err := pbkdf2.Key(h, password, salt, 4096, h().Size())
-		require.NoError(w.t, err)
+		require.NoError(f.t, err)
 		mac := func(text string) []byte {
 			m := hmac.New(h, salted)
 			m.Write([]byte(text))
@@ -405,7 +405,7 @@ func (w *leakFixture) createSCRAMUsers() {
 		stored := h()
 		stored.Write(mac("Client Key"))
 		for name, b := range map[string][]byte{"salted password": salted, "client key": mac("Client Key"), "stored key": stored.Sum(nil), "server key": mac("Server Key")} {
-			w.secrets[fmt.Sprint(name, " ", mechanism)] = string(b)
+			f.secrets[fmt.Sprint(name, " ", mechanism)] = string(b)
 		}
 		for _, iterations := range []int32{4096, 1, 99999} {
 			req := kmsg.NewPtrAlterUserSCRAMCredentialsRequest()
@@ -414,89 +414,89 @@ func (w *leakFixture) createSCRAMUsers() {
 				{Name: "", Mechanism: mechanism, Iterations: iterations, Salt: salt, SaltedPassword: salted},
 				{Name: "short", Mechanism: 9, Iterations: iterations, Salt: salt, SaltedPassword: salted},
 			}
-			_, err := req.RequestWith(w.ctx, cl)
-			require.NoError(w.t, err)
+			_, err := req.RequestWith(f.ctx, cl)
+			require.NoError(f.t, err)
 		}
 	}
-	user := w.client(w.secure, w.tls, kgo.SASL(scram.Auth{User: leakMarker, Pass: password}.AsSha256Mechanism()))
-	require.NoError(w.t, user.Ping(w.ctx))
-	_, err := kmsg.NewPtrDescribeUserSCRAMCredentialsRequest().RequestWith(w.ctx, cl)
-	require.NoError(w.t, err)
+	user := f.client(f.secure, f.tls, kgo.SASL(scram.Auth{User: leakMarker, Pass: password}.AsSha256Mechanism()))
+	require.NoError(f.t, user.Ping(f.ctx))
+	_, err := kmsg.NewPtrDescribeUserSCRAMCredentialsRequest().RequestWith(f.ctx, cl)
+	require.NoError(f.t, err)
 	acl := kadm.NewACLs().Allow("User:" + leakMarker).AllowHosts("*").Topics(leakMarker).Operations(kadm.OpRead).ResourcePatternType(kadm.ACLPatternLiteral)
-	_, err = kadm.NewClient(cl).CreateACLs(w.ctx, acl)
-	require.NoError(w.t, err)
+	_, err = kadm.NewClient(cl).CreateACLs(f.ctx, acl)
+	require.NoError(f.t, err)
 }
 
 // runTools runs Kagami's command-line tools with valid, wrong and malformed credentials.
-func (w *leakFixture) runTools() {
-	w.t.Helper()
+func (f *leakFixture) runTools() {
+	f.t.Helper()
 	plainConfig := func(name, password string) string {
-		return w.writeFile(name, "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+plainModule+` required username="admin" password="`+password+"\";\n")
+		return f.writeFile(name, "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+plainModule+` required username="admin" password="`+password+"\";\n")
 	}
-	config, wrong := plainConfig("admin.properties", w.secrets["password of admin"]), plainConfig("wrong.properties", w.secrets["a wrong password"])
-	broken := w.writeFile("broken.properties", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+w.secrets["a wrong password"]+"\n")
+	config, wrong := plainConfig("admin.properties", f.secrets["password of admin"]), plainConfig("wrong.properties", f.secrets["a wrong password"])
+	broken := f.writeFile("broken.properties", "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.jaas.config="+f.secrets["a wrong password"]+"\n")
 	for _, c := range []string{config, wrong, broken} {
-		at := []string{"--bootstrap-server", w.clear, "--command-config", c}
+		at := []string{"--bootstrap-server", f.clear, "--command-config", c}
 		for _, args := range [][]string{
 			{"--describe", "--entity-type", "cluster-mirrors", "--entity-name", leakMarker}, {"--describe", "--entity-type", "cluster-mirrors", "--entity-name", "certificate", "--all"},
 			{"--describe", "--entity-type", "brokers", "--entity-name", "1", "--all"}, {"--describe", "--entity-type", "topics", "--entity-name", leakMarker}, {"--describe", "--entity-type", "users"},
-			{"--alter", "--entity-type", "cluster-mirrors", "--entity-name", "store", "--add-config", "ssl.truststore.password=" + w.secrets["a wrong password"]},
-			{"--alter", "--entity-type", "cluster-mirrors", "--entity-name", "store", "--add-config", "sasl.jaas.config=[" + w.secrets["a wrong password"] + "]"},
-			{"--alter", "--entity-type", "users", "--entity-name", leakMarker, "--add-config", "SCRAM-SHA-512=[iterations=1,password=" + strings.ReplaceAll(w.secrets["a wrong password"], "=", "") + "]"},
+			{"--alter", "--entity-type", "cluster-mirrors", "--entity-name", "store", "--add-config", "ssl.truststore.password=" + f.secrets["a wrong password"]},
+			{"--alter", "--entity-type", "cluster-mirrors", "--entity-name", "store", "--add-config", "sasl.jaas.config=[" + f.secrets["a wrong password"] + "]"},
+			{"--alter", "--entity-type", "users", "--entity-name", leakMarker, "--add-config", "SCRAM-SHA-512=[iterations=1,password=" + strings.ReplaceAll(f.secrets["a wrong password"], "=", "") + "]"},
 		} {
-			w.runTool(w.ctx, "kafka-configs", append(slices.Clone(at), args...)...)
+			f.runTool(f.ctx, "kafka-configs", append(slices.Clone(at), args...)...)
 		}
-		w.runTool(w.ctx, "kafka-acls", append(slices.Clone(at), "--list")...)
+		f.runTool(f.ctx, "kafka-acls", append(slices.Clone(at), "--list")...)
 		for _, args := range [][]string{{"--list"}, {"--describe"}, {"--describe", "--json"}, {"--create", "--mirror", "by-tool", "--mirror-config", c}} {
-			w.runTool(w.ctx, "kafka-cluster-mirrors", append(slices.Clone(at), args...)...)
+			f.runTool(f.ctx, "kafka-cluster-mirrors", append(slices.Clone(at), args...)...)
 		}
-		w.runTool(w.ctx, "kagami", append([]string{"audit", "--mirror", leakMarker}, at...)...)
-		w.runTool(w.ctx, "kagami", "verify", "--bootstrap-server", w.dst.Bootstrap(), "--mirror", leakMarker, "--source-config", c, "--timeout", "20s")
+		f.runTool(f.ctx, "kagami", append([]string{"audit", "--mirror", leakMarker}, at...)...)
+		f.runTool(f.ctx, "kagami", "verify", "--bootstrap-server", f.dst.Bootstrap(), "--mirror", leakMarker, "--source-config", c, "--timeout", "20s")
 	}
-	for name, password := range map[string]string{"right": w.secrets["password of the admin port"], "wrong": w.secrets["a wrong password"]} {
-		credentials := w.writeFile(name+".login", "boss:"+password)
+	for name, password := range map[string]string{"right": f.secrets["password of the admin port"], "wrong": f.secrets["a wrong password"]} {
+		credentials := f.writeFile(name+".login", "boss:"+password)
 		for _, what := range []string{"mirrors", "partitions", "actors", "nodes", "groups", "journal"} {
-			w.runTool(w.ctx, "kagami", "query", what, "--admin", w.dst.AdminAddr(), "--credentials", credentials)
+			f.runTool(f.ctx, "kagami", "query", what, "--admin", f.dst.AdminAddr(), "--credentials", credentials)
 		}
 	}
-	w.runTool(w.ctx, "kagami", "query", "mirrors", "--admin", w.dst.AdminAddr(), "--credentials", w.writeFile("no.login", w.secrets["a wrong password"]))
+	f.runTool(f.ctx, "kagami", "query", "mirrors", "--admin", f.dst.AdminAddr(), "--credentials", f.writeFile("no.login", f.secrets["a wrong password"]))
 }
 
 // requestAdminPages requests every admin endpoint with a valid, a wrong and no password.
-func (w *leakFixture) requestAdminPages() {
-	w.t.Helper()
-	for _, credentials := range [][2]string{{"boss", w.secrets["password of the admin port"]}, {"boss", w.secrets["a wrong password"]}, {"", ""}} {
+func (f *leakFixture) requestAdminPages() {
+	f.t.Helper()
+	for _, credentials := range [][2]string{{"boss", f.secrets["password of the admin port"]}, {"boss", f.secrets["a wrong password"]}, {"", ""}} {
 		for _, path := range []string{
 			"/", "/metrics", "/loglevel", "/healthz", "/healthz/mirrors", "/readyz", "/api/mirrors", "/api/partitions", "/api/actors", "/api/nodes", "/api/groups", "/api/journal", "/api/nothing",
 			"/debug/pprof/", "/debug/pprof/heap?debug=1", "/debug/pprof/goroutine?debug=2", "/debug/pprof/cmdline", "/debug/pprof/heap", "/debug/pprof/trace?seconds=0.1", "/debug/vars",
 		} {
-			w.requestPage(w.ctx, http.MethodGet, "http://"+w.dst.AdminAddr()+path, credentials[0], credentials[1])
+			f.requestPage(f.ctx, http.MethodGet, "http://"+f.dst.AdminAddr()+path, credentials[0], credentials[1])
 		}
 	}
 }
 
 // crashAndMisconfigure captures a goroutine dump, startup failures from invalid secret
 // settings, and dumps of the data directory.
-func (w *leakFixture) crashAndMisconfigure() {
-	w.t.Helper()
-	require.NoError(w.t, w.dst.Restart(w.ctx))
-	require.NoError(w.t, w.dst.Process().Signal(syscall.SIGQUIT))
-	<-w.dst.Process().Done()
-	require.Contains(w.t, w.dst.Process().Log(), "goroutine 1 ", "SIGQUIT must dump the goroutines")
-	wrong := w.secrets["a wrong password"]
+func (f *leakFixture) crashAndMisconfigure() {
+	f.t.Helper()
+	require.NoError(f.t, f.dst.Restart(f.ctx))
+	require.NoError(f.t, f.dst.Process().Signal(syscall.SIGQUIT))
+	<-f.dst.Process().Done()
+	require.Contains(f.t, f.dst.Process().Log(), "goroutine 1 ", "SIGQUIT must dump the goroutines")
+	wrong := f.secrets["a wrong password"]
 	for _, more := range [][]string{
-		{"kagami.secrets.key.file="}, {"kagami.secrets.key.file=" + w.writeFile("other keys", wrong)}, {"kagami.bootstrap.scram=" + wrong}, {"kagami.bootstrap.scram=SCRAM-SHA-512=[name=x,pass=" + wrong + "]"},
+		{"kagami.secrets.key.file="}, {"kagami.secrets.key.file=" + f.writeFile("other keys", wrong)}, {"kagami.bootstrap.scram=" + wrong}, {"kagami.bootstrap.scram=SCRAM-SHA-512=[name=x,pass=" + wrong + "]"},
 		{"listener.name.clear.plain.sasl.jaas.config=" + wrong}, {"ssl.keystore.location=/nowhere", "ssl.keystore.password=" + wrong}, {"listener.name.secure.ssl.keystore.key=" + wrong},
 		{"nats.password=" + wrong, "nats.url=nats://u:" + url.QueryEscape(wrong) + "@127.0.0.1:1"}, {"cluster.password=" + wrong, "cluster.peers=1@127.0.0.1:1"}, {"kagami.admin.user=", "kagami.admin.password=" + wrong},
 	} {
-		args := []string{"server", "--config", w.dst.configFile()}
+		args := []string{"server", "--config", f.dst.configFile()}
 		for _, m := range more {
 			args = append(args, "--set", m)
 		}
-		require.Contains(w.t, w.runTool(w.ctx, "kagami", args...), "exit status", "%s", strings.SplitN(more[0], "=", 2)[0])
+		require.Contains(f.t, f.runTool(f.ctx, "kagami", args...), "exit status", "%s", strings.SplitN(more[0], "=", 2)[0])
 	}
-	w.runTool(w.ctx, "kagami", "audit", "--mirror", leakMarker, "--data", w.dst.DataDir())
-	logs, err := filepath.Glob(filepath.Join(w.dst.DataDir(), "__cluster_metadata-0", "*.log"))
-	require.NoError(w.t, err)
-	w.runTool(w.ctx, "kafka-dump-log", "--files", strings.Join(logs, ","), "--print-data-log")
+	f.runTool(f.ctx, "kagami", "audit", "--mirror", leakMarker, "--data", f.dst.DataDir())
+	logs, err := filepath.Glob(filepath.Join(f.dst.DataDir(), "__cluster_metadata-0", "*.log"))
+	require.NoError(f.t, err)
+	f.runTool(f.ctx, "kafka-dump-log", "--files", strings.Join(logs, ","), "--print-data-log")
 }

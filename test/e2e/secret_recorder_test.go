@@ -60,9 +60,9 @@ type recordingConn struct {
 	keep func([]byte)
 }
 
-func (h recordingConn) Read(b []byte) (int, error) {
-	n, err := h.Conn.Read(b)
-	h.keep(b[:n])
+func (c recordingConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.keep(b[:n])
 	return n, err
 }
 

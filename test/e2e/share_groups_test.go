@@ -39,13 +39,13 @@ func shareStartOffsets(ctx context.Context, side *Side, group string) (map[strin
 }
 
 // setShareOffsets sets a share group's start offsets. It retries while the coordinator loads.
-func (w *fixture) setShareOffsets(side *Side, group, topic string, starts ...int64) {
-	w.t.Helper()
+func (fix *fixture) setShareOffsets(side *Side, group, topic string, starts ...int64) {
+	fix.t.Helper()
 	var offsets kadm.Offsets
 	for p, o := range starts {
 		offsets.AddOffset(topic, int32(p), o, -1)
 	}
-	w.eventually(convergeTimeout, func(ctx context.Context) error {
+	fix.eventually(convergeTimeout, func(ctx context.Context) error {
 		res, err := side.Admin.AlterShareGroupOffsets(ctx, group, offsets)
 		if err == nil {
 			err = res.Error()
@@ -54,10 +54,10 @@ func (w *fixture) setShareOffsets(side *Side, group, topic string, starts ...int
 	})
 }
 
-func (w *fixture) awaitShareOffsets(group string, want map[string]int64) {
-	w.t.Helper()
-	w.eventually(convergeTimeout, func(ctx context.Context) error {
-		got, err := shareStartOffsets(ctx, w.b, group)
+func (fix *fixture) awaitShareOffsets(group string, want map[string]int64) {
+	fix.t.Helper()
+	fix.eventually(convergeTimeout, func(ctx context.Context) error {
+		got, err := shareStartOffsets(ctx, fix.b, group)
 		if err == nil && !maps.Equal(got, want) {
 			err = fmt.Errorf("share group %s begins at %v, want %v", group, got, want)
 		}

@@ -188,10 +188,10 @@ func (s *securedKafka) createMirrorUser(ctx context.Context, t *testing.T) {
 }
 
 // alterMirror changes the configs of a running mirror.
-func (w *fixture) alterMirror(mirror string, configs map[string]string) {
-	w.t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(w.node.Bootstrap()), client.MaxVersions())
-	require.NoError(w.t, err)
+func (fix *fixture) alterMirror(mirror string, configs map[string]string) {
+	fix.t.Helper()
+	cl, err := kgo.NewClient(kgo.SeedBrokers(fix.node.Bootstrap()), client.MaxVersions())
+	require.NoError(fix.t, err)
 	defer cl.Close()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
@@ -200,14 +200,14 @@ func (w *fixture) alterMirror(mirror string, configs map[string]string) {
 		res.Configs = append(res.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: k, Value: &v})
 	}
 	req.Resources = append(req.Resources, res)
-	resp, err := req.RequestWith(w.ctx, cl)
-	require.NoError(w.t, err)
-	require.NoError(w.t, kerr.ErrorForCode(resp.Resources[0].ErrorCode), "%v", resp.Resources[0].ErrorMessage)
+	resp, err := req.RequestWith(fix.ctx, cl)
+	require.NoError(fix.t, err)
+	require.NoError(fix.t, kerr.ErrorForCode(resp.Resources[0].ErrorCode), "%v", resp.Resources[0].ErrorMessage)
 }
 
 // partitionError returns the error text of a mirror's only partition.
-func (w *fixture) partitionError(mirror string) (string, error) {
-	ps, err := Partitions(w.ctx, w.adm, mirror)
+func (fix *fixture) partitionError(mirror string) (string, error) {
+	ps, err := Partitions(fix.ctx, fix.adm, mirror)
 	if err != nil {
 		return "", err
 	}
@@ -219,13 +219,13 @@ func (w *fixture) partitionError(mirror string) (string, error) {
 
 // mirroredEndOffset returns the destination's log end offset of partition 0, or zero if the topic does
 // not exist yet.
-func (w *fixture) mirroredEndOffset(topic string) int64 {
-	w.t.Helper()
-	ends, err := w.b.TopicEnds(w.ctx, topic)
+func (fix *fixture) mirroredEndOffset(topic string) int64 {
+	fix.t.Helper()
+	ends, err := fix.b.TopicEnds(fix.ctx, topic)
 	if errors.Is(err, kerr.UnknownTopicOrPartition) {
 		return 0
 	}
-	require.NoError(w.t, err)
+	require.NoError(fix.t, err)
 	return ends[0].End
 }
 

@@ -19,10 +19,10 @@ import (
 )
 
 // awaitFailure waits until mirror m has a failed partition whose error contains text.
-func (w *fixture) awaitFailure(text string) {
-	w.t.Helper()
-	w.waitFor("a failed partition", func() error {
-		if out := w.runMirrorsTool("--describe", "--mirror", "m", "--failed", "--json"); !strings.Contains(out, text) {
+func (fix *fixture) awaitFailure(text string) {
+	fix.t.Helper()
+	fix.waitFor("a failed partition", func() error {
+		if out := fix.runMirrorsTool("--describe", "--mirror", "m", "--failed", "--json"); !strings.Contains(out, text) {
 			return fmt.Errorf("no %q in %s", text, out)
 		}
 		return nil
@@ -30,8 +30,8 @@ func (w *fixture) awaitFailure(text string) {
 }
 
 // runVerify runs kagami verify on mirror m.
-func (w *fixture) runVerify() error {
-	res, err := Run(w.ctx, "kagami", "verify", "--bootstrap-server", w.node.Bootstrap(), "--mirror", "m", "--deep")
+func (fix *fixture) runVerify() error {
+	res, err := Run(fix.ctx, "kagami", "verify", "--bootstrap-server", fix.node.Bootstrap(), "--mirror", "m", "--deep")
 	if err == nil && res.Code != 0 {
 		err = errors.New(res.Stdout + res.Stderr)
 	}
@@ -39,12 +39,12 @@ func (w *fixture) runVerify() error {
 }
 
 // checkCompactedBelow returns an error if source partition 0 still has a record below offset.
-func (w *fixture) checkCompactedBelow(topic string, offset int64) error {
-	detail, err := w.a.Topic(w.ctx, topic)
+func (fix *fixture) checkCompactedBelow(topic string, offset int64) error {
+	detail, err := fix.a.Topic(fix.ctx, topic)
 	if err != nil {
 		return err
 	}
-	batches, err := w.a.Batches(w.ctx, detail, 0, 0, offset)
+	batches, err := fix.a.Batches(fix.ctx, detail, 0, 0, offset)
 	if slices.ContainsFunc(batches, func(b Batch) bool { return b.Base < offset && b.Count > 0 }) {
 		return fmt.Errorf("%s is not compacted yet: %v", topic, batches)
 	}

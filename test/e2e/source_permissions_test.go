@@ -70,18 +70,18 @@ func newPermissionsFixture(t *testing.T, version kafka.Version) *permissionsFixt
 	return w
 }
 
-func (w *permissionsFixture) grant(bindings ...aclBinding) {
-	w.t.Helper()
-	require.NoError(w.t, addACLs(w.ctx, w.a, bindings...))
+func (pf *permissionsFixture) grant(bindings ...aclBinding) {
+	pf.t.Helper()
+	require.NoError(pf.t, addACLs(pf.ctx, pf.a, bindings...))
 }
 
-func (w *permissionsFixture) revoke(bindings ...aclBinding) {
-	w.t.Helper()
+func (pf *permissionsFixture) revoke(bindings ...aclBinding) {
+	pf.t.Helper()
 	for _, r := range bindings {
-		require.NoError(w.t, deleteACL(w.ctx, w.a, r))
+		require.NoError(pf.t, deleteACL(pf.ctx, pf.a, r))
 	}
-	w.waitFor("ACL deletion on the source", func() error {
-		now, err := listACLs(w.ctx, w.a)
+	pf.waitFor("ACL deletion on the source", func() error {
+		now, err := listACLs(pf.ctx, pf.a)
 		for _, r := range bindings {
 			if err == nil && slices.Contains(now, r.String()) {
 				err = fmt.Errorf("%s is still there", r)
@@ -94,25 +94,25 @@ func (w *permissionsFixture) revoke(bindings ...aclBinding) {
 // sourceChanges returns one function for each kind of data that a mirror syncs. Each function
 // changes that data on the source and returns a check that succeeds once the destination has the
 // change.
-func (w *permissionsFixture) sourceChanges() map[string]func() func() error {
+func (pf *permissionsFixture) sourceChanges() map[string]func() func() error {
 	out := map[string]func() func() error{
-		"data": w.appendRecords, "configs": w.changeTopicConfig, "group": w.changeGroupOffset, "ACLs": w.changeACLs, "discovery": w.createDiscoverableTopic,
+		"data": pf.appendRecords, "configs": pf.changeTopicConfig, "group": pf.changeGroupOffset, "ACLs": pf.changeACLs, "discovery": pf.createDiscoverableTopic,
 	}
-	if w.shares {
-		out["share group"] = w.changeShareOffset
+	if pf.shares {
+		out["share group"] = pf.changeShareOffset
 	}
 	return out
 }
 
-func (w *permissionsFixture) appendRecords() func() error {
-	w.t.Helper()
-	w.produceToSource(permissionsTopic, Records{Count: 5})
+func (pf *permissionsFixture) appendRecords() func() error {
+	pf.t.Helper()
+	pf.produceToSource(permissionsTopic, Records{Count: 5})
 	return func() error {
-		want, err := w.a.TopicEnds(w.ctx, permissionsTopic)
+		want, err := pf.a.TopicEnds(pf.ctx, permissionsTopic)
 		if err != nil {
 			return err
 		}
-		got, err := w.b.TopicEnds(w.ctx, permissionsTopic)
+		got, err := pf.b.TopicEnds(pf.ctx, permissionsTopic)
 		if err == nil && got[0] != want[0] {
 			err = fmt.Errorf("%v, want %v", got[0], want[0])
 		}
@@ -120,13 +120,13 @@ func (w *permissionsFixture) appendRecords() func() error {
 	}
 }
 
-func (w *permissionsFixture) changeTopicConfig() func() error {
-	w.t.Helper()
-	w.value++
-	want := strconv.FormatInt(3_600_000_000+w.value, 10)
-	w.alterTopic(w.a, permissionsTopic, map[string]*string{"retention.ms": &want})
+func (pf *permissionsFixture) changeTopicConfig() func() error {
+	pf.t.Helper()
+	pf.value++
+	want := strconv.FormatInt(3_600_000_000+pf.value, 10)
+	pf.alterTopic(pf.a, permissionsTopic, map[string]*string{"retention.ms": &want})
 	return func() error {
-		got, err := topicOverrides(w.ctx, w.b, permissionsTopic)
+		got, err := topicOverrides(pf.ctx, pf.b, permissionsTopic)
 		if err == nil && got["retention.ms"] != want {
 			err = fmt.Errorf("%v, want %s", got, want)
 		}
@@ -134,15 +134,15 @@ func (w *permissionsFixture) changeTopicConfig() func() error {
 	}
 }
 
-func (w *permissionsFixture) changeGroupOffset() func() error {
-	w.t.Helper()
-	w.value++
-	want := w.value
+func (pf *permissionsFixture) changeGroupOffset() func() error {
+	pf.t.Helper()
+	pf.value++
+	want := pf.value
 	var offsets kadm.Offsets
 	offsets.AddOffset(permissionsTopic, 0, want, -1)
-	require.NoError(w.t, kafka.Poll(w.ctx, func() error { return w.a.Admin.CommitAllOffsets(w.ctx, permissionsGroup, offsets) }))
+	require.NoError(pf.t, kafka.Poll(pf.ctx, func() error { return pf.a.Admin.CommitAllOffsets(pf.ctx, permissionsGroup, offsets) }))
 	return func() error {
-		got, err := fetchCommittedOffsets(w.ctx, w.b, permissionsGroup)
+		got, err := fetchCommittedOffsets(pf.ctx, pf.b, permissionsGroup)
 		if err == nil && got[permissionsTopic+"-0"].At != want {
 			err = fmt.Errorf("%v, want %d", got, want)
 		}
@@ -150,13 +150,13 @@ func (w *permissionsFixture) changeGroupOffset() func() error {
 	}
 }
 
-func (w *permissionsFixture) changeShareOffset() func() error {
-	w.t.Helper()
-	w.value++
-	want := w.value
-	w.setShareOffsets(w.a, permissionsShareGroup, permissionsTopic, want)
+func (pf *permissionsFixture) changeShareOffset() func() error {
+	pf.t.Helper()
+	pf.value++
+	want := pf.value
+	pf.setShareOffsets(pf.a, permissionsShareGroup, permissionsTopic, want)
 	return func() error {
-		got, err := shareStartOffsets(w.ctx, w.b, permissionsShareGroup)
+		got, err := shareStartOffsets(pf.ctx, pf.b, permissionsShareGroup)
 		if err == nil && got[permissionsTopic+"-0"] != want {
 			err = fmt.Errorf("%v, want %d", got, want)
 		}
@@ -166,52 +166,52 @@ func (w *permissionsFixture) changeShareOffset() func() error {
 
 // changeACLs adds an unrelated ACL on the source, and on some calls deletes it again. It returns a
 // check that both clusters have the same ACLs.
-func (w *permissionsFixture) changeACLs() func() error {
-	w.t.Helper()
-	w.value++
-	other := aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "others", "User:other", fmt.Sprint("10.0.0.", w.value), kmsg.ACLOperationRead, kmsg.ACLPermissionTypeDeny}
-	w.grant(other)
-	if w.value%2 == 0 {
-		w.revoke(other)
+func (pf *permissionsFixture) changeACLs() func() error {
+	pf.t.Helper()
+	pf.value++
+	other := aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "others", "User:other", fmt.Sprint("10.0.0.", pf.value), kmsg.ACLOperationRead, kmsg.ACLPermissionTypeDeny}
+	pf.grant(other)
+	if pf.value%2 == 0 {
+		pf.revoke(other)
 	}
-	return func() error { return compareACLs(w.ctx, w.a, w.b) }
+	return func() error { return compareACLs(pf.ctx, pf.a, pf.b) }
 }
 
-func (w *permissionsFixture) createDiscoverableTopic() func() error {
-	w.t.Helper()
-	w.value++
-	name := fmt.Sprint("sr-new-", w.value)
-	w.createTopic(name, 1, 1)
+func (pf *permissionsFixture) createDiscoverableTopic() func() error {
+	pf.t.Helper()
+	pf.value++
+	name := fmt.Sprint("sr-new-", pf.value)
+	pf.createTopic(name, 1, 1)
 	return func() error {
-		_, err := w.b.Topic(w.ctx, name)
+		_, err := pf.b.Topic(pf.ctx, name)
 		return err
 	}
 }
 
 // changeAllExcept changes every kind of synced data except the named ones, and returns a function that
 // waits for the changes to arrive.
-func (w *permissionsFixture) changeAllExcept(except ...string) (awaitSynced func()) {
-	w.t.Helper()
+func (pf *permissionsFixture) changeAllExcept(except ...string) (awaitSynced func()) {
+	pf.t.Helper()
 	waits := map[string]func() error{}
-	for name, change := range w.sourceChanges() {
+	for name, change := range pf.sourceChanges() {
 		if !slices.Contains(except, name) {
 			waits[name] = change()
 		}
 	}
 	return func() {
-		w.t.Helper()
+		pf.t.Helper()
 		for name, f := range waits {
-			w.waitFor(name, f)
+			pf.waitFor(name, f)
 		}
 	}
 }
 
 // awaitError waits until a topic's partition is not STOPPED and its error contains want. An
 // empty want requires no error.
-func (w *permissionsFixture) awaitError(topic, want string) {
-	w.t.Helper()
-	w.waitFor(topic+" reports "+want, func() error {
-		ps, err := Partitions(w.ctx, w.adm, "m")
+func (pf *permissionsFixture) awaitError(topic, want string) {
+	pf.t.Helper()
+	pf.waitFor(topic+" reports "+want, func() error {
+		ps, err := Partitions(pf.ctx, pf.adm, "m")
 		if err != nil {
 			return err
 		}
@@ -229,8 +229,8 @@ func (w *permissionsFixture) awaitError(topic, want string) {
 }
 
 // syncErrorCount returns the value of a sync error metric.
-func (w *permissionsFixture) syncErrorCount(of string) (int64, error) {
-	text, err := w.node.Get(w.ctx, "/metrics")
+func (pf *permissionsFixture) syncErrorCount(of string) (int64, error) {
+	text, err := pf.node.Get(pf.ctx, "/metrics")
 	if err != nil {
 		return 0, err
 	}
@@ -243,12 +243,12 @@ func (w *permissionsFixture) syncErrorCount(of string) (int64, error) {
 }
 
 // awaitSyncError waits until a sync error metric increases.
-func (w *permissionsFixture) awaitSyncError(of string) {
-	w.t.Helper()
-	before, err := w.syncErrorCount(of)
-	require.NoError(w.t, err)
-	w.waitFor(of, func() error {
-		now, err := w.syncErrorCount(of)
+func (pf *permissionsFixture) awaitSyncError(of string) {
+	pf.t.Helper()
+	before, err := pf.syncErrorCount(of)
+	require.NoError(pf.t, err)
+	pf.waitFor(of, func() error {
+		now, err := pf.syncErrorCount(of)
 		if err == nil && now == before {
 			err = fmt.Errorf("%d after %d", now, before)
 		}
@@ -257,11 +257,11 @@ func (w *permissionsFixture) awaitSyncError(of string) {
 }
 
 // awaitRefreshes waits for two more successful metadata refreshes.
-func (w *permissionsFixture) awaitRefreshes() {
-	w.t.Helper()
+func (pf *permissionsFixture) awaitRefreshes() {
+	pf.t.Helper()
 	seen := map[string]struct{}{}
-	w.waitFor("refreshes", func() error {
-		rows, err := w.node.Query(w.ctx, "mirrors")
+	pf.waitFor("refreshes", func() error {
+		rows, err := pf.node.Query(pf.ctx, "mirrors")
 		if err != nil {
 			return err
 		}

@@ -124,28 +124,28 @@ func testSourceSwitch(t *testing.T, version kafka.Version) {
 
 // awaitEqualFor waits until the topics are identical. It ignores topic ids for releases that
 // have none.
-func (w *fixture) awaitEqualFor(version kafka.Version, topics ...string) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
+func (fix *fixture) awaitEqualFor(version kafka.Version, topics ...string) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
 	defer cancel()
-	require.NoError(w.t, AwaitEnds(ctx, w.a, w.b, topics...))
+	require.NoError(fix.t, AwaitEnds(ctx, fix.a, fix.b, topics...))
 	for _, topic := range topics {
-		require.NoError(w.t, Compare(ctx, w.a, w.b, topic, version != kafka.V21))
+		require.NoError(fix.t, Compare(ctx, fix.a, fix.b, topic, version != kafka.V21))
 	}
 }
 
-func (w *fixture) destinationEnds(topic string) map[int32]Ends {
-	w.t.Helper()
-	ends, err := w.b.TopicEnds(w.ctx, topic)
-	require.NoError(w.t, err)
+func (fix *fixture) destinationEnds(topic string) map[int32]Ends {
+	fix.t.Helper()
+	ends, err := fix.b.TopicEnds(fix.ctx, topic)
+	require.NoError(fix.t, err)
 	return ends
 }
 
 // checkManyGroupsSync checks that the offsets of many groups are synced. KAGAMI_SOURCE_GROUPS
 // sets their number.
-func (w *fixture) checkManyGroupsSync(topic string) {
-	w.t.Helper()
-	count := EnvInt(w.t, "KAGAMI_SOURCE_GROUPS", 200)
+func (fix *fixture) checkManyGroupsSync(topic string) {
+	fix.t.Helper()
+	count := EnvInt(fix.t, "KAGAMI_SOURCE_GROUPS", 200)
 	names := make([]string, count)
 	for i := range names {
 		names[i] = fmt.Sprintf("many-%05d", i)
@@ -158,21 +158,21 @@ func (w *fixture) checkManyGroupsSync(topic string) {
 		for k := range errs {
 			wg.Go(func() {
 				for i := k; i < count && errs[k] == nil; i += len(errs) {
-					errs[k] = kafka.Poll(w.ctx, func() error { return w.a.Admin.CommitAllOffsets(w.ctx, names[i], offsets) })
+					errs[k] = kafka.Poll(fix.ctx, func() error { return fix.a.Admin.CommitAllOffsets(fix.ctx, names[i], offsets) })
 				}
 			})
 		}
 		wg.Wait()
-		require.NoError(w.t, errors.Join(errs...))
+		require.NoError(fix.t, errors.Join(errs...))
 	}
 	for _, at := range []int64{5, 9} {
 		began := time.Now()
 		commit(at)
 		committed := time.Since(began)
 		began = time.Now()
-		ctx, cancel := context.WithTimeout(w.ctx, 2*convergeTimeout)
-		require.NoError(w.t, kafka.Poll(ctx, func() error {
-			for name, g := range w.b.Admin.FetchManyOffsets(ctx, names...) {
+		ctx, cancel := context.WithTimeout(fix.ctx, 2*convergeTimeout)
+		require.NoError(fix.t, kafka.Poll(ctx, func() error {
+			for name, g := range fix.b.Admin.FetchManyOffsets(ctx, names...) {
 				if o, _ := g.Fetched.Lookup(topic, 0); g.Err != nil || o.At != at {
 					return fmt.Errorf("group %s is at %d, want %d (%w)", name, o.At, at, g.Err)
 				}
@@ -180,6 +180,6 @@ func (w *fixture) checkManyGroupsSync(topic string) {
 			return nil
 		}))
 		cancel()
-		w.t.Logf("%d groups committed in %s and were synced %s later", count, committed.Round(time.Millisecond), time.Since(began).Round(time.Millisecond))
+		fix.t.Logf("%d groups committed in %s and were synced %s later", count, committed.Round(time.Millisecond), time.Since(began).Round(time.Millisecond))
 	}
 }

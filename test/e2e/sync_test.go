@@ -21,8 +21,8 @@ import (
 )
 
 // alterTopic sets topic configs on one side; a nil value removes a key.
-func (w *fixture) alterTopic(side *Side, topic string, configs map[string]*string) {
-	w.t.Helper()
+func (fix *fixture) alterTopic(side *Side, topic string, configs map[string]*string) {
+	fix.t.Helper()
 	var changes []kadm.AlterConfig
 	for k, v := range configs {
 		op := kadm.SetConfig
@@ -31,10 +31,10 @@ func (w *fixture) alterTopic(side *Side, topic string, configs map[string]*strin
 		}
 		changes = append(changes, kadm.AlterConfig{Op: op, Name: k, Value: v})
 	}
-	res, err := side.Admin.AlterTopicConfigs(w.ctx, changes, topic)
-	require.NoError(w.t, err)
+	res, err := side.Admin.AlterTopicConfigs(fix.ctx, changes, topic)
+	require.NoError(fix.t, err)
 	for _, r := range res {
-		require.NoError(w.t, r.Err)
+		require.NoError(fix.t, r.Err)
 	}
 }
 
@@ -59,10 +59,10 @@ func topicOverrides(ctx context.Context, side *Side, topic string) (map[string]s
 
 // awaitOverrides waits until the destination's dynamic topic configs equal want, ignoring
 // those copied from the source's broker defaults.
-func (w *fixture) awaitOverrides(topic string, want map[string]string) {
-	w.t.Helper()
-	w.eventually(convergeTimeout, func(ctx context.Context) error {
-		got, err := topicOverrides(ctx, w.b, topic)
+func (fix *fixture) awaitOverrides(topic string, want map[string]string) {
+	fix.t.Helper()
+	fix.eventually(convergeTimeout, func(ctx context.Context) error {
+		got, err := topicOverrides(ctx, fix.b, topic)
 		maps.DeleteFunc(got, func(key, _ string) bool {
 			return want[key] == "" && (config.ControlsCleanup(key) || key == config.MaxMessageBytes || key == config.MaxDecompressedBytes)
 		})
@@ -139,16 +139,16 @@ func fetchCommittedOffsets(ctx context.Context, side *Side, group string) (map[s
 }
 
 // awaitGroupSynced waits until a group has the same committed offsets on both clusters.
-func (w *fixture) awaitGroupSynced(group string) map[string]kadm.Offset {
-	w.t.Helper()
+func (fix *fixture) awaitGroupSynced(group string) map[string]kadm.Offset {
+	fix.t.Helper()
 	var want map[string]kadm.Offset
-	w.eventually(convergeTimeout, func(ctx context.Context) error {
+	fix.eventually(convergeTimeout, func(ctx context.Context) error {
 		var err error
-		want, err = fetchCommittedOffsets(ctx, w.a, group)
+		want, err = fetchCommittedOffsets(ctx, fix.a, group)
 		if err != nil {
 			return err
 		}
-		got, err := fetchCommittedOffsets(ctx, w.b, group)
+		got, err := fetchCommittedOffsets(ctx, fix.b, group)
 		if err == nil && (!maps.Equal(got, want) || len(want) == 0) {
 			err = fmt.Errorf("group %s: %v, want %v", group, got, want)
 		}
@@ -220,8 +220,8 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 }
 
 // createStreamsGroup creates an empty streams group (KIP-1071) on the source.
-func (w *fixture) createStreamsGroup(group, topic string) {
-	w.t.Helper()
+func (fix *fixture) createStreamsGroup(group, topic string) {
+	fix.t.Helper()
 	join := kmsg.NewPtrStreamsGroupHeartbeatRequest()
 	join.Group, join.MemberID, join.ProcessID, join.RebalanceTimeoutMillis = group, "member", new("process"), 60_000
 	join.ActiveTasks, join.StandbyTasks, join.WarmupTasks = []kmsg.TaskIDs{}, []kmsg.TaskIDs{}, []kmsg.TaskIDs{}
@@ -230,24 +230,24 @@ func (w *fixture) createStreamsGroup(group, topic string) {
 	}
 	leave := kmsg.NewPtrStreamsGroupHeartbeatRequest()
 	leave.Group, leave.MemberID, leave.MemberEpoch = group, "member", -1
-	ctx, cancel := context.WithTimeout(w.ctx, convergeTimeout)
+	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
 	defer cancel()
 	for _, req := range []*kmsg.StreamsGroupHeartbeatRequest{join, leave} {
-		require.NoError(w.t, kafka.Poll(ctx, func() error {
-			coordinator := w.a.Admin.FindGroupCoordinators(ctx, group)[group]
+		require.NoError(fix.t, kafka.Poll(ctx, func() error {
+			coordinator := fix.a.Admin.FindGroupCoordinators(ctx, group)[group]
 			if coordinator.Err != nil {
 				return coordinator.Err
 			}
-			resp, err := req.RequestWith(ctx, w.a.cl.Broker(int(coordinator.NodeID)))
+			resp, err := req.RequestWith(ctx, fix.a.cl.Broker(int(coordinator.NodeID)))
 			if err == nil && resp.ErrorCode != 0 {
 				err = fmt.Errorf("error code %d", resp.ErrorCode)
 			}
 			return err
 		}))
 	}
-	listed, err := w.a.Admin.ListGroups(ctx)
-	require.NoError(w.t, err)
-	require.Equal(w.t, "streams", listed[group].GroupType)
+	listed, err := fix.a.Admin.ListGroups(ctx)
+	require.NoError(fix.t, err)
+	require.Equal(fix.t, "streams", listed[group].GroupType)
 }
 
 // Whichever node receives a stop, the destination has the source's latest group offsets before the

@@ -16,22 +16,22 @@ const slowRate = 100_000
 var slowRecords = Records{Count: 6000, Size: 1000}
 
 // requireLagging fails if the topic has already caught up.
-func (w *fixture) requireLagging(topic string) {
-	w.t.Helper()
-	require.Less(w.t, w.endOffset(w.b, topic, 0), w.endOffset(w.a, topic, 0), "%s is not throttled", topic)
+func (fix *fixture) requireLagging(topic string) {
+	fix.t.Helper()
+	require.Less(fix.t, fix.endOffset(fix.b, topic, 0), fix.endOffset(fix.a, topic, 0), "%s is not throttled", topic)
 }
 
 // setBrokerConfig sets a cluster-wide dynamic config, or deletes it if value is nil.
-func (w *fixture) setBrokerConfig(key string, value *string) {
-	w.t.Helper()
+func (fix *fixture) setBrokerConfig(key string, value *string) {
+	fix.t.Helper()
 	op := kadm.SetConfig
 	if value == nil {
 		op = kadm.DeleteConfig
 	}
-	res, err := w.b.Admin.AlterBrokerConfigs(w.ctx, []kadm.AlterConfig{{Op: op, Name: key, Value: value}})
-	require.NoError(w.t, err)
+	res, err := fix.b.Admin.AlterBrokerConfigs(fix.ctx, []kadm.AlterConfig{{Op: op, Name: key, Value: value}})
+	require.NoError(fix.t, err)
 	for _, r := range res {
-		require.NoError(w.t, r.Err)
+		require.NoError(fix.t, r.Err)
 	}
 }
 

@@ -103,23 +103,23 @@ func TestTransactionsStayAtomicUnderClusterFaults(t *testing.T) {
 
 // createTopics creates topics on the Kagami cluster and waits until every node knows their
 // leaders.
-func (w *fixture) createTopics(partitions int32, topics ...string) {
-	w.t.Helper()
-	created, err := w.b.Admin.CreateTopics(w.ctx, partitions, -1, nil, topics...)
-	require.NoError(w.t, err)
-	require.NoError(w.t, created.Error())
-	w.awaitLeadersAmong(w.nodes.IDs(), topics...)
+func (fix *fixture) createTopics(partitions int32, topics ...string) {
+	fix.t.Helper()
+	created, err := fix.b.Admin.CreateTopics(fix.ctx, partitions, -1, nil, topics...)
+	require.NoError(fix.t, err)
+	require.NoError(fix.t, created.Error())
+	fix.awaitLeadersAmong(fix.nodes.IDs(), topics...)
 }
 
 // awaitProgress waits until more transactions and offsets are committed.
-func (w *txnFixture) awaitProgress() {
-	w.t.Helper()
-	at, acked := w.history.Committed(), w.groups.Acked()
-	w.eventually(recoveryTimeout, func(context.Context) error {
-		if n := w.history.Committed(); n < at+10 {
-			return fmt.Errorf("%d transactions committed, previously %d: %s", n, at, w.history.Counts())
+func (f *txnFixture) awaitProgress() {
+	f.t.Helper()
+	at, acked := f.history.Committed(), f.groups.Acked()
+	f.eventually(recoveryTimeout, func(context.Context) error {
+		if n := f.history.Committed(); n < at+10 {
+			return fmt.Errorf("%d transactions committed, previously %d: %s", n, at, f.history.Counts())
 		}
-		if n := w.groups.Acked(); n < acked+10 {
+		if n := f.groups.Acked(); n < acked+10 {
 			return fmt.Errorf("%d group offsets committed, previously %d", n, acked)
 		}
 		return nil
@@ -128,67 +128,67 @@ func (w *txnFixture) awaitProgress() {
 
 // surviveTxnFault injects a fault, waits until transactions make progress, and undoes the
 // fault. It returns a note for the test log.
-func (w *txnFixture) surviveTxnFault(fault string, n int) string {
-	w.t.Helper()
+func (f *txnFixture) surviveTxnFault(fault string, n int) string {
+	f.t.Helper()
 	kind, role, _ := strings.Cut(fault, " of the ")
 	switch point, dies := strings.CutPrefix(fault, "die at "); {
 	case dies:
-		return w.crashAtFaultPoint(point, n)
+		return f.crashAtFaultPoint(point, n)
 	case kind == "isolation" && usesExternalNATS():
 		return "skipped: nodes on external NATS cannot be isolated"
 	case fault == "move leaders":
-		w.moveLeaders(n)
-		w.awaitProgress()
+		f.moveLeaders(n)
+		f.awaitProgress()
 		return "all partitions"
 	case fault == "rolling restart":
-		for _, id := range w.nodes.IDs() {
-			w.restart(id)
+		for _, id := range f.nodes.IDs() {
+			f.restart(id)
 		}
-		w.awaitProgress()
+		f.awaitProgress()
 		return "each node"
 	case fault == "kill -9 of all":
-		for _, id := range w.nodes.IDs() {
-			require.NoError(w.t, w.nodes.Node(id).Kill9())
+		for _, id := range f.nodes.IDs() {
+			require.NoError(f.t, f.nodes.Node(id).Kill9())
 		}
-		require.NoError(w.t, w.nodes.Start(w.ctx, w.nodes.IDs()...))
-		w.awaitISR(w.topics, w.nodes.IDs()...)
-		w.awaitProgress()
+		require.NoError(f.t, f.nodes.Start(f.ctx, f.nodes.IDs()...))
+		f.awaitISR(f.topics, f.nodes.IDs()...)
+		f.awaitProgress()
 		return "and started again"
 	default:
-		id := w.nodeWithTxnRole(role)
-		undo := w.injectFault(kind, id)
-		w.awaitLeadersAmong(w.nodes.Others(id), w.topics...)
-		w.awaitProgress()
+		id := f.nodeWithTxnRole(role)
+		undo := f.injectFault(kind, id)
+		f.awaitLeadersAmong(f.nodes.Others(id), f.topics...)
+		f.awaitProgress()
 		undo()
-		w.awaitISR(w.topics, w.nodes.IDs()...)
-		w.electPreferredLeaders()
+		f.awaitISR(f.topics, f.nodes.IDs()...)
+		f.electPreferredLeaders()
 		return fmt.Sprintf("node %d", id)
 	}
 }
 
 // injectFault kills, suspends or isolates a node, and returns a function that undoes the
 // fault.
-func (w *fixture) injectFault(fault string, id int) (undo func()) {
-	w.t.Helper()
+func (fix *fixture) injectFault(fault string, id int) (undo func()) {
+	fix.t.Helper()
 	switch fault {
 	case "kill -9":
-		require.NoError(w.t, w.nodes.Node(id).Kill9())
-		return func() { require.NoError(w.t, w.nodes.Start(w.ctx, id)) }
+		require.NoError(fix.t, fix.nodes.Node(id).Kill9())
+		return func() { require.NoError(fix.t, fix.nodes.Start(fix.ctx, id)) }
 	case "SIGSTOP":
-		require.NoError(w.t, w.nodes.Pause(id))
-		return func() { require.NoError(w.t, w.nodes.Continue(id)) }
+		require.NoError(fix.t, fix.nodes.Pause(id))
+		return func() { require.NoError(fix.t, fix.nodes.Continue(id)) }
 	case "isolation":
-		require.NoError(w.t, w.nodes.Isolate(id))
-		return func() { require.NoError(w.t, w.nodes.Reconnect(id)) }
+		require.NoError(fix.t, fix.nodes.Isolate(id))
+		return func() { require.NoError(fix.t, fix.nodes.Reconnect(id)) }
 	}
-	w.t.Fatalf("unknown fault %q", fault)
+	fix.t.Fatalf("unknown fault %q", fault)
 	return nil
 }
 
 // nodeWithTxnRole returns the node with a role: the first transformer's transaction
 // coordinator, the group coordinator, or the leader of output partition 0.
-func (w *txnFixture) nodeWithTxnRole(role string) int {
-	w.t.Helper()
+func (f *txnFixture) nodeWithTxnRole(role string) int {
+	f.t.Helper()
 	topic, partition := txnOut, int32(0)
 	switch role {
 	case "coordinator":
@@ -197,8 +197,8 @@ func (w *txnFixture) nodeWithTxnRole(role string) int {
 		topic, partition = messages.ConsumerOffsetsTopic, messages.CoordinatorShard(txnGroup, 3)
 	}
 	var leader int
-	w.eventually(recoveryTimeout, func(ctx context.Context) error {
-		d, err := w.b.Topic(ctx, topic)
+	f.eventually(recoveryTimeout, func(ctx context.Context) error {
+		d, err := f.b.Topic(ctx, topic)
 		if err == nil {
 			if leader = int(d.Partitions[partition].Leader); leader < 1 {
 				err = errors.New("no leader for " + topic)
@@ -210,18 +210,18 @@ func (w *txnFixture) nodeWithTxnRole(role string) int {
 }
 
 // restart stops a node cleanly and waits until it is in sync again.
-func (w *txnFixture) restart(id int, env ...string) {
-	w.t.Helper()
-	require.NoError(w.t, w.nodes.Node(id).Stop())
-	w.nodes.Node(id).SetEnv(env...)
-	require.NoError(w.t, w.nodes.Start(w.ctx, id))
-	w.awaitISR(w.topics, w.nodes.IDs()...)
-	w.electPreferredLeaders()
+func (f *txnFixture) restart(id int, env ...string) {
+	f.t.Helper()
+	require.NoError(f.t, f.nodes.Node(id).Stop())
+	f.nodes.Node(id).SetEnv(env...)
+	require.NoError(f.t, f.nodes.Start(f.ctx, id))
+	f.awaitISR(f.topics, f.nodes.IDs()...)
+	f.electPreferredLeaders()
 }
 
 // crashAtFaultPoint makes a node crash the nth time it reaches a fault point, then restores it.
-func (w *txnFixture) crashAtFaultPoint(point string, n int) string {
-	w.t.Helper()
+func (f *txnFixture) crashAtFaultPoint(point string, n int) string {
+	f.t.Helper()
 	role := "leader"
 	switch {
 	case strings.Contains(point, "groups"), strings.Contains(point, "offsets"):
@@ -229,60 +229,60 @@ func (w *txnFixture) crashAtFaultPoint(point string, n int) string {
 	case strings.Contains(point, "transactions"):
 		role = "coordinator"
 	}
-	id := w.nodeWithTxnRole(role)
-	node := w.nodes.Node(id)
-	require.NoError(w.t, node.Stop())
+	id := f.nodeWithTxnRole(role)
+	node := f.nodes.Node(id)
+	require.NoError(f.t, node.Stop())
 	node.SetEnv(fmt.Sprintf("KAGAMI_FAULT_POINT=%s:%d", point, n))
 	// The node may crash before it is ready.
-	if err := w.nodes.Start(w.ctx, id); err != nil && node.process.Running() {
-		require.NoError(w.t, err)
+	if err := f.nodes.Start(f.ctx, id); err != nil && node.process.Running() {
+		require.NoError(f.t, err)
 	}
-	w.eventually(recoveryTimeout, func(context.Context) error {
+	f.eventually(recoveryTimeout, func(context.Context) error {
 		if node.process.Running() {
-			w.electPreferredLeaders() // The node reaches the fault point only while it leads partitions.
+			f.electPreferredLeaders() // The node reaches the fault point only while it leads partitions.
 			return fmt.Errorf("node %d hasn't reached %s", id, point)
 		}
 		return nil
 	})
-	w.awaitLeadersAmong(w.nodes.Others(id), w.topics...)
-	w.awaitProgress()
+	f.awaitLeadersAmong(f.nodes.Others(id), f.topics...)
+	f.awaitProgress()
 	node.SetEnv()
-	require.NoError(w.t, w.nodes.Start(w.ctx, id))
-	w.awaitISR(w.topics, w.nodes.IDs()...)
-	w.electPreferredLeaders()
+	require.NoError(f.t, f.nodes.Start(f.ctx, id))
+	f.awaitISR(f.topics, f.nodes.IDs()...)
+	f.electPreferredLeaders()
 	return fmt.Sprintf("node %d, time %d", id, n)
 }
 
 // electPreferredLeaders runs a best-effort preferred leader election.
-func (w *txnFixture) electPreferredLeaders() {
-	ctx, cancel := context.WithTimeout(w.ctx, 10*time.Second)
+func (f *txnFixture) electPreferredLeaders() {
+	ctx, cancel := context.WithTimeout(f.ctx, 10*time.Second)
 	defer cancel()
 	var set kadm.TopicsSet
-	for _, topic := range w.topics {
+	for _, topic := range f.topics {
 		for p := range int32(3) {
 			set.Add(topic, p)
 		}
 	}
-	_, _ = w.b.Admin.ElectLeaders(ctx, kadm.ElectPreferredReplica, set) // The election fails for replicas outside the ISR.
+	_, _ = f.b.Admin.ElectLeaders(ctx, kadm.ElectPreferredReplica, set) // The election fails for replicas outside the ISR.
 }
 
 // moveLeaders repeatedly rotates each partition's replica list and elects the new preferred
 // leader.
-func (w *txnFixture) moveLeaders(times int) {
-	w.t.Helper()
+func (f *txnFixture) moveLeaders(times int) {
+	f.t.Helper()
 	for range times {
 		var req kadm.AlterPartitionAssignmentsReq
-		for _, topic := range w.topics {
-			d, err := w.b.Topic(w.ctx, topic)
-			require.NoError(w.t, err)
+		for _, topic := range f.topics {
+			d, err := f.b.Topic(f.ctx, topic)
+			require.NoError(f.t, err)
 			for p, detail := range d.Partitions {
 				req.Assign(topic, p, slices.Concat(detail.Replicas[1:], detail.Replicas[:1]))
 			}
 		}
-		got, err := w.b.Admin.AlterPartitionAssignments(w.ctx, req)
-		require.NoError(w.t, err)
-		require.NoError(w.t, got.Error())
-		w.electPreferredLeaders()
-		w.runFor(700 * time.Millisecond)
+		got, err := f.b.Admin.AlterPartitionAssignments(f.ctx, req)
+		require.NoError(f.t, err)
+		require.NoError(f.t, got.Error())
+		f.electPreferredLeaders()
+		f.runFor(700 * time.Millisecond)
 	}
 }

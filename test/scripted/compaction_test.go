@@ -26,20 +26,20 @@ func compactionProperties(more ...string) []string {
 
 // stateRecords returns two maps keyed by offset in __mirror_state: the timestamp of each record,
 // and whether a later record supersedes it.
-func (w *fixture) stateRecords() (times map[int64]time.Time, superseded map[int64]bool) {
-	w.t.Helper()
+func (fix *fixture) stateRecords() (times map[int64]time.Time, superseded map[int64]bool) {
+	fix.t.Helper()
 	times, superseded = map[int64]time.Time{}, map[int64]bool{}
 	last := map[string]int64{}
-	for b := w.logBytes(messages.MirrorStateTopic, 0); len(b) > 0; {
+	for b := fix.logBytes(messages.MirrorStateTopic, 0); len(b) > 0; {
 		_, raw, rest, err := batch.Next(b)
-		require.NoError(w.t, err)
+		require.NoError(fix.t, err)
 		for r, err := range batch.Records(raw) {
-			require.NoError(w.t, err)
+			require.NoError(fix.t, err)
 			times[r.Offset] = time.UnixMilli(r.Timestamp)
 			about := string(r.Key)
 			if kind, err := wire.MirrorStateType(r.Key); err == nil && kind != wire.RecordTypeLastMirrorEpochs && r.Value != nil {
 				v := wire.NewPtrMirrorPartitionStateValue()
-				require.NoError(w.t, v.ReadFrom(r.Value))
+				require.NoError(fix.t, v.ReadFrom(r.Value))
 				about += fmt.Sprint(" ", v.TopicName, v.Partition)
 			}
 			if before, ok := last[about]; ok {

@@ -17,27 +17,27 @@ import (
 // createDivergedTopic gives the node a stopped topic with four mirrored records, MIRROR_PID_RESET
 // and one local record. It then switches to a new source that has different records in that
 // topic.
-func (w *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string) {
-	w.t.Helper()
-	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
+func (fix *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string) {
+	fix.t.Helper()
+	fix.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
 	id := messages.NewTopicID()
-	topic = w.createSourceTopic("t", 1, func(tp *stub.Topic) {
+	topic = fix.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.ID = id
 		tp.Partitions[0].Fill(4)
 	})
-	w.mirrorAndAwait(topic)
-	w.stop(topic)
-	w.write(topic, "mine", 5)
-	require.NoError(w.t, w.adm.DeleteClusterMirror(w.ctx, w.mirror))
-	w.src = startSource(w.t, stub.Options{ClusterID: "peer-of-" + w.mirror})
-	w.src.Update(func(s *stub.State) {
+	fix.mirrorAndAwait(topic)
+	fix.stop(topic)
+	fix.write(topic, "mine", 5)
+	require.NoError(fix.t, fix.adm.DeleteClusterMirror(fix.ctx, fix.mirror))
+	fix.src = startSource(fix.t, stub.Options{ClusterID: "peer-of-" + fix.mirror})
+	fix.src.Update(func(s *stub.State) {
 		p := s.NewTopic(topic, id, 1).Partitions[0]
 		for range 9 {
 			p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: p.Epoch, Records: []stub.Record{{Value: []byte("the peer's")}}}))
 		}
 		prepare(s)
 	})
-	w.createMirror()
+	fix.createMirror()
 	return topic
 }
 

@@ -40,21 +40,21 @@ func withFileLimit(t *testing.T, properties ...string) *fixture {
 }
 
 // setFileLimit returns the node's file size limit and, if bytes is not nil, replaces it.
-func (w *fixture) setFileLimit(bytes *uint64) uint64 {
-	w.t.Helper()
+func (fix *fixture) setFileLimit(bytes *uint64) uint64 {
+	fix.t.Helper()
 	var old unix.Rlimit
-	require.NoError(w.t, unix.Prlimit(w.node.Process().Pid(), unix.RLIMIT_FSIZE, nil, &old))
+	require.NoError(fix.t, unix.Prlimit(fix.node.Process().Pid(), unix.RLIMIT_FSIZE, nil, &old))
 	if bytes != nil {
 		now := unix.Rlimit{Cur: *bytes, Max: old.Max}
-		require.NoError(w.t, unix.Prlimit(w.node.Process().Pid(), unix.RLIMIT_FSIZE, &now, nil))
+		require.NoError(fix.t, unix.Prlimit(fix.node.Process().Pid(), unix.RLIMIT_FSIZE, &now, nil))
 	}
 	return old.Cur
 }
 
 // removeFileLimit removes the file size limit from the running process.
-func (w *fixture) removeFileLimit() {
-	w.t.Helper()
-	w.setFileLimit(new(uint64(unix.RLIM_INFINITY)))
+func (fix *fixture) removeFileLimit() {
+	fix.t.Helper()
+	fix.setFileLimit(new(uint64(unix.RLIM_INFINITY)))
 }
 
 // largeBatch builds a batch with one large record. Its timestamp is current, so that
@@ -88,21 +88,21 @@ func (s storedState) String() string {
 }
 
 // storedStates returns all state records of a partition in order.
-func (w *fixture) storedStates(topic string, partition int32) []storedState {
-	w.t.Helper()
+func (fix *fixture) storedStates(topic string, partition int32) []storedState {
+	fix.t.Helper()
 	var out []storedState
-	for b := w.logBytes(messages.MirrorStateTopic, 0); len(b) > 0; {
+	for b := fix.logBytes(messages.MirrorStateTopic, 0); len(b) > 0; {
 		h, raw, rest, err := batch.Next(b)
-		require.NoError(w.t, err)
+		require.NoError(fix.t, err)
 		for r, err := range batch.Records(raw) {
-			require.NoError(w.t, err)
+			require.NoError(fix.t, err)
 			kind, err := wire.MirrorStateType(r.Key)
-			require.NoError(w.t, err)
+			require.NoError(fix.t, err)
 			if kind == wire.RecordTypeLastMirrorEpochs || r.Value == nil {
 				continue
 			}
 			v := wire.NewPtrMirrorPartitionStateValue()
-			require.NoError(w.t, v.ReadFrom(r.Value))
+			require.NoError(fix.t, v.ReadFrom(r.Value))
 			if v.TopicName == topic && v.Partition == partition {
 				out = append(out, storedState{messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt, time.UnixMilli(h.MaxTimestamp)})
 			}
@@ -114,10 +114,10 @@ func (w *fixture) storedStates(topic string, partition int32) []storedState {
 
 // awaitStoredState waits until the latest state record of partition 0 equals want, formatted as
 // state/previous/attempt.
-func (w *fixture) awaitStoredState(topic, want string) {
-	w.t.Helper()
-	w.await(func() error {
-		all := w.storedStates(topic, 0)
+func (fix *fixture) awaitStoredState(topic, want string) {
+	fix.t.Helper()
+	fix.await(func() error {
+		all := fix.storedStates(topic, 0)
 		if len(all) == 0 || all[len(all)-1].String() != want {
 			return fmt.Errorf("stored states of %s: %v, want %s last", topic, all, want)
 		}
@@ -131,9 +131,9 @@ type servedBytes struct {
 	bytes map[messages.TopicID]int
 }
 
-func (w *fixture) countServedBytes() *servedBytes {
+func (fix *fixture) countServedBytes() *servedBytes {
 	s := &servedBytes{bytes: map[messages.TopicID]int{}}
-	w.src.Edit(keyFetch, func(_ *stub.Request, resp kmsg.Response) {
+	fix.src.Edit(keyFetch, func(_ *stub.Request, resp kmsg.Response) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		for _, t := range resp.(*kmsg.FetchResponse).Topics {

@@ -95,25 +95,25 @@ func startSource(t *testing.T, o stub.Options) *stub.Cluster {
 }
 
 // forSubtest returns a copy of the fixture for a subtest.
-func (w *fixture) forSubtest(t *testing.T) *fixture {
+func (fix *fixture) forSubtest(t *testing.T) *fixture {
 	t.Helper()
-	s := *w
+	s := *fix
 	s.t = t
 	return &s
 }
 
 // createSourceTopic creates a source topic and returns its name, which is prefixed with the
 // mirror's name.
-func (w *fixture) createSourceTopic(name string, partitions int, fill func(*stub.Topic)) string {
-	w.t.Helper()
-	name = w.mirror + "-" + name
-	w.createSourceTopicNamed(name, partitions, fill)
+func (fix *fixture) createSourceTopic(name string, partitions int, fill func(*stub.Topic)) string {
+	fix.t.Helper()
+	name = fix.mirror + "-" + name
+	fix.createSourceTopicNamed(name, partitions, fill)
 	return name
 }
 
-func (w *fixture) createSourceTopicNamed(name string, partitions int, fill func(*stub.Topic)) {
-	w.t.Helper()
-	w.src.Update(func(s *stub.State) {
+func (fix *fixture) createSourceTopicNamed(name string, partitions int, fill func(*stub.Topic)) {
+	fix.t.Helper()
+	fix.src.Update(func(s *stub.State) {
 		t := s.NewTopic(name, messages.NewTopicID(), partitions)
 		if fill != nil {
 			fill(t)
@@ -122,137 +122,137 @@ func (w *fixture) createSourceTopicNamed(name string, partitions int, fill func(
 }
 
 // updateSource modifies a source partition.
-func (w *fixture) updateSource(topic string, partition int32, f func(*stub.Partition)) {
-	w.src.Update(func(s *stub.State) { f(s.Topics[topic].Partitions[partition]) })
+func (fix *fixture) updateSource(topic string, partition int32, f func(*stub.Partition)) {
+	fix.src.Update(func(s *stub.State) { f(s.Topics[topic].Partitions[partition]) })
 }
 
 // createMirror creates the mirror with additional key=value configs.
-func (w *fixture) createMirror(configs ...string) {
-	w.t.Helper()
-	require.NoError(w.t, w.tryCreate(w.mirror, configs...))
+func (fix *fixture) createMirror(configs ...string) {
+	fix.t.Helper()
+	require.NoError(fix.t, fix.tryCreate(fix.mirror, configs...))
 }
 
-func (w *fixture) tryCreate(mirror string, configs ...string) error {
-	all := map[string]*string{"bootstrap.servers": new(w.src.Address())}
+func (fix *fixture) tryCreate(mirror string, configs ...string) error {
+	all := map[string]*string{"bootstrap.servers": new(fix.src.Address())}
 	for _, c := range configs {
 		k, v, _ := strings.Cut(c, "=")
 		all[k] = &v
 	}
-	return w.adm.CreateClusterMirror(w.ctx, mirror, all)
+	return fix.adm.CreateClusterMirror(fix.ctx, mirror, all)
 }
 
 // tryStart requests a start with the source's topic metadata and returns any error.
-func (w *fixture) tryStart(topics ...string) error { return w.requestStart(false, topics) }
+func (fix *fixture) tryStart(topics ...string) error { return fix.requestStart(false, topics) }
 
 // forceStart requires that a start is accepted with --force.
-func (w *fixture) forceStart(topics ...string) {
-	w.t.Helper()
-	require.NoError(w.t, w.requestStart(true, topics))
+func (fix *fixture) forceStart(topics ...string) {
+	fix.t.Helper()
+	require.NoError(fix.t, fix.requestStart(true, topics))
 }
 
-func (w *fixture) requestStart(force bool, topics []string) error {
+func (fix *fixture) requestStart(force bool, topics []string) error {
 	opts := client.StartOptions{Force: force, TopicMetadata: map[string]client.TopicMetadata{}}
-	w.src.Read(func(s *stub.State) {
+	fix.src.Read(func(s *stub.State) {
 		for _, name := range topics {
 			if t := s.Topics[name]; t != nil {
 				opts.TopicMetadata[name] = client.TopicMetadata{ID: t.ID, Partitions: int32(len(t.Partitions))}
 			}
 		}
 	})
-	res, err := w.adm.StartMirrorTopics(w.ctx, w.mirror, topics, opts)
+	res, err := fix.adm.StartMirrorTopics(fix.ctx, fix.mirror, topics, opts)
 	return errors.Join(err, res.Err())
 }
 
 // start starts topics and waits until all their partitions are MIRRORING.
-func (w *fixture) start(topics ...string) {
-	w.t.Helper()
-	require.NoError(w.t, w.tryStart(topics...))
-	w.awaitState("MIRRORING", topics...)
+func (fix *fixture) start(topics ...string) {
+	fix.t.Helper()
+	require.NoError(fix.t, fix.tryStart(topics...))
+	fix.awaitState("MIRRORING", topics...)
 }
 
 // mirrorAndAwait creates the mirror, starts the topics and waits until they are copied.
-func (w *fixture) mirrorAndAwait(topics ...string) {
-	w.t.Helper()
-	w.createMirror()
-	w.start(topics...)
+func (fix *fixture) mirrorAndAwait(topics ...string) {
+	fix.t.Helper()
+	fix.createMirror()
+	fix.start(topics...)
 	for _, t := range topics {
-		w.awaitEqual(t)
+		fix.awaitEqual(t)
 	}
 }
 
-func (w *fixture) stop(topics ...string) {
-	w.t.Helper()
-	w.requireOK(w.adm.StopMirrorTopics(w.ctx, w.mirror, topics))
-	w.awaitState("STOPPED", topics...)
+func (fix *fixture) stop(topics ...string) {
+	fix.t.Helper()
+	fix.requireOK(fix.adm.StopMirrorTopics(fix.ctx, fix.mirror, topics))
+	fix.awaitState("STOPPED", topics...)
 }
 
-func (w *fixture) pause(topics ...string) {
-	w.t.Helper()
-	w.requireOK(w.adm.PauseMirrorTopics(w.ctx, w.mirror, topics))
-	w.awaitState("PAUSED", topics...)
+func (fix *fixture) pause(topics ...string) {
+	fix.t.Helper()
+	fix.requireOK(fix.adm.PauseMirrorTopics(fix.ctx, fix.mirror, topics))
+	fix.awaitState("PAUSED", topics...)
 }
 
 // recoverFromDivergence waits until partition 0 is FAILED because the source has diverged, checks
 // that its log still ends at endOffset, and forces a recovery.
-func (w *fixture) recoverFromDivergence(topic string, endOffset int64) {
-	w.t.Helper()
-	w.awaitFailed(topic, 0, "diverges from the copy")
-	require.Equal(w.t, endOffset, w.endOffset(topic, 0))
-	w.requireOK(w.adm.ForceRecoverMirrorTopics(w.ctx, w.mirror, []string{topic}))
+func (fix *fixture) recoverFromDivergence(topic string, endOffset int64) {
+	fix.t.Helper()
+	fix.awaitFailed(topic, 0, "diverges from the copy")
+	require.Equal(fix.t, endOffset, fix.endOffset(topic, 0))
+	fix.requireOK(fix.adm.ForceRecoverMirrorTopics(fix.ctx, fix.mirror, []string{topic}))
 }
 
-func (w *fixture) resume(topics ...string) {
-	w.t.Helper()
-	w.requireOK(w.adm.ResumeMirrorTopics(w.ctx, w.mirror, topics))
-	w.awaitState("MIRRORING", topics...)
+func (fix *fixture) resume(topics ...string) {
+	fix.t.Helper()
+	fix.requireOK(fix.adm.ResumeMirrorTopics(fix.ctx, fix.mirror, topics))
+	fix.awaitState("MIRRORING", topics...)
 }
 
-func (w *fixture) requireOK(res client.TopicResults, err error) {
-	w.t.Helper()
-	require.NoError(w.t, err)
-	require.NoError(w.t, res.Err())
+func (fix *fixture) requireOK(res client.TopicResults, err error) {
+	fix.t.Helper()
+	require.NoError(fix.t, err)
+	require.NoError(fix.t, res.Err())
 }
 
 // await polls until f returns nil.
-func (w *fixture) await(f func() error) {
-	w.t.Helper()
-	w.awaitWithin(waitTimeout, f)
+func (fix *fixture) await(f func() error) {
+	fix.t.Helper()
+	fix.awaitWithin(waitTimeout, f)
 }
 
-func (w *fixture) awaitWithin(limit time.Duration, f func() error) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, limit)
+func (fix *fixture) awaitWithin(limit time.Duration, f func() error) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, limit)
 	defer cancel()
-	require.NoError(w.t, kafka.Poll(ctx, f))
+	require.NoError(fix.t, kafka.Poll(ctx, f))
 }
 
-func (w *fixture) awaitState(state string, topics ...string) {
-	w.t.Helper()
-	ctx, cancel := context.WithTimeout(w.ctx, waitTimeout)
+func (fix *fixture) awaitState(state string, topics ...string) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, waitTimeout)
 	defer cancel()
-	require.NoError(w.t, e2e.AwaitStates(ctx, w.adm, w.mirror, topics, 0, state))
+	require.NoError(fix.t, e2e.AwaitStates(ctx, fix.adm, fix.mirror, topics, 0, state))
 }
 
 // describe returns one partition from DescribeClusterMirrors.
-func (w *fixture) describe(topic string, partition int32) client.DescribedPartition {
-	w.t.Helper()
-	ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
-	require.NoError(w.t, err)
+func (fix *fixture) describe(topic string, partition int32) client.DescribedPartition {
+	fix.t.Helper()
+	ps, err := e2e.Partitions(fix.ctx, fix.adm, fix.mirror)
+	require.NoError(fix.t, err)
 	for _, p := range ps {
 		if p.Topic == topic && p.Partition == partition {
 			return p
 		}
 	}
-	require.Fail(w.t, "partition isn't described", "%s-%d", topic, partition)
+	require.Fail(fix.t, "partition isn't described", "%s-%d", topic, partition)
 	return client.DescribedPartition{}
 }
 
 // awaitPartition waits until a partition's description satisfies ok.
-func (w *fixture) awaitPartition(topic string, partition int32, ok func(client.DescribedPartition) bool) client.DescribedPartition {
-	w.t.Helper()
+func (fix *fixture) awaitPartition(topic string, partition int32, ok func(client.DescribedPartition) bool) client.DescribedPartition {
+	fix.t.Helper()
 	var p client.DescribedPartition
-	w.await(func() error {
-		if p = w.describe(topic, partition); !ok(p) {
+	fix.await(func() error {
+		if p = fix.describe(topic, partition); !ok(p) {
 			return fmt.Errorf("%+v", p)
 		}
 		return nil
@@ -261,9 +261,9 @@ func (w *fixture) awaitPartition(topic string, partition int32, ok func(client.D
 }
 
 // awaitFailed waits until a partition is FAILED with an error that contains all texts.
-func (w *fixture) awaitFailed(topic string, partition int32, texts ...string) client.DescribedPartition {
-	w.t.Helper()
-	return w.awaitPartition(topic, partition, func(p client.DescribedPartition) bool {
+func (fix *fixture) awaitFailed(topic string, partition int32, texts ...string) client.DescribedPartition {
+	fix.t.Helper()
+	return fix.awaitPartition(topic, partition, func(p client.DescribedPartition) bool {
 		for _, text := range texts {
 			if !strings.Contains(p.ErrorText, text) {
 				return false
@@ -274,24 +274,24 @@ func (w *fixture) awaitFailed(topic string, partition int32, texts ...string) cl
 }
 
 // queryPartition returns the partition's row from `kagami query partitions`.
-func (w *fixture) queryPartition(topic string, partition int32) map[string]any {
-	w.t.Helper()
-	body, err := w.node.Get(w.ctx, "/api/partitions?topic="+url.QueryEscape(topic))
-	require.NoError(w.t, err)
+func (fix *fixture) queryPartition(topic string, partition int32) map[string]any {
+	fix.t.Helper()
+	body, err := fix.node.Get(fix.ctx, "/api/partitions?topic="+url.QueryEscape(topic))
+	require.NoError(fix.t, err)
 	var rows []map[string]any
-	require.NoError(w.t, json.Unmarshal(body, &rows))
+	require.NoError(fix.t, json.Unmarshal(body, &rows))
 	for _, r := range rows {
 		if r["partition"] == float64(partition) {
 			return r
 		}
 	}
-	require.Fail(w.t, "no such partition", "%s-%d in %v", topic, partition, rows)
+	require.Fail(fix.t, "no such partition", "%s-%d in %v", topic, partition, rows)
 	return nil
 }
 
 // listOffset sends ListOffsets for one partition.
-func (w *fixture) listOffset(topic string, partition int32, timestamp int64, isolation int8) kmsg.ListOffsetsResponseTopicPartition {
-	w.t.Helper()
+func (fix *fixture) listOffset(topic string, partition int32, timestamp int64, isolation int8) kmsg.ListOffsetsResponseTopicPartition {
+	fix.t.Helper()
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID, req.IsolationLevel = -1, isolation
 	t := kmsg.NewListOffsetsRequestTopic()
@@ -300,7 +300,7 @@ func (w *fixture) listOffset(topic string, partition int32, timestamp int64, iso
 	p.Partition, p.Timestamp, p.CurrentLeaderEpoch = partition, timestamp, -1
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp := roundTrip[*kmsg.ListOffsetsResponse](w, req, 7)
+	resp := roundTrip[*kmsg.ListOffsetsResponse](fix, req, 7)
 	return resp.Topics[0].Partitions[0]
 }
 
@@ -310,24 +310,24 @@ const (
 	maxTime  = -3
 )
 
-func (w *fixture) endOffset(topic string, partition int32) int64 {
-	w.t.Helper()
-	p := w.listOffset(topic, partition, latest, 0)
-	require.Zero(w.t, p.ErrorCode)
+func (fix *fixture) endOffset(topic string, partition int32) int64 {
+	fix.t.Helper()
+	p := fix.listOffset(topic, partition, latest, 0)
+	require.Zero(fix.t, p.ErrorCode)
 	return p.Offset
 }
 
-func (w *fixture) logStart(topic string, partition int32) int64 {
-	w.t.Helper()
-	p := w.listOffset(topic, partition, earliest, 0)
-	require.Zero(w.t, p.ErrorCode)
+func (fix *fixture) logStart(topic string, partition int32) int64 {
+	fix.t.Helper()
+	p := fix.listOffset(topic, partition, earliest, 0)
+	require.Zero(fix.t, p.ErrorCode)
 	return p.Offset
 }
 
-func (w *fixture) awaitEnd(topic string, partition int32, want int64) {
-	w.t.Helper()
-	w.await(func() error {
-		p := w.listOffset(topic, partition, latest, 0)
+func (fix *fixture) awaitEnd(topic string, partition int32, want int64) {
+	fix.t.Helper()
+	fix.await(func() error {
+		p := fix.listOffset(topic, partition, latest, 0)
 		if p.ErrorCode != 0 || p.Offset != want {
 			return fmt.Errorf("%s-%d ends at %d (code %d), want %d", topic, partition, p.Offset, p.ErrorCode, want)
 		}
@@ -336,33 +336,33 @@ func (w *fixture) awaitEnd(topic string, partition int32, want int64) {
 }
 
 // fetch sends Fetch for one partition.
-func (w *fixture) fetch(topic string, partition int32, offset int64, isolation int8) kmsg.FetchResponseTopicPartition {
-	w.t.Helper()
+func (fix *fixture) fetch(topic string, partition int32, offset int64, isolation int8) kmsg.FetchResponseTopicPartition {
+	fix.t.Helper()
 	req := fetchRequest(topic, partition, offset)
 	req.IsolationLevel = isolation
-	resp := roundTrip[*kmsg.FetchResponse](w, req, 12)
-	require.Zero(w.t, resp.ErrorCode)
+	resp := roundTrip[*kmsg.FetchResponse](fix, req, 12)
+	require.Zero(fix.t, resp.ErrorCode)
 	return resp.Topics[0].Partitions[0]
 }
 
 // logBytes fetches the partition's entire log from the node.
-func (w *fixture) logBytes(topic string, partition int32) []byte {
-	w.t.Helper()
-	out, err := w.tryLogBytes(topic, partition)
-	require.NoError(w.t, err)
+func (fix *fixture) logBytes(topic string, partition int32) []byte {
+	fix.t.Helper()
+	out, err := fix.tryLogBytes(topic, partition)
+	require.NoError(fix.t, err)
 	return out
 }
 
 // tryLogBytes fetches the entire log and returns an error if it is truncated concurrently.
-func (w *fixture) tryLogBytes(topic string, partition int32) ([]byte, error) {
-	w.t.Helper()
+func (fix *fixture) tryLogBytes(topic string, partition int32) ([]byte, error) {
+	fix.t.Helper()
 	var out []byte
-	for at, end := w.logStart(topic, partition), w.endOffset(topic, partition); at < end; {
-		p := w.fetch(topic, partition, at, 0)
+	for at, end := fix.logStart(topic, partition), fix.endOffset(topic, partition); at < end; {
+		p := fix.fetch(topic, partition, at, 0)
 		if p.ErrorCode != 0 {
 			return nil, fmt.Errorf("fetch at %d: %w", at, kerr.ErrorForCode(p.ErrorCode))
 		}
-		hs := parseHeaders(w.t, p.RecordBatches)
+		hs := parseHeaders(fix.t, p.RecordBatches)
 		if len(hs) == 0 {
 			return nil, fmt.Errorf("nothing at %d of %d", at, end)
 		}
@@ -404,20 +404,20 @@ func parseHeaders(t *testing.T, b []byte) []header {
 }
 
 // compareWithSource returns an error unless the partition is identical on the node and the source.
-func (w *fixture) compareWithSource(topic string, partition int32) error {
-	w.t.Helper()
+func (fix *fixture) compareWithSource(topic string, partition int32) error {
+	fix.t.Helper()
 	var start, end int64
 	var want []byte
-	w.src.Read(func(s *stub.State) {
+	fix.src.Read(func(s *stub.State) {
 		p := s.Topics[topic].Partitions[partition]
 		start, end, want = p.LogStart, p.End(), p.Bytes()
 	})
 	for ts, o := range map[int64]int64{earliest: start, latest: end} {
-		if p := w.listOffset(topic, partition, ts, 0); p.ErrorCode != 0 || p.Offset != o {
+		if p := fix.listOffset(topic, partition, ts, 0); p.ErrorCode != 0 || p.Offset != o {
 			return fmt.Errorf("%s-%d: ListOffsets %d gives %d (code %d), want %d", topic, partition, ts, p.Offset, p.ErrorCode, o)
 		}
 	}
-	got, err := w.tryLogBytes(topic, partition)
+	got, err := fix.tryLogBytes(topic, partition)
 	if err != nil {
 		return err
 	}
@@ -428,13 +428,13 @@ func (w *fixture) compareWithSource(topic string, partition int32) error {
 }
 
 // awaitEqual waits until all partitions of a topic equal the source's.
-func (w *fixture) awaitEqual(topic string) {
-	w.t.Helper()
+func (fix *fixture) awaitEqual(topic string) {
+	fix.t.Helper()
 	var n int
-	w.src.Read(func(s *stub.State) { n = len(s.Topics[topic].Partitions) })
-	w.await(func() error {
+	fix.src.Read(func(s *stub.State) { n = len(s.Topics[topic].Partitions) })
+	fix.await(func() error {
 		for p := range int32(n) {
-			if err := w.compareWithSource(topic, p); err != nil {
+			if err := fix.compareWithSource(topic, p); err != nil {
 				return err
 			}
 		}
@@ -443,9 +443,9 @@ func (w *fixture) awaitEqual(topic string) {
 }
 
 // produce sends an encoded batch to partition 0 and returns the response.
-func (w *fixture) produce(topic string, b []byte) kmsg.ProduceResponseTopicPartition {
-	w.t.Helper()
-	resp := roundTrip[*kmsg.ProduceResponse](w, produceRequest(-1, map[string][]byte{topic: b}), 9)
+func (fix *fixture) produce(topic string, b []byte) kmsg.ProduceResponseTopicPartition {
+	fix.t.Helper()
+	resp := roundTrip[*kmsg.ProduceResponse](fix, produceRequest(-1, map[string][]byte{topic: b}), 9)
 	return resp.Topics[0].Partitions[0]
 }
 
@@ -460,36 +460,36 @@ func plainBatch(values ...string) []byte {
 
 // write produces one record and checks that it is stored at the given offset. An offset of -1
 // skips that check.
-func (w *fixture) write(topic, value string, offset int64) {
-	w.t.Helper()
-	p := w.produce(topic, plainBatch(value))
-	require.Zero(w.t, p.ErrorCode, "produce to %s: %v %v", topic, kerr.ErrorForCode(p.ErrorCode), stringOrEmpty(p.ErrorMessage))
+func (fix *fixture) write(topic, value string, offset int64) {
+	fix.t.Helper()
+	p := fix.produce(topic, plainBatch(value))
+	require.Zero(fix.t, p.ErrorCode, "produce to %s: %v %v", topic, kerr.ErrorForCode(p.ErrorCode), stringOrEmpty(p.ErrorMessage))
 	if offset >= 0 {
-		require.Equal(w.t, offset, p.BaseOffset)
+		require.Equal(fix.t, offset, p.BaseOffset)
 	}
 }
 
 // newClient returns a new franz-go client for the node.
-func (w *fixture) newClient(opts ...kgo.Opt) *kgo.Client {
-	w.t.Helper()
-	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(w.node.Bootstrap())}, opts...)...)
-	require.NoError(w.t, err)
-	w.t.Cleanup(cl.Close)
+func (fix *fixture) newClient(opts ...kgo.Opt) *kgo.Client {
+	fix.t.Helper()
+	cl, err := kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(fix.node.Bootstrap())}, opts...)...)
+	require.NoError(fix.t, err)
+	fix.t.Cleanup(cl.Close)
 	return cl
 }
 
-func (w *fixture) newAdminClient() *kadm.Client { return kadm.NewClient(w.newClient()) }
+func (fix *fixture) newAdminClient() *kadm.Client { return kadm.NewClient(fix.newClient()) }
 
 // consume reads n records of partition 0, starting at startOffset.
-func (w *fixture) consume(topic string, startOffset int64, n int, opts ...kgo.Opt) []*kgo.Record {
-	w.t.Helper()
-	cl := w.newClient(append(opts, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(startOffset)}}))...)
-	ctx, cancel := context.WithTimeout(w.ctx, waitTimeout)
+func (fix *fixture) consume(topic string, startOffset int64, n int, opts ...kgo.Opt) []*kgo.Record {
+	fix.t.Helper()
+	cl := fix.newClient(append(opts, kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(startOffset)}}))...)
+	ctx, cancel := context.WithTimeout(fix.ctx, waitTimeout)
 	defer cancel()
 	var out []*kgo.Record
 	for len(out) < n {
 		fetches := cl.PollFetches(ctx)
-		require.NoError(w.t, fetches.Err(), "%d of %d records", len(out), n)
+		require.NoError(fix.t, fetches.Err(), "%d of %d records", len(out), n)
 		out = append(out, fetches.Records()...)
 	}
 	return out
@@ -506,27 +506,27 @@ func offsets(rs []*kgo.Record) []int64 {
 func readCommitted() kgo.Opt { return kgo.FetchIsolationLevel(kgo.ReadCommitted()) }
 
 // restart gracefully restarts a dedicated node.
-func (w *fixture) restart() {
-	w.t.Helper()
-	require.True(w.t, w.dedicated, "the shared node must not be restarted")
-	require.NoError(w.t, w.node.Restart(w.ctx))
+func (fix *fixture) restart() {
+	fix.t.Helper()
+	require.True(fix.t, fix.dedicated, "the shared node must not be restarted")
+	require.NoError(fix.t, fix.node.Restart(fix.ctx))
 }
 
 // killAndRestart kills a dedicated node and starts it again.
-func (w *fixture) killAndRestart() {
-	w.t.Helper()
-	require.True(w.t, w.dedicated, "the shared node must not be killed")
-	require.NoError(w.t, w.node.Kill9())
-	require.NoError(w.t, w.node.Start(w.ctx))
+func (fix *fixture) killAndRestart() {
+	fix.t.Helper()
+	require.True(fix.t, fix.dedicated, "the shared node must not be killed")
+	require.NoError(fix.t, fix.node.Kill9())
+	require.NoError(fix.t, fix.node.Start(fix.ctx))
 }
 
 // topicConfig returns a topic's effective config value on the node and whether it has one.
-func (w *fixture) topicConfig(topic, key string) (string, bool) {
-	w.t.Helper()
-	rc, err := w.newAdminClient().DescribeTopicConfigs(w.ctx, topic)
-	require.NoError(w.t, err)
+func (fix *fixture) topicConfig(topic, key string) (string, bool) {
+	fix.t.Helper()
+	rc, err := fix.newAdminClient().DescribeTopicConfigs(fix.ctx, topic)
+	require.NoError(fix.t, err)
 	r, err := rc.On(topic, nil)
-	require.NoError(w.t, err)
+	require.NoError(fix.t, err)
 	for _, c := range r.Configs {
 		if c.Key == key && c.Value != nil {
 			return *c.Value, true

@@ -10,25 +10,25 @@ import (
 )
 
 // groupID returns the test's consumer group id.
-func (w *fixture) groupID() string { return "group-of-" + w.mirror }
+func (fix *fixture) groupID() string { return "group-of-" + fix.mirror }
 
 // commitOnSource commits an offset for the group on the source.
-func (w *fixture) commitOnSource(topic string, partition int32, offset int64) {
-	w.src.Update(func(s *stub.State) {
-		g := s.Groups[w.groupID()]
+func (fix *fixture) commitOnSource(topic string, partition int32, offset int64) {
+	fix.src.Update(func(s *stub.State) {
+		g := s.Groups[fix.groupID()]
 		if g == nil {
 			g = &stub.Group{Type: "classic", State: "Empty", Offsets: map[messages.TopicPartition]stub.GroupOffset{}}
-			s.Groups[w.groupID()] = g
+			s.Groups[fix.groupID()] = g
 		}
 		g.Offsets[messages.TopicPartition{Topic: topic, Partition: partition}] = stub.GroupOffset{Offset: offset, Epoch: -1}
 	})
 }
 
 // committedOffset returns the group's committed offset on the node, or -1 if there is none.
-func (w *fixture) committedOffset(topic string, partition int32) (at int64) {
-	w.t.Helper()
-	w.await(func() (err error) {
-		at, err = w.fetchGroupOffset(topic, partition)
+func (fix *fixture) committedOffset(topic string, partition int32) (at int64) {
+	fix.t.Helper()
+	fix.await(func() (err error) {
+		at, err = fix.fetchGroupOffset(topic, partition)
 		return err
 	})
 	return at
@@ -36,8 +36,8 @@ func (w *fixture) committedOffset(topic string, partition int32) (at int64) {
 
 // fetchGroupOffset fetches the committed offset once. It fails while the coordinator is
 // loading.
-func (w *fixture) fetchGroupOffset(topic string, partition int32) (int64, error) {
-	fetched, err := w.newAdminClient().FetchOffsets(w.ctx, w.groupID())
+func (fix *fixture) fetchGroupOffset(topic string, partition int32) (int64, error) {
+	fetched, err := fix.newAdminClient().FetchOffsets(fix.ctx, fix.groupID())
 	if err != nil {
 		return 0, err
 	}
@@ -47,10 +47,10 @@ func (w *fixture) fetchGroupOffset(topic string, partition int32) (int64, error)
 	return -1, nil
 }
 
-func (w *fixture) awaitCommittedOffset(topic string, partition int32, want int64) {
-	w.t.Helper()
-	w.await(func() error {
-		at, err := w.fetchGroupOffset(topic, partition)
+func (fix *fixture) awaitCommittedOffset(topic string, partition int32, want int64) {
+	fix.t.Helper()
+	fix.await(func() error {
+		at, err := fix.fetchGroupOffset(topic, partition)
 		if err != nil {
 			return err
 		}

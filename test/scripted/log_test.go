@@ -125,13 +125,13 @@ func TestRecreatedSourceTopicIsNotCopied(t *testing.T) {
 }
 
 // awaitRefreshes waits for n more complete metadata refreshes.
-func (w *fixture) awaitRefreshes(n int) {
-	w.t.Helper()
+func (fix *fixture) awaitRefreshes(n int) {
+	fix.t.Helper()
 	count := func() int {
-		return len(w.src.Seen(keyMetadata))
+		return len(fix.src.Seen(keyMetadata))
 	}
 	want := count() + n + 1
-	w.await(func() error {
+	fix.await(func() error {
 		if c := count(); c < want {
 			return fmt.Errorf("%d of %d refreshes", c, want)
 		}
@@ -208,8 +208,8 @@ func TestTwoFastElectionsTruncateToCommonEpoch(t *testing.T) {
 }
 
 // epochEnd sends OffsetForLeaderEpoch to the node.
-func (w *fixture) epochEnd(topic string, partition, epoch int32) (int32, int64) {
-	w.t.Helper()
+func (fix *fixture) epochEnd(topic string, partition, epoch int32) (int32, int64) {
+	fix.t.Helper()
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
 	t := kmsg.NewOffsetForLeaderEpochRequestTopic()
@@ -218,8 +218,8 @@ func (w *fixture) epochEnd(topic string, partition, epoch int32) (int32, int64) 
 	p.Partition, p.LeaderEpoch, p.CurrentLeaderEpoch = partition, epoch, -1
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	a := roundTrip[*kmsg.OffsetForLeaderEpochResponse](w, req, 4).Topics[0].Partitions[0]
-	require.Zero(w.t, a.ErrorCode)
+	a := roundTrip[*kmsg.OffsetForLeaderEpochResponse](fix, req, 4).Topics[0].Partitions[0]
+	require.Zero(fix.t, a.ErrorCode)
 	return a.LeaderEpoch, a.EndOffset
 }
 
@@ -311,15 +311,15 @@ func logAppendTimeBatch() []byte {
 	return stub.Seal(b)
 }
 
-func (w *fixture) alterTopic(topic, key, value string) {
-	w.t.Helper()
-	_, code, msg := w.alterConfig(kmsg.ConfigResourceTypeTopic, topic, key, value)
-	require.Zero(w.t, code, msg)
+func (fix *fixture) alterTopic(topic, key, value string) {
+	fix.t.Helper()
+	_, code, msg := fix.alterConfig(kmsg.ConfigResourceTypeTopic, topic, key, value)
+	require.Zero(fix.t, code, msg)
 }
 
 // alterConfig sets one config with IncrementalAlterConfigs.
-func (w *fixture) alterConfig(kind kmsg.ConfigResourceType, name, key, value string) (*kmsg.IncrementalAlterConfigsResponse, int16, string) {
-	w.t.Helper()
+func (fix *fixture) alterConfig(kind kmsg.ConfigResourceType, name, key, value string) (*kmsg.IncrementalAlterConfigsResponse, int16, string) {
+	fix.t.Helper()
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	r := kmsg.NewIncrementalAlterConfigsRequestResource()
 	r.ResourceType, r.ResourceName = kind, name
@@ -327,7 +327,7 @@ func (w *fixture) alterConfig(kind kmsg.ConfigResourceType, name, key, value str
 	c.Name, c.Op, c.Value = key, kmsg.IncrementalAlterConfigOpSet, &value
 	r.Configs = append(r.Configs, c)
 	req.Resources = append(req.Resources, r)
-	resp := roundTrip[*kmsg.IncrementalAlterConfigsResponse](w, req, 1)
+	resp := roundTrip[*kmsg.IncrementalAlterConfigsResponse](fix, req, 1)
 	msg := ""
 	if m := resp.Resources[0].ErrorMessage; m != nil {
 		msg = *m

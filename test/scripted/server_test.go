@@ -138,34 +138,34 @@ func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
 
 // checkReadOnly tries every request that could modify a mirror topic and checks that the topic
 // is protected.
-func (w *fixture) checkReadOnly(topic string, end int64) {
-	t := w.t
+func (fix *fixture) checkReadOnly(topic string, end int64) {
+	t := fix.t
 	t.Helper()
 	plainTopic := topic + "-u"
-	_, err := w.newAdminClient().CreateTopic(w.ctx, 1, 1, nil, plainTopic)
+	_, err := fix.newAdminClient().CreateTopic(fix.ctx, 1, 1, nil, plainTopic)
 	require.NoError(t, err)
-	id := [16]byte(w.topicID(topic))
+	id := [16]byte(fix.topicID(topic))
 	for version := int16(3); version <= 13; version++ {
 		for _, acks := range []int16{1, -1} {
 			req := produceRequest(acks, map[string][]byte{topic: plainBatch("x")})
 			if version >= 13 {
 				req.Topics[0].Topic, req.Topics[0].TopicID = "", id
 			}
-			p := roundTrip[*kmsg.ProduceResponse](w, req, version).Topics[0].Partitions[0]
+			p := roundTrip[*kmsg.ProduceResponse](fix, req, version).Topics[0].Partitions[0]
 			require.Equal(t, codePolicyViolation, p.ErrorCode, "produce v%d acks %d", version, acks)
 			if version >= 8 {
 				require.True(t, strings.HasPrefix(*p.ErrorMessage, "READ_ONLY_TOPIC: "), *p.ErrorMessage)
 				require.Contains(t, *p.ErrorMessage, topic)
-				require.Contains(t, *p.ErrorMessage, w.mirror)
+				require.Contains(t, *p.ErrorMessage, fix.mirror)
 			}
 		}
 	}
-	c := dial(t, w.node.Bootstrap())
+	c := dial(t, fix.node.Bootstrap())
 	require.NoError(t, c.send(produceRequest(0, map[string][]byte{topic: plainBatch("x")})))
 	_, err = c.receive()
 	require.True(t, errors.Is(err, io.EOF) || strings.Contains(err.Error(), "reset"), "acks=0 closes the connection: %v", err)
 
-	mixed := roundTrip[*kmsg.ProduceResponse](w, produceRequest(-1, map[string][]byte{topic: plainBatch("x"), plainTopic: plainBatch("u")}), 9)
+	mixed := roundTrip[*kmsg.ProduceResponse](fix, produceRequest(-1, map[string][]byte{topic: plainBatch("x"), plainTopic: plainBatch("u")}), 9)
 	for _, pt := range mixed.Topics {
 		want := codePolicyViolation
 		if pt.Topic == plainTopic {
@@ -173,52 +173,52 @@ func (w *fixture) checkReadOnly(topic string, end int64) {
 		}
 		require.Equal(t, want, pt.Partitions[0].ErrorCode, pt.Topic)
 	}
-	require.Equal(t, int64(1), w.endOffset(plainTopic, 0))
+	require.Equal(t, int64(1), fix.endOffset(plainTopic, 0))
 
 	del := kmsg.NewPtrDeleteRecordsRequest()
 	dt := kmsg.NewDeleteRecordsRequestTopic()
 	dt.Topic = topic
 	dt.Partitions = []kmsg.DeleteRecordsRequestTopicPartition{{Partition: 0, Offset: 5}}
 	del.Topics, del.TimeoutMillis = append(del.Topics, dt), 5000
-	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.DeleteRecordsResponse](w, del, 2).Topics[0].Partitions[0].ErrorCode)
+	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.DeleteRecordsResponse](fix, del, 2).Topics[0].Partitions[0].ErrorCode)
 
 	grow := kmsg.NewPtrCreatePartitionsRequest()
 	gt := kmsg.NewCreatePartitionsRequestTopic()
 	gt.Topic, gt.Count = topic, 3
 	grow.Topics, grow.TimeoutMillis = append(grow.Topics, gt), 5000
-	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.CreatePartitionsResponse](w, grow, 3).Topics[0].ErrorCode)
+	require.Equal(t, codePolicyViolation, roundTrip[*kmsg.CreatePartitionsResponse](fix, grow, 3).Topics[0].ErrorCode)
 
-	name, _ := w.topicConfig(topic, "mirror.name")
-	w.alterTopic(topic, "retention.ms", "123456789")
+	name, _ := fix.topicConfig(topic, "mirror.name")
+	fix.alterTopic(topic, "retention.ms", "123456789")
 	for _, value := range []string{"other", ""} {
-		_, code, _ := w.alterConfig(kmsg.ConfigResourceTypeTopic, topic, "mirror.name", value)
+		_, code, _ := fix.alterConfig(kmsg.ConfigResourceTypeTopic, topic, "mirror.name", value)
 		require.Equal(t, codeInvalidConfig, code)
 	}
 	made := kmsg.NewPtrCreateTopicsRequest()
 	ct := kmsg.NewCreateTopicsRequestTopic()
 	ct.Topic, ct.NumPartitions, ct.ReplicationFactor = topic+"-made", 1, 1
-	ct.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "mirror.name", Value: &w.mirror}}
+	ct.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "mirror.name", Value: &fix.mirror}}
 	made.Topics = append(made.Topics, ct)
-	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.CreateTopicsResponse](w, made, 5).Topics[0].ErrorCode)
+	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.CreateTopicsResponse](fix, made, 5).Topics[0].ErrorCode)
 
 	replace := kmsg.NewPtrAlterConfigsRequest() // AlterConfigs resets all configs that the request does not list.
 	r := kmsg.NewAlterConfigsRequestResource()
 	r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, topic
 	r.Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "retention.ms", Value: new("987654321")}}
 	replace.Resources = append(replace.Resources, r)
-	require.Zero(t, roundTrip[*kmsg.AlterConfigsResponse](w, replace, 2).Resources[0].ErrorCode)
-	got, _ := w.topicConfig(topic, "mirror.name")
+	require.Zero(t, roundTrip[*kmsg.AlterConfigsResponse](fix, replace, 2).Resources[0].ErrorCode)
+	got, _ := fix.topicConfig(topic, "mirror.name")
 	require.Equal(t, name, got)
 	replace.Resources[0].Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "mirror.name", Value: new("other")}}
-	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.AlterConfigsResponse](w, replace, 2).Resources[0].ErrorCode)
-	got, _ = w.topicConfig(topic, "mirror.name")
+	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.AlterConfigsResponse](fix, replace, 2).Resources[0].ErrorCode)
+	got, _ = fix.topicConfig(topic, "mirror.name")
 	require.Equal(t, name, got)
-	got, _ = w.topicConfig(topic, "retention.ms")
+	got, _ = fix.topicConfig(topic, "retention.ms")
 	require.Equal(t, "987654321", got)
 
-	require.Equal(t, []int64{0, end}, []int64{w.logStart(topic, 0), w.endOffset(topic, 0)})
-	require.Equal(t, 1, w.partitionCount(topic))
-	require.NotEmpty(t, w.consume(topic, 0, 1), "reading works")
+	require.Equal(t, []int64{0, end}, []int64{fix.logStart(topic, 0), fix.endOffset(topic, 0)})
+	require.Equal(t, 1, fix.partitionCount(topic))
+	require.NotEmpty(t, fix.consume(topic, 0, 1), "reading works")
 }
 
 // An incremental fetch session returns only the partitions that changed.

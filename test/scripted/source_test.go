@@ -153,10 +153,10 @@ func TestNewSourcePartitionsAreMirrored(t *testing.T) {
 	w.awaitState("MIRRORING", paused)
 }
 
-func (w *fixture) partitionCount(topic string) int {
-	w.t.Helper()
-	l, err := w.newAdminClient().ListTopics(w.ctx, topic)
-	require.NoError(w.t, err)
+func (fix *fixture) partitionCount(topic string) int {
+	fix.t.Helper()
+	l, err := fix.newAdminClient().ListTopics(fix.ctx, topic)
+	require.NoError(fix.t, err)
 	return len(l[topic].Partitions)
 }
 
@@ -297,10 +297,10 @@ func TestOldSourceGetsOnlySupportedRequests(t *testing.T) {
 	require.Equal(t, int64(10), w.endOffset(again, 0), "the mirrored records must be kept")
 }
 
-func (w *fixture) topicID(topic string) messages.TopicID {
-	w.t.Helper()
-	l, err := w.newAdminClient().ListTopics(w.ctx, topic)
-	require.NoError(w.t, err)
+func (fix *fixture) topicID(topic string) messages.TopicID {
+	fix.t.Helper()
+	l, err := fix.newAdminClient().ListTopics(fix.ctx, topic)
+	require.NoError(fix.t, err)
 	return messages.TopicID(l[topic].ID)
 }
 

@@ -23,10 +23,10 @@ import (
 const keyFetch = 1
 
 // requireTopicError requires a successful response whose per-topic error is want.
-func (w *fixture) requireTopicError(want error, res client.TopicResults, err error) {
-	w.t.Helper()
-	require.NoError(w.t, err)
-	require.ErrorIs(w.t, res.Err(), want)
+func (fix *fixture) requireTopicError(want error, res client.TopicResults, err error) {
+	fix.t.Helper()
+	require.NoError(fix.t, err)
+	require.ErrorIs(fix.t, res.Err(), want)
 }
 
 // A topic moves through its states. Invalid commands return specific errors and change nothing.
@@ -176,9 +176,9 @@ func TestCreateValidatesMirrorName(t *testing.T) {
 }
 
 // simulateSourceElections simulates n source elections on partition 0, each followed by one record.
-func (w *fixture) simulateSourceElections(topic string, n int) {
+func (fix *fixture) simulateSourceElections(topic string, n int) {
 	for range n {
-		w.updateSource(topic, 0, func(p *stub.Partition) {
+		fix.updateSource(topic, 0, func(p *stub.Partition) {
 			p.Epoch++
 			p.Fill(1)
 		})
@@ -262,16 +262,16 @@ func TestStartAndStopStorePatterns(t *testing.T) {
 	w.stop(in) // Leave no active topic on the shared node.
 }
 
-func (w *fixture) localTopics() []string {
-	w.t.Helper()
-	l, err := w.newAdminClient().ListTopics(w.ctx)
-	require.NoError(w.t, err)
+func (fix *fixture) localTopics() []string {
+	fix.t.Helper()
+	l, err := fix.newAdminClient().ListTopics(fix.ctx)
+	require.NoError(fix.t, err)
 	return l.Names()
 }
 
-func (w *fixture) sourceMetadata(topics ...string) map[string]client.TopicMetadata {
+func (fix *fixture) sourceMetadata(topics ...string) map[string]client.TopicMetadata {
 	out := map[string]client.TopicMetadata{}
-	w.src.Read(func(s *stub.State) {
+	fix.src.Read(func(s *stub.State) {
 		for _, name := range topics {
 			out[name] = client.TopicMetadata{ID: s.Topics[name].ID, Partitions: int32(len(s.Topics[name].Partitions))}
 		}
@@ -280,14 +280,14 @@ func (w *fixture) sourceMetadata(topics ...string) map[string]client.TopicMetada
 }
 
 // mirrorConfig returns one of the mirror's config values.
-func (w *fixture) mirrorConfig(key string) string {
-	w.t.Helper()
+func (fix *fixture) mirrorConfig(key string) string {
+	fix.t.Helper()
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	r := kmsg.NewDescribeConfigsRequestResource()
-	r.ResourceType, r.ResourceName = resourceMirror, w.mirror
+	r.ResourceType, r.ResourceName = resourceMirror, fix.mirror
 	req.Resources = append(req.Resources, r)
-	resp := roundTrip[*kmsg.DescribeConfigsResponse](w, req, 4)
-	require.Zero(w.t, resp.Resources[0].ErrorCode)
+	resp := roundTrip[*kmsg.DescribeConfigsResponse](fix, req, 4)
+	require.Zero(fix.t, resp.Resources[0].ErrorCode)
 	for _, c := range resp.Resources[0].Configs {
 		if c.Name == key && c.Value != nil {
 			return *c.Value
@@ -320,9 +320,9 @@ func TestSourceOutageKeepsMirroringState(t *testing.T) {
 }
 
 // stateHistory returns the state transitions of a topic's partitions from the node's log.
-func (w *fixture) stateHistory(topic string) []string {
+func (fix *fixture) stateHistory(topic string) []string {
 	var out []string
-	for line := range strings.Lines(w.node.Process().Log()) {
+	for line := range strings.Lines(fix.node.Process().Log()) {
 		if (strings.Contains(line, "partition state changed") || strings.Contains(line, "partition failed")) && strings.Contains(line, `"topic": "`+topic+`"`) {
 			_, rest, _ := strings.Cut(line, `"state": "`)
 			state, _, _ := strings.Cut(rest, `"`)
@@ -359,8 +359,8 @@ func TestListCountsTopicsInAllStates(t *testing.T) {
 }
 
 // appendCorruptBatch appends a batch with a bad CRC to source partition 0.
-func (w *fixture) appendCorruptBatch(topic string) {
-	w.updateSource(topic, 0, func(p *stub.Partition) {
+func (fix *fixture) appendCorruptBatch(topic string) {
+	fix.updateSource(topic, 0, func(p *stub.Partition) {
 		b := stub.Build(stub.Spec{Base: p.End(), Epoch: p.Epoch, Records: []stub.Record{{Value: []byte("good")}}})
 		b[len(b)-1] ^= 1
 		p.PutRaw(p.End(), p.End(), p.Epoch, b)
@@ -368,8 +368,8 @@ func (w *fixture) appendCorruptBatch(topic string) {
 }
 
 // repairCorruptBatch replaces the corrupt batch with a valid one.
-func (w *fixture) repairCorruptBatch(topic string) {
-	w.updateSource(topic, 0, func(p *stub.Partition) {
+func (fix *fixture) repairCorruptBatch(topic string) {
+	fix.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Batches = p.Batches[:len(p.Batches)-1]
 		p.Fill(1)
 	})

@@ -129,8 +129,8 @@ func TestStopAbortsTransactionsInNewEpoch(t *testing.T) {
 	}
 }
 
-func (w *fixture) sourceBytes(topic string, partition int32) (b []byte) {
-	w.src.Read(func(s *stub.State) { b = s.Topics[topic].Partitions[partition].Bytes() })
+func (fix *fixture) sourceBytes(topic string, partition int32) (b []byte) {
+	fix.src.Read(func(s *stub.State) { b = s.Topics[topic].Partitions[partition].Bytes() })
 	return b
 }
 

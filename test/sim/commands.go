@@ -91,8 +91,8 @@ func (c *cluster) notifyLeaders(p int, in fsm.Input) (notified bool) {
 	return notified
 }
 
-func (w *simulation) node(name string) *node {
-	for _, c := range w.clusters {
+func (s *simulation) node(name string) *node {
+	for _, c := range s.clusters {
 		for _, n := range c.nodes {
 			if n.name == name {
 				return n

@@ -18,36 +18,36 @@ type waitingWrite struct {
 	respond func(mirrorstate.Result)
 }
 
-func (k *coordinator) crash(c *cluster) {
-	k.shard, k.queue = nil, nil
-	k.incarnation++
+func (coo *coordinator) crash(c *cluster) {
+	coo.shard, coo.queue = nil, nil
+	coo.incarnation++
 	c.w.schedule(&action{name: c.name + ":load", run: func(bool) {
-		if k.shard == nil {
-			k.load(c)
+		if coo.shard == nil {
+			coo.load(c)
 		}
 	}})
 }
 
-func (k *coordinator) load(c *cluster) {
-	k.incarnation++
-	k.shard = mirrorstate.NewShard(k.incarnation)
+func (coo *coordinator) load(c *cluster) {
+	coo.incarnation++
+	coo.shard = mirrorstate.NewShard(coo.incarnation)
 	for _, r := range c.log {
-		if err := k.shard.Apply(r); err != nil {
+		if err := coo.shard.Apply(r); err != nil {
 			c.w.fail(invRecord, "replay on %s: %v", c.name, err)
 		}
 	}
 }
 
-func (k *coordinator) queueWrite(c *cluster, ww waitingWrite) {
-	if k.shard == nil {
+func (coo *coordinator) queueWrite(c *cluster, ww waitingWrite) {
+	if coo.shard == nil {
 		return // The sender gets no response and retries.
 	}
-	k.queue = append(k.queue, ww)
-	if len(k.queue) == 1 {
-		incarnation := k.incarnation
+	coo.queue = append(coo.queue, ww)
+	if len(coo.queue) == 1 {
+		incarnation := coo.incarnation
 		c.w.schedule(&action{name: c.name + ":store", run: func(fault bool) {
-			if k.incarnation == incarnation && k.shard != nil {
-				k.storeQueuedWrites(c, fault)
+			if coo.incarnation == incarnation && coo.shard != nil {
+				coo.storeQueuedWrites(c, fault)
 			}
 		}})
 	}
@@ -55,14 +55,14 @@ func (k *coordinator) queueWrite(c *cluster, ww waitingWrite) {
 
 // storeQueuedWrites appends the records of the queued writes. If fault is set, the coordinator
 // crashes after appending half of the records.
-func (k *coordinator) storeQueuedWrites(c *cluster, fault bool) {
-	group := k.queue
-	k.queue = nil
+func (coo *coordinator) storeQueuedWrites(c *cluster, fault bool) {
+	group := coo.queue
+	coo.queue = nil
 	writes := make([]fsm.Write, len(group))
 	for i, g := range group {
 		writes[i] = g.write
 	}
-	plan := k.shard.Plan(writes)
+	plan := coo.shard.Plan(writes)
 	for i, r := range plan.Records {
 		if fault && 2*i >= len(plan.Records) {
 			break
@@ -70,19 +70,19 @@ func (k *coordinator) storeQueuedWrites(c *cluster, fault bool) {
 		c.appendStateRecord(r)
 	}
 	if fault {
-		k.crash(c)
+		coo.crash(c)
 		return
 	}
-	k.shard.Commit(plan)
-	k.checkReplayMatches(c)
+	coo.shard.Commit(plan)
+	coo.checkReplayMatches(c)
 	for i, g := range group {
 		g.respond(plan.Results[i])
 	}
 }
 
-func (k *coordinator) checkReplayMatches(c *cluster) {
+func (coo *coordinator) checkReplayMatches(c *cluster) {
 	for p := range simPartitions {
-		live, again := k.shard.Get(simMirror, topicOf(p), -1), c.storedState(p)
+		live, again := coo.shard.Get(simMirror, topicOf(p), -1), c.storedState(p)
 		if live != again {
 			c.w.fail(invReplay, "%s %s: live %+v, replayed %+v", c.name, topics[p], live, again)
 		}

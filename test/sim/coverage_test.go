@@ -18,20 +18,20 @@ type coverage struct{ seeds map[string]int }
 
 func newCoverage() *coverage { return &coverage{seeds: map[string]int{}} }
 
-func (v *coverage) add(w *simulation) {
+func (cov *coverage) add(w *simulation) {
 	reached := map[string]bool{}
 	for _, c := range w.clusters {
 		for p := range simPartitions {
-			v.collectSituations(c, p, reached)
+			cov.collectSituations(c, p, reached)
 		}
 	}
 	for what := range reached {
-		v.seeds[what]++
+		cov.seeds[what]++
 	}
 }
 
 // collectSituations derives the situations that a partition reached from __mirror_state.
-func (v *coverage) collectSituations(c *cluster, p int, reached map[string]bool) {
+func (cov *coverage) collectSituations(c *cluster, p int, reached map[string]bool) {
 	was, stops := messages.StateUnknown, 0
 	for _, r := range c.log {
 		if r.Kind != mirrorstate.RecordState || r.Partition != topicOf(p) {
@@ -59,30 +59,30 @@ func (v *coverage) collectSituations(c *cluster, p int, reached map[string]bool)
 }
 
 // String lists each situation with its number of seeds.
-func (v *coverage) String() string {
+func (cov *coverage) String() string {
 	var b strings.Builder
-	for _, what := range slices.Sorted(maps.Keys(v.seeds)) {
-		fmt.Fprintf(&b, "\n%6d  %s", v.seeds[what], what)
+	for _, what := range slices.Sorted(maps.Keys(cov.seeds)) {
+		fmt.Fprintf(&b, "\n%6d  %s", cov.seeds[what], what)
 	}
 	return b.String()
 }
 
 // requireComplete checks that a run of at least 1000 seeds covered every persisted transition, failbacks
 // in both directions, truncations and gaps.
-func (v *coverage) requireComplete(t *testing.T, seeds int) {
+func (cov *coverage) requireComplete(t *testing.T, seeds int) {
 	t.Helper()
 	if seeds < 1000 {
 		return
 	}
 	for _, from := range messages.States() {
 		for _, to := range messages.States() {
-			if from != to && fsm.CanTransition(from, to) && v.seeds[from.String()+" -> "+to.String()] == 0 {
+			if from != to && fsm.CanTransition(from, to) && cov.seeds[from.String()+" -> "+to.String()] == 0 {
 				t.Errorf("no seed went %s -> %s", from, to)
 			}
 		}
 	}
 	for _, what := range []string{"a stopped 2 times", "b stopped 3 times", "failback to a", "failback to b", "truncation on a", "truncation on b", "gap on b"} {
-		if v.seeds[what] == 0 {
+		if cov.seeds[what] == 0 {
 			t.Errorf("no seed: %s", what)
 		}
 	}

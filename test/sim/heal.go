@@ -8,19 +8,19 @@ import (
 )
 
 // runPendingActions runs up to limit pending actions, oldest first.
-func (w *simulation) runPendingActions(limit int) {
+func (s *simulation) runPendingActions(limit int) {
 	for range limit {
-		if len(w.actions) == 0 || w.violation != "" {
+		if len(s.actions) == 0 || s.violation != "" {
 			return
 		}
-		w.exec("run " + w.actions[0].name)
+		s.exec("run " + s.actions[0].name)
 	}
 }
 
 // runRound makes every node retry its coordinator requests, send its fetches and, if timers is
 // set, fire its retry timers. It then runs the resulting actions without faults.
-func (w *simulation) runRound(timers bool) {
-	for _, c := range w.clusters {
+func (s *simulation) runRound(timers bool) {
+	for _, c := range s.clusters {
 		if c.coord.shard == nil {
 			c.coord.load(c)
 		}
@@ -34,7 +34,7 @@ func (w *simulation) runRound(timers bool) {
 			}
 		}
 	}
-	w.runPendingActions(400)
+	s.runPendingActions(400)
 }
 
 const (
@@ -46,29 +46,29 @@ const (
 // heal ends all faults and checks liveness. First every stop must finish while the sources are
 // unreachable. Then every partition must reach its desired state and every mirror must match its
 // source.
-func (w *simulation) heal() {
-	for _, c := range w.clusters {
+func (s *simulation) heal() {
+	for _, c := range s.clusters {
 		if c.link == linkUp {
 			c.link = linkDown
 		}
 		c.follower, c.lookup = followerUp, lookupOK
 		clear(c.behind)
 	}
-	if !w.runUntil(w.stopsDone) {
-		w.fail(invNoSource, "%s", w.describeUnsettled(true))
+	if !s.runUntil(s.stopsDone) {
+		s.fail(invNoSource, "%s", s.describeUnsettled(true))
 		return
 	}
 	for p := range simPartitions {
-		a, b := w.clusters[0], w.clusters[1]
+		a, b := s.clusters[0], s.clusters[1]
 		if a.isMirroring(p) && b.isMirroring(p) { // Resolve a mirror loop as an operator would.
 			a.setDesired(p, "stopped")
 		}
 	}
-	for _, c := range w.clusters {
+	for _, c := range s.clusters {
 		c.link = linkUp
 	}
-	if !w.runUntil(func() bool { return w.describeUnsettled(false) == "" }) {
-		w.fail(invHeal, "%s", w.describeUnsettled(false))
+	if !s.runUntil(func() bool { return s.describeUnsettled(false) == "" }) {
+		s.fail(invHeal, "%s", s.describeUnsettled(false))
 	}
 }
 
@@ -79,15 +79,15 @@ func (c *cluster) isMirroring(p int) bool {
 
 // runUntil runs rounds until done returns true, periodically recovering failed partitions. It
 // returns false if it runs out of rounds.
-func (w *simulation) runUntil(done func() bool) bool {
+func (s *simulation) runUntil(done func() bool) bool {
 	for i := range healRounds {
-		if w.violation != "" {
+		if s.violation != "" {
 			return true
 		}
 		if done() {
 			return true
 		}
-		for _, c := range w.clusters {
+		for _, c := range s.clusters {
 			if i%refreshEach == refreshEach-1 {
 				c.refreshSourceMetadata("")
 			}
@@ -98,16 +98,16 @@ func (w *simulation) runUntil(done func() bool) bool {
 				}
 			}
 		}
-		w.runRound(true)
+		s.runRound(true)
 	}
 	return false
 }
 
-func (w *simulation) stopsDone() bool { return w.describeUnsettled(true) == "" }
+func (s *simulation) stopsDone() bool { return s.describeUnsettled(true) == "" }
 
 // describeUnsettled describes the first partition or action that has not settled, or returns "".
-func (w *simulation) describeUnsettled(stopsOnly bool) string {
-	for _, c := range w.clusters {
+func (s *simulation) describeUnsettled(stopsOnly bool) string {
+	for _, c := range s.clusters {
 		for p := range simPartitions {
 			if c.image[p].desired == messages.DesiredNone || stopsOnly && c.image[p].desired != messages.DesiredStopped {
 				continue
@@ -117,8 +117,8 @@ func (w *simulation) describeUnsettled(stopsOnly bool) string {
 			}
 		}
 	}
-	if len(w.actions) > 0 {
-		return "an action is still pending: " + w.actions[0].name
+	if len(s.actions) > 0 {
+		return "an action is still pending: " + s.actions[0].name
 	}
 	return ""
 }

@@ -50,30 +50,30 @@ type audit struct {
 func newAudit() audit { return audit{stopEpoch: messages.NoEpoch} }
 
 // fail records the first broken invariant.
-func (w *simulation) fail(invariant, format string, args ...any) {
-	if w.violation == "" {
-		w.violation = invariant + ": " + fmt.Sprintf(format, args...)
+func (s *simulation) fail(invariant, format string, args ...any) {
+	if s.violation == "" {
+		s.violation = invariant + ": " + fmt.Sprintf(format, args...)
 	}
 }
 
 // checkInvariants verifies the invariants that must hold after every command.
-func (w *simulation) checkInvariants() {
-	for _, c := range w.clusters {
+func (s *simulation) checkInvariants() {
+	for _, c := range s.clusters {
 		for p, r := range c.replicas {
 			if r.dirty {
 				r.dirty = false
-				w.checkLog(c, p, r)
+				s.checkLog(c, p, r)
 			}
 			for _, n := range c.nodes {
-				w.checkNode(n, p, c.storedState(p).State)
+				s.checkNode(n, p, c.storedState(p).State)
 			}
 		}
 	}
 }
 
-func (w *simulation) checkNode(n *node, p int, stored messages.State) {
+func (s *simulation) checkNode(n *node, p int, stored messages.State) {
 	if n.gates[p].isOpen() && n.logAcceptsWrites(p) && !n.mayWrite(p, stored) {
-		w.fail(invGate, "%s %s: the gate is open in %s", n.name, topics[p], stored)
+		s.fail(invGate, "%s %s: the gate is open in %s", n.name, topics[p], stored)
 	}
 	if !n.holdsClaim(p) {
 		return
@@ -82,29 +82,29 @@ func (w *simulation) checkNode(n *node, p int, stored messages.State) {
 	switch {
 	case !v.Loaded || v.Writing:
 	case v.State != stored:
-		w.fail(invView, "%s %s: %s, stored is %s", n.name, topics[p], v.State, stored)
+		s.fail(invView, "%s %s: %s, stored is %s", n.name, topics[p], v.State, stored)
 	case stored == messages.StateFailed && !v.Permanent && !n.parts[p].timerSet:
-		w.fail(invRetry, "%s %s: attempt %d", n.name, topics[p], v.RetryAttempt)
+		s.fail(invRetry, "%s %s: attempt %d", n.name, topics[p], v.RetryAttempt)
 	}
 }
 
-func (w *simulation) checkLog(c *cluster, p int, r *replica) {
+func (s *simulation) checkLog(c *cluster, p int, r *replica) {
 	top, seen := int32(-1), map[uint32]bool{}
 	for i, b := range r.log {
 		switch {
 		case b.epoch < top:
-			w.fail(invRising, "%s %s: epoch %d at %d after %d", c.name, topics[p], b.epoch, r.start+i, top)
+			s.fail(invRising, "%s %s: epoch %d at %d after %d", c.name, topics[p], b.epoch, r.start+i, top)
 		case seen[b.id]:
-			w.fail(invOnce, "%s %s: record %d is stored again at %d", c.name, topics[p], b.id, r.start+i)
+			s.fail(invOnce, "%s %s: record %d is stored again at %d", c.name, topics[p], b.id, r.start+i)
 		}
 		top, seen[b.id] = b.epoch, true
 	}
 	if top > r.claimed {
-		w.fail(invLeaderEpoch, "%s %s: batch epoch %d above leader epoch %d", c.name, topics[p], top, r.claimed)
+		s.fail(invLeaderEpoch, "%s %s: batch epoch %d above leader epoch %d", c.name, topics[p], top, r.claimed)
 	}
 	for id, offset := range r.acked {
 		if offset < r.start || offset >= r.end() || r.at(offset).id != id {
-			w.fail(invAcked, "%s %s: record %d was acknowledged at %d", c.name, topics[p], id, offset)
+			s.fail(invAcked, "%s %s: record %d was acknowledged at %d", c.name, topics[p], id, offset)
 		}
 	}
 }

@@ -72,15 +72,15 @@ var scripted = map[string]func(w *simulation, arg string){
 }
 
 // settle runs rounds until one changes nothing.
-func (w *simulation) settle(timers bool) {
+func (s *simulation) settle(timers bool) {
 	for range 60 {
-		before := w.formatState()
-		w.runRound(timers)
-		if len(w.actions) == 0 && w.formatState() == before {
+		before := s.formatState()
+		s.runRound(timers)
+		if len(s.actions) == 0 && s.formatState() == before {
 			return
 		}
 	}
-	w.recordEvent("doesn't settle")
+	s.recordEvent("doesn't settle")
 }
 
 func playScript(text string) string {

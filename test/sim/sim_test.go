@@ -113,10 +113,10 @@ func TestShrinkKeepsOnlyNecessaryCommands(t *testing.T) {
 }
 
 // formatState summarizes each partition in one line.
-func (w *simulation) formatState() string {
+func (s *simulation) formatState() string {
 	var b strings.Builder
 	for p := range simPartitions {
-		for _, c := range w.clusters {
+		for _, c := range s.clusters {
 			if c.replicas[p].end() > 0 || c.image[p].desired != messages.DesiredNone {
 				b.WriteString(c.formatState(p) + "\n")
 			}

@@ -52,46 +52,46 @@ func newSimulation() *simulation {
 	return w
 }
 
-func (w *simulation) tracef(format string, args ...any) {
-	if w.tracing {
-		w.trace = append(w.trace, fmt.Sprintf(format, args...))
+func (s *simulation) tracef(format string, args ...any) {
+	if s.tracing {
+		s.trace = append(s.trace, fmt.Sprintf(format, args...))
 	}
 }
 
 // recordEvent records a line of script output.
-func (w *simulation) recordEvent(format string, args ...any) {
-	if w.tracing || w.recordEvents {
+func (s *simulation) recordEvent(format string, args ...any) {
+	if s.tracing || s.recordEvents {
 		line := fmt.Sprintf(format, args...)
-		w.tracef("    %s", line)
-		w.events = append(w.events, line+"\n")
+		s.tracef("    %s", line)
+		s.events = append(s.events, line+"\n")
 	}
 }
 
-func (w *simulation) schedule(a *action) { w.actions = append(w.actions, a) }
+func (s *simulation) schedule(a *action) { s.actions = append(s.actions, a) }
 
-func (w *simulation) nextRecordID() uint32 { w.ids++; return w.ids }
+func (s *simulation) nextRecordID() uint32 { s.ids++; return s.ids }
 
 // nameOf returns the name by which commands refer to action i. Duplicate names get a "#N" suffix.
-func (w *simulation) nameOf(i int) string {
+func (s *simulation) nameOf(i int) string {
 	nth := 1
-	for _, a := range w.actions[:i] {
-		if a.name == w.actions[i].name {
+	for _, a := range s.actions[:i] {
+		if a.name == s.actions[i].name {
 			nth++
 		}
 	}
 	if nth == 1 {
-		return w.actions[i].name
+		return s.actions[i].name
 	}
-	return w.actions[i].name + "#" + strconv.Itoa(nth)
+	return s.actions[i].name + "#" + strconv.Itoa(nth)
 }
 
-func (w *simulation) findAction(name string) int {
+func (s *simulation) findAction(name string) int {
 	nth := 1
 	if base, n, ok := strings.Cut(name, "#"); ok {
 		name = base
 		nth, _ = strconv.Atoi(n)
 	}
-	for i, a := range w.actions {
+	for i, a := range s.actions {
 		if a.name != name {
 			continue
 		}
@@ -104,33 +104,33 @@ func (w *simulation) findAction(name string) int {
 
 // exec runs a command and checks the invariants. It returns false if the command does not apply in
 // the current state, which is common in shortened runs.
-func (w *simulation) exec(command string) bool {
+func (s *simulation) exec(command string) bool {
 	f := strings.Fields(command)
 	if len(f) == 0 {
 		return false
 	}
-	w.tracef("%s", command)
+	s.tracef("%s", command)
 	did := false
 	switch f[0] {
 	case "run", "fail", "lose", "twice":
-		did = len(f) == 2 && w.resolveAction(f[0], f[1])
+		did = len(f) == 2 && s.resolveAction(f[0], f[1])
 	default:
 		if o, ok := externalCommands[f[0]]; ok {
-			did = o.run(w, f[1:])
+			did = o.run(s, f[1:])
 		}
 	}
-	w.checkInvariants()
+	s.checkInvariants()
 	return did
 }
 
 // resolveAction runs, fails, loses or duplicates a pending action.
-func (w *simulation) resolveAction(how, name string) bool {
-	i := w.findAction(name)
+func (s *simulation) resolveAction(how, name string) bool {
+	i := s.findAction(name)
 	if i < 0 {
 		return false
 	}
-	a := w.actions[i]
-	w.actions = slices.Delete(w.actions, i, i+1)
+	a := s.actions[i]
+	s.actions = slices.Delete(s.actions, i, i+1)
 	switch {
 	case how == "lose" && a.net:
 		if a.lost != nil {
@@ -138,7 +138,7 @@ func (w *simulation) resolveAction(how, name string) bool {
 		}
 	case how == "twice" && a.net:
 		again := *a
-		w.schedule(&again)
+		s.schedule(&again)
 		a.run(false)
 	default:
 		a.run(how == "fail")
@@ -147,12 +147,12 @@ func (w *simulation) resolveAction(how, name string) bool {
 }
 
 // dropActionsOf discards the pending actions of a crashed node.
-func (w *simulation) dropActionsOf(n *node) {
-	w.actions = slices.DeleteFunc(w.actions, func(a *action) bool { return a.node == n })
+func (s *simulation) dropActionsOf(n *node) {
+	s.actions = slices.DeleteFunc(s.actions, func(a *action) bool { return a.node == n })
 }
 
-func (w *simulation) cluster(name string) *cluster {
-	for _, c := range w.clusters {
+func (s *simulation) cluster(name string) *cluster {
+	for _, c := range s.clusters {
 		if c.name == name {
 			return c
 		}

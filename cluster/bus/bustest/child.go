@@ -78,27 +78,27 @@ func (c *Cluster) StartChild(id messages.NodeID) *Child {
 }
 
 // ExpectLine requires text to be the next line of the process's output.
-func (p *Child) ExpectLine(text string) {
-	p.tb.Helper()
-	line, err := p.stdout.ReadString('\n')
-	require.NoError(p.tb, err)
-	require.Equal(p.tb, text+"\n", line)
+func (c *Child) ExpectLine(text string) {
+	c.tb.Helper()
+	line, err := c.stdout.ReadString('\n')
+	require.NoError(c.tb, err)
+	require.Equal(c.tb, text+"\n", line)
 }
 
 // Signal sends a signal to the process.
-func (p *Child) Signal(s syscall.Signal) {
-	p.tb.Helper()
-	require.NoError(p.tb, p.command.Process.Signal(s))
+func (c *Child) Signal(s syscall.Signal) {
+	c.tb.Helper()
+	require.NoError(c.tb, c.command.Process.Signal(s))
 }
 
 // Kill terminates the process with SIGKILL. It is idempotent.
-func (p *Child) Kill() {
-	if p.command.ProcessState != nil {
+func (c *Child) Kill() {
+	if c.command.ProcessState != nil {
 		return
 	}
-	_ = p.command.Process.Kill()
-	_ = p.command.Wait()
-	_ = p.Stdin.Close()
+	_ = c.command.Process.Kill()
+	_ = c.command.Wait()
+	_ = c.Stdin.Close()
 }
 
 // ChildFunc starts additional components in a child process, on top of its server.

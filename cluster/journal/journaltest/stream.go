@@ -27,51 +27,51 @@ func NewStream() *Stream {
 }
 
 // Publish implements journal.OrderedStream.
-func (m *Stream) Publish(id string, payload []byte, done func(uint64, error)) {
+func (s *Stream) Publish(id string, payload []byte, done func(uint64, error)) {
 	payload = slices.Clone(payload)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.stalled {
-		m.held = append(m.held, func() { m.Publish(id, payload, done) })
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stalled {
+		s.held = append(s.held, func() { s.Publish(id, payload, done) })
 		return
 	}
-	if m.lose > 0 && id != "" {
-		m.lose--
+	if s.lose > 0 && id != "" {
+		s.lose--
 		return
 	}
-	sequence, twice := m.ids[id]
+	sequence, twice := s.ids[id]
 	if !twice || id == "" {
-		m.messages = append(m.messages, payload)
-		sequence = m.first + uint64(len(m.messages)) - 1
-		m.ids[id] = sequence
-		close(m.moved)
-		m.moved = make(chan struct{})
+		s.messages = append(s.messages, payload)
+		sequence = s.first + uint64(len(s.messages)) - 1
+		s.ids[id] = sequence
+		close(s.moved)
+		s.moved = make(chan struct{})
 	}
 	go done(sequence, nil)
 }
 
 // Stall holds back published messages until it is called with false.
-func (m *Stream) Stall(on bool) {
-	m.mu.Lock()
-	m.stalled = on
-	held := m.held
-	m.held = nil
-	m.mu.Unlock()
+func (s *Stream) Stall(on bool) {
+	s.mu.Lock()
+	s.stalled = on
+	held := s.held
+	s.held = nil
+	s.mu.Unlock()
 	for _, f := range held {
 		f()
 	}
 }
 
 // Follow implements journal.OrderedStream.
-func (m *Stream) Follow(ctx context.Context, from uint64, f func(uint64, []byte) error) error {
+func (s *Stream) Follow(ctx context.Context, from uint64, f func(uint64, []byte) error) error {
 	for {
-		m.mu.Lock()
-		first, moved := m.first, m.moved
+		s.mu.Lock()
+		first, moved := s.first, s.moved
 		var b []byte
-		if i := from - first; from >= first && i < uint64(len(m.messages)) {
-			b = m.messages[i]
+		if i := from - first; from >= first && i < uint64(len(s.messages)) {
+			b = s.messages[i]
 		}
-		m.mu.Unlock()
+		s.mu.Unlock()
 		switch {
 		case from < first:
 			return &journal.GapError{Next: from, First: first}
@@ -91,37 +91,37 @@ func (m *Stream) Follow(ctx context.Context, from uint64, f func(uint64, []byte)
 }
 
 // Bounds implements journal.OrderedStream.
-func (m *Stream) Bounds(context.Context) (first, last uint64, err error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.first, m.first + uint64(len(m.messages)) - 1, nil
+func (s *Stream) Bounds(context.Context) (first, last uint64, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.first, s.first + uint64(len(s.messages)) - 1, nil
 }
 
 // Purge implements journal.OrderedStream.
-func (m *Stream) Purge(_ context.Context, upTo uint64) error {
-	m.Drop(upTo)
+func (s *Stream) Purge(_ context.Context, upTo uint64) error {
+	s.Drop(upTo)
 	return nil
 }
 
 // State implements journal.OrderedStream.
-func (m *Stream) State(context.Context) (journal.StreamState, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return journal.StreamState{First: m.first, Last: m.first + uint64(len(m.messages)) - 1}, nil
+func (s *Stream) State(context.Context) (journal.StreamState, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return journal.StreamState{First: s.first, Last: s.first + uint64(len(s.messages)) - 1}, nil
 }
 
 // Drop removes the messages up to and including upTo.
-func (m *Stream) Drop(upTo uint64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if n := upTo + 1 - m.first; upTo >= m.first && n <= uint64(len(m.messages)) {
-		m.messages, m.first = m.messages[n:], upTo+1
+func (s *Stream) Drop(upTo uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n := upTo + 1 - s.first; upTo >= s.first && n <= uint64(len(s.messages)) {
+		s.messages, s.first = s.messages[n:], upTo+1
 	}
 }
 
 // Lose silently discards the next n messages that have an ID.
-func (m *Stream) Lose(n int) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.lose = n
+func (s *Stream) Lose(n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lose = n
 }

@@ -23,15 +23,15 @@ type droppingStream struct {
 	resignations atomic.Int32
 }
 
-func (m *droppingStream) Publish(id string, payload []byte, done func(uint64, error)) {
-	m.published.Add(1)
-	if m.connected.Load() {
-		m.Stream.Publish(id, payload, done)
+func (s *droppingStream) Publish(id string, payload []byte, done func(uint64, error)) {
+	s.published.Add(1)
+	if s.connected.Load() {
+		s.Stream.Publish(id, payload, done)
 	}
 }
 
-func (m *droppingStream) Resign(context.Context) error {
-	m.resignations.Add(1)
+func (s *droppingStream) Resign(context.Context) error {
+	s.resignations.Add(1)
 	return nil
 }
 

@@ -59,29 +59,29 @@ const (
 
 // retry calls f until it succeeds or fails permanently. If ctx is cancelled, the error wraps both
 // its cause and the last failure.
-func (s *Client) retry(ctx context.Context, f func(ctx context.Context) error) error {
-	began, warned := s.opts.Clock.Now(), false
+func (c *Client) retry(ctx context.Context, f func(ctx context.Context) error) error {
+	began, warned := c.opts.Clock.Now(), false
 	for wait := retryWaitMin; ; wait = min(2*wait, retryWaitMax) {
 		err := f(ctx)
 		if err == nil || !Retriable(err) {
 			return err
 		}
-		if !warned && s.opts.Clock.Now().Sub(began) > retryWarnAfter {
+		if !warned && c.opts.Clock.Now().Sub(began) > retryWarnAfter {
 			warned = true
-			s.log.Warn("JetStream request keeps failing; still retrying", zap.Error(err))
+			c.log.Warn("JetStream request keeps failing; still retrying", zap.Error(err))
 		}
-		if cause := s.opts.Clock.Sleep(ctx, wait); cause != nil {
+		if cause := c.opts.Clock.Sleep(ctx, wait); cause != nil {
 			return fmt.Errorf("%w (last: %w)", cause, err)
 		}
 	}
 }
 
 // callAPI calls the JetStream API with retries. response may be nil.
-func (s *Client) callAPI(ctx context.Context, subject string, request, response any) error {
-	return s.retry(ctx, func(ctx context.Context) error { return s.tryAPI(ctx, subject, request, response) })
+func (c *Client) callAPI(ctx context.Context, subject string, request, response any) error {
+	return c.retry(ctx, func(ctx context.Context) error { return c.tryAPI(ctx, subject, request, response) })
 }
 
-func (s *Client) tryAPI(ctx context.Context, subject string, request, response any) error {
+func (c *Client) tryAPI(ctx context.Context, subject string, request, response any) error {
 	var payload []byte
 	if request != nil {
 		var err error
@@ -89,7 +89,7 @@ func (s *Client) tryAPI(ctx context.Context, subject string, request, response a
 			return fmt.Errorf("encode request %s: %w", subject, err)
 		}
 	}
-	reply, err := s.request(ctx, &nats.Msg{Subject: "$JS.API." + subject, Data: payload})
+	reply, err := c.request(ctx, &nats.Msg{Subject: "$JS.API." + subject, Data: payload})
 	if err != nil {
 		return err
 	}
@@ -112,10 +112,10 @@ func (s *Client) tryAPI(ctx context.Context, subject string, request, response a
 }
 
 // request makes a single attempt, bounded by RequestTimeout.
-func (s *Client) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
-	try, cancel := context.WithTimeoutCause(ctx, s.opts.RequestTimeout, errAttemptTimedOut)
+func (c *Client) request(ctx context.Context, m *nats.Msg) (*nats.Msg, error) {
+	try, cancel := context.WithTimeoutCause(ctx, c.opts.RequestTimeout, errAttemptTimedOut)
 	defer cancel()
-	reply, err := s.read.RequestMsgWithContext(try, m)
+	reply, err := c.read.RequestMsgWithContext(try, m)
 	switch {
 	case err == nil:
 		return reply, nil

@@ -88,34 +88,34 @@ type reader struct {
 // from a stream replica that was briefly ahead of its leader.
 const rewindChecks = 3
 
-func (fo *reader) run(ctx context.Context) error {
+func (r *reader) run(ctx context.Context) error {
 	for {
-		m, err := fo.receive(ctx)
+		m, err := r.receive(ctx)
 		switch {
 		case errors.Is(err, nats.ErrSlowConsumer):
-			fo.dropped = true // the messages still queued remain valid
+			r.dropped = true // the messages still queued remain valid
 			continue
 		case err != nil:
 			return err
 		case m == nil:
-			if err := fo.checkBounds(ctx); err != nil {
+			if err := r.checkBounds(ctx); err != nil {
 				return err
 			}
 			continue
 		}
-		sequence, ok := fo.parseSequence(m)
-		if !ok || sequence < fo.next {
+		sequence, ok := r.parseSequence(m)
+		if !ok || sequence < r.next {
 			continue // already delivered by a catch-up, or sent late by a former leader
 		}
-		if sequence > fo.next {
-			if err := fo.catchUp(ctx, sequence-1); err != nil {
+		if sequence > r.next {
+			if err := r.catchUp(ctx, sequence-1); err != nil {
 				return err
 			}
-			if sequence != fo.next {
+			if sequence != r.next {
 				continue // the catch-up either included this message or stopped short of it
 			}
 		}
-		if err := fo.deliver(sequence, m.Data); err != nil {
+		if err := r.deliver(sequence, m.Data); err != nil {
 			return err
 		}
 	}
@@ -123,8 +123,8 @@ func (fo *reader) run(ctx context.Context) error {
 
 // receive returns the next republished message, or nil when a bounds check is due. Queued messages
 // come first, because a check could report them as purged.
-func (fo *reader) receive(ctx context.Context) (*nats.Msg, error) {
-	n, _, err := fo.sub.Pending()
+func (r *reader) receive(ctx context.Context) (*nats.Msg, error) {
+	n, _, err := r.sub.Pending()
 	if err != nil {
 		return nil, err
 	}
@@ -132,16 +132,16 @@ func (fo *reader) receive(ctx context.Context) (*nats.Msg, error) {
 		return nil, context.Cause(ctx)
 	}
 	if n > 0 {
-		return fo.sub.NextMsg(time.Minute) // returns immediately
+		return r.sub.NextMsg(time.Minute) // returns immediately
 	}
-	due := fo.checkAt.Sub(fo.streams.opts.Clock.Now())
-	if fo.dropped || due <= 0 {
-		fo.dropped = false
+	due := r.checkAt.Sub(r.streams.opts.Clock.Now())
+	if r.dropped || due <= 0 {
+		r.dropped = false
 		return nil, nil //nolint:nilnil // nil means that a bounds check is due
 	}
 	wait, cancel := context.WithTimeout(ctx, due)
 	defer cancel()
-	m, err := fo.sub.NextMsgWithContext(wait)
+	m, err := r.sub.NextMsgWithContext(wait)
 	if err != nil && wait.Err() != nil {
 		if ctx.Err() != nil {
 			return nil, context.Cause(ctx)
@@ -151,7 +151,7 @@ func (fo *reader) receive(ctx context.Context) (*nats.Msg, error) {
 	return m, err
 }
 
-func (fo *reader) parseSequence(m *nats.Msg) (uint64, bool) {
+func (r *reader) parseSequence(m *nats.Msg) (uint64, bool) {
 	// Index the header directly, because this runs for every message.
 	values := m.Header[jetstream.SequenceHeader]
 	if len(values) == 0 {
@@ -161,12 +161,12 @@ func (fo *reader) parseSequence(m *nats.Msg) (uint64, bool) {
 	return n, err == nil
 }
 
-func (fo *reader) deliver(sequence uint64, payload []byte) error {
-	if err := fo.apply(sequence, payload); err != nil {
+func (r *reader) deliver(sequence uint64, payload []byte) error {
+	if err := r.apply(sequence, payload); err != nil {
 		return err
 	}
-	fo.next, fo.rewinds = sequence+1, 0
-	fo.checkAt = fo.streams.opts.Clock.Now().Add(fo.streams.opts.CheckInterval)
+	r.next, r.rewinds = sequence+1, 0
+	r.checkAt = r.streams.opts.Clock.Now().Add(r.streams.opts.CheckInterval)
 	return nil
 }
 
@@ -175,78 +175,78 @@ func (fo *reader) deliver(sequence uint64, payload []byte) error {
 const checkWait = 500 * time.Millisecond
 
 // checkBounds compares the reader's position with the stream's bounds and fetches missed messages.
-func (fo *reader) checkBounds(ctx context.Context) error {
+func (r *reader) checkBounds(ctx context.Context) error {
 	checkCtx, cancel := context.WithTimeout(ctx, checkWait)
-	first, last, err := fo.stream.Bounds(checkCtx)
+	first, last, err := r.stream.Bounds(checkCtx)
 	cancel()
-	now := fo.streams.opts.Clock.Now()
+	now := r.streams.opts.Clock.Now()
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case errors.Is(err, context.DeadlineExceeded):
-		fo.checkAt = now.Add(min(checkWait, fo.streams.opts.CheckInterval))
+		r.checkAt = now.Add(min(checkWait, r.streams.opts.CheckInterval))
 		return nil
 	case err != nil:
 		return err
 	}
-	fo.checkAt = now.Add(fo.streams.opts.CheckInterval)
+	r.checkAt = now.Add(r.streams.opts.CheckInterval)
 	switch {
-	case last+1 < fo.next:
-		return fo.noteRewind(last)
-	case first > fo.next:
-		return fo.gapError(first)
+	case last+1 < r.next:
+		return r.noteRewind(last)
+	case first > r.next:
+		return r.gapError(first)
 	}
-	fo.rewinds = 0
-	return fo.catchUp(ctx, last)
+	r.rewinds = 0
+	return r.catchUp(ctx, last)
 }
 
-func (fo *reader) noteRewind(last uint64) error {
-	if last != fo.rewindLast {
-		fo.rewinds, fo.rewindLast = 0, last
+func (r *reader) noteRewind(last uint64) error {
+	if last != r.rewindLast {
+		r.rewinds, r.rewindLast = 0, last
 	}
-	if fo.rewinds++; fo.rewinds < rewindChecks {
+	if r.rewinds++; r.rewinds < rewindChecks {
 		return nil
 	}
-	return fmt.Errorf("%w: it ends at %d, but %d was already read", journal.ErrJournalRewound, last, fo.next-1)
+	return fmt.Errorf("%w: it ends at %d, but %d was already read", journal.ErrJournalRewound, last, r.next-1)
 }
 
-func (fo *reader) gapError(first uint64) error {
-	return &journal.GapError{Journal: fo.stream.name, Next: fo.next, First: first}
+func (r *reader) gapError(first uint64) error {
+	return &journal.GapError{Journal: r.stream.name, Next: r.next, First: first}
 }
 
 // tryApplyBuffer fetches and delivers messages at least up to the sequence upTo.
-func (fo *reader) catchUp(ctx context.Context, upTo uint64) error {
+func (r *reader) catchUp(ctx context.Context, upTo uint64) error {
 	wait := retryWaitMin
-	for emptyReads := 0; fo.next <= upTo; {
-		before := fo.next
-		nextAvailable, err := fo.fetchBatch(ctx)
+	for emptyReads := 0; r.next <= upTo; {
+		before := r.next
+		nextAvailable, err := r.fetchBatch(ctx)
 		if err != nil {
 			return err
 		}
-		if fo.next > before {
+		if r.next > before {
 			emptyReads, wait = 0, retryWaitMin
 			continue
 		}
-		first, last, err := fo.stream.Bounds(ctx)
+		first, last, err := r.stream.Bounds(ctx)
 		if err != nil {
 			return err
 		}
-		if first > fo.next {
-			return fo.gapError(first)
+		if first > r.next {
+			return r.gapError(first)
 		}
-		if emptyReads++; emptyReads >= catchUpTriesMax && last < fo.next {
-			fo.checkAt = time.Time{} // check immediately whether the stream was rewound
+		if emptyReads++; emptyReads >= catchUpTriesMax && last < r.next {
+			r.checkAt = time.Time{} // check immediately whether the stream was rewound
 			return nil
 		}
 		if emptyReads >= catchUpTries {
-			if err := fo.fetchFromLeader(ctx, nextAvailable); err != nil {
+			if err := r.fetchFromLeader(ctx, nextAvailable); err != nil {
 				return err
 			}
 		}
-		if fo.next > before {
+		if r.next > before {
 			continue
 		}
-		if err := fo.streams.opts.Clock.Sleep(ctx, wait); err != nil {
+		if err := r.streams.opts.Clock.Sleep(ctx, wait); err != nil {
 			return err
 		}
 		wait = min(2*wait, retryWaitMax)
@@ -256,9 +256,9 @@ func (fo *reader) catchUp(ctx context.Context, upTo uint64) error {
 
 // fetchBatch fetches and delivers messages with one direct get request. If the response skips the
 // expected message, nextAvailable is the sequence that arrived instead.
-func (fo *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err error) {
-	inbox := fo.streams.read.NewRespInbox()
-	sub, err := fo.streams.read.SubscribeSync(inbox)
+func (r *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err error) {
+	inbox := r.streams.read.NewRespInbox()
+	sub, err := r.streams.read.SubscribeSync(inbox)
 	if err != nil {
 		return 0, err
 	}
@@ -266,15 +266,15 @@ func (fo *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err err
 	if err := sub.SetPendingLimits(-1, -1); err != nil { // the request already limits the response size
 		return 0, err
 	}
-	request, err := json.Marshal(map[string]uint64{"seq": fo.next, "batch": catchUpMessages, "max_bytes": catchUpBytes})
+	request, err := json.Marshal(map[string]uint64{"seq": r.next, "batch": catchUpMessages, "max_bytes": catchUpBytes})
 	if err != nil {
 		return 0, fmt.Errorf("encode request for messages: %w", err)
 	}
-	if err := fo.streams.read.PublishRequest("$JS.API.DIRECT.GET."+fo.stream.stream, inbox, request); err != nil {
+	if err := r.streams.read.PublishRequest("$JS.API.DIRECT.GET."+r.stream.stream, inbox, request); err != nil {
 		return 0, err
 	}
 	for {
-		wait, cancel := context.WithTimeout(ctx, fo.streams.opts.RequestTimeout)
+		wait, cancel := context.WithTimeout(ctx, r.streams.opts.RequestTimeout)
 		m, err := sub.NextMsgWithContext(wait)
 		cancel()
 		switch {
@@ -287,13 +287,13 @@ func (fo *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err err
 		case m.Header.Get("Status") != "":
 			return nextAvailable, nil // end of batch, message not found, or no responders
 		}
-		sequence, ok := fo.parseSequence(m)
+		sequence, ok := r.parseSequence(m)
 		switch {
-		case !ok || sequence < fo.next:
-		case sequence > fo.next:
+		case !ok || sequence < r.next:
+		case sequence > r.next:
 			return sequence, nil
 		default:
-			if err := fo.deliver(sequence, m.Data); err != nil {
+			if err := r.deliver(sequence, m.Data); err != nil {
 				return 0, err
 			}
 		}
@@ -303,30 +303,30 @@ func (fo *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err err
 // fetchFromLeader reads the next message from the stream's leader. If the sequence is within the
 // stream's bounds but the leader lacks the message, it returns a *journal.GapError that ends at
 // nextAvailable.
-func (fo *reader) fetchFromLeader(ctx context.Context, nextAvailable uint64) error {
+func (r *reader) fetchFromLeader(ctx context.Context, nextAvailable uint64) error {
 	var response struct {
 		Message struct {
 			Sequence uint64 `json:"seq"`
 			Data     []byte `json:"data"`
 		} `json:"message"`
 	}
-	err := fo.streams.tryAPI(ctx, "STREAM.MSG.GET."+fo.stream.stream, map[string]uint64{"seq": fo.next}, &response)
+	err := r.streams.tryAPI(ctx, "STREAM.MSG.GET."+r.stream.stream, map[string]uint64{"seq": r.next}, &response)
 	switch {
 	case isAPIError(err, codeNoMessage):
-		first, last, err := fo.stream.Bounds(ctx)
+		first, last, err := r.stream.Bounds(ctx)
 		if err != nil {
 			return err
 		}
-		if first <= fo.next && fo.next <= last {
-			return fo.gapError(max(nextAvailable, fo.next+1))
+		if first <= r.next && r.next <= last {
+			return r.gapError(max(nextAvailable, r.next+1))
 		}
 		return nil
 	case err != nil && Retriable(err):
 		return nil
 	case err != nil:
 		return err
-	case response.Message.Sequence != fo.next:
-		return fmt.Errorf("read message %d: got %d", fo.next, response.Message.Sequence)
+	case response.Message.Sequence != r.next:
+		return fmt.Errorf("read message %d: got %d", r.next, response.Message.Sequence)
 	}
-	return fo.deliver(fo.next, response.Message.Data)
+	return r.deliver(r.next, response.Message.Data)
 }

@@ -81,33 +81,33 @@ func withStreamName(st *Stream, done func(uint64, error)) func(uint64, error) {
 	}
 }
 
-func (s *Client) registerPublish(done func(uint64, error)) (number uint64, ok bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
+func (c *Client) registerPublish(done func(uint64, error)) (number uint64, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
 		return 0, false
 	}
-	s.last++
-	s.waiting[s.last] = &publish{done: done, expires: s.opts.Clock.Now().Add(s.opts.PublishTimeout)}
-	return s.last, true
+	c.last++
+	c.waiting[c.last] = &publish{done: done, expires: c.opts.Clock.Now().Add(c.opts.PublishTimeout)}
+	return c.last, true
 }
 
-func (s *Client) takePublish(number uint64) *publish {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	p := s.waiting[number]
-	delete(s.waiting, number)
+func (c *Client) takePublish(number uint64) *publish {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p := c.waiting[number]
+	delete(c.waiting, number)
 	return p
 }
 
-func (s *Client) receiveAcks() error {
-	s.acks = s.send.NewRespInbox() + "."
-	sub, err := s.send.Subscribe(s.acks+"*", s.handleAck)
+func (c *Client) receiveAcks() error {
+	c.acks = c.send.NewRespInbox() + "."
+	sub, err := c.send.Subscribe(c.acks+"*", c.handleAck)
 	if err == nil {
 		err = sub.SetPendingLimits(-1, -1) // bounded by the number of publishes in flight
 	}
 	if err == nil {
-		err = s.send.Flush()
+		err = c.send.Flush()
 	}
 	if err != nil {
 		return fmt.Errorf("receive acknowledgements: %w", err)
@@ -115,13 +115,13 @@ func (s *Client) receiveAcks() error {
 	return nil
 }
 
-func (s *Client) handleAck(m *nats.Msg) {
-	number, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, s.acks), 10, 64)
+func (c *Client) handleAck(m *nats.Msg) {
+	number, err := strconv.ParseUint(strings.TrimPrefix(m.Subject, c.acks), 10, 64)
 	if err != nil {
-		s.log.Warn("ignoring a JetStream acknowledgement with a malformed subject", zap.String("subject", m.Subject))
+		c.log.Warn("ignoring a JetStream acknowledgement with a malformed subject", zap.String("subject", m.Subject))
 		return
 	}
-	p := s.takePublish(number)
+	p := c.takePublish(number)
 	if p == nil {
 		return // the publish has already timed out
 	}
@@ -155,8 +155,8 @@ func parseAck(m *nats.Msg) (uint64, error) {
 	}
 }
 
-func (s *Client) handleDisconnect(err error) {
-	s.failWaiting(fmt.Errorf("%w: disconnected (%w)", ErrOutcomeUnknown, orClosed(err)), func(*publish) bool { return true })
+func (c *Client) handleDisconnect(err error) {
+	c.failWaiting(fmt.Errorf("%w: disconnected (%w)", ErrOutcomeUnknown, orClosed(err)), func(*publish) bool { return true })
 }
 
 func orClosed(err error) error {
@@ -167,26 +167,26 @@ func orClosed(err error) error {
 }
 
 // expirePublishes fails publishes that exceed PublishTimeout.
-func (s *Client) expirePublishes(ctx context.Context) {
-	for s.opts.Clock.Sleep(ctx, s.opts.PublishTimeout/8) == nil {
-		now := s.opts.Clock.Now()
-		s.failWaiting(fmt.Errorf("%w: no acknowledgement within %v", ErrOutcomeUnknown, s.opts.PublishTimeout), func(p *publish) bool { return now.After(p.expires) })
+func (c *Client) expirePublishes(ctx context.Context) {
+	for c.opts.Clock.Sleep(ctx, c.opts.PublishTimeout/8) == nil {
+		now := c.opts.Clock.Now()
+		c.failWaiting(fmt.Errorf("%w: no acknowledgement within %v", ErrOutcomeUnknown, c.opts.PublishTimeout), func(p *publish) bool { return now.After(p.expires) })
 	}
 }
 
 // failWaiting fails the selected publishes in the order they were sent.
-func (s *Client) failWaiting(err error, which func(*publish) bool) {
+func (c *Client) failWaiting(err error, which func(*publish) bool) {
 	var failed []*publish
-	s.mu.Lock()
-	if len(s.waiting) > 0 {
-		for _, number := range slices.Sorted(maps.Keys(s.waiting)) {
-			if p := s.waiting[number]; which(p) {
+	c.mu.Lock()
+	if len(c.waiting) > 0 {
+		for _, number := range slices.Sorted(maps.Keys(c.waiting)) {
+			if p := c.waiting[number]; which(p) {
 				failed = append(failed, p)
-				delete(s.waiting, number)
+				delete(c.waiting, number)
 			}
 		}
 	}
-	s.mu.Unlock()
+	c.mu.Unlock()
 	for _, p := range failed {
 		p.done(0, err)
 	}
@@ -194,13 +194,13 @@ func (s *Client) failWaiting(err error, which func(*publish) bool) {
 
 // messageBytesMax is the size of the largest journal message. Only half of a stream is
 // certain to become free: the other half may be retained for a node that is down.
-func (s *Client) messageBytesMax() int {
-	return int(min(int64(s.server.JournalMessageBytesMax()), s.opts.BytesMax/2))
+func (c *Client) messageBytesMax() int {
+	return int(min(int64(c.server.JournalMessageBytesMax()), c.opts.BytesMax/2))
 }
 
 // AppendBytesMax is the size at which a sequence of batches should be split into
 // several appends. A single batch may be larger.
-func (s *Client) AppendBytesMax() int { return min(appendBytesMax, s.messageBytesMax()/2) }
+func (c *Client) AppendBytesMax() int { return min(appendBytesMax, c.messageBytesMax()/2) }
 
 // appendBytesMax keeps bulk appends small, because heartbeats and the operations of a
 // failover queue behind them in the same stream.

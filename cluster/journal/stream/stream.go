@@ -110,16 +110,16 @@ func Connect(ctx context.Context, srv *bus.Server, o ClientOptions) (*Client, er
 
 // Close fails the publishes in flight with cluster.ErrClosed. Cancel all Follow calls first. It is
 // idempotent.
-func (s *Client) Close() error {
-	s.closing.Do(func() {
-		s.mu.Lock()
-		s.closed = true
-		s.mu.Unlock()
-		s.stop()
-		s.send.Close()
-		s.read.Close()
-		s.failWaiting(cluster.ErrClosed, func(*publish) bool { return true })
-		s.work.Wait()
+func (c *Client) Close() error {
+	c.closing.Do(func() {
+		c.mu.Lock()
+		c.closed = true
+		c.mu.Unlock()
+		c.stop()
+		c.send.Close()
+		c.read.Close()
+		c.failWaiting(cluster.ErrClosed, func(*publish) bool { return true })
+		c.work.Wait()
 	})
 	return nil
 }
@@ -154,21 +154,21 @@ const (
 	followPrefix  = "kagami.follow."
 )
 
-func (s *Client) stream(name string) *Stream {
+func (c *Client) stream(name string) *Stream {
 	token := bus.SubjectToken(name)
-	return &Stream{streams: s, name: name, stream: streamPrefix + token, subject: journalPrefix + token, follow: followPrefix + token}
+	return &Stream{streams: c, name: name, stream: streamPrefix + token, subject: journalPrefix + token, follow: followPrefix + token}
 }
 
 // Open returns the named stream and creates it if necessary. It retries until ctx is cancelled,
 // because JetStream may still lack a leader or enough servers.
-func (s *Client) Open(ctx context.Context, name string, replicas int) (*Stream, error) {
-	return s.OpenStream(ctx, Options{Name: name, Replicas: replicas})
+func (c *Client) Open(ctx context.Context, name string, replicas int) (*Stream, error) {
+	return c.OpenStream(ctx, Options{Name: name, Replicas: replicas})
 }
 
 // OpenStream is like Open with more options. An existing stream gets the client's limits but keeps
 // its replication factor.
-func (s *Client) OpenStream(ctx context.Context, o Options) (*Stream, error) {
-	st := s.stream(o.Name)
+func (c *Client) OpenStream(ctx context.Context, o Options) (*Stream, error) {
+	st := c.stream(o.Name)
 	info, err := st.info(ctx)
 	if isAPIError(err, codeStreamNotFound) {
 		return st, st.create(ctx, o)
@@ -183,8 +183,8 @@ func (s *Client) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 }
 
 // Lookup returns an existing stream, or ErrNoStream.
-func (s *Client) Lookup(ctx context.Context, name string) (*Stream, error) {
-	st := s.stream(name)
+func (c *Client) Lookup(ctx context.Context, name string) (*Stream, error) {
+	st := c.stream(name)
 	if _, err := st.info(ctx); isAPIError(err, codeStreamNotFound) {
 		return nil, fmt.Errorf("look up journal %s: %w", name, ErrNoStream)
 	} else if err != nil {
@@ -294,17 +294,17 @@ func (st *Stream) Purge(ctx context.Context, upTo uint64) error {
 }
 
 // Server returns the server that the client is connected to.
-func (s *Client) Server() *bus.Server { return s.server }
+func (c *Client) Server() *bus.Server { return c.server }
 
 // Conn returns the connection used for reads. Bootstrap shares it, because the bus cannot
 // be opened until the cluster ID is known.
-func (s *Client) Conn() *nats.Conn { return s.read }
+func (c *Client) Conn() *nats.Conn { return c.read }
 
 // TryMetadata makes one attempt to read the metadata stored with a stream. It returns
 // ErrNoStream if the stream does not exist. See Retriable for other errors.
-func (s *Client) TryMetadata(ctx context.Context, name string) (map[string]string, error) {
+func (c *Client) TryMetadata(ctx context.Context, name string) (map[string]string, error) {
 	var info jetstream.StreamInfo
-	err := s.tryAPI(ctx, "STREAM.INFO."+s.stream(name).stream, nil, &info)
+	err := c.tryAPI(ctx, "STREAM.INFO."+c.stream(name).stream, nil, &info)
 	if isAPIError(err, codeStreamNotFound) {
 		return nil, ErrNoStream
 	}
@@ -313,10 +313,10 @@ func (s *Client) TryMetadata(ctx context.Context, name string) (map[string]strin
 
 // TryCreate makes one attempt to create a stream and returns its stored metadata. It can
 // fail with ErrExists or ErrTooFewServers. See Retriable for other errors.
-func (s *Client) TryCreate(ctx context.Context, o Options) (map[string]string, error) {
-	st := s.stream(o.Name)
+func (c *Client) TryCreate(ctx context.Context, o Options) (map[string]string, error) {
+	st := c.stream(o.Name)
 	var info jetstream.StreamInfo
-	err := s.tryAPI(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)
+	err := c.tryAPI(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)
 	switch {
 	case isAPIError(err, codeStreamExists):
 		return nil, ErrExists

@@ -104,56 +104,56 @@ func startReader(tb testing.TB, st *Stream, from uint64, slow bool) *testReader 
 	return f
 }
 
-func (f *testReader) apply(ctx context.Context) func(uint64, []byte) error {
+func (r *testReader) apply(ctx context.Context) func(uint64, []byte) error {
 	return func(sequence uint64, payload []byte) error {
-		if f.proceed != nil {
+		if r.proceed != nil {
 			select {
-			case <-f.proceed:
+			case <-r.proceed:
 			case <-ctx.Done():
 				return ctx.Err()
 			}
 		}
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		if sequence != f.next {
-			return fmt.Errorf("got sequence %d, want %d", sequence, f.next)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if sequence != r.next {
+			return fmt.Errorf("got sequence %d, want %d", sequence, r.next)
 		}
-		f.next++
-		f.texts = append(f.texts, string(payload))
+		r.next++
+		r.texts = append(r.texts, string(payload))
 		return nil
 	}
 }
 
-func (f *testReader) count() int {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return len(f.texts)
+func (r *testReader) count() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.texts)
 }
 
 // wait returns the delivered messages once there are at least n.
-func (f *testReader) wait(tb testing.TB, n int) []string {
+func (r *testReader) wait(tb testing.TB, n int) []string {
 	tb.Helper()
 	bustest.Eventually(tb, fmt.Sprintf("%d messages", n), func() bool {
 		select {
-		case <-f.ended:
-			tb.Fatalf("follower ended after %d messages: %v", f.count(), f.err)
+		case <-r.ended:
+			tb.Fatalf("follower ended after %d messages: %v", r.count(), r.err)
 		default:
 		}
-		return f.count() >= n
+		return r.count() >= n
 	})
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return append([]string(nil), f.texts...)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return append([]string(nil), r.texts...)
 }
 
-func (f *testReader) result(tb testing.TB) error {
+func (r *testReader) result(tb testing.TB) error {
 	tb.Helper()
 	select {
-	case <-f.ended:
+	case <-r.ended:
 	case <-time.After(bustest.WaitMax):
 		tb.Fatal("Follow did not return")
 	}
-	return f.err
+	return r.err
 }
 
 func TestStreamDeliversMessagesOnceAndInOrder(t *testing.T) {

@@ -257,15 +257,15 @@ type lineWriter struct {
 	buf   []byte
 }
 
-func (g *lineWriter) Write(b []byte) (int, error) {
-	g.buf = append(g.buf, b...)
+func (w *lineWriter) Write(b []byte) (int, error) {
+	w.buf = append(w.buf, b...)
 	for {
-		line, rest, ok := bytes.Cut(g.buf, []byte("\n"))
+		line, rest, ok := bytes.Cut(w.buf, []byte("\n"))
 		if !ok {
 			return len(b), nil
 		}
-		g.lines <- string(line)
-		g.buf = rest
+		w.lines <- string(line)
+		w.buf = rest
 	}
 }
 

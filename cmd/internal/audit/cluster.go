@@ -60,10 +60,10 @@ func openMetadataLog(ctx context.Context, cl *kgo.Client, h *history) error {
 
 // batches yields the metadata batches that have not been read yet. It does not wait for new ones,
 // because the caller also fetches __mirror_state, and that fetch already waits.
-func (r *liveMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
+func (l *liveMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		for {
-			page, err := r.log.Read(ctx, r.next)
+			page, err := l.log.Read(ctx, l.next)
 			if err != nil {
 				yield(nil, err)
 				return
@@ -78,10 +78,10 @@ func (r *liveMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] 
 					return
 				}
 				page = rest
-				if h.LastOffset() < r.next {
+				if h.LastOffset() < l.next {
 					continue
 				}
-				r.next = h.LastOffset() + 1
+				l.next = h.LastOffset() + 1
 				if !yield(raw, nil) {
 					return
 				}
@@ -141,22 +141,22 @@ func mirrorNames(ctx context.Context, cl *kgo.Client) ([]string, error) {
 
 // batches yields the batches that have not been read yet. If there are none, it waits up to 500
 // ms.
-func (r *liveStateLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
+func (l *liveStateLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
-		if r.log == nil {
-			log, err := kafkacli.OpenStateLog(ctx, r.client, r.mirror)
+		if l.log == nil {
+			log, err := kafkacli.OpenStateLog(ctx, l.client, l.mirror)
 			if err != nil {
 				yield(nil, err)
 				return
 			}
-			r.log = log
+			l.log = log
 		}
-		r.next = max(r.next, r.log.Start)
+		l.next = max(l.next, l.log.Start)
 		for {
-			before := r.next
-			fetched, err := r.log.Fetch(ctx, r.next)
+			before := l.next
+			fetched, err := l.log.Fetch(ctx, l.next)
 			if err != nil {
-				r.log = nil // The leader may have changed.
+				l.log = nil // The leader may have changed.
 				yield(nil, err)
 				return
 			}
@@ -166,19 +166,19 @@ func (r *liveStateLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 					break // The last batch of a response may be incomplete.
 				}
 				fetched = rest
-				if h.LastOffset() < r.next {
+				if h.LastOffset() < l.next {
 					continue
 				}
 				if err := batch.CheckCRC(raw); err != nil {
 					yield(nil, err)
 					return
 				}
-				r.next = h.LastOffset() + 1
+				l.next = h.LastOffset() + 1
 				if !yield(raw, nil) {
 					return
 				}
 			}
-			if r.next == before || r.next >= r.log.End {
+			if l.next == before || l.next >= l.log.End {
 				return
 			}
 		}

@@ -50,13 +50,13 @@ func listSegments(dir string) ([]segment, error) {
 }
 
 // logStartOffset returns the base offset of the oldest segment.
-func (f *segmentReader) logStartOffset() (int64, error) {
-	all, err := listSegments(f.dir)
+func (r *segmentReader) logStartOffset() (int64, error) {
+	all, err := listSegments(r.dir)
 	if err != nil {
 		return 0, err
 	}
 	if len(all) == 0 {
-		return 0, fmt.Errorf("no log in %s: %w", f.dir, os.ErrNotExist)
+		return 0, fmt.Errorf("no log in %s: %w", r.dir, os.ErrNotExist)
 	}
 	return all[0].base, nil
 }
@@ -64,23 +64,23 @@ func (f *segmentReader) logStartOffset() (int64, error) {
 // batches yields the batches that have not been read yet. An invalid batch in the last segment
 // ends the iteration, because it may be a write in progress or left by a crash. In any other
 // segment it is an error that wraps [persistence.ErrCorrupt].
-func (f *segmentReader) batches(ctx context.Context) iter.Seq2[[]byte, error] {
+func (r *segmentReader) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
-		all, err := listSegments(f.dir)
+		all, err := listSegments(r.dir)
 		if err != nil {
 			yield(nil, err)
 			return
 		}
 		for i, s := range all {
 			last := i == len(all)-1
-			if !last && all[i+1].base <= f.next {
+			if !last && all[i+1].base <= r.next {
 				continue
 			}
 			if ctx.Err() != nil {
 				yield(nil, context.Cause(ctx))
 				return
 			}
-			if more, err := f.readSegment(s, last, yield); err != nil {
+			if more, err := r.readSegment(s, last, yield); err != nil {
 				yield(nil, err)
 				return
 			} else if !more {
@@ -90,7 +90,7 @@ func (f *segmentReader) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 	}
 }
 
-func (f *segmentReader) readSegment(s segment, last bool, yield func([]byte, error) bool) (more bool, err error) {
+func (r *segmentReader) readSegment(s segment, last bool, yield func([]byte, error) bool) (more bool, err error) {
 	file, err := os.Open(s.path)
 	if err != nil {
 		return false, err
@@ -100,32 +100,32 @@ func (f *segmentReader) readSegment(s segment, last bool, yield func([]byte, err
 	if err != nil {
 		return false, fmt.Errorf("stat %s: %w", s.path, err)
 	}
-	if f.path != s.path || f.pos > info.Size() {
-		f.path, f.pos = s.path, 0
+	if r.path != s.path || r.pos > info.Size() {
+		r.path, r.pos = s.path, 0
 	}
-	f.tailNote = ""
-	for f.pos < info.Size() {
-		b, err := kafkacli.ReadBatch(file, f.pos, info.Size())
+	r.tailNote = ""
+	for r.pos < info.Size() {
+		b, err := kafkacli.ReadBatch(file, r.pos, info.Size())
 		if err == nil {
 			err = batch.CheckCRC(b)
 		}
 		if err != nil && last {
-			f.tailNote = fmt.Sprintf("the last %d bytes of %s are not a complete batch: a write is in progress or was interrupted by a crash", info.Size()-f.pos, s.path)
-			f.path = "" // Rescan the segment next time, because the node's crash recovery may truncate it.
+			r.tailNote = fmt.Sprintf("the last %d bytes of %s are not a complete batch: a write is in progress or was interrupted by a crash", info.Size()-r.pos, s.path)
+			r.path = "" // Rescan the segment next time, because the node's crash recovery may truncate it.
 			return false, nil
 		}
 		if err != nil {
-			return false, &persistence.CorruptError{File: s.path, Pos: f.pos, Offset: f.next, Reason: err.Error()}
+			return false, &persistence.CorruptError{File: s.path, Pos: r.pos, Offset: r.next, Reason: err.Error()}
 		}
-		f.pos += int64(len(b))
+		r.pos += int64(len(b))
 		h, err := batch.ParseHeader(b)
 		if err != nil {
 			return false, err
 		}
-		if h.LastOffset() < f.next {
+		if h.LastOffset() < r.next {
 			continue
 		}
-		f.next = h.LastOffset() + 1
+		r.next = h.LastOffset() + 1
 		if !yield(b, nil) {
 			return false, nil
 		}

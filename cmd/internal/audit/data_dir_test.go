@@ -38,58 +38,58 @@ const (
 	stateDir    = "__mirror_state-0"
 )
 
-func (f *testDataDir) append(partitionDir string, records ...batch.Record) {
-	f.t.Helper()
+func (d *testDataDir) append(partitionDir string, records ...batch.Record) {
+	d.t.Helper()
 	for i := range records {
-		records[i].Timestamp = f.millis
+		records[i].Timestamp = d.millis
 	}
-	f.millis += 1000
+	d.millis += 1000
 	props := batch.Plain()
-	props.BaseOffset = f.next[partitionDir]
-	if f.rollAlways && f.next[partitionDir] > 0 {
-		f.rollSegment(partitionDir)
+	props.BaseOffset = d.next[partitionDir]
+	if d.rollAlways && d.next[partitionDir] > 0 {
+		d.rollSegment(partitionDir)
 	}
-	f.next[partitionDir] += int64(len(records))
-	f.appendBytes(partitionDir, batch.Append(nil, props, records...))
+	d.next[partitionDir] += int64(len(records))
+	d.appendBytes(partitionDir, batch.Append(nil, props, records...))
 }
 
-func (f *testDataDir) appendBytes(partitionDir string, b []byte) {
-	f.t.Helper()
-	dir := filepath.Join(f.dir, partitionDir)
-	require.NoError(f.t, os.MkdirAll(dir, 0o755))
+func (d *testDataDir) appendBytes(partitionDir string, b []byte) {
+	d.t.Helper()
+	dir := filepath.Join(d.dir, partitionDir)
+	require.NoError(d.t, os.MkdirAll(dir, 0o755))
 	segs, err := listSegments(dir)
-	require.NoError(f.t, err)
-	path := filepath.Join(dir, fmt.Sprintf("%020d.log", f.next[partitionDir]-1))
+	require.NoError(d.t, err)
+	path := filepath.Join(dir, fmt.Sprintf("%020d.log", d.next[partitionDir]-1))
 	if len(segs) > 0 {
 		path = segs[len(segs)-1].path
-	} else if f.next[partitionDir] > 0 {
+	} else if d.next[partitionDir] > 0 {
 		h, err := batch.ParseHeader(b)
-		require.NoError(f.t, err)
+		require.NoError(d.t, err)
 		path = filepath.Join(dir, fmt.Sprintf("%020d.log", h.BaseOffset))
 	}
 	file, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
-	require.NoError(f.t, err)
+	require.NoError(d.t, err)
 	_, err = file.Write(b)
-	require.NoError(f.t, err)
-	require.NoError(f.t, file.Close())
+	require.NoError(d.t, err)
+	require.NoError(d.t, file.Close())
 }
 
 // rollSegment starts a new segment.
-func (f *testDataDir) rollSegment(partitionDir string) {
-	f.t.Helper()
-	path := filepath.Join(f.dir, partitionDir, fmt.Sprintf("%020d.log", f.next[partitionDir]))
-	require.NoError(f.t, os.WriteFile(path, nil, 0o644))
+func (d *testDataDir) rollSegment(partitionDir string) {
+	d.t.Helper()
+	path := filepath.Join(d.dir, partitionDir, fmt.Sprintf("%020d.log", d.next[partitionDir]))
+	require.NoError(d.t, os.WriteFile(path, nil, 0o644))
 }
 
-func (f *testDataDir) writeMetadata(by messages.Requester, records ...metadata.Record) {
-	f.t.Helper()
+func (d *testDataDir) writeMetadata(by messages.Requester, records ...metadata.Record) {
+	d.t.Helper()
 	out := make([]batch.Record, len(records))
 	for i, r := range records {
 		r.SetVersion(r.MaxVersion())
 		out[i].Value = wire.AppendMetadataRecord(nil, r)
 	}
 	out[0].Headers = headers("claim", "1", "principal", by.Principal, "client-id", by.ClientID, "host", by.Host, "request-id", by.RequestID)
-	f.append(metadataDir, out...)
+	d.append(metadataDir, out...)
 }
 
 func headers(pairs ...string) []batch.RecordHeader {
@@ -155,16 +155,16 @@ func epochsKey(mirror string) []byte {
 }
 
 // writeState writes a partition state record. pairs are alternating header keys and values.
-func (f *testDataDir) writeState(mirror, topic string, partition int32, state, previous messages.State, attempt int16, pairs ...string) {
-	f.t.Helper()
+func (d *testDataDir) writeState(mirror, topic string, partition int32, state, previous messages.State, attempt int16, pairs ...string) {
+	d.t.Helper()
 	v := wire.NewMirrorPartitionStateValue()
 	v.TopicName, v.Partition, v.State, v.PreviousState, v.RetryAttempt = topic, partition, int8(state), int8(previous), attempt
-	f.append(stateDir, batch.Record{Key: stateKey(mirror), Value: v.AppendTo(nil), Headers: headers(pairs...)})
+	d.append(stateDir, batch.Record{Key: stateKey(mirror), Value: v.AppendTo(nil), Headers: headers(pairs...)})
 }
 
 // writeLastMirrorEpochs writes the last mirror epochs of all partitions of a topic.
-func (f *testDataDir) writeLastMirrorEpochs(mirror, topic string, epochs ...int32) {
-	f.t.Helper()
+func (d *testDataDir) writeLastMirrorEpochs(mirror, topic string, epochs ...int32) {
+	d.t.Helper()
 	v := wire.NewLastMirrorEpochsValue()
 	t := wire.NewLastMirrorEpochsValueTopicEpochs()
 	t.Name = topic
@@ -176,78 +176,78 @@ func (f *testDataDir) writeLastMirrorEpochs(mirror, topic string, epochs ...int3
 	if len(epochs) > 0 {
 		v.Topics = append(v.Topics, t)
 	}
-	f.append(stateDir, batch.Record{Key: epochsKey(mirror), Value: v.AppendTo(nil), Headers: headers("cause", "stop step 2: last mirror epoch", "principal", "User:node-1")})
+	d.append(stateDir, batch.Record{Key: epochsKey(mirror), Value: v.AppendTo(nil), Headers: headers("cause", "stop step 2: last mirror epoch", "principal", "User:node-1")})
 }
 
 // writeLifecycle writes the history of mirror "m" from its creation to a failover.
-func (f *testDataDir) writeLifecycle() {
-	f.t.Helper()
+func (d *testDataDir) writeLifecycle() {
+	d.t.Helper()
 	alice := messages.Requester{Principal: "User:alice", ClientID: "kagami-admin", Host: "10.0.0.7", RequestID: "1-a-1"}
 	node := messages.Requester{Principal: "User:node-1"}
-	f.writeMetadata(node, topicRecords(messages.MirrorStateTopic, 9, 1)...)
-	f.writeMetadata(alice, mirrorConfig("bootstrap.servers", "a1:9092,a2:9092"), mirrorConfig("sasl.jaas.config", "s3cret"), mirrorConfig("of.a.newer.build", "s3cret too"))
-	f.writeMetadata(node, configRecord(messages.ResourceClusterMirror, "another", "bootstrap.servers", "z:1"))
+	d.writeMetadata(node, topicRecords(messages.MirrorStateTopic, 9, 1)...)
+	d.writeMetadata(alice, mirrorConfig("bootstrap.servers", "a1:9092,a2:9092"), mirrorConfig("sasl.jaas.config", "s3cret"), mirrorConfig("of.a.newer.build", "s3cret too"))
+	d.writeMetadata(node, configRecord(messages.ResourceClusterMirror, "another", "bootstrap.servers", "z:1"))
 	alice.RequestID = "1-a-2"
-	f.writeMetadata(alice, append(topicRecords("t", 1, 2), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
-	f.writeMetadata(node, topicRecords("unrelated", 2, 1)...)
+	d.writeMetadata(alice, append(topicRecords("t", 1, 2), configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))...)
+	d.writeMetadata(node, topicRecords("unrelated", 2, 1)...)
 	const unknown = messages.StateUnknown
 	by := []string{"principal", "User:node-1", "writer", "epoch=0 number=1"}
 	with := func(cause string, more ...string) []string {
 		return append(append([]string{"cause", cause}, by...), more...)
 	}
-	f.writeState("m", "t", 0, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
-	f.writeState("m", "t", 1, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
-	f.writeState("another", "u", 0, messages.StateMirroring, unknown, 0)
-	f.writeState("m", "t", 0, messages.StateFailed, messages.StateLogTruncation, 1, with("error (fail-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
-	f.writeState("m", "t", 0, messages.StateLogTruncation, messages.StateLogTruncation, 1, with("retry (retry-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
+	d.writeState("m", "t", 0, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
+	d.writeState("m", "t", 1, messages.StateLogTruncation, unknown, 0, with("desired active (start)")...)
+	d.writeState("another", "u", 0, messages.StateMirroring, unknown, 0)
+	d.writeState("m", "t", 0, messages.StateFailed, messages.StateLogTruncation, 1, with("error (fail-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
+	d.writeState("m", "t", 0, messages.StateLogTruncation, messages.StateLogTruncation, 1, with("retry (retry-truncation)", "error", "look up last mirror epoch: dial tcp: refused")...)
 	truncated := []string{"cut", "records=12 bytes=900 from=100 to=112"}
-	f.writeState("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1, with("aligned (finish-truncation)", truncated...)...)
-	f.writeState("m", "t", 0, messages.StateMirroring, unknown, 0, with("healthy", truncated...)...)
-	f.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("aligned (finish-truncation)")...)
-	gap := []string{"gap", fmt.Sprintf("from=5 to=9 at=%d", f.millis)}
-	f.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("cut or gap", gap...)...)
-	f.writeMetadata(node, configRecord(messages.ResourceTopic, "t", "retention.ms", "1000"), configRecord(messages.ResourceTopic, "t", "mirror.copied.configs", "retention.ms"))
-	f.writeMetadata(node, epochBumpRecord(1, 0, 10), epochBumpRecord(1, 1, 10))
+	d.writeState("m", "t", 0, messages.StateMirroring, messages.StateLogTruncation, 1, with("aligned (finish-truncation)", truncated...)...)
+	d.writeState("m", "t", 0, messages.StateMirroring, unknown, 0, with("healthy", truncated...)...)
+	d.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("aligned (finish-truncation)")...)
+	gap := []string{"gap", fmt.Sprintf("from=5 to=9 at=%d", d.millis)}
+	d.writeState("m", "t", 1, messages.StateMirroring, unknown, 0, with("cut or gap", gap...)...)
+	d.writeMetadata(node, configRecord(messages.ResourceTopic, "t", "retention.ms", "1000"), configRecord(messages.ResourceTopic, "t", "mirror.copied.configs", "retention.ms"))
+	d.writeMetadata(node, epochBumpRecord(1, 0, 10), epochBumpRecord(1, 1, 10))
 	bob := messages.Requester{Principal: "User:bob", ClientID: "ops", Host: "10.0.0.8", RequestID: "2-b-9"}
-	f.writeMetadata(bob, mirrorConfig("bootstrap.servers", "a3:9092"), withNullValue(mirrorConfig("sasl.jaas.config", "")))
+	d.writeMetadata(bob, mirrorConfig("bootstrap.servers", "a3:9092"), withNullValue(mirrorConfig("sasl.jaas.config", "")))
 	for _, mirrorName := range []string{"m.paused", "m", "m.stopped"} {
-		f.writeMetadata(bob, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, mirrorName))
+		d.writeMetadata(bob, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, mirrorName))
 	}
-	f.rollSegment(stateDir)
-	f.writeState("m", "t", 0, messages.StateStopping, unknown, 0, with("desired stopped (stop)", truncated...)...)
-	f.writeState("m", "t", 1, messages.StateStopping, unknown, 0, with("desired stopped (stop)", gap...)...)
-	f.writeLastMirrorEpochs("m", "t", 5, 7)
-	f.writeState("m", "t", 0, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", "cut", "records=14 bytes=1000 from=90 to=92")...)
-	f.writeState("m", "t", 1, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", gap...)...)
-	f.append(stateDir, batch.Record{Key: stateKey("m"), Value: []byte{0, 0, 1}})
+	d.rollSegment(stateDir)
+	d.writeState("m", "t", 0, messages.StateStopping, unknown, 0, with("desired stopped (stop)", truncated...)...)
+	d.writeState("m", "t", 1, messages.StateStopping, unknown, 0, with("desired stopped (stop)", gap...)...)
+	d.writeLastMirrorEpochs("m", "t", 5, 7)
+	d.writeState("m", "t", 0, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", "cut", "records=14 bytes=1000 from=90 to=92")...)
+	d.writeState("m", "t", 1, messages.StateStopped, unknown, 0, with("stop done (finish-stop)", gap...)...)
+	d.append(stateDir, batch.Record{Key: stateKey("m"), Value: []byte{0, 0, 1}})
 }
 
 // writeDeletion deletes the topic and the mirror.
-func (f *testDataDir) writeDeletion() {
-	f.t.Helper()
+func (d *testDataDir) writeDeletion() {
+	d.t.Helper()
 	carol := messages.Requester{Principal: "User:carol", RequestID: "3-c-1"}
-	f.writeMetadata(carol, removeTopicRecord(1))
-	f.writeLastMirrorEpochs("m", "t")
-	f.writeState("m", "t", 1, 9, 9, 0) // 9 is not a valid state.
-	f.writeMetadata(carol, withNullValue(mirrorConfig("bootstrap.servers", "")), withNullValue(mirrorConfig("of.a.newer.build", "")))
-	f.append(stateDir, batch.Record{Key: epochsKey("m"), Headers: headers("cause", "mirror deleted")})
-	f.append(stateDir, batch.Record{Key: stateKey("m"), Headers: headers("cause", "mirror deleted")})
+	d.writeMetadata(carol, removeTopicRecord(1))
+	d.writeLastMirrorEpochs("m", "t")
+	d.writeState("m", "t", 1, 9, 9, 0) // 9 is not a valid state.
+	d.writeMetadata(carol, withNullValue(mirrorConfig("bootstrap.servers", "")), withNullValue(mirrorConfig("of.a.newer.build", "")))
+	d.append(stateDir, batch.Record{Key: epochsKey("m"), Headers: headers("cause", "mirror deleted")})
+	d.append(stateDir, batch.Record{Key: stateKey("m"), Headers: headers("cause", "mirror deleted")})
 }
 
 // writeSnapshot writes a metadata snapshot that replaces the log below offset.
-func (f *testDataDir) writeSnapshot(offset int64, records ...metadata.Record) {
-	f.t.Helper()
-	dir := filepath.Join(f.dir, metadataDir)
-	require.NoError(f.t, os.MkdirAll(dir, 0o755))
+func (d *testDataDir) writeSnapshot(offset int64, records ...metadata.Record) {
+	d.t.Helper()
+	dir := filepath.Join(d.dir, metadataDir)
+	require.NoError(d.t, os.MkdirAll(dir, 0o755))
 	control := batch.Plain()
 	control.Attributes = batch.AttrControl
 	b := batch.Append(nil, control, batch.Record{Key: []byte{0, 0, 0, 3}, Value: make([]byte, 11)})
 	for _, r := range records {
 		r.SetVersion(r.MaxVersion())
-		b = append(b, batch.Single(f.millis, nil, wire.AppendMetadataRecord(nil, r))...)
+		b = append(b, batch.Single(d.millis, nil, wire.AppendMetadataRecord(nil, r))...)
 	}
 	b = batch.Append(b, control, batch.Record{Key: []byte{0, 0, 0, 4}, Value: make([]byte, 3)})
-	require.NoError(f.t, os.WriteFile(filepath.Join(dir, fmt.Sprintf("%020d-%010d.checkpoint", offset, 1)), b, 0o644))
-	f.next[metadataDir] = offset
-	f.rollSegment(metadataDir)
+	require.NoError(d.t, os.WriteFile(filepath.Join(dir, fmt.Sprintf("%020d-%010d.checkpoint", offset, 1)), b, 0o644))
+	d.next[metadataDir] = offset
+	d.rollSegment(metadataDir)
 }

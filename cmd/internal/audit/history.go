@@ -44,18 +44,18 @@ type orderedEvent struct {
 }
 
 // events yields the events that have not been read yet, oldest first.
-func (f *eventReader) events(ctx context.Context) iter.Seq2[orderedEvent, error] {
+func (r *eventReader) events(ctx context.Context) iter.Seq2[orderedEvent, error] {
 	return func(yield func(orderedEvent, error) bool) {
-		if f.batches == nil {
+		if r.batches == nil {
 			return
 		}
-		for b, err := range f.batches(ctx) {
+		for b, err := range r.batches(ctx) {
 			var events []Event
 			if err == nil {
-				events, err = f.replayBatch(b)
+				events, err = r.replayBatch(b)
 			}
 			for _, e := range events {
-				if !yield(orderedEvent{e, f.order}, nil) {
+				if !yield(orderedEvent{e, r.order}, nil) {
 					return
 				}
 			}
@@ -67,24 +67,24 @@ func (f *eventReader) events(ctx context.Context) iter.Seq2[orderedEvent, error]
 	}
 }
 
-func (f *eventReader) replayBatch(b []byte) ([]Event, error) {
+func (r *eventReader) replayBatch(b []byte) ([]Event, error) {
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		return nil, err
 	}
-	f.order = max(f.order, h.MaxTimestamp)
-	if f.first == 0 {
-		f.first = f.order
+	r.order = max(r.order, h.MaxTimestamp)
+	if r.first == 0 {
+		r.first = r.order
 	}
-	if h.BaseOffset > f.next {
-		f.compactedUntil = f.order // Compaction removed the preceding records.
+	if h.BaseOffset > r.next {
+		r.compactedUntil = r.order // Compaction removed the preceding records.
 	}
-	f.next = h.LastOffset() + 1
-	if f.freezeAt != 0 && f.order > f.freezeAt && !f.frozen {
-		f.frozen = true
-		f.freeze()
+	r.next = h.LastOffset() + 1
+	if r.freezeAt != 0 && r.order > r.freezeAt && !r.frozen {
+		r.frozen = true
+		r.freeze()
 	}
-	return f.apply(b)
+	return r.apply(b)
 }
 
 // history merges the state log and the metadata log of one mirror. It is not safe for concurrent
@@ -216,9 +216,9 @@ func (h *history) notes() []string {
 }
 
 // incomplete reports whether compaction or a snapshot has removed part of the log.
-func (f *eventReader) incomplete() bool { return f.compactedUntil != 0 || f.base > 0 }
+func (r *eventReader) incomplete() bool { return r.compactedUntil != 0 || r.base > 0 }
 
-func (f *eventReader) completeFrom() int64 { return max(f.compactedUntil, f.first) }
+func (r *eventReader) completeFrom() int64 { return max(r.compactedUntil, r.first) }
 
 // Row is the state of one partition at a point in time.
 type Row struct {

@@ -76,26 +76,26 @@ func newRecordIterator(r *reader, seed maphash.Seed) *recordIterator {
 	return &recordIterator{r: r, startOffset: r.offset, view: newCommittedView(seed)}
 }
 
-func (w *recordIterator) advance(ctx context.Context) error {
-	for len(w.queue) == 0 {
-		h, raw, ok, err := w.r.next(ctx)
+func (i *recordIterator) advance(ctx context.Context) error {
+	for len(i.queue) == 0 {
+		h, raw, ok, err := i.r.next(ctx)
 		if err != nil || !ok {
-			w.ok = false
+			i.ok = false
 			return err
 		}
-		w.head = h
-		w.queue = w.queue[:0]
+		i.head = h
+		i.queue = i.queue[:0]
 		for rec, err := range batch.DecompressRecords(raw, decompressedMax) {
 			if err != nil {
-				return fmt.Errorf("%s-%d on the %s: %w", w.r.topic, w.r.partition, w.r.side.Name, err)
+				return fmt.Errorf("%s-%d on the %s: %w", i.r.topic, i.r.partition, i.r.side.Name, err)
 			}
-			if rec.Offset >= w.startOffset {
-				w.queue = append(w.queue, rec)
+			if rec.Offset >= i.startOffset {
+				i.queue = append(i.queue, rec)
 			}
 		}
 	}
-	w.rec, w.queue, w.ok = w.queue[0], w.queue[1:], true
-	w.view.applyRecord(w.head, w.rec)
+	i.rec, i.queue, i.ok = i.queue[0], i.queue[1:], true
+	i.view.applyRecord(i.head, i.rec)
 	return nil
 }
 

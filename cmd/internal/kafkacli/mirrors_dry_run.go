@@ -155,28 +155,28 @@ type planTotals struct {
 	truncated, unknown, refused int
 }
 
-func (s *planTotals) add(p messages.PlannedStart) {
-	s.records += max(0, p.Records)
-	s.bytes += max(0, p.Bytes)
+func (t *planTotals) add(p messages.PlannedStart) {
+	t.records += max(0, p.Records)
+	t.bytes += max(0, p.Bytes)
 	switch {
 	case p.Unknown:
-		s.unknown++
+		t.unknown++
 	case p.Refused:
-		s.refused++
+		t.refused++
 	}
 	if p.Records > 0 {
-		s.truncated++
+		t.truncated++
 	}
 }
 
 // checkStartable returns an error if --start would be refused, or if the dry run could not
 // determine its effect on every partition.
-func (s *planTotals) checkStartable(unreachableNodes int) error {
+func (t *planTotals) checkStartable(unreachableNodes int) error {
 	switch {
-	case s.unknown > 0 || unreachableNodes > 0:
-		return fmt.Errorf("the truncation could not be determined for %d partition(s) and %d node(s)", s.unknown, unreachableNodes)
-	case s.refused > 0:
-		return fmt.Errorf("the start would be refused for %d partition(s)", s.refused)
+	case t.unknown > 0 || unreachableNodes > 0:
+		return fmt.Errorf("the truncation could not be determined for %d partition(s) and %d node(s)", t.unknown, unreachableNodes)
+	case t.refused > 0:
+		return fmt.Errorf("the start would be refused for %d partition(s)", t.refused)
 	}
 	return nil
 }

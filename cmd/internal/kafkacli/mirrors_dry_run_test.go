@@ -17,11 +17,11 @@ type destLog struct {
 }
 
 // serveLogs makes the destination serve ListOffsets from the given logs.
-func (b *fakeDestination) serveLogs(logs map[string][]destLog) {
+func (d *fakeDestination) serveLogs(logs map[string][]destLog) {
 	for topic, ps := range logs {
-		b.SetTopic(topic, wiretest.Topic{Leaders: make([]int32, len(ps))})
+		d.SetTopic(topic, wiretest.Topic{Leaders: make([]int32, len(ps))})
 	}
-	b.Handle(2, func(_ int32, kreq kmsg.Request) kmsg.Response {
+	d.Handle(2, func(_ int32, kreq kmsg.Request) kmsg.Response {
 		req := kreq.(*kmsg.ListOffsetsRequest)
 		resp := kmsg.NewPtrListOffsetsResponse()
 		for _, t := range req.Topics {
@@ -45,8 +45,8 @@ func (b *fakeDestination) serveLogs(logs map[string][]destLog) {
 }
 
 // servePlan sets the response to PlanMirrorStart.
-func (b *fakeDestination) servePlan(resp wire.PlanMirrorStartResponse) {
-	b.Handle(wire.KeyPlanMirrorStart, func(int32, kmsg.Request) kmsg.Response { return &resp })
+func (d *fakeDestination) servePlan(resp wire.PlanMirrorStartResponse) {
+	d.Handle(wire.KeyPlanMirrorStart, func(int32, kmsg.Request) kmsg.Response { return &resp })
 }
 
 func TestDryRunStartPrintsPlannedTruncations(t *testing.T) {

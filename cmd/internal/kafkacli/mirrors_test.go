@@ -49,16 +49,16 @@ func newFakeDestination(t *testing.T) *fakeDestination {
 }
 
 // runMirrors runs kafka-cluster-mirrors against the destination.
-func (b *fakeDestination) runMirrors(t *testing.T, args ...string) (code int, stdout, stderr string) {
+func (d *fakeDestination) runMirrors(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
 	m := newMirrorsTool(Streams{&out, &errs})
 	m.pollInterval = time.Millisecond
 	m.source = func(_ context.Context, _ string, configs map[string]string) (mirrorSource, error) {
-		b.connection = configs
-		return b.source, nil
+		d.connection = configs
+		return d.source, nil
 	}
-	code = m.execute(t.Context(), append([]string{"--bootstrap-server", b.Addr(0)}, args...), m.Streams, m.run)
+	code = m.execute(t.Context(), append([]string{"--bootstrap-server", d.Addr(0)}, args...), m.Streams, m.run)
 	return code, out.String(), errs.String()
 }
 
@@ -73,8 +73,8 @@ func trimLineEnds(s string) string {
 
 // acceptTopics serves start, stop, pause, resume and recover requests. A topic succeeds unless
 // codes has an error code for it.
-func (b *fakeDestination) acceptTopics(codes map[string]int16, message *string) {
-	b.Handle(wire.KeyStartMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
+func (d *fakeDestination) acceptTopics(codes map[string]int16, message *string) {
+	d.Handle(wire.KeyStartMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrStartMirrorTopicsResponse()
 		resp.ErrorMessage = message
 		for _, t := range req.(*wire.StartMirrorTopicsRequest).Topics {
@@ -82,7 +82,7 @@ func (b *fakeDestination) acceptTopics(codes map[string]int16, message *string) 
 		}
 		return resp
 	})
-	b.Handle(wire.KeyStopMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
+	d.Handle(wire.KeyStopMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrStopMirrorTopicsResponse()
 		resp.ErrorMessage = message
 		for _, t := range req.(*wire.StopMirrorTopicsRequest).Topics {
@@ -90,21 +90,21 @@ func (b *fakeDestination) acceptTopics(codes map[string]int16, message *string) 
 		}
 		return resp
 	})
-	b.Handle(wire.KeyPauseMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
+	d.Handle(wire.KeyPauseMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrPauseMirrorTopicsResponse()
 		for _, t := range req.(*wire.PauseMirrorTopicsRequest).Topics {
 			resp.Topics = append(resp.Topics, wire.PauseMirrorTopicsResponseTopicResult{Name: t.TopicName, ErrorCode: codes[t.TopicName]})
 		}
 		return resp
 	})
-	b.Handle(wire.KeyResumeMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
+	d.Handle(wire.KeyResumeMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrResumeMirrorTopicsResponse()
 		for _, t := range req.(*wire.ResumeMirrorTopicsRequest).Topics {
 			resp.Topics = append(resp.Topics, wire.ResumeMirrorTopicsResponseTopicResult{Name: t.TopicName, ErrorCode: codes[t.TopicName]})
 		}
 		return resp
 	})
-	b.Handle(wire.KeyRecoverMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
+	d.Handle(wire.KeyRecoverMirrorTopics, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrRecoverMirrorTopicsResponse()
 		for _, t := range req.(*wire.RecoverMirrorTopicsRequest).Topics {
 			resp.Topics = append(resp.Topics, wire.RecoverMirrorTopicsResponseTopicResult{Name: t.TopicName, ErrorCode: codes[t.TopicName]})
@@ -122,8 +122,8 @@ func describedPartition(partition int32, source, dest, lag int64, state string) 
 }
 
 // serveDescribe serves DescribeClusterMirrors from partitions keyed by mirror and topic.
-func (b *fakeDestination) serveDescribe(mirrors map[string]map[string][]part) {
-	b.Handle(wire.KeyDescribeClusterMirrors, func(_ int32, req kmsg.Request) kmsg.Response {
+func (d *fakeDestination) serveDescribe(mirrors map[string]map[string][]part) {
+	d.Handle(wire.KeyDescribeClusterMirrors, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := wire.NewPtrDescribeClusterMirrorsResponse()
 		requested := req.(*wire.DescribeClusterMirrorsRequest).MirrorNames
 		for _, name := range requested {
@@ -148,8 +148,8 @@ func (b *fakeDestination) serveDescribe(mirrors map[string]map[string][]part) {
 
 // serveConfigs serves DescribeConfigs. A nil value is a hidden password, and a nil map means that
 // the mirror does not exist.
-func (b *fakeDestination) serveConfigs(configs map[string]*string) {
-	b.Handle(32, func(_ int32, req kmsg.Request) kmsg.Response {
+func (d *fakeDestination) serveConfigs(configs map[string]*string) {
+	d.Handle(32, func(_ int32, req kmsg.Request) kmsg.Response {
 		resp := kmsg.NewPtrDescribeConfigsResponse()
 		for _, r := range req.(*kmsg.DescribeConfigsRequest).Resources {
 			res := kmsg.NewDescribeConfigsResponseResource()

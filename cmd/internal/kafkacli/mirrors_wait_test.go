@@ -13,9 +13,9 @@ import (
 // serveStates scripts the responses to DescribeClusterMirrors. Each element of polls gives the
 // partition states of topic "big" for one response, and the last element repeats. Responses also
 // contain a second topic, which --wait must ignore.
-func (b *fakeDestination) serveStates(polls ...[]string) {
+func (d *fakeDestination) serveStates(polls ...[]string) {
 	n := 0
-	b.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
+	d.Handle(wire.KeyDescribeClusterMirrors, func(int32, kmsg.Request) kmsg.Response {
 		now := polls[min(n, len(polls)-1)]
 		n++
 		m := wire.NewDescribeClusterMirrorsResponseDescribedMirror()

@@ -103,25 +103,25 @@ type jksCursor struct {
 	truncated bool
 }
 
-func (w *jksCursor) skip(n uint32) []byte {
-	if w.truncated || uint64(n) > uint64(len(w.rest)) {
-		w.truncated = true
+func (c *jksCursor) skip(n uint32) []byte {
+	if c.truncated || uint64(n) > uint64(len(c.rest)) {
+		c.truncated = true
 		return make([]byte, min(n, 4))
 	}
-	b := w.rest[:n]
-	w.rest = w.rest[n:]
+	b := c.rest[:n]
+	c.rest = c.rest[n:]
 	return b
 }
 
-func (w *jksCursor) readUint32() uint32 { return binary.BigEndian.Uint32(w.skip(4)) }
+func (c *jksCursor) readUint32() uint32 { return binary.BigEndian.Uint32(c.skip(4)) }
 
-func (w *jksCursor) skipString() { w.skip(uint32(binary.BigEndian.Uint16(w.skip(2)))) }
+func (c *jksCursor) skipString() { c.skip(uint32(binary.BigEndian.Uint16(c.skip(2)))) }
 
-func (w *jksCursor) skipCertificate() {
-	if w.version != 1 {
-		w.skipString()
+func (c *jksCursor) skipCertificate() {
+	if c.version != 1 {
+		c.skipString()
 	}
-	w.skip(w.readUint32())
+	c.skip(c.readUint32())
 }
 
 // checkIterations rejects excessive iteration counts in a PKCS12 file. It recognizes a count as an

@@ -17,7 +17,7 @@ type Versions struct {
 type SettingError struct{ Setting, Reason string }
 
 // Error returns the setting's name and the problem.
-func (f SettingError) Error() string { return f.Setting + ": " + f.Reason }
+func (e SettingError) Error() string { return e.Setting + ": " + e.Reason }
 
 var versionNames = map[string]uint16{"TLSv1.2": tls.VersionTLS12, "TLSv1.3": tls.VersionTLS13}
 

@@ -45,9 +45,9 @@ type Binding []string
 
 // encode serializes the binding. Each part is prefixed with its length, so that different bindings
 // never have the same encoding.
-func (p Binding) encode() []byte {
+func (b Binding) encode() []byte {
 	var out []byte
-	for _, part := range p {
+	for _, part := range b {
 		out = binary.AppendUvarint(out, uint64(len(part)))
 		out = append(out, part...)
 	}

@@ -75,9 +75,9 @@ func encodings(secret string) map[string][]byte {
 }
 
 // Find returns the sorted labels of the secrets that occur in b.
-func (h *Scanner) Find(b []byte) []string {
+func (s *Scanner) Find(b []byte) []string {
 	var out []string
-	for name, form := range h.forms {
+	for name, form := range s.forms {
 		if bytes.Contains(b, form) {
 			out = append(out, name)
 		}
@@ -88,7 +88,7 @@ func (h *Scanner) Find(b []byte) []string {
 
 // ScanDir searches the names and contents of all files under dir and returns the matches by
 // path. It skips files that are deleted during the scan.
-func (h *Scanner) ScanDir(tb testing.TB, dir string) map[string][]string {
+func (s *Scanner) ScanDir(tb testing.TB, dir string) map[string][]string {
 	tb.Helper()
 	out := make(map[string][]string)
 	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
@@ -99,7 +99,7 @@ func (h *Scanner) ScanDir(tb testing.TB, dir string) map[string][]string {
 		if err != nil {
 			return nil //nolint:nilerr // The file was deleted during the scan.
 		}
-		if found := append(h.Find(b), h.Find([]byte(path))...); len(found) > 0 {
+		if found := append(s.Find(b), s.Find([]byte(path))...); len(found) > 0 {
 			out[path] = found
 		}
 		return nil

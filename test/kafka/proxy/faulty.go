@@ -53,55 +53,55 @@ func NewFaulty(addr, target string) (*Faulty, error) {
 }
 
 // Set applies a fault to existing and new connections.
-func (p *Faulty) Set(f Fault) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.fault = f
-	close(p.changed)
-	p.changed = make(chan struct{})
+func (fau *Faulty) Set(f Fault) {
+	fau.mu.Lock()
+	defer fau.mu.Unlock()
+	fau.fault = f
+	close(fau.changed)
+	fau.changed = make(chan struct{})
 	if f == Reset {
-		p.resetAll()
+		fau.resetAll()
 	}
 }
 
 // SetTarget resets existing connections and forwards new ones to target.
-func (p *Faulty) SetTarget(target string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.target = target
-	p.resetAll()
+func (fau *Faulty) SetTarget(target string) {
+	fau.mu.Lock()
+	defer fau.mu.Unlock()
+	fau.target = target
+	fau.resetAll()
 }
 
 // Close releases stalled connections and stops the proxy. It is idempotent.
-func (p *Faulty) Close() {
-	p.Set(Reset)
-	p.Server.Close()
+func (fau *Faulty) Close() {
+	fau.Set(Reset)
+	fau.Server.Close()
 }
 
-func (p *Faulty) serve(client net.Conn) {
-	if p.waitWhileBlackHole() == Reset {
+func (fau *Faulty) serve(client net.Conn) {
+	if fau.waitWhileBlackHole() == Reset {
 		reset(client)
 		return
 	}
-	p.mu.Lock()
-	target := p.target
-	p.mu.Unlock()
+	fau.mu.Lock()
+	target := fau.target
+	fau.mu.Unlock()
 	var stalled atomic.Bool
-	p.Forward(client, target,
-		func(dst, src net.Conn) { p.copyWithFaults(dst, src, &stalled, false) },
-		func(dst, src net.Conn) { p.copyWithFaults(dst, src, &stalled, true) })
+	fau.Forward(client, target,
+		func(dst, src net.Conn) { fau.copyWithFaults(dst, src, &stalled, false) },
+		func(dst, src net.Conn) { fau.copyWithFaults(dst, src, &stalled, true) })
 }
 
 // waitWhileBlackHole blocks while the fault is BlackHole and returns the current fault.
-func (p *Faulty) waitWhileBlackHole() Fault { return p.waitWhile(BlackHole) }
+func (fau *Faulty) waitWhileBlackHole() Fault { return fau.waitWhile(BlackHole) }
 
 // waitWhile blocks as long as the given fault is active, and returns the fault that is active
 // afterwards.
-func (p *Faulty) waitWhile(blocking Fault) Fault {
+func (fau *Faulty) waitWhile(blocking Fault) Fault {
 	for {
-		p.mu.Lock()
-		f, changed := p.fault, p.changed
-		p.mu.Unlock()
+		fau.mu.Lock()
+		f, changed := fau.fault, fau.changed
+		fau.mu.Unlock()
 		if f != blocking {
 			return f
 		}
@@ -111,7 +111,7 @@ func (p *Faulty) waitWhile(blocking Fault) Fault {
 
 // copyWithFaults copies one direction of a connection. It sets stalled after forwarding half a
 // response, which also blocks the other direction.
-func (p *Faulty) copyWithFaults(dst, src net.Conn, stalled *atomic.Bool, responses bool) {
+func (fau *Faulty) copyWithFaults(dst, src net.Conn, stalled *atomic.Bool, responses bool) {
 	defer func() { _ = dst.Close(); _ = src.Close() }()
 	buf := make([]byte, chunk)
 	for {
@@ -119,10 +119,10 @@ func (p *Faulty) copyWithFaults(dst, src net.Conn, stalled *atomic.Bool, respons
 		for b := buf[:n]; len(b) > 0; {
 			part := b
 			if stalled.Load() {
-				p.waitWhile(HalfResponse)
+				fau.waitWhile(HalfResponse)
 				stalled.Store(false)
 			}
-			switch p.waitWhileBlackHole() {
+			switch fau.waitWhileBlackHole() {
 			case Reset:
 				return
 			case Slow:

@@ -29,10 +29,10 @@ type imagePart struct {
 	replicas []messages.NodeID
 }
 
-func (w *simulation) imageOf(l *modelLog) image {
+func (sim *simulation) imageOf(l *modelLog) image {
 	img := image{end: l.end}
 	for _, b := range l.batches {
-		rec, ok := w.records[b.id]
+		rec, ok := sim.records[b.id]
 		if !ok {
 			continue // The batch is not a partition record.
 		}
@@ -62,8 +62,8 @@ func (i image) isDeleted(key messages.PartitionKey) bool {
 	return part >= len(i.parts) || i.parts[part].key != key
 }
 
-func (w *simulation) isDeleted(key messages.PartitionKey) bool {
-	return w.imageOf(&w.oracleOf(metaKey).log).isDeleted(key)
+func (sim *simulation) isDeleted(key messages.PartitionKey) bool {
+	return sim.imageOf(&sim.oracleOf(metaKey).log).isDeleted(key)
 }
 
 // applyMetadata rebuilds the node's image and opens or removes replicas to match it.
@@ -261,9 +261,9 @@ func (n *node) randomReplica() *replica {
 }
 
 // seedSingleNode gives node 0 the data of a single-node cluster that is being expanded.
-func (w *simulation) seedSingleNode() {
-	w.grown = true
-	d := w.nodes[0].disk
+func (sim *simulation) seedSingleNode() {
+	sim.grown = true
+	d := sim.nodes[0].disk
 	var id uint64 = 1 << 40
 	put := func(key messages.PartitionKey, l *modelLog, s journal.State) {
 		s.Epoch, s.Node, s.LogStart, s.LogEnd = 0, 0, l.start, l.end
@@ -272,19 +272,19 @@ func (w *simulation) seedSingleNode() {
 		d.logs[key], d.checkpoints[key] = l, checkpoint{state: s, direct: true}
 	}
 	meta := &modelLog{}
-	for part := range 1 + w.rng.IntN(3) {
+	for part := range 1 + sim.rng.IntN(3) {
 		id++
-		w.records[id] = record{part: part, created: true, replicas: []messages.NodeID{0}}
+		sim.records[id] = record{part: part, created: true, replicas: []messages.NodeID{0}}
 		created := meta.end
 		_ = meta.append(batch{base: created, end: created + 1, id: id})
 		l := &modelLog{}
-		l.restartAt(w.rng.Int64N(3))
-		for range w.rng.IntN(6) {
+		l.restartAt(sim.rng.Int64N(3))
+		for range sim.rng.IntN(6) {
 			id++
-			_ = l.append(batch{base: l.end, end: l.end + 1 + w.rng.Int64N(3), id: id})
+			_ = l.append(batch{base: l.end, end: l.end + 1 + sim.rng.Int64N(3), id: id})
 		}
 		s := journal.NewState()
-		s.Mode = messages.Mode(1 + w.rng.IntN(3))
+		s.Mode = messages.Mode(1 + sim.rng.IntN(3))
 		put(keyOf(part, created), l, s)
 	}
 	put(metaKey, meta, journal.NewState())

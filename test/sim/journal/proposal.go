@@ -36,26 +36,26 @@ type proposal struct {
 	position        int64 // The journal position at which it was accepted.
 }
 
-func (x *proposal) hasResult() bool { return x.result != 0 }
+func (p *proposal) hasResult() bool { return p.result != 0 }
 
 // rewind resets the proposal's bookkeeping before a rewound stream is replayed.
-func (x *proposal) rewind(shard int, to uint64) {
-	if shardOf(x.key) == shard {
-		x.accepted = 0
-		if journal.SequenceOf(x.position) > to {
-			x.position = 0
+func (p *proposal) rewind(shard int, to uint64) {
+	if shardOf(p.key) == shard {
+		p.accepted = 0
+		if journal.SequenceOf(p.position) > to {
+			p.position = 0
 		}
 	}
 }
 
 // proposalOf finds an operation's proposal by the ID stored in op.Reason.
-func (w *simulation) proposalOf(op journal.Operation) *proposal {
+func (sim *simulation) proposalOf(op journal.Operation) *proposal {
 	i, err := strconv.Atoi(op.Reason)
-	if err != nil || i <= 0 || i > len(w.proposals) {
-		w.fail("operation without a proposal: %+v", op)
+	if err != nil || i <= 0 || i > len(sim.proposals) {
+		sim.fail("operation without a proposal: %+v", op)
 		return &proposal{}
 	}
-	return w.proposals[i-1]
+	return sim.proposals[i-1]
 }
 
 // propose submits an operation. A replica has at most one pending proposal.

@@ -99,13 +99,13 @@ func (c *counters) add(o counters) {
 
 // heal ends all faults and checks that the nodes converge, every proposal has a result and every
 // partition has a leader.
-func (w *simulation) heal() {
-	w.tracef("all faults end")
-	w.healing = true
-	for _, s := range w.streams {
+func (sim *simulation) heal() {
+	sim.tracef("all faults end")
+	sim.healing = true
+	for _, s := range sim.streams {
 		s.up = true
 	}
-	for _, n := range w.nodes {
+	for _, n := range sim.nodes {
 		n.paused = false
 		if !n.up {
 			n.start()
@@ -113,33 +113,33 @@ func (w *simulation) heal() {
 	}
 	why := ""
 	for round := range 60_000 {
-		if w.step(); w.violation != "" {
+		if sim.step(); sim.violation != "" {
 			return
 		}
 		if round%200 == 199 {
-			if why = w.describeUnsettled(); why == "" {
+			if why = sim.describeUnsettled(); why == "" {
 				break
 			}
 		}
 	}
 	if why != "" {
-		w.fail("the cluster doesn't settle: %s", why)
+		sim.fail("the cluster doesn't settle: %s", why)
 		return
 	}
-	for _, x := range w.proposals {
+	for _, x := range sim.proposals {
 		if !x.hasResult() {
-			w.fail("proposal %d has no result", x.id)
+			sim.fail("proposal %d has no result", x.id)
 		}
 	}
 }
 
 // describeUnsettled describes the first thing that has not converged, or returns "".
-func (w *simulation) describeUnsettled() string {
-	img := w.imageOf(&w.oracleOf(metaKey).log)
-	for _, n := range w.nodes {
+func (sim *simulation) describeUnsettled() string {
+	img := sim.imageOf(&sim.oracleOf(metaKey).log)
+	for _, n := range sim.nodes {
 		for shard, sh := range n.shards {
 			entries, _ := sh.proposer.Len()
-			if at, last := sh.applied.Sequence, w.streams[shard].lastSequence(); at != last || entries > 0 || sh.stopped {
+			if at, last := sh.applied.Sequence, sim.streams[shard].lastSequence(); at != last || entries > 0 || sh.stopped {
 				return fmt.Sprintf("node %d is at %d of %d in shard %d (image %d of %d), %d entries wait, stopped %v", n.id, at, last, shard, n.image.end, img.end, entries, sh.stopped)
 			}
 		}
@@ -154,7 +154,7 @@ func (w *simulation) describeUnsettled() string {
 	}
 	for _, p := range img.parts {
 		for _, id := range p.replicas {
-			r := w.nodes[id].replicas[p.key]
+			r := sim.nodes[id].replicas[p.key]
 			if r == nil {
 				return fmt.Sprintf("node %d has no replica of %s", id, p.key)
 			}

@@ -94,53 +94,53 @@ func newSimulation(seed uint64, f faults, tracing bool) *simulation {
 	return w
 }
 
-func (w *simulation) tracef(format string, args ...any) {
-	if w.tracing {
-		w.trace = append(w.trace, fmt.Sprintf(format, args...))
+func (sim *simulation) tracef(format string, args ...any) {
+	if sim.tracing {
+		sim.trace = append(sim.trace, fmt.Sprintf(format, args...))
 	}
 }
 
 // fail records the first broken invariant.
-func (w *simulation) fail(format string, args ...any) {
-	if w.violation == "" {
-		w.violation = fmt.Sprintf(format, args...)
-		w.tracef("BROKEN: %s", w.violation)
+func (sim *simulation) fail(format string, args ...any) {
+	if sim.violation == "" {
+		sim.violation = fmt.Sprintf(format, args...)
+		sim.tracef("BROKEN: %s", sim.violation)
 	}
 }
 
 // oneIn returns true with probability 1/n, and never while healing.
-func (w *simulation) oneIn(n int) bool { return !w.healing && w.rng.IntN(n) == 0 }
+func (sim *simulation) oneIn(n int) bool { return !sim.healing && sim.rng.IntN(n) == 0 }
 
-func (w *simulation) schedule(name string, run func()) {
-	w.actions = append(w.actions, action{name: name, run: run})
+func (sim *simulation) schedule(name string, run func()) {
+	sim.actions = append(sim.actions, action{name: name, run: run})
 }
 
 // step runs one pending action or random event and checks the replicas.
-func (w *simulation) step() {
-	if len(w.actions) == 0 || w.rng.IntN(3) == 0 {
-		w.catchCrash(w.randomEvent)
+func (sim *simulation) step() {
+	if len(sim.actions) == 0 || sim.rng.IntN(3) == 0 {
+		sim.catchCrash(sim.randomEvent)
 	} else {
-		i := w.rng.IntN(len(w.actions))
-		a := w.actions[i]
-		w.actions[i] = w.actions[len(w.actions)-1]
-		w.actions = w.actions[:len(w.actions)-1]
+		i := sim.rng.IntN(len(sim.actions))
+		a := sim.actions[i]
+		sim.actions[i] = sim.actions[len(sim.actions)-1]
+		sim.actions = sim.actions[:len(sim.actions)-1]
 		switch {
 		case a.node == nil:
-			w.tracef("%s", a.name)
+			sim.tracef("%s", a.name)
 			a.run()
 		case a.node.incarnation != a.incarnation || !a.node.up:
 		case a.node.paused:
-			w.actions = append(w.actions, a)
+			sim.actions = append(sim.actions, a)
 		default:
-			w.tracef("node %d: %s", a.node.id, a.name)
-			w.catchCrash(a.run)
+			sim.tracef("node %d: %s", a.node.id, a.name)
+			sim.catchCrash(a.run)
 		}
 	}
-	w.checkReplicas()
+	sim.checkReplicas()
 }
 
 // catchCrash calls run and turns a crashed panic into a node crash.
-func (w *simulation) catchCrash(run func()) {
+func (sim *simulation) catchCrash(run func()) {
 	defer func() {
 		switch c := recover().(type) {
 		case nil:
@@ -154,18 +154,18 @@ func (w *simulation) catchCrash(run func()) {
 }
 
 // randomEvent triggers background work, a proposal or a fault.
-func (w *simulation) randomEvent() {
-	n := w.nodes[w.rng.IntN(len(w.nodes))]
-	if w.healing {
+func (sim *simulation) randomEvent() {
+	n := sim.nodes[sim.rng.IntN(len(sim.nodes))]
+	if sim.healing {
 		n.tick()
 		return
 	}
-	switch p := w.rng.IntN(1000); {
+	switch p := sim.rng.IntN(1000); {
 	case p < 380:
 		n.tick()
 	case p < 680:
-		for i := range w.nodes { // Use the first node that leads a partition.
-			if w.nodes[(int(n.id)+i)%len(w.nodes)].proposeRandom() {
+		for i := range sim.nodes { // Use the first node that leads a partition.
+			if sim.nodes[(int(n.id)+i)%len(sim.nodes)].proposeRandom() {
 				break
 			}
 		}
@@ -173,16 +173,16 @@ func (w *simulation) randomEvent() {
 		n.timeOutRandomProposal()
 	case p < 724:
 		if n.running() {
-			n.crash(w.rng.IntN(3) == 0)
+			n.crash(sim.rng.IntN(3) == 0)
 		}
 	case p < 760:
-		if n.up && w.rng.IntN(3) == 0 {
-			w.tracef("node %d pauses", n.id)
+		if n.up && sim.rng.IntN(3) == 0 {
+			sim.tracef("node %d pauses", n.id)
 			n.paused = true
 		}
 	case p < 800:
 		if n.paused {
-			w.tracef("node %d resumes", n.id)
+			sim.tracef("node %d resumes", n.id)
 			n.paused = false
 		}
 	case p < 830:
@@ -190,10 +190,10 @@ func (w *simulation) randomEvent() {
 			n.start()
 		}
 	case p < 840:
-		s := w.streams[w.rng.IntN(shards)]
+		s := sim.streams[sim.rng.IntN(shards)]
 		s.up = false
 	case p < 870:
-		for _, s := range w.streams {
+		for _, s := range sim.streams {
 			s.up = true
 		}
 	case p < 880:
@@ -201,22 +201,22 @@ func (w *simulation) randomEvent() {
 	case p < 930:
 		n.changeMetadata()
 	case p < 980:
-		w.trimStream(w.rng.IntN(shards))
+		sim.trimStream(sim.rng.IntN(shards))
 	case p < 985:
 		n.restoreDisk()
 	case p < 990:
 		n.backUpDisk()
 	case p < 993:
-		w.rewindStream(1 + w.rng.IntN(shards-1))
+		sim.rewindStream(1 + sim.rng.IntN(shards-1))
 	default:
-		w.reportProgress(n)
+		sim.reportProgress(n)
 	}
 }
 
-func (w *simulation) reportProgress(n *node) {
+func (sim *simulation) reportProgress(n *node) {
 	n.unreported = false
 	for s := range shards {
-		w.reports[n.id][s] = n.disk.records[s].Needs()
+		sim.reports[n.id][s] = n.disk.records[s].Needs()
 	}
 }
 
@@ -235,14 +235,14 @@ func keyOf(p int, createdAt int64) messages.PartitionKey {
 }
 
 // decide calls journal.Decide, bypassing the checks that injected faults disable.
-func (w *simulation) decide(s journal.State, position int64, op journal.Operation) (journal.State, journal.Refusal) {
-	if w.fault.noGeneration {
+func (sim *simulation) decide(s journal.State, position int64, op journal.Operation) (journal.State, journal.Refusal) {
+	if sim.fault.noGeneration {
 		op.Generation = s.Generation
 	}
-	if w.fault.noBase && op.Kind == journal.OpAppend {
+	if sim.fault.noBase && op.Kind == journal.OpAppend {
 		op.Base, op.End = s.LogEnd, s.LogEnd+op.End-op.Base
 	}
-	if w.fault.noTruncationBase && journal.RemovesBytes(op) {
+	if sim.fault.noTruncationBase && journal.RemovesBytes(op) {
 		op.Base = s.LogEnd
 	}
 	return journal.Decide(s, position, op)

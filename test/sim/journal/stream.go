@@ -41,7 +41,7 @@ func (s *stream) purge(keep uint64) {
 
 // send publishes a message. It may be lost, duplicated or delayed, and its acknowledgement may be
 // lost.
-func (w *simulation) send(n *node, shard int, number uint64, payload []byte) {
+func (sim *simulation) send(n *node, shard int, number uint64, payload []byte) {
 	id, incarnation := "", n.incarnation
 	if number > 0 {
 		id = n.author.MessageID(number)
@@ -54,24 +54,24 @@ func (w *simulation) send(n *node, shard int, number uint64, payload []byte) {
 			})
 		}
 	}
-	if w.oneIn(10) {
+	if sim.oneIn(10) {
 		lost()
 		return
 	}
 	times := 1
-	if w.oneIn(15) {
+	if sim.oneIn(15) {
 		times = 2
 	}
-	timedOut := w.oneIn(12) // The publish times out but still arrives.
+	timedOut := sim.oneIn(12) // The publish times out but still arrives.
 	if timedOut {
 		lost()
 	}
 	for range times {
-		w.schedule(fmt.Sprintf("message %d of node %d arrives in shard %d", number, n.id, shard), func() {
-			sequence, ok := w.appendToStream(shard, id, payload)
+		sim.schedule(fmt.Sprintf("message %d of node %d arrives in shard %d", number, n.id, shard), func() {
+			sequence, ok := sim.appendToStream(shard, id, payload)
 			switch {
 			case timedOut:
-			case !ok || w.oneIn(10):
+			case !ok || sim.oneIn(10):
 				lost()
 			case number > 0:
 				n.scheduleInIncarnation(incarnation, fmt.Sprintf("message %d of shard %d is acknowledged at %d", number, shard, sequence), func() {
@@ -84,12 +84,12 @@ func (w *simulation) send(n *node, shard int, number uint64, payload []byte) {
 }
 
 // appendToStream stores a message and applies it to the oracles.
-func (w *simulation) appendToStream(shard int, id string, payload []byte) (uint64, bool) {
-	s := w.streams[shard]
+func (sim *simulation) appendToStream(shard int, id string, payload []byte) (uint64, bool) {
+	s := sim.streams[shard]
 	if !s.up {
 		return 0, false
 	}
-	if w.oneIn(8) {
+	if sim.oneIn(8) {
 		delete(s.ids, id) // The deduplication window has expired.
 	}
 	if at, again := s.ids[id]; again && id != "" {
@@ -99,17 +99,17 @@ func (w *simulation) appendToStream(shard int, id string, payload []byte) (uint6
 	s.size += int64(len(payload))
 	sequence := s.lastSequence()
 	s.ids[id] = sequence
-	w.count.appended++
+	sim.count.appended++
 	m, err := journal.Parse(payload)
 	if err != nil {
-		w.fail("%v", err)
+		sim.fail("%v", err)
 		return sequence, true
 	}
 	for i, e := range m.Entries {
-		w.oracleOf(e.Key).apply(w, journal.At(sequence, i), e.Op, m.Author.Node)
+		sim.oracleOf(e.Key).apply(sim, journal.At(sequence, i), e.Op, m.Author.Node)
 	}
-	for _, n := range w.nodes {
-		if n.up && w.rng.IntN(10) < 7 {
+	for _, n := range sim.nodes {
+		if n.up && sim.rng.IntN(10) < 7 {
 			n.deliver(shard, sequence, payload)
 		}
 	}
@@ -129,31 +129,31 @@ func (n *node) deliver(shard int, sequence uint64, payload []byte) {
 }
 
 // trimStream purges the messages that no node needs according to its progress report.
-func (w *simulation) trimStream(shard int) {
-	s := w.streams[shard]
+func (sim *simulation) trimStream(shard int) {
+	s := sim.streams[shard]
 	if !s.up {
 		return
 	}
 	var nodes []journal.Progress
-	for _, n := range w.nodes {
-		p := journal.Progress{Node: n.id, Needs: w.reports[n.id][shard], Live: n.running(), Sole: n.isIndispensable(shard) && !w.fault.abandonOnlyReplica}
+	for _, n := range sim.nodes {
+		p := journal.Progress{Node: n.id, Needs: sim.reports[n.id][shard], Live: n.running(), Sole: n.isIndispensable(shard) && !sim.fault.abandonOnlyReplica}
 		nodes = append(nodes, p)
 	}
 	keep, abandoned := journal.Trim(s.first, s.size, limitBytes, nodes)
-	if w.fault.trimTooFar {
+	if sim.fault.trimTooFar {
 		keep++
 	}
-	w.count.abandoned += len(abandoned)
+	sim.count.abandoned += len(abandoned)
 	for _, id := range abandoned {
-		w.nodes[id].unreported = true
+		sim.nodes[id].unreported = true
 	}
-	for _, n := range w.nodes {
+	for _, n := range sim.nodes {
 		if need := n.disk.records[shard].Needs(); need >= s.first && need < keep {
-			n.holeExpected[shard] = n.unreported || w.reports[n.id][shard] < s.first
+			n.holeExpected[shard] = n.unreported || sim.reports[n.id][shard] < s.first
 		}
 	}
 	if keep > s.first {
-		w.tracef("shard %d is purged below %d (abandoned nodes: %v)", shard, keep, abandoned)
+		sim.tracef("shard %d is purged below %d (abandoned nodes: %v)", shard, keep, abandoned)
 	}
 	s.purge(keep)
 }
@@ -179,10 +179,10 @@ func (n *node) isIndispensable(shard int) bool {
 }
 
 // hasOtherReplica reports whether any live node besides the given one has a complete replica.
-func (w *simulation) hasOtherReplica(key messages.PartitionKey, except *node) bool {
-	for _, n := range w.nodes {
-		safe := n.running() && w.reports[n.id][shardOf(key)] >= w.streams[shardOf(key)].first
-		if n != except && safe && n.hasCompleteReplica(key) && w.isAssigned(key, n.id) {
+func (sim *simulation) hasOtherReplica(key messages.PartitionKey, except *node) bool {
+	for _, n := range sim.nodes {
+		safe := n.running() && sim.reports[n.id][shardOf(key)] >= sim.streams[shardOf(key)].first
+		if n != except && safe && n.hasCompleteReplica(key) && sim.isAssigned(key, n.id) {
 			return true
 		}
 	}
@@ -190,9 +190,9 @@ func (w *simulation) hasOtherReplica(key messages.PartitionKey, except *node) bo
 }
 
 // metadataPending reports whether a metadata record is in flight.
-func (w *simulation) metadataPending() bool {
-	for i := len(w.proposals) - 1; i >= 0 && i > len(w.proposals)-200; i-- {
-		if x := w.proposals[i]; x.key == metaKey && x.op.Kind == journal.OpAppend && !x.hasResult() {
+func (sim *simulation) metadataPending() bool {
+	for i := len(sim.proposals) - 1; i >= 0 && i > len(sim.proposals)-200; i-- {
+		if x := sim.proposals[i]; x.key == metaKey && x.op.Kind == journal.OpAppend && !x.hasResult() {
 			return true
 		}
 	}
@@ -200,11 +200,11 @@ func (w *simulation) metadataPending() bool {
 }
 
 // isAssigned reports whether the latest metadata assigns the partition to the node.
-func (w *simulation) isAssigned(key messages.PartitionKey, id messages.NodeID) bool {
+func (sim *simulation) isAssigned(key messages.PartitionKey, id messages.NodeID) bool {
 	if key == metaKey {
 		return true
 	}
-	for _, p := range w.imageOf(&w.oracleOf(metaKey).log).parts {
+	for _, p := range sim.imageOf(&sim.oracleOf(metaKey).log).parts {
 		if p.key == key {
 			return slices.Contains(p.replicas, id)
 		}
@@ -213,10 +213,10 @@ func (w *simulation) isAssigned(key messages.PartitionKey, id messages.NodeID) b
 }
 
 // alwaysAssigned reports whether every metadata record of the partition includes the node.
-func (w *simulation) alwaysAssigned(key messages.PartitionKey, id messages.NodeID) bool {
+func (sim *simulation) alwaysAssigned(key messages.PartitionKey, id messages.NodeID) bool {
 	in := false
-	for _, b := range w.oracleOf(metaKey).log.batches {
-		rec := w.records[b.id]
+	for _, b := range sim.oracleOf(metaKey).log.batches {
+		rec := sim.records[b.id]
 		if len(rec.replicas) == 0 || keyOf(rec.part, key.CreatedAt) != key || b.base < key.CreatedAt {
 			continue
 		}
@@ -242,65 +242,65 @@ func (n *node) survivesRewind(shard int, to uint64) bool {
 // rewindStream restores a stream from an older copy and crashes all nodes. It does nothing unless every
 // partition has a complete replica that survives, because recovery would otherwise need an
 // operator.
-func (w *simulation) rewindStream(shard int) {
-	s := w.streams[shard]
+func (sim *simulation) rewindStream(shard int) {
+	s := sim.streams[shard]
 	if s.lastSequence() <= s.first || s.rewound {
 		return
 	}
-	for _, n := range w.nodes {
+	for _, n := range sim.nodes {
 		if max(n.disk.records[shard].Sequence, n.disk.highest[shard].Sequence) < s.first {
 			return // This node also missed messages, so it could not detect the rewind.
 		}
 	}
-	to := s.first + w.rng.Uint64N(s.lastSequence()-s.first)
-	if !slices.ContainsFunc(w.nodes, func(n *node) bool { return n.survivesRewind(shard, to) }) {
+	to := s.first + sim.rng.Uint64N(s.lastSequence()-s.first)
+	if !slices.ContainsFunc(sim.nodes, func(n *node) bool { return n.survivesRewind(shard, to) }) {
 		return
 	}
-	for _, key := range w.keys {
-		if shardOf(key) != shard || w.isDeleted(key) {
+	for _, key := range sim.keys {
+		if shardOf(key) != shard || sim.isDeleted(key) {
 			continue
 		}
 		ok := false
-		for _, n := range w.nodes {
+		for _, n := range sim.nodes {
 			cp, has := n.disk.checkpoints[key]
-			ok = ok || has && w.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && n.survivesRewind(shard, to)
+			ok = ok || has && sim.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && n.survivesRewind(shard, to)
 		}
 		if !ok {
 			return
 		}
 	}
-	w.tracef("shard %d is rewound to %d from %d", shard, to, s.lastSequence())
-	w.count.rewinds++
+	sim.tracef("shard %d is rewound to %d from %d", shard, to, s.lastSequence())
+	sim.count.rewinds++
 	s.rewound = true
-	for _, n := range w.nodes {
+	for _, n := range sim.nodes {
 		if n.up {
 			n.crash(false)
 		}
 		n.backup = nil // The backup predates the rewind.
 	}
-	w.actions = nil // All messages in flight are lost.
+	sim.actions = nil // All messages in flight are lost.
 	for _, dropped := range s.history[to:] {
 		s.size -= int64(len(dropped))
 	}
 	s.history = slices.Clip(s.history[:to])
 	s.ids = make(map[string]uint64)
-	for _, x := range w.proposals {
+	for _, x := range sim.proposals {
 		x.rewind(shard, to)
 	}
-	for _, key := range w.keys {
+	for _, key := range sim.keys {
 		if shardOf(key) == shard {
-			old := w.oracles[key]
-			w.oracles[key] = newOracle(key)
-			w.oracles[key].maxStart = old.maxStart // Deleted records do not come back.
+			old := sim.oracles[key]
+			sim.oracles[key] = newOracle(key)
+			sim.oracles[key].maxStart = old.maxStart // Deleted records do not come back.
 		}
 	}
 	for i, payload := range s.history {
 		m, err := journal.Parse(payload)
 		if err != nil {
-			w.fail("%v", err)
+			sim.fail("%v", err)
 		}
 		for k, e := range m.Entries {
-			w.oracleOf(e.Key).apply(w, journal.At(uint64(i+1), k), e.Op, m.Author.Node)
+			sim.oracleOf(e.Key).apply(sim, journal.At(uint64(i+1), k), e.Op, m.Author.Node)
 		}
 	}
 }
