@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -122,6 +123,9 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	}
 	if topErr != nil {
 		return nil, topErr
+	}
+	if len(responses) == 0 {
+		return nil, errors.New("describe mirrors: the cluster lists no brokers; retry when it has started")
 	}
 	if len(d.Unreachable) == len(responses) {
 		return nil, fmt.Errorf("describe mirrors: no node responded: %w", d.Unreachable[0].Err)

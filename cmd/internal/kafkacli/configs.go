@@ -308,6 +308,9 @@ func (t *configsTool) describeEntities(ctx context.Context) error {
 
 // listEntityNames returns the names of all topics or the ids of all brokers.
 func (t *configsTool) listEntityNames(ctx context.Context) ([]string, error) {
+	if t.entity.resource == messages.ResourceGroup {
+		return nil, usagef("--entity-name must be specified with --describe of groups")
+	}
 	meta, err := kadm.NewClient(t.client).Metadata(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w", t.entity.typ, err)
