@@ -23,13 +23,13 @@ func FuzzTable(f *testing.F) {
 		var timer uint32
 		epoch := int32(5)
 		state := p.State()
-		take := func(outs []fsm.Output, answered bool) {
+		take := func(outs []fsm.Output, persisted bool) {
 			for _, o := range outs {
 				switch o := o.(type) {
 				case fsm.PersistWrite:
 					inFlight = append(inFlight, o.Write)
 				case fsm.Moved:
-					if o.From != state || !fsm.CanTransition(o.From, o.To) || !answered {
+					if o.From != state || !fsm.CanTransition(o.From, o.To) || !persisted {
 						t.Fatalf("moved %s -> %s in %s", o.From, o.To, state)
 					}
 					state = o.To

@@ -295,5 +295,5 @@ type RetentionPolicy struct {
 // Info identifies a log on disk.
 type Info struct {
 	TopicPartition messages.TopicPartition
-	Key            messages.PartitionKey // CreatedAt is 0 if the directory has no state file
+	Key            messages.PartitionKey // Key.CreatedAt, the topic's offset in the metadata log, is 0 if the directory has no state file
 }

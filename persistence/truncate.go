@@ -491,7 +491,7 @@ func (l *segmentLog) PlanTruncation(offset int64) (Truncation, error) {
 		from = p.end
 	}
 	if err != nil {
-		return Truncation{}, fmt.Errorf("plan cut of %s to %d: %w", l.info.TopicPartition, offset, err)
+		return Truncation{}, fmt.Errorf("plan truncation of %s to %d: %w", l.info.TopicPartition, offset, err)
 	}
 	return Truncation{From: from, To: end, Records: p.records, Bytes: p.bytes}, nil
 }

@@ -430,10 +430,10 @@ func TestCommandIsRetriedUntilDeadlineWithoutController(t *testing.T) {
 func TestForwardingReportsUnknownOutcomeAsTimeout(t *testing.T) {
 	f := messages.ForwardedCommand{From: 2, Who: alice, Command: newTopic("a")}
 	for name, row := range map[string]struct {
-		answer []byte
-		err    error
-		want   error
-		not    error
+		reply []byte
+		err   error
+		want  error
+		not   error
 	}{
 		"no responders":      {nil, fmt.Errorf("no responders: %w", messages.ErrNotController), messages.ErrNotController, messages.ErrTimedOut},
 		"timeout":            {nil, messages.ErrTimedOut, messages.ErrTimedOut, messages.ErrNotController},
@@ -442,7 +442,7 @@ func TestForwardingReportsUnknownOutcomeAsTimeout(t *testing.T) {
 		"empty response":     {nil, nil, messages.ErrTimedOut, messages.ErrNotController},
 	} {
 		t.Run(name, func(t *testing.T) {
-			out := RequestCommand(t.Context(), func(context.Context, []byte) ([]byte, error) { return row.answer, row.err }, f)
+			out := RequestCommand(t.Context(), func(context.Context, []byte) ([]byte, error) { return row.reply, row.err }, f)
 			if !errors.Is(out.Err, row.want) || errors.Is(out.Err, row.not) || out.Offset != messages.NoOffset {
 				t.Fatalf("%+v", out)
 			}

@@ -105,30 +105,30 @@ type mirrorQueue struct {
 }
 
 // Receive implements [actor.Actor].
-func (bat *batcher) Receive(c actor.Context) {
+func (bt *batcher) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Stopping, *actor.Restarting:
-		bat.cancel()
+		bt.cancel()
 	case writeRequest:
-		q := bat.queueFor(m.write.Mirror)
+		q := bt.queueFor(m.write.Mirror)
 		q.writes = append(q.writes, m)
-		bat.sendQueuedWrites(c, m.write.Mirror)
+		bt.sendQueuedWrites(c, m.write.Mirror)
 	case readRequest:
-		q := bat.queueFor(m.mirror)
+		q := bt.queueFor(m.mirror)
 		q.reads = append(q.reads, m)
-		bat.sendQueuedReads(c, m.mirror)
+		bt.sendQueuedReads(c, m.mirror)
 	case bumpRequest:
-		bat.bumps = append(bat.bumps, m)
-		bat.scheduleBumps(c)
+		bt.bumps = append(bt.bumps, m)
+		bt.scheduleBumps(c)
 	case flushBumps:
-		bat.bumping = false
-		bat.sendQueuedBumps(c)
+		bt.bumping = false
+		bt.sendQueuedBumps(c)
 	case writesDone:
-		bat.onWritesDone(c, m)
+		bt.onWritesDone(c, m)
 	case readsDone:
-		bat.onReadsDone(c, m)
+		bt.onReadsDone(c, m)
 	case bumpsDone:
-		bat.bumping = false
+		bt.bumping = false
 		for i, b := range m.sent {
 			err := m.err
 			if err == nil {
@@ -136,29 +136,29 @@ func (bat *batcher) Receive(c actor.Context) {
 			}
 			b.reply <- err
 		}
-		bat.scheduleBumps(c)
+		bt.scheduleBumps(c)
 	case retryBatch:
 		if m.write {
-			bat.queueFor(m.mirror).writing = false
-			bat.sendQueuedWrites(c, m.mirror)
+			bt.queueFor(m.mirror).writing = false
+			bt.sendQueuedWrites(c, m.mirror)
 		} else {
-			bat.queueFor(m.mirror).reading = false
-			bat.sendQueuedReads(c, m.mirror)
+			bt.queueFor(m.mirror).reading = false
+			bt.sendQueuedReads(c, m.mirror)
 		}
 	}
 }
 
-func (bat *batcher) queueFor(mirror string) *mirrorQueue {
-	q := bat.mirrors[mirror]
+func (bt *batcher) queueFor(mirror string) *mirrorQueue {
+	q := bt.mirrors[mirror]
 	if q == nil {
 		q = &mirrorQueue{}
-		bat.mirrors[mirror] = q
+		bt.mirrors[mirror] = q
 	}
 	return q
 }
 
-func (bat *batcher) sendQueuedWrites(c actor.Context, mirror string) {
-	q := bat.queueFor(mirror)
+func (bt *batcher) sendQueuedWrites(c actor.Context, mirror string) {
+	q := bt.queueFor(mirror)
 	if q.writing {
 		return
 	}
@@ -171,33 +171,33 @@ func (bat *batcher) sendQueuedWrites(c actor.Context, mirror string) {
 	}
 	q.writes = append(q.writes[:0:0], q.writes[n:]...)
 	if len(sent) == 0 {
-		bat.dropIfEmpty(mirror)
+		bt.dropIfEmpty(mirror)
 		return
 	}
 	q.writing = true
-	root, self, ctx := c.ActorSystem().Root, c.Self(), bat.ctx
-	bat.workers.Go(func() {
+	root, self, ctx := c.ActorSystem().Root, c.Self(), bt.ctx
+	bt.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
 		writes := make([]fsm.Write, len(sent))
 		for i, s := range sent {
 			writes[i] = s.write
 		}
-		outcomes, err := coordinator.WriteStates(ctx, bat.states, mirror, writes)
+		outcomes, err := coordinator.WriteStates(ctx, bt.states, mirror, writes)
 		root.Send(self, writesDone{mirror: mirror, sent: sent, outcomes: outcomes, err: err})
 	})
 }
 
-func (bat *batcher) dropIfEmpty(mirror string) {
-	if q := bat.mirrors[mirror]; q != nil && !q.writing && !q.reading && len(q.writes) == 0 && len(q.reads) == 0 {
-		delete(bat.mirrors, mirror)
+func (bt *batcher) dropIfEmpty(mirror string) {
+	if q := bt.mirrors[mirror]; q != nil && !q.writing && !q.reading && len(q.writes) == 0 && len(q.reads) == 0 {
+		delete(bt.mirrors, mirror)
 	}
 }
 
 // onWritesDone delivers final outcomes to the partitions and schedules a retry for the remaining
 // writes.
-func (bat *batcher) onWritesDone(c actor.Context, m writesDone) {
-	q := bat.queueFor(m.mirror)
+func (bt *batcher) onWritesDone(c actor.Context, m writesDone) {
+	q := bt.queueFor(m.mirror)
 	var retries []writeRequest
 	for i, s := range m.sent {
 		in := m.outcomes[i]
@@ -210,12 +210,12 @@ func (bat *batcher) onWritesDone(c actor.Context, m writesDone) {
 	}
 	if len(retries) == 0 {
 		q.writing, q.writeDelay = false, 0
-		bat.sendQueuedWrites(c, m.mirror)
+		bt.sendQueuedWrites(c, m.mirror)
 		return
 	}
 	q.writes = append(retries, q.writes...)
 	q.writeDelay = nextBackoff(q.writeDelay, m.err)
-	bat.scheduleRetry(c, retryBatch{mirror: m.mirror, write: true}, q.writeDelay, len(retries), m.err)
+	bt.scheduleRetry(c, retryBatch{mirror: m.mirror, write: true}, q.writeDelay, len(retries), m.err)
 }
 
 // nextBackoff doubles the delay up to a limit. The limit is lower while the coordinator is moving
@@ -228,14 +228,14 @@ func nextBackoff(delay time.Duration, cause error) time.Duration {
 	return min(max(2*delay, backoffMin), limit)
 }
 
-func (bat *batcher) scheduleRetry(c actor.Context, m retryBatch, delay time.Duration, n int, cause error) {
-	bat.log.Warn("request to the mirror coordinator failed, retrying", zap.String(messages.FieldMirror, m.mirror), zap.Bool("write", m.write),
+func (bt *batcher) scheduleRetry(c actor.Context, m retryBatch, delay time.Duration, n int, cause error) {
+	bt.log.Warn("request to the mirror coordinator failed, retrying", zap.String(messages.FieldMirror, m.mirror), zap.Bool("write", m.write),
 		zap.Int("partitions", n), zap.Duration("backoff", delay), zap.Error(cause))
-	actors.SendAfter(c, bat.clock, delay, m)
+	actors.SendAfter(c, bt.clock, delay, m)
 }
 
-func (bat *batcher) sendQueuedReads(c actor.Context, mirror string) {
-	q := bat.queueFor(mirror)
+func (bt *batcher) sendQueuedReads(c actor.Context, mirror string) {
+	q := bt.queueFor(mirror)
 	if q.reading {
 		return
 	}
@@ -248,25 +248,25 @@ func (bat *batcher) sendQueuedReads(c actor.Context, mirror string) {
 	}
 	q.reads = append(q.reads[:0:0], q.reads[n:]...)
 	if len(sent) == 0 {
-		bat.dropIfEmpty(mirror)
+		bt.dropIfEmpty(mirror)
 		return
 	}
 	q.reading = true
-	root, self, ctx := c.ActorSystem().Root, c.Self(), bat.ctx
-	bat.workers.Go(func() {
+	root, self, ctx := c.ActorSystem().Root, c.Self(), bt.ctx
+	bt.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
 		reads := make([]coordinator.Read, len(sent))
 		for i, s := range sent {
 			reads[i] = s.read
 		}
-		results, err := coordinator.ReadStates(ctx, bat.states, mirror, reads)
+		results, err := coordinator.ReadStates(ctx, bt.states, mirror, reads)
 		root.Send(self, readsDone{mirror: mirror, sent: sent, results: results, err: err})
 	})
 }
 
-func (bat *batcher) onReadsDone(c actor.Context, m readsDone) {
-	q := bat.queueFor(m.mirror)
+func (bt *batcher) onReadsDone(c actor.Context, m readsDone) {
+	q := bt.queueFor(m.mirror)
 	var retries []readRequest
 	for _, s := range m.sent {
 		response, ok := m.results[s.read.Partition]
@@ -278,44 +278,44 @@ func (bat *batcher) onReadsDone(c actor.Context, m readsDone) {
 	}
 	if len(retries) == 0 {
 		q.reading, q.readDelay = false, 0
-		bat.sendQueuedReads(c, m.mirror)
+		bt.sendQueuedReads(c, m.mirror)
 		return
 	}
 	q.reads = append(retries, q.reads...)
 	q.readDelay = nextBackoff(q.readDelay, m.err)
-	bat.scheduleRetry(c, retryBatch{mirror: m.mirror}, q.readDelay, len(retries), m.err)
+	bt.scheduleRetry(c, retryBatch{mirror: m.mirror}, q.readDelay, len(retries), m.err)
 }
 
 var errIncompleteBumpResponse = errors.New("the controller's response is missing partitions")
 
 // scheduleBumps waits briefly for more bumps. Every request produces a new metadata image, which
 // costs about the same for one partition as for a thousand.
-func (bat *batcher) scheduleBumps(c actor.Context) {
-	if bat.bumping || len(bat.bumps) == 0 {
+func (bt *batcher) scheduleBumps(c actor.Context) {
+	if bt.bumping || len(bt.bumps) == 0 {
 		return
 	}
-	bat.bumping = true
-	actors.SendAfter(c, bat.clock, bumpLinger, flushBumps{})
+	bt.bumping = true
+	actors.SendAfter(c, bt.clock, bumpLinger, flushBumps{})
 }
 
-func (bat *batcher) sendQueuedBumps(c actor.Context) {
-	if bat.bumping || len(bat.bumps) == 0 {
+func (bt *batcher) sendQueuedBumps(c actor.Context) {
+	if bt.bumping || len(bt.bumps) == 0 {
 		return
 	}
-	n := min(len(bat.bumps), batchPartitionsMax)
-	sent := append([]bumpRequest(nil), bat.bumps[:n]...)
-	bat.bumps = append(bat.bumps[:0:0], bat.bumps[n:]...)
-	bat.bumping = true
+	n := min(len(bt.bumps), batchPartitionsMax)
+	sent := append([]bumpRequest(nil), bt.bumps[:n]...)
+	bt.bumps = append(bt.bumps[:0:0], bt.bumps[n:]...)
+	bt.bumping = true
 	bumps := make([]messages.EpochBump, len(sent))
 	for i, b := range sent {
 		bumps[i] = b.bump
 	}
-	root, self, ctx := c.ActorSystem().Root, c.Self(), bat.ctx
-	bat.workers.Go(func() {
+	root, self, ctx := c.ActorSystem().Root, c.Self(), bt.ctx
+	bt.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, bumpRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
 		actors.FaultPoint("keeper", "bump", "before")
-		errs, err := bat.bumper.Bump(ctx, bumps)
+		errs, err := bt.bumper.Bump(ctx, bumps)
 		actors.FaultPoint("keeper", "bump", "after")
 		if err == nil && len(errs) != len(bumps) {
 			err = fmt.Errorf("%w: %d of %d", errIncompleteBumpResponse, len(errs), len(bumps))

@@ -41,7 +41,7 @@ type Replica struct {
 	// localStart means that each node advances its log start independently, as for the metadata
 	// log.
 	localStart bool
-	claimed    atomic.Bool   // true only after a claim by this process; written under pubMu
+	claimed    atomic.Bool   // set when this process claims leadership, cleared when it resigns; written under pubMu
 	resigned   atomic.Uint64 // number of resignations; written under pubMu
 	closed     atomic.Bool
 	leadership atomic.Uint64 // see LeadershipVersion; written under pubMu

@@ -42,10 +42,10 @@ type Failover struct {
 type Failovers []Failover
 
 // Write prints the medians as Markdown tables.
-func (fai Failovers) Write(w io.Writer) {
+func (runs Failovers) Write(w io.Writer) {
 	fmt.Fprintln(w, "\n| partitions | source | runs | stop request | first writable | all writable | slowest run | CPU s | RSS MiB before | peak | heap MiB before | after |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |")
-	for _, fs := range fai.groupBy(func(f Failover) string { return fmt.Sprint(f.Partitions, f.Source) }) {
+	for _, fs := range runs.groupBy(func(f Failover) string { return fmt.Sprint(f.Partitions, f.Source) }) {
 		every := func(f Failover) time.Duration { return f.Accepted.All }
 		fmt.Fprintf(w, "| %d | %s | %d | %s | %s | %s | %s | %.1f | %d | %d | %d | %d |\n", fs[0].Partitions, fs[0].Source, len(fs),
 			formatSeconds(median(fs, func(f Failover) time.Duration { return f.StopLatency })),
@@ -57,7 +57,7 @@ func (fai Failovers) Write(w io.Writer) {
 	}
 	fmt.Fprintln(w, "\n| partitions | runs | start request | all caught up | HTTP query | clean shutdown |")
 	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- |")
-	for _, fs := range fai.groupBy(func(f Failover) string { return fmt.Sprint(f.Partitions) }) {
+	for _, fs := range runs.groupBy(func(f Failover) string { return fmt.Sprint(f.Partitions) }) {
 		fmt.Fprintf(w, "| %d | %d | %s | %s | %s | %s |\n", fs[0].Partitions, len(fs),
 			formatSeconds(median(fs, func(f Failover) time.Duration { return f.StartLatency })),
 			formatSeconds(median(fs, func(f Failover) time.Duration { return f.Mirroring })),
@@ -68,10 +68,10 @@ func (fai Failovers) Write(w io.Writer) {
 }
 
 // groupBy groups the runs by key, in order of first appearance.
-func (fai Failovers) groupBy(key func(Failover) string) []Failovers {
+func (runs Failovers) groupBy(key func(Failover) string) []Failovers {
 	var groups []Failovers
 	at := map[string]int{}
-	for _, f := range fai {
+	for _, f := range runs {
 		i, ok := at[key(f)]
 		if !ok {
 			i = len(groups)

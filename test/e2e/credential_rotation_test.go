@@ -112,9 +112,15 @@ func (f *rotationFixture) awaitAuthFailure(want string) {
 		}
 		return fmt.Errorf("query mirrors: %v", rows)
 	})
-	before := f.destinationEnds(liveTopic)
-	f.awaitFetchingOn("calm", f.nodes.Running(), calmTopic)
-	require.Equal(f.t, before, f.destinationEnds(liveTopic), "nothing may be copied with wrong credentials")
+	// Batches that were fetched before the error may still be appended, but then copying must stop.
+	f.eventually(recoveryTimeout, func(context.Context) error {
+		before := f.destinationEnds(liveTopic)
+		f.awaitFetchingOn("calm", f.nodes.Running(), calmTopic)
+		if after := f.destinationEnds(liveTopic); !maps.Equal(before, after) {
+			return fmt.Errorf("records are copied with wrong credentials: log ends moved from %v to %v", before, after)
+		}
+		return nil
+	})
 	ps, err := Partitions(f.ctx, f.adm, "calm")
 	require.NoError(f.t, err)
 	for _, p := range ps {
@@ -271,7 +277,7 @@ func TestCredentialsRotateUnderLoad(t *testing.T) {
 	undo()
 	w.awaitProgress("GSSAPI after the KDC outage")
 	if long {
-		other, err := os.ReadFile(source.kdc.Keytabs["stranger"])
+		other, err := os.ReadFile(source.kdc.Keytabs["other"])
 		require.NoError(t, err)
 		undo = rewriteFile(t, source.kdc.Keytabs["mirror"], func(string) string { return string(other) })
 		w.awaitAuthFailure("keytab")

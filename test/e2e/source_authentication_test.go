@@ -102,7 +102,7 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 	keys, sign := newTokenSigner(t)
 	url, count := startTokenEndpoint(t, func() string { return sign("mirror", tokenSeconds*time.Second) })
 	s.tokens = count
-	s.kdc = kafka.StartKDC(t, "mirror", "stranger", "kafka/127.0.0.1")
+	s.kdc = kafka.StartKDC(t, "mirror", "other", "kafka/127.0.0.1")
 	flags := strings.Fields("-Djava.security.krb5.conf=" + s.kdc.Config + " -Dorg.apache.kafka.sasl.oauthbearer.allowed.files=" + keys + " -Dorg.apache.kafka.sasl.oauthbearer.allowed.urls=file://" + keys)
 	s.Cluster = kafka.Start(t, kafka.Options{JVMFlags: flags, Listeners: listeners, Properties: map[string]string{
 		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,PLAIN:SASL_PLAINTEXT,SCRAM:SASL_SSL,MTLS:SSL,OAUTH:SASL_PLAINTEXT,GSSAPI:SASL_PLAINTEXT",
@@ -153,7 +153,7 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 		"SCRAM":  {"sasl.jaas.config": credentials("scram.ScramLoginModule", `username="mirror" password="wrong-0815"`)},
 		"MTLS":   {"ssl.keystore.location": strangerKey},
 		"OAUTH":  {"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="wrong-0815"`)},
-		"GSSAPI": {"sasl.jaas.config": s.kerberosJAAS("nobody", "stranger")},
+		"GSSAPI": {"sasl.jaas.config": s.kerberosJAAS("nobody", "other")},
 	}
 	return s
 }

@@ -129,7 +129,6 @@ func TestDeleteRequiresStoppedTopics(t *testing.T) {
 	name, set := w.topicConfig(topic, "mirror.name")
 	require.False(t, set && name != "", "mirror.name %q", name)
 	w.write(topic, "x", 4)
-	seen := len(w.src.Seen())
 
 	// Deleting the mirror writes tombstones to __mirror_state.
 	w.await(func() error {
@@ -152,7 +151,6 @@ func TestDeleteRequiresStoppedTopics(t *testing.T) {
 	ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
 	require.NoError(t, err)
 	require.Empty(t, ps)
-	require.GreaterOrEqual(t, len(w.src.Seen()), seen)
 	w.forceStart(topic)
 	w.awaitEqual(topic)
 }

@@ -18,36 +18,36 @@ type waitingWrite struct {
 	respond func(mirrorstate.Result)
 }
 
-func (coo *coordinator) crash(c *cluster) {
-	coo.shard, coo.queue = nil, nil
-	coo.incarnation++
+func (coord *coordinator) crash(c *cluster) {
+	coord.shard, coord.queue = nil, nil
+	coord.incarnation++
 	c.w.schedule(&action{name: c.name + ":load", run: func(bool) {
-		if coo.shard == nil {
-			coo.load(c)
+		if coord.shard == nil {
+			coord.load(c)
 		}
 	}})
 }
 
-func (coo *coordinator) load(c *cluster) {
-	coo.incarnation++
-	coo.shard = mirrorstate.NewShard(coo.incarnation)
+func (coord *coordinator) load(c *cluster) {
+	coord.incarnation++
+	coord.shard = mirrorstate.NewShard(coord.incarnation)
 	for _, r := range c.log {
-		if err := coo.shard.Apply(r); err != nil {
+		if err := coord.shard.Apply(r); err != nil {
 			c.w.fail(invRecord, "replay on %s: %v", c.name, err)
 		}
 	}
 }
 
-func (coo *coordinator) queueWrite(c *cluster, ww waitingWrite) {
-	if coo.shard == nil {
+func (coord *coordinator) queueWrite(c *cluster, ww waitingWrite) {
+	if coord.shard == nil {
 		return // The sender gets no response and retries.
 	}
-	coo.queue = append(coo.queue, ww)
-	if len(coo.queue) == 1 {
-		incarnation := coo.incarnation
+	coord.queue = append(coord.queue, ww)
+	if len(coord.queue) == 1 {
+		incarnation := coord.incarnation
 		c.w.schedule(&action{name: c.name + ":store", run: func(fault bool) {
-			if coo.incarnation == incarnation && coo.shard != nil {
-				coo.storeQueuedWrites(c, fault)
+			if coord.incarnation == incarnation && coord.shard != nil {
+				coord.storeQueuedWrites(c, fault)
 			}
 		}})
 	}
@@ -55,14 +55,14 @@ func (coo *coordinator) queueWrite(c *cluster, ww waitingWrite) {
 
 // storeQueuedWrites appends the records of the queued writes. If fault is set, the coordinator
 // crashes after appending half of the records.
-func (coo *coordinator) storeQueuedWrites(c *cluster, fault bool) {
-	group := coo.queue
-	coo.queue = nil
+func (coord *coordinator) storeQueuedWrites(c *cluster, fault bool) {
+	group := coord.queue
+	coord.queue = nil
 	writes := make([]fsm.Write, len(group))
 	for i, g := range group {
 		writes[i] = g.write
 	}
-	plan := coo.shard.Plan(writes)
+	plan := coord.shard.Plan(writes)
 	for i, r := range plan.Records {
 		if fault && 2*i >= len(plan.Records) {
 			break
@@ -70,19 +70,19 @@ func (coo *coordinator) storeQueuedWrites(c *cluster, fault bool) {
 		c.appendStateRecord(r)
 	}
 	if fault {
-		coo.crash(c)
+		coord.crash(c)
 		return
 	}
-	coo.shard.Commit(plan)
-	coo.checkReplayMatches(c)
+	coord.shard.Commit(plan)
+	coord.checkReplayMatches(c)
 	for i, g := range group {
 		g.respond(plan.Results[i])
 	}
 }
 
-func (coo *coordinator) checkReplayMatches(c *cluster) {
+func (coord *coordinator) checkReplayMatches(c *cluster) {
 	for p := range simPartitions {
-		live, again := coo.shard.Get(simMirror, topicOf(p), -1), c.storedState(p)
+		live, again := coord.shard.Get(simMirror, topicOf(p), -1), c.storedState(p)
 		if live != again {
 			c.w.fail(invReplay, "%s %s: live %+v, replayed %+v", c.name, topics[p], live, again)
 		}

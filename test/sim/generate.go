@@ -16,7 +16,7 @@ type generator struct {
 	partitions int
 	weights    []int
 	sum        int
-	external   int // The percentage of commands that are external.
+	external   int // The percentage of commands that inject an event, such as a write or crash, instead of running a pending action.
 	fail       int // One in this many actions fails; 0 means none.
 	lose       int
 	twice      int

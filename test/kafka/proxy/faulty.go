@@ -53,55 +53,55 @@ func NewFaulty(addr, target string) (*Faulty, error) {
 }
 
 // Set applies a fault to existing and new connections.
-func (fau *Faulty) Set(f Fault) {
-	fau.mu.Lock()
-	defer fau.mu.Unlock()
-	fau.fault = f
-	close(fau.changed)
-	fau.changed = make(chan struct{})
+func (p *Faulty) Set(f Fault) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.fault = f
+	close(p.changed)
+	p.changed = make(chan struct{})
 	if f == Reset {
-		fau.resetAll()
+		p.resetAll()
 	}
 }
 
 // SetTarget resets existing connections and forwards new ones to target.
-func (fau *Faulty) SetTarget(target string) {
-	fau.mu.Lock()
-	defer fau.mu.Unlock()
-	fau.target = target
-	fau.resetAll()
+func (p *Faulty) SetTarget(target string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.target = target
+	p.resetAll()
 }
 
 // Close releases stalled connections and stops the proxy. It is idempotent.
-func (fau *Faulty) Close() {
-	fau.Set(Reset)
-	fau.Server.Close()
+func (p *Faulty) Close() {
+	p.Set(Reset)
+	p.Server.Close()
 }
 
-func (fau *Faulty) serve(client net.Conn) {
-	if fau.waitWhileBlackHole() == Reset {
+func (p *Faulty) serve(client net.Conn) {
+	if p.waitWhileBlackHole() == Reset {
 		reset(client)
 		return
 	}
-	fau.mu.Lock()
-	target := fau.target
-	fau.mu.Unlock()
+	p.mu.Lock()
+	target := p.target
+	p.mu.Unlock()
 	var stalled atomic.Bool
-	fau.Forward(client, target,
-		func(dst, src net.Conn) { fau.copyWithFaults(dst, src, &stalled, false) },
-		func(dst, src net.Conn) { fau.copyWithFaults(dst, src, &stalled, true) })
+	p.Forward(client, target,
+		func(dst, src net.Conn) { p.copyWithFaults(dst, src, &stalled, false) },
+		func(dst, src net.Conn) { p.copyWithFaults(dst, src, &stalled, true) })
 }
 
 // waitWhileBlackHole blocks while the fault is BlackHole and returns the current fault.
-func (fau *Faulty) waitWhileBlackHole() Fault { return fau.waitWhile(BlackHole) }
+func (p *Faulty) waitWhileBlackHole() Fault { return p.waitWhile(BlackHole) }
 
 // waitWhile blocks as long as the given fault is active, and returns the fault that is active
 // afterwards.
-func (fau *Faulty) waitWhile(blocking Fault) Fault {
+func (p *Faulty) waitWhile(blocking Fault) Fault {
 	for {
-		fau.mu.Lock()
-		f, changed := fau.fault, fau.changed
-		fau.mu.Unlock()
+		p.mu.Lock()
+		f, changed := p.fault, p.changed
+		p.mu.Unlock()
 		if f != blocking {
 			return f
 		}
@@ -111,7 +111,7 @@ func (fau *Faulty) waitWhile(blocking Fault) Fault {
 
 // copyWithFaults copies one direction of a connection. It sets stalled after forwarding half a
 // response, which also blocks the other direction.
-func (fau *Faulty) copyWithFaults(dst, src net.Conn, stalled *atomic.Bool, responses bool) {
+func (p *Faulty) copyWithFaults(dst, src net.Conn, stalled *atomic.Bool, responses bool) {
 	defer func() { _ = dst.Close(); _ = src.Close() }()
 	buf := make([]byte, chunk)
 	for {
@@ -119,10 +119,10 @@ func (fau *Faulty) copyWithFaults(dst, src net.Conn, stalled *atomic.Bool, respo
 		for b := buf[:n]; len(b) > 0; {
 			part := b
 			if stalled.Load() {
-				fau.waitWhile(HalfResponse)
+				p.waitWhile(HalfResponse)
 				stalled.Store(false)
 			}
-			switch fau.waitWhileBlackHole() {
+			switch p.waitWhileBlackHole() {
 			case Reset:
 				return
 			case Slow:
