@@ -27,11 +27,11 @@ type NodeLoss struct {
 	Victim     string // whether the killed node led journal streams
 	Led        int    // number of partitions that the killed node led
 
-	Detected time.Duration // until a surviving node declares it dead
-	Assigned time.Duration // until all survivors report a live leader for every partition
-	Serving  time.Duration // until every leader serves requests
-	Fetching time.Duration // until every partition has mirrored a new record
-	Half     time.Duration // until half of the killed node's partitions have mirrored a new record
+	Detected time.Duration // time until a surviving node declares the killed node dead
+	Assigned time.Duration // time until all surviving nodes report a live leader for every partition
+	Serving  time.Duration // time until every partition leader serves requests
+	Fetching time.Duration // time until every partition has mirrored a new record
+	Half     time.Duration // time until half of the killed node's partitions have mirrored a new record
 	CPU      time.Duration // CPU time of the two survivors
 }
 

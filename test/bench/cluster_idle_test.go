@@ -30,10 +30,10 @@ type ClusterIdle struct {
 	CPUBefore            [3]float64    // cores used before mirroring starts
 	CPU                  [3]float64    // cores used while mirroring
 	StartLatency         time.Duration // duration of the start requests
-	Mirroring            time.Duration // from the start request until all partitions have caught up
+	Mirroring            time.Duration // time from the start request until all partitions have caught up
 	Refresh              time.Duration // longest metadata refresh
 	Describe, Query      time.Duration // time to list all partitions through the Kafka API and through HTTP
-	Stopped              time.Duration // from the stop request until all partitions are STOPPED
+	Stopped              time.Duration // time from the stop request until all partitions are STOPPED
 }
 
 func writeClusterIdle(w io.Writer, all []ClusterIdle) {

@@ -26,15 +26,15 @@ type Failover struct {
 	Source     SourceState
 
 	StartLatency time.Duration // duration of the start request
-	Mirroring    time.Duration // from the start request until all partitions have caught up
+	Mirroring    time.Duration // time from the start request until all partitions have caught up
 	Query        time.Duration // duration of one request to /api/partitions
 
 	StopLatency time.Duration // duration of the stop request
-	Accepted    Accepted      // from the stop request until the partitions accept writes
+	Accepted    Accepted      // time from the stop request until the partitions accept writes
 	CPU         time.Duration // CPU time of the node during the failover
 
-	RSSBefore, RSSPeak    int64 // bytes; the peak covers only the failover
-	HeapBefore, HeapAfter int64 // bytes, including garbage
+	RSSBefore, RSSPeak    int64 // the node's resident bytes before the failover and at their peak during it
+	HeapBefore, HeapAfter int64 // the node's heap bytes before and after the failover, including uncollected garbage
 	Closed                time.Duration
 }
 

@@ -23,7 +23,7 @@ import (
 const (
 	failoverPerTopic = 500
 	failoverMirror   = "m"
-	failoverTimeout  = 3 * time.Minute // limit for one run
+	failoverTimeout  = 3 * time.Minute // time limit for measuring one failover
 )
 
 // TestFailoverTime measures the time from a stop request until every partition accepts writes, with

@@ -117,7 +117,7 @@ func (p partitionFiles) append(partition int32, b []byte) error {
 
 func (p partitionFiles) close() {
 	for _, f := range p.open {
-		_ = f.Close() // The files are never read.
+		_ = f.Close() // Ignore errors, because the files are never read.
 	}
 }
 

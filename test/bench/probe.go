@@ -19,15 +19,15 @@ import (
 
 // Accepted records when partitions became writable, measured from ProbeOptions.Start.
 type Accepted struct {
-	First, All time.Duration // until the first and the last partition accepted a record
-	Rounds     int           // number of produce rounds
+	First, All time.Duration // time until the first partition, and until all partitions, had accepted a record
+	Rounds     int           // number of times ProbeWritable tried to produce to the remaining partitions
 }
 
 // ProbeOptions configures [ProbeWritable].
 type ProbeOptions struct {
 	Bootstrap string // address of the node that leads all partitions
 	Topics    []kadm.TopicDetail
-	Start     time.Time // reference time for the results
+	Start     time.Time // time from which the durations in Accepted are measured
 }
 
 // ProbeWritable produces one record to every partition, retrying those that are read-only or have no

@@ -23,7 +23,7 @@ import (
 type RawOptions struct {
 	Dir      string
 	Streams  int
-	Bytes    int64 // total over all streams
+	Bytes    int64 // number of bytes to publish, summed over all streams
 	Message  int   // message size in bytes
 	InFlight int   // maximum messages in flight per stream
 }

@@ -41,7 +41,7 @@ func (r Run) CPUPerGB() float64 { return r.CPU.Seconds() / (float64(r.Bytes) / 1
 type Idle struct {
 	Partitions    int
 	Before, After int64         // resident bytes before and after mirroring starts
-	Ready         time.Duration // from the start request until all are MIRRORING
+	Ready         time.Duration // time from the start request until all partitions are MIRRORING
 }
 
 // Report collects the results of TestMirrorThroughputAndIdleMemory.

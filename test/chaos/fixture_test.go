@@ -41,7 +41,7 @@ const (
 func TestMain(m *testing.M) {
 	if os.Getenv("KAGAMI_CHAOS_NORACE") == "" {
 		os.Setenv("KAGAMI_E2E_RACE", "1")
-		os.Setenv("GORACE", "atexit_sleep_ms=0") // By default every node sleeps for a second at exit.
+		os.Setenv("GORACE", "atexit_sleep_ms=0") // By default, the race detector makes every node sleep for a second at exit.
 	}
 	code := m.Run()
 	if err := e2e.RemovePrograms(); err != nil {
@@ -168,7 +168,7 @@ type fixture struct {
 	created int // number of topics created, used for unique names
 	begun   time.Time
 	trace   []string
-	usage   map[int]usage // first measurement of each process, by pid
+	usage   map[int]usage // first goroutine and file counts of each node process, by pid, which checkUsage compares against
 }
 
 func newFixture(t *testing.T, seed uint64) *fixture {

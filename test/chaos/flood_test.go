@@ -117,17 +117,17 @@ func sendGarbage(conn net.Conn, kind int, stop <-chan struct{}) {
 	junk := make([]byte, 4096)
 	_, _ = rand.Read(junk)
 	switch kind % 5 {
-	case 0: // random bytes
-	case 1: // the start of a huge frame
+	case 0: // Send the random bytes as they are.
+	case 1: // Announce a 100 MiB frame but send only its first bytes.
 		binary.BigEndian.PutUint32(junk, 100<<20)
 		junk = junk[:8]
-	case 2: // a frame of the right length with random content
+	case 2: // Send a correct size prefix followed by random bytes.
 		binary.BigEndian.PutUint32(junk, uint32(len(junk)-4))
-	case 3: // a known request with a random body
+	case 3: // Send a plausible API key and version followed by random bytes.
 		binary.BigEndian.PutUint32(junk, uint32(len(junk)-4))
 		binary.BigEndian.PutUint16(junk[4:], uint16(kind%62))
 		binary.BigEndian.PutUint16(junk[6:], uint16(kind%4))
-	case 4: // another protocol
+	case 4: // Send an HTTP request.
 		junk = fmt.Appendf(nil, "GET / HTTP/1.1\r\nHost: %d\r\n\r\n", kind)
 	}
 	_, _ = conn.Write(junk)

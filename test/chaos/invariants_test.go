@@ -253,7 +253,7 @@ var goroutineCount = regexp.MustCompile(`goroutine profile: total (\d+)`)
 // explain.
 func (fix *fixture) checkUsage(c *cluster) {
 	fix.t.Helper()
-	const slack = 40 // allows for client connections
+	const slack = 40 // extra goroutines and open files that are tolerated, because client connections come and go
 	pid := c.node.Process().Pid()
 	measure := func(ctx context.Context) (usage, error) {
 		var u usage

@@ -21,8 +21,9 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// op is a weighted random operation. Its requests may fail, because a node may be down or
-// unreachable. Invariants are checked after the round.
+// op is an operation that the test picks at random, in proportion to its weight. Its requests may
+// fail, because a node may be down or unreachable. Invariants are checked only after a series of
+// operations.
 type op struct {
 	name   string
 	weight int

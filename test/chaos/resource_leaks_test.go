@@ -32,7 +32,7 @@ func (fix *fixture) heapBytes(c *cluster) int64 {
 
 // Repeatedly creating, running and deleting a mirror leaks no goroutines, files or memory.
 func TestMirrorLifecycleLeaksNothing(t *testing.T) {
-	const heapSlack = 8 << 20                                   // allows for caches, pools and __mirror_state records
+	const heapSlack = 8 << 20                                   // bytes of heap growth that are tolerated for caches, pools and __mirror_state records
 	big := map[string]string{"log.segment.bytes": "1073741824"} // Large segments keep the number of files constant.
 	a, b := startCluster(t, "A", big), startCluster(t, "B", big)
 	w := newFixtureFor(t, b, a)

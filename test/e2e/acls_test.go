@@ -118,7 +118,7 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 	w := newFixtureFor(t, source, NodeOptions{Listeners: []string{"CLIENTS://" + clients}, Properties: map[string]string{
 		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CLIENTS:SASL_PLAINTEXT", "sasl.enabled.mechanisms": "PLAIN",
 		"listener.name.clients.plain.sasl.jaas.config": "org.apache.kafka.common.security.plain.PlainLoginModule required" + users.String() + ";",
-		"authorizer.class.name":                        standardAuthorizer, "super.users": "User:ANONYMOUS", // The test itself uses the unauthenticated listener.
+		"authorizer.class.name":                        standardAuthorizer, "super.users": "User:ANONYMOUS", // The test's admin client does not authenticate, so it acts as ANONYMOUS.
 	}})
 	const topic, literal, prefixed = kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, kmsg.ACLResourcePatternTypePrefixed
 	const read, allow = kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow

@@ -120,7 +120,7 @@ func startMemberProcess(t *testing.T, command ...string) *membership {
 	})
 	t.Cleanup(func() {
 		if t.Failed() {
-			_ = cmd.Process.Kill() // The process may be stuck.
+			_ = cmd.Process.Kill() // Kill the client first, because close would wait forever for a stuck one.
 			_ = m.close()
 			t.Logf("--- members:\n%s", errs.String())
 		}

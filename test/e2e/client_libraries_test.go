@@ -28,7 +28,8 @@ func clientDir(t *testing.T, name string) string {
 
 var allCodecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
 
-// classicOnly is the report entry for clients that lack KIP-848.
+// classicOnly is the text in the compatibility table for clients that lack the KIP-848 group
+// protocol.
 const classicOnly = "the client has the classic protocol only"
 
 // goClientsBuild keeps two tests from compiling the Go clients at once, so that the second test

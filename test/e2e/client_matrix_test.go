@@ -58,7 +58,7 @@ type clientFeature struct {
 type clientMatrix struct {
 	node   *Node
 	proxy  *responseDropper
-	side   *Side // bootstraps directly from the node
+	side   *Side // the test's admin client, which bootstraps from the node instead of the proxy
 	report *clientReport
 
 	mu       sync.Mutex
@@ -136,7 +136,7 @@ func (m *clientMatrix) testClientFamily(t *testing.T, newClients func(*testing.T
 		was := m.complete
 		m.complete = false
 		m.mu.Unlock()
-		made = newClients(t, dir) // This call may skip the subtest.
+		made = newClients(t, dir) // If the toolchain is missing, this call skips the subtest and m.complete stays false.
 		m.mu.Lock()
 		m.complete = was
 		m.mu.Unlock()

@@ -53,7 +53,7 @@ func (r clientRow) String() string {
 type clientReport struct {
 	mu   sync.Mutex
 	rows map[string][]clientRow // keyed by client and version
-	keys []string               // keys of rows, in table order
+	keys []string               // the keys of the rows map, in the order in which the table lists the clients
 }
 
 func newClientReport() *clientReport { return &clientReport{rows: map[string][]clientRow{}} }

@@ -23,8 +23,8 @@ import (
 
 // ClusterOptions configures a Kagami cluster.
 type ClusterOptions struct {
-	Nodes      int               // default 3
-	Properties map[string]string // applied to every node
+	Nodes      int               // number of nodes; defaults to 3
+	Properties map[string]string // server properties that are set on every node
 	Dir        string            // parent of the nodes' directories; required by PrepareCluster
 	Program    string            // server binary; built from source by default
 	// Net, if set, puts each node in a network namespace. Otherwise nodes connect through proxies.
@@ -41,8 +41,8 @@ type ClusterOptions struct {
 type Cluster struct {
 	nodes   map[int]*Node
 	routes  map[int]int  // port of cluster.listen by node id
-	proxies *PeerNetwork // nil if the nodes run in namespaces
-	net     *Namespaces  // nil if the nodes use proxies
+	proxies *PeerNetwork // proxies for the traffic between nodes; nil if the nodes run in network namespaces
+	net     *Namespaces  // the nodes' network namespaces; nil if the nodes connect through proxies
 }
 
 // clusterSettings holds the default properties of test clusters.

@@ -29,7 +29,7 @@ func TestClusterSurvivesNetworkIsolation(t *testing.T) {
 	s := withStubSource(t, nodes, network.Host())
 	mirrored, written := []string{"ns-a", "ns-b"}, []string{"ns-stopped"}
 	s.createStubTopics(5, map[string]int{"ns-a": 3, "ns-b": 3})
-	s.createStubTopics(0, map[string]int{"ns-stopped": 3}) // The history check expects an initially empty topic.
+	s.createStubTopics(0, map[string]int{"ns-stopped": 3}) // ProduceHistory, which writes to this topic below, expects it to start empty.
 	s.createStubMirror(scriptMirror)
 	s.start(scriptMirror, "ns-a", "ns-b", "ns-stopped")
 	s.runMirrorsTool("--stop", "--mirror", scriptMirror, "--topics", written[0])

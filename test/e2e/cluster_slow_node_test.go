@@ -20,7 +20,7 @@ const (
 	slowMirror     = "slow"
 	slowTopic      = "slow"
 	slowPartitions = 24
-	slowStep       = 200 // records per partition in each phase
+	slowStep       = 200 // number of records that each phase of the test appends to every source partition
 )
 
 // A node that is first starved of CPU and then suspended does not block mirroring or producing on

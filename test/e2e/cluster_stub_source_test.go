@@ -225,7 +225,7 @@ func TestTransitionsSurviveNodeLoss(t *testing.T) {
 			step.f(&stubFixture{fixture: &of, script: s.script, fifos: s.fifos})
 		})
 		if !ok {
-			return // The failed step may have left a node down.
+			return // Skip the remaining steps, because the failed one may have left a node down.
 		}
 	}
 	s.awaitReplicas(3, slices.Concat([]string{messages.MirrorStateTopic}, topics, []string{"retrying"})...)
@@ -312,7 +312,7 @@ func (s *stubFixture) killCoordinatorDuringStop() {
 		}
 	})
 	s.viaNodes(alive, func(w *fixture) {
-		require.NoError(s.t, kafka.Poll(s.ctx, func() error { // A new controller may have to be elected first.
+		require.NoError(s.t, kafka.Poll(s.ctx, func() error { // Retry the stop, because the killed node may also have been the controller.
 			ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
 			defer cancel()
 			res, err := w.adm.StopMirrorTopics(ctx, scriptMirror, []string{"failover"})

@@ -188,7 +188,7 @@ func TestCrashDuringCompactionKeepsLatestValues(t *testing.T) {
 			require.NoError(t, node.Stop())
 			require.NoError(t, node.Configure(map[string]string{"log.cleaner.enable": "true"}))
 			node.SetEnv("KAGAMI_FAULT_POINT=" + point + ":1")
-			_ = node.Start(ctx) // The node may crash before it is ready.
+			_ = node.Start(ctx) // Ignore the error, because the injected crash may happen before the node is ready.
 			select {
 			case <-node.Process().Done():
 			case <-ctx.Done():

@@ -211,8 +211,8 @@ func (p *crashPair) checkLeaderEpochs() error {
 // pairLog is the expected final content of both logs.
 var pairLog = []string{"a 1", "a 2", "a 3", "a 4", "MIRROR_PID_RESET", "b 1", "b 2", "b 3", "MIRROR_PID_RESET", "a 5", "a 6"}
 
-// compareWithBaseline compares a run with the crash-free baseline. Last mirror epochs may be higher,
-// because every crash bumps the leader epoch.
+// compareWithBaseline compares this run with base, a run without crashes. Last mirror epochs may
+// be higher, because every crash bumps the leader epoch.
 func (p *crashPair) compareWithBaseline(base *crashPair) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {

@@ -53,11 +53,11 @@ type crashNode struct {
 	cl   *kgo.Client
 	fifo string // path of the FIFO on which whileBlocked makes the node wait
 
-	baseEnv    []string   // base environment of the next process
-	restartEnv []string   // base environment after the first process
-	envs       [][]string // additional variables for each remaining start
-	crashes    int        // written by restartAfterCrashes; read it only after the ended channel is closed
-	failed     error      // a failure other than an injected crash
+	baseEnv    []string   // environment variables for the node's next start
+	restartEnv []string   // replaces baseEnv once the node has started for the first time
+	envs       [][]string // each start of the node takes the next entry and adds it to baseEnv
+	crashes    int        // number of times the node has crashed; read it only after the ended channel is closed
+	failed     error      // set if the node failed for any reason other than an injected crash
 	stop       context.CancelFunc
 	ended      chan struct{}
 
@@ -466,9 +466,10 @@ func (n *crashNode) checkAudit() error {
 	})
 }
 
-// crashContext bounds one run. The time to compile the server does not count.
+// crashContext returns a context that expires after crashRunTimeout. It compiles the server first,
+// so that compilation does not use up the timeout.
 func crashContext(t *testing.T) (context.Context, context.CancelFunc) {
 	t.Helper()
-	_, _ = FaultServer() // newCrashNode reports a build error.
+	_, _ = FaultServer() // If the build fails, newCrashNode gets the same error and reports it.
 	return context.WithTimeout(t.Context(), crashRunTimeout)
 }

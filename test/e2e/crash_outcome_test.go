@@ -43,7 +43,7 @@ func (s crashSnapshot) summary() string {
 		s.LastMirrorEpoch, s.RetryAttempt, s.OpenTransactions, s.TruncatedRecords, s.TruncatedFrom, s.TruncatedTo, s.GapFrom, s.GapTo)
 }
 
-// readOutcome completes the outcome from the stopped node's files.
+// readOutcome fills in r.outcome from the log files of the node, which must have shut down.
 func (r *crashRun) readOutcome() error {
 	var start int64
 	r.source.Read(func(s *stub.State) { start = s.Topics[crashTopic].Partitions[0].LogStart })
@@ -63,7 +63,7 @@ func (r *crashRun) readOutcome() error {
 		}
 		rest = next
 		switch {
-		case h.BaseOffset < start: // The batch is below the log start offset but not yet deleted.
+		case h.BaseOffset < start: // Ignore batches that are below the log start offset but not yet deleted from disk.
 		case h.BaseOffset < r.mirroredTo:
 			one, err := splitBatches(raw)
 			if err != nil {
@@ -100,7 +100,7 @@ func (o *crashOutcome) addLocalBatch(h batch.Header, raw []byte) error {
 	return nil
 }
 
-// sourceBatches returns the source's batches up to the last stop.
+// sourceBatches returns the batches that the source held when the topic was last stopped.
 func (r *crashRun) sourceBatches() ([]Batch, error) {
 	var b []byte
 	r.source.Read(func(s *stub.State) { b = s.Topics[crashTopic].Partitions[0].Bytes() })
@@ -209,8 +209,8 @@ func epochRecordsPerStop(states []string) (counts []int) {
 	return counts
 }
 
-// compareWithBaseline compares a run with the crash-free baseline. Only the leader epoch may differ,
-// because a crash can add or avoid an epoch bump.
+// compareWithBaseline compares this run's outcome with base, the outcome of a run without crashes.
+// Only the leader epoch may differ, because a crash can add or avoid an epoch bump.
 func (r *crashRun) compareWithBaseline(s *crashScenario, base crashOutcome) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {

@@ -21,8 +21,8 @@ const crashParallel = 6
 
 // crashCase selects the fault point at which the node is killed, and optionally a second one.
 type crashCase struct {
-	point string // formatted as name:occurrence
-	then  string // fault point of the restarted process, if any
+	point string // fault point of the first crash; "name:N" crashes the Nth time the node reaches it
+	then  string // if set, the fault point at which the restarted node crashes again
 }
 
 func (c crashCase) String() string {
@@ -109,7 +109,8 @@ func checkCrashCases(t *testing.T, s *crashScenario, base crashOutcome, cases []
 		return w.crashes, err
 	})
 	if len(cases) >= 8 {
-		// Batching varies between runs, so some points are not reached every time.
+		// Tolerate some runs that never reach their fault point, because batching varies between
+		// runs.
 		require.LessOrEqual(t, len(missed), len(cases)/3, "too many fault points of the baseline were not reached")
 	}
 }

@@ -23,7 +23,7 @@ type crashScenario struct {
 	props               map[string]string // node properties
 	blockAt             string            // fault points at which the scenario can block the node
 	blockAtAfterRestart string            // if set, replaces blockAt after a crash
-	audit               bool              // compare the audit with the live state after each step
+	audit               bool              // if true, the output of `kagami audit` is compared with the live state after each step
 	run                 func(w *crashRun) error
 
 	// These fields describe the expected outcome. tail lists the local records that follow the

@@ -59,7 +59,7 @@ func (r *crashRun) failback() error {
 	if err := r.forceStart(); err != nil {
 		return err
 	}
-	p, err := r.awaitTruncated(3, -1) // two local records and the MIRROR_PID_RESET
+	p, err := r.awaitTruncated(3, -1) // The failback truncates three records: two local writes and the MIRROR_PID_RESET.
 	if err == nil {
 		err = r.checkReadOnly()
 	}

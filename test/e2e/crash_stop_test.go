@@ -139,7 +139,7 @@ func TestCrashDoesNotMixLastMirrorEpochsOfTwoStops(t *testing.T) {
 }
 
 func TestNodeSurvivesSecondCrashDuringRecovery(t *testing.T) {
-	const reached = 40 // how many initial fault points count as recovery
+	const reached = 40 // The second crash happens at one of the first 40 fault points after the restart.
 	s := &scenarioFiles
 	base, points := runBaseline(t, s)
 	firsts, seconds := 2, 5

@@ -173,7 +173,7 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 			}
 			require.LessOrEqual(t, first[p], g.read[p], "group %s skipped records of partition %d", g.name, p)
 			for o := range end {
-				require.True(t, g.seen[p][o] || o == end-1, "group %s never read %d of partition %d", g.name, o, p) // The last offset holds MIRROR_PID_RESET.
+				require.True(t, g.seen[p][o] || o == end-1, "group %s never read %d of partition %d", g.name, o, p) // The last offset holds the MIRROR_PID_RESET control record, which consumers never receive.
 			}
 		}
 		total, most = total+repeated, max(most, repeated)

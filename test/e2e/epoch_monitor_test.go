@@ -51,7 +51,7 @@ func startEpochMonitor(ctx context.Context, a *Side, nodes *Cluster, mirror stri
 	sample := func(id int, source map[string]map[int32]int32) {
 		rows, err := nodes.Node(id).MirrorRows(ctx, mirror)
 		if err != nil {
-			return // The node is down or paused.
+			return // Skip this sample, because the test may have killed or suspended the node.
 		}
 		mu.Lock()
 		defer mu.Unlock()

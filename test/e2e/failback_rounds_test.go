@@ -45,8 +45,8 @@ type failback struct {
 	ctx     context.Context
 	created map[*cluster]bool
 	written int
-	kept    []string // values that must be on both sides at the end
-	lost    []string // values that must have been truncated
+	kept    []string // record values that both clusters must hold at the end of the test
+	lost    []string // record values that were never mirrored, which a failback must truncate
 }
 
 // Two clusters repeatedly fail over to each other and accept conflicting writes each time. After
@@ -376,7 +376,8 @@ func (f *failback) checkReportedTruncations(round int, c *cluster, before map[in
 	}
 }
 
-// verifyValues verifies that each kept value is stored once and that no lost value remains.
+// verifyValues verifies that cluster c stores each value in f.kept once and none of the values in
+// f.lost.
 func (f *failback) verifyValues(c *cluster) {
 	f.t.Helper()
 	count := map[string]int{}

@@ -185,12 +185,12 @@ func TestFailbackTruncatesOldSourceAndCopiesDifference(t *testing.T) {
 	require.NoError(t, Produce(ctx, nodes["B"].Bootstrap(), topic, Records{Count: 1, From: 100}))
 	require.NoError(t, Produce(ctx, nodes["A"].Bootstrap(), topic, Records{Count: 2, From: 200}))
 
-	mirror("B", "A", true) // A keeps six records, loses two, and gains MIRROR_PID_RESET and one record.
+	mirror("B", "A", true) // A keeps the six shared records, truncates its two unmirrored ones, and copies B's MIRROR_PID_RESET and new record.
 	ends, err := sides["A"].TopicEnds(ctx, topic)
 	require.NoError(t, err)
 	require.Equal(t, Ends{0, 8}, ends[0])
 
-	run("A", "--stop", "--mirror", "m", "--topics", topic) // Restore the original direction.
+	run("A", "--stop", "--mirror", "m", "--topics", topic) // Make A writable again, so that B can go back to mirroring it.
 	await("A", "STOPPED")
 	require.NoError(t, Produce(ctx, nodes["A"].Bootstrap(), topic, Records{Count: 1, From: 300}))
 	mirror("A", "B", false)

@@ -26,7 +26,7 @@ type GroupHistory struct {
 	running sync.WaitGroup
 
 	mu         sync.Mutex
-	commits    map[groupPart]int64 // highest acknowledged offset
+	commits    map[groupPart]int64 // highest offset whose commit was acknowledged, by group and partition
 	acked      int
 	violations []string
 }
@@ -91,7 +91,7 @@ func (h *GroupHistory) runMember(ctx context.Context, group string, n int, opts 
 	ctx, cancel := context.WithTimeout(ctx, memberLifetime+time.Duration(n%groupMembers)*time.Second)
 	defer cancel()
 	var mu sync.Mutex
-	begins := map[int32]int64{} // lowest valid first offset of each newly assigned partition
+	begins := map[int32]int64{} // for each newly assigned partition, the lowest offset at which this member may start consuming
 	cl, err := kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(strings.Split(h.bootstrap, ",")...), kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second),
 		kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second), kgo.FetchMaxWait(200 * time.Millisecond),
@@ -200,7 +200,7 @@ func (h *GroupHistory) Check(ctx context.Context, side *Side) error {
 type groupChecker struct {
 	violations          []string
 	offsets             map[groupPart]int64
-	classic, next       map[string]int32 // latest generation and group epoch, by group
+	classic, next       map[string]int32 // by group id: the latest generation (classic) and the latest KIP-848 group epoch (next)
 	owners              map[string]map[string]*groups.Current
 	generations, epochs int
 }

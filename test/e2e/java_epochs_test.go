@@ -23,7 +23,7 @@ import (
 type epochWatch struct {
 	samples                atomic.Int64
 	sourceEpoch, destEpoch atomic.Int32
-	violation              chan string // holds the first violation
+	violation              chan string // receives a message when the destination's epoch first decreases or falls below the source's
 	done                   chan struct{}
 }
 
@@ -48,7 +48,7 @@ func (fix *fixture) watchEpochs(topic string) *epochWatch {
 			}
 			destEpoch, err := fix.b.leaderEpoch(ctx, topic)
 			if err != nil {
-				continue // The node is down.
+				continue // Skip this sample, because the test may have killed the node.
 			}
 			if destEpoch < sourceEpoch || destEpoch < last {
 				select {
@@ -186,7 +186,7 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 		}
 		return nil
 	}))
-	require.Empty(t, j.Events("control", "record")) // Check now, because the client forgets the epoch when it rebootstraps.
+	require.Empty(t, j.Events("control", "record")) // Check this before the kill: the consumer then rebootstraps and forgets its impossibly high epoch.
 	require.NoError(t, w.node.Kill9())              // The source's epoch also rises while the node is down.
 	w.electUntil(topic, killed+1, record)
 	require.NoError(t, w.node.Start(w.ctx))

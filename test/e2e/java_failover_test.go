@@ -21,7 +21,7 @@ import (
 // javaFailover holds the state of a source that is killed while Java clients use it.
 type javaFailover struct {
 	source *kafka.Cluster
-	load   *kafka.Java // runs the jobs "load", "reader" and "idem"
+	load   *kafka.Java // JVM with the source's clients: the producers "load" and "idem" and the consumer "reader"
 	killed time.Time
 	shown  map[string]map[string]client.DescribedPartition // last status before the failover, by node and partition
 }
@@ -54,7 +54,7 @@ func TestJavaClientsFailOver(t *testing.T) {
 	f.shown["caught up"] = inStep.describePartitions()
 	require.NoError(t, f.source.Kill(1))
 	f.killed = time.Now()
-	require.NoError(t, f.load.Kill()) // Switch the application over without waiting for timeouts.
+	require.NoError(t, f.load.Kill()) // Kill the source's clients too, instead of waiting for their requests to time out.
 	require.NoError(t, behind.node.Process().Signal(syscall.SIGCONT))
 	f.shown["behind"] = behind.describePartitions()
 
@@ -93,7 +93,7 @@ func (fix *fixture) describePartitions() map[string]client.DescribedPartition {
 func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	w.t.Helper()
 	var assign []string
-	next := map[int64]string{0: "0:0", 1: "1:0", 2: "2:0"} // A partition may not have any records yet.
+	next := map[int64]string{0: "0:0", 1: "1:0", 2: "2:0"} // The consumer resumes at offset 0 in partitions from which it has not read anything.
 	for _, e := range f.load.Events("reader", "record") {
 		next[e.Int(1)] = fmt.Sprintf("%d:%d:%d", e.Int(1), e.Int(2)+1, e.Int(3))
 	}
@@ -128,7 +128,7 @@ func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 		name, stop.Sub(f.killed).Round(time.Millisecond), refused[0].At.Sub(begun).Round(time.Millisecond), stopped.Sub(stop).Round(time.Millisecond),
 		acked[0].At.Sub(stop).Round(time.Millisecond), records[0].At.Sub(f.killed).Round(time.Millisecond), records[0].At.Sub(stop).Round(time.Millisecond),
 		lost, len(f.load.Events("load", "acked"))+len(f.load.Events("idem", "acked")))
-	w.checkConsumerStable(j, "reader-b", 3, 6) // Allow one truncation and one reset per partition.
+	w.checkConsumerStable(j, "reader-b", 3, 6) // The consumer may log one truncation and one offset reset for each of the three partitions.
 	if restart {
 		require.NotEmpty(w.t, j.ClientLog("reader-b", "Truncation detected"), "the consumer was ahead of the destination")
 	}

@@ -35,7 +35,8 @@ type Records struct {
 // are reproducible.
 var loadStart = time.Now().Add(-time.Hour)
 
-// generate generates record i. Values are moderately compressible unless Random is set.
+// generate returns the record with index i. Values are moderately compressible unless Random is
+// set.
 func (r Records) generate(topic string, i int, rng *rand.Rand) *kgo.Record {
 	rec := &kgo.Record{Topic: topic, Timestamp: loadStart.Add(time.Duration(i) * time.Millisecond)}
 	key := i
@@ -203,7 +204,7 @@ type LoadOptions struct {
 	Size        int           // value size in bytes; defaults to 200
 	Pause       time.Duration // interval between bursts; defaults to 2 ms
 	Burst       int           // records per topic in each burst; defaults to 5
-	KeepOffsets bool          // record acknowledged offsets for Load.Stored
+	KeepOffsets bool          // if true, the offset of every acknowledged record is kept for Load.Stored
 	Client      []kgo.Opt
 }
 

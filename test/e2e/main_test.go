@@ -63,7 +63,7 @@ type fixture struct {
 	source *kafka.Cluster
 	node   *Node
 	nodes  *Cluster       // set instead of node for a multi-node destination
-	adm    *client.Client // connected to the destination
+	adm    *client.Client // client for the destination's mirror admin APIs
 	a, b   *Side
 }
 

@@ -24,8 +24,8 @@ type topicKind struct {
 	partitions int32
 	configs    []string
 	fill       func(w *fixture, topic string)
-	java       bool // also read with the Java console consumer
-	txn        bool // read with both isolation levels
+	java       bool // if true, the test also reads the topic with the Java console consumer
+	txn        bool // if true, the test reads the topic with both read_committed and read_uncommitted
 }
 
 func fillWith(records Records, opts ...kgo.Opt) func(*fixture, string) {

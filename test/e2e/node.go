@@ -168,7 +168,7 @@ func (n *Node) SetEnv(env ...string) { n.env = env }
 func (n *Node) Ready(ctx context.Context) error {
 	err := kafka.Poll(ctx, func() error {
 		if !n.process.Running() {
-			return nil // The exit is reported below.
+			return nil // Stop polling. The check after Poll reports that the node has exited.
 		}
 		if _, err := n.Get(ctx, "/healthz"); err != nil {
 			return err

@@ -91,7 +91,7 @@ func (pn *PeerNetwork) awaitLink(a, b int) {
 
 func (pn *PeerNetwork) serve(p *proxy.Server, client net.Conn, node int, target string) {
 	pn.awaitLink(node, node)
-	var peer atomic.Int64 // zero until the connecting node has identified itself
+	var peer atomic.Int64 // id of the connecting node, or zero until its NATS handshake has been read
 	copyStream := func(dst net.Conn, src io.Reader) {
 		defer dst.Close()
 		buf := make([]byte, 64<<10)

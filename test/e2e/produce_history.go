@@ -32,13 +32,13 @@ type ProduceHistory struct {
 	running sync.WaitGroup
 
 	mu         sync.Mutex
-	acked      map[string]recordPosition // acknowledged position by value
-	read       map[recordPosition]string // consumed value by position
-	violations []string                  // violations detected while running
+	acked      map[string]recordPosition // partition and offset at which each record value was acknowledged
+	read       map[recordPosition]string // record value that consumers read at each partition and offset
+	violations []string                  // errors that the clients noticed while running, which Check reports
 	counts     map[string]int            // acknowledgements by producer kind
 
 	lastAck      map[int32]time.Time // latest acknowledgement to an idempotent producer, by partition
-	longestStall time.Duration       // longest time between two such acknowledgements since the last call to TakeLongestStall
+	longestStall time.Duration       // longest gap between two updates of a partition's lastAck; TakeLongestStall resets it
 }
 
 type recordPosition struct {
@@ -46,7 +46,8 @@ type recordPosition struct {
 	offset    int64
 }
 
-// The producer kinds. Each record value starts with one.
+// These constants name the kinds of producer: idempotent, non-idempotent (plain), and writing to
+// one fixed node (pinned). Each record value starts with its producer's kind.
 const (
 	kindIdempotent = "idempotent"
 	kindPlain      = "plain"
@@ -366,7 +367,7 @@ func checkHistory(acked map[string]recordPosition, read, log map[recordPosition]
 		i := strings.LastIndex(value, "-")
 		var number int
 		if _, err := fmt.Sscan(value[i+1:], &number); err != nil || kind == kindPinned {
-			continue // Check no order for other clients' records, or for pinned producers, whose timed-out writes may be reordered.
+			continue // Skip unnumbered values, and producers that write to one fixed node, whose timed-out writes may be reordered.
 		}
 		first := slices.MinFunc(at, func(a, b recordPosition) int { return int(a.offset - b.offset) })
 		byProducer[value[:i]] = append(byProducer[value[:i]], series{value[:i], number, first.offset})

@@ -25,7 +25,7 @@ func (fix *fixture) runQuarantineTool(bootstrap string, code int, args ...string
 	return res
 }
 
-// awaitLogStart waits until the log start of partition 0 on B is at least offset.
+// awaitLogStart waits until the destination's log start offset of partition 0 is at least offset.
 func (fix *fixture) awaitLogStart(topic string, offset int64) {
 	fix.t.Helper()
 	require.NoError(fix.t, kafka.Poll(fix.ctx, func() error {

@@ -68,7 +68,7 @@ func (fix *fixture) readWithKgo(bootstrap, topic string, isolation kgo.Isolation
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
 	require.NoError(fix.t, err)
 	defer cl.Close()
-	left := map[int32]int64{} // target offset of each unfinished partition
+	left := map[int32]int64{} // offset up to which each unfinished partition must be read
 	for p, e := range ends {
 		until := e.End
 		if lso, _ := stable.Lookup(topic, p); isolation == kgo.ReadCommitted() {
@@ -211,7 +211,7 @@ func (fix *fixture) checkDumpMatchesSource(topic string, partition int32) {
 // needsIndex reports whether a segment is large enough to require index entries.
 func (fix *fixture) needsIndex(file string) bool {
 	fix.t.Helper()
-	const sparse = 4096 // index.interval.bytes
+	const sparse = 4096 // the default of index.interval.bytes: log bytes between two index entries
 	b, err := os.ReadFile(file)
 	require.NoError(fix.t, err)
 	batches, err := splitBatches(b)

@@ -89,7 +89,7 @@ func (f *leakFixture) registerKey(name string, text []byte) {
 	block, _ := pem.Decode(text)
 	require.NotNil(f.t, block)
 	f.secrets[name] = string(block.Bytes[len(block.Bytes)-60:])
-	for i, line := range strings.Split(string(pem.EncodeToMemory(block)), "\n")[2:] { // The first base64 line mostly encodes the key type.
+	for i, line := range strings.Split(string(pem.EncodeToMemory(block)), "\n")[2:] { // Skip the PEM header and the first base64 line, which mostly encodes the key type and is not secret.
 		if len(line) > 20 && !strings.HasPrefix(line, "-") {
 			f.secrets[fmt.Sprint(name, ", line ", i)] = line
 		}
@@ -261,7 +261,7 @@ func (f *leakFixture) createMirrors() {
 	require.NoError(f.t, err)
 	adm := client.Wrap(f.client(f.dst.Bootstrap(), nil))
 	clientSecret := f.newSecret("client secret")
-	endpoint := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { // The endpoint echoes the credentials.
+	endpoint := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { // This OAuth endpoint echoes the credentials in its error, which the node must not pass on.
 		user, password, _ := r.BasicAuth()
 		body, _ := io.ReadAll(r.Body)
 		if user == "talkative" {
@@ -366,7 +366,7 @@ func (f *leakFixture) alterConfigs() {
 		one := kmsg.NewPtrIncrementalAlterConfigsRequest()
 		r := kmsg.NewIncrementalAlterConfigsRequestResource()
 		r.ResourceType, r.ResourceName = c.kind, c.name
-		for op := range kmsg.IncrementalAlterConfigOp(4) { // set, delete, append, subtract
+		for op := range kmsg.IncrementalAlterConfigOp(4) { // Try all four operations: SET, DELETE, APPEND and SUBTRACT.
 			r.Configs = []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: c.key, Op: op, Value: &c.value}}
 			one.Resources = []kmsg.IncrementalAlterConfigsRequestResource{r}
 			_, err := one.RequestWith(f.ctx, cl)

@@ -59,7 +59,7 @@ func startSecureNode(ctx context.Context, t *testing.T, more map[string]string) 
 		"sasl.enabled.mechanisms":                      "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512",
 		"listener.name.clients.plain.sasl.jaas.config": `org.apache.kafka.common.security.plain.PlainLoginModule required user_admin="admin-4711" user_pat="pat-4711";`,
 		"authorizer.class.name":                        "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-		"super.users":                                  "User:admin;User:svc;User:ANONYMOUS", // The test itself uses the unauthenticated listener.
+		"super.users":                                  "User:admin;User:svc;User:ANONYMOUS", // The test's admin client does not authenticate, so it acts as ANONYMOUS.
 	}
 	maps.Copy(set, more)
 	n.Node = StartNode(t, NodeOptions{Properties: set, Listeners: []string{"CLIENTS://" + n.address}})

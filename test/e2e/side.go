@@ -27,7 +27,7 @@ type Side struct {
 
 // NewSide connects to a cluster. The caller must close the result.
 func NewSide(name, bootstrap string) (*Side, error) {
-	// By default, kadm caches topic metadata for 5 s.
+	// Shorten kadm's metadata cache from its default of 5 s, so that tests see changes promptly.
 	const metadataMinAge = 10 * time.Millisecond
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.MetadataMinAge(metadataMinAge))
 	if err != nil {

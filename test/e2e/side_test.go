@@ -22,7 +22,7 @@ func TestSplitBatchesReturnsOnlyCompleteBatches(t *testing.T) {
 	rows := []struct {
 		name string
 		in   []byte
-		want []int64 // base offsets
+		want []int64 // base offsets of the batches that splitBatches should return
 		err  string
 	}{
 		{name: "nothing"},

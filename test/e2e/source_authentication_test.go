@@ -78,7 +78,7 @@ const tokenSeconds = 6
 // mechanism.
 type securedKafka struct {
 	*kafka.Cluster
-	address map[string]string            // keyed by listener name
+	address map[string]string            // host:port of each listener, keyed by listener name
 	valid   map[string]map[string]string // valid mirror configs for each listener
 	wrong   map[string]map[string]string // overrides that make the credentials invalid
 	tokens  *atomic.Int64

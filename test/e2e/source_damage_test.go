@@ -118,7 +118,7 @@ func TestPauseBeyondDeleteRetentionNeedsForcedRecovery(t *testing.T) {
 
 	require.NoError(t, plain.ProduceSync(w.ctx, &kgo.Record{Key: []byte("deleted")}).FirstErr())
 	require.NoError(t, txn.EndTransaction(w.ctx, kgo.TryAbort))
-	w.waitFor("compaction on the source", func() error { // The cleaner needs new segments for each of its passes.
+	w.waitFor("compaction on the source", func() error { // Keep producing, because Kafka's log cleaner runs again only after a new segment has rolled.
 		return errors.Join(plain.ProduceSync(w.ctx, kgo.KeyStringRecord("filler", "v")).FirstErr(), w.checkCompactedBelow(topic, 4))
 	})
 	require.NoError(t, w.node.Restart(w.ctx))

@@ -308,7 +308,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	w.grant(describe)
 	w.revoke(read)
 	others := w.changeAllExcept("data")
-	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED") // Wait first, because a fetch in flight could still return data.
+	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED") // Wait for the error before producing, because a fetch in flight could still return new records.
 	missed := w.appendRecords()
 	others()
 	require.Error(t, missed(), "no data without READ")

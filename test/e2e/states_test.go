@@ -114,7 +114,8 @@ func TestCLIDeletesOnlyStoppedMirror(t *testing.T) {
 		}
 		return nil
 	}))
-	// Deletion writes tombstones for both record types to __mirror_state.
+	// Deleting the mirror writes tombstones to __mirror_state for its partition states and last
+	// mirror epochs.
 	require.NoError(t, kafka.Poll(w.ctx, func() error {
 		res, err := w.node.Tool(w.ctx, "kafka-dump-log", "--mirror-state-decoder")
 		if err != nil {
@@ -128,7 +129,7 @@ func TestCLIDeletesOnlyStoppedMirror(t *testing.T) {
 		}
 		return nil
 	}))
-	w.createMirror("m") // The name can be reused.
+	w.createMirror("m") // A new mirror can reuse the deleted mirror's name.
 	require.NoError(t, Produce(w.ctx, w.node.Bootstrap(), topic, Records{Count: 5}), "an ordinary topic now")
 }
 

@@ -92,7 +92,7 @@ func TestTopicConfigsFollowKafka(t *testing.T) {
 	w.alterTopic(w.a, "configs", map[string]*string{"retention.ms": new("1")})
 	w.createTopic("configs-later", 1, 1, "retention.ms=5000000000")
 	w.start("m", "configs-later")
-	w.awaitOverrides("configs-later", map[string]string{"retention.ms": "5000000000"}) // This proves that a sync cycle has run.
+	w.awaitOverrides("configs-later", map[string]string{"retention.ms": "5000000000"}) // Once this topic has its config, a sync has run that could have changed the other topic.
 	w.awaitOverrides("configs", map[string]string{"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152", "max.message.bytes": "2000000"})
 }
 
@@ -131,7 +131,7 @@ func fetchCommittedOffsets(ctx context.Context, side *Side, group string) (map[s
 	out := map[string]kadm.Offset{}
 	fetched.Each(func(o kadm.OffsetResponse) {
 		if o.Err == nil && o.At >= 0 {
-			o.TopicID = kadm.TopicID{} // Old sources report no topic ids.
+			o.TopicID = kadm.TopicID{} // Leave topic ids out of comparisons, because old sources do not report them.
 			out[fmt.Sprintf("%s-%d", o.Topic, o.Partition)] = o.Offset
 		}
 	})
@@ -213,7 +213,7 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 		offsets.AddOffset("offsets", 0, 7, -1)
 		require.NoError(t, w.a.Admin.CommitAllOffsets(w.ctx, group, offsets))
 	}
-	w.awaitGroupSynced("offsets-marker") // This proves that a sync cycle has run.
+	w.awaitGroupSynced("offsets-marker") // Once this group is synced, a sync has run that could have overwritten "offsets-live".
 	after, err := fetchCommittedOffsets(w.ctx, w.b, "offsets-live")
 	require.NoError(t, err)
 	require.Equal(t, before, after)

@@ -22,7 +22,7 @@ import (
 // toolCall is one invocation of a Kafka tool.
 type toolCall struct {
 	in, class string
-	args      string // split at spaces; DIR stands for the directory that holds toolFiles
+	args      string // space-separated arguments; DIR stands for the directory that holds toolFiles
 	sorted    bool   // ignore the order of output lines
 }
 
@@ -169,10 +169,11 @@ var outputMasks = []struct {
 	{regexp.MustCompile(`(Could not upgrade no.such to 1\.|for broker ID 77 failed:).*`), "${1} WORDS"},
 	// Log sizes depend on the timing of producer batching.
 	{regexp.MustCompile(`"size":[1-9]\d*`), `"size":SIZE`},
-	// The Kafka fixture sets this config explicitly.
+	// Ignore the segment deletion delay, which the test harness sets explicitly only on Kafka.
 	{regexp.MustCompile(`,?file\.delete\.delay\.ms=60000\n`), "\n"},
 	{regexp.MustCompile(`STATIC_BROKER_CONFIG:log\.segment\.delete\.delay\.ms=60000, `), ""},
-	// Kafka sets this config cluster-wide when it enables eligible leader replicas.
+	// Ignore min.insync.replicas, which Kafka sets cluster-wide when it enables eligible leader
+	// replicas.
 	{regexp.MustCompile(`Configs: min\.insync\.replicas=1,?`), "Configs: "},
 	{regexp.MustCompile(`DYNAMIC_DEFAULT_BROKER_CONFIG:min\.insync\.replicas=1, `), ""},
 	{regexp.MustCompile(`(?m)^ min\.insync\.replicas=1 sensitive=false synonyms=\{DYNAMIC_DEFAULT_BROKER_CONFIG.*\n`), ""},
@@ -232,7 +233,8 @@ func TestToolOutputMatchesKafka(t *testing.T) {
 		name := c.class[strings.LastIndex(c.class, ".")+1:] + " " + c.args
 		theirs, ours := run(real.Bootstrap(), c), run(n.Bootstrap(), c)
 		if readOnlyCall.MatchString(name) {
-			// Kafka's broker may not have applied the previous command yet.
+			// Retry on a mismatch, because Kafka's broker may not have applied the previous
+			// command yet.
 			settle, cancel := context.WithTimeout(ctx, 10*time.Second)
 			for theirs != ours && settle.Err() == nil {
 				theirs = run(real.Bootstrap(), c)

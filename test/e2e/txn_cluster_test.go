@@ -19,8 +19,8 @@ import (
 	"kagami/messages"
 )
 
-// txnClusterFaults lists the faults in round order. "die at" kills the responsible node at a
-// fault point.
+// txnClusterFaults lists the faults in the order in which the test injects them. "die at X" makes
+// a node crash when it reaches the fault point X.
 var txnClusterFaults = []string{
 	"die at marker.data.COMMIT.before",
 	"SIGSTOP of the coordinator",
@@ -185,8 +185,9 @@ func (fix *fixture) injectFault(fault string, id int) (undo func()) {
 	return nil
 }
 
-// nodeWithTxnRole returns the node with a role: the first transformer's transaction
-// coordinator, the group coordinator, or the leader of output partition 0.
+// nodeWithTxnRole returns the id of the node that has a role: transaction coordinator of the first
+// consume-transform-produce client, group coordinator, or leader of the output topic's partition
+// 0.
 func (f *txnFixture) nodeWithTxnRole(role string) int {
 	f.t.Helper()
 	topic, partition := txnOut, int32(0)
@@ -233,7 +234,8 @@ func (f *txnFixture) crashAtFaultPoint(point string, n int) string {
 	node := f.nodes.Node(id)
 	require.NoError(f.t, node.Stop())
 	node.SetEnv(fmt.Sprintf("KAGAMI_FAULT_POINT=%s:%d", point, n))
-	// The node may crash before it is ready.
+	// Tolerate a failed start if the process has exited, because the injected crash may happen
+	// before the node is ready.
 	if err := f.nodes.Start(f.ctx, id); err != nil && node.process.Running() {
 		require.NoError(f.t, err)
 	}
@@ -263,7 +265,7 @@ func (f *txnFixture) electPreferredLeaders() {
 			set.Add(topic, p)
 		}
 	}
-	_, _ = f.b.Admin.ElectLeaders(ctx, kadm.ElectPreferredReplica, set) // The election fails for replicas outside the ISR.
+	_, _ = f.b.Admin.ElectLeaders(ctx, kadm.ElectPreferredReplica, set) // Ignore errors, because the election fails while the preferred replica is outside the ISR.
 }
 
 // moveLeaders repeatedly rotates each partition's replica list and elects the new preferred

@@ -29,7 +29,7 @@ type TxnHistory struct {
 	mu         sync.Mutex
 	fed        map[int32]int64 // number of acknowledged input records, by partition
 	attempts   map[string]*txnAttempt
-	reads      []map[txnPosition]string // one map per consumer
+	reads      []map[txnPosition]string // for each consumer, the record value that it read at each position
 	violations []string
 	next       int
 }
@@ -73,7 +73,7 @@ const (
 // txnAttempt is one transaction of one producer.
 type txnAttempt struct {
 	id      string // transactional id
-	number  int    // increases with each transaction
+	number  int    // sequence number of the transaction, counted across all producers
 	records int    // number of records sent
 	outcome txnOutcome
 }

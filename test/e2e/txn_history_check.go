@@ -148,7 +148,8 @@ func (h *TxnHistory) readAll(ctx context.Context, side *Side, f func(r *kgo.Reco
 				f(r)
 			}
 		})
-		// Aborted records are never returned, but the marker that follows them is.
+		// Track which partitions are fully read. This also works for a log that ends with an
+		// aborted transaction, because the consumer receives its marker.
 		fetches.EachRecord(func(r *kgo.Record) {
 			at := fmt.Sprintf("%s-%d", r.Topic, r.Partition)
 			if end, ok := left[at]; ok && r.Offset+1 >= end {

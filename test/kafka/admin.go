@@ -47,7 +47,7 @@ func (c *Cluster) awaitReady(ctx context.Context, ids []int, minBrokers int) err
 	for _, id := range ids {
 		err := Poll(ctx, func() error {
 			if p := c.Process(id); !p.Running() {
-				return nil // The exit is reported below.
+				return nil // Stop polling. The check after Poll reports that the broker has exited.
 			}
 			return probeBroker(ctx, c.Addr(id), minBrokers)
 		})

@@ -26,7 +26,7 @@ const (
 // Options configures a cluster. The zero value selects a single broker of release [Latest].
 type Options struct {
 	Version    Version
-	Brokers    int               // defaults to 1; broker ids start at 1
+	Brokers    int               // number of brokers, whose ids start at 1; defaults to 1
 	Properties map[string]string // broker configs that override the fixture's defaults
 	// Listeners lists additional listeners as NAME://host:port. It requires a single-broker
 	// cluster.
@@ -143,7 +143,7 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 		return nil, err
 	}
 	if c.classList != "" {
-		_ = buildClassArchive(ctx, c.classPath, c.classList) // Without the archive, JVMs only start more slowly.
+		_ = buildClassArchive(ctx, c.classPath, c.classList) // Ignore errors, because the class archive only speeds up JVM startup.
 		c.classList = ""
 	}
 	return c, nil

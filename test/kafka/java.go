@@ -24,7 +24,7 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// clientSource implements the jobs.
+// clientSource is the Java program that runs each [JavaJob].
 //
 //go:embed java/Client.java
 var clientSource []byte
@@ -43,7 +43,7 @@ type JavaJob struct {
 	Name      string // the client.id, which also identifies the job's events; must not contain spaces
 	Bootstrap string
 	Topic     string
-	Settings  map[string]string // job parameters
+	Settings  map[string]string // parameters of the job, such as count or rate; see java/Client.java
 	Client    map[string]string // Kafka client configs
 }
 
@@ -62,7 +62,7 @@ func (j JavaJob) args() []string {
 type JavaEvent struct {
 	At     time.Time
 	Job    string
-	Kind   string // acked, failed, refused, record, position, done, error, ...
+	Kind   string // type of the event, such as "acked", "failed", "record" or "done"
 	Fields []string
 }
 
@@ -112,7 +112,7 @@ func StartJava(ctx context.Context, dir string, jobs ...JavaJob) (*Java, error) 
 		"-Xmx192m",
 		simple + "logFile=" + j.log, simple + "showDateTime=true", simple + "defaultLogLevel=info",
 		simple + "log.org.apache.kafka.clients.Metadata=debug", // Tests count the logged metadata refreshes.
-		simple + "log.org.apache.kafka.common=warn",            // Suppress the config dump.
+		simple + "log.org.apache.kafka.common=warn",            // Keep the clients from logging all their configs at startup.
 		"-cp", jars + ":" + classes, "Client",
 	}
 	for i, job := range jobs {

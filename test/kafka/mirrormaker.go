@@ -19,7 +19,7 @@ type MirrorMakerOptions struct {
 	Topics              string            // regular expression of topic names
 	Tasks               int               // tasks.max; default 1
 	Properties          map[string]string // overrides for mm2.properties
-	HeapMB              int               // default 512
+	HeapMB              int               // maximum JVM heap in MiB; defaults to 512
 }
 
 // MirrorMaker runs MirrorMaker 2 in dedicated mode with IdentityReplicationPolicy for the

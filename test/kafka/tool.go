@@ -72,7 +72,7 @@ func ToolInput(ctx context.Context, in io.Reader, class string, args ...string) 
 	return run(exec.CommandContext(ctx, "java", all...), in, class, args)
 }
 
-// Kcat runs kcat.
+// Kcat runs the kcat command-line client with the given standard input and arguments.
 func Kcat(ctx context.Context, in io.Reader, args ...string) (Result, error) {
 	return run(exec.CommandContext(ctx, "kcat", args...), in, "kcat", args)
 }

@@ -8,11 +8,11 @@ import (
 // The supported releases. Each has a pom in poms/.
 const (
 	V44 Version = "4.4.0" // the default release
-	V39 Version = "3.9.2" // KRaft, no share groups
-	V30 Version = "3.0.0" // oldest 3.x; Fetch 12
-	V28 Version = "2.8.2" // topic ids in Metadata, Fetch 12
+	V39 Version = "3.9.2" // runs in KRaft mode but has no share groups
+	V30 Version = "3.0.0" // oldest 3.x release; supports Fetch up to v12
+	V28 Version = "2.8.2" // reports topic ids in Metadata, but Fetch (up to v12) still uses topic names
 	V26 Version = "2.6.3" // last release whose Fetch response has no diverging epoch
-	V21 Version = "2.1.1" // oldest source; Fetch 10, no topic ids
+	V21 Version = "2.1.1" // oldest supported source; has Fetch up to v10 and no topic ids
 
 	// Latest is the default for Options.Version. Its tools are used against clusters of every
 	// release.

@@ -24,7 +24,7 @@ const (
 	// fileBytesMax is the node's file size limit. An append beyond it fails as on a full disk, but
 	// only for that file.
 	fileBytesMax = 8 << 20
-	bulk         = 1_000_000 // value size in bytes for filling a log
+	bulk         = 1_000_000 // size in bytes of the large record values that fill a log up to fileBytesMax
 )
 
 // withFileLimit returns a fixture with a dedicated node that has a file size limit. Each

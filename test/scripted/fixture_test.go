@@ -39,7 +39,7 @@ type fixture struct {
 	t         *testing.T
 	ctx       context.Context
 	node      *e2e.Node
-	dedicated bool // whether the node is dedicated to this test
+	dedicated bool // true if no other test uses the node, so this test may restart it
 	adm       *client.Client
 	src       *stub.Cluster
 	mirror    string
@@ -144,7 +144,8 @@ func (fix *fixture) tryCreate(mirror string, configs ...string) error {
 // tryStart requests a start with the source's topic metadata and returns any error.
 func (fix *fixture) tryStart(topics ...string) error { return fix.requestStart(false, topics) }
 
-// forceStart requires that a start is accepted with --force.
+// forceStart starts mirroring the topics with --force and fails the test if the request is
+// rejected.
 func (fix *fixture) forceStart(topics ...string) {
 	fix.t.Helper()
 	require.NoError(fix.t, fix.requestStart(true, topics))

@@ -134,7 +134,7 @@ func TestStopCancelsPendingRetry(t *testing.T) {
 	require.Equal(t, "STOPPED/UNKNOWN/0", lastState(w.storedStates(topic, 0)).String())
 	require.Equal(t, int32(3), w.describe(topic, 0).LastMirrorEpoch)
 	w.write(topic, "mine", end+1)
-	w.awaitRefreshes(3) // This takes longer than the retry delay.
+	w.awaitRefreshes(3) // Three metadata refreshes outlast the retry delay, so a retry that was not canceled would have run.
 	require.Equal(t, "STOPPED", w.describe(topic, 0).State)
 	require.Equal(t, end+2, w.endOffset(topic, 0))
 	w.restart()
@@ -271,7 +271,7 @@ func TestBlockedEpochBumpDelaysBatch(t *testing.T) {
 		return stub.Reply{Close: blocked.on}
 	})
 	blocked.hangAfter(0)
-	w.awaitRefreshes(1) // Let any refresh in flight finish.
+	w.awaitRefreshes(1) // Let any metadata refresh in flight finish.
 	w.updateSource(topic, 0, func(p *stub.Partition) {
 		p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: aheadEpoch, Records: []stub.Record{{Value: []byte("ahead")}}}))
 	})

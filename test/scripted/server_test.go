@@ -368,7 +368,7 @@ func TestSelfMirroringIsRejected(t *testing.T) {
 	require.ErrorIs(t, res.Err(), kerr.InvalidRequest)
 	require.Equal(t, int64(1), w.endOffset(topic, 0))
 	w.write(topic, "still ours", 1)
-	// A pattern must not start the topic either.
+	// Selecting the topic with an include pattern must not start mirroring it either.
 	res, err = w.adm.StartMirrorTopics(w.ctx, w.mirror, nil, client.StartOptions{IncludePatterns: []string{w.mirror + ".*"}})
 	require.NoError(t, err)
 	require.NoError(t, res.Err())
@@ -433,7 +433,7 @@ func TestWildcardSkipsInternalTopics(t *testing.T) {
 	require.ErrorIs(t, w.tryStart("__anything"), kerr.InvalidRequest)
 }
 
-// A second mirror cannot claim an active mirror topic, by name or by pattern.
+// A topic that one mirror is copying cannot be added to a second mirror, by name or by pattern.
 func TestSecondMirrorCannotClaimTopic(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(2) })

@@ -147,7 +147,7 @@ func TestDeleteRequiresStoppedTopics(t *testing.T) {
 		}
 		return nil
 	})
-	w.createMirror() // The name can be reused.
+	w.createMirror() // A new mirror can reuse the deleted mirror's name.
 	ps, err := e2e.Partitions(w.ctx, w.adm, w.mirror)
 	require.NoError(t, err)
 	require.Empty(t, ps)
@@ -221,7 +221,8 @@ func TestHigherBatchEpochCausesFencing(t *testing.T) {
 	})
 	w.awaitEqual(topic)
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" })
-	// The bump yields max(40 + 10, 11) + 1. Each concurrent metadata refresh can add one.
+	// The new leader epoch is max(source epoch 40 + 10, current epoch 11) + 1 = 51. Each
+	// concurrent metadata refresh can raise it by one more.
 	require.GreaterOrEqual(t, p.LeaderEpoch, int32(51))
 	require.LessOrEqual(t, p.LeaderEpoch, int32(54))
 	require.Contains(t, w.stateHistory(topic), "EPOCH_FENCING")

@@ -25,7 +25,7 @@ func corruptSource(c *stopCase) { c.appendCorruptBatch(c.name) }
 
 const (
 	stopEpoch  int32 = 3  // leader epoch of the source's records
-	aheadEpoch int32 = 40 // high enough to require an epoch bump
+	aheadEpoch int32 = 40 // a source leader epoch above the destination's, which forces the destination to bump its epoch
 	// connectionsMax is the most connections that a mirror may have to one source broker. The
 	// mirror has four clients (metadata, config and ACL sync, offset sync, fetcher), and each may
 	// have a second connection while it reconnects.
@@ -44,7 +44,7 @@ type stopCase struct {
 type hangSwitch struct {
 	mu   sync.Mutex
 	on   bool
-	pass int // number of requests to let through first
+	pass int // number of requests that still get a response before requests start to hang
 }
 
 func (h *hangSwitch) hangAfter(pass int) {
@@ -102,7 +102,8 @@ type stopState struct {
 	name string
 	// state is the partition state in which the fault is injected.
 	state string
-	// permanent runs the case on the node whose first failure exhausts the retries.
+	// permanent selects a node with mirror.failed.retry.max.attempts=1, so that a FAILED partition
+	// is not retried.
 	permanent bool
 	// reach, if set, moves a caught-up MIRRORING partition into the state under test.
 	reach func(c *stopCase)
@@ -119,7 +120,7 @@ func (s stopState) statesBeforeStopping() []string {
 		return []string{"PAUSING", "PAUSED"}
 	case s.state == "STOPPED":
 		return []string{"MIRRORING"}
-	case s.state == "LOG_TRUNCATION", s.state == "EPOCH_FENCING": // A connection reset fails the pending request.
+	case s.state == "LOG_TRUNCATION", s.state == "EPOCH_FENCING": // The partition becomes FAILED first if the fault resets its pending request to the source.
 		return []string{s.state, "FAILED"}
 	default:
 		return []string{s.state}
@@ -350,7 +351,7 @@ func (c *stopCase) checkStopUnderFault(f sourceFault, s stopState) {
 	if s.concurrent {
 		times = 4
 	}
-	if s.name == "MIRRORING" { // Test the command-line tools once per fault.
+	if s.name == "MIRRORING" { // Run the command-line tools for only one of the states, so that they run once per fault.
 		c.checkTools()
 	}
 	c.stopAndWrite(times, func(p client.DescribedPartition) {

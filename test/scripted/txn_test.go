@@ -25,7 +25,7 @@ func idempotentBatch(base, pid int64, seq int32, value string) []byte {
 func TestReusedProducerIDWritesAfterFailover(t *testing.T) {
 	for _, row := range []struct {
 		name string
-		prep func(w *fixture, topic string) // runs between mirroring and the writes
+		prep func(w *fixture, topic string) // stops the mirrored topic before the test writes to it
 	}{
 		{"plain", func(w *fixture, topic string) { w.stop(topic) }},
 		{"killed between stop and produce", func(w *fixture, topic string) {

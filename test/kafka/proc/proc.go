@@ -18,9 +18,9 @@ import (
 
 // Spec describes a process to start.
 type Spec struct {
-	Name string   // shown in errors
+	Name string   // name of the process in error messages
 	Path string   // program, looked up in PATH if it has no slash
-	Args []string // excludes the program name
+	Args []string // command-line arguments, without the program name
 	Env  []string // KEY=VALUE, added to the environment of the test process
 	Dir  string   // working directory; defaults to the current one
 	Log  string   // file that stdout and stderr are appended to; required
@@ -31,7 +31,7 @@ type Process struct {
 	spec Spec
 	cmd  *exec.Cmd
 	done chan struct{} // closed when the process has exited
-	err  error         // valid once done is closed
+	err  error         // the process's exit error; read it only after done is closed
 
 	stop sync.Mutex // serializes calls to Stop
 }

@@ -38,7 +38,7 @@ type Faulty struct {
 	mu      sync.Mutex
 	target  string
 	fault   Fault
-	changed chan struct{} // closed and replaced when the fault changes
+	changed chan struct{} // closed and replaced when the fault changes, to wake stalled connections
 }
 
 // NewFaulty starts a proxy from addr to target. The caller must close it.

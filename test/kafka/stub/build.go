@@ -9,7 +9,7 @@ import (
 
 // Record is a record for [Build]. A nil Key or Value is encoded as null.
 type Record struct {
-	OffsetDelta int32 // if zero in all records, they are numbered consecutively
+	OffsetDelta int32 // offset relative to the batch; if it is zero in all records, Build numbers them consecutively
 	Key, Value  []byte
 	Headers     []Header
 }

@@ -18,7 +18,7 @@ import (
 
 // Options configures [Start].
 type Options struct {
-	Brokers   int    // defaults to 1; broker ids start at 0
+	Brokers   int    // number of brokers, whose ids start at 0; defaults to 1
 	ClusterID string // default "stub-cluster"
 	Host      string // listen address; defaults to 127.0.0.1
 	// TLS, if set, enables TLS on all listeners.
@@ -33,13 +33,13 @@ type Cluster struct {
 	mu        sync.Mutex
 	state     State
 	brokers   []*Broker
-	changed   chan struct{} // closed and replaced by every Update
-	requested chan struct{} // closed and replaced by every request
+	changed   chan struct{} // closed and replaced by every Update, to wake pending fetches and Wait
+	requested chan struct{} // closed and replaced whenever a request arrives, to wake Wait
 	seen      []Seen
 	handlers  map[int16][]handler
 	edits     map[int16][]func(*Request, kmsg.Response)
 	closed    bool
-	dropped   int // connections closed for an unknown key or version
+	dropped   int // number of connections closed because of an unsupported API key or version
 }
 
 // Request is a decoded request that a broker received.
@@ -218,7 +218,7 @@ type Broker struct {
 	mu         sync.Mutex
 	listener   net.Listener
 	address    string
-	advertised string // overrides address in metadata if set
+	advertised string // if set, Metadata responses report this address instead of the real one
 	blackHole  bool
 	conns      map[net.Conn]struct{}
 	sessions   map[int32]*fetchSession
