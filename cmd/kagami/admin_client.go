@@ -22,9 +22,9 @@ import (
 type adminOptions struct {
 	address     string // [http://|https://]host:port
 	credentials string // file with user:password
-	ca          string // PEM file
+	ca          string // PEM file with the CA that signed the server's certificate
 	certificate string // PEM file with the client certificate
-	key         string // PEM file; empty if the certificate file includes the key
+	key         string // PEM file with the client's private key; empty if the certificate file includes it
 	keyPassword string // file with the key's password
 }
 

@@ -42,7 +42,7 @@ func auditRows(t *testing.T, more ...string) ([]auditRow, error) {
 	at := fmt.Sprint(time.Now().UnixMilli())
 	code, out, errs := runKagami(t, append([]string{"audit", "--mirror", "m", "--at", at, "--json"}, more...)...)
 	if code != exitOK {
-		return nil, fmt.Errorf("exit code %d: %s", code, errs) // for example, no state has been written yet
+		return nil, fmt.Errorf("exit code %d: %s", code, errs) // the caller retries, because the audit fails until a state has been written
 	}
 	var rows []auditRow
 	for dec := json.NewDecoder(strings.NewReader(out)); dec.More(); {
@@ -147,7 +147,7 @@ func requireAuditMatchesLiveState(t *testing.T, p *nodetest.Pair, adm *client.Cl
 func requireSameAuditFromFilesAndCluster(t *testing.T, p *nodetest.Pair) {
 	t.Helper()
 	for _, more := range [][]string{nil, {"--json"}, {"--at", fmt.Sprint(time.Now().UnixMilli())}} {
-		nodetest.Await(t, fmt.Sprintf("the same output %v", more), func() error { // the state may change between the two runs
+		nodetest.Await(t, fmt.Sprintf("the same output %v", more), func() error { // retry, because the state may change between the two audits
 			args := append([]string{"audit", "--mirror", "m"}, more...)
 			code1, files, notes1 := runKagami(t, append(args, "--data", p.Dst.Config.DataDir)...)
 			code2, protocol, notes2 := runKagami(t, append(args, "--bootstrap-server", p.Dst.Kafka())...)
@@ -184,14 +184,14 @@ func TestAuditMatchesLiveState(t *testing.T) {
 	changeTopics(t, adm.PauseMirrorTopics, "t")
 	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
 	paused := time.Now().UnixMilli()
-	for time.Now().UnixMilli() == paused { // the resume must get a later timestamp
+	for time.Now().UnixMilli() == paused { // wait for the next millisecond, so that the resume is timestamped after paused
 		runtime.Gosched()
 	}
 	changeTopics(t, adm.ResumeMirrorTopics, "t")
 	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
 	addr := p.Src.Kafka()
 	nodetest.Stop(t, p.Src)
-	other := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+addr) // a different cluster ID fails the partitions
+	other := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+addr) // another cluster at the source's address makes the partitions fail
 	requireAuditMatchesLiveState(t, p, adm, "FAILED", "FAILED", "FAILED")
 	nodetest.Stop(t, other)
 	nodetest.StopTopics(t, adm, "t")
@@ -319,7 +319,7 @@ func TestAuditShowsTruncations(t *testing.T) {
 	p := nodetest.StartPair(t)
 	nodetest.StopTopics(t, p.Mirrors, "t")
 	requireAuditMatchesLiveState(t, p, p.Mirrors, "MIRRORING", "STOPPED", "STOPPED")
-	nodetest.Produce(t, p.SrcClient, "t", 7) // never mirrored
+	nodetest.Produce(t, p.SrcClient, "t", 7) // these records are not mirrored, so the failback must truncate them
 
 	back, _, _ := nodetest.Connect(t, p.Src.Kafka())
 	q := &nodetest.Pair{T: t, Src: p.Dst, Dst: p.Src}
@@ -328,7 +328,7 @@ func TestAuditShowsTruncations(t *testing.T) {
 	res, err := back.StartMirrorTopics(t.Context(), "m", []string{"t"}, client.StartOptions{})
 	require.NoError(t, errors.Join(err, res.Err()))
 	requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
-	nodetest.Await(t, "the truncation is recorded", func() error { // the logs diverge within one epoch, which only the first fetch detects
+	nodetest.Await(t, "the truncation is recorded", func() error { // poll, because a divergence within one leader epoch is only detected by the first fetch
 		rows, err := auditRows(t, "--data", p.Src.Config.DataDir)
 		if slices.ContainsFunc(rows, func(r auditRow) bool { return r.CutRecords == 7 }) {
 			return nil

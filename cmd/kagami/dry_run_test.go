@@ -101,7 +101,7 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 			t.Parallel()
 			p := nodetest.StartPair(t)
 			failOver(t, p.Mirrors)
-			nodetest.Produce(t, p.SrcClient, "t", 7) // in the last common epoch
+			nodetest.Produce(t, p.SrcClient, "t", 7) // these records are not mirrored, but belong to a leader epoch that both clusters have
 			if epochReused {
 				d, err := p.Mirrors.DescribeClusterMirrors(t.Context(), []string{"m"}, client.DescribeOptions{})
 				require.NoError(t, err)
@@ -149,7 +149,7 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 			})
 			for tp, plan := range planned {
 				if plan.records == 0 {
-					plan = truncation{} // --describe reports no truncation
+					plan = truncation{} // --describe omits the truncation fields if no records were removed
 				}
 				require.Equal(t, plan, got[tp], tp)
 			}

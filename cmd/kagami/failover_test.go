@@ -18,7 +18,7 @@ import (
 func TestStartAfterLocalWritesNeedsForce(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
-	for range 2 { // the second round must need --force again
+	for range 2 { // run twice to check that --force does not carry over to the next start
 		b.mustRunTool("--stop --topics t --wait")
 		b.produce(5)
 		require.Contains(t, b.runTool(exitFailed, "--start --topics t"), "would remove 5 record(s) from 1 partition(s)")
@@ -83,7 +83,7 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 		standby.awaitCopyOf(active)
 		require.Contains(t, active.runTool(exitFailed, "--start --topics t --force"), "mirror loop")
 		standby.mustRunTool("--stop --topics .* --wait")
-		active.produce(3) // never mirrored
+		active.produce(3) // these records are not mirrored, so the failback must truncate them
 		// Also write to partition 1. It was empty at the failover, so it has no last mirror epoch.
 		_, cl, _ := nodetest.Connect(t, active.address)
 		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: 1}).FirstErr())
@@ -149,8 +149,8 @@ func TestMirrorKeepsRecordsThatSourceLostUntilForced(t *testing.T) {
 	b.awaitCopyOf(a)
 	b.requireAudit("recover --force")
 
-	// When the source loses data again, the earlier --force no longer applies and the partition is
-	// held for an operator. A failover is still possible in that state.
+	// When the source loses data again, the earlier --force no longer applies, so the partition
+	// stays FAILED until an operator intervenes. A failover is still possible in that state.
 	a.losePartition()
 	b.awaitOutput("--describe --failed", "held (source-diverged): the source")
 	require.Contains(t, b.mustRunTool("--recover --topics t"), "held again")
@@ -164,7 +164,7 @@ func TestStartReconnectsAfterSourceRestart(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
 	b.mustRunTool("--stop --topics t --wait")
-	b.mustRunTool("--start --topics t --dry-run") // leaves an idle fetch connection
+	b.mustRunTool("--start --topics t --dry-run") // the dry run leaves an idle connection, which the source's restart breaks
 	nodetest.Stop(t, a.node)
 	a.start()
 	a.produce(1)
@@ -214,7 +214,7 @@ func TestFailbackSucceedsWhenSourceLogStartsInsideBatch(t *testing.T) {
 	a, b := mirroredSites(t)
 	b.mustRunTool("--stop --topics t --wait")
 	a.produce(2)
-	require.NoError(t, b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "t"}).FirstErr()) // offsets 21 and 22
+	require.NoError(t, b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "t"}).FirstErr()) // write one batch with offsets 21 and 22, so that the log can start inside it
 	b.deleteRecordsBelow(22)
 	a.createMirrorOf(b)
 	a.mustRunTool("--start --topics t")

@@ -102,7 +102,7 @@ func exitCode(command string, err error, stderr io.Writer) int {
 		return exitOK
 	case errors.Is(err, verify.ErrDifferent):
 		return exitDifferent
-	case errors.Is(err, errUsage): // already printed
+	case errors.Is(err, errUsage): // the subcommand has already printed the error and its usage
 	default:
 		printf(stderr, "kagami %s: %v\n", command, err)
 	}

@@ -202,7 +202,7 @@ func (s *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 			y.setRetention(longRetention)
 		}
 		if s.site.node.Store.Image().Topic(y.name).Configs[config.MirrorConfigsPending] == "true" {
-			y.setConfig(messages.ResourceTopic, y.name, config.MirrorConfigsPending, "false") // resumes retention
+			y.setConfig(messages.ResourceTopic, y.name, config.MirrorConfigsPending, "false") // this config suspends retention until it is cleared
 		}
 		y.checkRecords()
 		y.role, y.paused, y.mayExpire, y.stoppedAt = roleWritable, false, false, s.nextSerial()
@@ -295,7 +295,7 @@ func (s *siteTopic) awaitMetadata() {
 }
 
 func (s *siteTopic) createTopic() {
-	settings := map[string]*string{"segment.bytes": new("250")} // two or three batches
+	settings := map[string]*string{"segment.bytes": new("250")} // roll a segment every two or three batches
 	if s.name == compactedTopic {
 		settings["cleanup.policy"], settings["min.cleanable.dirty.ratio"] = new("compact"), new("0.01")
 	}
@@ -454,8 +454,8 @@ func (s *siteTopic) restart(whileDown func()) {
 	s.site.start()
 }
 
-// loseRecords restarts the site without a partition's directory or newest segments.
-// Producers may then reuse the offsets before the mirror reconnects.
+// loseRecords simulates data loss by restarting the cluster without a partition's directory or
+// newest segments. Producers may then reuse the offsets before the mirror reconnects.
 func (s *siteTopic) loseRecords() {
 	p := s.rand.Int32N(randomPartitions)
 	s.restart(func() {

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	randomSeeds      = 8 // default for KAGAMI_RANDOM_SEEDS
+	randomSeeds      = 8 // number of seeds to run unless KAGAMI_RANDOM_SEEDS is set
 	randomSteps      = 120
 	randomPartitions = 2
 	compactedTopic   = "state"
@@ -54,7 +54,7 @@ type randomRun struct {
 	rand        *rand.Rand
 	step        int
 	trace       []string
-	topics      []*siteTopic       // the topics of both sites
+	topics      []*siteTopic       // the topics of both clusters
 	serial      int                // counter that makes record values and transactional IDs unique, and orders stops
 	compactable map[string]bool    // values of records that compaction may remove even without a later record of the same key
 	produced    map[int64][]string // values of transactional records, by producer id
@@ -67,11 +67,11 @@ type randomSite struct {
 	name         string
 	peer         *randomSite
 	topics       []*siteTopic
-	sourceConfig string // --mirror-config file for mirroring from this site
+	sourceConfig string // --mirror-config file with which the other cluster connects to this one
 
 	hasMirror bool
-	disabled  bool // mirror.version=0
-	denies    bool // an ACL denies something to the peer's mirror
+	disabled  bool // set while mirroring is turned off with mirror.version=0
+	denies    bool // set while an ACL on this cluster restricts the user of the other cluster's mirror
 }
 
 // newRandomSite starts one cluster of a run. The other cluster's mirror connects to it as user
@@ -85,7 +85,7 @@ func newRandomSite(t *testing.T, name string) *randomSite {
 		"sasl.enabled.mechanisms=PLAIN", "listener.name.sasl_plaintext.plain.sasl.jaas.config=" + nodetest.PlainUsers,
 		"mirror.failed.retry.initial.backoff.ms=20", "mirror.failed.retry.max.backoff.ms=200", "mirror.failed.retry.max.attempts=0",
 		"mirror.fetch.backoff.ms=50", "replica.fetch.wait.max.ms=100", "transaction.state.log.num.partitions=1",
-		"log.cleaner.backoff.ms=100", "log.retention.check.interval.ms=86400000", // the test runs retention after every command
+		"log.cleaner.backoff.ms=100", "log.retention.check.interval.ms=86400000", // avoid background retention; the test triggers it after every command
 	}
 	s.sourceConfig = nodetest.WriteFile(t, filepath.Join(t.TempDir(), name), "bootstrap.servers="+sasl+`
 security.protocol=SASL_PLAINTEXT
@@ -97,7 +97,8 @@ mirror.acl.include=
 	return s
 }
 
-// canMirror reports whether neither ACLs nor mirror.version hinder this site's mirror.
+// canMirror reports whether this cluster can mirror from the other one: both have mirroring
+// enabled, and no ACL restricts the mirror's user.
 func (s *randomSite) canMirror() bool { return !s.disabled && !s.peer.disabled && !s.peer.denies }
 
 func (r *randomRun) run() {
@@ -119,7 +120,7 @@ func (r *randomRun) run() {
 		a.node.Replicas.RetainNow(r.t.Context())
 		b.node.Replicas.RetainNow(r.t.Context())
 		r.checkInvariants()
-		if r.chance(60) { // in the other cases, the next command runs while partitions are still changing state
+		if r.chance(60) { // do not always wait, so that some commands run while partitions are changing state
 			r.awaitConvergence()
 		}
 	}

@@ -51,8 +51,8 @@ type siteTopic struct {
 type topicModel struct {
 	role        topicRole
 	paused      bool
-	stoppedAt   int  // serial number of the last stop
-	mayExpire   bool // a short retention may have been copied from the source
+	stoppedAt   int  // value of randomRun.serial at the last stop; shows which cluster failed over last
+	mayExpire   bool // records may expire, because the mirror may have copied retention.ms=1 from the source
 	quarantined []loggedRecord
 	partitions  [randomPartitions]partitionModel
 	transaction *kgo.Client // producer with an open transaction
@@ -62,8 +62,8 @@ type partitionModel struct {
 	log logContents // contents at the last read, plus the records acknowledged since
 
 	// The following fields are reset whenever the mirror partition is found to equal its source.
-	mayTruncate   bool  // --force or a failback was accepted
-	deletedBelow  int64 // highest log start of the source
+	mayTruncate   bool  // the log may be truncated, because a --force request or a failback was accepted
+	deletedBelow  int64 // the source has deleted the records below this offset, so the mirror may too
 	sourceDamaged bool  // the source lost records, was deleted, or is itself a mirror topic
 	held          bool
 }
@@ -224,7 +224,7 @@ func (s *siteTopic) checkQuarantine() {
 }
 
 // awaitConvergence waits until every partition that is able to mirror either equals its source or
-// is held for an operator.
+// has halted to wait for an operator's decision.
 func (r *randomRun) awaitConvergence() {
 	for _, x := range r.topics {
 		if !x.shouldBeMirroring() || x.peer.isMirrorTopic() {
@@ -267,7 +267,7 @@ func (s *siteTopic) checkConverged(p int32) (messages.Hold, error) {
 		return "", err
 	case status.State == "STOPPED" && s.acceptsWrites(p):
 		s.checkAccess()
-	case status.Hold == messages.HoldLocalRecords: // the source may have changed after the start request was accepted
+	case status.Hold == messages.HoldLocalRecords: // halting to keep local records is always allowed, as the source may have changed since --start
 		return status.Hold, nil
 	case status.Hold != "" && s.partitions[p].sourceDamaged:
 		return status.Hold, nil

@@ -48,7 +48,7 @@ func TestMirrorAndVerifyWithMinimumACLs(t *testing.T) {
 	nodetest.StartTopics(t, adm, src, "m", "t")
 	p := &nodetest.Pair{T: t, Src: src, Dst: dst, SrcClient: admin, DstClient: dstCl, Mirrors: adm}
 	p.AwaitCaughtUp("t")
-	for until := time.Now().Add(3 * time.Second); time.Now().Before(until); { // long enough for three SASL sessions to expire
+	for until := time.Now().Add(3 * time.Second); time.Now().Before(until); { // keep producing until three SASL sessions have expired
 		nodetest.Produce(t, admin, "t", 1)
 		p.AwaitCaughtUp("t")
 	}

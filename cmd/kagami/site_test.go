@@ -25,7 +25,7 @@ type site struct {
 	node    *nodetest.Node
 	dir     string
 	address string
-	options []string // further node settings
+	options []string // node configs (key=value) that override the test defaults
 	mirrors *client.Client
 	cl      *kgo.Client
 	adm     *kadm.Client

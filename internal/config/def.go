@@ -103,7 +103,7 @@ type Def struct {
 // Synonym names a node config that supplies the value of an unset topic or group config.
 type Synonym struct {
 	Name   string
-	Factor int64 // multiplies the node's value, such as 3600000 for hours to ms; 0 means 1
+	Factor int64 // converts the node config's unit, such as 3600000 for hours to ms; 0 means no conversion
 }
 
 // Sensitive reports whether the value must never be shown or logged.
@@ -184,7 +184,7 @@ func (d *Def) typeProblem(value string) string {
 type Set struct {
 	kind  string
 	defs  map[string]*Def
-	names []string // sorted
+	names []string // the keys of defs, sorted
 	// crossCheck validates constraints that involve several keys. It may be nil.
 	crossCheck func(v Values) []error
 }

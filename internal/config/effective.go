@@ -97,7 +97,7 @@ func (s *Set) Candidates(name string, resourceLayers, nodeLayers []Layer) []Cand
 	}
 	written := d.Default
 	if scaled {
-		if written = nil; ofNode { // Kafka lists a default in hours only if the node sets one of the synonyms
+		if written = nil; ofNode { // Kafka lists the default of a key like log.retention.hours only if the node sets a synonym
 			written = Broker().defs[last].Default
 		}
 	}

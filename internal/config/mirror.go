@@ -20,8 +20,9 @@ const (
 	MirrorTopicPropertiesExclude = "mirror.topic.properties.exclude"
 	MirrorLogStartFollow         = "mirror.log.start.follow"
 
-	// MirrorSourceClusterID pins the mirror to the first source cluster that responded. The
-	// controller clears it when a connection setting changes.
+	// MirrorSourceClusterID records the ID of the first source cluster that responded, so that the
+	// mirror can reject a different cluster at the same address. The controller clears it when a
+	// connection setting changes.
 	MirrorSourceClusterID = "mirror.source.cluster.id"
 )
 

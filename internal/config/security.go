@@ -127,7 +127,7 @@ func principalList() check {
 			if kind, name, ok := strings.Cut(p, ":"); !ok || kind == "" || name == "" {
 				return fmt.Sprintf("has %q, want User:name", p)
 			}
-			if strings.Contains(p, ",User:") { // other commas may be part of a distinguished name
+			if strings.Contains(p, ",User:") { // detect users separated by commas, but allow commas within a distinguished name
 				return fmt.Sprintf("has %q: separate users by semicolons", p)
 			}
 		}

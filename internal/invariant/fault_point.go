@@ -30,8 +30,8 @@ type pointTable struct {
 	killPoint  string   // fault point that kills the process, if any
 	killVisit  int      // which visit of killPoint kills the process, counting from 1
 	visitsFile string   // file that records every visit, if any
-	hold       []string // points ("name" or "name:n") that block on fifo
-	fifo       string   // path of a named pipe, if any
+	hold       []string // fault points ("name" or "name:n") at which execution pauses until the test closes fifo
+	fifo       string   // named pipe that a test opens and closes to resume a paused fault point
 
 	mu      sync.Mutex
 	reached map[string]int
@@ -111,5 +111,5 @@ func killProcess() {
 	if err := syscall.Kill(os.Getpid(), syscall.SIGKILL); err != nil {
 		panic(fmt.Sprintf("kill process at a fault point: %v", err))
 	}
-	select {} // wait for the signal
+	select {} // block until SIGKILL arrives, so that no code after the fault point runs
 }

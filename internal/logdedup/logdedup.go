@@ -29,7 +29,7 @@ const (
 // Core is a [zapcore.Core] that suppresses repeats. It is safe for concurrent use.
 type Core struct {
 	zapcore.Core
-	context []zap.Field // added by With
+	context []zap.Field // fields added through With, which also count when deciding whether an entry is a repeat
 	table   *causeTable
 }
 
@@ -39,7 +39,7 @@ type causeTable struct {
 	clock clock.Clock
 
 	mu     sync.Mutex
-	causes map[string]*cause // nil after Close
+	causes map[string]*cause // recently logged entries by causeKey; nil after Close
 }
 
 // cause counts the suppressed repeats of one log entry and keeps the latest of them.
@@ -72,7 +72,7 @@ func (c *Core) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.Ch
 // Write implements [zapcore.Core].
 func (c *Core) Write(e zapcore.Entry, fields []zap.Field) error {
 	key, t := causeKey(e, slices.Concat(c.context, fields)), c.table
-	frozen := make([]zap.Field, 0, len(fields)) // the caller may change what fields point to
+	frozen := make([]zap.Field, 0, len(fields)) // copy the values, because the caller may change them before a repeat is logged
 	for _, f := range fields {
 		if f.Interface != nil {
 			f = zap.Any(f.Key, valueOf(f))

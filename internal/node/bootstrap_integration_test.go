@@ -139,7 +139,7 @@ func TestJournalGainsReplicaOnNewNode(t *testing.T) {
 			return err
 		})
 	}
-	c.Stop(2) // the other two nodes now form a majority
+	c.Stop(2) // writes must still succeed, because two of the journal's three replicas remain
 	_, cl, _ = c.Connect(1)
 	nodetest.Produce(t, cl, "t", 10)
 }
@@ -205,7 +205,7 @@ func TestExpansionRebalancesLeaders(t *testing.T) {
 	nodetest.Produce(t, cl, "t", 10)
 	find := kmsg.NewPtrFindCoordinatorRequest()
 	find.CoordinatorKeys = []string{"g"}
-	_, err = find.RequestWith(t.Context(), cl) // creates __consumer_offsets
+	_, err = find.RequestWith(t.Context(), cl) // the first FindCoordinator request creates __consumer_offsets
 	require.NoError(t, err)
 	c.Stop(1)
 

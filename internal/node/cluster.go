@@ -369,7 +369,7 @@ func (n *Node) controllerPeers() *controller.Peers {
 	}
 }
 
-// mayBeController reports whether this node should claim or keep the controller role.
+// mayBeController reports whether this node is eligible to become or remain the controller.
 func (n *Node) mayBeController() bool {
 	incumbent := n.store.Image().Controller()
 	awaited := incumbent
@@ -396,7 +396,7 @@ func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
 // waitForController waits until a controller has been elected and has initialized the cluster
 // metadata.
 func (n *Node) waitForController(ctx context.Context) error {
-	n.members.SetSource(func() membership.Heartbeat { // from now on, heartbeats also report how far this node has opened its assigned replicas
+	n.members.SetSource(func() membership.Heartbeat { // heartbeats now also carry the metadata offset up to which this node has opened its replicas
 		opened := n.replicas.Opened()
 		return membership.Heartbeat{Shards: n.journal.Shards(), Extension: replica.AppendOpened(n.journal.Behind(), opened)}
 	})

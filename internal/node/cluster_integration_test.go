@@ -65,7 +65,7 @@ func TestNodeJoinsAfterJournalTrim(t *testing.T) {
 		}
 		return nil
 	})
-	c.CreateTopic(adm, "new", 64) // placement is random; with 16 partitions, node 4 leads none in 1% of runs
+	c.CreateTopic(adm, "new", 64) // leaders are placed at random, so use enough partitions for node 4 to lead one
 	nodetest.Await(t, "the new topic on node 4", func() error {
 		if c.Nodes[4].Store.Image().Topic("new") == nil {
 			return errors.New("unknown topic")
@@ -179,7 +179,7 @@ func TestRestartedNodeRecoversFromSnapshot(t *testing.T) {
 	require.NoError(t, err)
 	nodetest.Produce(t, cl, "t", 10)
 	big := *c.Nodes[1].Store.Image().Node(1)
-	for i := range 30 { // exceed half of the journal's size limit, which forces a trim
+	for i := range 30 { // write metadata until the journal is half full, which forces it to be trimmed
 		big.Rack = strings.Repeat(fmt.Sprint(i%10), 30000)
 		out := c.Nodes[1].Controller.Submit(t.Context(), messages.Requester{}, messages.RegisterNode{Node: big})
 		require.NoError(t, errors.Join(out.Err, node.ItemErrors(out.Items)))
@@ -197,8 +197,9 @@ func TestRestartedNodeRecoversFromSnapshot(t *testing.T) {
 	c.AwaitEqualReplicas("t", 1, 1, 3)
 }
 
-// A running node whose image falls behind the start of the metadata log recovers from a peer's
-// snapshot. That includes topics created, deleted or recreated in the meantime.
+// A running node applies metadata so slowly that records it still needs are deleted from the
+// metadata log. It recovers from a peer's snapshot, including topics created, deleted or recreated
+// in the meantime.
 func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, "metadata.log.max.record.bytes.between.snapshots=20000")
@@ -255,7 +256,7 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 		}
 		return nil
 	})
-	require.NoError(t, n.MetadataReplica.RaiseLogStart(t.Context(), start)) // as if the log had been copied from a peer
+	require.NoError(t, n.MetadataReplica.RaiseLogStart(t.Context(), start)) // drop records that the slow node has not applied, so that it needs a snapshot
 	release()
 	nodetest.Await(t, "the slow node's image catches up", func() error {
 		if img := n.Store.Image(); img.Offset() < c.Nodes[1].Store.Image().Offset() {

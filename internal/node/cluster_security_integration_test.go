@@ -70,7 +70,7 @@ func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 		refused = refused || e.Message == "connection between nodes refused" && strings.Contains(fmt.Sprint(e.ContextMap()["hint"]), "cluster.user, cluster.password")
 	}
 	require.True(t, refused)
-	c.Start(4) // with the correct settings
+	c.Start(4) // with the correct password and TLS settings, node 4 can join
 }
 
 // ACLs and SCRAM users created through one node apply on all nodes.
@@ -95,7 +95,7 @@ func TestACLsApplyOnAllNodes(t *testing.T) {
 			return err == nil && len(topics.Names()) == 1
 		}, nodetest.Timeout, 50*time.Millisecond, "node %d", id)
 		var brokers kadm.BrokerDetails
-		nodetest.Await(t, fmt.Sprintf("node %d lists all brokers", id), func() (err error) { // a heartbeat may be late
+		nodetest.Await(t, fmt.Sprintf("node %d lists all brokers", id), func() (err error) { // poll, because a node omits brokers whose heartbeat is late
 			if brokers, err = kadm.NewClient(at(id, nodetest.Plain("admin", "admin-4711"))).ListBrokers(t.Context()); err == nil && len(brokers) != 3 {
 				err = fmt.Errorf("brokers %v", brokers)
 			}

@@ -26,7 +26,7 @@ type Components struct {
 	Admin           *admin.Server
 }
 
-// Components returns the node's parts. They remain owned by the node.
+// Components returns the node's parts. The caller must not close them; Node.Close does that.
 func (n *Node) Components() Components {
 	return Components{
 		Store: n.store, MetadataReplica: n.metaReplica, Replicas: n.replicas, Controller: n.controller, Mirroring: n.mirroring,

@@ -34,10 +34,10 @@ var (
 type Config struct {
 	NodeID      messages.NodeID
 	DataDir     string
-	listeners   []broker.Listener   // secureListeners adds TLS and SASL at startup
+	listeners   []broker.Listener   // Kafka listeners, without the TLS and SASL settings that Start adds later
 	Advertised  []messages.Endpoint // port 0 is replaced with the port that the listener binds to
 	adminAddr   string
-	adminUser   string // empty disables basic authentication
+	adminUser   string // user name for the admin server's basic authentication; empty disables it
 	adminSecure adminSecurity
 	LogLevel    zapcore.Level
 	LogJSON     bool
@@ -45,8 +45,8 @@ type Config struct {
 	rack        string
 	unknown     []string // unrecognized keys, logged at startup
 
-	cluster            *bus.ClusterOptions // nil in a single-node cluster
-	clusterID          string              // empty unless the operator set one
+	cluster            *bus.ClusterOptions // settings for connecting to the other nodes; nil in a single-node cluster
+	clusterID          string              // value of cluster.id; empty if the operator did not set it
 	natsReplicas       int                 // replication factor of the journal on an external NATS cluster
 	checkpointInterval time.Duration
 

@@ -35,7 +35,7 @@ func TestUnprotectedListenersAreRejected(t *testing.T) {
 	clusterTLS := []string{"cluster.tls.certificate.file=c", "cluster.tls.key.file=k", "cluster.tls.ca.file=ca"}
 	clusterPassword := []string{"cluster.user=u", "cluster.password=p"}
 	for _, tc := range []struct {
-		name, listener string // listener is the setting without its host:port
+		name, listener string // listener is the start of a setting, to which the test appends host:port
 		set            [][]string
 		wantErrors     []string // substrings of the error for a non-loopback host; nil if the config is valid
 	}{

@@ -197,7 +197,7 @@ func TestNodeSurvivesNATSAuthenticationOutage(t *testing.T) {
 	s.WaitForShutdown()
 	startNATS(t, dir, address, right)
 	nodetest.Produce(t, cl, "t", 10)
-	c.Stop(1) // before the cleanup stops NATS
+	c.Stop(1) // stop the node now, because the test cleanup would stop NATS first
 }
 
 // natsJWT returns a server config in operator mode, and credentials files for a known and an
@@ -338,7 +338,7 @@ func TestNodesShutDownWhileExternalNATSIsDown(t *testing.T) {
 	}()
 	select {
 	case <-ended:
-	case <-time.After(60 * time.Second): // draining would take about 100 s per node
+	case <-time.After(60 * time.Second): // a node that waited for its NATS subscriptions to drain would take about 100 s
 		require.Fail(t, "the nodes did not shut down")
 		<-ended
 	}

@@ -33,7 +33,7 @@ func TestGCTunerRaisesGOGCOnlyWhileBusy(t *testing.T) {
 		set:  func(p int) { percents = append(percents, p) }, collect: func() { settled++; cycles++ },
 	}
 	k.tick(now)
-	cycles++ // a single collection does not count as busy
+	cycles++ // one garbage collection per tick is not enough for the tuner to raise GOGC
 	k.tick(now)
 	require.Empty(t, percents)
 	cycles += 3

@@ -123,7 +123,7 @@ func TestGroupRebalancesWhenMembersJoinDisconnectOrLeave(t *testing.T) {
 		}
 		return nil
 	})
-	dead.setOffline(false) // otherwise Close retries LeaveGroup for 30 s
+	dead.setOffline(false) // reconnect the client, or its Close would retry LeaveGroup for 30 s
 }
 
 var errNotYet = errors.New("not yet")
@@ -172,7 +172,7 @@ func TestStaticMemberRejoinsWithoutRebalance(t *testing.T) {
 	first := groupClient(t, n.Kafka(), "g", "t", kgo.InstanceID("one"))
 	require.NoError(t, first.CommitRecords(t.Context(), consume(t, first, 10)[:4]...))
 	_, before := first.GroupMetadata()
-	first.CloseAllowingRebalance() // a static member doesn't leave
+	first.CloseAllowingRebalance() // a static member stays in the group when its client closes
 	again := groupClient(t, n.Kafka(), "g", "t", kgo.InstanceID("one"))
 	require.Equal(t, int64(4), consume(t, again, 6)[0].Offset)
 	_, after := again.GroupMetadata()

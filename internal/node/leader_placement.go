@@ -17,8 +17,8 @@ import (
 
 // These limits apply to a single PlaceLeaders command.
 const (
-	placementChangesMax = 5000 // partitions changed
-	rebalanceMovesMax   = 50   // leaderships moved away from live nodes
+	placementChangesMax = 5000 // maximum number of partitions that one command changes
+	rebalanceMovesMax   = 50   // maximum number of leaderships that one command moves away from live nodes
 )
 
 func allPartitions(img *metadata.Image) iter.Seq[messages.PartitionKey] {

@@ -28,11 +28,11 @@ func TestNodesStartingOrBehindJournalCountAsLagging(t *testing.T) {
 	}{
 		{0, heartbeat(10, 10), heartbeat(10, 10), nil},
 		{0, heartbeat(10, 10), heartbeat(10, 4), []messages.NodeID{2}},
-		{900 * time.Millisecond, heartbeat(90, 90), heartbeat(10, 10), nil},                      // compared with the first sample
-		{1000 * time.Millisecond, heartbeat(100, 100), heartbeat(50, 50), nil},                   // still compared with the first sample
-		{2100 * time.Millisecond, heartbeat(200, 200), heartbeat(50, 150), []messages.NodeID{2}}, // compared with 100, 100
+		{900 * time.Millisecond, heartbeat(90, 90), heartbeat(10, 10), nil},                      // node 2 only needs to have reached (10, 10), the journal position at 0 s
+		{1000 * time.Millisecond, heartbeat(100, 100), heartbeat(50, 50), nil},                   // (100, 100) is sampled now, but node 2 has another second to reach it
+		{2100 * time.Millisecond, heartbeat(200, 200), heartbeat(50, 150), []messages.NodeID{2}}, // node 2 lags, because it has not reached (100, 100), the position at 1 s
 		{2200 * time.Millisecond, heartbeat(200, 200), heartbeat(199, 199), nil},
-		{2300 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{}, []messages.NodeID{2}}, // reports no shards yet
+		{2300 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{}, []messages.NodeID{2}}, // a node that reports no journal position counts as lagging
 		{2400 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{Starting: true, Shards: heartbeat(200, 200).Shards}, []messages.NodeID{2}},
 	} {
 		if got := e.laggingNodes(at.Add(step.after), map[messages.NodeID]membership.Heartbeat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {
@@ -73,7 +73,7 @@ func TestHeartbeatOlderThanAssignmentIsStale(t *testing.T) {
 	require.Greater(t, more, at)
 	require.Equal(t, []messages.NodeID{2}, s.staleNodes(moved, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more), 2: heartbeat(more - 1)}))
 	require.Empty(t, s.staleNodes(moved, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more + 5), 2: heartbeat(more)}))
-	led := image(part(1, 1), part(1, 1, 2), part(1, 1)) // a new partition
+	led := image(part(1, 1), part(1, 1, 2), part(1, 1)) // adding a partition changes the assignment, so both heartbeats become stale
 	require.Len(t, s.staleNodes(led, map[messages.NodeID]membership.Heartbeat{1: heartbeat(more), 2: heartbeat(more)}), 2)
 	require.False(t, replicasDiffer(image(part(1, 1, 2)), image(part(2, 2, 1))), "the same nodes in another order")
 	require.True(t, replicasDiffer(image(part(1, 1, 2)), image(part(1, 1, 3))))

@@ -224,7 +224,7 @@ type scramUsers struct {
 	log       *zap.Logger
 
 	mu          sync.Mutex
-	cachedImage *metadata.Image // the image that the cached credentials were read from
+	cachedImage *metadata.Image // the version of the metadata from which the cached credentials were read
 	cached      []messages.ScramCredential
 }
 

@@ -79,7 +79,7 @@ type aclGuard struct {
 }
 
 type keptACL struct {
-	owners []string // expected owning mirrors; nil accepts any
+	owners []string // mirrors that must be recorded as having copied the ACL; nil skips this check
 	from   int64    // first metadata offset that must contain the ACL
 }
 
@@ -223,7 +223,7 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	}
 	change("the coordinator's node stopped", coordinator, second, first)
 
-	// An ACL that matches the rules of both mirrors is owned by both.
+	// An ACL that matches the rules of both mirrors must be recorded as copied by both.
 	for id := range c.Nodes {
 		nodetest.Await(t, "owners", func() error {
 			for _, s := range c.Nodes[id].Store.Image().ACLs() {

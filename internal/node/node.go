@@ -38,18 +38,18 @@ import (
 // CloseTimeout is how long a stopping node should be given to finish requests and appends.
 const CloseTimeout = 8 * time.Second
 
-// Node is a running Kagami node. It owns all its components.
+// Node is a running Kagami node. Start creates its components, and Close stops them.
 type Node struct {
 	cfg       Config
 	log       *zap.Logger
 	level     zap.AtomicLevel
 	clock     clock.Clock
 	clusterID string
-	formed    membership.BootstrapResult // zero in a single-node cluster
+	formed    membership.BootstrapResult // which node formed the cluster, and whether it had data; zero in a single-node cluster
 
-	natsServer    *bus.Server         // nil in a single-node cluster
-	streams       *stream.Client      // nil in a single-node cluster
-	journal       *replica.Replicator // nil in a single-node cluster
+	natsServer    *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
+	streams       *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
+	journal       *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster
 	manager       *persistence.Manager
 	checkpoints   *replica.Checkpoints
 	quarantine    *quarantine.Store
@@ -237,7 +237,7 @@ func (n *Node) startReplicas(ctx context.Context) error {
 	})
 	n.onClose(func(context.Context) error { return n.replicas.Close() })
 	if n.journal != nil {
-		n.onStop(n.journal.Close) // registered last, so the journal closes before the replicas
+		n.onStop(n.journal.Close) // cleanups run in reverse order, so this stops the journal before the replicas close
 	}
 	n.onStop(n.store.Subscribe(n.replicas.Apply))
 	return nil

@@ -48,7 +48,7 @@ func TestPortInUseIsRefused(t *testing.T) {
 	require.ErrorContains(t, err, n.Kafka())
 	_, err = nodetest.TryStart(t, dir, "kagami.admin.listen="+n.Admin.Addr())
 	require.ErrorContains(t, err, n.Admin.Addr())
-	nodetest.Start(t, dir) // the failed starts released the directory
+	nodetest.Start(t, dir) // this succeeds only if the failed starts unlocked the data directory
 }
 
 func TestSuspendedReplicaIsNotCompacted(t *testing.T) {

@@ -167,7 +167,7 @@ func (q queries) listPartitions(ctx context.Context, node messages.NodeID, query
 	for {
 		var list *pb.PartitionList
 		if node == q.n.cfg.NodeID {
-			list = q.n.mirroring.PartitionList(query) // avoids encoding megabytes for a local call
+			list = q.n.mirroring.PartitionList(query) // call the local node directly, to avoid serializing a list of several megabytes
 		} else {
 			res, err := q.queryNode(ctx, node, &pb.Query{Query: &pb.Query_PartitionList{PartitionList: query}})
 			if err != nil {

@@ -64,7 +64,7 @@ func (n *Node) inSyncSnapshotter() func() func(messages.NodeID, messages.Partiti
 // replicaLag decides which nodes are in sync for a journal shard: those that have applied
 // everything that the shard contained replica.lag.time.max.ms ago.
 type replicaLag struct {
-	samples  []lagSample // oldest first; used only by the watchLag goroutine
+	samples  []lagSample // recent journal end positions, oldest first; used only by the watchLag goroutine
 	required atomic.Pointer[map[int32]uint64]
 }
 

@@ -48,7 +48,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 		for _, id := range []messages.NodeID{1, 2, 3} {
 			c.Stop(id)
 			c.Start(id)
-			for other := range c.Nodes { // authentication works on all nodes throughout
+			for other := range c.Nodes { // SCRAM authentication must work on every node after each restart
 				requireAuthentication(t, c.Nodes[other].Addr("SCRAM"), true)
 			}
 		}
@@ -74,7 +74,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 			for range filling {
 				fills++
 				alter := nodetest.AlterMirror(t, cl, "fill", map[string]*string{"ssl.truststore.location": new(fmt.Sprint("/", strings.Repeat("x", 30<<10), fills))})
-				if alter.ErrorCode != 0 { // the controller may be changing
+				if alter.ErrorCode != 0 { // retry, because a controller election may be in progress
 					return fmt.Errorf("alter the mirror: error %d", alter.ErrorCode)
 				}
 			}
@@ -90,7 +90,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 			return nil
 		})
 	}
-	roll("clear", first) // all nodes must have the key before any node encrypts with it
+	roll("clear", first) // distribute the key with encryption still off, so that every node can decrypt later
 	require.Contains(t, c.Nodes[1].Store.Image().SecretCounts(), "")
 	roll(first)
 	clean("plaintext secrets disappear", scanner, first)

@@ -46,14 +46,14 @@ func (n *Node) handOverLeadership(ctx context.Context) error {
 		img := n.store.Image()
 		left := countTransferableLeaders(img, n.cfg.NodeID, n.activeNodes(), n.inSyncSnapshotter()())
 		if len(n.activeNodes()) == 0 {
-			return nil // the whole cluster is shutting down
+			return nil // all nodes are shutting down, so none can take over
 		}
 		if left == 0 && img.Controller() != n.cfg.NodeID {
 			n.log.Info("handed over leadership to other nodes", zap.Duration("duration", n.clock.Now().Sub(began)))
 			return nil
 		}
 		waiting, stop := context.WithTimeout(ctx, handoverPollInterval)
-		_ = n.store.WaitFor(waiting, img.Offset()+1) // a timeout only leads to the next check
+		_ = n.store.WaitFor(waiting, img.Offset()+1) // wait for a metadata change, but check again after a timeout too
 		stop()
 		if ctx.Err() != nil {
 			n.log.Warn("leadership handover timed out, shutting down anyway", zap.Int("partitions_not_moved", left), zap.Duration("duration", n.clock.Now().Sub(began)))

@@ -176,7 +176,7 @@ func TestReauthenticationIsTransparent(t *testing.T) {
 	before, began := w.relay.connections(), time.Now()
 	app := func(opts ...kgo.Opt) *kgo.Client {
 		return nodetest.Dial(t, w.Src.Addr("MIRROR"), append(opts, kgo.SASL(scram.Auth{User: "app", Pass: "app-4711"}.AsSha256Mechanism()), kgo.RequestRetries(5),
-			kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) { // bypass the relay
+			kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) { // connect directly, so that the proxy counts only the mirror's connections
 				var d net.Dialer
 				return d.DialContext(ctx, network, w.Src.Addr("MIRROR"))
 			}))...)
@@ -244,12 +244,12 @@ func TestMirrorReloadsRotatedCertificates(t *testing.T) {
 	put(old, ends)
 	w.relay.closeAll()
 	require.Eventually(t, func() bool { return time.Now().After(ends) }, nodetest.Timeout, 50*time.Millisecond)
-	w.relay.closeAll() // new handshakes fail from here on
+	w.relay.closeAll() // force the mirror to reconnect, which fails now that the certificates have expired
 	nodetest.Produce(t, w.SrcClient, "t", 5)
 	before := w.relay.connections()
 	require.Eventually(t, func() bool { return w.relay.connections() > before }, nodetest.Timeout, 10*time.Millisecond, "the mirror reconnects")
 	require.EqualValues(t, 10, nodetest.EndOffset(t, kadm.NewClient(w.DstClient), "t"))
-	for range 2 { // the second rotation happens while connections are open
+	for range 2 { // rotate twice: first while the mirror cannot connect, then while it is connected
 		put(pki.NewAuthority(t), time.Now().Add(time.Hour))
 		w.AwaitCaughtUp("t")
 		w.relay.closeAll()

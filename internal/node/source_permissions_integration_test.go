@@ -21,7 +21,7 @@ import (
 // source.
 type restrictedMirror struct {
 	*nodetest.Pair
-	source *kadm.Client // authenticated as admin
+	source *kadm.Client // client of the source cluster, authenticated as a super user
 	value  int64        // incremented to make each change on the source distinct
 }
 

@@ -362,7 +362,7 @@ func TestOnlyTxnVersion2BumpsEpochPerTransaction(t *testing.T) {
 		name  string
 		level int16
 		opts  []kgo.Opt
-		epoch int16 // after four transactions
+		epoch int16 // expected producer epoch after four transactions
 	}{
 		{"newer", 2, nil, 4},
 		{"downgraded", 1, nil, 0},

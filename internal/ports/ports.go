@@ -20,7 +20,7 @@ const blockSize = 100
 // the block's first number open until it exits.
 var allocator struct {
 	sync.Mutex
-	next         int // offset from portMin
+	next         int // the next port to try is portMin+next
 	reservations []net.PacketConn
 }
 

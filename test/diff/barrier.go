@@ -30,9 +30,9 @@ var metadataWrites = []kmsg.Key{
 // acknowledges a change before the broker has applied it. Kagami needs no barrier: a node
 // applies a change before it responds, and the comparison checks that.
 type metadataBarrier struct {
-	admin  *side // a separate connection, as a super user
-	dirty  bool  // the broker may not have applied the latest change
-	marker int64 // last value written to barrierConfig
+	admin  *side // super user's connection to Kafka, used to write and read the marker config
+	dirty  bool  // set after a metadata change, until Kafka's broker is known to have applied it
+	marker int64 // last retention.ms value written to the barrier topic to detect that the broker has caught up
 }
 
 func newKafkaSide(addr, prefix string) *side {

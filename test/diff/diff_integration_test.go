@@ -54,7 +54,8 @@ func startKafkaAndKagami(t *testing.T) [2]*side {
 	return sides
 }
 
-// startKafka starts a broker with short timers for work that Kagami does immediately.
+// startKafka starts a Kafka broker. It shortens the delays for aborting timed-out transactions and
+// for appending metadata, because Kagami does both immediately.
 func startKafka(t *testing.T, settings map[string]string, listeners ...string) *kafka.Cluster {
 	t.Helper()
 	settings = maps.Clone(settings)

@@ -96,7 +96,7 @@ func (s *side) flattenList(out flatResponse, path string, v reflect.Value) {
 			items[i] = fmt.Sprint(reflect.Indirect(v.Index(i)).Interface())
 		}
 		if strings.Contains(path, "__consumer_offsets") {
-			slices.Sort(items) // the order is unspecified
+			slices.Sort(items) // the clusters may list __consumer_offsets partitions in any order
 		}
 		out[path] = "[" + strings.Join(items, " ") + "]"
 		return
@@ -331,7 +331,7 @@ func compare(kafka, kagami flatResponse) []difference {
 			gone = append(gone, path)
 		}
 		if inA != inB && (a == "no elements" || b == "no elements") {
-			continue // the elements in the other cluster's list are reported individually
+			continue // skip the empty list, because each element of the other cluster's list is reported already
 		}
 		out = append(out, difference{path: path, kafka: a, kagami: b})
 	}

@@ -21,7 +21,7 @@ const aclSetsEnv = "KAGAMI_DIFF_ACLS"
 type aclSet struct {
 	name      string
 	acls      []kmsg.CreateACLsRequestCreation
-	byDefault bool // runs when aclSetsEnv is unset
+	byDefault bool // whether this set is tested when KAGAMI_DIFF_ACLS is not set
 }
 
 // allowAll returns an ACL that allows op on all of the script's resources of one type.
@@ -89,7 +89,7 @@ func TestPartialPermissionsMatchKafka(t *testing.T) {
 			replaceACLs(t, root[n], set.acls)
 		}
 		runSteps(t, root, newestOnly(permissionFixtures()))
-		// ACLs do not affect malformed requests.
+		// Skip the malformed requests, because ACLs do not affect their outcome.
 		steps := slices.DeleteFunc(newestOnly(script()), func(st step) bool { return st.body != nil || st.kafkaSilent })
 		for n := range steps {
 			steps[n].until = nil // do not poll, because a denied request would never reach the expected state

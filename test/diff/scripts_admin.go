@@ -450,7 +450,7 @@ func deleteTopicsSteps() []step {
 			return r
 		}}
 	}
-	made := func(s *side, v int16) string { return s.versionedName("made", max(v, 2)) } // CreateTopics starts at v2, so v1 deletes the v2 topic
+	made := func(s *side, v int16) string { return s.versionedName("made", max(v, 2)) } // the script creates one topic per CreateTopics version from v2, so DeleteTopics v1 uses the v2 topic
 	plain := func(n string) func(*side, int16) string {
 		return func(s *side, _ int16) string { return s.scopedName(n) }
 	}

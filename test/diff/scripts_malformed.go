@@ -23,7 +23,7 @@ func malformedSteps() []step {
 		}
 		add("nothing", func(int16) []byte { return []byte{} })
 		add("one byte", func(int16) []byte { return []byte{0xff} })
-		add("oversized array length", func(int16) []byte { // array lengths beyond the body, as int32 and as varint
+		add("oversized array length", func(int16) []byte { // the body declares more array elements than it holds, in both int32 and varint encoding
 			b := kbin.AppendInt32(nil, 1<<30)
 			for range 8 {
 				b = append(b, 0xff, 0xff, 0xff, 0xff, 0x07)

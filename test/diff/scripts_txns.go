@@ -436,7 +436,7 @@ func (c txnClient) endSteps() []step {
 		}
 		return st
 	}
-	before := int16(0) // added to the producer's epoch when EndTxn is repeated, to undo the epoch bump of EndTxn v5
+	before := int16(0) // epoch delta for retrying EndTxn with the original epoch, since EndTxn v5 bumps it
 	if c.implicitAdd {
 		before = -1
 	}

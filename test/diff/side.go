@@ -23,8 +23,8 @@ const responseTimeout = 15 * time.Second
 type side struct {
 	name, addr string
 	saslToken  string           // SASL PLAIN token; empty on a listener without SASL
-	prefix     string           // prepended to resource names; equal on both sides
-	barrier    *metadataBarrier // nil for Kagami
+	prefix     string           // prepended to topic, group and transaction names; the same for Kafka and Kagami
+	barrier    *metadataBarrier // waits for Kafka's broker to apply metadata changes; nil for Kagami, which needs no wait
 	timeout    time.Duration
 	nc         net.Conn
 	seq        int32

@@ -15,7 +15,7 @@ import (
 
 // Options configures [Run].
 type Options struct {
-	Mirror string // required
+	Mirror string // name of the mirror to audit; required
 
 	// Exactly one of Data and Bootstrap must be set. Data is the log.dirs of a node, which may be
 	// running. Bootstrap is the address of a running cluster.
@@ -39,8 +39,8 @@ func (e UsageError) Error() string { return string(e) }
 
 // These intervals pace the reads of "kagami audit --follow".
 const (
-	pollInterval  = 250 * time.Millisecond // between reads of a data directory
-	retryInterval = time.Second            // after a failed request to the cluster
+	pollInterval  = 250 * time.Millisecond // wait between two reads of a data directory
+	retryInterval = time.Second            // wait before retrying a failed request to the cluster
 )
 
 // Run prints a mirror's history or, if At is set, its state at that time. With Follow, it returns
@@ -127,7 +127,7 @@ func (o Options) printNewEvents(ctx context.Context, h *history, p printer) erro
 	for ctx.Err() == nil {
 		pause := pollInterval
 		if o.Data == "" {
-			pause = 0 // Fetch requests already long-poll.
+			pause = 0 // Reading from a cluster needs no pause, because its Fetch requests long-poll.
 		}
 		err := h.emitUnreadEvents(ctx, p.printEvent)
 		switch {

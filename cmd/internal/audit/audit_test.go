@@ -228,7 +228,7 @@ func TestLogCorruptionIsReported(t *testing.T) {
 		baseline, _, err := runAudit(t, f.dir, Options{})
 		require.NoError(t, err)
 		bad := batch.Single(f.millis, stateKey("m"), []byte("x"))
-		bad[len(bad)-1]++ // The length is right, but the CRC is not.
+		bad[len(bad)-1]++ // Change the last byte, so that the batch is complete but fails its CRC check.
 		f.appendBytes(stateDir, bad)
 		out, notes, err := runAudit(t, f.dir, Options{})
 		require.NoError(t, err)

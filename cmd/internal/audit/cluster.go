@@ -25,7 +25,7 @@ const connectTimeout = 15 * time.Second
 type liveStateLog struct {
 	client *kgo.Client
 	mirror string
-	log    *kafkacli.StateLog // nil if the leader must be looked up again
+	log    *kafkacli.StateLog // nil after a failed fetch, so that the next read looks up the partition leader again
 	next   int64
 }
 
@@ -156,7 +156,7 @@ func (l *liveStateLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 			before := l.next
 			fetched, err := l.log.Fetch(ctx, l.next)
 			if err != nil {
-				l.log = nil // The leader may have changed.
+				l.log = nil // Look up the partition leader again on the next read, in case it has changed.
 				yield(nil, err)
 				return
 			}

@@ -23,7 +23,7 @@ type segmentReader struct {
 	dir  string
 	next int64 // first unread offset
 
-	path     string // the next read resumes in this segment, at pos
+	path     string // segment file in which the next read resumes, at byte position pos
 	pos      int64
 	tailNote string // describes unreadable bytes at the end of the log, if any
 }

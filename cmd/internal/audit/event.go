@@ -14,8 +14,8 @@ type Kind string
 // rest from the metadata log.
 const (
 	KindTransition       Kind = "transition"     // a partition changed state, or failed again
-	KindNote             Kind = "note"           // same state with new details, such as a truncation
-	KindLastEpoch        Kind = "last-epoch"     // a stop recorded the last mirror epoch
+	KindNote             Kind = "note"           // a partition kept its state but recorded new details, such as a truncation
+	KindLastEpoch        Kind = "last-epoch"     // a failover recorded the last leader epoch mirrored from the source
 	KindLastEpochDeleted Kind = "no-last-epoch"  // the last mirror epoch was deleted with its topic
 	KindTombstone        Kind = "forgotten"      // a tombstone deleted the mirror's states or epochs
 	KindDamaged          Kind = "damaged"        // a record cannot be decoded
@@ -26,7 +26,7 @@ const (
 	KindPause            Kind = "pause"          // a topic's mirroring was paused
 	KindResume           Kind = "resume"         // a topic's mirroring was resumed
 	KindStop             Kind = "stop"           // a topic's mirroring was stopped (failover)
-	KindLeft             Kind = "left"           // a topic left the mirror
+	KindLeft             Kind = "left"           // a topic no longer belongs to the mirror
 	KindTopicDeleted     Kind = "topic-deleted"  // a topic was deleted
 	KindTopicConfigs     Kind = "topic-configs"  // a topic's configs were altered
 	KindPartitionsAdded  Kind = "partitions"     // partitions were added to a topic
@@ -49,8 +49,8 @@ const timeFormat = "2006-01-02T15:04:05.000Z"
 type Event struct {
 	Millis int64 // record timestamp in Unix milliseconds
 	Kind   Kind
-	Log    string // LogStates or LogMetadata
-	Offset int64  // offset of the record in that log
+	Log    string // the log that the event came from: LogStates or LogMetadata
+	Offset int64  // offset of the event's record in the log that Log names
 
 	Mirror    string
 	Topic     string // empty for events about the mirror itself
@@ -59,31 +59,31 @@ type Event struct {
 	From, To        string // old and new state, or old and new leader
 	Cause           string
 	By              messages.Requester  // who wrote the record
-	For             *messages.Requester // whose request caused the transition, if known
-	Attempt         int16               // number of consecutive failures
-	LastMirrorEpoch int32               // NoEpoch unless Kind is KindLastEpoch
-	LeaderEpoch     int32               // NoEpoch if unknown
+	For             *messages.Requester // sender of the admin request that caused the transition; nil if unknown
+	Attempt         int16               // how many times in a row the partition has failed
+	LastMirrorEpoch int32               // last leader epoch mirrored from the source; NoEpoch unless Kind is KindLastEpoch
+	LeaderEpoch     int32               // the partition's leader epoch, or NoEpoch if unknown
 	Truncation      *Truncation
 	Gap             *Gap
 	Stop            *messages.StopRecord
 	Error           string
-	Configs         map[string]string // new values, with secrets hidden
-	Detail          string            // free-form text
+	Configs         map[string]string // new values of the changed configs, with secrets hidden
+	Detail          string
 }
 
 // Truncation describes the records that were removed from the end of a log.
 type Truncation struct {
-	Records      int64 `json:"records"` // removed by this truncation
+	Records      int64 `json:"records"` // number of records that this truncation removed
 	Bytes        int64 `json:"bytes"`
 	From         int64 `json:"from"` // the removed range is [From, To)
 	To           int64 `json:"to"`
-	TotalRecords int64 `json:"totalRecords"` // removed by all of the partition's truncations
+	TotalRecords int64 `json:"totalRecords"` // number of records removed by all of the partition's truncations so far
 	TotalBytes   int64 `json:"totalBytes"`
 }
 
 // Gap is a range of offsets that the source deleted before they were mirrored.
 type Gap struct {
-	From int64  `json:"from"` // the range is [From, To)
+	From int64  `json:"from"` // the missing offsets are [From, To)
 	To   int64  `json:"to"`
 	Time string `json:"time,omitempty"` // when the gap was detected
 }

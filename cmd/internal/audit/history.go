@@ -23,18 +23,18 @@ var (
 
 // eventReader converts the batches of one log to events. All times are Unix milliseconds.
 type eventReader struct {
-	batches func(ctx context.Context) iter.Seq2[[]byte, error] // nil if the log is not available
+	batches func(ctx context.Context) iter.Seq2[[]byte, error] // yields the log's unread batches; nil if the log is not available
 	apply   func(b []byte) ([]Event, error)
-	next    int64 // next expected offset
+	next    int64 // offset at which the next batch should begin; a gap reveals compaction
 	base    int64 // first offset that no snapshot has replaced
 
-	freezeAt int64  // time requested with --at, or 0
-	freeze   func() // saves the replayed state; called before the first batch after freezeAt
+	freezeAt int64  // time whose state the user requested with --at, or 0 for the latest state
+	freeze   func() // saves the state replayed so far as the result of --at, once a batch is newer than freezeAt
 
 	order          int64 // highest timestamp so far; keeps events ordered if a clock went back
 	first          int64 // timestamp of the first batch, or 0
-	compactedUntil int64 // timestamp of the first batch after the last offsets that compaction removed, or 0
-	frozen         bool  // freeze has been called
+	compactedUntil int64 // time before which compaction has removed records, or 0 if none are missing
+	frozen         bool  // set once the state for --at has been saved, so that it is saved only once
 }
 
 // orderedEvent is an event with the sort key that is used to merge the two logs.
@@ -77,7 +77,7 @@ func (r *eventReader) replayBatch(b []byte) ([]Event, error) {
 		r.first = r.order
 	}
 	if h.BaseOffset > r.next {
-		r.compactedUntil = r.order // Compaction removed the preceding records.
+		r.compactedUntil = r.order // A gap in the offsets means that compaction removed records before this batch.
 	}
 	r.next = h.LastOffset() + 1
 	if r.freezeAt != 0 && r.order > r.freezeAt && !r.frozen {
@@ -95,11 +95,11 @@ type history struct {
 	states      *eventReader
 	requests    *metadataReplay  // nil if the metadata log is not readable
 	metadataErr error            // why the metadata log is not readable
-	readers     []*segmentReader // readers of a data directory; notes reports their incomplete last batches
+	readers     []*segmentReader // kept to warn about logs that end in a partial batch; empty when reading from a cluster
 	metadata    *eventReader
 	known       []string // mirrors that the running cluster lists
 
-	requesters map[string]messages.Requester // who last set each topic's desired state
+	requesters map[string]messages.Requester // sender of each topic's latest start, pause, resume or stop request
 	first      int64                         // time of the first event in Unix ms, or 0
 }
 
@@ -109,7 +109,8 @@ func newHistory(mirror string) *history {
 	return h
 }
 
-// addMetadataLog attaches the metadata log. batches must yield the batches that follow base.
+// addMetadataLog makes the history include the metadata log. base is the metadata snapshot at
+// which the replay starts, and batches must yield the batches after it.
 func (h *history) addMetadataLog(base *metadata.Image, batches func(context.Context) iter.Seq2[[]byte, error]) {
 	h.requests = newMetadataReplay(h.mirror, base)
 	next := base.Offset() + 1
@@ -226,13 +227,13 @@ type Row struct {
 	Partition int32
 	messages.PartitionState
 	Since   int64            // when the partition entered its state, in Unix ms; 0 if unknown
-	Desired messages.Desired // DesiredNone if unknown
+	Desired messages.Desired // the state that the operator requested for the topic; DesiredNone if unknown
 }
 
 // stateAt reads both logs and returns the partition states at the given time. It fails with
 // [ErrNoSuchTime] or [ErrUnknownMirror] if they cannot be determined.
 func (h *history) stateAt(ctx context.Context, millis int64) ([]Row, error) {
-	freezeAt := max(1, millis) // A freezeAt of 0 would select the latest state instead.
+	freezeAt := max(1, millis) // Avoid 0, which the readers take to mean that no time was requested.
 	h.states.freezeAt, h.metadata.freezeAt = freezeAt, freezeAt
 	if err := h.emitUnreadEvents(ctx, func(Event) error { return nil }); err != nil {
 		return nil, err

@@ -34,8 +34,8 @@ func displayValue(set *config.Set, name string, value *string) string {
 type metadataReplay struct {
 	mirror      string
 	image       *metadata.Image
-	seenMirrors map[string]struct{} // names of all mirrors seen
-	frozen      *metadata.Image     // the image at the time given by Options.At
+	seenMirrors map[string]struct{} // names of all mirrors that appear in the metadata replayed so far
+	frozen      *metadata.Image     // the cluster metadata at the time given with --at; nil until the replay passes that time
 }
 
 func newMetadataReplay(mirror string, base *metadata.Image) *metadataReplay {

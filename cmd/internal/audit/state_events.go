@@ -14,12 +14,12 @@ type stateReplay struct {
 	mirror      string
 	shard       *mirrorstate.Shard
 	since       map[messages.TopicPartition]int64 // when each partition entered its state, in Unix ms
-	seenMirrors map[string]struct{}               // names of all mirrors seen
+	seenMirrors map[string]struct{}               // names of all mirrors that appear in the records replayed so far
 
 	unreadable      int // number of records whose key cannot be decoded
 	firstUnreadable error
 
-	frozen *stateReplay // the state at the time given by Options.At
+	frozen *stateReplay // the partition states at the time given with --at; nil until the replay passes that time
 }
 
 func newStateReplay(mirror string) *stateReplay {
@@ -149,7 +149,7 @@ func (s *stateReplay) applyEpochsRecord(r mirrorstate.Record, template Event) []
 		}
 		out = append(out, e)
 	}
-	for tp, old := range before { // These partitions no longer exist.
+	for tp, old := range before { // The partitions left in before had a last mirror epoch that the new record omits.
 		e := template
 		e.Kind, e.Topic, e.Partition, e.Detail = KindLastEpochDeleted, tp.Topic, tp.Partition, fmt.Sprintf("was %d", old)
 		out = append(out, e)

@@ -58,7 +58,7 @@ func TestRunReportsFirstDifferenceBetweenClusters(t *testing.T) {
 		name             string
 		source, dest     func(*stub.State, *stub.Topic)
 		deep, compacted  bool
-		want             string // substring of the difference; empty if equal
+		want             string // text that the reported difference must contain; empty if the clusters are equal
 		batches, removed int64
 	}{
 		{name: "equal", source: withBatches(three...), dest: withBatches(three...), batches: 3},

@@ -52,7 +52,7 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 			}
 		}
 	}
-	if row.SourceEnd == row.DestEnd { // If one log is longer, its extra records may have replaced keys.
+	if row.SourceEnd == row.DestEnd { // Compare each key's final value only if both logs end at the same offset.
 		row.Difference = cmp.Or(left.view.describeMissingFrom(right.view, a.side.Name), right.view.describeMissingFrom(left.view, b.side.Name))
 	}
 	if row.Equal() {

@@ -183,7 +183,7 @@ func (r *reader) next(ctx context.Context) (h batch.Header, raw []byte, ok bool,
 			return h, nil, false, fmt.Errorf("%s-%d on the %s: %w", r.topic, r.partition, r.side.Name, err)
 		}
 		if len(r.buf) < h.Size() {
-			if fresh { // A broker must return the first batch in full.
+			if fresh { // Fetching again cannot help: a broker must return a response's first batch in full.
 				return h, nil, false, fmt.Errorf("%s-%d on the %s: batch at offset %d of %d bytes is incomplete", r.topic, r.partition, r.side.Name, h.BaseOffset, h.Size())
 			}
 			r.buf = nil // Fetch the partial batch again.

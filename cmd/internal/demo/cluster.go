@@ -99,7 +99,7 @@ func (d *demo) allPartitionsAdvanced(ctx context.Context) func() (bool, string, 
 	return func() (bool, string, error) {
 		desc, err := d.clientB.mirrors.DescribeClusterMirrors(ctx, []string{mirrorName}, client.DescribeOptions{})
 		if err != nil || desc.Mirrors[mirrorName] == nil {
-			return false, fmt.Sprint("no response: ", err), nil // the cluster may not have noticed the killed node yet
+			return false, fmt.Sprint("no response: ", err), nil // keep polling, because the request may have gone to the killed node
 		}
 		moved := len(desc.Mirrors[mirrorName].Partitions) > 0
 		for _, p := range desc.Mirrors[mirrorName].Partitions {

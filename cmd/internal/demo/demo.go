@@ -38,9 +38,9 @@ type demo struct {
 type Options struct {
 	SourceBootstrap string        // existing source cluster; if empty, the demo starts one
 	Phase           time.Duration // duration of each load phase
-	Rate            int           // records per second
+	Rate            int           // records to produce per second
 	Nodes           int           // size of the destination cluster: 1, or at least 3
-	Keep            bool          // keep the data and logs
+	Keep            bool          // do not delete the nodes' data and log files when the demo ends
 }
 
 // Run runs the demo. It returns nil only if the copy equals its source byte for byte.
@@ -190,7 +190,7 @@ func (d *demo) printProgress(ctx context.Context, duration time.Duration) error 
 		}
 		now := time.Now()
 		if last < 0 {
-			last = dst // the first sample has no throughput
+			last = dst // report a throughput of 0 until there is an earlier sample to compare with
 		}
 		d.logf("   source %8d  destination %8d  lag %6d  %6.1f MB/s  %s", src, dst, lag,
 			float64((dst-last)*recordBytes)/1e6/now.Sub(lastAt).Seconds(), formatStateCounts(states))

@@ -20,9 +20,9 @@ var errNodeExited = errors.New("the process exited")
 type nodeProcess struct {
 	name     string
 	dir      string
-	kafka    string // host:port
+	kafka    string // host:port of the node's Kafka listener
 	admin    string
-	settings []string // key=value
+	settings []string // additional node configs, each as key=value
 	cmd      *exec.Cmd
 	exited   chan error
 }
@@ -51,7 +51,7 @@ func (n *nodeProcess) start(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("open log of node %s: %w", n.name, err)
 	}
-	defer func() { _ = out.Close() }() // the child inherits the descriptor
+	defer func() { _ = out.Close() }() // the child process keeps its own descriptor for the log file
 	args := []string{"server"}
 	for _, setting := range append([]string{
 		"log.dirs=" + n.dataDir(), "listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin, "mirror.metadata.refresh.interval.ms=2000",

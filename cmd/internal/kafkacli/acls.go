@@ -22,7 +22,7 @@ type aclsTool struct {
 	named                                                      map[messages.ACLResourceType]*[]string
 	allow, deny, allowHosts, denyHosts, operations, principals *[]string
 
-	resources   []messages.ACL // only Type, Name and Pattern are set
+	resources   []messages.ACL // resources named on the command line; only Type, Name and Pattern are set
 	ops         []messages.ACLOperation
 	patternType messages.ACLPattern
 	client      *kgo.Client

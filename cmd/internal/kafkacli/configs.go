@@ -24,7 +24,7 @@ type entity struct {
 	short    string // shorthand option, such as "topic" for --topic
 	singular string // name used in the output
 	resource messages.ResourceType
-	defaults bool // supports --entity-default
+	defaults bool // whether --entity-default is valid for this entity type
 }
 
 // entities returns the supported entity types. A cluster mirror is called "mirror" in the output,
@@ -58,7 +58,7 @@ type configsTool struct {
 	brokerDefaults, clientDefaults                   *bool
 
 	entity    entity
-	name      string // empty selects all entities, unless isDefault is set
+	name      string // entity name from the command line; empty selects all entities, unless isDefault is set
 	isDefault bool
 	client    *kgo.Client
 }
@@ -275,7 +275,7 @@ func (t *configsTool) isDynamic(e kmsg.DescribeConfigsResponseResourceConfig) bo
 		return e.Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig
 	case t.entity.resource == messages.ResourceBroker:
 		return e.Source == kmsg.ConfigSourceDynamicBrokerConfig
-	default: // Kafka defines no ConfigSource value for mirror configs.
+	default: // For mirrors and groups, any value that is not a default or static config counts as dynamic.
 		return true
 	}
 }

@@ -23,7 +23,7 @@ type mirrorsTool struct {
 	actions                                                         map[string]*bool
 
 	client       *client.Client
-	pollInterval time.Duration // used by --wait
+	pollInterval time.Duration // how often --wait checks the partition states
 	source       func(ctx context.Context, mirror string, configs map[string]string) (mirrorSource, error)
 }
 
@@ -31,7 +31,7 @@ type mirrorsTool struct {
 type action struct {
 	name       string
 	topicsVerb string // if set, --topics is required and the error message uses this verb
-	noMirror   bool   // --mirror is optional
+	noMirror   bool   // whether the action may be used without --mirror
 	run        func(*mirrorsTool, context.Context) error
 }
 

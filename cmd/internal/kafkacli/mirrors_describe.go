@@ -27,7 +27,7 @@ type partitionJSON struct {
 	Hold              messages.Hold `json:"hold,omitempty"`
 	Resolution        string        `json:"resolution,omitempty"`
 
-	TruncatedRecords *int64 `json:"cutRecords,omitempty"` // total removed by truncations
+	TruncatedRecords *int64 `json:"cutRecords,omitempty"` // number of records removed by all of the partition's truncations
 	TruncatedBytes   *int64 `json:"cutBytes,omitempty"`
 	TruncatedFrom    *int64 `json:"cutFrom,omitempty"` // the last truncation removed offsets [from, to)
 	TruncatedTo      *int64 `json:"cutTo,omitempty"`
@@ -78,8 +78,8 @@ type partitionRow struct {
 	client.DescribedPartition
 }
 
-// failureText returns the partition's last error. If the partition is held for an operator's
-// decision, the text includes the commands that resolve the hold.
+// failureText returns the partition's last error. If mirroring has halted until an operator
+// decides how to proceed (a hold), the text includes the commands that the operator can run.
 func (r partitionRow) failureText() string {
 	if r.Hold == "" {
 		return r.ErrorText

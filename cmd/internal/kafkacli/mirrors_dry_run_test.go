@@ -51,7 +51,7 @@ func (d *fakeDestination) servePlan(resp wire.PlanMirrorStartResponse) {
 
 func TestDryRunStartPrintsPlannedTruncations(t *testing.T) {
 	b := newFakeDestination(t)
-	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1"), "sasl.jaas.config": nil}) // A dry run needs no credentials.
+	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1"), "sasl.jaas.config": nil}) // The password is hidden (nil), but a dry run must work without it.
 	type planned = wire.PlanMirrorStartResponsePlannedPartition
 	topics := []wire.PlanMirrorStartResponsePlannedTopic{
 		{TopicName: "old", Partitions: []planned{
@@ -110,7 +110,7 @@ func TestDryRunStopPrintsLagAndOpenTransactions(t *testing.T) {
 	failed.OpenTransactions, failed.LogEnd, failed.SeenSourceOffset, failed.SeenSourceAgeMs = 0, 100, 130, 7_200_400
 	stopped := describedPartition(2, -1, -1, -1, "STOPPED")
 	stopped.LogEnd, stopped.SeenSourceOffset, stopped.SeenSourceAgeMs = 10, 20, 5
-	paused := describedPartition(3, -1, -1, -1, "PAUSED") // The node restarted while the source was down.
+	paused := describedPartition(3, -1, -1, -1, "PAUSED") // This partition has no last known source offset, so its lag is unknown.
 	paused.LogEnd = 10
 	mirrors := map[string]map[string][]part{"my-mirror": {"foo": sampleMirrors["my-mirror"]["foo"], "bar": {known, failed, stopped, paused}}}
 	b.serveDescribe(mirrors)

@@ -42,7 +42,8 @@ func (t *mirrorsTool) printPartitionNotes(rows []partitionRow) {
 	}
 }
 
-// healthJSON is the part of --describe --json that says how current a partition is.
+// healthJSON holds the fields of --describe --json that show whether a partition is keeping up
+// with its source.
 type healthJSON struct {
 	Stale          bool `json:"stale,omitempty"`
 	Stalled        bool `json:"stalled,omitempty"`

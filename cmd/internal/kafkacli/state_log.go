@@ -85,7 +85,7 @@ type StateRow struct {
 	Mirror, Topic   string
 	Partition       int32
 	State           string
-	LastMirrorEpoch int32 // -1 if none
+	LastMirrorEpoch int32 // last leader epoch mirrored from the source, or -1 if none is recorded
 	Since           string
 	Retry           int16
 	Error           string

@@ -31,7 +31,7 @@ var ErrDifferent = errors.New("source and destination differ")
 // Options selects what Run compares.
 type Options struct {
 	Mirror        string
-	Bootstrap     string // destination cluster
+	Bootstrap     string // bootstrap servers of the destination cluster
 	CommandConfig string // optional property file for the destination client
 	SourceConfig  string // optional property file that overrides the mirror's settings
 	Topics        string // comma-separated names or patterns

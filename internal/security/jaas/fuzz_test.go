@@ -28,7 +28,7 @@ func FuzzParse(f *testing.F) {
 		again := e.Module + " required"
 		for k, v := range e.Options {
 			if quoted := strconv.Quote(v); quoted[1:len(quoted)-1] != v {
-				return // the value would need escaping
+				return // skip the round trip, because this test does not escape special characters
 			}
 			again += " " + k + `="` + v + `"`
 		}

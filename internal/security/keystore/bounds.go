@@ -83,7 +83,7 @@ func checkJKS(b []byte) error {
 		case jksTrusted:
 			w.skipCertificate()
 		default:
-			return errLength // an unknown tag usually follows a wrong length
+			return errLength // an unknown entry type usually means that an earlier length field was wrong
 		}
 		if w.truncated {
 			return errLength

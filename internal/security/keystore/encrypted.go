@@ -94,7 +94,7 @@ func checkEncryption(der []byte) error {
 	}
 	block := 16
 	if how.Cipher.Algorithm.Equal(asn1.ObjectIdentifier{1, 2, 840, 113549, 3, 7}) {
-		block = 8 // DES-EDE3-CBC
+		block = 8 // this OID is Triple DES (DES-EDE3-CBC), which has 8-byte blocks
 	}
 	if len(iv) != block || len(key.Data) == 0 || len(key.Data)%block != 0 {
 		return ErrBadPair

@@ -32,10 +32,10 @@ var (
 
 // Store describes a key store or trust store, given as a file or as inline PEM text.
 type Store struct {
-	Type        string // JKS, PKCS12 or PEM; the first two are distinguished by content
+	Type        string // JKS, PKCS12 or PEM; JKS and PKCS12 files are accepted under either name
 	File        string
 	Password    string
-	KeyPassword string // for JKS, defaults to Password
+	KeyPassword string // password of the private key; for JKS, it defaults to Password
 	Key, Chain  string // inline PEM instead of File; a trust store uses only Chain
 }
 
@@ -142,7 +142,7 @@ func (s Store) loadJKS(b []byte) (keystore.KeyStore, error) {
 		if s.Password == "" {
 			return ks, ErrNoPassword
 		}
-		return ks, ErrPassword // a corrupt file causes the same digest mismatch
+		return ks, ErrPassword // the file could also be corrupt, but JKS cannot distinguish that from a wrong password
 	}
 	return ks, nil
 }

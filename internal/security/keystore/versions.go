@@ -45,7 +45,7 @@ func ParseVersions(newest string, protocols, suites []string) (Versions, []Setti
 	}
 	switch newest {
 	case "", "TLS", "TLSv1.3":
-	case "TLSv1.2": // as in Kafka, this overrides ssl.enabled.protocols
+	case "TLSv1.2": // as in Kafka, ssl.protocol=TLSv1.2 disables TLS 1.3 even if ssl.enabled.protocols lists it
 		out.Max = tls.VersionTLS12
 	default:
 		bad("ssl.protocol", "%q is not one of TLSv1.3, TLSv1.2, TLS", newest)

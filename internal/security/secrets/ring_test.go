@@ -71,7 +71,7 @@ func TestOpenRejectsTampering(t *testing.T) {
 	require.ErrorContains(t, err, r.Primary())
 	_, err = (*Ring)(nil).Open(sealed, at)
 	require.ErrorIs(t, err, ErrNoKey)
-	for i := range len(sealed) { // every modification must be detected
+	for i := range len(sealed) { // flip one bit in each byte in turn; no modified value may decrypt
 		b := []byte(sealed)
 		b[i] ^= 1
 		got, err := r.Open(string(b), at)
