@@ -58,7 +58,7 @@ type fetchTarget struct {
 	hw        int64
 	lso       int64
 	logStart  int64
-	diverging *persistence.EpochEntry // StartOffset holds the epoch's end offset
+	diverging *persistence.EpochEntry // set if the client's log has diverged; its StartOffset field carries the epoch's end offset
 	leader    *metadata.Partition     // leader hint to send with an error
 	committed bool                    // true for read_committed, where an empty list of aborted transactions must not be encoded as null
 	aborted   []persistence.AbortedTxn

@@ -45,7 +45,7 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 	img := s.image()
 	lowest := int16(0)
 	if req.Version < apiVersionsZero {
-		lowest = 1 // older clients fail on level 0
+		lowest = 1 // clients before v4 fail on a feature whose minimum level is 0
 	}
 	resp.FinalizedFeaturesEpoch = img.Offset()
 	for _, f := range messages.Features() {

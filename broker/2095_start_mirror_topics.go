@@ -70,7 +70,7 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	if len(cmd.Topics) == 0 && len(cmd.Include) == 0 && len(cmd.Exclude) == 0 {
 		return items, nil
 	}
-	if len(cmd.Exclude) > 0 { // an exclude pattern stops the active topics that it matches
+	if len(cmd.Exclude) > 0 { // an exclude pattern fails over the active topics that it matches, so copy their group offsets first
 		s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
 	}
 	out := s.submitToController(ctx, r, 0, cmd)

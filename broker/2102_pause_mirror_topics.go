@@ -2,7 +2,8 @@ package broker
 
 // PauseMirrorTopics: served version 0 (KIP-1279).
 //
-// The controller validates the topic's desired state, not the current state of its partitions.
+// Whether a topic can be paused depends on the state last requested for it (active, paused or
+// stopped), not on the state that its partitions have reached.
 
 import (
 	"context"

@@ -33,7 +33,8 @@ func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 		if !filter.Matches(a.ACL) {
 			continue
 		}
-		// The image sorts ACLs by resource, so those for one resource are adjacent.
+		// ACLs are sorted by resource, so a new response entry is needed only when the resource
+		// changes.
 		if n := len(resp.Resources); n == 0 || !sameResource(&resp.Resources[n-1], a.ACL) {
 			rr := kmsg.NewDescribeACLsResponseResource()
 			rr.ResourceType, rr.ResourceName, rr.ResourcePatternType = kmsg.ACLResourceType(a.Type), a.Name, kmsg.ACLResourcePatternType(a.Pattern)

@@ -146,7 +146,7 @@ func (r resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []stri
 		all := r.set.Candidates(name, r.own, r.node)
 		unset := all[0].Source == config.SourceDefault
 		if unset && (r.setOnly || def.Change == config.ChangeNever) {
-			continue // for example, mirror.name on a topic that is not mirrored
+			continue // omit the unset config, such as mirror.name on a topic that is not mirrored
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
 		c.Name, c.Value, c.Source = name, redactIfSensitive(def, all[0].Value), kmsg.ConfigSource(all[0].Source)

@@ -18,7 +18,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Values of MemberType.
+// Values of the response's MemberType field, which says which group protocol a member uses.
 const (
 	memberClassic  int8 = 0
 	memberConsumer int8 = 1

@@ -41,11 +41,11 @@ var (
 // saslSession is a connection's SASL state. Only the handler goroutine accesses it.
 type saslSession struct {
 	cfg       *SASL
-	mechanism *Mechanism    // selected by the latest handshake
+	mechanism *Mechanism    // the SASL mechanism that the latest SaslHandshake selected
 	exchange  sasl.Exchange // non-nil while authentication is in progress
-	failed    bool          // a failure has already been recorded
+	failed    bool          // set once an authentication failure has been counted, so that it is not counted twice
 	raw       bool          // tokens arrive without a request header (handshake v0)
-	user      string        // "" before the first authentication
+	user      string        // the authenticated user name; "" until the first authentication succeeds
 	since     time.Time     // time of the latest authentication
 	expires   time.Time     // zero if the session never expires
 }
@@ -215,7 +215,8 @@ func (c *conn) handleSASLToken(ctx context.Context, token []byte) ([]byte, error
 
 var errPrincipalChanged = fmt.Errorf("%w: Cannot change principals during re-authentication", sasl.ErrAuthenticationFailed)
 
-// advanceExchange advances the exchange. On success it sets the user and the session's expiry time.
+// advanceExchange passes a client token to the SASL mechanism and returns its response. When
+// authentication completes, it sets the user and the session's expiry time.
 func (s *saslSession) advanceExchange(ctx context.Context, now func() time.Time, token []byte) ([]byte, error) {
 	response, done, err := s.exchange.Next(ctx, token)
 	if err != nil || !done {

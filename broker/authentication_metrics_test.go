@@ -106,7 +106,7 @@ func TestAuthenticationFailureLogIsSampled(t *testing.T) {
 	}
 	require.EqualValues(t, flood, w.srv.AuthStats()[0].Failed.Total)
 	require.Positive(t, w.srv.AuthStats()[0].Failed.Rate)
-	require.LessOrEqual(t, logs.Len(), 3*2*logLinesPerMinute) // the test may span two sampling periods
+	require.LessOrEqual(t, logs.Len(), 3*2*logLinesPerMinute) // the limit is per message and minute, and the test may span two minutes
 }
 
 func TestSampledLoggerReportsSuppressedLines(t *testing.T) {
@@ -127,7 +127,7 @@ func TestRateCounterExcludesOldEventsFromRate(t *testing.T) {
 	}
 	require.Equal(t, AuthCount{60, 2}, c.totalAndRate(at.Add((rateSeconds-1)*time.Second)))
 	require.Equal(t, AuthCount{60, 0}, c.totalAndRate(at.Add(rateSeconds*time.Second)))
-	c.add(at.Add(rateSeconds * time.Second)) // reuses the first bucket
+	c.add(at.Add(rateSeconds * time.Second)) // a full window later, this event overwrites the oldest one-second bucket
 	require.Equal(t, AuthCount{61, 1. / rateSeconds}, c.totalAndRate(at.Add((rateSeconds+1)*time.Second)))
 }
 
@@ -214,8 +214,8 @@ func TestFailedAuthenticationIsDelayed(t *testing.T) {
 	require.Contains(t, clk.takeDelays(), delay, "a raw token")
 }
 
-// Connections in the failure delay must be evicted for new clients, even if they have pipelined
-// more requests.
+// A connection that is waiting out connection.failed.authentication.delay.ms must be closed to
+// make room for a new client, even if it has pipelined more requests.
 func TestDelayedConnectionsCanBeEvicted(t *testing.T) {
 	const limit = 8
 	w := newFakeNode(t, withSASL(0), func(w *fakeNode, cfg *Config) {

@@ -44,7 +44,7 @@ type conn struct {
 	w        *frameWriter
 	requests int64 // number of requests decoded; accessed only by the handler goroutine
 
-	principal string       // accessed only by the handler goroutine
+	principal string       // the client's identity for ACL checks; accessed only by the handler goroutine
 	session   *saslSession // nil without SASL; accessed only by the handler goroutine
 
 	evictionEntry *list.Element // entry in Server.unauthenticated; guarded by Server.mu
@@ -52,7 +52,7 @@ type conn struct {
 	queue          chan frame
 	disconnected   chan struct{} // closed when the reader exits
 	disconnectOnce sync.Once
-	cancel         context.CancelCauseFunc // guarded by mu
+	cancel         context.CancelCauseFunc // cancels the requests in progress; guarded by mu
 	mu             sync.Mutex
 	stopped        bool
 	pending        atomic.Int32 // requests read but not yet completed

@@ -104,8 +104,8 @@ type Mirrors interface {
 
 // Planner performs dry runs of StartMirrorTopics.
 type Planner interface {
-	// PlanStart returns a plan for each partition that matches the patterns, except those that
-	// another node leads.
+	// PlanStart reports what starting to mirror would truncate from each partition that matches
+	// the patterns. It omits partitions that another node leads.
 	PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error)
 }
 

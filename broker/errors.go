@@ -67,7 +67,7 @@ var codes = []struct {
 	{messages.ErrTooLarge, kerr.MessageTooLarge.Code},
 	{messages.ErrStorage, kerr.KafkaStorageError.Code},
 	{messages.ErrThrottled, kerr.ThrottlingQuotaExceeded.Code},
-	{messages.ErrReadOnlyTopic, kerr.PolicyViolation.Code}, // see readOnlyPrefix
+	{messages.ErrReadOnlyTopic, kerr.PolicyViolation.Code}, // existing clients do not know KIP-1279's READ_ONLY_TOPIC code
 	{messages.ErrInvalidMirrorName, wire.CodeInvalidClusterMirrorName},
 	{messages.ErrMirrorExists, wire.CodeClusterMirrorAlreadyExists},
 	{messages.ErrUnknownMirror, wire.CodeUnknownClusterMirror},

@@ -15,7 +15,7 @@ type fetchReply struct {
 	throttle  int32          // milliseconds
 	targets   []*fetchTarget // partitions included in the response
 	nodes     []hintNode
-	all       []*fetchTarget // every partition that was read and must be released
+	all       []*fetchTarget // every partition that was read, including omitted ones, so that their segment files can be released
 }
 
 // hintNode is the address of a partition's current leader, sent so that the client can reconnect
@@ -113,7 +113,7 @@ func (f *fetchReply) encodeTarget(dst []byte, splices []splice, t *fetchTarget, 
 		dst = appendArrayLen(dst, -1, flex)
 	}
 	if v >= 11 {
-		dst = kbin.AppendInt32(dst, int32(messages.NoNode)) // preferred read replica
+		dst = kbin.AppendInt32(dst, int32(messages.NoNode)) // PreferredReadReplica is always -1, because only leaders serve reads
 	}
 	// Never encode null records: librdkafka treats length -1 as a corrupt message set.
 	dst = appendArrayLen(dst, t.chunk.Len, flex)

@@ -61,7 +61,7 @@ type fetchSession struct {
 	parts map[partitionRef]*list.Element
 	order *list.List // *sessionPartition values; those that returned data move to the back, for fairness
 
-	// Guarded by sessionCache.mu.
+	// The fields below are guarded by sessionCache.mu.
 	used time.Time
 	size int
 	lru  *list.Element
@@ -145,7 +145,7 @@ func (c *sessionCache) add(owner string, useIDs bool, size int) *fetchSession {
 func (c *sessionCache) newIDLocked() int32 {
 	for {
 		var b [4]byte
-		_, _ = rand.Read(b[:]) // never fails
+		_, _ = rand.Read(b[:]) // crypto/rand.Read never returns an error
 		if id := int32(binary.BigEndian.Uint32(b[:]) & math.MaxInt32); id > 0 && c.byID[id] == nil {
 			return id
 		}
@@ -288,7 +288,7 @@ func (p *fetchPlan) selectResponsePartitions() []*fetchTarget {
 	var out []*fetchTarget
 	for _, t := range p.targets {
 		e := s.parts[t.key]
-		if e == nil { // removed by a concurrent request
+		if e == nil { // a concurrent request removed the partition from the session
 			continue
 		}
 		sp := e.Value.(*sessionPartition)
@@ -298,7 +298,7 @@ func (p *fetchPlan) selectResponsePartitions() []*fetchTarget {
 		}
 		sp.sentHW, sp.sentStart = t.hw, t.logStart
 		if t.code != 0 {
-			sp.sentHW = -2 // include the partition again once the error clears
+			sp.sentHW = -2 // no real high watermark is -2, so the partition is sent again once the error clears
 		}
 		if t.chunk.Len > 0 {
 			s.order.MoveToBack(e)

@@ -37,7 +37,7 @@ var (
 )
 
 const (
-	frameHeaderMin = 8           // key, version, correlation id
+	frameHeaderMin = 8           // bytes taken by the API key, version and correlation ID
 	frameChunk     = budgetSmall // initial size of the body buffer
 )
 
@@ -52,8 +52,8 @@ type frame struct {
 
 // frameLimits holds the maximum frame sizes in bytes.
 type frameLimits struct {
-	largest int // for Produce
-	small   int // for all other APIs
+	largest int // limit for Produce requests
+	small   int // limit for all other requests
 }
 
 func (l frameLimits) maxSizeFor(key int16) int {

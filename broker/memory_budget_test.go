@@ -32,7 +32,7 @@ func (fn *fakeNode) sendWithoutReading(b []byte) {
 	require.NoError(fn.t, err)
 	stop := context.AfterFunc(fn.t.Context(), func() { _ = c.Close() })
 	fn.t.Cleanup(func() { stop(); _ = c.Close() })
-	go func() { _, _ = c.Write(b) }() // returns when the connection closes
+	go func() { _, _ = c.Write(b) }() // the write may block until the connection closes
 }
 
 func TestMemoryBudgetLimitsOnlyLargeBuffers(t *testing.T) {
@@ -103,7 +103,7 @@ func TestRequestAmplificationIsBounded(t *testing.T) {
 	}
 }
 
-// A large request must hold the decode semaphore until its handler returns.
+// A large request must count against the limit on decoded request bytes until its handler returns.
 func TestLargeRequestHoldsDecodeSemaphore(t *testing.T) {
 	w := newFakeNode(t)
 	w.createTopic("t", 1, nil)
@@ -127,7 +127,7 @@ func TestLargeRequestHoldsDecodeSemaphore(t *testing.T) {
 	correlation := c.send(big)
 	<-requested
 	require.False(t, w.srv.decoding.TryAcquire(decodeBytesMax/2), "the blocked request holds most of the semaphore")
-	w.dial().requireMetadataResponse() // small requests are exempt
+	w.dial().requireMetadataResponse() // a small request is still served, because it does not need the semaphore
 	close(resume)
 	c.receive(big, correlation)
 	require.Eventually(t, func() bool {

@@ -96,7 +96,7 @@ func TestStopPauseAndResumeSetDesiredState(t *testing.T) {
 		{&wire.StopMirrorTopicsRequest{MirrorName: "m", Patterns: []string{".*"}, Topics: []wire.StopMirrorTopicsRequestTopicData{{TopicName: "t"}, {TopicName: "nope"}}}, messages.DesiredStopped},
 	} {
 		body := c.call(row.req).(interface{ AppendTo([]byte) []byte }).AppendTo(nil)
-		same := wire.NewStartMirrorTopicsResponse() // these responses share one layout
+		same := wire.NewStartMirrorTopicsResponse() // pause, resume and stop responses can all be decoded as a start response
 		require.NoError(t, same.ReadFrom(body))
 		require.Zero(t, same.ErrorCode)
 		require.Equal(t, []int16{0, 3}, []int16{same.Topics[0].ErrorCode, same.Topics[1].ErrorCode})
@@ -237,7 +237,7 @@ func TestMirrorVersionZeroDisablesMirrorAPIs(t *testing.T) {
 	c := w.dial()
 	for _, key := range wire.Keys() {
 		if key == wire.KeyListQuarantine || key == wire.KeyReadQuarantine || key == wire.KeyDropQuarantine {
-			continue // quarantined records stay accessible
+			continue // the quarantine APIs work even while mirroring is disabled
 		}
 		t.Run(wire.KeyName(key), func(t *testing.T) {
 			c.t = t

@@ -18,8 +18,8 @@ func TestHostileClientsCannotExhaustBrokerMemory(t *testing.T) {
 	const (
 		clients  = 2000
 		budget   = 16 << 20
-		perConn  = 48 << 10 // read buffer, initial frame buffer and connection state
-		slack    = 96 << 20 // other live heap; without limits, usage is ten times higher
+		perConn  = 48 << 10 // memory allowed per connection, for its buffers and state
+		slack    = 96 << 20 // allowance for the rest of the heap; without the limits, usage is ten times higher
 		memBound = clients*perConn + 2*budget + slack
 	)
 	w := newFakeNode(t, onDisk, func(_ *fakeNode, cfg *Config) {
@@ -34,7 +34,7 @@ func TestHostileClientsCannotExhaustBrokerMemory(t *testing.T) {
 	before := heapBytes()
 
 	half := make([]byte, 300<<10)
-	binary.BigEndian.PutUint32(half, 8<<20) // claims 8 MiB but sends only 300 KiB
+	binary.BigEndian.PutUint32(half, 8<<20) // the frame declares a size of 8 MiB, but only 300 KiB are sent
 	binary.BigEndian.PutUint16(half[4:], uint16(keyProduce))
 	binary.BigEndian.PutUint16(half[6:], 9)
 	for range clients {

@@ -18,7 +18,7 @@ import (
 
 // First Produce versions that support each part of KIP-890.
 const (
-	produceAbortable = 11 // TRANSACTION_ABORTABLE
+	produceAbortable = 11 // clients understand the TRANSACTION_ABORTABLE error
 	produceJoins     = 12 // partitions are added to the transaction implicitly
 )
 
@@ -73,7 +73,7 @@ func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.Pr
 				out.unauthorized = true
 				return out
 			case h.ProducerID < 0:
-				continue // batch validation rejects this
+				continue // producePartition later rejects a transactional batch without a producer ID
 			case add.Producer != txns.None() && add.Producer != producer:
 				out.fail(at, fmt.Errorf("%w: transactional batches of more than one producer", messages.ErrInvalidProducerIDMapping))
 				continue

@@ -45,7 +45,7 @@ type Server struct {
 	started  int64         // when the server was created, in Unix milliseconds
 	stopping chan struct{} // closed when Close begins
 	connSeq  atomic.Int64
-	wg       sync.WaitGroup // accept loops and connections
+	wg       sync.WaitGroup // tracks the goroutines that accept and serve connections
 
 	mu              sync.Mutex
 	listeners       []*listener

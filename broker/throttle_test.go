@@ -222,5 +222,5 @@ func TestConnectionOverRateQuotaIsDelayedThenClosed(t *testing.T) {
 	again, err := net.Dial("tcp", w.addr)
 	require.NoError(t, err)
 	defer again.Close()
-	clk.awaitTimers(t, 1) // server shutdown must close this connection
+	clk.awaitTimers(t, 1) // leave this connection throttled, so that the server has to close it at shutdown
 }

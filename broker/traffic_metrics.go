@@ -11,9 +11,9 @@ import (
 // Traffic holds client traffic totals since startup, like Kafka's BrokerTopicMetrics. It excludes
 // records mirrored into this cluster.
 type Traffic struct {
-	BytesIn, MessagesIn int64 // successfully produced
-	BytesOut            int64 // fetched, including by clusters that mirror this one
-	Produce, Fetch      int64 // request counts
+	BytesIn, MessagesIn int64 // bytes and records that clients produced successfully
+	BytesOut            int64 // record bytes returned by Fetch, including to clusters that mirror this one
+	Produce, Fetch      int64 // number of Produce and Fetch requests
 	FailedProduce       int64 // partition errors in Produce responses, including read-only errors
 	FailedFetch         int64 // partition errors in Fetch responses
 }

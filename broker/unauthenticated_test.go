@@ -46,7 +46,7 @@ func TestUnauthenticatedMemoryIsBounded(t *testing.T) {
 		resp := good.call(produceRequest(9, 1, "t", topic.ID, 0, large)).(*kmsg.ProduceResponse)
 		require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode)
 		another := w.dial()
-		another.authenticate("bob") // small tokens are exempt from the budget
+		another.authenticate("bob") // a small SASL token is exempt from the memory limit, so this client can still authenticate
 		_ = another.Close()
 	}
 	require.Less(t, heapBytes()-before, int64(preAuthBytesMax+clients*96<<10+64<<20), "memory used by %d unauthenticated clients", clients)
@@ -66,7 +66,7 @@ func TestConnectionLimitEvictsOnlyUnauthenticated(t *testing.T) {
 	carol.authenticate("alice")
 	second.requireClosed()
 	require.Eventually(t, func() bool { return w.srv.Connections() == 3 }, 10*time.Second, time.Millisecond)
-	w.dial().requireClosed() // no unauthenticated connection is left to evict
+	w.dial().requireClosed() // the new connection is refused, because all three open ones are authenticated
 	for _, c := range []*rawConn{known, bob, carol} {
 		c.requireMetadataResponse()
 	}
@@ -124,7 +124,7 @@ func TestInvalidTLSHandshakesDoNotBlockOtherClients(t *testing.T) {
 		})
 	}
 	for range 50 {
-		w.sendWithoutReading(hello) // never completes the handshake
+		w.sendWithoutReading(hello) // each of these clients starts a TLS handshake and never completes it
 	}
 	for range 5 {
 		good()

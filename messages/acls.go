@@ -112,8 +112,8 @@ type ACL struct {
 	Type       ACLResourceType
 	Pattern    ACLPattern
 	Name       string
-	Principal  string // User:name, User:*
-	Host       string // an address, or *
+	Principal  string // "User:<name>", or "User:*" for all users
+	Host       string // the client's IP address, or "*" for all hosts
 	Operation  ACLOperation
 	Permission ACLPermission
 }

@@ -11,7 +11,7 @@ import (
 // per name, and parsing an 8 MB pattern takes 2 GB of memory.
 const (
 	clientPatternBytesMax = 4096
-	clientPatternSizeMax  = 8192 // instructions, as estimated by patternSize
+	clientPatternSizeMax  = 8192 // maximum number of instructions in the compiled pattern, as estimated by patternSize
 )
 
 // CompileClientPattern compiles an RE2 expression from an untrusted client, anchored at both ends.

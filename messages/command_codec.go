@@ -115,7 +115,8 @@ type wireError struct {
 	Is   []string
 }
 
-// remoteError is a decoded wireError.
+// remoteError is an error received from another node. errors.Is matches the sentinels that were
+// sent with it.
 type remoteError struct {
 	text  string
 	wraps []error

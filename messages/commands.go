@@ -12,7 +12,7 @@ const (
 	ResourceTopic         ResourceType = 2
 	ResourceBroker        ResourceType = 4  // the name "" selects the cluster-wide defaults
 	ResourceBrokerLogger  ResourceType = 8  // log levels, which are not persisted
-	ResourceClientMetrics ResourceType = 16 // a subscription (KIP-714)
+	ResourceClientMetrics ResourceType = 16 // a client metrics subscription (KIP-714)
 	ResourceGroup         ResourceType = 32
 	ResourceClusterMirror ResourceType = 64
 )
@@ -80,7 +80,7 @@ type AlterConfigs struct {
 	Resources    []ResourceChange
 	Replace      bool
 	ValidateOnly bool
-	Internal     bool // sent by config sync, which may set keys that clients cannot
+	Internal     bool // set when a mirror, not a client, makes the change; it may then set keys that clients cannot
 	// Expect, if not nil, holds the mirror's connection settings on which the change is based. If
 	// they have changed since, the command fails with [ErrSettingsChanged].
 	Expect map[string]string
@@ -103,7 +103,7 @@ type CreateMirror struct {
 // STOPPED.
 type DeleteMirror struct {
 	Name       string
-	LastEpochs map[string]Epochs // last mirror epochs by topic, preserved for a later [StartCheck]
+	LastEpochs map[string]Epochs // each partition's last mirrored leader epoch, by topic; kept to validate a later failback
 }
 
 // MirrorTopic identifies a topic in a mirror request. NumPartitions is the source's partition
@@ -130,8 +130,8 @@ type StartMirrorTopics struct {
 	// Principal is the user who requested the start. It is stored with any records that the start
 	// truncates.
 	Principal string
-	// LastEpochs holds this cluster's last mirror epochs by topic, taken from each topic's
-	// [StartCheck].
+	// LastEpochs holds, by topic, the last leader epoch that this cluster mirrored into each
+	// partition before this start.
 	LastEpochs map[string]Epochs
 }
 
@@ -239,7 +239,7 @@ func (PlaceLeaders) command()        {}
 type Outcome struct {
 	Err    error
 	Items  []Item
-	Offset int64 // an image at or above this metadata offset includes the change
+	Offset int64 // a node sees the change once it has applied the metadata log up to this offset
 }
 
 // Item is the outcome for one topic, resource or partition.
@@ -247,7 +247,7 @@ type Item struct {
 	Name            string
 	TopicID         TopicID
 	Partition       int32
-	Err             error // wraps a sentinel of errors.go
+	Err             error // nil on success; otherwise wraps one of this package's Err values
 	Partitions      int32
 	Replication     int16
 	RemovedRecords  int64 // data records that starting the topic removes; -1 if unknown

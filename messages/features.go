@@ -45,7 +45,7 @@ func FeatureByName(name string) (f Feature, ok bool) {
 // UpgradeType is the UpgradeType field of Kafka's UpdateFeatures request.
 type UpgradeType int8
 
-// Upgrade types.
+// These values say in which direction a feature level may change.
 const (
 	FeatureUpgrade         UpgradeType = 1 // allows only a higher level
 	FeatureSafeDowngrade   UpgradeType = 2 // allows a downgrade that loses no metadata

@@ -31,7 +31,7 @@ func TestCoordinatorShardMatchesKafka(t *testing.T) {
 }
 
 func TestJavaHashUsesUTF16CodeUnits(t *testing.T) {
-	// "é" is one UTF-16 unit, the clef is two (a surrogate pair).
+	// "é" is one UTF-16 code unit, and U+1D11E is two (a surrogate pair).
 	if got, want := JavaHash("é"), int32(233); got != want {
 		t.Errorf("JavaHash = %d, want %d", got, want)
 	}

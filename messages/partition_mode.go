@@ -6,7 +6,7 @@ import "fmt"
 // accepts.
 type Class int8
 
-// The classes of an append.
+// The possible origins of appended batches.
 const (
 	ClassClient   Class = iota + 1 // a producer's batches
 	ClassMirror                    // batches copied from a source

@@ -138,7 +138,8 @@ func (t TopicPatterns) Start(include, exclude []string) TopicPatterns {
 	return out.withPrunedHistory()
 }
 
-// StartSelector returns the selector for the topics of a start request with these patterns.
+// StartSelector returns a selector for the topics that a start request with these patterns applies
+// to. Exclude patterns added by earlier stop requests are ignored.
 func (t TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, error) {
 	return TopicPatterns{Include: include, Exclude: t.Start(include, exclude).configuredExcludes()}.Compile()
 }
@@ -190,7 +191,7 @@ func (t TopicPatterns) movePatterns(patterns []string, toInclude bool) TopicPatt
 	return out
 }
 
-// Compile returns the selector for the lists.
+// Compile turns the include and exclude lists into a selector that can match topic names.
 func (t TopicPatterns) Compile() (TopicSelector, error) {
 	include, err := CompilePatterns(t.Include)
 	if err != nil {
@@ -216,7 +217,7 @@ func (t TopicPatterns) Compile() (TopicSelector, error) {
 type TopicSelector struct {
 	Include *Patterns
 	Exclude *Patterns        // omits the patterns added by stop requests
-	history []requestPattern // newest first
+	history []requestPattern // patterns of earlier start and stop requests, newest first
 }
 
 type requestPattern struct {

@@ -33,8 +33,8 @@ const (
 	RemovalRecopy RemovalReason = "recopy"
 )
 
-// RemovalReplicaRepair is what a replica discards when it is repaired from a peer. It appears
-// only in quarantine entries: the partition itself loses nothing.
+// RemovalReplicaRepair labels records that one replica discarded when it was repaired from a peer.
+// It appears only in quarantine entries, because the partition as a whole loses nothing.
 const RemovalReplicaRepair = "replica-repair"
 
 // Removal describes one request to remove records from a mirror partition.
@@ -58,7 +58,7 @@ func (r Removal) String() string { return fmt.Sprintf("%s: %s", r.Reason, r.Deta
 // that the partition is not held. The values are stored in __mirror_state.
 type Hold string
 
-// Reasons for holding a partition.
+// Reasons why a FAILED partition is not retried automatically.
 const (
 	// HoldSourceDiverged means that the source's log is shorter than the copy or differs from it.
 	HoldSourceDiverged Hold = "source-diverged"
@@ -78,13 +78,14 @@ const (
 	HoldSourceChanged Hold = "source-changed"
 )
 
-// NeedsOperator reports whether the hold lasts until a recover or stop request. The
-// other holds end when a metadata refresh finds that their cause is gone.
+// NeedsOperator reports whether the partition stays FAILED until an operator sends a recover or
+// stop request. Otherwise mirroring resumes when a metadata refresh finds that the cause is gone.
 func (h Hold) NeedsOperator() bool {
 	return h == HoldSourceDiverged || h == HoldMissedCompaction || h == HoldLocalRecords
 }
 
-// Resolution tells an operator how to end the hold; it is empty if there is no hold.
+// Resolution returns instructions for an operator to get the partition out of FAILED. It returns
+// "" for the zero Hold.
 func (h Hold) Resolution(mirror, topic string) string {
 	target := fmt.Sprintf("--mirror %s --topics %s", mirror, topic)
 	var next string
@@ -107,7 +108,7 @@ func (h Hold) Resolution(mirror, topic string) string {
 	return next + ". To keep the local records and make the topic writable, run --stop " + target
 }
 
-// HoldError is a failure that puts a partition on hold instead of being retried.
+// HoldError is a mirroring failure that must not be retried automatically. Hold gives the reason.
 type HoldError struct {
 	Hold   Hold
 	Detail string

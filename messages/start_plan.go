@@ -16,13 +16,13 @@ type PlannedStart struct {
 	Refused         bool // the start would be rejected; see Reason
 }
 
-// StartCheck is the result of checking whether a topic may be started.
+// StartCheck is the result of checking whether mirroring of a topic may start.
 type StartCheck struct {
 	Err error // why the topic must not start
 	// RemovedRecords is how many data records the start removes; -1 if that is not known.
 	RemovedRecords int64
-	// LastEpochs are this cluster's own last mirror epochs. They distinguish a failback from a
-	// start in the wrong direction.
+	// LastEpochs holds the last leader epoch that this cluster previously mirrored into each
+	// partition. It helps to distinguish a failback from a start in the wrong direction.
 	LastEpochs Epochs
 }
 

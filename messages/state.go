@@ -131,8 +131,8 @@ type PartitionState struct {
 	State           State
 	Previous        State // state before FAILED, or StateUnknown
 	RetryAttempt    int16 // consecutive failures, starting at 1
-	LastMirrorEpoch int32 // last mirror epoch, NoEpoch if none
-	Hold            Hold  // why a FAILED partition is not retried; empty if it is not held
+	LastMirrorEpoch int32 // leader epoch of the last batch copied from the source, used at failback; NoEpoch if none
+	Hold            Hold  // why a FAILED partition is not retried automatically; otherwise empty
 
 	Error            string // text of the last failure, empty if none
 	TruncatedRecords int64  // total records removed by truncation under this mirror
@@ -143,7 +143,7 @@ type PartitionState struct {
 	GapTo            int64
 	GapAtMillis      int64 // when the gap was detected, in Unix milliseconds
 
-	Progress Progress // as of the last state write
+	Progress Progress // the mirrored and source offsets at the time this state was written
 
 	// LeaderEpoch and WriteNumber identify the last accepted write. The coordinator uses them to
 	// fence old leaders and detect retries.

@@ -16,8 +16,8 @@ import (
 type segmentWrite struct {
 	seg      *segment
 	created  bool
-	from, to int // byte range within the appended batches
-	h0, h1   int // index range within the headers of the appended batches
+	from, to int // the bytes [from, to) of the appended data go into seg
+	h0, h1   int // those bytes hold the appended batches with the indexes [h0, h1)
 }
 
 // pendingIndexBytes is how many bytes of index entries are buffered before they are written.
@@ -362,7 +362,7 @@ func (l *segmentLog) writeIndexes(s *segment, minBytes int) error {
 		}
 		l.mu.Lock()
 		if iv.count == 0 {
-			l.dirDirty = true // the write may have created the file
+			l.dirDirty = true // the first write creates the index file, so the directory needs a sync
 		}
 		iv.ix.count = iv.entryCount()
 		iv.ix.pending = nil

@@ -20,8 +20,8 @@ type CompactionPolicy struct {
 	MinLagMillis          int64        // min.compaction.lag.ms; segments with newer records are not compacted
 	MaxLagMillis          int64        // max.compaction.lag.ms; 0 means no limit
 	MinDirtyRatio         float64      // min.cleanable.dirty.ratio
-	// Force ignores MinDirtyRatio. With Rule.FromStart, it also compacts a log that has no dirty
-	// segment.
+	// Force compacts the log even if its dirty ratio is below MinDirtyRatio. With Rule.FromStart,
+	// it also compacts a log that has no dirty segment.
 	Force bool
 	// HighWatermark limits compaction: records at or above it are never compacted.
 	HighWatermark int64
@@ -36,7 +36,7 @@ type CompactionPolicy struct {
 
 // Compaction is the result of [Log.Compact].
 type Compaction struct {
-	Passes     int // 0 if compaction was not due
+	Passes     int // number of cleaner passes that ran; 0 if compaction was not due
 	Segments   int // number of segments replaced
 	Stats      compact.Stats
 	DirtyBytes int64 // size of the cleanable dirty segments before compaction
@@ -53,7 +53,7 @@ var errSegmentsChanged = errors.New("segments changed during compaction")
 
 // compactionPlan describes the input of one cleaner pass.
 type compactionPlan struct {
-	segs        []*segment // all segments below bound
+	segs        []*segment // the segments that the pass may rewrite, oldest first
 	summaries   []segmentSummary
 	from        int64 // first dirty offset
 	dirty       int   // index of the first segment with dirty records
@@ -167,7 +167,8 @@ func (l *segmentLog) flushForCompaction() error {
 }
 
 // changedSince reports whether the log was truncated or closed, or its start offset advanced,
-// since the plan was made. Errors of the pass are then expected and harmless.
+// since planCompaction selected the segments. An error from compacting them is then expected and
+// harmless.
 func (l *segmentLog) changedSince(plan compactionPlan) bool {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -308,8 +309,8 @@ func (l *segmentLog) recordPassEnd(truncations uint64, endOffset int64) error {
 	return l.trySaveState(false)
 }
 
-// checkNotTruncated fails if the log is not writable or its truncation count has changed. The
-// caller holds flushMu.
+// checkNotTruncated fails if the log is not writable, or if it was truncated after the caller read
+// the given value of l.truncations. The caller holds flushMu.
 func (l *segmentLog) checkNotTruncated(truncations uint64) error {
 	if err := l.checkWritable(); err != nil {
 		return err

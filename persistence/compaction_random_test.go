@@ -232,7 +232,7 @@ func runCompactCrash(t *testing.T, seed uint64, crashAt int, loss faultfs.Loss, 
 	require.GreaterOrEqual(t, l.End(), floor, "after %s", h.what)
 	require.LessOrEqual(t, l.LogStart(), h.start)
 	if l.End() == l.LogStart() {
-		return effects, h.removed // the log is empty
+		return effects, h.removed // the recovered log is empty, so there is nothing to compare
 	}
 	h.log, h.start = l, l.LogStart()
 	var kept [][]byte

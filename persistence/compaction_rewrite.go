@@ -16,7 +16,7 @@ const cleanBufferBytes = 1 << 20
 // segmentGroup is a run of adjacent segments that compaction merges into one.
 type segmentGroup struct {
 	segs       []*segment
-	first, n   int // index range within compactionPlan.segs
+	first, n   int // the group is compactionPlan.segs[first : first+n]
 	base, next int64
 }
 
@@ -157,7 +157,8 @@ type cleanWriter struct {
 	at    int64 // bytes written to file
 }
 
-// writeRetainedBatches filters the group's batches into the new segment.
+// writeRetainedBatches reads the old segments and writes the batches that compaction keeps to the
+// new one.
 func (w *cleanWriter) writeRetainedBatches(plan compactionPlan, pass *compact.Pass) error {
 	first := w.group.first
 	if len(w.group.segs) > 1 {

@@ -57,8 +57,8 @@ func (l *segmentLog) removeCleanedFiles() error {
 	return nil
 }
 
-// swapSegments replaces the segment group of w with its compacted segment. A disk error after the
-// commit point makes the log read-only.
+// swapSegments replaces the segments that w has read with the compacted segment that it has
+// written. From the rename to .swap onwards, a disk error makes the log read-only.
 func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int64) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
@@ -73,7 +73,7 @@ func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int
 	if gone {
 		return errSegmentsChanged
 	}
-	if purged > l.state.purgedTo { // purgedTo must be durable before the swap removes the tombstones
+	if purged > l.state.purgedTo { // persist how far tombstones are removed before they disappear from disk
 		l.state.purgedTo = purged
 		if err := l.trySaveState(true); err != nil {
 			return err
@@ -91,7 +91,7 @@ func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int
 	w.file = nil
 	l.publishCompacted(at, g, fresh)
 	if err := l.installCompacted(g, fresh, swapped); err != nil {
-		return l.markFailed(err) // keep the adopted file open: readers cannot open it by name yet
+		return l.markFailed(err) // leave the new segment open for readers, because it may still have its temporary name
 	}
 	l.m.cache.release(fresh.log, false)
 	return nil

@@ -103,7 +103,7 @@ func TestDirtyRatioAndLagDecideWhenCompactionRuns(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, c.due, got.Passes > 0)
 			if c.next > 0 {
-				require.InDelta(t, c.next, got.NextDue, 6) // a segment spans about 6 ms
+				require.InDelta(t, c.next, got.NextDue, 6) // NextDue depends on a segment's newest timestamp, and a segment spans about 6 ms
 			}
 			if !c.due {
 				require.Equal(t, 40, countRecords(t, l))
@@ -158,7 +158,8 @@ func TestCompactionTakesSeveralPassesWhenOffsetMapIsFull(t *testing.T) {
 	require.Len(t, seen, 2500)
 }
 
-// Compaction must not disturb concurrent reads, concurrent appends or an unreleased chunk.
+// Compaction must not disturb concurrent reads and appends, or change the bytes of an earlier Read
+// whose result is still in use.
 func TestCompactionDoesNotDisturbReadsAndAppends(t *testing.T) {
 	o := options(nil)
 	o.OpenFilesMax = 1
@@ -268,7 +269,8 @@ func TestCompactionOnFullDiskChangesNothing(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// A disk error after the swap is committed makes the log read-only. Recovery completes the swap.
+// A disk error while a compacted segment is replacing the old ones makes the log read-only.
+// Recovery completes the replacement.
 func TestRecoveryCompletesFailedSegmentSwap(t *testing.T) {
 	for _, kind := range []string{"remove", "rename"} {
 		t.Run(kind, func(t *testing.T) {
@@ -332,8 +334,8 @@ func TestCompactionDoesNotRewriteCorruptBatch(t *testing.T) {
 	require.Empty(t, left)
 }
 
-// The cleaned and purged offsets survive a clean restart and a crash, and a truncation lowers
-// them.
+// The offsets up to which the log was compacted (CleanedTo) and tombstones were removed (PurgedTo)
+// survive a clean restart and a crash. A truncation lowers them.
 func TestCompactionProgressSurvivesRestart(t *testing.T) {
 	fsys := faultfs.New()
 	m, l, err := openCompactionTestLog(t, fsys)

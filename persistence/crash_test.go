@@ -113,7 +113,7 @@ func (h *history) step(kind int) bool {
 		p := persistence.RetentionPolicy{Millis: -1, Bytes: 1500, HighWatermark: end}
 		_, err = h.log.ApplyRetention(h.t.Context(), p)
 		if h.now.start = max(h.now.start, h.log.LogStart()); err != nil {
-			h.now.start = end // the new log start may be on disk although it was not visible yet
+			h.now.start = end // the failed call may have persisted a higher log start than LogStart reports
 		}
 	case 4:
 		h.what = "flush"

@@ -70,7 +70,7 @@ func isScratchName(name string) bool {
 // scratchName returns a unique temporary name for a log directory.
 func scratchName(logDir, suffix string) string {
 	var id [16]byte
-	_, _ = rand.Read(id[:]) // never fails
+	_, _ = rand.Read(id[:]) // crypto/rand.Read never returns an error
 	tail := "." + hex.EncodeToString(id[:]) + suffix
 	return logDir[:min(len(logDir), fileNameMax-len(tail))] + tail
 }

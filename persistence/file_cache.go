@@ -32,12 +32,12 @@ type cachedFile struct {
 
 	f         File
 	refs      int
-	dirty     bool   // written since the last sync through this handle
-	syncRound uint64 // if closed while dirty, the syncfs round that makes it durable; else 0
-	dropped   bool   // close the file when the last reference is released
+	dirty     bool   // set if the file was written since it was opened or last synced
+	syncRound uint64 // if the file was closed with unsynced writes, the number of the syncfs call that will cover them; otherwise 0
+	dropped   bool   // set when the log no longer needs the file, so that the last release closes it
 	syncErr   error  // error from syncing or closing on eviction; returned by every later acquire
-	readers   int    // number of unreleased chunks
-	readEnd   int64  // highest end position of those chunks
+	readers   int    // number of Log.Read results (Chunks) that still refer to the file
+	readEnd   int64  // the highest byte position that those readers need
 	prev      *cachedFile
 	nextIdle  *cachedFile
 }
@@ -94,8 +94,9 @@ func (c *fileCache) refLocked(cf *cachedFile) {
 	cf.refs++
 }
 
-// adopt installs an open file as cf and takes a reference. Until that is released, the cache does
-// not open cf by name, so the file may still have a temporary name.
+// adopt makes the already open file f the handle of cf, as if acquire had opened it. Until the
+// caller calls release, the cache never reopens the file by name, so it may still have a temporary
+// name.
 func (c *fileCache) adopt(cf *cachedFile, f File) {
 	c.mu.Lock()
 	cf.f, cf.refs = f, 1
@@ -148,7 +149,8 @@ func (c *fileCache) releaseChunk(cf *cachedFile) {
 	c.release(cf, false)
 }
 
-// hasReaderAbove reports whether an unreleased chunk extends beyond byte pos.
+// hasReaderAbove reports whether a result of Log.Read still refers to bytes of the file beyond
+// pos.
 func (c *fileCache) hasReaderAbove(cf *cachedFile, pos int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -64,7 +64,7 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 			}
 			require.Equal(t, 1, cache.openFiles())
 			require.Equal(t, c.evicted, fsys.syncs)
-			for _, cf := range files[:2] { // the evicted files
+			for _, cf := range files[:2] { // the cache holds one file, so the first two were evicted
 				require.ErrorIs(t, cache.sync(cf), c.all)
 			}
 			require.Equal(t, c.evicted == 0, group != nil && group.rounds > 0)

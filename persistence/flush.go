@@ -9,7 +9,7 @@ import (
 type flushKind int
 
 const (
-	flushData flushKind = iota + 1 // the active segment is already synced, and the state file write may be skipped
+	flushData flushKind = iota + 1 // for callers that have synced the active segment themselves; writes the state file only occasionally
 	flushAll                       // sync all segments and write the state file
 )
 
@@ -56,7 +56,7 @@ func (l *segmentLog) syncLocked() error {
 	active := l.segs[n-1]
 	dirDirty, pending := l.dirDirty, active.size > 0 && l.end.Load() > l.recoveryPoint.Load()
 	l.mu.RUnlock()
-	if !l.identitySynced || dirDirty || l.startUnsynced || n > 1 && !l.segs[n-2].synced { // syncing the active segment alone is not enough
+	if !l.identitySynced || dirDirty || l.startUnsynced || n > 1 && !l.segs[n-2].synced { // metadata files or an older segment are unsynced too, which takes a full flush
 		return l.flushLocked(flushAll, nil)
 	}
 	if !pending {
@@ -68,7 +68,8 @@ func (l *segmentLog) syncLocked() error {
 	return nil
 }
 
-// indexCheckpoint captures the state from which a flush writes an index checkpoint.
+// indexCheckpoint is a position in the log together with the producer state at that position. Once
+// a flush has persisted it, crash recovery needs to scan only the batches after it.
 type indexCheckpoint struct {
 	seg       *segment // the active segment
 	end, size int64
@@ -133,7 +134,7 @@ func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) er
 			return l.failUnlessRetriable(err)
 		}
 	}
-	if l.startUnsynced { // the epoch checkpoint written next depends on the new log start
+	if l.startUnsynced { // persist the new log start first, because the leader epoch file omits the epochs below it
 		if err := l.trySaveState(true); err != nil {
 			return err
 		}

@@ -219,7 +219,7 @@ func writeFileAtomic(fsys FS, name string, data []byte, sync bool) error {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
-		return &retriableWriteError{err} // the target file is untouched
+		return &retriableWriteError{err} // only the temporary file was affected, so the caller can retry
 	}
 	if err := fsys.Rename(tmp, name); err != nil {
 		return err

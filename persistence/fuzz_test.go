@@ -113,7 +113,8 @@ func checkReadableBatches(t *testing.T, l persistence.Log, batches [][]byte, mus
 	require.GreaterOrEqual(t, next, want, "flushed batches before the corruption must survive")
 }
 
-// wasAppended ignores the base offset and leader epoch, which the CRC does not cover.
+// wasAppended reports whether got is one of batches. It ignores the base offset and leader epoch,
+// because the CRC cannot detect corruption in them.
 func wasAppended(batches [][]byte, got []byte) bool {
 	for _, b := range batches {
 		if bytes.Equal(b[16:], got[16:]) {

@@ -12,8 +12,8 @@ import (
 	"kagami/messages"
 )
 
-// TestDiskFormatsMatchGoldenBytes pins the on-disk formats. The state slot and the manifest are
-// Kagami's; the others are Kafka's.
+// TestDiskFormatsMatchGoldenBytes guards the on-disk formats against accidental changes. The state
+// file and the manifest are specific to Kagami; the other formats are Kafka's.
 func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 	hexOf := func(b []byte) string { return hex.EncodeToString(b) }
 	id := messages.TopicID{0x75, 0x98, 0xd2, 0x4e, 0x6f, 0x8b, 0x45, 0x4a, 0x93, 0x1c, 0x88, 0x67, 0x9c, 0x4c, 0xab, 0x37}

@@ -20,24 +20,24 @@ type groupFS struct {
 	g *groupSync
 }
 
-// directSyncsMax is the number of concurrent fsync calls at which further syncs are grouped. A
-// busy node with few partitions stays below it.
+// directSyncsMax limits the number of concurrent fsync calls. Further callers wait for one shared
+// syncfs call instead. A busy node with few partitions stays below the limit.
 const directSyncsMax = 16
 
 type groupSync struct {
-	root   *os.File // opened before the first write, because syncfs reports only later errors
+	root   *os.File // the data directory; opened before any write, because syncfs reports only errors since the open
 	syncfs func(*os.File) error
 	sameFS func(name string) bool // reports whether a file is on the same file system as root
 
 	mu             sync.Mutex
 	directSyncs    int           // fsync calls in flight
-	requested      uint64        // total number of grouped sync requests
-	synced         uint64        // number of those requests that are complete
+	requested      uint64        // number of callers that have waited for a syncfs so far
+	synced         uint64        // number of those callers whose syncfs has succeeded
 	running        bool          // a syncfs is in flight
-	startedRound   uint64        // number of the last syncfs call that was started; each call is one round
-	succeededRound uint64        // last syncfs round that succeeded
-	ended          chan struct{} // closed when the current round ends
-	broken         bool          // a syncfs failed
+	startedRound   uint64        // number of syncfs calls started so far
+	succeededRound uint64        // sequence number of the last syncfs call that succeeded
+	ended          chan struct{} // closed when the running syncfs call returns
+	broken         bool          // set when a syncfs fails; only fsync is used from then on
 	cause          error         // error of the failed syncfs
 	rounds         int
 }
@@ -89,7 +89,7 @@ func (f groupFile) Sync() error { return f.g.sync(f.name, f.File.Sync) }
 // sync makes a file durable, either by calling fsync or by waiting for a shared syncfs.
 func (g *groupSync) sync(name string, fsync func() error) error {
 	g.mu.Lock()
-	if g.broken || g.directSyncs < directSyncsMax && !g.running { // do not overtake callers that are waiting for syncfs
+	if g.broken || g.directSyncs < directSyncsMax && !g.running { // while a syncfs runs, new callers queue for the next one instead of calling fsync
 		g.directSyncs++
 		g.mu.Unlock()
 		err := fsync()

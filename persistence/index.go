@@ -26,7 +26,7 @@ const (
 type indexFile struct {
 	cf        cachedFile
 	entrySize int
-	count     int64 // entries on disk; -1 until stat has run
+	count     int64 // number of entries in the file; -1 until loadEntryCount has run
 	pending   []byte
 }
 
@@ -145,7 +145,7 @@ func (v indexView) search(less func(entry []byte) bool) (int64, error) {
 }
 
 type offsetEntry struct {
-	offset int64 // absolute, unlike in the file
+	offset int64 // absolute offset; the file stores it relative to the segment's base offset
 	pos    int64
 }
 
@@ -160,7 +160,7 @@ func appendOffsetEntry(b []byte, base int64, e offsetEntry) []byte {
 
 type timeEntry struct {
 	ts     int64
-	offset int64 // absolute, unlike in the file
+	offset int64 // absolute offset; the file stores it relative to the segment's base offset
 }
 
 func decodeTimeEntry(base int64, b []byte) timeEntry {

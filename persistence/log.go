@@ -122,7 +122,8 @@ type Log interface {
 	// ApplyRetention deletes the oldest segments by time and size, and returns their number. If
 	// the active segment has expired too, it is rolled and deleted.
 	ApplyRetention(ctx context.Context, p RetentionPolicy) (deleted int, err error)
-	// PlanRetention returns the log start that ApplyRetention would leave.
+	// PlanRetention returns the log start offset that ApplyRetention would produce, without
+	// deleting anything.
 	PlanRetention(ctx context.Context, p RetentionPolicy) (int64, error)
 	// ExpireProducers removes producers that have no open transaction and have been idle for
 	// ProducerExpiryMs. ApplyRetention and Compact also do this. It does not load a log that has

@@ -78,7 +78,7 @@ type Manager struct {
 	fs    FS
 	cache *fileCache
 	log   *zap.Logger
-	group *groupSync // nil if syncs are not grouped
+	group *groupSync // combines concurrent syncs into one syncfs call; nil if syncfs is not used
 	lock  io.Closer
 
 	mu      sync.Mutex
@@ -87,25 +87,25 @@ type Manager struct {
 	created uint64 // number of logs created so far
 
 	dirSyncMu sync.Mutex
-	synced    uint64 // value of created at the last directory sync; guarded by dirSyncMu
+	synced    uint64 // number of created logs that the last sync of the data directory covered; guarded by dirSyncMu
 
 	dirtyMu   sync.Mutex
-	dirtyLogs []*segmentLog // guarded by dirtyMu
+	dirtyLogs []*segmentLog // logs that await the next background flush; guarded by dirtyMu
 
 	stop context.CancelFunc
 	wait sync.WaitGroup
-	sem  chan struct{} // limits background removals
+	sem  chan struct{} // limits how many directories of deleted logs are removed at once
 }
 
 // entry describes a log in the data directory, which may or may not be open. It is guarded by
 // Manager.mu.
 type entry struct {
 	key           messages.PartitionKey
-	dirName       string // set only if it differs from "topic-partition"
-	manifestEntry []byte // encoded manifestLog; nil if the log needs recovery
-	unclean       bool   // the log had no valid manifest entry at startup
+	dirName       string // name of the log's directory; empty if it is the usual "topic-partition"
+	manifestEntry []byte // the summary saved when the log was closed cleanly (an encoded manifestLog); nil if it is open or needs recovery
+	unclean       bool   // set if the previous process did not close the log cleanly
 	log           *segmentLog
-	busy          bool // being opened, created or deleted
+	busy          bool // set while the log is being opened, created or deleted
 }
 
 // Open locks a data directory, lists its logs without opening them, and starts the background
@@ -228,7 +228,8 @@ func (m *Manager) readManifest(dirs map[string]bool) error {
 	return nil
 }
 
-// readLogDirs registers the logs that the manifest does not list.
+// readLogDirs registers the logs that were not closed cleanly, by reading their topic IDs from
+// their directories.
 func (m *Manager) readLogDirs(ctx context.Context, dirs map[string]bool) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(m.opts.Parallel)
@@ -294,7 +295,8 @@ func (m *Manager) Stats() Stats {
 	return s
 }
 
-// markBusy marks the entry of tp as busy. With create, it adds the entry, which must not exist yet.
+// markBusy reserves tp's entry, so that no other call can open, create or delete that log
+// meanwhile. With create, it adds the entry, which must not exist yet.
 func (m *Manager) markBusy(tp messages.TopicPartition, create bool) (*entry, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

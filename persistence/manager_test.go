@@ -340,7 +340,7 @@ func TestLogSurvivesFullDiskWhileWritingAuxiliaryFiles(t *testing.T) {
 	always.FlushAlways = true
 	for name, row := range map[string]struct {
 		config persistence.Config
-		loss   faultfs.Loss // what the crash loses
+		loss   faultfs.Loss // whether the simulated crash discards unsynced writes
 		most   int64        // largest amount of free space to try, in bytes
 		step   func(l persistence.Log) error
 	}{

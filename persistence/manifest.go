@@ -22,21 +22,22 @@ const (
 	manifestHeader  = 10
 )
 
-// manifestLog is the manifest entry of one log.
+// manifestLog summarizes one cleanly closed log, so that it can be reopened without reading its
+// files.
 type manifestLog struct {
 	topic         string
 	partition     int32
-	dirName       string // set only if it differs from "topic-partition"
+	dirName       string // name of the log's directory; empty if it is the usual "topic-partition"
 	topicID       messages.TopicID
 	createdAt     int64
-	sequence      uint64 // sequence number of the last state slot
+	sequence      uint64 // sequence number of the latest write to the log's state file
 	start, end    int64
 	hasProducers  bool
 	epochs        []EpochEntry
 	segs          []manifestSegment
-	firstTS       int64 // segment.firstTS of the active segment
-	lastIndexedTS int64 // segment.lastIndexedTS of the active segment
-	cleanedTo     int64 // see logState
+	firstTS       int64 // max timestamp of the active segment's first batch
+	lastIndexedTS int64 // timestamp of the active segment's last time index entry
+	cleanedTo     int64 // this and the next two fields record compaction progress, as in logState
 	purgedTo      int64
 	cleaningTo    int64
 }
@@ -173,8 +174,8 @@ func (l *manifestLog) state(key messages.PartitionKey) logState {
 	return st
 }
 
-// encodeManifestEntry describes a loaded and fully flushed log. The caller holds writeMu and
-// flushMu.
+// encodeManifestEntry returns the log's entry for the clean-shutdown manifest. The log must be
+// loaded and fully flushed. The caller holds writeMu and flushMu.
 func (l *segmentLog) encodeManifestEntry() ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

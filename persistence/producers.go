@@ -12,7 +12,7 @@ import (
 
 const (
 	noSequence         = -1
-	producerBatchesMax = 5 // as in Kafka: the in-flight request limit of an idempotent producer
+	producerBatchesMax = 5 // batches remembered per producer to detect duplicates; an idempotent producer has at most five in flight
 )
 
 // producerState tracks producers and open transactions, like Kafka's ProducerStateManager. It is
@@ -41,7 +41,7 @@ func (s *producerState) apply(h batch.Header, body []byte) []AbortedTxn {
 	}
 	c, err := batch.ParseControl(body)
 	if err != nil {
-		return nil // compaction removed the marker along with its transaction
+		return nil // the batch has no readable marker, usually because compaction emptied it
 	}
 	switch c.Type {
 	case batch.ControlAbort, batch.ControlCommit:
@@ -125,7 +125,7 @@ func (s *producerState) applyPIDReset(h batch.Header) []AbortedTxn {
 	var aborted []AbortedTxn
 	for i, t := range s.open {
 		stable := h.LastOffset() + 1
-		if i+1 < len(s.open) { // each entry's last stable offset must not pass the next open transaction, or a lookup would miss that one
+		if i+1 < len(s.open) { // lookups stop at the first entry whose last stable offset is past their range, so the offset must not skip the next transaction
 			stable = s.open[i+1].FirstOffset
 		}
 		aborted = append(aborted, AbortedTxn{

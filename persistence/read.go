@@ -68,7 +68,8 @@ func (l *segmentLog) readOnce(offset int64, maxBytes int, upTo int64, minOne boo
 	return empty, version, nil, nil
 }
 
-// readSegment finds the range to return within one segment.
+// readSegment performs a Read within one segment. It returns io.EOF if the segment has no batch at
+// or above offset.
 func (l *segmentLog) readSegment(v segView, offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error) {
 	f, err := l.m.cache.acquire(v.log, false)
 	if err != nil {
@@ -116,7 +117,7 @@ func (v segView) extendRead(f File, endPos, nextOffset, maxPos, offsetLimit int6
 		return 0, 0, err
 	}
 	from := endPos
-	if n >= 2 { // start one entry earlier, because the last entry's batch may not fit
+	if n >= 2 { // scan from the second-to-last matching index entry, because the last one's batch may end beyond maxPos
 		e, err := v.readOffsetEntry(f, n-2)
 		if err != nil {
 			return 0, 0, err

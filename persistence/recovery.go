@@ -19,8 +19,8 @@ const (
 	partitionFile = "partition.metadata"
 )
 
-// load builds the log's in-memory state from its manifest entry, or by recovery. The caller holds
-// writeMu and flushMu.
+// load builds the log's in-memory state from the summary saved at a clean shutdown, or else by
+// crash recovery. The caller holds writeMu and flushMu.
 func (l *segmentLog) load() error {
 	if l.manifestEntry != nil {
 		err := l.loadFromManifest()

@@ -388,7 +388,7 @@ func (r *recovery) finish(from int64) error {
 	// truncation.
 	l.startUnsynced = true
 	if r.hasState && from == end && rp == end && !r.dirDirty && r.state.truncateTo < 0 && !r.epochsChanged {
-		// The log was idle and fully checkpointed, so there is nothing to write.
+		// Recovery replayed no batches and changed no files, so the state file is still correct.
 		l.savedRecoveryPoint, l.savedSize, l.checkpointPos = rp, l.size.Load(), l.activeSegment().size
 		return nil
 	}

@@ -30,7 +30,7 @@ func (l *segmentLog) Renew() error {
 	defer l.writeMu.Unlock()
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if l.checkOpen() != nil || l.unfinished != nil { // the caller completes a pending truncation by repeating it
+	if l.checkOpen() != nil || l.unfinished != nil { // a truncation that ran out of disk space is completed by calling it again, not by Renew
 		return nil
 	}
 	if err := l.renewLocked(); err != nil {
@@ -91,8 +91,8 @@ func (l *segmentLog) adoptRecoveredState(fresh *segmentLog) {
 	l.modified.Store(true)
 }
 
-// rewriteBatch writes a batch above the recovery point again in place. It applies only during
-// Renew.
+// rewriteBatch writes an unsynced batch over itself, so that the next fsync persists it even
+// though an earlier one failed. It does nothing unless Renew started the recovery.
 func (r *recovery) rewriteBatch(sc *scanner, f File, last, pos int64, size int) error {
 	if !r.renew || last < r.state.recoveryPoint {
 		return nil

@@ -14,8 +14,8 @@ import (
 )
 
 // runRenew applies random log operations while failureCount consecutive file system operations
-// fail, starting with number firstFailure. It renews the log, continues, and checks that all
-// flushed batches survive a power loss.
+// fail, starting with number firstFailure. It repairs the log with Renew, continues, and checks
+// that all flushed batches survive a power loss.
 func runRenew(t *testing.T, seed uint64, firstFailure, failureCount int) (effects int, failed bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 11))

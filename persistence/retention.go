@@ -85,7 +85,7 @@ func (l *segmentLog) planRetentionLogStart(ctx context.Context, segs []*segment,
 		}
 		list = append(list, sum)
 		if p.Bytes < 0 && sum.maxTS >= p.NowMillis-p.Millis {
-			break // without a size limit, later segments cannot be deleted either
+			break // this segment has not expired and there is no size limit, so no later segment can be deleted
 		}
 	}
 	return logStartAfterRetention(list, l.LogStart(), l.End(), p), nil

@@ -25,7 +25,7 @@ type segment struct {
 	size int64
 	next int64 // offset after the last batch; base while empty
 
-	tsKnown     bool  // maxTS and maxTSOffset are valid
+	tsKnown     bool  // false until maxTS and maxTSOffset have been determined
 	maxTS       int64 // largest batch timestamp, noTimestamp if none
 	maxTSOffset int64 // last offset of the first batch with maxTS
 	firstTS     int64 // largest timestamp of the first batch
@@ -34,7 +34,7 @@ type segment struct {
 	sinceIndex     int   // bytes since the last offset index entry
 	lastIndexedTS  int64 // timestamp of the last time index entry
 
-	synced bool // the inactive segment and its indexes are durable; guarded by flushMu
+	synced bool // set once the segment has been rolled and synced with its indexes; guarded by flushMu
 }
 
 func newSegment(dir string, base int64) *segment {
@@ -94,7 +94,7 @@ type segView struct {
 	base, size, next int64
 	log              *cachedFile
 	maxTS, maxTSOff  int64
-	version          uint64 // segmentLog.version when the view was taken
+	version          uint64 // the log's version counter at the time of the snapshot; it changes when batches are removed
 	off, time, txn   indexView
 }
 
@@ -141,7 +141,7 @@ func (s *segment) loadStats(c *fileCache) error {
 	for {
 		h, _, err := sc.next(false)
 		if _, damaged := asCorrupt(err); damaged || errors.Is(err, io.EOF) {
-			break // corruption should fail only the reads of that batch
+			break // ignore a corrupt batch here, so that the batches before it stay readable
 		}
 		if err != nil {
 			return err

@@ -41,7 +41,7 @@ type segmentLog struct {
 	startUnsynced      bool  // the log start offset in the state file is not synced yet
 	savedSize          int64 // log size when the state file was last written
 	flushDeferred      bool  // the last background flush failed with a retriable error
-	checkpointPos      int64 // position of the index checkpoint, if it is in the active segment
+	checkpointPos      int64 // byte position in the active segment up to which indexes and producer state were last persisted
 	identitySynced     bool  // the log's directory, partition.metadata and state file are durable
 	// unfinished is a truncation that ran out of disk space. While it is set, l.failure is set
 	// too, so the log rejects writes.
@@ -59,16 +59,16 @@ type segmentLog struct {
 	truncations   uint64 // counts truncations, so that a concurrent compaction can detect one
 	failure       error
 	closed        bool
-	manifestEntry []byte // set until the log is loaded
+	manifestEntry []byte // the summary saved when the log was closed cleanly; nil once the log has been loaded
 
 	loaded        atomic.Bool
-	dirty         atomic.Bool // queued for the background flush
+	dirty         atomic.Bool // set while the log is queued for the background flush
 	start         atomic.Int64
 	end           atomic.Int64
 	recoveryPoint atomic.Int64
 	size          atomic.Int64
 	latestEpoch   atomic.Int32
-	modified      atomic.Bool // Close has changes to flush
+	modified      atomic.Bool // set once the log has changed since it was opened, so that Close flushes it
 
 	hints [hintSlots]atomic.Pointer[hint]
 }

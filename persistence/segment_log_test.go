@@ -109,7 +109,7 @@ func (f *hookFS) OpenFile(name string, create bool) (File, error) {
 func TestReadOfConcurrentlyDeletedSegmentIsOutOfRange(t *testing.T) {
 	fsys := &hookFS{}
 	m := openTestManager(t, t.TempDir(), fsys)
-	m.cache.max = 1 // make the read reopen its segment
+	m.cache.max = 1 // with only one file cached, the read below must reopen its segment, which runs the hook
 	l, err := m.Create(t.Context(), Info{TopicPartition: testTP}, Config{SegmentBytes: 100})
 	require.NoError(t, err)
 	appendNext(t, l.(*segmentLog), 3)

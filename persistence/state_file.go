@@ -35,7 +35,7 @@ type logState struct {
 	truncateTo      int64 // target of a Truncate in progress, or NoOffset
 	restartAt       int64 // target of a RestartAt in progress, or NoOffset
 	cleanedTo       int64 // first dirty offset for compaction
-	purgedTo        int64 // see Log.PurgedTo
+	purgedTo        int64 // compaction may have removed tombstones and transaction markers below this offset
 	cleaningTo      int64 // end offset of an unfinished compaction pass, which may already have replaced segments; 0 if none
 }
 
@@ -111,7 +111,8 @@ func decodeStateSlot(b []byte) (logState, bool) {
 	return s, true
 }
 
-// readState returns the newest valid slot; ok is false if there is none.
+// readState reads the state file, which holds two copies of the state, and returns the newer valid
+// one. ok is false if there is none.
 func readState(fsys FS, dir string) (s logState, ok bool, err error) {
 	b, err := fsys.ReadFile(filepath.Join(dir, stateFile))
 	if isNotExist(err) {
@@ -131,8 +132,8 @@ func readState(fsys FS, dir string) (s logState, ok bool, err error) {
 	return s, ok, nil
 }
 
-// writeState increments s.sequence and writes the next slot. After a failed write it restores the
-// sequence, so that a retry cannot overwrite the only intact slot.
+// writeState increments s.sequence and overwrites the older of the state file's two copies. After
+// a failed write it restores the sequence, so that a retry cannot overwrite the only intact copy.
 func writeState(fsys FS, dir string, s *logState, sync bool) error {
 	s.sequence++
 	name := filepath.Join(dir, stateFile)

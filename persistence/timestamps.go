@@ -146,7 +146,8 @@ func (l *segmentLog) findMaxTimestampRecord(v segView, logStart int64) (Timestam
 	defer l.m.cache.release(v.log, false)
 	best, from := v.maxTS, int64(0)
 	if v.maxTS < 0 || v.maxTSOff < logStart {
-		// The largest timestamp is below the log start, or no batch has a timestamp.
+		// The cached maximum is unset or belongs to a batch below the log start, so scan the
+		// remaining batches for theirs.
 		if best, err = v.scanMaxTimestamp(f, logStart); err != nil {
 			return TimestampOffset{}, false, err
 		}

@@ -215,8 +215,8 @@ func (l *segmentLog) hideTruncatedBatches(p truncationPoint) (removed []*segment
 	return removed
 }
 
-// truncateFiles removes the segments, index entries and producer snapshots after p from disk. If
-// an unreleased chunk extends past p, the segment is copied instead of being truncated in place.
+// truncateFiles removes the segments, index entries and producer snapshots after p from disk. If a
+// reader is still using bytes past p, the segment is copied instead of being truncated in place.
 func (l *segmentLog) truncateFiles(p truncationPoint, removed []*segment) error {
 	if err := l.removeSegments(removed); err != nil {
 		return err

@@ -9,7 +9,7 @@ type pendingTruncation struct {
 	restart bool // the call was RestartAt rather than Truncate
 	offset  int64
 	result  Truncation
-	finish  func() error // idempotent
+	finish  func() error // performs the remaining disk changes; safe to call again after a failure
 }
 
 // finishTruncationLocked completes u, or keeps it for a retry if the disk is full. The caller

@@ -80,7 +80,7 @@ func TestTruncationResumesAfterDiskFull(t *testing.T) {
 		for _, reopen := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/reopen=%t", c.name, reopen), func(t *testing.T) {
 				refused, unfinished := 0, 0
-				for writes := 0; ; writes++ { // number of writes that succeed
+				for writes := 0; ; writes++ { // each iteration lets one more write succeed before the disk is full
 					g := newTruncationFixture(t, 24)
 					failed, hidden := g.runWithWriteLimit(t, c, writes, reopen)
 					g.appendBatch(t, g.log, 7)
@@ -130,7 +130,7 @@ func (f *truncationFixture) runWithWriteLimit(t *testing.T, c removalCase, write
 		require.NoError(t, err, "after %d writes", writes)
 	}
 	f.limitWrites(-1)
-	if !reopen || !failed { // otherwise recovery may already have removed the records
+	if !reopen || !failed { // a retry after a reopen may report less, because recovery can complete the removal itself
 		require.Equal(t, want, result, "after %d writes", writes)
 	}
 	f.requireMatchesModel(t)

@@ -70,7 +70,7 @@ func (v segView) readAbortedTxns() ([]AbortedTxn, error) {
 	}
 	b, err := v.txn.read(0, v.txn.entryCount())
 	if err != nil {
-		return nil, errBadIndex // if the disk has failed, the index rebuild that this triggers reports it
+		return nil, errBadIndex // the caller rebuilds the index, and that reports the error if the disk has really failed
 	}
 	out := make([]AbortedTxn, 0, v.txn.entryCount())
 	last := v.base

@@ -9,7 +9,7 @@ import (
 
 // Options configures an Authorizer.
 type Options struct {
-	// Image returns the latest metadata image.
+	// Image returns the latest cluster metadata, which contains the ACLs.
 	Image func() *metadata.Image
 	// SuperUsers lists the principals, as User:name, that bypass all ACLs.
 	SuperUsers []string

@@ -66,7 +66,7 @@ func FuzzSubject(f *testing.F) {
 		if together {
 			want = []string{"O=" + o + ",", "CN=" + cn + "+", "OU=" + ou}
 		}
-		if together { // DER sorts the members of a set
+		if together { // DER sorts the attributes of a multi-valued RDN, so CN and OU may come in either order
 			other := []string{"O=" + o + ",", "OU=" + ou + "+", "CN=" + cn}
 			if slices.Equal(got, other) {
 				return

@@ -20,7 +20,7 @@ const bucketsMax = 20_000
 // bucketKey identifies a bucket. A user quota is shared by all of the user's clients, and a client
 // ID quota by all users of that ID.
 type bucketKey struct {
-	limit        string // messages.QuotaProduceRate etc.
+	limit        string // name of the quota, such as producer_byte_rate
 	user, client string
 	byUser       bool
 	byClient     bool

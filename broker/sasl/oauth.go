@@ -75,7 +75,7 @@ func (e *oauthExchange) Next(ctx context.Context, message []byte) ([]byte, bool,
 	return []byte{}, true, nil
 }
 
-// Claim returns the user of a correctly signed token, and the reason for the rejection.
+// Claim returns the token's user name if its signature was valid, and why the token was rejected.
 func (e *oauthExchange) Claim() (string, error) { return e.who.User, e.refused }
 
 // Identity returns the user and the token's expiry time.
@@ -137,7 +137,7 @@ func (m *oauthMechanism) validateToken(ctx context.Context, token string) (Ident
 	if !verified {
 		return Identity{}, errors.New("token signature matches no key in the key set")
 	}
-	if claims.Expiry == nil || claims.Expiry.Time().Year() > expiryYearMax { // later times can overflow
+	if claims.Expiry == nil || claims.Expiry.Time().Year() > expiryYearMax { // a later expiry could overflow time calculations
 		return Identity{}, errors.New("token's exp claim is missing or out of range")
 	}
 	user, _ := all[m.UserClaim].(string)

@@ -59,5 +59,5 @@ func (e *plainExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 // Identity implements Exchange.
 func (e *plainExchange) Identity() Identity { return Identity{User: e.user} }
 
-// Claim implements Exchange.
+// Claim returns the user name that the client sent, even if authentication failed.
 func (e *plainExchange) Claim() (string, error) { return e.claim, nil }

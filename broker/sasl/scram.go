@@ -180,7 +180,7 @@ func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 // Identity implements Exchange.
 func (e *scramExchange) Identity() Identity { return Identity{User: e.conversation.Username()} }
 
-// Claim implements Exchange.
+// Claim returns the user name that the client sent, even if authentication failed.
 func (e *scramExchange) Claim() (string, error) { return e.conversation.Username(), nil }
 
 // NewCredential derives a SCRAM credential from a password and a random salt.

@@ -128,7 +128,7 @@ func (p *parser) readRecord(h Header) Record {
 		return Record{}
 	}
 	r := Record{Size: len(body.src), Sequence: -1}
-	body.readBytes(1) // attributes: none are defined
+	body.readBytes(1) // skip the record's attributes byte, which Kafka does not use
 	r.Timestamp = h.BaseTimestamp + body.readVarint()
 	if h.Attributes&AttrLogAppendTime != 0 {
 		r.Timestamp = h.MaxTimestamp
@@ -140,7 +140,7 @@ func (p *parser) readRecord(h Header) Record {
 	}
 	r.Key, r.Value = body.readNullableBytes(), body.readNullableBytes()
 	count := body.readVarint()
-	if count < 0 || count > int64(len(body.src))/2 { // a header takes two bytes at least
+	if count < 0 || count > int64(len(body.src))/2 { // each header takes at least two bytes, so a larger count cannot be valid
 		body.bad = true
 	} else if count > 0 {
 		r.Headers = make([]RecordHeader, 0, count)

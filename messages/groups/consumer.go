@@ -32,7 +32,7 @@ type ConsumerHeartbeat struct {
 	RebalanceMillis int32
 	Topics          []string // subscribed topic names; nil if unchanged
 	Regex           *string  // subscribed RE2 pattern; "" for none, nil if unchanged
-	Assignor        *string  // nil if unchanged
+	Assignor        *string  // name of the requested server-side assignor; nil if unchanged
 	// Owned lists the partitions that the member owns, or is nil if unchanged.
 	Owned      []TopicPartitions
 	ClientID   string
@@ -72,7 +72,7 @@ type ConsumerDescribed struct {
 	Members     []ConsumerDescribedMember
 }
 
-// ConsumerDescribedMember is a member in ConsumerDescribed.
+// ConsumerDescribedMember describes one member in a ConsumerGroupDescribe response.
 type ConsumerDescribedMember struct {
 	ConsumerMember
 	Member   string
@@ -152,8 +152,8 @@ func (s MemberStage) String() string {
 // Regex is the value of a ConsumerGroupRegularExpression record.
 type Regex struct {
 	Topics  []string // topics that match the pattern
-	Version int64    // metadata version against which it was resolved
-	Millis  int64    // when it was resolved
+	Version int64    // version of the cluster metadata from which Topics was computed
+	Millis  int64    // when Topics was computed, in Unix milliseconds
 }
 
 // TypeConsumer is the type of groups that use the consumer protocol (KIP-848).

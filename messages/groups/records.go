@@ -29,7 +29,8 @@ type Record struct {
 // RecordKind is the type of a __consumer_offsets record.
 type RecordKind int8
 
-// Record kinds.
+// The kinds of record. KindOffset is a committed offset, and KindGroup is the state of a classic
+// group.
 const (
 	KindOffset RecordKind = iota + 1
 	KindGroup
@@ -74,7 +75,7 @@ func (k RecordKind) String() string {
 	}
 }
 
-// Offset is the value of an offset record.
+// Offset is a committed offset as stored in __consumer_offsets.
 type Offset struct {
 	Offset       int64
 	LeaderEpoch  int32 // -1 if not known
@@ -95,7 +96,7 @@ type State struct {
 	Members      []MemberState
 }
 
-// MemberState is a member in a group record.
+// MemberState is the stored state of one member of a classic group.
 type MemberState struct {
 	Member          string
 	Instance        string

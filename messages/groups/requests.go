@@ -126,7 +126,7 @@ type Commit struct {
 	// RetentionMillis is the offset retention requested by old clients, or -1 for the broker's
 	// default.
 	RetentionMillis int64
-	PreMemberEpoch  bool // the request version predates member epochs
+	PreMemberEpoch  bool // set for OffsetCommit before v9, which cannot carry a KIP-848 member epoch
 	Positions       []Position
 	// Txn is the producer of a TxnOffsetCommit request, and nil otherwise.
 	Txn *txns.Producer
@@ -196,7 +196,7 @@ type Described struct {
 	Members      []DescribedMember
 }
 
-// DescribedMember is a member in Described.
+// DescribedMember describes one member in a DescribeGroups response.
 type DescribedMember struct {
 	Member     string
 	Instance   string
@@ -212,7 +212,7 @@ type Delete struct{ Group string }
 // Done is a response that reports only success or failure.
 type Done struct{ Err error }
 
-// Listed is a group in ListGroups.
+// Listed describes one group in a ListGroups response.
 type Listed struct {
 	Group        string
 	ProtocolType string

@@ -98,7 +98,7 @@ func Sort(partitions []messages.TopicPartition) {
 	slices.SortFunc(partitions, Compare)
 }
 
-// Compare is the order of [Sort].
+// Compare orders partitions by topic name and then by partition number.
 func Compare(a, b messages.TopicPartition) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }

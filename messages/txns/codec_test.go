@@ -9,8 +9,7 @@ import (
 	"kagami/messages"
 )
 
-// TestRecordsMatchKafkaEncoding pins the encoding of Kafka's TransactionLogKey v0 and
-// TransactionLogValue v1.
+// Records must be encoded exactly like Kafka's TransactionLogKey v0 and TransactionLogValue v1.
 func TestRecordsMatchKafkaEncoding(t *testing.T) {
 	rows := []struct {
 		name, key, value string

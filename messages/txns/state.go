@@ -72,7 +72,7 @@ type Producer struct {
 	Epoch int16
 }
 
-// None returns the absent producer.
+// None returns the Producer with ID and epoch -1, which stands for no producer.
 func None() Producer { return Producer{ID: NoProducer, Epoch: NoEpoch} }
 
 // State is the stored state of a transactional ID.

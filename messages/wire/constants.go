@@ -117,6 +117,6 @@ const (
 	HeaderPrincipal  = "principal"
 	HeaderRequestID  = "request-id"
 	HeaderError      = "error"
-	HeaderTruncation = "cut" // "records=N bytes=N from=N to=N"
-	HeaderGap        = "gap" // "from=N to=N at=MILLIS"
+	HeaderTruncation = "cut" // describes a truncation as "records=N bytes=N from=N to=N"
+	HeaderGap        = "gap" // describes offsets that were never mirrored, as "from=N to=N at=MILLIS"
 )

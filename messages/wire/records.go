@@ -14,8 +14,8 @@ type MetadataRecord interface {
 	MaxVersion() int16
 	SetVersion(v int16)
 	GetVersion() int16
-	AppendTo(dst []byte) []byte // encodes the body without the frame
-	ReadFrom(src []byte) error  // decodes the body without the frame
+	AppendTo(dst []byte) []byte // encodes the fields, without the type and version prefix
+	ReadFrom(src []byte) error  // decodes the fields, without the type and version prefix
 	Default()
 }
 

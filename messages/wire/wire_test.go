@@ -127,7 +127,8 @@ func readGolden(tb testing.TB, name string, version int16) []byte {
 	return b
 }
 
-// TestMessagesMatchGoldenBytes pins the encoding of every message version and decodes it again.
+// TestMessagesMatchGoldenBytes compares the encoding of every message version with its file in
+// testdata, and decodes it again.
 func TestMessagesMatchGoldenBytes(t *testing.T) {
 	for _, name := range messageNames() {
 		for _, version := range versionsOf(allMessages()[name]) {
@@ -178,7 +179,7 @@ func TestDecodersRejectMalformedInput(t *testing.T) {
 
 			if s, ok := got.(interface{ SetVersion(int16) }); ok {
 				s.SetVersion(newest + 1)
-				next := got.AppendTo(nil) // a coordinator value carries its version
+				next := got.AppendTo(nil) // encode again, because coordinator records store their version in the bytes
 				if _, isValue := got.(interface{ IsFlexible() bool }); isValue {
 					require.ErrorIs(t, got.ReadFrom(next), ErrVersion)
 				}
@@ -208,7 +209,7 @@ func TestForgedLengthsCannotForceLargeAllocations(t *testing.T) {
 			}
 		}
 	}
-	// The worst case is a long array of minimal elements.
+	// A long array of the smallest possible elements allocates the most memory per input byte.
 	const size = 1 << 20
 	b := append([]byte{0, 0, 0, 0, 0, 0, 0}, binary.AppendUvarint(nil, size+1)...)
 	b = append(b, make([]byte, size*3)...)
@@ -257,7 +258,7 @@ func TestUnknownTagsAreKept(t *testing.T) {
 	require.Equal(t, int64(9), gp.WriteNumber)
 	require.Equal(t, 2, gp.UnknownTags.Len())
 
-	falling := []byte{2, 5, 0, 4, 0} // two tags, 5 before 4
+	falling := []byte{2, 5, 0, 4, 0} // tag 5 precedes tag 4, but tags must be ascending
 	r := reader{src: falling}
 	var tags kmsg.Tags
 	r.unknownTags(&tags)

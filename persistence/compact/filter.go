@@ -20,7 +20,7 @@ type Options struct {
 	// Producers are the active producers. The last batch of each is retained, even if it becomes
 	// empty, to preserve its sequence number.
 	Producers map[int64]Active
-	// MapBytes bounds the offset map.
+	// MapBytes limits the memory of the map from each key to its latest offset.
 	MapBytes int
 }
 
@@ -37,7 +37,7 @@ type Pass struct {
 	nextDue int64
 	purged  int64
 	stats   Stats
-	records []batch.Record // scratch buffer
+	records []batch.Record // the records to keep from the current batch; reused between batches
 }
 
 // Stats counts the input and output of [Pass.Filter].
@@ -100,7 +100,7 @@ func (p *Pass) End() int64 {
 	return p.keys.newest + 1
 }
 
-// StartFiltering ends the collection phase.
+// StartFiltering must be called after the last Collect and before the first Filter.
 func (p *Pass) StartFiltering() {
 	p.txns = newTransactions(func(a Aborted) { p.kept = append(p.kept, a) })
 }
@@ -113,7 +113,7 @@ func (p *Pass) TakeAborted() []Aborted {
 	return out
 }
 
-// Stats counts what Filter has seen.
+// Stats returns how many batches, records and bytes Filter has read and kept so far.
 func (p *Pass) Stats() Stats { return p.stats }
 
 // PurgedTo returns the offset after the last tombstone or marker that the pass removed, or NoOffset
@@ -223,8 +223,9 @@ func (p *Pass) retainsRecord(r batch.Record, horizonPassed bool) bool {
 	return keep
 }
 
-// tooRecentToRemove reports whether Rule.SupersededMillis still protects the record, and updates
-// nextDue.
+// tooRecentToRemove reports whether an otherwise removable record is younger than
+// Rule.SupersededMillis. If so, it lowers nextDue to the time at which the record reaches that
+// age.
 func (p *Pass) tooRecentToRemove(r batch.Record) bool {
 	age := p.o.Rule.SupersededMillis
 	if age <= 0 {

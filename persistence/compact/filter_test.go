@@ -253,8 +253,9 @@ func mirrorState(topic string, partition int32, state int8) []byte {
 	return append(b, byte(state), 16, 0, 0, 0)
 }
 
-// States are compacted per mirror, topic and partition. A tombstone deletes all states of its
-// mirror. Superseded records are kept for the audit retention.
+// In __mirror_state, compaction keeps the latest state for each mirror, topic and partition. A
+// tombstone deletes all states of its mirror. Superseded records remain as an audit trail until
+// they reach a configured age.
 func TestMirrorStatesAreCompactedAfterAuditRetention(t *testing.T) {
 	l := &testLog{}
 	state := func(at int64, mirror, topic string, partition int32, s int8) {

@@ -7,9 +7,9 @@ import (
 	"kagami/messages"
 )
 
-// Map holds the latest offset of each record identity. Like Kafka's SkimpyOffsetMap, it stores
-// only a 128-bit hash and accepts the negligible risk of a collision. It grows on demand up to a
-// memory limit.
+// Map holds the latest offset of each compaction key. Like Kafka's SkimpyOffsetMap, it stores only
+// a 128-bit hash of the key and accepts the negligible risk of a collision. It grows on demand up
+// to a memory limit.
 type Map struct {
 	seeds  [2]maphash.Seed
 	slots  []slot
@@ -55,13 +55,13 @@ func (m *Map) Put(id []byte, offset int64) bool {
 	return true
 }
 
-// Latest returns the last offset of an identity; ok is false if it isn't in the map.
+// Latest returns the latest offset of the key id. ok is false if the key is not in the map.
 func (m *Map) Latest(id []byte) (offset int64, ok bool) {
 	s := m.find(m.hash(id))
 	return s.offset - 1, s.offset > 0
 }
 
-// Len returns the number of identities.
+// Len returns the number of keys in the map.
 func (m *Map) Len() int { return m.used }
 
 func (m *Map) hash(id []byte) [2]uint64 {

@@ -12,8 +12,8 @@ type Rule struct {
 	// record with the same id supersedes the record. If parent is not nil, so does a later
 	// tombstone whose id equals parent. One tombstone can thus delete many keys.
 	Identity func(r batch.Record) (id, parent []byte)
-	// KeepUnidentified retains records without an identity. Otherwise they are dropped, as in
-	// Kafka.
+	// KeepUnidentified retains records for which Identity returns no key. Otherwise they are
+	// dropped, as in Kafka.
 	KeepUnidentified bool
 	// SupersededMillis is the minimum age at which a superseded record or an expired tombstone is
 	// removed. 0 means at once, and -1 never.
@@ -46,10 +46,11 @@ func mirrorIdentity(r batch.Record) (id, parent []byte) {
 	if binary.BigEndian.Uint16(r.Key) != mirrorPartitionState || r.Value == nil {
 		return r.Key, nil
 	}
-	// version int16 | topic compact string | partition int32 | ...
+	// The value starts with an int16 version, the topic as a compact string and an int32
+	// partition.
 	v := r.Value
 	if len(v) < 2 || binary.BigEndian.Uint16(v) != 0 {
-		return nil, nil // keep records of an unknown version
+		return nil, nil // the version is unknown; returning no key makes compaction keep the record
 	}
 	size, n := binary.Uvarint(v[2:])
 	if n <= 0 || size == 0 || size-1 > uint64(len(v)) || len(v) < 2+n+int(size-1)+4 {

@@ -21,16 +21,16 @@ type Aborted struct {
 // CleanedTransactionMetadata. It identifies aborted batches, and markers whose transaction has no
 // batches left.
 type transactions struct {
-	known     map[[2]int64]struct{} // producer ID and marker offset of every transaction added
+	known     map[[2]int64]struct{} // the producer ID and marker offset of each aborted transaction, so that add can skip duplicates
 	aborted   []Aborted             // aborted transactions that start after the current batch, ordered by first offset
-	ongoing   map[int64]*ongoing    // aborted transactions at the current offset, by producer ID
+	ongoing   map[int64]*ongoing    // aborted transactions that have begun but whose marker has not been read yet, by producer ID
 	committed map[int64]struct{}    // producers that have a non-aborted batch awaiting its marker
 	keep      func(Aborted)         // receives the entries for the new transaction index
 }
 
 type ongoing struct {
 	Aborted
-	seen bool // a batch of the transaction was read
+	seen bool // set once a data batch of the transaction has been read
 }
 
 func newTransactions(keep func(Aborted)) *transactions {
@@ -101,7 +101,7 @@ func (t *transactions) onControl(h batch.Header, b []byte) bool {
 		_, seen := t.committed[h.ProducerID]
 		delete(t.committed, h.ProducerID)
 		return !seen
-	case batch.ControlMirrorPIDReset: // ends all open transactions and is never removed
+	case batch.ControlMirrorPIDReset: // this marker ends all open transactions, and compaction never removes it
 		for _, id := range t.openProducers() {
 			if t.ongoing[id].LastOffset <= h.LastOffset() {
 				t.endAbortedTxn(id, h.LastOffset())

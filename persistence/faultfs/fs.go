@@ -18,9 +18,9 @@ import (
 // ErrCrashed is returned by every call after the simulated crash.
 var ErrCrashed = errors.New("the process has crashed")
 
-// Op describes an effect: a call that changes the file system.
+// Op describes a call that changes the file system.
 type Op struct {
-	Number int // starts at 1
+	Number int // position among all mutating calls, starting at 1
 	Kind   string
 	Name   string
 }
@@ -33,12 +33,12 @@ type FS struct {
 	// CrashAt is the Op.Number of the first mutating call that fails with ErrCrashed. Zero means
 	// that the file system never crashes.
 	CrashAt int
-	// Fault, if set, is called before each effect. If it returns an error, the call fails with
-	// that error. It must not call the FS.
+	// Fault, if set, runs before each call that changes the file system. If it returns an error,
+	// the call fails with that error. It must not call the FS.
 	Fault func(Op) error
 	// OnSync, if set, is called before each file sync. It may block and may call the FS.
 	OnSync func(name string)
-	// SpaceLeft is how many bytes files may still grow by; negative = no limit.
+	// SpaceLeft is the free disk space in bytes. A negative value means unlimited space.
 	SpaceLeft int64
 
 	mu      sync.Mutex
@@ -87,7 +87,7 @@ func (f *FS) Effects() int {
 	return f.effects
 }
 
-// Crashed reports whether the crash has happened.
+// Crashed reports whether a simulated crash has happened, through either CrashAt or Crash.
 func (f *FS) Crashed() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -302,7 +302,8 @@ func (f *FS) Remove(name string) error {
 	return nil
 }
 
-// RemoveAll removes a directory and its content as a single effect.
+// RemoveAll removes a directory and its content. It is atomic: no fault can be injected partway
+// through.
 func (f *FS) RemoveAll(dir string) error {
 	err := f.Remove(dir)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -218,7 +218,6 @@ func Compare(tb testing.TB, want, got persistence.Log) {
 	compareTimestampLookups(tb, want, got)
 }
 
-// compareTimestampLookups compares lookups by timestamp.
 func compareTimestampLookups(tb testing.TB, want, got persistence.Log) {
 	tb.Helper()
 	wm, wok, err := want.MaxTimestamp()

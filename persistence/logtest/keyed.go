@@ -10,7 +10,7 @@ import (
 // Keyed generates random batches for a compacted topic, with repeated keys, tombstones,
 // transactions, idempotent producers and compression.
 type Keyed struct {
-	Now int64 // time of the next record, ms
+	Now int64 // the simulated time in milliseconds, from which record timestamps are derived
 
 	rng   *rand.Rand
 	epoch int32

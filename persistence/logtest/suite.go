@@ -117,7 +117,7 @@ func testReadLimits(t *testing.T, h Harness) {
 		max    int
 		upTo   int64
 		minOne bool
-		want   int // number of batches
+		want   int // number of batches that the read must return
 	}{
 		{"oversized batch with minOne", 10, 1, 100, true, 1},
 		{"oversized batch without minOne", 10, one - 1, 100, false, 0},

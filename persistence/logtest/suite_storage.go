@@ -221,7 +221,7 @@ func testTruncationCounts(t *testing.T, h Harness) {
 			b.fill(12)
 			gap := Build(Spec{Base: 40, Count: 3, Epoch: 2, Time: 1, Value: strings.Repeat("v", 200)})
 			b.append(gap)
-			require.NoError(t, b.log.RaiseLogStart(23)) // inside the twelfth batch
+			require.NoError(t, b.log.RaiseLogStart(23)) // the log now starts inside the batch with offsets 22 and 23
 			last := Build(Spec{Base: 22, Count: 2, Epoch: 1, Time: 1110, Value: "value"})
 			want := persistence.Truncation{To: 43, Records: 5, Bytes: int64(len(last) + len(gap))}
 			switch name {
@@ -237,7 +237,7 @@ func testTruncationCounts(t *testing.T, h Harness) {
 			truncation, err := do(b.log)
 			require.NoError(t, err)
 			require.Equal(t, want, truncation, name)
-			if name != "restart" { // a planned truncation above the log end removes nothing
+			if name != "restart" { // PlanTruncation cannot predict this case, because its offset is above the log end
 				require.Equal(t, want, plan, name)
 			}
 			require.NoError(t, b.log.Close())

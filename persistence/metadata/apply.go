@@ -348,8 +348,8 @@ func (b *builder) putTopic(t *Topic) {
 
 func (b *builder) markTopicChanged(topic string) { b.delta.Topics[topic] = struct{}{} }
 
-// finish sorts what changed and returns the delta. The builder must not be used
-// afterwards.
+// finish completes the new metadata image at the given log offset and returns how it differs from
+// the old one. The builder must not be used afterwards.
 func (b *builder) finish(offset int64) Delta {
 	b.img.offset = offset
 	if len(b.delta.Topics) > 0 {

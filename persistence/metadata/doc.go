@@ -7,6 +7,6 @@
 // with store.go and image.go.
 //
 // Only the controller appends, and it decides which changes are allowed. A node becomes controller
-// by appending a claim with a higher epoch. Replay ignores later batches from an older epoch,
-// which fences the previous controller.
+// by appending a ControllerClaimRecord with its ID and a higher controller epoch. Replay ignores
+// later batches from an older epoch, which fences the previous controller.
 package metadata

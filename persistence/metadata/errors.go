@@ -8,11 +8,12 @@ var (
 	// ErrUnknownRecord means that a newer release wrote a record type or version that this one
 	// does not know. Replay stops, because skipping the record would lose a change.
 	ErrUnknownRecord = errors.New("unknown metadata record")
-	// ErrBadRecord means that a record contradicts the image, such as a partition of a topic that
-	// does not exist.
+	// ErrBadRecord means that a record contradicts the current metadata, such as a partition of a
+	// topic that does not exist.
 	ErrBadRecord = errors.New("inconsistent metadata record")
-	// ErrMissed means that the log starts after the image ends. This happens when a lagging node
-	// has copied the log from a peer, and it then needs the peer's snapshot too.
+	// ErrMissed means that records that this node has not applied yet are no longer in the
+	// metadata log. This happens when a lagging node has copied the log from a peer, and it then
+	// needs the peer's snapshot too.
 	ErrMissed = errors.New("the metadata log starts after the last applied offset")
 	// ErrStale means that a change was ignored because a newer controller had taken over.
 	ErrStale = errors.New("metadata change from a stale controller epoch")

@@ -32,7 +32,8 @@ func goldenImage(t *testing.T) *Image {
 	return d.New
 }
 
-// TestChangeAndSnapshotMatchGoldenBytes pins the on-disk format of a change and of a snapshot.
+// TestChangeAndSnapshotMatchGoldenBytes guards the on-disk formats of a metadata log batch and of
+// a snapshot against accidental changes.
 func TestChangeAndSnapshotMatchGoldenBytes(t *testing.T) {
 	change, err := appendBatch(nil, Change{
 		Records: append(topicRecords("orders", 7, 1), epochBumpRecord(7, 0, 4)), Claim: 3,

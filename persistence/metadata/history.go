@@ -15,7 +15,7 @@ import (
 type Step struct {
 	Change
 	Delta Delta
-	// Stale means that the batch came from a fenced controller, so only the offset advanced.
+	// Stale means that the batch came from a fenced controller, so its records were ignored.
 	Stale bool
 }
 

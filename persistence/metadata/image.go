@@ -19,10 +19,10 @@ type Image struct {
 	nextProducerID  int64
 
 	nodes        []messages.Node   // sorted by ID
-	unregistered []messages.NodeID // sorted
+	unregistered []messages.NodeID // IDs of the nodes that were removed from the cluster, in ascending order
 	topics       map[string]*Topic
 	byID         map[messages.TopicID]*Topic
-	sorted       []*Topic // sorted by name
+	sorted       []*Topic // all topics, sorted by name
 	mirrors      []*Mirror
 
 	// brokers holds the dynamic broker configs by decimal node ID. The key "" holds the
@@ -35,7 +35,7 @@ type Image struct {
 	scram   map[ScramUser]messages.ScramCredential
 }
 
-// Topic is one topic of an image.
+// Topic holds the metadata of one topic.
 type Topic struct {
 	Name       string
 	ID         messages.TopicID

@@ -26,10 +26,10 @@ type SnapshotCursor struct {
 	Position int64
 }
 
-// PageRequest selects a [Page].
+// PageRequest specifies which part of the metadata log or of a snapshot [Store.ReadPage] returns.
 type PageRequest struct {
 	Offset   int64          // first log offset to return
-	Snapshot SnapshotCursor // snapshot to continue; set its Offset to NoOffset to read the log
+	Snapshot SnapshotCursor // where to resume reading a snapshot; set its Offset to NoOffset to read the log instead
 	BytesMax int            // size limit, which a single batch may exceed
 }
 
@@ -41,15 +41,15 @@ type PageRequest struct {
 type Page struct {
 	LogStart int64          // first offset that can be read
 	End      int64          // high watermark
-	Snapshot SnapshotCursor // Offset is NoOffset if the batches come from the log
+	Snapshot SnapshotCursor // where the next page of the snapshot starts; its Offset is NoOffset if Batches come from the log
 	Batches  []byte
 }
 
 // ErrSnapshotGone means that the snapshot being read was deleted. The reader must start over.
 var ErrSnapshotGone = errors.New("metadata snapshot was deleted")
 
-// ReadPage returns one page. An offset above the high watermark yields
-// persistence.ErrOffsetOutOfRange.
+// ReadPage returns batches from the metadata log or from a snapshot, with secrets redacted. An
+// offset above the high watermark yields persistence.ErrOffsetOutOfRange.
 func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	log := s.opts.Source.Log()
 	files, err := s.logFiles()
@@ -137,7 +137,8 @@ func (s *Store) readSegmentFilePage(files []logFile, req PageRequest, upTo int64
 	})
 }
 
-// oldestSnapshot locates the snapshot that [ImageBefore] would load.
+// oldestSnapshot returns the start of the oldest valid snapshot that covers all records below
+// logStart.
 func (s *Store) oldestSnapshot(logStart int64) (SnapshotCursor, error) {
 	names, err := listSnapshots(s.opts.FS, s.opts.Dir)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"kagami/persistence"
 )
 
-// readPages replays everything from the beginning in pages of bytesMax.
+// readPages reads the whole metadata history with ReadPage, bytesMax at a time, and replays it.
 func readPages(t *testing.T, s *Store, bytesMax int) (img *Image, log, all []byte, pages int) {
 	t.Helper()
 	img = EmptyImage()

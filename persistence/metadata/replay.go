@@ -149,12 +149,13 @@ func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	s.mu.Unlock()
 	s.snap.wait()
 	s.snap.last, s.snap.records, s.snap.bytes = img.Offset(), 0, 0
-	s.snap.requestPurge(img.Offset() + 1) // the skipped changes may include a key rotation
+	s.snap.requestPurge(img.Offset() + 1) // the skipped records may have rotated the encryption key, so delete the files with older secrets
 	s.publish(fullDelta(old, img))
 	return nil
 }
 
-// wasSkipped reports whether skipToSnapshot skipped the given offset.
+// wasSkipped reports whether the store jumped over the record at offset by loading a peer's
+// snapshot.
 func (s *Store) wasSkipped(offset int64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -264,7 +265,7 @@ func (s *Store) publish(d Delta) {
 	s.mu.Unlock()
 	for _, sub := range subs {
 		switch {
-		case !sub.initialized: // a new subscriber's initial delta includes d
+		case !sub.initialized: // a new subscriber receives the complete metadata, which already includes this change
 			sub.sendInitial(d.New)
 		case !sub.canceled.Load():
 			sub.f(d)

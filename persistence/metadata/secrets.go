@@ -159,7 +159,8 @@ func (i *Image) secretRecords(add func(Record)) {
 	}
 }
 
-// markSecretChanged sets the delta's Secrets and Rekeyed flags.
+// markSecretChanged notes in the delta that a secret changed, and whether its new value is
+// encrypted with a different key than the old one.
 func (b *builder) markSecretChanged(old string, had bool, now []string) {
 	b.delta.Secrets = true
 	if !had || len(now) == 0 {

@@ -31,7 +31,7 @@ func (s *Store) verifyPurge(snapshotEnd int64) error {
 	}
 	s.snap.purgedTo.Store(snapshotEnd)
 	if s.opts.SecretsKey != "" && s.Image().SecretCounts()[""] > 0 {
-		return nil // Image.Reseal works in batches, and some secrets are still plaintext
+		return nil // do not log completion yet, because the controller has more plaintext secrets to encrypt
 	}
 	s.log.Info("purged outdated secrets from this node's metadata log and snapshots", zap.Any("secrets", s.Image().SecretCounts()))
 	return nil
@@ -43,7 +43,7 @@ func (s *Store) verifyPurge(snapshotEnd int64) error {
 func (s *Store) hasOutdatedSecrets() (bool, error) {
 	keysInUse := s.Image().SecretCounts()
 	if s.opts.SecretsKey != "" {
-		keysInUse[s.opts.SecretsKey]++ // deleted secrets under the current key need no purge
+		keysInUse[s.opts.SecretsKey]++ // the configured key is never outdated, even if no current secret uses it
 	}
 	if len(keysInUse) == 0 {
 		return false, nil

@@ -44,16 +44,17 @@ const (
 
 // snapshotter tracks when the next snapshot is due.
 type snapshotter struct {
-	last    int64 // offset of the image in the newest snapshot, -1 if none
+	last    int64 // last log offset that the newest snapshot covers; -1 if there is none
 	records int64 // records and bytes applied since that snapshot
 	bytes   int64
 	epoch   int32         // leader epoch of the last batch
 	running chan struct{} // closed when the last snapshot writer exits; nil before the first
-	// purge is set while files may contain outdated secrets; see secrets_purge.go.
+	// purge is set while old segments or snapshots may still contain secrets in plaintext or under
+	// a retired key.
 	purge bool
-	// rekeyed is the offset after the latest batch that changed a secret's encryption key.
-	// purgedTo is the end offset of the snapshot that completed a purge; the snapshot goroutine
-	// sets it.
+	// rekeyed is the offset after the latest batch that changed a secret's encryption key. The
+	// snapshot goroutine sets purgedTo to its snapshot's end offset once no file contains outdated
+	// secrets.
 	rekeyed  int64
 	purgedTo atomic.Int64
 }
@@ -69,8 +70,8 @@ func (s *snapshotter) wait() {
 	}
 }
 
-// snapshotIfDue writes a snapshot in the background if a threshold is reached or a purge is
-// pending.
+// snapshotIfDue writes a snapshot in the background if enough records or bytes were applied since
+// the last one, or if files with outdated secrets must be replaced.
 func (s *Store) snapshotIfDue(ctx context.Context) {
 	n, b := s.opts.SnapshotRecords, s.opts.SnapshotBytes
 	due := n > 0 && s.snap.records >= n || b > 0 && s.snap.bytes >= b
@@ -81,7 +82,7 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 		select {
 		case <-s.snap.running:
 		default:
-			return // the running writer triggers another check when it succeeds
+			return // a snapshot is being written; this check runs again when it succeeds
 		}
 	}
 	if end := s.snap.purgedTo.Swap(0); end > 0 && end >= s.snap.rekeyed && s.snap.purge {
@@ -109,7 +110,7 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 			err = s.verifyPurge(img.Offset() + 1)
 		}
 		if again = err == nil || errors.Is(err, errPurgeIncomplete) && s.Image().Offset() > img.Offset(); again {
-			return // check again, because records that arrived meanwhile may need another purge
+			return // the deferred call reruns snapshotIfDue, because newer records may need another snapshot
 		}
 		if err != nil {
 			s.log.Warn("cannot write a metadata snapshot or delete the files that it replaces; a later snapshot will try again", zap.Int64(messages.FieldOffset, img.Offset()), zap.Error(err))
@@ -187,7 +188,7 @@ func encodeSnapshot(w io.Writer, img *Image, epoch int32, nowMillis int64) error
 	enc.writeControlBatch(controlSnapshotHeader, append(head, 0))
 	img.emitRecords(enc.add)
 	enc.flush()
-	enc.writeControlBatch(controlSnapshotFooter, []byte{0, 0, 0}) // version int16, tags
+	enc.writeControlBatch(controlSnapshotFooter, []byte{0, 0, 0}) // SnapshotFooterRecord v0: an int16 version and no tagged fields
 	return enc.err
 }
 

@@ -130,13 +130,13 @@ type Store struct {
 	// replayed.
 	skippedFrom, skippedTo int64
 
-	snap snapshotter // owned by the replay goroutine
+	snap snapshotter // snapshot scheduling state; accessed by the replay goroutine without holding mu
 }
 
 type subscription struct {
 	f           func(Delta)
 	canceled    atomic.Bool
-	initialized bool // owned by the replay goroutine
+	initialized bool // set once f has received the complete metadata; accessed only by the replay goroutine
 }
 
 // Open loads the newest valid snapshot, replays the log up to the high watermark and then follows
@@ -165,11 +165,11 @@ func Open(ctx context.Context, opts Options) (*Store, error) {
 	return s, nil
 }
 
-// Image returns the newest image. It never blocks.
+// Image returns the latest metadata that this node has applied. It never blocks.
 func (s *Store) Image() *Image { return s.image.Load() }
 
-// Append writes records as one atomic batch, waits until the image includes them, and returns the
-// last offset. After an error the batch may or may not have been committed.
+// Append writes records as one atomic batch, waits until this node has applied them, and returns
+// the last offset. After an error the batch may or may not have been committed.
 func (s *Store) Append(ctx context.Context, records []Record, by messages.Requester) (int64, error) {
 	offsets, err := s.AppendAll(ctx, []Change{{Records: records, Requester: by}})
 	if err != nil {

@@ -21,7 +21,7 @@ func NewestSnapshot(fsys persistence.FS, dir string) (name string, content []byt
 		path := filepath.Join(dir, name)
 		content, err := fsys.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // deleted since it was listed
+			continue // the snapshot was deleted after the directory was listed
 		}
 		if err != nil {
 			return "", nil, fmt.Errorf("read snapshot %s: %w", name, err)

@@ -57,7 +57,7 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	switch {
 	case r.From < r.To:
 		err = s.extendEntry(&m, log, r)
-	case existed: // the previous process may have died before its last sync
+	case existed: // the records are already quarantined, but a crash may have left the directory unsynced
 		err = s.opts.FS.SyncDir(dir)
 	}
 	switch {
@@ -124,8 +124,8 @@ func (s *Store) growLastSegment(m *manifest, e persistence.Extent) bool {
 	return true
 }
 
-// addSegment links the file of an extent. It copies the extent instead if mustCopy is set
-// or the file system has no hard links.
+// addSegment hard-links the log segment that contains e into a quarantine entry's directory. It
+// copies the bytes of e instead if mustCopy is set or the link fails.
 func (s *Store) addSegment(id string, e persistence.Extent, mustCopy bool) (_ segment, err error) {
 	fsys, seg := s.opts.FS, segment{From: e.From, To: e.To, Size: e.Size}
 	path := s.segmentPath(id, seg)

@@ -29,7 +29,7 @@ type Policy struct {
 }
 
 func (p Policy) keepsMoreThan(o Policy) bool {
-	// As an unsigned number, -1 is the largest limit.
+	// Converting to uint64 makes -1, which means unlimited, larger than every other limit.
 	return uint64(p.RetentionMillis) > uint64(o.RetentionMillis) || uint64(p.RetentionBytes) > uint64(o.RetentionBytes) || !p.Compacts && o.Compacts
 }
 
@@ -38,7 +38,8 @@ func (p Policy) keepsMoreThan(o Policy) bool {
 // the local log end while the mirror lags.
 func (p Policy) FirstKept(log persistence.Log, newLogStart, sourceEnd int64, now time.Time) (int64, error) {
 	if p.RetentionBytes >= 0 {
-		// Retention by size leaves at least retention.bytes behind.
+		// If the source still has at least retention.bytes, retention by size explains the whole
+		// deletion.
 		left, err := estimateSourceBytesFrom(log, newLogStart, sourceEnd)
 		if err != nil || left >= p.RetentionBytes {
 			return newLogStart, err

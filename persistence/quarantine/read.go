@@ -18,20 +18,21 @@ const pageBytes = 1 << 20
 // Cursor is a read position in one node's copy of a quarantine entry. To start reading, set Offset
 // to any offset of the entry and leave Position zero.
 type Cursor struct {
-	Offset   int64 // selects the segment
+	Offset   int64 // reading continues in the quarantined segment that contains this offset
 	Position int64 // bytes of that segment already read
 }
 
-// Page is a run of whole batches. Only their records in [From, To) belong to the page.
+// Page is the result of [Store.Read]. Its batches may include records outside the offsets [From,
+// To), which the caller must skip.
 type Page struct {
 	Batches  []byte
 	From, To int64
 	Next     Cursor
 }
 
-// Read returns the page of a topic's entry at a cursor. With committedOnly it omits control
-// batches and aborted or open transactions, so a page may be empty. If the entry or that
-// part of it is gone, the error wraps messages.ErrResourceNotFound.
+// Read returns about 1 MiB of batches from a quarantine entry, starting at the given cursor. With
+// committedOnly it omits control batches and aborted or open transactions, so the result may be
+// empty. If the entry or that part of it is gone, the error wraps messages.ErrResourceNotFound.
 func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, err error) {
 	defer s.lockEntry(id)()
 	m, ok := s.getEntry(id)

@@ -44,7 +44,8 @@ type Limits struct {
 	DeletedBytesMax int64
 }
 
-// Store is the quarantine of one node. It is safe for concurrent use.
+// Store keeps the records that mirroring removed from this node's logs. It is safe for concurrent
+// use.
 type Store struct {
 	opts   Options
 	dir    string
@@ -55,13 +56,14 @@ type Store struct {
 	saving  sync.Mutex // serializes SavePolicies
 
 	mu            sync.Mutex
-	entries       map[string]manifest // the slices in a value are never modified
+	entries       map[string]manifest // keyed by entry ID; a manifest's slices are never modified in place, so copies can be read without mu
 	evicted       map[messages.RemovalReason]int64
 	policies      map[string]policyHistory
 	policiesDirty bool
 }
 
-// manifest is the content of manifest.json.
+// manifest describes one quarantine entry: its partition, segments and uncommitted transactions.
+// It is stored as manifest.json.
 type manifest struct {
 	Version int `json:"version"`
 	messages.QuarantineEntry
@@ -72,7 +74,7 @@ type manifest struct {
 	Open     []transaction         `json:"openTransactions,omitempty"`
 }
 
-// segment is the part of a file that belongs to an entry.
+// segment is the byte range of a quarantined file that holds the offsets [From, To).
 type segment struct {
 	From int64 `json:"startOffset"`
 	To   int64 `json:"endOffset"`
@@ -115,7 +117,7 @@ func (s *Store) loadEntry(id string) error {
 	case m.Version != formatVersion || m.ID != id || len(m.Segments) == 0:
 		return fmt.Errorf("not a manifest of version %d for this directory", formatVersion)
 	}
-	for len(m.Segments) > 0 { // a crash may have interrupted an eviction
+	for len(m.Segments) > 0 { // skip segments that were deleted to free space just before a crash, but that the manifest still lists
 		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) {
 			s.entries[id] = m.withTotals()
 			return nil
@@ -168,7 +170,8 @@ func (s *Store) List() []messages.QuarantineEntry {
 	return out
 }
 
-// Stats counts the entries by reason.
+// Stats returns the number and size of the quarantine entries, grouped by why their records were
+// removed.
 func (s *Store) Stats() map[messages.RemovalReason]messages.QuarantineStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()

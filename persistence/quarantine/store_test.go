@@ -108,7 +108,7 @@ func TestSmallLogStartAdvancesShareAnEntry(t *testing.T) {
 		var id string
 		for to := int64(2); to <= 35; to += 3 {
 			g.keep(messages.RemovalSourceDeleted, 1, to)
-			id = g.keep(messages.RemovalSourceDeleted, 1, to) // repeat the request, as a journal replay would
+			id = g.keep(messages.RemovalSourceDeleted, 1, to) // repeating the request, as happens after a crash, must not duplicate records
 			require.NoError(t, g.log.RaiseLogStart(to))
 		}
 		g.reopen()

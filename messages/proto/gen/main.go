@@ -76,8 +76,8 @@ func generate(ctx context.Context, dir string) (map[string][]byte, error) {
 	return out, nil
 }
 
-// withoutToolVersions drops the header lines that name the versions of tools
-// that weren't used.
+// withoutToolVersions removes the protoc and protoc-gen-go versions from a generated file's
+// header, because neither program is run.
 func withoutToolVersions(s string) string {
 	lines := strings.SplitAfter(s, "\n")
 	kept := lines[:0]

@@ -73,7 +73,7 @@ func (c *Cluster) Handle(key int16, h Handler) {
 	c.handlers[key] = h
 }
 
-// SetTopic adds or replaces a topic of Metadata.
+// SetTopic adds or replaces a topic in the cluster's Metadata responses.
 func (c *Cluster) SetTopic(name string, t Topic) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -83,7 +83,7 @@ func (c *Cluster) SetTopic(name string, t Topic) {
 // Addr returns host:port of a node.
 func (c *Cluster) Addr(node int) string { return c.nodes[node].l.Addr().String() }
 
-// Requests lists the requests of a key so far, in order of arrival.
+// Requests returns the requests received so far for an API key, in order of arrival.
 func (c *Cluster) Requests(key int16) []kmsg.Request {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,7 +105,7 @@ func (c *Cluster) downLocked(nd *node) {
 	}
 }
 
-// Close stops everything and waits. It may be called twice.
+// Close stops all nodes and waits for their goroutines to exit. It is idempotent.
 func (c *Cluster) Close() {
 	c.mu.Lock()
 	c.closed = true
