@@ -13,7 +13,7 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// waitingSink blocks every append until its gate opens.
+// waitingSink is an in-memory log whose appends block until the test closes gate.open.
 type waitingSink struct {
 	*memSink
 	gate *appendGate

@@ -31,12 +31,12 @@ type clientOptions struct {
 	clientID string
 	seeds    []string
 	timeout  time.Duration // replica.socket.timeout.ms
-	retries  int           // applies only to requests that any broker can serve
+	retries  int           // number of retries for requests that any broker can serve
 	log      *zap.Logger
 	// quiet, if set, suppresses kgo's log output while it returns true. The worker logs an outage
 	// once, whereas kgo would log every failed attempt.
 	quiet   func() bool
-	latency *latencyMeter // optional; measures the client's connections
+	latency *latencyMeter // if set, measures response latency and counts new connections
 }
 
 func (o clientOptions) dial(ctx context.Context, network, address string) (net.Conn, error) {

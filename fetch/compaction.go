@@ -27,8 +27,8 @@ const (
 )
 
 // appendUnlessCompacted appends a response, unless the source may have compacted away tombstones
-// or transaction markers that the mirror never received. In that case it asks the sink to empty
-// the log, so that the partition is copied again.
+// or transaction markers that the mirror never received. In that case it tries to empty the local
+// log, so that the partition is copied again.
 func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local LocalState, queued queuedResponse, d Decision) {
 	if d.Scan.Batches == 0 {
 		w.appendBatches(ctx, p, queued, d)

@@ -14,7 +14,7 @@ const epochBumpMargin = 3
 type PartitionResponse struct {
 	Code          int16
 	HighWatermark int64
-	LogStart      int64 // NoOffset before Fetch v5
+	LogStart      int64 // the source's log start offset; NoOffset before Fetch v5
 	Batches       []byte
 	// DivergingEpoch is non-negative if the source's log diverges from the local one. DivergingEnd
 	// is then the offset at which that epoch ends on the source.
@@ -77,7 +77,7 @@ type Decision struct {
 	Offset   int64 // upper bound of the truncation offset, for VerdictTruncate
 	Reason   string
 	Scan     Scanned
-	Near     bool  // a batch's epoch is close to the local leader epoch
+	Near     bool  // true if a batch's epoch is so close to the local leader epoch that a bump is due
 	Fail     error // if set, the partition fails after the append
 	LogStart int64 // log start to set after the append, or NoOffset
 	// Restart is the offset at which to restart the local log before the append, or NoOffset.

@@ -168,7 +168,8 @@ func (w *Worker) resolveDivergence(ctx context.Context, p *partition, local Loca
 	w.retryLater(ctx, p, err)
 }
 
-// truncate removes the local records that diverge from the source, if the sink allows it.
+// truncate removes the local records that diverge from the source. The partition fails instead if
+// the removal needs an operator's approval.
 func (w *Worker) truncate(ctx context.Context, p *partition, offset int64, detail string) {
 	truncation, err := p.sink.Truncate(ctx, offset, messages.Removal{Reason: messages.RemovalSourceDiverged, Detail: detail})
 	if err != nil {

@@ -33,11 +33,11 @@ const (
 // collection on a node with many idle partitions.
 type fetchPlan struct {
 	entries    []fetchEntry
-	byID       bool // every topic has an id
+	byID       bool // true if every topic has an id, so the request need not use names
 	members    map[messages.TopicPartition]plannedPartition
 	names      map[messages.TopicID]string
 	partitions []*partition // partitions[i] belongs to entries[i]
-	serial     uint64       // changes whenever entries change
+	serial     uint64       // incremented when entries differ from those of the previous request
 	busy       bool         // a partition was left out because of pending appends
 	retryAt    time.Time    // earliest end of a partition's backoff, or zero
 	throttled  bool
@@ -134,8 +134,9 @@ func (w *Worker) planFetch(now time.Time) fetchPlan {
 	return w.completePlan(plan, orderChanged)
 }
 
-// completePlan adds the serial number and the lookup maps. It reuses those of the previous plan if
-// the entries are unchanged, as they are for idle partitions.
+// completePlan adds a serial number and lookup maps to the partitions selected for a Fetch
+// request. It reuses those of the previous request if nothing has changed, as with idle
+// partitions.
 func (w *Worker) completePlan(plan fetchPlan, orderChanged bool) fetchPlan {
 	last := &w.lastPlan
 	if !orderChanged && len(plan.entries) > 0 && slices.Equal(plan.entries, last.entries) {
@@ -150,7 +151,7 @@ func (w *Worker) completePlan(plan fetchPlan, orderChanged bool) fetchPlan {
 		plan.byID = plan.byID && !p.id.IsZero()
 		plan.names[p.id] = p.tp.Topic
 	}
-	w.spareEntries, w.sparePartitions = last.entries, last.partitions // The previous plan is no longer in use.
+	w.spareEntries, w.sparePartitions = last.entries, last.partitions // Reuse the previous request's slices for the next one.
 	w.lastPlan = plan
 	return plan
 }
@@ -247,9 +248,9 @@ func (w *Worker) fetch(ctx context.Context, plan fetchPlan) {
 // on the worker and remain in MIRRORING.
 func (w *Worker) handleConnectionError(plan fetchPlan, err *ConnectionError) {
 	now := w.clock.Now()
-	w.session.restart(true) // The source may have processed the request.
+	w.session.restart(true) // The session epoch is unknown, because the source may have processed the request.
 	w.failedRequests++
-	w.window.scale = 1 // The response may have timed out because it was large.
+	w.window.scale = 1 // Return to the configured fetch size, in case a large response caused a timeout.
 	w.outage.Store(true)
 	w.backoffUntil = now.Add(w.cfg.Backoff)
 	for _, m := range plan.members {

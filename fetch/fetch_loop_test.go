@@ -65,7 +65,7 @@ func TestReusedFetchPlanDoesNotHidePartitionChanges(t *testing.T) {
 	p := w.partitions[tp]
 	p.backoff(w.clock.Now().Add(time.Hour))
 	require.Equal(t, 1, forgotten(w.idleRound()))
-	// A plan that is never sent does not affect the session.
+	// Selecting partitions for a request that is never sent does not affect the fetch session.
 	p.backoff(time.Time{})
 	w.planFetch(w.clock.Now())
 	p.backoff(w.clock.Now().Add(time.Hour))

@@ -51,10 +51,10 @@ type LagSnapshot struct {
 	// Lag is the last known lag in offsets, or -1 until the current worker has processed a
 	// response.
 	Lag        int64
-	Bytes      int64     // total appended since the process started
+	Bytes      int64     // size of the batches appended since the process started
 	AdvancedAt time.Time // when the local log last grew or was found to be caught up
-	LastError  *LagError // nil after a successful response
-	Delay      string    // why the partition waits although nothing failed; empty if it does not
+	LastError  *LagError // the most recent fetch error; nil after a successful response
+	Delay      string    // a reason for slow progress that is not an error, such as throttling; may be empty
 }
 
 // NewLag returns a Lag whose value is not yet known.

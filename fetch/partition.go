@@ -47,7 +47,7 @@ type partition struct {
 	backoffUntil      time.Time
 	pending           int // bytes queued or being appended
 	queue             []queuedResponse
-	scheduled         bool          // an appender is processing the queue or is scheduled to
+	scheduled         bool          // set while a goroutine is processing the queued responses or is about to
 	running           chan struct{} // closed when the current response has been processed; nil when idle
 	abort             context.CancelFunc
 	maxSize           int32 // PartitionMaxBytes of the next request
@@ -61,7 +61,8 @@ type partition struct {
 	// which may not have been processed yet. Owned by the worker's loop.
 	reportedHW int64
 
-	// The remaining fields belong to the appender that is processing the partition.
+	// The remaining fields need no lock: only the goroutine that is processing the partition's
+	// responses uses them.
 	succeeded        bool
 	refreshSent      bool
 	nearEpoch        int32
@@ -79,7 +80,7 @@ type queuedResponse struct {
 	response    PartitionResponse
 	version     int16
 	refetchLast bool   // the request also asked for the last local batch, to compare it
-	comparison  uint64 // the value of partition.comparisonsRequested when the response arrived
+	comparison  uint64 // partition.comparisonsRequested at arrival; a later request needs a newer response
 	fail        error  // if set, the partition fails with this error
 	fetchTiming
 }
@@ -161,8 +162,8 @@ func (p *partition) remove(b *Budget) <-chan struct{} {
 	return p.running
 }
 
-// dequeue returns the next response to process. If there is none, it releases the partition from
-// its appender.
+// dequeue returns the next response to process. If there is none, it marks the partition as idle,
+// so that the next response schedules an appender goroutine again.
 func (p *partition) dequeue() (queuedResponse, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -72,7 +72,8 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 	}
 }
 
-// appendBatches writes the valid batches to the sink, advances the log start and updates the lag.
+// appendBatches writes the valid batches to the local log, advances the log start and updates the
+// lag.
 func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedResponse, d Decision) {
 	changesLog := d.Scan.Batches > 0 || d.Restart >= 0 || d.LogStart > p.sink.State().LogStart
 	// A response without topic ids may belong to a recreated topic. topicVerified is set before
@@ -118,7 +119,7 @@ func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedR
 		return
 	}
 	if d.Restart >= 0 {
-		p.resumeAtLogEnd() // enqueue suspended fetching for this response.
+		p.resumeAtLogEnd() // Fetching was suspended because the first batch began below the fetch offset.
 	}
 	p.lag.observeProcessed(queued.fetchTiming, queued.response.HighWatermark, end)
 	p.errorCount, p.refreshSent = 0, false

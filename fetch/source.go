@@ -173,7 +173,7 @@ func clusterFromMetadata(resp *kmsg.MetadataResponse) Cluster {
 		}
 		for _, p := range t.Partitions {
 			if p.Partition < 0 || int(p.Partition) >= len(topic.Partitions) {
-				continue // Kafka numbers partitions contiguously.
+				continue // Ignore an invalid partition number; Kafka numbers partitions from 0 without gaps.
 			}
 			sp := SourcePartition{
 				Leader: Leader{ID: messages.NodeID(p.Leader), Epoch: p.LeaderEpoch},

@@ -16,11 +16,11 @@ var ErrSecurityDisabled = errors.New("the source has no authorizer")
 type SourceACL struct {
 	ResourceType int8
 	ResourceName string
-	PatternType  int8 // 3 literal, 4 prefixed
+	PatternType  int8 // 3 for a literal resource name, 4 for a prefix
 	Principal    string
 	Host         string
 	Operation    int8
-	Permission   int8 // 2 deny, 3 allow
+	Permission   int8 // 2 for DENY, 3 for ALLOW
 }
 
 // ACLs returns all ACLs of the source, and never a partial list. The error wraps

@@ -17,7 +17,7 @@ type SourceGroup struct {
 	// Type is "classic", "consumer", "share" or "streams". It is empty before Kafka 3.8, where all
 	// groups are classic.
 	Type  string
-	State string // empty before Kafka 2.6
+	State string // the group's state, such as "Stable"; empty before Kafka 2.6
 	// Protocol is "consumer" for a group that has or had consumers. It is empty if offsets were
 	// committed without joining the group.
 	Protocol string

@@ -138,7 +138,7 @@ func TestMeterAllowsBurstAndKeepsAverageRate(t *testing.T) {
 	c := &manualClock{now: time.Unix(1000, 0)}
 	m := fetch.NewMeter(c, 1000)
 	require.False(t, m.Exceeded())
-	source, copied := 5000, 0 // in bytes
+	source, copied := 5000, 0 // bytes written to the source, and bytes mirrored so far
 	for range 300 {
 		c.now = c.now.Add(100 * time.Millisecond)
 		if !m.Exceeded() && source > copied {

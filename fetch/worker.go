@@ -32,19 +32,19 @@ type Worker struct {
 
 	// Only the fetch loop accesses these fields.
 	session         session
-	order           []*partition // request order, rotated for fairness
+	order           []*partition // partitions in the order of the Fetch request, rotated so that none starves
 	backoffUntil    time.Time    // end of a backoff or of the source's throttle time
 	failedRequests  int          // consecutive requests without a response
 	sessionErrors   int
 	lastBytes       int64
 	latency         *latencyMeter
-	checkedDials    int64 // connection count at the last successful cluster id check
-	otherCluster    bool  // the last completed check found another cluster
-	seenDials       int64 // connection count at the last delivered response
+	checkedDials    int64 // connections opened as of the last successful cluster id check
+	otherCluster    bool  // set if the last cluster id check found a cluster other than the source
+	seenDials       int64 // connections opened as of the last response; a higher count reveals a reconnect
 	stats           *workerStats
 	window          window
 	lastPlan        fetchPlan
-	spareEntries    []fetchEntry // reused by the next plan
+	spareEntries    []fetchEntry // spare slice that saves an allocation when the next request is built
 	sparePartitions []*partition
 
 	mu                sync.Mutex
@@ -212,8 +212,8 @@ func (w *Worker) appenderLimitLocked() int {
 	return w.cfg.Appenders
 }
 
-// appendLoop is an appender. It exits when no partition is waiting or the appender limit has
-// dropped, so an idle worker has no appender goroutines.
+// appendLoop processes the queued responses of one partition after another. It exits when no
+// partition is waiting or too many of these loops are running, so an idle worker has none.
 func (w *Worker) appendLoop(ctx context.Context) {
 	for {
 		w.mu.Lock()

@@ -18,7 +18,7 @@ type WorkerConfig struct {
 	Node         messages.NodeID // this node's id, used in the client id
 	SourceBroker messages.NodeID // broker id on the source
 	Address      string          // host:port of that broker
-	Number       int32           // fetcher number, see messages.FetcherNumber
+	Number       int32           // distinguishes a mirror's fetchers for the same source broker; see messages.FetcherNumber
 	// ClusterID is the source's cluster id. Responses from brokers of any other cluster are
 	// discarded. An empty value disables the check.
 	ClusterID string
@@ -54,9 +54,9 @@ type WorkerConfig struct {
 	// batch is appended alone. Default: responses are not split.
 	AppendBytesMax int
 
-	Budget   *Budget  // shared by the node's workers; nil means no limit
-	Throttle Throttle // shared by the node's workers; nil means no throttling
-	Stats    *Stats   // shared by the node's workers; optional
+	Budget   *Budget  // memory limit for fetched data, shared by the node's workers; nil means no limit
+	Throttle Throttle // rate limit shared by the node's workers; nil means no throttling
+	Stats    *Stats   // optional collector for the metrics of all the node's workers
 	Clock    clock.Clock
 	Log      *zap.Logger
 }

@@ -61,7 +61,7 @@ type Handler func(ctx context.Context, payload []byte) []byte
 const (
 	headerTimeout = "Kagami-Timeout-Ms" // in requests: how long the requester will wait
 	headerError   = "Kagami-Error"      // in responses: why the handler failed
-	headerCode    = "Kagami-Error-Code" // in responses: codeTooLarge, or absent
+	headerCode    = "Kagami-Error-Code" // set to codeTooLarge if the response exceeded the size limit
 	codeTooLarge  = "too-large"
 )
 
@@ -72,7 +72,7 @@ type Bus struct {
 	Subjects
 	opts  Config
 	log   *zap.Logger
-	owned *Server // nil if the caller supplied the server
+	owned *Server // the server that Open started and Close stops; nil if the caller supplied one
 	conn  *nats.Conn
 
 	// newHandlerContext derives a handler's context, and cancelHandlers cancels all of them.

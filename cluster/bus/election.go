@@ -35,7 +35,7 @@ const (
 var electionTimers struct {
 	sync.Mutex
 	checked, known bool
-	set            time.Duration // 0 for the nats-server defaults
+	set            time.Duration // the timeout that the first server requested; 0 means the nats-server defaults
 }
 
 // setElectionTimeout sets the election timer to between timeout and twice that, with a Raft

@@ -233,7 +233,7 @@ func (d *recordingDialer) Dial(network, address string) (net.Conn, error) {
 // reconnectOptions makes a connection retry forever. By default the NATS client gives up after two
 // authentication failures. All other asynchronous errors are passed to onOtherError.
 func reconnectOptions(log *zap.Logger, onOtherError nats.ErrHandler) []nats.Option {
-	var logged atomic.Value // last error logged; reconnects happen many times per second
+	var logged atomic.Value // the last error logged, so that rapid reconnect attempts do not repeat it
 	lost := func(conn *nats.Conn, err error) {
 		if logged.Swap(err.Error()) != err.Error() {
 			log.Warn("connection to NATS lost; reconnecting", zap.String("connection", conn.Opts.Name), zap.Error(err), zap.String("hint", connectHint(err)))

@@ -71,7 +71,7 @@ func pumpUntil(silence <-chan struct{}, to io.WriteCloser, from io.Reader) {
 		select {
 		case <-silence:
 			if err != nil {
-				return // do not propagate the close
+				return // a blackholed connection must not tell the other side that it has closed
 			}
 			continue
 		default:

@@ -33,7 +33,7 @@ func (l natsLogger) Tracef(format string, v ...any) { l.write(zap.DebugLevel, fo
 
 func (l natsLogger) Fatalf(format string, v ...any) {
 	if strings.HasPrefix(format, "Error listening on port") {
-		l.write(zap.DebugLevel, format, v) // expected; see natsNoPort
+		l.write(zap.DebugLevel, format, v) // expected, because the client port is deliberately invalid; see natsNoPort
 		return
 	}
 	l.write(zap.ErrorLevel, format, v)

@@ -238,7 +238,7 @@ func (ca *testCA) sign(name string, parent *x509.Certificate) (*x509.Certificate
 }
 
 func (ca *testCA) issue(o *bus.ClusterOptions, id messages.NodeID) {
-	name := fmt.Sprintf("%s-%d", bus.ServerName(id), time.Now().UnixNano()) // unique across parallel tests
+	name := fmt.Sprintf("%s-%d", bus.ServerName(id), time.Now().UnixNano()) // the timestamp keeps parallel tests from using the same file
 	ca.sign(name, ca.cert)
 	o.TLSCert, o.TLSKey, o.TLSCA = filepath.Join(ca.dir, name+".pem"), filepath.Join(ca.dir, name+".key"), filepath.Join(ca.dir, "ca.pem")
 }

@@ -99,7 +99,7 @@ func (e *Entry) size() int {
 // delivery shows the author that the stream works. Heartbeats are numbered separately.
 type Message struct {
 	Author  Author
-	Number  uint64 // counts from 1 per author and shard
+	Number  uint64 // each author numbers its messages to a journal shard from 1
 	Entries []Entry
 }
 

@@ -9,8 +9,8 @@ import "kagami/messages"
 // created after the trim while all its replicas were down would never start, because each replica
 // would wait to copy another.
 type Mark struct {
-	Sequence uint64 // last stream sequence that the mark describes
-	Below    int64  // only topics created below this metadata offset have operations up to Sequence
+	Sequence uint64 // the mark describes the stream's messages up to this sequence
+	Below    int64  // a metadata offset; topics created at or after it have no operations in those messages
 }
 
 // markKey is a reserved key that no partition uses.
@@ -30,11 +30,12 @@ func MarkOf(m Message) (mark Mark, ok bool) {
 	return Mark{Sequence: uint64(op.Base), Below: op.Offset}, true
 }
 
-// Cover returns the new ShardRecord.Covered for a node that missed the messages up to gapEnd. If
-// the mark describes all those messages, Covered drops to m.Below unless it is already lower.
+// Cover is used by a node that missed the messages up to gapEnd. It returns a metadata offset such
+// that topics created from there on had no operations in those messages. covered is the offset
+// known so far, and the result is never higher.
 func (m Mark) Cover(covered int64, gapEnd uint64) int64 {
 	if m.Sequence < gapEnd {
-		return covered // the mark does not span the whole gap
+		return covered // the node also missed later messages, about which the mark says nothing
 	}
 	return min(covered, m.Below)
 }

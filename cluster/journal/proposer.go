@@ -81,7 +81,7 @@ type Proposer struct {
 	firstSent       uint64 // number of the message at sentHead
 	unacked         int    // bytes of the messages that are in flight or lost
 	unackedMessages int
-	starved         int // size of the message that did not fit into the window
+	starved         int // size of the next message if the node-wide in-flight limit blocks it, otherwise 0
 	unapplied       int // number of undelivered messages
 	lost            numberHeap
 	where           map[Ticket]uint64 // message number of each sent ticket that is still awaited
@@ -98,9 +98,9 @@ type waitingEntry struct {
 }
 
 type sentMessage struct {
-	payload  []byte // nil once it is acknowledged
+	payload  []byte // kept for resending until the stream acknowledges the message
 	size     int
-	tickets  []Ticket // zero for abandoned entries
+	tickets  []Ticket // one ticket per entry; zero if the entry was abandoned
 	live     int      // number of tickets that are not abandoned
 	sequence uint64   // stream sequence from the acknowledgement
 	state    sentState
@@ -112,7 +112,7 @@ const (
 	sentInFlight sentState = iota + 1
 	sentLost
 	sentAcked
-	sentDone // delivered, skipped or abandoned
+	sentDone // the message needs no more tracking: it was delivered, rejected, skipped or abandoned
 )
 
 // NewProposer returns an empty Proposer whose first message has number 1.
@@ -382,7 +382,8 @@ func (p *Proposer) Skipped(sequence uint64) (unknown []Ticket) {
 	return unknown
 }
 
-// completeMessage completes a message and returns the tickets that are still awaited.
+// completeMessage stops tracking a message and returns the tickets of its entries that were not
+// abandoned.
 func (p *Proposer) completeMessage(m *sentMessage) (unknown []Ticket) {
 	for _, t := range m.tickets {
 		if t != 0 {

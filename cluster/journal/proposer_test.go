@@ -118,16 +118,16 @@ func TestProposerLimitsBytesInFlight(t *testing.T) {
 	big := p.Add(appendEntry(9, 10_000))
 	m1 := mustNext(t, p, 1, 0)
 	mustNext(t, p, 2, 1)
-	mustNotSend(t, p) // the third would be 3 KB in flight
+	mustNotSend(t, p) // a third 1000-byte message would exceed the in-flight limit
 	require.Empty(t, p.Acked(2, 10))
 	m3 := mustNext(t, p, 3, 2)
-	p.Applied(m1) // delivered before its acknowledgement
+	p.Applied(m1) // delivery frees in-flight capacity even before the acknowledgement arrives
 	mustNext(t, p, 4, 3)
 	require.Empty(t, p.Acked(1, 9))
 	mustNotSend(t, p)
 	p.Applied(m3)
 	p.Acked(4, 12)
-	m5 := mustNext(t, p, 5, 9) // above the limit, but nothing else is in flight
+	m5 := mustNext(t, p, 5, 9) // a message above the in-flight limit is sent once nothing else is in flight
 	got, ok := p.Applied(m5)
 	require.True(t, ok)
 	require.Equal(t, []Ticket{big}, got)
@@ -240,7 +240,7 @@ func TestProposerIgnoresMessagesItDidNotSend(t *testing.T) {
 // Abandoned entries and undelivered messages do not accumulate without bound.
 func TestProposerMemoryIsBounded(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{UnappliedMax: 50})
-	first := p.Add(appendEntry(0, 1)) // stays at the head of the queue
+	first := p.Add(appendEntry(0, 1)) // this entry blocks the head of the queue while later ones are abandoned
 	for i := range 10_000 {
 		p.Abandon(p.Add(appendEntry(int32(i), 1)))
 	}

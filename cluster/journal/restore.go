@@ -10,7 +10,7 @@ import (
 // ShardRecord is a node's durable position in a shard. The partition checkpoints include every
 // operation up to Sequence.
 type ShardRecord struct {
-	Sequence    uint64 // 0 before the first message
+	Sequence    uint64 // stream sequence of the last checkpointed message; 0 if there is none
 	Fingerprint uint64 // identifies the message at Sequence; 0 if the node never received it
 	Covered     int64  // metadata offset; the node has missed no operation of topics created at or after it
 }
@@ -26,7 +26,8 @@ func Fingerprint(payload []byte) uint64 {
 type Start int8
 
 const (
-	// StartFollow continues with the message after the shard record.
+	// StartFollow means that the node can continue with the message after its checkpointed
+	// position.
 	StartFollow Start = iota + 1
 	// StartCopy means that the next message is gone or cannot be verified, so replicas must be
 	// copied from peers.

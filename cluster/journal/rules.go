@@ -9,8 +9,9 @@ import (
 // OpKind is the kind of an operation in the journal.
 type OpKind int8
 
-// Claim, Truncate, RestartAt, Mode and Baseline start a new generation. A Baseline introduces an
-// existing log when a single-node cluster grows.
+// These are the operation kinds. A Claim makes a node the partition's leader, and a Baseline
+// introduces an existing log when a single-node cluster grows. All kinds except Append and
+// RaiseLogStart change State.Generation, which fences operations that were proposed earlier.
 const (
 	OpClaim OpKind = iota + 1
 	OpAppend
@@ -54,16 +55,16 @@ type Operation struct {
 	// is refused if the token has changed since. Claim ignores it.
 	Generation int64
 
-	Class   messages.Class // Append
-	Base    int64          // Append, Truncate, RestartAt: the log end that the author saw
-	End     int64          // Append, Baseline: the resulting log end
-	Batches []byte         // Append; opaque to this package
+	Class   messages.Class // for Append: whether a client, a mirror or the broker wrote the batches
+	Base    int64          // for Append, Truncate and RestartAt: the log end offset that the proposing node saw
+	End     int64          // for Append and Baseline: the log end offset after the operation
+	Batches []byte         // for Append: the record batches, which this package does not parse
 
-	Offset int64         // Truncate, RestartAt, RaiseLogStart. Baseline: log start
-	Mode   messages.Mode // Mode, Baseline
+	Offset int64         // the new log end for Truncate; the new log start for RestartAt, RaiseLogStart and Baseline
+	Mode   messages.Mode // for Mode and Baseline: whether the partition becomes writable, sealed or mirroring
 
-	Epoch int32           // Claim, Baseline
-	Node  messages.NodeID // Claim, Baseline
+	Epoch int32           // for Claim and Baseline: the leader epoch
+	Node  messages.NodeID // for Claim and Baseline: the node that leads the partition
 
 	// Reason says why a Truncate or RestartAt removes records. A RaiseLogStart has a reason only
 	// if removed records must be quarantined. Base is then the first offset to quarantine, and End
@@ -77,8 +78,8 @@ type State struct {
 	Sequence   int64 // position of the last operation, accepted or not; 0 if there was none
 	Generation int64 // fencing token: the position of the last accepted Claim, Truncate, RestartAt, Mode or Baseline
 	Mode       messages.Mode
-	Epoch      int32           // claimed leader epoch, or NoEpoch before the first claim
-	Node       messages.NodeID // the node that claimed Epoch
+	Epoch      int32           // current leader epoch, or NoEpoch if the partition has never had a leader
+	Node       messages.NodeID // the partition's leader in that epoch
 	LogStart   int64
 	LogEnd     int64
 	// ModeOffset is the log end at the last mode change, capped at LogEnd. For a sealed partition,
@@ -100,10 +101,10 @@ type Refusal int8
 // Every value except Accepted is a reason for refusing an operation.
 const (
 	Accepted          Refusal = iota + 1
-	RefusedGeneration         // the operation's generation is not the current one
-	RefusedEpoch              // a Claim has a lower epoch, or the same epoch from another node
+	RefusedGeneration         // the operation was proposed before the latest leader change, mode change or truncation
+	RefusedEpoch              // a leadership claim has an outdated epoch, or an epoch that another node already has
 	RefusedBase               // the base offset is not the log end
-	RefusedMode               // the partition's mode does not accept this class of batches
+	RefusedMode               // the partition's mode forbids this writer, such as a client while mirroring
 	RefusedMalformed          // the fields are invalid, which indicates a bug in the author
 )
 
@@ -216,7 +217,7 @@ func stateAfter(s State, seq int64, op Operation) State {
 		s.Mode, s.Epoch, s.Node = op.Mode, op.Epoch, op.Node
 		s.LogStart, s.LogEnd, s.ModeOffset = op.Offset, op.End, op.End
 		s.TruncatedAt = seq
-	case opMark: // already refused as malformed
+	case opMark: // unreachable, because Decide refuses marks as malformed
 	}
 	s.Generation = seq
 	return s

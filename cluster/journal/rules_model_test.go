@@ -148,7 +148,7 @@ func TestDecideNeverAcceptsStaleAppend(t *testing.T) {
 	bad := 0
 	for seed := range uint64(seeds) {
 		m := newModel(seed, func(s State, seq int64, op Operation) (State, Refusal) {
-			op.Generation = s.Generation // no generation check
+			op.Generation = s.Generation // makes the generation check always pass
 			return Decide(s, seq, op)
 		})
 		for range steps {

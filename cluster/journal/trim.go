@@ -40,7 +40,7 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 	// A live node may not have noticed yet that messages it needs were trimmed. It then still
 	// reports its replicas as in sync, so the Sole flags of the other nodes cannot be trusted.
 	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool { return n.Live && 0 < n.Needs && n.Needs < first })
-	known := 0 // abandoned nodes that had reported a position
+	known := 0 // counts the abandoned nodes with a known position; at most one is allowed
 	for _, n := range nodes {
 		switch {
 		case 0 < n.Needs && n.Needs < first && !n.Sole: // the messages that this node needs are already gone

@@ -33,7 +33,7 @@ func TestTrimWaitsForUnnoticedGap(t *testing.T) {
 	if keep != 40 || len(abandoned) > 0 {
 		t.Fatal(keep, abandoned)
 	}
-	nodes[2].Needs = 80 // node 3 has now noticed its gap
+	nodes[2].Needs = 80 // node 3 has noticed the missing messages and reports a position after them
 	keep, abandoned = Trim(30, 100, 10, nodes)
 	if keep != 80 || len(abandoned) != 1 {
 		t.Fatal(keep, abandoned)

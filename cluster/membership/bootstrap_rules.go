@@ -52,7 +52,7 @@ type bootstrapAction int
 const (
 	actionWait   bootstrapAction = iota + 1 // check again later
 	actionJoin                              // join the existing cluster
-	actionCreate                            // create the stream; an empty ID means a random one
+	actionCreate                            // create the cluster, with a random ID unless the decision names one
 )
 
 func (a bootstrapAction) String() string {

@@ -116,7 +116,7 @@ func startBootstrap(tb testing.TB, srv *bus.Server, stored, configured string) *
 
 func (n *bootstrappingNode) result(tb testing.TB) (BootstrapResult, error) {
 	tb.Helper()
-	<-n.ended // bounded by the context's timeout
+	<-n.ended // cannot hang, because Bootstrap's context has a timeout
 	return n.out, n.err
 }
 

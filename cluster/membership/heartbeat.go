@@ -13,10 +13,10 @@ import (
 type Heartbeat struct {
 	Node        messages.NodeID
 	Incarnation messages.TopicID // random ID of the sending process
-	Number      uint64           // counts from 1 within an incarnation
+	Number      uint64           // each process numbers its heartbeats from 1
 	Leads       int              // number of partitions that the node leads
 	Shards      []journal.ShardProgress
-	Extension   []byte // opaque to this package; at most 64 KiB
+	Extension   []byte // up to 64 KiB of data from other packages, such as the out-of-sync replicas
 	Leaving     bool   // the node is shutting down and should lead no partitions
 	Starting    bool   // the node does not serve clients yet and should not be made a leader
 	final       bool   // the last heartbeat before the process exits

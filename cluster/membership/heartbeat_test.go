@@ -61,7 +61,7 @@ func FuzzHeartbeat(f *testing.F) {
 func TestLivenessFollowsHeartbeats(t *testing.T) {
 	type step struct {
 		after     time.Duration
-		heartbeat *Heartbeat // nil runs a sweep instead
+		heartbeat *Heartbeat // if nil, the step checks for timed-out nodes instead
 		live      []messages.NodeID
 		out       heartbeatOutcome
 	}
@@ -92,7 +92,7 @@ func TestLivenessFollowsHeartbeats(t *testing.T) {
 			{0, testHeartbeat(2, 1, 1), two, changed},
 			{0, testHeartbeat(3, 1, 1), twoThree, changed},
 			{0, final, []messages.NodeID{3}, changed},
-			{0, testHeartbeat(2, 1, 2), []messages.NodeID{3}, heartbeatOutcome{}}, // older than the final heartbeat
+			{0, testHeartbeat(2, 1, 2), []messages.NodeID{3}, heartbeatOutcome{}}, // a delayed heartbeat must not revive a node that has shut down
 			{0, testHeartbeat(2, 2, 1), twoThree, changed},
 		}},
 		{"a restart", []step{
@@ -109,9 +109,9 @@ func TestLivenessFollowsHeartbeats(t *testing.T) {
 			{0, testHeartbeat(2, 1, 3), two, taken},
 		}},
 		{"another process uses the local node ID", []step{
-			{0, testHeartbeat(1, 1, 1), none, heartbeatOutcome{}}, // we are incarnation 1
+			{0, testHeartbeat(1, 1, 1), none, heartbeatOutcome{}}, // this heartbeat is from the local process, so it is no duplicate
 			{0, testHeartbeat(1, 9, 1), none, heartbeatOutcome{}},
-			{2 * time.Second, testHeartbeat(1, 9, 2), none, heartbeatOutcome{}}, // the previous duplicate has expired
+			{2 * time.Second, testHeartbeat(1, 9, 2), none, heartbeatOutcome{}}, // the other process's first heartbeat is now too old to count
 			{0, duplicateFinal, none, heartbeatOutcome{}},
 			{0, testHeartbeat(1, 9, 4), none, taken},
 		}},

@@ -82,7 +82,8 @@ func (t *livenessTable) noteDuplicate(now time.Time, n *nodeLiveness, b *Heartbe
 	return heartbeatOutcome{duplicateID: n.duplicates >= duplicateHeartbeatsMin}
 }
 
-// recordOwnHeartbeat records this node's own heartbeat.
+// recordOwnHeartbeat stores a heartbeat that this node is sending, and reports whether the set of
+// live nodes has changed.
 func (t *livenessTable) recordOwnHeartbeat(now time.Time, b *Heartbeat) (changed bool) {
 	n := t.nodes[t.self]
 	if n == nil {

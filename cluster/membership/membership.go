@@ -52,7 +52,8 @@ type Options struct {
 	// DeadAfter is the time without a heartbeat after which a node is considered dead. Default 2.5
 	// s.
 	DeadAfter time.Duration
-	// Starting sets Heartbeat.Starting until Serve is called.
+	// Starting makes heartbeats announce that the node is not ready to lead partitions, until
+	// Serve is called.
 	Starting bool
 	// OnNodeIDTaken is called, possibly repeatedly, when two processes use the same node ID. The
 	// error wraps cluster.ErrNodeIDTaken. It must not block.

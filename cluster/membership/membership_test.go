@@ -125,7 +125,7 @@ func TestMembershipExpiresSilentNode(t *testing.T) {
 	dying := c.Bus(2)
 	openTestMembership(t, dying, nil)
 	bustest.Eventually(t, "both alive", func() bool { return len(m.Live()) == 2 })
-	require.NoError(t, dying.Close()) // no final heartbeat is sent
+	require.NoError(t, dying.Close()) // simulates a crash: node 2 cannot announce its shutdown
 	bustest.Eventually(t, "death", func() bool { return !m.IsLive(2) })
 	_, age, ok := m.LastHeartbeat(2)
 	require.True(t, ok, "a dead node's last heartbeat stays available")

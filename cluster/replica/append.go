@@ -113,8 +113,9 @@ func (r *Replica) AppendMirror(ctx context.Context, base int64, batches []byte) 
 	return r.appendMirror(ctx, nil, base, batches)
 }
 
-// AppendMirrorAt is AppendMirror fenced by a generation from an earlier State. It returns
-// messages.ErrNotLeader if the partition was claimed, truncated or sealed since.
+// AppendMirrorAt is like AppendMirror but takes the State().Generation from when fetching began.
+// It returns messages.ErrNotLeader if there has been a leadership claim, truncation or mode change
+// since.
 func (r *Replica) AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error) {
 	return r.appendMirror(ctx, &generation, base, batches)
 }
@@ -152,8 +153,8 @@ func (r *Replica) appendMirror(ctx context.Context, generation *int64, base int6
 }
 
 // AppendInternal appends batches that the broker generates, such as markers and internal topic
-// records. It sets offsets and the leader epoch in place, and skips the write gate and sequence
-// checks. The partition must be sealed or writable.
+// records. It sets offsets and the leader epoch in place and does not check producer sequences. It
+// works while client writes are blocked, but not while the partition is mirroring.
 func (r *Replica) AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error) {
 	r.mu.Lock()
 	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendInternalLocked(ctx, batches) })

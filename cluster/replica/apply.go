@@ -31,7 +31,8 @@ type orderer interface {
 	connected() bool
 	// abort fails the proposal in flight. Its operation may still be applied.
 	abort(cause error)
-	// stopApplying stops applying operations.
+	// stopApplying makes the replica ignore further journal operations, because it is being
+	// closed.
 	stopApplying()
 	// truncationCount returns the totals of the records truncated from this partition.
 	truncationCount() TruncationCount
@@ -65,7 +66,7 @@ type directOrderer struct {
 	key               messages.PartitionKey
 	tp                messages.TopicPartition
 	quarantine        *nodeQuarantine // nil if removed records are not quarantined
-	scope             string          // prefix of fault point names
+	scope             string          // prefix for the names of the points at which tests can crash the node
 	state             journal.State
 	durable           journal.State // the state in the checkpoint file
 	failed            error         // set while an accepted truncation is incomplete
@@ -74,11 +75,11 @@ type directOrderer struct {
 	// retried sums up the truncations that failed at first and were completed later.
 	retried persistence.Truncation
 	// replicated is true in a multi-node cluster, where the journal redelivers operations after a
-	// crash. Only truncations and baselines then need an immediate checkpoint, and the state never
-	// depends on the local log.
+	// crash. Most operations then need no immediate checkpoint, and the state never depends on the
+	// local log.
 	replicated bool
-	// incomplete marks new checkpoints as Behind. It is set while the replica lacks data that the
-	// stream would not redeliver after a crash.
+	// incomplete is set while the replica lacks data that the journal would not redeliver after a
+	// crash. Checkpoints written meanwhile mark the replica as out of sync.
 	incomplete bool
 	// truncations is checkpointed together with each truncation, so that a crash cannot hide
 	// removed records from the operator.

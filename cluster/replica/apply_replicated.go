@@ -52,7 +52,8 @@ const (
 	unpinned pinState = iota
 	// pinned prevents trimming, because no other replica is known to have the data.
 	pinned
-	// releasable means that a peer has the data. The next checkpoint round unpins the record.
+	// releasable means that a peer has the data, so the next periodic checkpoint allows trimming
+	// again.
 	releasable
 )
 
@@ -74,7 +75,7 @@ const (
 type replicatedOrderer struct {
 	shard   *shardReplicas
 	applied func()      // publishes the state and notifies watchers; called without mu
-	dirty   atomic.Bool // changed since the last checkpoint round
+	dirty   atomic.Bool // set if the replica has changed since the last periodic checkpoint
 
 	mu     sync.Mutex // guards the fields below and is held while the log changes
 	local  directOrderer
@@ -85,15 +86,15 @@ type replicatedOrderer struct {
 	inFlightKind journal.OpKind
 
 	status      syncStatus
-	cause       error // the disk error that put the replica behind, if any
+	cause       error // the disk error that put the replica out of sync, if any
 	buffer      []bufferedOperation
 	bufferBytes int
 	bufferAfter int64      // the buffer has every operation after this position
-	copy        copyOrigin // the source of the copy in progress
+	copy        copyOrigin // the peer whose log is being copied during a repair
 
 	pin          pinState
-	replayFrom   uint64 // first sequence to replay; meaningless while unpinned
-	pinnedRounds int    // checkpoint rounds spent pinned
+	replayFrom   uint64 // first journal sequence that a repair must reread; unused while pin is unpinned
+	pinnedRounds int    // number of periodic checkpoints for which this replica has blocked journal trimming
 }
 
 type bufferedOperation struct {
@@ -110,7 +111,8 @@ func openReplicated(o Options) (*replicatedOrderer, error) {
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	cp, known := o.Checkpoints.peek(o.Key)
 	if known && !cp.Replicated {
-		// A single-node cluster is growing. The first proposal publishes this state as a Baseline.
+		// The checkpoint dates from when the cluster had one node, so the journal does not know
+		// this log yet. The first call of Propose announces it with a Baseline operation.
 		d, err := openDirect(o)
 		if err != nil {
 			return nil, err
@@ -218,7 +220,7 @@ func (o *replicatedOrderer) propose(ctx context.Context, op journal.Operation) (
 	o.inFlight, o.inFlightKind = p, op.Kind
 	o.mu.Unlock()
 	result, err := o.shard.Propose(ctx, p, journal.Entry{Key: o.local.key, Op: op})
-	done, _ := result.(Applied) // absent if the operation was not delivered
+	done, _ := result.(Applied) // result is nil if the operation was not delivered
 	o.mu.Lock()
 	o.inFlight = nil
 	o.mu.Unlock()
@@ -261,7 +263,7 @@ func (o *replicatedOrderer) apply(position int64, op journal.Operation, awaited 
 	done, err := o.applyLocked(position, op)
 	var lost *shard.Proposal
 	if !awaited && o.inFlight != nil && o.inFlightKind != journal.OpClaim && done.State.Generation == position && !o.closed {
-		lost = o.inFlight // op started a new generation, so the proposal in flight is certain to be refused
+		lost = o.inFlight // op changed the partition's fencing token, so the local proposal will be refused
 	}
 	o.mu.Unlock()
 	if lost != nil {
@@ -326,7 +328,8 @@ func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 	o.markDirtyLocked()
 	if op.Kind == journal.OpBaseline && err == nil {
 		if o.origin = originJournal; o.local.log.End() != op.End {
-			// The baseline describes another node's log, which this replica must copy.
+			// The operation announces a log from when the cluster had one node. It carries no
+			// records, so this replica must copy them from a peer.
 			o.status, o.pin, o.buffer, o.bufferBytes, o.bufferAfter = missingOperations, unpinned, nil, 0, position
 			o.shard.replicator.scheduleRepair(o)
 		}
@@ -384,7 +387,7 @@ func (o *replicatedOrderer) applyBufferLocked() {
 		}
 		if _, err := o.executeLocked(k.position, k.op); o.status == inSync {
 			continue
-		} else if err == nil { // the replica has to be copied
+		} else if err == nil { // this operation can only be completed by copying a peer's log
 			o.buffer, o.bufferBytes = buffered[i+1:], bufferSize(buffered[i+1:])
 		} else {
 			o.status = before
@@ -430,8 +433,9 @@ func (o *replicatedOrderer) attach() {
 	}
 }
 
-// markGap records that operations up to position were missed. The caller must make the returned
-// checkpoint durable before it advances the shard record.
+// markGap marks the replica as out of sync because the operations up to position were trimmed
+// before this node read them. The caller must make the returned checkpoint durable before it
+// stores the node's new journal position.
 func (o *replicatedOrderer) markGap(position int64) Checkpoint {
 	o.mu.Lock()
 	o.status, o.cause, o.pin = missingOperations, nil, unpinned

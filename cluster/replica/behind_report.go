@@ -82,7 +82,7 @@ type BehindSet struct {
 	shards int32
 }
 
-// NewBehindSet decodes a heartbeat extension.
+// NewBehindSet decodes the list of out-of-sync replicas in a node's Heartbeat.Extension.
 func NewBehindSet(extension []byte, shards int32) BehindSet {
 	b := BehindSet{keys: make(map[messages.PartitionKey]bool), shards: shards}
 	for _, key := range DecodeBehind(extension) {
@@ -118,8 +118,8 @@ func ExpandBehind(keys []messages.PartitionKey, shards int32, allPartitions iter
 	return slices.Compact(keys)
 }
 
-// DecodeBehind returns the sorted keys in a heartbeat extension. Use [ExpandBehind] to resolve
-// shard keys.
+// DecodeBehind returns the sorted keys of the out-of-sync replicas in a node's
+// Heartbeat.Extension. A key can stand for a whole journal shard; see [ExpandBehind].
 func DecodeBehind(b []byte) []messages.PartitionKey {
 	out := make([]messages.PartitionKey, 0, len(b)/behindKeySize)
 	for ; len(b) >= behindKeySize; b = b[behindKeySize:] {

@@ -9,8 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// When too many replicas are behind to list, their shards are listed, so that none appears to be
-// in sync.
+// If too many replicas are out of sync to list in a heartbeat, their journal shards are listed
+// instead, so that none of them appears to be in sync.
 func TestBehindReportFallsBackToShards(t *testing.T) {
 	const shards = 16
 	for _, n := range []int{0, 3, behindMax, behindMax + 1, 20_000} {

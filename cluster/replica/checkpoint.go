@@ -38,13 +38,13 @@ type Checkpoints struct {
 	file       persistence.File
 	size       int64
 	compactAt  int64
-	untaken    map[messages.PartitionKey]Checkpoint // loaded at open and not yet returned by Take
+	untaken    map[messages.PartitionKey]Checkpoint // checkpoints read from the file at startup that Take has not returned yet
 	written    uint64                               // number of completed writes
 	synced     uint64                               // number of writes covered by an fsync
 	syncing    bool
 	syncDone   chan struct{} // closed when the running fsync completes
 	failed     error
-	failedPuts []byteRange // file ranges that Renew must discard
+	failedPuts []byteRange // file ranges of the writes whose fsync failed; Renew discards them
 	replaced   bool        // a failed rewrite may have replaced the file at path
 	closed     bool
 }

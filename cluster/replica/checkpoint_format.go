@@ -52,7 +52,8 @@ type Checkpoint struct {
 	PendingOffset int64
 	// Truncations sums up all truncations, including a pending one.
 	Truncations TruncationCount
-	// Replicated means that State.Sequence is a stream position instead of a local counter.
+	// Replicated is set in a multi-node cluster, where State.Sequence is a position in the journal
+	// instead of a local counter.
 	Replicated bool
 	// Behind means that the log has missed operations and must be copied from a peer.
 	Behind bool

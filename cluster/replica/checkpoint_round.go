@@ -14,7 +14,8 @@ import (
 	"kagami/messages"
 )
 
-// checkpointLoop runs a checkpoint round and server maintenance every CheckpointInterval.
+// checkpointLoop checkpoints the changed replicas every CheckpointInterval. It also restarts
+// JetStream if a full disk has stopped it.
 func (rep *Replicator) checkpointLoop(ctx context.Context) {
 	for rep.clock.Sleep(ctx, rep.opts.CheckpointInterval) == nil {
 		rep.MaintainServer()
@@ -83,7 +84,7 @@ func (rep *Replicator) Finish() error {
 	if len(ends) == 0 {
 		return nil
 	}
-	if err := rep.checkpoints.Sync(); err != nil { // see Checkpoint for why this is a separate fsync
+	if err := rep.checkpoints.Sync(); err != nil { // the partition checkpoints must be durable before the journal positions are
 		return err
 	}
 	return rep.checkpoints.Put(true, ends...)
@@ -128,7 +129,8 @@ func (s *shardReplicas) restoreDirty(dirty map[*replicatedOrderer]struct{}) {
 	}
 }
 
-// shardKey returns the reserved key under which the checkpoint file stores a shard record.
+// shardKey returns the reserved partition key that stands for a whole journal shard. The
+// checkpoint file stores this node's position in the shard under it.
 func shardKey(id int32) messages.PartitionKey {
 	return messages.PartitionKey{TopicID: messages.TopicID{15: 3}, Partition: id}
 }
@@ -137,7 +139,8 @@ func isShardKey(key messages.PartitionKey) bool {
 	return key.TopicID == shardKey(0).TopicID
 }
 
-// shardCheckpoint packs a shard record into the fields of a Checkpoint.
+// shardCheckpoint packs this node's position in a journal shard into a Checkpoint, so that the
+// checkpoint file can store it.
 func shardCheckpoint(id int32, r journal.ShardRecord) Checkpoint {
 	cp := Checkpoint{Key: shardKey(id), State: journal.NewState(), Replicated: true}
 	cp.State.Sequence, cp.State.Generation, cp.State.LogStart = int64(r.Sequence), int64(r.Fingerprint), r.Covered
@@ -154,7 +157,7 @@ func shardRecord(cp Checkpoint) journal.ShardRecord {
 // flush makes the replica out of sync.
 func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) {
 	o.mu.Lock()
-	o.dirty.Store(false) // later changes belong to the next round
+	o.dirty.Store(false) // a change after this point marks the replica for the next checkpoint
 	skip := o.closed || o.origin == originSingleNode
 	if keepPosition = o.pinsRecordLocked() && !skip; keepPosition {
 		o.pinnedRounds++

@@ -221,7 +221,8 @@ func BenchmarkCheckpointsPut(b *testing.B) {
 	}
 }
 
-// orderedFS counts shard records that are written before earlier partition checkpoints are synced.
+// orderedFS counts how often a journal position is written while earlier partition checkpoints are
+// not synced yet.
 type orderedFS struct {
 	persistence.OSFS
 	order *checkpointOrder
@@ -242,7 +243,7 @@ type orderedFile struct {
 
 func (f orderedFS) OpenFile(name string, create bool) (persistence.File, error) {
 	file, err := f.OSFS.OpenFile(name, create)
-	if strings.HasSuffix(name, ".tmp") { // temporary files are renamed atomically
+	if strings.HasSuffix(name, ".tmp") { // write order does not matter in a file that is renamed into place
 		return file, err
 	}
 	return orderedFile{file, name, f.order}, err
@@ -272,8 +273,8 @@ func (f orderedFile) Sync() error {
 	return err
 }
 
-// A shard record must not share an fsync with the checkpoints that it covers, or a power failure
-// could keep only the record.
+// A node must sync its partition checkpoints before it writes its journal position. Otherwise a
+// power failure could keep the position but lose the checkpoints.
 func TestShardRecordIsWrittenAfterCheckpoints(t *testing.T) {
 	order := &checkpointOrder{pending: map[string]bool{}}
 	s := &testCluster{t: t, checkpointFS: orderedFS{order: order}, noTimers: true}

@@ -169,7 +169,7 @@ func padLogTo(log persistence.Log, endOffset int64) error {
 // copyOrigin identifies the peer that a log is being copied from.
 type copyOrigin struct {
 	node   messages.NodeID // NoNode if several peers have contributed
-	purged int64           // the peer's Log.PurgedTo when the copy started
+	purged int64           // when the copy began, the peer had removed tombstones only below this offset
 }
 
 // missesTombstones reports whether the peer has purged tombstones or transaction markers above the
@@ -180,7 +180,8 @@ func (c copyOrigin) missesTombstones(log persistence.Log, p copyChunk) bool {
 	return p.purged > end && end > log.LogStart() && c != copyOrigin{p.from, p.purged}
 }
 
-// notePeer notes which peer supplies the next batches.
+// notePeer records that the next batches come from the sender of chunk p, for use by
+// missesTombstones.
 func (c *copyOrigin) notePeer(log persistence.Log, p copyChunk) {
 	switch {
 	case log.End() == log.LogStart():

@@ -30,8 +30,8 @@ const (
 	copyPurged  = 4
 )
 
-// copyTimeout bounds the request for one chunk, including the wait for the peer to catch up with
-// the requester.
+// copyTimeout bounds the request for one chunk of a peer's log. It includes the time that the peer
+// needs to reach the requester's journal position.
 const copyTimeout = 10 * time.Second
 
 // errAllBlank means that no peer has ever had any state for the partition.

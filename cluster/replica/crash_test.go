@@ -14,7 +14,7 @@ import (
 type crashModel struct {
 	mode    messages.Mode
 	epoch   int32
-	seal    int64 // offset of the current seal, -1 if not sealed
+	seal    int64 // log end when the partition was sealed, or -1 if it is not sealed
 	kept    int64 // records below this offset are synced and must survive
 	end     int64
 	pending int64 // offset of an incomplete truncation, or -1
@@ -62,7 +62,7 @@ func (f *replicaFixture) applyRandomOperation(rnd *rand.Rand, m *crashModel) {
 		switch {
 		case m.mode != messages.ModeSealed:
 			m.seal = -1
-		case m.seal < 0: // a new seal flushes the log
+		case m.seal < 0: // sealing flushes the log, so all current records must survive a crash
 			m.seal, m.kept = offset, m.end
 			require.Equal(f.t, m.end, offset)
 		default:

@@ -131,7 +131,7 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 			fsys.Fault = nil
 			if failed != nil {
 				require.ErrorIs(t, failed, syscall.ENOSPC, "%s, %d writes", name, writes)
-				_, err := g.r.SetMode(ctx, messages.ModeSealed) // a retried failback starts by sealing
+				_, err := g.r.SetMode(ctx, messages.ModeSealed) // any later operation first completes the failed truncation
 				require.NoError(t, err, "%s, %d writes", name, writes)
 				if got = g.r.TakeRetriedTruncations(); got == (persistence.Truncation{}) { // the truncation had not started
 					got, err = do(g.r)

@@ -13,14 +13,15 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// claimWork is the input queue of claimLoop. Replicas.work guards it.
+// claimWork holds the topics for which claimLoop must take over partition leadership.
+// Replicas.work guards it.
 type claimWork struct {
 	img            *metadata.Image
 	last           *metadata.Image // most recent image passed to queueClaims
 	topics         map[string]struct{}
-	retry          map[string]struct{} // topics with failed claims
+	retry          map[string]struct{} // topics with a partition whose leadership claim failed
 	retryScheduled bool
-	notify         bool // subscribers are due a notification
+	notify         bool // set if the callbacks registered with Subscribe must be called
 	wake           chan struct{}
 }
 
@@ -31,8 +32,8 @@ func (w *claimWork) wakeLocked() {
 	}
 }
 
-// queueClaims wakes claimLoop after the replicas of img were opened. img is nil if there is no new
-// image.
+// queueClaims asks claimLoop to take over the leaderships that the metadata in img assigns to this
+// node. The topics' replicas must be open. img is nil if the metadata has not changed.
 func (rs *Replicas) queueClaims(img *metadata.Image, topics map[string]struct{}) {
 	rs.work.Lock()
 	defer rs.work.Unlock()
@@ -54,8 +55,8 @@ func (rs *Replicas) signalProgressLocked() {
 	rs.progressed = make(chan struct{})
 }
 
-// claimLoop claims the partitions that each image assigns to this node and then notifies
-// subscribers.
+// claimLoop takes over the leadership of the partitions that the metadata assigns to this node,
+// and then notifies subscribers.
 func (rs *Replicas) claimLoop(ctx context.Context) {
 	var applied *metadata.Image
 	for {
@@ -82,8 +83,8 @@ func (rs *Replicas) claimLoop(ctx context.Context) {
 	}
 }
 
-// claimsMax limits concurrent claims in a multi-node cluster. It is high because the journal
-// batches them.
+// claimsMax limits the concurrent leadership claims in a multi-node cluster. It is high because
+// the journal batches many claims into one message.
 const claimsMax = 1024
 
 // claimTopics claims the partitions of the given topics for which img names this node as leader.
@@ -138,8 +139,8 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 	}
 }
 
-// claimLater schedules a retry of the topics' claims after ClaimRetry. The end of an isolation or
-// a repair triggers it sooner.
+// claimLater retries the topics' failed leadership claims after ClaimRetry. The retry comes sooner
+// if the journal becomes reachable again or a replica is repaired.
 func (rs *Replicas) claimLater(topics map[string]struct{}) {
 	rs.work.Lock()
 	defer rs.work.Unlock()
@@ -157,14 +158,14 @@ func (rs *Replicas) claimLater(topics map[string]struct{}) {
 	})
 }
 
-// claimAllNow triggers a retry of all failed claims without blocking.
+// claimAllNow triggers a retry of all failed leadership claims without blocking.
 func (rs *Replicas) claimAllNow() {
 	rs.work.Lock()
 	defer rs.work.Unlock()
 	rs.claimNowLocked(rs.claims.retry)
 }
 
-// claimNow triggers a retry of one topic's failed claims.
+// claimNow triggers a retry of one topic's failed leadership claims.
 func (rs *Replicas) claimNow(id messages.TopicID) {
 	rs.work.Lock()
 	defer rs.work.Unlock()
@@ -199,7 +200,7 @@ func (rs *Replicas) claimNowLocked(topics map[string]struct{}) {
 // leave a former mirror topic sealed, with no partition actor to unseal it.
 func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadata.Partition, makeWritable bool) bool {
 	if !r.order.connected() {
-		return false // the shard has already logged its isolation
+		return false // the journal is unreachable, which has already been logged
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, rs.opts.ClaimTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -214,8 +215,8 @@ func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadat
 		switch {
 		case err == nil:
 		case errors.Is(err, messages.ErrFencedLeaderEpoch), r.closed.Load():
-			return true // the metadata is outdated, so wait for the next image instead of retrying
-		case errors.Is(err, messages.ErrNotLeader): // the shard has already logged the cause
+			return true // the metadata is outdated, so wait for an update instead of retrying
+		case errors.Is(err, messages.ErrNotLeader): // expected while the journal is unreachable or the replica is out of sync
 			rs.log.Debug("claiming partition leadership failed; will retry", fields(err)...)
 			return false
 		default:
@@ -232,7 +233,8 @@ func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadat
 	return true
 }
 
-// notifySubscribers announces an applied image to subscribers and to WaitApplied.
+// notifySubscribers tells subscribers and WaitApplied that the local replicas now reflect the
+// metadata in img.
 func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]struct{}, isNew bool) {
 	if img == nil {
 		return
@@ -281,7 +283,8 @@ func (r *Replica) Claim(ctx context.Context, epoch int32) error {
 	return err
 }
 
-// resign ends this node's leadership. It invalidates a claim in flight instead of waiting for it.
+// resign ends this node's leadership of the partition. It does not wait for a concurrent call of
+// Claim, which fails.
 func (r *Replica) resign() {
 	r.pubMu.Lock()
 	r.resigned.Add(1)

@@ -23,12 +23,12 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 	require.Eventually(t, func() bool { return !two.order.(*replicatedOrderer).isBehind() }, 20*time.Second, time.Millisecond)
 	require.Equal(t, uint64(1), one.LeadershipVersion())
 	require.Equal(t, uint64(0), two.LeadershipVersion())
-	require.NoError(t, one.Claim(t.Context(), one.State().LeaderEpoch+3)) // epoch bump
+	require.NoError(t, one.Claim(t.Context(), one.State().LeaderEpoch+3)) // the current leader raises its epoch
 	require.Equal(t, uint64(1), one.LeadershipVersion())
 
 	reported := make(chan uint64, 100)
 	defer one.Watch(func() { reported <- one.LeadershipVersion() })()
-	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1)) // bypasses the metadata
+	require.NoError(t, two.Claim(t.Context(), one.State().LeaderEpoch+1)) // node 2 takes over, although the metadata still names node 1
 	require.Eventually(t, func() bool { return !one.Leads() }, 20*time.Second, time.Millisecond)
 	require.NoError(t, one.Claim(t.Context(), two.State().LeaderEpoch+1))
 	require.True(t, one.Leads())
@@ -62,7 +62,7 @@ func TestLeadershipResumesAfterBriefIsolation(t *testing.T) {
 	require.Eventually(t, func() bool { return one.Leads() && one.LeadershipVersion()%2 == 1 }, 20*time.Second, time.Millisecond)
 }
 
-// slowOrder calls meanwhile while a claim is in flight.
+// slowOrder runs a callback in the middle of each leadership claim, to provoke races.
 type slowOrder struct {
 	orderer
 	meanwhile func()
@@ -104,7 +104,7 @@ func TestResignInvalidatesClaimInFlight(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// Resigning also invalidates a claim that is still waiting for the lock.
+// Resigning also invalidates a call of Claim that is still waiting for the replica's lock.
 func TestResignInvalidatesWaitingClaim(t *testing.T) {
 	g := newReplicaFixture(t)
 	require.NoError(t, g.r.Claim(t.Context(), 11))
@@ -116,8 +116,8 @@ func TestResignInvalidatesWaitingClaim(t *testing.T) {
 	require.True(t, g.r.Leads())
 }
 
-// A claim that failed during isolation is retried as soon as a heartbeat returns, without waiting
-// for a timer.
+// A leadership claim that failed while the journal was unreachable is retried as soon as a
+// heartbeat gets through, without waiting for a timer.
 func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).startNodes(1, 2)
 	s.createTopic("t", 7, 1, 2)
@@ -131,7 +131,7 @@ func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.Leader = messages.TopicID{7}, 0, 2
-	s.nodes[1].writeMetadata(r) // returns after node 2 has attempted its claim
+	s.nodes[1].writeMetadata(r) // returns after node 2 has tried to take over as leader
 	require.False(t, two.Leads())
 
 	s.nodes[2].journal.Heartbeat()
@@ -142,7 +142,8 @@ func TestClaimIsRetriedWhenIsolationEnds(t *testing.T) {
 	s.awaitEqual(2, "t")
 }
 
-// A claim that failed because the replica was behind is retried as soon as the repair completes.
+// A leadership claim that failed because the replica was out of sync is retried as soon as the
+// repair completes.
 func TestClaimIsRetriedAfterRepair(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).startNodes(1, 2)
 	s.createTopic("t", 7, 1, 2)
@@ -159,7 +160,7 @@ func TestClaimIsRetriedAfterRepair(t *testing.T) {
 	two := s.nodes[2].get("t")
 	require.Eventually(t, two.order.(*replicatedOrderer).isBehind, 20*time.Second, time.Millisecond)
 
-	s.moveLeader(1, 7, 2) // returns after node 2 has attempted its claim
+	s.moveLeader(1, 7, 2) // returns after node 2 has tried to take over as leader
 	require.False(t, two.Leads())
 	s.noCopies.Store(false)
 	require.Eventually(t, two.Leads, 90*time.Second, time.Millisecond)

@@ -31,7 +31,7 @@ type nodeQuarantine struct {
 	*quarantine.Store
 	clock clock.Clock
 	log   *zap.Logger
-	// earlyOffsets is the counter behind Replicas.EarlyRemovals.
+	// earlyOffsets counts the offsets that source clusters removed before their retention was due.
 	earlyOffsets atomic.Int64
 }
 

@@ -43,7 +43,7 @@ func (rs *Replicas) reconcileLoop(ctx context.Context) {
 	}
 }
 
-// reconcileTask is the reconciliation of one partition.
+// reconcileTask is the work of bringing one partition's local replica in line with the metadata.
 type reconcileTask struct {
 	topic    *metadata.Topic
 	next     *topicReplicas
@@ -71,8 +71,8 @@ func (rs *Replicas) reconcileImage(ctx context.Context, img *metadata.Image, top
 			order = append(order, t)
 		}
 	}
-	// All nodes open topics in creation order, so a leader's claim tends to reach the followers
-	// when they are opening the same topic.
+	// All nodes open topics in creation order. A follower has then usually opened a topic by the
+	// time the leader's first journal operation for it arrives.
 	slices.SortFunc(order, func(a, b *metadata.Topic) int { return cmp.Compare(a.CreatedAt, b.CreatedAt) })
 	partitions := 0
 	for len(left) > 0 {
@@ -204,7 +204,8 @@ func (rs *Replicas) checkpointNew(tasks []*reconcileTask) {
 	}
 }
 
-// attach passes newly opened replicas to the Replicator.
+// attach registers newly opened replicas with the Replicator, which repairs those that are out of
+// sync.
 func (rs *Replicas) attach(tasks []*reconcileTask) {
 	if rs.opts.Replicator == nil {
 		return
@@ -223,7 +224,8 @@ func freshReplicas(tasks []*reconcileTask) (out []*Replica) {
 	return out
 }
 
-// reconcile opens, reconfigures or demotes one replica to match the image.
+// reconcile opens or reconfigures one replica to match the metadata, and resigns if another node
+// is now the leader.
 func (rs *Replicas) reconcile(ctx context.Context, k *reconcileTask) {
 	want := k.topic.Partitions[k.p]
 	r := k.next.replicas[k.p]
@@ -293,8 +295,8 @@ func (rs *Replicas) shardOf(key messages.PartitionKey) *shardReplicas {
 	return rs.opts.Replicator.shardOf(key)
 }
 
-// startsEmpty reports whether the partition first appears in this image, so that none of its
-// operations can have been skipped.
+// startsEmpty reports whether a replica may start with an empty log instead of copying a peer's.
+// That requires a newly created partition of which this node has missed no operation.
 func (rs *Replicas) startsEmpty(k *reconcileTask) bool {
 	if rs.opts.Replicator == nil || rs.previous == nil {
 		return false

@@ -81,7 +81,7 @@ func quarantiningReplica(t *testing.T, fs persistence.FS) *Replica {
 	require.NoError(t, err)
 	checkpoints, err := OpenCheckpoints(fs, "/data", zap.NewNop())
 	require.NoError(t, err)
-	t.Cleanup(func() { _, _ = checkpoints.Close(), m.Close() }) // both calls fail after a simulated crash
+	t.Cleanup(func() { _, _ = checkpoints.Close(), m.Close() }) // errors are ignored, because closing fails after a simulated crash
 	info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t"}, Key: messages.PartitionKey{TopicID: messages.TopicID{7}, CreatedAt: 1}}
 	log, err := openOrCreate(t.Context(), m, info, persistence.Config{SegmentBytes: 1000})
 	require.NoError(t, err)

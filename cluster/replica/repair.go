@@ -26,11 +26,11 @@ type copier interface {
 // copyChunk is a part of a peer's log.
 type copyChunk struct {
 	from        messages.NodeID
-	position    int64 // state includes every operation up to this position
+	position    int64 // the peer had applied the journal up to this position when it read its state
 	state       journal.State
 	truncations TruncationCount
 	purged      int64  // the peer may have removed tombstones and markers below this offset
-	batches     []byte // empty at the log end
+	batches     []byte // record batches from the requested offset on; empty at the peer's log end
 }
 
 // copyBytesMax is the approximate size of a chunk.
@@ -251,7 +251,7 @@ func (o *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done boo
 	}
 	state, ok := journal.Install(p.state, p.position, o.bufferAfter)
 	if !ok {
-		return false, log.End(), nil // the buffer overflowed meanwhile, so a newer state is needed
+		return false, log.End(), nil // operations after the peer's state are no longer buffered, so request a newer state
 	}
 	state.LogStart = max(state.LogStart, min(log.LogStart(), state.LogEnd))
 	o.local.state, o.local.truncations, o.cause = state, p.truncations, nil
@@ -275,8 +275,8 @@ func (o *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 	if err := o.quarantineBeforeRepairLocked(p.state, o.local.log.End()); err != nil {
 		return err
 	}
-	// Date the emptied log to the peer's last truncation. journal.Extends then accepts chunks from
-	// any peer state since that truncation.
+	// Set the emptied log's journal position to that of the peer's last truncation. The peer has
+	// not truncated since, so journal.Extends treats this log as a prefix of the peer's.
 	begun := o.local.state
 	begun.Sequence = max(p.state.TruncatedAt, 1)
 	cp := o.local.checkpoint(begun)

@@ -39,7 +39,7 @@ func (o *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
 	switch {
 	case errors.As(err, &gap):
 		o.pin, err = unpinned, nil
-	case o.pin == unpinned: // an operation showed that the replica has to be copied
+	case o.pin == unpinned: // replaying is not sufficient after all, so the caller must copy a peer's log
 		err = nil
 	case err != nil:
 		err = fmt.Errorf("replay %s: %w", o.local.key, err)

@@ -25,7 +25,7 @@ import (
 // messages.ErrReadOnlyTopic if the write gate or the mode rejects the batches. Disk errors wrap
 // persistence.ErrStorage or messages.ErrStorage.
 type Replica struct {
-	suspensions atomic.Int32 // see SuspendCleanup
+	suspensions atomic.Int32 // retention and compaction are suspended while this is above zero
 
 	key         messages.PartitionKey
 	tp          messages.TopicPartition
@@ -44,7 +44,7 @@ type Replica struct {
 	claimed    atomic.Bool   // set when this process claims leadership, cleared when it resigns; written under pubMu
 	resigned   atomic.Uint64 // number of resignations; written under pubMu
 	closed     atomic.Bool
-	leadership atomic.Uint64 // see LeadershipVersion; written under pubMu
+	leadership atomic.Uint64 // counts gains and losses of leadership, so it is odd while leading; written under pubMu
 
 	gate     atomic.Uint32
 	retained atomic.Int64 // log end at open or at the last retention check
@@ -54,7 +54,7 @@ type Replica struct {
 
 	// These fields track how much was truncated from the log; see TruncationCount.
 	truncationsAtOpen  atomic.Pointer[TruncationCount] // totals from the checkpoint; nil if nothing had been truncated
-	truncationsStored  atomic.Pointer[TruncationCount] // the coordinator's totals, not yet merged into the orderer's
+	truncationsStored  atomic.Pointer[TruncationCount] // totals stored by the mirror coordinator; merged into the local ones at the next truncation
 	hasTruncations     atomic.Bool
 	truncatedSinceOpen atomic.Bool
 	watchers           atomic.Pointer[[]*watcher]
@@ -88,7 +88,7 @@ type Options struct {
 	Key         messages.PartitionKey
 	Partition   messages.TopicPartition
 	Node        messages.NodeID
-	Log         persistence.Log // the replica takes ownership
+	Log         persistence.Log // closed when the replica is closed
 	Checkpoints *Checkpoints
 	Admit       bool // accept client writes initially; false for mirror topics
 	Logger      *zap.Logger
@@ -97,7 +97,7 @@ type Options struct {
 
 	shard        *shardReplicas // nil in a single-node cluster
 	startsEmpty  bool           // the partition is new and has had no operations
-	shardStarted bool           // the shard is already running, so operations may have been missed
+	shardStarted bool           // journal delivery has already begun, so the replica may have missed operations
 }
 
 // Open restores a replica from its log and checkpoint, and completes a truncation that a crash has
@@ -193,8 +193,8 @@ func (r *Replica) publishState() {
 	}
 }
 
-// proposeLocked proposes one operation and publishes the resulting state. The caller must call
-// notify after unlocking.
+// proposeLocked proposes one operation and makes the resulting state visible to readers. The
+// caller must call notifyWatchers after unlocking.
 func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Applied, error) {
 	if r.closed.Load() {
 		return Applied{}, fmt.Errorf("%s on %s: replica is closed: %w", op.Kind, r.tp, messages.ErrNotLeader)
@@ -222,7 +222,7 @@ func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (A
 	op.Generation = r.order.State().Generation
 	done, err := r.proposeLocked(ctx, op)
 	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation && r.hasRetriedLocked() {
-		op.Generation = now // a retried truncation has just started a new generation
+		op.Generation = now // an earlier failed truncation has just completed and fenced op, so retry
 		done, err = r.proposeLocked(ctx, op)
 	}
 	r.mu.Unlock()
@@ -351,9 +351,9 @@ func (r *Replica) setGate(f func(uint32) uint32) {
 	}
 }
 
-// Watch calls f after the high watermark, log start, epoch, mode or write gate changes, and when
-// the replica closes. f must not block or change the replica. One call may still be running when
-// cancel returns.
+// Watch calls f after the high watermark, log start, epoch, mode or read-only status changes, and
+// when the replica closes. f must not block or change the replica. One call may still be running
+// when cancel returns.
 func (r *Replica) Watch(f func()) (cancel func()) {
 	w := &watcher{f: f}
 	r.setWatchers(func(ws []*watcher) []*watcher { return append(ws, w) })
@@ -414,7 +414,7 @@ func (r *Replica) closeLog() (cp Checkpoint, dirty bool, err error) {
 	}
 	if err := r.log.Close(); err != nil {
 		if s, ok := r.order.(*replicatedOrderer); ok {
-			s.shard.pinnedAtClose.Store(true) // the next start replays the stream from the last checkpoint round
+			s.shard.pinnedAtClose.Store(true) // keep the old journal position, so that the next start replays unflushed records
 		}
 		return Checkpoint{}, false, fmt.Errorf("close %s: %w", r.tp, err)
 	}

@@ -338,7 +338,7 @@ func TestMetadataWriteBlockOverridesSetAdmit(t *testing.T) {
 	require.False(t, readOnly())
 	g.r.forceGate(true)
 	require.True(t, readOnly())
-	g.r.SetAdmit(true) // simulates an actor with stale metadata
+	g.r.SetAdmit(true) // a partition actor with stale metadata tries to allow client writes
 	require.True(t, readOnly())
 	g.r.forceGate(false)
 	require.True(t, readOnly(), "an earlier SetAdmit must not reopen the gate")

@@ -53,9 +53,10 @@ type ReplicasOptions struct {
 	// Parallel is the number of partitions that are opened, claimed or closed concurrently.
 	// Default 32. With a Replicator, up to claimsMax are claimed concurrently.
 	Parallel int
-	// ClaimTimeout bounds one claim. Default 10 s.
+	// ClaimTimeout bounds one attempt to take over a partition's leadership. Default 10 s.
 	ClaimTimeout time.Duration
-	// ClaimRetry is the longest wait before a failed claim is retried. Default 1 s.
+	// ClaimRetry is the longest wait before a failed attempt to take over leadership is repeated.
+	// Default 1 s.
 	ClaimRetry time.Duration
 	Clock      clock.Clock // default clock.Wall
 	Logger     *zap.Logger
@@ -88,27 +89,27 @@ type Replicas struct {
 	mu     sync.RWMutex
 	byName map[string]*topicReplicas
 	byID   map[messages.TopicID]*topicReplicas
-	latest *metadata.Image // newest image received; write gates follow it immediately
+	latest *metadata.Image // newest metadata received; it blocks client writes even before it is reconciled
 
 	work          sync.Mutex // guards the fields below
 	todo          map[string]struct{}
-	target        *metadata.Image // next image to reconcile, or nil
-	newest        *metadata.Image // most recent value of target
+	target        *metadata.Image // metadata that reconcileLoop has yet to process, or nil
+	newest        *metadata.Image // last metadata queued for reconcileLoop; queued again to retry failed opens
 	brokerChanged bool            // broker configs changed, so every topic must be reconfigured
 	wake          chan struct{}
 	wanted        map[messages.TopicID]struct{} // topics that a journal shard is blocked on; they are opened first
-	opened        int64                         // offset of the last image whose replicas are open
-	done          int64                         // offset of the last image whose claims were also attempted
+	opened        int64                         // metadata offset up to which replicas have been opened
+	done          int64                         // metadata offset up to which leadership claims have also been attempted
 	progressed    chan struct{}                 // closed and replaced whenever reconciliation makes progress
-	claims        claimWork                     // passed from reconcileLoop to claimLoop
+	claims        claimWork                     // leadership changes that reconcileLoop has queued for claimLoop
 	subs          []*subscriber
 	closed        bool
 
 	stop          context.CancelCauseFunc
 	running       sync.WaitGroup
-	shardsStarted bool            // used only by reconcileLoop
+	shardsStarted bool            // set once journal delivery to topic replicas has begun; used only by reconcileLoop
 	previous      *metadata.Image // last reconciled image; used only by reconcileLoop
-	straysChecked bool            // used only by reconcileLoop
+	straysChecked bool            // set once deleteStrayLogs has run; used only by reconcileLoop
 
 	diskMu sync.Mutex
 	disk   map[messages.TopicPartition]persistence.Info // logs found at startup that are not yet opened or deleted
@@ -119,7 +120,7 @@ type topicReplicas struct {
 	topic    *metadata.Topic
 	settings topicSettings
 	replicas []*Replica // indexed by partition; nil if not assigned to this node or not open
-	failed   []error    // open errors by partition; nil if there are none
+	failed   []error    // why each partition failed to open; nil if none failed
 }
 
 type subscriber struct {
@@ -269,8 +270,8 @@ func (rs *Replicas) allTopics() []*topicReplicas {
 	return out
 }
 
-// Apply queues a metadata change without blocking. It updates the write gates before it returns,
-// so a topic rejects client writes as soon as it is mirroring or paused.
+// Apply queues a metadata change without blocking. Topics that are now mirroring or paused reject
+// client writes as soon as it returns.
 func (rs *Replicas) Apply(d metadata.Delta) {
 	for _, g := range rs.gateChanges(d.New, d.Topics) {
 		g.r.forceGate(g.close)
@@ -298,7 +299,8 @@ func (rs *Replicas) wakeLocked() {
 	}
 }
 
-// gateChange is the write gate setting that an image requires for a replica.
+// gateChange says whether the metadata blocks (close) or allows (admit) client writes to a
+// replica. If it does neither, the partition actor decides.
 type gateChange struct {
 	r            *Replica
 	close, admit bool
@@ -323,8 +325,8 @@ func (rs *Replicas) gateChanges(img *metadata.Image, topics map[string]struct{})
 	return out
 }
 
-// gateFor derives r's write gate from its topic's metadata. The gate closes if the topic was
-// deleted or recreated.
+// gateFor decides from a topic's metadata whether r accepts client writes. Writes are blocked if
+// the topic is mirroring or paused, or was deleted or recreated.
 func gateFor(r *Replica, t *metadata.Topic) gateChange {
 	if t == nil || t.ID != r.key.TopicID || t.CreatedAt != r.key.CreatedAt {
 		return gateChange{r: r, close: true}
@@ -336,8 +338,8 @@ func gateFor(r *Replica, t *metadata.Topic) gateChange {
 	}
 }
 
-// WaitApplied waits until the replicas reflect an image at or above offset. It fails with the
-// cause of ctx or cluster.ErrClosed.
+// WaitApplied waits until the replicas reflect the metadata log up to the given offset. It fails
+// with the cause of ctx or cluster.ErrClosed.
 func (rs *Replicas) WaitApplied(ctx context.Context, offset int64) error {
 	return rs.waitFor(ctx, offset, func() int64 { return rs.done })
 }

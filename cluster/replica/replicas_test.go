@@ -301,7 +301,8 @@ func TestTopicDeletionRemovesLogThatFailedToOpen(t *testing.T) {
 	require.Zero(t, w.get("a", 0).State().End)
 }
 
-// Client writes fail as soon as the image has mirror.name, before any background work runs.
+// Client writes fail as soon as the topic's metadata has mirror.name, before any background work
+// runs.
 func TestWriteGateClosesWithMetadata(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
@@ -313,7 +314,7 @@ func TestWriteGateClosesWithMetadata(t *testing.T) {
 	}
 	w.applyAsync(topicConfig("a", messages.MirrorNameConfig, "m"))
 	refused()
-	r.SetAdmit(true) // simulates an actor with stale metadata
+	r.SetAdmit(true) // a partition actor with stale metadata tries to allow client writes
 	refused()
 	_, err := r.SetMode(t.Context(), messages.ModeMirroring)
 	require.NoError(t, err)
@@ -401,7 +402,8 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		require.Equal(t, int64(3), w.get("old", 0).State().LogStart)
 		require.Zero(t, w.get("kept", 0).State().LogStart)
 
-		// A log that has been idle since startup is still checked within idleRounds.
+		// A log that has been idle since startup still expires within idleRounds retention
+		// intervals.
 		_, err := w.get("old", 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
 		require.NoError(t, err)
 		w.stop()
@@ -538,7 +540,8 @@ func BenchmarkReplicaAppend(b *testing.B) {
 	}
 }
 
-// The metadata store runs on a replica, and its images drive the topic replicas.
+// The metadata log is itself stored in a Replica. After a restart, the topics that it lists are
+// reopened with their records.
 func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 	store, dataDir := newFakeStore(), t.TempDir()
 	var offset int64
@@ -593,7 +596,7 @@ func TestTopicsOpenInGroups(t *testing.T) {
 			break
 		}
 		rs.wanted[want] = struct{}{}
-		rs.wanted[messages.NewTopicID()] = struct{}{} // a topic from a future image
+		rs.wanted[messages.NewTopicID()] = struct{}{} // a request for a topic that is not in the metadata yet is ignored
 		before := len(left)
 		var part []*metadata.Topic
 		first := slices.IndexFunc(order, func(topic *metadata.Topic) bool { return !seen[topic.ID] && topic.ID != want })

@@ -23,7 +23,7 @@ type ReplicatorOptions struct {
 	Checkpoints *Checkpoints
 	// Copier fetches from other nodes the records that a replica has missed.
 	Copier copier
-	// CheckpointInterval is the time between checkpoint rounds. Default 5 s.
+	// CheckpointInterval is how often changed replicas are flushed and checkpointed. Default 5 s.
 	CheckpointInterval time.Duration
 	// RepairRetry is the initial backoff after a failed repair. It doubles up to a minute. Default 500 ms.
 	RepairRetry time.Duration
@@ -142,7 +142,8 @@ func (rep *Replicator) markAbsentBehind(unopened map[messages.PartitionKey]struc
 	return err
 }
 
-// startDataShards starts the data shards. The replicas of the first image must be open.
+// startDataShards starts delivering journal operations to the topic replicas. The replicas in the
+// initial metadata must already have been opened.
 func (rep *Replicator) startDataShards(ctx context.Context, rs *Replicas) {
 	unopened := rs.unopenedKeys()
 	for err := rep.markAbsentBehind(unopened); err != nil; err = rep.markAbsentBehind(unopened) {

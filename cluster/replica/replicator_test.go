@@ -36,7 +36,7 @@ type testCluster struct {
 	noTimers      bool        // disables periodic heartbeats and claim retries
 	noCopies      atomic.Bool // makes copies of topic replicas fail
 
-	unsynced     *atomic.Pointer[string] // optional; see failingFS
+	unsynced     *atomic.Pointer[string] // if set, fsync fails for paths that contain the stored string
 	checkpointFS persistence.FS          // optional file system for the checkpoint files
 }
 
@@ -77,7 +77,7 @@ type clusterNode struct {
 	manager     *persistence.Manager
 	checkpoints *Checkpoints
 	journal     *Replicator
-	serving     atomic.Pointer[Replicator] // read by peers; nil while the node is stopped
+	serving     atomic.Pointer[Replicator] // serves the copy requests of other nodes; nil while this node is stopped
 	meta        *Replica
 	store       *metadata.Store
 	replicas    *Replicas
@@ -195,7 +195,8 @@ func (n *clusterNode) stop() {
 	require.NoError(t, n.manager.Close())
 }
 
-// writeMetadata writes metadata through node n, which claims the metadata log.
+// writeMetadata makes node n the leader of the metadata log, appends the records and waits until
+// all running nodes have applied them.
 func (n *clusterNode) writeMetadata(records ...metadata.Record) {
 	n.s.t.Helper()
 	require.NoError(n.s.t, n.meta.Claim(n.s.t.Context(), n.meta.State().LeaderEpoch+1))
@@ -461,7 +462,7 @@ func TestSingleNodeLogIsReplicatedToAddedNode(t *testing.T) {
 	s.nodes[1].writeMetadata(r)
 	s.awaitEqual(1, "t")
 	require.EqualValues(t, 21, s.nodes[2].get("t").Log().End())
-	for range 2 { // later restarts use the replicated checkpoint
+	for range 2 { // the node must also restart from the checkpoints that it wrote after the cluster grew
 		s.nodes[1].stop()
 		s.nodes[1].start()
 		s.nodes[1].awaitLeader("t")

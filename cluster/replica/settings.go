@@ -12,10 +12,10 @@ import (
 // topicSettings holds the log settings derived from a topic's effective configs.
 type topicSettings struct {
 	log             persistence.Config
-	deletes         bool  // cleanup.policy has delete
+	deletes         bool  // true if cleanup.policy includes "delete"
 	retentionMillis int64 // -1 means unlimited
 	retentionBytes  int64 // -1 means unlimited
-	compacts        bool  // cleanup.policy has compact
+	compacts        bool  // true if cleanup.policy includes "compact"
 	compaction      CompactionSettings
 	pending         bool // the source's settings are not copied yet, so retention and compaction are suspended
 }

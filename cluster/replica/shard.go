@@ -36,7 +36,7 @@ type shardReplicas struct {
 	replicator    *Replicator
 	id            int32
 	log           *zap.Logger
-	pinnedAtClose atomic.Bool // a closed replica still needs the messages since the last checkpoint round
+	pinnedAtClose atomic.Bool // set if a replica closed without a checkpoint, so the stored journal position must not advance
 
 	dirtyMu  sync.Mutex
 	dirty    map[*replicatedOrderer]struct{}    // replicas that changed since the last checkpoint round
@@ -53,7 +53,7 @@ func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Ent
 	if r == nil {
 		err = fmt.Errorf("%s is not on this node: %w", e.Key, messages.ErrNotLeader)
 	} else if done, err = r.order.(*replicatedOrderer).apply(position, e.Op, own != nil); errors.Is(err, errAlreadyApplied) {
-		err = shard.ErrUnknownOutcome // a copy from a peer already included the operation
+		err = shard.ErrUnknownOutcome // the operation's effect was copied from a peer, so its result is not known here
 	}
 	if own != nil {
 		own.Resolve(done, err)

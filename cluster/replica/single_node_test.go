@@ -29,7 +29,7 @@ type singleNode struct {
 	replicas    *Replicas
 	cancel      func()
 	claims      int32
-	unsynced    *atomic.Pointer[string] // optional; see failingFS
+	unsynced    *atomic.Pointer[string] // if set, fsync fails for paths that contain the stored string
 }
 
 func startNode(tb testing.TB, dataDir string) *singleNode {

@@ -59,7 +59,7 @@ type torture struct {
 	names         int            // number of topics created
 	ops, late     sync.WaitGroup // running operations, and delayed stream callbacks
 	quiet         atomic.Bool    // disables fault injection
-	rewound       atomic.Bool    // set by rewindStream
+	rewound       atomic.Bool    // set once the test has rewound a stream, so that errors about it are expected
 	clock         fastClock
 	steps         strings.Builder // names of the steps taken
 	acked, copied atomic.Int64
@@ -167,7 +167,7 @@ func runTorture(t *testing.T, seed uint64) {
 	}
 	x.late.Wait()
 	for _, n := range x.nodes {
-		quarantinedBatches(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged an entry
+		quarantinedBatches(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged a quarantine entry
 	}
 	t.Logf("%s; %d messages, %d appends acknowledged, %d chunks copied", &x.steps, x.oracle.messages, x.acked.Load(), x.copied.Load())
 }
@@ -356,7 +356,7 @@ func (tor *torture) checkAllLogBytes() {
 	for _, n := range tor.nodes {
 		run := n.run.Load()
 		run.forEachReplica(func(r *Replica) {
-			if !r.order.(*replicatedOrderer).isBehind() { // an unassigned replica can stay behind forever
+			if !r.order.(*replicatedOrderer).isBehind() { // a replica that is no longer assigned to the node may never catch up
 				tor.checkLogBytes(n, r)
 			}
 		})

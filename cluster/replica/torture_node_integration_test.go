@@ -64,10 +64,10 @@ type tortureNode struct {
 	paused         atomic.Bool
 	resumed        chan struct{} // closed when not paused
 	frozen         freezer
-	truncating     atomic.Bool // see truncateAndCrash
+	truncating     atomic.Bool // set while truncateAndCrash runs, which makes most fsyncs slow
 	holdMu         sync.Mutex
 	held           []func()
-	progress       atomic.Pointer[[]journal.ShardProgress] // last progress that peers have seen
+	progress       atomic.Pointer[[]journal.ShardProgress] // the node's journal positions from when it was last reachable
 	image          atomic.Pointer[metadata.Image]
 }
 
@@ -320,8 +320,8 @@ func (n *tortureNode) reboot() {
 	n.x.checkShardRecords(n, loss)
 }
 
-// checkShardRecords verifies after a crash that no shard record is past an operation which an
-// in-sync replica's checkpoint lacks.
+// checkShardRecords verifies after a crash that each in-sync replica's checkpoint includes all
+// operations up to the node's stored journal position.
 func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 	b, err := n.fs.ReadFile("/data/" + CheckpointFileName)
 	if err != nil {
@@ -427,7 +427,7 @@ func (tor *torture) hasOnlyInSyncReplica(id messages.NodeID, shard int32) bool {
 type freezer struct {
 	mu    sync.Mutex
 	thaw  chan struct{} // closed to resume; nil while not frozen
-	since time.Time     // measured on the nodes' clock
+	since time.Time     // when the freeze began, on the nodes' accelerated clock
 }
 
 func (f *freezer) active() bool {

@@ -158,7 +158,7 @@ func (tor *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 	shard := tor.shardOf(key)
 	st := tor.shared[shard]
 	st.mu.Lock()
-	gap := run.journal.shards[shard].Applied()+1 < st.first // the node has not noticed this gap yet
+	gap := run.journal.shards[shard].Applied()+1 < st.first // unread messages were trimmed, although the node may not know yet
 	st.mu.Unlock()
 	if gap {
 		return false

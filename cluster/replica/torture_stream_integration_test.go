@@ -160,7 +160,7 @@ func (n *nodeStream) Follow(ctx context.Context, from uint64, f func(uint64, []b
 			n.n.frozen.wait()
 			err := f(from, b)
 			for i := range b {
-				b[i] = 0xdd // expose code that retains the payload
+				b[i] = 0xdd // overwrite the payload to catch code that keeps a reference to it
 			}
 			if err != nil {
 				return err

@@ -63,7 +63,7 @@ func (r *Replica) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
 	delete(g.users, guard)
 	e, ok := r.log.Producer(id)
 	if g.byID[id] == guard && ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == guard.Epoch {
-		delete(g.byID, id) // the batch was appended
+		delete(g.byID, id) // the transaction is now open in the log, so its guard is no longer needed
 	}
 	g.evictLocked()
 }

@@ -47,7 +47,7 @@ func (c TruncationCount) plus(truncation persistence.Truncation) TruncationCount
 		c.From, c.To = truncation.From, truncation.To
 		return c
 	case c.From > c.To && truncation.Records == 0:
-		return c // this only realigns an earlier restart to a batch boundary
+		return c // an empty log was only moved back to a batch boundary, so keep the skipped range
 	}
 	truncation.Records += c.Records
 	truncation.Bytes += c.Bytes
@@ -106,8 +106,7 @@ func (r *Replica) TakeRetriedTruncations() persistence.Truncation {
 	return truncation
 }
 
-// hasRetriedLocked reports whether a retried truncation has completed, which starts a new
-// generation.
+// hasRetriedLocked reports whether a truncation that failed earlier has since been completed.
 func (r *Replica) hasRetriedLocked() bool {
 	f, ok := r.order.(truncationRetrier)
 	return ok && *f.retriedTruncations() != persistence.Truncation{}

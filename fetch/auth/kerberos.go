@@ -26,7 +26,7 @@ type kerberosCredentials struct {
 
 // KerberosError means that the keytab or the Kerberos configuration cannot be loaded.
 type KerberosError struct {
-	What string // which of the two files failed
+	What string // says whether the keytab or the Kerberos configuration failed to load
 	File string
 	Err  error
 }

@@ -128,7 +128,7 @@ func newTokenSource(credentials clientcredentials.Config, settings *tlsSettings,
 		// Following a redirect could send the credentials to another host.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
-			DisableKeepAlives: true, // Token requests are rare.
+			DisableKeepAlives: true, // Token requests are too rare to keep a connection open.
 			DialContext:       (&net.Dialer{Timeout: dialTimeout}).DialContext,
 			DialTLSContext:    secure.Dial,
 		},

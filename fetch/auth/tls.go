@@ -22,7 +22,7 @@ type tlsSettings struct {
 // contents.
 type StoreError struct {
 	Key string // the config key that refers to the store
-	Err error  // includes the file name
+	Err error  // the cause, whose message includes the store's file name
 }
 
 // Error returns the config key and the cause.

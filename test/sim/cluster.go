@@ -49,7 +49,7 @@ type cluster struct {
 
 	link   link
 	lookup lookupMode
-	hints  bool // Fetch errors include the current leader (KIP-951).
+	hints  bool // If set, this cluster's fetch errors name the current leader (KIP-951).
 
 	follower       follower
 	behind         map[int]bool // The partitions that the follower has not truncated yet.

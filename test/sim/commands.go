@@ -297,8 +297,8 @@ type follower int8
 
 const (
 	followerUp      follower = iota + 1
-	followerLagging          // In the ISR, but not applying operations.
-	followerDown             // Out of the ISR.
+	followerLagging          // The follower is in the ISR but does not apply operations.
+	followerDown             // The follower has dropped out of the ISR.
 )
 
 func (c *cluster) setFollower(arg string) bool {

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	fetchMax               = 3       // Records per fetch response.
-	batchLimit             = 1 << 20 // In bytes. No simulated batch comes close.
+	fetchMax               = 3       // The maximum number of records in a fetch response.
+	batchLimit             = 1 << 20 // The maximum batch size in bytes. No simulated batch comes close.
 	codeOffsetOutOfRange   = 1
 	codeNotLeader          = 6
 	codeFencedLeaderEpoch  = 74

@@ -20,14 +20,14 @@ type generator struct {
 	fail       int // One in this many actions fails; 0 means none.
 	lose       int
 	twice      int
-	inOrder    int // The percentage of actions that run oldest first.
+	inOrder    int // How often, in percent, the oldest pending action is chosen instead of a random one.
 }
 
 // commandKind is a kind of external command that the generator can draw.
 type commandKind struct {
 	weight int
 	always bool // Every seed uses this kind of command.
-	storm  bool // Seeds that simulate frequent faults use it more often.
+	storm  bool // Seeds that simulate frequent faults use this kind of command more often.
 	make   func(g *generator) string
 }
 

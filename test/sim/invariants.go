@@ -39,10 +39,10 @@ const (
 type audit struct {
 	stopping    bool // A stop has begun and not finished, even if it failed.
 	stopEpoch   int32
-	epochWrites int // Last mirror epochs stored during this stop.
-	resets      int // MIRROR_PID_RESET batches appended during this stop.
+	epochWrites int // How often a last mirror epoch was stored during the current stop.
+	resets      int // The number of MIRROR_PID_RESET batches appended during the current stop.
 	converged   bool
-	removed     int64 // Records that the mirror truncated.
+	removed     int64 // The total number of records that mirroring has truncated.
 	gaps        int
 	disturbed   bool // The leader crashed or changed during this stop.
 }
@@ -168,7 +168,8 @@ func (c *cluster) checkLogsMatch(n *node, p int, got fetchResponse) {
 	}
 }
 
-// appendPIDReset appends a MIRROR_PID_RESET.
+// appendPIDReset appends a MIRROR_PID_RESET batch and checks that it is the only one of the
+// current stop.
 func (c *cluster) appendPIDReset(p int, b record) {
 	a := &c.audits[p]
 	a.resets++

@@ -19,7 +19,7 @@ func (g gate) isOpen() bool { return g.admit && !g.forcedClosed }
 type node struct {
 	c           *cluster
 	id          int
-	name        string // For example, "b0".
+	name        string // The cluster name followed by the node ID, such as "b0".
 	incarnation int
 	version     int
 	image       []topicImage
@@ -35,12 +35,12 @@ type partitionActor struct {
 	reading          *fsm.ReadState
 	timer            uint32
 	timerSet         bool
-	jobs             []*job // Queued behind the running job.
+	jobs             []*job // The jobs that wait for the running job to finish.
 	running          *job
 	fetcher          *fetcher
 	opening          uint32
 	priorTruncations fsm.Truncation // The journal's truncation totals when this leadership began.
-	term             int            // Counts leaderships, so that results of earlier ones are dropped.
+	term             int            // Changes when leadership starts or ends, so that stale job results can be dropped.
 }
 
 func newNode(c *cluster, id int) *node {
@@ -96,8 +96,8 @@ func (n *node) updateLeadership(p int, t topicImage) {
 	other := rep.node != n.id
 	leads := t.leader == n.id && rep.claim(t.epoch, n.id)
 	if pt.epoch >= 0 && (!leads || other) {
-		// A claim by another node ends this leadership, even if this node never saw the image that
-		// named the other leader.
+		// Resign if another node has led the partition in the meantime, even if this node never
+		// received the metadata that named the other leader.
 		pt.epoch = -1
 		pt.term++
 		n.c.audits[p].disturbed = true

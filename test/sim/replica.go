@@ -26,7 +26,7 @@ func (k kind) String() string { return [...]string{"?", "data", "txn", "commit",
 type record struct {
 	epoch int32
 	kind  kind
-	id    uint32 // Unique per original append, and preserved by mirroring.
+	id    uint32 // Identifies the record across both clusters; mirroring preserves it.
 	txn   uint32 // The transaction that the record belongs to or ends.
 }
 
@@ -53,7 +53,7 @@ type replica struct {
 // tail holds the records that an unclean election lost. Another replica may still have them.
 type tail struct {
 	offset int
-	below  uint32 // The ID of the preceding record.
+	below  uint32 // The ID of the last record before the lost ones.
 	log    []record
 }
 
@@ -114,7 +114,7 @@ func (r *replica) append(b record) int {
 	return r.end() - 1
 }
 
-// truncate removes the records from offset on and adds them to the totals.
+// truncate removes the records from offset on and counts them in r.truncations.
 func (r *replica) truncate(offset int) fsm.Truncation {
 	offset = max(offset, 0)
 	c := fsm.Truncation{From: int64(offset), To: int64(r.end())}
@@ -128,7 +128,7 @@ func (r *replica) truncate(offset int) fsm.Truncation {
 	return c
 }
 
-// dropFrom removes the records from offset on without counting them.
+// dropFrom removes the records from offset on without counting them as truncated by the mirror.
 func (r *replica) dropFrom(offset int) {
 	for i := max(offset, r.start); i < r.end(); i++ {
 		delete(r.acked, r.at(i).id)

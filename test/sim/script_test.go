@@ -71,7 +71,7 @@ var scripted = map[string]func(w *simulation, arg string){
 	},
 }
 
-// settle runs rounds until one changes nothing.
+// settle repeats retries, fetches and pending actions until the state stops changing.
 func (s *simulation) settle(timers bool) {
 	for range 60 {
 		before := s.formatState()

@@ -11,7 +11,7 @@ import (
 
 const (
 	simMirror     = "m"
-	simNodes      = 2 // Per cluster.
+	simNodes      = 2 // The number of nodes in each cluster.
 	simPartitions = 2
 )
 
@@ -36,9 +36,9 @@ type simulation struct {
 type action struct {
 	name string
 	node *node // If set, a crash of this node drops the action.
-	net  bool  // The network may lose or duplicate it.
+	net  bool  // If set, the action is a network message that may be lost or duplicated.
 	lost func()
-	run  func(fault bool) // fault makes the action fail, if it can.
+	run  func(fault bool) // Performs the action, or simulates its failure if fault is set.
 }
 
 func newSimulation() *simulation {

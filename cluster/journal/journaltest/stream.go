@@ -16,7 +16,7 @@ type Stream struct {
 	messages [][]byte
 	ids      map[string]uint64
 	moved    chan struct{}
-	stalled  bool // while set, publishes queue up in held
+	stalled  bool // while set, Publish queues messages instead of storing them
 	lose     int  // number of upcoming messages to discard
 	held     []func()
 }

@@ -35,7 +35,7 @@ func (s *Shard) setCoverage(gapCount, metadataOffset int64) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	if s.gaps.Load() == gapCount {
-		s.covered.Store(min(s.covered.Load(), metadataOffset)) // a mark may already have set a lower offset
+		s.covered.Store(min(s.covered.Load(), metadataOffset)) // applyMark may already have found a lower offset, which is more precise
 	}
 }
 
@@ -61,7 +61,8 @@ func (set *Set) buildMark(s *Shard) (m journal.Mark, ok bool) {
 	return m, true
 }
 
-// publishMark publishes a mark and waits for its acknowledgement.
+// publishMark publishes the journal.Mark that must precede a trim, and waits until the stream has
+// stored it.
 func (s *Shard) publishMark(ctx context.Context, m journal.Mark) error {
 	stored := make(chan error, 1)
 	message := m.Message(s.set.author)

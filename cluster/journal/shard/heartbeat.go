@@ -10,7 +10,8 @@ import (
 	"kagami/cluster/journal"
 )
 
-// States of Shard.link, as of the last isolation check.
+// These values of Shard.link say whether this node could reach the shard's stream at the last
+// check.
 const (
 	linkUp          int32 = iota // this node's heartbeats return in time
 	linkIsolated                 // heartbeats are overdue, so this node leads no partition of the shard

@@ -15,13 +15,14 @@ import (
 
 // PeersView is the cluster state that BalanceStreams needs.
 type PeersView struct {
-	IsController bool // only the controller rebalances
+	IsController bool // true if this node is the controller; other nodes do not rebalance
 	Nodes,       // all registered nodes
 	Live, // nodes that are alive and not shutting down
 	Removed []messages.NodeID // nodes that were removed from the cluster
 }
 
-// rebalanceStep is one rebalancing step. All but one of its node fields are NoNode.
+// rebalanceStep is one change to the placement of the journal's streams. Exactly one of its node
+// fields is set, and the others are NoNode.
 type rebalanceStep struct {
 	remove messages.NodeID // remove this node's server from JetStream
 

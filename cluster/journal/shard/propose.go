@@ -67,7 +67,8 @@ func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any,
 	}
 }
 
-// abandonProposal abandons a proposal that is no longer awaited.
+// abandonProposal stops tracking a proposal whose caller no longer waits. Its entry is dropped if
+// it has not been sent yet.
 func (s *Shard) abandonProposal(p *Proposal) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,7 +116,7 @@ func (s *Shard) publishLoop(ctx context.Context) {
 // message of the given size. A size of zero cancels the wake-up.
 func (s *Shard) awaitWindow(bytes int) {
 	s.awaitingWindow.Store(bytes > 0)
-	if bytes > 0 && s.set.window.Fits(bytes) { // space may have been freed before the flag was set
+	if bytes > 0 && s.set.window.Fits(bytes) { // capacity may have been freed just before awaitingWindow was set
 		s.wakePublisher()
 	}
 }
@@ -178,8 +179,8 @@ func (s *Shard) failLocked(tickets []journal.Ticket, err error) {
 	}
 }
 
-// takeProposals removes and returns the proposals that wait for m, by entry index. It returns nil
-// if m is not awaited.
+// takeProposals removes and returns the local proposals whose entries are in the delivered message
+// m, indexed like m.Entries. It returns nil if this process is not waiting for m.
 func (s *Shard) takeProposals(m journal.Message) []*Proposal {
 	s.mu.Lock()
 	defer s.mu.Unlock()

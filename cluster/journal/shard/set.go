@@ -39,7 +39,8 @@ type Host interface {
 	LoadRecord(shard int32) journal.ShardRecord
 	// MetadataEnd returns the end offset of the metadata log, if that is open.
 	MetadataEnd() (offset int64, ok bool)
-	// ImageOffset returns the offset of the newest metadata image, if the data shards have started.
+	// ImageOffset returns the metadata log offset up to which this node knows the cluster's
+	// topics. ok is false until topic replication has started.
 	ImageOffset() (offset int64, ok bool)
 	// IsolationChanged reports the shards whose Isolated result may have changed. recovered
 	// is true if at least one of them is not isolated now. The call may be slow.
@@ -58,7 +59,8 @@ type Options struct {
 	OpenStream func(ctx context.Context, shard int32) (journal.OrderedStream, error)
 	// HeartbeatInterval is the time between heartbeats through each shard. Default 1 s.
 	HeartbeatInterval time.Duration
-	// IsolatedAfter is how long a heartbeat may take to return. Default 3 s.
+	// IsolatedAfter is how long this node may go without reading its heartbeats back from a shard
+	// before it stops leading the shard's partitions. Default 3 s.
 	IsolatedAfter time.Duration
 	// FollowRetry is the wait after reading a stream has failed. Default 1 s.
 	FollowRetry time.Duration

@@ -22,7 +22,7 @@ type Shard struct {
 	id      int32
 	stream  journal.OrderedStream
 	log     *zap.Logger
-	applier Applier       // set before ready is closed
+	applier Applier       // receives the delivered entries; set by Set.Start
 	ready   chan struct{} // closed by Set.Start
 
 	mu             sync.Mutex
@@ -34,21 +34,21 @@ type Shard struct {
 	lastSeen       map[messages.NodeID]int64 // time of each node's last message, in Unix nanoseconds
 	heartbeats     []pendingHeartbeat        // sent but not yet delivered, oldest first
 	received       bool                      // a message was delivered since the last heartbeat was sent
-	awaitingWindow atomic.Bool               // the publisher is waiting for space in the node's window
+	awaitingWindow atomic.Bool               // set while the node-wide limit on bytes in flight blocks publishing
 	sending        uint64                    // number of the message that is about to be published, or 0
 
 	applied     atomic.Uint64 // sequence of the last message applied
 	advanced    atomic.Pointer[chan struct{}]
-	startedAt   atomic.Int64 // Unix nanoseconds
+	startedAt   atomic.Int64 // when the shard was started, in Unix nanoseconds
 	heartbeatAt atomic.Int64 // send time of the last heartbeat that returned, in Unix nanoseconds
-	link        atomic.Int32 // linkUp, linkIsolated or linkSteppedDown
+	link        atomic.Int32 // whether this node reaches the stream: linkUp, linkIsolated or linkSteppedDown
 	// lapsed records that Isolated returned true since the last checkIsolation. Replicas may have
 	// stopped leading as a result, so the next check must notify the Host even if the isolation is
 	// already over.
 	lapsed    atomic.Bool
 	notifyDue atomic.Bool
 	covered   atomic.Int64
-	gaps      atomic.Int64 // number of gaps that this process has skipped
+	gaps      atomic.Int64 // how often messages were trimmed before this process read them
 
 	recordMu     sync.Mutex
 	gapEnd       uint64              // this node has missed no message after this sequence
@@ -129,7 +129,7 @@ func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byt
 			waiting = own[i]
 		}
 		if err := s.applier.Apply(ctx, journal.At(sequence, i), e, waiting); err != nil {
-			return err // the message is delivered again
+			return err // deliverLoop will read this message again and retry
 		}
 	}
 	s.advance(journal.ShardRecord{Sequence: sequence, Fingerprint: journal.Fingerprint(payload)})

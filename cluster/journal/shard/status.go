@@ -17,7 +17,7 @@ type Status struct {
 	Err      error  // set if StreamState could not be read
 	Applied  uint64 // last sequence applied on this node
 	Stable   uint64 // first sequence that this node would need after a crash
-	Isolated bool   // see Shard.Isolated
+	Isolated bool   // true if this node's heartbeats through the shard are overdue
 }
 
 // statusTimeout bounds the wait for a stream that has no leader.
@@ -68,10 +68,10 @@ func (set *Set) Shards() []journal.ShardProgress {
 
 // Stats holds a shard's diagnostic counters on this node.
 type Stats struct {
-	QueuedEntries    int   // proposed but not yet published
-	InFlightMessages int   // published but not yet delivered
-	InFlightBytes    int   // published but not yet acknowledged
-	Gaps             int64 // gaps skipped since the process started
+	QueuedEntries    int   // entries that were proposed but not yet published
+	InFlightMessages int   // messages that were published but not yet read back from the stream
+	InFlightBytes    int   // size of the published messages that the stream has not acknowledged
+	Gaps             int64 // how often messages were trimmed before this process read them
 }
 
 // Stats returns the current counters.

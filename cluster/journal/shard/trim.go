@@ -105,7 +105,7 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	}
 	if id != journal.MetadataShard {
 		if !marks || mark.Sequence < keep-1 {
-			return nil // this node cannot publish a mark that covers the trim yet
+			return nil // postpone the trim until this node knows which topics the messages may concern
 		}
 		expanded, err := set.shards[id].publishMarkEvenIfFull(ctx, mark)
 		if expanded != nil {
@@ -143,8 +143,9 @@ type expandable interface {
 // journal.Mark that must precede a trim. Other publishers may use up the space first.
 const markExtraBytes = 256 << 10
 
-// publishMarkEvenIfFull publishes a mark, raising the size limit if the stream is full. In that case it
-// returns the stream, and the caller must restore the limit.
+// publishMarkEvenIfFull publishes the journal.Mark that must precede a trim. If the stream is
+// full, it first raises the size limit and returns the stream, so that the caller can restore the
+// limit.
 func (s *Shard) publishMarkEvenIfFull(ctx context.Context, m journal.Mark) (expandable, error) {
 	err := s.publishMark(ctx, m)
 	w, ok := s.stream.(expandable)

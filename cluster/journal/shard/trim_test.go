@@ -45,8 +45,9 @@ func (f *fullStream) SetExtraCapacity(_ context.Context, bytes int64) error {
 	return nil
 }
 
-// A full stream rejects heartbeats and marks, but it can still be trimmed past a dead node's
-// position. While the metadata is stale, the dead node's messages are kept.
+// A full stream rejects new messages, including the journal.Mark that precedes a trim. It must
+// still be possible to trim messages that only a dead node needs, unless this node's metadata is
+// stale.
 func TestFullStreamCanBeTrimmed(t *testing.T) {
 	streams := map[int32]*fullStream{}
 	set, _ := isolatedSet(t, new(atomic.Bool), func(id int32, m *droppingStream) journal.OrderedStream {

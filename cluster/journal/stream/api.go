@@ -21,14 +21,14 @@ import (
 // Error codes of the JetStream API.
 const (
 	codeNoPeers        jetstream.ErrorCode = 10005 // not enough servers for the requested replicas
-	codeNotAvailable   jetstream.ErrorCode = 10008 // the meta group has no leader
+	codeNotAvailable   jetstream.ErrorCode = 10008 // the Raft group that manages JetStream's streams has no leader
 	codeNotLeader      jetstream.ErrorCode = 10009
 	codeNoResources    jetstream.ErrorCode = 10023
 	codeNoMessage      jetstream.ErrorCode = 10037
-	codeMessageSize    jetstream.ErrorCode = 10054 // above the stream's max_msg_size
+	codeMessageSize    jetstream.ErrorCode = 10054 // the message exceeds the stream's max_msg_size
 	codeStreamExists   jetstream.ErrorCode = 10058 // the stream exists with a different configuration
 	codeStreamNotFound jetstream.ErrorCode = 10059
-	codeStoreFailed    jetstream.ErrorCode = 10077 // includes "maximum bytes exceeded"
+	codeStoreFailed    jetstream.ErrorCode = 10077 // the message could not be stored, for example because the stream is full
 	codeStreamOffline  jetstream.ErrorCode = 10118
 	codeTooMany        jetstream.ErrorCode = 10167
 )
@@ -54,7 +54,7 @@ var (
 const (
 	retryWaitMin   = 20 * time.Millisecond
 	retryWaitMax   = 500 * time.Millisecond
-	retryWarnAfter = 5 * time.Second // longer than most elections
+	retryWarnAfter = 5 * time.Second // long enough that a normal leader election causes no warning
 )
 
 // retry calls f until it succeeds or fails permanently. If ctx is cancelled, the error wraps both
@@ -202,7 +202,7 @@ func (st *Stream) State(ctx context.Context) (journal.StreamState, error) {
 	out.First, out.Last = bounds(info)
 	var isNode bool
 	if out.Leader, isNode = bus.NodeOfServer(info.Cluster.Leader); !isNode {
-		out.Leader = messages.NoNode // external servers are not nodes
+		out.Leader = messages.NoNode // the leader is an external NATS server, which has no Kagami node ID
 	}
 	if isNode {
 		out.Current = []messages.NodeID{out.Leader}

@@ -43,7 +43,7 @@ func BenchmarkStreamRoundTrip(b *testing.B) {
 					defer acknowledged.Done()
 					if err != nil {
 						b.Error(err)
-						credits <- struct{}{} // the message may never be delivered
+						credits <- struct{}{} // free the in-flight slot here, because the message may never be delivered
 					}
 				})
 			}
@@ -67,7 +67,7 @@ func BenchmarkStreamRoundTrip(b *testing.B) {
 			acknowledged.Wait() // delivery can precede the acknowledgement
 			b.ReportMetric((cpuTime()-cpu).Seconds()/(float64(n*tc.bytes)/1e9), "cpu-s/GB")
 			slices.Sort(took)
-			if tc.inFlight == 1 { // only then does each sample equal one round trip
+			if tc.inFlight == 1 { // a sample measures one round trip only if messages are sent one at a time
 				b.ReportMetric(float64(took[len(took)/2].Microseconds()), "p50-us")
 				b.ReportMetric(float64(took[len(took)*99/100].Microseconds()), "p99-us")
 			}

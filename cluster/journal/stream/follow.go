@@ -132,7 +132,7 @@ func (r *reader) receive(ctx context.Context) (*nats.Msg, error) {
 		return nil, context.Cause(ctx)
 	}
 	if n > 0 {
-		return r.sub.NextMsg(time.Minute) // returns immediately
+		return r.sub.NextMsg(time.Minute) // a message is queued, so this does not wait
 	}
 	due := r.checkAt.Sub(r.streams.opts.Clock.Now())
 	if r.dropped || due <= 0 {
@@ -214,7 +214,8 @@ func (r *reader) gapError(first uint64) error {
 	return &journal.GapError{Journal: r.stream.name, Next: r.next, First: first}
 }
 
-// tryApplyBuffer fetches and delivers messages at least up to the sequence upTo.
+// catchUp fetches and delivers the messages that the subscription missed, at least up to the
+// sequence upTo.
 func (r *reader) catchUp(ctx context.Context, upTo uint64) error {
 	wait := retryWaitMin
 	for emptyReads := 0; r.next <= upTo; {
@@ -285,7 +286,7 @@ func (r *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err erro
 		case err != nil:
 			return 0, nil // timeout or no replica available; the caller retries
 		case m.Header.Get("Status") != "":
-			return nextAvailable, nil // end of batch, message not found, or no responders
+			return nextAvailable, nil // a status header ends the response, whether or not any message was found
 		}
 		sequence, ok := r.parseSequence(m)
 		switch {

@@ -104,7 +104,7 @@ func (c *Client) receiveAcks() error {
 	c.acks = c.send.NewRespInbox() + "."
 	sub, err := c.send.Subscribe(c.acks+"*", c.handleAck)
 	if err == nil {
-		err = sub.SetPendingLimits(-1, -1) // bounded by the number of publishes in flight
+		err = sub.SetPendingLimits(-1, -1) // no limit is needed, because each publish gets one acknowledgement
 	}
 	if err == nil {
 		err = c.send.Flush()

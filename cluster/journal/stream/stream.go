@@ -93,7 +93,7 @@ func Connect(ctx context.Context, srv *bus.Server, o ClientOptions) (*Client, er
 	if err != nil {
 		return nil, fmt.Errorf("open journal streams: %w", err)
 	}
-	if s.read, err = srv.Connect("journal-read", zap.NewNop()); err != nil { // slow consumer errors are expected here and not logged
+	if s.read, err = srv.Connect("journal-read", zap.NewNop()); err != nil { // log nothing, because Follow recovers from slow consumer errors
 		s.send.Close()
 		return nil, fmt.Errorf("open journal streams: %w", err)
 	}

@@ -7,8 +7,8 @@ const (
 
 // FollowerOptions limits the messages buffered behind a missing one.
 type FollowerOptions struct {
-	MessagesMax int // 0 means 4096.
-	BytesMax    int // 0 means 16 MiB.
+	MessagesMax int // The maximum number of buffered messages; 0 means 4096.
+	BytesMax    int // The maximum total size of buffered messages; 0 means 16 MiB.
 }
 
 // Follower models the stream consumer of a node. It takes messages in any order through Deliver
@@ -23,7 +23,7 @@ type Follower struct {
 
 	// ring holds sequence s at index s % len(ring), for next <= s < top.
 	ring     [][]byte
-	top      uint64 // One past the highest buffered sequence, or next.
+	top      uint64 // One past the highest buffered sequence. It equals next if the buffer is empty.
 	buffered int
 	bytes    int
 }

@@ -46,7 +46,7 @@ func (l *modelLog) truncate(offset int64) {
 		n--
 		l.sum -= hashBatch(l.batches[n])
 	}
-	l.batches = slices.Clip(l.batches[:n]) // Snapshots share the array.
+	l.batches = slices.Clip(l.batches[:n]) // Clip keeps later appends from overwriting batches that snapshots share.
 	l.end = offset
 	l.start, l.synced = min(l.start, offset), min(l.synced, offset)
 }

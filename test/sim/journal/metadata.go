@@ -66,7 +66,8 @@ func (sim *simulation) isDeleted(key messages.PartitionKey) bool {
 	return sim.imageOf(&sim.oracleOf(metaKey).log).isDeleted(key)
 }
 
-// applyMetadata rebuilds the node's image and opens or removes replicas to match it.
+// applyMetadata rebuilds the node's view of the metadata and opens or removes replicas to match
+// it.
 func (n *node) applyMetadata() {
 	meta := n.replicas[metaKey]
 	if meta.behind || meta.log.end <= n.image.end {
@@ -79,7 +80,7 @@ func (n *node) applyMetadata() {
 		}
 	}
 	if !n.current {
-		return // An outdated image must not remove a replica that was since reassigned here.
+		return // Outdated metadata must not remove a replica that has since been reassigned to this node.
 	}
 	for _, r := range slices.Clone(n.list) {
 		if r.key == metaKey {
@@ -174,7 +175,7 @@ func (n *node) changeMetadata() {
 		rec.replicas = n.pickReplicas(rec.part)
 		rec.leader = rec.replicas[0]
 	case w.oneIn(15):
-		rec.created, rec.replicas = true, n.pickReplicas(rec.part) // Delete and recreate it.
+		rec.created, rec.replicas = true, n.pickReplicas(rec.part) // Delete and recreate the partition.
 		rec.leader = rec.replicas[0]
 	default:
 		p := img.parts[rec.part]

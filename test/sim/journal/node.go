@@ -88,15 +88,16 @@ type nodeShard struct {
 	// Each value is the journal position before the first such operation, or 0 if unknown. The map
 	// is not durable until the next checkpoint.
 	skipped       map[messages.PartitionKey]int64
-	skipHeartbeat uint64 // After missed messages, the heartbeat that will prove the metadata current again.
+	skipHeartbeat uint64 // After missed messages, the metadata counts as current once this heartbeat number is read back.
 }
 
 func (n *node) running() bool { return n.up && !n.paused }
 
-// schedule schedules an action in the node's current process.
+// schedule queues an action that is dropped if the node crashes first.
 func (n *node) schedule(name string, run func()) { n.scheduleInIncarnation(n.incarnation, name, run) }
 
-// scheduleInIncarnation schedules an action that runs only if the given incarnation is still alive.
+// scheduleInIncarnation queues an action for one run of the node's process. The action is dropped
+// if that process has crashed.
 func (n *node) scheduleInIncarnation(incarnation int, name string, run func()) {
 	n.w.actions = append(n.w.actions, action{name: name, node: n, incarnation: incarnation, run: run})
 }
@@ -224,7 +225,7 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) {
 			r.markMissed(journal.At(sequence+1, 0)-1, rewound)
 		}
 	}
-	for key, cp := range n.disk.checkpoints { // Also mark the replicas that are not open yet.
+	for key, cp := range n.disk.checkpoints { // Replicas that are not open yet have missed these messages too.
 		if shardOf(key) == shard && n.replicas[key] == nil {
 			cp.behind, cp.pending = true, 0
 			if rewound {
@@ -461,7 +462,7 @@ func (n *node) beginCheckpoint(shard int) {
 					continue
 				}
 				if r.behind {
-					cps[i] = r.checkpoint() // The replica fell behind after the flush and must not appear complete.
+					cps[i] = r.checkpoint() // The replica has missed operations since the flush, and its checkpoint must say so.
 				}
 				if n.w.fault.staleCheckpoint || journal.Newer(cps[i].state, n.disk.checkpoints[r.key].state) {
 					n.writeCheckpoint(r.key, cps[i])

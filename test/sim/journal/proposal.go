@@ -165,10 +165,10 @@ func (n *node) proposeRandom() bool {
 	case s.Mode != messages.ModeWritable:
 		op.Kind, op.Base, op.Offset = journal.OpTruncate, s.LogEnd, r.log.batchStartOffset(rng.IntN(len(r.log.batches)+1))
 	default:
-		op.Kind, op.Epoch, op.Node = journal.OpClaim, s.Epoch, n.id // Claim the current epoch again.
+		op.Kind, op.Epoch, op.Node = journal.OpClaim, s.Epoch, n.id // The leader repeats its leadership claim with the same epoch.
 	}
 	x := n.propose(r, op, nil)
-	if op.Kind == journal.OpTruncate && n.w.oneIn(3) { // Time out, and race the truncation with an append.
+	if op.Kind == journal.OpTruncate && n.w.oneIn(3) { // Let the truncation time out, so that it races with the next append.
 		n.completeProposal(x, unknown)
 		n.proposeAppend(r, nil)
 	}

@@ -16,13 +16,13 @@ type replica struct {
 	n        *node
 	key      messages.PartitionKey
 	state    journal.State
-	log      *modelLog // Shared with the node's disk.
+	log      *modelLog // The node's disk points to the same log, so it survives a crash.
 	claimed  bool      // This process has claimed the leadership.
 	baseline bool      // The data is from a single-node cluster and not yet in the journal.
 	dirty    bool
 	pending  *proposal
 
-	behind        bool // The replica buffers operations until it has been copied.
+	behind        bool // The replica has missed operations and buffers new ones until it has copied a peer's log.
 	buffer        []bufferedOperation
 	bufferedAfter int64 // The buffer holds every operation after this position.
 	copy          *copySession
@@ -90,7 +90,7 @@ func (r *replica) restore(cp checkpoint) {
 	}
 	r.log.truncate(cp.state.LogEnd)
 	if r.log.end != cp.state.LogEnd {
-		if r.n.w.fault != (faults{}) { // Let the injected fault surface as a divergence later.
+		if r.n.w.fault != (faults{}) { // A deliberate bug is enabled. Continue, so that the check meant for that bug detects it.
 			r.fallBehind()
 			return
 		}
@@ -196,8 +196,9 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 			r.bufferedAfter = position
 			return done
 		}
-		// Checkpoint immediately. Otherwise a crash after the next append would replay the
-		// baseline onto a log that is already longer.
+		// The log from the former single-node cluster is now part of the journal. Checkpoint that
+		// immediately, or a crash after the next append would replay this operation onto a longer
+		// log.
 		r.baseline, r.log.synced = false, r.log.end
 		if !w.fault.lateBaseline {
 			r.n.writeCheckpoint(r.key, checkpoint{state: next})
@@ -253,14 +254,15 @@ type copySession struct {
 	begun       bool
 }
 
-// chunk is one response in a copySession.
+// chunk is a part of a peer's log, together with the peer's state and journal position.
 type chunk struct {
 	state    journal.State
 	position int64
 	batches  []batch
 }
 
-// requestNextChunk requests the next chunk for a random replica that is behind.
+// requestNextChunk picks a random out-of-sync replica and requests the next part of its log from a
+// peer.
 func (n *node) requestNextChunk() {
 	var behind []*replica
 	for _, r := range n.list {

@@ -27,8 +27,8 @@ type faults struct {
 	staleCheckpoint    bool // Overwrite newer checkpoints with older ones.
 	oldMetadata        bool // Apply partition operations before the metadata has caught up.
 	dropOldOperations  bool // Do not buffer operations older than the replica's state.
-	completeTooEarly   bool // Checkpoint a replica as complete during buffer replay.
-	lateBaseline       bool // Do not write a checkpoint right after OpBaseline.
+	completeTooEarly   bool // Checkpoint a copied replica as in sync before its buffered operations are applied.
+	lateBaseline       bool // Skip the checkpoint after a single-node cluster's log is added to the journal.
 	abandonOnlyReplica bool // Purge messages that the only complete replica still needs.
 }
 
@@ -44,7 +44,7 @@ type simulation struct {
 	proposals []*proposal
 	actions   []action
 	reports   [][shards]uint64 // By node and journal shard, the oldest sequence number still needed.
-	healing   bool             // Random faults are disabled.
+	healing   bool             // Set in the final phase, in which no more random faults occur.
 	grown     bool             // The cluster started as a single node.
 	tracing   bool
 	trace     []string

@@ -13,7 +13,7 @@ import (
 type stream struct {
 	history [][]byte
 	first   uint64
-	size    int64 // The bytes that are not purged.
+	size    int64 // The total size of the messages that have not been purged.
 	up      bool
 	ids     map[string]uint64 // Sequences by message ID, for deduplication.
 	// rewound is set once the stream has been restored from an older copy. The simulation does
@@ -276,7 +276,7 @@ func (sim *simulation) rewindStream(shard int) {
 		if n.up {
 			n.crash(false)
 		}
-		n.backup = nil // The backup predates the rewind.
+		n.backup = nil // A backup from before the rewind may contain operations that the stream has lost.
 	}
 	sim.actions = nil // All messages in flight are lost.
 	for _, dropped := range s.history[to:] {
@@ -291,7 +291,7 @@ func (sim *simulation) rewindStream(shard int) {
 		if shardOf(key) == shard {
 			old := sim.oracles[key]
 			sim.oracles[key] = newOracle(key)
-			sim.oracles[key].maxStart = old.maxStart // Deleted records do not come back.
+			sim.oracles[key].maxStart = old.maxStart // Rewinding the stream does not restore records that replicas have deleted.
 		}
 	}
 	for i, payload := range s.history {
