@@ -6,9 +6,9 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// Leadership is the part of a replica that reports whether this node really leads it. The
-// metadata image only says which node should lead: that node's claim may be slow or fail, another
-// node may have claimed the partition in between, or the node may be isolated from the journal.
+// Leadership is the part of a replica that reports whether this node is actually the partition's
+// leader. The metadata only says which node should lead. That node may not have finished taking
+// over, may already have been replaced, or may be cut off from the cluster.
 type Leadership interface {
 	// LeadershipVersion is incremented whenever this node gains or loses leadership. The version
 	// is odd while this node is the leader.

@@ -2,9 +2,9 @@ package actors
 
 // Names under which every node serves queries over actor RPC.
 const (
-	NodeActor   = "node"   // mirrors and their partitions
-	GroupsActor = "groups" // the group coordinator
-	SharesActor = "shares" // the share coordinator
+	NodeActor   = "node"   // serves queries about mirrors and their partitions
+	GroupsActor = "groups" // serves queries to the consumer group coordinator
+	SharesActor = "shares" // serves queries to the share group coordinator
 )
 
 // ListLimit is the maximum number of actors or groups in a query response.

@@ -92,7 +92,7 @@ var errStopping = errors.New("the actor is stopping")
 // delivering them while an actor waits for its children to stop. A child spawned at that point
 // would never be stopped and would block the node's shutdown.
 func dropWhileStopping() actor.ReceiverMiddleware {
-	stopping := false // per actor, because props are never shared
+	stopping := false // each actor gets its own flag, because Props creates this middleware per actor
 	return func(next actor.ReceiverFunc) actor.ReceiverFunc {
 		return func(c actor.ReceiverContext, env *actor.MessageEnvelope) {
 			switch env.Message.(type) {

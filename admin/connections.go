@@ -15,7 +15,7 @@ import (
 // These limits keep slow clients from tying up the server.
 const (
 	readTimeout  = 30 * time.Second
-	writeTimeout = 5 * time.Minute // long enough for a CPU profile
+	writeTimeout = 5 * time.Minute // long enough to record and send a CPU profile from /debug/pprof
 	idleTimeout  = 2 * time.Minute
 	headerBytes  = 64 << 10
 	// connectionsMax limits all connections. silentMax limits silent connections, which have not
@@ -45,7 +45,7 @@ func (c *connections) track(nc net.Conn, state http.ConnState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.all[nc]; e != nil {
-		c.silent.Remove(e) // Remove ignores an element of another list
+		c.silent.Remove(e) // e is in only one of the two lists; removing it from the other does nothing
 		c.idle.Remove(e)
 	}
 	switch state {
@@ -104,7 +104,7 @@ func newErrorLog(log *zap.Logger) errorLog {
 // Write logs one line.
 func (l errorLog) Write(line []byte) (int, error) {
 	text := zap.ByteString("text", bytes.TrimSpace(line))
-	if bytes.HasSuffix(bytes.TrimSpace(line), []byte(": EOF")) { // a TCP health check or port scan
+	if bytes.HasSuffix(bytes.TrimSpace(line), []byte(": EOF")) { // probably a TCP health check or port scan, which deserves no warning
 		l.log.Debug("admin connection closed by the client", text)
 		return len(line), nil
 	}

@@ -52,15 +52,15 @@ type PartitionSample struct {
 	Mirror    string
 	Topic     string
 	Partition string
-	Lag       int64 // in records; -1 if unknown
-	Bytes     int64 // mirrored since startup
+	Lag       int64 // records by which the partition is behind the source; -1 if unknown
+	Bytes     int64 // bytes mirrored into the partition since startup
 }
 
 // WorkerSample describes one running fetcher.
 type WorkerSample struct {
 	ClientID, Mirror, Host, Port string
 
-	Requests, Bytes int64   // since the fetcher started
+	Requests, Bytes int64   // fetch requests completed and bytes fetched since the fetcher started
 	Rate            float64 // requests per second
 }
 

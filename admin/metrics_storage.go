@@ -11,7 +11,7 @@ import (
 // SecretSample counts the secrets in the metadata that are encrypted with one key.
 type SecretSample struct {
 	Key      string // key ID, or "clear" for unencrypted secrets
-	Readable bool   // this node has the key
+	Readable bool   // true if this node can decrypt the secrets
 	Count    int
 }
 

@@ -102,7 +102,7 @@ func TestConnectionFloodDoesNotBlockHealthProbes(t *testing.T) {
 		nc := dialAndSend(t, s, "garbage garbage")
 		awaitClosed(t, nc)
 	}
-	require.LessOrEqual(t, logs.Len(), 2*logLinesPerMinute) // the test may span two sampling periods
+	require.LessOrEqual(t, logs.Len(), 2*logLinesPerMinute) // doubled because the test may span two of the log's one-minute rate limit windows
 	requireLive(t, s, c)
 }
 

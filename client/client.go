@@ -138,8 +138,8 @@ func (c *Client) DeleteClusterMirror(ctx context.Context, name string) error {
 type ListedMirror struct {
 	Name            string
 	SourceBootstrap string // The source cluster's bootstrap.servers.
-	SourceClusterID string // Empty until the source has been reached.
-	TopicCount      int32  // Includes paused and stopped topics.
+	SourceClusterID string // The source's cluster ID, or empty until the source has been reached.
+	TopicCount      int32  // The number of topics in the mirror, including paused and stopped ones.
 }
 
 // ListClusterMirrors returns the mirrors that the caller is authorized to describe, sorted by

@@ -52,7 +52,7 @@ type DescribedMirror struct {
 	// because a local topic has the same name.
 	Conflicts []string
 
-	index map[messages.TopicPartition]int // Positions in Partitions; used only while merging.
+	index map[messages.TopicPartition]int // Each partition's index in Partitions; used only while merging the nodes' responses.
 }
 
 // DescribedPartition is the status of one mirror partition, as reported by its leader.
@@ -69,7 +69,7 @@ type DescribedPartition struct {
 	LeaderEpoch       int32  // The destination's leader epoch, or -1 if unknown.
 
 	RetryAttempt               int16         // The number of consecutive failures.
-	Hold                       messages.Hold // Why a FAILED partition waits for an operator instead of retrying, or empty.
+	Hold                       messages.Hold // Why a FAILED partition's automatic retries are suspended, or empty.
 	ErrorText                  string        // The most recent error, if any.
 	TruncatedRecords           int64         // The total number of records that this mirror truncated.
 	TruncatedBytes             int64
@@ -78,7 +78,7 @@ type DescribedPartition struct {
 	GapAt                      time.Time // When the range from GapFrom to GapTo was found missing, or the zero time.
 	OpenTransactions           int32     // The number of open transactions, or -1 if unknown.
 
-	LogEnd int64 // Like DestinationOffset, but reported in every state.
+	LogEnd int64 // The destination's log end offset. Unlike DestinationOffset, it is reported in every state.
 	// SeenSourceOffset is the last high watermark received from the source, and SeenSourceAge is
 	// its age. Both are reported in every state, and are -1 if the source has never responded.
 	SeenSourceOffset int64
@@ -89,7 +89,7 @@ type DescribedPartition struct {
 	// old. Stalled means that the partition has made no progress for 60 s and is not known to be
 	// caught up. ErrorText has the cause.
 	Stale, Stalled bool
-	CompactionRisk bool                 // See [messages.CompactionRiskWarning].
+	CompactionRisk bool                 // The source may have compacted away tombstones or markers before they were mirrored.
 	Stop           *messages.StopRecord // Details of the failover; nil unless the partition is STOPPED.
 }
 

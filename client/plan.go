@@ -14,7 +14,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// planNodeTimeout is longer than nodeTimeout because the node must query the source.
+// planNodeTimeout limits the wait for one node's response to a dry run. It is longer than
+// nodeTimeout because the node must query the source.
 const planNodeTimeout = 40 * time.Second
 
 // Plan is the result of [Client.PlanMirrorStart].
@@ -54,7 +55,7 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	}
 	wg.Wait()
 	plan, rows := &Plan{}, map[messages.TopicPartition]messages.PlannedStart{}
-	var refused error // Returned only if no node reports a partition.
+	var refused error // A node's top-level error, which is returned only if no node reports any partition.
 	for i, a := range responses {
 		b := meta.Brokers[i]
 		if a.err != nil {

@@ -33,7 +33,7 @@ type QuarantineEntry struct {
 	// that was down may have only some of the records.
 	Nodes []int32 `json:"nodes"`
 
-	copies []messages.QuarantineEntry // In the same order as Nodes.
+	copies []messages.QuarantineEntry // copies[i] describes the copy on Nodes[i].
 }
 
 // Quarantine is the result of [Client.ListQuarantine], merged from all nodes.

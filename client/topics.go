@@ -12,8 +12,8 @@ import (
 
 // TopicMetadata describes a source topic, so that the destination can create it.
 type TopicMetadata struct {
-	ID         messages.TopicID // Zero if the source does not support topic IDs.
-	Partitions int32            // If 0, the topic is not created.
+	ID         messages.TopicID // The topic's ID on the source, or zero if the source does not support topic IDs.
+	Partitions int32            // The topic's partition count on the source. If it is 0, the topic is not created.
 }
 
 // StartOptions configures [Client.StartMirrorTopics] and [Client.PlanMirrorStart].

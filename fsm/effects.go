@@ -75,7 +75,8 @@ func (p *Partition) emitEffects(list []Effect, env Env) {
 	}
 }
 
-// scheduleRetry sets the retry timer, unless a hold forbids timed retries or no attempts are left.
+// scheduleRetry sets the retry timer of a FAILED partition, unless its retries are suspended (see
+// messages.Hold) or no attempts are left.
 func (p *Partition) scheduleRetry(env Env) {
 	if p.stored.Hold != "" {
 		return
@@ -186,10 +187,10 @@ func (p *Partition) onRefreshed(ok bool, env Env) {
 	}
 }
 
-// placeHold moves the partition to FAILED without a retry timer, after a metadata refresh has
-// found a problem with the source. A partition that failed while stopping keeps retrying, because
-// a stop does not need the source. A hold that only an operator may clear is never replaced,
-// because the new hold could clear automatically.
+// placeHold moves the partition to FAILED and suspends its retries (a hold), after a metadata
+// refresh has found a problem with the source. A partition that failed while stopping keeps
+// retrying, because a stop does not need the source. A hold that only an operator may clear is
+// never replaced, because the new hold could clear automatically.
 func (p *Partition) placeHold(in Fault, env Env) {
 	d := eventDetails{hold: in.Hold, text: in.Text}
 	switch p.State() {

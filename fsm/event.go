@@ -16,12 +16,12 @@ const (
 	EventEpochRaised                    // A higher leader epoch is visible in local metadata.
 	EventFetcherGone                    // The fetcher was removed and can no longer append.
 	EventStopDone                       // The stop sequence finished.
-	EventError                          // The work of the current state failed.
+	EventError                          // An operation such as a truncation, fetch or epoch bump failed.
 	EventRetry                          // The retry timer fired, or the attempts were just reset.
 	EventRecover                        // An operator ran --recover, or the failure's cause is gone.
 	EventSourceChanged                  // The source cluster or topic is not the expected one.
 	EventMirrorDeleted                  // The mirror was deleted.
-	EventReenter                        // Work must restart after a leader change or reconnect.
+	EventReenter                        // The current state's work must restart, after a leader change or reconnect.
 )
 
 // String returns the event's name as used in logs and the audit trail.
@@ -72,13 +72,13 @@ const (
 	CreateFetcher                     // Start fetching from the log end offset.
 	RemoveFetcher                     // Stop fetching and wait for appends in flight.
 	RequestBump                       // Raise the local leader epoch above the source's.
-	RunStopSequence                   // Run the stop steps that are not done yet.
+	RunStopSequence                   // Run the remaining steps of the failover (see stop.go).
 	CancelWork                        // Abandon a truncation, epoch bump or stop step.
 	ScheduleRetry                     // Set the retry timer, if a timed retry is allowed.
 	CancelRetry                       // Stop the retry timer.
 	RetryNow                          // Fire EventRetry immediately.
 	GiveUp                            // Report the failure as permanent.
-	DropState                         // The coordinator writes tombstones.
+	DropState                         // Delete the partition's stored state; the mirror coordinator does this.
 )
 
 // String returns the effect's name as used in the generated documentation.

@@ -7,7 +7,7 @@ import (
 	"kagami/messages"
 )
 
-// Facts holds the values that guards evaluate.
+// Facts describes a partition, so that a [Guard] can decide whether a transition is allowed.
 type Facts struct {
 	Desired  messages.Desired
 	Previous messages.State // The state before the failure, or StateUnknown.
@@ -20,7 +20,7 @@ type Facts struct {
 	Converged   bool // Enough replicas have truncated; see [Convergence.Done].
 	EpochRaised bool // The local leader epoch exceeds the requested minimum.
 	ResetAcked  bool // The ISR has acknowledged MIRROR_PID_RESET.
-	StopFailed  bool // This leader saw STOPPING change to FAILED.
+	StopFailed  bool // The partition went from STOPPING to FAILED under the current leader.
 	AllStopped  bool // Every partition of the mirror is STOPPED.
 }
 

@@ -17,7 +17,7 @@ type (
 	// bumped or the desired state changes. NowMillis is the current Unix time, from which the
 	// first sequence number for coordinator writes is derived.
 	//
-	// If another node has claimed the partition since the last Lead, the owner must send Resign
+	// If another node has led the partition since the last Lead, the caller must send Resign
 	// first, even if it never saw that leader in metadata. Otherwise running work would continue
 	// on a log that the other leader has changed.
 	Lead struct {
@@ -27,13 +27,13 @@ type (
 	}
 	// Resign reports that this node no longer leads the partition.
 	Resign struct{}
-	// Loaded is the result of ReadState.
+	// Loaded carries the partition state that ReadState requested from the mirror coordinator.
 	Loaded struct {
 		State    messages.PartitionState
 		LogEmpty bool  // The log end offset is 0.
 		Ticket   int64 // Identifies the coordinator instance; later writes carry it.
-		// Truncations holds the truncation totals that the journal keeps with the log. They exceed
-		// the totals in State if a leader crashed before it reported a truncation to the
+		// Truncations holds the truncation totals that the replica stores with its log. They
+		// exceed the totals in State if a leader crashed before it reported a truncation to the
 		// coordinator.
 		Truncations Truncation
 	}
@@ -45,11 +45,12 @@ type (
 		Previous messages.State
 		Attempt  int16
 	}
-	// WriteRefused reports that the coordinator rejected a write permanently. The owner retries
-	// retriable errors, such as NOT_COORDINATOR or a timeout, itself.
+	// WriteRefused reports that the coordinator rejected a write permanently. Retriable errors,
+	// such as NOT_COORDINATOR or a timeout, are not reported: the caller retries those writes
+	// itself.
 	WriteRefused struct {
 		Number int64
-		Fenced bool // A newer leader exists.
+		Fenced bool // The write was rejected because the partition has a newer leader epoch.
 		Text   string
 	}
 
@@ -64,7 +65,7 @@ type (
 		Work uint32
 		Convergence
 	}
-	// Failed reports that the current work failed.
+	// Failed reports that a truncation, fetch, epoch bump or stop step failed.
 	Failed struct {
 		Work  uint32
 		Cause Cause
@@ -110,7 +111,7 @@ type (
 	// Recover carries an operator's RecoverMirrorTopics request.
 	Recover struct {
 		By    messages.Requester
-		Force bool // Used here only for the audit trail.
+		Force bool // The request had --force. The state machine only records that in the audit trail.
 	}
 	// PolicyChanged reports that the retry policy changed.
 	PolicyChanged struct{}
@@ -159,13 +160,12 @@ type Truncation struct{ From, To, Records, Bytes int64 }
 // the Unix time at which it was detected.
 type Gap struct{ From, To, AtMillis int64 }
 
-// StopStep is a step of the stop sequence that the partition's owner carries out. See stop.go for
-// the full sequence.
+// StopStep is one step of a failover, requested with [RunStep]. See stop.go for the full sequence.
 type StopStep int8
 
 // The stop steps, in execution order.
 const (
-	StepDetach StopStep = iota + 1 // Remove the fetcher and seal the log.
+	StepDetach StopStep = iota + 1 // Remove the fetcher and block further mirrored appends.
 	StepBump                       // Raise the leader epoch above the last mirror epoch.
 	StepAbort                      // Append an ABORT marker for each open transaction.
 	StepReset                      // Append MIRROR_PID_RESET and wait for the ISR.
@@ -187,14 +187,15 @@ func (s StopStep) String() string {
 	}
 }
 
-// Output is an instruction to the owner of a [Partition]. The owner carries out outputs one at a
-// time, in order, and copies an output's Work number into the [Input] that reports its result.
+// Output is an instruction to the caller of [Partition.Step]. The caller carries out outputs one
+// at a time, in order, and copies an output's Work number into the [Input] that reports its
+// result.
 type Output interface{ output() }
 
 type (
 	// ReadState reads the partition's state from the coordinator. The result is Loaded. Afterwards
 	// the coordinator rejects writes from leader epochs before Epoch, and writes with a sequence
-	// number up to Number. Again is set after a rejected write, and the owner then backs off to
+	// number up to Number. Again is set after a rejected write, and the caller then backs off to
 	// avoid a busy loop.
 	ReadState struct {
 		Again  bool
@@ -209,8 +210,8 @@ type (
 	// the last mirror epoch on the source and truncates the log to the end of that epoch. The
 	// result is Truncated or Failed.
 	Align struct{ Work uint32 }
-	// AwaitReplicas asks the owner to send a Converged input now, and again whenever the replica
-	// counts change, until the work is cancelled.
+	// AwaitReplicas asks the caller to report how many replicas have truncated, in a Converged
+	// input. It reports now and whenever the counts change, until the work is cancelled.
 	AwaitReplicas struct{ Work uint32 }
 	// Fetch puts the log in mirroring mode and starts or replaces the fetcher at the log end
 	// offset. Healthy, EpochAhead or Failed may follow at any time.
@@ -228,9 +229,9 @@ type (
 	RunStep struct {
 		Work uint32
 		Step StopStep
-		Min  int32 // For StepBump, the epoch to exceed.
+		Min  int32 // For StepBump, the value that the new leader epoch must exceed.
 	}
-	// OpenPartition makes the log writable and then admits client writes. The owner retries until
+	// OpenPartition makes the log writable and then admits client writes. The caller retries until
 	// it succeeds or is cancelled.
 	OpenPartition struct{ Work uint32 }
 	// ClosePartition rejects client writes from now on.

@@ -30,8 +30,8 @@ type Change struct {
 // A looplab machine takes several kilobytes, so an idle partition can free it with
 // [Machine.Release]. The next event rebuilds it in the same state.
 type Machine struct {
-	active     *fsm.FSM       // Nil while the machine is released.
-	releasedIn messages.State // The current state while active is nil.
+	active     *fsm.FSM       // The looplab machine. It is built on demand and is nil after Release.
+	releasedIn messages.State // The partition's state, used only while there is no looplab machine.
 }
 
 // NewMachine returns a machine in state s, which is usually the persisted state.

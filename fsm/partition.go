@@ -39,19 +39,19 @@ type Partition struct {
 	stored  messages.PartitionState
 
 	logEmpty    bool
-	writeNumber int64 // The sequence number of the last read or write.
+	writeNumber int64 // The sequence number of the latest request to the mirror coordinator.
 	ticket      int64 // Identifies the coordinator instance that served the last read.
 	pending     *pendingWrite
 	deferred    []Input
-	unreported  bool // The diagnostics have changed since they were last sent to the coordinator.
+	unreported  bool // A truncation or skipped offset range has not been sent to the coordinator yet.
 
 	work  uint32
 	timer uint32
 	retry retryState
 
 	cause        Cause
-	stopFailed   bool  // This leader saw STOPPING change to FAILED.
-	stopFailures int16 // Failed stop attempts. The coordinator does not total them for a stop from LOG_TRUNCATION.
+	stopFailed   bool  // The partition went from STOPPING to FAILED under the current leader.
+	stopFailures int16 // Counts failed stop attempts, because the coordinator resets its count if the stop interrupted LOG_TRUNCATION.
 
 	truncated    bool // The leader has truncated its log and is waiting for the other replicas.
 	batchEpoch   int32
@@ -86,7 +86,7 @@ const (
 	writeReset                                // Resets the retry attempts before a recovery.
 	writeHealth                               // Clears the failure history after a successful fetch.
 	writeLastMirrorEpoch                      // Stores the last mirror epoch during a stop.
-	writeDiagnostics                          // Records a truncation or gap.
+	writeDiagnostics                          // Records a log truncation or a range of skipped source offsets.
 )
 
 type pendingWrite struct {
@@ -202,8 +202,8 @@ func (p *Partition) onLead(in Lead, env Env) {
 		// Derive write numbers from the clock, so that they exceed those of an earlier process
 		// with the same leader epoch whose last write may still be in flight.
 		p.writeNumber = max(p.writeNumber+1, in.NowMillis<<16)
-		// Client writes may still be admitted from before the topic was mirrored, because this
-		// node may have skipped the metadata image that started the mirror.
+		// Block client writes first. They may still be allowed from before the topic was mirrored,
+		// if this node skipped the metadata update that started the mirror.
 		p.emit(ClosePartition{})
 		p.emit(ReadState{Epoch: p.epoch, Number: p.writeNumber})
 		return
@@ -320,8 +320,9 @@ type eventDetails struct {
 	by        messages.Requester
 }
 
-// fireEvent proposes an event to the machine. If it is accepted, fire emits the Before effects and the
-// state write. A transition that stores nothing completes at once.
+// fireEvent proposes an event to the state machine. If the event is accepted, fireEvent emits the
+// transition's Before effects and the write of the new state. A transition that stores nothing
+// completes at once.
 func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
 	f := p.guardFacts(env)
 	if d.facts != nil {
@@ -423,7 +424,7 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 		}
 	case messages.StateStopping:
 		if p.stored.Previous == messages.StateUnknown {
-			p.stored.LastMirrorEpoch = messages.NoEpoch // Storing STOPPING removed it at the coordinator.
+			p.stored.LastMirrorEpoch = messages.NoEpoch // The coordinator also removed the old epoch when it stored STOPPING.
 		}
 		if change.From != messages.StateFailed || change.Event == EventStopped {
 			p.stopFailures = 0

@@ -25,7 +25,7 @@ type fixture struct {
 	desired     messages.Desired
 	path        []string   // The states entered, in order.
 	outputs     []string   // The names of the outputs, in order.
-	last        fsm.Output // The last output that had a Work field.
+	last        fsm.Output // The most recent request for background work, such as Fetch or RunStep.
 	timer       fsm.SetTimer
 	deferWrites bool
 	deferred    []fsm.PersistWrite
@@ -303,7 +303,7 @@ func TestStopResumesAfterCrashAtEachStep(t *testing.T) {
 			log := fsm.Sealed{LastEpoch: 7, ResetEpoch: messages.NoEpoch}
 			steps := []func(){
 				func() {},
-				func() { r.deferWrites = true; log.Work = r.currentWork(); r.sendInput(log); r.deferWrites = false }, // The last mirror epoch is not stored yet.
+				func() { r.deferWrites = true; log.Work = r.currentWork(); r.sendInput(log); r.deferWrites = false }, // The write of the last mirror epoch stays pending until the next step.
 				func() {
 					if len(r.deferred) > 0 {
 						r.storeWrite(r.deferred[0])
@@ -330,7 +330,7 @@ func TestStopResumesAfterCrashAtEachStep(t *testing.T) {
 			require.Equal(t, []string{"ClosePartition", "ClosePartition", "RunStep detach"}, r.outputs, "the stop resumes at its first step")
 			log.Work = r.currentWork()
 			if killAfter >= 2 {
-				log.LastEpoch = 99 // The stored last mirror epoch must take precedence.
+				log.LastEpoch = 99 // Report a different epoch, to check that the stored last mirror epoch wins.
 				if killAfter == 5 {
 					log.LastEpoch = 7
 				}
@@ -607,11 +607,12 @@ func TestTruncationTotalsSurviveRejectedWrite(t *testing.T) {
 	require.Equal(t, [3]int64{4, 5, 9}, [3]int64{s.TruncatedRecords, s.TruncatedFrom, s.TruncatedTo})
 	require.Equal(t, [2]int64{9, 12}, [2]int64{s.GapFrom, s.GapTo})
 
-	// After a restart, the journal's total of 6 truncated records replaces the stored total of 4.
+	// After a restart, the replica's total of 6 truncated records replaces the coordinator's total
+	// of 4.
 	r.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
 	r.millis++
 	r.part.Step(fsm.Lead{Epoch: r.epoch, Desired: r.desired, NowMillis: r.millis}, r.env)
-	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 2, To: 3, Records: 1}}) // This record raises the total to 7.
+	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 2, To: 3, Records: 1}}) // Truncating one more record raises the total to 7.
 	r.sendInput(fsm.Loaded{State: s, Ticket: r.shard.Ticket(), Truncations: fsm.Truncation{From: 4, To: 5, Records: 6}})
 	s = r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, int64(7), s.TruncatedRecords)
@@ -626,7 +627,7 @@ func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
 	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 5, To: 9, Records: 4, Bytes: 40}})
 	require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 
-	w := fsm.NewWrite("m", testPartition) // The coordinator enforces the same rule.
+	w := fsm.NewWrite("m", testPartition) // The epoch must also survive if such a write does reach the coordinator.
 	w.Diagnostics.TruncatedRecords, w.Diagnostics.TruncatedFrom, w.Diagnostics.TruncatedTo = 9, 0, 9
 	for _, state := range []messages.State{messages.StateUnknown, messages.StateStopping} {
 		w.State = state

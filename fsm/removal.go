@@ -2,7 +2,8 @@ package fsm
 
 import "kagami/messages"
 
-// RemovalFacts are the inputs of [DecideRemoval] besides the reason.
+// RemovalFacts holds the settings and log properties from which [DecideRemoval] decides whether
+// records may be removed.
 type RemovalFacts struct {
 	// Force is set if the start or recover request being executed carried --force.
 	Force bool

@@ -87,9 +87,9 @@ type Cause int8
 // The failure causes. CauseUnknown means that FAILED was read from the coordinator.
 const (
 	CauseUnknown    Cause = iota + 1
-	CauseInternal         // Retried according to the RetryPolicy.
-	CauseConnection       // Also retried when the source becomes reachable again.
-	CauseHeld             // Not retried; PartitionState.Hold has the reason.
+	CauseInternal         // A general error, retried according to the RetryPolicy.
+	CauseConnection       // The source was unreachable. Even with no attempts left, the partition recovers when the source is back.
+	CauseHeld             // A problem that retries cannot fix; PartitionState.Hold says which.
 )
 
 // String returns a short lowercase name.

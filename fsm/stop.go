@@ -53,7 +53,7 @@ func (p *Partition) onStepDone(in StepDone, env Env) {
 	switch in.Step {
 	case StepBump:
 		if in.Epoch <= p.stopMinEpoch {
-			p.bumpEpochForStop(p.stopMinEpoch) // The epoch is still too low.
+			p.bumpEpochForStop(p.stopMinEpoch) // The leader epoch does not exceed the last mirror epoch yet, so bump again.
 			return
 		}
 		p.emit(RunStep{Work: p.nextWorkNumber(), Step: StepAbort, Min: messages.NoEpoch})
@@ -62,7 +62,7 @@ func (p *Partition) onStepDone(in StepDone, env Env) {
 	case StepReset:
 		p.finishStop(env)
 	case StepDetach:
-		// This step reports Sealed instead.
+		// StepDetach ends with a Sealed input, which onSealed handles, and never with StepDone.
 	}
 }
 

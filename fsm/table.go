@@ -9,14 +9,14 @@ import (
 // Transition is one entry of the state machine. It moves a partition that is in one of the From
 // states to the To state, when one of the On events occurs and the If guard is satisfied.
 type Transition struct {
-	Name    string // Shown in logs and the audit trail.
+	Name    string // The transition's name in logs and the audit trail.
 	From    []messages.State
 	On      []Event
 	If      Guard
 	To      messages.State
 	Persist Persist
-	Before  []Effect // Run before the state is persisted.
-	Then    []Effect // Run after the state is persisted.
+	Before  []Effect // The effects to run before the new state is persisted.
+	Then    []Effect // The effects to run after the new state is persisted.
 	Why     string
 }
 

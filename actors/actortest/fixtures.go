@@ -10,8 +10,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// MirrorImage returns an image with a single-partition __mirror_state, a mirror and its topic "t".
-// Node 1 leads all partitions in the given epoch.
+// MirrorImage returns cluster metadata with a single-partition __mirror_state, a mirror and its
+// topic "t". Node 1 leads all partitions in the given leader epoch.
 func MirrorImage(tb testing.TB, mirror string, desired messages.Desired, epoch int32, partitions int) *metadata.Image {
 	tb.Helper()
 	value := messages.FormatMirrorName(mirror, desired)

@@ -13,7 +13,8 @@ import (
 	"kagami/persistence"
 )
 
-// logView implements the methods of persistence.Log that a replay uses.
+// logView implements only the methods of persistence.Log that a coordinator calls to load its
+// state.
 type logView struct {
 	persistence.Log
 	of *StateLog

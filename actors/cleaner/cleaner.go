@@ -55,12 +55,13 @@ type Cleaner struct {
 	counts atomic.Pointer[Counts] // written only by the run goroutine
 }
 
-// Counts holds a [Cleaner]'s totals since startup and the gauges from its latest round.
+// Counts holds a [Cleaner]'s totals since startup and the gauges from its latest pass over the
+// logs.
 type Counts struct {
 	Cleaned           int64 // completed compactions
 	BytesIn, BytesOut int64 // segment bytes read and retained
 	Failures          int64
-	LastMillis        int64   // Unix time at which the latest round ended; 0 before the first
+	LastMillis        int64   // Unix time at which the cleaner last finished a pass over the logs, or 0
 	DirtyRatioMax     float64 // highest dirty ratio of any cleanable log
 	Uncleanable       int     // logs whose last compaction failed
 }
@@ -72,10 +73,11 @@ type cleanerSettings struct {
 	enabled  bool
 	backoff  time.Duration
 	mapBytes int
-	rate     float64 // bytes per second
+	rate     float64 // limit on compaction I/O, in bytes per second
 }
 
-// logState is what the cleaner remembers about a log between rounds.
+// logState is what the cleaner remembers about a log between rounds. A round is one pass over all
+// logs.
 type logState struct {
 	round      uint64 // latest cleaner round that saw the log; used to detect deleted logs
 	checked    bool
@@ -83,7 +85,7 @@ type logState struct {
 	settings   replica.CompactionSettings
 	dueMillis  int64 // when to check the log even without appends; 0 means never
 	failures   int
-	dirtyRatio float64 // as of the last check; 0 after a compaction
+	dirtyRatio float64 // uncompacted fraction of the log at the last check; reset by a compaction
 }
 
 const (

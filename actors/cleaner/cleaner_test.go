@@ -165,7 +165,7 @@ func TestCleanerBacksOffAfterFailures(t *testing.T) {
 		bad, good := newFakeLog(t, 1), newFakeLog(t, 2)
 		bad.setResult(persistence.Compaction{}, errors.New("damaged"))
 		newTestCleaner(t, nil, bad, good)
-		for range 40 { // ten minutes
+		for range 40 { // 40 cleaner passes, 15 seconds apart, cover ten minutes
 			bad.grow(t)
 			good.grow(t)
 			time.Sleep(15 * time.Second)
@@ -207,7 +207,7 @@ func TestCleanerIsThrottled(t *testing.T) {
 	})
 }
 
-// With log.cleaner.enable=false, the cleaner must not load any log.
+// The cleaner loads at most 100 new logs per pass, and none if log.cleaner.enable is false.
 func TestCleanerLimitsLogsLoadedPerRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var logs []*fakeLog

@@ -16,7 +16,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Queued commands share one append, up to these limits. Each command remains a separate batch.
+// The controller combines queued commands into one append to the metadata log, up to these limits.
+// Each command remains a separate batch.
 const (
 	appendCommandsMax = 64
 	appendRecordsMax  = 20_000
@@ -38,8 +39,8 @@ type (
 		offsets []int64
 		err     error
 	}
-	// retryClaim makes the actor try to become the controller again, RetryDelay after a failed
-	// claim or append.
+	// retryClaim makes the actor try again to become the controller. It is sent RetryDelay after
+	// an election attempt or an append has failed.
 	retryClaim struct{ job uint64 }
 	// electionTick is the periodic timer message that triggers onElectionTick in a multi-node
 	// cluster.
@@ -49,16 +50,17 @@ type (
 // appendJob is one append to the metadata log.
 type appendJob struct {
 	number  uint64
-	claim   int32 // epoch to claim in the journal before appending, or 0
+	claim   int32 // if not 0, first become the metadata log's leader in this controller epoch
 	changes []metadata.Change
 }
 
-// state is the controller actor's role. A failed claim or append leads back to stateStandby.
+// state is the controller actor's role. A failed election attempt or append leads back to
+// stateStandby.
 type state int8
 
 const (
 	stateStandby   state = iota + 1 // this node is not the controller
-	stateClaiming                   // a claim of the metadata log is in flight
+	stateClaiming                   // this node is trying to become the controller
 	stateActive                     // this node is the controller, and no append is in flight
 	stateAppending                  // this node is the controller, and an append is in flight
 )
@@ -72,16 +74,16 @@ type controllerActor struct {
 	base func() context.Context
 
 	self *actor.PID
-	jobs chan appendJob // read by the worker; capacity 1
+	jobs chan appendJob // passes one job at a time to the appendWorker
 	stop context.CancelFunc
 	// stopTick cancels the next electionTick. It is nil in a single-node cluster.
 	stopTick   func() bool
 	workerDone chan struct{} // closed when the worker has exited
 
 	state       state
-	job         uint64 // number of the latest job
-	epoch       int32  // controller epoch that this node holds or is claiming
-	fencedEpoch int32  // latest epoch that this node failed to claim because it was already taken
+	job         uint64 // number of the latest appendJob; results of earlier jobs are ignored
+	epoch       int32  // epoch in which this node is, or is trying to become, the controller
+	fencedEpoch int32  // latest controller epoch that this node tried to use but found already taken
 	pending     []*submission
 	inFlight    []pendingReply
 }
@@ -187,9 +189,10 @@ func (a *controllerActor) tryBecomeController() {
 	}}})
 }
 
-// onAppended handles the worker's result. A failed append may still reach the log, so the image
-// cannot be trusted afterwards. The actor then claims the log again: the claim is ordered after
-// the failed append, which brings the image up to date.
+// onAppended handles the result of an append. A failed append may still reach the log, so this
+// node's metadata may be out of date afterwards. The actor therefore steps down and runs for
+// controller again. Its new election record follows the failed append in the log, so applying it
+// brings the metadata up to date.
 func (a *controllerActor) onAppended(m appendResult) {
 	claiming := a.state == stateClaiming
 	if m.err != nil {
@@ -233,7 +236,7 @@ func (a *controllerActor) failInFlight(err error) {
 	case errors.Is(err, metadata.ErrStale):
 		err = fmt.Errorf("%w: another node has claimed the metadata log", messages.ErrNotController)
 	case errors.Is(err, messages.ErrTimedOut), errors.Is(err, metadata.ErrMissed):
-		err = fmt.Errorf("%w: %s", messages.ErrTimedOut, err.Error()) // not wrapped: clients would take ErrNotLeader as referring to their topic
+		err = fmt.Errorf("%w: %s", messages.ErrTimedOut, err.Error()) // hide a wrapped ErrNotLeader, which clients would think refers to their own topic
 	case errors.Is(err, messages.ErrNotLeader): // the append was rejected, so a retry is safe
 		err = fmt.Errorf("%w: %w", messages.ErrNotController, err)
 	default:
@@ -265,7 +268,7 @@ func (a *controllerActor) processPending() {
 		taken++
 		select {
 		case <-s.abandoned:
-			continue // the caller gave up and would not notice a late change
+			continue // skip the command, because its caller has stopped waiting for the result
 		default:
 		}
 		d := decide(img, s.cmd, env)
@@ -306,7 +309,7 @@ type appendWorker struct {
 	send    func(appendResult)
 }
 
-// run returns when jobs is closed or ctx is canceled.
+// run executes append jobs until the jobs channel is closed or ctx is canceled.
 func (w appendWorker) run(ctx context.Context, jobs <-chan appendJob) {
 	for j := range jobs {
 		if ctx.Err() != nil {

@@ -94,7 +94,7 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		return err
 	}
 	if cmd.Internal && len(r.undecryptable) > 0 {
-		maps.Copy(updated, r.undecryptable) // internal changes leave these secrets untouched
+		maps.Copy(updated, r.undecryptable) // when the cluster itself changes configs, secrets that cannot be decrypted stay as they are
 	} else if err := r.validateValues(updated); err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
 		clearSourceIDIfConnectionChanged(r.old, updated)
-		if _, ok := updated[config.MirrorTopicsHistory]; ok { // forget patterns that the operator removed
+		if _, ok := updated[config.MirrorTopicsHistory]; ok { // drop the topic patterns that the operator removed from the pattern history too
 			updated[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(updated).History)
 		}
 	}
@@ -126,7 +126,8 @@ func (r resource) valuesBeforeChange() map[string]string {
 	return out
 }
 
-// decrypt fills old and undecryptable from the stored values.
+// decrypt puts the plaintext of the stored config values into r.old. Values for which this node
+// has no key go into r.undecryptable.
 func (r *resource) decrypt(ring *secrets.Ring, values map[string]string) {
 	r.old, _ = metadata.OpenConfigs(ring, r.change.Type, r.change.Name, values) // the loop below finds the values that could not be decrypted
 	for name, v := range values {

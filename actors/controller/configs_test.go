@@ -124,7 +124,7 @@ func TestInternalConfigChangesTrackCopiedKeysAndSourceID(t *testing.T) {
 	requireItemErrors(t, internal(messages.ResourceClusterMirror, "m", set(config.MirrorSourceClusterID, "src")...), nil)
 	w.mustRun(alter(messages.ResourceClusterMirror, "m", set("mirror.topics.include", "a", "mirror.topic.properties.exclude", "b")...))
 	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Include: []string{"z"}})
-	w.mustRun(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:9092")...)) // unchanged value
+	w.mustRun(alter(messages.ResourceClusterMirror, "m", set("bootstrap.servers", "h:9092")...)) // setting the same address again is not a connection change
 	if id() != "src" {
 		t.Fatalf("source id %q", id())
 	}

@@ -31,7 +31,7 @@ type Options struct {
 	ClusterID string
 	Store     Store
 	// Claim, if set, makes this node the leader of the metadata partition in the given epoch. It
-	// is called before the claim record is written.
+	// is called before the node writes the record that declares it the controller.
 	Claim func(ctx context.Context, epoch int32) error
 	// Live lists the nodes to which replicas may be assigned. It must not block.
 	Live func() []messages.NodeID
@@ -42,7 +42,7 @@ type Options struct {
 	// Peers is nil in a single-node cluster, where this node is always the controller.
 	Peers *Peers
 
-	CommandsMax   int           // commands in progress before Submit blocks; default 1000
+	CommandsMax   int           // number of concurrent commands above which Submit blocks; default 1000
 	SubmitTimeout time.Duration // limit for one Submit call; default 30 s
 	AppendTimeout time.Duration // limit for one append to the metadata log; default 30 s
 	RetryDelay    time.Duration // delay between attempts to become the controller; default 1 s
@@ -73,11 +73,11 @@ func (o Options) withDefaults() Options {
 // Peers provides controller election and command forwarding in a multi-node cluster. All fields
 // are required. Only Remote and WaitFor may block.
 type Peers struct {
-	// Candidate reports whether this node may claim the metadata log now.
+	// Candidate reports whether this node may currently become or remain the controller.
 	Candidate func() bool
 	// Remote sends a command to the controller on another node.
 	Remote func(ctx context.Context, node messages.NodeID, command messages.ForwardedCommand) messages.Outcome
-	// WaitFor waits until this node's image is at or above an offset.
+	// WaitFor waits until this node has applied the metadata log up to the given offset.
 	WaitFor func(ctx context.Context, offset int64) error
 	// Reconcile returns a command that the active controller should run on its own initiative, such as
 	// moving leaders, or nil. It is called every Interval.
@@ -107,8 +107,9 @@ func (o Options) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Controller is the handle of a node's controller actor, which claims the metadata log and writes
-// one atomic batch of records per command. It is safe for concurrent use.
+// Controller is the handle of a node's controller actor. While the node is the active controller,
+// the actor appends one atomic batch of metadata records per command. It is safe for concurrent
+// use.
 type Controller struct {
 	opts    Options
 	root    *actor.RootContext
@@ -116,14 +117,14 @@ type Controller struct {
 	credits chan struct{} // semaphore with one slot per command in progress
 	closing atomic.Bool
 	closed  chan struct{} // closed when Close has finished
-	claimed chan struct{} // closed after the first claim
-	jobs    atomic.Uint64 // job counter that survives actor restarts
+	claimed chan struct{} // closed when this node first becomes the active controller
+	jobs    atomic.Uint64 // numbers the appendJobs, so that they stay unique across actor restarts
 }
 
 var errControllerClosed = fmt.Errorf("%w: the controller is stopped", messages.ErrNotController)
 
-// New starts the controller actor, which immediately tries to claim the metadata log. It runs
-// until Close, even if ctx is canceled. Close the controller before the store.
+// New starts the controller actor, which immediately tries to become the active controller. It
+// runs until Close, even if ctx is canceled. Close the controller before the store.
 func New(ctx context.Context, system *actor.ActorSystem, opts Options) (*Controller, error) {
 	if err := opts.Validate(); err != nil {
 		return nil, err

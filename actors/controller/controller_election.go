@@ -66,23 +66,23 @@ func (a *controllerActor) reconcilePlacement(img *metadata.Image) {
 	}
 	a.pending = append(a.pending, &submission{
 		cmd: cmd, who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node), RequestID: "placement"},
-		reply: make(chan messages.Outcome, 1), // never read; the next tick sees the result in the image
+		reply: make(chan messages.Outcome, 1), // never read: if the command fails, the next election tick issues it again
 	})
 	a.processPending()
 }
 
 // Candidacy holds the facts from which a node decides whether it may be the controller.
 type Candidacy struct {
-	Node, Incumbent messages.NodeID // Incumbent is the controller in the image, or NoNode
+	Node, Incumbent messages.NodeID // this node, and the current controller according to the metadata (or NoNode)
 	BootstrapNode   messages.NodeID // the node that bootstrapped the cluster
 	Origin          membership.Origin
 	HasLog          bool // this node's metadata log is not empty
-	Isolated        bool // this node is cut off from the metadata journal
-	// Silence is the time since the metadata journal last delivered a heartbeat from the incumbent
-	// or, if there is none, from the bootstrap node. That node counts as failed after DeadAfter.
+	Isolated        bool // this node cannot reach the NATS stream that replicates the metadata log
+	// Silence is the time since the last heartbeat of the current controller or, if there is none,
+	// of the bootstrap node. That node counts as failed once Silence reaches DeadAfter.
 	Silence, DeadAfter time.Duration
-	IncumbentLeaving   bool              // the incumbent has announced its shutdown
-	Live               []messages.NodeID // excludes nodes that are shutting down
+	IncumbentLeaving   bool              // the current controller has announced its shutdown
+	Live               []messages.NodeID // nodes that are running and not shutting down
 }
 
 // Eligible reports whether the node may become or remain the controller. The incumbent keeps the role
@@ -104,10 +104,10 @@ func (c Candidacy) Eligible() bool {
 	return c.ranksFirst()
 }
 
-// mayBootstrap reports whether the node may write the first claim. When a single-node cluster is
-// expanded, only the original node may, and only if it still has its metadata log: any other claim
-// would permanently supersede that log. If all nodes started empty, the others may step in once
-// the bootstrap node has been down for long enough.
+// mayBootstrap reports whether the node may become the cluster's first controller. When a
+// single-node cluster is expanded, only the original node may, and only if it still has its
+// metadata log, because any other controller would permanently replace that log. If all nodes
+// started empty, the others may step in once the bootstrap node has been down for long enough.
 func (c Candidacy) mayBootstrap() bool {
 	switch {
 	case c.Origin == membership.OriginSingleNode:

@@ -25,14 +25,14 @@ import (
 type sharedLog struct {
 	mu      sync.Mutex
 	entries []sharedEntry
-	tip     *metadata.Image // image with all entries applied
-	node    messages.NodeID // node that made the latest claim
+	tip     *metadata.Image // cluster metadata after applying all entries
+	node    messages.NodeID // the log's current leader, which is the only node that may append
 	epoch   int32
 	moved   chan struct{}
 }
 
 type sharedEntry struct {
-	records []metadata.Record // nil if the entry was rejected as stale
+	records []metadata.Record // nil if a deposed controller wrote the entry, so that nodes ignore it
 }
 
 func newSharedLog() *sharedLog {
@@ -46,8 +46,8 @@ type sharedView struct {
 	mu      sync.Mutex
 	img     *metadata.Image
 	applied int
-	paused  bool // new entries are not applied
-	lost    bool // appends succeed but are never acknowledged
+	paused  bool // if set, the node applies no new entries and its metadata becomes stale
+	lost    bool // if set, the node's appends reach the log but are never acknowledged
 }
 
 func (l *sharedLog) view(node messages.NodeID) *sharedView {
@@ -328,7 +328,7 @@ func TestDeposedControllerIsFenced(t *testing.T) {
 		cs.elect(2)
 		cs.awaitController(2)
 		entries := len(cs.log.entries)
-		cs.elect(1) // with its stale image, node 1 still considers itself the controller
+		cs.elect(1) // node 1 has stale metadata and still considers itself the controller
 		out := cs.nodes[1].submitLocal(t.Context(), alice, newTopic("late"))
 		if out.Err == nil || cs.log.tip.Topic("late") != nil {
 			t.Fatalf("%+v", out)
@@ -344,12 +344,13 @@ func TestDeposedControllerIsFenced(t *testing.T) {
 	})
 }
 
-// The rejection must be prompt whether or not an append is in flight.
+// A controller that is cut off from the cluster must reject new commands promptly, even while an
+// append is in flight.
 func TestIsolatedControllerRejectsCommands(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)
 		cs.awaitController(1)
-		cs.elect(messages.NoNode) // an isolated node is not a candidate
+		cs.elect(messages.NoNode) // simulate isolation by making node 1 ineligible as controller
 		time.Sleep(200 * time.Millisecond)
 		start := time.Now()
 		if out := cs.nodes[1].submitLocal(t.Context(), alice, newTopic("a")); !errors.Is(out.Err, messages.ErrNotController) || time.Since(start) > 0 {
@@ -450,7 +451,7 @@ func TestForwardingReportsUnknownOutcomeAsTimeout(t *testing.T) {
 	}
 }
 
-// The controller repeats its placement command until nothing is left to change.
+// The controller keeps moving leaders off a dead node, a few per command, until none is left.
 func TestControllerReconcilesPlacement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)

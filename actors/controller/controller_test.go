@@ -158,7 +158,7 @@ func TestQueuedCommandsShareOneAppend(t *testing.T) {
 				exists++
 			}
 		}
-		if s.appends != 3 || exists != n/2 || len(s.who) != 1+n/2 { // appends: the claim, the first command, and all others together
+		if s.appends != 3 || exists != n/2 || len(s.who) != 1+n/2 { // three appends: the election record, the first command, and all other commands together
 			t.Fatalf("%d appends, %d refused, %d changes", s.appends, exists, len(s.who))
 		}
 	})
@@ -176,8 +176,8 @@ func TestControllerReclaimsLogAfterFailedAppend(t *testing.T) {
 			if out := c.Submit(t.Context(), alice, newTopic(name)); !errors.Is(out.Err, messages.ErrStorage) {
 				t.Fatalf("%s: %v", name, out.Err)
 			}
-			// Commands wait while appends fail. Afterwards they see whether the failed append was
-			// written.
+			// A retry of the command waits until appends work again. It then finds that the topic
+			// exists only if the failed append did reach the log.
 			done := make(chan messages.Outcome)
 			go func() { done <- c.Submit(t.Context(), alice, newTopic(name)) }()
 			time.Sleep(2500 * time.Millisecond)
@@ -242,7 +242,7 @@ func TestTimedOutCommandsAreDroppedUnlessInFlight(t *testing.T) {
 		s.block = block
 		s.mu.Unlock()
 		var wg sync.WaitGroup
-		for i := range 4 { // one in flight, one queued, two blocked by CommandsMax
+		for i := range 4 { // one command will be in flight, one queued and two blocked by CommandsMax
 			wg.Go(func() {
 				start := time.Now()
 				out := c.Submit(t.Context(), alice, newTopic(fmt.Sprint(i)))

@@ -24,7 +24,7 @@ import (
 // controllerNode runs a controller with the real metadata log on a file system that can simulate
 // crashes.
 type controllerNode struct {
-	// claim, if set, wraps the function that claims the metadata log.
+	// claim, if set, wraps the function that makes this node the metadata log's leader.
 	claim   func(func(context.Context, int32) error) func(context.Context, int32) error
 	secrets *secrets.Ring
 	log     *zap.Logger // optional logger for the store
@@ -62,7 +62,7 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	if err != nil {
 		return err
 	}
-	n.close = append(n.close, func() { _ = manager.Close() }) // always fails after a crash
+	n.close = append(n.close, func() { _ = manager.Close() }) // the error is ignored because Close always fails after a simulated crash
 	checkpoints, err := replica.OpenCheckpoints(fsys, dir, zap.NewNop())
 	if err != nil {
 		return err
@@ -97,7 +97,7 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	n.close = append(n.close, func() { _ = n.c.Close() })
 	claimed, stop := context.WithCancel(ctx)
 	defer stop()
-	go func() { // stop waiting for the claim after a crash
+	go func() { // cancel the wait for the election if the file system crashes
 		for !fsys.Crashed() && claimed.Err() == nil {
 			_ = clock.Wall{}.Sleep(claimed, 5*time.Millisecond)
 		}
@@ -171,9 +171,9 @@ func submitUntilCrash(t *testing.T, n *controllerNode, acked map[string]int32, n
 	return next
 }
 
-// A node may claim a controller epoch in the journal and fail before it writes the claim record.
-// The metadata image then does not show that epoch, but the next controller must still claim a
-// higher one.
+// A node may become the metadata log's leader in a new epoch and fail before it writes its
+// election record. The metadata then does not show that the epoch is taken, but the next
+// controller must still find a higher one.
 func TestClaimSkipsFencedEpochs(t *testing.T) {
 	fsys := faultfs.New()
 	if err := fsys.MkdirAll("/data"); err != nil {

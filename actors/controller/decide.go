@@ -10,13 +10,14 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// environment holds the inputs of decide other than the image and the command.
+// environment holds what the decide function needs besides the cluster metadata and the command.
 type environment struct {
 	node   messages.NodeID
 	live   []messages.NodeID       // nodes to which replicas may be assigned
 	static map[string]string       // settings from the node's config file
 	newID  func() messages.TopicID // returns a random id
-	// secrets decrypts values from the image. The records of a decision are still in plaintext.
+	// secrets decrypts sensitive values in the metadata. New records are encrypted later, by
+	// encryptSecrets.
 	secrets *secrets.Ring
 }
 
@@ -59,7 +60,7 @@ func decide(img *metadata.Image, cmd messages.Command, env environment) decision
 	case messages.ResumeMirrorTopics:
 		p.runIfMirroringEnabled(func() error { return p.resumeTopics(c) })
 	case messages.BumpLeaderEpochs:
-		p.fail(p.bumpEpochs(c)) // allowed with mirror.version=0, because crash recovery and stops need it
+		p.fail(p.bumpEpochs(c)) // allowed even if mirroring is disabled, because crash recovery and failover need epoch bumps
 	case messages.AllocateProducerIDs:
 		p.fail(p.allocateProducerIDs(c))
 	case messages.RegisterNode:
@@ -110,7 +111,7 @@ type plan struct {
 	newIDs        map[messages.TopicID]struct{} // ids of the topics that this command creates
 	collisionKeys map[string]string             // topic names by collisionKey; built on first use
 	broker        *config.Values
-	loads         *leaderLoads // includes this command's partitions; built on first use
+	loads         *leaderLoads // leader counts per node, including partitions that this command creates; built on first use
 }
 
 func (p *plan) fail(err error) {

@@ -42,7 +42,7 @@ func (f *fixture) apply(records []metadata.Record) {
 	f.img = d.New
 }
 
-// run decides a command and applies its records.
+// run executes a command and applies the resulting records to the fixture's metadata.
 func (f *fixture) run(cmd messages.Command) messages.Outcome {
 	f.t.Helper()
 	d := decide(f.img, cmd, f.env)

@@ -17,7 +17,7 @@ import (
 type leaderLoads struct {
 	class map[string]map[messages.NodeID]int
 	topic map[messages.TopicID]map[messages.NodeID]int
-	total map[string]int // partitions per class
+	total map[string]int // number of partitions in each loadClass
 }
 
 // loadClass returns the set of topics within which a topic's leaders are balanced. Each internal
@@ -51,7 +51,8 @@ func (l *leaderLoads) add(class string, id messages.TopicID, node messages.NodeI
 	l.total[class] += n
 }
 
-// compareNodes orders nodes by their number of leaderships in the topic, then in its class.
+// compareNodes orders nodes by how many of the topic's partitions they lead, and then by how many
+// they lead in all topics of the same loadClass.
 func (l *leaderLoads) compareNodes(class string, id messages.TopicID, a, b messages.NodeID) int {
 	return cmp.Or(cmp.Compare(l.topic[id][a], l.topic[id][b]), cmp.Compare(l.class[class][a], l.class[class][b]))
 }

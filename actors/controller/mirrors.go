@@ -26,7 +26,7 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 			return fmt.Errorf("%w: config %q is named twice", messages.ErrInvalidConfig, ch.Name)
 		}
 		seen[ch.Name] = true
-		if ch.Value != nil { // null means the default
+		if ch.Value != nil { // a null value selects the default, so it is not stored
 			r.change.Changes = append(r.change.Changes, messages.ConfigChange{Name: ch.Name, Op: messages.ConfigSet, Value: ch.Value})
 		} else if err := r.set.Settable(ch.Name); err != nil {
 			return err
@@ -127,7 +127,7 @@ func (p *plan) storeStartOptions(topic string, c messages.StartMirrorTopics) {
 		forced = "true"
 	}
 	p.updateTopicConfig(topic, config.MirrorStartForced, forced)
-	if p.img.Topic(topic) != nil { // the principal is recorded for truncations, and a new topic needs none
+	if p.img.Topic(topic) != nil { // the principal is stored to audit log truncation, which only affects existing topics
 		p.updateTopicConfig(topic, config.MirrorStartPrincipal, c.Principal)
 	}
 	p.storeLastMirrorEpochs(topic, c.LastEpochs)

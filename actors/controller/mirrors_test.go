@@ -385,7 +385,7 @@ func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
 	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", config.MirrorConfigsPending: "true"}) {
 		t.Fatalf("configs of a: %v", w.img.Topic("a").Configs)
 	}
-	w.createMirror("m") // the name is free again
+	w.createMirror("m") // a deleted mirror's name can be reused
 }
 
 func TestMirrorListsPausedAndStoppedTopics(t *testing.T) {

@@ -11,15 +11,16 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// placement holds the inputs and remaining budgets of one round of leader and replica placement.
+// placement holds the state of one PlaceLeaders command: the health of the nodes and how many more
+// changes the command may make.
 type placement struct {
 	live           map[messages.NodeID]bool
 	behind         map[messages.NodeID]map[messages.PartitionKey]bool
 	lagging        map[messages.NodeID]bool
-	registered     map[messages.NodeID]bool // if nil, every node counts as registered
-	loads          *leaderLoads             // nil while rebalancing is suspended
+	registered     map[messages.NodeID]bool // nodes that are registered in the metadata; nil means all
+	loads          *leaderLoads             // leader counts per node; nil if rebalancing is not possible (see canRebalance)
 	rebalancesLeft int                      // how many more leaderships may move away from healthy leaders
-	changesLeft    int                      // how many more partitions may change
+	changesLeft    int                      // how many more partitions this command may change
 }
 
 // PlacementDue reports whether cmd would move any partition leader or replica. The node id and

@@ -45,6 +45,6 @@ func (a *controllerActor) queueReencryption() {
 	a.log.Info("re-encrypting secrets in the metadata log", zap.Int("records", due), zap.String("key", ring.Primary()), zap.Bool("plaintext", ring.Primary() == ""))
 	a.pending = append([]*submission{{
 		cmd: messages.ResealSecrets{}, who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node), RequestID: "secrets"},
-		reply: make(chan messages.Outcome, 1), // never read; a failure is retried after the next claim
+		reply: make(chan messages.Outcome, 1), // never read: if the command fails, the next controller election queues it again
 	}}, a.pending...)
 }

@@ -76,7 +76,7 @@ func (b busClient) request(ctx context.Context, mirror string, subject func(shar
 // Read requests the stored state of one partition.
 type Read struct {
 	Partition messages.TopicPartition
-	Created   int64 // metadata offset at which the topic was created; 0 skips the check
+	Created   int64 // the topic's creation offset in the metadata log, used to detect a recreated topic; 0 skips that check
 	// Epoch is the leader epoch of the partition leader that reads, and Number is the sequence
 	// number that it gives its coordinator requests. After this read, the coordinator rejects
 	// writes with older values. Readers other than the leader set Epoch to [messages.NoEpoch].
@@ -220,7 +220,7 @@ func inputForWriteResult(number int64, a wire.WriteMirrorStatesResponsePartition
 		return fsm.WriteRefused{Number: number, Fenced: true, Text: a.ErrorMessage}
 	case wire.CodeInvalidClusterMirrorStates, kafkaInvalidRequest:
 		return fsm.WriteRefused{Number: number, Text: a.ErrorMessage}
-	default: // retriable: wrong or loading coordinator, timeout, or storage error
+	default: // the write can be retried after a coordinator move or load, a timeout or a storage error
 		return nil
 	}
 }

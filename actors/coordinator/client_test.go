@@ -16,8 +16,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// A shard without responders yields NOT_COORDINATOR. A missing state topic yields
-// COORDINATOR_NOT_AVAILABLE.
+// The client returns NOT_COORDINATOR if no node serves the mirror's __mirror_state partition, and
+// COORDINATOR_NOT_AVAILABLE if that topic does not exist.
 func TestClientAddressesCurrentCoordinator(t *testing.T) {
 	var image atomic.Pointer[metadata.Image]
 	image.Store(metadata.EmptyImage())

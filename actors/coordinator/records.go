@@ -19,8 +19,8 @@ import (
 const (
 	headerWriter   = "writer"        // "epoch=N number=N" of the last accepted write, used for fencing
 	headerHold     = "hold"          // why automatic retries are suspended; see messages.Hold
-	headerCreated  = "topic-created" // metadata offset of the topic's creation
-	headerProgress = "progress"      // how far mirroring has got; see formatProgress
+	headerCreated  = "topic-created" // offset in the metadata log at which the topic was created
+	headerProgress = "progress"      // the partition's mirrored offsets and their timestamps; see formatProgress
 )
 
 // encodeStateRecord encodes a record as an uncompressed single-record batch.

@@ -27,15 +27,15 @@ type Server interface {
 }
 
 const (
-	groupWritesMax = 5000 // partition writes that one append combines
-	stateQueueMax  = 4096 // queued write requests above which requests are rejected
+	groupWritesMax = 5000 // maximum number of partition state writes that are combined into one append
+	stateQueueMax  = 4096 // maximum number of queued write requests; further requests are rejected
 )
 
 // coordinatorRequest carries the body of a WriteMirrorStates or ReadMirrorStates request.
 type coordinatorRequest struct {
 	write bool
 	body  []byte
-	reply chan<- []byte // buffered
+	reply chan<- []byte // receives the encoded response; buffered so that the actor never blocks
 }
 
 // shardActor is the actor for one __mirror_state partition. Writes that arrive during an append
@@ -65,7 +65,7 @@ type pendingRead struct {
 // writeGroup is the set of write requests that share one append.
 type writeGroup struct {
 	plan     mirrorstate.Plan
-	requests []pendingRequest // in the same order as the plan's results
+	requests []pendingRequest // the combined requests, in the same order as plan.Results
 }
 
 // Receive implements [actor.Actor].
@@ -86,7 +86,7 @@ func (s *shardActor) Receive(c actor.Context) {
 }
 
 func (s *shardActor) replay(ctx context.Context, end int64) (*mirrorstate.Shard, error) {
-	core := mirrorstate.NewShard(s.clock.Now().UnixNano()) // the time serves as a unique id (ticket) for this load
+	core := mirrorstate.NewShard(s.clock.Now().UnixNano()) // the timestamp identifies this load, so that writes based on an earlier load can be detected
 	return core, s.ReplayRecords(ctx, end, func(rec batch.Record) error {
 		r, err := DecodeStateRecord(rec)
 		if err != nil {
@@ -122,7 +122,7 @@ func (s *shardActor) serve(c actor.Context) {
 			case <-reqCtx.Done():
 			case <-stopped:
 			}
-			return nil // the client retries
+			return nil // an empty response makes the client retry
 		}
 	}
 	s.Go(c, func(ctx context.Context) any {
@@ -228,7 +228,8 @@ func (s *shardActor) checkAccepting() error {
 	return err
 }
 
-// topicLookup returns a function that finds a topic's creation offset in the latest image.
+// topicLookup returns a function that looks up the metadata log offset at which a topic was
+// created.
 func (s *shardActor) topicLookup() mirrorstate.TopicLookup {
 	image := s.Image()
 	return func(topic string) (int64, bool) {
@@ -259,8 +260,8 @@ func (s *shardActor) flush(c actor.Context) {
 	}
 }
 
-// planPrune plans the tombstones of deleted mirrors or, if there are none, the removal of deleted
-// topics.
+// planPrune returns tombstone records for deleted mirrors or, if there are none, the records that
+// remove the state of deleted topics.
 func (s *shardActor) planPrune() mirrorstate.Plan {
 	image := s.Image()
 	var plan mirrorstate.Plan
@@ -268,7 +269,7 @@ func (s *shardActor) planPrune() mirrorstate.Plan {
 		plan.Records = append(plan.Records, s.Core.PlanDeleteMirror(mirror, "mirror deleted").Records...)
 	}
 	if len(plan.Records) > 0 {
-		s.needsPrune = true // check topics once the tombstones are stored
+		s.needsPrune = true // look for deleted topics after these tombstones have been stored
 		return plan
 	}
 	return s.Core.PlanForget(s.topicLookup(), "topic deleted")
@@ -314,8 +315,8 @@ func (s *shardActor) storeWriteGroup(c actor.Context, g writeGroup) {
 	s.Append(c, batches, "append")
 }
 
-// stateAppendBytesMax is small enough for one append to fit into the smallest configurable
-// journal.
+// stateAppendBytesMax limits the size of one append, so that it fits into the replication stream
+// (the journal) even at that stream's smallest configurable size.
 const stateAppendBytesMax = 480 << 10
 
 // finishWriteGroup responds to the write requests in flight. If err is nil, it first applies their

@@ -25,7 +25,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// testShard is a coordinator with one shard on an in-memory log.
+// testShard is a mirror coordinator for a single __mirror_state partition, backed by an in-memory
+// log.
 type testShard struct {
 	*Coordinator
 	t     *testing.T
@@ -48,7 +49,7 @@ func newTestShard(t *testing.T, log *actortest.StateLog) *testShard {
 	return s
 }
 
-// request retries until the shard responds.
+// request sends a bus request and retries it until the coordinator responds.
 func (s *testShard) request(subject string, body []byte) []byte {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 10*time.Second)
@@ -129,7 +130,7 @@ func TestConcurrentStateWritesShareAppends(t *testing.T) {
 	s := newTestShard(t, log)
 	var done sync.WaitGroup
 	write := func() { done.Go(func() { s.write(0) }) }
-	s.read(0) // waits for the replay
+	s.read(0) // blocks until the coordinator has loaded its log
 	for range 20 {
 		write()
 	}
@@ -210,7 +211,7 @@ func TestStateRecordsRoundTrip(t *testing.T) {
 
 func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
 	s := newTestShard(t, &actortest.StateLog{})
-	s.read(0) // waits for the replay
+	s.read(0) // blocks until the coordinator has loaded its log
 	created := s.shards.Image().Topic("t").CreatedAt
 	write := func(created int64, epoch int32) int16 {
 		w := fsm.NewWrite("m", messages.TopicPartition{Topic: "t"})
@@ -223,11 +224,11 @@ func TestLeaderOfDeletedTopicCannotFenceItsSuccessor(t *testing.T) {
 	require.Equal(t, kafkaNone, write(created, 0))
 }
 
-// A shard serves requests only while it leads and only in its current epoch. After regaining
-// leadership it loads what another node has stored.
+// The coordinator serves requests only while it leads its __mirror_state partition, and only in
+// the current leader epoch. After regaining leadership it loads what another node has stored.
 func TestCoordinatorServesOnlyWhileLeading(t *testing.T) {
 	log := &actortest.StateLog{}
-	log.ToggleLeadership(1) // this node has not claimed the partition yet
+	log.ToggleLeadership(1) // start as a follower of the __mirror_state partition
 	s := newTestShard(t, log)
 	image := s.shards.Image()
 	unserved := func() bool {
@@ -259,7 +260,8 @@ func TestCoordinatorServesOnlyWhileLeading(t *testing.T) {
 	require.Eventually(t, unserved, time.Minute, time.Millisecond)
 }
 
-// If an append that timed out reaches the log later, the shard reloads before it writes again.
+// If an append that timed out reaches the log later, the coordinator reloads its state before it
+// writes again.
 func TestLateAppendTriggersReload(t *testing.T) {
 	log := &actortest.StateLog{}
 	s := newTestShard(t, log)

@@ -15,7 +15,7 @@ import (
 
 // Key identifies one of a mirror's fetchers on this node.
 type Key struct {
-	Broker messages.NodeID // source broker
+	Broker messages.NodeID // id of the source broker to fetch from
 	Number int32
 }
 
@@ -54,7 +54,7 @@ type (
 // fetcher controls which partitions one worker fetches. The worker appends directly to the logs.
 // Requests for the same partition are executed in order.
 type fetcher struct {
-	id        int64           // unique within the mirror
+	id        int64           // identifies this fetcher to the parent mirror actor
 	ctx       context.Context //nolint:containedctx // canceled when the actor stops
 	cancel    context.CancelFunc
 	config    fetch.WorkerConfig
@@ -62,7 +62,7 @@ type fetcher struct {
 	workerErr error // why the worker is nil: it failed to start or was closed
 	workers   *sync.WaitGroup
 	log       *zap.Logger
-	queues    map[messages.TopicPartition][]operation // the head of each queue is running
+	queues    map[messages.TopicPartition][]operation // pending adds and removes per partition; the first of each queue is running
 }
 
 // operation adds or removes one partition, which may block until an append has finished.

@@ -90,9 +90,9 @@ func (co *Coordinator) settings() group.Config { return co.current.Load().Config
 
 func (co *Coordinator) retentionCheckInterval() time.Duration { return co.current.Load().check }
 
-// Handle sends a request to its group's shard and waits for the response, which can take as long as a
-// rebalance. Errors are returned inside the response. It stops waiting when ctx ends or abandoned
-// is closed, but the request may still take effect.
+// Handle sends a request to the actor that coordinates its group and waits for the response, which
+// can take as long as a rebalance. Errors are returned inside the response. Handle stops waiting
+// when ctx ends or the abandoned channel is closed, but the request may still take effect.
 func (co *Coordinator) Handle(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Response {
 	ref, err := co.shards.ForKey(req.GroupID())
 	if err != nil {

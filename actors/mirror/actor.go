@@ -60,7 +60,8 @@ type Listener interface {
 	Refreshed(mirror string, ok bool, healthy map[string]struct{})
 	// SourceChanged reports that the source's cluster id differs from the stored one.
 	SourceChanged(mirror, text string)
-	// TopicFault moves a topic's partitions to FAILED with a hold, which suspends timed retries.
+	// TopicFault moves a topic's partitions to FAILED and suspends their automatic retries. The
+	// hold argument gives the reason.
 	TopicFault(mirror, topic string, hold messages.Hold, text string)
 	// Reconnect reports that the mirror's fetchers were stopped, so partitions must request new
 	// ones.
@@ -86,7 +87,7 @@ type (
 	// after the request arrives.
 	sourceMirrorsRequest struct{}
 	mirrorRefreshNow     struct{ reason string }
-	mirrorChanged        struct{} // the mirror or its topics changed in the image
+	mirrorChanged        struct{} // the mirror's configs or topics changed in the cluster metadata
 	settingsChanged      struct { // dynamic node settings changed
 	}
 	mirrorThrottle struct{ topic string } // the topic's throttled replicas changed
@@ -136,20 +137,20 @@ type mirrorActor struct {
 	listener     Listener
 	settings     func() Settings
 	secrets      *secrets.Ring               // decrypts the mirror's configs
-	view         *atomic.Pointer[SourceView] // published for other goroutines
-	fetcherNames *atomic.Pointer[[]string]   // published for other goroutines
-	failures     *atomic.Int64               // failed refreshes of all mirrors
+	view         *atomic.Pointer[SourceView] // latest source metadata; other goroutines read it through Manager.View
+	fetcherNames *atomic.Pointer[[]string]   // names of the running fetchers; other goroutines read them through Manager.Fetchers
+	failures     *atomic.Int64               // counts the failed metadata refreshes of all mirrors on this node
 	syncs        *syncCounts
 	offsets      *offsetSync
 	clock        clock.Clock
 	log          *zap.Logger
-	baseLog      *zap.Logger // lacks the mirror field, which package fetch adds itself
+	baseLog      *zap.Logger // logger without the mirror's name, for package fetch, which adds the name itself
 	workers      *sync.WaitGroup
 
 	ctx         context.Context //nolint:containedctx // canceled when the actor stops
 	cancel      context.CancelFunc
-	configs     map[string]string // settings of the current connection
-	connection  int64             // identifies the connection; results from older ones are dropped
+	configs     map[string]string // mirror configs with which the current source connection was created
+	connection  int64             // id of the current source connection; results from earlier connections are dropped
 	sequence    *atomic.Int64     // source of unique ids; survives actor restarts
 	connCtx     context.Context   //nolint:containedctx // canceled when the mirror reconnects
 	cancelConn  context.CancelFunc
@@ -157,27 +158,27 @@ type mirrorActor struct {
 	syncSource  *fetch.Source // separate connection, so that slow config and ACL requests do not delay refreshes
 	groupSource *fetch.Source // separate connection for the offset sync
 	config      fetch.Config
-	connErr     error // why connecting failed
+	connErr     error // error from creating the source clients, or nil
 
 	refreshState taskState
-	cycle        int64        // number of the most recently started refresh
+	cycle        int64        // sequence number of the most recently started metadata refresh
 	refreshWait  []*actor.PID // callers waiting for the running refresh; refreshNext waits for the following one
 	refreshNext  []*actor.PID
 	lastRefresh  time.Time
 	lastError    error
 	wrongCluster bool               // the source's cluster id is not the expected one
-	suspects     map[string]suspect // topics with a reported but unconfirmed fault, by name
+	suspects     map[string]suspect // topics that may have been deleted, recreated or mirrored back on the source; refreshes check them
 	timerEpoch   int64
 	stopTimer    func() bool
 	lookupWait   []*actor.PID
 	lookupNext   []*actor.PID
-	oneWay       bool // the source lacks the mirror APIs, and this has been logged
+	oneWay       bool // set after logging that the source does not support KIP-1279
 	syncState    taskState
-	syncBegun    time.Time // start of the latest sync
-	syncCycle    int64     // refresh cycle that started the running sync
+	syncBegun    time.Time // when the latest config and ACL sync started
+	syncCycle    int64     // number of the metadata refresh that started the running config and ACL sync
 	logged       *logOnce  // suppresses repeated sync warnings
 
-	fetchers      map[fetcher.Key]*fetcherChild // fetchers that accept partitions
+	fetchers      map[fetcher.Key]*fetcherChild // running fetchers, to which partitions can be assigned
 	children      map[int64]*fetcherChild       // all fetchers by id, including those that are stopping
 	assignments   map[messages.TopicPartition]*assignment
 	waiting       map[messages.TopicPartition]*waitingFetch
@@ -269,7 +270,8 @@ func (m *mirrorActor) connect() {
 			m.groupSource, m.connErr = fetch.NewSource(config)
 		}
 	}
-	// The offset sync runs even without a connection, in order to track the age of the offsets.
+	// Start the group offset sync even if connecting failed, so that it still reports how stale
+	// the offsets are.
 	linked, source, offsets := m.connCtx, m.groupSource, m.offsets
 	m.workers.Go(func() { offsets.run(linked, source) })
 	if m.connErr != nil {
@@ -349,7 +351,7 @@ func (m *mirrorActor) close(c actor.Context) {
 		m.cancelNextAssignment(c, p)
 		m.reply(c, p.target.replyTo, closed)
 		for _, to := range p.removers {
-			m.reply(c, to, closed) // the partition retries the removal
+			m.reply(c, to, closed) // the error makes the partition actor repeat its request to stop fetching
 		}
 	}
 	clear(m.assignments)

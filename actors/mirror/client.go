@@ -73,7 +73,7 @@ func (cli Client) request(ctx context.Context, mirror string, request any) (any,
 		default:
 			select {
 			case response <- m:
-			default: // only the first message counts
+			default: // a response or termination notice has already arrived, so drop this message
 			}
 		}
 	}))
@@ -97,17 +97,18 @@ func (cli Client) request(ctx context.Context, mirror string, request any) (any,
 	}
 }
 
-// SourceMirrors describes the source's own mirrors, using a lookup that starts after the call.
+// SourceMirrors describes the mirrors that are configured on the source cluster. The result is
+// never cached: it comes from a request that is sent after this call.
 func (cli Client) SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error) {
 	resp, err := call[sourceMirrorsResponse](ctx, cli, mirror, sourceMirrorsRequest{})
 	return resp.mirrors, cmp.Or(err, resp.err)
 }
 
-// sourceRequest borrows a mirror's connection to its source.
+// sourceRequest asks a mirror actor for its client of the source cluster.
 type (
 	sourceRequest  struct{}
 	sourceResponse struct {
-		source *fetch.Source // its requests fail once the mirror reconnects
+		source *fetch.Source // usable only until the mirror reconnects, which closes it
 		err    error
 	}
 )

@@ -26,7 +26,7 @@ var errSuperseded = errors.New("superseded by a newer request for the partition"
 type waitingFetch struct {
 	req     fetchRequest
 	replyTo *actor.PID
-	cycle   int64 // number of the metadata refresh that must find the leader, or the request fails
+	cycle   int64 // the request fails if the leader is still unknown after the metadata refresh with this number
 	since   time.Time
 }
 

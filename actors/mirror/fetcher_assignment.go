@@ -39,7 +39,7 @@ type fetchTarget struct {
 	req     fetchRequest
 	leader  fetch.Leader
 	id      messages.TopicID // topic id on the source, or zero if it has none
-	replyTo *actor.PID       // nil if no caller is waiting
+	replyTo *actor.PID       // receives the fetchResponse; nil if no caller is waiting
 }
 
 // assignment ties a partition to a fetcher.
@@ -47,10 +47,11 @@ type assignment struct {
 	target   fetchTarget
 	child    *fetcherChild
 	state    assignmentState
-	number   int64        // number of the latest request to the fetcher
-	next     *fetchTarget // target to assign once the removal has completed
-	removers []*actor.PID // callers waiting for the removal
-	// regressedSince is when the source first reported an older leader epoch, or zero.
+	number   int64        // number of the latest Add or Remove sent to the fetcher; responses to earlier ones are ignored
+	next     *fetchTarget // where to fetch from once the partition has left its current fetcher, or nil
+	removers []*actor.PID // callers waiting for the partition to be removed from its fetcher
+	// regressedSince is when the source first reported a lower leader epoch than the fetcher uses.
+	// It is zero if that has not happened.
 	regressedSince time.Time
 }
 
@@ -60,7 +61,7 @@ type fetcherChild struct {
 	key     fetcher.Key
 	pid     *actor.PID
 	address string
-	count   int // assigned partitions
+	count   int // number of partitions assigned to the fetcher
 	retired bool
 }
 
@@ -73,7 +74,7 @@ func (m *mirrorActor) assignToFetcher(c actor.Context, w fetchTarget) {
 		p.next = &w
 		return
 	}
-	child := m.fetcherFor(c, tp, w.leader) // may retire the partition's current fetcher
+	child := m.fetcherFor(c, tp, w.leader) // if the broker's address changed, this stops the old fetcher and may change p.state
 	switch {
 	case p == nil:
 		p = &assignment{child: child}
@@ -138,7 +139,8 @@ func (m *mirrorActor) onFetcherDone(c actor.Context, d fetcher.Done) {
 	case p.state == stateRemoving && d.Err == nil:
 		m.onRemoved(c, p)
 	case p.state == stateRemoving:
-		// The fetcher is closing and will send Stopped.
+		// The Remove failed because the fetcher is closing. Its Stopped message will complete the
+		// removal.
 	case errors.Is(d.Err, fetch.ErrClosed), errors.Is(d.Err, context.Canceled):
 		// The Add was interrupted because the fetcher is closing. It will send Stopped.
 	case d.Err == nil:

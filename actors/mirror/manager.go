@@ -34,8 +34,8 @@ type Manager struct {
 	listener Listener
 	pid      *actor.PID
 	handles  sync.Map                       // mirror name -> *mirrorHandle
-	newest   atomic.Pointer[metadata.Image] // lets a restarted supervisor recreate its children
-	failures atomic.Int64                   // failed refreshes
+	newest   atomic.Pointer[metadata.Image] // latest cluster metadata, from which a restarted supervisor recreates the mirror actors
+	failures atomic.Int64                   // number of failed source metadata refreshes
 	syncs    syncCounts
 	workers  sync.WaitGroup
 	cancel   context.CancelFunc

@@ -30,9 +30,9 @@ type refresher struct {
 	source     *fetch.Source
 	host       Host
 	clock      interface{ Now() time.Time }
-	connection map[string]string // settings with which source was created
+	connection map[string]string // connection configs with which the source client was created
 	who        messages.Requester
-	loops      []string // topics suspected of being in a mirror loop
+	loops      []string // topics that the source may itself be mirroring, which would form a loop
 	log        *zap.Logger
 }
 
@@ -166,7 +166,8 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	return nil, nil
 }
 
-// submit runs one command. A failure is only logged, because the next refresh plans it again.
+// submit sends a command to the controller. A failure is only logged, because the next metadata
+// refresh issues the command again.
 func (r refresher) submit(ctx context.Context, what string, cmd messages.Command) {
 	r.logFailure(what, actors.OutcomeError(r.host.Submit(ctx, r.who, cmd)))
 }

@@ -14,13 +14,13 @@ type sourcePartition struct {
 	epoch int32 // leader epoch on the source, or -1 if unknown
 }
 
-// sourceTopic is the part of a source topic's metadata that planning needs.
+// sourceTopic is the part of a source topic's metadata that planRefresh needs.
 type sourceTopic struct {
 	name       string
 	id         messages.TopicID // zero for sources older than Kafka 2.8
 	partitions []sourcePartition
-	missing    bool  // UNKNOWN_TOPIC_OR_PARTITION
-	err        error // any other error; this refresh then skips the topic
+	missing    bool  // the source returned UNKNOWN_TOPIC_OR_PARTITION for the topic
+	err        error // any other error that the source returned; the refresh then skips the topic
 }
 
 // refreshInput holds everything that planRefresh decides from.
@@ -32,9 +32,9 @@ type refreshInput struct {
 	// in which case no topic is discovered or considered deleted.
 	listed      map[string]sourceTopic
 	coordinator bool                    // this node coordinates the mirror
-	included    func(topic string) bool // discovery selects the topic
-	excluded    func(topic string) bool // the topic must not be mirrored
-	discovering bool                    // there is an effective include pattern
+	included    func(topic string) bool // reports whether the mirror's patterns select a source topic for mirroring
+	excluded    func(topic string) bool // reports whether a topic matches the mirror's exclude patterns
+	discovering bool                    // the mirror has include patterns, so it looks for new source topics
 }
 
 // topicFault is a problem with a source topic, such as its deletion, that suspends the mirroring
@@ -51,7 +51,7 @@ type refreshPlan struct {
 	excluded   []messages.MirrorTopic // active topics that match an exclude pattern
 	discovered []messages.MirrorTopic
 	faults     []topicFault
-	healthy    []string // topics without a fault
+	healthy    []string // topics that still exist on the source with a matching id and enough partitions
 	bumps      []messages.EpochBump
 	conflicts  []string // source topics skipped because a local topic has the same name
 }
@@ -127,7 +127,8 @@ func planDiscovery(in refreshInput, plan *refreshPlan) {
 			continue
 		}
 		if local := in.image.Topic(name); local != nil {
-			// Discovery only creates topics: an existing one may be in use.
+			// Never start mirroring into an existing topic automatically, because clients may be
+			// using it.
 			if local.Mirror != in.mirror {
 				plan.conflicts = append(plan.conflicts, name)
 			}

@@ -18,9 +18,9 @@ import (
 const refreshTimeout = 2 * time.Minute
 
 type refreshResult struct {
-	view         *SourceView // nil if the refresh failed
+	view         *SourceView // the source's metadata, or nil if the refresh failed
 	err          error
-	wrongCluster error // set if the wrong cluster responded; nothing was changed then
+	wrongCluster error // set if the source reported an unexpected cluster id, which aborts the refresh
 	faults       []topicFault
 	healthy      []string
 }
@@ -37,7 +37,7 @@ func (m *mirrorActor) refresh(c actor.Context, reason string) {
 		return
 	}
 	if m.source == nil {
-		m.connect() // the cause of the earlier failure may have been fixed
+		m.connect() // creating the source clients failed earlier, so try again
 	}
 	m.refreshWait, m.refreshNext = append(m.refreshWait, m.refreshNext...), nil
 	m.cycle++

@@ -12,7 +12,7 @@ import (
 // SourceView is an immutable snapshot of the source cluster's metadata.
 type SourceView struct {
 	ClusterID string
-	At        time.Time // time of the refresh
+	At        time.Time // when the metadata was read from the source
 	Topics    map[string]fetch.SourceTopic
 	Brokers   []fetch.Broker
 	// Conflicts are the source topics that discovery skipped because a local topic has

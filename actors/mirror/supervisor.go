@@ -30,7 +30,7 @@ type mirrorChild struct {
 func (s *supervisor) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Started:
-		if image := s.owner.newest.Load(); image != nil { // set after a restart
+		if image := s.owner.newest.Load(); image != nil { // after a restart, recreate the mirror actors from the latest metadata
 			s.reconcile(c, imageApplied{image: image})
 		}
 	case imageApplied:

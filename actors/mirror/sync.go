@@ -58,8 +58,8 @@ const syncTaskTimeout = 2 * time.Minute
 
 // syncCounts holds totals for all mirrors on this node since startup.
 type syncCounts struct {
-	failed [SyncACLs + 1]atomic.Int64 // by task
-	cycles atomic.Int64               // finished syncs
+	failed [SyncACLs + 1]atomic.Int64 // number of failures, indexed by SyncTask
+	cycles atomic.Int64               // number of finished config and ACL syncs
 }
 
 // SyncErrors returns how often a task has failed since startup.
@@ -133,11 +133,11 @@ func (m *mirrorActor) minSyncInterval() time.Duration {
 type syncer struct {
 	refresher
 	listed       []fetch.SourceGroup // cached list of the source's groups
-	round        *offsetRound        // nil outside the offset sync
+	round        *offsetRound        // statistics of the running group offset sync; nil when syncing configs or ACLs
 	peers        Peers
 	wall         clock.Clock
 	view         *SourceView
-	healthy      map[string]struct{} // topics in which the refresh found no fault
+	healthy      map[string]struct{} // topics that the latest metadata refresh found intact on the source; only these are synced
 	logged       *logOnce
 	countFailure func(SyncTask)
 

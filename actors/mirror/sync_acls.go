@@ -124,7 +124,7 @@ func sourceACLs(read []fetch.SourceACL) []messages.ACL {
 }
 
 type aclPlan struct {
-	changes []messages.ACLChange // in the order in which they must be applied
+	changes []messages.ACLChange // additions and removals, in the order in which they must be applied
 	notes   []string             // reasons why ACLs were skipped
 }
 
@@ -185,7 +185,7 @@ func (p *aclPlan) cancelAllRemovals() {
 	p.changes = slices.DeleteFunc(p.changes, func(c messages.ACLChange) bool { return c.Gone })
 }
 
-// cancelRemovals cancels the removal of the ACLs in source.
+// cancelRemovals cancels the planned removal of the given ACLs, which the source still has.
 func (p *aclPlan) cancelRemovals(source []messages.ACL) {
 	has := make(map[messages.ACL]bool, len(source))
 	for _, a := range source {

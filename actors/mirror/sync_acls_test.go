@@ -82,8 +82,9 @@ func aclUniverse() []messages.ACL {
 	return out
 }
 
-// Random changes by two mirrors and an operator must give the same ACLs as the model. Every plan
-// must restrict before it grants, be idempotent and leave nothing more to sync.
+// Random ACL changes by two mirrors and an operator must give the same result as aclModel. Each
+// sync must apply restrictions before grants, be idempotent and leave no difference for the next
+// sync.
 func TestACLSyncMatchesModel(t *testing.T) {
 	universe := aclUniverse()
 	ruleTexts := []string{"*", "TOPIC", "TOPIC;a", "GROUP;*;*;DENY", "*;b;READ"}
@@ -172,7 +173,7 @@ func TestACLPlanRespectsOwnershipAndRules(t *testing.T) {
 	odd.Operation, group.Type = 99, messages.ACLGroup
 	for _, tc := range []struct {
 		name   string
-		rules  string // defaults to "*"
+		rules  string // the mirror's ACL include rules; "*" if empty
 		local  []metadata.StoredACL
 		source []messages.ACL
 		want   []string // "+name" for an addition, "-name" for a removal

@@ -56,8 +56,9 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	return errors.Join(errs...)
 }
 
-// withoutHeldTopics drops the config changes of topics that have a partition on hold (see
-// messages.Hold), so that the source cannot change how their records are retained.
+// withoutHeldTopics drops the config changes of topics in which a partition has failed with its
+// retries suspended (see messages.Hold), so that the source cannot change how their records are
+// retained.
 func (s *syncer) withoutHeldTopics(ctx context.Context, changes []messages.ResourceChange) ([]messages.ResourceChange, error) {
 	var tps []messages.TopicPartition
 	for _, c := range changes {

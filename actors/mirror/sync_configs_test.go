@@ -23,7 +23,7 @@ func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 		local  map[string]string
 		source fetch.TopicConfigs
 		want   []string // "key=value" for a set, "-key" for a deletion
-		notes  []string // expected substring of each note
+		notes  []string // expected substring of each warning about a skipped config
 		errs   int
 	}{
 		{name: "nothing"},

@@ -79,7 +79,7 @@ func (s *syncer) syncGroups(ctx context.Context, topics []*metadata.Topic) error
 	return errs.join()
 }
 
-// listGroups lists the source's groups and caches the result for this round.
+// listGroups lists the source's groups and caches the result until this offset sync ends.
 func (s *syncer) listGroups(ctx context.Context) ([]fetch.SourceGroup, error) {
 	if s.listed != nil {
 		return s.listed, nil

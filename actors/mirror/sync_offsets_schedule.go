@@ -26,7 +26,8 @@ const (
 	// offsetSyncTick is how often the offset sync checks whether its interval or the mirror's
 	// coordinator has changed.
 	offsetSyncTick = 250 * time.Millisecond
-	// The pause between rounds keeps the load on the source below these rates.
+	// The offset sync pauses between runs for long enough to keep its reads from the source below
+	// these rates.
 	syncGroupsPerSecond  = 500
 	syncOffsetsPerSecond = 20_000
 )
@@ -39,21 +40,22 @@ type offsetSync struct {
 	mirror string
 	host   Host
 	clock  clock.Clock
-	// template is the syncer that each round copies. It comes from the latest metadata refresh and
-	// is nil before the first one.
+	// template holds the inputs with which each offset sync starts. Every successful metadata
+	// refresh replaces it, and it is nil before the first one.
 	template atomic.Pointer[syncer]
-	// requests triggers an immediate round. The channel that is sent is closed when that round
-	// ends.
+	// Sending a channel on requests starts an offset sync immediately. That channel is closed when
+	// the sync ends.
 	requests    chan chan struct{}
-	unreachable atomic.Bool // the source did not respond in the latest round
-	// freshness is nil while this node does not coordinate the mirror.
+	unreachable atomic.Bool // set if the source did not respond during the latest offset sync
+	// freshness records when offsets were last synced. It is nil while this node does not
+	// coordinate the mirror.
 	freshness atomic.Pointer[offsetFreshness]
 }
 
 // offsetFreshness records when group offsets were last synced without errors. It is immutable.
 type offsetFreshness struct {
-	mirror time.Time            // start of the last successful round; initially, when this node became the coordinator
-	topics map[string]time.Time // by topic, start of the last successful round that skipped none of its partitions
+	mirror time.Time            // when the last successful sync started; initially, when this node became the coordinator
+	topics map[string]time.Time // for each topic, when the last successful sync that covered all its partitions started
 }
 
 // run syncs group offsets periodically and on request until ctx ends.

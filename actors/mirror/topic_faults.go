@@ -11,10 +11,11 @@ import (
 	"kagami/messages"
 )
 
-// suspect tracks a topic with a reported fault until a refresh confirms or clears the fault.
+// suspect tracks a topic that may have been deleted, recreated or mirrored back on the source,
+// until a metadata refresh confirms or refutes that.
 type suspect struct {
-	clearableFrom int64 // first refresh cycle that may clear the fault
-	loop          bool  // refreshes must check for a mirror loop
+	clearableFrom int64 // number of the first metadata refresh that is recent enough to declare the topic healthy
+	loop          bool  // if set, refreshes also check whether the source is itself mirroring the topic
 }
 
 // recordSuspectedFault records a reported fault. If a fetcher saw a recreated topic, the next refresh may still
@@ -48,7 +49,7 @@ func (m *mirrorActor) reportFaults(r refreshResult) map[string]struct{} {
 	for _, f := range r.faults {
 		m.listener.TopicFault(m.name, f.topic, f.hold, f.text)
 		if s := m.suspects[f.topic]; !s.loop {
-			delete(m.suspects, f.topic) // every refresh detects deleted and recreated topics anyway
+			delete(m.suspects, f.topic) // no need to track the topic, because every refresh checks for deletion and recreation
 		}
 	}
 	healthy := make(map[string]struct{}, len(r.healthy))

@@ -42,7 +42,7 @@ func (n *Node) clampOffsets(ctx context.Context, tp messages.TopicPartition, end
 		}
 		return nil
 	}
-	for { // a coordinator may be moving or loading
+	for { // retry until the timeout, because a group coordinator may be moving or loading
 		err := errors.Join(clamp(messages.ConsumerOffsetsTopic, actors.GroupsActor), clamp(messages.ShareGroupStateTopic, actors.SharesActor))
 		if err == nil || n.config.Clock.Sleep(ctx, actors.NotReadyDelay) != nil {
 			return err
@@ -83,7 +83,7 @@ func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 }
 
 // isPastLogTruncation reports whether a partition is in MIRRORING or EPOCH_FENCING, or has failed
-// in one of those states without being put on hold.
+// in one of those states without its retries being suspended (see messages.Hold).
 func isPastLogTruncation(s partition.Status) bool {
 	state := s.State
 	if state == messages.StateFailed && s.Hold == "" {

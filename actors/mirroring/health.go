@@ -22,7 +22,7 @@ type MirrorHealth struct {
 	// SourceUp means that a recent response from the source covered at least one of the
 	// partitions.
 	SourceUp bool
-	RPO      time.Duration // highest partition.Health.RPO of any partition
+	RPO      time.Duration // longest time since any partition was last known to be caught up (recovery point objective)
 	Stalled  int32
 	// Problem describes one unhealthy partition, a stalled one if there is any. It is
 	// empty if all are healthy.

@@ -15,8 +15,8 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// checkOnHold returns nil if the partition is FAILED with a hold for the given reason and has no retry
-// scheduled.
+// checkOnHold returns nil if the partition is FAILED, its automatic retries are suspended and its
+// error text contains reason.
 func (n *testNode) checkOnHold(tp messages.TopicPartition, reason string) error {
 	if err := n.inState(messages.StateFailed, tp); err != nil {
 		return err
@@ -37,8 +37,8 @@ func withReverseMirror(state messages.State) func(*stub.State) {
 	}
 }
 
-// A partition held because of a mirror loop resumes when the loop ends, even across a node
-// restart.
+// A partition fails if the source is mirroring the same topic back. It resumes when the source
+// stops doing so, even across a node restart.
 func TestMirroringResumesWhenLoopEnds(t *testing.T) {
 	t.Parallel()
 	for _, restart := range []bool{false, true} {
@@ -66,8 +66,8 @@ func TestMirroringResumesWhenLoopEnds(t *testing.T) {
 	}
 }
 
-// A recreated topic is still held after a restart, and resumes without a retry timer when the
-// original topic id returns.
+// A partition whose source topic was recreated is still FAILED after a node restart. It resumes,
+// without waiting for a retry timer, when the source has the original topic id again.
 func TestHoldSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -37,12 +37,15 @@ type Config struct {
 	Secrets    *secrets.Ring     // decrypts mirror configs; nil if the node has no keys
 	Budget     *fetch.Budget     // limits the memory used by fetched data
 	Random     func() float64    // returns a value in [0, 1); must be safe for concurrent use
-	// Report returns the status of a node's replica, including whether it has applied the journal
-	// up to position. It is nil in a single-node cluster.
+	// Report returns the status of a node's replica, including whether it has applied the
+	// partition's replication stream (the journal) up to position. It is nil in a single-node
+	// cluster.
 	Report func(node messages.NodeID, key messages.PartitionKey, position int64) partition.ReplicaReport
-	// AppendBytesMax is [fetch.WorkerConfig.AppendBytesMax]. It is 0 in a single-node cluster.
+	// AppendBytesMax limits the size of a fetcher's appends (see
+	// [fetch.WorkerConfig.AppendBytesMax]). It is 0 in a single-node cluster.
 	AppendBytesMax int
-	// DiskParallel is [partition.Config.DiskParallel]. Zero selects the default.
+	// DiskParallel limits how many partitions truncate their log or append markers at a time. Zero
+	// selects the default (see [partition.Config.DiskParallel]).
 	DiskParallel int
 	// ProgressFile is where the node saves the progress of mirror partitions.
 	ProgressFile string
@@ -122,8 +125,8 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	return n
 }
 
-// lateListener breaks the construction cycle between mirrors and partitions. Its field is set
-// before the first image is applied, and therefore before any mirror actor exists.
+// lateListener lets the mirror manager notify the partition manager, which is created after it.
+// The field is set before any metadata is applied, and therefore before any mirror actor exists.
 type lateListener struct{ *partition.Manager }
 
 // States returns a client for the mirror coordinators on all nodes.
@@ -228,7 +231,7 @@ func (n *Node) Conflicts(mirrorName string) []string {
 	}
 	return slices.DeleteFunc(slices.Clone(view.Conflicts), func(name string) bool {
 		t := image.Topic(name)
-		return t == nil || t.Mirror == mirrorName // resolved since the last refresh
+		return t == nil || t.Mirror == mirrorName // since the last refresh, the local topic was deleted or joined the mirror
 	})
 }
 
@@ -242,7 +245,7 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 		image := n.config.Store.Image()
 		t := image.Topic(tp.Topic)
 		if t == nil {
-			return fsm.Convergence{Assigned: 2, MinInSync: 2} // never converges; the topic is being deleted
+			return fsm.Convergence{Assigned: 2, MinInSync: 2} // the topic was deleted, so report counts that never let mirroring start
 		}
 		part, ok := t.Partition(tp.Partition)
 		r, err := n.config.Replicas.Get(tp)
@@ -251,7 +254,7 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 		}
 		broker := config.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static)
 		values := config.TopicValues(t.Configs, broker)
-		position := r.State().Generation // journal position of the truncation or of a later operation
+		position := r.State().Generation // a replica that has reached this position in the replication stream has applied the truncation
 		return partition.ConvergenceView{
 			LagMax:   time.Duration(config.BrokerValues(broker, nil).Int64(config.ReplicaLagMax)) * time.Millisecond,
 			Replicas: slices.Clone(part.Replicas), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,

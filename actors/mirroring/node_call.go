@@ -40,7 +40,7 @@ func (c nodeCall[Request, Response]) serve() {
 		if err != nil {
 			reply.Error = err.Error()
 		}
-		out, _ := json.Marshal(reply) // the caller reports an empty reply as malformed
+		out, _ := json.Marshal(reply) // if encoding fails, the reply is empty and the calling node reports an error
 		return out
 	})
 	if err != nil {

@@ -103,8 +103,8 @@ func TestRecreatedSourceTopicIsHeld(t *testing.T) {
 	n.await("mirroring resumes", func() error { return n.matchesSource(src, "t") })
 }
 
-// Partitions are held while a different cluster responds at the source's address, and resume when
-// the original returns.
+// Partitions stay FAILED without retries while a different cluster responds at the source's
+// address, and resume when the original cluster returns.
 func TestWrongSourceClusterHoldsPartitions(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 2)
@@ -155,7 +155,7 @@ func TestWrongSourceClusterTruncatesNothing(t *testing.T) {
 	topics := []messages.MirrorTopic{{Name: "t", ID: messages.TopicID{1, 2, 3}, NumPartitions: 1}}
 	refused := n.CheckStart(t.Context(), messages.StartMirrorTopics{Mirror: "m", Topics: topics})
 	require.ErrorIs(t, refused[0].Err, mirror.ErrWrongCluster)
-	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: topics}) // the source can also change after the check
+	n.submit(messages.StartMirrorTopics{Mirror: "m", Topics: topics}) // start anyway, as if the source had been swapped after CheckStart passed
 	n.awaitState(messages.StateFailed, actortest.TP("t", 0))
 	r, err := n.replicas.Get(actortest.TP("t", 0))
 	require.NoError(t, err)
@@ -264,7 +264,7 @@ func TestFetchersReconnectWhenSourceBrokerAddressChanges(t *testing.T) {
 	n.createMirror(src)
 	n.startTopics(src, "t")
 	old := src.Broker(1).Address()
-	src.Broker(1).Advertise("127.0.0.1:1") // a closed port
+	src.Broker(1).Advertise("127.0.0.1:1") // nothing listens on this port
 	n.await("fetching from the closed port fails", func() error {
 		appendToSource(src, 1)
 		if l := n.Partitions.Get(actortest.TP("t", 0)).Lag().Snapshot().LastError; l == nil {
@@ -432,7 +432,7 @@ func TestThrottleChangesApplyToRunningFetchers(t *testing.T) {
 	n.createMirror(src)
 	n.startTopics(src, "t")
 	n.alter(messages.ResourceTopic, "t", config.MirrorThrottledReplicas, "*")
-	appendToSource(src, 400) // more than the first second's allowance
+	appendToSource(src, 400) // enough data to exceed the throttle's initial burst allowance
 	n.await("throttled", func() error {
 		if n.throttle.Exceeded() {
 			return nil

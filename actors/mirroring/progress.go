@@ -36,7 +36,7 @@ func (n *Node) trackProgress(ctx context.Context) (stop func()) {
 				return
 			}
 			stalled = n.logStalls(stalled)
-			_ = n.config.Clock.Sleep(ctx, interval) // after a cancellation the loop saves once more
+			_ = n.config.Clock.Sleep(ctx, interval) // if ctx is canceled, the next iteration saves one last time and exits
 		}
 	}()
 	return func() { cancel(); <-done }

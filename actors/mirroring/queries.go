@@ -246,7 +246,8 @@ func stateTopicPartitionCount(image *metadata.Image) int32 {
 	return 0
 }
 
-// partitionListLimit keeps a response within a few MiB.
+// partitionListLimit is the maximum number of partitions in a PartitionList response. It keeps the
+// response within a few MiB.
 const partitionListLimit = 5000
 
 // PartitionList returns one page of the mirror partitions that this node leads, sorted by topic

@@ -22,14 +22,14 @@ import (
 
 const (
 	loopCheckTimeout = 5 * time.Second
-	planTimeout      = 20 * time.Second // for comparing all of a node's partitions with the source
-	planParallelism  = 64               // partitions that a node compares at a time
+	planTimeout      = 20 * time.Second // time limit for comparing all of a node's partitions with the source
+	planParallelism  = 64               // number of partitions that a node compares with the source concurrently
 )
 
 // CheckStart decides whether mirroring may start for each topic, and returns the results in
 // request order. Each partition leader compares its log with the source's while the topic is still
-// writable. LOG_TRUNCATION repeats the comparison after writes are blocked, so a write that races
-// with this check puts the partition on hold instead of being truncated.
+// writable. LOG_TRUNCATION repeats the comparison after writes are blocked. A write that races
+// with this check is therefore not truncated: the partition fails and waits for an operator.
 func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
 	image := n.config.Store.Image()
 	request, checks := n.prepareStart(ctx, image, cmd)
@@ -85,7 +85,7 @@ func combinePlans(rows []messages.PlannedStart, partitions int, force bool) (rec
 // leads.
 type planRequest struct {
 	Mirror         string
-	MetadataOffset int64 // the node must have applied this much metadata
+	MetadataOffset int64 // the node first waits until it has applied the metadata log up to this offset
 	Topics         map[string]partition.StartFacts
 }
 
@@ -110,7 +110,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			check.Err = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, loop)
 			continue
 		}
-		if t == nil { // any last mirror epochs on the source refer to an earlier local topic of this name
+		if t == nil { // the topic is new here; adopt the source's last mirror epochs so that this start is not mistaken for a failback
 			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax))
 			continue
 		}

@@ -10,7 +10,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// statesPoll is short because a node with few partitions loads them within milliseconds.
+// statesPoll is how often WaitStates checks the partitions. It is short because a node with few
+// partitions loads their states within milliseconds.
 const statesPoll = 5 * time.Millisecond
 
 // WaitStates waits until every mirror partition that this node leads has loaded its state and, if

@@ -67,11 +67,12 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	setACLs(src, copied, later, own)
 	n.await("copied as well", n.hasACLs(own, actortest.MirrorACL("m"), copied, later))
 
-	// Restart the node to check that ownership is durable, and make the source's ACLs unreadable.
+	// Make the source's ACLs unreadable, and restart the node to check that it remembers which
+	// ACLs the mirror copied.
 	require.NoError(t, n.stop())
 	setACLs(src, own)
 	var code atomic.Int32
-	code.Store(31) // CLUSTER_AUTHORIZATION_FAILED
+	code.Store(31) // DescribeAcls on the source fails with CLUSTER_AUTHORIZATION_FAILED
 	src.Edit(29, func(_ *stub.Request, resp kmsg.Response) {
 		if c := int16(code.Load()); c != 0 {
 			resp.(*kmsg.DescribeACLsResponse).ErrorCode, resp.(*kmsg.DescribeACLsResponse).Resources = c, nil
@@ -85,7 +86,7 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 		return nil
 	})
 	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
-	code.Store(54) // SECURITY_DISABLED
+	code.Store(54) // DescribeAcls on the source now fails with SECURITY_DISABLED
 	n.awaitSync()
 	failed := n.Mirrors.SyncErrors(mirror.SyncACLs)
 	n.awaitSync()

@@ -50,10 +50,11 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 		"segment.ms": "3600000", "cleanup.policy": "compact", throttled: "0:1", "segment.bytes": "1048576", config.MirrorCopiedConfigs: "cleanup.policy,segment.ms",
 	}
 	n.await("copied", current(first))
-	n.alter(messages.ResourceTopic, "t", "segment.ms", "7") // overwritten by the next cycle
+	n.alter(messages.ResourceTopic, "t", "segment.ms", "7") // the next config sync must restore the source's value
 	n.await("copied again", current(first))
 
-	// The list of copied keys survives a restart.
+	// After a restart the node still knows which configs it copied, so it removes the one that the
+	// source has deleted.
 	require.NoError(t, n.stop())
 	src.Update(func(s *stub.State) { delete(s.Topics["t"].Configs, "segment.ms") })
 	n = startNode(t, dir)
@@ -146,7 +147,7 @@ func TestLocalCleanupUsesSourceRetentionSettings(t *testing.T) {
 		name               string
 		defaults           m // the source's broker defaults; nil makes its configs unreadable
 		mirror             []string
-		mirroring, stopped int64 // expected log start offset in each state
+		mirroring, stopped int64 // expected log start offset while mirroring and after the failover
 		compacted          bool
 	}{
 		{name: "unlimited retention on the source's brokers", defaults: m{"cleanup.policy": "delete", "retention.ms": "-1"}},
@@ -188,7 +189,7 @@ func TestLocalRetentionStopsAtSourceLogStart(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
 	src.Update(func(s *stub.State) { s.TopicDefaults = map[string]string{"retention.ms": "1000"} })
-	n := startNode(t, t.TempDir(), "log.segment.bytes=14") // one batch per segment
+	n := startNode(t, t.TempDir(), "log.segment.bytes=14") // segments this small hold one batch each
 	n.createMirror(src, config.MirrorLogStartFollow+"=false")
 	n.startTopics(src, "t")
 	src.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Trim(10) })
@@ -250,7 +251,7 @@ func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
 	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{9}, 1).Partitions[0].Fill(5) })
 	n := startNode(t, t.TempDir())
 	n.createMirror(src)
-	for _, topic := range []string{"t", "u"} { // "u" starts right after the config sync for "t"
+	for _, topic := range []string{"t", "u"} { // "u" needs a second config sync immediately after the one for "t"
 		n.startTopics(src, topic)
 		require.NotContains(t, n.store.Image().Topic(topic).Configs, config.MirrorConfigsPending, topic)
 	}

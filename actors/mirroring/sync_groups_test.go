@@ -69,7 +69,7 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 	src.Update(func(s *stub.State) {
 		p := s.Topics["t"].Partitions[0]
 		p.Epoch = 3
-		p.Fill(20) // 20..39 in epoch 3
+		p.Fill(20) // appends offsets 20 to 39 in leader epoch 3
 		p.LogStart = 10
 		p.Trim(10)
 		s.Groups["a-share"] = &stub.Group{Type: "share", State: "Stable", Offsets: map[messages.TopicPartition]stub.GroupOffset{actortest.TP("t", 0): {Offset: 12}}}
@@ -112,7 +112,7 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 	require.Equal(t, int64(10), n.committedPosition("a-behind", at).Offset)
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 
-	n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "b") // takes effect without a restart
+	n.alter(messages.ResourceClusterMirror, "m", config.MirrorGroupsInclude, "b") // the new group filter must take effect without a restart
 	n.awaitPosition("b", at, 15)
 }
 
@@ -236,6 +236,7 @@ func TestOffsetSyncWaitsForLocalCoordinator(t *testing.T) {
 	n.awaitPosition("g", actortest.TP("t", 0), 9)
 }
 
+// Syncing 2,000 groups must take few OffsetFetch requests. The environment variable
 // KAGAMI_SYNC_GROUPS overrides the number of groups.
 func TestOffsetsOfManyGroupsAreFetchedInFewRequests(t *testing.T) {
 	t.Parallel()

@@ -16,7 +16,8 @@ import (
 	"kagami/persistence"
 )
 
-// partitionReadDelay is the delay before rereading the state after a rejected write.
+// partitionReadDelay is how long a partition waits before it rereads its state, after the mirror
+// coordinator has rejected a state write.
 const partitionReadDelay = time.Second
 
 // assignment is what the metadata image says about a partition that this node
@@ -34,7 +35,7 @@ type assignment struct {
 // Messages to a partition actor. Those with an incarnation field are dropped if the actor has
 // restarted since the work began.
 type (
-	assignmentChanged struct{} // the new value is in Handle.assigned
+	assignmentChanged struct{} // the partition's metadata changed; Handle.assigned has the new values
 	ownInput          struct {
 		incarnation int64
 		in          fsm.Input
@@ -57,8 +58,8 @@ type (
 	jobResult struct {
 		incarnation, number int64
 		in                  fsm.Input
-		opened              uint32                 // copied from job.openWork unless the job was canceled
-		finished            persistence.Truncation // a delayed truncation that has completed in the meantime
+		opened              uint32                 // non-zero if the job made the log writable; equals job.openWork
+		finished            persistence.Truncation // any earlier truncation that failed on a full disk and has since completed
 	}
 	proactiveBumpDone struct{ incarnation int64 }
 	// recoverRequest retries a FAILED partition. The buffered reply channel receives whether it
@@ -81,41 +82,42 @@ type partitionActor struct {
 	log         *zap.Logger
 	core        *fsm.Partition
 	incarnation int64
-	abandoned   *atomic.Bool    // once set, the batcher drops this actor's requests
+	abandoned   *atomic.Bool    // set when the actor stops, so that the batcher drops its queued coordinator requests
 	ctx         context.Context //nolint:containedctx // canceled when the actor stops
 	cancel      context.CancelFunc
 
 	jobs      []job
-	jobNumber int64 // number of the running job
+	jobNumber int64 // sequence number of the running job; results with another number are ignored
 	running   *job
 	cancelJob context.CancelFunc
 
-	// grant permits the removal of records after an operator's recover with --force. It lasts
-	// until the first successful fetch or the next failure, pause or stop. It is kept only in
-	// memory, so a new leader puts the partition on hold again.
+	// grant permits the removal of local records after an operator's recover with --force. It
+	// lasts until the first successful fetch or the next failure, pause or stop. It is kept only
+	// in memory, so after a leader change the partition fails again and the operator must repeat
+	// the request.
 	grant *removalGrant
 
 	readNumber int64  // number of the latest read request to the coordinator
-	fetchWork  uint32 // id (Work field) of the latest fsm.Fetch output
-	openWork   uint32 // id (Work field) of the latest fsm.OpenPartition output; 0 keeps the partition read-only
+	fetchWork  uint32 // id of the state machine's latest request to start fetching (fsm.Fetch.Work)
+	openWork   uint32 // id of the state machine's latest request to allow client writes, or 0 if they must be rejected
 	open       bool
-	bumping    bool // a proactive epoch bump is in flight
+	bumping    bool // set while startProactiveBump is raising the leader epoch in the background
 	resigning  bool
 	stopTimer  func() bool
-	nextRetry  time.Time      // zero if no retry is scheduled
-	state      messages.State // most recently published state
+	nextRetry  time.Time      // when the FAILED partition will be retried; zero if no retry is scheduled
+	state      messages.State // partition state last reported through Handle.Status
 	since      time.Time
 }
 
 // job is blocking work that runs outside the actor. run must not access the actor's state. It
 // returns the next input for the state machine, or nil.
 type job struct {
-	mustFinish bool // fsm.Cancel does not cancel the job
+	mustFinish bool // if set, the job still runs when the state machine cancels its work
 	openWork   uint32
-	readNumber int64 // the actor's readNumber if the job completes a state read, else 0; used to drop stale results
+	readNumber int64 // if not 0, the coordinator read that led to this job; a newer read makes the job's result stale
 	run        func(ctx context.Context) fsm.Input
 
-	output fsm.Output // output that the job performs, if any
+	output fsm.Output // the state machine output that this job carries out, if any
 }
 
 // Receive implements [actor.Actor].

@@ -35,7 +35,7 @@ type fakeSource struct {
 	epoch           int32
 	err             error
 	hang            bool
-	prefix          *fetch.Prefix // if nil, the logs match up to the requested limit
+	prefix          *fetch.Prefix // result of CommonPrefix; if nil, the local and source logs match up to the requested limit
 }
 
 func (f *fakeSource) respond(ctx context.Context, get func() int32) (int32, error) {
@@ -114,11 +114,11 @@ type node struct {
 	bus          *bus.Bus
 	coordinators *coordinator.Coordinator
 	partitions   *Manager
-	attempts     atomic.Int32 // retry limit; 0 means unlimited
+	attempts     atomic.Int32 // how often a FAILED partition is retried; 0 means unlimited
 	mu           sync.Mutex
 	image        *metadata.Image
 	wrapped      sync.Map                        // *replica.Replica -> *toggledReplica
-	converge     atomic.Pointer[ConvergenceView] // nil means a single replica
+	converge     atomic.Pointer[ConvergenceView] // simulated status of the partition's replicas; nil simulates a single replica
 }
 
 var tp0 = messages.TopicPartition{Topic: "t", Partition: 0}
@@ -192,7 +192,7 @@ func (n *node) close() {
 	n.system.Shutdown()
 }
 
-// applySnapshot applies an image as a full snapshot.
+// applySnapshot replaces the node's cluster metadata and reports every topic as changed.
 func (n *node) applySnapshot(image *metadata.Image) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -413,7 +413,7 @@ func TestLocalEpochStaysAheadOfIdleSource(t *testing.T) {
 	n.await("raised", func() bool { return n.replica().State().LeaderEpoch == first-2+10+1 })
 	require.Equal(t, messages.StateMirroring, n.status().State)
 	a = n.awaitFetching()
-	a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first}) // the same broker was re-elected
+	a.Notify(fetch.NearEpoch{SourceEpoch: 40, LeaderEpoch: first}) // the source's epoch rose, but the same broker is still its leader
 	n.await("raised again", func() bool { return n.replica().State().LeaderEpoch == 51 })
 }
 
@@ -451,7 +451,8 @@ func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, count)
 
-	// A changed source cluster holds the partition until a refresh succeeds.
+	// If the source's cluster id changes, the partition stays FAILED until a metadata refresh
+	// succeeds.
 	n.partitions.SourceChanged("m", "another cluster")
 	n.awaitState(messages.StateFailed)
 	_, fetching := n.fetchers.get(tp0)

@@ -25,11 +25,11 @@ type EpochBumper interface {
 }
 
 const (
-	batchPartitionsMax    = 2000 // partitions per request
+	batchPartitionsMax    = 2000 // maximum number of partitions in one request
 	backoffMin            = 100 * time.Millisecond
 	backoffMax            = 5 * time.Second
 	backoffMaxWhileMoving = 500 * time.Millisecond
-	stateRequestTimeout   = 10 * time.Second // longer than the coordinator's append timeout
+	stateRequestTimeout   = 10 * time.Second // must exceed the time that the mirror coordinator allows for an append
 	bumpRequestTimeout    = 15 * time.Second
 	bumpLinger            = 5 * time.Millisecond
 )
@@ -100,7 +100,7 @@ type batcher struct {
 type mirrorQueue struct {
 	writes                []writeRequest
 	reads                 []readRequest
-	writing, reading      bool // a request is in flight or waiting for its retry
+	writing, reading      bool // set while a write or read request is in flight or waiting to be retried
 	writeDelay, readDelay time.Duration
 }
 
@@ -288,8 +288,9 @@ func (bt *batcher) onReadsDone(c actor.Context, m readsDone) {
 
 var errIncompleteBumpResponse = errors.New("the controller's response is missing partitions")
 
-// scheduleBumps waits briefly for more bumps. Every request produces a new metadata image, which
-// costs about the same for one partition as for a thousand.
+// scheduleBumps delays the queued leader epoch bumps briefly, so that more can join the same
+// request. Every request causes a cluster-wide metadata update, which costs about the same for one
+// partition as for a thousand.
 func (bt *batcher) scheduleBumps(c actor.Context) {
 	if bt.bumping || len(bt.bumps) == 0 {
 		return

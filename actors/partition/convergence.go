@@ -19,9 +19,9 @@ type ReplicaReport struct {
 type ConvergenceView struct {
 	Replicas  []messages.NodeID
 	MinInSync int
-	Unclean   bool          // mirror.support.unclean.leader.election
-	Waited    time.Duration // time since the truncation
-	LagMax    time.Duration // replica.lag.time.max.ms
+	Unclean   bool          // the topic allows unclean leader elections (mirror.support.unclean.leader.election)
+	Waited    time.Duration // time since the leader truncated its log
+	LagMax    time.Duration // how long a replica may lag and still be in sync (replica.lag.time.max.ms)
 	// Report returns the status of a node's replica with respect to the truncation.
 	Report func(messages.NodeID) ReplicaReport
 }

@@ -21,8 +21,8 @@ func reportsByNode(of ...ReplicaReport) func(messages.NodeID) ReplicaReport {
 var (
 	truncatedReplica = ReplicaReport{Live: true, Applied: true}
 	laggingReplica   = ReplicaReport{Live: true}
-	repairingReplica = ReplicaReport{Live: true, Behind: true, Applied: true} // the journal is applied, but the log is incomplete
-	deadReplica      = ReplicaReport{Applied: true}                           // according to its last heartbeat
+	repairingReplica = ReplicaReport{Live: true, Behind: true, Applied: true} // has truncated, but is still missing older records
+	deadReplica      = ReplicaReport{Applied: true}                           // reported the truncation in its last heartbeat before its node died
 )
 
 func TestConvergenceCountsInSyncAndTruncatedReplicas(t *testing.T) {

@@ -19,7 +19,7 @@ func (w worker) raiseEpoch(ctx context.Context, o fsm.RaiseEpoch) fsm.Input {
 	}
 	localEpoch := w.replica.State().LeaderEpoch
 	if o.BatchEpoch == messages.NoEpoch && sourceEpoch <= localEpoch-fsm.BumpThreshold {
-		return fsm.Raised{Work: o.Work, Epoch: localEpoch, Min: localEpoch - 1} // the local epoch is already far enough ahead
+		return fsm.Raised{Work: o.Work, Epoch: localEpoch, Min: localEpoch - 1} // no bump is needed, because the local epoch is far enough above the source's
 	}
 	minEpoch, err := fsm.BumpTarget(max(sourceEpoch, o.BatchEpoch))
 	if err == nil {

@@ -32,7 +32,8 @@ type Health struct {
 	// Stalled means that the partition should be mirroring, is not known to be caught
 	// up, and has not grown for a minute.
 	Stalled bool
-	// CompactionRisk means that messages.CompactionRiskWarning applies.
+	// CompactionRisk means that the source may have compacted away tombstones or transaction
+	// markers before they were mirrored (see messages.CompactionRiskWarning).
 	CompactionRisk bool
 	// Cause is the current error, or else why the partition is stale or stalled.
 	Cause string

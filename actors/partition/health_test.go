@@ -19,8 +19,8 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 		name                  string
 		state                 messages.State
 		desired               messages.Desired
-		seen, advanced, since time.Duration // how long ago each event happened
-		source                int64         // the local log ends at 10
+		seen, advanced, since time.Duration // time since the source last responded, the log last advanced and the desired state last changed
+		source                int64         // the source's end offset; the local log ends at 10
 		err                   error
 
 		wantLag                int64

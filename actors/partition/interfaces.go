@@ -54,9 +54,11 @@ type replicaCopier interface {
 // Source gives partitions access to the source cluster. The implementation combines concurrent
 // calls for the same mirror and returns errors from package fetch.
 type Source interface {
-	// SourceMirrors describes the source's own mirrors, by a lookup that began after the call.
+	// SourceMirrors describes the mirrors that are configured on the source cluster. The result
+	// comes from a request that is sent after this call.
 	SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error)
-	// CommonPrefix is [fetch.Source.CommonPrefix] on the mirror's connection.
+	// CommonPrefix finds the offset up to which the local log matches the source's (see
+	// [fetch.Source.CommonPrefix]).
 	CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error)
 	// SourceEpoch returns the source's leader epoch from a refresh that starts after the call.
 	SourceEpoch(ctx context.Context, mirror string, tp messages.TopicPartition) (int32, error)
@@ -64,8 +66,9 @@ type Source interface {
 	SourceClusterID(mirror string) string
 	// Refresh requests a metadata refresh without waiting for it.
 	Refresh(mirror, reason string)
-	// Suspect requests a check of the topic for faults, including a mirror loop if loop is set.
-	// The result arrives later through [Manager.TopicFault] or [Manager.Refreshed].
+	// Suspect asks the mirror to check whether the topic was deleted or recreated on the source
+	// and, if loop is set, whether the source is itself mirroring it. The result arrives later
+	// through [Manager.TopicFault] or [Manager.Refreshed].
 	Suspect(mirror, topic string, loop bool)
 }
 

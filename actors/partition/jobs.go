@@ -21,7 +21,7 @@ const (
 	stopResetDelay   = 5 * time.Second
 	bumpWaitLimit    = 15 * time.Second // how long a raised leader epoch may take to reach the local replica
 	convergeDelay    = 250 * time.Millisecond
-	convergeLogAfter = 2 * time.Second // waits for replicas are logged only after this long, since they report by heartbeat
+	convergeLogAfter = 2 * time.Second // shorter waits for replicas to truncate are normal and are not logged
 )
 
 // worker implements the blocking operations of one partition. Each job gets a copy, so jobs never
@@ -75,7 +75,8 @@ func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Le
 		Lag: w.lag, Throttled: w.throttled,
 		Notify: func(e fetch.Event) { root.Send(self, fetchEvent{incarnation: incarnation, work: work, event: e}) },
 	}
-	// This job must finish: an abandoned Add could reach the fetcher after the following Remove.
+	// This job must not be canceled: its request to start fetching could otherwise reach the
+	// fetcher after a later request to stop.
 	return job{mustFinish: true, run: func(ctx context.Context) fsm.Input {
 		err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeMirroring); return err })
 		if err == nil {
@@ -128,7 +129,7 @@ func describeEvent(e fetch.Event) string {
 		return fmt.Sprintf("source leader unknown: %v", e.Err)
 	case fetch.Failed:
 		if held, ok := errors.AsType[*messages.HoldError](e.Err); ok {
-			return held.Detail // omit the wrapping text about the rejected removal
+			return held.Detail // report only the underlying problem, without the text of the wrapping errors
 		}
 		return e.Err.Error()
 	default:
@@ -147,9 +148,9 @@ func (w worker) withDiskSlot(ctx context.Context, f func() error) error {
 	return f()
 }
 
-// sealHeldLog seals the log of a partition that is on hold, which suspends retention and
-// compaction on every replica. If sealing fails, the next metadata refresh triggers another
-// attempt.
+// sealHeldLog suspends retention and compaction on every replica, by sealing the log. It is used
+// while the partition is FAILED without automatic retries. If sealing fails, the next metadata
+// refresh triggers another attempt.
 func (w worker) sealHeldLog(ctx context.Context) fsm.Input {
 	if err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeSealed); return err }); err != nil {
 		w.manager.logStepFailure(w.tp, "seal a held partition", err)

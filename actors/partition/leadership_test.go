@@ -60,8 +60,8 @@ func (n *node) toggledReplicaOf(tp messages.TopicPartition) *toggledReplica {
 	return held.(*toggledReplica)
 }
 
-// If leadership is lost and regained without any image showing it, a new actor must reload the
-// state.
+// If the replica loses and regains leadership without any change in the cluster metadata, a new
+// partition actor must start and reload the state.
 func TestBriefLeadershipLossRestartsActor(t *testing.T) {
 	n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
 	n.awaitState(messages.StateMirroring)
@@ -76,15 +76,15 @@ func TestBriefLeadershipLossRestartsActor(t *testing.T) {
 	if after := n.partitions.Get(tp0); after == before || after.term == before.term {
 		t.Fatal("the old actor is still running")
 	}
-	// An epoch bump on the same leader keeps the actor.
+	// A leader epoch bump without a leader change does not restart the actor.
 	before = n.partitions.Get(tp0)
 	require.NoError(t, n.toggledReplicaOf(tp0).Claim(t.Context(), 9))
 	n.awaitState(messages.StateMirroring)
 	require.Same(t, before, n.partitions.Get(tp0))
 }
 
-// A node that is isolated from the journal stops fetching even though the image names it as
-// leader. It resumes when it reconnects.
+// A node that is cut off from the cluster stops fetching, even though its metadata still names it
+// as the partition's leader. It resumes when it reconnects.
 func TestIsolatedLeaderDoesNotFetch(t *testing.T) {
 	n := newNode(t, t.TempDir(), actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1))
 	n.awaitState(messages.StateMirroring)
@@ -107,7 +107,8 @@ func TestIsolatedLeaderDoesNotFetch(t *testing.T) {
 	}
 }
 
-// The actor starts only once the replica has claimed the leadership that the image assigns to it.
+// Being named the leader in the metadata is not enough: the partition actor starts only after the
+// local replica has actually taken over.
 func TestActorStartsOnlyOnceReplicaLeads(t *testing.T) {
 	image := actortest.MirrorImage(t, "m", messages.DesiredActive, 5, 1)
 	c := &memoryNode{log: &actortest.StateLog{}, image: image}

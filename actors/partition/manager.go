@@ -55,7 +55,7 @@ type Config struct {
 // use.
 type Manager struct {
 	config       Config
-	principal    string // recorded for transitions that no user requested
+	principal    string // this node's principal, shown in the audit trail for state changes that no user requested
 	pid          *actor.PID
 	batcher      *actor.PID
 	handles      sync.Map // messages.TopicPartition -> *Handle
@@ -86,7 +86,7 @@ type Handle struct {
 type Status struct {
 	fsm.View
 	Since     time.Time // when the partition entered its state on this leader
-	NextRetry time.Time // zero if no retry is scheduled
+	NextRetry time.Time // when the FAILED partition will be retried; zero if no retry is scheduled
 	// DesiredSince is when this leader learned of the current desired state.
 	DesiredSince time.Time
 }
@@ -213,8 +213,9 @@ func (m *Manager) PolicyChanged() { m.broadcast("", "", true, fsm.PolicyChanged{
 
 // The next four methods implement mirror.Listener and do not block.
 
-// Refreshed notifies a mirror's FAILED partitions of a metadata refresh, and clears the faults of
-// the healthy topics. A partition that misses one call catches up at the next refresh.
+// Refreshed notifies a mirror's FAILED partitions that a source metadata refresh has ended.
+// Partitions of the healthy topics also learn that their source topic is intact again. A partition
+// that misses one call catches up at the next refresh.
 func (m *Manager) Refreshed(mirror string, ok bool, healthy map[string]struct{}) {
 	root := m.config.System.Root
 	m.Range(func(h *Handle) bool {
@@ -229,13 +230,14 @@ func (m *Manager) Refreshed(mirror string, ok bool, healthy map[string]struct{})
 	})
 }
 
-// SourceChanged puts all of a mirror's partitions on hold because the source's cluster id has
-// changed.
+// SourceChanged moves a mirror's partitions to FAILED and suspends their automatic retries,
+// because the source's cluster id has changed.
 func (m *Manager) SourceChanged(mirror, text string) {
 	m.broadcast(mirror, "", false, fsm.Fault{Hold: messages.HoldSourceChanged, Text: text})
 }
 
-// TopicFault moves a topic's partitions to FAILED with a hold, which suspends timed retries.
+// TopicFault moves a topic's partitions to FAILED and suspends their automatic retries. The hold
+// argument gives the reason.
 func (m *Manager) TopicFault(mirror, topic string, hold messages.Hold, text string) {
 	m.broadcast(mirror, topic, false, fsm.Fault{Hold: hold, Text: text})
 }

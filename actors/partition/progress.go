@@ -25,7 +25,8 @@ import (
 )
 
 const (
-	// progressFormat starts an encoded table. Big-endian progressRow values follow.
+	// progressFormat is the header of an encoded ProgressTable. Big-endian progressRow values
+	// follow it.
 	progressFormat = "kagami-progress-1\n"
 	// The table is saved every second, or less often to stay below 1,000 rows a second.
 	progressIntervalMin    = time.Second
@@ -108,7 +109,7 @@ func (m *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTab
 // progress table, whichever is newer.
 func (w worker) restoreProgress(stored messages.PartitionState) {
 	w.lag.Restore(stored.Progress)
-	if stored.State != messages.StateStopped { // the progress stored with STOPPED is final
+	if stored.State != messages.StateStopped { // a STOPPED partition's stored progress is final, so the table is not consulted
 		w.lag.Restore((*w.manager.progress.Load())[w.key])
 	}
 }
@@ -148,7 +149,7 @@ func (w worker) reconcileProgress(endOffset int64) {
 	case endOffset < known.End:
 		newest, _, err := w.replica.Log().MaxTimestamp()
 		if err != nil {
-			newest.Timestamp = 0 // completeness is unknown, which must not block a stop
+			newest.Timestamp = 0 // treat the copy as never complete, rather than let this error block a failover
 		}
 		known.CompleteAt = min(known.CompleteAt, max(0, newest.Timestamp))
 	}

@@ -21,10 +21,11 @@ import (
 // checks every truncation and log start change against [fsm.DecideRemoval].
 type replicaSink struct {
 	worker
-	grant *removalGrant // nil if no operator request is being executed
-	// generation is the replica's generation at the last State call. Appends carry it, so they are
-	// rejected after an intervening truncation, seal or leader change. The sink's own RestartAt
-	// advances it.
+	grant *removalGrant // the operator's start or recover request that is being executed, or nil
+	// generation is the replica's version as of the last State call. It changes when the log is
+	// truncated or sealed or gets a new leader. Appends carry it, so that batches fetched before
+	// such a change are rejected. RestartAt updates it, because the fetcher itself requested that
+	// change.
 	generation atomic.Int64
 }
 
@@ -42,8 +43,8 @@ func (w worker) newSink(grant *removalGrant) *replicaSink {
 }
 
 // decideRemoval decides whether records may be removed from the log, and sets why.Principal if an
-// operator requested the removal. It returns a *messages.HoldError if the partition must be put on
-// hold instead.
+// operator requested the removal. It returns a *messages.HoldError if the partition must instead
+// fail and wait for an operator.
 func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.RemovalAction, error) {
 	facts, image := fsm.RemovalFacts{Compacted: compacted}, s.manager.image.Load()
 	if s.grant != nil && !s.grant.expired.Load() {
@@ -117,7 +118,7 @@ func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.R
 	}
 	endOffset := offset
 	if plan, err := s.replica.Log().PlanTruncation(offset); err == nil {
-		endOffset = min(endOffset, plan.From) // only whole batches are removed
+		endOffset = min(endOffset, plan.From) // an offset inside a batch truncates to the start of that batch
 	}
 	return s.clampAndRemove(ctx, endOffset, func() (persistence.Truncation, error) { return s.replica.Truncate(ctx, offset, why) })
 }

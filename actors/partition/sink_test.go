@@ -14,9 +14,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// If the source's log start lies inside a batch, the worker restarts the log at that batch and
-// then appends it. The sink's own restart must not invalidate the append, but any other truncation
-// must.
+// If the source's log start lies inside a batch, the fetcher restarts the local log at that batch
+// and then appends it. That restart must not make the append fail, but a truncation by any other
+// caller must.
 func TestSinkAcceptsAppendOnlyAfterItsOwnLogRestart(t *testing.T) {
 	rows := []struct {
 		name     string
@@ -35,7 +35,7 @@ func TestSinkAcceptsAppendOnlyAfterItsOwnLogRestart(t *testing.T) {
 			points, err := replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
 			require.NoError(t, err)
 			defer points.Close()
-			replica, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // the simplest way to get a real replica
+			replica, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // any replica will do, and the metadata replica is the easiest to open
 			require.NoError(t, err)
 			defer replica.Close()
 			require.NoError(t, replica.Claim(ctx, 3))
@@ -60,7 +60,8 @@ func TestSinkAcceptsAppendOnlyAfterItsOwnLogRestart(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, replica.State().End, got.End)
 
-			// The topic is no longer mirrored, and a group coordinator never responds.
+			// If a group coordinator hangs and the topic is no longer mirrored, the log restart
+			// gives up and leaves the log unchanged.
 			shared.config.Clock = clock.Wall{}
 			shared.config.ClampOffsets = func(ctx context.Context, _ messages.TopicPartition, _ int64) error {
 				<-ctx.Done()

@@ -53,9 +53,9 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 	return in
 }
 
-// pidResetEpoch returns the epoch of the log's last batch if that is a MIRROR_PID_RESET at or above
-// the sealed offset, and NoEpoch otherwise. A reset below that offset was mirrored from the
-// source.
+// pidResetEpoch returns the epoch of the log's last batch if that is a MIRROR_PID_RESET written by
+// this failover, and NoEpoch otherwise. sealed is the offset at which mirroring ended, so a marker
+// below it was copied from the source.
 func pidResetEpoch(log persistence.Log, sealed int64) (int32, error) {
 	end := log.End()
 	if end <= sealed || end <= log.LogStart() {

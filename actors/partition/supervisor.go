@@ -14,16 +14,17 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// supervisor runs an actor for a partition while both the image and the replica say that this node
-// leads it. A new actor starts only after the partition's previous one has stopped.
+// supervisor runs an actor for a partition while both the cluster metadata and the local replica
+// say that this node is its leader. A new actor starts only after the partition's previous one has
+// stopped.
 type supervisor struct {
 	manager  *Manager
 	ctx      context.Context //nolint:containedctx // parent of the partitions' contexts, canceled by Close
 	image    *metadata.Image
-	watches  map[messages.TopicPartition]*partitionWatch // partitions that the image assigns to this node
+	watches  map[messages.TopicPartition]*partitionWatch // one entry for each mirror partition that this node should lead according to the metadata
 	children map[messages.TopicPartition]*Handle
 	stopping map[messages.TopicPartition]struct{}
-	ids      map[string]messages.TopicPartition // stopping partitions by actor id
+	ids      map[string]messages.TopicPartition // maps the id of each stopping actor to its partition
 }
 
 // partitionWatch is a subscription to a replica's leadership changes.
@@ -87,8 +88,8 @@ func (s *supervisor) apply(c actor.Context, m imageApplied) {
 	}
 }
 
-// reconcileTopic starts and stops the actors of a topic, including those of partitions that
-// exist only in the previous image.
+// reconcileTopic starts and stops a topic's partition actors to match the current metadata. The
+// previous metadata reveals which partitions were deleted.
 func (s *supervisor) reconcileTopic(c actor.Context, name string, previous *metadata.Image) {
 	count := 0
 	if t := s.image.Topic(name); t != nil {
@@ -165,7 +166,7 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	switch {
 	case h != nil && (!led || h.Key != want.key || h.Mirror != want.mirror || h.term != term || h.replica != replica):
 		if h.Key == want.key {
-			h.assigned.Store(&want) // if the topic has left the mirror, the stopping actor must not block writes
+			h.assigned.Store(&want) // the stopping actor must see if the topic has left the mirror, or it would make the topic read-only
 		}
 		s.stop(c, h)
 	case h != nil:

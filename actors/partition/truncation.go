@@ -32,7 +32,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 		err = mirrors.CheckLoop(t.Name)
 	}
 	if errors.Is(err, fetch.ErrMirrorLoop) {
-		source.Suspect(w.mirror, t.Name, true) // the mirror watches for the end of the loop
+		source.Suspect(w.mirror, t.Name, true) // have metadata refreshes check when the source stops mirroring this topic
 	}
 	if err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
 		return failureInput(work, "describe the source's mirrors", err)
@@ -42,7 +42,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
 	plan, err := w.planTruncation(ctx, facts)
 	if err == nil && plan.dataRecords > 0 {
-		_, err = source.SourceEpoch(ctx, w.mirror, w.tp) // fails if the source has another topic of this name
+		_, err = source.SourceEpoch(ctx, w.mirror, w.tp) // before removing data, verify that the source topic has the same topic id
 	}
 	if err != nil {
 		return failureInput(work, "compare the log with the source", err)
@@ -61,9 +61,9 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	return fsm.Truncated{Work: work, Truncation: fsm.Truncation(truncation)}
 }
 
-// sealAtLogEnd seals the log at its current end. Sealing an already sealed log would keep the old
-// offset. If a start follows a stop before the partition became writable, the next stop would then
-// mistake the earlier MIRROR_PID_RESET for its own.
+// sealAtLogEnd blocks appends by sealing the log at its current end. A log that is already sealed
+// is unsealed first, because it would otherwise keep its old seal offset. The next failover would
+// then find the previous failover's MIRROR_PID_RESET above that offset and skip writing its own.
 func (w worker) sealAtLogEnd(ctx context.Context) error {
 	if w.replica.State().Mode == messages.ModeSealed {
 		if _, err := w.replica.SetMode(ctx, messages.ModeMirroring); err != nil {

@@ -34,7 +34,8 @@ func LoopCheckFailure(err error, force bool) string {
 	return err.Error()
 }
 
-// truncationPlan is what a start has to remove from a partition.
+// truncationPlan describes the records that must be truncated from a partition before mirroring
+// can start.
 type truncationPlan struct {
 	logTail
 	offset int64
@@ -101,9 +102,9 @@ func epochEndOffset(log persistence.Log, epoch int32) int64 {
 
 // logTail summarizes the batches from an offset to the log end.
 type logTail struct {
-	records, bytes  int64 // including control batches
+	records, bytes  int64 // totals for all batches, including control batches
 	dataRecords     int64
-	onlyStopMarkers bool // no data record and no COMMIT marker
+	onlyStopMarkers bool // the tail has at most the ABORT and MIRROR_PID_RESET markers that a failover writes
 }
 
 func scanTail(replica Replica, offset int64) (logTail, error) {

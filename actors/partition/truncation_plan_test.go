@@ -42,7 +42,7 @@ func fillLog(t *testing.T, log persistence.Log, start int64, batches ...[3]int64
 	return log
 }
 
-// logReplica is the read-only part of a replica.
+// logReplica is a stub Replica that only exposes a log and its offsets.
 type logReplica struct {
 	Replica
 	log persistence.Log
@@ -55,7 +55,8 @@ func (r logReplica) State() persistence.ReplicaState {
 }
 
 func TestPlanTruncationClassifiesTheTail(t *testing.T) {
-	// Data up to offset 15, a COMMIT marker, and the two markers of a stop.
+	// The log has data below offset 15, then a COMMIT marker, then the ABORT and MIRROR_PID_RESET
+	// markers of a failover.
 	log := fillLog(t, diskLog(t), 0, [3]int64{0, 9, 3}, [3]int64{10, 14, 5})
 	for i, b := range [][]byte{batch.CommitMarker(1, 0, 0, 0), batch.AbortMarker(2, 0, 0, 0), batch.MirrorPIDReset(7, 0, "c")} {
 		batch.SetOffsetAndEpoch(b, int64(15+i), []int32{5, 7, 7}[i])

@@ -83,13 +83,13 @@ type Hooks[Core any] struct {
 // actor embeds it and uses it only from Receive.
 type Lifecycle[Core any] struct {
 	Env
-	Core *Core // nil while loading
+	Core *Core // the coordinator's in-memory state; nil while the log is being replayed
 
 	hooks   Hooks[Core]
 	cancel  context.CancelFunc
 	state   state
 	attempt *loadAttempt
-	end     int64 // offset up to which Core reflects the log
+	end     int64 // Core includes all log records below this offset
 }
 
 // NewLifecycle returns a lifecycle that begins to load when its actor starts.
@@ -135,7 +135,7 @@ func (l *Lifecycle[Core]) Next(c actor.Context) any {
 		m(l.Core, l.CheckAvailable())
 	case Prune:
 		if l.CheckAvailable() != nil {
-			return nil // shards also prune after every load
+			return nil // safe to drop, because the coordinator also removes deleted topics after every load
 		}
 	}
 	return message

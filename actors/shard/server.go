@@ -37,7 +37,7 @@ type (
 
 type call[Req, Resp any] struct {
 	req   Req
-	reply chan<- Resp // buffered
+	reply chan<- Resp // receives the response; buffered so that the actor never blocks
 }
 
 // ServerHooks adapt a [Server] to one kind of coordinator.

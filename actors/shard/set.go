@@ -23,13 +23,14 @@ type Replica interface {
 	Log() persistence.Log
 	// AppendInternal durably appends complete batches in one operation.
 	AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error)
-	// Leads reports whether this node has claimed the partition and still leads it.
+	// Leads reports whether this node has taken over as the partition's leader and has not lost
+	// that role since.
 	Leads() bool
 }
 
 // Config configures a [Set]. All fields are required.
 type Config struct {
-	Topic string // the internal topic
+	Topic string // internal topic in which the coordinator stores its state, such as __consumer_offsets
 	Name  string // prefix of the actor names, and name of the logger
 	Kind  string // what the shards store, such as "groups"; used in errors and fault points
 	Node  messages.NodeID
@@ -44,8 +45,8 @@ type Config struct {
 
 // Env is what a [Set] provides to the actor of one shard.
 type Env struct {
-	Number  int32 // partition of the internal topic
-	Epoch   int32 // leader epoch of that partition
+	Number  int32 // partition of the internal topic that this actor coordinates
+	Epoch   int32 // leader epoch in which this node leads the partition
 	Replica Replica
 	Log     *zap.Logger
 
@@ -59,7 +60,7 @@ type Set struct {
 	config  Config
 	pid     *actor.PID
 	image   atomic.Pointer[metadata.Image]
-	running atomic.Pointer[map[int32]*Ref] // copied on write
+	running atomic.Pointer[map[int32]*Ref] // running actors by partition; the map is replaced, never modified
 	workers sync.WaitGroup
 	cancel  context.CancelFunc
 	closed  atomic.Bool
@@ -85,7 +86,7 @@ func (s *Set) Apply(image *metadata.Image, prune bool) {
 	s.config.System.Root.Send(s.pid, imageApplied{image: image, prune: prune})
 }
 
-// Image returns the image most recently passed to Apply.
+// Image returns the cluster metadata most recently passed to Apply.
 func (s *Set) Image() *metadata.Image { return s.image.Load() }
 
 // DeletesTopic reports whether one of the changed topics exists in the current image but not in

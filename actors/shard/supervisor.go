@@ -61,7 +61,7 @@ func (s *supervisor) Receive(c actor.Context) {
 		}
 		clear(s.assigned)
 		for _, ref := range *s.set.running.Swap(&map[int32]*Ref{}) {
-			ref.cancel() // protoactor stops the actor together with its parent
+			ref.cancel() // only the context needs canceling, because protoactor stops child actors itself
 		}
 	}
 }
@@ -83,7 +83,7 @@ func (s *supervisor) apply(c actor.Context, image *metadata.Image) {
 }
 
 // assign records that this node should lead partition n. It returns false if the replica is not
-// open, in which case the next image retries.
+// open, in which case the next metadata update tries again.
 func (s *supervisor) assign(c actor.Context, t *metadata.Topic, n int32) bool {
 	local, err := s.set.config.Replica(messages.TopicPartition{Topic: t.Name, Partition: n})
 	if err != nil {
@@ -102,8 +102,8 @@ func (s *supervisor) assign(c actor.Context, t *metadata.Topic, n int32) bool {
 	return true
 }
 
-// reconcile starts or stops the actor of shard n. Every term gets a new actor, because another
-// node may have written to the log between two terms.
+// reconcile starts or stops the actor for partition n of the internal topic. Every period of
+// leadership gets a new actor, because another node may have written to the log in between.
 func (s *supervisor) reconcile(c actor.Context, n int32) {
 	a, leads := s.assigned[n]
 	current := term{key: a.key, epoch: a.epoch}

@@ -187,7 +187,7 @@ func TestTxnDecisionOutlivesItsCoordinator(t *testing.T) {
 	w.mu.Unlock()
 	require.NoError(t, w.call(txns.End{Txn: "x", Producer: p, Version: txns.V2, Commit: true}).(*txns.Ended).Err)
 	require.Equal(t, int64(2), w.coordinator.Counts().Pending)
-	log.ToggleLeadership(1) // another node leads
+	log.ToggleLeadership(1) // this node loses leadership of the __transaction_state partition
 	require.Eventually(t, func() bool { return len(w.coordinator.shards.Running()) == 0 && w.coordinator.Counts().Pending == 0 }, 10*time.Second, time.Millisecond)
 	w.mu.Lock()
 	w.markerErrs, w.markers = nil, nil

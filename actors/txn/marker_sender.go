@@ -18,7 +18,7 @@ import (
 
 const (
 	markerTimeout    = 5 * time.Second
-	markerBatchMax   = 2000 // partitions per request
+	markerBatchMax   = 2000 // maximum number of partitions in one request
 	markerBackoffMin = 50 * time.Millisecond
 	markerBackoffMax = time.Second
 )
@@ -47,7 +47,7 @@ type pendingMarker struct {
 type markersWritten struct {
 	node  messages.NodeID
 	marks []pendingMarker
-	errs  []error // one per entry of marks
+	errs  []error // errs[i] is the result of writing marks[i]
 }
 
 type retryMarkers struct{}

@@ -85,7 +85,8 @@ func (s *txnShard) applyEffects(c actor.Context, e txn.Effects) {
 		s.allocating = true
 		s.Go(c, s.allocateProducerIDs)
 	}
-	// Count the markers before responding, so that a client never sees them missing from Counts.
+	// Update the pending-markers metric first, so that it is already correct when the client gets
+	// its response.
 	marks := s.trackMarkers(e.Markers)
 	for _, r := range e.Replies {
 		s.Reply(int64(r.Ticket), r.Response)
@@ -95,7 +96,8 @@ func (s *txnShard) applyEffects(c actor.Context, e txn.Effects) {
 	}
 }
 
-// onStored merges the effects of all writes, so that their markers share requests.
+// onStored reports durable writes to the state machine. It applies the resulting effects together,
+// so that the markers of several transactions can be sent in one request.
 func (s *txnShard) onStored(c actor.Context, writes []txn.Write) {
 	var all txn.Effects
 	for _, w := range writes {

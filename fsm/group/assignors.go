@@ -17,7 +17,7 @@ const (
 
 // assignmentSpec is the input of an assignor.
 type assignmentSpec struct {
-	members []specMember // Sorted by member ID.
+	members []specMember // The group's members, sorted by member ID.
 	topics  map[messages.TopicID]int32
 }
 
@@ -82,7 +82,7 @@ func (s assignmentSpec) assignRange() [][]partition {
 		slices.SortFunc(members, func(a, b int) int {
 			x, y := s.members[a], s.members[b]
 			if (x.instance == "") != (y.instance == "") {
-				return cmp.Compare(y.instance, x.instance) // The empty instance ID sorts last.
+				return cmp.Compare(y.instance, x.instance) // Static members sort before members without an instance ID.
 			}
 			return cmp.Or(cmp.Compare(x.instance, y.instance), cmp.Compare(x.id, y.id))
 		})

@@ -20,7 +20,7 @@ func (c *Core) handleJoinGroup(now int64, t Ticket, uniqueID string, r groups.Jo
 			c.joinConsumer(now, t, uniqueID, g, r)
 			return
 		}
-		c.applyAndQueue(g, g.consumer.tombstones(g.id)...) // An empty group can switch protocols.
+		c.applyAndQueue(g, g.consumer.tombstones(g.id)...) // Convert the empty consumer-protocol group to a classic group.
 		c.flushRecords(g)
 	}
 	if g == nil {
@@ -288,7 +288,7 @@ func (c *Core) onJoinTimeout(now int64, g *group) {
 		}
 	}
 	if !slices.ContainsFunc(g.sortedMembers(), func(m *member) bool { return m.join != 0 }) && len(g.members) > 0 {
-		g.joinBy = c.wakeBy(now + max(1, g.rebalanceTimeout())) // Only static members remain, and none has rejoined yet.
+		g.joinBy = c.wakeBy(now + max(1, g.rebalanceTimeout())) // Keep waiting: only static members remain, and none has rejoined yet.
 		return
 	}
 	c.startGeneration(now, g)

@@ -16,7 +16,7 @@ import (
 //	Empty -> Assigning -> Reconciling -> Stable
 const (
 	assigning   = "Assigning"   // The target assignment is older than the group epoch.
-	reconciling = "Reconciling" // Some member has not reached its target yet.
+	reconciling = "Reconciling" // Some member does not have its target assignment yet.
 )
 
 // partition identifies a partition by topic ID, as assignments do.
@@ -84,16 +84,16 @@ func topicPartitions(sorted []partition) []groups.TopicPartitions {
 // consumer holds the membership and assignments of a consumer-protocol group (KIP-848). Everything
 // except topicsVersion and the members' deadlines is persisted.
 type consumer struct {
-	epoch         int32 // Bumped when members, subscriptions or topics change.
-	hash          int64 // The topicsHash at the last epoch bump.
+	epoch         int32 // The group epoch, bumped when members, subscriptions or topics change.
+	hash          int64 // A hash of the subscribed topics' metadata at the last group epoch bump.
 	targetEpoch   int32 // The group epoch of the target assignment.
-	targetAt      int64 // When the target was computed, in Unix milliseconds, or 0.
+	targetAt      int64 // When the target assignment was computed, in Unix milliseconds, or 0.
 	members       map[string]*consumerMember
 	statics       map[string]string // Maps instance IDs to member IDs.
 	targets       map[string][]partition
-	owners        map[partition]string // A member owns a partition until it has revoked it.
+	owners        map[partition]string // The ID of the member that has each partition, kept until that member has revoked it.
 	regexes       map[string]groups.Regex
-	topicsVersion int64 // The Topics.Version that hash was last checked against, or -1.
+	topicsVersion int64 // The Topics.Version at the last check for changes to the subscribed topics, or -1.
 }
 
 func newConsumer() *consumer {
@@ -136,7 +136,7 @@ type consumerMember struct {
 	id   string
 	info groups.ConsumerMember
 
-	expires  int64 // The session deadline.
+	expires  int64 // When the member's session expires unless it sends a heartbeat.
 	revokeBy int64 // The deadline for revoking partitions, or 0.
 	// rejoinBy is the deadline for a classic member's next JoinGroup or SyncGroup, or 0.
 	rejoinBy int64

@@ -181,7 +181,7 @@ func mergeMemberInfo(m *consumerMember, r groups.ConsumerHeartbeat) groups.Consu
 // the target assignment.
 func (c *Core) updateMember(g *group, m *consumerMember, id string, info groups.ConsumerMember, visible func(string) bool, now int64) bool {
 	con := g.consumer
-	if m != nil && sameInfo(m.info, info) { // Keep plain heartbeats cheap in large groups.
+	if m != nil && sameInfo(m.info, info) { // Nothing changed, so skip the code below, which scans all members.
 		if con.topicsVersion != c.topics.Version() {
 			c.refreshRegexes(now, g, visible)
 		}
@@ -219,7 +219,7 @@ func (c *Core) reconcileMember(now int64, g *group, m *consumerMember, changed b
 			c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: hash}})
 		}
 	}
-	first := len(con.members) == 1 && m.epoch == groups.EpochJoin // The first member is assigned without delay.
+	first := len(con.members) == 1 && m.epoch == groups.EpochJoin // The group's first member does not wait for the assignment interval.
 	if con.epoch > con.targetEpoch && (first || now >= con.targetAt+c.config.consumerConfigFor(g.id).Assignment) {
 		c.updateTarget(now, g)
 	}

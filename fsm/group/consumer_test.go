@@ -156,7 +156,7 @@ func TestPartitionMovesOnlyAfterOldOwnerRevokesIt(t *testing.T) {
 	require.Equal(t, []int32{0, 1, 2, 3}, w.describeGroup().Members[0].Assigned[0].Partitions, "a still owns the partitions")
 	require.Nil(t, b.heartbeat().Assigned)
 	now := a.assigned
-	a.assigned = kept // Member a has not revoked them yet.
+	a.assigned = kept // Member a reports that it still owns all four partitions.
 	require.Equal(t, int32(2), a.heartbeat().Epoch)
 	require.Nil(t, b.heartbeat().Assigned)
 	a.assigned = now
@@ -173,8 +173,8 @@ func TestPartitionMovesOnlyAfterOldOwnerRevokesIt(t *testing.T) {
 	require.Equal(t, w.describeGroup().Epoch, w.describeGroup().TargetEpoch)
 }
 
-// A new target is not computed before the assignment interval has passed, even after a replay. The
-// first member of an empty group does not wait (KIP-1263).
+// A new target assignment is not computed before the assignment interval has passed, even after a
+// coordinator restart. The first member of an empty group does not wait (KIP-1263).
 func TestNewTargetWaitsForAssignmentInterval(t *testing.T) {
 	w := newConsumerFixture(t, 4)
 	config := testConfig()

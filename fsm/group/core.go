@@ -31,9 +31,9 @@ type Config struct {
 
 	// The remaining settings apply to consumer-protocol groups.
 	Consumer        ConsumerConfig
-	ConsumerOf      map[string]ConsumerConfig // Overrides of Consumer, by group ID.
+	ConsumerOf      map[string]ConsumerConfig // Per-group replacements for the Consumer settings, by group ID.
 	ConsumerSizeMax int
-	Assignors       []string // The first is the default.
+	Assignors       []string // The enabled server-side assignors. The first is the default.
 	Migration       Migration
 }
 
@@ -65,8 +65,8 @@ type Reply struct {
 	Response groups.Response
 }
 
-// Write holds records to append atomically. The owner appends writes in order and then calls
-// [Core.Stored] for each.
+// Write holds records to append atomically. The caller appends writes to the log in order and then
+// calls [Core.Stored] for each.
 type Write struct {
 	ID      int64
 	Records []groups.Record
@@ -76,7 +76,8 @@ type Write struct {
 	Marker *txns.Marker
 }
 
-// Effects lists what the owner must do after a call. Replies can be sent immediately.
+// Effects lists the responses to send and the records to append after a call to a [Core] method.
+// The responses need not wait for the appends.
 type Effects struct {
 	Replies []Reply
 	Writes  []Write
@@ -90,11 +91,11 @@ type Core struct {
 	lastWriteID int64
 	inFlight    map[int64]*write
 	topics      Topics
-	wake        int64 // The next deadline in Unix milliseconds, or noWake.
+	wake        int64 // When the next session or rebalance timeout is due, in Unix milliseconds, or noWake.
 	seq         int64 // Counts joins, to order members deterministically.
 
 	txns   map[int64]map[string]struct{} // The groups with pending offsets, by producer ID.
-	ending map[int64]int                 // The producers whose marker is being written.
+	ending map[int64]int                 // The IDs of the producers whose transaction marker is being written.
 }
 
 // write tracks a Write in flight and what to do when it is stored.
@@ -104,7 +105,7 @@ type write struct {
 	marker  *txns.Marker
 	groups  []*group
 	then    func(now int64)
-	applied bool // The records were applied before being stored.
+	applied bool // The records are already applied in memory, so Stored must not apply them again.
 	classic bool // The write contains a classic group's metadata record.
 	replies []Reply
 }
@@ -332,8 +333,8 @@ func (c *Core) reply(t Ticket, a groups.Response) {
 	}
 }
 
-// emitWrite asks the owner to append w to the log. The callback w.then runs once the write is
-// durable.
+// emitWrite adds w to the Effects, for the caller to append to the log. The callback w.then runs
+// once the write is durable.
 func (c *Core) emitWrite(w write) {
 	c.lastWriteID++
 	w.classic = slices.ContainsFunc(w.records, func(r groups.Record) bool { return r.Kind == groups.KindGroup })

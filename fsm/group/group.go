@@ -61,9 +61,9 @@ type group struct {
 	pending      map[string]int64  // The expiry of member IDs issued but not yet used (KIP-394).
 	offsets      map[offsetKey]groups.Offset
 	txns         map[int64]map[offsetKey]groups.Offset // Pending transactional offsets, by producer ID.
-	stored       bool                                  // The log has a classic group record.
+	stored       bool                                  // Set if __consumer_offsets has a classic metadata record for this group.
 
-	joinBy             int64 // The deadline of PreparingRebalance.
+	joinBy             int64 // When PreparingRebalance stops waiting for members to rejoin.
 	delay              initialDelay
 	delayLeft          int64 // How much longer the initial delay may be extended.
 	syncBy             int64 // The deadline for SyncGroup requests, or 0.
@@ -73,10 +73,10 @@ type group struct {
 	classicWrites      int // The writes in flight that contain a classic group record.
 	afterClassicWrites []func(now int64)
 
-	share         *share          // Set only for a share group.
-	consumer      *consumer       // Set only for a consumer-protocol group.
-	queuedRecords []groups.Record // Records that are applied but not yet flushed.
-	lastFlush     int64           // The ID of the write that flushRecords emitted last.
+	share         *share          // The share group state, or nil for other group types.
+	consumer      *consumer       // The KIP-848 membership and assignments, or nil for other group types.
+	queuedRecords []groups.Record // Records that are applied in memory but not yet part of a Write.
+	lastFlush     int64           // The ID of the latest write of queuedRecords; responses wait until it is durable.
 }
 
 // initialDelay is the state of the wait that lets more members join before an empty
@@ -104,7 +104,7 @@ type member struct {
 	sessionTimeout, rebalanceTimeout int64
 	protocols                        []groups.Protocol
 	assignment                       []byte
-	seq                              int64 // The join order.
+	seq                              int64 // Orders the members by when they joined.
 	isNew                            bool  // The member has not completed a join yet.
 	expires                          int64
 	join, sync                       Ticket

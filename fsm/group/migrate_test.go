@@ -169,7 +169,7 @@ func TestLeaveGroupRemovesMembersOfMixedProtocolGroup(t *testing.T) {
 	require.ErrorIs(t, errs[2], messages.ErrFencedInstance)
 	heartbeatUntilStable(n)
 	require.Equal(t, []int32{1}, n.partitions("t"), "the classic member must revoke partition 3 first")
-	for range 2 { // Keep n's shorter session alive.
+	for range 2 { // Let the classic member's session expire while member n keeps sending heartbeats.
 		w.advance(session / 2)
 		n.heartbeat()
 	}

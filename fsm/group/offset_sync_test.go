@@ -129,7 +129,7 @@ func TestOffsetSyncNeverOverwritesConcurrentCommits(t *testing.T) {
 				if g := w.core.groups["g"]; member == nil && (g == nil || g.isEmpty()) {
 					member = w.createStableGroup(1)[0]
 				} else if member == nil {
-					w.advance(2 * rebalance) // Expire a member whose leave was lost.
+					w.advance(2 * rebalance) // Time out a member whose LeaveGroup was lost in a simulated crash.
 				}
 			case 6:
 				if member != nil {

@@ -37,7 +37,7 @@ func (c *Core) tickClassic(now int64, g *group) {
 	if lost {
 		c.rebalanceAfterLeave(now, g)
 	}
-	c.maybeCompleteJoin(now, g) // The rebalance may have been waiting for an expired member ID.
+	c.maybeCompleteJoin(now, g) // The rebalance may have been waiting only for a pending member ID that expired above.
 	if g.state == PreparingRebalance && g.joinBy <= now {
 		c.onJoinTimeout(now, g)
 	}

@@ -50,7 +50,7 @@ func (c *Core) resolveRegex(pattern string, visible func(string) bool) []string 
 	out := []string{}
 	re, err := compileRegex(pattern)
 	if err != nil {
-		return out // The pattern may have been stored by a release that accepted it.
+		return out // An invalid pattern, perhaps stored by another release, matches no topics.
 	}
 	for name := range c.topics.Names() {
 		if re.MatchString(name) && (visible == nil || visible(name)) {

@@ -49,11 +49,11 @@ type Record struct {
 	Kind   RecordKind
 	Mirror string
 
-	Partition messages.TopicPartition // Set for RecordState.
-	State     messages.PartitionState // Set for RecordState, without the last mirror epoch.
+	Partition messages.TopicPartition // The partition that a RecordState record describes.
+	State     messages.PartitionState // The value of a RecordState record. Its last mirror epoch is not set.
 	Created   int64                   // Metadata offset of the topic's creation, or NoOffset.
 
-	Epochs map[messages.TopicPartition]int32 // Set for RecordEpochs. Must not be modified.
+	Epochs map[messages.TopicPartition]int32 // The last mirror epochs in a RecordEpochs record. Must not be modified.
 
 	Cause, Principal, RequestID string
 }
@@ -70,18 +70,18 @@ type Result struct {
 // records are stored.
 type Plan struct {
 	Records []Record
-	Results []Result // One per write, in the same order.
+	Results []Result // The result of each write, in the order of the writes.
 }
 
 // entry is the stored state of one partition.
 type entry struct {
-	state   messages.PartitionState // The last mirror epoch is in mirrorStates.epochs.
+	state   messages.PartitionState // Excludes the last mirror epoch, which is kept in mirrorStates.epochs.
 	created int64
 }
 
 type mirrorStates struct {
 	states map[messages.TopicPartition]entry
-	epochs map[messages.TopicPartition]int32 // Copied on write, because records share it.
+	epochs map[messages.TopicPartition]int32 // The last mirror epochs. Records share this map, so copy it before changing it.
 }
 
 // Shard is the in-memory state of one __mirror_state partition, built by applying its records in
@@ -103,7 +103,7 @@ type Shard struct {
 type fence struct {
 	epoch                  int32
 	readNumber, writeFloor int64
-	created                int64 // Identifies the topic, whose leader epochs restart if it is recreated.
+	created                int64 // The topic's creation offset in the metadata log. The fence does not apply to a recreated topic.
 }
 
 // NewShard returns an empty shard. ticket must differ for each coordinator instance. A ticket of 0
@@ -133,11 +133,11 @@ func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, e
 	ok = ok && !topicWasRecreated(f.created, created)
 	switch {
 	case epoch == messages.NoEpoch || ok && epoch < f.epoch || epoch < out.LeaderEpoch:
-		return out // Only the current leader sets a fence.
+		return out // The reader is not the current partition leader, so no writes are fenced.
 	case ok && epoch == f.epoch && number == f.readNumber:
-		// A retried read keeps its fence.
+		// This is a retry of the latest read, whose fence is already in place.
 	default:
-		known := out.WriteNumber // Sequence numbers keep growing when the leader changes.
+		known := out.WriteNumber // Start from the last stored write, because sequence numbers continue across leaders.
 		if ok {
 			known = max(known, f.writeFloor)
 		}
@@ -286,7 +286,8 @@ func compareTopicPartitions(a, b messages.TopicPartition) int {
 	return int(a.Partition) - int(b.Partition)
 }
 
-// Commit applies a plan whose records have been stored. It must be the latest plan.
+// Commit updates the in-memory state with the records of a [Plan], once they are in the log. Only
+// the most recently created Plan may be committed.
 func (s *Shard) Commit(p Plan) {
 	for _, r := range p.Records {
 		// Planned records were already validated, so Apply cannot fail.

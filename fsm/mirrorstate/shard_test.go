@@ -149,7 +149,7 @@ func permissiveFacts(tr fsm.Transition, previous messages.State) fsm.Facts {
 	case "retry-pause":
 		f.Desired = messages.DesiredPaused
 	case "stop-after-failure":
-		f.Previous = messages.StateMirroring // The coordinator cannot know that a stop failed.
+		f.Previous = messages.StateMirroring // The coordinator allows FAILED to STOPPING whatever the previous state was.
 	}
 	return f
 }

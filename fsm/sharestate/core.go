@@ -25,13 +25,15 @@ type Reply struct {
 	Response *groups.ShareStatesResponse
 }
 
-// Write holds records to append atomically. The owner then calls [Core.Stored].
+// Write holds records to append atomically. The caller appends them to the log and then calls
+// [Core.Stored].
 type Write struct {
 	ID      int64
 	Records []groups.ShareRecord
 }
 
-// Effects lists what the owner must do after a call. Replies can be sent immediately.
+// Effects lists the responses to send and the records to append after a call to a [Core] method.
+// The responses need not wait for the appends.
 type Effects struct {
 	Replies []Reply
 	Writes  []Write

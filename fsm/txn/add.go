@@ -18,7 +18,8 @@ func (c *Core) handleAddPartitions(now int64, ticket Ticket, r txns.Add) {
 	case t == nil:
 		out.Err = idMappingError(r.TransactionalID(), r.Producer)
 	case !r.VerifyOnly && t.busy():
-		// Check this before the ID and epoch, which the pending write may change.
+		// Report CONCURRENT_TRANSACTIONS before checking the producer ID and epoch, because the
+		// write in flight may change them.
 		out.Err = concurrentError(t)
 	case t.ID != r.Producer.ID:
 		out.Err = idMappingError(t.id, r.Producer)

@@ -34,23 +34,24 @@ type Reply struct {
 	Response txns.Response
 }
 
-// Write is a record to append. The owner appends writes in order and then calls [Core.Stored] for
-// each.
+// Write is a record to append. The caller appends writes to the log in order and then calls
+// [Core.Stored] for each.
 type Write struct {
 	ID     int64
 	Record txns.Record
 }
 
-// Marking asks the owner to write a transaction marker to the transaction's partitions. The owner
-// retries until every partition has the marker, and reports progress through [Core.Marked].
+// Marking asks the caller to write a COMMIT or ABORT marker to a transaction's partitions. The
+// caller retries until every partition has the marker, and reports progress through [Core.Marked].
 type Marking struct {
 	Txn    string
 	Number int64
 	Marker txns.Marker
 }
 
-// Effects lists what the owner must do after a call. Replies can be sent immediately. If NeedID is
-// set, the owner must call [Core.Supply] or [Core.NoIDs].
+// Effects lists the responses to send and the records and markers to write after a call to a
+// [Core] method. The responses need not wait for the writes. If NeedID is set, the caller must
+// allocate producer IDs and then call [Core.Supply], or [Core.NoIDs] on failure.
 type Effects struct {
 	Replies []Reply
 	Writes  []Write
@@ -72,7 +73,7 @@ type Core struct {
 	inFlight    map[int64]write
 	spareIDs    []int64 // Producer IDs that are allocated but not yet assigned.
 	idWaiters   []idWaiter
-	wake        int64 // The next deadline in Unix milliseconds, or noWake.
+	wake        int64 // When to check for timed-out transactions next, in Unix milliseconds, or noWake.
 }
 
 // txn is one transactional ID. The embedded State is its last stored record.
@@ -81,9 +82,9 @@ type txn struct {
 	stored bool
 	txns.State
 	lastEpoch int16                                // The epoch that a retried request may use (KIP-360). Not persisted.
-	pending   bool                                 // A write is in flight.
+	pending   bool                                 // A state change of this transactional ID is being written to the log.
 	unmarked  map[messages.TopicPartition]struct{} // The partitions that still need the marker.
-	marking   int64                                // Identifies the latest Marking, so that stale results are ignored.
+	marking   int64                                // The number of the latest request to write markers; results of earlier ones are ignored.
 }
 
 // busy reports whether a write or markers are in flight, which blocks other changes.
@@ -97,7 +98,7 @@ type write struct {
 // idWaiter is an operation that is waiting for a new producer ID.
 type idWaiter struct {
 	ticket Ticket
-	req    txns.Request // Nil if the operation aborts a timed-out transaction.
+	req    txns.Request // The request to retry, or nil if the operation is the abort of a timed-out transaction.
 	txn    string
 }
 

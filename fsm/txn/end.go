@@ -61,7 +61,7 @@ func (t *txn) validateEnd(r txns.End) (done bool, err error) {
 	case isRetry || r.Commit && t.Status != txns.Ongoing:
 		return false, t.invalidStateError(r)
 	default:
-		return false, nil // This includes aborting an empty transaction.
+		return false, nil // The request is valid. An abort is allowed even if no transaction is open.
 	}
 }
 

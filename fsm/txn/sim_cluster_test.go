@@ -23,13 +23,13 @@ type simCluster struct {
 	log    []txns.Record
 	writes []Write
 	marks  []Marking // Markers that are retried until acknowledged.
-	late   []Marking // Delayed duplicates that may still arrive.
+	late   []Marking // Duplicate markers that the network has delayed and may still deliver.
 	wait   map[Ticket]func(txns.Response)
 	ticket Ticket
 	nextID int64
 	noIDs  bool
 	parts  []*simPartition
-	trace  []string // Printed if the test fails.
+	trace  []string // A log of simulation events, printed if the test fails.
 }
 
 // simPartition models a data partition and its leader's producer state checks.
@@ -43,7 +43,7 @@ type simPartition struct {
 type simRecord struct {
 	txn   int
 	p     txns.Producer
-	state byte // 'o' is open, 'c' committed and 'a' aborted.
+	state byte // The state of the record's transaction: 'o' is open, 'c' committed and 'a' aborted.
 }
 
 type producerState struct {
@@ -168,7 +168,7 @@ func (s *simCluster) deliverLateMarker() {
 	for _, tp := range m.Marker.Partitions {
 		s.tracef("late marker of %s %v to %d: commit %v", m.Txn, m.Marker.Producer, tp.Partition, m.Marker.Commit)
 		ok := s.parts[tp.Partition].applyMarker(m.Marker)
-		if ok && m.Marker.CoordinatorEpoch == s.epoch { // Only the sender gets the response.
+		if ok && m.Marker.CoordinatorEpoch == s.epoch { // The response is lost unless the current coordinator sent the marker.
 			s.applyEffects(s.core.Marked(s.now, m.Txn, m.Number, tp))
 		}
 	}

@@ -45,7 +45,7 @@ func TestTransactionsStayAtomicUnderRandomFaults(t *testing.T) {
 			s.step()
 		}
 		s.settle()
-		for _, p := range s.instances { // Abandoned transactions time out below.
+		for _, p := range s.instances { // Stop waiting for responses. Advancing the clock below aborts the open transactions.
 			p.busy = false
 		}
 		s.now += 2 * int64(simConfig.TimeoutMax)
@@ -147,7 +147,7 @@ func (s *sim) write(p *producer) {
 			return
 		}
 		if !p.v.Bumps() {
-			to.guards[me.ID] = me.Epoch // Verification succeeds immediately.
+			to.guards[me.ID] = me.Epoch // Simulate the partition leader's successful transaction verification (KIP-890).
 		}
 		if p.txn == txn && p.p == me && to.write(txn, me) {
 			s.tracef("%s %v writes %d to %d", p.id, me, txn, to.tp.Partition)
