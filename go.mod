@@ -9,6 +9,7 @@ require (
 	github.com/google/go-cmp v0.7.0
 	github.com/jcmturner/gokrb5/v8 v8.4.3
 	github.com/klauspost/compress v1.20.3
+	github.com/libp2p/go-buffer-pool v0.1.0
 	github.com/looplab/fsm v1.0.3
 	github.com/magiconair/properties v1.18.13
 	github.com/nats-io/jwt/v2 v2.8.2

@@ -22,6 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
 	"kagami/internal/config"
 	"kagami/messages"
@@ -41,6 +42,9 @@ const (
 // produceItemsMax limits the total number of topics and partitions in a request.
 const produceItemsMax = 200_000
 
+// produceAppendsMax limits how many partitions of one request are appended concurrently.
+const produceAppendsMax = 64
+
 const (
 	acksNone   = 0
 	acksLeader = 1
@@ -53,43 +57,24 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 	defer cancel()
 	resp := kmsg.NewPtrProduceResponse()
 	resp.Version = req.Version
-	img := s.image()
-	hints := map[messages.NodeID]bool{}
-	var failed error
 	tx := s.prepareTxnProduce(ctx, r, req)
 	defer tx.releaseGuards()
-	for i := range req.Topics {
-		t := &req.Topics[i]
-		rt := kmsg.NewProduceResponseTopic()
-		rt.Topic, rt.TopicID = t.Topic, t.TopicID
-		for j := range t.Partitions {
-			p := &t.Partitions[j]
-			rp := kmsg.NewProduceResponseTopicPartition()
-			rp.Partition, rp.BaseOffset = p.Partition, messages.NoOffset
-			topic, err := lookUpTopic(img, newPartitionRef(t.Topic, t.TopicID, p.Partition, req.Version >= produceTopicIDs), req.Version >= produceTopicIDs)
-			at := [2]int{i, j}
-			switch {
-			case tx.unauthorized:
-				err = messages.ErrTxnNotAuthorized
-			case err != nil:
-				err = s.missingTopicError(r, OpWrite, t.Topic, err)
-			default:
-				err = tx.errs[at]
-			}
-			if err == nil {
-				err = s.producePartition(ctx, r, req, topic, p, tx.guards[at], &rp)
-			}
-			if err != nil {
-				failed = fmt.Errorf("topic %q partition %d: %w", t.Topic, p.Partition, err)
-				rp.ErrorCode, rp.ErrorMessage = r.errorCode(err), errorText(err)
-				if bad, ok := errors.AsType[*recordError](err); ok && bad.index >= 0 {
-					rp.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{RelativeOffset: bad.index, ErrorMessage: errorText(bad.err)}}
-				}
-				addProduceLeaderHint(&rp, topic, hints)
-			}
-			rt.Partitions = append(rt.Partitions, rp)
+	targets := s.produceTargets(r, req, resp, tx)
+	if err := s.produceAll(ctx, r, req, targets); err != nil {
+		return reply{drop: err}
+	}
+	hints := map[messages.NodeID]bool{}
+	var failed error
+	for _, t := range targets {
+		if t.err == nil {
+			continue
 		}
-		resp.Topics = append(resp.Topics, rt)
+		failed = fmt.Errorf("topic %q partition %d: %w", t.name, t.req.Partition, t.err)
+		t.resp.ErrorCode, t.resp.ErrorMessage = r.errorCode(t.err), errorText(t.err)
+		if bad, ok := errors.AsType[*recordError](t.err); ok && bad.index >= 0 {
+			t.resp.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{RelativeOffset: bad.index, ErrorMessage: errorText(bad.err)}}
+		}
+		addProduceLeaderHint(t.resp, t.topic, hints)
 	}
 	s.traffic.recordProduce(req, resp)
 	if req.Acks == acksNone {
@@ -102,8 +87,81 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
+// produceTarget is one partition entry of a Produce request, with its result.
+type produceTarget struct {
+	name  string          // the topic name in the request, which is empty if it uses topic IDs
+	topic *metadata.Topic // nil if the topic is unknown
+	req   *kmsg.ProduceRequestTopicPartition
+	resp  *kmsg.ProduceResponseTopicPartition
+	guard *persistence.TxnGuard
+	err   error
+}
+
+// produceTargets resolves the partitions of req and adds an entry for each of them to resp.
+func (s *Server) produceTargets(r *request, req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse, tx *txnProduce) []*produceTarget {
+	img, byID := s.image(), req.Version >= produceTopicIDs
+	var targets []*produceTarget
+	for i := range req.Topics {
+		t := &req.Topics[i]
+		rt := kmsg.NewProduceResponseTopic()
+		rt.Topic, rt.TopicID = t.Topic, t.TopicID
+		rt.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(t.Partitions))
+		for j := range t.Partitions {
+			p, rp, at := &t.Partitions[j], &rt.Partitions[j], [2]int{i, j}
+			rp.Default()
+			rp.Partition, rp.BaseOffset = p.Partition, messages.NoOffset
+			topic, err := lookUpTopic(img, newPartitionRef(t.Topic, t.TopicID, p.Partition, byID), byID)
+			switch {
+			case tx.unauthorized:
+				err = messages.ErrTxnNotAuthorized
+			case err != nil:
+				err = s.missingTopicError(r, OpWrite, t.Topic, err)
+			default:
+				err = tx.errs[at]
+			}
+			targets = append(targets, &produceTarget{name: t.Topic, topic: topic, req: p, resp: rp, guard: tx.guards[at], err: err})
+		}
+		resp.Topics = append(resp.Topics, rt)
+	}
+	return targets
+}
+
+// produceAll appends to the targets that have no error yet, and stores the result in each. It
+// returns an error only if an append panicked.
+//
+// On several nodes an append mostly waits for replication, so different partitions are appended
+// concurrently. On a single node, starting goroutines would cost more than it saves.
+func (s *Server) produceAll(ctx context.Context, r *request, req *kmsg.ProduceRequest, targets []*produceTarget) error {
+	inOrder := func(targets []*produceTarget) (err error) {
+		defer r.recoverPanic(&err)
+		for _, t := range targets {
+			if t.err == nil {
+				t.err = s.producePartition(ctx, r, req, t)
+			}
+		}
+		return nil
+	}
+	if len(targets) == 1 || len(s.image().Nodes()) == 1 {
+		return inOrder(targets)
+	}
+	byPartition := make(map[messages.TopicPartition][]*produceTarget) // a request may repeat a partition
+	for _, t := range targets {
+		if t.err == nil {
+			tp := messages.TopicPartition{Topic: t.topic.Name, Partition: t.req.Partition}
+			byPartition[tp] = append(byPartition[tp], t)
+		}
+	}
+	var appends errgroup.Group
+	appends.SetLimit(produceAppendsMax)
+	for _, same := range byPartition {
+		appends.Go(func() error { return inOrder(same) })
+	}
+	return appends.Wait()
+}
+
 // producePartition validates and appends the batch for one partition.
-func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.ProduceRequest, t *metadata.Topic, p *kmsg.ProduceRequestTopicPartition, guard *persistence.TxnGuard, rp *kmsg.ProduceResponseTopicPartition) error {
+func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.ProduceRequest, target *produceTarget) error {
+	t, p, rp := target.topic, target.req, target.resp
 	if err := s.checkProduce(r, req, t); err != nil {
 		return err
 	}
@@ -130,7 +188,7 @@ func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.Pro
 			return kafkaError(kerr.NotEnoughReplicas, "")
 		}
 	}
-	opts := persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, LogAppendTime: rules.logAppendTime, NowMillis: rules.now, Txn: guard}
+	opts := persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, LogAppendTime: rules.logAppendTime, NowMillis: rules.now, Txn: target.guard}
 	info, err := part.AppendClient(ctx, records, opts)
 	var dup *persistence.DuplicateError
 	switch {

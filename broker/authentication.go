@@ -185,9 +185,9 @@ func (c *conn) handleRawSASLToken(ctx context.Context, r io.Reader, limit int, d
 	if n < 0 || n > limit {
 		return fmt.Errorf("%w: token of %d bytes", errFrameSize, n)
 	}
-	var f frame
+	f := frame{key: keySASLAuthenticate}
 	defer func() { c.s.preAuthBudget.release(f.reservedBytes) }()
-	if err := f.readBody(r, n, c.preAuthHooks(ctx, deadline)); err != nil {
+	if err := f.readBody(r, n, 0, c.preAuthHooks(ctx, deadline)); err != nil {
 		return fmt.Errorf("read token: %w", err)
 	}
 	response, err := c.handleSASLToken(ctx, f.body)

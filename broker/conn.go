@@ -104,7 +104,7 @@ func (c *conn) run(ctx context.Context) {
 		err = readErr
 	}
 	for f := range c.queue { // free the requests that will not be handled
-		c.s.requestBudget.release(f.reservedBytes)
+		f.release(c.s.requestBudget)
 	}
 	c.logClose(err)
 }
@@ -141,7 +141,7 @@ func (c *conn) readRequests(ctx context.Context, r *bufio.Reader, quit <-chan st
 			},
 		})
 		if err != nil {
-			c.s.requestBudget.release(f.reservedBytes)
+			f.release(c.s.requestBudget)
 		}
 		switch {
 		case err == nil:
@@ -152,11 +152,12 @@ func (c *conn) readRequests(ctx context.Context, r *bufio.Reader, quit <-chan st
 		default:
 			return fmt.Errorf("read request: %w", err)
 		}
+		limits.previous = len(f.body)
 		c.pending.Add(1)
 		select {
 		case c.queue <- f:
 		case <-quit:
-			c.s.requestBudget.release(f.reservedBytes)
+			f.release(c.s.requestBudget)
 			return nil
 		}
 	}
@@ -264,7 +265,7 @@ func (c *conn) evict() {
 func (c *conn) serveRequests(ctx context.Context) error {
 	for f := range c.queue {
 		err := c.serveRequest(ctx, f)
-		c.s.requestBudget.release(f.reservedBytes)
+		f.release(c.s.requestBudget)
 		c.pending.Add(-1)
 		if err != nil {
 			return err
@@ -429,16 +430,19 @@ const anonymous = "User:ANONYMOUS"
 
 // handle runs the API handler. A panic closes only this connection.
 func (c *conn) handle(ctx context.Context, r *request) (rep reply) {
-	defer func() {
-		if p := recover(); p != nil {
-			c.log.Error("request handler panicked; closing the connection", zap.String("api", r.api.name), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
-			rep = reply{drop: fmt.Errorf("%w: %v", errHandlerPanic, p)}
-		}
-	}()
+	defer r.recoverPanic(&rep.drop)
 	if c.log.Core().Enabled(zap.DebugLevel) {
 		c.log.Debug("handling request", zap.String("api", r.api.name), zap.Int16("version", r.version), zap.String("client_id", r.requester.ClientID))
 	}
 	return r.api.handle(c.s, ctx, r)
+}
+
+// recoverPanic logs a panic and stores it in err. Every goroutine of a handler must defer it.
+func (r *request) recoverPanic(err *error) {
+	if p := recover(); p != nil {
+		r.log.Error("request handler panicked; closing the connection", zap.String("api", r.api.name), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
+		*err = fmt.Errorf("%w: %v", errHandlerPanic, p)
+	}
 }
 
 var errHandlerPanic = errors.New("handler panicked")

@@ -258,3 +258,25 @@ func TestOnlyAbnormalDisconnectsAreLoggedAsWarnings(t *testing.T) {
 		})
 	}
 }
+
+func TestFrameBufferGrowsWithReceivedData(t *testing.T) {
+	whole := encodeRequest(produceRequest(9, acksAll, "t", messages.TopicID{}, 0, bytes.Repeat([]byte("abc"), 1<<20)), 1, "client")
+	for _, row := range []struct {
+		name           string
+		previous, sent int
+		want           []int
+	}{
+		{"first frame", 0, len(whole), []int{64 << 10, 256 << 10, 1 << 20, 4 << 20}},
+		{"steady producer", 1 << 20, len(whole), []int{4 << 20}},
+		{"forged size", 0, 20 << 10, []int{64 << 10}},
+		{"forged size after a large frame", 1 << 20, 100, nil},
+	} {
+		var reserved []int
+		f, err := readFrame(bytes.NewReader(whole[:row.sent]), frameLimits{largest: len(whole), previous: row.previous}, frameHooks{
+			beforeHeaderRead: func(bool) {}, beforeBodyRead: func(int, int64) error { return nil },
+			grow: func(n int, _ int64) (int64, error) { reserved = append(reserved, n); return int64(n), nil },
+		})
+		require.Equal(t, row.want, reserved, row.name)
+		require.Equal(t, row.sent == len(whole), err == nil && bytes.Equal(whole[4+frameHeaderMin:], f.body), row.name)
+	}
+}

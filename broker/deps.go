@@ -39,7 +39,7 @@ type Partition interface {
 	State() persistence.ReplicaState
 	// AppendClient appends a producer's validated batches, which it may modify in place, and
 	// returns their offsets. A *persistence.DuplicateError means that they were already stored at
-	// the offsets it carries.
+	// the offsets it carries. The caller reuses batches as soon as the call returns.
 	AppendClient(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error)
 	// GuardTxn returns a verification guard (KIP-890), or nil if the transaction is already open
 	// in this partition. Take the guard before contacting the coordinator, pass it as

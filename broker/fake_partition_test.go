@@ -18,7 +18,8 @@ type fakePartition struct {
 	state     persistence.ReplicaState
 	watchers  map[int]func()
 	seq       int
-	appendErr error // if set, appends fail with it
+	appendErr error  // if set, appends fail with it
+	onAppend  func() // if set, runs at the start of each append, with mu held
 }
 
 func newFakePartition(log persistence.Log) *fakePartition {
@@ -35,6 +36,9 @@ func (p *fakePartition) State() persistence.ReplicaState {
 
 func (p *fakePartition) AppendClient(_ context.Context, b []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
 	p.mu.Lock()
+	if p.onAppend != nil {
+		p.onAppend()
+	}
 	if err := p.appendErr; err != nil {
 		p.mu.Unlock()
 		return persistence.AppendInfo{}, err

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/bits"
 	"os"
 
+	pool "github.com/libp2p/go-buffer-pool"
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
@@ -39,6 +41,9 @@ var (
 const (
 	frameHeaderMin = 8           // bytes taken by the API key, version and correlation ID
 	frameChunk     = budgetSmall // initial size of the body buffer
+	// framePooledMax is the size of the largest pooled buffer. The pool rounds sizes up to a power
+	// of two, which would waste too much memory on larger frames.
+	framePooledMax = 16 << 20
 )
 
 // frame is an undecoded request.
@@ -50,10 +55,31 @@ type frame struct {
 	reservedBytes int64  // bytes reserved from the memory budget
 }
 
+// pooled reports whether a body buffer of n bytes belongs to the buffer pool. Only Produce uses
+// the pool, because other APIs, such as JoinGroup, retain parts of the request.
+func (f *frame) pooled(n int) bool { return f.key == keyProduce && n <= framePooledMax }
+
+// replaceBody sets the body and recycles the previous buffer.
+func (f *frame) replaceBody(body []byte) {
+	if f.pooled(cap(f.body)) {
+		pool.Put(f.body)
+	}
+	f.body = body
+}
+
+// release frees the frame's memory. The request decoded from it must not be used afterwards.
+func (f *frame) release(budget *memoryBudget) {
+	f.replaceBody(nil)
+	budget.release(f.reservedBytes)
+}
+
 // frameLimits holds the maximum frame sizes in bytes.
 type frameLimits struct {
 	largest int // limit for Produce requests
 	small   int // limit for all other requests
+	// previous is the size of the connection's previous frame. It counts as received data when the
+	// buffer grows, so that a steady producer's frames are not copied through ever larger buffers.
+	previous int
 }
 
 func (l frameLimits) maxSizeFor(key int16) int {
@@ -78,7 +104,7 @@ type frameHooks struct {
 
 // readFrame reads one frame, or returns io.EOF if the client closed the connection between frames.
 // The buffer grows as data arrives, so a forged size cannot cause a large allocation. The caller
-// must return frame.reservedBytes to the memory budget, even after an error.
+// must release the frame, even after an error.
 func readFrame(r io.Reader, limits frameLimits, hooks frameHooks) (frame, error) {
 	var fixed [4 + frameHeaderMin]byte
 	hooks.beforeHeaderRead(false)
@@ -104,33 +130,47 @@ func readFrame(r io.Reader, limits frameLimits, hooks frameHooks) (frame, error)
 	if limit := limits.maxSizeFor(f.key); size > limit {
 		return f, fmt.Errorf("%w: %d bytes for key %d, at most %d are allowed", errFrameSize, size, f.key, limit)
 	}
-	err := f.readBody(r, size-frameHeaderMin, hooks)
+	err := f.readBody(r, size-frameHeaderMin, limits.previous, hooks)
 	return f, err
 }
 
-func (f *frame) readBody(r io.Reader, size int, hooks frameHooks) error {
-	buf := make([]byte, 0, min(size, frameChunk))
-	for len(buf) < size {
-		if len(buf) == cap(buf) {
-			next := min(size, 4*cap(buf))
-			var err error
-			if f.reservedBytes, err = hooks.grow(next, f.reservedBytes); err != nil {
+func (f *frame) readBody(r io.Reader, size, previous int, hooks frameHooks) error {
+	for got := 0; got < size; {
+		if got == len(f.body) {
+			next := frameChunk
+			if got > 0 {
+				next = 4 * max(got, previous)
+			}
+			if err := f.growBody(min(size, next), hooks); err != nil {
 				return err
 			}
-			grown := make([]byte, len(buf), next)
-			copy(grown, buf)
-			buf = grown
 		}
-		if err := hooks.beforeBodyRead(len(buf), f.reservedBytes); err != nil {
-			return fmt.Errorf("%w after %d of %d bytes: %w", errFrameTruncated, len(buf), size, err)
+		if err := hooks.beforeBodyRead(got, f.reservedBytes); err != nil {
+			return fmt.Errorf("%w after %d of %d bytes: %w", errFrameTruncated, got, size, err)
 		}
-		n, err := r.Read(buf[len(buf):cap(buf)])
-		buf = buf[:len(buf)+n]
-		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) && len(buf) < size {
-			return fmt.Errorf("%w after %d of %d bytes: %w", errFrameTruncated, len(buf), size, err)
+		n, err := r.Read(f.body[got:])
+		got += n
+		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) && got < size {
+			return fmt.Errorf("%w after %d of %d bytes: %w", errFrameTruncated, got, size, err)
 		}
 	}
-	f.body = buf
+	return nil
+}
+
+// growBody extends the body to n bytes, after reserving the capacity of the new buffer.
+func (f *frame) growBody(n int, hooks frameHooks) (err error) {
+	capacity, allocate := n, func(n int) []byte { return make([]byte, n) }
+	if f.pooled(n) {
+		capacity, allocate = 1<<bits.Len(uint(n-1)), pool.Get
+	}
+	if capacity > frameChunk {
+		if f.reservedBytes, err = hooks.grow(capacity, f.reservedBytes); err != nil {
+			return err
+		}
+	}
+	grown := allocate(n)
+	copy(grown, f.body)
+	f.replaceBody(grown)
 	return nil
 }
 

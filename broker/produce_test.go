@@ -3,6 +3,7 @@ package broker
 import (
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
+	"kagami/persistence/metadata"
 )
 
 func produceOne(tb testing.TB, c *rawConn, req *kmsg.ProduceRequest) kmsg.ProduceResponseTopicPartition {
@@ -335,4 +337,36 @@ func TestProduceWaitsForMirrorStateDuringLeaderChange(t *testing.T) {
 	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopping
 	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	require.Equal(t, int16(44), produceOne(t, c, req).ErrorCode)
+}
+
+func TestProduceAppendsPartitionsConcurrentlyOnSeveralNodes(t *testing.T) {
+	const partitions, repeats = 4, 8
+	w := newFakeNode(t)
+	w.apply(metadata.NodeRecord(messages.Node{ID: 2}))
+	w.createTopic("t", partitions, nil)
+	onAppend := func(partition int32, f func()) {
+		p := w.parts[messages.TopicPartition{Topic: "t", Partition: partition}]
+		p.updateState(func(*persistence.ReplicaState) { p.onAppend = f })
+	}
+	var started sync.WaitGroup
+	started.Add(partitions)
+	for p := range int32(partitions) {
+		onAppend(p, sync.OnceFunc(func() { started.Done(); started.Wait() }))
+	}
+	req := produceRequest(9, acksAll, "unknown", messages.TopicID{}, 0, oneBatch("v"))
+	for i := range int32(partitions * repeats) {
+		req.Topics = append(req.Topics, produceRequest(9, acksAll, "t", messages.TopicID{}, i%partitions, oneBatch("v")).Topics...)
+	}
+	c := w.dial()
+	resp := c.call(req).(*kmsg.ProduceResponse)
+	require.EqualValues(t, 3, resp.Topics[0].Partitions[0].ErrorCode)
+	for i, topic := range resp.Topics[1:] {
+		require.EqualValues(t, i%partitions, topic.Partitions[0].Partition)
+		require.EqualValues(t, i/partitions, topic.Partitions[0].BaseOffset, "batches for the same partition keep their order")
+	}
+
+	onAppend(0, func() { panic("append") })
+	c.send(req)
+	c.requireClosed()
+	require.Zero(t, produceOne(t, w.dial(), produceRequest(9, acksAll, "t", messages.TopicID{}, 1, oneBatch("v"))).ErrorCode)
 }
