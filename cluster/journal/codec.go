@@ -34,8 +34,8 @@ import (
 //	32   8  generation
 //	40   8  base
 //	48   8  end
-//	56   8  offset
-//	64   4  epoch
+//	56   8  offset, or the digest of a Commit
+//	64   4  epoch, or the size of a Commit
 //	68   4  node
 //	72   2  length of the reason
 //	74   2  zero
@@ -44,8 +44,11 @@ import (
 //
 // The checksum includes the batches, because Kafka's batch CRC does not cover the base offset and
 // leader epoch.
+//
+// A message has version 2 if it contains an operation kind that version 1 lacks. An older node then
+// stops reading the shard, instead of refusing an operation that the other nodes accept.
 const (
-	messageVersion    = 1
+	messageVersion    = 2
 	messageHeaderSize = 36
 	entryHeaderSize   = 80
 )
@@ -108,7 +111,7 @@ type Message struct {
 func (m *Message) AppendTo(b []byte) []byte {
 	begin := len(b)
 	be := binary.BigEndian
-	b = append(b, messageVersion, 0)
+	b = append(b, 1, 0)
 	b = be.AppendUint16(b, uint16(len(m.Entries)))
 	b = append(b, 0, 0, 0, 0)
 	b = be.AppendUint32(b, uint32(m.Author.Node))
@@ -116,6 +119,9 @@ func (m *Message) AppendTo(b []byte) []byte {
 	b = be.AppendUint64(b, m.Number)
 	for i := range m.Entries {
 		b = m.Entries[i].appendTo(b)
+		if kind := m.Entries[i].Op.Kind; kind >= OpCommit && kind < opMark {
+			b[begin] = messageVersion
+		}
 	}
 	setChecksum(b[begin:])
 	return b
@@ -127,7 +133,10 @@ func setChecksum(b []byte) {
 
 func (e *Entry) appendTo(b []byte) []byte {
 	be := binary.BigEndian
-	op := &e.Op
+	op := e.Op
+	if op.Kind == OpCommit {
+		op.Offset, op.Epoch = int64(op.Digest), op.Size
+	}
 	reason := op.Reason
 	if len(reason) > ReasonBytesMax {
 		cut := ReasonBytesMax
@@ -211,6 +220,9 @@ func (e *Entry) parse(b []byte) (rest []byte, ok bool) {
 		Offset:     int64(be.Uint64(b[56:])),
 		Epoch:      int32(be.Uint32(b[64:])),
 		Node:       messages.NodeID(be.Uint32(b[68:])),
+	}
+	if op := &e.Op; op.Kind == OpCommit {
+		op.Digest, op.Size, op.Offset, op.Epoch = uint64(op.Offset), op.Epoch, 0, 0
 	}
 	b = b[entryHeaderSize:]
 	e.Op.Reason = string(b[:reason])

@@ -10,8 +10,9 @@ import (
 type OpKind int8
 
 // These are the operation kinds. A Claim makes a node the partition's leader, and a Baseline
-// introduces an existing log when a single-node cluster grows. All kinds except Append and
-// RaiseLogStart change State.Generation, which fences operations that were proposed earlier.
+// introduces an existing log when a single-node cluster grows. A Commit is an Append whose batches
+// were sent directly to the replicas instead of through the journal. All kinds except Append, Commit
+// and RaiseLogStart change State.Generation, which fences operations that were proposed earlier.
 const (
 	OpClaim OpKind = iota + 1
 	OpAppend
@@ -20,6 +21,7 @@ const (
 	OpRaiseLogStart
 	OpMode
 	OpBaseline
+	OpCommit
 	// opMark carries a Mark. Decide refuses it, because it does not belong to a partition.
 	opMark OpKind = 64
 )
@@ -41,6 +43,8 @@ func (k OpKind) String() string {
 		return "Mode"
 	case OpBaseline:
 		return "Baseline"
+	case OpCommit:
+		return "Commit"
 	case opMark:
 		return "Mark"
 	default:
@@ -49,6 +53,7 @@ func (k OpKind) String() string {
 }
 
 // Operation is a proposed change to a partition. Each field's comment lists the kinds that use it.
+// A Commit uses the fields of an Append, with Size and Digest in place of Batches.
 type Operation struct {
 	Kind OpKind
 	// Generation is the partition's fencing token as the proposing node last saw it. The operation
@@ -59,6 +64,8 @@ type Operation struct {
 	Base    int64          // for Append, Truncate and RestartAt: the log end offset that the proposing node saw
 	End     int64          // for Append and Baseline: the log end offset after the operation
 	Batches []byte         // for Append: the record batches, which this package does not parse
+	Size    int32          // for Commit: the length of the batches in bytes
+	Digest  uint64         // for Commit: a hash that identifies the batches
 
 	Offset int64         // the new log end for Truncate; the new log start for RestartAt, RaiseLogStart and Baseline
 	Mode   messages.Mode // for Mode and Baseline: whether the partition becomes writable, sealed or mirroring
@@ -153,8 +160,8 @@ func RefusalError(r Refusal, s State, op Operation) error {
 // An operation is accepted if all of these hold:
 //
 //	its generation is current (Claim: its epoch is higher, or equal from the same node)
-//	its base offset is the log end (Append, Truncate, RestartAt)
-//	the mode accepts its class (Append)
+//	its base offset is the log end (Append, Commit, Truncate, RestartAt)
+//	the mode accepts its class (Append, Commit)
 //
 // A refused operation only advances the sequence. Truncations carry a base offset because an
 // abandoned one can arrive late, and it must not remove records that were acknowledged in the
@@ -174,21 +181,23 @@ func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	switch {
 	case op.hasBase() && op.Base != s.LogEnd:
 		return s, RefusedBase
-	case op.Kind == OpAppend && !s.Mode.Accepts(op.Class):
+	case op.appends() && !s.Mode.Accepts(op.Class):
 		return s, RefusedMode
 	}
 	return stateAfter(s, seq, op), Accepted
 }
 
+func (op *Operation) appends() bool { return op.Kind == OpAppend || op.Kind == OpCommit }
+
 // hasBase reports whether the operation is valid only at a specific log end.
 func (op *Operation) hasBase() bool {
-	return op.Kind == OpAppend || op.Kind == OpTruncate || op.Kind == OpRestartAt
+	return op.appends() || op.Kind == OpTruncate || op.Kind == OpRestartAt
 }
 
 // stateAfter returns the state after an accepted operation.
 func stateAfter(s State, seq int64, op Operation) State {
 	switch op.Kind {
-	case OpAppend:
+	case OpAppend, OpCommit:
 		s.LogEnd = op.End
 		return s
 	case OpRaiseLogStart:
@@ -228,8 +237,8 @@ func isMalformed(op Operation) bool {
 	switch op.Kind {
 	case OpClaim:
 		return op.Epoch < 0 || op.Node < 0
-	case OpAppend:
-		return op.Base < 0 || op.End <= op.Base || op.Class < messages.ClassClient || op.Class > messages.ClassInternal
+	case OpAppend, OpCommit:
+		return op.Size < 0 || op.Base < 0 || op.End <= op.Base || op.Class < messages.ClassClient || op.Class > messages.ClassInternal
 	case OpTruncate, OpRestartAt:
 		return op.Offset < 0 || op.Base < 0
 	case OpRaiseLogStart:
