@@ -95,7 +95,7 @@ type Lifecycle[Core any] struct {
 // NewLifecycle returns a lifecycle that begins to load when its actor starts.
 func NewLifecycle[Core any](env Env, hooks Hooks[Core]) *Lifecycle[Core] {
 	l := &Lifecycle[Core]{Env: env, hooks: hooks, state: stateLoading}
-	l.ctx, l.cancel = context.WithCancel(env.ctx)
+	l.ctx, l.cancel = context.WithCancel(env.ctx) //nolint:gosec // l.cancel is called when the shard stops
 	return l
 }
 

@@ -93,9 +93,7 @@ func (tor *torture) deleteTopic() {
 
 func (tor *torture) anyTopic(img *metadata.Image) *metadata.Topic {
 	var ts []*metadata.Topic
-	for _, t := range img.Topics() {
-		ts = append(ts, t)
-	}
+	ts = append(ts, img.Topics()...)
 	if len(ts) == 0 {
 		return nil
 	}

@@ -63,8 +63,7 @@ func ErrorForCode(code int16, text string) error {
 
 // ErrorName returns the name of an error code: NONE for 0, and UNKNOWN_<code> if it is unknown.
 func ErrorName(code int16) string {
-	var e *Error
-	if errors.As(ErrorForCode(code, ""), &e) {
+	if e, ok := errors.AsType[*Error](ErrorForCode(code, "")); ok {
 		return e.Name
 	}
 	return "NONE"

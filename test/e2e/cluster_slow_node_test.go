@@ -76,12 +76,12 @@ func appendSlowStep(s *stub.State) {
 
 // awaitEndOffset waits until each of the given nodes reports endOffset for all partitions that the
 // filter selects.
-func (w *stubFixture) awaitEndOffset(nodes []int, endOffset int64, filter func(MirrorRow) bool) {
-	w.t.Helper()
-	defer func(begun time.Time) { w.t.Logf("mirrored up to %d after %v", endOffset, time.Since(begun)) }(time.Now())
+func (s *stubFixture) awaitEndOffset(nodes []int, endOffset int64, filter func(MirrorRow) bool) {
+	s.t.Helper()
+	defer func(begun time.Time) { s.t.Logf("mirrored up to %d after %v", endOffset, time.Since(begun)) }(time.Now())
 	for _, id := range nodes {
-		require.NoError(w.t, kafka.Poll(w.ctx, func() error {
-			rows, err := w.nodes.Node(id).MirrorRows(w.ctx, slowMirror)
+		require.NoError(s.t, kafka.Poll(s.ctx, func() error {
+			rows, err := s.nodes.Node(id).MirrorRows(s.ctx, slowMirror)
 			if err != nil {
 				return err
 			}
@@ -105,15 +105,15 @@ func (w *stubFixture) awaitEndOffset(nodes []int, endOffset int64, filter func(M
 
 // starveOfCPU lets a node run only a tenth of the time until stop is called. Each pause is shorter
 // than the node timeout.
-func (w *stubFixture) starveOfCPU(id int) (stop func()) {
-	ctx, cancel := context.WithCancel(w.ctx)
+func (s *stubFixture) starveOfCPU(id int) (stop func()) {
+	ctx, cancel := context.WithCancel(s.ctx)
 	var work sync.WaitGroup
 	var failed error
 	work.Go(func() {
 		for ctx.Err() == nil && failed == nil {
-			failed = w.nodes.Pause(id)
+			failed = s.nodes.Pause(id)
 			wait(ctx, 900*time.Millisecond)
-			if err := w.nodes.Continue(id); failed == nil {
+			if err := s.nodes.Continue(id); failed == nil {
 				failed = err
 			}
 			wait(ctx, 100*time.Millisecond)
@@ -122,7 +122,7 @@ func (w *stubFixture) starveOfCPU(id int) (stop func()) {
 	return func() {
 		cancel()
 		work.Wait()
-		require.NoError(w.t, failed)
+		require.NoError(s.t, failed)
 	}
 }
 
