@@ -25,10 +25,14 @@ type ClusterOptions struct {
 	Listen string
 	// Advertise is the host:port announced to other nodes, if it differs from Listen.
 	Advertise string
+	// ReplicationListen and ReplicationAdvertise override the addresses of the listener for record
+	// batches. Bus.ReplicationNetwork derives the defaults.
+	ReplicationListen, ReplicationAdvertise string
 	// Peers maps node IDs to their inter-node host:port. An entry for this node is ignored.
 	Peers map[messages.NodeID]string
 	// External selects an existing NATS cluster. The settings of the embedded server, including
-	// peers, storage and inter-node security, are then ignored.
+	// peers, storage and credentials, are then ignored. The TLS files and AllowClear then apply only
+	// to the replication listener.
 	External *External
 	// StoreDir is the directory for JetStream's files.
 	StoreDir string
@@ -80,6 +84,21 @@ func (o ClusterOptions) Validate(self messages.NodeID) error {
 	} else {
 		o.checkEmbedded(bad, self)
 	}
+	files := 0
+	for _, f := range []string{o.TLSCert, o.TLSKey, o.TLSCA} {
+		if f != "" {
+			files++
+		}
+	}
+	if files != 0 && files != 3 {
+		bad("TLS between nodes needs certificate, key and CA, %d of these 3 are set", files)
+	}
+	if o.ReplicationListen != "" {
+		checkAddress(bad, "replication listen address", o.ReplicationListen, true)
+	}
+	if o.ReplicationAdvertise != "" {
+		checkAddress(bad, "advertised replication address", o.ReplicationAdvertise, true)
+	}
 	if o.SyncInterval < 0 || o.HeartbeatInterval < 0 || o.JournalBytesMax < 0 || o.DuplicateWindow < 0 {
 		bad("negative value: sync interval %v, heartbeat interval %v, journal bytes %d, duplicate window %v",
 			o.SyncInterval, o.HeartbeatInterval, o.JournalBytesMax, o.DuplicateWindow)
@@ -100,7 +119,7 @@ func (o ClusterOptions) checkEmbedded(bad func(string, ...any), self messages.No
 	if o.StoreDir == "" {
 		bad("no directory for the journal")
 	}
-	addresses := []string{o.Listen}
+	addresses := []string{o.Listen, o.ReplicationListen, o.ReplicationAdvertise}
 	checkAddress(bad, "listen address", o.Listen, true)
 	if o.Advertise != "" {
 		checkAddress(bad, "advertised address", o.Advertise, false)
@@ -122,15 +141,6 @@ func (o ClusterOptions) checkEmbedded(bad func(string, ...any), self messages.No
 }
 
 func (o ClusterOptions) checkSecurity(bad func(string, ...any), addresses []string) {
-	files := 0
-	for _, f := range []string{o.TLSCert, o.TLSKey, o.TLSCA} {
-		if f != "" {
-			files++
-		}
-	}
-	if files != 0 && files != 3 {
-		bad("TLS between nodes needs certificate, key and CA, %d of these 3 are set", files)
-	}
 	if o.Token != "" && (o.User != "" || o.Password != "") {
 		bad("both a token and a user are set for connections between nodes")
 	}
@@ -141,7 +151,7 @@ func (o ClusterOptions) checkSecurity(bad func(string, ...any), addresses []stri
 		bad("the inter-node secret looks like a bcrypt hash; it must be plaintext because it is sent to peers")
 	}
 	i := slices.IndexFunc(addresses, func(a string) bool { return !isLoopback(a) })
-	if files != 0 || i < 0 {
+	if cmp.Or(o.TLSCert, o.TLSKey, o.TLSCA) != "" || i < 0 {
 		return
 	}
 	if o.User == "" && o.Token == "" {
@@ -175,7 +185,7 @@ func checkAddress(bad func(string, ...any), what, address string, zeroPort bool)
 func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
-		return true // checkAddress has already reported this address
+		return true // the address is unset, or checkAddress reports it
 	}
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip != nil && ip.IsLoopback()

@@ -20,3 +20,6 @@ func (s *Server) JournalMessageBytesMax() int { return s.opts.MessageBytesMax + 
 
 // PayloadBytesMax returns the size of the largest NATS message.
 func (s *Server) PayloadBytesMax() int { return s.opts.MessageBytesMax + natsHeadroom }
+
+// MessageBytesMax returns the size of the largest request or response.
+func (b *Bus) MessageBytesMax() int { return b.opts.MessageBytesMax }

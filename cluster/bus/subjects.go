@@ -75,6 +75,17 @@ func (s Subjects) NodeCopy(node messages.NodeID) string {
 // Heartbeat returns the subject on which all nodes broadcast membership heartbeats.
 func (s Subjects) Heartbeat() string { return s.prefix + "beat" }
 
+// NodeEndpoint returns the subject on which the given node announces how to connect to its
+// replication port.
+func (s Subjects) NodeEndpoint(node messages.NodeID) string {
+	return fmt.Sprintf("%snode.%d.endpoint", s.prefix, node)
+}
+
+// NodeRelay returns the subject for requests that cannot reach the given node's replication port.
+func (s Subjects) NodeRelay(node messages.NodeID, service string) string {
+	return fmt.Sprintf("%snode.%d.relay.%s", s.prefix, node, service)
+}
+
 // NodeSnapshot returns the subject on which the given node serves its newest metadata snapshot.
 func (s Subjects) NodeSnapshot(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.snapshot", s.prefix, node)

@@ -48,6 +48,8 @@ const (
 	ClusterPeers          = "cluster.peers"
 	ClusterListen         = "cluster.listen"
 	ClusterAdvertised     = "cluster.advertised.listen"
+	ReplicationListen     = "cluster.replication.listen"
+	ReplicationAdvertised = "cluster.replication.advertised.listen"
 	ClusterID             = "cluster.id"
 	ClusterUser           = "cluster.user"
 	ClusterPassword       = "cluster.password"
@@ -191,6 +193,8 @@ func brokerClusterDefs() []Def {
 		{Name: ClusterPeers, Type: TypeList, Change: ChangeRestart, Doc: "Nodes of the cluster as id@host:port, with their inter-node addresses. The list may include this node. Leave it unset for a single-node cluster."},
 		{Name: ClusterListen, Type: TypeString, Change: ChangeRestart, Doc: "Address (host:port) on which this node accepts connections from other nodes. Defaults to its entry in cluster.peers."},
 		{Name: ClusterAdvertised, Type: TypeString, Change: ChangeRestart, Doc: "Address (host:port) that other nodes should use to reach this node. Defaults to cluster.listen."},
+		{Name: ReplicationListen, Type: TypeString, Change: ChangeRestart, Doc: "Address (host:port) on which this node exchanges record batches with other nodes. Defaults to a free port on the host of cluster.listen or, with nats.url, on the local address of the connection to NATS. Set a fixed port if a firewall separates the nodes."},
+		{Name: ReplicationAdvertised, Type: TypeString, Change: ChangeRestart, Doc: "Address (host:port) that other nodes should use to reach cluster.replication.listen. Port 0 stands for the bound port. Defaults to the bound port on the host by which other nodes know this node, or on the host of cluster.replication.listen if that is a separate interface."},
 		{Name: ClusterID, Type: TypeString, Change: ChangeRestart, Doc: "ID of the cluster that this node must belong to. If unset, it comes from the data directory or from the cluster being joined, and a new cluster generates one."},
 		{Name: ClusterUser, Type: TypeString, Change: ChangeRestart, Doc: "User name for authentication between nodes. It must be the same on all nodes."},
 		{Name: ClusterPassword, Type: TypePassword, Change: ChangeRestart, Doc: "Password for cluster.user."},

@@ -18,6 +18,7 @@ import (
 	"kagami/cluster/journal/shard"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
+	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/persistence"
@@ -176,6 +177,22 @@ func (n *Node) openMembership(ctx context.Context) error {
 		return err
 	}
 	n.onClose(func(context.Context) error { return n.members.Close() })
+	return nil
+}
+
+// openPeers opens the transport that carries record batches between nodes.
+func (n *Node) openPeers(ctx context.Context) error {
+	if n.cfg.cluster == nil {
+		return nil
+	}
+	network, err := n.bus.ReplicationNetwork()
+	if err != nil {
+		return err
+	}
+	if n.peers, err = peer.Open(ctx, peer.Options{Bus: n.bus, Network: network, Clock: n.clock, Logger: n.log}); err != nil {
+		return err
+	}
+	n.onStop(n.peers.Close)
 	return nil
 }
 

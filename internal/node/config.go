@@ -162,6 +162,7 @@ func (c *Config) parseCluster(v config.Values, invalid func(key, reason string))
 	o := bus.ClusterOptions{
 		Listen: v.String(config.ClusterListen), Advertise: v.String(config.ClusterAdvertised),
 		Peers: make(map[messages.NodeID]string), StoreDir: filepath.Join(c.DataDir, journalDir), SyncInterval: ms(config.JournalSyncMs),
+		ReplicationListen: v.String(config.ReplicationListen), ReplicationAdvertise: v.String(config.ReplicationAdvertised),
 		AllowClear: v.Bool(config.ClusterAllowClear),
 		TLSCert:    v.String(config.ClusterTLSCertificate), TLSKey: v.String(config.ClusterTLSKey), TLSCA: v.String(config.ClusterTLSCA),
 		User: v.String(config.ClusterUser), Password: v.String(config.ClusterPassword),

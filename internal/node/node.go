@@ -25,6 +25,7 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
+	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/fetch"
 	"kagami/internal/clock"
@@ -50,6 +51,7 @@ type Node struct {
 	natsServer    *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
 	streams       *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
 	journal       *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster
+	peers         *peer.Transport     // carries record batches between nodes; nil in a single-node cluster
 	manager       *persistence.Manager
 	checkpoints   *replica.Checkpoints
 	quarantine    *quarantine.Store
@@ -105,6 +107,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"join cluster", n.joinCluster},
 		{"open data directory", n.openDataDir},
 		{"open bus", n.openBus},
+		{"open replication port", n.openPeers},
 		{"open journal", n.openJournal},
 		{"open metadata", n.openMetadata},
 		{"start replicas", n.startReplicas},

@@ -26,7 +26,8 @@ var mayImport = map[string]string{
 	"cluster/journal/stream": "cluster/bus",
 	"cluster/journal/shard":  "cluster/journal/stream",
 	"cluster/membership":     "cluster/bus cluster/journal persistence",
-	"cluster/replica":        "cluster/bus cluster/journal persistence",
+	"cluster/peer":           "cluster/bus",
+	"cluster/replica":        "cluster/bus cluster/journal cluster/peer persistence",
 
 	"actors":           "actors/shard cluster fetch fsm persistence",
 	"actors/mirror":    "actors/fetcher cluster/bus fetch fsm persistence/metadata",

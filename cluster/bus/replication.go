@@ -1,0 +1,72 @@
+package bus
+
+import (
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+
+	"github.com/nats-io/nats.go"
+)
+
+// ReplicationNetwork holds the addresses and security settings of the direct connections that
+// carry record batches between nodes.
+type ReplicationNetwork struct {
+	// Listen is the host:port to bind. Port 0 picks a free port.
+	Listen string
+	// Advertise is the host:port that peers connect to. Port 0 stands for the bound port.
+	Advertise string
+	// TLS is the mutual TLS configuration between nodes, or nil if there is none.
+	TLS *tls.Config
+	// SelfSigned requires encryption although TLS is nil. The node then creates a certificate, which
+	// its peers obtain over the bus.
+	SelfSigned bool
+	// AllowClear permits plaintext connections on addresses other than loopback.
+	AllowClear bool
+}
+
+// ReplicationNetwork derives the settings of direct connections from those of the bus, so that
+// they are protected at least as well. It requires a multi-node cluster.
+func (b *Bus) ReplicationNetwork() (ReplicationNetwork, error) {
+	o := b.opts.Server.opts.Cluster
+	bound, reachable := o.Listen, []string{o.Advertise, o.Peers[b.Node()], o.Listen}
+	if o.External != nil {
+		if bound = b.conn.LocalAddr(); bound == "" {
+			return ReplicationNetwork{}, fmt.Errorf("find the local address: the connection to NATS is in state %s", b.conn.Status())
+		}
+		reachable = []string{bound}
+	}
+	n := ReplicationNetwork{Listen: cmp.Or(o.ReplicationListen, net.JoinHostPort(hostOf(bound), "0")), AllowClear: o.AllowClear}
+	if hostOf(n.Listen) != hostOf(bound) { // replication has a network interface of its own
+		reachable = append([]string{n.Listen}, reachable...)
+	}
+	n.Advertise = cmp.Or(o.ReplicationAdvertise, net.JoinHostPort(firstSpecificHost(reachable), "0"))
+	if o.External != nil && o.TLSCert == "" {
+		_, err := b.conn.TLSConnectionState()
+		plaintextAllowed := o.AllowClear || isLoopback(n.Listen) && isLoopback(n.Advertise)
+		n.SelfSigned = !errors.Is(err, nats.ErrConnectionNotTLS) || !plaintextAllowed
+	}
+	var err error
+	n.TLS, err = o.tlsConfig(b.log)
+	return n, err
+}
+
+// firstSpecificHost returns the first host that is not a wildcard such as 0.0.0.0, or else the name
+// of this machine.
+func firstSpecificHost(addresses []string) string {
+	for _, a := range addresses {
+		if host := hostOf(a); host != "" && !net.ParseIP(host).IsUnspecified() {
+			return host
+		}
+	}
+	name, _ := os.Hostname() // without a name, peers report the port as unreachable
+	return name
+}
+
+// hostOf returns the host of a host:port, or "" if the address is malformed.
+func hostOf(address string) string {
+	host, _, _ := net.SplitHostPort(address)
+	return host
+}

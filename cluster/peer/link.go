@@ -1,0 +1,209 @@
+package peer
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
+
+	"kagami/cluster"
+	"kagami/messages"
+)
+
+const (
+	// probeInterval is the time between attempts to reach a suspect or unreachable port.
+	probeInterval = time.Second
+	// dialPatience is how long requests wait for the first connection before they use the bus.
+	dialPatience = 250 * time.Millisecond
+	// A bus request is lost if it is sent just as the peer dies. Discovery therefore starts with a
+	// short timeout and doubles it up to the maximum.
+	discoveryTimeoutMin = 125 * time.Millisecond
+	discoveryTimeoutMax = 2 * time.Second
+)
+
+// link is this node's state for one peer.
+type link struct {
+	node  messages.NodeID
+	lanes [servicesEnd]lane
+
+	// Transport.mu guards the remaining fields.
+	direct  *endpoint // nil unless the peer's port is known to be reachable
+	idle    []*conn   // connections to direct, the most recently used last
+	relayed bool      // the peer responds on the bus, but its port is unreachable
+	suspect bool      // a direct request got no response in time
+	probe   *probe    // nil unless a probe is running
+}
+
+// lane holds the limits of one service on a link.
+type lane struct{ requests, receivedBytes, relayedBytes *semaphore.Weighted }
+
+// probe is an attempt to discover a peer's endpoint and connect to it.
+type probe struct {
+	ready chan struct{} // closed when requests should stop waiting
+	err   error         // set if the peer did not respond on the bus; guarded by Transport.mu
+}
+
+func (t *Transport) link(node messages.NodeID) *link {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	l := t.links[node]
+	if l == nil {
+		l = &link{node: node}
+		for s := Stage; s < servicesEnd; s++ {
+			l.lanes[s] = lane{semaphore.NewWeighted(requestsMax), semaphore.NewWeighted(receivedBytesMax), semaphore.NewWeighted(relayedBytesMax)}
+		}
+		t.links[node] = l
+	}
+	return l
+}
+
+// route returns the endpoint to send a request to, or nil if the request must use the bus.
+func (t *Transport) route(ctx context.Context, l *link) (*endpoint, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed {
+		return nil, cluster.ErrClosed
+	}
+	if l.direct != nil || l.relayed {
+		return l.direct, nil
+	}
+	p := t.probeLocked(l)
+	t.mu.Unlock()
+	select {
+	case <-p.ready:
+	case <-ctx.Done():
+	}
+	t.mu.Lock()
+	return l.direct, errors.Join(ctx.Err(), p.err)
+}
+
+// probeLocked returns the link's running probe, and starts one if there is none.
+func (t *Transport) probeLocked(l *link) *probe {
+	if l.probe == nil {
+		p := &probe{ready: make(chan struct{})}
+		l.probe, l.suspect = p, false
+		t.spawn(func(ctx context.Context) { t.runProbe(ctx, l, p) })
+	}
+	return l.probe
+}
+
+func (t *Transport) runProbe(ctx context.Context, l *link, p *probe) {
+	release := sync.OnceFunc(func() { close(p.ready) })
+	defer release()
+	var c *conn
+	var dialErr error
+	to, err := t.discover(ctx, l.node)
+	// A failed dial is repeated after another discovery, so that a peer that has just died,
+	// restarted or resumed after a pause is not reported as unreachable.
+	for attempt := 0; attempt < 2 && err == nil && c == nil; attempt++ {
+		stop := t.clock.AfterFunc(dialPatience, release)
+		c, dialErr = t.dial(ctx, to)
+		stop()
+		if dialErr != nil {
+			t.mu.Lock()
+			l.setDirectLocked(nil)
+			t.mu.Unlock()
+			to, err = t.discover(ctx, l.node)
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	wasRelayed := l.relayed
+	l.probe, p.err, l.relayed = nil, err, err == nil && c == nil
+	if c != nil {
+		if !t.closed {
+			l.setDirectLocked(to)
+		}
+		l.keepLocked(c, to, t.clock.Now())
+	}
+	switch {
+	case l.relayed && !wasRelayed:
+		t.log.Warn("the replication port of a peer is unreachable; sending records through NATS, which is slower",
+			zap.Int32("peer", int32(l.node)), zap.String("address", to.Address), zap.Error(dialErr),
+			zap.String("hint", "on that node, set cluster.replication.listen to a port that the firewall allows, and cluster.replication.advertised.listen if other nodes reach it at another address"))
+	case c != nil && wasRelayed:
+		t.log.Info("the replication port of a peer is reachable again", zap.Int32("peer", int32(l.node)))
+	}
+}
+
+// discover requests a peer's endpoint over the bus.
+func (t *Transport) discover(ctx context.Context, node messages.NodeID) (*endpoint, error) {
+	for timeout := discoveryTimeoutMin; ; timeout *= 2 {
+		attempt, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
+		b, err := t.bus.Request(attempt, t.bus.NodeEndpoint(node), nil)
+		cancel()
+		if err == nil {
+			e := new(endpoint)
+			return e, json.Unmarshal(b, e)
+		}
+		if !errors.Is(err, messages.ErrTimedOut) || timeout >= discoveryTimeoutMax {
+			return nil, fmt.Errorf("discover the replication address: %w", err)
+		}
+	}
+}
+
+// suspect schedules a probe, which distinguishes a slow handler from a port that drops packets.
+func (t *Transport) suspect(l *link) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	l.suspect = true
+}
+
+// forget drops an endpoint that has failed, unless a probe has already replaced it.
+func (t *Transport) forget(l *link, failed *endpoint) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if l.direct == failed {
+		l.setDirectLocked(nil)
+	}
+}
+
+// setDirectLocked replaces the endpoint and closes the idle connections, which may be dead.
+func (l *link) setDirectLocked(e *endpoint) {
+	for _, c := range l.idle {
+		c.abort()
+	}
+	l.direct, l.idle = e, nil
+}
+
+// keepLocked saves a connection for reuse, or closes it if its endpoint has been replaced.
+func (l *link) keepLocked(c *conn, to *endpoint, now time.Time) {
+	if l.direct != to {
+		c.abort()
+		return
+	}
+	c.idleSince = now
+	l.idle = append(l.idle, c)
+}
+
+// takeIdle returns the most recently used idle connection, or nil.
+func (t *Transport) takeIdle(l *link) (c *conn) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if last := len(l.idle) - 1; last >= 0 {
+		c, l.idle = l.idle[last], l.idle[:last]
+	}
+	return c
+}
+
+// maintain closes idle connections and probes suspect and unreachable ports.
+func (t *Transport) maintain(ctx context.Context) {
+	for t.clock.Sleep(ctx, probeInterval) == nil {
+		t.mu.Lock()
+		for _, l := range t.links {
+			for len(l.idle) > 0 && t.clock.Now().Sub(l.idle[0].idleSince) >= idleTimeout {
+				l.idle[0].abort()
+				l.idle = l.idle[1:]
+			}
+			if l.relayed || l.suspect {
+				t.probeLocked(l)
+			}
+		}
+		t.mu.Unlock()
+	}
+}

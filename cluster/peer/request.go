@@ -1,0 +1,121 @@
+package peer
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	pool "github.com/libp2p/go-buffer-pool"
+
+	"kagami/cluster/bus"
+	"kagami/messages"
+)
+
+// Request sends header and body to a node's handler and returns the response, which the caller may
+// return to the buffer pool. It does not use header or body after it returns. Cancelling ctx closes
+// the request's connection, so callers should not do that routinely.
+//
+// The errors are those of [bus.Bus.Request]. bus.ErrNoResponders means that the node is down or does
+// not serve s. After any error, the handler may or may not have run.
+func (t *Transport) Request(ctx context.Context, node messages.NodeID, s Service, header, body []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, requestTimeout, messages.ErrTimedOut)
+	defer cancel()
+	r, err := t.send(ctx, t.link(node), request{service: s, header: header, body: body})
+	switch {
+	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
+		err = messages.ErrTimedOut
+	case err != nil && ctx.Err() != nil:
+		err = context.Cause(ctx)
+	case err != nil:
+	case r.status == statusOK:
+		return r.data, nil
+	case r.status == statusNotServed:
+		err = bus.ErrNoResponders
+	case r.status == statusTooLarge:
+		err = fmt.Errorf("response: %w", messages.ErrTooLarge)
+	default:
+		err = bus.ErrHandler
+	}
+	return nil, fmt.Errorf("%s request to node %d: %w", s, node, err)
+}
+
+func (t *Transport) send(ctx context.Context, l *link, call request) (response, error) {
+	if err := checkSize(int64(len(call.header)+len(call.body)), t.frameBytesMax()); err != nil {
+		return response{}, err
+	}
+	slots := l.lanes[call.service].requests
+	if err := slots.Acquire(ctx, 1); err != nil {
+		return response{}, err
+	}
+	defer slots.Release(1)
+	for retried := false; ; retried = true {
+		to, err := t.route(ctx, l)
+		if err != nil {
+			return response{}, err
+		}
+		if to == nil {
+			return t.relay(ctx, l, call)
+		}
+		r, err := t.sendDirect(ctx, l, to, call)
+		if err == nil {
+			return r, nil
+		}
+		if ctx.Err() != nil || t.timeLeft(ctx) <= 0 {
+			t.suspect(l)
+			return response{}, messages.ErrTimedOut
+		}
+		t.forget(l, to) // the peer may have restarted with another port and other tokens
+		if retried {
+			return response{}, err
+		}
+	}
+}
+
+func (t *Transport) timeLeft(ctx context.Context) time.Duration {
+	deadline, _ := ctx.Deadline()
+	return deadline.Sub(t.clock.Now())
+}
+
+func (t *Transport) sendDirect(ctx context.Context, l *link, to *endpoint, call request) (r response, err error) {
+	c := t.takeIdle(l)
+	if c == nil {
+		if c, err = t.dial(ctx, to); err != nil {
+			return r, err
+		}
+	}
+	err = c.use(ctx, func() (err error) {
+		if err = c.writeRequest(call, t.timeLeft(ctx)); err == nil {
+			r, err = c.readResponse(t.frameBytesMax())
+		}
+		return err
+	})
+	if err == nil {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		l.keepLocked(c, to, t.clock.Now())
+	}
+	return r, err
+}
+
+// relay sends a request over the bus.
+func (t *Transport) relay(ctx context.Context, l *link, call request) (response, error) {
+	size := relayPrefixSize + len(call.header) + len(call.body)
+	weight := int64(min(size, relayedBytesMax))
+	if call.service == Copy {
+		weight = relayedBytesMax / 2 // the bulk data is in the response, whose size is not known yet
+	}
+	inFlight := l.lanes[call.service].relayedBytes
+	if err := inFlight.Acquire(ctx, weight); err != nil {
+		return response{}, err
+	}
+	defer inFlight.Release(weight)
+	payload := binary.BigEndian.AppendUint32(pool.Get(size)[:0], uint32(len(call.header)))
+	defer pool.Put(payload)
+	b, err := t.bus.Request(ctx, t.bus.NodeRelay(l.node, call.service.String()), append(append(payload, call.header...), call.body...))
+	if err != nil || len(b) == 0 {
+		return response{}, err
+	}
+	return response{status: b[len(b)-1], data: b[:len(b)-1]}, nil
+}

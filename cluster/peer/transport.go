@@ -1,0 +1,152 @@
+// Package peer carries record batches between nodes over direct TCP connections, which avoids the
+// copies that NATS makes and keeps bulk data from delaying heartbeats. Start with
+// [Transport.Request] and [Transport.Serve].
+//
+// A node learns a peer's address and tokens over the bus, so only a process that may use the bus
+// can connect. Each connection carries one request at a time. If a peer responds on the bus but its
+// port is unreachable, requests are relayed over the bus until a direct connection succeeds.
+package peer
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster"
+	"kagami/cluster/bus"
+	"kagami/internal/clock"
+	"kagami/messages"
+)
+
+// Service identifies a kind of request. Each service has its own limits, so one
+// cannot block another.
+type Service uint8
+
+const (
+	// Stage pushes a leader's record batches to a follower.
+	Stage Service = iota + 1
+	// Copy reads a part of a log for an out-of-sync replica.
+	Copy
+
+	servicesEnd
+)
+
+// String returns the name of the service.
+func (s Service) String() string {
+	return [servicesEnd]string{Stage: "stage", Copy: "copy"}[s]
+}
+
+// Handler serves one request. It owns header and body, and may return body to the buffer pool.
+// ctx ends at the requester's deadline or when the service stops. A request whose connection breaks
+// is sent once more, so a handler must tolerate duplicates.
+type Handler = func(ctx context.Context, header, body []byte) (response []byte)
+
+// Limits for each pair of a peer and a service. Requests beyond them wait.
+const (
+	requestsMax      = 64
+	receivedBytesMax = 32 << 20 // held by running handlers
+	relayedBytesMax  = 4 << 20  // in flight on the bus, where heartbeats queue behind them
+)
+
+const (
+	// handshakesMax limits unauthenticated inbound connections, and connectionsMax limits all.
+	handshakesMax  = 256
+	connectionsMax = 4096
+
+	handshakeTimeout = 3 * time.Second
+	// requestTimeout applies to requests whose context has no earlier deadline.
+	requestTimeout = 30 * time.Second
+	// idleTimeout is when a requester closes an unused connection. The server waits twice as long.
+	idleTimeout = time.Minute
+)
+
+// Options configures a Transport. All fields are required.
+type Options struct {
+	Bus     *bus.Bus
+	Network bus.ReplicationNetwork
+	Clock   clock.Clock
+	Logger  *zap.Logger
+}
+
+// Transport sends requests to other nodes and serves theirs. It is safe for concurrent use.
+type Transport struct {
+	bus       *bus.Bus
+	network   bus.ReplicationNetwork
+	clock     clock.Clock
+	log       *zap.Logger
+	self      endpoint
+	serverTLS *tls.Config // nil for plaintext
+	listener  net.Listener
+
+	// spawn runs f in a goroutine that Close cancels and waits for.
+	spawn func(f func(context.Context))
+	stop  func()
+
+	mu       sync.Mutex
+	closed   bool
+	links    map[messages.NodeID]*link
+	handlers [servicesEnd]*registration
+}
+
+// Open starts listening. The transport runs until Close, even if ctx is cancelled.
+func Open(ctx context.Context, o Options) (*Transport, error) {
+	t := &Transport{bus: o.Bus, network: o.Network, clock: o.Clock, log: o.Logger.Named("peer"), links: map[messages.NodeID]*link{}}
+	if err := t.listen(ctx); err != nil {
+		return nil, fmt.Errorf("listen for replication on %s (cluster.replication.listen): %w", o.Network.Listen, err)
+	}
+	announcement, err := json.Marshal(t.self)
+	if err != nil {
+		return nil, errors.Join(err, t.listener.Close())
+	}
+	stopAnnouncing, err := t.bus.Serve(t.bus.NodeEndpoint(t.bus.Node()), func(context.Context, []byte) []byte { return announcement })
+	if err != nil {
+		return nil, errors.Join(err, t.listener.Close())
+	}
+	ctx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	var running sync.WaitGroup
+	t.spawn = func(f func(context.Context)) { running.Go(func() { f(ctx) }) }
+	t.stop = sync.OnceFunc(func() {
+		stopAnnouncing()
+		cancel(cluster.ErrClosed)
+		_ = t.listener.Close()
+		running.Wait()
+	})
+	t.spawn(t.accept)
+	t.spawn(t.maintain)
+	t.log.Info("listening for replication", zap.Stringer("address", t.listener.Addr()), zap.String("advertised", t.self.Address), zap.Bool("tls", t.serverTLS != nil))
+	return t, nil
+}
+
+// Close closes the listener and the connections. Stop the services first. It is idempotent.
+func (t *Transport) Close() {
+	t.mu.Lock()
+	t.closed = true
+	for _, l := range t.links {
+		l.setDirectLocked(nil)
+	}
+	t.mu.Unlock()
+	t.stop()
+}
+
+// Relayed reports, for each peer that this node has exchanged requests with, whether requests to
+// it use the bus because its port is unreachable.
+func (t *Transport) Relayed() map[messages.NodeID]bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	out := make(map[messages.NodeID]bool, len(t.links))
+	for id, l := range t.links {
+		out[id] = l.relayed
+	}
+	return out
+}
+
+// frameBytesMax limits a response, and the header and body of a request together. Whatever can be
+// sent directly can also be relayed.
+func (t *Transport) frameBytesMax() int { return t.bus.MessageBytesMax() - relayPrefixSize }
