@@ -28,7 +28,7 @@ const (
 	batchPartitionsMax    = 2000 // maximum number of partitions in one request
 	backoffMin            = 100 * time.Millisecond
 	backoffMax            = 5 * time.Second
-	backoffMaxWhileMoving = 500 * time.Millisecond
+	backoffMaxWhileMoving = 200 * time.Millisecond
 	stateRequestTimeout   = 10 * time.Second // must exceed the time that the mirror coordinator allows for an append
 	bumpRequestTimeout    = 15 * time.Second
 	bumpLinger            = 5 * time.Millisecond

@@ -21,7 +21,7 @@ var natsElectionMax time.Duration
 //go:linkname natsHeartbeat github.com/nats-io/nats-server/v2/server.hbInterval
 var natsHeartbeat time.Duration
 
-// These are nats-server's defaults. setElectionTimeout uses them to verify the linked variables.
+// These are nats-server's defaults. SetElectionTimeout uses them to verify the linked variables.
 const (
 	electionMinDefault = 4 * time.Second
 	electionMaxDefault = 9 * time.Second
@@ -38,10 +38,11 @@ var electionTimers struct {
 	set            time.Duration // the timeout that the first server requested; 0 means the nats-server defaults
 }
 
-// setElectionTimeout sets the election timer to between timeout and twice that, with a Raft
+// SetElectionTimeout sets the election timer to between timeout and twice that, with a Raft
 // heartbeat every quarter of timeout. Zero keeps the defaults. Running servers read the timers
-// without a lock, so later calls must pass the same value.
-func setElectionTimeout(timeout time.Duration) error {
+// without a lock, so later calls must pass the same value. OpenServer calls it, but a process that
+// also runs other clustered NATS servers must call it before it starts them.
+func SetElectionTimeout(timeout time.Duration) error {
 	t := &electionTimers
 	t.Lock()
 	defer t.Unlock()
@@ -61,4 +62,12 @@ func setElectionTimeout(timeout time.Duration) error {
 	default:
 		return nil
 	}
+}
+
+// ElectionTimeout returns the shortest silence after which a stream's leader can be replaced.
+func (s *Server) ElectionTimeout() time.Duration {
+	if !s.Embedded() || s.opts.Cluster.ElectionTimeout == 0 {
+		return electionMinDefault
+	}
+	return s.opts.Cluster.ElectionTimeout
 }

@@ -9,7 +9,6 @@ import (
 // The tests are in package bus_test because they use bustest, which imports this package.
 
 var (
-	SetElectionTimeout    = setElectionTimeout
 	DefaultElectionTimers = []time.Duration{electionMinDefault, electionMaxDefault, heartbeatDefault}
 	MayListen             = ClusterOptions.mayListen
 	TLSConfig             = ClusterOptions.tlsConfig

@@ -109,7 +109,7 @@ func OpenServer(ctx context.Context, o ServerOptions) (*Server, error) {
 
 func startServer(ctx context.Context, o ServerOptions, options *server.Options) (*Server, error) {
 	if o.Cluster != nil {
-		if err := setElectionTimeout(o.Cluster.ElectionTimeout); err != nil {
+		if err := SetElectionTimeout(o.Cluster.ElectionTimeout); err != nil {
 			return nil, fmt.Errorf("check options of cluster: %w", err)
 		}
 	}

@@ -29,6 +29,16 @@ const (
 	metaClusterID = "kagami.cluster.id"
 	metaCreator   = "kagami.cluster.founder"
 	metaOrigin    = "kagami.cluster.founded"
+	metaShards    = "kagami.cluster.shards"
+)
+
+const (
+	// NewClusterShards is the number of data shards in the journal of a new cluster. Each shard
+	// costs elections, heartbeats and fsyncs, but a single one would let a slow operation on one
+	// partition delay all others.
+	NewClusterShards = 4
+	// legacyShards is the number of data shards of clusters that did not record it.
+	legacyShards = 16
 )
 
 // Origin describes what a cluster was bootstrapped from.
@@ -66,6 +76,23 @@ type BootstrapResult struct {
 	Creator   messages.NodeID
 	Created   bool   // true if this call created the cluster
 	Origin    Origin // empty for clusters created by older versions
+	Shards    int32  // number of data shards in the journal, which never changes
+}
+
+// parseCluster reads the description that is stored with the metadata stream.
+func parseCluster(stored map[string]string) (BootstrapResult, error) {
+	if stored[metaClusterID] == "" {
+		return BootstrapResult{}, fmt.Errorf("%w: stream %s has no cluster id and was not created by Kagami", cluster.ErrBadOption, MetadataJournal)
+	}
+	creator, err := strconv.ParseInt(stored[metaCreator], 10, 32)
+	if err != nil {
+		return BootstrapResult{}, fmt.Errorf("read creator of stream %s: %w", MetadataJournal, err)
+	}
+	shards, err := strconv.ParseInt(cmp.Or(stored[metaShards], strconv.Itoa(legacyShards)), 10, 32)
+	if err != nil || shards < 1 || shards >= shardsMax {
+		return BootstrapResult{}, fmt.Errorf("%w: stream %s has the invalid shard count %q", cluster.ErrBadOption, MetadataJournal, stored[metaShards])
+	}
+	return BootstrapResult{ClusterID: stored[metaClusterID], Creator: messages.NodeID(creator), Origin: Origin(stored[metaOrigin]), Shards: int32(shards)}, nil
 }
 
 // Bootstrap joins the peers' cluster or creates it. It waits for the nodes that it needs until ctx
@@ -191,7 +218,7 @@ func (b *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 			}
 			if created != "" {
 				b.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("reason", d.reason))
-				return BootstrapResult{ClusterID: created, Creator: b.status.Node, Created: true, Origin: b.origin()}, nil
+				return BootstrapResult{ClusterID: created, Creator: b.status.Node, Created: true, Origin: b.origin(), Shards: NewClusterShards}, nil
 			}
 			d.reason = reason
 		case actionWait:
@@ -228,15 +255,10 @@ func (b *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existi
 	stored, err := b.streams.TryMetadata(ctx, MetadataJournal)
 	switch {
 	case err == nil:
-		v.streamKnown, v.streamID = true, stored[metaClusterID]
-		if v.streamID == "" {
-			return v, existing, fmt.Errorf("%w: stream %s has no cluster id and was not created by Kagami", cluster.ErrBadOption, MetadataJournal)
+		if existing, err = parseCluster(stored); err != nil {
+			return v, existing, err
 		}
-		n, err := strconv.ParseInt(stored[metaCreator], 10, 32)
-		if err != nil {
-			return v, existing, fmt.Errorf("read creator of stream %s: %w", MetadataJournal, err)
-		}
-		existing = BootstrapResult{ClusterID: v.streamID, Creator: messages.NodeID(n), Origin: Origin(stored[metaOrigin])}
+		v.streamKnown, v.streamID = true, existing.ClusterID
 	case errors.Is(err, stream.ErrNoStream):
 		v.streamKnown = true
 	case !stream.Retriable(err):
@@ -256,6 +278,7 @@ func (b *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existi
 func (b *bootstrapper) tryCreate(ctx context.Context, id string) (created, reason string, err error) {
 	stored, err := b.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: b.opts.Replicas, Metadata: map[string]string{
 		metaClusterID: id, metaCreator: strconv.Itoa(int(b.status.Node)), metaOrigin: string(b.origin()),
+		metaShards: strconv.Itoa(NewClusterShards),
 	}})
 	switch {
 	case err == nil:

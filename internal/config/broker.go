@@ -216,7 +216,7 @@ func brokerClusterDefs() []Def {
 		{Name: JournalSyncMs, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Interval at which the journal, the replicated log that orders all writes, is synced to disk. 0 syncs every write before it is acknowledged."},
 		{Name: JournalBytes, Type: TypeLong, Default: new("8589934592"), Change: ChangeRestart, check: atLeast(1 << 20), Doc: "Maximum size of one journal shard. A full shard rejects new writes and never drops old ones."},
 		{Name: JournalCheckpointMs, Type: TypeLong, Default: new("5000"), Change: ChangeRestart, check: atLeast(10), Doc: "Interval between checkpoints of a node's replicas. The journal retains all writes since the last checkpoint."},
-		{Name: JournalElectionMs, Type: TypeLong, Default: new("0"), Change: ChangeRestart, check: atLeast(0), Doc: "Election timeout for journal streams. A silent leader is replaced after one to two times this value. Use the same value, from 500 to 4000, on all nodes. Low values can mistake a long pause for a failure. 0 uses the NATS default of 4 to 9 seconds."},
+		{Name: JournalElectionMs, Type: TypeLong, Default: new("1000"), Change: ChangeRestart, check: atLeast(0), Doc: "Election timeout for journal streams. A silent leader is replaced after one to two times this value. Use the same value, from 500 to 4000, on all nodes. Low values can mistake a long pause for a failure. 0 uses the NATS default of 4 to 9 seconds."},
 	}
 }
 

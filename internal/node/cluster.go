@@ -24,10 +24,6 @@ import (
 	"kagami/persistence"
 )
 
-// journalShards is the number of JetStream streams over which the journal spreads a cluster's
-// partitions. It cannot change once a cluster has data.
-const journalShards = 16
-
 // joinCluster determines the cluster ID. In a multi-node cluster it connects to NATS and then
 // bootstraps or joins the cluster.
 func (n *Node) joinCluster(ctx context.Context) error {
@@ -206,7 +202,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 		Checkpoints: n.checkpoints, Copier: replica.NewCopier(n.bus, n.replicaPeers, n.members.IsLive),
 		CheckpointInterval: n.cfg.checkpointInterval,
 		Options: shard.Options{
-			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: journalShards, Streams: n.streams, Replicas: n.journalReplicas(),
+			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: n.formed.Shards, Streams: n.streams, Replicas: n.journalReplicas(),
 			IsolatedAfter:     n.cfg.cluster.DeadAfter,
 			HeartbeatInterval: max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
 			Trim:              n.journalTrimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
@@ -262,13 +258,13 @@ func (n *Node) hasOnlyCompleteReplica(deadNode messages.NodeID, shard int32) boo
 	behind := map[messages.NodeID]replica.BehindSet{}
 	for _, id := range n.members.Live() {
 		if b, _, ok := n.members.LastHeartbeat(id); ok {
-			behind[id] = replica.NewBehindSet(b.Extension, journalShards)
+			behind[id] = replica.NewBehindSet(b.Extension, n.formed.Shards)
 		}
 	}
 	for _, t := range n.startedStore.Load().Image().Topics() {
 		for i, p := range t.Partitions {
 			key := t.Key(int32(i))
-			if journal.ShardOf(key, journalShards) == shard && slices.Contains(p.Replicas, deadNode) &&
+			if journal.ShardOf(key, n.formed.Shards) == shard && slices.Contains(p.Replicas, deadNode) &&
 				!slices.ContainsFunc(p.Replicas, func(id messages.NodeID) bool { b, live := behind[id]; return live && !b.Has(key) }) {
 				return true
 			}

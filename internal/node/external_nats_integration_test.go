@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nkeys"
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/bus"
 	"kagami/cluster/membership"
 	"kagami/internal/node"
 	"kagami/messages"
@@ -158,6 +159,7 @@ func startNATS(t *testing.T, dir, listen, config string) *server.Server {
 
 func runNATS(t *testing.T, file string) *server.Server {
 	t.Helper()
+	require.NoError(t, bus.SetElectionTimeout(time.Second)) // the default of the nodes in this process
 	o, err := server.ProcessConfigFile(file)
 	require.NoError(t, err)
 	o.NoSigs, o.NoLog = true, true

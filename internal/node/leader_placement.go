@@ -40,7 +40,7 @@ func (n *Node) reconcileLeaders(img *metadata.Image) messages.Command {
 	heartbeats := map[messages.NodeID]membership.Heartbeat{}
 	for _, id := range cmd.Live {
 		if b, _, ok := n.members.LastHeartbeat(id); ok {
-			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), journalShards, allPartitions(img))
+			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension), n.formed.Shards, allPartitions(img))
 		}
 	}
 	cmd.Lagging = n.progress.laggingNodes(n.clock.Now(), heartbeats)

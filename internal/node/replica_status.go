@@ -25,13 +25,13 @@ func (n *Node) replicaReporter() func(messages.NodeID, messages.PartitionKey, in
 		if !ok {
 			return partition.ReplicaReport{}
 		}
-		return reportFromHeartbeat(heartbeat, n.members.IsLive(id), key, position)
+		return reportFromHeartbeat(heartbeat, n.members.IsLive(id), key, n.formed.Shards, position)
 	}
 }
 
-func reportFromHeartbeat(heartbeat membership.Heartbeat, live bool, key messages.PartitionKey, position int64) partition.ReplicaReport {
-	r := partition.ReplicaReport{Live: live, Behind: replica.NewBehindSet(heartbeat.Extension, journalShards).Has(key)}
-	shard := journal.ShardOf(key, journalShards)
+func reportFromHeartbeat(heartbeat membership.Heartbeat, live bool, key messages.PartitionKey, shards int32, position int64) partition.ReplicaReport {
+	r := partition.ReplicaReport{Live: live, Behind: replica.NewBehindSet(heartbeat.Extension, shards).Has(key)}
+	shard := journal.ShardOf(key, shards)
 	for _, s := range heartbeat.Shards {
 		if s.Shard == shard {
 			r.Applied = s.Applied >= journal.SequenceOf(position)
@@ -52,11 +52,11 @@ func (n *Node) inSyncSnapshotter() func() func(messages.NodeID, messages.Partiti
 		live, heartbeats := map[messages.NodeID]replica.BehindSet{}, map[messages.NodeID]membership.Heartbeat{}
 		for _, id := range n.members.Live() {
 			heartbeats[id], _, _ = n.members.LastHeartbeat(id)
-			live[id] = replica.NewBehindSet(heartbeats[id].Extension, journalShards)
+			live[id] = replica.NewBehindSet(heartbeats[id].Extension, n.formed.Shards)
 		}
 		return func(id messages.NodeID, key messages.PartitionKey) bool {
 			behind, ok := live[id]
-			return ok && !behind.Has(key) && n.lag.isInSync(heartbeats[id], journal.ShardOf(key, journalShards))
+			return ok && !behind.Has(key) && n.lag.isInSync(heartbeats[id], journal.ShardOf(key, n.formed.Shards))
 		}
 	}
 }

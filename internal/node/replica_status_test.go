@@ -13,6 +13,8 @@ import (
 	"kagami/messages"
 )
 
+const journalShards = membership.NewClusterShards
+
 func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{3}, CreatedAt: 9, Partition: 2}
 	other := messages.PartitionKey{TopicID: messages.TopicID{3}, CreatedAt: 9, Partition: 1}
@@ -44,7 +46,7 @@ func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 		"dead": {membership.Heartbeat{Shards: at(50)}, false, partition.ReplicaReport{Applied: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if got := reportFromHeartbeat(row.heartbeat, row.live, key, journal.At(50, 3)); got != row.want {
+			if got := reportFromHeartbeat(row.heartbeat, row.live, key, journalShards, journal.At(50, 3)); got != row.want {
 				t.Fatalf("%+v", got)
 			}
 		})

@@ -24,7 +24,7 @@ var mayImport = map[string]string{
 
 	"cluster":                "",
 	"cluster/journal/stream": "cluster/bus",
-	"cluster/journal/shard":  "cluster/journal/stream",
+	"cluster/journal/shard":  "cluster/bus cluster/journal/stream",
 	"cluster/membership":     "cluster/bus cluster/journal persistence",
 	"cluster/peer":           "cluster/bus",
 	"cluster/replica":        "cluster/bus cluster/journal cluster/peer persistence",

@@ -82,7 +82,7 @@ func (b *clusterBench) measureRawJournal(t *testing.T, run *Run) {
 	t.Helper()
 	const message, inFlight = 256 << 10, 8 // A node publishes to the journal with the same message size and in-flight limit.
 	var err error
-	run.Time, run.CPU, err = MeasureRawJournal(b.ctx, RawOptions{Dir: t.TempDir(), Streams: min(run.Partitions, 16), Bytes: run.Bytes, Message: message, InFlight: inFlight})
+	run.Time, run.CPU, err = MeasureRawJournal(b.ctx, RawOptions{Dir: t.TempDir(), Streams: min(run.Partitions, 4), Bytes: run.Bytes, Message: message, InFlight: inFlight})
 	require.NoError(t, err)
 }
 

@@ -2,11 +2,13 @@ package shard
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
 	"go.uber.org/zap"
 
+	"kagami/cluster/bus"
 	"kagami/cluster/journal"
 )
 
@@ -70,7 +72,30 @@ func (s *Shard) sendHeartbeat(now time.Time) {
 	before := slices.DeleteFunc(s.proposer.Unacknowledged(), func(message uint64) bool { return message == s.sending })
 	s.heartbeats = append(s.heartbeats, pendingHeartbeat{number: number, at: now.UnixNano(), before: before})
 	s.mu.Unlock()
-	s.stream.Publish("", payload, func(uint64, error) {})
+	s.stream.Publish("", payload, func(_ uint64, err error) {
+		if errors.Is(err, bus.ErrNoResponders) {
+			wake(s.leaderless)
+		}
+	})
+}
+
+// leaderPollInterval is the time between heartbeats to a stream that has no leader.
+const leaderPollInterval = 100 * time.Millisecond
+
+// pollLeaderLoop repeats a heartbeat that was refused because the stream had no leader. Such a
+// heartbeat was not stored, so it needs no backoff. Waiting for the next regular one would let an
+// ordinary election isolate the surviving nodes.
+func (s *Shard) pollLeaderLoop(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.leaderless:
+		}
+		if s.set.clock.Sleep(ctx, leaderPollInterval) == nil {
+			s.sendHeartbeat(s.set.clock.Now())
+		}
+	}
 }
 
 // receiveHeartbeat handles the delivery of one of this node's heartbeats. It uses the send time,

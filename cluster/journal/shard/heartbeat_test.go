@@ -4,12 +4,14 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
 
+	"kagami/cluster/bus"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/journaltest"
 	"kagami/messages"
@@ -115,6 +117,38 @@ func TestHeartbeatsSlowDownWithoutDeliveries(t *testing.T) {
 		}
 	}
 	require.EqualValues(t, 5, st.published.Load())
+}
+
+// electingStream has no leader until a given time.
+type electingStream struct {
+	*journaltest.Stream
+	until time.Time
+}
+
+func (s electingStream) Publish(id string, payload []byte, done func(uint64, error)) {
+	if time.Now().Before(s.until) {
+		go done(0, bus.ErrNoResponders)
+		return
+	}
+	s.Stream.Publish(id, payload, done)
+}
+
+func TestElectionDoesNotIsolateNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		set, err := Open(t.Context(), emptyNode{}, Options{
+			Node: 1, Incarnation: messages.NewTopicID(), Logger: zap.NewNop(), HeartbeatInterval: 500 * time.Millisecond, IsolatedAfter: 2400 * time.Millisecond,
+			OpenStream: func(context.Context, int32) (journal.OrderedStream, error) {
+				return electingStream{journaltest.NewStream(), time.Now().Add(2200 * time.Millisecond)}, nil
+			},
+		})
+		require.NoError(t, err)
+		defer set.Close()
+		set.Start(journal.MetadataShard, emptyNode{})
+		for range 400 {
+			time.Sleep(10 * time.Millisecond)
+			require.False(t, set.Isolated(journal.MetadataShard))
+		}
+	})
 }
 
 // A delayed heartbeat proves connectivity only for the time at which it was sent.

@@ -143,6 +143,7 @@ func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 	for _, s := range set.shards {
 		set.running.Go(func() { s.runWhenStarted(run, s.publishLoop) })
 		set.running.Go(func() { s.runWhenStarted(run, s.deliverLoop) })
+		set.running.Go(func() { s.pollLeaderLoop(run) })
 	}
 	set.running.Go(func() { set.heartbeatLoop(run) })
 	set.running.Go(func() { set.notifyLoop(run) })
@@ -159,7 +160,7 @@ func (set *Set) newShard(id int32, st journal.OrderedStream, record journal.Shar
 		set: set, id: id, stream: st, log: set.log.With(zap.Int32("shard", id)),
 		proposer: journal.NewProposer(set.author, journal.ProposerOptions{Window: set.window}),
 		waiting:  make(map[journal.Ticket]*Proposal), lastSeen: make(map[messages.NodeID]int64),
-		ready: make(chan struct{}), publishWake: make(chan struct{}, 1),
+		ready: make(chan struct{}), publishWake: make(chan struct{}, 1), leaderless: make(chan struct{}, 1),
 		checkpointed: record, last: record, gapEnd: record.Sequence,
 	}
 	s.applied.Store(record.Sequence)

@@ -30,6 +30,7 @@ type Shard struct {
 	waiting        map[journal.Ticket]*Proposal
 	closed         bool
 	publishWake    chan struct{}
+	leaderless     chan struct{}             // signals that the stream refused a heartbeat because it has no leader
 	backoff        time.Duration             // delay before each publish after a lost message
 	lastSeen       map[messages.NodeID]int64 // time of each node's last message, in Unix nanoseconds
 	heartbeats     []pendingHeartbeat        // sent but not yet delivered, oldest first

@@ -147,7 +147,9 @@ func (st *Stream) leaderInfo(ctx context.Context) (*jetstream.StreamInfo, error)
 // quorumInfo is like leaderInfo but also requires recent contact with a quorum. A partitioned or
 // paused leader may not know that it was replaced.
 func (st *Stream) quorumInfo(ctx context.Context) (*jetstream.StreamInfo, error) {
-	return st.awaitInfo(ctx, func(info *jetstream.StreamInfo) bool { return isFromLeader(info) && hasQuorum(info) })
+	return st.awaitInfo(ctx, func(info *jetstream.StreamInfo) bool {
+		return isFromLeader(info) && hasQuorum(info, st.streams.server.ElectionTimeout())
+	})
 }
 
 func (st *Stream) awaitInfo(ctx context.Context, accept func(*jetstream.StreamInfo) bool) (*jetstream.StreamInfo, error) {
@@ -178,11 +180,10 @@ func isFromLeader(info *jetstream.StreamInfo) bool {
 		!slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Name == info.Cluster.Leader })
 }
 
-// quorumAge is how recently a peer must have responded to count towards a quorum. By default,
-// leaders send a heartbeat every second and an election takes at least four.
-const quorumAge = 3500 * time.Millisecond
-
-func hasQuorum(info *jetstream.StreamInfo) bool {
+// hasQuorum reports whether a majority has responded to the leader so recently that it cannot have
+// elected another one.
+func hasQuorum(info *jetstream.StreamInfo, electionTimeout time.Duration) bool {
+	quorumAge := electionTimeout * 7 / 8
 	heard, peers := 1, len(info.Cluster.Replicas)+1
 	for _, p := range info.Cluster.Replicas {
 		if !p.Offline && p.Active < quorumAge {

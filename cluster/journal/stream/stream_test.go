@@ -350,7 +350,7 @@ func TestStreamInfoNeedsLeaderWithQuorum(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			info := &jetstream.StreamInfo{Cluster: tc.cluster}
 			require.Equal(t, tc.leader, isFromLeader(info))
-			require.Equal(t, tc.trusted, isFromLeader(info) && hasQuorum(info))
+			require.Equal(t, tc.trusted, isFromLeader(info) && hasQuorum(info, 4*time.Second))
 		})
 	}
 }
