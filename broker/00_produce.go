@@ -183,12 +183,13 @@ func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.Pro
 	if len(records) > s.topicConfigInt(t, config.SegmentBytes) {
 		return kafkaError(kerr.RecordListTooLarge, fmt.Sprintf("record batch of %d bytes, segment.bytes is %d", len(records), s.topicConfigInt(t, config.SegmentBytes)))
 	}
+	opts := persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, LogAppendTime: rules.logAppendTime, NowMillis: rules.now, Txn: target.guard}
 	if req.Acks == acksAll {
-		if mp, ok := t.Partition(p.Partition); ok && len(mp.ISR) < s.topicConfigInt(t, config.MinInsyncReplicas) {
+		opts.MinReplicas = s.topicConfigInt(t, config.MinInsyncReplicas)
+		if mp, ok := t.Partition(p.Partition); ok && len(mp.ISR) < opts.MinReplicas {
 			return kafkaError(kerr.NotEnoughReplicas, "")
 		}
 	}
-	opts := persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, LogAppendTime: rules.logAppendTime, NowMillis: rules.now, Txn: target.guard}
 	info, err := part.AppendClient(ctx, records, opts)
 	var dup *persistence.DuplicateError
 	switch {

@@ -64,6 +64,7 @@ var codes = []struct {
 	{messages.ErrFencedLeaderEpoch, kerr.FencedLeaderEpoch.Code},
 	{messages.ErrUnknownLeaderEpoch, kerr.UnknownLeaderEpoch.Code},
 	{messages.ErrTimedOut, kerr.RequestTimedOut.Code},
+	{messages.ErrNotEnoughReplicas, kerr.NotEnoughReplicas.Code},
 	{messages.ErrTooLarge, kerr.MessageTooLarge.Code},
 	{messages.ErrStorage, kerr.KafkaStorageError.Code},
 	{messages.ErrThrottled, kerr.ThrottlingQuotaExceeded.Code},

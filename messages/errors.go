@@ -91,3 +91,7 @@ var (
 // ErrTooLarge means that a message exceeds what nodes can send to each other. Retrying
 // does not help.
 var ErrTooLarge = errors.New("message is too large to send between nodes")
+
+// ErrNotEnoughReplicas means that fewer than min.insync.replicas replicas could store an append.
+// Nothing was appended.
+var ErrNotEnoughReplicas = errors.New("not enough in-sync replicas")

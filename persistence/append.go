@@ -39,6 +39,12 @@ func (l *segmentLog) Append(batches []byte, opts AppendOptions) (AppendInfo, err
 	if info.Batches == 0 {
 		return emptyAppendInfo(l.End()), nil
 	}
+	if opts.Staged && l.staged != nil {
+		return info, l.completeAppend(batches, l.headers, l.staged, l.config())
+	}
+	if err := l.unstageLocked(); err != nil {
+		return AppendInfo{}, err
+	}
 	// Indexes store 32-bit relative offsets, so a batch that is 2^31 or more offsets above the
 	// previous one needs a new, synced segment. The append is split at such a batch. It is then no
 	// longer atomic, but a mirror must be able to copy such a log.
@@ -76,6 +82,11 @@ func (l *segmentLog) appendParsed(batches []byte, hs []batch.Header) error {
 	if err := l.writeBatches(batches, runs, cfg.FlushAlways); err != nil {
 		return err
 	}
+	return l.completeAppend(batches, hs, runs, cfg)
+}
+
+// completeAppend publishes and indexes batches that are already in the segment files.
+func (l *segmentLog) completeAppend(batches []byte, hs []batch.Header, runs []segmentWrite, cfg Config) error {
 	l.modified.Store(true)
 	for _, s := range l.publishBatches(batches, hs, runs, cfg) {
 		if err := writeFileAtomic(l.m.fs, l.snapshotName(s.offset), s.data, false); err != nil {
@@ -316,6 +327,7 @@ type snapshotBytes struct {
 func (l *segmentLog) publishBatches(b []byte, hs []batch.Header, runs []segmentWrite, cfg Config) []snapshotBytes {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.staged = nil
 	var snaps []snapshotBytes
 	for _, r := range runs {
 		if r.created {

@@ -43,6 +43,9 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 			return nil, err
 		}
 	}
+	if l.staged != nil {
+		return nil, nil // the files extend beyond the log end, which a manifest entry cannot describe
+	}
 	return l.encodeManifestEntry()
 }
 
@@ -51,6 +54,7 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 func (l *segmentLog) closeFiles() {
 	l.mu.Lock()
 	l.closed = true
+	l.forgetStagedLocked()
 	segs := l.segs
 	l.mu.Unlock()
 	for _, s := range segs {

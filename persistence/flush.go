@@ -55,11 +55,14 @@ func (l *segmentLog) syncLocked() error {
 	n := len(l.segs)
 	active := l.segs[n-1]
 	dirDirty, pending := l.dirDirty, active.size > 0 && l.end.Load() > l.recoveryPoint.Load()
+	staged, rolled := l.staged != nil, n > 1 && !l.segs[n-2].synced
 	l.mu.RUnlock()
-	if !l.identitySynced || dirDirty || l.startUnsynced || n > 1 && !l.segs[n-2].synced { // metadata files or an older segment are unsynced too, which takes a full flush
-		return l.flushLocked(flushAll, nil)
+	if !l.identitySynced || dirDirty || l.startUnsynced || rolled { // metadata files or an older segment are unsynced too, which takes a full flush
+		if err := l.flushLocked(flushAll, nil); err != nil || !staged {
+			return err
+		}
 	}
-	if !pending {
+	if !pending && !staged {
 		return nil
 	}
 	if err := l.m.cache.sync(active.log); err != nil {

@@ -36,6 +36,8 @@ import (
 // A truncation may stay half done, and the log then rejects other changes until the same call is
 // repeated.
 type Log interface {
+	Stager
+
 	// Append writes record batches (magic 2) unchanged at the log end, and updates the producer
 	// state, transaction index and epoch cache. Offsets must be increasing and at or above End;
 	// gaps are allowed. The new End is the last batch's last offset plus one, whatever its record
@@ -72,7 +74,7 @@ type Log interface {
 	RaiseLogStart(offset int64) error
 
 	// Roll starts a new segment unless the active one is empty, so that RaiseLogStart can delete
-	// the old one.
+	// the old one. It does nothing while batches are staged.
 	Roll() error
 
 	// LogStart returns the log start offset, and End the log end offset.
@@ -149,7 +151,7 @@ type Log interface {
 
 	// Flush makes everything appended so far durable and moves RecoveryPoint.
 	Flush() error
-	// Sync makes all appended batches durable, but need not advance RecoveryPoint. It usually
+	// Sync makes all appended and staged batches durable, but need not advance RecoveryPoint. It usually
 	// costs one fsync, where Flush costs several.
 	Sync() error
 	// Renew recovers a log in place after a disk failure, so that it accepts writes again. It
@@ -168,6 +170,7 @@ type Log interface {
 // AppendOptions holds the options of [Log.Append].
 type AppendOptions struct {
 	CheckCRC bool // check every batch's CRC first; a mismatch wraps ErrCorrupt
+	Staged   bool // the batches are those of the last Stage call, so they need not be written again
 }
 
 // AppendInfo is the result of [Log.Append].

@@ -41,6 +41,7 @@ func (l *segmentLog) Renew() error {
 
 func (l *segmentLog) renewLocked() error {
 	l.mu.Lock()
+	l.forgetStagedLocked()
 	l.version++ // make concurrent reads retry
 	old, before, failure := l.segs, l.end.Load(), l.failure
 	l.mu.Unlock()

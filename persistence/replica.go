@@ -23,6 +23,8 @@ type ClientAppend struct {
 	// LogAppendTime stamps batches with NowMillis (message.timestamp.type).
 	LogAppendTime bool
 	NowMillis     int64
+	// MinReplicas is min.insync.replicas if the producer uses acks=all, and 0 otherwise.
+	MinReplicas int
 	// Txn is the guard that was taken before the transaction was verified with its coordinator. It
 	// is nil if the transaction is already open in the partition.
 	Txn *TxnGuard

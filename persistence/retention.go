@@ -126,7 +126,7 @@ func (l *segmentLog) segmentModTime(v segView) int64 {
 // isn't empty. The caller holds writeMu and flushMu.
 func (l *segmentLog) rollLocked() error {
 	end := l.End()
-	if l.activeSegment().size == 0 {
+	if l.activeSegment().size == 0 || l.staged != nil {
 		return nil
 	}
 	seg := newEmptySegment(l.dir, end)

@@ -50,7 +50,9 @@ type segmentLog struct {
 
 	mu            sync.RWMutex
 	cfg           Config
-	segs          []*segment // copy-on-write; never empty once loaded
+	segs          []*segment     // copy-on-write; never empty once loaded
+	staged        []segmentWrite // where the staged batches are; changed under both writeMu and mu
+	tails         *Tails
 	epochs        epochCache
 	epochsDirty   bool
 	dirDirty      bool // files were created or removed since the last directory sync

@@ -24,6 +24,9 @@ func (l *segmentLog) Truncate(offset int64) (Truncation, error) {
 	if err := l.beginChange(); err != nil {
 		return Truncation{}, err
 	}
+	if err := l.unstageLocked(); err != nil {
+		return Truncation{}, err
+	}
 	end := l.End()
 	if offset >= end {
 		return Truncation{From: end, To: end}, nil
@@ -393,6 +396,9 @@ func (l *segmentLog) RestartAt(offset int64) (Truncation, error) {
 		return result, err
 	}
 	if err := l.beginChange(); err != nil {
+		return Truncation{}, err
+	}
+	if err := l.unstageLocked(); err != nil {
 		return Truncation{}, err
 	}
 	return l.restartLocked(true, offset)

@@ -84,7 +84,9 @@ func (r *Replica) appendClientLocked(ctx context.Context, batches []byte, opts p
 	if err != nil {
 		return persistence.AppendInfo{}, fmt.Errorf("append to %s: %w", r.tp, err)
 	}
-	return r.appendLocked(ctx, journal.Operation{Generation: s.Generation, Class: messages.ClassClient, Base: s.LogEnd, End: end, Batches: batches})
+	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: messages.ClassClient, Base: s.LogEnd, End: end, Batches: batches}
+	done, err := r.replicateLocked(ctx, op, opts.MinReplicas)
+	return done.Append, err
 }
 
 // checkClientBatch rejects batches that would corrupt the log's offsets or producer state.
@@ -187,7 +189,7 @@ func (r *Replica) appendInternalLocked(ctx context.Context, batches []byte) (per
 
 func (r *Replica) appendLocked(ctx context.Context, op journal.Operation) (persistence.AppendInfo, error) {
 	op.Kind = journal.OpAppend
-	done, err := r.proposeLocked(ctx, op)
+	done, err := r.replicateLocked(ctx, op, 0)
 	return done.Append, err
 }
 

@@ -173,8 +173,8 @@ func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, 
 	var err error
 	d.faultPoint(op, "before")
 	switch op.Kind {
-	case journal.OpAppend:
-		done.Append, err = d.log.Append(op.Batches, persistence.AppendOptions{})
+	case journal.OpAppend, journal.OpCommit:
+		done.Append, err = d.log.Append(op.Batches, persistence.AppendOptions{Staged: op.Kind == journal.OpCommit})
 	case journal.OpRaiseLogStart:
 		err = d.raiseLogStart(next, op)
 	case journal.OpTruncate, journal.OpRestartAt:
@@ -202,10 +202,17 @@ func (d *directOrderer) raiseLogStart(next journal.State, op journal.Operation) 
 	if err := d.quarantineDeleted(op); err != nil {
 		return err
 	}
-	if !d.replicated {
-		if err := d.checkpoints.Put(true, d.checkpoint(next)); err != nil {
-			return err
-		}
+	var err error
+	switch {
+	case !d.replicated:
+		err = d.checkpoints.Put(true, d.checkpoint(next))
+	case next.LogStart > d.durable.LogEnd: // recovery needs the batches of every Commit after the checkpoint
+		err = d.checkpointLogEnd()
+	default:
+		err = d.checkpoints.Sync()
+	}
+	if err != nil {
+		return err
 	}
 	if err := d.log.RaiseLogStart(next.LogStart); err != nil {
 		return err

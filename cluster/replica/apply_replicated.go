@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -29,7 +30,7 @@ var (
 //
 //	inSync ─── disk error ──▶ buffering ─── buffer full, log tail lost ──▶ missingOperations
 //	   │ ◀── buffer applied ───┘     ◀─── stream replayed, peer copied ─────┘    ▲
-//	   └─────────────── gap in the stream, or log cannot be reused ──────────────┘
+//	   └──────── gap in the stream, missing batches, unusable log ───────────────┘
 type syncStatus int8
 
 const (
@@ -74,13 +75,15 @@ const (
 // log only when the shard delivers an operation, and Propose waits for that delivery.
 type replicatedOrderer struct {
 	shard   *shardReplicas
-	applied func()      // publishes the state and notifies watchers; called without mu
-	dirty   atomic.Bool // set if the replica has changed since the last periodic checkpoint
+	applied func()       // publishes the state and notifies watchers; called without mu
+	dirty   atomic.Bool  // set if the replica has changed since the last periodic checkpoint
+	history stageHistory // guarded by Replica.mu
 
 	mu     sync.Mutex // guards the fields below and is held while the log changes
 	local  directOrderer
 	origin stateOrigin
 	closed bool
+	staged *stagedAppend // nil if no batches are waiting for their Commit
 
 	inFlight     *shard.Proposal // the one operation in flight, or nil
 	inFlightKind journal.OpKind
@@ -165,13 +168,17 @@ func (o *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 			return err
 		}
 	}
-	if o.status != inSync && o.pin == unpinned {
-		return nil
-	}
-	if log.End() > cp.State.LogEnd {
+	// The batches after the checkpoint may never have been committed.
+	if log.End() > cp.State.LogEnd && (!cp.Behind || cp.State.Sequence > 0) {
+		if err := o.saveTail(cp.State.LogEnd); err != nil {
+			return err
+		}
 		if _, err := log.Truncate(cp.State.LogEnd); err != nil {
 			return fmt.Errorf("truncate %s to its checkpoint: %w", key, err)
 		}
+	}
+	if o.status != inSync && o.pin == unpinned {
+		return nil
 	}
 	if log.End() != cp.State.LogEnd {
 		logger.Warn("log end does not match its checkpoint; copying the log from a peer", zap.Stringer("key", key),
@@ -290,6 +297,9 @@ func (o *replicatedOrderer) applyLocked(position int64, op journal.Operation) (A
 		o.startBufferingLocked(position - 1)
 		o.bufferLocked(position, op)
 	}
+	if err == nil && o.local.state.Sequence < position {
+		err = shard.ErrUnknownOutcome // the operation's effect must be copied from a peer
+	}
 	return done, err
 }
 
@@ -314,7 +324,12 @@ func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 			return Applied{State: o.local.state}, nil // op was the truncation that has just been retried
 		}
 	}
-	if o.cleanedTooFarLocked(position, op) {
+	found, err := o.resolveCommitLocked(&op)
+	if err != nil {
+		o.status, o.cause = buffering, err
+		return Applied{State: o.local.state}, err
+	}
+	if !found || o.cleanedTooFarLocked(position, op) {
 		o.status, o.cause, o.pin, o.bufferAfter = missingOperations, nil, unpinned, max(o.bufferAfter, position)
 		o.markDirtyLocked()
 		o.shard.replicator.scheduleRepair(o)
@@ -326,6 +341,10 @@ func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 		return done, err
 	}
 	o.markDirtyLocked()
+	o.discardObsoleteLocked()
+	if done.Truncation.From != done.Truncation.To { // the truncation is checkpointed, so no earlier Commit is replayed again
+		o.deleteTailsLocked(math.MaxInt64)
+	}
 	if op.Kind == journal.OpBaseline && err == nil {
 		if o.origin = originJournal; o.local.log.End() != op.End {
 			// The operation announces a log from when the cluster had one node. It carries no

@@ -197,6 +197,7 @@ func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) 
 	// the error can be ignored.
 	if err = o.local.checkpoints.Put(false, cp); err == nil && !cp.Behind {
 		o.local.durable = cp.State
+		o.deleteTailsLocked(cp.State.LogEnd)
 	}
 	return false, err
 }

@@ -135,8 +135,8 @@ func (o *replicatedOrderer) canCompact() bool {
 }
 
 // checkpointThrough writes a durable checkpoint whose log end is at least the given offset, before
-// the cleaner compacts up to that offset. Recovery truncates the log to the checkpointed end, and
-// a truncation inside a compacted range could leave the log too short.
+// compaction or retention removes records below that offset. Recovery needs the batches after the
+// checkpoint unchanged.
 func (o *replicatedOrderer) checkpointThrough(offset int64) error {
 	if err := o.local.log.Flush(); err != nil { // do most of the I/O before taking the lock
 		return err
@@ -144,12 +144,9 @@ func (o *replicatedOrderer) checkpointThrough(offset int64) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.status != inSync || o.origin == originSingleNode || o.closed || o.local.failed != nil || o.local.state.LogEnd < offset {
-		return fmt.Errorf("compact %s: %w", o.local.key, errBehind)
+		return fmt.Errorf("checkpoint %s: %w", o.local.key, errBehind)
 	}
-	if err := o.local.log.Flush(); err != nil {
-		return err
-	}
-	return o.local.checkpoints.Put(true, o.checkpointLocked())
+	return o.local.checkpointLogEnd()
 }
 
 // padLogTo appends empty batches until the log reaches endOffset. After a truncation all replicas

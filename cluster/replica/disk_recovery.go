@@ -15,6 +15,9 @@ import (
 // replica back to its last checkpoint, so that the repair can replay the journal from there. If
 // that is not possible, the repair must copy a peer's log.
 func (o *replicatedOrderer) recoverLog() error {
+	if err := o.saveStaged(); err != nil {
+		return err
+	}
 	if err := o.local.log.Renew(); err != nil {
 		return err
 	}
@@ -26,6 +29,9 @@ func (o *replicatedOrderer) recoverLog() error {
 	}
 	o.shard.log.Warn("log lost unsynced records in a disk failure; restoring them from the journal or a peer", zap.Stringer("replica", o.local.key),
 		zap.Int64("log_end", end), zap.Int64("expected_end", o.local.state.LogEnd), zap.Bool("replayable", o.pin != unpinned))
+	if err := o.saveTail(back.LogEnd); err != nil {
+		return err
+	}
 	o.status = missingOperations
 	if o.pin == unpinned || back.LogEnd > end || back.Sequence > o.local.state.Sequence {
 		o.pin = unpinned

@@ -6,9 +6,10 @@
 // [Replicator] connects them to the journal's shards. [Checkpoints] stores their journal state.
 // Package journal defines the terms generation, shard record and gap.
 //
-// To follow a write, read the first four entries in order:
+// To follow a write, read the first five entries in order:
 //
 //	append.go            validates batches and proposes an operation
+//	stage_leader.go      sends large batches directly to the followers; stage.go stores them
 //	shard.go             the interface to the journal, in both directions
 //	apply_replicated.go  handles delivered operations; states of a replica that is behind
 //	apply.go             changes the log; a single node calls it directly

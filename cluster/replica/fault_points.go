@@ -41,7 +41,7 @@ func (d *directOrderer) faultPoint(op journal.Operation, place string) {
 
 func faultPointName(op journal.Operation) string {
 	switch op.Kind {
-	case journal.OpAppend:
+	case journal.OpAppend, journal.OpCommit:
 		return op.Kind.String() + "(" + op.Class.String() + ")"
 	case journal.OpMode:
 		return op.Kind.String() + "(" + op.Mode.String() + ")"

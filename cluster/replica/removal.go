@@ -53,12 +53,15 @@ func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolic
 	if r.quarantine != nil {
 		_, replaced = r.quarantine.Policies(r.tp.Topic)
 	}
-	if len(replaced) == 0 {
-		return r.log.ApplyRetention(ctx, p)
-	}
 	start, err := r.log.PlanRetention(ctx, p)
+	if o, ok := r.order.(*replicatedOrderer); ok && err == nil && start > r.log.LogStart() {
+		err = o.checkpointThrough(start)
+	}
 	if err != nil {
 		return 0, err
+	}
+	if p.HighWatermark = min(p.HighWatermark, start); len(replaced) == 0 {
+		return r.log.ApplyRetention(ctx, p)
 	}
 	op := r.newRaiseLogStart(start, replaced, messages.Removal{Reason: messages.RemovalSourceDeleted, Detail: "retention was shortened while the topic was mirrored"})
 	if op.Generation = r.order.State().Generation; op.Reason != "" {

@@ -36,6 +36,9 @@ type copyChunk struct {
 // copyBytesMax is the approximate size of a chunk.
 const copyBytesMax = 1 << 20
 
+// repairRetryMax limits the backoff, so that a repair resumes soon after a peer has returned.
+const repairRetryMax = 5 * time.Second
+
 // repairJob tracks the repair of one replica across retries.
 type repairJob struct {
 	replica *replicatedOrderer
@@ -116,7 +119,7 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 		return
 	}
 	defer rep.mu.Unlock()
-	job.wait = min(max(2*job.wait, rep.opts.RepairRetry), time.Minute)
+	job.wait = min(max(2*job.wait, rep.opts.RepairRetry), repairRetryMax)
 	level := zap.WarnLevel
 	if errors.Is(err, ErrNoReplica) {
 		level = zap.ErrorLevel
@@ -278,7 +281,7 @@ func (o *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 	// Set the emptied log's journal position to that of the peer's last truncation. The peer has
 	// not truncated since, so journal.Extends treats this log as a prefix of the peer's.
 	begun := o.local.state
-	begun.Sequence = max(p.state.TruncatedAt, 1)
+	begun.Sequence, begun.LogStart, begun.LogEnd = max(p.state.TruncatedAt, 1), start, start
 	cp := o.local.checkpoint(begun)
 	cp.Behind, cp.Pending, cp.PendingOffset = true, journal.OpRestartAt, start
 	if err := o.local.checkpoints.Put(true, cp); err != nil {
@@ -298,6 +301,8 @@ func (o *replicatedOrderer) appendChunkLocked(p copyChunk) error {
 		if _, err := log.Append(p.batches, persistence.AppendOptions{CheckCRC: true}); err != nil {
 			return fmt.Errorf("append a copy to %s: %w", o.local.key, err)
 		}
+		o.local.state.LogEnd = log.End() // a restart resumes the copy at the checkpointed log end
+		o.markDirtyLocked()
 	}
 	if start := min(p.state.LogStart, log.End()); start > log.LogStart() {
 		if err := o.quarantineBeforeRepairLocked(p.state, min(start, had)); err != nil {

@@ -287,7 +287,7 @@ func (r *Replica) raiseLocalLogStart(offset int64) error {
 }
 
 // Flush makes all appends survive a power failure. It does nothing in a multi-node cluster, where
-// a quorum has already stored them in the journal.
+// a quorum has already stored them.
 func (r *Replica) Flush(context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

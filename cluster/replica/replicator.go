@@ -23,12 +23,20 @@ type ReplicatorOptions struct {
 	Checkpoints *Checkpoints
 	// Copier fetches from other nodes the records that a replica has missed.
 	Copier copier
+	// Stager sends the batches of large appends to followers. If it is nil, all batches travel
+	// through the journal.
+	Stager stager
+	// StageBytesMax is the size of the largest append that can be staged. Default 20 MiB.
+	StageBytesMax int
+	// NoSync acknowledges staged batches without an fsync.
+	NoSync bool
 	// CheckpointInterval is how often changed replicas are flushed and checkpointed. Default 5 s.
 	CheckpointInterval time.Duration
-	// RepairRetry is the initial backoff after a failed repair. It doubles up to a minute. Default 500 ms.
+	// RepairRetry is the initial backoff after a failed repair. It doubles up to 5 s. Default 500 ms.
 	RepairRetry time.Duration
 
-	copyBytes int // approximate size of one copied chunk; tests lower it
+	copyBytes     int // approximate size of one copied chunk; tests lower it
+	stageBytesMin int // size from which an append is staged; tests lower it
 }
 
 // repairWorkers is the number of replicas that are repaired concurrently.
@@ -48,6 +56,8 @@ type Replicator struct {
 	running     sync.WaitGroup
 	unclean     atomic.Bool // a replica's final checkpoint could not be written
 
+	stagedBytes, fallbackBytes atomic.Int64
+
 	mu         sync.Mutex
 	meta       *Replica
 	data       *Replicas
@@ -64,6 +74,7 @@ func NewReplicator(ctx context.Context, o ReplicatorOptions) (*Replicator, error
 	o.CheckpointInterval = cmp.Or(o.CheckpointInterval, 5*time.Second)
 	o.RepairRetry = cmp.Or(o.RepairRetry, 500*time.Millisecond)
 	o.copyBytes = cmp.Or(o.copyBytes, copyBytesMax)
+	o.stageBytesMin, o.StageBytesMax = cmp.Or(o.stageBytesMin, stageBytesMin), cmp.Or(o.StageBytesMax, 20<<20)
 	rep := &Replicator{
 		opts: o, log: o.Logger.Named("journal"), clock: o.Clock, checkpoints: o.Checkpoints,
 		shards: make(map[int32]*shardReplicas), repairs: make(map[*replicatedOrderer]*repairJob), repairWake: make(chan struct{}, 1),

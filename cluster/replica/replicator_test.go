@@ -74,6 +74,7 @@ type clusterNode struct {
 	dir         string
 	running     bool
 	broken      brokenLogs
+	noStaging   atomic.Bool // makes staging requests to this node fail
 	manager     *persistence.Manager
 	checkpoints *Checkpoints
 	journal     *Replicator
@@ -121,6 +122,16 @@ func (n *clusterNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 	return copyChunk{}, ErrNoReplica
 }
 
+// Stage implements stager by calling the follower directly.
+func (n *clusterNode) Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error {
+	follower := n.s.nodes[node].serving.Load()
+	if follower == nil || n.s.nodes[node].noStaging.Load() {
+		return ErrNoReplica
+	}
+	e.Op.Batches = bytes.Clone(e.Op.Batches)
+	return follower.stageAsFollower(ctx, e, func() { clear(e.Op.Batches) })
+}
+
 // isAssigned reports whether n's metadata assigns the partition to the node with the given ID.
 func (n *clusterNode) isAssigned(id messages.NodeID, key messages.PartitionKey) bool {
 	if key.TopicID == MetadataTopicID {
@@ -151,7 +162,7 @@ func (n *clusterNode) start() {
 	n.checkpoints, err = OpenCheckpoints(under, n.dir, log)
 	require.NoError(t, err)
 	n.journal, err = NewReplicator(ctx, ReplicatorOptions{
-		Checkpoints: n.checkpoints, Copier: n, CheckpointInterval: time.Hour, RepairRetry: time.Millisecond,
+		Checkpoints: n.checkpoints, Copier: n, Stager: n, CheckpointInterval: time.Hour, RepairRetry: time.Millisecond,
 		Options: shard.Options{
 			Node: n.id, Incarnation: messages.NewTopicID(), Shards: testShards, Logger: log,
 			HeartbeatInterval: heartbeat, IsolatedAfter: isolatedAfter, TrimBytes: -1, Clock: &n.clock,

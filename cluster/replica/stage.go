@@ -1,0 +1,183 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster/journal"
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+// stagedAppend holds batches that are written after the log end and wait for their Commit.
+type stagedAppend struct {
+	commit  journal.Operation // the expected Commit, with its batches
+	release func()            // frees the batches' buffer; may be nil
+}
+
+func (s *stagedAppend) matches(commit journal.Operation) bool {
+	return s != nil && s.commit.Base == commit.Base && s.commit.Size == commit.Size && s.commit.Digest == commit.Digest
+}
+
+// An out-of-sync follower that lacks at most rejoinAppends appends makes the leader wait for up to
+// rejoinWait while it copies them. Under constant load it would otherwise always stay one append
+// behind.
+const (
+	rejoinAppends = 4
+	rejoinWait    = 250 * time.Millisecond
+)
+
+// stageAsFollower handles a leader's request to stage the batches of the Commit in e. It may call
+// release, which can be nil, once it no longer needs the batches.
+func (rep *Replicator) stageAsFollower(ctx context.Context, e journal.Entry, release func()) error {
+	if err := batch.CheckDigest(e.Op.Batches, e.Op.Digest); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, 2*stageTimeout, messages.ErrTimedOut) // the leader gives up first
+	defer cancel()
+	_, data := rep.attachedReplicas()
+	if data == nil {
+		return errBehind
+	}
+	r, err := data.awaitReplica(ctx, e.Key)
+	if r == nil {
+		return errors.Join(fmt.Errorf("%s is not open on node %d", e.Key, rep.opts.Node), err)
+	}
+	if err := r.awaitBase(ctx, e.Op); err != nil {
+		return err
+	}
+	return r.order.(*replicatedOrderer).stage(e.Op, release)
+}
+
+// awaitBase waits until a follower has applied the operations that precede commit. It returns
+// errBehind if that would take long.
+func (r *Replica) awaitBase(ctx context.Context, commit journal.Operation) error {
+	changed := make(chan struct{}, 1)
+	defer r.Watch(func() {
+		select {
+		case changed <- struct{}{}:
+		default:
+		}
+	})()
+	rejoin, cancel := context.WithTimeoutCause(ctx, rejoinWait, errBehind)
+	defer cancel()
+	for o := r.order.(*replicatedOrderer); ; {
+		o.mu.Lock()
+		s, err := o.local.state, o.checkUsableLocked()
+		o.mu.Unlock()
+		limit := ctx
+		switch {
+		case errors.Is(err, errBehind) && (commit.Base-r.log.End())/rejoinAppends <= commit.End-commit.Base:
+			limit = rejoin
+		case err != nil, s.Generation > commit.Generation, s.Generation == commit.Generation && s.LogEnd >= commit.Base:
+			return err
+		}
+		select {
+		case <-changed:
+		case <-limit.Done():
+			return context.Cause(limit)
+		}
+	}
+}
+
+// stage stores the batches of a Commit that continues the local log. After it has succeeded, the
+// replica holds the entire log through these batches, even across a crash.
+func (o *replicatedOrderer) stage(commit journal.Operation, release func()) error {
+	o.mu.Lock()
+	err := o.stageLocked(commit, release)
+	o.mu.Unlock()
+	if err != nil || o.shard.replicator.opts.NoSync {
+		return err
+	}
+	return o.local.log.Sync() // without the lock, so that the fsync does not block the journal shard
+}
+
+func (o *replicatedOrderer) stageLocked(commit journal.Operation, release func()) error {
+	if err := o.checkUsableLocked(); err != nil {
+		return err
+	}
+	if _, verdict := journal.Decide(o.local.state, 0, commit); verdict != journal.Accepted {
+		return journal.RefusalError(verdict, o.local.state, commit)
+	}
+	switch o.discardObsoleteLocked(); {
+	case o.staged.matches(commit): // the request was repeated
+		return nil
+	case o.staged != nil:
+		return fmt.Errorf("other batches are already staged at offset %d of %s", commit.Base, o.local.key)
+	}
+	if err := o.local.log.Stage(commit.Batches); err != nil {
+		return err
+	}
+	o.staged = &stagedAppend{commit: commit, release: release}
+	return nil
+}
+
+// resolveCommitLocked adds the batches to a Commit that is about to be accepted. It leaves other
+// operations unchanged. found is false if this replica does not have the batches.
+func (o *replicatedOrderer) resolveCommitLocked(op *journal.Operation) (found bool, err error) {
+	if op.Kind != journal.OpCommit {
+		return true, nil
+	}
+	if _, verdict := journal.Decide(o.local.state, 0, *op); verdict != journal.Accepted {
+		return true, nil
+	}
+	if o.staged.matches(*op) {
+		op.Batches = o.staged.commit.Batches
+		return true, nil
+	}
+	op.Kind = journal.OpAppend // batches from a saved tail still have to be written to the log
+	op.Batches, err = o.local.log.Tails().Find(op.Base, int(op.Size), op.Digest)
+	return op.Batches != nil, err
+}
+
+// discardObsoleteLocked discards the staged batches if their Commit has been applied or can no
+// longer be accepted.
+func (o *replicatedOrderer) discardObsoleteLocked() {
+	if s := o.local.state; o.staged != nil && (s.Generation != o.staged.commit.Generation || s.LogEnd != o.staged.commit.Base) {
+		o.discardStagedLocked()
+	}
+}
+
+func (o *replicatedOrderer) discardStagedLocked() {
+	_ = o.local.log.Unstage() // after an error, the log rejects writes until Renew has discarded the batches
+	if o.staged.release != nil {
+		o.staged.release()
+	}
+	o.staged = nil
+}
+
+// saveStaged moves the staged batches of an out-of-sync replica to a saved tail, where a repair
+// cannot overwrite them. The leader may have counted this replica towards its quorum.
+func (o *replicatedOrderer) saveStaged() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.staged == nil || o.closed || o.status == inSync {
+		return nil
+	}
+	if err := o.local.log.Tails().Save(o.staged.commit.Batches, o.staged.commit.End); err != nil {
+		return err
+	}
+	o.discardStagedLocked()
+	return nil
+}
+
+// saveTail saves the batches from offset on before the log is rolled back to a checkpoint. The
+// journal can replay inline appends, but not the batches of a Commit.
+func (o *replicatedOrderer) saveTail(offset int64) error {
+	tail, err := o.local.log.PlanTruncation(offset)
+	if err != nil || tail.Bytes < int64(o.shard.replicator.opts.stageBytesMin) || messages.IsInternalTopic(o.local.tp.Topic) {
+		return err
+	}
+	return o.local.log.Tails().SaveFrom(offset)
+}
+
+// deleteTailsLocked deletes the saved tails that end at or below offset.
+func (o *replicatedOrderer) deleteTailsLocked(offset int64) {
+	if err := o.local.log.Tails().DeleteThrough(offset); err != nil {
+		o.shard.log.Warn("deleting a recovery file that is no longer needed failed", zap.Stringer("replica", o.local.tp), zap.Error(err))
+	}
+}

@@ -1,0 +1,141 @@
+package replica
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/cluster/journal"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+)
+
+func largeValue(s string) string { return strings.Repeat(s, stageBytesMin) }
+
+func largeBatch(s string) []byte {
+	return batch.Append(nil, batch.Plain(), batch.Record{Value: []byte(largeValue(s))})
+}
+
+// kill stops a node and leaves its files as they were while it ran.
+func (n *clusterNode) kill() {
+	t := n.s.t
+	t.Helper()
+	var dir string
+	require.Eventually(t, func() bool { // a background flush can rename a file during the copy
+		dir = t.TempDir()
+		return os.CopyFS(dir, os.DirFS(n.dir)) == nil
+	}, 20*time.Second, time.Millisecond)
+	n.stop()
+	n.dir = dir
+}
+
+func (n *clusterNode) awaitEnd(topic string, end int64) {
+	n.s.t.Helper()
+	require.Eventually(n.s.t, func() bool {
+		r, err := n.replicas.Get(messages.TopicPartition{Topic: topic})
+		return err == nil && r.State().End == end && r.order.ready()
+	}, 20*time.Second, time.Millisecond)
+}
+
+func TestLargeAppendIsStagedIfAMajorityStoresIt(t *testing.T) {
+	s := newTestCluster(t, 1, 2, 3)
+	s.createTopic("t", 7, 1, 2, 3)
+	size := int64(len(largeBatch("a")))
+	for _, step := range []struct {
+		unreachable      messages.NodeID
+		staged, fallback int64
+	}{{1, size, 0}, {2, 2 * size, 0}, {3, 2 * size, size}} {
+		s.nodes[step.unreachable].noStaging.Store(true)
+		s.nodes[1].append("t", largeValue("a"))
+		s.nodes[1].append("t", "small")
+		s.awaitEqual(1, "t")
+		staged, fallback := s.nodes[1].journal.LargeAppendBytes()
+		require.Equal(t, []int64{step.staged, step.fallback}, []int64{staged, fallback})
+	}
+}
+
+func TestInlineFallbackDoesNotBypassMinInsyncReplicas(t *testing.T) {
+	s := newTestCluster(t, 1, 2, 3)
+	s.createTopic("t", 7, 1, 2, 3)
+	opts := persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, MinReplicas: 3}
+	s.nodes[3].noStaging.Store(true)
+	for range 2 {
+		_, err := s.nodes[1].get("t").AppendClient(t.Context(), largeBatch("a"), opts)
+		require.ErrorIs(t, err, messages.ErrNotEnoughReplicas)
+	}
+	s.nodes[3].noStaging.Store(false)
+	info, err := s.nodes[1].get("t").AppendClient(t.Context(), largeBatch("b"), opts)
+	require.NoError(t, err)
+	require.Zero(t, info.FirstOffset)
+	s.awaitEqual(1, "t")
+}
+
+func TestCommittedBatchesSurviveACrashOfAllReplicas(t *testing.T) {
+	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2, 3)
+	s.createTopic("t", 7, 1, 2, 3)
+	for _, value := range []string{largeValue("a"), "small", largeValue("b")} {
+		s.nodes[1].append("t", value)
+	}
+	want := s.nodes[1].logBytes("t")
+	s.noCopies.Store(true)
+	for _, n := range s.nodes {
+		n.kill()
+	}
+	for _, n := range s.nodes {
+		n.start()
+		n.awaitEnd("t", 3)
+		require.Equal(t, want, n.logBytes("t"))
+		require.NoError(t, n.journal.Checkpoint())
+		tails, _ := filepath.Glob(filepath.Join(n.dir, "t-0", "*"+persistence.TailSuffix))
+		require.Empty(t, tails)
+	}
+}
+
+func TestReplicaWithoutCommittedBatchesDoesNotLead(t *testing.T) {
+	s := newTestCluster(t, 1, 2, 3)
+	s.createTopic("t", 7, 1, 2, 3)
+	s.noCopies.Store(true)
+	s.nodes[3].noStaging.Store(true)
+	s.nodes[1].append("t", largeValue("a"))
+	require.ErrorIs(t, s.nodes[3].get("t").Claim(t.Context(), 1), messages.ErrNotLeader)
+	s.noCopies.Store(false)
+	s.nodes[3].awaitEnd("t", 1)
+}
+
+// A Commit can be delivered after its producer has given up and a follower has restarted.
+func TestStagedBatchesAreKeptForALateCommit(t *testing.T) {
+	s := (&testCluster{t: t, awaitMetadata: true, noTimers: true}).startNodes(1, 2, 3)
+	s.createTopic("t", 7, 1, 2, 3)
+	s.awaitEqual(1, "t")
+	s.noCopies.Store(true)
+	leader, b := s.nodes[1].get("t"), largeBatch("a")
+	id := journal.ShardOf(leader.key, testShards)
+	s.streams[id].Stall(true)
+	ctx, cancel := context.WithCancel(t.Context())
+	failed := make(chan error)
+	go func() {
+		_, err := leader.AppendClient(ctx, b, anyEpoch)
+		failed <- err
+	}()
+	require.Eventually(t, func() bool { return s.nodes[1].journal.Shard(id).Stats().InFlightMessages > 0 }, 20*time.Second, time.Millisecond)
+	cancel()
+	require.ErrorIs(t, <-failed, messages.ErrTimedOut)
+	clear(b)
+	s.nodes[2].stop()
+	s.nodes[2].start()
+	for _, n := range s.nodes {
+		n.awaitEnd("t", 0)
+		require.Empty(t, n.logBytes("t"), "staged batches are not readable")
+	}
+	s.streams[id].Stall(false)
+	for _, n := range s.nodes {
+		n.awaitEnd("t", 1)
+		require.Contains(t, string(n.logBytes("t")), largeValue("a"))
+	}
+}

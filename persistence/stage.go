@@ -1,0 +1,111 @@
+package persistence
+
+import (
+	"fmt"
+	"math"
+	"slices"
+)
+
+// Stager is the part of a [Log] that stores batches before replication has committed them.
+//
+// Staged batches are written to their final place in the segment files, but no reader, index or
+// producer state knows them yet. A log that is reopened cannot tell them from appended batches,
+// so the caller must then truncate the log to an offset that it knows to be committed.
+type Stager interface {
+	// Stage writes batches after the log end and replaces any staged earlier. Sync makes them
+	// durable, and an Append with AppendOptions.Staged publishes them. Any other Append, a
+	// truncation or a Renew of a failed log discards them.
+	Stage(batches []byte) error
+	// Unstage durably discards the staged batches, if there are any.
+	Unstage() error
+	// Tails returns the store for batches that must survive a truncation of the log.
+	Tails() *Tails
+}
+
+func (l *segmentLog) Stage(batches []byte) error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.beginChange(); err != nil {
+		return err
+	}
+	if err := l.unstageLocked(); err != nil {
+		return err
+	}
+	info, err := l.parseAppend(batches, AppendOptions{})
+	if err == nil && (info.Batches == 0 || info.End-l.End() > math.MaxInt32) {
+		err = ErrOffsetOutOfRange // crossing such a gap changes the log irreversibly; see rollOverOffsetGap
+	}
+	if err != nil {
+		return fmt.Errorf("stage batches in %s: %w", l.info.TopicPartition, err)
+	}
+	runs, err := l.planSegmentWrites(l.headers, len(batches), l.config())
+	if err != nil {
+		return err
+	}
+	// Sync covers only the segments that are part of the log, so a new one is synced here.
+	rolls := slices.ContainsFunc(runs, func(r segmentWrite) bool { return r.created })
+	if err := l.writeBatches(batches, runs, rolls); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	l.staged = runs
+	l.mu.Unlock()
+	if rolls {
+		if err := l.syncDir(); err != nil {
+			return l.markFailed(err)
+		}
+	}
+	return nil
+}
+
+func (l *segmentLog) Unstage() error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if l.staged == nil {
+		return nil
+	}
+	if err := l.checkWritable(); err != nil {
+		return err
+	}
+	return l.unstageLocked()
+}
+
+// unstageLocked syncs the removal. Otherwise the batches could reappear after a power failure and
+// overlap a later segment. The caller holds writeMu.
+func (l *segmentLog) unstageLocked() error {
+	if l.staged == nil {
+		return nil
+	}
+	if err := l.rollBackWrite(l.staged, nil); err != nil {
+		return storageError("discard staged batches", l.dir, err)
+	}
+	if r := l.staged[0]; !r.created {
+		if err := l.m.cache.sync(r.seg.log); err != nil {
+			return l.markFailed(storageError("sync", r.seg.log.path(), err))
+		}
+	}
+	l.mu.Lock()
+	l.staged = nil
+	l.mu.Unlock()
+	return nil
+}
+
+// forgetStagedLocked closes the segments that Stage created and leaves the staged batches on disk.
+// The caller holds writeMu and mu.
+func (l *segmentLog) forgetStagedLocked() {
+	for _, r := range l.staged {
+		if r.created {
+			l.m.cache.drop(r.seg.log)
+		}
+	}
+	l.staged = nil
+}
+
+func (l *segmentLog) Tails() *Tails {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.tails == nil {
+		l.tails = &Tails{log: l}
+	}
+	return l.tails
+}

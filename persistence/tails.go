@@ -1,0 +1,178 @@
+package persistence
+
+import (
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"kagami/messages/batch"
+)
+
+// TailSuffix ends the name of a saved tail: "<end offset>-<CRC of the file>.tail". Like a segment,
+// the file is a sequence of record batches.
+const TailSuffix = ".tail"
+
+// Tails keeps copies of batches from the end of a log.
+//
+// After a crash, a replica truncates its log to the last checkpoint and replays the journal. The
+// journal says which staged batches were committed, but does not contain them. The replica
+// therefore saves the tail before it truncates, and takes the committed batches from there.
+//
+// Tails is not safe for concurrent use.
+type Tails struct {
+	log    *segmentLog
+	listed bool // files reflects the directory
+	files  []*tailFile
+}
+
+type tailFile struct {
+	path string
+	end  int64 // offset after the last batch
+	// The last search was for the offset searched and stopped at byte pos. A search for a higher
+	// offset continues from there.
+	searched, pos int64
+}
+
+const tailCopyBytes = 1 << 20
+
+// SaveFrom durably saves the log's batches from offset on, up to the first corrupt one.
+func (t *Tails) SaveFrom(offset int64) error {
+	offset, end := max(offset, t.log.LogStart()), t.log.End()
+	return t.save(end, func(w io.Writer) error {
+		for offset < end {
+			chunk, err := t.log.Read(offset, tailCopyBytes, end, true)
+			if errors.Is(err, ErrCorrupt) {
+				return nil
+			}
+			if err != nil || chunk.Len == 0 {
+				return err
+			}
+			b, err := chunk.ReadAll()
+			chunk.Release()
+			if err != nil {
+				return err
+			}
+			if _, err := w.Write(b); err != nil {
+				return err
+			}
+			offset = chunk.NextOffset
+		}
+		return nil
+	})
+}
+
+// Save durably saves batches whose last offset is end-1.
+func (t *Tails) Save(batches []byte, end int64) error {
+	return t.save(end, func(w io.Writer) error {
+		_, err := w.Write(batches)
+		return err
+	})
+}
+
+func (t *Tails) save(end int64, write func(io.Writer) error) error {
+	fsys, dir := t.log.m.fs, t.log.dir
+	tmp, sum := filepath.Join(dir, "tail.tmp"), crc32.New(castagnoli)
+	f, err := fsys.OpenFile(tmp, true)
+	if err != nil {
+		return storageError("create", tmp, err)
+	}
+	if err = f.Truncate(0); err == nil {
+		err = write(io.MultiWriter(io.NewOffsetWriter(f, 0), sum))
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	if err = errors.Join(err, f.Close()); err == nil {
+		err = fsys.Rename(tmp, filepath.Join(dir, segmentName(end, fmt.Sprintf("-%08x%s", sum.Sum32(), TailSuffix))))
+	}
+	if err != nil {
+		return storageError("save the log's tail in", tmp, errors.Join(err, fsys.Remove(tmp)))
+	}
+	t.listed = false
+	return t.log.syncDir()
+}
+
+func (t *Tails) list() error {
+	if t.listed {
+		return nil
+	}
+	entries, err := t.log.m.fs.ReadDir(t.log.dir)
+	if err != nil {
+		return storageError("list", t.log.dir, err)
+	}
+	t.files, t.listed = nil, true
+	for _, e := range entries {
+		digits, _, _ := strings.Cut(e.Name, "-")
+		if end, ok := parseSegmentName(digits, ""); ok && strings.HasSuffix(e.Name, TailSuffix) {
+			t.files = append(t.files, &tailFile{path: filepath.Join(t.log.dir, e.Name), end: end})
+		}
+	}
+	return nil
+}
+
+// Find returns the saved batches that begin at or after offset, take size bytes and have the
+// given [batch.Digest]. It returns nil if no tail has an intact copy of them.
+func (t *Tails) Find(offset int64, size int, digest uint64) ([]byte, error) {
+	if err := t.list(); err != nil {
+		return nil, err
+	}
+	for _, file := range t.files {
+		b, err := file.read(t.log.m.fs, offset, size)
+		switch {
+		case errors.Is(err, ErrCorrupt), errors.Is(err, io.EOF), isNotExist(err):
+		case err != nil:
+			return nil, storageError("read", file.path, err)
+		case batch.CheckDigest(b, digest) == nil:
+			return b, nil
+		}
+	}
+	return nil, nil
+}
+
+func (t *tailFile) read(fsys FS, offset int64, size int) ([]byte, error) {
+	f, err := fsys.OpenFile(t.path, false)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close() //nolint:errcheck // the file was only read
+	fileSize, err := f.Size()
+	if err != nil {
+		return nil, err
+	}
+	if offset < t.searched {
+		t.pos = 0
+	}
+	sc := newScanner(f, t.path, t.pos, fileSize)
+	defer sc.close()
+	for {
+		h, pos, err := sc.next(false)
+		if err != nil {
+			return nil, err
+		}
+		if t.searched, t.pos = offset, pos; h.BaseOffset >= offset {
+			b := make([]byte, size)
+			_, err := f.ReadAt(b, pos)
+			return b, err
+		}
+	}
+}
+
+// DeleteThrough deletes the tails that end at or below offset.
+func (t *Tails) DeleteThrough(offset int64) error {
+	err := t.list()
+	t.files = slices.DeleteFunc(t.files, func(file *tailFile) bool {
+		if file.end > offset {
+			return false
+		}
+		if failed := t.log.m.fs.Remove(file.path); failed != nil && !isNotExist(failed) {
+			err = storageError("remove", file.path, failed)
+			return false
+		}
+		return true
+	})
+	return err
+}
