@@ -67,11 +67,6 @@ func (s Subjects) NodeRecover(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.recover", s.prefix, node)
 }
 
-// NodeCopy returns the subject on which the given node serves its logs to out-of-sync replicas.
-func (s Subjects) NodeCopy(node messages.NodeID) string {
-	return fmt.Sprintf("%snode.%d.copy", s.prefix, node)
-}
-
 // Heartbeat returns the subject on which all nodes broadcast membership heartbeats.
 func (s Subjects) Heartbeat() string { return s.prefix + "beat" }
 

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"time"
 
-	"kagami/cluster/bus"
+	"kagami/cluster/peer"
 	"kagami/messages"
 )
 
@@ -42,23 +42,23 @@ var errOnlyReplica = fmt.Errorf("%w: there is no other replica", errAllBlank)
 // errBlank means that a replica has never had any state for its partition.
 var errBlank = errors.New("the replica is blank")
 
-// BusCopier fetches log chunks from peer replicas over the bus. It is safe for concurrent use.
-type BusCopier struct {
-	bus     *bus.Bus
+// PeerClient sends copy and staging requests to other replicas. It is safe for concurrent use.
+type PeerClient struct {
+	link    *peer.Transport
 	holders func(key messages.PartitionKey) (nodes []messages.NodeID)
 	live    func(messages.NodeID) bool
 }
 
-// NewCopier returns a BusCopier. holders lists the other nodes with a replica of a partition in
+// NewPeerClient returns a PeerClient. holders lists the other nodes with a replica of a partition in
 // order of preference, or returns nil if they are unknown. live reports whether a node is alive.
-func NewCopier(link *bus.Bus, holders func(messages.PartitionKey) []messages.NodeID, live func(messages.NodeID) bool) *BusCopier {
-	return &BusCopier{bus: link, holders: holders, live: live}
+func NewPeerClient(link *peer.Transport, holders func(messages.PartitionKey) []messages.NodeID, live func(messages.NodeID) bool) *PeerClient {
+	return &PeerClient{link: link, holders: holders, live: live}
 }
 
 // Copy returns a chunk of the partition's log from the first peer that can serve it. It returns
 // errAllBlank if no peer has any state for the partition. The metadata log is exempt, because some
 // node always has state for it.
-func (c *BusCopier) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
+func (c *PeerClient) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	request := make([]byte, 0, copyRequestSize)
 	request = append(request, copyVersion)
 	request = append(request, key.TopicID[:]...)
@@ -97,10 +97,10 @@ func (c *BusCopier) Copy(ctx context.Context, key messages.PartitionKey, offset 
 	return copyChunk{}, errors.Join(errs...)
 }
 
-func (c *BusCopier) request(ctx context.Context, node messages.NodeID, request []byte) (copyChunk, error) {
+func (c *PeerClient) request(ctx context.Context, node messages.NodeID, request []byte) (copyChunk, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, copyTimeout, messages.ErrTimedOut)
 	defer cancel()
-	response, err := c.bus.Request(ctx, c.bus.NodeCopy(node), request)
+	response, err := c.link.Request(ctx, node, peer.Copy, request, nil)
 	if err != nil {
 		return copyChunk{}, err
 	}
@@ -133,8 +133,8 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 }
 
 // ServeCopies serves the copy requests of other nodes until stop is called.
-func (rep *Replicator) ServeCopies(link *bus.Bus) (stop func(), err error) {
-	return link.Serve(link.NodeCopy(rep.opts.Node), func(ctx context.Context, request []byte) []byte {
+func (rep *Replicator) ServeCopies(link *peer.Transport) (stop func(), err error) {
+	return link.Serve(peer.Copy, func(ctx context.Context, request, _ []byte) []byte {
 		p, key, err := rep.handleCopy(ctx, request)
 		switch {
 		case errors.Is(err, errBlank):

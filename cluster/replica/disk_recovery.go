@@ -29,14 +29,14 @@ func (o *replicatedOrderer) recoverLog() error {
 	}
 	o.shard.log.Warn("log lost unsynced records in a disk failure; restoring them from the journal or a peer", zap.Stringer("replica", o.local.key),
 		zap.Int64("log_end", end), zap.Int64("expected_end", o.local.state.LogEnd), zap.Bool("replayable", o.pin != unpinned))
+	if o.pin == unpinned || back.LogEnd > end || back.Sequence > o.local.state.Sequence {
+		o.status, o.pin = missingOperations, unpinned
+		return nil
+	}
 	if err := o.saveTail(back.LogEnd); err != nil {
 		return err
 	}
 	o.status = missingOperations
-	if o.pin == unpinned || back.LogEnd > end || back.Sequence > o.local.state.Sequence {
-		o.pin = unpinned
-		return nil
-	}
 	if _, err := o.local.truncate(journal.Operation{Kind: journal.OpTruncate, Offset: back.LogEnd}); err != nil {
 		o.pin = unpinned
 		return err

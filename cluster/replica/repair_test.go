@@ -60,8 +60,8 @@ func (s coveredShard) Covered() int64 { return s.from }
 // The copier must not report "only replica" while the assignment is unknown, because the replica
 // would then start empty.
 func TestCopierDistinguishesNoPeersFromUnavailablePeers(t *testing.T) {
-	copier := func(nodes []messages.NodeID) *BusCopier {
-		return NewCopier(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })
+	copier := func(nodes []messages.NodeID) *PeerClient {
+		return NewPeerClient(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })
 	}
 	_, err := copier([]messages.NodeID{}).Copy(t.Context(), testKey, 0, 0)
 	require.ErrorIs(t, err, errOnlyReplica)

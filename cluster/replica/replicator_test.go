@@ -485,6 +485,11 @@ func TestSingleNodeLogIsReplicatedToAddedNode(t *testing.T) {
 func (c *testCluster) purgeDataShards() {
 	for id := range int32(testShards) {
 		_, last, _ := c.streams[id].Bounds(c.t.Context())
+		for _, n := range c.nodes { // only the stopped nodes may miss messages
+			if n.running {
+				require.NoError(c.t, n.journal.Shard(id).WaitApplied(c.t.Context(), last))
+			}
+		}
 		c.streams[id].Drop(last)
 	}
 }

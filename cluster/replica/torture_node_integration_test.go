@@ -117,7 +117,7 @@ func (n *tortureNode) attachDisk(fs *faultfs.FS) {
 	}
 }
 
-// Copy behaves like BusCopier.Copy but calls the other nodes directly and injects faults.
+// Copy behaves like PeerClient.Copy but calls the other nodes directly and injects faults.
 func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	if n.frozen.wait(); n.x.faultChance(5) || n.paused.Load() {
 		return copyChunk{}, messages.ErrTimedOut

@@ -198,8 +198,10 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return nil
 	}
 	var err error
+	peers := replica.NewPeerClient(n.peers, n.replicaPeers, n.members.IsLive)
 	n.journal, err = replica.NewReplicator(ctx, replica.ReplicatorOptions{
-		Checkpoints: n.checkpoints, Copier: replica.NewCopier(n.bus, n.replicaPeers, n.members.IsLive),
+		Checkpoints: n.checkpoints, Copier: peers, Stager: peers, NoSync: n.cfg.cluster.SyncInterval > 0,
+		StageBytesMax:      min(n.natsServer.BatchBytesMax(), int(n.cfg.cluster.JournalBytesMax/2)), // what the journal could carry if staging fails
 		CheckpointInterval: n.cfg.checkpointInterval,
 		Options: shard.Options{
 			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: n.formed.Shards, Streams: n.streams, Replicas: n.journalReplicas(),
@@ -218,8 +220,12 @@ func (n *Node) openJournal(ctx context.Context) error {
 	n.members.SetSource(func() membership.Heartbeat {
 		return membership.Heartbeat{Shards: n.journal.Shards(), Extension: n.journal.Behind()}
 	})
-	stop, err := n.journal.ServeCopies(n.bus)
+	stop, err := n.journal.ServeCopies(n.peers)
 	if err != nil {
+		return err
+	}
+	n.onStop(stop)
+	if stop, err = n.journal.ServeStaging(n.peers); err != nil {
 		return err
 	}
 	n.onStop(stop)

@@ -1,0 +1,49 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	pool "github.com/libp2p/go-buffer-pool"
+
+	"kagami/cluster/journal"
+	"kagami/cluster/peer"
+	"kagami/messages"
+)
+
+// The header of a staging request is a journal message with the intended Commit, and the body has
+// the batches. The response is stageOK or an error message.
+const stageOK = "OK"
+
+// Stage asks a follower to stage the batches of the Commit in e, and waits until it has.
+func (c *PeerClient) Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error {
+	if !c.live(node) {
+		return fmt.Errorf("node %d is down", node)
+	}
+	header := journal.Message{Entries: []journal.Entry{e}}
+	header.Entries[0].Op.Batches = nil
+	response, err := c.link.Request(ctx, node, peer.Stage, header.AppendTo(nil), e.Op.Batches)
+	if err == nil && string(response) != stageOK {
+		err = fmt.Errorf("node %d: %s", node, response)
+	}
+	return err
+}
+
+// ServeStaging serves the staging requests of partition leaders until stop is called.
+func (rep *Replicator) ServeStaging(link *peer.Transport) (stop func(), err error) {
+	return link.Serve(peer.Stage, func(ctx context.Context, header, body []byte) []byte {
+		m, err := journal.Parse(header)
+		if err == nil && (len(m.Entries) != 1 || m.Entries[0].Op.Kind != journal.OpCommit) {
+			err = errors.New("a staging request must describe exactly one Commit")
+		}
+		if err == nil {
+			m.Entries[0].Op.Batches = body
+			err = rep.stageAsFollower(ctx, m.Entries[0], func() { pool.Put(body) })
+		}
+		if err != nil {
+			return []byte(err.Error())
+		}
+		return []byte(stageOK)
+	})
+}
