@@ -2,11 +2,13 @@ package fetch_test
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/fetch"
 	"kagami/messages/batch"
@@ -113,4 +115,60 @@ func TestResponseIsSplitIntoAppends(t *testing.T) {
 		require.NoError(t, w.Remove(t.Context(), tp("t", 0)))
 		require.EqualValues(t, 2, s.State().End)
 	})
+}
+
+// awaitFetchAt waits until the source has received a request for partition 0 at offset.
+func awaitFetchAt(t *testing.T, c *stub.Cluster, offset int64) {
+	t.Helper()
+	require.NoError(t, c.Wait(timeoutContext(t, 20*time.Second), func(_ *stub.State, seen []stub.Seen) bool {
+		return slices.ContainsFunc(fetchRequests(seen), func(r *kmsg.FetchRequest) bool {
+			return len(r.Topics) > 0 && r.Topics[0].Partitions[0].FetchOffset == offset
+		})
+	}))
+}
+
+func TestResponsesThatArriveDuringAnAppendShareTheNextOne(t *testing.T) {
+	const responses = 10
+	c := startStubWithTopic(t, 1, nil)
+	budget := fetch.NewBudget(1 << 30)
+	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Budget = budget })
+	s := waitingSink{newMemSink(), &appendGate{open: make(chan struct{})}}
+	a := assignment(s.memSink, 0)
+	a.Sink = s
+	require.NoError(t, w.Add(t.Context(), a))
+	for i := range int64(responses) {
+		c.Update(func(s *stub.State) { s.Topics["t"].Partitions[0].Fill(1) })
+		awaitFetchAt(t, c, i+1)
+	}
+	close(s.gate.open)
+	s.waitEnd(t, responses)
+	require.Equal(t, sourceBytes(c, 0), s.bytes())
+	require.LessOrEqual(t, s.gate.count(), 2)
+	require.NoError(t, w.Close())
+	require.Zero(t, budget.Used())
+}
+
+func TestFetchingWaitsForSaturatedAppenders(t *testing.T) {
+	const partitions, batchBytes = 32, 512 << 10
+	one := stub.Build(stub.Spec{Records: recordOfSize(batchBytes)})
+	c := startStubWithTopic(t, partitions, func(_ *stub.State, topic *stub.Topic) {
+		for _, p := range topic.Partitions {
+			p.Put(one)
+		}
+	})
+	budget := fetch.NewBudget(1 << 30)
+	w := newWorker(t, c.Address(), func(cfg *fetch.WorkerConfig) { cfg.Appenders, cfg.MaxBytes, cfg.Budget = 1, int32(len(one)), budget })
+	gate := &appendGate{open: make(chan struct{})}
+	open := sync.OnceFunc(func() { close(gate.open) })
+	defer open()
+	for p := range int32(partitions) {
+		s := newMemSink()
+		a := assignment(s, p)
+		a.Sink = waitingSink{s, gate}
+		require.NoError(t, w.Add(t.Context(), a))
+	}
+	require.Eventually(t, func() bool { return budget.Used() > fetch.AppendersBytes }, 20*time.Second, time.Millisecond)
+	require.Never(t, func() bool { return budget.Used() > 2*fetch.AppendersBytes }, 100*time.Millisecond, 10*time.Millisecond)
+	open()
+	require.Eventually(t, func() bool { return gate.count() == partitions }, 20*time.Second, time.Millisecond)
 }

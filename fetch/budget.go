@@ -7,7 +7,7 @@ import (
 
 // Budget limits the memory used by data that has been fetched but not yet appended. All workers of
 // a node share one Budget and stop sending requests while it is exhausted. Requests already in
-// flight can exceed the limit by at most one response per worker.
+// flight can exceed the limit by at most two responses per worker.
 type Budget struct {
 	limit int64
 
@@ -46,6 +46,17 @@ func (b *Budget) Reserve(ctx context.Context, n int64) error {
 			return context.Cause(ctx)
 		}
 	}
+}
+
+// tryReserve is like Reserve, but returns false instead of waiting.
+func (b *Budget) tryReserve(n int64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.used >= b.limit {
+		return false
+	}
+	b.used += n
+	return true
 }
 
 // Take reserves n bytes without waiting, even above the limit. It accounts for data that is

@@ -42,6 +42,7 @@ type fetchPlan struct {
 	retryAt    time.Time    // earliest end of a partition's backoff, or zero
 	throttled  bool
 	sent       time.Time
+	pipelined  bool // the request uses no fetch session and may overlap another one
 }
 
 type plannedPartition struct {
@@ -59,6 +60,17 @@ func (w *Worker) run(ctx context.Context) {
 			if w.clock.Sleep(ctx, w.backoffUntil.Sub(now)) != nil {
 				return
 			}
+			continue
+		}
+		select {
+		case <-w.wake: // The next plan covers this wakeup, which would otherwise end a pause early.
+		default:
+		}
+		if w.appendersSaturated() {
+			w.waitForWakeup(ctx, -1)
+			continue
+		}
+		if w.fetchPipelined(ctx) {
 			continue
 		}
 		plan := w.planFetch(now)
@@ -104,6 +116,9 @@ func (w *Worker) planFetch(now time.Time) fetchPlan {
 		quotaExceeded, remaining = w.cfg.Throttle.Exceeded(), w.cfg.Throttle.Remaining()
 	}
 	for _, p := range w.order {
+		if p.inFlight {
+			continue
+		}
 		entry, ready, until := p.nextFetchEntry(now, w.cfg.Credit, quotaExceeded, &w.window)
 		switch ready {
 		case fetchable:
@@ -203,16 +218,41 @@ func capFetchVersion(req *kmsg.FetchRequest, byID bool) cappedFetch {
 // MaxVersion returns the highest version that kgo may negotiate.
 func (c cappedFetch) MaxVersion() int16 { return c.highest }
 
+// fetchCall is one Fetch request and its result.
+type fetchCall struct {
+	plan     fetchPlan
+	req      *kmsg.FetchRequest
+	limit    int32 // requested maximum size of the response
+	reserved int64 // bytes reserved in the Budget
+
+	resp    kmsg.Response
+	err     error
+	wait    time.Duration // time to first byte
+	elapsed time.Duration
+}
+
+// fetch sends one request in the fetch session and handles its response.
 func (w *Worker) fetch(ctx context.Context, plan fetchPlan) {
-	limit := w.window.size(w.cfg.MaxBytes)
-	reserve := max(reserveMin, min(w.lastBytes, int64(limit)))
-	if w.cfg.Budget.Reserve(ctx, reserve) != nil {
+	call := w.newFetchCall(plan)
+	if w.cfg.Budget.Reserve(ctx, call.reserved) != nil {
 		return
 	}
+	defer w.cfg.Budget.Release(call.reserved)
+	w.session.fillRequest(call.req, plan.entries, plan.byID, plan.serial)
+	w.roundTrip(ctx, call)
+	if call.err == nil {
+		call.err = w.verifyClusterID(ctx)
+	}
+	w.finishFetch(ctx, call)
+}
+
+// newFetchCall prepares a request, except for its partitions and its fetch session.
+func (w *Worker) newFetchCall(plan fetchPlan) *fetchCall {
+	limit := w.window.size(w.cfg.MaxBytes)
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
 	req.MaxWaitMillis = int32(min(w.cfg.MaxWait, longPollMax).Milliseconds())
-	if plan.busy {
+	if plan.busy || plan.pipelined {
 		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(busyWait.Milliseconds()))
 	}
 	req.MinBytes = w.cfg.MinBytes
@@ -220,28 +260,29 @@ func (w *Worker) fetch(ctx context.Context, plan fetchPlan) {
 	for _, entry := range plan.entries {
 		req.MaxBytes = max(req.MaxBytes, entry.position.maxBytes)
 	}
-	w.session.fillRequest(req, plan.entries, plan.byID, plan.serial)
-	plan.sent = w.clock.Now()
-	kresp, err := w.client.SeedBrokers()[0].Request(ctx, capFetchVersion(req, plan.byID))
-	resp, ok := kresp.(*kmsg.FetchResponse)
-	elapsed := w.clock.Now().Sub(plan.sent)
-	if err == nil {
-		err = w.verifyClusterID(ctx)
-	}
-	if err == nil && ok {
-		wait := w.latency.last()
-		if w.hasAppendBacklog() {
-			wait = 0 // Appends are the bottleneck, so larger responses would only use memory.
-		}
-		bounded := w.handleResponse(ctx, plan, resp, int64(limit))
-		w.window.adjust(bounded, wait, elapsed)
+	return &fetchCall{plan: plan, req: req, limit: limit, reserved: max(reserveMin, min(w.lastBytes, int64(limit)))}
+}
+
+// roundTrip sends the request and stores the result in call. It may run outside the fetch loop.
+func (w *Worker) roundTrip(ctx context.Context, call *fetchCall) {
+	call.plan.sent = w.clock.Now()
+	call.resp, call.err = w.client.SeedBrokers()[0].Request(ctx, capFetchVersion(call.req, call.plan.byID))
+	call.wait, call.elapsed = w.latency.last(), w.clock.Now().Sub(call.plan.sent)
+}
+
+// finishFetch handles the result of a request and adapts the size of the next one.
+func (w *Worker) finishFetch(ctx context.Context, call *fetchCall) {
+	resp, ok := call.resp.(*kmsg.FetchResponse)
+	if call.err == nil && ok {
+		backlog := w.appendBacklog()
+		bounded := w.handleResponse(ctx, call.plan, resp, int64(call.limit))
+		w.window.adjust(windowSample{bounded: bounded, wait: call.wait, elapsed: call.elapsed, bytes: w.lastBytes, backlog: int64(backlog)})
 	} else if ctx.Err() == nil {
-		if isOversized(err) {
-			w.failOversizedPartitions(ctx, plan)
+		if isOversized(call.err) {
+			w.failOversizedPartitions(ctx, call.plan)
 		}
-		w.handleConnectionError(plan, &ConnectionError{Address: w.cfg.Address, Request: "Fetch", Err: err})
+		w.handleConnectionError(call.plan, &ConnectionError{Address: w.cfg.Address, Request: "Fetch", Err: call.err})
 	}
-	w.cfg.Budget.Release(reserve)
 }
 
 // handleConnectionError backs off after a request that received no response. The partitions stay
@@ -285,12 +326,14 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 		return false
 	}
 	incremental := w.session.epoch != 0
-	if !w.session.handleResponse(resp.Version, resp.SessionID) {
+	if !plan.pipelined && !w.session.handleResponse(resp.Version, resp.SessionID) {
 		w.log.Debug("discarded a fetch response with an unexpected session id; starting a new fetch session", zap.Int32("session_id", resp.SessionID))
 		return false
 	}
 	w.sessionErrors = 0
-	w.requireComparisonAfterReconnect(incremental)
+	if !plan.pipelined {
+		w.requireComparisonAfterReconnect(incremental)
+	}
 	brokers := make(map[int32]kmsg.FetchResponseBroker, len(resp.Brokers))
 	for _, b := range resp.Brokers {
 		brokers[b.NodeID] = b
@@ -353,14 +396,17 @@ func (w *Worker) handleResponseError(plan fetchPlan, now time.Time, code int16) 
 // queueResponse queues one partition's response and returns the size of its batches in bytes.
 func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
 	reply := PartitionResponse{
-		Code: kp.ErrorCode, HighWatermark: kp.HighWatermark, LogStart: kp.LogStartOffset, Batches: kp.RecordBatches,
+		Code: kp.ErrorCode, HighWatermark: kp.HighWatermark, LogStart: kp.LogStartOffset,
 		DivergingEpoch: kp.DivergingEpoch.Epoch, DivergingEnd: kp.DivergingEpoch.EndOffset,
 		Leader: Leader{ID: messages.NodeID(kp.CurrentLeader.LeaderID), Epoch: kp.CurrentLeader.LeaderEpoch},
 	}
 	if b, ok := brokers[kp.CurrentLeader.LeaderID]; ok {
 		reply.Leader.Host, reply.Leader.Port = b.Host, b.Port
 	}
-	n := int64(len(reply.Batches))
+	n := int64(len(kp.RecordBatches))
+	if n > 0 { // Even an empty slice would keep the entire response in memory.
+		reply.Batches = slices.Clip(kp.RecordBatches)
+	}
 	if w.cfg.Throttle != nil && n > 0 && m.p.isThrottled() {
 		w.cfg.Throttle.Record(int(n))
 	}

@@ -60,6 +60,8 @@ type partition struct {
 	// reportedHW is the high watermark in the latest response that listed the partition,
 	// which may not have been processed yet. Owned by the worker's loop.
 	reportedHW int64
+	// inFlight is set while the partition is in a pipelined request. Owned by the worker's loop.
+	inFlight bool
 
 	// The remaining fields need no lock: only the goroutine that is processing the partition's
 	// responses uses them.
@@ -82,7 +84,39 @@ type queuedResponse struct {
 	refetchLast bool   // the request also asked for the last local batch, to compare it
 	comparison  uint64 // partition.comparisonsRequested at arrival; a later request needs a newer response
 	fail        error  // if set, the partition fails with this error
+	mergeable   bool   // see isMergeable
+	next        int64  // the fetch offset that follows this response
 	fetchTiming
+}
+
+// mergeBytesMax is the size below which a partition's queued responses are merged.
+const mergeBytesMax = 256 << 10
+
+// isMergeable reports whether b is small and consists of complete batches of the given leader
+// epoch. Epoch changes are not merged, because Decide checks them between responses.
+func isMergeable(b []byte, epoch int32) bool {
+	for len(b) > 0 && len(b) < mergeBytesMax {
+		h, n, err := peekHeader(b, frameBytesMax)
+		if err != nil || n <= 0 || h.LeaderEpoch != epoch {
+			return false
+		}
+		b = b[n:]
+	}
+	return len(b) == 0
+}
+
+// merge adds a later response to q if the source could have sent both as one. When a fetch is
+// faster than a replicated append, appending each small response separately would let the queue
+// grow steadily. Copying also frees the buffers of the entire Fetch responses.
+func (q *queuedResponse) merge(later queuedResponse) bool {
+	a, b := &q.response, later.response
+	if !q.mergeable || !later.mergeable || q.next != later.offset || q.version != later.version || q.comparison != later.comparison ||
+		a.LogStart != b.LogStart || a.HighWatermark > b.HighWatermark || len(a.Batches) >= mergeBytesMax {
+		return false
+	}
+	a.Batches, a.HighWatermark = append(a.Batches, b.Batches...), b.HighWatermark
+	q.next, q.fetchTiming = later.next, later.fetchTiming
+	return true
 }
 
 func newPartition(a Assignment, maxSize int32) *partition {
@@ -162,14 +196,23 @@ func (p *partition) remove(b *Budget) <-chan struct{} {
 	return p.running
 }
 
-// dequeue returns the next response to process. If there is none, it marks the partition as idle,
-// so that the next response schedules an appender goroutine again.
+// staysScheduled reports whether responses are queued. If not, it marks the partition as idle, so
+// that the next response schedules an appender goroutine again.
+func (p *partition) staysScheduled() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.queue) == 0 {
+		p.scheduled = false
+		p.lag.processing.Store(false)
+	}
+	return p.scheduled
+}
+
+// dequeue returns the next response to process, if there is one.
 func (p *partition) dequeue() (queuedResponse, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.state == stateRemoved || len(p.queue) == 0 {
-		p.scheduled = false
-		p.lag.processing.Store(false)
 		return queuedResponse{}, false
 	}
 	queued := p.queue[0]
@@ -218,6 +261,7 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 		return false, false
 	}
 	queued.comparison = p.comparisonsRequested
+	epochBefore := p.lastEpoch
 	switch {
 	case !queued.response.isData():
 		p.state = stateSuspended
@@ -238,7 +282,11 @@ func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wa
 	if queued.response.isData() && queued.response.HighWatermark > queued.offset {
 		p.lag.observeReceived(queued.fetchTiming, queued.response.HighWatermark)
 	}
-	p.queue = append(p.queue, queued)
+	queued.next = p.next
+	queued.mergeable = p.state == stateFetching && !queued.refetchLast && isMergeable(queued.response.Batches, epochBefore)
+	if n := len(p.queue); n == 0 || !p.queue[n-1].merge(queued) {
+		p.queue = append(p.queue, queued)
+	}
 	p.pending += len(queued.response.Batches)
 	p.lag.processing.Store(true)
 	wake = !p.scheduled
@@ -296,6 +344,14 @@ func (p *partition) nextFetchEntry(now time.Time, credit int, quotaExceeded bool
 func (p *partition) caughtUp() bool {
 	hw := p.lag.sourceHighWatermark()
 	return hw >= 0 && hw <= p.next
+}
+
+// isLagging reports whether the source's latest response left records unfetched. Only the fetch
+// loop may call it.
+func (p *partition) isLagging() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.reportedHW > p.next
 }
 
 func (p *partition) isThrottled() bool {

@@ -17,9 +17,9 @@ const (
 	scaleMax     = 1 << 10
 )
 
-// window adapts the fetch size to the latency of the link. A worker has only one request in
-// flight, so the link is idle for one round trip per request, and larger responses amortize that.
-// The window belongs to the worker's fetch loop.
+// window adapts the fetch size to the latency of the link. A partition is in only one request at
+// a time, so it waits for one round trip per request, and larger responses amortize that. The
+// window belongs to the worker's fetch loop.
 type window struct {
 	limit int32 // maximum bytes, both per partition and per response
 	scale int32 // a power of two that multiplies the configured fetch sizes
@@ -33,19 +33,32 @@ func (w *window) size(base int32) int32 {
 	return base * w.scale
 }
 
-// adjust updates the scale after a response. bounded says whether the fetch size limited the
-// response, wait is the time to first byte, and elapsed is the total duration.
-func (w *window) adjust(bounded bool, wait, elapsed time.Duration) {
+// windowSample describes one response.
+type windowSample struct {
+	bounded bool          // the fetch size limited the response
+	wait    time.Duration // time to first byte
+	elapsed time.Duration // duration of the entire request
+	bytes   int64         // size of the response's batches
+	backlog int64         // bytes of earlier responses that were not yet appended when it arrived
+}
+
+// adjust updates the scale after a response. If appends are the bottleneck, larger responses would
+// only use memory.
+func (w *window) adjust(s windowSample) {
 	switch {
-	case !bounded:
+	case !s.bounded, s.backlog > max(AppendersBytes, 2*s.bytes), s.backlog > int64(w.limit):
 		w.scale = max(1, w.scale/2)
-	case wait >= highLatency && wait*latencyShare > elapsed && w.scale < scaleMax && w.limit > 0:
+	case s.backlog >= AppendersBytes:
+	case w.scale > 1 && s.bytes > int64(w.limit/4*3):
+		// The response cannot grow much. A larger scale would only fill it with fewer partitions,
+		// and so with fewer concurrent appends.
+	case s.wait >= highLatency && s.wait*latencyShare > s.elapsed && w.scale < scaleMax && w.limit > 0:
 		w.scale *= 2
 	}
 }
 
-// latencyMeter measures the time from a request to the first byte of its response. It assumes one
-// request in flight per connection.
+// latencyMeter measures the time from a request to the next byte received, during which the
+// connection is idle. That time is near zero if the request overlaps an earlier response.
 type latencyMeter struct {
 	clock clock.Clock
 	wait  atomic.Int64 // latest measurement, in nanoseconds

@@ -1,10 +1,12 @@
 package fetch_test
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/fetch"
 	"kagami/messages/batch"
@@ -59,6 +61,58 @@ func TestFetchSizeGrowsOnHighLatencyLink(t *testing.T) {
 			}
 			require.GreaterOrEqual(t, largest, row.least)
 			require.LessOrEqual(t, largest, row.most)
+		})
+	}
+}
+
+func TestLaggingPartitionsArePipelinedOnHighLatencyLink(t *testing.T) {
+	t.Parallel()
+	const partitions, batches = 4, 200
+	for _, row := range []struct {
+		name                        string
+		window                      int32
+		throttled, disconnect, want bool
+	}{
+		{name: "far", window: 8 << 10, want: true},
+		{name: "connection lost", window: 8 << 10, disconnect: true, want: true},
+		{name: "throttled", window: 8 << 10, throttled: true},
+		{name: "disabled"},
+	} {
+		t.Run(row.name, func(t *testing.T) {
+			t.Parallel()
+			c := startStubWithTopic(t, partitions, func(_ *stub.State, topic *stub.Topic) {
+				for _, p := range topic.Partitions {
+					p.Fill(batches)
+				}
+			})
+			var pipelined atomic.Int32
+			c.Edit(keyFetch, func(r *stub.Request, _ kmsg.Response) {
+				if r.Body.(*kmsg.FetchRequest).SessionEpoch == -1 && pipelined.Add(1) == 2 && row.disconnect {
+					c.Broker(0).Disconnect()
+				}
+			})
+			link, err := wan.NewLink(c.Address(), 20*time.Millisecond, 0)
+			require.NoError(t, err)
+			t.Cleanup(link.Close)
+			budget := fetch.NewBudget(1 << 30)
+			w := newWorker(t, link.Addr(), func(cfg *fetch.WorkerConfig) {
+				cfg.PartitionMaxBytes, cfg.WindowMaxBytes, cfg.Budget = 1<<10, row.window, budget
+			})
+			var sinks []*memSink
+			for p := range int32(partitions) {
+				sinks = append(sinks, newMemSink())
+				a := assignment(sinks[p], p)
+				a.Throttled = row.throttled
+				require.NoError(t, w.Add(t.Context(), a))
+			}
+			for p, s := range sinks {
+				s.waitEnd(t, batches)
+				require.Equal(t, sourceBytes(c, p), s.bytes())
+			}
+			require.Equal(t, row.want, pipelined.Load() >= 2)
+			require.Eventually(t, func() bool { return len(c.Broker(0).Sessions()) == 1 }, 20*time.Second, time.Millisecond, "a worker that has caught up uses a fetch session")
+			require.NoError(t, w.Close())
+			require.Zero(t, budget.Used())
 		})
 	}
 }

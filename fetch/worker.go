@@ -196,12 +196,26 @@ func (w *Worker) scheduleAppender(ctx context.Context, p *partition) {
 	w.done.Go(func() { w.appendLoop(ctx) })
 }
 
-// hasAppendBacklog reports whether at least AppendersBytes of earlier responses are still being
-// appended.
-func (w *Worker) hasAppendBacklog() bool {
+// appendBacklog returns the approximate number of bytes that are fetched but not yet appended.
+func (w *Worker) appendBacklog() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.appending >= AppendersBytes
+	return w.appending + w.waitingBytesLocked()
+}
+
+// appendersSaturated reports whether two full responses are waiting for an appender. Fetching
+// further ahead would only use memory. Only the fetch loop may call it.
+func (w *Worker) appendersSaturated() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.waitingBytesLocked() > max(AppendersBytes, 2*int(w.window.size(w.cfg.MaxBytes)))
+}
+
+func (w *Worker) waitingBytesLocked() (n int) {
+	for _, p := range w.ready {
+		n += p.pendingBytes()
+	}
+	return n
 }
 
 // appenderLimitLocked returns the number of appenders that may currently run.
@@ -227,25 +241,26 @@ func (w *Worker) appendLoop(ctx context.Context) {
 		bytes := p.pendingBytes()
 		w.appending += bytes
 		w.mu.Unlock()
-		w.drainResponses(ctx, p)
+		more := w.processNextResponse(ctx, p)
 		w.mu.Lock()
 		w.appending -= bytes
+		if more { // Take turns, because a response stays in memory until its last partition is appended.
+			w.ready = append(w.ready, p)
+		}
 		w.mu.Unlock()
+		w.wakeLoop()
 	}
 }
 
-// drainResponses processes a partition's queued responses in order.
-func (w *Worker) drainResponses(ctx context.Context, p *partition) {
-	for {
-		item, ok := p.dequeue()
-		if !ok {
-			return
-		}
+// processNextResponse processes a partition's oldest queued response, and reports whether the
+// partition has more.
+func (w *Worker) processNextResponse(ctx context.Context, p *partition) (more bool) {
+	if item, ok := p.dequeue(); ok {
 		w.processResponse(ctx, p, item)
 		p.finishResponse(item)
 		w.cfg.Budget.Release(int64(len(item.response.Batches)))
-		w.wakeLoop()
 	}
+	return p.staysScheduled()
 }
 
 // evictPartition removes a partition on the worker's initiative and sends the reason to its owner.

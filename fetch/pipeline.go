@@ -1,0 +1,124 @@
+package fetch
+
+// With one request in flight, a link is idle for a round trip after every response. A partition's
+// next fetch offset is unknown until its response arrives, but other partitions can be requested
+// meanwhile. So once the window has detected a high-latency link, the worker divides the lagging
+// partitions between two requests on the same connection. The source then finds the next request
+// waiting when it has sent a response.
+//
+// These requests use no fetch session, because a session allows only one request at a time.
+
+import (
+	"context"
+	"slices"
+
+	"kagami/messages"
+)
+
+// pipelineDepth is the maximum number of requests that a worker has in flight.
+const pipelineDepth = 2
+
+// fetchPipelined sends overlapping requests for as long as that is useful, and reports whether it
+// sent any. No request is in flight when it returns.
+func (w *Worker) fetchPipelined(ctx context.Context) (sent bool) {
+	if w.window.scale == 1 {
+		return false
+	}
+	done := make(chan *fetchCall, pipelineDepth)
+	var first *fetchCall
+	for inFlight := 0; ; inFlight-- {
+		for ; inFlight < pipelineDepth && ctx.Err() == nil; inFlight++ {
+			call := w.nextPipelinedCall()
+			if call == nil {
+				break
+			}
+			if sent = true; inFlight == 0 {
+				first = call
+			}
+			w.done.Go(func() {
+				w.roundTrip(ctx, call)
+				done <- call
+			})
+		}
+		if inFlight == 0 {
+			return sent
+		}
+		call := <-done
+		if call == first { // It had no request to overlap, so its wait is no reason for larger requests.
+			call.wait, first = 0, nil
+		}
+		w.finishPipelinedCall(ctx, call)
+	}
+}
+
+// nextPipelinedCall prepares a request and reserves its partitions and memory. It returns nil if
+// no pipelined request should be sent now.
+func (w *Worker) nextPipelinedCall() *fetchCall {
+	now := w.clock.Now()
+	if w.window.scale == 1 || now.Before(w.backoffUntil) || !w.connectionVerified() || w.appendersSaturated() {
+		return nil
+	}
+	plan, ok := w.pipelineShare(w.planFetch(now))
+	if !ok {
+		return nil
+	}
+	call := w.newFetchCall(plan)
+	if !w.cfg.Budget.tryReserve(call.reserved) { // Waiting could deadlock, because the other request holds memory.
+		return nil
+	}
+	new(session).fillRequest(call.req, plan.entries, plan.byID, 0)
+	call.req.SessionID, call.req.SessionEpoch = w.session.id, -1 // This closes the session, if there is one.
+	w.session.restart(false)
+	for _, p := range plan.partitions {
+		p.inFlight = true
+	}
+	return call
+}
+
+// pipelineShare returns a copy of all that contains at most one request's share of the worker's
+// lagging partitions. ok is false if too few partitions lag, or if a throttle applies, which
+// accounts for only one request at a time.
+func (w *Worker) pipelineShare(all fetchPlan) (plan fetchPlan, ok bool) {
+	lagging := 0
+	for _, p := range w.order {
+		if p.isLagging() {
+			lagging++
+		}
+	}
+	if lagging < pipelineDepth || slices.ContainsFunc(w.order, (*partition).isThrottled) {
+		return plan, false
+	}
+	plan = fetchPlan{pipelined: true, byID: all.byID, names: all.names, members: make(map[messages.TopicPartition]plannedPartition)}
+	taken := 0
+	for i, p := range all.partitions {
+		if p.isLagging() {
+			if taken*pipelineDepth >= lagging {
+				continue
+			}
+			taken++
+		}
+		plan.entries, plan.partitions = append(plan.entries, all.entries[i]), append(plan.partitions, p)
+		plan.members[p.tp] = all.members[p.tp]
+	}
+	return plan, taken > 0
+}
+
+// finishPipelinedCall handles a response and releases its partitions and memory. After a reconnect
+// it discards the response, which may have come from either connection. The next request is then
+// sent alone and checks the cluster id and the logs.
+func (w *Worker) finishPipelinedCall(ctx context.Context, call *fetchCall) {
+	if call.err != nil || w.connectionVerified() {
+		w.finishFetch(ctx, call)
+	}
+	for _, p := range call.plan.partitions {
+		p.inFlight = false
+	}
+	w.cfg.Budget.Release(call.reserved)
+}
+
+// connectionVerified reports whether no connection has failed or been opened since the worker
+// last checked the source's identity.
+func (w *Worker) connectionVerified() bool {
+	dials := w.latency.dials.Load()
+	return w.failedRequests == 0 && dials == w.seenDials && (w.cfg.ClusterID == "" || dials == w.checkedDials)
+}
