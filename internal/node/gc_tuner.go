@@ -22,6 +22,9 @@ const (
 	// after heapIdleAfter without a collection.
 	heapTick      = 250 * time.Millisecond
 	heapIdleAfter = 5 * time.Second
+	// heapTickBusy replaces heapTick while GOGC is raised. A few fetch responses can multiply the
+	// live heap, and GOGC must come down before the node has allocated heapHeadroom again.
+	heapTickBusy = 20 * time.Millisecond
 
 	percentDefault = 100
 	percentMax     = 2000
@@ -57,7 +60,7 @@ func startGCTuner(ctx context.Context, c clock.Clock) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var done sync.WaitGroup
 	done.Go(func() {
-		for c.Sleep(ctx, heapTick) == nil {
+		for c.Sleep(ctx, k.interval()) == nil {
 			k.tick(c.Now())
 		}
 	})
@@ -65,6 +68,13 @@ func startGCTuner(ctx context.Context, c clock.Clock) (stop func()) {
 		cancel()
 		done.Wait()
 	}
+}
+
+func (t *gcTuner) interval() time.Duration {
+	if t.busy {
+		return heapTickBusy
+	}
+	return heapTick
 }
 
 func (t *gcTuner) tick(now time.Time) {

@@ -39,6 +39,7 @@ func TestGCTunerRaisesGOGCOnlyWhileBusy(t *testing.T) {
 	cycles += 3
 	k.tick(now)
 	require.Equal(t, []int{800}, percents)
+	require.Equal(t, heapTickBusy, k.interval())
 	now = now.Add(heapIdleAfter - 1)
 	k.tick(now)
 	require.Equal(t, []int{800}, percents)

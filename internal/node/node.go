@@ -279,7 +279,7 @@ func (n *Node) startMirroring(ctx context.Context) error {
 	n.mirroring = mirroring.NewNode(ctx, mirroring.Config{
 		AppendBytesMax: appendBytesMax, DiskParallel: n.cfg.limits.diskParallelism(), ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
 		System: n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus, Controller: n.controller,
-		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.bufferBytes()), Random: rand.Float64, Report: n.replicaReporter(), Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
+		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.fetchBytes(n.cfg.static)), Random: rand.Float64, Report: n.replicaReporter(), Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	})
 	n.onClose(func(context.Context) error { return n.mirroring.Close() })
 	n.rpc = bus.NewActorRPC(n.bus)

@@ -48,6 +48,14 @@ func (l processLimits) diskParallelism() int { return max(1, min(256, l.files/32
 // responses and the log cleaner's offset map.
 func (l processLimits) bufferBytes() int64 { return max(1<<20, min(256<<20, l.memoryBytes/8)) }
 
+// fetchBytes returns the memory budget for mirror fetches. It holds four responses of the largest
+// configured size, and is at least 128 MiB if bufferBytes allows.
+func (l processLimits) fetchBytes(static map[string]string) int64 {
+	v := config.BrokerValues(nil, static)
+	largest := max(v.Int64(config.FetchWindowBytes), v.Int64(config.ReplicaFetchResponseMaxBytes), v.Int64(config.ReplicaFetchMaxBytes))
+	return min(l.bufferBytes(), max(128<<20, 4*largest))
+}
+
 // lowerDefaults adds smaller values to the static configs where a default would need too many
 // files or too much memory. It keeps every value that the operator has set.
 func (l processLimits) lowerDefaults(static map[string]string) {
