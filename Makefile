@@ -9,7 +9,7 @@ TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 BIN      := bin
 
-.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench sim random clean
+.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all sim random clean
 
 all: build
 
@@ -67,9 +67,17 @@ fuzz:
 	  for t in $$(grep -hoE '^func Fuzz[A-Za-z0-9_]*' $$f/*_test.go | sed 's/func //'); do \
 	    echo "== $$f $$t"; $(GO) test -run '^$$' -fuzz "^$$t$$" -fuzztime $(FUZZTIME) $$f; done; done
 
+## bench: three nodes against their performance targets, Apache Kafka and MirrorMaker 2. It needs an idle machine and
+##        25 GB of disk. ROWS=produce,backlog selects rows, KAFKA=0 runs only Kagami, MB and BACKLOG_MB set the sizes, and
+##        PROFILE=DIR saves the nodes' profiles and logs. test/bench/targets_test.go describes all settings.
 bench:
+	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
+	  $(GO) test -vet=off -tags bench -count=1 -timeout 60m -v -run '^TestTargets$$' ./test/bench
+
+## bench-all: every benchmark, which takes an hour or more
+bench-all:
 	$(GO) test -run '^$$' -bench . -benchmem ./fetch/... ./persistence/... ./cluster/... ./broker/...
-	$(GO) test -tags bench -count=1 -timeout 120m -v ./test/bench/...
+	KAGAMI_BENCH_ROWS=all $(GO) test -tags bench -count=1 -timeout 120m -v ./test/bench/...
 
 ## sim: run the simulation for one seed (SEED=7), the first N seeds (SEEDS=20000), or N seeds starting
 ##      at SEED. A failing seed prints a minimal script for test/sim/testdata.

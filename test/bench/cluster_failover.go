@@ -3,13 +3,9 @@
 package bench
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"maps"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -23,9 +19,7 @@ import (
 
 // NodeLoss is the result of killing one of three nodes. Durations are measured from the kill.
 type NodeLoss struct {
-	Partitions int
-	Victim     string // whether the killed node led journal streams
-	Led        int    // number of partitions that the killed node led
+	Led int // number of partitions that the killed node led
 
 	Detected time.Duration // time until a surviving node declares the killed node dead
 	Assigned time.Duration // time until all surviving nodes report a live leader for every partition
@@ -35,31 +29,10 @@ type NodeLoss struct {
 	CPU      time.Duration // CPU time of the two survivors
 }
 
-// NodeLosses holds the results of all runs.
-type NodeLosses []NodeLoss
-
-// Write prints the medians as a Markdown table.
-func (n NodeLosses) Write(w io.Writer) {
-	if len(n) == 0 {
-		return
-	}
-	fmt.Fprintln(w, "\n| partitions | led by killed node | killed node | runs | failure detected | leaders assigned | leaders serving | half mirroring | all mirroring | slowest run | CPU s |")
-	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |")
-	groups := map[string]NodeLosses{}
-	for _, l := range n {
-		k := fmt.Sprintf("%06d %s", l.Partitions, l.Victim)
-		groups[k] = append(groups[k], l)
-	}
-	for _, k := range slices.Sorted(maps.Keys(groups)) {
-		g := groups[k]
-		m := func(of func(NodeLoss) time.Duration) string { return formatSeconds(median(g, of)) }
-		slowest := slices.MaxFunc(g, func(a, b NodeLoss) int { return cmp.Compare(a.Fetching, b.Fetching) })
-		fmt.Fprintf(w, "| %d | %d | %s | %d | %s | %s | %s | %s | %s | %s | %s |\n", g[0].Partitions, g[0].Led, g[0].Victim, len(g),
-			m(func(l NodeLoss) time.Duration { return l.Detected }), m(func(l NodeLoss) time.Duration { return l.Assigned }),
-			m(func(l NodeLoss) time.Duration { return l.Serving }), m(func(l NodeLoss) time.Duration { return l.Half }),
-			m(func(l NodeLoss) time.Duration { return l.Fetching }), formatSeconds(slowest.Fetching), m(func(l NodeLoss) time.Duration { return l.CPU }))
-	}
-	fmt.Fprintln(w)
+// String describes the stages of the recovery.
+func (l NodeLoss) String() string {
+	return fmt.Sprintf("led %d; detected %s, assigned %s, serving %s, half fetching %s; CPU %s", l.Led,
+		formatSeconds(l.Detected), formatSeconds(l.Assigned), formatSeconds(l.Serving), formatSeconds(l.Half), formatSeconds(l.CPU))
 }
 
 // recoveryWatcher polls the surviving nodes and records the stages of their recovery.

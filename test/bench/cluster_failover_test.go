@@ -24,41 +24,16 @@ import (
 // clusterTimeout bounds one measurement with three nodes.
 const clusterTimeout = 10 * time.Minute
 
-// TestClusterNodeLossRecoveryTime kills one of three nodes and measures how long it takes until every
-// partition is mirroring again. It kills either a node that leads no journal stream or the node
-// that leads the metadata stream.
-//
-//	KAGAMI_BENCH_CLUSTER_FAILOVER  partition counts (1000)
-//	KAGAMI_BENCH_CLUSTER_RUNS      runs per case (3)
-//	KAGAMI_BENCH_CLUSTER_VICTIM    "leads no" or "leads journal" (both)
-func TestClusterNodeLossRecoveryTime(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
-	defer cancel()
-	var all NodeLosses
-	defer func() { all.Write(os.Stdout) }()
-	for _, n := range envInts(t, "KAGAMI_BENCH_CLUSTER_FAILOVER", "1000") {
-		t.Run(fmt.Sprintf("partitions=%d", n), func(t *testing.T) {
-			w := newMirrorCluster(ctx, t, newFailoverSource(ctx, t, n), nil)
-			for run := range envInt(t, "KAGAMI_BENCH_CLUSTER_RUNS", 3) {
-				for _, victim := range []string{victimFollower, victimLeader} {
-					if strings.Contains(victim, os.Getenv("KAGAMI_BENCH_CLUSTER_VICTIM")) {
-						t.Run(fmt.Sprintf("%s/%d", strings.ReplaceAll(victim, " ", "-"), run), func(t *testing.T) {
-							l := w.killAndMeasure(ctx, t, victim)
-							all = append(all, l)
-							t.Logf("%+v", l)
-						})
-					}
-				}
-			}
-		})
+// measureKills kills each of three nodes in turn and measures how long it takes until every
+// partition is mirroring again. The source is a Kagami node, which creates partitions quickly.
+func (b *targets) measureKills(t *testing.T) {
+	n := e2e.EnvInt(t, "KAGAMI_BENCH_KILL_PARTITIONS", 1000)
+	c := startMirroringOn(b.ctx, t, newFailoverSource(b.ctx, t, n), startThreeNodes(t, nil))
+	for _, id := range c.nodes.IDs() {
+		l := c.killAndMeasure(b.ctx, t, id)
+		b.add(fmt.Sprintf("kill -9 of node %d until %d partitions fetch again, s", id, n), l.Fetching.Seconds(), atMost(4), l.String())
 	}
 }
-
-// These constants describe the node that is killed.
-const (
-	victimFollower = "leads no journal stream"
-	victimLeader   = "leads journal streams"
-)
 
 // mirrorCluster is a cluster of three nodes that mirrors a source.
 type mirrorCluster struct {
@@ -79,11 +54,6 @@ func clusterProperties(more map[string]string) map[string]string {
 		}
 	}
 	return props
-}
-
-func newMirrorCluster(ctx context.Context, t *testing.T, source *failoverSource, props map[string]string) *mirrorCluster {
-	t.Helper()
-	return startMirroringOn(ctx, t, source, e2e.StartCluster(t, e2e.ClusterOptions{Properties: clusterProperties(props)}))
 }
 
 // startMirroringOn starts mirroring all source topics and waits until the nodes have caught up.
@@ -162,45 +132,12 @@ func (c *mirrorCluster) awaitBalanced(ctx context.Context, t *testing.T, id int)
 	return led
 }
 
-// busiestStreamLeader returns the node that leads the most journal streams. The metadata stream
-// counts for more than all other streams together.
-func (c *mirrorCluster) busiestStreamLeader(ctx context.Context, t *testing.T) int {
-	t.Helper()
-	rows, err := c.runningNodes()[0].Query(ctx, "journal")
-	require.NoError(t, err)
-	leads, most := map[int]int{}, 0
-	for _, row := range rows {
-		node, ok := row["streamLeader"].(float64)
-		require.True(t, ok, "%v", row)
-		if leads[int(node)]++; row["shard"] == "meta" {
-			leads[int(node)] += len(rows)
-		}
-	}
-	for node, n := range leads {
-		if most == 0 || n > leads[most] {
-			most = node
-		}
-	}
-	t.Logf("streams led per node, counting the metadata stream as %d: %v", len(rows), leads)
-	return most
-}
-
 // killAndMeasure kills a node, measures the recovery and then restarts the node.
-func (c *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim string) NodeLoss {
+func (c *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, dead int) NodeLoss {
 	t.Helper()
 	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("the run timed out"))
 	defer cancel()
-	const restarted = 3
-	// Restart one node to get a node that leads no journal stream. A clean shutdown hands its
-	// streams to other leaders, and they do not move back.
-	require.NoError(t, c.nodes.Node(restarted).Stop())
-	require.NoError(t, c.nodes.Start(ctx, restarted))
-	c.awaitCaughtUp(ctx, t)
-	dead := restarted
-	if victim == victimLeader {
-		dead = c.busiestStreamLeader(ctx, t)
-	}
-	l := NodeLoss{Partitions: c.n, Victim: victim, Led: c.awaitBalanced(ctx, t, dead)}
+	l := NodeLoss{Led: c.awaitBalanced(ctx, t, dead)}
 	awaitSteadyCPU(ctx, t, c.nodes)
 	survivors := slices.DeleteFunc(c.runningNodes(), func(n *e2e.Node) bool { return n == c.nodes.Node(dead) })
 	topics := topicDetails(ctx, t, c.source.side, c.topics)
@@ -215,7 +152,7 @@ func (c *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim
 	require.NoError(t, err)
 	defer watch.close()
 	before := cpuOf(t, survivors)
-	profiled := startProfiles(ctx, t, fmt.Sprintf("loss-%d", c.n), "profile?seconds=8", survivors[0])
+	profiled := profileNodes(t, fmt.Sprintf("kill-%d-survivor", dead), survivors)
 	start := time.Now()
 	require.NoError(t, c.nodes.Node(dead).Kill9())
 	_, err = ProbeWritable(ctx, ProbeOptions{Bootstrap: c.source.node.Bootstrap(), Topics: topics, Start: start})
@@ -228,9 +165,6 @@ func (c *mirrorCluster) killAndMeasure(ctx context.Context, t *testing.T, victim
 		}
 	}
 	profiled()
-	for i, n := range survivors {
-		saveLog(t, n, fmt.Sprintf("loss-%d", i))
-	}
 	require.NoError(t, c.nodes.Start(ctx, dead))
 	c.awaitCaughtUp(ctx, t)
 	return l

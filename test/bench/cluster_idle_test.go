@@ -84,7 +84,7 @@ func TestClusterIdleMemoryAndCPU(t *testing.T) {
 
 func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 	t.Helper()
-	source := newIdleSource(t, i.Partitions, envInt(t, "KAGAMI_BENCH_CLUSTER_PER_TOPIC", 100))
+	source := newIdleSource(t, i.Partitions, e2e.EnvInt(t, "KAGAMI_BENCH_CLUSTER_PER_TOPIC", 100))
 	// The duration of a metadata refresh is logged only at debug level.
 	c := e2e.StartCluster(t, e2e.ClusterOptions{Properties: clusterProperties(map[string]string{
 		"mirror.metadata.refresh.interval.ms": "30000", "kagami.log.level": "debug", "default.replication.factor": fmt.Sprint(i.Replicas),
@@ -95,7 +95,7 @@ func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 			saveLog(t, c.Node(id), fmt.Sprintf("idle-%d-%d", i.Partitions, at+1))
 		}
 	}()
-	period := time.Duration(envInt(t, "KAGAMI_BENCH_CLUSTER_SECONDS", 35)) * time.Second
+	period := time.Duration(e2e.EnvInt(t, "KAGAMI_BENCH_CLUSTER_SECONDS", 35)) * time.Second
 	i.Before, i.CPUBefore = sampleUsage(ctx, t, c, min(period, 20*time.Second))
 	adm, err := c.Admin()
 	require.NoError(t, err)

@@ -45,7 +45,7 @@ func TestFailoverTime(t *testing.T) {
 			if n >= 5000 {
 				runs = 3
 			}
-			runs = envInt(t, "KAGAMI_BENCH_FAILOVER_RUNS", runs)
+			runs = e2e.EnvInt(t, "KAGAMI_BENCH_FAILOVER_RUNS", runs)
 			for _, kind := range []SourceState{SourceLive, SourceKilled, SourceBlackHole} {
 				if !strings.Contains(string(kind), os.Getenv("KAGAMI_BENCH_FAILOVER_SOURCE")) {
 					continue

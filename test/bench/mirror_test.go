@@ -21,8 +21,6 @@ import (
 )
 
 const (
-	recordBytes = 1024
-
 	// Setting these variables turns the test binary into a child process that only fetches, so
 	// that its CPU time can be measured separately.
 	childTopic, childBootstrap = "KAGAMI_BENCH_FETCH_TOPIC", "KAGAMI_BENCH_FETCH_BOOTSTRAP"
@@ -39,21 +37,20 @@ type bench struct {
 }
 
 // TestMirrorThroughputAndIdleMemory measures one node that mirrors from Apache Kafka. It compares
-// throughput with a bare fetch loop and with MirrorMaker 2, and measures memory per idle partition.
+// throughput with a bare fetch loop, and measures memory per idle partition.
 //
 //	KAGAMI_BENCH_MB          MiB per topic (1024)
 //	KAGAMI_BENCH_PARTITIONS  partition counts for throughput (1,16,64)
 //	KAGAMI_BENCH_IDLE        partition counts for idle memory (1000,10000)
-//	KAGAMI_BENCH_WHO         "Kagami" or "MirrorMaker 2" (both)
 func TestMirrorThroughputAndIdleMemory(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
-	t.Setenv(javaOptions, "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC")
+	t.Setenv(javaOptions, productionJVM)
 	b := &bench{t: t, ctx: ctx}
 	defer func() { b.report.Write(os.Stdout) }()
 	sizes, idle := envInts(t, "KAGAMI_BENCH_PARTITIONS", "1,16,64"), envInts(t, "KAGAMI_BENCH_IDLE", "1000,10000")
 	if len(sizes) > 0 {
-		t.Run("throughput", func(t *testing.T) { b.forSubtest(t).measureThroughput(sizes, envInt(t, "KAGAMI_BENCH_MB", 1024)) })
+		t.Run("throughput", func(t *testing.T) { b.forSubtest(t).measureThroughput(sizes, e2e.EnvInt(t, "KAGAMI_BENCH_MB", 1024)) })
 	}
 	for _, n := range idle {
 		t.Run(fmt.Sprintf("idle %d", n), func(t *testing.T) { b.forSubtest(t).measureIdleMemory(n) })
@@ -77,31 +74,17 @@ func (b *bench) startSource(opts kafka.Options) {
 
 func (b *bench) measureThroughput(sizes []int, megabytes int) {
 	b.startSource(kafka.Options{HeapMB: 1024, Properties: map[string]string{"log.retention.ms": "-1"}})
-	setup := os.Getenv("KAGAMI_BENCH_WHO")
 	for _, n := range sizes {
 		topic := fmt.Sprintf("bench-%d", n)
 		_, err := b.sourceSide.Admin.CreateTopic(b.ctx, int32(n), 1, nil, topic)
 		require.NoError(b.t, err)
-		b.fillTopic(topic, megabytes)
+		require.NoError(b.t, ProduceBulk(b.ctx, b.source.Bootstrap(), topic, int64(megabytes)<<20))
 		bytes := b.measureFetchOnly(topic, n)
 		b.measureFetchAndWrite(topic, n, bytes)
-		if setup == "" || strings.Contains(setup, kagami) {
-			b.measureKagami(topic, n, bytes)
-		}
-		if setup == "" || strings.Contains(setup, mirrorMaker) {
-			b.measureMirrorMaker(topic, n, bytes)
-		}
+		b.measureKagami(topic, n, bytes)
 		_, err = b.sourceSide.Admin.DeleteTopic(b.ctx, topic)
 		require.NoError(b.t, err)
 	}
-}
-
-// fillTopic produces 1 KiB records of random letters, which compress poorly.
-func (b *bench) fillTopic(topic string, megabytes int) {
-	b.t.Helper()
-	records := e2e.Records{Count: megabytes << 20 / recordBytes, Size: recordBytes, PerFlush: 20_000}
-	require.NoError(b.t, e2e.Produce(b.ctx, b.source.Bootstrap(), topic, records,
-		kgo.MaxBufferedRecords(100_000), kgo.ProducerLinger(5*time.Millisecond)))
 }
 
 // measureFetchOnly measures a bare fetch loop. It discards a first run that warms the page cache.
@@ -120,23 +103,8 @@ func (b *bench) measureFetchAndWrite(topic string, partitions int, bytes int64) 
 	dir, err := os.MkdirTemp("", "kagami-bench-")
 	require.NoError(b.t, err)
 	defer func() { require.NoError(b.t, os.RemoveAll(dir)) }()
-	b.warmMemoryPages(bytes)
+	warmMemoryPages(b.t, bytes)
 	b.addResult(b.runFetchProcess(topic, partitions, fetchAndWrite, dir))
-}
-
-// warmMemoryPages writes and deletes a file, so that the run reuses its memory pages. In a virtual
-// machine, the first use of a page causes a host page fault that would dominate the result.
-func (b *bench) warmMemoryPages(bytes int64) {
-	b.t.Helper()
-	f, err := os.CreateTemp("", "kagami-bench-")
-	require.NoError(b.t, err)
-	defer func() { require.NoError(b.t, os.Remove(f.Name())) }()
-	defer f.Close()
-	piece := make([]byte, 1<<20)
-	for n := int64(0); n < bytes+bytes/4; n += int64(len(piece)) {
-		_, err := f.Write(piece)
-		require.NoError(b.t, err)
-	}
 }
 
 func (b *bench) runFetchProcess(topic string, partitions int, setup, dir string) Run {
@@ -171,7 +139,7 @@ func (b *bench) measureKagami(topic string, partitions int, bytes int64) {
 	b.createMirror(node)
 	cpu, err := node.Process().CPU()
 	require.NoError(b.t, err)
-	b.warmMemoryPages(bytes)
+	warmMemoryPages(b.t, bytes)
 	start := time.Now()
 	res, err := node.Mirrors(b.ctx, "--start", "--mirror", "m", "--topics", topic)
 	require.NoError(b.t, err)
@@ -194,63 +162,6 @@ func (b *bench) createMirror(node *e2e.Node) {
 	res, err := node.Mirrors(b.ctx, "--create", "--mirror", "m", "--mirror-config", file)
 	require.NoError(b.t, err)
 	require.Zero(b.t, res.Code, res.Stderr)
-}
-
-// measureMirrorMaker measures MirrorMaker 2 from its first replicated record to its last, which
-// excludes JVM startup and Connect rebalances.
-func (b *bench) measureMirrorMaker(topic string, partitions int, bytes int64) {
-	b.t.Helper()
-	b.t.Run(fmt.Sprintf("mirrormaker %d", partitions), func(t *testing.T) {
-		dest := kafka.Start(t, kafka.Options{HeapMB: 1024})
-		side, err := e2e.NewSide("B", dest.Bootstrap())
-		require.NoError(t, err)
-		defer side.Close()
-		want := b.countRecords(t, b.sourceSide, topic)
-		b.warmMemoryPages(bytes)
-		mm := kafka.MirrorMaker(t, kafka.MirrorMakerOptions{Source: b.source.Bootstrap(), Destination: dest.Bootstrap(), Topics: topic,
-			Tasks: min(partitions, 4), HeapMB: 1024,
-			Properties: map[string]string{"consumer.max.partition.fetch.bytes": "1048576", "consumer.fetch.max.bytes": "10485760"}})
-		cpuOf := func() time.Duration {
-			var sum time.Duration
-			for _, p := range []*proc.Process{mm, dest.Process(1)} {
-				cpu, err := p.CPU()
-				require.NoError(t, err)
-				sum += cpu
-			}
-			return sum
-		}
-		var first int64
-		require.NoError(t, kafka.Poll(b.ctx, func() error {
-			if first = b.countRecords(t, side, topic); first == 0 {
-				return errors.New("no records replicated yet")
-			}
-			return nil
-		}))
-		start, cpu := time.Now(), cpuOf()
-		require.NoError(t, kafka.Poll(b.ctx, func() error {
-			if n := b.countRecords(t, side, topic); n < want {
-				return fmt.Errorf("%d of %d records", n, want)
-			}
-			return nil
-		}))
-		copied := int64(float64(bytes) * float64(want-first) / float64(want))
-		b.addResult(Run{Setup: mirrorMaker, Partitions: partitions, Bytes: copied, Time: time.Since(start), CPU: cpuOf() - cpu,
-			Note: "timed from the first record; CPU includes the destination broker"})
-	})
-}
-
-// countRecords returns the number of records in a topic, or 0 if it does not exist yet.
-func (b *bench) countRecords(t *testing.T, side *e2e.Side, topic string) int64 {
-	t.Helper()
-	ends, err := side.TopicEnds(b.ctx, topic)
-	if err != nil {
-		return 0
-	}
-	var n int64
-	for _, e := range ends {
-		n += e.End - e.Start
-	}
-	return n
 }
 
 // measureIdleMemory measures the memory of n mirrored partitions that hold one record each.

@@ -4,9 +4,9 @@ package bench
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -17,35 +17,10 @@ import (
 
 // ProduceResult is the result of producing small records with acks=all.
 type ProduceResult struct {
-	Setup      string
-	Partitions int
-	P50, P99   time.Duration // latency with one record in flight
-	PerSecond  float64       // records per second with batching
-	CPU        time.Duration // CPU time of the nodes during the throughput phase
-	Records    int           // records written during the throughput phase
-}
-
-// ProduceResults holds the results of all runs.
-type ProduceResults []ProduceResult
-
-// Write prints a Markdown table, with throughput relative to a single node.
-func (r ProduceResults) Write(w io.Writer) {
-	if len(r) == 0 {
-		return
-	}
-	fmt.Fprintln(w, "\n| partitions | setup | p50 ms | p99 ms | records/s | vs one node | CPU us per record |")
-	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- |")
-	for _, p := range r {
-		ratio := "-"
-		for _, o := range r {
-			if o.Partitions == p.Partitions && o.Setup == oneNode && p.Setup != oneNode {
-				ratio = fmt.Sprintf("%.2f", p.PerSecond/o.PerSecond)
-			}
-		}
-		fmt.Fprintf(w, "| %d | %s | %.2f | %.2f | %.0f | %s | %.1f |\n", p.Partitions, p.Setup,
-			p.P50.Seconds()*1e3, p.P99.Seconds()*1e3, p.PerSecond, ratio, p.CPU.Seconds()*1e6/float64(max(p.Records, 1)))
-	}
-	fmt.Fprintln(w)
+	P50, P99  time.Duration // latency with one record in flight
+	PerSecond float64       // records per second with batching
+	CPU       time.Duration // CPU time of the nodes during the throughput phase
+	Records   int           // records written during the throughput phase
 }
 
 const (
@@ -123,4 +98,26 @@ func produceLatency(ctx context.Context, bootstrap, topic string) (p50, p99 time
 	}
 	slices.Sort(took)
 	return took[len(took)/2], took[len(took)*99/100], nil
+}
+
+const recordBytes = 1024
+
+// ProduceBulk writes the given number of bytes as random 1 KiB records with acks=all, spread evenly
+// over the partitions. The values are slices of one buffer, so that the producer leaves most of the
+// CPU to the servers. Its linger and buffer size are the defaults of Kafka's Java producer.
+func ProduceBulk(ctx context.Context, bootstrap, topic string, bytes int64) error {
+	cl, err := smallProducer(bootstrap, topic, kgo.ProducerLinger(5*time.Millisecond), kgo.MaxBufferedRecords(32<<20/recordBytes),
+		kgo.MetadataMinAge(50*time.Millisecond))
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	const values = 4099 // This number is prime, so a value does not repeat within a batch.
+	random := make([]byte, values*recordBytes)
+	rand.Read(random)
+	written := kgo.AbortingFirstErrPromise(cl)
+	for i := range bytes / recordBytes {
+		cl.Produce(ctx, &kgo.Record{Value: random[i%values*recordBytes:][:recordBytes]}, written.Promise())
+	}
+	return written.Err()
 }

@@ -18,16 +18,16 @@ const (
 	fetchOnly     = "fetch only"
 	fetchAndWrite = "fetch and write"
 	kagami        = "Kagami"
-	mirrorMaker   = "MirrorMaker 2"
 )
 
-// Run is the result of replicating one topic.
+// Run is the result of producing or replicating one topic.
 type Run struct {
 	Setup      string // the system that was measured
 	Partitions int
 	Bytes      int64         // size of the record batches on the source
 	Time       time.Duration // elapsed time until the last record arrived
 	CPU        time.Duration // CPU time of all processes except the source
+	Written    int64         // bytes that those processes wrote to storage
 	Note       string
 }
 
@@ -36,6 +36,9 @@ func (r Run) MBps() float64 { return float64(r.Bytes) / 1e6 / r.Time.Seconds() }
 
 // CPUPerGB returns the CPU seconds used per 10^9 bytes.
 func (r Run) CPUPerGB() float64 { return r.CPU.Seconds() / (float64(r.Bytes) / 1e9) }
+
+// WrittenPerByte returns the write amplification, summed over all replicas.
+func (r Run) WrittenPerByte() float64 { return float64(r.Written) / float64(r.Bytes) }
 
 // Idle is the memory usage of idle mirror partitions on one node.
 type Idle struct {
@@ -52,13 +55,12 @@ type Report struct {
 
 // Write prints the tables in Markdown.
 func (r *Report) Write(w io.Writer) {
-	fmt.Fprintf(w, "\nMachine: %d cores, %s memory, %s %s/%s, Java %s. 1 KiB records, no compression, one broker as the source, everything on the same machine.\n\n",
-		runtime.NumCPU(), totalMemory(), runtime.Version(), runtime.GOOS, runtime.GOARCH, javaVersion())
-	fmt.Fprintln(w, "| partitions | setup | MB/s | vs fetch only | vs fetch and write | vs MirrorMaker 2 | CPU s/GB | note |")
-	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- | --- |")
+	writeMachine(w)
+	fmt.Fprintln(w, "| partitions | setup | MB/s | vs fetch only | vs fetch and write | CPU s/GB | note |")
+	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- | --- |")
 	for _, run := range r.Runs {
-		fmt.Fprintf(w, "| %d | %s | %.0f | %s | %s | %s | %.1f | %s |\n", run.Partitions, run.Setup, run.MBps(),
-			r.ratio(run, fetchOnly), r.ratio(run, fetchAndWrite), r.ratio(run, mirrorMaker), run.CPUPerGB(), run.Note)
+		fmt.Fprintf(w, "| %d | %s | %.0f | %s | %s | %.1f | %s |\n", run.Partitions, run.Setup, run.MBps(),
+			r.ratio(run, fetchOnly), r.ratio(run, fetchAndWrite), run.CPUPerGB(), run.Note)
 	}
 	if len(r.Idle) == 0 {
 		return
@@ -81,6 +83,11 @@ func (r *Report) ratio(run Run, to string) string {
 	return "-"
 }
 
+func writeMachine(w io.Writer) {
+	fmt.Fprintf(w, "\nMachine: %d cores, %s memory, %s %s/%s, Java %s. 1 KiB records, no compression, everything on the same machine.\n\n",
+		runtime.NumCPU(), totalMemory(), runtime.Version(), runtime.GOOS, runtime.GOARCH, javaVersion())
+}
+
 func totalMemory() string {
 	b, err := os.ReadFile("/proc/meminfo")
 	if err != nil {
@@ -96,6 +103,9 @@ func totalMemory() string {
 // javaOptions names the variable that overrides a JVM's command line. The test fixture disables
 // the optimizing compiler for fast startup, which would be unfair to Kafka in a benchmark.
 const javaOptions = "_JAVA_OPTIONS"
+
+// productionJVM selects the compiler and garbage collector that Kafka's start scripts use.
+const productionJVM = "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC"
 
 func javaVersion() string {
 	cmd := exec.Command("java", "-version")

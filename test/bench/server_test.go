@@ -43,14 +43,14 @@ func (s server) cpu(t *testing.T) time.Duration {
 func TestBrokerPerformanceAgainstKafka(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
-	t.Setenv(javaOptions, "-XX:TieredStopAtLevel=4 -XX:-UseSerialGC -XX:+UseG1GC")
+	t.Setenv(javaOptions, productionJVM)
 	broker := kafka.Start(t, kafka.Options{HeapMB: 1024})
 	node := e2e.StartNode(t, e2e.NodeOptions{})
 	servers := []server{{"Apache Kafka 4.4", broker.Bootstrap(), broker.Process(1)}, {kagami, node.Bootstrap(), node.Process()}}
 	table := serverTable{values: map[string]map[string]float64{}}
 	defer func() { fmt.Print("\n" + table.String() + "\n") }()
 	for _, partitions := range envInts(t, "KAGAMI_BENCH_SERVER_PARTITIONS", "1,16") {
-		for run := range envInt(t, "KAGAMI_BENCH_SERVER_RUNS", 2) {
+		for run := range e2e.EnvInt(t, "KAGAMI_BENCH_SERVER_RUNS", 2) {
 			for _, s := range servers {
 				measureServer(ctx, t, &table, s, fmt.Sprintf("bench-%d-%d", partitions, run), partitions)
 			}
@@ -72,7 +72,7 @@ func measureServer(ctx context.Context, t *testing.T, table *serverTable, s serv
 			return err
 		}))
 	}
-	megabytes := envInt(t, "KAGAMI_BENCH_SERVER_MB", 512)
+	megabytes := e2e.EnvInt(t, "KAGAMI_BENCH_SERVER_MB", 512)
 	before, start := s.cpu(t), time.Now()
 	records := e2e.Records{Count: megabytes << 20 / recordBytes, Size: recordBytes, PerFlush: 20_000}
 	require.NoError(t, e2e.Produce(ctx, s.bootstrap, topic, records, kgo.MaxBufferedRecords(100_000), kgo.ProducerLinger(5*time.Millisecond)))

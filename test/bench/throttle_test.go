@@ -33,7 +33,7 @@ func TestThrottleAccuracy(t *testing.T) {
 	defer cancel()
 	rows := "| rate, bytes/s | partitions | actual / configured rate per 10 s window |\n| --- | --- | --- |\n"
 	defer func() { fmt.Println("\n" + rows) }()
-	windows := envInt(t, "KAGAMI_BENCH_THROTTLE_WINDOWS", 3)
+	windows := e2e.EnvInt(t, "KAGAMI_BENCH_THROTTLE_WINDOWS", 3)
 	for _, rate := range envInts(t, "KAGAMI_BENCH_THROTTLE_RATES", "1000000,5000000") {
 		for _, partitions := range envInts(t, "KAGAMI_BENCH_THROTTLE_PARTITIONS", "1,20") {
 			t.Run(fmt.Sprintf("rate=%d/partitions=%d", rate, partitions), func(t *testing.T) {
@@ -49,7 +49,7 @@ func measureThrottle(ctx context.Context, t *testing.T, rate, partitions, window
 	source, err := stub.Start(stub.Options{Brokers: 1})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, source.Close()) }()
-	id := messages.TopicID{15: 1}
+	id := messages.TopicID{1}
 	source.Update(func(s *stub.State) { s.NewTopic("t", id, partitions) })
 	node := e2e.StartNode(t, e2e.NodeOptions{})
 	adm, err := node.Admin()

@@ -14,7 +14,6 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/test/e2e"
-	"kagami/test/kafka"
 	"kagami/test/kafka/stub"
 	"kagami/test/kafka/wan"
 )
@@ -31,8 +30,8 @@ const wanMirror = "far"
 func TestWANLinkUtilization(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Minute)
 	defer cancel()
-	size := int64(envInt(t, "KAGAMI_BENCH_WAN_MB", 256)) << 20
-	roundTrip := time.Duration(envInt(t, "KAGAMI_BENCH_WAN_RTT", 100)) * time.Millisecond
+	size := int64(e2e.EnvInt(t, "KAGAMI_BENCH_WAN_MB", 256)) << 20
+	roundTrip := time.Duration(e2e.EnvInt(t, "KAGAMI_BENCH_WAN_RTT", 100)) * time.Millisecond
 	rows := "| round trip | link MB/s | partitions | window MiB | MB/s | link utilization |\n| --- | --- | --- | --- | --- | --- |\n"
 	defer func() { fmt.Println("\n" + rows) }()
 	for _, rate := range envInts(t, "KAGAMI_BENCH_WAN_RATES", "10,25,50") {
@@ -40,7 +39,8 @@ func TestWANLinkUtilization(t *testing.T) {
 			for _, window := range envInts(t, "KAGAMI_BENCH_WAN_WINDOWS", "0,33554432") {
 				t.Run(fmt.Sprintf("rate=%d/partitions=%d/window=%d", rate, partitions, window), func(t *testing.T) {
 					bytes := min(size, int64(rate)*20<<20) // Limit a run to about 20 seconds.
-					got := measureWANThroughput(ctx, t, roundTrip, int64(rate)*1_000_000, partitions, window, bytes)
+					node := startKagami(t, 1, map[string]string{"kagami.fetch.window.max.bytes": fmt.Sprint(window)})
+					got := measureWANThroughput(ctx, t, node, roundTrip, int64(rate)*1_000_000, partitions, bytes)
 					rows += fmt.Sprintf("| %s | %d | %d | %d | %.1f | %.2f |\n", roundTrip, rate, partitions, window>>20, got/1e6, got/1e6/float64(rate))
 				})
 			}
@@ -50,7 +50,7 @@ func TestWANLinkUtilization(t *testing.T) {
 
 // measureWANThroughput returns the throughput in bytes per second, excluding the first tenth of the
 // data.
-func measureWANThroughput(ctx context.Context, t *testing.T, roundTrip time.Duration, rate int64, partitions, window int, size int64) float64 {
+func measureWANThroughput(ctx context.Context, t *testing.T, dest *system, roundTrip time.Duration, rate int64, partitions int, size int64) float64 {
 	t.Helper()
 	const batchBytes = 64 << 10
 	source, err := stub.Start(stub.Options{Brokers: 1})
@@ -58,7 +58,7 @@ func measureWANThroughput(ctx context.Context, t *testing.T, roundTrip time.Dura
 	defer func() { require.NoError(t, source.Close()) }()
 	one := stub.Build(stub.Spec{Records: []stub.Record{{Value: make([]byte, batchBytes-80)}}})
 	each := size / int64(len(one)) / int64(partitions)
-	id := messages.TopicID{15: 1}
+	id := messages.TopicID{1}
 	source.Update(func(s *stub.State) {
 		topic := s.NewTopic("t", id, partitions)
 		for _, p := range topic.Partitions {
@@ -73,43 +73,11 @@ func measureWANThroughput(ctx context.Context, t *testing.T, roundTrip time.Dura
 	require.NoError(t, err)
 	defer link.Close()
 	source.Broker(0).Advertise(link.Addr())
-	node := e2e.StartNode(t, e2e.NodeOptions{Properties: map[string]string{"kagami.fetch.window.max.bytes": fmt.Sprint(window)}})
-	adm, err := node.Admin()
-	require.NoError(t, err)
-	defer adm.Close()
-	side, err := node.Side()
-	require.NoError(t, err)
-	defer side.Close()
-	bootstrap := link.Addr()
-	require.NoError(t, adm.CreateClusterMirror(ctx, wanMirror, map[string]*string{"bootstrap.servers": &bootstrap}))
-	res, err := adm.StartMirrorTopics(ctx, wanMirror, []string{"t"}, client.StartOptions{TopicMetadata: map[string]client.TopicMetadata{
-		"t": {ID: id, Partitions: int32(partitions)},
-	}})
-	require.NoError(t, err)
-	require.NoError(t, res.Err())
+	defer profileNodes(t, fmt.Sprintf("wan-%d", len(dest.nodes)), dest.nodes)()
+	dest.startMirror(ctx, t, link.Addr(), "t", client.TopicMetadata{ID: id, Partitions: int32(partitions)})
 	all := each * int64(partitions)
-	first, start := awaitRecords(ctx, t, side, all/10)
-	last, ended := awaitRecords(ctx, t, side, all)
-	return float64((last-first)*int64(len(one))) / ended.Sub(start).Seconds()
-}
-
-// awaitRecords waits until topic "t" has at least goal records, and returns the count and the
-// time.
-func awaitRecords(ctx context.Context, t *testing.T, side *e2e.Side, goal int64) (n int64, at time.Time) {
-	t.Helper()
-	require.NoError(t, kafka.Poll(ctx, func() error {
-		ends, err := side.TopicEnds(ctx, "t")
-		if err != nil {
-			return err
-		}
-		n, at = 0, time.Now()
-		for _, e := range ends {
-			n += e.End
-		}
-		if n < goal {
-			return fmt.Errorf("%d records of %d", n, goal)
-		}
-		return nil
-	}))
-	return n, at
+	first := dest.awaitRecords(ctx, t, "t", all/10)
+	start := time.Now()
+	last := dest.awaitRecords(ctx, t, "t", all)
+	return float64((last-first)*int64(len(one))) / time.Since(start).Seconds()
 }

@@ -34,6 +34,10 @@ type ClusterOptions struct {
 	// Alone configures each node as a standalone server without peers, and leaves starting the
 	// nodes to the test. [Cluster.Join] adds the peers later.
 	Alone bool
+	// Direct connects the nodes without proxies, which saves CPU time but rules out [Cluster.Isolate].
+	Direct bool
+	// DefaultTimers sets NodeOptions.DefaultTimers on every node.
+	DefaultTimers bool
 }
 
 // Cluster is a set of Kagami nodes with ids starting at 1. Traffic between nodes passes
@@ -41,7 +45,7 @@ type ClusterOptions struct {
 type Cluster struct {
 	nodes   map[int]*Node
 	routes  map[int]int  // port of cluster.listen by node id
-	proxies *PeerNetwork // proxies for the traffic between nodes; nil if the nodes run in network namespaces
+	proxies *PeerNetwork // proxies for the traffic between nodes; nil if the nodes connect directly or run in network namespaces
 	net     *Namespaces  // the nodes' network namespaces; nil if the nodes connect through proxies
 }
 
@@ -63,7 +67,7 @@ func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 	for i, port := range ports {
 		c.routes[i+1], targets[i+1] = port, proc.Addr(port)
 	}
-	if c.net == nil {
+	if c.net == nil && !opts.Direct {
 		if c.proxies, err = NewPeerNetwork(targets); err != nil {
 			return nil, err
 		}
@@ -80,7 +84,7 @@ func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 		if !opts.Alone {
 			maps.Copy(props, c.peerProperties(id))
 		}
-		node := NodeOptions{Dir: dir, Properties: props, Program: opts.Program}
+		node := NodeOptions{Dir: dir, Properties: props, Program: opts.Program, DefaultTimers: opts.DefaultTimers}
 		if opts.Env != nil {
 			node.Env = opts.Env(dir)
 		}
@@ -158,6 +162,9 @@ func (c *Cluster) peerAddresses(id int) (listen, advertised string) {
 	if c.net != nil {
 		at := net.JoinHostPort(c.net.Addr(id), strconv.Itoa(c.routes[id]))
 		return at, at
+	}
+	if c.proxies == nil {
+		return proc.Addr(c.routes[id]), proc.Addr(c.routes[id])
 	}
 	return proc.Addr(c.routes[id]), c.proxies.Addr(id)
 }

@@ -42,6 +42,9 @@ type NodeOptions struct {
 	Host       string            // address of the listeners; default 127.0.0.1
 	Listeners  []string          // additional listeners as NAME://host:port
 	AdminTLS   *tls.Config       // client config for the admin port, if it uses HTTPS
+	// DefaultTimers keeps the default refresh interval and backoffs of mirrors, which the harness
+	// otherwise shortens.
+	DefaultTimers bool
 }
 
 // Node is a `kagami server` process and its directory. Calls that start or stop it must not
@@ -108,13 +111,15 @@ func PrepareNode(opts NodeOptions) (*Node, error) {
 		n.host = "127.0.0.1"
 	}
 	all := map[string]string{
-		"node.id":                                "1",
-		"listeners":                              strings.Join(append([]string{"PLAINTEXT://" + n.Bootstrap()}, opts.Listeners...), ","),
-		"log.dirs":                               n.DataDir(),
-		"kagami.admin.listen":                    n.AdminAddr(),
-		"mirror.metadata.refresh.interval.ms":    "1000",
-		"mirror.fetch.backoff.ms":                "200",
-		"mirror.failed.retry.initial.backoff.ms": "250",
+		"node.id":             "1",
+		"listeners":           strings.Join(append([]string{"PLAINTEXT://" + n.Bootstrap()}, opts.Listeners...), ","),
+		"log.dirs":            n.DataDir(),
+		"kagami.admin.listen": n.AdminAddr(),
+	}
+	if !opts.DefaultTimers {
+		all["mirror.metadata.refresh.interval.ms"] = "1000"
+		all["mirror.fetch.backoff.ms"] = "200"
+		all["mirror.failed.retry.initial.backoff.ms"] = "250"
 	}
 	maps.Copy(all, opts.Properties)
 	n.settings = all

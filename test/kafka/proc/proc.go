@@ -183,24 +183,37 @@ func (p *Process) CPU() (time.Duration, error) {
 }
 
 // Memory returns the resident set size in bytes. It requires Linux.
-func (p *Process) Memory() (int64, error) { return p.readStatusBytes("VmRSS:") }
+func (p *Process) Memory() (int64, error) { return p.readBytes("status", "VmRSS:") }
 
 // MemoryPeak returns the peak resident set size in bytes. It requires Linux.
-func (p *Process) MemoryPeak() (int64, error) { return p.readStatusBytes("VmHWM:") }
+func (p *Process) MemoryPeak() (int64, error) { return p.readBytes("status", "VmHWM:") }
 
-func (p *Process) readStatusBytes(key string) (int64, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
+// Written returns the number of bytes that the process has written to storage, including those that
+// are still in the page cache. It requires Linux, and does not count writes to tmpfs.
+func (p *Process) Written() (int64, error) { return p.readBytes("io", "write_bytes:") }
+
+// FreeMemory returns the machine's unused memory in bytes. It requires Linux.
+func FreeMemory() (int64, error) { return readBytes("/proc/meminfo", "MemFree:") }
+
+func (p *Process) readBytes(file, key string) (int64, error) {
+	return readBytes(fmt.Sprintf("/proc/%d/%s", p.Pid(), file), key)
+}
+
+// readBytes returns the size on the line that begins with key in a file of the proc file system.
+func readBytes(path, key string) (int64, error) {
+	b, err := os.ReadFile(path)
 	if err != nil {
-		return 0, fmt.Errorf("read memory of %s: %w", p.spec.Name, err)
+		return 0, err
 	}
 	for line := range strings.Lines(string(b)) {
 		if rest, ok := strings.CutPrefix(line, key); ok {
-			n, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
-			if err != nil {
-				return 0, fmt.Errorf("read memory of %s: %w", p.spec.Name, err)
+			number, kibibytes := strings.CutSuffix(strings.TrimSpace(rest), " kB")
+			n, err := strconv.ParseInt(number, 10, 64)
+			if kibibytes {
+				n <<= 10
 			}
-			return n << 10, nil
+			return n, err
 		}
 	}
-	return 0, fmt.Errorf("read memory of %s: no %s", p.spec.Name, key)
+	return 0, fmt.Errorf("read %s: no %s", path, key)
 }
