@@ -3,6 +3,7 @@ package simjournal
 import (
 	"encoding/binary"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 )
 
@@ -18,6 +19,29 @@ type modelLog struct {
 	batches    []batch // Never modified in place, because snapshots share it.
 	sum        uint64  // A checksum of batches.
 	synced     int64   // The offset up to which the log survives a power failure.
+
+	staged       batch // The unpublished batch after end, or the zero value.
+	stagedSynced bool
+	discarded    batch     // A staged batch whose removal has not been synced.
+	tails        [][]batch // The batches that each recovery removed from the log. They are durable.
+	promises     []promise
+}
+
+// crash leaves the log as recovery finds it. A segment does not distinguish staged batches from
+// committed ones.
+func (l *modelLog) crash(power bool, rng *rand.Rand) {
+	if power && l.discarded != (batch{}) {
+		l.truncate(l.discarded.base)
+		l.staged, l.stagedSynced = l.discarded, true
+	}
+	if l.staged != (batch{}) && l.append(l.staged) == nil && l.stagedSynced {
+		l.synced = l.end
+	}
+	l.staged, l.stagedSynced, l.discarded = batch{}, false, batch{}
+	if power && l.synced < l.end {
+		unsynced := len(l.batchesFrom(l.synced, len(l.batches)))
+		l.truncate(l.batchStartOffset(len(l.batches) - unsynced + rng.IntN(unsynced+1)))
+	}
 }
 
 func hashBatch(b batch) uint64 {
@@ -83,6 +107,7 @@ func (l *modelLog) batchesFrom(offset int64, n int) []batch {
 func (l *modelLog) clone() *modelLog {
 	c := *l
 	c.batches = slices.Clip(c.batches)
+	c.tails, c.promises = slices.Clone(c.tails), slices.Clip(c.promises)
 	return &c
 }
 

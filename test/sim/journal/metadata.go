@@ -183,6 +183,11 @@ func (n *node) changeMetadata() {
 		rec.replicas = n.reassignReplicas(p)
 		rec.leader = rec.replicas[w.rng.IntN(len(rec.replicas))]
 	}
+	n.proposeRecord(rec)
+}
+
+func (n *node) proposeRecord(rec record) {
+	w, meta := n.w, n.replicas[metaKey]
 	id := uint64(len(w.proposals) + 1)
 	w.records[id] = rec
 	w.tracef("controller %d: record %d: %+v", n.id, id, rec)
@@ -204,6 +209,9 @@ func (n *node) pickReplicas(part int) []messages.NodeID {
 		}
 	}
 	most := 1 + n.w.rng.IntN(min(3, len(n.w.nodes)))
+	if n.w.busy {
+		most = 3
+	}
 	if len(ids) == 0 {
 		return []messages.NodeID{n.id}
 	}
@@ -218,7 +226,7 @@ func (n *node) inSync(shard int) bool {
 }
 
 // reassignReplicas may add or remove one replica. It removes one only if a remaining replica is
-// complete and has applied the entire stream. A lagging node may yet reach an OpBaseline, and
+// the established leader. Any other may yet reach an OpBaseline or OpCommit, and
 // would then need another replica to copy the data from.
 func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 	w := n.w
@@ -233,7 +241,7 @@ func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 	left := slices.Delete(slices.Clone(p.replicas), i, i+1)
 	for _, id := range left {
 		shard := shardOf(p.key)
-		if o := w.nodes[id]; o.hasCompleteReplica(p.key) && o.inSync(shard) {
+		if o := w.nodes[id]; o.hasCompleteReplica(p.key) && o.inSync(shard) && (o.isEstablishedLeader(p) || w.fault.removeHolders) {
 			return left
 		}
 	}

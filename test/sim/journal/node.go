@@ -67,6 +67,8 @@ type node struct {
 	unreported   bool         // Trimming may purge messages that this node needs, until it reports its progress again.
 	holeExpected [shards]bool // A purge legitimately removed messages that the node needed.
 	author       journal.Author
+	// A network partition can separate the node from its peers, from the journal, or from both.
+	cutFromPeers, cutFromJournal bool
 
 	shards    []*nodeShard
 	replicas  map[messages.PartitionKey]*replica
@@ -118,13 +120,7 @@ func (n *node) crash(power bool) {
 		if x := r.pending; x != nil {
 			x.result = unknown // The proposer never learns the outcome.
 		}
-		if power && r.log.synced < r.log.end {
-			i := 0
-			for i < len(r.log.batches) && r.log.batches[i].base < r.log.synced {
-				i++
-			}
-			r.log.truncate(max(r.log.start, r.log.batchStartOffset(i+n.w.rng.IntN(len(r.log.batches)-i+1))))
-		}
+		r.log.crash(power, n.w.rng)
 	}
 	n.list, n.replicas, n.shards = nil, nil, nil
 }
@@ -290,6 +286,9 @@ func (n *node) tick() {
 
 // fetchMissing reads the stream's bounds and requests missing messages.
 func (n *node) fetchMissing(shard int) {
+	if n.cutFromJournal {
+		return
+	}
 	sh, s := n.shards[shard], n.w.streams[shard]
 	sh.follower.SetBounds(s.first, s.lastSequence())
 	if sh.follower.NeedCopy() {
@@ -449,7 +448,7 @@ func (n *node) beginCheckpoint(shard int) {
 	n.schedule(fmt.Sprintf("flushes for a checkpoint of shard %d at %d", shard, record.Sequence), func() {
 		for _, r := range n.list {
 			if shardOf(r.key) == shard && r.dirty && !r.baseline {
-				r.log.synced = r.log.end
+				r.flush()
 				r.dirty = false
 				taken, cps = append(taken, r), append(cps, r.checkpoint())
 				n.maybeCrash()
@@ -458,8 +457,8 @@ func (n *node) beginCheckpoint(shard int) {
 		n.schedule(fmt.Sprintf("writes a checkpoint of shard %d at %d", shard, record.Sequence), func() {
 			sh.checkpointing = false
 			for i, r := range taken {
-				if n.replicas[r.key] != r {
-					continue
+				if n.replicas[r.key] != r || cps[i].behind && !r.behind {
+					continue // The removal or the completed copy has written a newer checkpoint.
 				}
 				if r.behind {
 					cps[i] = r.checkpoint() // The replica has missed operations since the flush, and its checkpoint must say so.

@@ -23,6 +23,7 @@ type oracle struct {
 	generation int64
 	owners     map[int32]messages.NodeID
 	appended   map[uint64]int64 // The positions of accepted appends, by proposal ID.
+	commits    []int64          // The positions of accepted Commits.
 	maxStart   int64
 }
 
@@ -61,6 +62,14 @@ func (o *oracle) apply(w *simulation, position int64, op journal.Operation, auth
 	x := w.proposalOf(op)
 	if verdict == journal.Accepted {
 		w.count.accepted++
+		if op.Kind == journal.OpCommit {
+			w.count.commits++
+			o.commits = append(o.commits, position)
+			if len(x.transfer.stored) < x.transfer.quorum {
+				w.fail("%s: batch %d was committed without a majority", o.key, x.id)
+			}
+			op.Kind, op.Batches = journal.OpAppend, encodeProposalID(op.Digest) // Everything that holds for an Append must hold for a Commit.
+		}
 		o.checkAccepted(w, x, before, op, author)
 		o.execute(w, x, position, op, next)
 	}
@@ -70,7 +79,7 @@ func (o *oracle) apply(w *simulation, position int64, op journal.Operation, auth
 
 func (o *oracle) execute(w *simulation, x *proposal, position int64, op journal.Operation, next journal.State) {
 	switch op.Kind {
-	case journal.OpAppend:
+	case journal.OpAppend, journal.OpCommit:
 		id := decodeProposalID(op.Batches)
 		if err := o.log.append(batch{base: o.log.end, end: next.LogEnd, id: id}); err != nil {
 			w.fail("%s: %v", o.key, err)

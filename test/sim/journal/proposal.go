@@ -28,6 +28,7 @@ type proposal struct {
 	last       uint64
 	mode       messages.Mode
 	baseline   *modelLog
+	transfer   *transfer // It is nil unless the batch was staged.
 	then       func(result)
 
 	result          result
@@ -60,6 +61,12 @@ func (sim *simulation) proposalOf(op journal.Operation) *proposal {
 
 // propose submits an operation. A replica has at most one pending proposal.
 func (n *node) propose(r *replica, op journal.Operation, then func(result)) *proposal {
+	x := n.newProposal(r, op, then)
+	n.submit(x)
+	return x
+}
+
+func (n *node) newProposal(r *replica, op journal.Operation, then func(result)) *proposal {
 	w := n.w
 	x := &proposal{id: uint64(len(w.proposals) + 1), node: n, key: r.key, generation: op.Generation, end: r.state.LogEnd, last: r.log.lastBatchID(), mode: r.state.Mode, then: then}
 	op.Reason = strconv.FormatUint(x.id, 10)
@@ -71,16 +78,20 @@ func (n *node) propose(r *replica, op journal.Operation, then func(result)) *pro
 	}
 	x.op = op
 	w.proposals = append(w.proposals, x)
-	shard := shardOf(r.key)
-	sh := n.shards[shard]
-	x.ticket = sh.proposer.Add(journal.Entry{Key: r.key, Op: op})
-	sh.waiting[x.ticket] = x
 	r.pending = x
-	w.tracef("node %d: proposal %d: %s of %s, generation %s, base %d, offset %d", n.id, x.id, op.Kind, r.key, formatPosition(op.Generation), op.Base, op.Offset)
+	return x
+}
+
+// submit hands a proposal to the journal.
+func (n *node) submit(x *proposal) {
+	w, op, shard := n.w, x.op, shardOf(x.key)
+	sh := n.shards[shard]
+	x.ticket = sh.proposer.Add(journal.Entry{Key: x.key, Op: op})
+	sh.waiting[x.ticket] = x
+	w.tracef("node %d: proposal %d: %s of %s, generation %s, base %d, offset %d", n.id, x.id, op.Kind, x.key, formatPosition(op.Generation), op.Base, op.Offset)
 	if w.rng.IntN(3) > 0 {
 		n.publish(shard)
 	}
-	return x
 }
 
 // completeProposal reports a proposal's result and checks it against the oracle.
@@ -105,7 +116,7 @@ func (n *node) completeProposal(x *proposal, a result) {
 		if x.accepted == 0 {
 			n.w.fail("node %d acknowledged %s of %s, which the journal refused", n.id, x.op.Kind, x.key)
 		}
-		if _, there := n.w.oracles[x.key].appended[x.id]; x.op.Kind == journal.OpAppend && !there {
+		if _, there := n.w.oracles[x.key].appended[x.id]; (x.op.Kind == journal.OpAppend || x.op.Kind == journal.OpCommit) && !there {
 			n.w.fail("node %d acknowledged an append of %s that isn't in its log", n.id, x.key)
 		}
 	case refused:
@@ -199,9 +210,13 @@ func (n *node) proposeAppend(r *replica, then func(result)) {
 	if s.Mode != messages.ModeSealed && n.w.oneIn(10) {
 		class = messages.ClassInternal
 	}
-	n.propose(r, journal.Operation{
-		Kind: journal.OpAppend, Generation: s.Generation, Class: class, Base: s.LogEnd, End: s.LogEnd + 1 + rng.Int64N(3),
-	}, then)
+	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: class, Base: s.LogEnd, End: s.LogEnd + 1 + rng.Int64N(3)}
+	// A second transfer for the same slot would replace a batch whose Commit may still arrive.
+	if class != messages.ClassInternal && rng.IntN(4) > 0 && (r.lastSent != r.nextSlot() || n.w.fault.stageTwice) {
+		n.proposeStaged(r, op, then)
+	} else {
+		n.propose(r, op, then)
+	}
 }
 
 // onSuccess returns a proposal callback that schedules the given function if the proposal

@@ -22,6 +22,9 @@ type replica struct {
 	dirty    bool
 	pending  *proposal
 
+	stagedFor slot // The slot of log.staged.
+	lastSent  slot // The last slot for which this process sent a transfer as the leader.
+
 	behind        bool // The replica has missed operations and buffers new ones until it has copied a peer's log.
 	buffer        []bufferedOperation
 	bufferedAfter int64 // The buffer holds every operation after this position.
@@ -61,7 +64,7 @@ func (n *node) openReplica(key messages.PartitionKey) {
 	case known:
 		r.restore(cp)
 	case n.w.fault.alwaysNew || n.isNewPartition(key):
-		log.restartAt(0)
+		r.rollBack(0)
 	default:
 		log.restartAt(0)
 		r.fallBehind()
@@ -84,11 +87,13 @@ func (r *replica) restore(cp checkpoint) {
 		r.truncate(cp.pending, cp.pendingOffset)
 		r.n.writeCheckpoint(r.key, checkpoint{state: cp.state, behind: cp.behind})
 	}
+	if !cp.behind || !r.n.w.fault.trustBehindTail {
+		r.rollBack(cp.state.LogEnd)
+	}
 	if cp.behind {
 		r.fallBehind()
 		return
 	}
-	r.log.truncate(cp.state.LogEnd)
 	if r.log.end != cp.state.LogEnd {
 		if r.n.w.fault != (faults{}) { // A deliberate bug is enabled. Continue, so that the check meant for that bug detects it.
 			r.fallBehind()
@@ -101,6 +106,8 @@ func (r *replica) restore(cp checkpoint) {
 }
 
 func (r *replica) truncate(kind journal.OpKind, offset int64) {
+	r.discardStaged()
+	r.log.tails, r.log.discarded = nil, batch{}
 	if kind == journal.OpRestartAt {
 		r.log.restartAt(offset)
 	} else {
@@ -116,6 +123,8 @@ func (r *replica) canPropose() bool {
 
 func (r *replica) fallBehind() {
 	r.n.w.count.behind++
+	r.discardStaged()
+	r.log.promises = nil
 	r.behind, r.claimed, r.buffer, r.copy = true, false, nil, nil
 }
 
@@ -184,11 +193,16 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 		if err := r.log.append(batch{base: r.state.LogEnd, end: next.LogEnd, id: decodeProposalID(op.Batches)}); err != nil {
 			w.fail("node %d: %s: %v", r.n.id, r.key, err)
 		}
+	case journal.OpCommit:
+		if !r.commit(position, op) {
+			r.fallBehind()
+			r.bufferedAfter = position
+			return unknown
+		}
 	case journal.OpTruncate, journal.OpRestartAt:
 		r.applyTruncation(next, op)
 	case journal.OpRaiseLogStart:
-		r.log.raiseStart(next.LogStart)
-		r.n.maybeCrash()
+		r.raiseLogStart(next.LogStart)
 	case journal.OpBaseline:
 		if !r.baseline {
 			r.state = next
@@ -205,10 +219,28 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 		}
 		r.n.maybeCrash()
 	case journal.OpClaim, journal.OpMode:
+		if w.fault.generationDeletesTail {
+			r.log.tails = nil
+		}
 	}
 	r.state = next
+	if r.stagedFor != r.nextSlot() {
+		r.discardStaged()
+	}
 	r.adoptLogStart()
 	return done
+}
+
+// raiseLogStart keeps the log start at or below the checkpoint's log end. Otherwise a replay would
+// reach Commits whose batches have been deleted.
+func (r *replica) raiseLogStart(offset int64) {
+	if offset > r.n.disk.checkpoints[r.key].state.LogEnd && !r.n.w.fault.startAboveCheckpoint {
+		r.flush()
+		r.n.writeCheckpoint(r.key, checkpoint{state: r.state, behind: r.replaying})
+		r.n.maybeCrash()
+	}
+	r.log.raiseStart(offset)
+	r.n.maybeCrash()
 }
 
 // adoptLogStart keeps a log start offset that was raised before a crash.
@@ -233,7 +265,7 @@ func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
 		r.truncate(op.Kind, op.Offset)
 		return
 	}
-	r.log.synced = r.log.end
+	r.flush()
 	n.maybeCrash()
 	n.writeCheckpoint(r.key, checkpoint{state: next, behind: behind, pending: op.Kind, pendingOffset: op.Offset})
 	n.maybeCrash()
@@ -284,7 +316,7 @@ func (n *node) requestNextChunk() {
 	c, offset, minPosition := r.copy, r.log.end, r.bufferedAfter
 	c.from.schedule("receives a chunk request", func() {
 		p, ok := c.from.serveChunk(r.key, offset, minPosition)
-		if !ok || n.w.oneIn(10) {
+		if !ok || n.cutFromPeers || c.from.cutFromPeers || n.w.oneIn(10) {
 			if r.copy == c {
 				r.copy = nil
 			}
@@ -347,7 +379,7 @@ func (r *replica) applyChunk(p chunk) {
 		theirs.Sequence = max(theirs.Sequence, p.position)
 		if !journal.Extends(r.state, r.log.end, theirs) {
 			r.log.restartAt(p.state.LogStart)
-			r.state.Sequence, p.batches = p.state.TruncatedAt, nil
+			r.state.Sequence, r.state.LogEnd, p.batches = p.state.TruncatedAt, r.log.end, nil
 		} else {
 			r.log.raiseStart(p.state.LogStart)
 		}
@@ -363,6 +395,7 @@ func (r *replica) applyChunk(p chunk) {
 			w.fail("node %d copies %s: %v", r.n.id, r.key, err)
 		}
 	}
+	r.state.LogEnd = r.log.end
 	r.n.maybeCrash()
 	if r.log.end < p.state.LogEnd {
 		return
@@ -380,7 +413,7 @@ func (r *replica) applyChunk(p chunk) {
 		state.Sequence = journal.At(r.n.shards[shardOf(r.key)].applied.Sequence+1, 0) - 1
 	}
 	r.log.raiseStart(state.LogStart)
-	r.log.synced = r.log.end
+	r.flush()
 	r.n.maybeCrash()
 	w.count.copies++
 	w.tracef("node %d has copied %s from node %d: %+v", r.n.id, r.key, c.from.id, state)
@@ -394,7 +427,7 @@ func (r *replica) applyChunk(p chunk) {
 		r.apply(k.position, k.op, nil)
 	}
 	r.replaying = false
-	r.log.synced = r.log.end
+	r.flush()
 	r.n.maybeCrash()
 	r.n.writeCheckpoint(r.key, r.checkpoint())
 	r.n.maybeCrash()

@@ -95,6 +95,10 @@ func (c *counters) add(o counters) {
 	c.claims += o.claims
 	c.behind += o.behind
 	c.unknown += o.unknown
+	c.commits += o.commits
+	c.fallbacks += o.fallbacks
+	c.missedCommits += o.missedCommits
+	c.tailCommits += o.tailCommits
 }
 
 // heal ends all faults and checks that the nodes converge, every proposal has a result and every
@@ -102,6 +106,10 @@ func (c *counters) add(o counters) {
 func (sim *simulation) heal() {
 	sim.tracef("all faults end")
 	sim.healing = true
+	sim.reconnect()
+	for len(sim.delayed) > 0 {
+		sim.releaseDelayed()
+	}
 	for _, s := range sim.streams {
 		s.up = true
 	}

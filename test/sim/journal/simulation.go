@@ -30,6 +30,21 @@ type faults struct {
 	completeTooEarly   bool // Checkpoint a copied replica as in sync before its buffered operations are applied.
 	lateBaseline       bool // Skip the checkpoint after a single-node cluster's log is added to the journal.
 	abandonOnlyReplica bool // Purge messages that the only complete replica still needs.
+
+	stageTwice            bool // Stage a retry at the same generation and offset.
+	stageAnyGeneration    bool // Stage a transfer from another generation.
+	acknowledgeByOffset   bool // Count an acknowledgement for any transfer at the same offset.
+	acknowledgeUnsynced   bool // Acknowledge a transfer without syncing the log.
+	discardUnsynced       bool // Do not sync the removal of a staged batch.
+	noDigest              bool // Match a Commit with a batch by offsets alone.
+	noTail                bool // Truncate to the checkpoint without saving the tail.
+	overwriteTail         bool // Keep only the tail of the latest recovery.
+	deleteTailEarly       bool // Delete saved tails at the first flush.
+	generationDeletesTail bool // Delete saved tails when a generation change is replayed.
+	trustBehindTail       bool // Do not truncate an out-of-sync replica to its checkpoint.
+	startAboveCheckpoint  bool // Raise the log start above the checkpoint's log end.
+	abandonHolders        bool // Trim past a dead node as soon as any other replica is in sync.
+	removeHolders         bool // Remove a replica as soon as any other is in sync.
 }
 
 // simulation holds all state of one run.
@@ -43,9 +58,11 @@ type simulation struct {
 	records   map[uint64]record       // Metadata records by batch ID.
 	proposals []*proposal
 	actions   []action
+	delayed   []func()         // Messages that the network holds back for a long time.
 	reports   [][shards]uint64 // By node and journal shard, the oldest sequence number still needed.
 	healing   bool             // Set in the final phase, in which no more random faults occur.
 	grown     bool             // The cluster started as a single node.
+	busy      bool             // Partitions start with three replicas, and appends are more frequent.
 	tracing   bool
 	trace     []string
 	violation string
@@ -55,6 +72,8 @@ type simulation struct {
 // counters records how often each situation occurred.
 type counters struct {
 	appended, accepted, acked, crashes, holes, copies, rewinds, abandoned, truncations, claims, behind, unknown int
+
+	commits, fallbacks, missedCommits, tailCommits int
 }
 
 // action is a pending event. If node is set, the action waits while that node is paused and is
@@ -74,7 +93,7 @@ type crashed struct {
 
 func newSimulation(seed uint64, f faults, tracing bool) *simulation {
 	w := &simulation{
-		rng: rand.New(rand.NewPCG(seed, 4242)), fault: f, tracing: tracing,
+		rng: rand.New(rand.NewPCG(seed, 4242)), fault: f, tracing: tracing, busy: seed%2 == 1,
 		oracles: make(map[messages.PartitionKey]*oracle), records: make(map[uint64]record),
 	}
 	for range shards {
@@ -160,7 +179,12 @@ func (sim *simulation) randomEvent() {
 		n.tick()
 		return
 	}
+	if r := n.randomLedReplica(); sim.busy && r != nil && n.running() && r.state.Mode != messages.ModeSealed && sim.oneIn(2) {
+		n.proposeAppend(r, nil)
+	}
 	switch p := sim.rng.IntN(1000); {
+	case p < 30:
+		sim.disturb(n)
 	case p < 380:
 		n.tick()
 	case p < 680:
@@ -210,6 +234,32 @@ func (sim *simulation) randomEvent() {
 		sim.rewindStream(1 + sim.rng.IntN(shards-1))
 	default:
 		sim.reportProgress(n)
+	}
+}
+
+// disturb starts or ends a network partition, cuts the power of all nodes, or delivers a late message.
+func (sim *simulation) disturb(n *node) {
+	switch p := sim.rng.IntN(100); {
+	case p < 1:
+		for _, n := range sim.nodes {
+			if n.up {
+				n.crash(true)
+				n.start()
+			}
+		}
+	case p < 10:
+		n.cutFromPeers, n.cutFromJournal = sim.oneIn(2), sim.oneIn(2)
+		sim.tracef("node %d is cut from its peers: %v, from the journal: %v", n.id, n.cutFromPeers, n.cutFromJournal)
+	case p < 40:
+		sim.reconnect()
+	default:
+		sim.releaseDelayed()
+	}
+}
+
+func (sim *simulation) reconnect() {
+	for _, n := range sim.nodes {
+		n.cutFromPeers, n.cutFromJournal = false, false
 	}
 }
 

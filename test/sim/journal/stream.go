@@ -54,7 +54,7 @@ func (sim *simulation) send(n *node, shard int, number uint64, payload []byte) {
 			})
 		}
 	}
-	if sim.oneIn(10) {
+	if n.cutFromJournal || sim.oneIn(10) {
 		lost()
 		return
 	}
@@ -65,6 +65,10 @@ func (sim *simulation) send(n *node, shard int, number uint64, payload []byte) {
 	timedOut := sim.oneIn(12) // The publish times out but still arrives.
 	if timedOut {
 		lost()
+		if shard != metaShard && sim.oneIn(2) {
+			sim.delayed = append(sim.delayed, func() { sim.appendToStream(shard, id, payload) })
+			return
+		}
 	}
 	for range times {
 		sim.schedule(fmt.Sprintf("message %d of node %d arrives in shard %d", number, n.id, shard), func() {
@@ -109,7 +113,7 @@ func (sim *simulation) appendToStream(shard int, id string, payload []byte) (uin
 		sim.oracleOf(e.Key).apply(sim, journal.At(sequence, i), e.Op, m.Author.Node)
 	}
 	for _, n := range sim.nodes {
-		if n.up && sim.rng.IntN(10) < 7 {
+		if n.up && !n.cutFromJournal && sim.rng.IntN(10) < 7 {
 			n.deliver(shard, sequence, payload)
 		}
 	}
@@ -159,7 +163,7 @@ func (sim *simulation) trimStream(shard int) {
 }
 
 // isIndispensable reports whether losing this node's replicas on a journal shard could lose data.
-// That is the case if no other live node has a complete copy of one of them, or if replica
+// That is the case if one of the partitions cannot spare its replica, or if replica
 // assignments are changing.
 func (n *node) isIndispensable(shard int) bool {
 	for key, cp := range n.disk.checkpoints {
@@ -167,26 +171,31 @@ func (n *node) isIndispensable(shard int) bool {
 			return true
 		}
 	}
-	if shard == metaShard && !n.w.hasOtherReplica(metaKey, n) {
+	if shard == metaShard && len(n.w.otherReplicas(metaKey, n)) == 0 {
 		return true
 	}
 	for _, p := range n.w.imageOf(&n.w.oracleOf(metaKey).log).parts {
-		if shardOf(p.key) == shard && slices.Contains(p.replicas, n.id) && !n.w.hasOtherReplica(p.key, n) {
+		if shardOf(p.key) == shard && slices.Contains(p.replicas, n.id) && !n.w.canSpare(p, n) {
 			return true
 		}
 	}
 	return n.w.metadataPending()
 }
 
-// hasOtherReplica reports whether any live node besides the given one has a complete replica.
-func (sim *simulation) hasOtherReplica(key messages.PartitionKey, except *node) bool {
+// canSpare reports whether a partition keeps all its data without the given node's replica.
+func (sim *simulation) canSpare(p imagePart, n *node) bool {
+	return slices.ContainsFunc(sim.otherReplicas(p.key, n), func(o *node) bool { return o.isEstablishedLeader(p) || sim.fault.abandonHolders })
+}
+
+// otherReplicas returns the live nodes besides the given one that have a complete replica.
+func (sim *simulation) otherReplicas(key messages.PartitionKey, except *node) (nodes []*node) {
 	for _, n := range sim.nodes {
 		safe := n.running() && sim.reports[n.id][shardOf(key)] >= sim.streams[shardOf(key)].first
 		if n != except && safe && n.hasCompleteReplica(key) && sim.isAssigned(key, n.id) {
-			return true
+			nodes = append(nodes, n)
 		}
 	}
-	return false
+	return nodes
 }
 
 // metadataPending reports whether a metadata record is in flight.
@@ -263,7 +272,8 @@ func (sim *simulation) rewindStream(shard int) {
 		ok := false
 		for _, n := range sim.nodes {
 			cp, has := n.disk.checkpoints[key]
-			ok = ok || has && sim.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && n.survivesRewind(shard, to)
+			ok = ok || has && sim.alwaysAssigned(key, n.id) && !cp.behind && !cp.direct && n.survivesRewind(shard, to) &&
+				!slices.ContainsFunc(sim.oracles[key].commits, func(at int64) bool { return at > cp.state.Sequence && journal.SequenceOf(at) <= to })
 		}
 		if !ok {
 			return
@@ -276,9 +286,12 @@ func (sim *simulation) rewindStream(shard int) {
 		if n.up {
 			n.crash(false)
 		}
+		for _, l := range n.disk.logs {
+			l.promises = nil // They refer to positions that the stream will reuse.
+		}
 		n.backup = nil // A backup from before the rewind may contain operations that the stream has lost.
 	}
-	sim.actions = nil // All messages in flight are lost.
+	sim.actions, sim.delayed = nil, nil // All messages in flight are lost.
 	for _, dropped := range s.history[to:] {
 		s.size -= int64(len(dropped))
 	}

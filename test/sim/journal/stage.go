@@ -1,0 +1,204 @@
+package simjournal
+
+import (
+	"fmt"
+	"slices"
+
+	"kagami/cluster/journal"
+	"kagami/messages"
+)
+
+// slot is the place in a partition's history for which a batch is staged.
+type slot struct{ generation, base int64 }
+
+func (r *replica) nextSlot() slot { return slot{r.state.Generation, r.state.LogEnd} }
+
+// transfer is a batch that a leader sends directly to the replicas before it proposes a Commit.
+type transfer struct {
+	slot
+	batch        batch
+	quorum       int
+	acknowledged map[messages.NodeID]bool // The replicas that the leader counts.
+	stored       map[messages.NodeID]bool // The replicas that really staged the batch. Only the oracle reads it.
+	finished     bool                     // The leader has proposed a Commit or an inline Append.
+}
+
+// promise is what a replica guarantees by acknowledging a transfer: even after a power failure, it
+// has that batch and every batch committed up to the position. Only the checks read it.
+type promise struct {
+	id       uint64
+	position int64
+}
+
+// proposeStaged sends an append's batch to the replicas in the leader's own, possibly outdated,
+// metadata. It proposes a Commit once a majority has the batch, or else an inline Append.
+func (n *node) proposeStaged(r *replica, op journal.Operation, then func(result)) {
+	w, replicas := n.w, n.image.parts[r.key.TopicID[0]].replicas
+	x := n.newProposal(r, op, then)
+	t := &transfer{
+		slot: r.nextSlot(), batch: batch{base: op.Base, end: op.End, id: x.id}, quorum: len(replicas)/2 + 1,
+		acknowledged: make(map[messages.NodeID]bool), stored: make(map[messages.NodeID]bool),
+	}
+	x.transfer, r.lastSent = t, t.slot
+	for _, id := range replicas {
+		if id != n.id {
+			follower := w.nodes[id]
+			w.sendDirect(n, follower, fmt.Sprintf("receives transfer %d", x.id), func() { follower.receiveTransfer(x) })
+		}
+	}
+	r.stage(t)
+	n.countAcknowledgement(x, n.id)
+	n.scheduleFallback(x)
+}
+
+// scheduleFallback proposes the append inline if its transfer is unfinished after a random time.
+func (n *node) scheduleFallback(x *proposal) {
+	n.schedule("checks the timeout of a transfer", func() {
+		switch {
+		case x.hasResult() || x.transfer.finished:
+		case n.w.rng.IntN(8) > 0:
+			n.scheduleFallback(x)
+		default:
+			x.transfer.finished = true
+			n.w.count.fallbacks++
+			n.submit(x)
+		}
+	})
+}
+
+// sendDirect sends a message between nodes. It may be lost, duplicated, or delayed beyond a restart
+// of either node.
+func (sim *simulation) sendDirect(from, to *node, name string, receive func()) {
+	if from.cutFromPeers || to.cutFromPeers || sim.oneIn(12) {
+		return
+	}
+	if sim.oneIn(5) {
+		sim.delayed = append(sim.delayed, func() { to.schedule(name, receive) })
+		if sim.oneIn(2) {
+			return
+		}
+	}
+	to.schedule(name, receive)
+}
+
+// releaseDelayed delivers one of the messages that the network has held back.
+func (sim *simulation) releaseDelayed() {
+	if len(sim.delayed) > 0 {
+		i := sim.rng.IntN(len(sim.delayed))
+		sim.delayed[i]()
+		sim.delayed = slices.Delete(sim.delayed, i, i+1)
+	}
+}
+
+// receiveTransfer stages and acknowledges a batch if it continues the follower's log.
+func (n *node) receiveTransfer(x *proposal) {
+	w, r, t := n.w, n.replicas[x.key], x.transfer
+	if r == nil || r.behind || r.baseline {
+		return
+	}
+	if shard := shardOf(x.key); r.nextSlot() != t.slot && w.streams[shard].up && !n.shards[shard].stopped && w.rng.IntN(4) > 0 {
+		n.fetchMissing(shard)
+		n.schedule("retries a transfer after waiting for the journal", func() { n.receiveTransfer(x) })
+		return
+	}
+	if t.base != r.state.LogEnd || t.generation != r.state.Generation && !w.fault.stageAnyGeneration {
+		return
+	}
+	r.stage(t)
+	w.sendDirect(n, x.node, fmt.Sprintf("receives node %d's acknowledgement of transfer %d", n.id, x.id), func() { x.node.countAcknowledgement(x, n.id) })
+}
+
+func (n *node) countAcknowledgement(x *proposal, from messages.NodeID) {
+	if r := n.replicas[x.key]; n.w.fault.acknowledgeByOffset && r != nil && r.pending != nil && r.pending.transfer != nil && r.pending.op.Base == x.op.Base {
+		x = r.pending
+	}
+	t := x.transfer
+	if x.hasResult() || t.finished {
+		return
+	}
+	if t.acknowledged[from] = true; len(t.acknowledged) < t.quorum {
+		return
+	}
+	t.finished = true
+	x.op.Kind, x.op.Size, x.op.Digest, x.op.Batches = journal.OpCommit, int32(len(x.op.Batches)), x.id, nil
+	n.submit(x)
+}
+
+// stage writes a batch after the end of the log and syncs the whole log.
+func (r *replica) stage(t *transfer) {
+	if r.log.staged != t.batch {
+		r.log.staged, r.log.stagedSynced = t.batch, false
+	}
+	r.stagedFor = r.nextSlot()
+	r.n.maybeCrash()
+	if !r.n.w.fault.acknowledgeUnsynced {
+		r.flush()
+	}
+	t.stored[r.n.id] = true
+	r.log.promises = append(r.log.promises, promise{t.batch.id, r.state.Sequence})
+	r.n.maybeCrash()
+}
+
+// discardStaged durably removes the staged batch.
+func (r *replica) discardStaged() {
+	if r.n.w.fault.discardUnsynced && r.log.stagedSynced {
+		r.log.discarded = r.log.staged
+	}
+	r.log.staged, r.log.stagedSynced = batch{}, false
+}
+
+// flush syncs the log and deletes the saved tails that it has made redundant.
+func (r *replica) flush() {
+	l := r.log
+	l.synced, l.stagedSynced, l.discarded = l.end, l.staged != batch{}, batch{}
+	l.tails = slices.DeleteFunc(l.tails, func(tail []batch) bool { return tail[len(tail)-1].end <= l.end || r.n.w.fault.deleteTailEarly })
+}
+
+// rollBack truncates a recovered log to its checkpoint. It first saves the removed batches, because
+// the journal cannot supply those that were staged.
+func (r *replica) rollBack(end int64) {
+	l, fault := r.log, r.n.w.fault
+	if tail := l.batchesFrom(end, len(l.batches)); len(tail) > 0 && !fault.noTail {
+		if fault.overwriteTail {
+			l.tails = nil
+		}
+		l.tails = append(l.tails, tail)
+	}
+	l.truncate(end)
+}
+
+// commit appends the batch of an accepted Commit from the staged bytes or a saved tail. It returns
+// false if the replica has neither.
+func (r *replica) commit(position int64, op journal.Operation) bool {
+	w, l := r.n.w, r.log
+	candidates := append([]batch{l.staged}, slices.Concat(l.tails...)...)
+	i := slices.IndexFunc(candidates, func(b batch) bool {
+		return b.base == op.Base && b.end == op.End && (b.id == op.Digest || w.fault.noDigest)
+	})
+	if i < 0 {
+		w.count.missedCommits++
+		if slices.ContainsFunc(l.promises, func(p promise) bool { return p.id == op.Digest || p.position >= position }) {
+			w.fail("node %d lost batch %d of %s, which it had acknowledged", r.n.id, op.Digest, r.key)
+		}
+		return false
+	}
+	if err := l.append(candidates[i]); err != nil {
+		w.fail("node %d: %s: %v", r.n.id, r.key, err)
+	}
+	if i > 0 {
+		w.count.tailCommits++
+		return true
+	}
+	if l.stagedSynced {
+		l.synced = l.end
+	}
+	l.staged, l.stagedSynced = batch{}, false
+	return true
+}
+
+// isEstablishedLeader reports whether the node has applied its own claim for the partition's current
+// leader epoch and is in sync. Any other replica may yet apply a Commit whose batch it lacks.
+func (n *node) isEstablishedLeader(p imagePart) bool {
+	r := n.replicas[p.key]
+	return r != nil && !r.behind && r.state.Node == n.id && r.state.Epoch == p.epoch
+}
