@@ -2,8 +2,10 @@ package persistence
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"hash/fnv"
 	"path/filepath"
@@ -124,10 +126,18 @@ func readInfo(fsys FS, dir string, tp messages.TopicPartition, shortened bool) (
 	return info, nil
 }
 
+// FormatVersion is the data directory format that this build writes. It reads all earlier formats.
+// Raise it when an earlier build would misread the directory, and update docs/how-to/upgrade.md.
+//
+// From version 2 on, segments can hold acknowledged records that are not in the journal. A build
+// for version 1 would truncate them during recovery.
+const FormatVersion = 2
+
 // Meta is the content of meta.properties, which identifies the owner of a data directory.
 type Meta struct {
 	ClusterID string
 	NodeID    messages.NodeID
+	Version   int // format version of the directory
 }
 
 // ReadMeta reads a data directory's meta.properties. ok is false if the file does not exist.
@@ -144,8 +154,12 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 		switch key {
 		case "version":
-			if value != "1" {
-				return m, true, fmt.Errorf("%w: %s has version %s, but only version 1 is supported", ErrForeignDir, metaFile, value)
+			if m.Version, err = strconv.Atoi(value); err != nil || m.Version < 1 {
+				return m, true, &CorruptError{File: metaFile, Pos: -1, Offset: -1, Reason: "version " + value}
+			}
+			if m.Version > FormatVersion {
+				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports up to %d: run the build that last used the directory, or a later one",
+					ErrNewerFormat, filepath.Join(dir, metaFile), m.Version, FormatVersion)
 			}
 		case "cluster.id":
 			m.ClusterID = value
@@ -160,27 +174,36 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 	return m, true, nil
 }
 
-// checkMeta verifies that meta.properties names the expected cluster and node, or writes the file
-// if it is missing. If want.ClusterID is empty, only the node ID is compared and no file is
-// written.
+// UpgradeFormat marks an existing data directory of the given node with FormatVersion, after which
+// earlier builds refuse it. Open does the same, so this is needed only to write to the directory
+// before Open.
+func UpgradeFormat(fsys FS, dir string, node messages.NodeID) error {
+	lock, err := fsys.Lock(filepath.Join(dir, lockFile))
+	if err != nil {
+		return fmt.Errorf("lock %s: %w", dir, err)
+	}
+	return errors.Join(checkMeta(fsys, dir, Meta{NodeID: node}), lock.Close())
+}
+
+// checkMeta verifies that meta.properties names the expected cluster and node. It durably writes the
+// file if it is missing or has an earlier format version. If want.ClusterID is empty, only the node
+// ID is compared and a missing file is not created.
 func checkMeta(fsys FS, dir string, want Meta) error {
 	have, ok, err := ReadMeta(fsys, dir)
 	if err != nil {
 		return err
 	}
-	if !ok {
-		if want.ClusterID == "" {
-			return nil
-		}
-		data := fmt.Appendf(nil, "version=1\ncluster.id=%s\nnode.id=%d\n", want.ClusterID, want.NodeID)
-		if err := writeFileAtomic(fsys, filepath.Join(dir, metaFile), data, true); err != nil {
-			return storageError("write", filepath.Join(dir, metaFile), err)
-		}
-		return nil
-	}
-	if (want.ClusterID != "" && have.ClusterID != want.ClusterID) || have.NodeID != want.NodeID {
+	want.ClusterID = cmp.Or(want.ClusterID, have.ClusterID)
+	if ok && (have.ClusterID != want.ClusterID || have.NodeID != want.NodeID) {
 		return fmt.Errorf("%w: %s belongs to node %d of cluster %q, this is node %d of %q",
 			ErrForeignDir, dir, have.NodeID, have.ClusterID, want.NodeID, want.ClusterID)
+	}
+	if want.ClusterID == "" || have.Version == FormatVersion {
+		return nil
+	}
+	data := fmt.Appendf(nil, "version=%d\ncluster.id=%s\nnode.id=%d\n", FormatVersion, want.ClusterID, want.NodeID)
+	if err := writeFileAtomic(fsys, filepath.Join(dir, metaFile), data, true); err != nil {
+		return storageError("write", filepath.Join(dir, metaFile), err)
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ var (
 	ErrNotFound             = errors.New("log not found")
 	ErrLocked               = errors.New("data directory is in use by another process")
 	ErrForeignDir           = errors.New("data directory belongs to another cluster or node")
+	ErrNewerFormat          = errors.New("data directory has a newer format")
 	ErrOutOfOrderSequence   = errors.New("out of order sequence")
 	ErrInvalidProducerEpoch = errors.New("invalid producer epoch")
 	ErrUnknownProducer      = errors.New("unknown producer id")

@@ -161,7 +161,7 @@ func (m *Manager) makeDir() error {
 }
 
 func (m *Manager) loadDataDir(ctx context.Context) error {
-	if err := checkMeta(m.fs, m.dir, Meta{m.opts.ClusterID, m.opts.NodeID}); err != nil {
+	if err := checkMeta(m.fs, m.dir, Meta{ClusterID: m.opts.ClusterID, NodeID: m.opts.NodeID}); err != nil {
 		return err
 	}
 	list, err := m.fs.ReadDir(m.dir)

@@ -45,7 +45,42 @@ func TestOpenRejectsLockedOrForeignDataDir(t *testing.T) {
 	meta, ok, err := persistence.ReadMeta(persistence.OSFS{}, dir)
 	require.NoError(t, err)
 	require.True(t, ok)
-	require.Equal(t, persistence.Meta{ClusterID: "c", NodeID: 1}, meta)
+	require.Equal(t, persistence.Meta{ClusterID: "c", NodeID: 1, Version: persistence.FormatVersion}, meta)
+}
+
+func TestFormatVersionIsRaisedAndNeverLowered(t *testing.T) {
+	const owner = "\ncluster.id=c\nnode.id=1\n"
+	for name, tc := range map[string]struct {
+		before, want string
+		node         messages.NodeID
+		err          error
+	}{
+		"previous":     {"version=1", "version=2", 1, nil},
+		"current":      {"version=2", "version=2", 1, nil},
+		"future":       {"version=3", "version=3", 1, persistence.ErrNewerFormat},
+		"damaged":      {"version=r", "version=r", 1, persistence.ErrCorrupt},
+		"another node": {"version=1", "version=1", 2, persistence.ErrForeignDir},
+	} {
+		dir := t.TempDir()
+		file := filepath.Join(dir, "meta.properties")
+		for _, open := range []func() error{
+			func() error { return persistence.UpgradeFormat(persistence.OSFS{}, dir, tc.node) },
+			func() error {
+				m, err := persistence.Open(t.Context(), dir, persistence.Options{ClusterID: "c", NodeID: tc.node})
+				if err != nil {
+					return err
+				}
+				require.ErrorIs(t, persistence.UpgradeFormat(persistence.OSFS{}, dir, tc.node), persistence.ErrLocked)
+				return m.Close()
+			},
+		} {
+			require.NoError(t, os.WriteFile(file, []byte(tc.before+owner), 0o600))
+			require.ErrorIs(t, open(), tc.err, name)
+			got, err := os.ReadFile(file)
+			require.NoError(t, err)
+			require.Equal(t, tc.want+owner, string(got), name)
+		}
+	}
 }
 
 func TestBackgroundFlushAdvancesRecoveryPoint(t *testing.T) {

@@ -115,7 +115,7 @@ const acceptRetry = 100 * time.Millisecond
 
 // accept serves inbound connections. At a connection limit, new ones wait in the listen backlog.
 func (t *Transport) accept(ctx context.Context) {
-	handshakes, connections := semaphore.NewWeighted(handshakesMax), semaphore.NewWeighted(connectionsMax)
+	handshakes, connections := semaphore.NewWeighted(2*t.requests), semaphore.NewWeighted(connectionsMax)
 	for ctx.Err() == nil {
 		socket, err := t.listener.Accept()
 		if err != nil {

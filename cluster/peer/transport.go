@@ -8,6 +8,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -56,8 +57,7 @@ const (
 )
 
 const (
-	// handshakesMax limits unauthenticated inbound connections, and connectionsMax limits all.
-	handshakesMax  = 256
+	// connectionsMax limits inbound connections. Far fewer may be unauthenticated.
 	connectionsMax = 4096
 
 	handshakeTimeout = 3 * time.Second
@@ -67,12 +67,15 @@ const (
 	idleTimeout = time.Minute
 )
 
-// Options configures a Transport. All fields are required.
+// Options configures a Transport. Only RequestsMax is optional.
 type Options struct {
 	Bus     *bus.Bus
 	Network bus.ReplicationNetwork
-	Clock   clock.Clock
-	Logger  *zap.Logger
+	// RequestsMax lowers the limit of 64 concurrent requests per peer and service, each of which needs a
+	// file descriptor.
+	RequestsMax int
+	Clock       clock.Clock
+	Logger      *zap.Logger
 }
 
 // Transport sends requests to other nodes and serves theirs. It is safe for concurrent use.
@@ -84,6 +87,7 @@ type Transport struct {
 	self      endpoint
 	serverTLS *tls.Config // nil for plaintext
 	listener  net.Listener
+	requests  int64 // limit of concurrent requests per peer and service
 
 	// spawn runs f in a goroutine that Close cancels and waits for.
 	spawn func(f func(context.Context))
@@ -98,6 +102,7 @@ type Transport struct {
 // Open starts listening. The transport runs until Close, even if ctx is cancelled.
 func Open(ctx context.Context, o Options) (*Transport, error) {
 	t := &Transport{bus: o.Bus, network: o.Network, clock: o.Clock, log: o.Logger.Named("peer"), links: map[messages.NodeID]*link{}}
+	t.requests = int64(min(cmp.Or(o.RequestsMax, requestsMax), requestsMax))
 	if err := t.listen(ctx); err != nil {
 		return nil, fmt.Errorf("listen for replication on %s (cluster.replication.listen): %w", o.Network.Listen, err)
 	}

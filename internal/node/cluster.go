@@ -42,6 +42,10 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// JetStream writes to the data directory before openDataDir runs.
+	if err := persistence.UpgradeFormat(persistence.OSFS{}, n.cfg.DataDir, n.cfg.NodeID); err != nil {
+		return err
+	}
 	server := bus.ServerOptions{
 		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, OnNodeIDTaken: n.fail, Clock: n.clock, Logger: n.log,
 	}
@@ -185,7 +189,7 @@ func (n *Node) openPeers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if n.peers, err = peer.Open(ctx, peer.Options{Bus: n.bus, Network: network, Clock: n.clock, Logger: n.log}); err != nil {
+	if n.peers, err = peer.Open(ctx, peer.Options{Bus: n.bus, Network: network, RequestsMax: n.cfg.limits.diskParallelism(), Clock: n.clock, Logger: n.log}); err != nil {
 		return err
 	}
 	n.onStop(n.peers.Close)
