@@ -28,7 +28,8 @@ type Sample struct {
 	Fetchers      int
 	Health        []HealthSample
 	Workers       []WorkerSample
-	DeadFetchers  int64 // fetchers that could not be started
+	Relayed       map[messages.NodeID]bool // by peer; true if its replication port is unreachable
+	DeadFetchers  int64                    // fetchers that could not be started
 	Traffic       TrafficSample
 	Auth          []AuthSample
 	Certificates  []CertificateSample

@@ -24,6 +24,7 @@ func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 		return Sample{
 			States:        map[messages.State]int{messages.StateMirroring: 2, messages.StateFailed: 1},
 			RefreshErrors: 4, ConfigErrors: 5, GroupErrors: 6, ShareErrors: 7, ACLErrors: 8, Fetchers: 1, DeadFetchers: 1, Version: "v1.2.3",
+			Relayed:        map[messages.NodeID]bool{2: false, 3: true},
 			OffsetSyncAges: map[string]time.Duration{"m": 1500 * time.Millisecond},
 			Workers: []WorkerSample{
 				{ClientID: "broker-1-fetcher-0-mirror-m", Mirror: "m", Host: "a.example", Port: "9092", Requests: 50, Bytes: 111, Rate: 2.5},

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"math"
+	"strconv"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -40,7 +41,8 @@ func fetcherMetrics() []metric {
 	}
 }
 
-// trafficMetrics returns the equivalents of Kafka's BrokerTopicMetrics, and the build information.
+// trafficMetrics returns the equivalents of Kafka's BrokerTopicMetrics, the replication path to each
+// peer, and the build information.
 func trafficMetrics() []metric {
 	count := func(name, help string, value func(t TrafficSample) int64) metric {
 		return metric{name: brokerTopics + name, help: help, kind: prometheus.CounterValue, values: func(s *Sample, add func(float64, ...string)) {
@@ -56,6 +58,19 @@ func trafficMetrics() []metric {
 		count("total_fetch_requests_total", "Fetch requests from clients.", func(t TrafficSample) int64 { return t.Fetch }),
 		count("failed_produce_requests_total", "Partition-level errors in Produce responses, including writes to read-only mirror topics.", func(t TrafficSample) int64 { return t.FailedProduce }),
 		count("failed_fetch_requests_total", "Partition-level errors in Fetch responses.", func(t TrafficSample) int64 { return t.FailedFetch }),
+		{
+			name: "kagami_replication_relayed", help: "1 if this node sends records to the peer through NATS because the peer's replication port is unreachable, otherwise 0. A peer appears after the first request to or from it.",
+			kind: prometheus.GaugeValue, labels: []string{"peer"},
+			values: func(s *Sample, add func(float64, ...string)) {
+				for peer, relayed := range s.Relayed {
+					value := 0.0
+					if relayed {
+						value = 1
+					}
+					add(value, strconv.Itoa(int(peer)))
+				}
+			},
+		},
 		{
 			name: "kagami_build_info", help: "Always 1. The label holds the Kagami version.", kind: prometheus.GaugeValue, labels: []string{"version"},
 			values: func(s *Sample, add func(float64, ...string)) { add(1, s.Version) },

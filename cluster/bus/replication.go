@@ -9,6 +9,8 @@ import (
 	"os"
 
 	"github.com/nats-io/nats.go"
+
+	"kagami/messages"
 )
 
 // ReplicationNetwork holds the addresses and security settings of the direct connections that
@@ -31,26 +33,31 @@ type ReplicationNetwork struct {
 // they are protected at least as well. It requires a multi-node cluster.
 func (b *Bus) ReplicationNetwork() (ReplicationNetwork, error) {
 	o := b.opts.Server.opts.Cluster
-	bound, reachable := o.Listen, []string{o.Advertise, o.Peers[b.Node()], o.Listen}
+	local := b.conn.LocalAddr()
+	if o.External != nil && local == "" {
+		return ReplicationNetwork{}, fmt.Errorf("find the local address: the connection to NATS is in state %s", b.conn.Status())
+	}
+	_, err := b.conn.TLSConnectionState()
+	n := o.replicationNetwork(b.Node(), local, !errors.Is(err, nats.ErrConnectionNotTLS))
+	n.TLS, err = o.tlsConfig(b.log)
+	return n, err
+}
+
+// replicationNetwork sets every field but TLS. local and encrypted describe the connection to an
+// external NATS cluster.
+func (o ClusterOptions) replicationNetwork(self messages.NodeID, local string, encrypted bool) ReplicationNetwork {
+	bound, reachable := o.Listen, []string{o.Advertise, o.Peers[self], o.Listen}
 	if o.External != nil {
-		if bound = b.conn.LocalAddr(); bound == "" {
-			return ReplicationNetwork{}, fmt.Errorf("find the local address: the connection to NATS is in state %s", b.conn.Status())
-		}
-		reachable = []string{bound}
+		bound, reachable = local, []string{local}
 	}
 	n := ReplicationNetwork{Listen: cmp.Or(o.ReplicationListen, net.JoinHostPort(hostOf(bound), "0")), AllowClear: o.AllowClear}
 	if hostOf(n.Listen) != hostOf(bound) { // replication has a network interface of its own
 		reachable = append([]string{n.Listen}, reachable...)
 	}
 	n.Advertise = cmp.Or(o.ReplicationAdvertise, net.JoinHostPort(firstSpecificHost(reachable), "0"))
-	if o.External != nil && o.TLSCert == "" {
-		_, err := b.conn.TLSConnectionState()
-		plaintextAllowed := o.AllowClear || isLoopback(n.Listen) && isLoopback(n.Advertise)
-		n.SelfSigned = !errors.Is(err, nats.ErrConnectionNotTLS) || !plaintextAllowed
-	}
-	var err error
-	n.TLS, err = o.tlsConfig(b.log)
-	return n, err
+	plaintextAllowed := !encrypted && (o.AllowClear || isLoopback(n.Listen) && isLoopback(n.Advertise))
+	n.SelfSigned = o.External != nil && o.TLSCert == "" && !plaintextAllowed
+	return n
 }
 
 // firstSpecificHost returns the first host that is not a wildcard such as 0.0.0.0, or else the name

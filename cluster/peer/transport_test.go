@@ -3,17 +3,24 @@ package peer
 import (
 	"bytes"
 	"context"
+	"io"
+	"net"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"kagami/cluster/bus"
 	"kagami/cluster/bus/bustest"
 	"kagami/internal/clock"
 	"kagami/messages"
+	"kagami/test/kafka/proxy"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -121,4 +128,122 @@ func TestRequestSurvivesRestartOfPeer(t *testing.T) {
 	_, err := from.Request(t.Context(), 2, Stage, nil, nil)
 	require.ErrorIs(t, err, bus.ErrNoResponders)
 	require.False(t, from.Relayed()[2])
+}
+
+func TestBlockedHandlersDelayNeitherOtherRequestsNorCancellation(t *testing.T) {
+	forEachPath(t, func(t *testing.T, from, to *Transport) {
+		t.Helper()
+		const blocked = 8
+		var started sync.WaitGroup
+		var finished atomic.Int32
+		started.Add(blocked)
+		stop := serve(t, to, Stage, func(ctx context.Context, header, body []byte) []byte {
+			if string(header) == "block" {
+				started.Done()
+				<-ctx.Done()
+				finished.Add(1)
+			}
+			return swap(ctx, header, body)
+		})
+		ctx, cancel := context.WithCancel(t.Context())
+		errs := make(chan error, blocked)
+		for range blocked {
+			go func() {
+				_, err := from.Request(ctx, 2, Stage, []byte("block"), nil)
+				errs <- err
+			}()
+		}
+		started.Wait()
+		requireSwap(t, from, nil, []byte("overtakes"))
+		cancel()
+		for range blocked {
+			require.ErrorIs(t, <-errs, context.Canceled)
+		}
+		requireSwap(t, from, nil, []byte("does not get the response to a cancelled request"))
+		stop()
+		require.EqualValues(t, blocked, finished.Load())
+		_, err := from.Request(t.Context(), 2, Stage, nil, nil)
+		require.ErrorIs(t, err, bus.ErrNoResponders)
+	})
+}
+
+func TestPanicFailsOnlyItsRequest(t *testing.T) {
+	forEachPath(t, func(t *testing.T, from, to *Transport) {
+		t.Helper()
+		serve(t, to, Stage, swap)
+		serve(t, to, Copy, func(context.Context, []byte, []byte) []byte { panic("test") })
+		_, err := from.Request(t.Context(), 2, Copy, nil, nil)
+		require.ErrorIs(t, err, bus.ErrHandler)
+		requireSwap(t, from, nil, []byte("body"))
+	})
+}
+
+// hastyClock shortens the interval between probes.
+type hastyClock struct{ clock.Wall }
+
+func (c hastyClock) Sleep(ctx context.Context, d time.Duration) error {
+	return c.Wall.Sleep(ctx, d/100)
+}
+
+// firewall is a connection that discards writes while it is dropping.
+type firewall struct {
+	net.Conn
+	dropping *atomic.Bool
+}
+
+func (f firewall) Write(b []byte) (int, error) {
+	if f.dropping.Load() {
+		return len(b), nil
+	}
+	return f.Conn.Write(b)
+}
+
+// A firewall starts to drop the data of established connections and to reject new ones.
+func TestRequestsUseTheBusWhileThePortIsUnreachable(t *testing.T) {
+	open := newCluster(t)
+	p, err := proxy.Listen(proxy.AnyPort)
+	require.NoError(t, err)
+	t.Cleanup(p.Close)
+	core, logs := observer.New(zap.WarnLevel)
+	from := open(1, func(o *Options) { o.Clock, o.Logger = hastyClock{}, zap.New(core) })
+	to := open(2, func(o *Options) { o.Network.Advertise = p.Addr() })
+	serve(t, to, Stage, swap)
+	var dropping atomic.Bool
+	var rejected atomic.Int32
+	forward := func(dst, src net.Conn) { _, _ = io.Copy(firewall{dst, &dropping}, src); _ = dst.Close() }
+	p.Serve(func(c net.Conn) {
+		if dropping.Load() {
+			rejected.Add(1)
+			_ = c.Close()
+			return
+		}
+		p.Forward(c, to.listener.Addr().String(), forward, forward)
+	})
+	awaitDirect(t, from)
+
+	dropping.Store(true)
+	bustest.Eventually(t, "several failed probes", func() bool {
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		defer cancel()
+		_, err := from.Request(ctx, 2, Stage, nil, nil)
+		return err == nil && rejected.Load() > 8
+	})
+	require.True(t, from.Relayed()[2])
+	require.Equal(t, 1, logs.Len())
+	require.Contains(t, logs.All()[0].ContextMap()["hint"], "cluster.replication.listen")
+
+	dropping.Store(false)
+	awaitDirect(t, from)
+	require.False(t, from.Relayed()[2])
+}
+
+func TestRequestsDoNotWaitForASilentPort(t *testing.T) {
+	open := newCluster(t)
+	silent, err := net.Listen("tcp", anyPort)
+	require.NoError(t, err)
+	defer silent.Close()
+	from := open(1, nil)
+	serve(t, open(2, func(o *Options) { o.Network.Advertise = silent.Addr().String() }), Stage, swap)
+	requireSwap(t, from, nil, []byte("body"))
+	require.False(t, from.Relayed()[2], "the probe must still be running")
 }

@@ -7,12 +7,13 @@ import (
 	"kagami/cluster/bus"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
+	"kagami/cluster/peer"
 	"kagami/cluster/replica"
 	"kagami/persistence/metadata"
 )
 
 // Components exposes the parts of a running node to in-process tests, which inspect them and
-// inject faults. Streams and NATS are nil in a single-node cluster.
+// inject faults. Peers, Streams and NATS are nil in a single-node cluster.
 type Components struct {
 	Store           *metadata.Store
 	MetadataReplica *replica.Replica
@@ -21,6 +22,7 @@ type Components struct {
 	Mirroring       *mirroring.Node
 	Members         *membership.Membership
 	Bus             *bus.Bus
+	Peers           *peer.Transport
 	Streams         *stream.Client
 	NATS            *bus.Server
 	Admin           *admin.Server
@@ -30,6 +32,6 @@ type Components struct {
 func (n *Node) Components() Components {
 	return Components{
 		Store: n.store, MetadataReplica: n.metaReplica, Replicas: n.replicas, Controller: n.controller, Mirroring: n.mirroring,
-		Members: n.members, Bus: n.bus, Streams: n.streams, NATS: n.natsServer, Admin: n.admin,
+		Members: n.members, Bus: n.bus, Peers: n.peers, Streams: n.streams, NATS: n.natsServer, Admin: n.admin,
 	}
 }

@@ -53,6 +53,9 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 func (n *Node) sampleTraffic(s *admin.Sample) {
 	fetches, clients := n.mirroring.Fetches(), n.broker.Traffic()
 	s.Version, s.DeadFetchers = Version(), fetches.Dead()
+	if n.peers != nil {
+		s.Relayed = n.peers.Relayed()
+	}
 	for _, w := range fetches.Workers() {
 		s.Workers = append(s.Workers, admin.WorkerSample(w))
 	}

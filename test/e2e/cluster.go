@@ -45,6 +45,7 @@ type ClusterOptions struct {
 type Cluster struct {
 	nodes   map[int]*Node
 	routes  map[int]int  // port of cluster.listen by node id
+	bulk    map[int]int  // port of cluster.replication.listen by node id
 	proxies *PeerNetwork // proxies for the traffic between nodes; nil if the nodes connect directly or run in network namespaces
 	net     *Namespaces  // the nodes' network namespaces; nil if the nodes connect through proxies
 }
@@ -58,21 +59,23 @@ func PrepareCluster(opts ClusterOptions) (*Cluster, error) {
 	if opts.Nodes == 0 {
 		opts.Nodes = 3
 	}
-	c := &Cluster{nodes: map[int]*Node{}, routes: map[int]int{}, net: opts.Net}
-	ports, err := proc.Ports(opts.Nodes)
+	c := &Cluster{nodes: map[int]*Node{}, routes: map[int]int{}, bulk: map[int]int{}, net: opts.Net}
+	ports, err := proc.Ports(2 * opts.Nodes)
 	if err != nil {
 		return nil, err
 	}
-	targets := map[int]string{}
-	for i, port := range ports {
-		c.routes[i+1], targets[i+1] = port, proc.Addr(port)
+	targets := map[string]int{}
+	for i := range opts.Nodes {
+		id := i + 1
+		c.routes[id], c.bulk[id] = ports[2*i], ports[2*i+1]
+		targets[proc.Addr(c.routes[id])], targets[proc.Addr(c.bulk[id])] = id, id
 	}
 	if c.net == nil && !opts.Direct {
 		if c.proxies, err = NewPeerNetwork(targets); err != nil {
 			return nil, err
 		}
 	}
-	for id := range targets {
+	for id := range c.routes {
 		dir := filepath.Join(opts.Dir, fmt.Sprintf("node-%d", id))
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return nil, fmt.Errorf("create directory of node %d: %w", id, err)
@@ -157,28 +160,31 @@ func (c *Cluster) closeProxies() {
 	}
 }
 
-// peerAddresses returns a node's listen address and advertised address for peer traffic.
-func (c *Cluster) peerAddresses(id int) (listen, advertised string) {
+// peerAddresses returns the listen address and advertised address of one of a node's inter-node ports.
+func (c *Cluster) peerAddresses(id, port int) (listen, advertised string) {
 	if c.net != nil {
-		at := net.JoinHostPort(c.net.Addr(id), strconv.Itoa(c.routes[id]))
+		at := net.JoinHostPort(c.net.Addr(id), strconv.Itoa(port))
 		return at, at
 	}
+	listen = proc.Addr(port)
 	if c.proxies == nil {
-		return proc.Addr(c.routes[id]), proc.Addr(c.routes[id])
+		return listen, listen
 	}
-	return proc.Addr(c.routes[id]), c.proxies.Addr(id)
+	return listen, c.proxies.Addr(listen)
 }
 
 // peerProperties returns the properties that make a node a cluster member.
 func (c *Cluster) peerProperties(id int) map[string]string {
 	var peers []string
 	for _, other := range slices.Sorted(maps.Keys(c.routes)) {
-		_, at := c.peerAddresses(other)
+		_, at := c.peerAddresses(other, c.routes[other])
 		peers = append(peers, fmt.Sprintf("%d@%s", other, at))
 	}
-	listen, advertised := c.peerAddresses(id)
+	listen, advertised := c.peerAddresses(id, c.routes[id])
+	bulkListen, bulkAdvertised := c.peerAddresses(id, c.bulk[id])
 	return map[string]string{
 		"cluster.peers": strings.Join(peers, ","), "cluster.listen": listen, "cluster.advertised.listen": advertised,
+		"cluster.replication.listen": bulkListen, "cluster.replication.advertised.listen": bulkAdvertised,
 	}
 }
 

@@ -89,8 +89,9 @@ func checkNoExtraListeners(t *testing.T, c *Cluster) {
 	}
 	for _, id := range c.IDs() {
 		n := c.Node(id)
-		listen, _ := c.peerAddresses(id)
-		want := []string{n.Bootstrap(), n.AdminAddr(), listen}
+		listen, _ := c.peerAddresses(id, c.routes[id])
+		replication, _ := c.peerAddresses(id, c.bulk[id])
+		want := []string{n.Bootstrap(), n.AdminAddr(), listen, replication}
 		slices.Sort(want)
 		require.Equal(t, want, listeningAddresses(t, n.Process().Pid()), "node %d", id)
 	}

@@ -2,8 +2,10 @@ package e2e
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"io"
+	"maps"
 	"net"
 	"regexp"
 	"strconv"
@@ -13,13 +15,13 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// PeerNetwork simulates network partitions with a proxy in front of each node's peer listener.
-// It identifies the connecting node from the NATS handshake, so peers must not use TLS.
+// PeerNetwork simulates network partitions with a proxy in front of each inter-node listener.
+// It identifies the connecting node from the handshake, so peers must not use TLS.
 //
 // The connections of an isolated node stay open. Their data is held back and delivered late when
 // the node is reconnected.
 type PeerNetwork struct {
-	proxies map[int]*proxy.Server
+	proxies map[string]*proxy.Server // by target address
 
 	mu       sync.Mutex
 	isolated map[int]bool
@@ -29,28 +31,31 @@ type PeerNetwork struct {
 // serverName extracts the node id from a NATS handshake.
 var serverName = regexp.MustCompile(`"server_name":"kagami-(\d+)"`)
 
+// replicationMagic precedes the node id on a connection to the replication port.
+const replicationMagic = "kagami-peer/1\n"
+
 const handshakeBytesMax = 64 << 10
 
 var errNoName = errors.New("no server name in the NATS handshake")
 
-// NewPeerNetwork starts a proxy for each target, keyed by node id. The caller must close the
-// network.
-func NewPeerNetwork(targets map[int]string) (*PeerNetwork, error) {
-	c := &PeerNetwork{proxies: map[int]*proxy.Server{}, isolated: map[int]bool{}, changed: make(chan struct{})}
-	for id, target := range targets {
+// NewPeerNetwork starts a proxy for each target address, which maps to its node id. The caller
+// must close the network.
+func NewPeerNetwork(targets map[string]int) (*PeerNetwork, error) {
+	c := &PeerNetwork{proxies: map[string]*proxy.Server{}, isolated: map[int]bool{}, changed: make(chan struct{})}
+	for target, id := range targets {
 		p, err := proxy.Listen(proxy.AnyPort)
 		if err != nil {
 			c.Close()
 			return nil, err
 		}
-		c.proxies[id] = p
+		c.proxies[target] = p
 		p.Serve(func(client net.Conn) { c.serve(p, client, id, target) })
 	}
 	return c, nil
 }
 
-// Addr returns the address at which peers reach a node.
-func (pn *PeerNetwork) Addr(node int) string { return pn.proxies[node].Addr() }
+// Addr returns the address at which peers reach a target.
+func (pn *PeerNetwork) Addr(target string) string { return pn.proxies[target].Addr() }
 
 // Isolate blocks all traffic between a node and its peers.
 func (pn *PeerNetwork) Isolate(node int) { pn.setIsolated(node, true) }
@@ -68,7 +73,10 @@ func (pn *PeerNetwork) setIsolated(node int, isolated bool) {
 
 // Close stops all proxies. It is idempotent.
 func (pn *PeerNetwork) Close() {
-	for id := range pn.proxies {
+	pn.mu.Lock()
+	isolated := maps.Clone(pn.isolated)
+	pn.mu.Unlock()
+	for id := range isolated {
 		pn.Reconnect(id)
 	}
 	for _, p := range pn.proxies {
@@ -91,7 +99,7 @@ func (pn *PeerNetwork) awaitLink(a, b int) {
 
 func (pn *PeerNetwork) serve(p *proxy.Server, client net.Conn, node int, target string) {
 	pn.awaitLink(node, node)
-	var peer atomic.Int64 // id of the connecting node, or zero until its NATS handshake has been read
+	var peer atomic.Int64 // id of the connecting node, or zero until its handshake has been read
 	copyStream := func(dst net.Conn, src io.Reader) {
 		defer dst.Close()
 		buf := make([]byte, 64<<10)
@@ -123,6 +131,9 @@ func readHandshake(in net.Conn) (output []byte, node int, err error) {
 	for len(output) < handshakeBytesMax {
 		n, err := in.Read(buf)
 		output = append(output, buf[:n]...)
+		if id, ok := bytes.CutPrefix(output, []byte(replicationMagic)); ok && len(id) >= 4 {
+			return output, int(binary.BigEndian.Uint32(id)), nil
+		}
 		if m := serverName.FindSubmatch(output); m != nil && bytes.HasSuffix(output, []byte("\n")) {
 			node, err := strconv.Atoi(string(m[1]))
 			return output, node, err
