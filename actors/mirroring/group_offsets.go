@@ -15,14 +15,14 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// clampTimeout limits clampOffsets. It allows time for a group coordinator to move to another
+// clampTimeout limits ClampOffsets. It allows time for a group coordinator to move to another
 // node.
 const clampTimeout = 10 * time.Second
 
-// clampOffsets durably lowers all committed offsets on a partition to at most endOffset, for every
+// ClampOffsets durably lowers all committed offsets on a partition to at most endOffset, for every
 // group in this cluster. After a truncation, a group with a higher offset would skip the records
 // that replace the truncated ones.
-func (n *Node) clampOffsets(ctx context.Context, tp messages.TopicPartition, endOffset int64) error {
+func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, endOffset int64) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
 	defer cancel()
 	clamp := func(stateTopic, actor string) error {

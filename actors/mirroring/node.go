@@ -95,7 +95,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	link := n.Mirrors.Client()
 	n.Partitions = partition.NewManager(ctx, partition.Config{
 		System: cfg.System, Node: cfg.Node, Source: link, Fetchers: link, States: n.states, Bumper: host{n},
-		DiskParallel: cfg.DiskParallel, ClampOffsets: n.clampOffsets, Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.newTruncatedReplicaCounter(), Clock: cfg.Clock, Log: cfg.Log,
+		DiskParallel: cfg.DiskParallel, ClampOffsets: n.ClampOffsets, Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.newTruncatedReplicaCounter(), Clock: cfg.Clock, Log: cfg.Log,
 		Replica: func(tp messages.TopicPartition) (partition.Replica, error) {
 			r, err := cfg.Replicas.Get(tp)
 			if err != nil {

@@ -78,14 +78,14 @@ type bootstrapDecision struct {
 // decideBootstrap chooses the next action. An error means that this node can never join its peers.
 func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 	if v.streamID != "" {
-		if want := v.self.requiredID(); want != "" && want != v.streamID {
+		if v.self.conflictsWith(nodeStatus{Stored: v.streamID}) {
 			return bootstrapDecision{}, fmt.Errorf("node %d %s: the cluster of its peers is %s: %w",
 				v.self.Node, v.self.describeRequiredID(), v.streamID, ErrForeignCluster)
 		}
 		return bootstrapDecision{actionJoin, v.streamID, "the cluster exists"}, nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(v.statuses)) {
-		if peer := v.statuses[id]; peer.requiredID() != "" && v.self.requiredID() != "" && peer.requiredID() != v.self.requiredID() {
+		if peer := v.statuses[id]; v.self.conflictsWith(peer) {
 			return bootstrapDecision{}, fmt.Errorf("node %d %s, node %d %s: %w",
 				v.self.Node, v.self.describeRequiredID(), id, peer.describeRequiredID(), ErrForeignCluster)
 		}

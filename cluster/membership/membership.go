@@ -35,7 +35,7 @@ func ChooseClusterID(stored, configured string) (string, error) {
 		return NewClusterID(), nil
 	case stored == "":
 		return configured, nil
-	case configured != "" && configured != stored:
+	case configured != "" && configured != stored && configured != PublicClusterID(stored):
 		return "", fmt.Errorf("cluster id %s is configured, but the data directory has %s: %w", configured, stored, persistence.ErrForeignDir)
 	default:
 		return stored, nil

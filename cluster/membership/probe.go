@@ -68,10 +68,10 @@ func WriteJournalClusterID(fsys persistence.FS, dir, id string) error {
 	return nil
 }
 
-// Probe checks that the peers have the given cluster ID, before this node starts JetStream. It
+// Probe checks that the peers have this node's cluster ID, before the node starts JetStream. It
 // returns ErrForeignCluster on a mismatch and ErrNodeRemoved if this node was removed. It succeeds
 // if no peer responds, since this node may be the first to start.
-func Probe(ctx context.Context, o bus.ServerOptions, want string) error {
+func Probe(ctx context.Context, o bus.ServerOptions, stored, configured string) error {
 	if o.Clock == nil {
 		o.Clock = clock.Wall{}
 	}
@@ -85,11 +85,11 @@ func Probe(ctx context.Context, o bus.ServerOptions, want string) error {
 		return fmt.Errorf("probe the cluster id of peers: %w", err)
 	}
 	defer conn.Close()
-	return checkPeerClusterID(ctx, s, conn, o.Clock, want)
+	return checkPeerClusterID(ctx, s, conn, o.Clock, nodeStatus{Version: statusVersion, Node: s.Node(), Process: conn.ConnectedServerName(), Stored: stored, Configured: configured})
 }
 
-func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock, want string) error {
-	payload, err := json.Marshal(nodeStatus{Version: statusVersion, Node: s.Node(), Process: conn.ConnectedServerName(), Stored: want})
+func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk clock.Clock, self nodeStatus) error {
+	payload, err := json.Marshal(self)
 	if err != nil {
 		return fmt.Errorf("encode status of this node: %w", err)
 	}
@@ -114,8 +114,8 @@ func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk
 		}
 		var other nodeStatus
 		if err == nil && len(m.Data) > 0 && json.Unmarshal(m.Data, &other) == nil && other.requiredID() != "" {
-			if other.requiredID() != want {
-				return fmt.Errorf("node %d has data of cluster %s, but node %d belongs to cluster %s: %w", s.Node(), want, other.Node, other.requiredID(), ErrForeignCluster)
+			if self.conflictsWith(other) {
+				return fmt.Errorf("node %d %s, but node %d belongs to cluster %s: %w", s.Node(), self.describeRequiredID(), other.Node, other.requiredID(), ErrForeignCluster)
 			}
 			if other.Removed {
 				return fmt.Errorf("node %d, according to node %d: %w", s.Node(), other.Node, ErrNodeRemoved)

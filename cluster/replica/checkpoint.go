@@ -91,6 +91,16 @@ func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Che
 	return c, nil
 }
 
+// ReadCheckpoints returns the intact checkpoints in a data directory without changing it.
+func ReadCheckpoints(fsys persistence.FS, dataDir string) (map[messages.PartitionKey]Checkpoint, error) {
+	b, err := fsys.ReadFile(filepath.Join(dataDir, CheckpointFileName))
+	if err != nil {
+		return nil, err
+	}
+	live, _, _, err := replayCheckpoints(b)
+	return live, err
+}
+
 // Take returns the checkpoint that a partition had when the file was opened, and releases it from
 // memory. A second call finds nothing.
 func (c *Checkpoints) Take(key messages.PartitionKey) (Checkpoint, bool) {

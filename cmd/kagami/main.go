@@ -73,6 +73,7 @@ func commands() []command {
 		{"audit", "show the history of a mirror and who requested each change", runAudit},
 		{"verify", "compare a mirror's topics with their source", runVerify},
 		{"quarantine", "recover records that mirroring removed: kagami quarantine list|export|restore|drop", runQuarantine},
+		{"cluster", "maintain or recover a cluster of several nodes", runCluster},
 		{"secrets", "generate a key for encrypting stored credentials: kagami secrets new-key", runSecrets},
 		{"version", "print the version", runVersion},
 	}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -89,13 +90,12 @@ func (n *Node) joinCluster(ctx context.Context) error {
 // theirs. A node that was removed with UnregisterBroker and returns with its old directory is
 // rejected, because its JetStream server would vote in Raft elections again.
 func (n *Node) checkMayJoin(ctx context.Context, server bus.ServerOptions, stored, expectedID string) error {
-	err := membership.Probe(ctx, server, expectedID)
-	if !errors.Is(err, membership.ErrNodeRemoved) {
+	journal, err := membership.ReadJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir)
+	if err != nil {
 		return err
 	}
-	journal, readErr := membership.ReadJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir)
-	if readErr != nil {
-		return readErr
+	if err = membership.Probe(ctx, server, cmp.Or(stored, journal), expectedID); !errors.Is(err, membership.ErrNodeRemoved) {
+		return err
 	}
 	if stored == "" && journal == "" {
 		return nil // the directories are empty, so the node joins as a new one
@@ -136,6 +136,9 @@ func (n *Node) expectedClusterID(data string) (string, error) {
 	for _, found := range []struct{ id, origin string }{
 		{data, "the data directory " + n.cfg.DataDir}, {journal, "the journal directory " + dir}, {n.cfg.clusterID, "the configuration"},
 	} {
+		if found.origin == "the configuration" && found.id == membership.PublicClusterID(id) {
+			continue
+		}
 		if id != "" && found.id != "" && found.id != id {
 			return "", fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: %w", origin, id, found.origin, found.id, membership.ErrForeignCluster)
 		}
@@ -437,7 +440,7 @@ func (n *Node) waitForController(ctx context.Context) error {
 		}
 		img := n.store.Image()
 		if img.Controller() != messages.NoNode && img.ClusterID() != "" {
-			if img.ClusterID() != n.clusterID {
+			if img.ClusterID() != n.ClusterID() {
 				return fmt.Errorf("the metadata belongs to cluster %s, but this is cluster %s: %w", img.ClusterID(), n.clusterID, persistence.ErrForeignDir)
 			}
 			return n.waitMetadataCaughtUp(ctx)

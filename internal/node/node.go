@@ -104,6 +104,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		name string
 		run  func(context.Context) error
 	}{
+		{"check rebuild", n.checkRebuild},
 		{"join cluster", n.joinCluster},
 		{"open data directory", n.openDataDir},
 		{"open bus", n.openBus},
@@ -132,7 +133,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 }
 
 // ClusterID returns the ID of the cluster that the node belongs to.
-func (n *Node) ClusterID() string { return n.clusterID }
+func (n *Node) ClusterID() string { return membership.PublicClusterID(n.clusterID) }
 
 // Addr returns the host:port that the named Kafka listener is bound to. The listener must exist.
 func (n *Node) Addr(listener string) string { return n.broker.Addr(listener).String() }
@@ -251,7 +252,7 @@ func (n *Node) startController(ctx context.Context) error {
 	n.onStop(n.system.Shutdown)
 	var err error
 	n.controller, err = controller.New(ctx, n.system, controller.Options{
-		Node: n.cfg.NodeID, ClusterID: n.clusterID, Store: n.store, Claim: n.metaReplica.Claim,
+		Node: n.cfg.NodeID, ClusterID: n.ClusterID(), Store: n.store, Claim: n.metaReplica.Claim,
 		Live: n.activeNodes, Static: n.cfg.static, Secrets: n.cfg.secrets, Peers: n.controllerPeers(), Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
@@ -382,6 +383,9 @@ func (n *Node) serveClients(ctx context.Context) error {
 			return err
 		}
 		n.log.Warn("serving clients before all mirror states are loaded; affected topics stay read-only until then", zap.Error(err))
+	}
+	if err := n.finishRebuild(ctx); err != nil {
+		return fmt.Errorf("finish the rebuild: %w", err)
 	}
 	if err := n.bumpEpochsAfterCrash(ctx); err != nil {
 		return fmt.Errorf("bump leader epochs after a crash: %w", err)

@@ -79,3 +79,12 @@ func SnapshotsReach(fsys persistence.FS, dir string, logStart int64) (bool, erro
 	offset, _, _ := parseSnapshotName(name)
 	return offset >= logStart && offset != messages.NoOffset, nil
 }
+
+// WriteSnapshot durably stores a snapshot of img in dir, for tools that write a log without a [Store].
+func WriteSnapshot(fsys persistence.FS, dir string, img *Image, nowMillis int64) error {
+	epoch := img.ControllerEpoch()
+	return writeSnapshotFile(fsys, filepath.Join(dir, snapshotName(img.Offset()+1, epoch)), img, epoch, nowMillis)
+}
+
+// EncodeChange returns c as one batch. The caller assigns its base offset and leader epoch.
+func EncodeChange(c Change, nowMillis int64) ([]byte, error) { return appendBatch(nil, c, nowMillis) }

@@ -27,6 +27,7 @@ var mayImport = map[string]string{
 	"cluster/journal/shard":  "cluster/bus cluster/journal/stream",
 	"cluster/membership":     "cluster/bus cluster/journal persistence",
 	"cluster/peer":           "cluster/bus",
+	"cluster/rebuild":        "cluster/journal cluster/membership cluster/replica persistence",
 	"cluster/replica":        "cluster/bus cluster/journal cluster/peer persistence",
 
 	"actors":           "actors/shard cluster fetch fsm persistence",
@@ -35,7 +36,7 @@ var mayImport = map[string]string{
 	"actors/mirroring": "actors cluster fetch fsm persistence",
 
 	"internal/node":      "actors admin broker cluster fetch persistence",
-	"cmd":                "cmd/internal client fetch internal persistence",
+	"cmd":                "cmd/internal client cluster/rebuild fetch internal persistence",
 	"cmd/internal/audit": "cmd/internal client actors/coordinator fsm persistence",
 }
 

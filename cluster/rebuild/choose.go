@@ -1,0 +1,141 @@
+package rebuild
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+
+	"kagami/cluster/journal"
+	"kagami/cluster/replica"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+	"kagami/persistence/metadata"
+)
+
+// logCopy is the intact prefix of one survivor's log.
+//
+// It includes the batches after the checkpoint. The last of them may have been staged and never
+// committed, but only the journal could tell. Keeping such a write is harmless, because a producer
+// that received no response must expect it to have succeeded.
+type logCopy struct {
+	node       messages.NodeID
+	log        *persistence.OfflineLog // nil if no copy survives
+	checkpoint replica.Checkpoint      // zero if it is lost
+	outdated   bool                    // the partition was truncated after the checkpoint
+
+	start, end, bytes int64
+	last              batch.Header // zero if the copy is empty
+	damage            error        // why the copy ends early, if it does
+
+	snapshot, image *metadata.Image // for the metadata log: its content at start and at end
+}
+
+// choice is the plan for one partition.
+type choice struct {
+	persistence.Info
+	best   *logCopy
+	newest replica.Checkpoint // the latest checkpoint of any survivor
+}
+
+// choose verifies all copies of a partition and removes them from the survivors' lists.
+func (p *Plan) choose(info persistence.Info, verify func(*logCopy)) choice {
+	c := choice{Info: info, best: &logCopy{}, newest: replica.Checkpoint{State: journal.NewState()}}
+	for _, s := range p.survivors {
+		if cp, ok := s.checkpoints[info.Key]; ok && journal.Newer(cp.State, c.newest.State) {
+			c.newest = cp
+		}
+	}
+	for _, s := range p.survivors {
+		l := s.logs[info.TopicPartition]
+		cp, known := s.checkpoints[info.Key]
+		if l == nil || !belongsTo(l.Key, info.Key, known) {
+			continue
+		}
+		delete(s.logs, info.TopicPartition)
+		other := &logCopy{
+			node: s.NodeID, log: l, checkpoint: cp, start: max(l.LogStart, cp.State.LogStart),
+			outdated: cp.Replicated && cp.State.Sequence < c.newest.State.TruncatedAt,
+		}
+		if verify(other); c.best.log == nil || other.betterThan(c.best) {
+			c.best = other
+		}
+	}
+	return c
+}
+
+// belongsTo reports whether a log is the wanted partition's rather than that of an earlier topic
+// with the same name. A log that has lost part of its key needs a checkpoint as evidence.
+func belongsTo(have, want messages.PartitionKey, checkpointed bool) bool {
+	return have == want || checkpointed && have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID)
+}
+
+// verify finds the end of the copy. An error from check ends the copy before that batch.
+func (c *logCopy) verify(check func([]byte) error) {
+	limit := int64(math.MaxInt64)
+	if cp := c.checkpoint; cp.Pending != 0 { // a crash interrupted a truncation
+		if limit = cp.PendingOffset; cp.Pending == journal.OpRestartAt || limit < c.start {
+			c.start = limit
+		}
+	}
+	var rejected error
+	c.end, c.bytes = c.start, 0
+	c.damage = c.log.Scan(c.start, func(h batch.Header, b []byte) bool {
+		if h.LastOffset() >= limit {
+			return false
+		}
+		if rejected = check(b); rejected == nil {
+			c.last, c.end, c.bytes = h, h.LastOffset()+1, c.bytes+int64(len(b))
+		}
+		return rejected == nil
+	})
+	c.damage = cmp.Or(rejected, c.damage)
+}
+
+// betterThan prefers the longer of two copies, unless the cluster had abandoned its last records.
+func (c *logCopy) betterThan(other *logCopy) bool {
+	newer := cmp.Compare(c.checkpoint.State.Sequence, other.checkpoint.State.Sequence)
+	switch {
+	case c.outdated != other.outdated:
+		return other.outdated
+	case c.contradicts(other) || other.contradicts(c):
+		return cmp.Or(cmp.Compare(c.last.LeaderEpoch, other.last.LeaderEpoch), newer, cmp.Compare(c.end, other.end)) > 0
+	default:
+		return cmp.Or(cmp.Compare(c.end, other.end), newer, cmp.Compare(other.start, c.start)) > 0
+	}
+}
+
+// contradicts reports whether c has other records in the place of a shorter copy's last batch. It
+// compares only batches above c's checkpoint. Those below it are committed and may be compacted.
+func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
+	if shorter.bytes == 0 || shorter.end > c.end || shorter.end <= max(c.start, c.checkpoint.State.LogEnd) || c.last == shorter.last {
+		return false
+	}
+	_ = c.log.Scan(max(c.start, c.checkpoint.State.LogEnd), func(h batch.Header, _ []byte) bool { // verify has reported any damage
+		differs = h != shorter.last
+		return h.LastOffset() < shorter.last.LastOffset()
+	})
+	return differs
+}
+
+// loss describes what the chosen copy is known to lack, or returns "".
+func (c choice) loss() string {
+	best := c.best
+	if best.log == nil {
+		return "LOST: no copy survives, so the partition starts empty"
+	}
+	switch end := max(c.newest.State.LogEnd, best.log.Flushed); {
+	case best.outdated:
+		return "OUTDATED: this copy missed a truncation, so removed records reappear"
+	case best.damage != nil && best.end < end:
+		return fmt.Sprintf("MISSING offsets %d to %d: %v", best.end, end-1, best.damage)
+	case best.end < c.newest.State.LogEnd:
+		return fmt.Sprintf("MISSING offsets %d to %d", best.end, c.newest.State.LogEnd-1)
+	case best.damage != nil:
+		return fmt.Sprintf("INCOMPLETE: the last write is unreadable: %v", best.damage)
+	case c.newest.Behind && best.end == c.newest.State.LogEnd:
+		return "INCOMPLETE: this replica was out of sync"
+	default:
+		return ""
+	}
+}

@@ -1,0 +1,238 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster/membership"
+	"kagami/cluster/replica"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/wire"
+	"kagami/persistence"
+	"kagami/persistence/metadata"
+)
+
+// A rebuilt directory contains the plan as a text file, whose name shows the rebuild's progress.
+const (
+	copyingFile = "rebuild-copying.txt" // Write has not finished
+	pendingFile = "rebuild-pending.txt" // the node has not completed its first start
+	reportFile  = "rebuild-report.txt"
+)
+
+// The lost nodes may have issued leader epochs and producer IDs that no survivor has seen, so the
+// rebuilt cluster skips this many.
+const (
+	epochsSkipped      = 1000
+	producerIDsSkipped = 1 << 28
+)
+
+const (
+	appendBytes      = 1 << 20
+	recordsPerChange = 1000
+	quarantineDir    = "quarantine"
+)
+
+// Pending reports whether dir was rebuilt and [Finish] has not been called. It returns an error if
+// the rebuild was interrupted.
+func Pending(dir string) (bool, error) {
+	if exists(filepath.Join(dir, copyingFile)) {
+		return false, fmt.Errorf("the rebuild of %s is incomplete: run kagami cluster rebuild again", dir)
+	}
+	return exists(filepath.Join(dir, pendingFile)), nil
+}
+
+// Finish records that a node has made the group offsets and transactions in dir consistent with
+// the rebuilt logs.
+func Finish(dir string) error { return rename(dir, pendingFile, reportFile) }
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+func rename(dir, from, to string) error {
+	return errors.Join(os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)), persistence.OSFS{}.SyncDir(dir))
+}
+
+// Write carries out the plan in dir, which must be empty or hold an interrupted rebuild. The
+// metadata log names by as the requester.
+func (p *Plan) Write(ctx context.Context, dir string, by messages.Requester, now time.Time) error {
+	if err := p.clearTarget(dir); err != nil {
+		return err
+	}
+	report := fmt.Appendf(nil, "Rebuilt at %s by %s on %s\n%s", now.UTC().Format(time.RFC3339), by.Principal, by.Host, p)
+	if err := persistence.ReplaceFile(persistence.OSFS{}, filepath.Join(dir, copyingFile), report); err != nil {
+		return err
+	}
+	logs, err := persistence.Open(ctx, dir, persistence.Options{ClusterID: membership.RebuiltClusterID(p.image().ClusterID()), NodeID: p.Node})
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(p.writeLogs(ctx, logs, by, now.UnixMilli()), p.copyQuarantine(dir), logs.Close()); err != nil {
+		return err
+	}
+	return rename(dir, copyingFile, pendingFile)
+}
+
+// clearTarget deletes the files of an interrupted rebuild, and refuses to touch any others.
+func (p *Plan) clearTarget(dir string) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(dir)
+	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool {
+		return slices.Contains([]string{"lost+found", copyingFile, copyingFile + ".tmp"}, e.Name())
+	})
+	if err != nil || len(entries) == 0 {
+		return err
+	}
+	isSource := slices.ContainsFunc(p.survivors, func(s *survivor) bool {
+		return persistence.OSFS{}.SameFile(dir, s.dir) || persistence.OSFS{}.SameFile(dir, s.dir+"/..")
+	})
+	if isSource || !exists(filepath.Join(dir, copyingFile)) {
+		return fmt.Errorf("%s is not empty: choose a new directory for the rebuilt node", dir)
+	}
+	if err := persistence.CheckStopped(dir); err != nil {
+		return err
+	}
+	for _, e := range entries {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+	}
+	return err
+}
+
+func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by messages.Requester, nowMillis int64) error {
+	img := p.image()
+	var records []metadata.Record
+	var checkpoints []replica.Checkpoint
+	if next := img.NextProducerID(); next > 0 { // otherwise the controller picks a random range
+		r := wire.NewPtrProducerIdsRecord()
+		r.BrokerID, r.NextProducerID = int32(p.Node), next+producerIDsSkipped
+		records = append(records, r)
+	}
+	for _, c := range p.partitions {
+		t := img.TopicByID(c.Key.TopicID)
+		v := config.TopicValues(t.Configs, config.BrokerMap(img.BrokerConfig(p.Node), nil))
+		log, err := c.copyTo(ctx, logs, persistence.Config{SegmentBytes: v.Int(config.SegmentBytes), SegmentMillis: v.Int64(config.SegmentMs)})
+		if err != nil {
+			return fmt.Errorf("copy %s: %w", c.TopicPartition, err)
+		}
+		old, only := t.Partitions[c.Key.Partition], []messages.NodeID{p.Node}
+		epoch := max(old.LeaderEpoch, c.newest.State.Epoch, log.LatestEpoch())
+		epoch += min(epochsSkipped, math.MaxInt32-epoch)
+		records = append(records, metadata.PartitionRecord(t.ID, c.Key.Partition, metadata.Partition{
+			Leader: p.Node, LeaderEpoch: epoch, PartitionEpoch: old.PartitionEpoch + 1, Replicas: only, ISR: only,
+		}))
+		checkpoints = append(checkpoints, c.checkpoint(log, p.Node, epoch))
+	}
+	log, err := p.writeMetadata(ctx, logs, metadata.Change{Records: records, Requester: by}, nowMillis)
+	if err != nil {
+		return fmt.Errorf("write the metadata: %w", err)
+	}
+	file, err := replica.OpenCheckpoints(persistence.OSFS{}, logs.Dir(), zap.NewNop())
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Put(true, append(checkpoints, p.metadata.checkpoint(log, p.Node, log.LatestEpoch()))...), file.Close())
+}
+
+// writeMetadata copies the metadata log, makes the rebuilt node the controller and appends change.
+func (p *Plan) writeMetadata(ctx context.Context, logs *persistence.Manager, change metadata.Change, nowMillis int64) (persistence.Log, error) {
+	log, err := p.metadata.copyTo(ctx, logs, persistence.Config{})
+	if err == nil && log.LogStart() > 0 {
+		err = metadata.WriteSnapshot(persistence.OSFS{}, filepath.Join(logs.Dir(), p.metadata.TopicPartition.String()), p.metadata.best.snapshot, nowMillis)
+	}
+	if err != nil {
+		return nil, err
+	}
+	claim := wire.NewPtrControllerClaimRecord()
+	claim.NodeID, claim.Epoch = int32(p.Node), max(p.image().ControllerEpoch(), log.LatestEpoch())+1
+	for records := range slices.Chunk(append([]metadata.Record{claim}, change.Records...), recordsPerChange) {
+		b, err := metadata.EncodeChange(metadata.Change{Records: records, Requester: change.Requester, Claim: claim.Epoch}, nowMillis)
+		if err != nil {
+			return nil, err
+		}
+		batch.SetOffsetAndEpoch(b, log.End(), claim.Epoch)
+		if _, err := log.Append(b, persistence.AppendOptions{}); err != nil {
+			return nil, err
+		}
+	}
+	return log, log.Flush()
+}
+
+// checkpoint returns the single-node checkpoint of a copied log.
+func (c choice) checkpoint(log persistence.Log, leader messages.NodeID, epoch int32) replica.Checkpoint {
+	s := c.newest.State
+	s.Node, s.Epoch, s.LogStart, s.LogEnd, s.ModeOffset = leader, epoch, log.LogStart(), log.End(), min(s.ModeOffset, log.End())
+	return replica.Checkpoint{Key: c.Key, State: s, Truncations: c.newest.Truncations}
+}
+
+// copyTo appends the chosen batches to a new log, which rebuilds its indexes and producer state.
+// The log stays open until logs is closed.
+func (c choice) copyTo(ctx context.Context, logs *persistence.Manager, cfg persistence.Config) (persistence.Log, error) {
+	log, err := logs.Create(ctx, c.Info, cfg)
+	if err == nil && c.best.bytes > 0 {
+		err = c.best.appendTo(ctx, log)
+	} else if err == nil && c.best.start > 0 {
+		_, err = log.RestartAt(c.best.start)
+	}
+	if err != nil {
+		return nil, err
+	}
+	// Records that another replica had already deleted must not reappear.
+	if c.Key.TopicID != replica.MetadataTopicID {
+		err = log.RaiseLogStart(min(max(c.best.start, c.newest.State.LogStart), log.End()))
+	}
+	return log, errors.Join(err, log.Flush())
+}
+
+func (c *logCopy) appendTo(ctx context.Context, log persistence.Log) (err error) {
+	var pending []byte
+	damage := c.log.Scan(c.start, func(h batch.Header, b []byte) bool {
+		if start := min(c.start, h.BaseOffset); pending == nil && start > 0 {
+			_, err = log.RestartAt(start)
+		}
+		last := h.LastOffset()+1 >= c.end
+		if pending = append(pending, b...); err == nil && (last || len(pending) >= appendBytes) {
+			_, err = log.Append(pending, persistence.AppendOptions{})
+			pending, err = pending[:0], errors.Join(err, context.Cause(ctx))
+		}
+		return err == nil && !last
+	})
+	if err == nil && log.End() != c.end {
+		err = errors.Join(fmt.Errorf("%s has changed since it was verified", c.log.Dir), damage)
+	}
+	return err
+}
+
+// copyQuarantine copies each complete quarantine entry from the first survivor that has it.
+func (p *Plan) copyQuarantine(dir string) error {
+	root := filepath.Join(dir, quarantineDir)
+	if err := os.MkdirAll(root, 0o700); err != nil {
+		return err
+	}
+	for _, s := range p.survivors {
+		manifests, _ := fs.Glob(os.DirFS(s.dir), quarantineDir+"/*/manifest.json") // only a malformed pattern fails
+		for _, manifest := range manifests {
+			if entry := filepath.Dir(manifest); !exists(filepath.Join(dir, entry)) {
+				if err := os.CopyFS(filepath.Join(dir, entry), os.DirFS(filepath.Join(s.dir, entry))); err != nil {
+					return fmt.Errorf("copy the quarantine of %s: %w", s.dir, err)
+				}
+			}
+		}
+	}
+	return filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+		return errors.Join(err, persistence.OSFS{}.SyncDir(path)) // SyncDir also syncs files
+	})
+}

@@ -1,0 +1,30 @@
+package main
+
+import (
+	"context"
+	"io"
+)
+
+func clusterCommands() []command {
+	return []command{
+		{"rebuild", "create a node from surviving data directories after the journal is lost", runRebuild},
+	}
+}
+
+// runCluster dispatches the subcommands of kagami cluster.
+func runCluster(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	for _, c := range clusterCommands() {
+		if len(args) > 0 && c.name == args[0] {
+			return c.run(ctx, args[1:], stdout, stderr)
+		}
+	}
+	w, err := stderr, errUsage
+	if len(args) > 0 && (args[0] == "--help" || args[0] == "-h") {
+		w, err = stdout, errHelp
+	}
+	printf(w, "usage: kagami cluster COMMAND [options]\n")
+	for _, c := range clusterCommands() {
+		printf(w, "  %-10s %s\n", c.name, c.short)
+	}
+	return err
+}

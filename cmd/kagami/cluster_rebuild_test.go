@@ -1,0 +1,193 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"go.uber.org/zap"
+
+	"kagami/cluster/journal"
+	"kagami/cluster/replica"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+	"kagami/test/nodetest"
+)
+
+// runClusterCommand runs kagami cluster, requires an exit code and returns the output with single
+// spaces between its words.
+func runClusterCommand(t *testing.T, wantCode int, args ...string) string {
+	t.Helper()
+	var out bytes.Buffer
+	require.Equal(t, wantCode, run(t.Context(), append([]string{"cluster"}, args...), &out, &out), "%s", &out)
+	return strings.Join(strings.Fields(out.String()), " ")
+}
+
+func copyOfDir(t *testing.T, dir string) string {
+	t.Helper()
+	out := t.TempDir()
+	require.NoError(t, os.CopyFS(out, os.DirFS(dir)))
+	return out
+}
+
+func filesIn(t *testing.T, dir string) map[string][]byte {
+	t.Helper()
+	files := map[string][]byte{}
+	require.NoError(t, filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+		if err == nil && !e.IsDir() {
+			files[path], err = os.ReadFile(path)
+		}
+		return err
+	}))
+	return files
+}
+
+// committedKeys reads a topic up to the record with the key last, and returns the joined keys.
+func committedKeys(t *testing.T, addr, topic, last string) (keys string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	defer cancel()
+	cl := nodetest.Dial(t, addr, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	defer cl.Close()
+	for !strings.HasSuffix(keys, last) {
+		require.NoError(t, ctx.Err(), "read %q", keys)
+		cl.PollFetches(ctx).EachRecord(func(r *kgo.Record) { keys += string(r.Key) })
+	}
+	return keys
+}
+
+func commitGroupOffset(t *testing.T, adm *kadm.Client, topic string, offset int64) {
+	t.Helper()
+	require.NoError(t, adm.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: topic, At: offset, LeaderEpoch: -1}}.Offsets()))
+}
+
+func groupOffset(t *testing.T, adm *kadm.Client, topic string) int64 {
+	t.Helper()
+	offsets, err := adm.FetchOffsets(t.Context(), "g")
+	require.NoError(t, errors.Join(err, offsets.Error()))
+	return offsets[topic][0].At
+}
+
+// survivingLog describes a copy of t-0. Each letter of a file is a batch with one record. Capital
+// letters have a later leader epoch, ! is a batch with a bad CRC, and ^ one with a wrong offset.
+type survivingLog struct {
+	segments, tails map[int64]string // by first offset
+	checkpoint      replica.Checkpoint
+}
+
+func (s survivingLog) write(t *testing.T, dir string, key messages.PartitionKey) {
+	t.Helper()
+	for suffix, files := range map[string]map[int64]string{".log": s.segments, "-0" + persistence.TailSuffix: s.tails} {
+		for base, letters := range files {
+			var content []byte
+			for i, letter := range []byte(letters) {
+				b := batch.Single(1, []byte{letter}, nil)
+				batch.SetOffsetAndEpoch(b, base+int64(i), int32(^letter>>5&1))
+				if at, ok := map[byte]int{'!': len(b) - 1, '^': 5}[letter]; ok {
+					b[at] ^= 1
+				}
+				content = append(content, b...)
+			}
+			nodetest.WriteFile(t, filepath.Join(dir, "t-0", fmt.Sprintf("%020d%s", base, suffix)), string(content))
+		}
+	}
+	file, err := replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
+	require.NoError(t, err)
+	s.checkpoint.Key, s.checkpoint.Replicated, s.checkpoint.State.Mode = key, true, messages.ModeWritable
+	require.NoError(t, errors.Join(file.Put(false, s.checkpoint), file.Close()))
+}
+
+func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
+	key := s.node.Store.Image().Topic("t").Key(0)
+	nodetest.Stop(t, s.node)
+	type files = map[int64]string
+	at := func(sequence, truncatedAt, end int64) replica.Checkpoint {
+		return replica.Checkpoint{State: journal.State{Sequence: sequence, TruncatedAt: truncatedAt, LogEnd: end}}
+	}
+	pending, behind := at(9, 9, 1), at(9, 0, 1)
+	pending.Pending, pending.PendingOffset, behind.Behind = journal.OpTruncate, 1, true
+	for name, row := range map[string]struct {
+		logs         []survivingLog
+		want, status string
+	}{
+		"longer despite an older checkpoint": {[]survivingLog{{files{0: "ab"}, nil, at(9, 0, 2)}, {files{0: "ab", 2: "c"}, nil, at(5, 0, 1)}}, "abc", "intact"},
+		"missed truncation":                  {[]survivingLog{{files{0: "abc"}, nil, at(5, 0, 3)}, {files{0: "a"}, nil, at(9, 9, 1)}}, "a", "intact"},
+		"interrupted truncation":             {[]survivingLog{{files{0: "abc"}, nil, pending}}, "a", "intact"},
+		"abandoned staged batches":           {[]survivingLog{{files{0: "abc"}, nil, at(5, 0, 1)}, {files{0: "aX"}, nil, at(5, 0, 1)}}, "aX", "intact"},
+		"saved tails":                        {[]survivingLog{{files{0: "ab"}, files{1: "bc", 3: "d", 7: "z"}, at(5, 0, 1)}}, "abcd", "intact"},
+		"abandoned saved tail":               {[]survivingLog{{files{0: "aX"}, files{1: "bc"}, at(5, 0, 1)}}, "aX", "intact"},
+		"out of sync":                        {[]survivingLog{{files{0: "a"}, nil, behind}}, "a", "INCOMPLETE"},
+		"missing segment":                    {[]survivingLog{{files{0: "ab", 3: "d"}, nil, at(5, 0, 4)}}, "ab", "MISSING offsets 2 to 3"},
+		"wrong offset":                       {[]survivingLog{{files{0: "a^c"}, nil, at(5, 0, 3)}}, "a", "MISSING offsets 1 to 2"},
+		"damage in the longer copy":          {[]survivingLog{{files{0: "a!cd"}, nil, at(9, 0, 4)}, {files{0: "abc"}, nil, at(5, 0, 3)}}, "abc", "MISSING offsets 3 to 3"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			to := t.TempDir()
+			args := []string{"rebuild", "--execute", "--to", to}
+			for _, l := range row.logs {
+				dir := copyOfDir(t, s.dir)
+				l.write(t, dir, key)
+				args = append(args, "--from", dir)
+			}
+			require.Regexp(t, fmt.Sprintf(` t-0 \d 0 %d \d+ %s`, len(row.want), row.status), runClusterCommand(t, exitOK, args...))
+			require.Equal(t, row.want, committedKeys(t, nodetest.Start(t, to).Kafka(), "t", row.want))
+		})
+	}
+}
+
+// The copy of the topic is older than those of the group and transaction coordinators.
+func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
+	t.Parallel()
+	s := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"transaction.state.log.num.partitions=1", "metadata.log.max.record.bytes.between.snapshots=1"}}
+	s.start()
+	nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
+	begin := func(key string) *kgo.Client {
+		cl, err := kgo.NewClient(kgo.SeedBrokers(s.address), kgo.TransactionalID(key))
+		require.NoError(t, err)
+		t.Cleanup(cl.Close)
+		require.NoError(t, cl.BeginTransaction())
+		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte(key)}).FirstErr())
+		return cl
+	}
+	aborted, committed, open := begin("a"), begin("c"), begin("o")
+	segment := filepath.Join(s.dir, "t-0", fmt.Sprintf("%020d.log", 0))
+	before, err := os.Stat(segment)
+	require.NoError(t, errors.Join(err, aborted.EndTransaction(t.Context(), kgo.TryAbort), committed.EndTransaction(t.Context(), kgo.TryCommit)))
+	s.produce(10)
+	commitGroupOffset(t, s.adm, "t", 15)
+	require.Contains(t, runClusterCommand(t, exitFailed, "rebuild", "--from", s.dir), "stop all nodes")
+	nodetest.Stop(t, s.node)
+	require.NoError(t, os.Truncate(segment, before.Size()))
+
+	from, files, to := s.dir, filesIn(t, s.dir), filepath.Join(t.TempDir(), "new")
+	require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", from, "--to", to), "MISSING offsets 3 to 14")
+	require.NoDirExists(t, to)
+	execute := []string{"rebuild", "--from", from, "--execute", "--to", to}
+	runClusterCommand(t, exitOK, execute...)
+	require.Contains(t, runClusterCommand(t, exitFailed, execute...), "not empty")
+	require.NoError(t, os.Rename(filepath.Join(to, "rebuild-pending.txt"), filepath.Join(to, "rebuild-copying.txt")))
+	_, err = nodetest.TryStart(t, to)
+	require.ErrorContains(t, err, "incomplete")
+	runClusterCommand(t, exitOK, execute...)
+	require.Equal(t, files, filesIn(t, from))
+
+	s.dir = to
+	s.start()
+	require.EqualValues(t, 5, groupOffset(t, s.adm, "t"), "three records and two new markers")
+	require.NoError(t, open.EndTransaction(t.Context(), kgo.TryCommit))
+	require.Equal(t, "co", committedKeys(t, s.address, "t", "o"))
+	require.FileExists(t, filepath.Join(to, "rebuild-report.txt"))
+}

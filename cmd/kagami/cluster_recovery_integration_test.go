@@ -1,0 +1,115 @@
+//go:build integration
+
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"os"
+	"sync"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/cluster/membership"
+	"kagami/messages"
+	"kagami/test/nodetest"
+)
+
+// produceStaged writes one record per letter of keys. Each is large enough to bypass the journal.
+func produceStaged(t *testing.T, addr, topic, keys string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	defer cancel()
+	_, cl, _ := nodetest.Connect(t, addr)
+	defer cl.Close()
+	for _, key := range []byte(keys) {
+		value := make([]byte, 100<<10)
+		_, _ = rand.Read(value)
+		require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: topic, Key: []byte{key}, Value: value}).FirstErr())
+	}
+}
+
+// startMirroringCluster starts three nodes with the local topic t and the mirror topic u. Every
+// replica of both has the records a and b.
+func startMirroringCluster(t *testing.T, settings ...string) (c *nodetest.Cluster, source *site) {
+	t.Helper()
+	c, source = nodetest.StartCluster(t, settings...), newSite(t)
+	mirrors, _, adm := c.Connect(1)
+	c.CreateTopic(adm, "t", 1)
+	nodetest.CreateTopic(t, source.cl, "u", 1, 0, nil)
+	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": &source.address}))
+	nodetest.StartTopics(t, mirrors, source.node, "m", "u")
+	commitGroupOffset(t, adm, "t", 1)
+	produceToBoth(t, c.Nodes[1].Kafka(), source, "ab", "ab", "ab")
+	awaitEqualCopies(c)
+	return c, source
+}
+
+// produceToBoth writes records to t and to the source of u, and checks the content of both.
+func produceToBoth(t *testing.T, addr string, source *site, keys, wantLocal, wantMirrored string) {
+	t.Helper()
+	produceStaged(t, addr, "t", keys)
+	produceStaged(t, source.address, "u", keys)
+	require.Equal(t, wantLocal, committedKeys(t, addr, "t", keys))
+	require.Equal(t, wantMirrored, committedKeys(t, addr, "u", keys))
+}
+
+func awaitEqualCopies(c *nodetest.Cluster) {
+	for _, id := range []messages.NodeID{1, 2} {
+		c.AwaitEqualReplicas("t", 1, id, 3)
+		c.AwaitEqualReplicas("u", 1, id, 3)
+		c.AwaitEqualReplicas(messages.ConsumerOffsetsTopic, 3, id, 3)
+	}
+}
+
+func stopTogether(c *nodetest.Cluster, ids ...messages.NodeID) {
+	var stopping sync.WaitGroup
+	for _, id := range ids {
+		stopping.Go(func() { c.Stop(id) })
+	}
+	stopping.Wait()
+}
+
+func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
+	t.Parallel()
+	id := membership.NewClusterID()
+	c, source := startMirroringCluster(t, "cluster.id="+id, "kagami.journal.checkpoint.interval.ms=60000")
+	var crashed string // node 3 as a crash would leave it, with all records after its checkpoints
+	nodetest.Await(t, "a copy of node 3", func() error {
+		crashed = t.TempDir()
+		return os.CopyFS(crashed, os.DirFS(c.DataDir(3)))
+	})
+	produceToBoth(t, c.Nodes[1].Kafka(), source, "cd", "abcd", "abcd")
+	downstream := newSite(t)
+	require.NoError(t, downstream.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(c.Nodes[3].Kafka())}))
+	nodetest.StartTopics(t, downstream.mirrors, c.Nodes[3], "m", "t")
+	committedKeys(t, downstream.address, "t", "d")
+	lost, stale := c.Nodes[1].Store.Image(), c.DataDir(1)
+	stopTogether(c, 1, 2, 3)
+	require.Regexp(t, ` t-0 1 0 4 \d+ intact`, runClusterCommand(t, exitOK, "rebuild", "--from", crashed, "--from", stale))
+
+	c.Dir = t.TempDir()
+	runClusterCommand(t, exitOK, "rebuild", "--from", crashed, "--to", c.DataDir(3), "--execute")
+	require.ErrorContains(t, c.TryStart(3), "must first start as a single node")
+	require.NoError(t, c.TryStart(3, "cluster.peers="))
+	img, addr := c.Nodes[3].Store.Image(), c.Nodes[3].Kafka()
+	require.Equal(t, id, img.ClusterID())
+	require.Greater(t, img.NextProducerID(), lost.NextProducerID())
+	require.Greater(t, img.Topic("t").Partitions[0].LeaderEpoch, lost.Topic("t").Partitions[0].LeaderEpoch)
+	produceToBoth(t, addr, source, "efg", "abefg", "abcdefg")
+	nodetest.AlterMirror(t, downstream.cl, "m", map[string]*string{"bootstrap.servers": &addr})
+	downstream.awaitOutput("--describe --failed", "source-diverged")
+	(&site{t: t, address: addr}).requireAudit("cluster-rebuild")
+
+	c.Stop(3)
+	c.Start(1, 2, 3)
+	produceToBoth(t, c.Nodes[1].Kafka(), source, "h", "abefgh", "abcdefgh")
+	awaitEqualCopies(c)
+	_, _, adm := c.Connect(2)
+	require.EqualValues(t, 1, groupOffset(t, adm, "t"))
+	c.Stop(1)
+	require.ErrorIs(t, c.TryStart(1, fmt.Sprint("log.dirs=", stale)), membership.ErrForeignCluster)
+}

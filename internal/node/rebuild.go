@@ -1,0 +1,104 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/cluster/rebuild"
+	"kagami/cluster/replica"
+	"kagami/messages"
+	"kagami/messages/txns"
+)
+
+// rebuildStepTimeout bounds the wait for the coordinators to load after a rebuild.
+const rebuildStepTimeout = 5 * time.Minute
+
+// checkRebuild refuses a data directory whose rebuild cannot be finished by this start.
+func (n *Node) checkRebuild(context.Context) error {
+	pending, err := rebuild.Pending(n.cfg.DataDir)
+	if pending && n.cfg.cluster != nil {
+		return fmt.Errorf("%s was rebuilt and must first start as a single node: remove cluster.peers or nats.url for one start", n.cfg.DataDir)
+	}
+	return err
+}
+
+// finishRebuild runs before the first client of a rebuilt node is served. The logs may come from
+// different moments, so the coordinators can disagree with the partitions.
+func (n *Node) finishRebuild(ctx context.Context) error {
+	pending, err := rebuild.Pending(n.cfg.DataDir)
+	if !pending {
+		return err
+	}
+	retry := func(step func(context.Context, *replica.Replica) error) func(*replica.Replica) bool {
+		return func(r *replica.Replica) bool {
+			ctx, cancel := context.WithTimeoutCause(ctx, rebuildStepTimeout, messages.ErrTimedOut)
+			defer cancel()
+			for err = step(ctx, r); err != nil && n.clock.Sleep(ctx, actors.NotReadyDelay) == nil; {
+				err = step(ctx, r)
+			}
+			return err == nil
+		}
+	}
+	// Transactions come first, because a commit can publish group offsets.
+	if n.replicas.Range(retry(n.endOrphanedTransactions)); err != nil {
+		return err
+	}
+	n.replicas.Range(retry(func(ctx context.Context, r *replica.Replica) error {
+		return n.mirroring.ClampOffsets(ctx, r.TopicPartition(), r.State().End)
+	}))
+	if err != nil {
+		return err
+	}
+	n.log.Warn("this cluster was rebuilt and may have lost records; see rebuild-report.txt", zap.String("directory", n.cfg.DataDir))
+	return rebuild.Finish(n.cfg.DataDir)
+}
+
+// endOrphanedTransactions ends the open transactions of a partition that no coordinator would ever
+// end. They would block read_committed consumers. A transaction is committed only if the producer
+// epoch proves that its coordinator committed it.
+func (n *Node) endOrphanedTransactions(ctx context.Context, r *replica.Replica) error {
+	tp, open := r.TopicPartition(), r.Log().OpenTransactions()
+	if t := n.store.Image().Topic(tp.Topic); len(open) > 0 && t != nil && t.Desired == messages.DesiredStopped {
+		// The partition's actor makes a stopped partition writable in the background.
+		for until := n.clock.Now().Add(statesTimeout); r.State().ReadOnly && n.clock.Now().Before(until) && n.clock.Sleep(ctx, actors.NotReadyDelay) == nil; {
+			open = r.Log().OpenTransactions()
+		}
+	}
+	if len(open) == 0 || r.State().ReadOnly { // a mirror fetches its markers from the source
+		return nil
+	}
+	known, err := n.txns.List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, txn := range open {
+		var s txns.State
+		if i := slices.IndexFunc(known, func(l txns.Listed) bool { return l.ProducerID == txn.ProducerID }); i >= 0 {
+			described := n.txns.Handle(ctx, txns.Describe{Txn: txns.Txn(known[i].ID)}).(*txns.Described)
+			if s = described.State; described.Err != nil {
+				return described.Err
+			}
+		}
+		bumped := s.Epoch == txn.ProducerEpoch+1
+		if slices.Contains(s.Partitions, tp) && (s.Epoch == txn.ProducerEpoch || bumped && s.Status.Preparing()) {
+			continue
+		}
+		producer, _ := r.Log().Producer(txn.ProducerID)
+		marker := txns.Marker{
+			Producer: txns.Producer{ID: txn.ProducerID, Epoch: txn.ProducerEpoch}, CoordinatorEpoch: max(0, producer.CoordinatorEpoch),
+			Commit: s.Status == txns.CompleteCommit && s.Version.Bumps() && bumped, Partitions: []messages.TopicPartition{tp},
+		}
+		if err := errors.Join(n.markers.Write(ctx, []txns.Marker{marker})...); err != nil {
+			return fmt.Errorf("end the transaction of producer %d in %s: %w", txn.ProducerID, tp, err)
+		}
+		n.log.Warn("ended a transaction whose marker or coordinator state was lost", zap.Stringer("replica", tp),
+			zap.Int64("producer_id", txn.ProducerID), zap.Int64("first_offset", txn.FirstOffset), zap.Bool("committed", marker.Commit))
+	}
+	return r.Flush(ctx)
+}

@@ -1,0 +1,212 @@
+package persistence
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+// OfflineLog is a log in the data directory of a stopped node. Unlike crash recovery, reading it
+// never changes a file, so it also works on a read-only or damaged disk.
+type OfflineLog struct {
+	Info
+	Dir      string
+	LogStart int64
+	Flushed  int64 // the log had at least this end offset
+
+	limit    int64 // target of an interrupted truncation, or MaxInt64
+	segments []offlineSegment
+	tails    []FileInfo // newest first
+}
+
+type offlineSegment struct {
+	name string
+	base int64
+}
+
+// CheckStopped returns ErrLocked if a node is using the data directory.
+func CheckStopped(dir string) error {
+	lock, err := OSFS{}.Lock(filepath.Join(dir, lockFile))
+	switch {
+	case err == nil:
+		return lock.Close()
+	case errors.Is(err, ErrLocked):
+		return fmt.Errorf("%s: %w", dir, err)
+	default:
+		return nil // the directory is read-only, so no node can use it
+	}
+}
+
+// ListOfflineLogs returns the logs in a data directory. The error names those that are unreadable.
+func ListOfflineLogs(dir string) ([]*OfflineLog, error) {
+	entries, err := os.ReadDir(dir)
+	var logs []*OfflineLog
+	for _, e := range entries {
+		tp, shortened, ok := parseLogDirName(e.Name())
+		if !ok || !e.IsDir() {
+			continue
+		}
+		info, failed := readInfo(OSFS{}, dir, tp, shortened)
+		l := &OfflineLog{Info: info, Dir: filepath.Join(dir, e.Name()), limit: math.MaxInt64}
+		if failed = cmp.Or(failed, l.listFiles(), l.readOffsets()); failed == nil {
+			logs = append(logs, l)
+		}
+		err = errors.Join(err, failed)
+	}
+	return logs, err
+}
+
+func (l *OfflineLog) listFiles() error {
+	entries, err := os.ReadDir(l.Dir) // sorted, so a .swap file precedes the segments that it replaces
+	var replacedTo int64
+	for _, e := range entries {
+		if base, next, ok := parseSwapName(e.Name()); ok {
+			l.segments, replacedTo = append(l.segments, offlineSegment{e.Name(), base}), next
+		} else if base, ok := parseSegmentName(e.Name(), logSuffix); ok && base >= replacedTo {
+			l.segments = append(l.segments, offlineSegment{e.Name(), base})
+		} else if strings.HasSuffix(e.Name(), TailSuffix) {
+			info, failed := OSFS{}.Stat(filepath.Join(l.Dir, e.Name()))
+			l.tails, err = append(l.tails, info), errors.Join(err, failed)
+		}
+	}
+	slices.SortFunc(l.tails, func(a, b FileInfo) int { return cmp.Compare(b.ModMillis, a.ModMillis) })
+	return err
+}
+
+func (l *OfflineLog) readOffsets() error {
+	state, ok, err := readState(OSFS{}, l.Dir)
+	switch {
+	case !ok && len(l.segments) > 0:
+		l.LogStart = l.segments[0].base
+	case !ok:
+	case state.restartAt >= 0:
+		l.LogStart, l.segments, l.tails = state.restartAt, nil, nil
+	case state.truncateTo >= 0:
+		l.LogStart, l.limit = state.logStart, state.truncateTo
+	default:
+		l.LogStart, l.Flushed = state.logStart, state.recoveryPoint
+	}
+	return err
+}
+
+// Scan calls visit with each intact batch that ends above the offset from, until visit returns
+// false. The bytes are valid only during the call. Saved tails (see [Tails]) are included if they
+// continue the segments. Scan never skips lost data: it stops there and returns the reason.
+func (l *OfflineLog) Scan(from int64, visit func(batch.Header, []byte) bool) error {
+	s := offlineScan{log: l, from: from, end: from, visit: visit, last: batch.Header{LeaderEpoch: messages.NoEpoch}}
+	err := s.readSegments()
+	for i := 0; i < len(l.tails) && !s.stopped; i++ {
+		before := s.end
+		if s.readTail(l.tails[i].Name); s.end > before {
+			i = -1 // a tail that was skipped may continue this one
+		}
+	}
+	if err == nil && !s.stopped && s.end < l.Flushed {
+		err = &CorruptError{File: l.Dir, Pos: -1, Offset: s.end, Reason: "the end of the log is missing"}
+	}
+	return err
+}
+
+type offlineScan struct {
+	log       *OfflineLog
+	from, end int64
+	last      batch.Header // of the latest visited batch
+	visit     func(batch.Header, []byte) bool
+	stopped   bool // visit returned false
+	buffer    []byte
+}
+
+func (s *offlineScan) readSegments() error {
+	segments := s.log.segments
+	for len(segments) > 1 && segments[1].base <= s.from {
+		segments = segments[1:]
+	}
+	for i, seg := range segments {
+		if s.stopped || seg.base >= s.log.limit {
+			break
+		}
+		// A segment starts where the previous one ends, except after rollOverOffsetGap.
+		if gap := seg.base - s.end; gap > 0 && gap < math.MaxInt32/2 {
+			return &CorruptError{File: s.log.Dir, Pos: -1, Offset: s.end, Reason: "records are missing before segment " + seg.name}
+		}
+		next := int64(math.MaxInt64)
+		if i+1 < len(segments) {
+			next = segments[i+1].base
+		}
+		err := s.readFile(seg.name, func(sc *scanner, h batch.Header, pos int64) error {
+			if h.LastOffset() < s.from && s.end == s.from || h.LastOffset() >= s.log.limit {
+				return nil
+			}
+			return s.accept(sc, h, pos, next)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readTail continues with a tail that starts at the current end or contains the latest batch.
+func (s *offlineScan) readTail(name string) {
+	joined := false
+	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error { // damage only shortens the tail
+		if joined = joined || pos == 0 && h.BaseOffset == s.end && h.LeaderEpoch >= s.last.LeaderEpoch; joined {
+			return s.accept(sc, h, pos, math.MaxInt64)
+		}
+		joined = h == s.last
+		return nil
+	})
+}
+
+func (s *offlineScan) readFile(name string, each func(*scanner, batch.Header, int64) error) error {
+	f, err := os.Open(filepath.Join(s.log.Dir, name))
+	if err != nil {
+		return err
+	}
+	defer f.Close() //nolint:errcheck // the file was only read
+	size, err := f.Seek(0, io.SeekEnd)
+	sc := newScanner(f, f.Name(), 0, size)
+	defer sc.close()
+	for err == nil && sc.pos < size && !s.stopped {
+		var h batch.Header
+		var pos int64
+		if h, pos, err = sc.next(false); err == nil {
+			err = each(sc, h, pos)
+		}
+	}
+	return err
+}
+
+// accept verifies the batch at pos and visits it. nextSegment is the following segment's base.
+func (s *offlineScan) accept(sc *scanner, h batch.Header, pos, nextSegment int64) error {
+	// The CRC does not cover the base offset, so a jump must agree with what follows it.
+	bound := nextSegment
+	if h.BaseOffset > s.end {
+		if next, err := headerAt(sc.f, sc.name, sc.pos, sc.end); err == nil {
+			bound = next.BaseOffset
+		} else if s.end < s.log.Flushed {
+			bound = min(bound, s.log.Flushed)
+		}
+	}
+	if h.BaseOffset < s.end && s.end > s.from || h.LastOffset() >= bound {
+		return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "offsets out of order"}
+	}
+	s.buffer = slices.Grow(s.buffer[:0], h.Size())[:h.Size()]
+	if _, err := sc.f.ReadAt(s.buffer, pos); err != nil {
+		return storageError("read", sc.name, err)
+	}
+	if batch.CheckCRC(s.buffer) != nil {
+		return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "CRC mismatch"}
+	}
+	s.last, s.end, s.stopped = h, h.LastOffset()+1, !s.visit(h, s.buffer)
+	return nil
+}
