@@ -27,9 +27,12 @@ const (
 	statusSubject = "kagami.form" // has no cluster ID prefix, because the ID is not known yet
 	// Keys of the metadata stored with the stream.
 	metaClusterID = "kagami.cluster.id"
-	metaCreator   = "kagami.cluster.founder"
+	metaCreator   = "kagami.cluster.creator"
 	metaOrigin    = "kagami.cluster.founded"
 	metaShards    = "kagami.cluster.shards"
+	// metaLegacyCreator is required by the builds that assume legacyShards. New clusters omit it, so
+	// that such a build refuses to join instead of mapping partitions to the wrong shards.
+	metaLegacyCreator = "kagami.cluster.founder"
 )
 
 const (
@@ -84,7 +87,7 @@ func parseCluster(stored map[string]string) (BootstrapResult, error) {
 	if stored[metaClusterID] == "" {
 		return BootstrapResult{}, fmt.Errorf("%w: stream %s has no cluster id and was not created by Kagami", cluster.ErrBadOption, MetadataJournal)
 	}
-	creator, err := strconv.ParseInt(stored[metaCreator], 10, 32)
+	creator, err := strconv.ParseInt(cmp.Or(stored[metaCreator], stored[metaLegacyCreator]), 10, 32)
 	if err != nil {
 		return BootstrapResult{}, fmt.Errorf("read creator of stream %s: %w", MetadataJournal, err)
 	}

@@ -63,6 +63,7 @@ func (t *Transport) send(ctx context.Context, l *link, call request) (response, 
 			return r, nil
 		}
 		if ctx.Err() != nil || t.timeLeft(ctx) <= 0 {
+			<-ctx.Done() // the server can close the connection at the deadline before ctx reports it
 			t.suspect(l)
 			return response{}, messages.ErrTimedOut
 		}

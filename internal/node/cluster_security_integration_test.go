@@ -4,6 +4,7 @@ package node_test
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/x509/pkix"
 	"fmt"
 	"net"
@@ -16,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
+	"go.uber.org/zap"
 
 	"kagami/messages"
 	"kagami/test/nodetest"
@@ -34,6 +36,53 @@ func testCertificates(t *testing.T, ids ...messages.NodeID) func(messages.NodeID
 	return func(id messages.NodeID) []string { return settings[id] }
 }
 
+// produceLarge writes incompressible records to topic t that are large enough to be staged, and
+// returns their total size.
+func produceLarge(t *testing.T, cl *kgo.Client) (size uint64) {
+	t.Helper()
+	for i := range 12 {
+		value := make([]byte, 300<<10)
+		_, _ = rand.Read(value)
+		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Key: []byte{byte(i)}, Value: value}).FirstErr())
+		size += uint64(len(value))
+	}
+	return size
+}
+
+// requireEncryptedReplication checks that large records bypass NATS, and that the replication ports
+// of all three nodes use TLS.
+func requireEncryptedReplication(t *testing.T, c *nodetest.Cluster, cl *kgo.Client) {
+	t.Helper()
+	received := func() (size uint64) {
+		for _, n := range c.Nodes {
+			size += n.Bus.Conn().Stats().InBytes + n.Streams.Conn().Stats().InBytes
+		}
+		return size
+	}
+	nodetest.Await(t, "large records bypass NATS", func() error {
+		before := received()
+		if size := produceLarge(t, cl); received()-before > size/10 {
+			return fmt.Errorf("%d bytes passed through NATS for %d bytes of records", received()-before, size)
+		}
+		return nil
+	})
+	require.Equal(t, 3, c.Logs.FilterMessage("listening for replication").FilterField(zap.Bool("tls", true)).Len())
+}
+
+func TestClusterReplicatesAndRepairsWithBlockedReplicationPorts(t *testing.T) {
+	t.Parallel()
+	c := nodetest.StartCluster(t, "cluster.replication.advertised.listen="+nodetest.FreeAddr(t))
+	_, cl, adm := c.Connect(1)
+	c.CreateTopic(adm, "t", 3)
+	produceLarge(t, cl)
+	c.Stop(3)
+	produceLarge(t, cl)
+	c.Start(3)
+	c.AwaitEqualReplicas("t", 3, 1, 2)
+	c.AwaitEqualReplicas("t", 3, 1, 3)
+	require.True(t, c.Nodes[1].Peers.Relayed()[2] || c.Nodes[2].Peers.Relayed()[1])
+}
+
 // Three nodes form a cluster over TLS with a password. A node with the wrong password or without
 // TLS cannot join, and no password is logged.
 func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
@@ -45,6 +94,7 @@ func TestJoiningSecuredClusterRequiresTLSAndPassword(t *testing.T) {
 	_, cl, adm := c.Connect(1)
 	c.CreateTopic(adm, "t", 3)
 	nodetest.Produce(t, cl, "t", 10)
+	requireEncryptedReplication(t, c, cl)
 	c.AwaitEqualReplicas("t", 3, 1, 2)
 	c.AwaitEqualReplicas("t", 3, 1, 3)
 

@@ -67,6 +67,7 @@ func TestNodesFormClusterOnExternalNATS(t *testing.T) {
 	_, cl, adm := c.Connect(1)
 	c.CreateTopic(adm, "t", 6)
 	nodetest.Produce(t, cl, "t", 20)
+	requireEncryptedReplication(t, c, cl)
 	c.AwaitEqualReplicas("t", 6, 1, 2)
 	c.AwaitEqualReplicas("t", 6, 1, 3)
 	require.NoDirExists(t, c.DataDir(1)+"/"+node.JournalDir)
@@ -82,6 +83,7 @@ func TestNodesFormClusterOnExternalNATS(t *testing.T) {
 		return nil
 	})
 	nodetest.Produce(t, cl, "t", 20)
+	produceLarge(t, cl)
 	c.Start(2)
 	require.Equal(t, id, c.Nodes[2].ClusterID())
 	c.AwaitEqualReplicas("t", 6, 1, 2)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"maps"
 	"slices"
 	"strings"
@@ -64,6 +65,14 @@ var historyClient = []kgo.Opt{
 
 // historyPause is the interval at which a producer writes to each partition.
 const historyPause = 15 * time.Millisecond
+
+// historyKey returns a large key for one value in 50, so that staged and inline appends alternate.
+func historyKey(value string) []byte {
+	if crc32.ChecksumIEEE([]byte(value))%50 != 0 {
+		return nil
+	}
+	return make([]byte, 70<<10)
+}
 
 // StartProduceHistory starts the clients on a writable topic. The caller must call Stop or Check.
 func StartProduceHistory(c *Cluster, topic kadm.TopicDetail) (*ProduceHistory, error) {
@@ -147,7 +156,7 @@ func (h *ProduceHistory) produce(ctx context.Context, cl *kgo.Client, kind strin
 		for p := range h.partitions {
 			value := fmt.Sprintf("%s-%d-%d-%d", kind, number, p, n)
 			// Produce blocks when the buffer is full, which bounds the backlog.
-			cl.Produce(all, &kgo.Record{Topic: h.topic, Partition: p, Value: []byte(value)}, func(r *kgo.Record, err error) {
+			cl.Produce(all, &kgo.Record{Topic: h.topic, Partition: p, Key: historyKey(value), Value: []byte(value)}, func(r *kgo.Record, err error) {
 				if err != nil {
 					h.addViolation("%s wasn't acknowledged: %v", value, err)
 					return
@@ -232,7 +241,7 @@ func (h *ProduceHistory) produceRaw(ctx context.Context, b *kgo.Broker, partitio
 	req.Acks, req.TimeoutMillis = -1, 3000
 	t, p := kmsg.NewProduceRequestTopic(), kmsg.NewProduceRequestTopicPartition()
 	t.Topic, t.TopicID, p.Partition = h.topic, h.id, partition // Set both the topic name and its id, because the negotiated version decides which is sent.
-	p.Records = batch.Append(nil, batch.Plain(), batch.Record{Value: []byte(value)})
+	p.Records = batch.Append(nil, batch.Plain(), batch.Record{Key: historyKey(value), Value: []byte(value)})
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
 	raw, err := b.Request(ctx, req)
