@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"kagami/cluster/bus"
 	"kagami/internal/clock"
@@ -22,22 +21,6 @@ func ConnectionConfigs(all map[string]string) map[string]string {
 		}
 	}
 	return out
-}
-
-// Throttled reports whether a value of mirror.replication.throttled.replicas, which is "*" or a
-// list of partition:node pairs, covers a replica.
-func Throttled(value string, partition int32, node messages.NodeID) bool {
-	value = strings.Trim(value, "[] ")
-	if value == "*" {
-		return true
-	}
-	want := fmt.Sprintf("%d:%d", partition, node)
-	for item := range strings.SplitSeq(value, ",") {
-		if strings.TrimSpace(item) == want {
-			return true
-		}
-	}
-	return false
 }
 
 // OutcomeError joins the error of a command and the errors of its items.

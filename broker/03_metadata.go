@@ -203,7 +203,8 @@ func (s *Server) isrLookup() func(*metadata.Partition, messages.PartitionKey) []
 	return func(p *metadata.Partition, key messages.PartitionKey) []int32 {
 		out := make([]int32, 0, len(p.Replicas))
 		for _, id := range p.Replicas {
-			if isInSync(id, key) {
+			// A heartbeat may predate a reassignment, so it proves nothing about a replica being added.
+			if isInSync(id, key) && (id == p.Leader || !slices.Contains(p.Adding, id)) {
 				out = append(out, int32(id))
 			}
 		}

@@ -3,11 +3,13 @@ package broker
 // DescribeLogDirs: served versions 1-5.
 //
 // v3 adds a top-level error, v4 disk sizes (KIP-827), v5 cordoned directories (KIP-1066). A node
-// has one data directory, which is never cordoned. Offset lag is always reported as 0.
+// has one data directory. Offset lag is always reported as 0. Kagami adds the tagged field
+// messages.TagJournalUse.
 
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -35,7 +37,7 @@ func (s *Server) logDir() LogDir {
 	return s.cfg.LogDir()
 }
 
-func (s *Server) handleDescribeLogDirs(_ context.Context, r *request) reply {
+func (s *Server) handleDescribeLogDirs(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeLogDirsRequest)
 	resp := kmsg.NewPtrDescribeLogDirsResponse()
 	resp.Version = req.Version
@@ -69,6 +71,11 @@ func (s *Server) handleDescribeLogDirs(_ context.Context, r *request) reply {
 		}
 		t := &dir.Topics[len(dir.Topics)-1]
 		t.Partitions = append(t.Partitions, kmsg.DescribeLogDirsResponseDirTopicPartition{Partition: l.Partition, Size: l.Bytes})
+	}
+	dir.IsCordoned = s.image().Cordoned(s.cfg.NodeID)
+	if s.cfg.JournalUse != nil && hasTag(&req.UnknownTags, messages.TagJournalUse) {
+		use, _ := json.Marshal(s.cfg.JournalUse(ctx)) // a struct of integers always encodes
+		resp.UnknownTags.Set(messages.TagJournalUse, use)
 	}
 	resp.Dirs = append(resp.Dirs, dir)
 	return respond(resp)

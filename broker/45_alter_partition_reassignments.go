@@ -4,16 +4,13 @@ package broker
 //
 // v1 adds AllowReplicationFactorChange (KIP-860).
 //
-// Unlike in Kafka, a reassignment takes effect immediately and cannot be cancelled. It may
-// reorder, add or remove replicas, provided that an in-sync replica remains. Replacing replicas
-// therefore takes two requests: add the new ones, wait until they are in sync, then remove the old
-// ones.
+// Null replicas cancel a reassignment. Unlike in Kafka, that also restores the original order of the
+// replicas, and a reassignment completes only when all of its target replicas are in sync.
 
 import (
 	"context"
 	"fmt"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
@@ -32,7 +29,7 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 	mayResize := req.Version < 1 || req.AllowReplicationFactorChange
 	var items []messages.Item
 	var sent []int
-	var cmd messages.ReassignPartitions
+	cmd := messages.ReassignPartitions{Automatic: hasTag(&req.UnknownTags, messages.TagAutomaticReassignment)}
 	for _, t := range req.Topics {
 		topic := img.Topic(t.Topic)
 		for _, p := range t.Partitions {
@@ -41,10 +38,8 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 			switch {
 			case topic == nil || p.Partition < 0 || int(p.Partition) >= len(topic.Partitions):
 				err = fmt.Errorf("%w: %s-%d", messages.ErrUnknownTopicOrPartition, t.Topic, p.Partition)
-			case p.Replicas == nil:
-				err = kafkaError(kerr.NoReassignmentInProgress, "")
 			default:
-				change = messages.Reassignment{TopicID: topic.ID, Partition: p.Partition, Resize: mayResize}
+				change = messages.Reassignment{TopicID: topic.ID, Partition: p.Partition, Resize: mayResize, Cancel: p.Replicas == nil}
 				for _, n := range p.Replicas {
 					change.Replicas = append(change.Replicas, messages.NodeID(n))
 				}
@@ -75,4 +70,9 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 		resp.Topics = append(resp.Topics, rt)
 	}
 	return respond(resp)
+}
+
+func hasTag(tags *kmsg.Tags, want uint32) (found bool) {
+	tags.Each(func(tag uint32, _ []byte) { found = found || tag == want })
+	return found
 }

@@ -2,8 +2,8 @@ package broker
 
 // ListPartitionReassignments: served version 0.
 //
-// Every live replica that is not in sync is reported as being added. RemovingReplicas is always
-// empty, because removal is immediate.
+// A reassignment is listed until the replicas that it removes are no longer needed, which is shortly
+// after Metadata responses stop naming them.
 
 import (
 	"context"
@@ -24,26 +24,19 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
-	isInSync := s.inSyncChecker()
 	img := s.image()
 	add := func(t *metadata.Topic, only []int32) {
 		rt := kmsg.NewListPartitionReassignmentsResponseTopic()
 		rt.Topic = t.Name
-		for n := range t.Partitions {
-			if only != nil && !slices.Contains(only, int32(n)) {
+		for n, p := range t.Partitions {
+			if p.Target == nil || only != nil && !slices.Contains(only, int32(n)) {
 				continue
 			}
 			rp := kmsg.NewListPartitionReassignmentsResponseTopicPartition()
-			rp.Partition, rp.Replicas = int32(n), nodeIDs(t.Partitions[n].Replicas)
-			rp.AddingReplicas, rp.RemovingReplicas = []int32{}, []int32{}
-			for _, node := range t.Partitions[n].Replicas {
-				if (s.cfg.Live == nil || s.cfg.Live(node)) && !isInSync(node, t.Key(int32(n))) {
-					rp.AddingReplicas = append(rp.AddingReplicas, int32(node))
-				}
-			}
-			if len(rp.AddingReplicas) > 0 {
-				rt.Partitions = append(rt.Partitions, rp)
-			}
+			removing := messages.NodesExcept(p.Holders(), p.Target)
+			rp.Partition, rp.Replicas = int32(n), nodeIDs(slices.Concat(p.Target, removing))
+			rp.AddingReplicas, rp.RemovingReplicas = nodeIDs(messages.NodesExcept(p.Adding, removing)), nodeIDs(removing)
+			rt.Partitions = append(rt.Partitions, rp)
 		}
 		if len(rt.Partitions) > 0 {
 			resp.Topics = append(resp.Topics, rt)

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -57,6 +58,8 @@ type Config struct {
 
 	// LogDir, if set, supplies the data for DescribeLogDirs.
 	LogDir func() LogDir
+	// JournalUse, if set, reports how the journal depends on this node.
+	JournalUse func(context.Context) messages.JournalUse
 
 	// NoSendfile copies file ranges through memory even on plain TCP.
 	NoSendfile bool

@@ -48,6 +48,7 @@ var codes = []struct {
 	{messages.ErrInvalidPartitions, kerr.InvalidPartitions.Code},
 	{messages.ErrInvalidReplication, kerr.InvalidReplicationFactor.Code},
 	{messages.ErrInvalidAssignment, kerr.InvalidReplicaAssignment.Code},
+	{messages.ErrNoReassignment, kerr.NoReassignmentInProgress.Code},
 	{messages.ErrInvalidConfig, kerr.InvalidConfig.Code},
 	{messages.ErrInvalidRequest, kerr.InvalidRequest.Code},
 	{messages.ErrInvalidRegex, kerr.InvalidRegularExpression.Code},

@@ -27,6 +27,7 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		AllocateProducerIDs{Count: 10},
 		RegisterNode{Node: Node{ID: 2, Rack: "r", Incarnation: TopicID{5}, Endpoints: []Endpoint{{Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "::1", Port: 9}}}},
 		UnregisterNode{ID: 4},
+		AdvanceReassignments{Confirmed: []PartitionVersion{{Key: PartitionKey{TopicID: TopicID{9}, CreatedAt: 3, Partition: 1}, PartitionEpoch: 2}}},
 		AlterClientQuotas{Entries: []QuotaEntry{{Entity: QuotaEntity{User: QuotaPart{Set: true, Name: "u"}, ClientID: QuotaPart{Set: true, Default: true}}, Values: []QuotaValue{{Key: QuotaProduceRate, Value: new(1.5)}, {Key: QuotaFetchRate}}}}, ValidateOnly: true},
 		UpdateFeatures{Updates: []FeatureUpdate{{Name: MirrorVersionFeature, Level: 1, Type: FeatureUpgrade}}, ValidateOnly: true},
 		ElectLeaders{Elections: []Election{{TopicID: TopicID{8}, Partition: 1, Node: 2}}},

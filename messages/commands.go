@@ -183,7 +183,8 @@ type UnregisterNode struct{ ID NodeID }
 //   - moves up to Back leaderships to preferred replicas or, if all nodes are live, away from
 //     overloaded nodes;
 //   - reassigns the replicas of unregistered nodes;
-//   - adds replicas to internal and mirror topics that have fewer than configured.
+//   - adds replicas to internal and mirror topics that have fewer than configured;
+//   - spreads the replicas of internal topics over the racks.
 //
 // The outcome's only item counts the changes.
 type PlaceLeaders struct {

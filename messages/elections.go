@@ -1,5 +1,7 @@
 package messages
 
+import "slices"
+
 // ElectLeaders moves partition leaderships at an operator's request. The caller must have checked
 // that each new leader is alive and in sync. The outcome has one item per election.
 type ElectLeaders struct{ Elections []Election }
@@ -13,7 +15,11 @@ type Election struct {
 
 // ReassignPartitions changes replica assignments at an operator's request. The outcome has one
 // item per change.
-type ReassignPartitions struct{ Changes []Reassignment }
+type ReassignPartitions struct {
+	Changes []Reassignment
+	// Automatic means that a planner chose the replicas, so the controller may adjust them later.
+	Automatic bool
+}
 
 // Reassignment lists a partition's new replicas, preferred leader first. InSync lists its current
 // in-sync replicas. Resize allows the replication factor to change.
@@ -23,7 +29,41 @@ type Reassignment struct {
 	Replicas  []NodeID
 	InSync    []NodeID
 	Resize    bool
+	Cancel    bool // cancel the reassignment in progress and ignore Replicas
 }
 
-func (ElectLeaders) command()       {}
-func (ReassignPartitions) command() {}
+// AdvanceReassignments moves reassignments to their next step. For each listed partition, all
+// intended replicas have confirmed that they are in sync under its current leader epoch.
+type AdvanceReassignments struct{ Confirmed []PartitionVersion }
+
+// PartitionVersion identifies one state of a partition's metadata.
+type PartitionVersion struct {
+	Key            PartitionKey
+	PartitionEpoch int32
+}
+
+// These tagged fields extend Kafka's APIs for kagami cluster rebalance and drain.
+const (
+	// TagAutomaticReassignment in an AlterPartitionReassignments request sets
+	// [ReassignPartitions.Automatic]. It has no content.
+	TagAutomaticReassignment = 2300
+	// TagJournalUse in a DescribeLogDirs request has no content. The response then carries a
+	// [JournalUse] as JSON under the same tag.
+	TagJournalUse = 2301
+)
+
+// JournalUse describes how the journal depends on a node. It is zero unless the cluster runs
+// embedded NATS servers.
+type JournalUse struct {
+	Streams  int // streams that are not known to be fully replicated on other nodes
+	NodesMin int // number of nodes that the streams need
+}
+
+// NodesExcept returns a new list of the nodes that are not in excluded, in their original order.
+func NodesExcept(nodes, excluded []NodeID) []NodeID {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n NodeID) bool { return slices.Contains(excluded, n) })
+}
+
+func (ElectLeaders) command()         {}
+func (ReassignPartitions) command()   {}
+func (AdvanceReassignments) command() {}

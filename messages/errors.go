@@ -13,6 +13,7 @@ var (
 	ErrInvalidPartitions       = errors.New("invalid number of partitions")
 	ErrInvalidReplication      = errors.New("invalid replication factor")
 	ErrInvalidAssignment       = errors.New("invalid replica assignment")
+	ErrNoReassignment          = errors.New("no reassignment in progress")
 	ErrInvalidConfig           = errors.New("invalid config")
 	ErrInvalidRequest          = errors.New("invalid request")
 	ErrInvalidRegex            = errors.New("invalid regular expression")

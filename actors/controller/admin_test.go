@@ -94,37 +94,12 @@ func TestGroupAndClientMetricsConfigsAreValidated(t *testing.T) {
 	require.Empty(t, w.img.GroupConfigs())
 }
 
-func TestLeaderElectionAndReassignmentRequireEligibleReplicas(t *testing.T) {
+func TestLeaderElectionRequiresLiveReplica(t *testing.T) {
 	w := newFixture(t)
 	w.env.live = []messages.NodeID{1, 2, 3}
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 2}}}}})
 	id := w.img.Topic("t").ID
-	part := func() []messages.NodeID { return w.img.Topic("t").Partitions[0].Replicas }
-	reassign := func(inSync []messages.NodeID, replicas ...messages.NodeID) messages.ReassignPartitions {
-		return messages.ReassignPartitions{Changes: []messages.Reassignment{{TopicID: id, Replicas: replicas, InSync: inSync, Resize: true}}}
-	}
 	w.mustRun(messages.ElectLeaders{Elections: []messages.Election{{TopicID: id, Node: 2}}})
 	require.Equal(t, messages.NodeID(2), w.img.Topic("t").Partitions[0].Leader)
 	require.ErrorIs(t, w.run(messages.ElectLeaders{Elections: []messages.Election{{TopicID: id, Node: 3}}}).Items[0].Err, messages.ErrInvalidRequest)
-
-	all := []messages.NodeID{1, 2}
-	for name, cmd := range map[string]messages.ReassignPartitions{
-		"empty":                            reassign(all),
-		"twice":                            reassign(all, 1, 1),
-		"unknown node":                     reassign(all, 1, 9),
-		"add and remove":                   reassign(all, 1, 3),
-		"remaining replica is out of sync": reassign([]messages.NodeID{2}, 1),
-		"no current replica remains":       reassign(all, 3),
-	} {
-		require.ErrorIs(t, w.run(cmd).Items[0].Err, messages.ErrInvalidAssignment, name)
-	}
-	fixed := reassign(all, 1, 2, 3)
-	fixed.Changes[0].Resize = false
-	require.ErrorIs(t, w.run(fixed).Items[0].Err, messages.ErrInvalidReplication)
-	w.mustRun(reassign(all, 2, 1))
-	require.Equal(t, []messages.NodeID{2, 1}, part())
-	w.mustRun(reassign(all, 2, 1, 3))
-	w.mustRun(reassign([]messages.NodeID{1, 2, 3}, 1, 3))
-	require.Equal(t, []messages.NodeID{1, 3}, part())
-	require.Equal(t, messages.NodeID(1), w.img.Topic("t").Partitions[0].Leader, "the leader must be a remaining replica")
 }

@@ -3,6 +3,7 @@ package controller
 import (
 	"fmt"
 
+	"kagami/cluster/racks"
 	"kagami/internal/config"
 	"kagami/internal/invariant"
 	"kagami/internal/security/secrets"
@@ -77,6 +78,8 @@ func decide(img *metadata.Image, cmd messages.Command, env environment) decision
 		p.electLeaders(c)
 	case messages.ReassignPartitions:
 		p.reassign(c)
+	case messages.AdvanceReassignments:
+		p.advanceReassignments(c)
 	case messages.CreateACLs:
 		p.createACLs(c)
 	case messages.DeleteACLs:
@@ -111,7 +114,8 @@ type plan struct {
 	newIDs        map[messages.TopicID]struct{} // ids of the topics that this command creates
 	collisionKeys map[string]string             // topic names by collisionKey; built on first use
 	broker        *config.Values
-	loads         *leaderLoads // leader counts per node, including partitions that this command creates; built on first use
+	nodes         *racks.Layout // built on first use
+	loads         *leaderLoads  // leader counts per node, including partitions that this command creates; built on first use
 }
 
 func (p *plan) fail(err error) {

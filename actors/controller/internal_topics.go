@@ -30,6 +30,6 @@ func (p *plan) internalTopic(name string) messages.NewTopic {
 	}
 	return messages.NewTopic{
 		Name: name, Partitions: int32(v.Int(spec.partitionsKey)),
-		ReplicationFactor: int16(min(v.Int(spec.replicasKey), len(p.env.live))), Configs: configs,
+		ReplicationFactor: int16(min(v.Int(spec.replicasKey), len(p.layout().Eligible))), Configs: configs,
 	}
 }

@@ -57,28 +57,17 @@ func (l *leaderLoads) compareNodes(class string, id messages.TopicID, a, b messa
 	return cmp.Or(cmp.Compare(l.topic[id][a], l.topic[id][b]), cmp.Compare(l.class[class][a], l.class[class][b]))
 }
 
-// chooseReplicas chooses the replicas of a new partition and updates the counts. The least loaded node
-// becomes the preferred leader. Rendezvous hashing breaks ties and picks the followers.
-func (l *leaderLoads) chooseReplicas(class string, id messages.TopicID, n int32, live []messages.NodeID, replicas int) []messages.NodeID {
-	ranked := rankNodes(id, n, live, len(live))
-	leader := slices.MinFunc(ranked, func(a, b messages.NodeID) int { return l.compareNodes(class, id, a, b) })
-	out := append(make([]messages.NodeID, 0, replicas), leader)
-	for _, node := range ranked {
-		if node != leader && len(out) < replicas {
-			out = append(out, node)
-		}
-	}
-	l.add(class, id, leader, 1)
-	return out
-}
-
-// chooseReplicas chooses replicas, taking into account the partitions that this command has already
-// placed.
+// chooseReplicas chooses the replicas of a new partition, taking into account the partitions that
+// this command has already placed. The least loaded node becomes the preferred leader, and the
+// followers are spread over the racks. Rendezvous hashing breaks ties.
 func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replicas int) []messages.NodeID {
 	if p.loads == nil {
 		p.loads = countLeaderLoads(p.img)
 	}
-	return p.loads.chooseReplicas(loadClass(topic), id, n, p.env.live, replicas)
+	class, layout := loadClass(topic), rankedFor(p.layout(), id, n)
+	leader := slices.MinFunc(layout.Eligible, func(a, b messages.NodeID) int { return p.loads.compareNodes(class, id, a, b) })
+	p.loads.add(class, id, leader, 1)
+	return layout.Fill([]messages.NodeID{leader}, replicas)
 }
 
 // imbalancePercent is how far a node may exceed its fair share of partition leaderships before

@@ -225,7 +225,7 @@ func (s *desiredStates) stopMatching(patterns *messages.Patterns, from ...messag
 // mirrorReplicationFactor returns the initial replication factor of a mirror topic: the configured default,
 // capped at the number of live nodes. Placement adds replicas as nodes join.
 func (p *plan) mirrorReplicationFactor() int16 {
-	return int16(min(p.settings().Int(config.DefaultReplicationFactor), max(1, len(p.env.live))))
+	return int16(min(p.settings().Int(config.DefaultReplicationFactor), max(1, len(p.layout().Eligible))))
 }
 
 // CheckAdoptable returns an error if the local topic t cannot become a mirror of the source topic.

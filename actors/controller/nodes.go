@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 
+	"kagami/cluster/racks"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -41,5 +43,34 @@ func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 	r := wire.NewPtrUnregisterNodeRecord()
 	r.NodeID = int32(c.ID)
 	p.addRecords(r)
+	if p.img.Cordoned(c.ID) { // a new node may reuse the ID
+		p.setConfig(messages.ResourceBroker, fmt.Sprint(int32(c.ID)), config.CordonedLogDirs, nil)
+	}
 	return nil
+}
+
+// layoutOf returns the racks and the live nodes that may receive replicas. In a cluster with racks,
+// a node must have registered first, because its rack is unknown until then.
+func layoutOf(img *metadata.Image, live []messages.NodeID) racks.Layout {
+	hasRacks := slices.ContainsFunc(img.Nodes(), func(n messages.Node) bool { return n.Rack != "" })
+	return racks.Layout{Racks: img.Racks(), Eligible: slices.DeleteFunc(slices.Clone(live), func(n messages.NodeID) bool {
+		return img.Cordoned(n) || hasRacks && img.Node(n) == nil
+	})}
+}
+
+func (p *plan) layout() racks.Layout {
+	if p.nodes == nil {
+		p.nodes = new(layoutOf(p.img, p.env.live))
+	}
+	return *p.nodes
+}
+
+// rankedFor orders the eligible nodes by their rank for one partition.
+func rankedFor(l racks.Layout, id messages.TopicID, n int32) racks.Layout {
+	l.Eligible = rankNodes(id, n, l.Eligible, len(l.Eligible))
+	return l
+}
+
+func cordonedError(n messages.NodeID) error {
+	return fmt.Errorf("%w: node %d is cordoned: choose another node, or delete its %s config", messages.ErrInvalidAssignment, n, config.CordonedLogDirs)
 }

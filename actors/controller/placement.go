@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"kagami/cluster/racks"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -14,6 +15,7 @@ import (
 // placement holds the state of one PlaceLeaders command: the health of the nodes and how many more
 // changes the command may make.
 type placement struct {
+	layout         racks.Layout
 	live           map[messages.NodeID]bool
 	behind         map[messages.NodeID]map[messages.PartitionKey]bool
 	lagging        map[messages.NodeID]bool
@@ -37,6 +39,7 @@ func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 	for _, n := range c.Live {
 		pl.live[n] = true
 	}
+	pl.layout = layoutOf(p.img, c.Live)
 	pl.registered = make(map[messages.NodeID]bool, len(p.img.Nodes()))
 	for _, n := range p.img.Nodes() {
 		pl.registered[n.ID] = true
@@ -103,61 +106,52 @@ func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metada
 		r.Leader = int32(preferred)
 		return r
 	}
-	if others := pl.replaceUnregistered(t.ID, n, part); others != nil {
-		r.Replicas, r.Isr = others, others
-		return r
-	}
-	if more := pl.addReplicas(t.ID, n, part, factor); more != nil {
-		r.Replicas, r.Isr = more, more
-		return r
-	}
-	if r := pl.rebalance(t, n, part); r != nil {
+	if r := pl.nextReplicaChange(t, n, part, factor); r != nil {
 		return r
 	}
 	return nil
 }
 
-// replaceUnregistered returns the partition's replicas with unregistered nodes replaced by live
-// ones where possible, or nil if all are registered. No data is lost, because the caller has
-// checked that the leader is live and caught up.
-func (pl *placement) replaceUnregistered(id messages.TopicID, n int32, part metadata.Partition) []int32 {
-	removed := func(node messages.NodeID) bool { return !pl.registered[node] && !pl.live[node] }
-	if pl.registered == nil || !slices.ContainsFunc(part.Replicas, removed) {
+// nextReplicaChange returns the most urgent change to the replica list of a partition whose leader
+// is healthy, or nil.
+func (pl *placement) nextReplicaChange(t *metadata.Topic, n int32, part metadata.Partition, factor int) *wire.PartitionChangeRecord {
+	removed := func(node messages.NodeID) bool { return pl.registered != nil && !pl.registered[node] && !pl.live[node] }
+	if intended := part.Intended(); slices.ContainsFunc(intended, removed) {
+		// An unregistered node never returns with its data, so there is no log to wait for.
+		replaced := rankedFor(pl.layout, t.ID, n).Fill(slices.DeleteFunc(slices.Clone(intended), removed), len(intended))
+		switch {
+		case len(replaced) == 0:
+			return nil
+		case part.Target != nil:
+			return startReassignment(t.ID, n, part, replaced)
+		}
+		return replicaChangeRecord(t.ID, n, replaced)
+	}
+	if part.Manual || part.Moving() {
 		return nil
 	}
-	rest := part
-	rest.Replicas = slices.DeleteFunc(slices.Clone(part.Replicas), removed)
-	if out := pl.addReplicas(id, n, rest, len(part.Replicas)); out != nil {
-		return out
+	if len(part.Replicas) < min(factor, len(pl.layout.Eligible)) {
+		return replicaChangeRecord(t.ID, n, rankedFor(pl.layout, t.ID, n).Fill(part.Replicas, factor))
 	}
-	out := make([]int32, len(rest.Replicas))
-	for i, node := range rest.Replicas {
-		out[i] = int32(node)
-	}
-	return out
-}
-
-// addReplicas returns the replica list extended with live nodes up to factor, or nil if it is long
-// enough.
-func (pl *placement) addReplicas(id messages.TopicID, n int32, part metadata.Partition, factor int) []int32 {
-	if len(part.Replicas) >= min(factor, len(pl.live)) {
-		return nil
-	}
-	live := make([]messages.NodeID, 0, len(pl.live))
-	for node := range pl.live {
-		live = append(live, node)
-	}
-	slices.Sort(live)
-	out := make([]int32, 0, factor)
-	for _, node := range part.Replicas {
-		out = append(out, int32(node))
-	}
-	for _, node := range rankNodes(id, n, live, len(live)) {
-		if len(out) < factor && !slices.Contains(part.Replicas, node) {
-			out = append(out, int32(node))
+	if messages.IsInternalTopic(t.Name) && pl.loads != nil {
+		// Internal topics are created on first use, possibly before every rack has a node.
+		spread := racks.NewPlan(rankedFor(pl.layout, t.ID, n), racks.Set{Replicas: part.Replicas})
+		spread.Spread()
+		if target := spread.Sets[0].Replicas; !slices.Equal(target, part.Replicas) {
+			return startReassignment(t.ID, n, part, target)
 		}
 	}
-	return out
+	return pl.rebalance(t, n, part)
+}
+
+func replicaChangeRecord(id messages.TopicID, n int32, replicas []messages.NodeID) *wire.PartitionChangeRecord {
+	r := wire.NewPtrPartitionChangeRecord()
+	r.TopicID, r.PartitionID = id, n
+	for _, node := range replicas {
+		r.Replicas = append(r.Replicas, int32(node))
+	}
+	r.Isr = r.Replicas
+	return r
 }
 
 // rankNodes ranks nodes for a partition by rendezvous hashing and returns the best ones, in order.

@@ -73,6 +73,7 @@ func TestPlacementChoosesLeaderAndReplicasByNodeHealth(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			pl := placement{live: map[messages.NodeID]bool{}, behind: map[messages.NodeID]map[messages.PartitionKey]bool{}, rebalancesLeft: row.back, changesLeft: 10}
+			pl.layout.Eligible = row.live
 			pl.lagging = map[messages.NodeID]bool{}
 			for _, n := range row.lags {
 				pl.lagging[n] = true

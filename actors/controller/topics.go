@@ -157,8 +157,8 @@ func (p *plan) checkReplicationFactor(factor int) error {
 	switch {
 	case factor < 1:
 		return fmt.Errorf("%w: %d, want at least 1, or -1 for the default", messages.ErrInvalidReplication, factor)
-	case factor > len(p.env.live):
-		return fmt.Errorf("%w: %d replicas wanted, %d node(s) live", messages.ErrInvalidReplication, factor, len(p.env.live))
+	case factor > len(p.layout().Eligible):
+		return fmt.Errorf("%w: %d replicas wanted, %d node(s) live and not cordoned", messages.ErrInvalidReplication, factor, len(p.layout().Eligible))
 	}
 	return nil
 }
@@ -192,6 +192,8 @@ func (p *plan) checkReplicas(partition int, replicas []messages.NodeID) error {
 		switch {
 		case slices.Contains(replicas[:i], n):
 			return fmt.Errorf("%w: partition %d names node %d twice", messages.ErrInvalidAssignment, partition, n)
+		case p.img.Cordoned(n):
+			return cordonedError(n)
 		case !slices.Contains(p.env.live, n):
 			return fmt.Errorf("%w: node %d of partition %d is not live", messages.ErrInvalidAssignment, n, partition)
 		}
@@ -281,7 +283,7 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 		return fmt.Errorf("%w: %d, at most %d", messages.ErrInvalidPartitions, want.Count, partitionsMax)
 	}
 	first := int32(len(t.Partitions))
-	factor := len(t.Partitions[0].Replicas)
+	factor := len(t.Partitions[0].Intended())
 	if want.Assignment == nil {
 		if err := p.checkReplicationFactor(factor); err != nil {
 			return err

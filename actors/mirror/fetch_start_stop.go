@@ -228,7 +228,7 @@ func (m *mirrorActor) updateThrottle(c actor.Context, topic string) {
 		if p == nil {
 			continue
 		}
-		now := actors.Throttled(value, int32(n), m.node)
+		now := config.Throttled(value, int32(n), m.node)
 		p.target.req.throttled = now
 		if p.next != nil {
 			p.next.req.throttled = now

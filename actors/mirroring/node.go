@@ -257,7 +257,7 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 		position := r.State().Generation // a replica that has reached this position in the replication stream has applied the truncation
 		return partition.ConvergenceView{
 			LagMax:   time.Duration(config.BrokerValues(broker, nil).Int64(config.ReplicaLagMax)) * time.Millisecond,
-			Replicas: slices.Clone(part.Replicas), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,
+			Replicas: part.Established(), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,
 			Report: func(node messages.NodeID) partition.ReplicaReport { return n.config.Report(node, r.Key(), position) },
 		}.Convergence()
 	}

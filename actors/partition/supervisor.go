@@ -158,7 +158,7 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	tp := messages.TopicPartition{Topic: t.Name, Partition: n}
 	want := assignment{
 		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch, replicas: len(part.Replicas),
-		throttled: actors.Throttled(t.Configs[config.MirrorThrottledReplicas], n, s.manager.config.Node),
+		throttled: config.Throttled(t.Configs[config.MirrorThrottledReplicas], n, s.manager.config.Node),
 	}
 	replica, term := s.leaderReplica(c, tp, part.Leader == s.manager.config.Node && NeedsActors(s.image, t))
 	led := replica != nil

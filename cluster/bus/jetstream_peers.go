@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -19,7 +20,7 @@ import (
 	"kagami/messages"
 )
 
-// Removing a server from JetStream's meta group requires the system account. Only this process can
+// Removing a server or moving a stream requires the system account. Only this process can
 // use it, because the embedded server has no client listener.
 
 // configureSystemUsers configures a default user for connections without credentials and a system account
@@ -69,7 +70,7 @@ const rejoinDelay = 5 * time.Second
 // lock.
 var setRejoinDelay = sync.OnceFunc(func() { natsPeerRemoved = rejoinDelay })
 
-const removeTimeout = 3 * time.Second
+const systemAPITimeout = 3 * time.Second
 
 // codeNotMember is JetStream's error code for a server that is not in the meta group.
 const codeNotMember jetstream.ErrorCode = 10044
@@ -113,6 +114,22 @@ func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 	if s.nats == nil {
 		return nil
 	}
+	err := s.callSystemAPI(ctx, server.JSApiRemoveServer, map[string]string{"peer_id": peerID(ServerName(node))})
+	if refusal, ok := errors.AsType[*jetstream.APIError](err); err == nil || ok && refusal.ErrorCode == codeNotMember {
+		return nil
+	}
+	return fmt.Errorf("remove server of node %d from the journal: %w", node, err)
+}
+
+// MoveStream makes one attempt to start moving a stream's replica between two embedded servers. It
+// selects the destination by its name, which every server also has as a tag.
+func (s *Server) MoveStream(ctx context.Context, stream string, from, to messages.NodeID) error {
+	return s.callSystemAPI(ctx, fmt.Sprintf(server.JSApiServerStreamMoveT, server.DEFAULT_GLOBAL_ACCOUNT, stream),
+		server.JSApiMetaServerStreamMoveRequest{Server: ServerName(from), Tags: []string{ServerName(to)}})
+}
+
+// callSystemAPI sends one JetStream request from the system account.
+func (s *Server) callSystemAPI(ctx context.Context, subject string, request any) error {
 	auth, err := systemAuth(s.system)
 	if err != nil {
 		return err
@@ -122,24 +139,24 @@ func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 		return err
 	}
 	defer conn.Close()
-	payload, err := json.Marshal(map[string]string{"peer_id": peerID(ServerName(node))})
+	payload, err := json.Marshal(request)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, removeTimeout, messages.ErrTimedOut)
+	ctx, cancel := context.WithTimeoutCause(ctx, systemAPITimeout, messages.ErrTimedOut)
 	defer cancel()
-	reply, err := conn.RequestMsgWithContext(ctx, &nats.Msg{Subject: "$JS.API.SERVER.REMOVE", Data: payload})
+	reply, err := conn.RequestMsgWithContext(ctx, &nats.Msg{Subject: subject, Data: payload})
 	if err != nil {
-		return fmt.Errorf("remove server of node %d from the journal: %w", node, err)
+		return err
 	}
 	var outcome struct {
 		Error *jetstream.APIError `json:"error"`
 	}
 	if err := json.Unmarshal(reply.Data, &outcome); err != nil {
-		return fmt.Errorf("remove server of node %d from the journal: decode response: %w", node, err)
+		return fmt.Errorf("decode response: %w", err)
 	}
-	if outcome.Error != nil && outcome.Error.ErrorCode != codeNotMember {
-		return fmt.Errorf("remove server of node %d from the journal: %w", node, outcome.Error)
+	if outcome.Error != nil {
+		return outcome.Error
 	}
 	return nil
 }

@@ -67,6 +67,11 @@ func (s Subjects) NodeRecover(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.recover", s.prefix, node)
 }
 
+// NodeInSync returns the subject on which the given node confirms that its replicas are in sync.
+func (s Subjects) NodeInSync(node messages.NodeID) string {
+	return fmt.Sprintf("%snode.%d.insync", s.prefix, node)
+}
+
 // Heartbeat returns the subject on which all nodes broadcast membership heartbeats.
 func (s Subjects) Heartbeat() string { return s.prefix + "beat" }
 

@@ -41,6 +41,11 @@ type StreamState struct {
 	MessageCount uint64
 }
 
+// Healthy reports whether all replicas of the stream are caught up and none is being moved.
+func (s StreamState) Healthy() bool {
+	return !s.Moving && s.Replicas > 0 && len(s.Current) == s.Replicas
+}
+
 // OrderedStream is the durable, totally ordered message log behind one shard. Package stream
 // implements it on JetStream. Implementations must be safe for concurrent use.
 type OrderedStream interface {

@@ -192,9 +192,10 @@ func (c *Checkpoints) Sync() error {
 	return c.syncLocked(c.written)
 }
 
-// Delete removes a partition's checkpoint. It does not fsync: keys are never reused, so a record
-// that reappears after a crash is harmless.
+// Delete removes a partition's checkpoint. It does not fsync, so a caller that may use the key again
+// must call Sync.
 func (c *Checkpoints) Delete(key messages.PartitionKey) error {
+	c.Take(key)
 	return c.commit(appendCheckpointRecord(nil, checkpointDelete, Checkpoint{Key: key}), false)
 }
 

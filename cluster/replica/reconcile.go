@@ -224,16 +224,16 @@ func freshReplicas(tasks []*reconcileTask) (out []*Replica) {
 	return out
 }
 
-// reconcile opens or reconfigures one replica to match the metadata, and resigns if another node
-// is now the leader.
+// reconcile opens, reconfigures or removes one replica to match the metadata, and resigns if
+// another node is now the leader.
 func (rs *Replicas) reconcile(ctx context.Context, k *reconcileTask) {
 	want := k.topic.Partitions[k.p]
 	r := k.next.replicas[k.p]
+	if !slices.Contains(want.Holders(), rs.opts.Node) && want.Leader != rs.opts.Node {
+		rs.removeUnassigned(ctx, k)
+		return
+	}
 	if r == nil {
-		if !slices.Contains(want.Replicas, rs.opts.Node) && want.Leader != rs.opts.Node {
-			rs.releaseUnopened(ctx, k, false)
-			return
-		}
 		var err error
 		if r, err = rs.open(ctx, k); err != nil {
 			k.next.failed[k.p] = err

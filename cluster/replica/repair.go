@@ -97,6 +97,10 @@ func (rep *Replicator) repairLoop(ctx context.Context) {
 			if ctx.Err() != nil {
 				return
 			}
+			if postponed, ok := errors.AsType[postponedError](err); ok && !job.replica.isClosed() {
+				rep.queueAfter(postponed.delay, job)
+				continue
+			}
 			rep.finishRepair(job, err)
 		}
 	}
@@ -126,7 +130,11 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 	}
 	rep.log.Log(level, "repairing an out-of-sync replica failed; will retry", zap.Stringer("replica", job.replica.local.key),
 		zap.Duration("backoff", job.wait), zap.Duration("behind_for", rep.clock.Now().Sub(job.began)), zap.Error(err))
-	rep.clock.AfterFunc(job.wait, func() {
+	rep.queueAfter(job.wait, job)
+}
+
+func (rep *Replicator) queueAfter(delay time.Duration, job *repairJob) {
+	rep.clock.AfterFunc(delay, func() {
 		rep.mu.Lock()
 		defer rep.mu.Unlock()
 		if !rep.closed {
@@ -157,6 +165,9 @@ func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 	if ok, err := o.replayStream(ctx); ok || err != nil {
 		return err
 	}
+	if err := o.shard.replicator.paceCopy(o.local.key, 0); err != nil {
+		return err
+	}
 	for at := o.local.log.End(); ; {
 		p, err := peers.Copy(ctx, o.local.key, at, o.bufferSequence())
 		if errors.Is(err, errAllBlank) && o.startEmpty(errors.Is(err, errOnlyReplica)) {
@@ -165,12 +176,16 @@ func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 		if err != nil {
 			return err
 		}
+		postponed := o.shard.replicator.paceCopy(o.local.key, len(p.batches))
 		done, next, err := o.applyChunk(p, at)
 		if done {
 			o.applied()
 		}
 		if done || err != nil {
 			return err
+		}
+		if postponed != nil && next == o.local.log.End() { // a postponed copy resumes at the log end
+			return postponed
 		}
 		at = next
 	}

@@ -54,6 +54,7 @@ type Replicator struct {
 	shards      map[int32]*shardReplicas
 	stop        context.CancelCauseFunc
 	running     sync.WaitGroup
+	throttle    copyThrottle
 	unclean     atomic.Bool // a replica's final checkpoint could not be written
 
 	stagedBytes, fallbackBytes atomic.Int64

@@ -92,7 +92,12 @@ func Broker() *Set { return brokerSet }
 func brokerNodeDefs() []Def {
 	return []Def{
 		{Name: NodeIDConfig, Type: TypeInt, Default: new("1"), Change: ChangeRestart, check: atLeast(0), Doc: "ID of this node. It must be unique in the cluster and must never change."},
-		{Name: "broker.rack", Type: TypeString, Change: ChangeRestart, Doc: "Rack of this node, as reported to clients in Metadata responses."},
+		{Name: "broker.rack", Type: TypeString, Change: ChangeRestart, Doc: "Rack of this node. The replicas of partitions and of journal streams are spread over the racks. Nodes without a rack count as one rack."},
+		{Name: CordonedLogDirs, Type: TypeString, Change: ChangeDynamicOnly, check: oneOf("*"), Doc: "If set on a specific node, that node receives no new replicas and hands its journal streams to other nodes. `kagami cluster drain` sets it."},
+		{Name: ReassignmentThrottledRate, Type: TypeLong, Default: new(maxLong), Change: ChangeDynamicOnly, check: atLeast(0), Doc: "Maximum rate, in bytes per second, at which a node copies the replicas that any reassignment adds to it. `kagami cluster rebalance` and `drain` set it, and remove it when they finish."},
+		{Name: LeaderThrottledRate, Type: TypeLong, Default: new(maxLong), Change: ChangeDynamicOnly, check: atLeast(0), Doc: "Maximum rate, in bytes per second, at which reassignments copy from the replicas that this node leads and that leader.replication.throttled.replicas lists."},
+		{Name: FollowerThrottledRate, Type: TypeLong, Default: new(maxLong), Change: ChangeDynamicOnly, check: atLeast(0), Doc: "Maximum rate, in bytes per second, at which reassignments copy to the replicas on this node that follower.replication.throttled.replicas lists."},
+		{Name: "replica.alter.log.dirs.io.max.bytes.per.second", Type: TypeLong, Default: new(maxLong), Change: ChangeDynamicOnly, check: atLeast(0), Doc: "Ignored, because a node has one data directory. Accepted for kafka-reassign-partitions."},
 		{Name: "log.dirs", Type: TypeString, Default: new("data"), Change: ChangeRestart, Doc: "Directory in which this node stores its data. Unlike in Kafka, only one directory is supported."},
 		{Name: "listeners", Type: TypeList, Default: new("PLAINTEXT://localhost:9094"), Change: ChangeRestart, check: listenerList(), Doc: "Addresses on which this node accepts Kafka clients."},
 		{Name: "advertised.listeners", Type: TypeList, Change: ChangeRestart, check: listenerList(), Doc: "Addresses that clients should use to reach this node. Defaults to listeners."},

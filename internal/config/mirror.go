@@ -34,6 +34,8 @@ func NeverCopied(topicConfig string) bool {
 		// The source's values could make the first write after a failover fail: this cluster may
 		// have fewer replicas, and producers resend records with old timestamps after an outage.
 		return true
+	case LeaderThrottledReplicas, FollowerThrottledReplicas:
+		return true // the source's values refer to its own brokers
 	}
 	return strings.HasPrefix(topicConfig, "mirror.")
 }

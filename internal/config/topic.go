@@ -111,10 +111,10 @@ func topicLogDefs() []Def {
 			Doc: "Span of record timestamps after which the log starts a new segment."},
 		{Name: "unclean.leader.election.enable", Type: TypeBoolean, Default: new("false"), Synonyms: synonyms("unclean.leader.election.enable"),
 			Doc: "Whether a replica outside the ISR may become leader. By default it is not copied from the source."},
-		{Name: "leader.replication.throttled.replicas", Type: TypeList, Default: new(""), check: throttledReplicas(),
-			Doc: "Ignored. Accepted for compatibility with Kafka."},
-		{Name: "follower.replication.throttled.replicas", Type: TypeList, Default: new(""), check: throttledReplicas(),
-			Doc: "Ignored. Accepted for compatibility with Kafka."},
+		{Name: LeaderThrottledReplicas, Type: TypeList, Default: new(""), check: throttledReplicas(),
+			Doc: "Replicas from which reassignments copy at no more than leader.replication.throttled.rate. Never copied from the source."},
+		{Name: FollowerThrottledReplicas, Type: TypeList, Default: new(""), check: throttledReplicas(),
+			Doc: "Replicas to which reassignments copy at no more than follower.replication.throttled.rate. Never copied from the source."},
 	}
 }
 

@@ -113,14 +113,7 @@ func (n *Node) isUnregistered(id messages.NodeID) bool {
 // members. The loop acts only while this node is the controller.
 func (n *Node) reconcileJournalPeers(ctx context.Context) {
 	n.runInBackground(ctx, func(ctx context.Context) {
-		n.journal.BalanceStreams(ctx, max(2*n.cfg.checkpointInterval, time.Second), func() shard.PeersView {
-			img := n.store.Image()
-			v := shard.PeersView{IsController: img.Controller() == n.cfg.NodeID, Live: n.activeNodes(), Removed: img.UnregisteredNodes()}
-			for _, node := range img.Nodes() {
-				v.Nodes = append(v.Nodes, node.ID)
-			}
-			return v
-		})
+		n.journal.BalanceStreams(ctx, max(2*n.cfg.checkpointInterval, time.Second), n.journalPeersView)
 	})
 }
 
@@ -258,7 +251,7 @@ func (n *Node) journalTrimView() shard.TrimView {
 		v.Nodes = append(v.Nodes, node.ID)
 	}
 	for id := range n.cfg.cluster.Peers { // include configured peers that have not registered yet
-		if !slices.Contains(v.Nodes, id) {
+		if !slices.Contains(v.Nodes, id) && !n.isUnregistered(id) {
 			v.Nodes = append(v.Nodes, id)
 		}
 	}
@@ -277,8 +270,8 @@ func (n *Node) hasOnlyCompleteReplica(deadNode messages.NodeID, shard int32) boo
 	for _, t := range n.startedStore.Load().Image().Topics() {
 		for i, p := range t.Partitions {
 			key := t.Key(int32(i))
-			if journal.ShardOf(key, n.formed.Shards) == shard && slices.Contains(p.Replicas, deadNode) &&
-				!slices.ContainsFunc(p.Replicas, func(id messages.NodeID) bool { b, live := behind[id]; return live && !b.Has(key) }) {
+			if journal.ShardOf(key, n.formed.Shards) == shard && slices.Contains(p.Holders(), deadNode) &&
+				!slices.ContainsFunc(p.Established(), func(id messages.NodeID) bool { b, live := behind[id]; return live && !b.Has(key) }) {
 				return true
 			}
 		}
@@ -305,7 +298,7 @@ func (n *Node) replicaPeers(key messages.PartitionKey) []messages.NodeID {
 		return nil
 	}
 	out := make([]messages.NodeID, 0, len(p.Replicas))
-	for _, id := range append([]messages.NodeID{p.Leader}, p.Replicas...) {
+	for _, id := range append([]messages.NodeID{p.Leader}, p.Holders()...) {
 		if id != self && !slices.Contains(out, id) {
 			out = append(out, id)
 		}

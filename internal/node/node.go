@@ -121,6 +121,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"watch secrets", n.watchSecrets},
 		{"serve clients", n.serveClients},
 		{"serve admin requests", n.serveAdmin},
+		{"serve reassignments", n.serveReassignments},
 		{"announce readiness", n.announceReady},
 	} {
 		if err := step.run(ctx); err != nil {
@@ -307,7 +308,7 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 		IdleTimeout:   time.Duration(v.Int64("connections.max.idle.ms")) * time.Millisecond,
 		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSyncSnapshotter(),
 		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
-		LogLevel:    &n.level, LogDir: n.describeLogDir,
+		LogLevel:    &n.level, LogDir: n.describeLogDir, JournalUse: n.journalUse,
 	}, n.brokerDeps(), n.clock, n.log)
 	if err != nil {
 		return err
@@ -334,8 +335,12 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 	if err := n.createBootstrapUser(ctx); err != nil {
 		return err
 	}
+	previousRack := n.store.Image().Racks()[n.cfg.NodeID]
 	if err := n.register(ctx, messages.Node{ID: n.cfg.NodeID, Rack: n.cfg.rack, Incarnation: messages.NewTopicID(), Endpoints: endpoints}); err != nil {
 		return err
+	}
+	if n.cfg.rack != previousRack {
+		n.awaitJournalPlacement(ctx)
 	}
 	return n.checkSecretsDecryptable() // check again, because the metadata may have gained secrets during registration
 }

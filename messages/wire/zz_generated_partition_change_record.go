@@ -32,6 +32,12 @@ type PartitionChangeRecord struct {
 	LeaderRecoveryState int8 `json:"leaderRecoveryState"`
 	// If not negative, sets the leader epoch to max(MinLeaderEpoch, current) + 1 (KIP-1279). Versions 3+. Default -1.
 	MinLeaderEpoch int32 `json:"minLeaderEpoch"`
+	// The goal of the reassignment in progress, empty if there is none. Null if unchanged. Tag 2300.
+	TargetReplicas []int32 `json:"targetReplicas"`
+	// Removed replicas that must still keep their logs. Null if unchanged. Tag 2301.
+	FormerReplicas []int32 `json:"formerReplicas"`
+	// True marks the partition as reassigned by an operator. Tag 2302.
+	ManualPlacement bool `json:"manualPlacement"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -48,6 +54,9 @@ func (m *PartitionChangeRecord) Default() {
 	m.AddingReplicas = nil
 	m.LeaderRecoveryState = -1
 	m.MinLeaderEpoch = -1
+	m.TargetReplicas = nil
+	m.FormerReplicas = nil
+	m.ManualPlacement = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -109,6 +118,24 @@ func (m *PartitionChangeRecord) append(dst []byte, v int16) []byte {
 		t.buf = kbin.AppendInt8(t.buf, m.LeaderRecoveryState)
 		t.end(5)
 	}
+	if m.TargetReplicas != nil {
+		t.buf = appendNullableArrayLen(t.buf, len(m.TargetReplicas), m.TargetReplicas == nil && true, true)
+		for i := range m.TargetReplicas {
+			t.buf = kbin.AppendInt32(t.buf, m.TargetReplicas[i])
+		}
+		t.end(2300)
+	}
+	if m.FormerReplicas != nil {
+		t.buf = appendNullableArrayLen(t.buf, len(m.FormerReplicas), m.FormerReplicas == nil && true, true)
+		for i := range m.FormerReplicas {
+			t.buf = kbin.AppendInt32(t.buf, m.FormerReplicas[i])
+		}
+		t.end(2301)
+	}
+	if m.ManualPlacement {
+		t.buf = kbin.AppendBool(t.buf, m.ManualPlacement)
+		t.end(2302)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -169,6 +196,29 @@ func (m *PartitionChangeRecord) read(r *reader, v int16) {
 			it.done(r)
 		case 5:
 			m.LeaderRecoveryState = t.int8()
+			it.done(r)
+		case 2300:
+			if n := t.nullableArrayLen(4, true, true); n >= 0 {
+				m.TargetReplicas = make([]int32, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e int32
+					e = t.int32()
+					m.TargetReplicas = append(m.TargetReplicas, e)
+				}
+			}
+			it.done(r)
+		case 2301:
+			if n := t.nullableArrayLen(4, true, true); n >= 0 {
+				m.FormerReplicas = make([]int32, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e int32
+					e = t.int32()
+					m.FormerReplicas = append(m.FormerReplicas, e)
+				}
+			}
+			it.done(r)
+		case 2302:
+			m.ManualPlacement = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -34,6 +34,12 @@ type PartitionRecord struct {
 	LeaderEpoch int32 `json:"leaderEpoch"`
 	// Incremented by every change of the partition. Default -1.
 	PartitionEpoch int32 `json:"partitionEpoch"`
+	// The goal of the reassignment in progress, empty if there is none. Tag 2300.
+	TargetReplicas []int32 `json:"targetReplicas"`
+	// Removed replicas that must still keep their logs. Tag 2301.
+	FormerReplicas []int32 `json:"formerReplicas"`
+	// True marks the partition as reassigned by an operator. Tag 2302.
+	ManualPlacement bool `json:"manualPlacement"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -51,6 +57,9 @@ func (m *PartitionRecord) Default() {
 	m.LeaderRecoveryState = 0
 	m.LeaderEpoch = -1
 	m.PartitionEpoch = -1
+	m.TargetReplicas = nil
+	m.FormerReplicas = nil
+	m.ManualPlacement = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -95,6 +104,24 @@ func (m *PartitionRecord) append(dst []byte, _ int16) []byte {
 	if m.LeaderRecoveryState != 0 {
 		t.buf = kbin.AppendInt8(t.buf, m.LeaderRecoveryState)
 		t.end(0)
+	}
+	if len(m.TargetReplicas) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.TargetReplicas), true)
+		for i := range m.TargetReplicas {
+			t.buf = kbin.AppendInt32(t.buf, m.TargetReplicas[i])
+		}
+		t.end(2300)
+	}
+	if len(m.FormerReplicas) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.FormerReplicas), true)
+		for i := range m.FormerReplicas {
+			t.buf = kbin.AppendInt32(t.buf, m.FormerReplicas[i])
+		}
+		t.end(2301)
+	}
+	if m.ManualPlacement {
+		t.buf = kbin.AppendBool(t.buf, m.ManualPlacement)
+		t.end(2302)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -145,6 +172,29 @@ func (m *PartitionRecord) read(r *reader, _ int16) {
 		switch it.tag {
 		case 0:
 			m.LeaderRecoveryState = t.int8()
+			it.done(r)
+		case 2300:
+			if n := t.arrayLen(4, true); n >= 0 {
+				m.TargetReplicas = make([]int32, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e int32
+					e = t.int32()
+					m.TargetReplicas = append(m.TargetReplicas, e)
+				}
+			}
+			it.done(r)
+		case 2301:
+			if n := t.arrayLen(4, true); n >= 0 {
+				m.FormerReplicas = make([]int32, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e int32
+					e = t.int32()
+					m.FormerReplicas = append(m.FormerReplicas, e)
+				}
+			}
+			it.done(r)
+		case 2302:
+			m.ManualPlacement = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -134,6 +134,7 @@ func (b *builder) setPartition(r *wire.PartitionRecord) error {
 	p := Partition{
 		Leader: messages.NodeID(r.Leader), LeaderEpoch: r.LeaderEpoch, PartitionEpoch: r.PartitionEpoch,
 		Replicas: nodeIDs(r.Replicas), ISR: nodeIDs(r.Isr),
+		Target: nodeIDs(r.TargetReplicas), Adding: nodeIDs(r.AddingReplicas), Former: nodeIDs(r.FormerReplicas), Manual: r.ManualPlacement,
 	}
 	switch n := int(r.PartitionID); {
 	case n == len(t.Partitions):
@@ -161,6 +162,16 @@ func (b *builder) changePartition(r *wire.PartitionChangeRecord) error {
 	if r.Replicas != nil {
 		p.Replicas = nodeIDs(r.Replicas)
 	}
+	if r.TargetReplicas != nil {
+		p.Target = nodeIDs(r.TargetReplicas)
+	}
+	if r.AddingReplicas != nil {
+		p.Adding = nodeIDs(r.AddingReplicas)
+	}
+	if r.FormerReplicas != nil {
+		p.Former = nodeIDs(r.FormerReplicas)
+	}
+	p.Manual = p.Manual || r.ManualPlacement
 	switch {
 	case r.MinLeaderEpoch >= 0:
 		p.LeaderEpoch = max(r.MinLeaderEpoch, p.LeaderEpoch) + 1
@@ -411,6 +422,9 @@ func setOrDelete(m map[string]string, key string, value *string) map[string]stri
 }
 
 func nodeIDs(ids []int32) []messages.NodeID {
+	if len(ids) == 0 {
+		return nil
+	}
 	out := make([]messages.NodeID, len(ids))
 	for i, id := range ids {
 		out[i] = messages.NodeID(id)

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"kagami/internal/config"
 	"kagami/messages"
 )
 
@@ -56,7 +57,37 @@ type Partition struct {
 	PartitionEpoch int32
 	Replicas       []messages.NodeID // preferred leader first
 	ISR            []messages.NodeID
+
+	// Target is the goal of the reassignment in progress, or nil if there is none.
+	Target []messages.NodeID
+	// Adding lists the members of Replicas that cancelling the reassignment would remove.
+	Adding []messages.NodeID
+	// Former lists removed replicas that may hold committed records that the others still lack.
+	// They keep their logs, apply the journal and serve copies until the controller releases them.
+	Former []messages.NodeID
+	// Manual is true once an operator has reassigned the partition. The controller then changes its
+	// replicas only to replace unregistered nodes.
+	Manual bool
 }
+
+// Holders returns the nodes that keep a log of the partition: its current and former replicas.
+func (p Partition) Holders() []messages.NodeID {
+	return slices.Concat(p.Replicas, messages.NodesExcept(p.Former, p.Replicas))
+}
+
+// Established returns the replicas without those that a reassignment is still adding.
+func (p Partition) Established() []messages.NodeID { return messages.NodesExcept(p.Replicas, p.Adding) }
+
+// Intended returns the replicas that the partition has once any reassignment has completed.
+func (p Partition) Intended() []messages.NodeID {
+	if p.Target != nil {
+		return p.Target
+	}
+	return p.Replicas
+}
+
+// Moving reports whether a reassignment is in progress or former replicas await their release.
+func (p Partition) Moving() bool { return p.Target != nil || p.Former != nil }
 
 // Mirror is a cluster mirror. Its configs include secrets and must not be logged.
 type Mirror struct {
@@ -162,6 +193,20 @@ func (i *Image) UnregisteredNodes() []messages.NodeID { return i.unregistered }
 
 // Nodes returns the registered nodes, sorted by ID.
 func (i *Image) Nodes() []messages.Node { return i.nodes }
+
+// Racks returns the rack of every registered node, which is "" for a node without one.
+func (i *Image) Racks() map[messages.NodeID]string {
+	out := make(map[messages.NodeID]string, len(i.nodes))
+	for _, n := range i.nodes {
+		out[n.ID] = n.Rack
+	}
+	return out
+}
+
+// Cordoned reports whether a node must not receive new replicas (KIP-1066).
+func (i *Image) Cordoned(node messages.NodeID) bool {
+	return i.BrokerOwnConfig(node)[config.CordonedLogDirs] != ""
+}
 
 // BrokerConfig returns a new map with the cluster-wide dynamic configs, overridden by those of the
 // node.

@@ -101,6 +101,20 @@ func PartitionRecord(topic messages.TopicID, n int32, p Partition) *wire.Partiti
 	r.TopicID, r.PartitionID = topic, n
 	r.Leader, r.LeaderEpoch, r.PartitionEpoch = int32(p.Leader), p.LeaderEpoch, p.PartitionEpoch
 	r.Replicas, r.Isr = int32s(p.Replicas), int32s(p.ISR)
+	r.ManualPlacement = p.Manual
+	if p.Moving() {
+		r.TargetReplicas, r.AddingReplicas, r.FormerReplicas = int32s(p.Target), int32s(p.Adding), int32s(p.Former)
+	}
+	return r
+}
+
+// ReassignmentRecord returns the record that gives partition n the replicas and the reassignment
+// state of p. It leaves the leader unchanged.
+func ReassignmentRecord(topic messages.TopicID, n int32, p Partition) *wire.PartitionChangeRecord {
+	r := wire.NewPtrPartitionChangeRecord()
+	r.TopicID, r.PartitionID, r.ManualPlacement = topic, n, p.Manual
+	r.Replicas, r.Isr = int32s(p.Replicas), int32s(p.Established())
+	r.TargetReplicas, r.AddingReplicas, r.FormerReplicas = int32s(p.Target), int32s(p.Adding), int32s(p.Former)
 	return r
 }
 

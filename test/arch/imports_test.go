@@ -24,7 +24,7 @@ var mayImport = map[string]string{
 
 	"cluster":                "",
 	"cluster/journal/stream": "cluster/bus",
-	"cluster/journal/shard":  "cluster/bus cluster/journal/stream",
+	"cluster/journal/shard":  "cluster/bus cluster/journal/stream cluster/racks",
 	"cluster/membership":     "cluster/bus cluster/journal persistence",
 	"cluster/peer":           "cluster/bus",
 	"cluster/rebuild":        "cluster/journal cluster/membership cluster/replica persistence",
@@ -36,7 +36,7 @@ var mayImport = map[string]string{
 	"actors/mirroring": "actors cluster fetch fsm persistence",
 
 	"internal/node":      "actors admin broker cluster fetch persistence",
-	"cmd":                "cmd/internal client cluster/rebuild fetch internal persistence",
+	"cmd":                "cmd/internal client cluster/racks cluster/rebuild fetch internal persistence",
 	"cmd/internal/audit": "cmd/internal client actors/coordinator fsm persistence",
 }
 

@@ -2,6 +2,8 @@ package shard
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -10,143 +12,161 @@ import (
 
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/stream"
+	"kagami/cluster/racks"
 	"kagami/messages"
 )
 
 // PeersView is the cluster state that BalanceStreams needs.
 type PeersView struct {
-	IsController bool // true if this node is the controller; other nodes do not rebalance
-	Nodes,       // all registered nodes
-	Live, // nodes that are alive and not shutting down
-	Removed []messages.NodeID // nodes that were removed from the cluster
+	IsController bool                       // true if this node is the controller; other nodes do not rebalance
+	Racks        map[messages.NodeID]string // the rack of every registered node
+	Live         []messages.NodeID          // nodes that are alive and not shutting down
+	Cordoned     []messages.NodeID          // nodes that must give up their stream replicas
+	Removed      []messages.NodeID          // nodes that were removed from the cluster
 }
 
-// rebalanceStep is one change to the placement of the journal's streams. Exactly one of its node
-// fields is set, and the others are NoNode.
-type rebalanceStep struct {
-	remove messages.NodeID // remove this node's server from JetStream
-
+// streamMove moves a replica of a shard's stream or, if from is NoNode, its leadership.
+type streamMove struct {
 	shard    int32
-	evacuate messages.NodeID // move the shard's stream replica off this node
-	lead     messages.NodeID // make this node the leader of the shard's stream
+	from, to messages.NodeID
 }
 
-// nextRebalanceStep returns the next rebalancing step, if any. It first removes the dead servers of
-// removed nodes. Then, only while all servers and stream replicas are healthy, it balances
-// replicas and finally leaders.
-func nextRebalanceStep(v PeersView, servers []messages.NodeID, streams map[int32]journal.StreamState) (rebalanceStep, bool) {
-	none := rebalanceStep{remove: messages.NoNode, evacuate: messages.NoNode, lead: messages.NoNode}
-	copies, leads := map[messages.NodeID]int{}, map[messages.NodeID]int{}
-	for _, id := range servers {
-		if slices.Contains(v.Removed, id) && !slices.Contains(v.Live, id) {
-			none.remove = id
-			return none, true
-		}
-		copies[id], leads[id] = 0, 0
-	}
-	for _, id := range servers {
-		if !slices.Contains(v.Live, id) {
-			return none, false
-		}
-	}
-	for _, s := range streams {
-		if s.Moving || s.Replicas == 0 || len(s.Current) < s.Replicas {
-			return none, false
-		}
-		leads[s.Leader]++
-		for _, id := range s.Current {
-			copies[id]++
-		}
-	}
+// planStreams returns the next changes to the placement of the streams. The moves that racks and
+// cordoned nodes require come first and all at once. placed is true if none is needed and all
+// streams are healthy. There is then at most one move, which balances replicas or else leaders.
+func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []streamMove, placed bool) {
+	var shards []int32
+	var sets []racks.Set
+	leads := map[messages.NodeID]int{}
 	for _, shard := range slices.Sorted(maps.Keys(streams)) {
-		s := streams[shard]
-		for _, from := range s.Current {
-			for to := range copies {
-				if from != s.Leader && !slices.Contains(s.Current, to) && copies[from]-copies[to] >= 2 {
-					none.shard, none.evacuate = shard, from
-					return none, true
-				}
+		if s := streams[shard]; s.Healthy() {
+			shards, sets = append(shards, shard), append(sets, racks.Set{Replicas: s.Current})
+			leads[s.Leader]++
+		}
+	}
+	plan := racks.NewPlan(racks.Layout{Racks: v.Racks, Eligible: messages.NodesExcept(v.Live, v.Cordoned)}, sets...)
+	planned := func() (out []streamMove) {
+		for i, s := range plan.Sets { // JetStream replaces one replica of a stream per request
+			if from := messages.NodesExcept(sets[i].Replicas, s.Replicas); len(from) > 0 {
+				out = append(out, streamMove{shards[i], from[0], s.Replicas[slices.Index(sets[i].Replicas, from[0])]})
 			}
 		}
+		return out
 	}
-	for _, shard := range slices.Sorted(maps.Keys(streams)) {
+	for _, node := range v.Cordoned {
+		plan.Evacuate(node)
+	}
+	if moves = planned(); moves == nil {
+		plan.Spread()
+		moves = planned()
+	}
+	if moves != nil || len(shards) < len(streams) {
+		return moves, false
+	}
+	if plan.BalanceOnce() {
+		return planned(), true
+	}
+	for _, shard := range shards {
 		for _, to := range streams[shard].Current {
 			if leads[streams[shard].Leader]-leads[to] >= 2 {
-				none.shard, none.lead = shard, to
-				return none, true
+				return []streamMove{{shard, messages.NoNode, to}}, true
 			}
 		}
 	}
-	return none, false
+	return nil, true
 }
 
-// BalanceStreams keeps the streams' replicas and leaders evenly spread over the nodes until ctx is
-// cancelled. It does nothing with external NATS.
-func (set *Set) BalanceStreams(ctx context.Context, every time.Duration, view func() PeersView) {
+// placementPoll is how often BalanceStreams runs while racks or cordoned nodes may require moves.
+const placementPoll = 500 * time.Millisecond
+
+// BalanceStreams keeps the streams' replicas spread over the racks and off cordoned nodes until ctx
+// is cancelled. Once per interval, it also makes one move towards an even load. It does nothing
+// with external NATS.
+func (set *Set) BalanceStreams(ctx context.Context, interval time.Duration, view func() PeersView) {
 	if set.opts.Streams == nil || !set.opts.Streams.Server().Embedded() {
 		return
 	}
-	for set.clock.Sleep(ctx, every) == nil {
-		v := view()
-		if !v.IsController {
+	last, placedFor := set.clock.Now(), ""
+	for set.clock.Sleep(ctx, placementPoll) == nil {
+		v, due := view(), set.clock.Now().Sub(last) >= interval
+		if !v.IsController || !due && placedFor == fmt.Sprint(v) {
 			continue
 		}
-		if err := set.balanceOnce(ctx, v); err != nil && ctx.Err() == nil {
+		placed, err := set.balanceOnce(ctx, v, due)
+		if placedFor = ""; placed {
+			placedFor = fmt.Sprint(v)
+		}
+		if due {
+			last = set.clock.Now()
+		}
+		if due && err != nil && ctx.Err() == nil {
 			set.log.Warn("rebalancing journal streams failed; will retry", zap.Error(err))
 		}
 	}
 }
 
-func (set *Set) balanceOnce(ctx context.Context, v PeersView) error {
+// balanceOnce removes the server of a removed node, or else starts the moves of planStreams. It
+// skips a move that only evens out the load unless evenLoad is set.
+func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (placed bool, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
+	server := set.opts.Streams.Server()
 	// Do not remove a server that is connected: its node may be rejoining and not have sent a
 	// heartbeat yet.
-	connected := set.opts.Streams.Server().Connected()
-	v.Removed = slices.DeleteFunc(slices.Clone(v.Removed), func(id messages.NodeID) bool { return slices.Contains(connected, id) })
-	known := slices.Concat(v.Nodes, v.Live, v.Removed)
-	slices.Sort(known)
-	servers, err := set.opts.Streams.Server().JournalServers(slices.Compact(known))
+	gone, err := server.JournalServers(messages.NodesExcept(v.Removed, slices.Concat(v.Live, server.Connected())))
 	if err != nil {
-		return err
+		return false, err
 	}
-	states := map[int32]journal.StreamState{}
-	for id, s := range set.shards {
-		if states[id], err = s.stream.State(ctx); err != nil {
-			if a, ok := nextRebalanceStep(v, servers, nil); ok {
-				return set.applyRebalanceStep(ctx, a) // a removed node's server may be causing the error
-			}
-			return err
-		}
+	if len(gone) > 0 {
+		set.log.Info("removing the JetStream server of a removed node", zap.Int32("removed_node", int32(gone[0])))
+		return false, server.RemoveServer(ctx, gone[0])
 	}
-	if a, ok := nextRebalanceStep(v, servers, states); ok {
-		return set.applyRebalanceStep(ctx, a)
+	if !v.Complete() {
+		return false, nil
 	}
-	return nil
+	moves, placed := planStreams(v, set.streamStates(ctx))
+	if placed && !evenLoad {
+		return true, nil
+	}
+	for _, m := range moves {
+		err = errors.Join(err, set.startMove(ctx, m))
+	}
+	return placed, err
 }
 
-func (set *Set) applyRebalanceStep(ctx context.Context, a rebalanceStep) error {
-	switch {
-	case a.remove != messages.NoNode:
-		set.log.Info("removing the JetStream server of a removed node", zap.Int32("removed_node", int32(a.remove)))
-		return set.opts.Streams.Server().RemoveServer(ctx, a.remove)
-	case a.evacuate != messages.NoNode:
-		st, ok := set.shards[a.shard].stream.(*stream.Stream)
-		if !ok {
-			return nil
-		}
-		set.log.Info("moving a journal stream replica to another node", zap.Int32("shard", a.shard), zap.Int32("from_node", int32(a.evacuate)))
-		return st.Evacuate(ctx, a.evacuate)
-	case a.lead != messages.NoNode:
-		st, ok := set.shards[a.shard].stream.(*stream.Stream)
-		if !ok {
-			return nil
-		}
-		set.log.Info("moving leadership of a journal stream", zap.Int32("shard", a.shard), zap.Int32("new_leader", int32(a.lead)))
-		return st.StepDown(ctx, a.lead)
-	default:
+// Complete reports whether every live node is registered and every registered node is live or
+// cordoned. Streams move only then, so that an outage or an unknown rack does not affect placement.
+func (v PeersView) Complete() bool {
+	registered := slices.Collect(maps.Keys(v.Racks))
+	return len(messages.NodesExcept(v.Live, registered)) == 0 && len(messages.NodesExcept(registered, slices.Concat(v.Live, v.Cordoned))) == 0
+}
+
+// StreamsPlaced reports whether all streams are healthy, spread over the racks and off cordoned nodes.
+func (set *Set) StreamsPlaced(ctx context.Context, v PeersView) bool {
+	_, placed := planStreams(v, set.streamStates(ctx))
+	return placed
+}
+
+// streamStates returns the state of each shard's stream, which is zero if it could not be read.
+func (set *Set) streamStates(ctx context.Context) map[int32]journal.StreamState {
+	states := map[int32]journal.StreamState{}
+	for i, s := range set.States(ctx) {
+		states[journal.MetadataShard+int32(i)] = s.StreamState
+	}
+	return states
+}
+
+func (set *Set) startMove(ctx context.Context, m streamMove) error {
+	st, ok := set.shards[m.shard].stream.(*stream.Stream)
+	if !ok {
 		return nil
 	}
+	if m.from == messages.NoNode {
+		set.log.Info("moving leadership of a journal stream", zap.Int32("shard", m.shard), zap.Int32("new_leader", int32(m.to)))
+		return st.StepDown(ctx, m.to)
+	}
+	set.log.Info("moving a journal stream replica to another node", zap.Int32("shard", m.shard), zap.Int32("from_node", int32(m.from)), zap.Int32("to_node", int32(m.to)))
+	return st.Move(ctx, m.from, m.to)
 }
 
 // MaintainServer restarts the local JetStream if a full disk has stopped it. Call it periodically

@@ -21,8 +21,8 @@ import (
 func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := connectStreams(t, c.Servers[1])
-	set := &Set{opts: Options{Streams: s}, log: zap.NewNop(), clock: clock.Wall{}, shards: map[int32]*Shard{}}
-	for id := range int32(8) {
+	set := &Set{opts: Options{Streams: s, Shards: 7}, log: zap.NewNop(), clock: clock.Wall{}, shards: map[int32]*Shard{}}
+	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
 		st, err := s.Open(bustest.Context(t), journal.ShardName(id), 3)
 		require.NoError(t, err)
 		set.shards[id] = &Shard{id: id, stream: st}
@@ -30,10 +30,14 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 	v := PeersView{IsController: true}
 	settle := func(nodes ...messages.NodeID) (copies, leads map[messages.NodeID]int) {
 		t.Helper()
-		v.Nodes, v.Live = nodes, nodes
+		v.Racks, v.Live = map[messages.NodeID]string{}, nodes
+		for _, id := range nodes {
+			v.Racks[id] = ""
+		}
 		bustest.Eventually(t, fmt.Sprint("balanced replicas on ", nodes), func() bool {
-			err := set.balanceOnce(bustest.Context(t), v)
-			require.True(t, err == nil || stream.Retriable(err), "%v", err)
+			if _, err := set.balanceOnce(bustest.Context(t), v, true); err != nil {
+				t.Log(err) // a new server takes a moment to join
+			}
 			copies, leads = map[messages.NodeID]int{}, map[messages.NodeID]int{}
 			for _, sh := range set.shards {
 				state, err := sh.stream.State(bustest.Context(t))

@@ -10,38 +10,40 @@ import (
 )
 
 func TestRebalancingChoosesNextStep(t *testing.T) {
-	nodes := func(ids ...messages.NodeID) []messages.NodeID { return ids }
-	current := func(leader messages.NodeID, on ...messages.NodeID) journal.StreamState {
+	type (
+		nodes   = []messages.NodeID
+		streams = map[int32]journal.StreamState
+	)
+	on := func(leader messages.NodeID, on ...messages.NodeID) journal.StreamState {
 		return journal.StreamState{Leader: leader, Replicas: 3, Current: on}
 	}
-	none := rebalanceStep{remove: messages.NoNode, evacuate: messages.NoNode, lead: messages.NoNode}
-	act := func(f func(*rebalanceStep)) *rebalanceStep { a := none; f(&a); return &a }
-	even := map[int32]journal.StreamState{0: current(1, 1, 2, 3), 1: current(2, 1, 2, 3), 2: current(3, 1, 2, 3)}
-	moving := current(3, 1, 2, 3)
+	even := streams{0: on(1, 1, 2, 3), 1: on(2, 1, 2, 3)}
+	moving := on(3, 1, 2, 3)
 	moving.Moving = true
+	three, four := nodes{1, 2, 3}, nodes{1, 2, 3, 4}
+	rackOf := map[messages.NodeID]string{1: "a", 2: "a", 3: "b", 4: "c"}
 	for name, row := range map[string]struct {
 		v       PeersView
-		servers []messages.NodeID
-		streams map[int32]journal.StreamState
-		want    *rebalanceStep
+		streams streams
+		want    []streamMove
+		placed  bool
 	}{
-		"even":                               {PeersView{Live: nodes(1, 2, 3)}, nodes(1, 2, 3), even, nil},
-		"removed node":                       {PeersView{Live: nodes(1, 2), Removed: nodes(3)}, nodes(1, 2, 3), even, act(func(a *rebalanceStep) { a.remove = 3 })},
-		"removed node while another is down": {PeersView{Live: nodes(1), Removed: nodes(3)}, nodes(1, 2, 3), even, act(func(a *rebalanceStep) { a.remove = 3 })},
-		"removed node is still alive":        {PeersView{Live: nodes(1, 2, 3), Removed: nodes(3)}, nodes(1, 2, 3), even, nil},
-		"server is already removed":          {PeersView{Live: nodes(1, 2, 3), Removed: nodes(9)}, nodes(1, 2, 3), even, nil},
-		"a fourth":                           {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), even, act(func(a *rebalanceStep) { a.shard, a.evacuate = 0, 2 })},
-		"fourth node while another is down":  {PeersView{Live: nodes(1, 2, 4)}, nodes(1, 2, 3, 4), even, nil},
-		"fourth node during a move":          {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: moving}, nil},
-		"stream replica is lagging":          {PeersView{Live: nodes(1, 2, 3, 4)}, nodes(1, 2, 3, 4), map[int32]journal.StreamState{0: even[0], 1: even[1], 2: current(1, 1, 2)}, nil},
-		"leads":                              {PeersView{Live: nodes(1, 2, 3)}, nodes(1, 2, 3), map[int32]journal.StreamState{0: current(1, 1, 2, 3), 1: current(1, 1, 2, 3)}, act(func(a *rebalanceStep) { a.shard, a.lead = 0, 2 })},
+		"even":                      {PeersView{Live: three}, even, nil, true},
+		"fourth node":               {PeersView{Live: four}, even, []streamMove{{0, 3, 4}}, true},
+		"fourth node during a move": {PeersView{Live: four}, streams{0: even[0], 1: even[1], 2: moving}, nil, false},
+		"stream replica is lagging": {PeersView{Live: four}, streams{0: even[0], 1: even[1], 2: on(1, 1, 2)}, nil, false},
+		"uneven leaders":            {PeersView{Live: three}, streams{0: even[0], 1: even[0]}, []streamMove{{0, messages.NoNode, 2}}, true},
+		"third rack":                {PeersView{Live: four, Racks: rackOf}, even, []streamMove{{0, 2, 4}, {1, 1, 4}}, false},
+		"cordoned node":             {PeersView{Live: four, Cordoned: nodes{1}}, even, []streamMove{{0, 1, 4}, {1, 1, 4}}, false},
+		"drained node stays empty":  {PeersView{Live: four, Racks: rackOf, Cordoned: nodes{4}}, even, nil, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got, ok := nextRebalanceStep(row.v, row.servers, row.streams)
-			require.Equal(t, row.want != nil, ok)
-			if ok {
-				require.Equal(t, *row.want, got)
-			}
+			got, placed := planStreams(row.v, row.streams)
+			require.Equal(t, row.want, got)
+			require.Equal(t, row.placed, placed)
 		})
 	}
+	require.True(t, PeersView{Racks: rackOf, Live: three, Cordoned: nodes{4}}.Complete())
+	require.False(t, PeersView{Racks: rackOf, Live: three}.Complete(), "a node is down")
+	require.False(t, PeersView{Racks: rackOf, Live: nodes{1, 2, 3, 4, 5}}.Complete(), "a rack is unknown")
 }

@@ -89,14 +89,11 @@ func (st *Stream) Scale(ctx context.Context, replicas int) error {
 	return nil
 }
 
-// Evacuate moves a node's stream replica to another server. It returns once JetStream accepts the
+// Move moves a stream replica from one node to another. It returns once JetStream accepts the
 // request. The old replica stays until the new one has caught up.
-func (st *Stream) Evacuate(ctx context.Context, node messages.NodeID) error {
-	request := struct {
-		Peer string `json:"peer"`
-	}{bus.ServerName(node)}
-	if err := st.streams.callAPI(ctx, "STREAM.PEER.EVACUATE."+st.stream, request, nil); err != nil {
-		return fmt.Errorf("move the replica of journal %s off node %d: %w", st.name, node, err)
+func (st *Stream) Move(ctx context.Context, from, to messages.NodeID) error {
+	if err := st.streams.server.MoveStream(ctx, st.stream, from, to); err != nil {
+		return fmt.Errorf("move the replica of journal %s from node %d to node %d: %w", st.name, from, to, err)
 	}
 	return nil
 }

@@ -1,0 +1,44 @@
+package controller
+
+import (
+	"fmt"
+	"slices"
+
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+func (p *plan) electLeaders(c messages.ElectLeaders) {
+	for _, e := range c.Elections {
+		item := messages.Item{TopicID: e.TopicID, Partition: e.Partition}
+		t, part, err := p.findPartition(e.TopicID, e.Partition)
+		switch {
+		case err != nil:
+			item.Err = err
+		case !slices.Contains(part.Replicas, e.Node) || !slices.Contains(p.env.live, e.Node):
+			item.Err = fmt.Errorf("%w: node %d is not a live replica of %s partition %d", messages.ErrInvalidRequest, e.Node, t.Name, e.Partition)
+		case part.Leader != e.Node:
+			p.addRecords(leaderChangeRecord(e.TopicID, e.Partition, e.Node))
+		}
+		p.items = append(p.items, item)
+	}
+}
+
+func leaderChangeRecord(id messages.TopicID, partition int32, to messages.NodeID) *wire.PartitionChangeRecord {
+	r := wire.NewPtrPartitionChangeRecord()
+	r.TopicID, r.PartitionID, r.Leader = id, partition, int32(to)
+	return r
+}
+
+func (p *plan) findPartition(id messages.TopicID, partition int32) (*metadata.Topic, metadata.Partition, error) {
+	t := p.img.TopicByID(id)
+	if t == nil {
+		return nil, metadata.Partition{}, fmt.Errorf("%w: %s", messages.ErrUnknownTopicID, id)
+	}
+	part, ok := t.Partition(partition)
+	if !ok {
+		return t, part, fmt.Errorf("%w: %s has %d partitions", messages.ErrUnknownTopicOrPartition, t.Name, len(t.Partitions))
+	}
+	return t, part, nil
+}

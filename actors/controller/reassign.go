@@ -1,0 +1,132 @@
+package controller
+
+import (
+	"fmt"
+	"slices"
+
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+// A reassignment takes three metadata changes. This example moves a partition from [1 2] to [2 3]:
+//
+//	         Replicas  Target  Adding  Former
+//	start    [1 2 3]   [2 3]   [3]
+//	switch   [2 3]     [2 3]           [1]     with a new leader epoch
+//	release  [2 3]                             node 1 deletes its log
+//
+// The switch and the release each wait until the target replicas confirm that they are in sync.
+// One confirmation is not enough: until the new epoch fences it, the leader can commit records
+// that only a majority of the old replica list holds.
+
+func (p *plan) reassign(c messages.ReassignPartitions) {
+	seen := make(map[messages.PartitionKey]bool)
+	for _, r := range c.Changes {
+		t, part, err := p.findPartition(r.TopicID, r.Partition)
+		switch {
+		case err != nil:
+		case seen[t.Key(r.Partition)]:
+			err = fmt.Errorf("%w: %s-%d is named twice", messages.ErrInvalidRequest, t.Name, r.Partition)
+		case r.Cancel:
+			err = p.cancelReassignment(r, part)
+		default:
+			if err = p.checkReassignment(r, part); err == nil && !slices.Equal(part.Intended(), r.Replicas) {
+				part.Manual = part.Manual || !c.Automatic
+				p.addRecords(startReassignment(t.ID, r.Partition, part, r.Replicas))
+			}
+		}
+		if err == nil {
+			seen[t.Key(r.Partition)] = true
+		}
+		p.items = append(p.items, messages.Item{TopicID: r.TopicID, Partition: r.Partition, Err: err})
+	}
+}
+
+func (p *plan) checkReassignment(c messages.Reassignment, part metadata.Partition) error {
+	bad := func(format string, args ...any) error {
+		return fmt.Errorf("%w: %s", messages.ErrInvalidAssignment, fmt.Sprintf(format, args...))
+	}
+	if len(c.Replicas) == 0 {
+		return bad("no replicas")
+	}
+	for i, n := range c.Replicas {
+		switch {
+		case slices.Contains(c.Replicas[:i], n):
+			return bad("node %d is named twice", n)
+		case slices.Contains(part.Replicas, n):
+		case p.img.Node(n) == nil:
+			return bad("node %d is not in this cluster", n)
+		case p.img.Cordoned(n):
+			return cordonedError(n)
+		}
+	}
+	if have := len(part.Intended()); !c.Resize && len(c.Replicas) != have {
+		return fmt.Errorf("%w: the partition has %d replicas and %d were requested, but the request does not allow changing the replication factor", messages.ErrInvalidReplication, have, len(c.Replicas))
+	}
+	return nil
+}
+
+// startReassignment returns the record that starts moving a partition to target, replacing any
+// earlier target. A mere change of order takes effect immediately.
+func startReassignment(id messages.TopicID, n int32, part metadata.Partition, target []messages.NodeID) *wire.PartitionChangeRecord {
+	added := messages.NodesExcept(target, part.Replicas)
+	if part.Target == nil && len(added) == 0 && len(target) == len(part.Replicas) {
+		part.Replicas = target
+	} else {
+		part.Replicas, part.Adding, part.Target = slices.Concat(part.Replicas, added), slices.Concat(part.Adding, added), target
+	}
+	return metadata.ReassignmentRecord(id, n, part)
+}
+
+// awaitsSwitch reports whether a reassignment has started and can still be cancelled.
+func awaitsSwitch(part metadata.Partition) bool {
+	return part.Adding != nil || !slices.Equal(part.Replicas, part.Intended())
+}
+
+// switchReplicas returns the record that reduces a partition's replicas to keep, and turns the rest
+// into former replicas. It names part.Leader even if the leader stays, which bumps the leader epoch.
+func switchReplicas(id messages.TopicID, n int32, part metadata.Partition, keep []messages.NodeID) metadata.Record {
+	part.Former = messages.NodesExcept(part.Holders(), keep)
+	part.Replicas, part.Adding = keep, nil
+	r := metadata.ReassignmentRecord(id, n, part)
+	r.Leader = int32(part.Leader)
+	return r
+}
+
+func (p *plan) cancelReassignment(c messages.Reassignment, part metadata.Partition) error {
+	if !awaitsSwitch(part) {
+		return fmt.Errorf("%w: the partition has the replicas %v", messages.ErrNoReassignment, part.Replicas)
+	}
+	original := part.Established()
+	if !slices.Contains(original, part.Leader) {
+		at := slices.IndexFunc(original, func(n messages.NodeID) bool {
+			return slices.Contains(c.InSync, n) && slices.Contains(p.env.live, n)
+		})
+		if at < 0 {
+			return fmt.Errorf("%w: none of the original replicas %v is live and in sync: restore one, or let the reassignment complete", messages.ErrInvalidAssignment, original)
+		}
+		part.Leader = original[at]
+	}
+	part.Target = nil
+	p.addRecords(switchReplicas(c.TopicID, c.Partition, part, original))
+	return nil
+}
+
+// advanceReassignments performs the switch or the release. It ignores confirmations for partitions
+// that have changed since.
+func (p *plan) advanceReassignments(c messages.AdvanceReassignments) {
+	for _, v := range c.Confirmed {
+		n := v.Key.Partition
+		t, part, err := p.findPartition(v.Key.TopicID, n)
+		switch {
+		case err != nil, t.Key(n) != v.Key, part.PartitionEpoch != v.PartitionEpoch, len(messages.NodesExcept(part.Intended(), p.env.live)) > 0:
+		case awaitsSwitch(part):
+			part.Leader = part.Target[0]
+			p.addRecords(switchReplicas(t.ID, n, part, part.Target))
+		default:
+			part.Target, part.Former = nil, nil
+			p.addRecords(metadata.ReassignmentRecord(t.ID, n, part))
+		}
+	}
+}

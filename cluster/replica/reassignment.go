@@ -1,0 +1,83 @@
+package replica
+
+import (
+	"context"
+	"errors"
+
+	"go.uber.org/zap"
+
+	"kagami/messages"
+	"kagami/persistence"
+)
+
+// SyncRequest asks a node which of its replicas are in sync. Unlike a heartbeat, the response is
+// known to be newer than the metadata that prompted the request.
+type SyncRequest struct {
+	// MetadataOffset is the metadata that the node must have reconciled. Older metadata could still
+	// make it delete a replica.
+	MetadataOffset int64
+	Checks         []SyncCheck
+}
+
+// SyncCheck is the progress that one replica must have made.
+type SyncCheck struct {
+	Key         messages.PartitionKey
+	LeaderEpoch int32  // a leader must have claimed this epoch or a later one
+	Sequence    uint64 // the journal shard must be applied up to here
+}
+
+// NewSyncCheck returns a check that requires the given epoch and this node's journal position.
+func (rep *Replicator) NewSyncCheck(key messages.PartitionKey, leaderEpoch int32) SyncCheck {
+	return SyncCheck{Key: key, LeaderEpoch: leaderEpoch, Sequence: rep.shardOf(key).Applied()}
+}
+
+// ConfirmInSync returns the keys of the local replicas that pass their checks. Such a replica holds
+// every record that was committed under an earlier leader epoch.
+func (rep *Replicator) ConfirmInSync(ctx context.Context, req SyncRequest) (confirmed []messages.PartitionKey) {
+	if _, data := rep.attachedReplicas(); data == nil || data.WaitOpened(ctx, req.MetadataOffset) != nil {
+		return nil
+	}
+	for _, c := range req.Checks {
+		r := rep.replica(c.Key)
+		if r == nil || rep.shardOf(c.Key).WaitApplied(ctx, c.Sequence) != nil {
+			continue
+		}
+		if now, err := r.order.(*replicatedOrderer).stateOnlyChunk(); err == nil && now.state.Epoch >= c.LeaderEpoch {
+			confirmed = append(confirmed, c.Key)
+		}
+	}
+	return confirmed
+}
+
+// removeUnassigned deletes any local log of a partition that has moved to other nodes, including
+// one that moved while this node was down. After a failure, the next start tries again.
+func (rs *Replicas) removeUnassigned(ctx context.Context, k *reconcileTask) {
+	key, tp := k.topic.Key(k.p), messages.TopicPartition{Topic: k.topic.Name, Partition: k.p}
+	rs.releaseUnopened(ctx, k, false)
+	rs.diskMu.Lock()
+	found, onDisk := rs.disk[tp]
+	rs.diskMu.Unlock()
+	cp, checkpointed := rs.opts.Checkpoints.peek(key)
+	switch r := k.next.replicas[k.p]; {
+	case r != nil:
+		r.rejectChanges()
+		k.next.replicas[k.p] = nil
+	case !onDisk && !checkpointed, rs.opts.Replicator == nil:
+		return
+	case found.Key.CreatedAt > key.CreatedAt, cp.State.Epoch > k.topic.Partitions[k.p].LeaderEpoch:
+		rs.log.Warn("keeping the log of an unassigned replica because it is newer than the metadata", zap.Stringer("replica", tp))
+		return
+	}
+	rs.log.Info("deleting a replica that has moved to other nodes", zap.Stringer("replica", tp))
+	// The checkpoint goes first. If the replica moves back after a crash, whatever remains of its
+	// log is then not trusted.
+	err := errors.Join(rs.opts.Checkpoints.Delete(key), rs.opts.Checkpoints.Sync())
+	if err == nil {
+		err = rs.opts.Logs.Delete(ctx, tp)
+	}
+	if err != nil && !errors.Is(err, persistence.ErrNotFound) {
+		rs.log.Error("deleting a replica failed", zap.Stringer("replica", tp), zap.Error(err))
+		return
+	}
+	rs.forgetOnDisk(tp)
+}
