@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/bus/guard"
 	"kagami/internal/clock"
 	"kagami/messages"
 )
@@ -54,6 +55,9 @@ type ServerOptions struct {
 	Node messages.NodeID
 	// Cluster is nil for a single-node cluster.
 	Cluster *ClusterOptions
+	// Guard, if set, verifies JetStream's files before the server starts and then records its
+	// progress. The caller closes it after the server.
+	Guard *guard.Guard
 	// MessageBytesMax limits a message's payload. The default of 20 MiB fits a 16 MiB record.
 	MessageBytesMax int
 	// OnNodeIDTaken is called, possibly repeatedly, when a server with this node's ID tries to
@@ -84,7 +88,14 @@ type Server struct {
 
 // OpenServer starts the server without waiting for other nodes.
 func OpenServer(ctx context.Context, o ServerOptions) (*Server, error) {
-	o = o.withDefaults()
+	s, err := openServer(ctx, o.withDefaults())
+	if err == nil && o.Guard != nil {
+		o.Guard.Start(ctx, s.nats)
+	}
+	return s, err
+}
+
+func openServer(ctx context.Context, o ServerOptions) (*Server, error) {
 	if o.Cluster != nil && o.Cluster.External != nil {
 		return openExternal(ctx, o)
 	}
@@ -98,6 +109,11 @@ func OpenServer(ctx context.Context, o ServerOptions) (*Server, error) {
 			return nil, err
 		}
 		setRejoinDelay()
+	}
+	if o.Guard != nil {
+		if err := o.Guard.Repair(peerID(options.ServerName), len(options.Routes)+1); err != nil {
+			return nil, err
+		}
 	}
 	s, err := startServer(ctx, o, options)
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/journal"
 	"kagami/cluster/journal/stream"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -62,6 +63,9 @@ type BootstrapOptions struct {
 	Stored string
 	// Configured is the cluster ID in the configuration, or "" to accept any.
 	Configured string
+	// HadJournal is true if this node has read the cluster's journal before. It then never creates
+	// the cluster, because an empty journal would not match its data.
+	HadJournal bool
 	// Replicas is the replication factor of the metadata stream. Default 3, capped at the number
 	// of nodes.
 	Replicas int
@@ -215,6 +219,12 @@ func (b *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 			b.log.Info("joined the existing cluster", zap.String("cluster", d.id), zap.Int32("creator", int32(existing.Creator)))
 			return existing, nil
 		case actionCreate:
+			if b.opts.HadJournal {
+				if d.reason = "the journal of this node's cluster no longer exists"; d.reason != b.waitReason {
+					b.log.Error(journal.RewoundMessage, zap.String("reason", d.reason))
+				}
+				break
+			}
 			created, reason, err := b.tryCreate(ctx, cmp.Or(d.id, b.newID))
 			if err != nil {
 				return BootstrapResult{}, err

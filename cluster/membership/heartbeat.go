@@ -19,6 +19,7 @@ type Heartbeat struct {
 	Extension   []byte // up to 64 KiB of data from other packages, such as the out-of-sync replicas
 	Leaving     bool   // the node is shutting down and should lead no partitions
 	Starting    bool   // the node does not serve clients yet and should not be made a leader
+	Rewound     bool   // the journal has lost messages that the node has applied
 	final       bool   // the last heartbeat before the process exits
 }
 
@@ -33,6 +34,7 @@ const (
 	flagFinal         = 1
 	flagLeaving       = 2
 	flagStarting      = 4
+	flagRewound       = 8
 	shardsMax         = 1 << 12
 	extensionBytesMax = 64 << 10
 )
@@ -47,6 +49,9 @@ func (h *Heartbeat) encode() []byte {
 	}
 	if h.Leaving {
 		flags |= flagLeaving
+	}
+	if h.Rewound {
+		flags |= flagRewound
 	}
 	if h.Starting {
 		flags |= flagStarting
@@ -74,7 +79,7 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 		return nil, fmt.Errorf("%w: version %d, but this build supports %d: update this node", errInvalidHeartbeat, in[0], heartbeatVersion)
 	}
 	r := heartbeatReader{rest: in[2:]}
-	b := &Heartbeat{final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0}
+	b := &Heartbeat{final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0, Rewound: in[1]&flagRewound != 0}
 	b.Node = messages.NodeID(r.readVarint())
 	copy(b.Incarnation[:], r.bytes(uint64(len(b.Incarnation))))
 	b.Number, b.Leads = r.readUvarint(), int(int32(r.readUvarint()))

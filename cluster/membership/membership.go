@@ -202,6 +202,13 @@ func (m *Membership) Live() []messages.NodeID {
 	return m.table.liveNodes()
 }
 
+// Rewound returns the live nodes, including this one, whose last heartbeat reported a rewound journal.
+func (m *Membership) Rewound() []messages.NodeID {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.DeleteFunc(m.table.liveNodes(), func(id messages.NodeID) bool { return !m.table.nodes[id].heartbeat.Rewound })
+}
+
 // IsLive reports whether a node is alive.
 func (m *Membership) IsLive(node messages.NodeID) bool {
 	m.mu.Lock()

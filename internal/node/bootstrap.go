@@ -15,7 +15,7 @@ import (
 
 // ErrBootstrapDataMissing is returned by Start if this node bootstrapped the cluster from existing
 // data and lost that data before it was replicated.
-var ErrBootstrapDataMissing = errors.New("this node bootstrapped the cluster from existing data, but its data directory is now empty: restore it, because no other node has a copy yet. If it is lost, empty the data directories of all nodes and start a new cluster")
+var ErrBootstrapDataMissing = errors.New("this node bootstrapped the cluster from existing data, but its data directory is now empty: restore it, because no other node has a copy yet. If it is lost, move the data directories of all nodes aside and start a new cluster")
 
 func (n *Node) checkBootstrapData() error {
 	if n.formed.Origin != membership.OriginSingleNode || n.formed.Creator != n.cfg.NodeID || n.metaReplica.Log().End() > 0 ||
@@ -34,7 +34,7 @@ func (n *Node) controllerWaitReason() string {
 	case slices.Contains(n.members.Live(), bootstrapNode):
 		return fmt.Sprintf("node %d bootstrapped the cluster but has not initialized the metadata yet", bootstrapNode)
 	}
-	return fmt.Sprintf("node %d bootstrapped the cluster from data that no other node has yet, and is down: start it with its data directory. If that is lost, empty the data directories of all nodes and start a new cluster", bootstrapNode)
+	return fmt.Sprintf("node %d bootstrapped the cluster from data that no other node has yet, and is down: start it with its data directory. If that is lost, move the data directories of all nodes aside and start a new cluster", bootstrapNode)
 }
 
 // metadataWaitReason explains to the operator why the local metadata log is still incomplete.

@@ -15,6 +15,7 @@ import (
 
 	"kagami/actors/controller"
 	"kagami/cluster/bus"
+	"kagami/cluster/bus/guard"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/cluster/journal/stream"
@@ -39,6 +40,9 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		n.clusterID, err = membership.ChooseClusterID(meta.ClusterID, n.cfg.clusterID)
 		return err
 	}
+	if err := n.openGuard(); err != nil {
+		return err
+	}
 	expectedID, err := n.expectedClusterID(meta.ClusterID)
 	if err != nil {
 		return err
@@ -48,7 +52,7 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		return err
 	}
 	server := bus.ServerOptions{
-		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, OnNodeIDTaken: n.fail, Clock: n.clock, Logger: n.log,
+		Node: n.cfg.NodeID, Cluster: n.cfg.cluster, Guard: n.guard, OnNodeIDTaken: n.fail, Clock: n.clock, Logger: n.log,
 	}
 	embedded := n.cfg.cluster.External == nil
 	if expectedID != "" && embedded {
@@ -69,7 +73,8 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	n.onClose(func(context.Context) error { return n.streams.Close() })
 	formed, err := membership.Bootstrap(ctx, membership.BootstrapOptions{
 		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Replicas: n.journalReplicas(),
-		OnWait: func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) }, Clock: n.clock, Logger: n.log,
+		HadJournal: n.guard.LastDelivered(membership.MetadataJournal).Sequence > 0,
+		OnWait:     func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) }, Clock: n.clock, Logger: n.log,
 	})
 	if err != nil {
 		return err
@@ -84,6 +89,16 @@ func (n *Node) joinCluster(ctx context.Context) error {
 		return nil
 	}
 	return membership.WriteJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
+}
+
+// openGuard opens the record of how far this node's journal had progressed.
+func (n *Node) openGuard() (err error) {
+	c := n.cfg.cluster
+	n.guard, err = guard.Open(guard.Options{Dir: c.StoreDir, Unsynced: c.External == nil && c.SyncInterval > 0, Clock: n.clock, Logger: n.log.Named("journal")})
+	if err == nil {
+		n.onStop(n.guard.Close)
+	}
+	return err
 }
 
 // checkMayJoin checks with the peers that this node may join, before its JetStream server contacts
@@ -124,6 +139,9 @@ func (n *Node) expectedClusterID(data string) (string, error) {
 	journal, err := membership.ReadJournalClusterID(persistence.OSFS{}, dir)
 	if err != nil {
 		return "", err
+	}
+	if data != "" && journal != data && n.guard.Recognizes() {
+		journal = "" // one of the two files is damaged, and the peers will confirm or reject the other
 	}
 	var id, origin string
 	for _, found := range []struct{ id, origin string }{
@@ -205,6 +223,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 		CheckpointInterval: n.cfg.checkpointInterval,
 		Options: shard.Options{
 			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: n.formed.Shards, Streams: n.streams, Replicas: n.journalReplicas(),
+			Guard: n.guard, RewoundNodes: n.members.Rewound,
 			IsolatedAfter:     n.cfg.cluster.DeadAfter,
 			HeartbeatInterval: max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
 			Trim:              n.journalTrimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second), TrimBytes: n.cfg.cluster.JournalBytesMax / 2, Clock: n.clock, Logger: n.log,
@@ -218,7 +237,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return n.journal.Finish()
 	})
 	n.members.SetSource(func() membership.Heartbeat {
-		return membership.Heartbeat{Shards: n.journal.Shards(), Extension: n.journal.Behind()}
+		return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), Extension: n.journal.Behind()}
 	})
 	stop, err := n.journal.ServeCopies(n.peers)
 	if err != nil {
@@ -347,7 +366,7 @@ func (n *Node) snapshotFetcher(dir string) func(ctx context.Context) error {
 
 // ErrUnregistered is returned by Start if the node was removed from the cluster and still has its
 // old data.
-var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: empty the directory to rejoin as a new node")
+var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: move the directory aside to rejoin as a new node")
 
 // rejectStaleData keeps an unregistered node from rejoining with partition data, which is out of
 // date. A node that has never registered may have partitions, because the controller assigns
@@ -417,7 +436,7 @@ func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
 func (n *Node) waitForController(ctx context.Context) error {
 	n.members.SetSource(func() membership.Heartbeat { // heartbeats now also carry the metadata offset up to which this node has opened its replicas
 		opened := n.replicas.Opened()
-		return membership.Heartbeat{Shards: n.journal.Shards(), Extension: replica.AppendOpened(n.journal.Behind(), opened)}
+		return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), Extension: replica.AppendOpened(n.journal.Behind(), opened)}
 	})
 	stop, err := n.bus.Serve(n.bus.ControllerCommand(n.cfg.NodeID), n.controller.HandleCommand)
 	if err != nil {

@@ -23,6 +23,7 @@ import (
 	"kagami/admin"
 	"kagami/broker"
 	"kagami/cluster/bus"
+	"kagami/cluster/bus/guard"
 	"kagami/cluster/journal/stream"
 	"kagami/cluster/membership"
 	"kagami/cluster/peer"
@@ -48,6 +49,7 @@ type Node struct {
 	clusterID string
 	formed    membership.BootstrapResult // which node formed the cluster, and whether it had data; zero in a single-node cluster
 
+	guard         *guard.Guard        // nil in a single-node cluster
 	natsServer    *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
 	streams       *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
 	journal       *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster

@@ -54,6 +54,9 @@ func (n *Node) inSyncSnapshotter() func() func(messages.NodeID, messages.Partiti
 			heartbeats[id], _, _ = n.members.LastHeartbeat(id)
 			live[id] = replica.NewBehindSet(heartbeats[id].Extension, n.formed.Shards)
 		}
+		if len(n.members.Rewound()) > 0 {
+			clear(live) // the replicas have different histories, so their positions cannot be compared
+		}
 		return func(id messages.NodeID, key messages.PartitionKey) bool {
 			behind, ok := live[id]
 			return ok && !behind.Has(key) && n.lag.isInSync(heartbeats[id], journal.ShardOf(key, n.formed.Shards))

@@ -23,6 +23,7 @@ var mayImport = map[string]string{
 	"broker":      "broker persistence",
 
 	"cluster":                "",
+	"cluster/bus":            "cluster/bus/guard",
 	"cluster/journal/stream": "cluster/bus",
 	"cluster/journal/shard":  "cluster/bus cluster/journal/stream cluster/racks",
 	"cluster/membership":     "cluster/bus cluster/journal persistence",

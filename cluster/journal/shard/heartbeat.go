@@ -36,13 +36,13 @@ type pendingHeartbeat struct {
 
 // Isolated reports whether no heartbeat sent in the last IsolatedAfter has returned. An isolated
 // node must not lead the shard's partitions. The method reads the clock, so that a process that
-// resumes from a pause notices immediately.
+// resumes from a pause notices immediately. All shards are isolated while a node reports a rewind.
 func (s *Shard) Isolated() bool {
 	if s.link.Load() != linkUp {
 		return true
 	}
 	at := s.heartbeatAt.Load() // zero until the shard starts
-	if at == 0 || s.set.clock.Now().UnixNano()-at <= int64(s.set.opts.IsolatedAfter) {
+	if at == 0 || s.set.clock.Now().UnixNano()-at <= int64(s.set.opts.IsolatedAfter) && !s.set.halted.Load() {
 		return false
 	}
 	s.lapsed.Store(true)
@@ -135,6 +135,7 @@ func (set *Set) heartbeatLoop(ctx context.Context) {
 // Heartbeat sends the heartbeats that are due and re-evaluates the isolation of every started
 // shard. The Set calls it every HeartbeatInterval.
 func (set *Set) Heartbeat() {
+	set.checkRewoundNodes()
 	var started []*Shard
 	set.mu.Lock()
 	for id := journal.MetadataShard; id < set.opts.Shards; id++ {
@@ -176,7 +177,7 @@ func (set *Set) checkIsolation(s *Shard) {
 	set.isolationMu.Lock()
 	defer set.isolationMu.Unlock()
 	silent := set.clock.Now().Sub(time.Unix(0, s.heartbeatAt.Load()))
-	isolated := silent > set.opts.IsolatedAfter
+	isolated := silent > set.opts.IsolatedAfter || set.halted.Load()
 	changed := (s.link.Load() != linkUp) != isolated
 	if changed {
 		if !isolated {
@@ -184,7 +185,9 @@ func (set *Set) checkIsolation(s *Shard) {
 			s.log.Warn("journal shard is reachable again; this node can lead its partitions", zap.Duration("last_heartbeat_age", silent))
 		} else {
 			s.link.Store(linkIsolated)
-			s.log.Warn("heartbeat through a journal shard timed out; this node stops leading the shard's partitions", zap.Duration("last_heartbeat_age", silent))
+			if !set.halted.Load() {
+				s.log.Warn("heartbeat through a journal shard timed out; this node stops leading the shard's partitions", zap.Duration("last_heartbeat_age", silent))
+			}
 			s.failProposalsOnIsolation()
 			wake(set.stepDownWake)
 		}

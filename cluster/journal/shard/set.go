@@ -5,11 +5,13 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
 	"kagami/cluster"
+	"kagami/cluster/bus/guard"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/stream"
 	"kagami/internal/clock"
@@ -64,6 +66,12 @@ type Options struct {
 	IsolatedAfter time.Duration
 	// FollowRetry is the wait after reading a stream has failed. Default 1 s.
 	FollowRetry time.Duration
+	// Guard, if set, remembers the last delivered messages across restarts. They reveal a rewound
+	// stream even if no checkpoint includes them.
+	Guard *guard.Guard
+	// RewoundNodes, if set, returns the live nodes that report Set.Rewound. While there are any,
+	// all shards count as isolated.
+	RewoundNodes func() []messages.NodeID
 	// Trim returns the cluster state that trimming needs. If it is nil, nothing is trimmed.
 	Trim func() TrimView
 	// TrimInterval is the time between trims. Default 10 s.
@@ -118,6 +126,7 @@ type Set struct {
 	heartbeatReturned chan struct{} // signals that a heartbeat of an isolated shard has returned
 	notifyWake        chan struct{} // signals that a call of Host.IsolationChanged is due
 	stepDownWake      chan struct{} // signals that a shard has become isolated
+	halted            atomic.Bool   // a live node reports a rewound stream
 	isolationMu       sync.Mutex    // serializes checkIsolation
 }
 
@@ -142,7 +151,10 @@ func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 	}
 	for _, s := range set.shards {
 		set.running.Go(func() { s.runWhenStarted(run, s.publishLoop) })
-		set.running.Go(func() { s.runWhenStarted(run, s.deliverLoop) })
+		set.running.Go(func() {
+			s.verifyHistory(run)
+			s.runWhenStarted(run, s.deliverLoop)
+		})
 		set.running.Go(func() { s.pollLeaderLoop(run) })
 	}
 	set.running.Go(func() { set.heartbeatLoop(run) })

@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/cluster/bus/guard"
 	"kagami/cluster/journal"
 	"kagami/messages"
 )
@@ -48,6 +49,7 @@ type Shard struct {
 	// already over.
 	lapsed    atomic.Bool
 	notifyDue atomic.Bool
+	rewound   atomic.Bool // the stream lacks a message that this node has applied
 	covered   atomic.Int64
 	gaps      atomic.Int64 // how often messages were trimmed before this process read them
 
@@ -79,10 +81,7 @@ func (s *Shard) deliverLoop(ctx context.Context) {
 		known := last.Fingerprint != 0
 		err := s.stream.Follow(ctx, last.Needs(), func(sequence uint64, payload []byte) error {
 			if known && sequence == last.Sequence {
-				if last.Compare(sequence, sequence, payload) == journal.StartRewound {
-					return fmt.Errorf("%w: a different message is at sequence %d", journal.ErrJournalRewound, sequence)
-				}
-				return nil
+				return s.compareMessage(last, payload)
 			}
 			return s.applyMessage(ctx, sequence, payload)
 		})
@@ -95,11 +94,7 @@ func (s *Shard) deliverLoop(ctx context.Context) {
 				continue
 			}
 		}
-		if errors.Is(err, journal.ErrJournalRewound) {
-			s.log.Error("journal shard was rewound, so this node cannot lead its partitions; restore the newer journal directory, or empty this node's data directory to copy from peers", zap.Error(err))
-		} else {
-			s.log.Error("reading a journal shard failed; will retry", zap.Error(err))
-		}
+		s.reportReadError(err)
 		_ = s.set.clock.Sleep(ctx, s.set.opts.FollowRetry)
 	}
 }
@@ -146,6 +141,10 @@ func (s *Shard) advance(at journal.ShardRecord) {
 	s.last = at
 	s.recordMu.Unlock()
 	s.applied.Store(at.Sequence)
+	s.rewound.Store(false)
+	if g := s.set.opts.Guard; g != nil && at.Fingerprint != 0 {
+		g.Delivered(journal.ShardName(s.id), guard.Position{Sequence: at.Sequence, Fingerprint: at.Fingerprint})
+	}
 	if ch := s.advanced.Swap(nil); ch != nil {
 		close(*ch)
 	}

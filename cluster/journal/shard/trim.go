@@ -28,7 +28,7 @@ type TrimView struct {
 
 func (set *Set) trimLoop(ctx context.Context) {
 	for set.clock.Sleep(ctx, set.opts.TrimInterval) == nil {
-		if v := set.opts.Trim(); v.IsController {
+		if v := set.opts.Trim(); v.IsController && !set.halted.Load() {
 			for id := journal.MetadataShard; id < set.opts.Shards; id++ {
 				if err := set.Trim(ctx, v, id); err != nil && ctx.Err() == nil {
 					set.log.Warn("trimming a journal shard failed; will retry", zap.Int32("shard", id), zap.Error(err))

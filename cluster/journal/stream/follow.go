@@ -77,10 +77,9 @@ type reader struct {
 	next    uint64 // next sequence to deliver
 	checkAt time.Time
 	dropped bool // the subscription dropped messages
-	// rewinds counts consecutive checks in which the stream ended at rewindLast, before the last
-	// delivered message.
-	rewinds    int
-	rewindLast uint64
+	// rewinds counts consecutive checks in which the stream ended before the last delivered message.
+	rewinds   int
+	delivered bool // this reader has delivered a message
 }
 
 // rewindChecks is how often in a row the stream must end before an already delivered message until
@@ -165,7 +164,7 @@ func (r *reader) deliver(sequence uint64, payload []byte) error {
 	if err := r.apply(sequence, payload); err != nil {
 		return err
 	}
-	r.next, r.rewinds = sequence+1, 0
+	r.next, r.rewinds, r.delivered = sequence+1, 0, true
 	r.checkAt = r.streams.opts.Clock.Now().Add(r.streams.opts.CheckInterval)
 	return nil
 }
@@ -201,8 +200,8 @@ func (r *reader) checkBounds(ctx context.Context) error {
 }
 
 func (r *reader) noteRewind(last uint64) error {
-	if last != r.rewindLast {
-		r.rewinds, r.rewindLast = 0, last
+	if !r.delivered { // the position is from an earlier reader, so the leader has had time to reach it
+		r.checkAt = r.streams.opts.Clock.Now().Add(retryWaitMin)
 	}
 	if r.rewinds++; r.rewinds < rewindChecks {
 		return nil

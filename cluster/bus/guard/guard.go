@@ -1,0 +1,217 @@
+// Package guard keeps damage to JetStream's files on one node from losing committed messages.
+//
+// JetStream silently truncates a damaged Raft log and then votes as if the rest had never existed,
+// which can elect a leader that lacks committed entries. It does protect a server whose log is
+// empty: that server's vote counts only in a unanimous election. [Guard.Repair] therefore replaces
+// a damaged log with an empty one before JetStream starts.
+//
+// A log that has lost its end looks just like one whose last write was interrupted. To tell them
+// apart, a [Guard] keeps a progress file outside JetStream's directory. The file is written after
+// the events that it records, so it is never ahead of an intact log and needs no fsync.
+package guard
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"go.uber.org/zap"
+	"golang.org/x/sys/unix"
+
+	"kagami/internal/clock"
+)
+
+// FileSuffix is appended to the path of JetStream's directory to name the progress file.
+const FileSuffix = "-progress"
+
+// The progress file is updated after every delivery, but not more often than saveIntervalMin.
+// Elections deliver nothing, so it is also updated every saveIntervalMax.
+const (
+	saveIntervalMin = 10 * time.Millisecond
+	saveIntervalMax = 250 * time.Millisecond
+)
+
+// Position identifies a message in a stream.
+type Position struct {
+	Sequence    uint64 `json:"sequence"`
+	Fingerprint uint64 `json:"fingerprint"`
+}
+
+// groupProgress is what this server is known to have stored for one Raft group.
+type groupProgress struct {
+	Stream string `json:"stream,omitempty"` // empty for JetStream's meta group
+	Size   int    `json:"size"`             // number of members
+	Term   uint64 `json:"term"`
+	Vote   string `json:"vote"`
+	Commit uint64 `json:"commit"` // highest commit index, which Raft never truncates
+}
+
+// progress is the content of the progress file, which is one line: a CRC in hexadecimal, then JSON.
+type progress struct {
+	Boot      string                   `json:"boot"` // identifies the boot of the operating system
+	Unsynced  bool                     `json:"unsynced"`
+	Groups    map[string]groupProgress `json:"groups"`
+	Delivered map[string]Position      `json:"delivered"`
+}
+
+// Options configures a Guard. Dir, Clock and Logger are required.
+type Options struct {
+	Dir      string // JetStream's directory, which need not exist
+	Unsynced bool   // JetStream does not sync every write
+	Clock    clock.Clock
+	Logger   *zap.Logger
+}
+
+// Guard owns the progress file. Delivered and LastDelivered are safe for concurrent use.
+type Guard struct {
+	opts Options
+	file *os.File
+	// mayHaveLostWrites is set if syncing was off and the machine has restarted since. All nodes
+	// may then lack the end of their logs, which the operator has accepted.
+	mayHaveLostWrites bool
+	wake              chan struct{}
+	stop              context.CancelFunc
+	work              sync.WaitGroup
+	saved             []byte // last content written
+	failing           bool   // the last write failed
+
+	mu       sync.Mutex
+	progress progress
+}
+
+// Open locks and reads the progress file. It starts anew if the file is missing or damaged.
+func Open(o Options) (*Guard, error) {
+	file, err := os.OpenFile(o.Dir+FileSuffix, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("open journal progress: %w", err)
+	}
+	if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return nil, errors.Join(fmt.Errorf("lock %s: is another process using the data directory?: %w", file.Name(), err), file.Close())
+	}
+	content, err := io.ReadAll(file)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("read journal progress: %w", err), file.Close())
+	}
+	p := progress{Unsynced: o.Unsynced, Groups: map[string]groupProgress{}, Delivered: map[string]Position{}}
+	line, _, _ := bytes.Cut(content, []byte("\n")) // the end of an older, longer line may follow
+	_, body, _ := bytes.Cut(line, []byte(" "))
+	if len(content) > 0 && (!bytes.HasPrefix(content, encodeLine(body)) || json.Unmarshal(body, &p) != nil) {
+		o.Logger.Warn("journal progress file is damaged; rewriting it", zap.String("file", file.Name()))
+	}
+	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it, every start counts as a reboot
+	g := &Guard{opts: o, file: file, wake: make(chan struct{}, 1), stop: func() {}}
+	if g.mayHaveLostWrites = p.Unsynced && (p.Boot == "" || p.Boot != string(boot)); g.mayHaveLostWrites {
+		clear(p.Groups)
+		clear(p.Delivered)
+	}
+	p.Boot, p.Unsynced = string(boot), o.Unsynced
+	g.progress = p
+	return g, nil
+}
+
+func encodeLine(body []byte) []byte {
+	return fmt.Appendf(nil, "%08x %s\n", crc32.ChecksumIEEE(body), body)
+}
+
+// Start keeps the file up to date until Close. srv is nil if NATS is external.
+func (g *Guard) Start(ctx context.Context, srv *server.Server) {
+	ctx, g.stop = context.WithCancel(context.WithoutCancel(ctx))
+	g.work.Go(func() {
+		defer g.save(srv)
+		for g.opts.Clock.Sleep(ctx, saveIntervalMin) == nil {
+			cancel := g.opts.Clock.AfterFunc(saveIntervalMax, g.requestSave)
+			select {
+			case <-g.wake:
+				g.save(srv)
+			case <-ctx.Done():
+			}
+			cancel()
+		}
+	})
+}
+
+// Close saves the progress and releases the file. It is idempotent.
+func (g *Guard) Close() {
+	g.stop()
+	g.work.Wait()
+	_ = g.file.Close() // an outdated file is safe
+}
+
+// Delivered records that this node has received a message of the named stream.
+func (g *Guard) Delivered(stream string, at Position) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if at.Sequence > g.progress.Delivered[stream].Sequence {
+		g.progress.Delivered[stream] = at
+		g.requestSave()
+	}
+}
+
+// LastDelivered returns the highest position that this or an earlier process passed to Delivered.
+func (g *Guard) LastDelivered(stream string) Position {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.progress.Delivered[stream]
+}
+
+// Recognizes reports whether JetStream's directory is the one that the progress file describes.
+// The Raft groups of streams have random names. Call it before Repair and Start.
+func (g *Guard) Recognizes() bool {
+	for name := range g.progress.Groups {
+		if name != metaGroup && !missing(g.groupDir(name)) {
+			return true
+		}
+	}
+	return false
+}
+
+func (g *Guard) requestSave() {
+	select {
+	case g.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (g *Guard) save(srv *server.Server) {
+	if srv != nil {
+		g.observeGroups(srv)
+	}
+	g.mu.Lock()
+	body, err := json.Marshal(g.progress)
+	g.mu.Unlock()
+	if err == nil && (g.failing || !bytes.Equal(body, g.saved)) {
+		_, err = g.file.WriteAt(encodeLine(body), 0)
+	}
+	if err != nil && !g.failing {
+		g.opts.Logger.Warn("writing the journal progress file failed; will retry", zap.Error(err))
+	}
+	g.saved, g.failing = body, err != nil
+}
+
+// observeGroups updates progress.Groups, which no other goroutine uses after Start.
+func (g *Guard) observeGroups(srv *server.Server) {
+	running := map[string]bool{}
+	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
+		for name, now := range (*srv.Raftz(&server.RaftzOptions{AccountFilter: account}))[account] {
+			p := g.progress.Groups[name]
+			if p.Stream == "" && name != metaGroup {
+				p.Stream, _ = readStoreMeta(g.groupDir(name))
+			}
+			p.Size, p.Term, p.Vote, p.Commit = now.Size, now.Term, now.Vote, max(p.Commit, min(now.Committed, now.PIndex))
+			g.progress.Groups[name], running[name] = p, true
+		}
+	}
+	for name := range g.progress.Groups {
+		if running[metaGroup] && !running[name] && missing(g.groupDir(name)) {
+			delete(g.progress.Groups, name) // the stream has moved to other servers
+		}
+	}
+}

@@ -1,0 +1,203 @@
+package guard
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"go.uber.org/zap"
+)
+
+// DamagedDir is the subdirectory of JetStream's directory to which Repair moves damaged files.
+const DamagedDir = "damaged"
+
+var errDamaged = errors.New("damaged Raft log")
+
+// messageRange is the range of sequences that a stream must hold according to its Raft log.
+// JetStream restores later messages from that log.
+type messageRange struct{ first, last uint64 }
+
+// Repair verifies JetStream's files and moves damaged ones aside, so that JetStream copies their
+// contents from the other servers. Call it before JetStream starts. self is the server's Raft peer
+// ID, and servers is the number of configured nodes.
+func (g *Guard) Repair(self string, servers int) error {
+	dirs, err := os.ReadDir(g.groupDir(""))
+	if ignoreMissing(err) != nil {
+		return fmt.Errorf("list Raft groups of the journal: %w", err)
+	}
+	for _, dir := range dirs {
+		if p := g.progress.Groups[dir.Name()]; dir.IsDir() {
+			stream, _ := readStoreMeta(g.groupDir(dir.Name()))
+			p.Stream = cmp.Or(p.Stream, stream)
+			g.progress.Groups[dir.Name()] = p
+		}
+	}
+	groupsOfStream := map[string]int{}
+	for _, p := range g.progress.Groups {
+		groupsOfStream[p.Stream]++
+	}
+	for name, p := range g.progress.Groups {
+		if groupsOfStream[p.Stream] > 1 {
+			p.Stream = "" // one of the groups is a leftover, whose log says nothing about the stream
+		}
+		p.Size = cmp.Or(p.Size, servers)
+		if err := g.repairGroup(g.groupDir(name), p, self); err != nil {
+			return fmt.Errorf("verify Raft group %s of the journal: %w", name, err)
+		}
+	}
+	return nil
+}
+
+func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
+	if files, _ := os.ReadDir(dir); len(files) == 1 && files[0].Name() == voteFile && p.Stream != "" {
+		return nil // the group was reset earlier and has not run since
+	}
+	vote, err := os.ReadFile(filepath.Join(dir, voteFile))
+	if ignoreMissing(err) != nil {
+		return err
+	}
+	var term uint64
+	if len(vote) >= 8 {
+		term, vote = le.Uint64(vote), vote[8:]
+	}
+	// A server that votes for itself in a new term can neither vote twice in an earlier term nor
+	// follow a deposed leader.
+	newVote := append(le.AppendUint64(nil, max(term, p.Term)+1), self...)
+	needed, err := g.verifyLog(dir, p.Commit)
+	if errors.Is(err, errDamaged) {
+		g.opts.Logger.Error("journal Raft log is damaged and will be copied from the other nodes; start all of them, and see docs/how-to/recover-a-cluster.md if one is lost",
+			zap.String("directory", dir), zap.String("stream", p.Stream), zap.Error(err))
+		return g.resetGroup(dir, p, self, newVote)
+	}
+	if err == nil && !missing(dir) && (term < p.Term || term == p.Term && p.Vote != "" && string(vote) != p.Vote) {
+		g.opts.Logger.Warn("journal Raft vote is damaged or outdated; continuing in a new term", zap.String("directory", dir))
+		err = writeSynced(filepath.Join(dir, voteFile), newVote)
+	}
+	if err == nil && p.Stream != "" {
+		err = g.repairStream(g.streamDir(p.Stream), needed)
+	}
+	return errors.Join(err, removeDamagedMeta(dir))
+}
+
+// verifyLog returns errDamaged unless the snapshot and the log hold every entry up to commit, and
+// have lost no later entry except to an interrupted write.
+func (g *Guard) verifyLog(dir string, commit uint64) (messageRange, error) {
+	needed := messageRange{first: 1}
+	snapshot, state, err := readSnapshot(dir)
+	if err != nil {
+		return needed, err
+	}
+	if s, err := server.DecodeStreamState(state); err == nil {
+		needed = messageRange{max(s.FirstSeq, 1), s.LastSeq}
+	} else if s := (server.StreamState{}); json.Unmarshal(state, &s) == nil { // used until the peers' versions are known
+		needed = messageRange{max(s.FirstSeq, 1), s.LastSeq}
+	}
+	last := snapshot
+	err = forEachBlock(dir, func(b block) error {
+		for _, r := range b.records {
+			switch {
+			case r.sequence <= snapshot:
+			case !r.tombstone && r.sequence <= last+1:
+				last, needed.first = max(last, r.sequence), max(needed.first, purgedBelow(r.payload))
+			case !g.mayHaveLostWrites:
+				return fmt.Errorf("%w: entries between the snapshot at %d and entry %d are missing", errDamaged, snapshot, r.sequence)
+			}
+		}
+		if b.corrupt() {
+			return fmt.Errorf("%w: invalid record at byte %d of %s", errDamaged, b.validBytes, b.path)
+		}
+		return nil
+	})
+	if err == nil && last < commit {
+		err = fmt.Errorf("%w: it ends at entry %d, but entry %d was committed", errDamaged, last, commit)
+	}
+	return needed, err
+}
+
+// resetGroup makes this server a member with an empty log. If it is interrupted, the next start
+// still finds the group damaged.
+func (g *Guard) resetGroup(dir string, p groupProgress, self string, vote []byte) error {
+	if p.Stream != "" {
+		if err := g.moveAside(g.streamDir(p.Stream)); err != nil {
+			return err
+		}
+	}
+	if err := g.moveAside(dir); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	if filepath.Base(dir) == metaGroup {
+		// JetStream would guess too small a group, in which two empty servers are unanimous.
+		peers := append(le.AppendUint32(le.AppendUint32(nil, uint32(p.Size)), 1), self...)
+		if err := writeSynced(filepath.Join(dir, peersFile), peers); err != nil {
+			return err
+		}
+	}
+	return writeSynced(filepath.Join(dir, voteFile), vote)
+}
+
+// repairStream truncates a stream at its first missing message. JetStream restores a missing end
+// from the Raft log or the leader, but would take a gap for deleted messages.
+func (g *Guard) repairStream(dir string, needed messageRange) error {
+	next, gap, truncated := needed.first, false, false
+	err := forEachBlock(dir, func(b block) error {
+		for _, r := range b.records {
+			if gap = gap || !r.tombstone && r.sequence > next; !gap && !r.tombstone && r.sequence == next {
+				next++
+			}
+		}
+		switch {
+		case gap:
+			return g.moveAside(b.path)
+		case len(b.rest) > 0:
+			truncated = true
+			return os.Truncate(b.path, int64(b.validBytes))
+		default:
+			return nil
+		}
+	})
+	if err == nil && (gap || truncated || next <= needed.last) {
+		g.opts.Logger.Warn("journal stream is incomplete and will be restored from its Raft log or from another node", zap.String("directory", dir), zap.Uint64("first_missing_sequence", next))
+		err = ignoreMissing(os.Remove(filepath.Join(dir, blocksDir, indexFile)))
+	}
+	return errors.Join(err, removeDamagedMeta(dir))
+}
+
+// removeDamagedMeta removes a store's description if it is damaged. JetStream rewrites a missing one.
+func removeDamagedMeta(dir string) error {
+	if _, intact := readStoreMeta(dir); intact {
+		return nil
+	}
+	return ignoreMissing(os.Remove(filepath.Join(dir, server.JetStreamMetaFile)))
+}
+
+// moveAside keeps a file or directory under DamagedDir, in case no other node has its contents.
+func (g *Guard) moveAside(path string) error {
+	if missing(path) {
+		return nil
+	}
+	relative, err := filepath.Rel(g.opts.Dir, path)
+	if err != nil {
+		return err
+	}
+	to := filepath.Join(g.opts.Dir, DamagedDir, relative+g.opts.Clock.Now().UTC().Format("-20060102T150405.000"))
+	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
+		return err
+	}
+	return os.Rename(path, to)
+}
+
+func writeSynced(path string, content []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	return errors.Join(err, f.Sync(), f.Close())
+}

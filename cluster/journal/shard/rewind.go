@@ -1,0 +1,73 @@
+package shard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster/journal"
+)
+
+// verifyHistory waits until the stream is known to hold the last message that this node received
+// before it restarted, or to have been trimmed past it.
+func (s *Shard) verifyHistory(ctx context.Context) {
+	if s.set.opts.Guard == nil {
+		return
+	}
+	at := s.set.opts.Guard.LastDelivered(journal.ShardName(s.id))
+	for at.Sequence > 0 {
+		err := s.stream.Follow(ctx, at.Sequence, func(_ uint64, payload []byte) error {
+			if err := s.compareMessage(journal.ShardRecord{Sequence: at.Sequence, Fingerprint: at.Fingerprint}, payload); err != nil {
+				return err
+			}
+			return errReplayDone
+		})
+		if gap := (*journal.GapError)(nil); ctx.Err() != nil || errors.Is(err, errReplayDone) || errors.As(err, &gap) {
+			return
+		}
+		s.reportReadError(err)
+		_ = s.set.clock.Sleep(ctx, s.set.opts.FollowRetry)
+	}
+}
+
+// compareMessage checks that the stream's message at known.Sequence is the one that this node applied.
+func (s *Shard) compareMessage(known journal.ShardRecord, payload []byte) error {
+	if known.Compare(known.Sequence, known.Sequence, payload) == journal.StartRewound {
+		return fmt.Errorf("%w: a different message is at sequence %d", journal.ErrJournalRewound, known.Sequence)
+	}
+	s.rewound.Store(false)
+	return nil
+}
+
+func (s *Shard) reportReadError(err error) {
+	if !errors.Is(err, journal.ErrJournalRewound) {
+		s.log.Error("reading a journal shard failed; will retry", zap.Error(err))
+		return
+	}
+	s.rewound.Store(true)
+	s.log.Error(journal.RewoundMessage, zap.Error(err))
+}
+
+// Rewound reports whether a stream has lost a message that this node has applied.
+func (set *Set) Rewound() bool {
+	for _, s := range set.shards {
+		if s.rewound.Load() {
+			return true
+		}
+	}
+	return false
+}
+
+// checkRewoundNodes halts this node while any node reports a rewound stream. A node that never
+// received the lost messages cannot notice their loss, and would assign their offsets again.
+func (set *Set) checkRewoundNodes() {
+	if set.opts.RewoundNodes == nil {
+		return
+	}
+	nodes := set.opts.RewoundNodes()
+	if halt := len(nodes) > 0; set.halted.Swap(halt) != halt && halt {
+		set.log.Error("some nodes have applied writes that the journal has lost, so this node leads no partitions; keep all data directories and see docs/how-to/recover-a-cluster.md", zap.Any("nodes", nodes))
+	}
+}

@@ -1,0 +1,209 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/test/kafka"
+)
+
+const (
+	damagedTopic = "damaged"
+	streamLogs   = "kagami-journal/jetstream/$SYS/_js_/S-*/"
+	metaLog      = "kagami-journal/jetstream/$SYS/_js_/_meta_/"
+	streamStores = "kagami-journal/jetstream/$G/streams/*/"
+)
+
+// journalFaults return the new content of a file, or nil to delete it.
+var journalFaults = map[string]func([]byte) []byte{
+	"deleted":   func([]byte) []byte { return nil },
+	"truncated": func(b []byte) []byte { return b[:len(b)/2] },
+	"zeroed":    func(b []byte) []byte { return make([]byte, len(b)) },
+	"flipped": func(b []byte) []byte {
+		if len(b) > 0 {
+			b[len(b)/2] ^= 1
+		}
+		return b
+	},
+}
+
+func numberedValue(offset int) []byte { return fmt.Appendf(nil, "record-%04d", offset) }
+
+func flipRecord150(b []byte) []byte {
+	if at := bytes.Index(b, numberedValue(150)); at >= 0 {
+		b[at] ^= 1
+	}
+	return b
+}
+
+// crashWithOutdatedNode returns a stopped cluster in which node 3 has 100 records, and the killed
+// nodes 1 and 2 have 200. With snapshots, node 1 has had a clean restart, which writes them.
+func crashWithOutdatedNode(t *testing.T, snapshots bool) *fixture {
+	t.Helper()
+	nodes := StartCluster(t, ClusterOptions{Properties: map[string]string{"kagami.journal.checkpoint.interval.ms": "600000"}})
+	w := newClusterFixtureFor(t, nil, nodes)
+	_, err := w.b.Admin.CreateTopic(w.ctx, 1, 3, nil, damagedTopic)
+	require.NoError(t, err)
+	w.produceNumbered(0, 100)
+	require.NoError(t, nodes.Node(3).Stop())
+	w.produceNumbered(100, 120)
+	if snapshots {
+		require.NoError(t, nodes.Node(1).Stop())
+		require.NoError(t, nodes.Start(w.ctx, 1))
+	}
+	w.produceNumbered(120, 200)
+	require.NoError(t, nodes.Node(1).Kill9())
+	require.NoError(t, nodes.Node(2).Kill9())
+	return w
+}
+
+// produceNumbered writes one batch per record and requires each record to get the given offset.
+func (fix *fixture) produceNumbered(from, to int) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
+	defer cancel()
+	cl, err := newProducer(fix.nodes.BootstrapOf(fix.nodes.Running()...))
+	require.NoError(fix.t, err)
+	defer cl.Close()
+	for i := from; i < to; i++ {
+		r, err := cl.ProduceSync(ctx, &kgo.Record{Topic: damagedTopic, Value: numberedValue(i)}).First()
+		require.NoError(fix.t, err)
+		require.EqualValues(fix.t, i, r.Offset)
+	}
+}
+
+func (fix *fixture) damageJournal(id int, pattern string, fault func([]byte) []byte) {
+	fix.t.Helper()
+	paths, err := filepath.Glob(filepath.Join(fix.nodes.Node(id).DataDir(), pattern))
+	require.NoError(fix.t, err)
+	require.NotEmpty(fix.t, paths, pattern)
+	for _, path := range paths {
+		content, _ := os.ReadFile(path) // directories are only deleted
+		if content = fault(content); content == nil {
+			require.NoError(fix.t, os.RemoveAll(path))
+		} else {
+			require.NoError(fix.t, os.WriteFile(path, content, 0o600))
+		}
+	}
+}
+
+// launchFor starts nodes that may not become ready. For the given time, it requires that the topic
+// is either unavailable or has all 200 records.
+func (fix *fixture) launchFor(d time.Duration, ids ...int) {
+	fix.t.Helper()
+	ctx, cancel := context.WithTimeout(fix.ctx, d)
+	defer cancel()
+	_ = fix.nodes.Start(ctx, ids...)
+	require.Subset(fix.t, fix.nodes.Running(), ids)
+	_ = kafka.Poll(ctx, func() error {
+		ends, err := fix.b.Admin.ListEndOffsets(ctx, damagedTopic)
+		end, ok := ends.Lookup(damagedTopic, 0)
+		if err != nil || !ok || end.Err != nil {
+			return errors.New("the topic is unavailable")
+		}
+		require.EqualValues(fix.t, 200, end.Offset)
+		return nil
+	})
+}
+
+// requireJournalRepaired checks the replicas, and then that node 1 counts towards a quorum again.
+func (fix *fixture) requireJournalRepaired() {
+	fix.t.Helper()
+	fix.produceNumbered(200, 201)
+	fix.awaitISR([]string{damagedTopic}, 1, 2, 3)
+	fix.awaitReplicas(3, damagedTopic)
+	require.NoError(fix.t, fix.nodes.Node(2).Stop())
+	fix.produceNumbered(201, 202)
+	for _, id := range fix.nodes.IDs() {
+		require.False(fix.t, fix.hasLogged(id, "was rewound"), "node %d", id)
+		require.False(fix.t, fix.hasLogged(id, "trimmed past"), "node %d", id)
+		require.False(fix.t, id != 1 && fix.hasLogged(id, "Raft log is damaged"), "node %d", id)
+	}
+}
+
+func (fix *fixture) hasLogged(id int, text string) bool {
+	return strings.Contains(fix.nodes.Node(id).Process().Log(), text)
+}
+
+// electionWindow is long enough for two nodes to elect leaders, if they can.
+const electionWindow = 7 * time.Second
+
+func TestCorruptRaftLogDoesNotElectOutdatedNode(t *testing.T) {
+	t.Parallel()
+	w := crashWithOutdatedNode(t, false)
+	w.damageJournal(1, streamLogs+"msgs/*.blk", flipRecord150)
+	w.launchFor(electionWindow, 1, 3)
+	w.launchFor(0, 2)
+	w.requireJournalRepaired()
+	require.True(t, w.hasLogged(1, "Raft log is damaged"))
+}
+
+// Both journals that had the last 100 records are damaged, and no checkpoint includes them.
+func TestRewoundJournalHaltsOutdatedNode(t *testing.T) {
+	t.Parallel()
+	w := crashWithOutdatedNode(t, false)
+	for _, id := range []int{1, 2} {
+		w.damageJournal(id, streamLogs+"msgs/*.blk", flipRecord150)
+	}
+	w.launchFor(0, 1, 2, 3)
+	require.Eventually(t, func() bool { return w.hasLogged(3, "writes that the journal has lost") }, recoveryTimeout, 100*time.Millisecond)
+	w.launchFor(3 * time.Second)
+}
+
+// Each case damages one kind of file in all streams of node 1, which then starts with the outdated
+// node before the intact one returns.
+func TestDamageToJetStreamFiles(t *testing.T) {
+	if os.Getenv("KAGAMI_DAMAGE_ALL") != "1" {
+		t.Skip("set KAGAMI_DAMAGE_ALL=1 or run make damage")
+	}
+	t.Parallel()
+	kinds := map[string]string{
+		"journal-directory": "kagami-journal", "cluster-id": "kagami-journal/cluster.id", "progress": "kagami-journal-progress", "meta-commit": metaLog + "commit.idx",
+	}
+	for name, dir := range map[string]string{"log": streamLogs, "meta": metaLog, "stream": streamStores} {
+		kinds[name+"-directory"], kinds[name+"-blocks"] = dir, dir+"msgs/*.blk"
+		kinds[name+"-info"], kinds[name+"-sum"] = dir+"meta.inf", dir+"meta.sum"
+		kinds[name+"-index"] = dir + "msgs/index.db"
+		if dir != streamStores {
+			kinds[name+"-vote"], kinds[name+"-peers"], kinds[name+"-snapshot"] = dir+"tav.idx", dir+"peers.idx", dir+"snapshots/*"
+		}
+	}
+	for kind, pattern := range kinds {
+		for name, fault := range journalFaults {
+			if strings.HasSuffix(kind, "-directory") && name != "deleted" {
+				continue
+			}
+			t.Run(kind+"-"+name, func(t *testing.T) {
+				t.Parallel()
+				w := crashWithOutdatedNode(t, true)
+				w.damageJournal(1, pattern, fault)
+				w.launchFor(electionWindow, 1, 3)
+				w.launchFor(0, 2)
+				w.requireJournalRepaired()
+			})
+		}
+	}
+	t.Run("torn-writes-on-all-nodes", func(t *testing.T) {
+		t.Parallel()
+		w := crashWithOutdatedNode(t, true)
+		for _, id := range w.nodes.IDs() {
+			for _, dir := range []string{streamLogs, metaLog, streamStores} {
+				w.damageJournal(id, dir+"msgs/*.blk", func(b []byte) []byte { return append(b, b[:min(len(b), 25)]...) })
+			}
+		}
+		w.launchFor(0, 1, 3)
+		w.produceNumbered(200, 201)
+	})
+}
