@@ -248,7 +248,11 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return err
 	}
 	n.onStop(stop)
-	return nil
+	// Opening a replica truncates it to its checkpoint, which is safe only if the journal has the rest.
+	defer n.logWhileWaiting(ctx, func() string {
+		return "the journal has not confirmed this node's last writes: start all other nodes, and see docs/how-to/recover-a-cluster.md if they are lost or damaged"
+	})()
+	return n.journal.WaitVerified(ctx)
 }
 
 // journalTrimView returns the cluster state that decides how far the journal can be trimmed. Only the

@@ -138,7 +138,7 @@ func (fix *fixture) hasLogged(id int, text string) bool {
 }
 
 // electionWindow is long enough for two nodes to elect leaders, if they can.
-const electionWindow = 7 * time.Second
+const electionWindow = 8 * time.Second
 
 func TestCorruptRaftLogDoesNotElectOutdatedNode(t *testing.T) {
 	t.Parallel()
@@ -160,6 +160,7 @@ func TestRewoundJournalHaltsOutdatedNode(t *testing.T) {
 	w.launchFor(0, 1, 2, 3)
 	require.Eventually(t, func() bool { return w.hasLogged(3, "writes that the journal has lost") }, recoveryTimeout, 100*time.Millisecond)
 	w.launchFor(3 * time.Second)
+	require.False(t, w.hasLogged(1, "log truncated"), "the only complete copies must stay untouched")
 }
 
 // Each case damages one kind of file in all streams of node 1, which then starts with the outdated

@@ -13,6 +13,7 @@ import (
 // verifyHistory waits until the stream is known to hold the last message that this node received
 // before it restarted, or to have been trimmed past it.
 func (s *Shard) verifyHistory(ctx context.Context) {
+	defer close(s.verified)
 	if s.set.opts.Guard == nil {
 		return
 	}
@@ -32,6 +33,19 @@ func (s *Shard) verifyHistory(ctx context.Context) {
 	}
 }
 
+// WaitVerified waits until no stream can have lost a message that this node received before it
+// restarted. It keeps waiting if one has, so that the node goes on reporting Rewound.
+func (set *Set) WaitVerified(ctx context.Context) error {
+	for _, s := range set.shards {
+		select {
+		case <-s.verified:
+		case <-ctx.Done():
+			return fmt.Errorf("verify journal shard %d: %w", s.id, context.Cause(ctx))
+		}
+	}
+	return nil
+}
+
 // compareMessage checks that the stream's message at known.Sequence is the one that this node applied.
 func (s *Shard) compareMessage(known journal.ShardRecord, payload []byte) error {
 	if known.Compare(known.Sequence, known.Sequence, payload) == journal.StartRewound {
@@ -46,8 +60,9 @@ func (s *Shard) reportReadError(err error) {
 		s.log.Error("reading a journal shard failed; will retry", zap.Error(err))
 		return
 	}
-	s.rewound.Store(true)
-	s.log.Error(journal.RewoundMessage, zap.Error(err))
+	if !s.rewound.Swap(true) {
+		s.log.Error(journal.RewoundMessage, zap.Error(err))
+	}
 }
 
 // Rewound reports whether a stream has lost a message that this node has applied.

@@ -172,7 +172,7 @@ func (set *Set) newShard(id int32, st journal.OrderedStream, record journal.Shar
 		set: set, id: id, stream: st, log: set.log.With(zap.Int32("shard", id)),
 		proposer: journal.NewProposer(set.author, journal.ProposerOptions{Window: set.window}),
 		waiting:  make(map[journal.Ticket]*Proposal), lastSeen: make(map[messages.NodeID]int64),
-		ready: make(chan struct{}), publishWake: make(chan struct{}, 1), leaderless: make(chan struct{}, 1),
+		ready: make(chan struct{}), verified: make(chan struct{}), publishWake: make(chan struct{}, 1), leaderless: make(chan struct{}, 1),
 		checkpointed: record, last: record, gapEnd: record.Sequence,
 	}
 	s.applied.Store(record.Sequence)

@@ -19,12 +19,13 @@ import (
 // Shard is this node's connection to one stream. One goroutine publishes proposals and another
 // delivers messages to the Applier. It is safe for concurrent use.
 type Shard struct {
-	set     *Set
-	id      int32
-	stream  journal.OrderedStream
-	log     *zap.Logger
-	applier Applier       // receives the delivered entries; set by Set.Start
-	ready   chan struct{} // closed by Set.Start
+	set      *Set
+	id       int32
+	stream   journal.OrderedStream
+	log      *zap.Logger
+	applier  Applier       // receives the delivered entries; set by Set.Start
+	ready    chan struct{} // closed by Set.Start
+	verified chan struct{} // closed when verifyHistory returns
 
 	mu             sync.Mutex
 	proposer       *journal.Proposer
