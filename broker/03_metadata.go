@@ -164,8 +164,8 @@ func (s *Server) topicMetadata(r *request, img *metadata.Image, t *metadata.Topi
 		mp.Partition, mp.LeaderEpoch = int32(n), p.LeaderEpoch
 		mp.Replicas, mp.ISR, mp.OfflineReplicas = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n))), s.offlineReplicas(p.Replicas)
 		mp.Leader = int32(s.advertisedLeader(img, p, r.listener))
-		if mp.Leader == int32(messages.NoNode) {
-			mp.ErrorCode = kerr.LeaderNotAvailable.Code
+		if mp.Leader == int32(messages.NoNode) || s.hasNoCompleteReplica(t, n, mp.ISR) {
+			mp.Leader, mp.ErrorCode = int32(messages.NoNode), kerr.LeaderNotAvailable.Code
 		}
 		out.Partitions = append(out.Partitions, mp)
 	}
@@ -178,6 +178,11 @@ func (s *Server) advertisedLeader(img *metadata.Image, p *metadata.Partition, li
 		return p.Leader
 	}
 	return messages.NoNode
+}
+
+// hasNoCompleteReplica reports whether a partition's leader lacks records and no replica can take over.
+func (s *Server) hasNoCompleteReplica(t *metadata.Topic, partition int, isr []int32) bool {
+	return len(isr) == 0 && s.cfg.OutOfSync != nil && s.cfg.OutOfSync(t.Partitions[partition].Leader, t.Key(int32(partition)))
 }
 
 // offlineReplicas returns the nodes among ids that are down. The result is never nil, which would be

@@ -5,18 +5,22 @@ package broker
 // v1 adds election types (KIP-460). A preferred election requires that the preferred replica is
 // alive and in sync.
 //
-// An unclean election never changes the leader. In-sync replicas are elected automatically, and
-// any other replica would lose acknowledged records.
+// An unclean election applies only to a partition without an in-sync replica, and loses
+// acknowledged records. The error message of a successful one describes the loss. Kagami adds the
+// type messages.ElectionTypeUncleanDryRun.
 //
 // A null topic list selects all partitions and omits those that need no election from the
 // response.
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -35,7 +39,7 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 		resp.ErrorCode = r.errorCode(messages.ErrClusterNotAuthorized)
 		return respond(resp)
 	}
-	if req.ElectionType != electPreferred && req.ElectionType != electUnclean {
+	if req.ElectionType != electPreferred && req.ElectionType != electUnclean && req.ElectionType != messages.ElectionTypeUncleanDryRun {
 		return invalidElectionResponse(r, req)
 	}
 	img := s.image()
@@ -59,15 +63,16 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 	if len(e.cmd.Elections) > 0 {
 		mergeResults(e.items, e.sent, s.submitToController(ctx, r, millis(req.TimeoutMillis), e.cmd))
 	}
+	e.runUnclean(ctx, r, req)
 	n := 0
 	for _, t := range req.Topics {
 		rt := kmsg.NewElectLeadersResponseTopic()
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
 			err := e.items[n].Err
-			n++
 			rp := kmsg.NewElectLeadersResponseTopicPartition()
-			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p, r.errorCode(err), errorText(err)
+			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p, r.errorCode(err), cmp.Or(errorText(err), nilIfEmpty(e.losses[n]))
+			n++
 			if !all || rp.ErrorCode != kerr.ElectionNotNeeded.Code {
 				rt.Partitions = append(rt.Partitions, rp)
 			}
@@ -102,6 +107,8 @@ type leaderElections struct {
 	inSync    func(messages.NodeID, messages.PartitionKey) bool
 	items     []messages.Item
 	sent      []int
+	unclean   []int    // indexes of the items that need an unclean election
+	losses    []string // for each item, what its unclean election loses
 	cmd       messages.ElectLeaders
 }
 
@@ -122,6 +129,8 @@ func (e *leaderElections) addPartition(topic string, partition int32) {
 	switch {
 	case !ok:
 		item.Err = fmt.Errorf("%w: %s has %d partitions", messages.ErrUnknownTopicOrPartition, topic, len(t.Partitions))
+	case !e.preferred && e.s.cfg.ElectUnclean != nil && !slices.ContainsFunc(p.Replicas, func(n messages.NodeID) bool { return e.inSync(n, t.Key(partition)) }):
+		e.unclean = append(e.unclean, len(e.items)-1)
 	case e.preferred && p.Leader == to, !e.preferred && p.Leader != messages.NoNode && alive(p.Leader):
 		item.Err = kafkaError(kerr.ElectionNotNeeded, "")
 	case !e.preferred:
@@ -131,6 +140,35 @@ func (e *leaderElections) addPartition(topic string, partition int32) {
 	default:
 		e.sent = append(e.sent, len(e.items)-1)
 		e.cmd.Elections = append(e.cmd.Elections, messages.Election{TopicID: t.ID, Partition: partition, Node: to})
+	}
+}
+
+// uncleanElectionsMax limits the concurrent unclean elections of one request.
+const uncleanElectionsMax = 32
+
+// runUnclean handles internal topics first, because the other elections need the group coordinators.
+func (e *leaderElections) runUnclean(ctx context.Context, r *request, req *kmsg.ElectLeadersRequest) {
+	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(millis(req.TimeoutMillis)), messages.ErrTimedOut)
+	defer cancel()
+	e.losses = make([]string, len(e.items))
+	for _, internal := range []bool{true, false} {
+		var elections errgroup.Group
+		elections.SetLimit(uncleanElectionsMax)
+		for _, i := range e.unclean {
+			item := &e.items[i]
+			if messages.IsInternalTopic(item.Name) != internal {
+				continue
+			}
+			elections.Go(func() (err error) {
+				defer r.recoverPanic(&item.Err)
+				key := e.img.Topic(item.Name).Key(item.Partition)
+				if e.losses[i], err = e.s.cfg.ElectUnclean(ctx, r.requester, key, req.ElectionType != electUnclean); err != nil {
+					item.Err = kafkaError(kerr.EligibleLeadersNotAvailable, err.Error())
+				}
+				return err
+			})
+		}
+		_ = elections.Wait() // each item has its own error
 	}
 }
 

@@ -108,8 +108,8 @@ func (s *Server) describeTopic(r *request, name string, from int32, limit int) (
 		// Send empty lists, because the Java admin client fails if these fields are null.
 		dp.EligibleLeaderReplicas, dp.LastKnownELR, dp.OfflineReplicas = []int32{}, []int32{}, s.offlineReplicas(p.Replicas)
 		dp.LeaderID = int32(s.advertisedLeader(img, p, r.listener))
-		if dp.LeaderID == int32(messages.NoNode) {
-			dp.ErrorCode = kerr.LeaderNotAvailable.Code
+		if dp.LeaderID == int32(messages.NoNode) || s.hasNoCompleteReplica(t, n, dp.ISR) {
+			dp.LeaderID, dp.ErrorCode = int32(messages.NoNode), kerr.LeaderNotAvailable.Code
 		}
 		out.Partitions = append(out.Partitions, dp)
 	}

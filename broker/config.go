@@ -52,6 +52,11 @@ type Config struct {
 	// InSync takes a snapshot of replica health and returns a function that reports whether a
 	// replica is alive and caught up. If nil, the ISR comes from the metadata image.
 	InSync func() func(messages.NodeID, messages.PartitionKey) bool
+	// OutOfSync, if set, reports whether a replica is known to lack committed records.
+	OutOfSync func(messages.NodeID, messages.PartitionKey) bool
+	// ElectUnclean, if set, continues a partition that has no in-sync replica with the longest
+	// surviving log. It returns a description of the loss.
+	ElectUnclean func(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error)
 
 	// LogLevel, if set, is exposed to clients as the root broker logger.
 	LogLevel *zap.AtomicLevel

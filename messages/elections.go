@@ -67,3 +67,7 @@ func NodesExcept(nodes, excluded []NodeID) []NodeID {
 func (ElectLeaders) command()         {}
 func (ReassignPartitions) command()   {}
 func (AdvanceReassignments) command() {}
+
+// ElectionTypeUncleanDryRun extends Kafka's ElectLeaders request. The response's error messages
+// describe what an unclean election would lose. Apache Kafka rejects the type as invalid.
+const ElectionTypeUncleanDryRun = 65

@@ -37,6 +37,10 @@ const (
 // It appears only in quarantine entries, because the partition as a whole loses nothing.
 const RemovalReplicaRepair = "replica-repair"
 
+// RemovalUncleanElection labels committed records that an operator gave up while their replicas
+// were down. It appears only in quarantine entries.
+const RemovalUncleanElection = "unclean-election"
+
 // Removal describes one request to remove records from a mirror partition.
 type Removal struct {
 	Reason RemovalReason

@@ -72,6 +72,11 @@ func (s Subjects) NodeInSync(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.insync", s.prefix, node)
 }
 
+// NodeElection returns the subject for the steps of an unclean election on the given node.
+func (s Subjects) NodeElection(node messages.NodeID) string {
+	return fmt.Sprintf("%snode.%d.election", s.prefix, node)
+}
+
 // Heartbeat returns the subject on which all nodes broadcast membership heartbeats.
 func (s Subjects) Heartbeat() string { return s.prefix + "beat" }
 

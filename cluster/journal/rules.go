@@ -22,6 +22,11 @@ const (
 	OpMode
 	OpBaseline
 	OpCommit
+	// OpUncleanElection makes an out-of-sync replica the leader and its log the partition's content.
+	// Its author cannot know the partition's state, so it needs only a higher leader epoch, and it
+	// replaces the entire state. It has the fields of a Baseline, a Reason, and in Base the position
+	// up to which the author had applied the journal.
+	OpUncleanElection
 	// opMark carries a Mark. Decide refuses it, because it does not belong to a partition.
 	opMark OpKind = 64
 )
@@ -45,6 +50,8 @@ func (k OpKind) String() string {
 		return "Baseline"
 	case OpCommit:
 		return "Commit"
+	case OpUncleanElection:
+		return "UncleanElection"
 	case opMark:
 		return "Mark"
 	default:
@@ -159,7 +166,8 @@ func RefusalError(r Refusal, s State, op Operation) error {
 // Decide validates op at position seq against s and returns the next state. It is deterministic.
 // An operation is accepted if all of these hold:
 //
-//	its generation is current (Claim: its epoch is higher, or equal from the same node)
+//	its generation is current (Claim: its epoch is higher, or equal from the same node;
+//	UncleanElection: its epoch is higher)
 //	its base offset is the log end (Append, Commit, Truncate, RestartAt)
 //	the mode accepts its class (Append, Commit)
 //
@@ -171,8 +179,8 @@ func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	if isMalformed(op) {
 		return s, RefusedMalformed
 	}
-	if op.Kind == OpClaim {
-		if op.Epoch < s.Epoch || op.Epoch == s.Epoch && op.Node != s.Node {
+	if op.Kind == OpClaim || op.Kind == OpUncleanElection {
+		if op.Epoch < s.Epoch || op.Epoch == s.Epoch && (op.Node != s.Node || op.Kind != OpClaim) {
 			return s, RefusedEpoch
 		}
 	} else if op.Generation != s.Generation {
@@ -222,7 +230,7 @@ func stateAfter(s State, seq int64, op Operation) State {
 			// written before the first seal.
 			s.Mode, s.ModeOffset = op.Mode, s.LogEnd
 		}
-	case OpBaseline:
+	case OpBaseline, OpUncleanElection:
 		s.Mode, s.Epoch, s.Node = op.Mode, op.Epoch, op.Node
 		s.LogStart, s.LogEnd, s.ModeOffset = op.Offset, op.End, op.End
 		s.TruncatedAt = seq
@@ -245,7 +253,7 @@ func isMalformed(op Operation) bool {
 		return op.Offset < 0
 	case OpMode:
 		return !KnownMode(op.Mode)
-	case OpBaseline:
+	case OpBaseline, OpUncleanElection:
 		return op.Offset < 0 || op.End < op.Offset || !KnownMode(op.Mode)
 	case opMark:
 		return true

@@ -103,6 +103,11 @@ func TestDecideAcceptsOrRefusesEachOperationKind(t *testing.T) {
 			func(s *State) {
 				*s = State{Sequence: 21, Generation: 21, Mode: messages.ModeMirroring, Epoch: 3, Node: 2, LogStart: 7, LogEnd: 9, ModeOffset: 9, TruncatedAt: 21}
 			}},
+		{"unclean election", base, Operation{Kind: OpUncleanElection, Epoch: base.Epoch + 1, Node: 2, Mode: messages.ModeSealed, Offset: 7, End: 9}, Accepted,
+			func(s *State) {
+				*s = State{Sequence: 21, Generation: 21, Mode: messages.ModeSealed, Epoch: base.Epoch + 1, Node: 2, LogStart: 7, LogEnd: 9, ModeOffset: 9, TruncatedAt: 21}
+			}},
+		{"repeated unclean election", base, Operation{Kind: OpUncleanElection, Generation: 10, Epoch: base.Epoch, Node: base.Node, Mode: base.Mode}, RefusedEpoch, nil},
 		{"second baseline", base, Operation{Kind: OpBaseline, Epoch: 3, Node: 2, Mode: messages.ModeMirroring, Offset: 7, End: 9}, RefusedGeneration, nil},
 		{"baseline that ends before it starts", empty, Operation{Kind: OpBaseline, Mode: messages.ModeSealed, Offset: 9, End: 7}, RefusedMalformed, nil},
 		{"no such operation", base, Operation{Kind: 99, Generation: 10}, RefusedMalformed, nil},

@@ -179,6 +179,8 @@ func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, 
 		err = d.raiseLogStart(next, op)
 	case journal.OpTruncate, journal.OpRestartAt:
 		done.Truncation, err = d.applyTruncation(next, op)
+	case journal.OpUncleanElection:
+		done.Truncation, err = d.applyTruncation(next, journal.Operation{Kind: journal.OpTruncate, Base: sequence, Offset: op.End, Reason: op.Reason})
 	case journal.OpClaim, journal.OpMode, journal.OpBaseline: // these do not change the log
 		err = d.persistGeneration(next, op)
 	}

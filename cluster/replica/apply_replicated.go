@@ -79,11 +79,12 @@ type replicatedOrderer struct {
 	dirty   atomic.Bool  // set if the replica has changed since the last periodic checkpoint
 	history stageHistory // guarded by Replica.mu
 
-	mu     sync.Mutex // guards the fields below and is held while the log changes
-	local  directOrderer
-	origin stateOrigin
-	closed bool
-	staged *stagedAppend // nil if no batches are waiting for their Commit
+	mu      sync.Mutex // guards the fields below and is held while the log changes
+	local   directOrderer
+	origin  stateOrigin
+	closed  bool
+	created bool          // the partition was created while this process ran
+	staged  *stagedAppend // nil if no batches are waiting for their Commit
 
 	inFlight     *shard.Proposal // the one operation in flight, or nil
 	inFlightKind journal.OpKind
@@ -93,6 +94,8 @@ type replicatedOrderer struct {
 	buffer      []bufferedOperation
 	bufferBytes int
 	bufferAfter int64      // the buffer has every operation after this position
+	overflowed  bool       // the buffer has dropped operations at least once
+	journalEnd  int64      // end offset of the latest delivered append, whether or not it was applied
 	copy        copyOrigin // the peer whose log is being copied during a repair
 
 	pin          pinState
@@ -109,7 +112,7 @@ type bufferedOperation struct {
 // operations. Without a checkpoint, the log must be copied from a peer unless o.startsEmpty is
 // set.
 func openReplicated(o Options) (*replicatedOrderer, error) {
-	s := &replicatedOrderer{shard: o.shard}
+	s := &replicatedOrderer{created: o.created, shard: o.shard}
 	s.local = directOrderer{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: faultPointScope(o.Partition), replicated: true,
 		tp: o.Partition, quarantine: o.quarantine, state: journal.NewState(), durable: journal.NewState()}
 	cp, known := o.Checkpoints.peek(o.Key)
@@ -283,6 +286,9 @@ func (o *replicatedOrderer) apply(position int64, op journal.Operation, awaited 
 }
 
 func (o *replicatedOrderer) applyLocked(position int64, op journal.Operation) (Applied, error) {
+	if op.Kind == journal.OpAppend || op.Kind == journal.OpCommit {
+		o.journalEnd = op.End
+	}
 	switch {
 	case o.closed:
 		return Applied{}, fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader)
@@ -329,7 +335,7 @@ func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 		o.status, o.cause = buffering, err
 		return Applied{State: o.local.state}, err
 	}
-	if !found || o.cleanedTooFarLocked(position, op) {
+	if !found || o.cleanedTooFarLocked(position, op) || o.lacksElectedLogLocked(op) {
 		o.status, o.cause, o.pin, o.bufferAfter = missingOperations, nil, unpinned, max(o.bufferAfter, position)
 		o.markDirtyLocked()
 		o.shard.replicator.scheduleRepair(o)
@@ -365,6 +371,7 @@ func (o *replicatedOrderer) markDirtyLocked() {
 // bufferLocked buffers an operation. On overflow it discards the whole buffer.
 func (o *replicatedOrderer) bufferLocked(position int64, op journal.Operation) {
 	if o.bufferBytes += len(op.Batches) + bufferOverhead; o.bufferBytes > bufferBytesMax {
+		o.overflowed = true
 		o.buffer, o.bufferBytes, o.bufferAfter, o.status = nil, 0, position, missingOperations
 		return
 	}

@@ -15,6 +15,7 @@
 //	apply.go             changes the log; a single node calls it directly
 //	checkpoint_round.go  makes applied operations durable, so the journal can be trimmed
 //	repair.go            brings a replica back in sync, using replay.go and copy.go
+//	unclean_election.go  continues with an incomplete replica if an operator requests it
 //	reconcile.go         opens and deletes replicas after metadata changes
 //	leadership.go        claims and resigns leadership
 //

@@ -280,7 +280,7 @@ func (rs *Replicas) open(ctx context.Context, k *reconcileTask) (*Replica, error
 	r, err := Open(Options{
 		Key: info.Key, Partition: info.TopicPartition, Node: rs.opts.Node,
 		Log: log, Checkpoints: rs.opts.Checkpoints, Admit: k.topic.Desired == messages.DesiredNone, Logger: rs.log,
-		shard: rs.shardOf(info.Key), startsEmpty: rs.startsEmpty(k), shardStarted: rs.shardsStarted, quarantine: rs.quarantine,
+		shard: rs.shardOf(info.Key), created: rs.isNew(k), startsEmpty: rs.startsEmpty(k), shardStarted: rs.shardsStarted, quarantine: rs.quarantine,
 	})
 	if err != nil {
 		return nil, errors.Join(err, log.Close())
@@ -298,14 +298,16 @@ func (rs *Replicas) shardOf(key messages.PartitionKey) *shardReplicas {
 // startsEmpty reports whether a replica may start with an empty log instead of copying a peer's.
 // That requires a newly created partition of which this node has missed no operation.
 func (rs *Replicas) startsEmpty(k *reconcileTask) bool {
-	if rs.opts.Replicator == nil || rs.previous == nil {
+	return rs.opts.Replicator != nil && rs.isNew(k) && rs.opts.Replicator.startsEmpty(k.topic.Key(k.p))
+}
+
+// isNew reports whether the partition was created after the last reconciled image.
+func (rs *Replicas) isNew(k *reconcileTask) bool {
+	if rs.previous == nil {
 		return false
 	}
 	t := rs.previous.Topic(k.topic.Name)
-	if t != nil && t.ID == k.topic.ID && t.CreatedAt == k.topic.CreatedAt && int(k.p) < len(t.Partitions) {
-		return false
-	}
-	return rs.opts.Replicator.startsEmpty(k.topic.Key(k.p))
+	return t == nil || t.ID != k.topic.ID || t.CreatedAt != k.topic.CreatedAt || int(k.p) >= len(t.Partitions)
 }
 
 // deleteStaleLog deletes a log that belongs to an earlier topic with the same name. A crash can

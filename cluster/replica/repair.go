@@ -41,9 +41,10 @@ const repairRetryMax = 5 * time.Second
 
 // repairJob tracks the repair of one replica across retries.
 type repairJob struct {
-	replica *replicatedOrderer
-	wait    time.Duration // current backoff
-	began   time.Time
+	replica     *replicatedOrderer
+	wait        time.Duration // current backoff
+	began       time.Time
+	stopBackoff func() bool // cancels the scheduled retry; nil before the first failure
 }
 
 // scheduleRepair queues a replica for repair unless it is already queued.
@@ -125,16 +126,19 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 	defer rep.mu.Unlock()
 	job.wait = min(max(2*job.wait, rep.opts.RepairRetry), repairRetryMax)
 	level := zap.WarnLevel
-	if errors.Is(err, ErrNoReplica) {
+	if errors.Is(err, ErrNoReplica) || errors.Is(err, errAllBlank) {
 		level = zap.ErrorLevel
+		if job.replica.local.key.TopicID != MetadataTopicID {
+			err = fmt.Errorf("no complete replica of %s is reachable; if none will return, see kagami cluster recover: %w", job.replica.local.tp, err)
+		}
 	}
 	rep.log.Log(level, "repairing an out-of-sync replica failed; will retry", zap.Stringer("replica", job.replica.local.key),
 		zap.Duration("backoff", job.wait), zap.Duration("behind_for", rep.clock.Now().Sub(job.began)), zap.Error(err))
-	rep.queueAfter(job.wait, job)
+	job.stopBackoff = rep.queueAfter(job.wait, job)
 }
 
-func (rep *Replicator) queueAfter(delay time.Duration, job *repairJob) {
-	rep.clock.AfterFunc(delay, func() {
+func (rep *Replicator) queueAfter(delay time.Duration, job *repairJob) (stop func() bool) {
+	return rep.clock.AfterFunc(delay, func() {
 		rep.mu.Lock()
 		defer rep.mu.Unlock()
 		if !rep.closed {
@@ -200,12 +204,12 @@ func (o *replicatedOrderer) hasNoStateLocked() bool {
 // startEmpty starts a partition with an empty log when no replica has any state for it, and
 // reports whether it did. That situation arises if all nodes stopped right after the topic was
 // created. But if this node has missed trimmed journal messages, the partition may have had
-// records. The replica then stays out of sync for an operator to investigate, unless it is the
-// only replica and its log is empty.
+// records. The replica then stays out of sync until an unclean election, unless it is the
+// only replica of a new partition.
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
 	startsEmpty := journal.StartsEmpty(o.local.key, o.shard.Covered(), false)
 	o.mu.Lock()
-	ok := o.hasNoStateLocked() && (startsEmpty || sole && o.local.log.End() == 0)
+	ok := o.hasNoStateLocked() && !o.overflowed && (startsEmpty || sole && o.created && o.local.log.End() == 0)
 	if ok && o.local.log.End() > 0 {
 		_, err := o.local.log.RestartAt(0)
 		ok = err == nil

@@ -16,20 +16,21 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// If no replica has any state, a replica starts empty only if it cannot have missed operations or
-// is the only one.
+// If no replica has any state, a replica starts empty only if it cannot have missed operations.
 func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 	for name, row := range map[string]struct {
-		covered           int64
-		sole, bytes, want bool
+		covered                                int64
+		sole, created, overflowed, bytes, want bool
 	}{
 		"no gap":                           {covered: 0, want: true},
 		"gap before the topic was created": {covered: testKey.CreatedAt, want: true},
 		"gap after the topic was created":  {covered: testKey.CreatedAt + 1, want: false},
 		"gap of unknown extent":            {covered: math.MaxInt64, want: false},
-		"gap on the only replica":          {covered: math.MaxInt64, sole: true, want: true},
+		"gap on the only replica":          {covered: math.MaxInt64, sole: true, want: false},
+		"only replica of a new partition":  {covered: math.MaxInt64, sole: true, created: true, want: true},
+		"dropped operations":               {covered: 0, overflowed: true, want: false},
 		"records of an earlier topic":      {covered: 0, bytes: true, want: true},
-		"only replica has records":         {covered: math.MaxInt64, sole: true, bytes: true, want: false},
+		"only replica has records":         {covered: math.MaxInt64, sole: true, created: true, bytes: true, want: false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cps, err := OpenCheckpoints(persistence.OSFS{}, t.TempDir(), zap.NewNop())
@@ -37,6 +38,7 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 			t.Cleanup(func() { _ = cps.Close() })
 			s := &replicatedOrderer{
 				shard: &shardReplicas{journalShard: coveredShard{from: row.covered}, dirty: map[*replicatedOrderer]struct{}{}}, applied: func() {}, status: missingOperations,
+				created: row.created, overflowed: row.overflowed,
 				local: directOrderer{key: testKey, log: &fakeLog{}, checkpoints: cps, state: journal.NewState(), replicated: true},
 			}
 			if row.bytes {

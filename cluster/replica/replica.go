@@ -96,6 +96,7 @@ type Options struct {
 	quarantine *nodeQuarantine
 
 	shard        *shardReplicas // nil in a single-node cluster
+	created      bool           // the partition was created while this process ran
 	startsEmpty  bool           // the partition is new and has had no operations
 	shardStarted bool           // journal delivery has already begun, so the replica may have missed operations
 }

@@ -7,6 +7,7 @@ import (
 
 func clusterCommands() []command {
 	return []command{
+		{"recover", "accept data loss in partitions that have no complete replica", runRecover},
 		{"rebuild", "create a node from surviving data directories after the journal is lost", runRebuild},
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"path/filepath"
 	"sync"
 	"testing"
 
@@ -112,4 +113,44 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 	require.EqualValues(t, 1, groupOffset(t, adm, "t"))
 	c.Stop(1)
 	require.ErrorIs(t, c.TryStart(1, fmt.Sprint("log.dirs=", stale)), membership.ErrForeignCluster)
+}
+
+// Node 3 misses two staged records, node 2 loses its logs, and node 1 returns too late.
+func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
+	t.Parallel()
+	c, source := startMirroringCluster(t)
+	c.Stop(3)
+	produceToBoth(t, c.Nodes[1].Kafka(), source, "cd", "abcd", "abcd")
+	_, _, adm := c.Connect(1)
+	commitGroupOffset(t, adm, "t", 4)
+	require.Contains(t, runClusterCommand(t, exitOK, "recover", "--execute", "--bootstrap-server", c.Nodes[1].Kafka()), "No selected partition")
+	stopTogether(c, 1, 2)
+	require.NoError(t, os.RemoveAll(filepath.Join(c.DataDir(2), "t-0")))
+	require.NoError(t, os.RemoveAll(filepath.Join(c.DataDir(2), "u-0")))
+	c.Start(2, 3)
+
+	addr := c.Nodes[2].Kafka()
+	_, _, adm = c.Connect(2)
+	for range 2 { // a dry run changes nothing
+		nodetest.Await(t, "both partitions are reported as unavailable", func() error {
+			topics, err := adm.ListTopics(t.Context(), "t", "u")
+			for _, topic := range topics {
+				if p := topic.Partitions[0]; p.Leader != -1 || len(p.ISR) > 0 {
+					return fmt.Errorf("%+v", p)
+				}
+			}
+			return err
+		})
+		require.Contains(t, runClusterCommand(t, exitOK, "recover", "--topic", "t", "--bootstrap-server", addr),
+			"t-0: node 3 continues at offset 2, without offsets 2 to 3 and any later records; node 1 is down")
+	}
+	runClusterCommand(t, exitOK, "recover", "--execute", "--bootstrap-server", addr)
+	require.EqualValues(t, 2, groupOffset(t, adm, "t"))
+	produceToBoth(t, addr, source, "e", "abe", "abcde")
+
+	c.Start(1)
+	awaitEqualCopies(c)
+	recovered := &site{t: t, address: addr}
+	recovered.awaitQuarantined(2)
+	recovered.requireAudit("unclean-election-at-offset-2")
 }

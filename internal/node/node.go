@@ -118,6 +118,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"start mirroring", n.startMirroring},
 		{"start group coordinators", n.startGroups},
 		{"start transaction coordinators", n.startTxns},
+		{"serve elections", n.serveElections},
 		{"start cleaner", n.startCleaner},
 		{"bind listeners", n.listenAndRegister},
 		{"watch secrets", n.watchSecrets},
@@ -311,6 +312,7 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSyncSnapshotter(),
 		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
 		LogLevel:    &n.level, LogDir: n.describeLogDir, JournalUse: n.journalUse,
+		OutOfSync: n.isOutOfSync, ElectUnclean: n.electUnclean,
 	}, n.brokerDeps(), n.clock, n.log)
 	if err != nil {
 		return err

@@ -218,6 +218,7 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 			r.n.writeCheckpoint(r.key, checkpoint{state: next})
 		}
 		r.n.maybeCrash()
+	case journal.OpUncleanElection: // the simulation never gives up committed records
 	case journal.OpClaim, journal.OpMode:
 		if w.fault.generationDeletesTail {
 			r.log.tails = nil

@@ -1,0 +1,152 @@
+package replica
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"kagami/cluster/journal"
+	"kagami/cluster/journal/shard"
+	"kagami/messages"
+)
+
+var errCandidateChanged = errors.New("the partition changed during the election; check whether it is still unavailable")
+
+// Candidate describes what an out-of-sync replica would keep in an unclean election.
+type Candidate struct {
+	Node  messages.NodeID
+	State journal.State // as far as the replica has applied the journal, with the bounds of its log
+	// KnownEnd is the highest log end that the replica has heard of. The partition may be longer.
+	KnownEnd int64
+	// The replica has buffered all operations after the position BufferAfter. Buffered counts them.
+	BufferAfter int64
+	Buffered    int
+}
+
+// BetterThan prefers the longer log, unless it has missed a truncation that the other has applied.
+func (c Candidate) BetterThan(other Candidate) bool {
+	a, b := c.State, other.State
+	oldest := min(a.Sequence, b.Sequence) // 0 if a checkpoint is lost, so that only the length is known
+	if oldest > 0 && oldest < max(a.TruncatedAt, b.TruncatedAt) || a.LogEnd == b.LogEnd {
+		return a.Sequence > b.Sequence
+	}
+	return a.LogEnd > b.LogEnd
+}
+
+// Candidate catches up with the journal and describes the local replica of a partition. It fails
+// if the replica can get all committed records without a peer.
+func (rep *Replicator) Candidate(ctx context.Context, key messages.PartitionKey) (Candidate, error) {
+	s := rep.shardOf(key)
+	if err := rep.Shard(s.id).CatchUp(ctx); err != nil {
+		return Candidate{}, err
+	}
+	o, err := rep.localOrderer(key)
+	if err == nil {
+		err = s.WaitApplied(ctx, o.bufferSequence())
+	}
+	if err != nil {
+		return Candidate{}, err
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.candidateLocked()
+}
+
+func (rep *Replicator) localOrderer(key messages.PartitionKey) (*replicatedOrderer, error) {
+	if r := rep.replica(key); r != nil {
+		return r.order.(*replicatedOrderer), nil
+	}
+	return nil, errors.New("the replica is not open; repair or stop its node")
+}
+
+func (o *replicatedOrderer) candidateLocked() (Candidate, error) {
+	switch {
+	case o.status == inSync:
+		return Candidate{}, errors.New("the replica is in sync, so no unclean election is needed")
+	case o.closed || o.status == buffering || o.pin != unpinned || o.local.failed != nil || o.staged != nil:
+		return Candidate{}, errors.New("the replica may still recover without loss; repair its disk or stop its node")
+	}
+	s, log := o.local.state, o.local.log
+	known := max(s.LogEnd, o.journalEnd)
+	s.LogStart, s.LogEnd, s.Epoch = min(max(s.LogStart, log.LogStart()), log.End()), log.End(), max(s.Epoch, log.LatestEpoch())
+	return Candidate{Node: o.shard.replicator.opts.Node, State: s, KnownEnd: known, BufferAfter: o.bufferAfter, Buffered: len(o.buffer)}, nil
+}
+
+// UncleanElection is an operator's decision to continue a partition with a candidate's log.
+type UncleanElection struct {
+	Candidate Candidate
+	// Epoch must have been issued by the controller after the candidate was described. The
+	// candidate has then buffered every operation that could make the journal refuse the election.
+	Epoch     int32
+	Principal string
+}
+
+// ElectUnclean carries out an election on the candidate's node and brings its replica in sync.
+// After an error, replicas that return later may still apply the election.
+func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionKey, e UncleanElection) error {
+	o, err := rep.localOrderer(key)
+	if err != nil {
+		return err
+	}
+	if now, err := rep.Candidate(ctx, key); err != nil || now != e.Candidate {
+		return cmp.Or(err, errCandidateChanged)
+	}
+	s := e.Candidate.State
+	_, err = o.shard.Propose(ctx, shard.NewProposal(), journal.Entry{Key: key, Op: journal.Operation{
+		Kind: journal.OpUncleanElection, Epoch: e.Epoch, Node: rep.opts.Node, Mode: s.Mode, Base: s.Sequence, Offset: s.LogStart, End: s.LogEnd,
+		Reason: encodeRemoval(messages.Removal{Reason: messages.RemovalUncleanElection, Principal: e.Principal, Detail: fmt.Sprint("leader epoch ", e.Epoch)}),
+	}})
+	if !errors.Is(err, errBehind) { // errBehind means that the operation was delivered and buffered
+		return err
+	}
+	if err := o.adoptElection(e); err != nil {
+		return err
+	}
+	o.applied()
+	rep.mu.Lock()
+	defer rep.mu.Unlock()
+	if job := rep.repairs[o]; job != nil && job.stopBackoff != nil && job.stopBackoff() {
+		rep.queueLocked(job) // the replica is reported as out of sync until its repair job ends
+	}
+	return nil
+}
+
+// adoptElection reaches the verdict that an in-sync replica would: the election is accepted if it
+// is the first operation with such a high epoch.
+func (o *replicatedOrderer) adoptElection(e UncleanElection) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	now, err := o.candidateLocked()
+	if err != nil || now.State != e.Candidate.State || now.BufferAfter != e.Candidate.BufferAfter {
+		return errCandidateChanged
+	}
+	for _, k := range o.buffer {
+		if k.op.Epoch < e.Epoch {
+			continue
+		}
+		next, verdict := journal.Decide(now.State, k.position, k.op)
+		if verdict != journal.Accepted || k.op.Kind != journal.OpUncleanElection || next.Node != now.Node || next.LogEnd != now.State.LogEnd {
+			break
+		}
+		o.local.state, o.origin, o.status, o.cause = next, originJournal, buffering, nil
+		o.markDirtyLocked()
+		o.applyBufferLocked()
+		return o.cause
+	}
+	return errCandidateChanged
+}
+
+// lacksElectedLogLocked reports whether op is an unclean election whose log this replica cannot
+// obtain by truncating its own. It must then copy the new leader's log.
+func (o *replicatedOrderer) lacksElectedLogLocked(op journal.Operation) bool {
+	if op.Kind != journal.OpUncleanElection || op.End == 0 {
+		return false
+	}
+	s := o.local.state
+	if _, verdict := journal.Decide(s, 0, op); verdict != journal.Accepted {
+		return false
+	}
+	compacted, err := o.local.log.CleanerDependsOn(op.End)
+	return compacted || err != nil || op.Base < max(s.TruncatedAt, 1) || op.End > s.LogEnd || op.Offset < s.LogStart
+}

@@ -1,0 +1,144 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster/replica"
+	"kagami/messages"
+)
+
+// electionRequest asks a node to carry out Election, or to describe its replica if that is nil.
+type electionRequest struct {
+	Key      messages.PartitionKey
+	Election *replica.UncleanElection
+}
+
+type electionResponse struct {
+	Candidate replica.Candidate
+	Error     string
+}
+
+// serveElections lets other nodes include this node's replicas in unclean elections.
+func (n *Node) serveElections(context.Context) error {
+	if n.journal == nil {
+		return nil
+	}
+	stop, err := n.bus.Serve(n.bus.NodeElection(n.cfg.NodeID), func(ctx context.Context, payload []byte) []byte {
+		var req electionRequest
+		var resp electionResponse
+		err := json.Unmarshal(payload, &req)
+		switch {
+		case err != nil:
+		case req.Election == nil:
+			resp.Candidate, err = n.journal.Candidate(ctx, req.Key)
+		default:
+			err = n.journal.ElectUnclean(ctx, req.Key, *req.Election)
+		}
+		if err != nil {
+			resp.Error = err.Error()
+		}
+		payload, _ = json.Marshal(resp) // numbers and strings always encode
+		return payload
+	})
+	if err == nil {
+		n.onStop(stop)
+	}
+	return err
+}
+
+func (n *Node) requestElection(ctx context.Context, to messages.NodeID, req electionRequest) (replica.Candidate, error) {
+	var resp electionResponse
+	payload, err := json.Marshal(req)
+	if err == nil {
+		payload, err = n.bus.Request(ctx, n.bus.NodeElection(to), payload)
+	}
+	if err == nil {
+		err = json.Unmarshal(payload, &resp)
+	}
+	if resp.Error != "" {
+		err = errors.New(resp.Error)
+	}
+	if err != nil {
+		return resp.Candidate, fmt.Errorf("node %d: %w", to, err)
+	}
+	return resp.Candidate, nil
+}
+
+// isOutOfSync reports whether a node's heartbeat names a replica as unable to lead.
+func (n *Node) isOutOfSync(id messages.NodeID, key messages.PartitionKey) bool {
+	heartbeat, _, _ := n.members.LastHeartbeat(id)
+	return slices.Contains(replica.DecodeBehind(heartbeat.Extension), key)
+}
+
+// electUnclean continues a partition with the longest log of any live replica, and describes the
+// loss. Every live replica must confirm that it is incomplete.
+func (n *Node) electUnclean(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error) {
+	t := n.store.Image().TopicByID(key.TopicID)
+	if t == nil || t.CreatedAt != key.CreatedAt {
+		return "", messages.ErrUnknownTopicID
+	}
+	tp := messages.TopicPartition{Topic: t.Name, Partition: key.Partition}
+	best, loss, err := n.chooseCandidate(ctx, key, t.Partitions[key.Partition].Replicas)
+	if err != nil || dryRun {
+		return loss, err
+	}
+	// A group beyond the new log end would skip the records that reuse the lost offsets.
+	if !messages.IsInternalTopic(t.Name) {
+		if err := n.mirroring.ClampOffsets(ctx, tp, best.State.LogEnd); err != nil {
+			return "", fmt.Errorf("group offsets cannot be lowered; make the group coordinators available first: %w", err)
+		}
+	}
+	by.RequestID = fmt.Sprint("unclean-election-at-offset-", best.State.LogEnd)
+	for _, cmd := range []messages.Command{
+		messages.ElectLeaders{Elections: []messages.Election{{TopicID: t.ID, Partition: key.Partition, Node: best.Node}}},
+		messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{{TopicID: t.ID, Partition: key.Partition, MinLeaderEpoch: best.State.Epoch}}},
+	} {
+		out := n.controller.Submit(ctx, by, cmd)
+		if err := errors.Join(out.Err, itemErrors(out.Items), n.store.WaitFor(ctx, out.Offset)); err != nil {
+			return "", err
+		}
+	}
+	if t = n.store.Image().TopicByID(t.ID); t == nil || t.CreatedAt != key.CreatedAt || t.Partitions[key.Partition].Leader != best.Node {
+		return "", errors.New("the partition's leader changed during the election")
+	}
+	election := replica.UncleanElection{Candidate: best, Epoch: t.Partitions[key.Partition].LeaderEpoch, Principal: by.Principal}
+	if _, err := n.requestElection(ctx, best.Node, electionRequest{Key: key, Election: &election}); err != nil {
+		return "", err
+	}
+	n.log.Warn("an operator accepted data loss in an unclean leader election", zap.Stringer("replica", tp),
+		zap.String("principal", by.Principal), zap.Int32(messages.FieldEpoch, election.Epoch), zap.String("loss", loss))
+	return loss, nil
+}
+
+func (n *Node) chooseCandidate(ctx context.Context, key messages.PartitionKey, replicas []messages.NodeID) (best replica.Candidate, loss string, err error) {
+	best.Node = messages.NoNode
+	var knownEnd int64
+	var down string
+	for _, id := range replicas {
+		if !n.members.IsLive(id) {
+			down += fmt.Sprintf("; node %d is down and may have them", id)
+			continue
+		}
+		c, err := n.requestElection(ctx, id, electionRequest{Key: key})
+		if err != nil {
+			return best, "", err
+		}
+		if knownEnd = max(knownEnd, c.KnownEnd); best.Node == messages.NoNode || c.BetterThan(best) {
+			best = c
+		}
+	}
+	if best.Node == messages.NoNode {
+		return best, "", fmt.Errorf("no replica is alive: start one of the nodes %v, if necessary with an empty data directory", replicas)
+	}
+	lost := "any later records"
+	if knownEnd > best.State.LogEnd {
+		lost = fmt.Sprintf("offsets %d to %d and %s", best.State.LogEnd, knownEnd-1, lost)
+	}
+	return best, fmt.Sprintf("node %d continues at offset %d, without %s%s", best.Node, best.State.LogEnd, lost, down), nil
+}
