@@ -10,6 +10,9 @@ import (
 // TopicID is a topic's 128-bit id (KIP-516). The zero id means "none".
 type TopicID [16]byte
 
+// MetadataTopicID is Kafka's reserved id of __cluster_metadata. No other topic may have it.
+var MetadataTopicID = TopicID{15: 1}
+
 // IsZero reports whether id is the zero id, which names no topic.
 func (id TopicID) IsZero() bool { return id == TopicID{} }
 

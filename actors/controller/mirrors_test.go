@@ -163,6 +163,7 @@ func TestStartRejectsTopicsThatCannotBeMirrored(t *testing.T) {
 		{"other id", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "t", ID: messages.TopicID{9}, NumPartitions: 1}, messages.ErrInconsistentTopicID, "delete the topic"},
 		{"more partitions than the source", func(w *fixture) { w.createTopic("t", 3) }, messages.MirrorTopic{Name: "t", NumPartitions: 2}, messages.ErrInvalidRequest, "3 partitions here and 2"},
 		{"id used by another topic", func(w *fixture) { w.createTopic("t", 1) }, messages.MirrorTopic{Name: "n", ID: messages.TopicID{200}, NumPartitions: 1}, messages.ErrTopicExists, "topic t"},
+		{"reserved id", nil, messages.MirrorTopic{Name: "n", ID: messages.MetadataTopicID, NumPartitions: 1}, messages.ErrInvalidRequest, "reserved"},
 		{"internal", nil, messages.MirrorTopic{Name: "__consumer_offsets", NumPartitions: 1}, messages.ErrInvalidRequest, "internal"},
 		{"excluded by default", nil, messages.MirrorTopic{Name: "__x", NumPartitions: 1}, messages.ErrInvalidRequest, `"__.*"`},
 		{"no live node", func(w *fixture) { w.env.live = nil }, messages.MirrorTopic{Name: "n", NumPartitions: 1}, messages.ErrInvalidReplication, ""},

@@ -75,6 +75,9 @@ func (p *plan) checkNewTopic(t messages.NewTopic) error {
 	if t.ID.IsZero() {
 		return nil
 	}
+	if t.ID == messages.MetadataTopicID {
+		return fmt.Errorf("%w: topic id %s is reserved for the metadata log; use the id of the source topic", messages.ErrInvalidRequest, t.ID)
+	}
 	if other := p.img.TopicByID(t.ID); other != nil {
 		return fmt.Errorf("%w: topic id %s belongs to topic %s", messages.ErrTopicExists, t.ID, other.Name)
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // MetadataTopicID is Kafka's reserved id of __cluster_metadata.
-var MetadataTopicID = messages.TopicID{15: 1}
+var MetadataTopicID = messages.MetadataTopicID
 
 // metadataSegmentBytes is well below Kafka's default of 1 GiB, so that snapshots free disk space
 // sooner.
