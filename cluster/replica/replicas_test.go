@@ -397,7 +397,7 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 			_, err := w.get(name, 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
 			require.NoError(t, err)
 		}
-		time.Sleep(time.Hour + time.Second)
+		time.Sleep(time.Hour/10 + time.Second)
 		synctest.Wait()
 		require.Equal(t, int64(3), w.get("old", 0).State().LogStart)
 		require.Zero(t, w.get("kept", 0).State().LogStart)
@@ -408,7 +408,7 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		require.NoError(t, err)
 		w.stop()
 		w.start()
-		time.Sleep(idleRounds*time.Hour + time.Second)
+		time.Sleep(time.Hour/10 + idleRounds*time.Hour + time.Second)
 		synctest.Wait()
 		require.Equal(t, int64(6), w.get("old", 0).State().LogStart)
 		w.stop()

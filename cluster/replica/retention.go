@@ -19,8 +19,13 @@ import (
 // default interval, records expire at most an hour late.
 const idleRounds = 12
 
+// retentionLoop runs its first round after a tenth of the interval, which by default equals Kafka's
+// initial delay of 30 s. Otherwise a node that restarts often would never delete anything. That round
+// has the number -1 and checks no idle logs.
 func (rs *Replicas) retentionLoop(ctx context.Context) {
-	for round := 0; rs.opts.Clock.Sleep(ctx, rs.opts.RetentionInterval) == nil; round++ {
+	wait := rs.opts.RetentionInterval / 10
+	for round := -1; rs.opts.Clock.Sleep(ctx, wait) == nil; round++ {
+		wait = rs.opts.RetentionInterval
 		rs.expireProducers(ctx)
 		rs.applyRetentionWhere(ctx, func(r *Replica) bool {
 			return r.retained.Load() != r.end.Load() || (int(r.key.TopicID[0])+int(r.key.Partition))%idleRounds == round%idleRounds
