@@ -21,6 +21,11 @@ const clockSkewMillisMax = 60_000
 // mistake, rather than as the topic's normal retention.
 const purgeRetentionMillis = 1000
 
+// estimateMargin allows records that are not mirrored yet to be larger than the average. Retention by
+// size leaves barely more than retention.bytes, so a slightly low estimate would quarantine whole
+// segments that expired normally.
+const estimateMargin = 1.1
+
 // Policy is the cleanup settings of a topic. A limit of -1 means none.
 type Policy struct {
 	RetentionMillis int64 `json:"retentionMs"`
@@ -77,7 +82,7 @@ func estimateSourceBytesFrom(log persistence.Log, from, sourceEnd int64) (int64,
 		return local, err
 	}
 	all, err := size(start)
-	return local + int64(float64(all)/float64(end-start)*float64(sourceEnd-end)), err
+	return local + int64(estimateMargin*float64(all)/float64(end-start)*float64(sourceEnd-end)), err
 }
 
 // policyHistory holds a topic's current cleanup settings and recently replaced ones that kept more

@@ -218,6 +218,8 @@ func TestPolicyDistinguishesEarlyRemovalFromRetention(t *testing.T) {
 		"by size":                  {hourMillis, half, 40, 20},
 		"less left than the limit": {hourMillis, half + 1, 40, 0},
 		"by size while lagging":    {hourMillis, 2 * half, 60, 20},
+		"lagging, larger records":  {hourMillis, 2 * half, 59, 20},
+		"lagging, too little left": {hourMillis, 2 * half, 57, 0},
 	} {
 		got, err := Policy{RetentionMillis: row.millis, RetentionBytes: row.bytes}.FirstKept(g.log, 20, row.sourceEnd, g.now)
 		require.NoError(t, err)
