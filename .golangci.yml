@@ -1,7 +1,7 @@
 version: "2"
 run:
   timeout: 15m
-  build-tags: [integration, bench]
+  build-tags: [integration, bench, soak]
 linters:
   default: none
   enable:

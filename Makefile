@@ -9,7 +9,7 @@ TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 BIN      := bin
 
-.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all sim random clean
+.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak sim random clean
 
 all: build
 
@@ -53,7 +53,7 @@ format:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "not formatted:"; echo "$$out"; exit 1; fi
 
 vet:
-	$(GO) vet -tags integration,bench ./...
+	$(GO) vet -tags integration,bench,soak ./...
 
 lint:
 	$(GO) run $(LINT) run
@@ -78,6 +78,12 @@ bench:
 bench-all:
 	$(GO) test -run '^$$' -bench . -benchmem ./fetch/... ./persistence/... ./cluster/... ./broker/...
 	KAGAMI_BENCH_ROWS=all $(GO) test -tags bench -count=1 -timeout 120m -v ./test/bench/...
+
+## soak: three nodes under load and random faults, for DURATION (60m; 168h is a week) at RATE MiB/s (16). SEED fixes the
+##       random choices. It needs Linux, a JDK 17, Maven and 25 GB in TMPDIR.
+soak:
+	KAGAMI_SOAK_DURATION=$(DURATION) KAGAMI_SOAK_SEED=$(SEED) KAGAMI_SOAK_RATE=$(RATE) \
+	  $(GO) test -vet=off -tags soak -count=1 -timeout 0 -v -run '^TestSoak$$' ./test/soak
 
 ## sim: run the simulation for one seed (SEED=7), the first N seeds (SEEDS=20000), or N seeds starting
 ##      at SEED. A failing seed prints a minimal script for test/sim/testdata.

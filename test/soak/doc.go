@@ -1,0 +1,11 @@
+// Package soak runs three Kagami processes with default settings under load and random faults, for
+// an hour or for a week. `make soak` runs it, and CONTRIBUTING.md describes its options.
+//
+// There are two workloads. One writes to Apache Kafka, from which the nodes mirror it, and the other
+// writes to the nodes directly. A read_committed consumer on the nodes checks every record against a
+// ledger of what the producers were told. Between faults, the segment files of all replicas and of
+// the source are compared byte for byte.
+//
+// The ledger forgets a record once it is checked, and producers wait if retention could overtake the
+// checks. Memory and disk use therefore do not depend on the duration.
+package soak

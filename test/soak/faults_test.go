@@ -1,0 +1,116 @@
+//go:build soak
+
+package soak
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// fault is applied to some nodes at once. If it both isolates and kills them, it isolates them first, so
+// that they die with writes that their peers have not received.
+type fault struct {
+	name                 string
+	nodes                int
+	isolate, pause, kill bool
+}
+
+// faults is shuffled for each round, so that every kind occurs regularly.
+var faults = []fault{
+	{name: "kill", nodes: 1, kill: true},
+	{name: "kill", nodes: 1, kill: true},
+	{name: "kill", nodes: 2, kill: true},
+	{name: "kill", nodes: 3, kill: true},
+	{name: "pause", nodes: 1, pause: true},
+	{name: "pause", nodes: 2, pause: true},
+	{name: "isolate", nodes: 1, isolate: true},
+	{name: "isolate", nodes: 3, isolate: true},
+	{name: "isolate and kill", nodes: 1, isolate: true, kill: true},
+}
+
+// faultSeconds lists durations on both sides of the node timeout and of replica.lag.time.max.ms.
+var faultSeconds = []time.Duration{1, 2, 3, 5, 8, 12, 20, 40}
+
+// injectFaults alternates between faults and healthy periods until done returns true. It never kills the
+// node with the id spared.
+func (s *soak) injectFaults(spared int, done func() bool) {
+	for !done() {
+		if len(s.round) == 0 {
+			s.round = s.random.Perm(len(faults))
+		}
+		f := faults[s.round[0]]
+		s.round = s.round[1:]
+		ids := s.nodes.IDs()
+		if f.kill {
+			ids = s.nodes.Others(spared)
+		}
+		s.random.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+		s.inject(f, slices.Sorted(slices.Values(ids[:min(f.nodes, len(ids))])))
+
+		// A recovery could also damage older data, so compare all that one partition retains.
+		w := s.workloads[s.random.IntN(len(s.workloads))]
+		w.compareRetained(s.random.IntN(len(w.partitions)))
+		for range 1 + s.random.IntN(5) {
+			s.wait(min(5*time.Second, s.duration/200))
+			s.awaitEqual()
+		}
+	}
+}
+
+// inject applies a fault, removes it and waits for the cluster to recover.
+func (s *soak) inject(f fault, ids []int) {
+	each := func(enabled bool, action func(id int) error) {
+		for _, id := range ids {
+			if enabled {
+				s.must(action(id))
+			}
+		}
+	}
+	length := min(faultSeconds[s.random.IntN(len(faultSeconds))]*time.Second, s.duration/20)
+	s.event("%s %v for %s", f.name, ids, length)
+	s.faultCounts[fmt.Sprintf("%s %d", f.name, len(ids))]++
+	each(f.isolate, s.nodes.Isolate)
+	if f.isolate && f.kill {
+		s.wait(time.Second)
+	}
+	each(f.pause || f.kill, s.nodes.Pause) // Suspending the nodes first makes a kill of several nodes simultaneous.
+	each(f.kill, s.kill)
+	began := time.Now()
+	if len(ids) == 1 && length > 5*time.Second {
+		s.await("progress without one node", func(w *workload) error { return w.checkProgress(began, false) })
+		s.event("  all partitions made progress on the other nodes after %.1f s", time.Since(began).Seconds())
+	}
+	s.wait(length - time.Since(began))
+	ended := time.Now()
+	each(f.isolate, s.nodes.Reconnect)
+	each(f.pause, s.nodes.Continue)
+	if f.kill {
+		s.startNodes(ids...)
+	}
+	s.awaitHealthy(ended)
+	s.recoveries = append(s.recoveries, time.Since(ended))
+	s.event("  recovered %.1f s after the fault ended", time.Since(ended).Seconds())
+}
+
+// startNodes starts nodes and ends the run if one of them exits without being killed.
+func (s *soak) startNodes(ids ...int) {
+	ctx, cancel := context.WithTimeout(s.ctx, s.timeout)
+	defer cancel()
+	s.must(s.nodes.Start(ctx, ids...))
+	for _, id := range ids {
+		p := s.nodes.Node(id).Process()
+		go func() {
+			<-p.Done()
+			if _, expected := s.killed.LoadAndDelete(p); !expected {
+				s.fail(fmt.Errorf("node %d exited unexpectedly: %w", id, p.Err()))
+			}
+		}()
+	}
+}
+
+func (s *soak) kill(id int) error {
+	s.killed.Store(s.nodes.Node(id).Process(), true)
+	return s.nodes.Node(id).Kill9()
+}

@@ -1,0 +1,311 @@
+//go:build soak
+
+package soak
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+const (
+	bulkRecordBytes  = 4 << 10
+	smallRecordBytes = 100
+	bulkProducers    = 3
+	smallInterval    = 500 * time.Millisecond
+)
+
+// producerKinds describes the producers of each workload. Bulk producers send batches that the nodes
+// stage beside the journal. The others send small batches, which travel inside it, to all partitions.
+var producerKinds = [...]struct{ transactional, bulk bool }{{true, true}, {true, true}, {false, true}, {true, false}, {false, false}}
+
+// workload is a topic with its producers and its consumer.
+type workload struct {
+	*soak
+	topic      string
+	rate       float64 // bytes per second
+	retention  int64   // retention.bytes
+	partitions []partition
+	sourceDir  string // the source's log directory while the topic is mirrored
+	ledger     *ledger
+	values     []byte // random bytes of which every record value is a slice
+
+	stopping  atomic.Bool
+	producing atomic.Int64 // number of running producers
+	lastError atomic.Value // text of the latest client error, which helps to explain a timeout
+
+	records, commits, aborts, interrupted, comparedBytes atomic.Int64
+}
+
+// partition holds the progress of one partition.
+type partition struct {
+	produced, consumed, compared atomic.Int64 // offsets that the producers, the consumer and the comparison have reached
+	// newest holds, for each producer, the creation time in Unix milliseconds of its last consumed record.
+	newest [len(producerKinds)]atomic.Int64
+}
+
+// value returns the value of a record, which follows from its key.
+func (w *workload) value(producer int, number uint64) []byte {
+	value := w.values[number*(bulkRecordBytes+1)%uint64(len(w.values)-bulkRecordBytes):]
+	if producerKinds[producer].bulk {
+		return value[:bulkRecordBytes]
+	}
+	return value[:smallRecordBytes]
+}
+
+// check ends the run if err is a violation.
+func (w *workload) check(err error) {
+	if err != nil {
+		w.fail(fmt.Errorf("topic %s: %w", w.topic, err))
+	}
+}
+
+func (w *workload) noteError(err error) {
+	w.lastError.Store(fmt.Sprintf("%s at %s", err, time.Now().Format(time.TimeOnly)))
+}
+
+// newClient returns a client whose timeouts are short enough to get past a suspended node.
+func newClient(bootstrap string, opts ...kgo.Opt) *kgo.Client {
+	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
+		kgo.ProduceRequestTimeout(5*time.Second), kgo.RequestTimeoutOverhead(5*time.Second), kgo.RetryTimeout(20*time.Second),
+		kgo.MetadataMinAge(500*time.Millisecond), kgo.MetadataMaxAge(10*time.Second),
+		kgo.RetryBackoffFn(func(int) time.Duration { return 250 * time.Millisecond }))...)
+	if err != nil {
+		panic(err) // Only invalid options cause an error.
+	}
+	return cl
+}
+
+// consume checks every committed record on the nodes until the run ends.
+func (w *workload) consume() {
+	cl := newClient(w.nodes.Bootstrap(), kgo.ConsumeTopics(w.topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords(),
+		kgo.ConsumeStartOffset(kgo.NewOffset().At(0)), kgo.ConsumeResetOffset(kgo.NoResetOffset()),
+		kgo.FetchMaxWait(time.Second), kgo.FetchMaxPartitionBytes(4<<20))
+	defer cl.Close()
+	for w.sleep(50 * time.Millisecond) { // The pause saves CPU time by making responses larger.
+		fetches := cl.PollFetches(w.ctx)
+		fetches.EachError(func(_ string, p int32, err error) {
+			err = fmt.Errorf("consume partition %d: %w", p, err)
+			w.noteError(err)
+			// The client reports a checksum mismatch only as text.
+			if _, lost := errors.AsType[*kgo.ErrDataLoss](err); lost || errors.Is(err, kerr.OffsetOutOfRange) || strings.Contains(err.Error(), " crc ") {
+				w.check(err)
+			}
+		})
+		fetches.EachRecord(func(r *kgo.Record) {
+			if !r.Attrs.IsControl() {
+				w.check(w.checkRecord(r))
+			}
+			w.partitions[r.Partition].consumed.Store(r.Offset + 1)
+		})
+	}
+}
+
+// checkRecord checks a consumed record. Its key is the producer's index followed by the ledger's number.
+func (w *workload) checkRecord(r *kgo.Record) error {
+	if len(r.Key) != 9 || int(r.Key[0]) >= len(producerKinds) {
+		return fmt.Errorf("partition %d has the unknown key %x at offset %d", r.Partition, r.Key, r.Offset)
+	}
+	producer, number := int(r.Key[0]), binary.BigEndian.Uint64(r.Key[1:])
+	if !bytes.Equal(r.Value, w.value(producer, number)) {
+		return fmt.Errorf("partition %d has a wrong value at offset %d", r.Partition, r.Offset)
+	}
+	w.records.Add(1)
+	w.partitions[r.Partition].newest[producer].Store(r.Timestamp.UnixMilli())
+	return w.ledger.read(lane{producer, r.Partition}, number, r.Offset)
+}
+
+// checkProgress returns an error unless the consumer has read records that were created after since:
+// from each producer of small batches in every partition and, if bulk is set, from each bulk producer.
+func (w *workload) checkProgress(since time.Time, bulk bool) error {
+	for producer, kind := range producerKinds {
+		var idle []int
+		for p := range w.partitions {
+			if w.partitions[p].newest[producer].Load() <= since.UnixMilli() {
+				idle = append(idle, p)
+			}
+		}
+		if !kind.bulk && len(idle) > 0 || bulk && len(idle) == len(w.partitions) {
+			return fmt.Errorf("no new record of producer %d %+v in partitions %v of %s; last client error: %v", producer, kind, idle, w.topic, w.lastError.Load())
+		}
+	}
+	return nil
+}
+
+// nearRetention reports whether retention could soon delete records that have not been compared.
+func (w *workload) nearRetention() bool {
+	for i := range w.partitions {
+		if p := &w.partitions[i]; (p.produced.Load()-p.compared.Load())*bulkRecordBytes > w.retention*3/4 {
+			return true
+		}
+	}
+	return false
+}
+
+// startProducers runs the producers until w.stopping is set. They leave no transaction open.
+func (w *workload) startProducers(bootstrap string) {
+	w.stopping.Store(false)
+	for index := range producerKinds {
+		p := w.newProducer(index, bootstrap)
+		w.producing.Add(1)
+		go func() {
+			defer w.producing.Add(-1)
+			for !p.runSession() && w.sleep(250*time.Millisecond) {
+			}
+		}()
+	}
+}
+
+// producer is one of the producerKinds. One goroutine uses it.
+type producer struct {
+	*workload
+	index               int
+	transactional, bulk bool
+	bootstrap           string
+	random              *rand.Rand
+	due                 time.Time // when the next write is due at the configured rate
+	earliest            time.Time // when the next write may start while the producer is catching up
+}
+
+func (w *workload) newProducer(index int, bootstrap string) *producer {
+	kind := producerKinds[index]
+	return &producer{
+		workload: w, index: index, transactional: kind.transactional, bulk: kind.bulk, bootstrap: bootstrap,
+		random: rand.New(rand.NewPCG(w.random.Uint64(), 0)), due: time.Now(),
+	}
+}
+
+func (p *producer) connect() *kgo.Client {
+	opts := []kgo.Opt{
+		kgo.DefaultProduceTopic(p.topic), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.ManualFlushing(), kgo.UnknownTopicRetries(-1), kgo.StopProducerOnDataLossDetected(),
+	}
+	if p.transactional {
+		opts = append(opts, kgo.TransactionalID(fmt.Sprint(p.topic, "-", p.index)), kgo.TransactionTimeout(time.Minute))
+	}
+	return newClient(p.bootstrap, opts...)
+}
+
+// errAbandoned makes a producer restart with an open transaction, as if it had crashed.
+var errAbandoned = errors.New("abandoned the transaction")
+
+// runSession writes with one client. It returns false if the client must be replaced.
+func (p *producer) runSession() (stopped bool) {
+	cl := p.connect()
+	defer cl.Close()
+	if _, _, err := cl.ProducerID(p.ctx); err != nil { // This request also ends the previous client's transaction.
+		p.noteError(err)
+		return false
+	}
+	for p.awaitTurn() {
+		var err error
+		if p.transactional {
+			err = p.transact(cl)
+		} else if err = p.send(cl, nil); errors.Is(err, kerr.OutOfOrderSequenceNumber) || errors.Is(err, kerr.UnknownProducerID) {
+			p.check(fmt.Errorf("the server has lost the state of producer %d: %w", p.index, err))
+		}
+		if err != nil && !errors.Is(err, errAbandoned) {
+			p.interrupted.Add(1)
+			p.noteError(err)
+		}
+		// A producer without transactions keeps its client, because a new one would not fence the old
+		// one's requests in flight.
+		if err != nil && p.transactional {
+			return false
+		}
+	}
+	return true
+}
+
+// awaitTurn waits until the next write is due, and returns false if the producer must stop.
+func (p *producer) awaitTurn() bool {
+	p.sleep(max(time.Until(p.due), time.Until(p.earliest)))
+	for p.bulk && p.nearRetention() && !p.stopping.Load() && p.sleep(200*time.Millisecond) {
+	}
+	return !p.stopping.Load() && p.ctx.Err() == nil
+}
+
+// transact runs one transaction. It aborts 15% of them and abandons 1%.
+func (p *producer) transact(cl *kgo.Client) error {
+	if err := cl.BeginTransaction(); err != nil {
+		return err
+	}
+	txn := &write{}
+	if err := p.send(cl, txn); err != nil {
+		return err
+	}
+	switch percent := p.random.IntN(100); {
+	case percent == 0:
+		p.aborts.Add(1)
+		return errAbandoned
+	case percent <= 15:
+		p.aborts.Add(1)
+		return cl.EndTransaction(p.ctx, kgo.TryAbort)
+	}
+	p.ledger.committing(txn)
+	if err := cl.EndTransaction(p.ctx, kgo.TryCommit); err != nil {
+		return err
+	}
+	p.commits.Add(1)
+	p.check(p.ledger.acknowledged(txn))
+	return nil
+}
+
+// plan returns the partitions and the records per partition of one write, and schedules the next one.
+// After a delay, the producer catches up at twice its rate.
+func (p *producer) plan() (partitions []int, records int) {
+	partitions, records = p.random.Perm(len(p.partitions)), 1+p.random.IntN(2)
+	interval := smallInterval
+	if p.bulk {
+		partitions, records = partitions[:3], 16+p.random.IntN(224) // A batch has between 64 KiB and 1 MB.
+		interval = time.Duration(float64(len(partitions)*records*bulkRecordBytes) / (p.rate / bulkProducers) * float64(time.Second))
+	}
+	p.due, p.earliest = p.due.Add(interval), time.Now().Add(interval/2)
+	return partitions, records
+}
+
+// send produces one batch to each of several partitions and waits for the responses. txn is nil outside
+// a transaction.
+func (p *producer) send(cl *kgo.Client, txn *write) error {
+	var responses sync.WaitGroup
+	var failed error // The client runs its callbacks one at a time.
+	partitions, records := p.plan()
+	for i := range len(partitions) * records {
+		w := txn
+		if txn == nil {
+			w = &write{allowed: true}
+		}
+		e := p.ledger.send(w, lane{p.index, int32(partitions[i/records])})
+		key := binary.BigEndian.AppendUint64([]byte{byte(p.index)}, e.number)
+		responses.Add(1)
+		cl.Produce(context.Background(), &kgo.Record{Partition: e.partition, Key: key, Value: p.value(p.index, e.number)}, func(r *kgo.Record, err error) {
+			defer responses.Done()
+			if err != nil {
+				failed = err
+				return
+			}
+			if produced := &p.partitions[e.partition].produced; r.Offset >= produced.Load() {
+				produced.Store(r.Offset + 1)
+			}
+			p.check(p.ledger.stored(e, r.Offset))
+			if txn == nil {
+				p.check(p.ledger.acknowledged(w))
+			}
+		})
+	}
+	if err := cl.Flush(p.ctx); err != nil {
+		return err
+	}
+	responses.Wait()
+	return failed
+}
