@@ -319,7 +319,14 @@ func (l *segmentLog) activeSegment() *segment { return l.segs[len(l.segs)-1] }
 // removeSegments deletes the files and producer snapshots of segments that are no longer in
 // l.segs.
 func (l *segmentLog) removeSegments(segs []*segment) error {
+	var large []File
+	defer func() { l.m.closeInBackground(large) }()
 	for _, s := range segs {
+		if s.size >= slowDeleteBytes && len(large) < slowDeletesMax {
+			if f, err := l.m.fs.OpenFile(s.log.path(), false); err == nil {
+				large = append(large, f)
+			}
+		}
 		for _, cf := range s.files() {
 			l.m.cache.drop(cf)
 			if err := l.m.fs.Remove(cf.path()); err != nil && !isNotExist(err) {
@@ -331,6 +338,31 @@ func (l *segmentLog) removeSegments(segs []*segment) error {
 		}
 	}
 	return nil
+}
+
+// Freeing a large file can take a second, which would stall replication. The kernel frees a deleted
+// file when it is last closed, so up to slowDeletesMax such files are closed in the background.
+const (
+	slowDeleteBytes = 32 << 20
+	slowDeletesMax  = 16
+)
+
+func (m *Manager) closeInBackground(files []File) {
+	if len(files) == 0 {
+		return
+	}
+	closeAll := func() {
+		for _, f := range files {
+			_ = f.Close() // nothing was written through this handle
+		}
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.closed {
+		closeAll()
+		return
+	}
+	m.wait.Go(closeAll)
 }
 
 // listSnapshotOffsets returns the offsets of the producer snapshots on disk, in ascending order.
