@@ -326,6 +326,9 @@ func (m *Membership) receive(msg *nats.Msg) {
 	out := m.table.receive(m.opts.Clock.Now(), b)
 	m.mu.Unlock()
 	m.notifyIf(out.changed)
+	if out.changed && b.Starting {
+		m.sendHeartbeat(false) // otherwise the new node could serve clients before it knows that this one is alive
+	}
 	if out.duplicateID {
 		m.opts.OnNodeIDTaken(fmt.Errorf("node %d: %w", b.Node, cluster.ErrNodeIDTaken))
 	}
