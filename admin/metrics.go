@@ -18,28 +18,29 @@ import (
 type Sample struct {
 	OffsetSyncAges map[string]time.Duration // time since group offsets were last synced, for each mirror that this node coordinates
 
-	States        map[messages.State]int // partitions by state
-	RefreshErrors int64                  // failed refreshes of source metadata
-	ConfigErrors  int64                  // failed syncs of topic configs
-	GroupErrors   int64                  // failed syncs of consumer group offsets
-	ShareErrors   int64                  // failed syncs of share group offsets
-	ACLErrors     int64                  // failed syncs of ACLs
-	Partitions    []PartitionSample      // partitions in state MIRRORING
-	Fetchers      int
-	Health        []HealthSample
-	Workers       []WorkerSample
-	Relayed       map[messages.NodeID]bool // by peer; true if its replication port is unreachable
-	DeadFetchers  int64                    // fetchers that could not be started
-	Traffic       TrafficSample
-	Auth          []AuthSample
-	Certificates  []CertificateSample
-	Version       string
-	Groups        []GroupSample // groups that this node coordinates
-	Txns          TxnSample
-	Cleaner       CleanerSample
-	Secrets       []SecretSample
-	Quarantine    QuarantineSample
-	SinceCleaner  time.Duration // time since the cleaner's last full pass; 0 before the first
+	States                     map[messages.State]int // partitions by state
+	RefreshErrors              int64                  // failed refreshes of source metadata
+	ConfigErrors               int64                  // failed syncs of topic configs
+	GroupErrors                int64                  // failed syncs of consumer group offsets
+	ShareErrors                int64                  // failed syncs of share group offsets
+	ACLErrors                  int64                  // failed syncs of ACLs
+	Partitions                 []PartitionSample      // partitions in state MIRRORING
+	Fetchers                   int
+	Health                     []HealthSample
+	Workers                    []WorkerSample
+	Relayed                    map[messages.NodeID]bool // by peer; true if its replication port is unreachable
+	StagedBytes, FallbackBytes int64                    // large appends that were sent to followers directly, and through the journal
+	DeadFetchers               int64                    // fetchers that could not be started
+	Traffic                    TrafficSample
+	Auth                       []AuthSample
+	Certificates               []CertificateSample
+	Version                    string
+	Groups                     []GroupSample // groups that this node coordinates
+	Txns                       TxnSample
+	Cleaner                    CleanerSample
+	Secrets                    []SecretSample
+	Quarantine                 QuarantineSample
+	SinceCleaner               time.Duration // time since the cleaner's last full pass; 0 before the first
 }
 
 // GroupSample counts the groups of one type in one state.

@@ -59,6 +59,14 @@ func trafficMetrics() []metric {
 		count("failed_produce_requests_total", "Partition-level errors in Produce responses, including writes to read-only mirror topics.", func(t TrafficSample) int64 { return t.FailedProduce }),
 		count("failed_fetch_requests_total", "Partition-level errors in Fetch responses.", func(t TrafficSample) int64 { return t.FailedFetch }),
 		{
+			name: "kagami_replication_large_append_bytes_total", help: "Bytes of large appends that this node led. The path is staged if they went directly to the followers, and inline if too few replicas responded and the journal carried them.",
+			kind: prometheus.CounterValue, labels: []string{"path"},
+			values: func(s *Sample, add func(float64, ...string)) {
+				add(float64(s.StagedBytes), "staged")
+				add(float64(s.FallbackBytes), "inline")
+			},
+		},
+		{
 			name: "kagami_replication_relayed", help: "1 if this node sends records to the peer through NATS because the peer's replication port is unreachable, otherwise 0. A peer appears after the first request to or from it.",
 			kind: prometheus.GaugeValue, labels: []string{"peer"},
 			values: func(s *Sample, add func(float64, ...string)) {

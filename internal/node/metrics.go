@@ -55,6 +55,7 @@ func (n *Node) sampleTraffic(s *admin.Sample) {
 	s.Version, s.DeadFetchers = Version(), fetches.Dead()
 	if n.peers != nil {
 		s.Relayed = n.peers.Relayed()
+		s.StagedBytes, s.FallbackBytes = n.journal.LargeAppendBytes()
 	}
 	for _, w := range fetches.Workers() {
 		s.Workers = append(s.Workers, admin.WorkerSample(w))
