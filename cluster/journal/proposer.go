@@ -11,7 +11,7 @@ import (
 const (
 	GatherBytesMax   = 256 << 10
 	InFlightBytesMax = 2 << 20
-	SmallInFlightMax = 4
+	SmallInFlightMax = 1
 	unappliedMax     = 1 << 14
 )
 
@@ -21,7 +21,7 @@ type ProposerOptions struct {
 	InFlightBytesMax int // limit on bytes neither acknowledged nor delivered; default 2 MiB
 	// SmallInFlightMax controls batching. Once this many messages are in flight, entries wait
 	// until they fill a whole message. That saves work under load, because most of the servers'
-	// cost is per message. Default 4.
+	// cost is per message. Default 1.
 	SmallInFlightMax int
 	UnappliedMax     int // limit on messages sent since the oldest undelivered one; default 16384
 	// Window limits the bytes in flight across all proposers of a node. By default the proposer

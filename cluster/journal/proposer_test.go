@@ -46,7 +46,7 @@ func mustNotSend(t *testing.T, p *Proposer) {
 }
 
 func TestProposerBatchesEntriesIntoMessages(t *testing.T) {
-	p := NewProposer(testAuthor(1), ProposerOptions{GatherBytesMax: 1000, InFlightBytesMax: 100_000})
+	p := NewProposer(testAuthor(1), ProposerOptions{SmallInFlightMax: 4, GatherBytesMax: 1000, InFlightBytesMax: 100_000})
 	mustNotSend(t, p)
 	var tickets []Ticket
 	for i := range int32(3) {
@@ -162,7 +162,7 @@ func TestProposerResendsLostMessagesInOrder(t *testing.T) {
 }
 
 func TestProposerDropsAbandonedEntries(t *testing.T) {
-	p := NewProposer(testAuthor(1), ProposerOptions{})
+	p := NewProposer(testAuthor(1), ProposerOptions{SmallInFlightMax: 4})
 	a, b := p.Add(appendEntry(0, 10)), p.Add(appendEntry(1, 10))
 	p.Abandon(a)
 	p.Abandon(a)

@@ -36,14 +36,8 @@ const (
 	metaLegacyCreator = "kagami.cluster.founder"
 )
 
-const (
-	// NewClusterShards is the number of data shards in the journal of a new cluster. Each shard
-	// costs elections, heartbeats and fsyncs, but a single one would let a slow operation on one
-	// partition delay all others.
-	NewClusterShards = 4
-	// legacyShards is the number of data shards of clusters that did not record it.
-	legacyShards = 16
-)
+// legacyShards is the number of data shards of clusters that did not record it.
+const legacyShards = 16
 
 // Origin describes what a cluster was bootstrapped from.
 type Origin string
@@ -66,6 +60,8 @@ type BootstrapOptions struct {
 	// HadJournal is true if this node has read the cluster's journal before. It then never creates
 	// the cluster, because an empty journal would not match its data.
 	HadJournal bool
+	// Shards is the number of data shards in the journal if this node creates the cluster. Default 1.
+	Shards int32
 	// Replicas is the replication factor of the metadata stream. Default 3, capped at the number
 	// of nodes.
 	Replicas int
@@ -231,7 +227,7 @@ func (b *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 			}
 			if created != "" {
 				b.log.Info("bootstrapped a new cluster", zap.String("cluster", created), zap.String("reason", d.reason))
-				return BootstrapResult{ClusterID: created, Creator: b.status.Node, Created: true, Origin: b.origin(), Shards: NewClusterShards}, nil
+				return BootstrapResult{ClusterID: created, Creator: b.status.Node, Created: true, Origin: b.origin(), Shards: max(b.opts.Shards, 1)}, nil
 			}
 			d.reason = reason
 		case actionWait:
@@ -291,7 +287,7 @@ func (b *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existi
 func (b *bootstrapper) tryCreate(ctx context.Context, id string) (created, reason string, err error) {
 	stored, err := b.streams.TryCreate(ctx, stream.Options{Name: MetadataJournal, Replicas: b.opts.Replicas, Metadata: map[string]string{
 		metaClusterID: id, metaCreator: strconv.Itoa(int(b.status.Node)), metaOrigin: string(b.origin()),
-		metaShards: strconv.Itoa(NewClusterShards),
+		metaShards: strconv.Itoa(int(max(b.opts.Shards, 1))),
 	}})
 	switch {
 	case err == nil:

@@ -72,7 +72,7 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	}
 	n.onClose(func(context.Context) error { return n.streams.Close() })
 	formed, err := membership.Bootstrap(ctx, membership.BootstrapOptions{
-		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Replicas: n.journalReplicas(),
+		Streams: n.streams, Stored: meta.ClusterID, Configured: expectedID, Shards: n.cfg.journalShards, Replicas: n.journalReplicas(),
 		HadJournal: n.guard.LastDelivered(membership.MetadataJournal).Sequence > 0,
 		OnWait:     func(reason string) { n.log.Info("waiting for the cluster to form", zap.String("reason", reason)) }, Clock: n.clock, Logger: n.log,
 	})

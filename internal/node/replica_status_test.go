@@ -13,7 +13,7 @@ import (
 	"kagami/messages"
 )
 
-const journalShards = membership.NewClusterShards
+const journalShards = 4
 
 func TestReplicaStatusIsDerivedFromHeartbeat(t *testing.T) {
 	key := messages.PartitionKey{TopicID: messages.TopicID{3}, CreatedAt: 9, Partition: 2}

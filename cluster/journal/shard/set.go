@@ -18,7 +18,8 @@ import (
 	"kagami/messages"
 )
 
-// Applier consumes the entries of one shard. A single goroutine calls it, in stream order.
+// Applier consumes the entries of one shard. It receives each partition's entries one at a time, in
+// stream order. Calls for different partitions can be concurrent.
 type Applier interface {
 	// Apply delivers the entry at a position (see journal.At). The entry's batches are valid only
 	// during the call. After an error or a restart, entries can be delivered again.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
 
 	"kagami/cluster/bus/guard"
 	"kagami/cluster/journal"
@@ -120,20 +121,40 @@ func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byt
 		}
 		own = s.takeProposals(m)
 	}
-	for i, e := range m.Entries {
-		var waiting *Proposal
-		if own != nil {
-			waiting = own[i]
-		}
-		if err := s.applier.Apply(ctx, journal.At(sequence, i), e, waiting); err != nil {
-			return err // deliverLoop will read this message again and retry
-		}
+	if err := s.applyEntries(ctx, sequence, m.Entries, own); err != nil {
+		return err // deliverLoop will read this message again and retry
 	}
 	s.advance(journal.ShardRecord{Sequence: sequence, Fingerprint: journal.Fingerprint(payload)})
 	if own != nil {
 		s.wakeBlockedPublishers()
 	}
 	return nil
+}
+
+// concurrentRemovalsMax limits the truncations and deletions that a shard applies at a time.
+const concurrentRemovalsMax = 64
+
+// applyEntries applies the entries of one message, which belong to different partitions. Those that
+// remove records run concurrently. Each needs several fsyncs, and a failback of many partitions
+// would otherwise delay the heartbeats behind them.
+func (s *Shard) applyEntries(ctx context.Context, sequence uint64, entries []journal.Entry, own []*Proposal) error {
+	var removals errgroup.Group
+	removals.SetLimit(concurrentRemovalsMax)
+	apply := func(i int) error {
+		var waiting *Proposal
+		if own != nil {
+			waiting = own[i]
+		}
+		return s.applier.Apply(ctx, journal.At(sequence, i), entries[i], waiting)
+	}
+	for i, e := range entries {
+		if journal.RemovesBytes(e.Op) || e.Op.Kind == journal.OpRaiseLogStart {
+			removals.Go(func() error { return apply(i) })
+		} else if err := apply(i); err != nil {
+			return errors.Join(err, removals.Wait())
+		}
+	}
+	return removals.Wait()
 }
 
 // advance records the last applied message and wakes WaitApplied.
