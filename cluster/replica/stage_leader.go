@@ -101,11 +101,11 @@ func (o *replicatedOrderer) shouldStage(op journal.Operation) bool {
 // Commit before the batches would be out of sync.
 func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Operation, minReplicas int) error {
 	rep := o.shard.replicator
-	followers, err := rep.followers(o.local.key)
+	followers, majority, err := rep.followers(o.local.key)
 	if err != nil {
 		return err
 	}
-	needed, now := max((len(followers)+1)/2+1, minReplicas), rep.clock.Now()
+	needed, now := max(majority, minReplicas), rep.clock.Now()
 	followers = slices.DeleteFunc(followers, func(id messages.NodeID) bool { return now.Before(o.history.skipUntil[id]) })
 
 	ctx, cancel := context.WithTimeoutCause(ctx, stageTimeout, errStageTimeout)
@@ -144,14 +144,17 @@ func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Op
 
 var errStageTimeout = fmt.Errorf("follower did not stage the batches within %v", stageTimeout)
 
-// followers returns the other nodes to which a partition is assigned.
-func (rep *Replicator) followers(key messages.PartitionKey) ([]messages.NodeID, error) {
+// followers returns the other nodes to which a partition is assigned, and the size of a majority.
+// Replicas that a reassignment is adding do not enlarge the majority, because they cannot stage
+// until they have copied the log.
+func (rep *Replicator) followers(key messages.PartitionKey) (nodes []messages.NodeID, majority int, err error) {
 	if _, data := rep.attachedReplicas(); data != nil {
 		if _, t, ok := data.lookup(key); ok {
-			return slices.DeleteFunc(slices.Clone(t.topic.Partitions[key.Partition].Replicas), func(id messages.NodeID) bool { return id == rep.opts.Node }), nil
+			p := t.topic.Partitions[key.Partition]
+			return messages.NodesExcept(p.Replicas, []messages.NodeID{rep.opts.Node}), (len(p.Replicas)-len(p.Adding))/2 + 1, nil
 		}
 	}
-	return nil, fmt.Errorf("%s: %w", key, messages.ErrUnknownTopicOrPartition)
+	return nil, 0, fmt.Errorf("%s: %w", key, messages.ErrUnknownTopicOrPartition)
 }
 
 // returnBatches lets the caller of an append reuse its buffer. If the batches are still staged,

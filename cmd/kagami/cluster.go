@@ -8,6 +8,8 @@ import (
 func clusterCommands() []command {
 	return []command{
 		{"recover", "accept data loss in partitions that have no complete replica", runRecover},
+		{"rebalance", "spread replicas evenly over the racks and nodes", runRebalance},
+		{"drain", "move all replicas and journal streams off a node", runDrain},
 		{"rebuild", "create a node from surviving data directories after the journal is lost", runRebuild},
 	}
 }

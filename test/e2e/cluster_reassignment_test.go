@@ -1,0 +1,234 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/kafka"
+)
+
+// movedTopic is a writable topic, and mirroredTopic is mirrored from the stub source.
+const movedTopic, mirroredTopic = "moved", "mirrored"
+
+// startRacks starts one node per letter, which names its rack, and mirrors mirroredTopic.
+func startRacks(t *testing.T, racks string) *stubFixture {
+	t.Helper()
+	nodes := StartCluster(t, ClusterOptions{Nodes: len(racks), Alone: true, Properties: map[string]string{
+		"offsets.topic.num.partitions": "6", "mirror.state.topic.num.partitions": "6",
+	}})
+	for i, rack := range racks {
+		require.NoError(t, nodes.Node(i+1).Configure(map[string]string{"broker.rack": string(rack)}))
+		require.NoError(t, nodes.Join(i+1))
+	}
+	require.NoError(t, nodes.Start(t.Context(), nodes.IDs()...))
+	s := withStubSource(t, nodes, "")
+	s.createStubTopics(10, map[string]int{mirroredTopic: 6})
+	s.createStubMirror(scriptMirror)
+	s.start(scriptMirror, mirroredTopic)
+	return s
+}
+
+func (s *stubFixture) createMovedTopic(assignment ...[]int32) {
+	s.t.Helper()
+	topic := kmsg.CreateTopicsRequestTopic{Topic: movedTopic, NumPartitions: -1, ReplicationFactor: -1}
+	for p, replicas := range assignment {
+		topic.ReplicaAssignment = append(topic.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(p), Replicas: replicas})
+	}
+	req := kmsg.NewPtrCreateTopicsRequest()
+	req.Topics = append(req.Topics, topic)
+	resp, err := req.RequestWith(s.ctx, s.b.cl)
+	require.NoError(s.t, err)
+	require.Zero(s.t, resp.Topics[0].ErrorCode)
+	require.NoError(s.t, Produce(s.ctx, s.bootstrap(), movedTopic, Records{Count: 80, Size: 100_000, Random: true, PerFlush: 4}))
+}
+
+// loadMovedTopic writes batches that are large enough to be staged. The returned function stops, and
+// checks that the replicas are equal and have grown by exactly the acknowledged records.
+func (s *stubFixture) loadMovedTopic() (check func(replicas int)) {
+	s.t.Helper()
+	total := func() (records int64) {
+		s.eventually(recoveryTimeout, func(ctx context.Context) error {
+			ends, err := s.b.TopicEnds(ctx, movedTopic)
+			records = 0
+			for _, e := range ends {
+				records += e.End - e.Start
+			}
+			return err
+		})
+		return records
+	}
+	before := total()
+	load, err := StartLoad(s.bootstrap(), LoadOptions{
+		Topics: []string{movedTopic}, Size: 70_000, Burst: 1, Pause: 25 * time.Millisecond,
+		Client: []kgo.Opt{kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.MetadataMinAge(100 * time.Millisecond)},
+	})
+	require.NoError(s.t, err)
+	return func(replicas int) {
+		require.NoError(s.t, load.Stop())
+		s.awaitReplicas(replicas, movedTopic)
+		require.Equal(s.t, before+load.Acked(), total())
+	}
+}
+
+// awaitLogCount waits until a node has the given number of directories of movedTopic.
+func (s *stubFixture) awaitLogCount(id, want int) {
+	s.t.Helper()
+	s.eventually(recoveryTimeout, func(context.Context) error {
+		dirs, err := filepath.Glob(filepath.Join(s.nodes.Node(id).DataDir(), movedTopic+"-*"))
+		if len(dirs) != want {
+			return fmt.Errorf("node %d has %v, want %d", id, dirs, want)
+		}
+		return err
+	})
+}
+
+// checkServes writes to every partition of movedTopic, commits offsets for many groups and fails
+// the mirror topic over.
+func (s *stubFixture) checkServes(partitions int32) {
+	s.t.Helper()
+	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
+	defer cancel()
+	s.awaitLeaders([]string{movedTopic, mirroredTopic}, s.nodes.Running()...)
+	cl, err := newProducer(s.nodes.BootstrapOf(s.nodes.Running()...), historyClient...)
+	require.NoError(s.t, err)
+	defer cl.Close()
+	for p := range partitions {
+		require.NoError(s.t, cl.ProduceSync(ctx, &kgo.Record{Topic: movedTopic, Partition: p}).FirstErr())
+		s.commitOffset(kadm.NewClient(cl), fmt.Sprint("group-", p))
+	}
+	s.stop(scriptMirror, mirroredTopic)
+	require.NoError(s.t, cl.ProduceSync(ctx, &kgo.Record{Topic: mirroredTopic}).FirstErr())
+}
+
+func (s *stubFixture) commitOffset(adm *kadm.Client, group string) {
+	s.t.Helper()
+	var offsets kadm.Offsets
+	offsets.AddOffset(movedTopic, 0, 0, -1)
+	s.eventually(recoveryTimeout, func(ctx context.Context) error { return adm.CommitAllOffsets(ctx, group, offsets) })
+}
+
+func TestClusterSurvivesLossOfRack(t *testing.T) {
+	t.Parallel()
+	s := startRacks(t, "aabbcc")
+	_, err := s.b.Admin.CreateTopic(s.ctx, 48, 3, nil, movedTopic)
+	require.NoError(t, err)
+	s.commitOffset(s.b.Admin, "early")
+	streams, err := s.nodes.Node(1).Query(s.ctx, "journal")
+	require.NoError(t, err)
+	for _, stream := range streams {
+		seen := map[int]bool{}
+		for _, id := range stream["current"].([]any) {
+			rack := (int(id.(float64)) - 1) / 2
+			require.False(t, seen[rack], "two replicas share a rack: %v", stream)
+			seen[rack] = true
+		}
+	}
+	require.NoError(t, s.nodes.Node(1).Kill9())
+	require.NoError(t, s.nodes.Node(2).Kill9())
+	s.checkServes(48)
+}
+
+func TestKafkaToolMovesThrottlesAndCancels(t *testing.T) {
+	t.Parallel()
+	kafka.Require(t)
+	s := startRacks(t, "abc")
+	s.createMovedTopic([]int32{1})
+	check := s.loadMovedTopic()
+	file := filepath.Join(t.TempDir(), "plan.json")
+	tool := func(args ...string) string {
+		res, err := JavaTool(s.ctx, kafka.ReassignPartitions, append(args, "--bootstrap-server", s.bootstrap())...)
+		require.NoError(t, err)
+		return res.Stdout
+	}
+	withPlan := func(args ...string) string { return tool(append(args, "--reassignment-json-file", file)...) }
+	execute := func(replicas string, args ...string) {
+		plan := `{"version":1,"partitions":[{"topic":%q,"partition":0,"replicas":[%s]},{"topic":%q,"partition":0,"replicas":[%[2]s]}]}`
+		require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, plan, movedTopic, replicas, mirroredTopic), 0o600))
+		require.Contains(t, withPlan(append(args, "--execute")...), "Successfully started")
+	}
+	awaitCompletion := func() {
+		s.eventually(recoveryTimeout, func(context.Context) error {
+			if out := withPlan("--verify"); strings.Count(out, "is completed") != 2 {
+				return errors.New(out)
+			}
+			return nil
+		})
+	}
+	require.NoError(t, os.WriteFile(file, []byte(`{"version":1,"topics":[{"topic":"moved"}]}`), 0o600))
+	require.Contains(t, tool("--generate", "--topics-to-move-json-file", file, "--broker-list", "2"), `"replicas":[2]`)
+
+	execute("2", "--throttle", "1000", "--replica-alter-log-dirs-throttle", "1000")
+	s.awaitLogCount(2, 1)
+	meta, err := s.b.Admin.BrokerMetadata(s.ctx)
+	require.NoError(t, err)
+	controller := int(meta.Controller)
+	require.NoError(t, s.nodes.Node(controller).Stop())
+	require.NoError(t, s.nodes.Start(s.ctx, controller))
+	require.Contains(t, tool("--list"), "moved-0: replicas: 2,1. adding: 2. removing: 1.")
+	require.Contains(t, withPlan("--cancel"), "Successfully cancelled")
+	s.awaitLogCount(2, 0)
+
+	execute("2", "--additional", "--throttle", "100000000")
+	awaitCompletion()
+	s.awaitLogCount(1, 0)
+	execute("3,1")
+	awaitCompletion()
+	s.awaitLogCount(2, 0)
+	check(2)
+	s.checkServes(1)
+}
+
+func TestRebalanceAndDrainUnderLoad(t *testing.T) {
+	t.Parallel()
+	s := startRacks(t, "aaaa")
+	s.createMovedTopic(slices.Repeat([][]int32{{1, 2, 3}}, 8)...)
+	s.commitOffset(s.b.Admin, "early")
+	check := s.loadMovedTopic()
+	run := func(ctx context.Context, args ...string) string {
+		res, err := Run(ctx, "kagami", slices.Concat([]string{"cluster"}, args, []string{"--bootstrap-server", s.bootstrap()})...)
+		out := fmt.Sprint(res.Stdout, res.Stderr, err)
+		t.Log(args, out)
+		return out
+	}
+	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
+	defer cancel()
+	require.Equal(t, 6, strings.Count(run(ctx, "rebalance", "--dry-run"), movedTopic+"-"))
+	s.awaitLogCount(4, 0)
+
+	first, interrupt := context.WithCancel(ctx)
+	defer interrupt()
+	interrupted := make(chan string, 1)
+	go func() { interrupted <- run(first, "rebalance", "--throttle", "1000") }()
+	s.awaitLogCount(4, 6)
+	interrupt()
+	require.NotContains(t, <-interrupted, "balanced")
+	require.Contains(t, run(ctx, "rebalance", "--throttle", "100000000"), "The cluster is balanced.")
+	for _, id := range s.nodes.IDs() {
+		s.awaitLogCount(id, 6)
+	}
+
+	require.Contains(t, run(ctx, "drain", "1"), "Node 1 is drained.")
+	require.Contains(t, run(ctx, "rebalance", "--dry-run"), "0 partitions moving, 0 waiting")
+	require.Contains(t, run(ctx, "drain", "2"), "add a node first")
+	s.awaitLogCount(1, 0)
+	check(3)
+
+	// Without the drained node, the cluster still tolerates a failure.
+	require.NoError(t, s.nodes.Node(1).Stop())
+	require.NoError(t, s.nodes.Node(2).Kill9())
+	s.checkServes(8)
+}
