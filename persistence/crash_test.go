@@ -124,6 +124,8 @@ func (h *history) step(kind int) bool {
 		if err = do(); err == nil {
 			h.durable = end
 		}
+	case 6, 7, 8:
+		err = h.stage(kind != 8)
 	default:
 		h.what = "append"
 		b := h.script.Batches(end)
@@ -140,6 +142,33 @@ func (h *history) step(kind int) bool {
 		require.ErrorIs(h.t, err, stop, h.what)
 	}
 	return err == nil
+}
+
+// stage stages and syncs batches, and then commits or discards them.
+func (h *history) stage(commit bool) error {
+	h.what = "stage"
+	end := h.now.end()
+	b := h.script.Batches(end)
+	h.now.batches = append(slices.Clip(h.now.batches), logtest.Split(b)...)
+	if err := h.log.Stage(b); err != nil {
+		return err
+	}
+	require.Equal(h.t, end, h.log.End(), "staged batches are not visible")
+	if err := h.log.Sync(); err != nil {
+		return err
+	}
+	if !commit {
+		err := h.log.Unstage()
+		if err == nil {
+			h.now = h.before
+		}
+		return err
+	}
+	_, err := h.log.Append(b, persistence.AppendOptions{Staged: true})
+	if err == nil {
+		h.durable, h.written = h.now.end(), h.now.end()
+	}
+	return err
 }
 
 // check verifies that the recovered log matches the state before or after the interrupted

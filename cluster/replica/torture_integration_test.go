@@ -151,9 +151,7 @@ func runTorture(t *testing.T, seed uint64) {
 	x.heal()
 	if !t.Failed() && x.intn(2) == 0 {
 		x.quiet.Store(false)
-		for _, n := range x.nodes {
-			n.crash()
-		}
+		x.blackout()
 		x.heal()
 	}
 	if !t.Failed() && x.intn(3) == 0 {
@@ -169,7 +167,7 @@ func runTorture(t *testing.T, seed uint64) {
 	for _, n := range x.nodes {
 		quarantinedBatches(t, openQuarantine(t, n.fs, "/data")) // fails if recovery or repair damaged a quarantine entry
 	}
-	t.Logf("%s; %d messages, %d appends acknowledged, %d chunks copied", &x.steps, x.oracle.messages, x.acked.Load(), x.copied.Load())
+	t.Logf("%s; %d messages, %d commits, %d appends acknowledged, %d chunks copied", &x.steps, x.oracle.messages, x.oracle.commits, x.acked.Load(), x.copied.Load())
 }
 
 // step performs one random action and checks the replicas.
@@ -192,7 +190,7 @@ var tortureSteps = []struct {
 	percent int
 	do      func(x *torture, n *tortureNode)
 }{
-	{"op", 46, func(x *torture, _ *tortureNode) {
+	{"op", 42, func(x *torture, _ *tortureNode) {
 		for range 1 + x.intn(25) {
 			x.startRandomOperation()
 		}
@@ -219,6 +217,22 @@ var tortureSteps = []struct {
 	}},
 	{"pause", 3, func(_ *torture, n *tortureNode) { n.pause(!n.paused.Load()) }},
 	{"freeze", 3, func(_ *torture, n *tortureNode) { n.freeze(!n.frozen.active()) }},
+	{"cut", 2, func(_ *torture, n *tortureNode) { n.cutFromPeers.Store(!n.cutFromPeers.Load()) }},
+	{"blackout", 2, func(x *torture, _ *tortureNode) {
+		for range 25 {
+			x.startRandomOperation()
+		}
+		x.sleep(time.Duration(x.intn(300)) * time.Millisecond)
+		x.blackout()
+		for _, n := range x.nodes {
+			n.pause(false)
+		}
+		var starting sync.WaitGroup
+		for _, n := range x.nodes {
+			starting.Go(func() { n.start() })
+		}
+		starting.Wait()
+	}},
 	{"stall", 2, func(x *torture, _ *tortureNode) {
 		st := x.shared[int32(x.intn(testShards+1))-1]
 		st.Stall(!st.stalled)
@@ -236,6 +250,7 @@ func (tor *torture) heal() {
 	for _, n := range tor.nodes {
 		n.freeze(false)
 		n.pause(false)
+		n.cutFromPeers.Store(false)
 		n.diskFull.Store(0)
 		n.crashCountdown.Store(-1)
 		if n.dead.Load() {

@@ -62,6 +62,7 @@ type tortureNode struct {
 	needsRestart   bool         // a disk fault may have left a log unusable
 	run            atomic.Pointer[tortureRun]
 	paused         atomic.Bool
+	cutFromPeers   atomic.Bool   // direct requests to and from the node fail, but it reaches the journal
 	resumed        chan struct{} // closed when not paused
 	frozen         freezer
 	truncating     atomic.Bool // set while truncateAndCrash runs, which makes most fsyncs slow
@@ -119,7 +120,7 @@ func (n *tortureNode) attachDisk(fs *faultfs.FS) {
 
 // Copy behaves like PeerClient.Copy but calls the other nodes directly and injects faults.
 func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
-	if n.frozen.wait(); n.x.faultChance(5) || n.paused.Load() {
+	if n.frozen.wait(); n.x.faultChance(5) || n.paused.Load() || n.cutFromPeers.Load() && key.TopicID != MetadataTopicID {
 		return copyChunk{}, messages.ErrTimedOut
 	}
 	n.x.sleep(time.Duration(n.x.intn(20)) * time.Millisecond)
@@ -176,6 +177,62 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 	return copyChunk{}, err
 }
 
+// tortureStageBytesMin makes about four in five appends large enough to be staged.
+const tortureStageBytesMin = 180
+
+// Stage calls the follower directly. It loses, delays, repeats and corrupts requests, and loses
+// responses.
+func (n *tortureNode) Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error {
+	x, other := n.x, n.x.nodes[node-1]
+	if n.frozen.wait(); n.paused.Load() || n.cutFromPeers.Load() || other.cutFromPeers.Load() || x.faultChance(5) {
+		return errTorture
+	}
+	responses := make(chan error, 2)
+	send := func(e journal.Entry, delayMillisMax int) {
+		if e.Op.Batches = bytes.Clone(e.Op.Batches); x.faultChance(2) {
+			e.Op.Batches[x.intn(len(e.Op.Batches))] ^= 1
+		}
+		x.late.Go(func() {
+			x.sleep(time.Duration(x.intn(delayMillisMax)) * time.Millisecond)
+			ctx, cancel := x.withTimeout(context.WithoutCancel(ctx), 2*stageTimeout)
+			defer cancel()
+			err := errTorture
+			if run := other.run.Load(); run != nil && !other.paused.Load() {
+				err = run.journal.stageAsFollower(ctx, e, func() { clear(e.Op.Batches) })
+			}
+			if x.faultChance(5) {
+				err = errTorture
+			}
+			responses <- err
+		})
+	}
+	late := x.faultChance(8)
+	if late {
+		send(e, 4000)
+	}
+	if !late || x.faultChance(70) {
+		send(e, 3)
+	}
+	wait, cancel := x.withTimeout(ctx, stageTimeout)
+	defer cancel()
+	select {
+	case err := <-responses:
+		return err
+	case <-wait.Done():
+		return context.Cause(wait)
+	}
+}
+
+// blackout crashes all nodes at the same moment.
+func (tor *torture) blackout() {
+	for _, n := range tor.nodes {
+		n.crashIn(0)
+	}
+	for _, n := range tor.nodes {
+		n.crash()
+	}
+}
+
 // start starts the node if it is down and waits for it to catch up with the metadata.
 func (n *tortureNode) start() bool {
 	if n.run.Load() != nil {
@@ -209,7 +266,8 @@ func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger
 		return err
 	}
 	run.journal, err = NewReplicator(x.t.Context(), ReplicatorOptions{
-		Checkpoints: run.checkpoints, Copier: n, CheckpointInterval: 700 * time.Millisecond, copyBytes: []int{100, 1000, 0}[x.intn(3)],
+		Checkpoints: run.checkpoints, Copier: n, Stager: n, stageBytesMin: tortureStageBytesMin,
+		CheckpointInterval: 700 * time.Millisecond, copyBytes: []int{100, 1000, 0}[x.intn(3)],
 		Options: shard.Options{
 			Node: n.id, Incarnation: messages.NewTopicID(), Shards: testShards, Logger: log,
 			HeartbeatInterval: 200 * time.Millisecond, IsolatedAfter: tortureIsolatedAfter, Clock: n.clock(),
@@ -414,7 +472,7 @@ func (tor *torture) hasOnlyInSyncReplica(id messages.NodeID, shard int32) bool {
 	}
 	for _, t := range tor.image().Topics() {
 		for i, p := range t.Partitions {
-			if key := t.Key(int32(i)); journal.ShardOf(key, testShards) == shard && slices.Contains(p.Replicas, id) && !has(key, p.Replicas) {
+			if key := t.Key(int32(i)); journal.ShardOf(key, testShards) == shard && slices.Contains(p.Replicas, id) && (p.Leader == id || !tor.leaderEstablished(key, p)) {
 				return true
 			}
 		}

@@ -114,7 +114,7 @@ func (tor *torture) moveLeader() {
 	})
 }
 
-// changeReplicas adds a replica, or removes one if another is in sync.
+// changeReplicas adds a replica, or removes one if another is the established leader.
 func (tor *torture) changeReplicas() {
 	tor.writeMetadata(func(img *metadata.Image) []metadata.Record {
 		t := tor.anyTopic(img)
@@ -129,7 +129,7 @@ func (tor *torture) changeReplicas() {
 			replicas = append(replicas, id)
 		} else {
 			replicas = slices.DeleteFunc(replicas, func(o messages.NodeID) bool { return o == id })
-			if id == p.Leader || !slices.ContainsFunc(replicas, func(o messages.NodeID) bool { return tor.inSync(o, t.Key(int32(i))) }) {
+			if id == p.Leader || !tor.leaderEstablished(t.Key(int32(i)), p) {
 				return nil
 			}
 		}
@@ -142,9 +142,10 @@ func (tor *torture) changeReplicas() {
 	})
 }
 
-// inSync reports whether the node is reachable and its replica has applied every operation.
-func (tor *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
-	n := tor.nodes[id-1]
+// leaderEstablished reports whether the partition's leader is reachable, in sync and has applied
+// its own claim.
+func (tor *torture) leaderEstablished(key messages.PartitionKey, p metadata.Partition) bool {
+	n := tor.nodes[p.Leader-1]
 	run := n.run.Load()
 	if run == nil || n.unreachable() {
 		return false
@@ -162,7 +163,7 @@ func (tor *torture) inSync(id messages.NodeID, key messages.PartitionKey) bool {
 		return false
 	}
 	s := r.order.State()
-	return !r.order.(*replicatedOrderer).isBehind() && s.Sequence == tor.oracle.latestState(key).Sequence
+	return !r.order.(*replicatedOrderer).isBehind() && s.Node == p.Leader && s.Epoch == p.LeaderEpoch
 }
 
 // startRandomOperation starts a random operation on a partition, usually on its leader.
@@ -200,6 +201,8 @@ func (tor *torture) runOperation(ctx context.Context, r *Replica, kind int) {
 	switch {
 	case kind < 70:
 		tor.append(ctx, r, s)
+	case kind < 73:
+		_, _ = r.ApplyRetention(ctx, persistence.RetentionPolicy{Millis: -1, Bytes: int64(tor.intn(2000))})
 	case kind < 82:
 		_, _ = r.SetMode(ctx, messages.Mode(1+tor.intn(3)))
 	case kind < 90:
@@ -219,6 +222,7 @@ func (tor *torture) append(ctx context.Context, r *Replica, s persistence.Replic
 	rs := make([]batch.Record, 1+tor.intn(4))
 	for i := range rs {
 		rs[i].Value = fmt.Appendf(nil, "%d %0*d", tor.intn(1<<30), tor.intn(200), i)
+		rs[i].Timestamp = tor.clock.began.AddDate(0, 0, int(s.End)).UnixMilli() // rolls a segment about every seven offsets
 	}
 	b := batch.Append(nil, batch.Plain(), rs...)
 	var err error
@@ -230,11 +234,13 @@ func (tor *torture) append(ctx context.Context, r *Replica, s persistence.Replic
 		if r.Log().LatestEpoch() > 0 {
 			batch.SetOffsetAndEpoch(b, base, s.LeaderEpoch)
 		}
+		tor.oracle.offer(b)
 		_, err = r.AppendMirrorAt(ctx, s.Generation, s.End, b)
 	case class < 6:
 		_, err = r.AppendInternal(ctx, b)
 	default:
-		_, err = r.AppendClient(ctx, b, anyEpoch)
+		tor.oracle.offer(b)
+		_, err = r.AppendClient(ctx, b, persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, MinReplicas: []int{0, 0, 0, 0, 2, 3}[tor.intn(6)]})
 	}
 	if err == nil {
 		tor.checkAcknowledged(r.key, b)

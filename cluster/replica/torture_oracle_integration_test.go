@@ -20,6 +20,8 @@ import (
 type tortureOracle struct {
 	mu       sync.Mutex
 	messages int
+	commits  int
+	offered  map[int][][]byte // the batches that the test has tried to append, by size
 	logs     map[messages.PartitionKey]*oracleLog
 }
 
@@ -36,7 +38,26 @@ type oracleBatch struct {
 }
 
 func newTortureOracle() *tortureOracle {
-	return &tortureOracle{logs: map[messages.PartitionKey]*oracleLog{}}
+	return &tortureOracle{logs: map[messages.PartitionKey]*oracleLog{}, offered: map[int][][]byte{}}
+}
+
+func (o *tortureOracle) offer(b []byte) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.offered[len(b)] = append(o.offered[len(b)], slices.Clone(b))
+}
+
+// committedBatchLocked returns the offered batch that a Commit describes, or nil.
+func (o *tortureOracle) committedBatchLocked(commit journal.Operation, epoch int32) []byte {
+	for _, b := range o.offered[int(commit.Size)] {
+		if b = slices.Clone(b); commit.Class == messages.ClassClient {
+			batch.SetOffsetAndEpoch(b, commit.Base, epoch)
+		}
+		if batch.Digest(b) == commit.Digest {
+			return b
+		}
+	}
+	return nil
 }
 
 func appendHash(b []byte) uint64 {
@@ -72,6 +93,10 @@ func (o *tortureOracle) apply(x *torture, sequence uint64, payload []byte) {
 			continue
 		}
 		switch e.Op.Kind {
+		case journal.OpCommit:
+			o.commits++
+			e.Op.Batches = o.committedBatchLocked(e.Op, next.Epoch)
+			fallthrough
 		case journal.OpAppend:
 			l.accepted[appendHash(e.Op.Batches)] = true
 			err := eachBatch(e.Op.Batches, func(h batch.Header, b []byte) error {
