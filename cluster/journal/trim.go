@@ -15,8 +15,8 @@ type Progress struct {
 	Needs uint64
 	// Live is true while the node's heartbeats arrive.
 	Live bool
-	// Sole is true if the node is assigned a partition of the shard that has no in-sync replica on
-	// another live node.
+	// Sole is true if the node is assigned a partition of the shard whose committed records the
+	// live nodes are not known to hold.
 	Sole bool
 }
 
@@ -56,3 +56,7 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 	}
 	return first, nil // trim nothing, because no node would be left with the trimmed data
 }
+
+// OverlapsEveryMajority reports whether any n of a partition's replicas include one that staged its
+// latest Commit. Fewer replicas can all be in sync only because that Commit has not reached them.
+func OverlapsEveryMajority(n, replicas int) bool { return 2*n >= replicas }

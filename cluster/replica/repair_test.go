@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"math"
 	"testing"
 	"time"
@@ -89,7 +90,7 @@ func (n *clusterNode) trimAll() {
 			}
 			return nil, false, false
 		},
-		Sole: func(messages.NodeID, int32) bool { return false },
+		Sole: func(context.Context, messages.NodeID, int32) bool { return false },
 	}
 	for id := journal.MetadataShard; id < testShards; id++ {
 		require.NoError(n.s.t, n.journal.Trim(n.s.t.Context(), v, id))

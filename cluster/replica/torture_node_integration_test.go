@@ -455,7 +455,7 @@ func (tor *torture) image() *metadata.Image {
 }
 
 // hasOnlyInSyncReplica implements TrimView.Sole from the actual state of the nodes.
-func (tor *torture) hasOnlyInSyncReplica(id messages.NodeID, shard int32) bool {
+func (tor *torture) hasOnlyInSyncReplica(_ context.Context, id messages.NodeID, shard int32) bool {
 	whole := func(other *tortureNode, key messages.PartitionKey) bool {
 		run := other.run.Load()
 		if other.id == id || run == nil || other.unreachable() {

@@ -24,6 +24,7 @@ import (
 	"kagami/cluster/replica"
 	"kagami/messages"
 	"kagami/persistence"
+	"kagami/persistence/metadata"
 )
 
 // joinCluster determines the cluster ID. In a multi-node cluster it connects to NATS and then
@@ -264,7 +265,7 @@ func (n *Node) journalTrimView() shard.TrimView {
 	}
 	img := store.Image()
 	v := shard.TrimView{
-		IsController: img.Controller() == n.cfg.NodeID, Sole: n.hasOnlyCompleteReplica,
+		IsController: img.Controller() == n.cfg.NodeID, Sole: n.mayHoldOnlyCopy,
 		Progress: func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
 			b, _, ok := n.members.LastHeartbeat(id)
 			return b.Shards, n.members.IsLive(id), ok
@@ -281,25 +282,51 @@ func (n *Node) journalTrimView() shard.TrimView {
 	return v
 }
 
-// hasOnlyCompleteReplica reports whether deadNode hosts a partition in the given journal shard for
-// which no live node has a complete replica.
-func (n *Node) hasOnlyCompleteReplica(deadNode messages.NodeID, shard int32) bool {
+// mayHoldOnlyCopy reports whether deadNode hosts a partition in the given journal shard whose
+// committed records the live nodes are not known to hold.
+func (n *Node) mayHoldOnlyCopy(ctx context.Context, deadNode messages.NodeID, shard int32) bool {
 	behind := map[messages.NodeID]replica.BehindSet{}
 	for _, id := range n.members.Live() {
 		if b, _, ok := n.members.LastHeartbeat(id); ok {
 			behind[id] = replica.NewBehindSet(b.Extension, n.formed.Shards)
 		}
 	}
-	for _, t := range n.startedStore.Load().Image().Topics() {
+	img, checks := n.startedStore.Load().Image(), map[messages.NodeID][]replica.SyncCheck{}
+	for _, t := range img.Topics() {
 		for i, p := range t.Partitions {
 			key := t.Key(int32(i))
-			if journal.ShardOf(key, n.formed.Shards) == shard && slices.Contains(p.Holders(), deadNode) &&
-				!slices.ContainsFunc(p.Established(), func(id messages.NodeID) bool { b, live := behind[id]; return live && !b.Has(key) }) {
+			inSync := func(id messages.NodeID) bool { b, live := behind[id]; return live && !b.Has(key) }
+			switch {
+			case journal.ShardOf(key, n.formed.Shards) != shard, !slices.Contains(p.Holders(), deadNode), holdAllRecords(t.Name, p, inSync):
+			case !inSync(p.Leader):
 				return true
+			default: // a leader that is in sync after its own claim holds everything
+				checks[p.Leader] = append(checks[p.Leader], n.journal.NewSyncCheck(key, p.LeaderEpoch))
 			}
 		}
 	}
+	for leader, list := range checks {
+		confirmed, err := n.requestConfirmation(ctx, leader, replica.SyncRequest{MetadataOffset: img.Offset(), Checks: list})
+		if err != nil || len(confirmed) < len(list) {
+			return true
+		}
+	}
 	return false
+}
+
+// holdAllRecords reports whether so many replicas are in sync that one of them must hold all
+// committed records. Unlike asking the leader, this works while a full journal rejects claims.
+func holdAllRecords(topic string, p metadata.Partition, inSync func(messages.NodeID) bool) bool {
+	count := 0
+	for _, id := range p.Established() {
+		if inSync(id) {
+			count++
+		}
+	}
+	if messages.IsInternalTopic(topic) { // its batches are never staged
+		return count > 0
+	}
+	return !p.Moving() && journal.OverlapsEveryMajority(count, len(p.Replicas))
 }
 
 // replicaPeers returns the other nodes that host a partition, leader first.

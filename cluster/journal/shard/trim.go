@@ -21,9 +21,9 @@ type TrimView struct {
 	// Progress returns the positions in a node's last membership heartbeat and whether the node is
 	// alive. ok is false if it never sent one.
 	Progress func(node messages.NodeID) (shards []journal.ShardProgress, live, ok bool)
-	// Sole reports whether the node is assigned a partition of the shard that has no in-sync
-	// replica on another live node. It is called only for dead nodes, when a stream is too large.
-	Sole func(node messages.NodeID, shard int32) bool
+	// Sole reports whether the node is assigned a partition of the shard whose committed records
+	// the live nodes are not known to hold. It is called only for dead nodes, when a stream is too large.
+	Sole func(ctx context.Context, node messages.NodeID, shard int32) bool
 }
 
 func (set *Set) trimLoop(ctx context.Context) {
@@ -92,7 +92,7 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 		}
 		// If the metadata is stale, assume that a dead node has the only replica of some
 		// partition, so that its messages are kept.
-		p.Sole = !p.Live && tooLarge && (old || v.Sole(node, id))
+		p.Sole = !p.Live && tooLarge && (old || v.Sole(ctx, node, id))
 		nodes = append(nodes, p)
 	}
 	keep, abandoned := journal.Trim(state.First, int64(state.Bytes), set.opts.TrimBytes, nodes)

@@ -73,7 +73,7 @@ func TestFullStreamCanBeTrimmed(t *testing.T) {
 			needs := map[messages.NodeID]uint64{1: 9, 2: 3}[id]
 			return []journal.ShardProgress{{Shard: journal.MetadataShard, Applied: 10, Checkpointed: needs}, {Shard: 0, Applied: 10, Checkpointed: needs}}, id == 1, true
 		},
-		Sole: func(messages.NodeID, int32) bool { return false },
+		Sole: func(context.Context, messages.NodeID, int32) bool { return false },
 	}
 	set.shards[journal.MetadataShard].applied.Store(8)
 	require.NoError(t, set.Trim(t.Context(), v, journal.MetadataShard))

@@ -27,6 +27,7 @@ type imagePart struct {
 	leader   messages.NodeID
 	epoch    int32
 	replicas []messages.NodeID
+	moved    bool // The replicas have changed, so a Commit may have had a majority of other nodes.
 }
 
 func (sim *simulation) imageOf(l *modelLog) image {
@@ -46,7 +47,8 @@ func (sim *simulation) imageOf(l *modelLog) image {
 				img.parts = append(img.parts, part)
 			}
 		} else {
-			part.key = img.parts[rec.part].key
+			old := img.parts[rec.part]
+			part.key, part.moved = old.key, old.moved || !slices.Equal(old.replicas, rec.replicas)
 		}
 		img.parts[rec.part] = part
 	}

@@ -184,7 +184,9 @@ func (n *node) isIndispensable(shard int) bool {
 
 // canSpare reports whether a partition keeps all its data without the given node's replica.
 func (sim *simulation) canSpare(p imagePart, n *node) bool {
-	return slices.ContainsFunc(sim.otherReplicas(p.key, n), func(o *node) bool { return o.isEstablishedLeader(p) || sim.fault.abandonHolders })
+	others := sim.otherReplicas(p.key, n)
+	return !p.moved && journal.OverlapsEveryMajority(len(others), len(p.replicas)) ||
+		slices.ContainsFunc(others, func(o *node) bool { return o.isEstablishedLeader(p) || sim.fault.abandonHolders })
 }
 
 // otherReplicas returns the live nodes besides the given one that have a complete replica.
