@@ -47,6 +47,7 @@ type Checkpoints struct {
 	failedPuts []byteRange // file ranges of the writes whose fsync failed; Renew discards them
 	replaced   bool        // a failed rewrite may have replaced the file at path
 	closed     bool
+	deletions  []byte // deletion records that have not been written yet
 }
 
 type byteRange struct{ from, to int64 }
@@ -193,10 +194,14 @@ func (c *Checkpoints) Sync() error {
 }
 
 // Delete removes a partition's checkpoint. It does not fsync, so a caller that may use the key again
-// must call Sync.
+// must call Sync. A failed deletion is repeated with the next write. Otherwise the shard record
+// could pass operations that the checkpoint lacks, and a replica that moves back would trust it.
 func (c *Checkpoints) Delete(key messages.PartitionKey) error {
 	c.Take(key)
-	return c.commit(appendCheckpointRecord(nil, checkpointDelete, Checkpoint{Key: key}), false)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.deletions = appendCheckpointRecord(c.deletions, checkpointDelete, Checkpoint{Key: key})
+	return c.writeLocked(nil)
 }
 
 func (c *Checkpoints) commit(b []byte, durable bool) error {
@@ -236,6 +241,7 @@ func (c *Checkpoints) writeLocked(b []byte) error {
 			return c.failLocked("compact", err)
 		}
 	}
+	b = slices.Concat(c.deletions, b)
 	if _, err := c.file.WriteAt(b, c.size); err != nil {
 		// This is usually a full disk. Remove the partial write so that it cannot reappear after a
 		// later record. The file then stays usable.
@@ -246,6 +252,7 @@ func (c *Checkpoints) writeLocked(b []byte) error {
 	}
 	c.size += int64(len(b))
 	c.written++
+	c.deletions = nil
 	return nil
 }
 

@@ -189,8 +189,7 @@ func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) 
 		cp = o.checkpointLocked()
 	}
 	if err != nil && o.status == inSync {
-		o.cause = fmt.Errorf("sync %s: %w", o.local.key, err)
-		o.startBufferingLocked(max(o.local.state.Sequence, journal.At(o.shard.Applied()+1, 0)-1))
+		o.syncFailedLocked(err)
 		return true, nil
 	}
 	// If the flush failed, the replica was already out of sync and will be copied from a peer, so

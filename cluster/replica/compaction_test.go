@@ -118,7 +118,7 @@ func (c *testCluster) awaitEnds(reference messages.NodeID, topic string) {
 // Replicas compact independently but agree on the log end and the latest values, also after a
 // restart, a leader change and a truncation.
 func TestReplicasCompactIndependently(t *testing.T) {
-	s := newTestCluster(t, 1, 2, 3)
+	s := newStagingCluster(t, 1, 2, 3)
 	s.createCompactedTopic("t", 7, 1, 2, 3)
 	for i := range 200 {
 		s.nodes[1].put("t", fmt.Sprint("key ", i%7), fmt.Sprint("value ", i))
@@ -226,7 +226,7 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 
 // A follower has compacted away values that become current again after a truncation.
 func TestFollowerCompactedPastTruncationCopiesPeer(t *testing.T) {
-	s := newTestCluster(t, 1, 2, 3)
+	s := newStagingCluster(t, 1, 2, 3)
 	s.createCompactedTopic("t", 7, 1, 2, 3)
 	for i := range 100 {
 		s.nodes[1].put("t", "key", fmt.Sprint("value ", i))
@@ -279,7 +279,7 @@ func TestTruncationIntoCompactedGapIsRepeatable(t *testing.T) {
 // A replica that missed a tombstone which was since purged must not keep the deleted key. A new
 // replica can copy a compacted log.
 func TestRepairCopiesCompactedLog(t *testing.T) {
-	s := newTestCluster(t, 1, 2, 3)
+	s := newStagingCluster(t, 1, 2, 3)
 	s.createCompactedTopic("t", 7, 1, 2)
 	for i := range 40 {
 		s.nodes[1].put("t", fmt.Sprint("key ", i%7), fmt.Sprint("value ", i))

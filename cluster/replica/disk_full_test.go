@@ -152,3 +152,17 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 		require.Positive(t, taken, name)
 	}
 }
+
+func TestCheckpointDeletionOnFullDiskIsRepeated(t *testing.T) {
+	fsys := newFaultFS(t)
+	c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())
+	require.NoError(t, err)
+	require.NoError(t, c.Put(true, checkpointAt(1)))
+	fsys.SpaceLeft = 0
+	require.ErrorIs(t, c.Delete(checkpointAt(1).Key), messages.ErrStorage)
+	fsys.SpaceLeft = -1
+	require.NoError(t, c.Put(true, checkpointAt(2)))
+	stored, err := ReadCheckpoints(fsys, faultDir)
+	require.NoError(t, err)
+	require.NotContains(t, stored, checkpointAt(1).Key)
+}

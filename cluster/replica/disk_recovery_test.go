@@ -147,6 +147,7 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 				n.awaitLeader(name)
 				n.append(name, "durable")
 				n.advanceAndCheckpoint()
+				n.append(name, largeValue("s")) // the journal cannot replay these batches
 				n.append(name, "in doubt")
 				part := "/" + name + "-0/"
 				s.unsynced.Store(&part)
@@ -177,7 +178,7 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 				n.crash()
 				n.start()
 				n.awaitLeader(name)
-				require.EqualValues(t, 3, n.get(name).State().End)
+				require.EqualValues(t, 4, n.get(name).State().End)
 			})
 		}
 	}

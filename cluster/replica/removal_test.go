@@ -184,7 +184,7 @@ func TestTruncatingCompactedRangeNeedsRecopy(t *testing.T) {
 // newClusterWithMirrorTopic returns a cluster whose mirror topic t has 40 old records and keeps them forever.
 func newClusterWithMirrorTopic(t *testing.T) *testCluster {
 	t.Helper()
-	s := newTestCluster(t, 1, 2, 3)
+	s := newStagingCluster(t, 1, 2, 3)
 	s.createTopic("t", 7, 1, 2, 3)
 	s.nodes[1].writeMetadata(topicConfig("t", config.SegmentBytes, "1000"), topicConfig("t", config.RetentionMs, "-1"), topicConfig("t", messages.MirrorNameConfig, "m"))
 	mirrorInto(t, s.nodes[1].get("t"), batchRange(0, 40))

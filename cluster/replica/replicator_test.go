@@ -34,6 +34,7 @@ type testCluster struct {
 	nodes         map[messages.NodeID]*clusterNode
 	awaitMetadata bool        // nodes catch up with the metadata at startup, as in production
 	noTimers      bool        // disables periodic heartbeats and claim retries
+	stageBytesMin int         // size from which appends are staged, without an fsync; 0 for the default
 	noCopies      atomic.Bool // makes copies of topic replicas fail
 
 	unsynced     *atomic.Pointer[string] // if set, fsync fails for paths that contain the stored string
@@ -45,6 +46,12 @@ const testShards = 3
 func newTestCluster(t *testing.T, nodes ...messages.NodeID) *testCluster {
 	t.Helper()
 	return (&testCluster{t: t}).startNodes(nodes...)
+}
+
+// newStagingCluster returns a cluster that stages even the smallest client and mirror appends.
+func newStagingCluster(t *testing.T, nodes ...messages.NodeID) *testCluster {
+	t.Helper()
+	return (&testCluster{t: t, stageBytesMin: 1}).startNodes(nodes...)
 }
 
 func (c *testCluster) startNodes(nodes ...messages.NodeID) *testCluster {
@@ -162,7 +169,8 @@ func (n *clusterNode) start() {
 	n.checkpoints, err = OpenCheckpoints(under, n.dir, log)
 	require.NoError(t, err)
 	n.journal, err = NewReplicator(ctx, ReplicatorOptions{
-		Checkpoints: n.checkpoints, Copier: n, Stager: n, CheckpointInterval: time.Hour, RepairRetry: time.Millisecond,
+		Checkpoints: n.checkpoints, Copier: n, Stager: n, stageBytesMin: n.s.stageBytesMin, NoSync: n.s.stageBytesMin > 0,
+		CheckpointInterval: time.Hour, RepairRetry: time.Millisecond,
 		Options: shard.Options{
 			Node: n.id, Incarnation: messages.NewTopicID(), Shards: testShards, Logger: log,
 			HeartbeatInterval: heartbeat, IsolatedAfter: isolatedAfter, TrimBytes: -1, Clock: &n.clock,
@@ -342,7 +350,7 @@ func TestRestartedReplicaCatchesUp(t *testing.T) {
 }
 
 func TestTruncationsAndModesReplicate(t *testing.T) {
-	s := newTestCluster(t, 1, 2, 3)
+	s := newStagingCluster(t, 1, 2, 3)
 	s.createTopic("t", 7, 1, 2, 3)
 	for i := range 30 {
 		s.nodes[1].append("t", fmt.Sprint("a", i))
@@ -370,7 +378,7 @@ func TestTruncationsAndModesReplicate(t *testing.T) {
 }
 
 func TestNewReplicaIsCopiedDuringWrites(t *testing.T) {
-	s := newTestCluster(t, 1, 2, 3)
+	s := newStagingCluster(t, 1, 2, 3)
 	s.createTopic("t", 7, 1)
 	for i := range 300 {
 		s.nodes[1].append("t", fmt.Sprint("a", i))

@@ -90,10 +90,25 @@ func (o *replicatedOrderer) stage(commit journal.Operation, release func()) erro
 	o.mu.Lock()
 	err := o.stageLocked(commit, release)
 	o.mu.Unlock()
-	if err != nil || o.shard.replicator.opts.NoSync {
-		return err
+	// After a failed write, the sync shows whether the log is still usable. It runs without the
+	// lock, so that it does not block the journal shard.
+	if err == nil && !o.shard.replicator.opts.NoSync || errors.Is(err, messages.ErrStorage) {
+		if failed := o.local.log.Sync(); failed != nil {
+			o.mu.Lock()
+			o.syncFailedLocked(failed)
+			o.mu.Unlock()
+			return failed
+		}
 	}
-	return o.local.log.Sync() // without the lock, so that the fsync does not block the journal shard
+	return err
+}
+
+// syncFailedLocked takes the replica out of sync until a repair has made its log writable again.
+func (o *replicatedOrderer) syncFailedLocked(err error) {
+	if o.status == inSync && !o.closed {
+		o.cause = fmt.Errorf("sync %s: %w", o.local.key, err)
+		o.startBufferingLocked(max(o.local.state.Sequence, journal.At(o.shard.Applied()+1, 0)-1))
+	}
 }
 
 func (o *replicatedOrderer) stageLocked(commit journal.Operation, release func()) error {

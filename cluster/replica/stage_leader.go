@@ -87,7 +87,8 @@ func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, min
 // shouldStage reports whether op is a large append that the journal is expected to accept.
 func (o *replicatedOrderer) shouldStage(op journal.Operation) bool {
 	opts := &o.shard.replicator.opts
-	if opts.Stager == nil || op.Class == messages.ClassInternal || len(op.Batches) < opts.stageBytesMin || len(op.Batches) > opts.StageBytesMax {
+	if opts.Stager == nil || op.Class == messages.ClassInternal || messages.IsInternalTopic(o.local.tp.Topic) ||
+		len(op.Batches) < opts.stageBytesMin || len(op.Batches) > opts.StageBytesMax {
 		return false
 	}
 	_, verdict := journal.Decide(o.State(), 0, op)

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -137,5 +138,52 @@ func TestStagedBatchesAreKeptForALateCommit(t *testing.T) {
 	for _, n := range s.nodes {
 		n.awaitEnd("t", 1)
 		require.Contains(t, string(n.logBytes("t")), largeValue("a"))
+	}
+}
+
+// With min.insync.replicas=3 no inline append follows that would reveal the failure.
+func TestLogIsRepairedAfterStagingFailedToSync(t *testing.T) {
+	s := (&testCluster{t: t, unsynced: new(atomic.Pointer[string])}).startNodes(1, 2, 3)
+	s.createTopic("t", 7, 1, 2, 3)
+	produce := func() bool {
+		_, err := s.nodes[1].get("t").AppendClient(t.Context(), largeBatch("a"), persistence.ClientAppend{LeaderEpoch: messages.NoEpoch, MinReplicas: 3})
+		return err == nil
+	}
+	for _, n := range s.nodes {
+		s.unsynced.Store(new(filepath.Join(n.dir, "t-0")))
+		require.False(t, produce())
+		s.unsynced.Store(nil)
+		require.Eventually(t, produce, 10*time.Second, time.Millisecond)
+		s.awaitEqual(1, "t")
+	}
+	require.EqualValues(t, 3, s.nodes[1].get("t").State().End)
+}
+
+// A sole replica has no peer to copy from if a replay reaches a Commit whose batches are gone.
+func TestSoleReplicaRecoversAfterRemovingCommittedBatches(t *testing.T) {
+	for name, remove := range map[string]func(n *clusterNode){
+		"compaction": func(n *clusterNode) { require.Positive(n.s.t, n.compact("t", 1<<40).Segments) },
+		"log start":  func(n *clusterNode) { require.NoError(n.s.t, n.get("t").RaiseLogStart(t.Context(), 20)) },
+		"retention": func(n *clusterNode) {
+			deleted, err := n.get("t").ApplyRetention(t.Context(), persistence.RetentionPolicy{Millis: -1, Bytes: 100})
+			require.NoError(n.s.t, err)
+			require.Positive(n.s.t, deleted)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := (&testCluster{t: t, awaitMetadata: true, stageBytesMin: 1}).startNodes(1)
+			s.createCompactedTopic("t", 7, 1)
+			n := s.nodes[1]
+			for range 30 {
+				n.put("t", "key", "old")
+			}
+			remove(n)
+			n.put("t", "key", "new")
+			want := n.logBytes("t")
+			n.kill()
+			n.start()
+			n.awaitEnd("t", 31)
+			require.Equal(t, want, n.logBytes("t"))
+		})
 	}
 }

@@ -190,7 +190,7 @@ var tortureSteps = []struct {
 	percent int
 	do      func(x *torture, n *tortureNode)
 }{
-	{"op", 42, func(x *torture, _ *tortureNode) {
+	{"op", 38, func(x *torture, _ *tortureNode) {
 		for range 1 + x.intn(25) {
 			x.startRandomOperation()
 		}
@@ -218,26 +218,40 @@ var tortureSteps = []struct {
 	{"pause", 3, func(_ *torture, n *tortureNode) { n.pause(!n.paused.Load()) }},
 	{"freeze", 3, func(_ *torture, n *tortureNode) { n.freeze(!n.frozen.active()) }},
 	{"cut", 2, func(_ *torture, n *tortureNode) { n.cutFromPeers.Store(!n.cutFromPeers.Load()) }},
+	{"load", 4, func(x *torture, _ *tortureNode) { x.resumeUnderLoad() }},
 	{"blackout", 2, func(x *torture, _ *tortureNode) {
-		for range 25 {
-			x.startRandomOperation()
-		}
-		x.sleep(time.Duration(x.intn(300)) * time.Millisecond)
+		x.resumeUnderLoad()
 		x.blackout()
-		for _, n := range x.nodes {
-			n.pause(false)
-		}
-		var starting sync.WaitGroup
-		for _, n := range x.nodes {
-			starting.Go(func() { n.start() })
-		}
-		starting.Wait()
 	}},
 	{"stall", 2, func(x *torture, _ *tortureNode) {
 		st := x.shared[int32(x.intn(testShards+1))-1]
 		st.Stall(!st.stalled)
 	}},
 	{"sleep", 5, func(x *torture, _ *tortureNode) { x.sleep(time.Duration(x.intn(6000)) * time.Millisecond) }},
+}
+
+// resumeUnderLoad brings all nodes and streams back and returns while operations are in flight.
+// Without it, a majority is too rarely available for appends to be staged.
+func (tor *torture) resumeUnderLoad() {
+	for _, st := range tor.shared {
+		st.Stall(false)
+	}
+	var starting sync.WaitGroup
+	for _, n := range tor.nodes {
+		n.freeze(false)
+		n.pause(false)
+		if n.crashCountdown.Store(-1); n.dead.Load() {
+			n.crash()
+		}
+		starting.Go(func() { n.start() })
+	}
+	starting.Wait()
+	for range 30 {
+		tor.sleep(40 * time.Millisecond)
+		for range 5 {
+			tor.startRandomOperation()
+		}
+	}
 }
 
 // heal stops all faults and waits until every replica matches the oracle.
