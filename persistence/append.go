@@ -341,7 +341,7 @@ func (l *segmentLog) publishBatches(b []byte, hs []batch.Header, runs []segmentW
 			r.seg.trackBatch(h, cfg.IndexIntervalBytes)
 			l.epochsDirty = l.epochs.assign(h.LeaderEpoch, h.BaseOffset) || l.epochsDirty
 			for _, t := range l.producers.apply(h, b[pos:pos+h.Size()]) {
-				r.seg.txn.pending = appendTxnEntry(r.seg.txn.pending, t)
+				r.seg.trackAborted(t)
 			}
 			pos += h.Size()
 		}

@@ -57,11 +57,7 @@ func (l *segmentLog) closeFiles() {
 	l.forgetStagedLocked()
 	segs := l.segs
 	l.mu.Unlock()
-	for _, s := range segs {
-		for _, cf := range s.files() {
-			l.m.cache.drop(cf)
-		}
-	}
+	l.dropFiles(segs...)
 }
 
 // closeWithoutFlush closes a log that is about to be deleted, without flushing it.

@@ -76,6 +76,13 @@ func (r *cleanReader) forEachBatch(plan compactionPlan, i int, pass *compact.Pas
 	if err := context.Cause(r.ctx); err != nil {
 		return err
 	}
+	v, err := r.l.view(s)
+	if err == nil { // the compacted segment's new digest must not vouch for damaged headers
+		err = r.l.verifyHeaders(v)
+	}
+	if err != nil {
+		return r.l.reportDamage(s, v.version, err)
+	}
 	list, err := r.l.AbortedTxns(sum.base, sum.next)
 	if err != nil {
 		return err
@@ -94,7 +101,7 @@ func (r *cleanReader) forEachBatch(plan compactionPlan, i int, pass *compact.Pas
 			return storageError("read", sc.name, err)
 		}
 		if err := batch.CheckCRC(b); err != nil {
-			return &CorruptError{File: sc.name, Pos: pos, Offset: h.BaseOffset, Reason: err.Error()}
+			return r.l.reportDamage(s, v.version, v.corrupt(pos, h.BaseOffset, err.Error()))
 		}
 		if err := visit(h, b, pos); err != nil {
 			return err
@@ -245,7 +252,7 @@ func (w *cleanWriter) syncCleanedFiles(pass *compact.Pass) error {
 	s, l := w.fresh, w.l
 	s.indexMaxTimestamp()
 	for _, t := range pass.TakeAborted() {
-		s.txn.pending = appendTxnEntry(s.txn.pending, AbortedTxn(t))
+		s.trackAborted(AbortedTxn(t))
 	}
 	if err := w.file.Sync(); err != nil {
 		return storageError("sync", l.cleanedName(s.base, logSuffix), err)

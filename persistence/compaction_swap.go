@@ -79,6 +79,9 @@ func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int
 			return err
 		}
 	}
+	if err := l.omitFromInventory(g); err != nil {
+		return err
+	}
 	swapped := l.swapName(fresh.base, g.next)
 	if err := l.m.fs.Rename(l.cleanedName(fresh.base, logSuffix), swapped); err != nil {
 		return l.markFailed(storageError("rename", swapped, err))

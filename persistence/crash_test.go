@@ -287,8 +287,9 @@ func runCrash(t *testing.T, seed uint64, crashAt int, loss faultfs.Loss, recover
 		_, _, _ = openCrashTestLog(t, fsys)
 	}
 	fsys = fsys.Restart(loss, chance)
-	_, l, err = openCrashTestLog(t, fsys)
+	m, l, err = openCrashTestLog(t, fsys)
 	require.NoError(t, err, "after %s", h.what)
+	require.NoError(t, m.Scrub(crashTP, unpaced), "a crash must not look like damage")
 	if h.check(l, loss); h.lost {
 		return effects
 	}

@@ -19,4 +19,10 @@
 // After a crash, recovery rebuilds indexes and producer state from the index checkpoint and
 // verifies CRCs from the recovery point. A clean shutdown writes a manifest (manifest.go), which
 // makes recovery unnecessary.
+//
+// # Damage
+//
+// The inventory (inventory.go) records what flushed segments contain. Reads (verify.go), recovery
+// (recovery_damage.go) and the scrub (scrub.go) compare segments with it, and repair.go restores
+// them from another replica's batches.
 package persistence

@@ -24,6 +24,10 @@ var (
 	ErrInvalidTxnState      = errors.New("invalid transaction state")
 )
 
+// ErrDifferentBatches means that another replica's batches cannot restore a damaged segment,
+// usually because the two logs were compacted at different times.
+var ErrDifferentBatches = errors.New("the other replica does not have the segment's original batches")
+
 // DuplicateError reports that a producer's batch is already in the log, at the given offsets.
 type DuplicateError struct {
 	FirstOffset int64

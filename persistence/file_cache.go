@@ -70,6 +70,9 @@ func (c *fileCache) acquire(cf *cachedFile, create bool) (File, error) {
 	}
 	c.mu.Unlock()
 	f, err := c.fs.OpenFile(cf.path(), create)
+	if isNotExist(err) && cf.suffix == logSuffix {
+		return nil, &CorruptError{File: cf.path(), Pos: -1, Offset: cf.base, Reason: "the file is missing"}
+	}
 	if err != nil {
 		return nil, err
 	}

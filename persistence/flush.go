@@ -114,7 +114,7 @@ func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) er
 	l.mu.RLock()
 	segs, end, version := l.segs, l.end.Load(), l.version
 	active := segs[len(segs)-1]
-	size := active.size
+	flushed := active.record()
 	l.mu.RUnlock()
 	rp := l.recoveryPoint.Load()
 	if checkpoint != nil && (checkpoint.version != version || checkpoint.seg != active || checkpoint.end < l.start.Load()) {
@@ -127,7 +127,7 @@ func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) er
 	if err != nil {
 		return l.failUnlessRetriable(err)
 	}
-	if kind != flushData && (end > rp || sealed) && size > 0 {
+	if kind != flushData && (end > rp || sealed) && flushed.size > 0 {
 		if err := l.m.cache.sync(active.log); err != nil {
 			return l.markFailed(storageError("sync", active.log.path(), err))
 		}
@@ -144,6 +144,9 @@ func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) er
 	}
 	if err := l.syncDirAndEpochs(end); err != nil {
 		return l.failUnlessRetriable(err)
+	}
+	if err := l.recordFlushed(segs[:len(segs)-1], flushed); err != nil {
+		return err
 	}
 	l.mu.Lock()
 	if l.version != version { // a concurrent truncation has already set the recovery point
@@ -216,6 +219,7 @@ func (l *segmentLog) syncIdentity() error {
 		return err
 	}
 	l.identitySynced = true
+	l.m.rememberLog(l.dir)
 	return nil
 }
 

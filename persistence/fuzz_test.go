@@ -72,7 +72,6 @@ func FuzzStoreRecover(f *testing.F) {
 			}
 		}
 		o := options(fsys)
-		o.VerifyReads = true
 		m, err := persistence.Open(t.Context(), "/data", o)
 		require.NoError(t, err)
 		l, err := m.Open(t.Context(), crashTP, crashConfig)

@@ -2,7 +2,9 @@ package persistence
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"io"
 	"sort"
 )
 
@@ -93,17 +95,25 @@ func (v indexView) read(from, to int64) ([]byte, error) {
 	inFile := min(to, v.count)
 	f, err := v.cache.acquire(&v.ix.cf, false)
 	if err != nil {
-		return nil, storageError("open", v.ix.cf.path(), err)
+		return nil, v.readError(err)
 	}
 	_, err = f.ReadAt(b[:(inFile-from)*size], from*size)
 	v.cache.release(&v.ix.cf, false)
 	if err != nil {
-		return nil, storageError("read", v.ix.cf.path(), err)
+		return nil, v.readError(err)
 	}
 	if to > inFile {
 		copy(b[(inFile-from)*size:], v.pending[:(to-inFile)*size])
 	}
 	return b, nil
+}
+
+// readError requests a rebuild of an index that was deleted or truncated.
+func (v indexView) readError(err error) error {
+	if isNotExist(err) || errors.Is(err, io.EOF) {
+		err = errBadIndex
+	}
+	return storageError("read", v.ix.cf.path(), err)
 }
 
 // indexBlock is the number of entries at which a binary search reads the remaining range in one

@@ -48,6 +48,8 @@ type Log interface {
 	// offset. All of them end below upTo, and together they have at most maxBytes. With minOne,
 	// the first batch is returned even if it is larger. The chunk is empty if offset equals End or
 	// is at or above upTo. The caller must release the chunk.
+	//
+	// The chunk ends before a damaged batch, and a read that starts at one wraps ErrCorrupt.
 	Read(offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error)
 
 	// Truncate removes every batch whose last offset is at or above offset, and rebuilds epochs
@@ -286,6 +288,7 @@ type Config struct {
 	IndexIntervalBytes int   // bytes between index entries; default 4096
 	FlushAlways        bool  // flush before Append returns; used for internal topics
 	ProducerExpiryMs   int64 // producer.id.expiration.ms; default 86400000
+	Replicated         bool  // other nodes have replicas, so recovery may truncate damaged batches that were flushed
 }
 
 // RetentionPolicy holds the parameters of [Log.ApplyRetention].

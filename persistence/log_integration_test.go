@@ -16,6 +16,6 @@ func TestCompactionSurvivesCrashAtEveryFileOperation(t *testing.T) {
 func TestLogConformanceWithOneCachedFile(t *testing.T) {
 	t.Parallel()
 	o := options(nil)
-	o.OpenFilesMax, o.VerifyReads = 1, true
+	o.OpenFilesMax = 1
 	logtest.Run(t, diskHarness(o))
 }

@@ -41,8 +41,9 @@ type Options struct {
 	// FlushParallel is how many logs are flushed or closed concurrently. The default of 256 is
 	// high because concurrent flushes share syncs.
 	FlushParallel int
-	// VerifyReads checks the CRC of every batch that is read, which rules out sendfile.
-	VerifyReads bool
+	// TrackLogs makes Create fail for a log whose directory has disappeared. A single node sets it,
+	// because it has no journal that would reveal the loss.
+	TrackLogs bool
 }
 
 func (o Options) withDefaults() Options {
@@ -80,6 +81,7 @@ type Manager struct {
 	log   *zap.Logger
 	group *groupSync // combines concurrent syncs into one syncfs call; nil if syncfs is not used
 	lock  io.Closer
+	scrub scrubState
 
 	mu      sync.Mutex
 	entries map[messages.TopicPartition]*entry
@@ -355,6 +357,10 @@ func (m *Manager) newLog(info Info, logDir string, cfg Config) *segmentLog {
 func (l *segmentLog) create() error {
 	m := l.m
 	final := l.dir
+	if err := m.checkNeverExisted(final); err != nil {
+		m.scrub.suspects.Store(l.info.TopicPartition, nil)
+		return err
+	}
 	l.dir = filepath.Join(m.dir, scratchName(filepath.Base(final), newSuffix))
 	if err := m.fs.MkdirAll(l.dir); err != nil {
 		return storageError("create", l.dir, err)
@@ -499,18 +505,22 @@ func (m *Manager) Delete(ctx context.Context, tp messages.TopicPartition) error 
 	if err := context.Cause(ctx); err != nil {
 		return fmt.Errorf("delete log %s: %w", tp, err)
 	}
+	defer m.scrub.suspects.Delete(tp)
+	if l := m.openLog(tp); l != nil {
+		l.closeWithoutFlush()
+	}
+	if err := m.forgetLog(logDirName(tp)); err != nil {
+		return err
+	}
 	e, err := m.markBusy(tp, false)
 	if err != nil {
 		return fmt.Errorf("delete log %s: %w", tp, err)
 	}
 	m.mu.Lock()
-	l, logDir := e.log, e.dirName
+	logDir := e.dirName
 	m.mu.Unlock()
 	if logDir == "" {
 		logDir = tp.String()
-	}
-	if l != nil {
-		l.closeWithoutFlush()
 	}
 	deletedDir := filepath.Join(m.dir, scratchName(logDir, deleteSuffix))
 	err = m.fs.Rename(filepath.Join(m.dir, logDir), deletedDir)

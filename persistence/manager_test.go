@@ -184,12 +184,6 @@ func TestCorruptAuxiliaryFilesAreRebuilt(t *testing.T) {
 					corruptFile(t, fsys, name, how)
 					_, l, err := openCrashTestLog(t, fsys)
 					require.NoError(t, err)
-					if strings.HasSuffix(name, ".txnindex") && !clean && how != "flip" {
-						// As in Kafka, entries missing from a transaction index below the
-						// checkpoint cannot be detected.
-						require.Equal(t, logtest.Contents(t, model, 1000), logtest.Contents(t, l, 1000))
-						return
-					}
 					logtest.Compare(t, model, l)
 				})
 			}

@@ -31,7 +31,7 @@ func (l *segmentLog) Read(offset int64, maxBytes int, upTo int64, minOne bool) (
 				return Chunk{}, err
 			}
 		default:
-			return c, err
+			return c, l.reportDamage(seg, version, err)
 		}
 	}
 	return Chunk{}, storageError("read", l.dir, errBadIndex)
@@ -56,7 +56,7 @@ func (l *segmentLog) readOnce(offset int64, maxBytes int, upTo int64, minOne boo
 		if err != nil {
 			return Chunk{}, version, s, err
 		}
-		if v.size == 0 || v.next <= offset {
+		if v.next <= max(offset, v.base) {
 			continue
 		}
 		c, err := l.readSegment(v, offset, maxBytes, upTo, minOne)
@@ -76,11 +76,14 @@ func (l *segmentLog) readSegment(v segView, offset int64, maxBytes int, upTo int
 		return Chunk{}, storageError("open", v.log.path(), err)
 	}
 	defer l.m.cache.release(v.log, false)
+	if err := l.verifyGaps(v, offset); err != nil {
+		return Chunk{}, err
+	}
 	var first batch.Header
 	pos, hit := l.cachedReadPosition(v, offset)
 	if hit {
 		first, err = headerAt(f, v.log.path(), pos, v.size)
-		hit = err == nil && first.BaseOffset >= offset
+		hit = err == nil && v.checkOffsets(first, boundary{next: offset}) == nil
 	}
 	if !hit {
 		if first, pos, err = v.findBatch(f, offset); err != nil {
@@ -93,12 +96,18 @@ func (l *segmentLog) readSegment(v segView, offset int64, maxBytes int, upTo int
 	}
 	endPos, next := pos+int64(first.Size()), first.LastOffset()+1
 	if limit := min(pos+int64(maxBytes), v.size); limit > endPos {
-		if endPos, next, err = v.extendRead(f, endPos, next, limit, upTo); err != nil {
+		// If later batches are damaged, the first one is still served.
+		if p, n, err := v.extendRead(f, endPos, next, limit, upTo); err == nil {
+			endPos, next = p, n
+		} else if !isDamage(err) && !v.seg.damaged.Load() {
 			return Chunk{}, err
 		}
 	}
-	l.cacheReadPosition(v, next, endPos)
 	c := Chunk{Pos: pos, Len: int(endPos - pos), FirstOffset: first.BaseOffset, NextOffset: next}
+	if c, err = l.verifyChunk(v, c); err != nil {
+		return Chunk{}, err
+	}
+	l.cacheReadPosition(v, c.NextOffset, c.Pos+int64(c.Len))
 	return l.attachChunkData(v, c)
 }
 
@@ -150,7 +159,7 @@ func (l *segmentLog) attachChunkData(v segView, c Chunk) (Chunk, error) {
 	release := func() { l.m.cache.releaseChunk(v.log) }
 	// Fall back to a copy when too many files are open. A chunk keeps its file open until it is
 	// sent, and one Fetch can cover more partitions than the file descriptor limit.
-	if of := f.OS(); of != nil && !l.m.opts.VerifyReads && l.m.cache.openFiles() <= l.m.opts.OpenFilesMax {
+	if of := f.OS(); of != nil && l.m.cache.openFiles() <= l.m.opts.OpenFilesMax {
 		c.File = of
 		return NewChunk(c, release), nil
 	}
@@ -160,18 +169,6 @@ func (l *segmentLog) attachChunkData(v segView, c Chunk) (Chunk, error) {
 		return Chunk{}, storageError("read", v.log.path(), err)
 	}
 	c.Pos = 0
-	if l.m.opts.VerifyReads {
-		for rest := c.Bytes; len(rest) > 0; {
-			h, b, tail, err := batch.Next(rest)
-			if err == nil {
-				err = batch.CheckCRC(b)
-			}
-			if err != nil {
-				return Chunk{}, &CorruptError{File: v.log.path(), Pos: int64(c.Len - len(rest)), Offset: h.BaseOffset, Reason: err.Error()}
-			}
-			rest = tail
-		}
-	}
 	return c, nil
 }
 
@@ -206,6 +203,9 @@ func (l *segmentLog) rebuildIndexes(s *segment) error {
 	defer l.flushMu.Unlock()
 	if !l.hasSegment(s) {
 		return nil // the segment was removed, and a new one may be using its file name
+	}
+	if err := l.verifyBeforeRebuild(s); err != nil {
+		return err
 	}
 	l.logger().Warn("rebuilding missing or corrupt offset and time indexes", zap.String("file", s.log.path()))
 	l.mu.RLock()

@@ -22,6 +22,9 @@ const (
 // load builds the log's in-memory state from the summary saved at a clean shutdown, or else by
 // crash recovery. The caller holds writeMu and flushMu.
 func (l *segmentLog) load() error {
+	if l.lossAccepted() {
+		l.manifestEntry = nil
+	}
 	if l.manifestEntry != nil {
 		err := l.loadFromManifest()
 		if err == nil {
@@ -46,6 +49,11 @@ func (l *segmentLog) loadFromManifest() error {
 			return err
 		}
 	}
+	active, err := l.loadDigests(segs)
+	if err != nil {
+		return err
+	}
+	l.m.rememberLog(l.dir)
 	var prod producerState
 	if e.hasProducers {
 		name := l.snapshotName(e.end)
@@ -61,6 +69,7 @@ func (l *segmentLog) loadFromManifest() error {
 	defer l.mu.Unlock()
 	l.segs, l.producers, l.epochs = segs, prod, epochCache{entries: e.epochs}
 	l.state, l.identitySynced = e.state(l.info.Key), true
+	l.state.active = active
 	l.savedRecoveryPoint, l.savedSize = l.state.recoveryPoint, l.size.Load()
 	l.checkpointPos = segs[len(segs)-1].size
 	return nil
@@ -70,6 +79,7 @@ func (l *segmentLog) loadFromManifest() error {
 type recovery struct {
 	l        *segmentLog
 	bases    []int64
+	records  map[int64]segmentRecord // the inventory, by base offset
 	state    logState
 	hasState bool // a valid state file was found
 	// epochsChanged means that the epoch checkpoint file must be rewritten.
@@ -90,7 +100,7 @@ type recovery struct {
 //  2. Delete the segments below the log start offset.
 //  3. Rebuild indexes, epochs and producer state from the index checkpoint,
 //     and verify CRCs from the recovery point.
-//  4. Truncate the log at the first invalid batch.
+//  4. Truncate the log at the first invalid batch above the recovery point.
 //
 // The caller holds writeMu and flushMu.
 func (l *segmentLog) recover() error {
@@ -100,6 +110,9 @@ func (l *segmentLog) recover() error {
 func (r *recovery) run() error {
 	l := r.l
 	if err := r.readDir(); err != nil {
+		return err
+	}
+	if err := r.addMissingSegments(); err != nil {
 		return err
 	}
 	if err := r.openSegments(); err != nil {
@@ -112,6 +125,12 @@ func (r *recovery) run() error {
 	from, at, err := r.findReplayStart()
 	if err != nil {
 		return err
+	}
+	if retry, err := r.checkFlushed(from, at); err != nil {
+		return err
+	} else if retry {
+		l.dropFiles(l.segs...)
+		return (&recovery{l: l, truncateTo: math.MaxInt64, renew: r.renew, endMax: r.endMax}).run()
 	}
 	if err := r.loadEpochs(from); err != nil {
 		return err
@@ -315,6 +334,7 @@ func (r *recovery) openSegments() error {
 		if i+1 < len(r.bases) {
 			s.next = r.bases[i+1]
 		}
+		r.applyRecord(s)
 		segs = append(segs, s)
 	}
 	if len(segs) == 0 {
@@ -359,7 +379,9 @@ func (r *recovery) loadEpochs(replayOffset int64) error {
 	c.truncateStart(l.start.Load())
 	c.truncateEnd(max(replayOffset, l.start.Load()+1))
 	if err == nil {
-		err = r.checkEpochs(c.entries, replayOffset)
+		if err = r.checkEpochs(c.entries, replayOffset); err != nil && r.hasDamagedHeaders() {
+			err = nil
+		}
 	}
 	if err != nil && replayOffset > l.segs[0].base {
 		l.logger().Warn("rebuilding missing or corrupt leader epoch checkpoint", zap.Error(err))
@@ -390,6 +412,10 @@ func (r *recovery) checkEpochs(entries []EpochEntry, replayOffset int64) error {
 			}
 		}
 		return nil
+	}
+	last := entries[len(entries)-1]
+	if h, ok, _ := l.batchAt(replayOffset - 1); ok && h.LastOffset() == replayOffset-1 && h.LeaderEpoch > last.Epoch {
+		return bad(EpochEntry{h.LeaderEpoch, h.BaseOffset})
 	}
 	if e := entries[0]; e.StartOffset > l.start.Load() {
 		h, ok, err := l.batchAt(l.start.Load())

@@ -123,7 +123,11 @@ func readIfControlBatch(h batch.Header, at int64, sc *scanner) ([]byte, error) {
 	if !h.IsControl() {
 		return nil, nil
 	}
-	return sc.readBatch(at, h.Size())
+	b, err := sc.readBatch(at, h.Size())
+	if err == nil && batch.CheckCRC(b) != nil {
+		err = &CorruptError{File: sc.name, Pos: at, Offset: h.BaseOffset, Reason: "CRC mismatch"}
+	}
+	return b, err
 }
 
 // replay rebuilds the log's state from the batches at or above replayOffset. startPos locates the
@@ -196,7 +200,9 @@ func (r *recovery) replaySegment(s *segment, from int64, at boundary) (reason st
 	defer l.m.cache.release(s.log, r.renew)
 	sc := newScanner(f, s.log.path(), at.pos, size)
 	defer sc.close()
+	s.digest = digest{known: at.pos == 0}
 	for {
+		r.resumeDigest(s)
 		h, pos, err := sc.next(s.next >= r.state.recoveryPoint)
 		if errors.Is(err, io.EOF) {
 			return "", r.rewriteSize(f, size)
@@ -254,7 +260,7 @@ func (r *recovery) applyBatch(s *segment, h batch.Header, body []byte) {
 	s.trackBatch(h, l.cfg.IndexIntervalBytes)
 	l.epochs.assign(h.LeaderEpoch, h.BaseOffset)
 	for _, t := range l.producers.apply(h, body) {
-		s.txn.pending = appendTxnEntry(s.txn.pending, t)
+		s.trackAborted(t)
 	}
 }
 
@@ -262,7 +268,7 @@ func (r *recovery) applyBatch(s *segment, h batch.Header, body []byte) {
 // corrupt, it rebuilds the offset and time indexes up to the boundary.
 func (r *recovery) resetSegment(s *segment, from int64, at boundary) error {
 	l := r.l
-	s.synced = false
+	s.synced, s.digest.known = false, false
 	if err := l.statIndexes(s); err != nil {
 		return err
 	}

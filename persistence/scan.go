@@ -132,7 +132,9 @@ func (s *scanner) checkCRC(h batch.Header) error {
 
 func (s *scanner) readBatch(pos int64, size int) ([]byte, error) {
 	b := make([]byte, size)
-	if _, err := s.f.ReadAt(b, pos); err != nil {
+	if _, err := s.f.ReadAt(b, pos); errors.Is(err, io.EOF) {
+		return nil, s.corruptError(-1, "the file is shorter than expected")
+	} else if err != nil {
 		return nil, storageError("read", s.name, err)
 	}
 	return b, nil
@@ -150,12 +152,19 @@ func headerAt(f io.ReaderAt, name string, pos, end int64) (batch.Header, error) 
 // scan calls visit with the header and file position of each batch in the byte range [startPos,
 // endPos) of s.
 func (l *segmentLog) scan(s *segment, startPos, endPos int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
-	f, err := l.m.cache.acquire(s.log, false)
+	l.mu.RLock()
+	cf := s.log
+	l.mu.RUnlock()
+	return l.scanFile(cf, startPos, endPos, crc, visit)
+}
+
+func (l *segmentLog) scanFile(cf *cachedFile, startPos, endPos int64, crc bool, visit func(batch.Header, int64, *scanner) error) error {
+	f, err := l.m.cache.acquire(cf, false)
 	if err != nil {
-		return storageError("open", s.log.path(), err)
+		return storageError("open", cf.path(), err)
 	}
-	defer l.m.cache.release(s.log, false)
-	sc := newScanner(f, s.log.path(), startPos, endPos)
+	defer l.m.cache.release(cf, false)
+	sc := newScanner(f, cf.path(), startPos, endPos)
 	defer sc.close()
 	for {
 		h, at, err := sc.next(crc)

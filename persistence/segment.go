@@ -3,6 +3,7 @@ package persistence
 import (
 	"errors"
 	"io"
+	"sync/atomic"
 
 	"kagami/messages/batch"
 )
@@ -18,7 +19,8 @@ const (
 	truncateSuffix = ".cut" // temporary copy of a segment that is being truncated
 )
 
-// segment is a .log file with its indexes. All fields except synced are guarded by segmentLog.mu.
+// segment is a .log file with its indexes. All fields except synced and the atomic ones are
+// guarded by segmentLog.mu.
 type segment struct {
 	base int64
 	log  *cachedFile
@@ -33,6 +35,11 @@ type segment struct {
 	off, time, txn *indexFile
 	sinceIndex     int   // bytes since the last offset index entry
 	lastIndexedTS  int64 // timestamp of the last time index entry
+
+	digest          digest
+	damaged         atomic.Bool // set from the detection of damage until its repair
+	headersVerified atomic.Bool // the headers matched the digest when they were last scanned
+	irregularEpochs atomic.Bool // intact batches disagree with the epoch cache
 
 	synced bool // set once the segment has been rolled and synced with its indexes; guarded by flushMu
 }
@@ -50,7 +57,7 @@ func newSegment(dir string, base int64) *segment {
 // newEmptySegment returns a segment whose files don't exist yet.
 func newEmptySegment(dir string, base int64) *segment {
 	s := newSegment(dir, base)
-	s.tsKnown = true
+	s.tsKnown, s.digest.known = true, true
 	s.off.count, s.time.count, s.txn.count = 0, 0, 0
 	return s
 }
@@ -78,6 +85,13 @@ func (s *segment) trackBatch(h batch.Header, interval int) {
 	s.size += int64(h.Size())
 	s.sinceIndex += h.Size()
 	s.next = h.LastOffset() + 1
+	s.digest.addBatch(h)
+}
+
+// trackAborted adds a transaction index entry.
+func (s *segment) trackAborted(t AbortedTxn) {
+	s.txn.pending = appendTxnEntry(s.txn.pending, t)
+	s.digest.aborted += hashAborted(t)
 }
 
 // indexMaxTimestamp appends a time index entry if the largest timestamp has increased.
@@ -96,11 +110,14 @@ type segView struct {
 	maxTS, maxTSOff  int64
 	version          uint64 // the log's version counter at the time of the snapshot; it changes when batches are removed
 	off, time, txn   indexView
+	digest           digest
+	epochs           epochCache
+	logStart         int64
 }
 
 func (s *segment) view(c *fileCache) segView {
 	return segView{
-		seg: s, base: s.base, size: s.size, next: s.next, log: s.log, maxTS: s.maxTS, maxTSOff: s.maxTSOffset,
+		seg: s, base: s.base, size: s.size, next: s.next, log: s.log, maxTS: s.maxTS, maxTSOff: s.maxTSOffset, digest: s.digest,
 		off:  indexView{c, s.off, s.off.count, s.off.pending},
 		time: indexView{c, s.time, s.time.count, s.time.pending},
 		txn:  indexView{c, s.txn, s.txn.count, s.txn.pending},
@@ -211,10 +228,18 @@ func (v segView) findBatch(f File, offset int64) (batch.Header, int64, error) {
 	}
 	sc := newLookupScanner(f, v.log.path(), pos, v.size)
 	defer sc.close()
-	for {
+	for next := v.base; ; {
 		h, at, err := sc.next(false)
+		switch {
+		case !v.dense() || at == pos && pos > 0: // the index has confirmed the first batch
+		case err == nil:
+			err = v.checkOffsets(h, boundary{pos: at, next: next})
+		case errors.Is(err, io.EOF) && next < v.next:
+			err = v.corrupt(at, next, "the last batch ends too early")
+		}
 		if err != nil || h.LastOffset() >= offset {
 			return h, at, err
 		}
+		next = h.LastOffset() + 1
 	}
 }

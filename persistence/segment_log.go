@@ -72,6 +72,8 @@ type segmentLog struct {
 	latestEpoch   atomic.Int32
 	modified      atomic.Bool // set once the log has changed since it was opened, so that Close flushes it
 
+	inventoryStale atomic.Bool // the next flush must rewrite the inventory file
+
 	hints [hintSlots]atomic.Pointer[hint]
 }
 
@@ -140,7 +142,12 @@ func (l *segmentLog) ensureLoadedLocked() error {
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if err := l.load(); err != nil {
+	err := l.load()
+	if isDamage(err) || l.m.exists(filepath.Join(l.dir, preservedDir)) {
+		l.m.scrub.suspects.Store(l.info.TopicPartition, nil)
+	}
+	if err != nil {
+		l.dropFiles(l.segs...)
 		return fmt.Errorf("load %s: %w", l.info.TopicPartition, err)
 	}
 	l.loaded.Store(true)
@@ -272,8 +279,7 @@ func (l *segmentLog) snapshotName(offset int64) string {
 func (l *segmentLog) view(s *segment) (segView, error) {
 	l.mu.RLock()
 	if s.statsLoaded() {
-		v := s.view(l.m.cache)
-		v.version = l.version
+		v := l.viewLocked(s)
 		l.mu.RUnlock()
 		return v, nil
 	}
@@ -283,9 +289,13 @@ func (l *segmentLog) view(s *segment) (segView, error) {
 	if err := s.loadStats(l.m.cache); err != nil {
 		return segView{}, err
 	}
+	return l.viewLocked(s), nil
+}
+
+func (l *segmentLog) viewLocked(s *segment) segView {
 	v := s.view(l.m.cache)
-	v.version = l.version
-	return v, nil
+	v.version, v.epochs, v.logStart = l.version, l.epochs, l.start.Load()
+	return v
 }
 
 // lockAndGetActiveSegment is like activeSegment for callers that hold only writeMu. It takes mu

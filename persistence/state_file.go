@@ -5,6 +5,7 @@ import (
 	"errors"
 	"hash/crc32"
 	"path/filepath"
+	"slices"
 
 	"kagami/messages"
 )
@@ -20,6 +21,7 @@ import (
 //	 80 restart at      88 cleaning to         96 CRC32C of bytes 0 to 95
 //	128 magic "KGCL"   132 unused             136 sequence
 //	144 cleaned to     152 purged to          160 CRC32C of bytes 128 to 159
+//	164 record of the active segment (see inventory.go), whose CRC is XORed with the one at 96
 //
 // The compaction section at byte 128 is valid only if both sequence numbers match.
 //
@@ -31,23 +33,24 @@ type logState struct {
 	key             messages.PartitionKey
 	logStart        int64
 	recoveryPoint   int64
-	indexCheckpoint int64 // indexes, epochs and a producer snapshot are durable up to here
-	truncateTo      int64 // target of a Truncate in progress, or NoOffset
-	restartAt       int64 // target of a RestartAt in progress, or NoOffset
-	cleanedTo       int64 // first dirty offset for compaction
-	purgedTo        int64 // compaction may have removed tombstones and transaction markers below this offset
-	cleaningTo      int64 // end offset of an unfinished compaction pass, which may already have replaced segments; 0 if none
+	indexCheckpoint int64         // indexes, epochs and a producer snapshot are durable up to here
+	truncateTo      int64         // target of a Truncate in progress, or NoOffset
+	restartAt       int64         // target of a RestartAt in progress, or NoOffset
+	cleanedTo       int64         // first dirty offset for compaction
+	purgedTo        int64         // compaction may have removed tombstones and transaction markers below this offset
+	cleaningTo      int64         // end offset of an unfinished compaction pass, which may already have replaced segments; 0 if none
+	active          segmentRecord // the flushed part of the active segment
 }
 
 const (
-	stateFile     = "kagami.state"
-	stateSlotStep = 512
-	stateSlotSize = 100
-	stateCleanPos = 128
-	stateSizeMax  = stateCleanPos + 36
-	stateMagic    = "KGST"
-	stateClean    = "KGCL"
-	stateVersion  = 1
+	stateFile      = "kagami.state"
+	stateSlotStep  = 512
+	stateSlotSize  = 100
+	stateCleanPos  = 128
+	stateActivePos = stateCleanPos + 36
+	stateMagic     = "KGST"
+	stateClean     = "KGCL"
+	stateVersion   = 1
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -61,7 +64,7 @@ func newLogState(key messages.PartitionKey, start int64) logState {
 
 func (s logState) encode() []byte {
 	be := binary.BigEndian
-	b := make([]byte, stateSizeMax)
+	b := make([]byte, stateActivePos)
 	copy(b, stateMagic)
 	be.PutUint16(b[4:], stateVersion)
 	be.PutUint64(b[8:], s.sequence)
@@ -77,14 +80,23 @@ func (s logState) encode() []byte {
 	be.PutUint64(c[16:], uint64(s.cleanedTo))
 	be.PutUint64(c[24:], uint64(s.purgedTo))
 	be.PutUint32(c[32:], crc32.Checksum(c[:32], castagnoli))
+	b = s.active.appendTo(b)
+	bindRecordToSlot(b)
 	return b
+}
+
+// bindRecordToSlot toggles the XOR that invalidates a segment record left over from an earlier write.
+func bindRecordToSlot(slot []byte) {
+	for i := range 4 {
+		slot[stateActivePos+segmentRecordSize-4+i] ^= slot[96+i]
+	}
 }
 
 // decodeCompactionSection reads the compaction section. Older files lack it, and their logs count
 // as never compacted.
 func (s *logState) decodeCompactionSection(b []byte) {
 	be := binary.BigEndian
-	if len(b) < stateSizeMax {
+	if len(b) < stateActivePos {
 		return
 	}
 	c := b[stateCleanPos:]
@@ -108,6 +120,11 @@ func decodeStateSlot(b []byte) (logState, bool) {
 	s.key.Partition = int32(be.Uint32(b[32:]))
 	s.key.CreatedAt = i64(40)
 	s.decodeCompactionSection(b)
+	if len(b) >= stateActivePos+segmentRecordSize {
+		b = slices.Clone(b)
+		bindRecordToSlot(b)
+		s.active = decodeSegmentRecord(b[stateActivePos:])
+	}
 	return s, true
 }
 

@@ -62,7 +62,7 @@ func (l *segmentLog) searchSegments(visit func(v segView, start int64) (Timestam
 			}
 			continue
 		}
-		return t, ok, err
+		return t, ok, l.reportDamage(bad, version, err)
 	}
 	return TimestampOffset{}, false, storageError("look up time in", l.dir, errBadIndex)
 }
@@ -99,18 +99,27 @@ func (l *segmentLog) findRecordByTimestamp(v segView, ts, start int64) (Timestam
 			from = pos
 		}
 	}
-	return v.firstRecord(f, from, start, func(h batch.Header) bool { return h.MaxTimestamp >= ts },
+	return l.firstRecord(v, f, from, start, func(h batch.Header) bool { return h.MaxTimestamp >= ts },
 		func(r batch.Record) bool { return r.Timestamp >= ts })
 }
 
 // firstRecord scans the segment from byte startPos and returns the first record at or above
 // logStart that satisfies both predicates. If a matching batch cannot be decompressed, the result
 // is the batch's first offset instead of an error.
-func (v segView) firstRecord(f File, startPos, logStart int64, wantBatch func(batch.Header) bool, want func(batch.Record) bool) (TimestampOffset, bool, error) {
+func (l *segmentLog) firstRecord(v segView, f File, startPos, logStart int64, wantBatch func(batch.Header) bool, want func(batch.Record) bool) (TimestampOffset, bool, error) {
 	sc := newScanner(f, v.log.path(), startPos, v.size)
 	defer sc.close()
-	for {
-		h, at, err := sc.next(false)
+	if err := l.verifyGaps(v, v.base); err != nil {
+		return TimestampOffset{}, false, err
+	}
+	for next := v.base; ; {
+		h, at, err := sc.next(true)
+		if err == nil && (at > startPos || at == 0) { // the index has confirmed any other first batch
+			err = v.checkOffsets(h, boundary{pos: at, next: next})
+		}
+		if next = h.LastOffset() + 1; err == nil {
+			err = l.checkEpoch(v, h)
+		}
 		if errors.Is(err, io.EOF) {
 			return TimestampOffset{}, false, nil
 		}
@@ -154,7 +163,7 @@ func (l *segmentLog) findMaxTimestampRecord(v segView, logStart int64) (Timestam
 	} else if _, from, err = v.findBatch(f, v.maxTSOff); err != nil {
 		return TimestampOffset{}, false, err
 	}
-	return v.firstRecord(f, from, logStart, func(h batch.Header) bool { return h.MaxTimestamp == best },
+	return l.firstRecord(v, f, from, logStart, func(h batch.Header) bool { return h.MaxTimestamp == best },
 		func(r batch.Record) bool { return r.Timestamp >= best })
 }
 

@@ -77,7 +77,12 @@ func (l *segmentLog) truncateLocked(offset int64) (Truncation, error) {
 	if err != nil {
 		return Truncation{}, err
 	}
+	active, err := l.recordAfterTruncation(p)
+	if err != nil {
+		return Truncation{}, err
+	}
 	to, before := l.End(), l.state
+	l.state.active = active
 	l.state.truncateTo = offset
 	l.state.recoveryPoint = min(l.state.recoveryPoint, p.end)
 	l.state.indexCheckpoint = min(l.state.indexCheckpoint, snap)
@@ -162,8 +167,11 @@ func (l *segmentLog) findTruncationPoint(offset int64) (truncationPoint, error) 
 			p.pos = at
 			break
 		}
+		if err == nil && (at > from || at == 0) {
+			err = v.checkOffsets(h, boundary{pos: at, next: p.end})
+		}
 		if err != nil {
-			return p, err
+			return p, l.reportDamage(v.seg, v.version, err)
 		}
 		if h.LastOffset() >= offset {
 			p.pos = at
@@ -208,7 +216,7 @@ func (l *segmentLog) hideTruncatedBatches(p truncationPoint) (removed []*segment
 	removed = l.segs[p.keep:]
 	l.segs = slices.Clone(l.segs[:p.keep])
 	s := l.activeSegment()
-	s.size, s.next = p.pos, p.end
+	s.size, s.next, s.digest = p.pos, p.end, l.state.active.digest
 	if p.pos == 0 {
 		s.next = max(s.base, p.end)
 	}
@@ -385,6 +393,9 @@ func (l *segmentLog) reloadTimestamps(s *segment) error {
 	}
 	defer l.m.cache.release(s.log, false)
 	h, err := headerAt(f, s.log.path(), 0, s.size)
+	if _, damaged := asCorrupt(err); damaged {
+		return nil // the timestamp only decides when the segment is rolled
+	}
 	s.firstTS = h.MaxTimestamp
 	return err
 }

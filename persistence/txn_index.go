@@ -65,9 +65,6 @@ func (l *segmentLog) findAbortedTxns(segs []*segment, from, to int64) ([]Aborted
 
 // readAbortedTxns reads and validates the segment's transaction index.
 func (v segView) readAbortedTxns() ([]AbortedTxn, error) {
-	if v.txn.entryCount() == 0 {
-		return nil, nil
-	}
 	b, err := v.txn.read(0, v.txn.entryCount())
 	if err != nil {
 		return nil, errBadIndex // the caller rebuilds the index, and that reports the error if the disk has really failed
@@ -83,6 +80,9 @@ func (v segView) readAbortedTxns() ([]AbortedTxn, error) {
 		last = t.LastOffset
 		out = append(out, t)
 	}
+	if v.digest.known && hashAborted(out...) != v.digest.aborted {
+		return nil, errBadIndex
+	}
 	return out, nil
 }
 
@@ -96,6 +96,9 @@ func (l *segmentLog) rebuildTxnIndex(s *segment) error {
 	if !l.hasSegment(s) {
 		return nil // the segment was removed, and a new one may be using its file name
 	}
+	if err := l.verifyBeforeRebuild(s); err != nil {
+		return err
+	}
 	l.logger().Warn("rebuilding missing or corrupt transaction index", zap.String("file", s.log.path()))
 	from, err := l.pickSnapshot(s.base, l.segs[0].base)
 	if err != nil {
@@ -105,14 +108,15 @@ func (l *segmentLog) rebuildTxnIndex(s *segment) error {
 	if err != nil {
 		return err
 	}
-	fresh := newIndexFile(l.dir, s.base, txnSuffix, txnEntrySize)
+	rebuilt := newEmptySegment(l.dir, s.base)
+	fresh := rebuilt.txn
 	err = l.scan(s, 0, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
 		body, err := readIfControlBatch(h, pos, sc)
 		if err != nil {
 			return err
 		}
 		for _, t := range prod.apply(h, body) {
-			fresh.pending = appendTxnEntry(fresh.pending, t)
+			rebuilt.trackAborted(t)
 		}
 		return nil
 	})
@@ -125,8 +129,9 @@ func (l *segmentLog) rebuildTxnIndex(s *segment) error {
 	fresh.count, fresh.pending = fresh.entryCount(), nil
 	l.mu.Lock()
 	old := s.txn
-	s.txn = fresh
+	s.txn, s.digest.aborted = fresh, rebuilt.digest.aborted
 	l.mu.Unlock()
+	l.markInventoryStale()
 	l.m.cache.drop(&old.cf)
 	return nil
 }

@@ -1,0 +1,258 @@
+package persistence
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"path/filepath"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+const (
+	// acceptLossFile is created by an operator in a log's directory. The next recovery then
+	// replaces damaged batches with empty ones, and deletes the file.
+	acceptLossFile = "accept-data-loss"
+	// preservedDir holds the segments that a damaged log gave up, until it has copied them from a peer.
+	preservedDir = "damaged"
+)
+
+// remedy tells the operator how to resolve damage to this log.
+func (l *segmentLog) remedy() string {
+	accept := "restore the file from a backup, or create the file " + filepath.Join(l.dir, acceptLossFile) + " to skip the damaged batches, and restart the node"
+	if l.info.TopicPartition.Topic == messages.ClusterMetadataTopic {
+		accept = "restore the file from a backup and restart the node"
+	}
+	if l.config().Replicated {
+		return "it is repaired from another replica; if none has the data, " + accept
+	}
+	return accept
+}
+
+func (l *segmentLog) lossAccepted() bool {
+	return l.info.TopicPartition.Topic != messages.ClusterMetadataTopic && l.m.exists(filepath.Join(l.dir, acceptLossFile))
+}
+
+// addMissingSegments reads the inventory and creates an empty file for each lost segment. Reads
+// of its offsets then fail instead of skipping them.
+func (r *recovery) addMissingSegments() (err error) {
+	if r.records, err = r.l.readInventory(r.state); err != nil {
+		return err
+	}
+	var missing []int64
+	for base := range r.records {
+		if _, ok := slices.BinarySearch(r.bases, base); !ok {
+			missing = append(missing, base)
+		}
+	}
+	all, start := slices.Concat(r.bases, missing), r.state.logStart
+	if len(all) > 0 && slices.Min(all) > start && slices.Min(all) <= r.state.recoveryPoint {
+		missing = append(missing, start) // the first segment is lost and has no record
+	}
+	for _, base := range missing {
+		if err := r.l.m.createFile(filepath.Join(r.l.dir, segmentName(base, logSuffix)), nil); err != nil {
+			return err
+		}
+		r.bases, r.dirDirty = append(r.bases, base), true
+	}
+	slices.Sort(r.bases)
+	return nil
+}
+
+// applyRecord takes the properties of an inactive segment from the inventory.
+func (r *recovery) applyRecord(s *segment) {
+	rec, ok := r.records[s.base]
+	if !ok || s.base == r.state.active.base {
+		return
+	}
+	if s.size < rec.size {
+		_ = r.l.reportDamage(s, r.l.version, &CorruptError{File: s.log.path(), Pos: s.size, Offset: -1, Reason: fmt.Sprintf("the file is missing or shorter than %d bytes", rec.size)})
+	}
+	s.size, s.digest = rec.size, rec.digest
+	s.tsKnown, s.maxTS, s.maxTSOffset = rec.tsKnown, rec.maxTS, rec.maxTSOffset
+}
+
+// resumeDigest takes the digest from the inventory when replay reaches the position that it describes.
+func (r *recovery) resumeDigest(s *segment) {
+	if rec := r.records[s.base]; !s.digest.known && rec.size == s.size {
+		s.digest = rec.digest
+	}
+}
+
+// flushedViews returns views of the flushed part of the segments from the one that holds offset on.
+func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
+	l := r.l
+	b, _ := l.m.fs.ReadFile(filepath.Join(l.dir, epochFile))
+	epochs, _ := decodeEpochs(epochFile, b) // without the epochs, verification relies on the digests
+	for _, s := range l.segs[segmentIndexFor(l.segs, offset):] {
+		if err := l.statIndexes(s); err != nil {
+			return nil, err
+		}
+		v := l.viewLocked(s)
+		v.epochs = epochCache{entries: epochs}
+		if rec, ok := r.records[s.base]; ok {
+			v.size, v.next, v.digest = rec.size, rec.next, rec.digest
+		} else if s == l.activeSegment() || s.next > r.state.recoveryPoint {
+			break
+		}
+		views = append(views, v)
+	}
+	return views, nil
+}
+
+// checkFlushed verifies the flushed batches that replay is about to read, which would mistake
+// damage for a torn write. Damage to the records inside a batch does not hinder replay. After any
+// other damage, a replicated log is truncated so that the rest is copied from a peer, and any
+// other log fails to open. retry means that files have changed and recovery must start again.
+func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error) {
+	l := r.l
+	if l.lossAccepted() {
+		return true, r.skipDamagedBatches()
+	}
+	views, err := r.flushedViews(from)
+	for i, v := range views {
+		if i > 0 || at.badIndex {
+			at = boundary{next: v.base}
+		}
+		_, found := l.verifyBatches(v, at, v.size)
+		if found != nil || !v.dense() && (at.pos < v.size || at.next < v.next) {
+			err = l.verifyHeaders(v)
+		}
+		if v.seg.size < v.size {
+			err = v.corrupt(v.seg.size, -1, fmt.Sprintf("the file is missing or shorter than %d bytes", v.size))
+		}
+		v.seg.irregularEpochs.Store(false) // the epochs in the file may have been wrong
+		switch {
+		case err == nil:
+			_ = l.reportDamage(v.seg, v.version, found)
+		case !isDamage(err):
+			return false, err
+		case l.cfg.Replicated && l.End() == 0 && !r.renew: // the caller has not seen the log end yet
+			l.m.scrub.found.Add(1)
+			l.logger().Error("the end of the log is damaged; it will be copied from another replica", zap.Error(err))
+			return true, r.truncateAtDamage(v)
+		default:
+			return false, fmt.Errorf("%w; %s", err, l.remedy())
+		}
+	}
+	return false, err
+}
+
+// hasDamagedHeaders reports whether the batches are less trustworthy than the epoch checkpoint.
+func (r *recovery) hasDamagedHeaders() bool {
+	views, _ := r.flushedViews(0)
+	return slices.ContainsFunc(views, func(v segView) bool { return isDamage(r.l.reportDamage(v.seg, v.version, r.l.verifyHeaders(v))) })
+}
+
+// truncateAtDamage preserves the segments from v on, and records a truncation to the intact prefix of v.
+func (r *recovery) truncateAtDamage(v segView) error {
+	l, st, valid := r.l, &r.state, boundary{next: v.base}
+	if err := l.preserve(l.segs[segmentIndexFor(l.segs, v.base):]); err != nil {
+		return err
+	}
+	if v.dense() {
+		valid, _ = l.verifyBatches(v, valid, v.size)
+	}
+	if err := cmp.Or(l.copyPrefix(v.seg, valid.pos), l.syncDir()); err != nil {
+		return err
+	}
+	st.active = segmentRecord{base: v.base, size: valid.pos, next: valid.next}
+	st.truncateTo, st.recoveryPoint = valid.next, valid.next
+	st.logStart, st.indexCheckpoint = min(st.logStart, valid.next), min(st.indexCheckpoint, v.base)
+	return writeState(l.m.fs, l.dir, st, true)
+}
+
+// skipDamagedBatches rewrites all damaged segments. Their offsets stay in use, so that new
+// records cannot be confused with the lost ones.
+func (r *recovery) skipDamagedBatches() error {
+	l := r.l
+	views, err := r.flushedViews(0)
+	if err != nil {
+		return err
+	}
+	for _, v := range views {
+		if err = l.verifySegment(v, func(int) error { return nil }); isDamage(err) {
+			err = r.salvage(v)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if err := l.writeInventory(l.segs[:segmentIndexFor(l.segs, r.state.active.base)]); err != nil {
+		return err
+	}
+	if err := writeState(l.m.fs, l.dir, &r.state, true); err != nil {
+		return err
+	}
+	return cmp.Or(r.remove(acceptLossFile), l.syncDir())
+}
+
+// salvage replaces a segment with its valid batches, and empty batches for all other offsets.
+func (r *recovery) salvage(v segView) error {
+	l, name := r.l, v.log.path()
+	in, err := l.m.cache.acquire(v.log, false)
+	if err != nil {
+		return storageError("open", name, err)
+	}
+	defer l.m.cache.release(v.log, false)
+	out, err := l.m.fs.OpenFile(name+truncateSuffix, true)
+	if err != nil {
+		return storageError("create", name+truncateSuffix, err)
+	}
+	w, fresh := bufio.NewWriter(io.NewOffsetWriter(out, 0)), newEmptySegment(l.dir, v.base)
+	write := func(b []byte) {
+		h, _ := batch.ParseHeader(b)
+		fresh.trackBatch(h, math.MaxInt)
+		_, _ = w.Write(b) // Flush reports the error
+	}
+	fillTo := func(end int64) {
+		if fresh.next < end {
+			l.logger().Warn("skipping damaged offsets because the operator accepted their loss", zap.Int64("first_offset", fresh.next), zap.Int64("last_offset", end-1))
+			write(batch.Filler(fresh.next, end-1, v.epochs.forOffset(fresh.next), noTimestamp))
+		}
+	}
+	next, trusted := v.base, v.dense() || !v.digest.known || l.verifyHeaders(v) == nil
+	err = l.scanFile(v.log, 0, v.size, false, func(h batch.Header, pos int64, sc *scanner) error {
+		b, err := sc.readBatch(pos, h.Size())
+		if !trusted || v.checkOffsets(h, boundary{next: next}) != nil {
+			return ErrCorrupt
+		}
+		if err == nil && batch.CheckCRC(b) == nil && (v.hasExpectedEpoch(h) || len(v.epochs.entries) == 0) {
+			fillTo(next)
+			write(b)
+		}
+		next = h.LastOffset() + 1
+		return err
+	})
+	if fillTo(v.next); err == nil || isDamage(err) {
+		_, err = io.Copy(w, io.NewSectionReader(in, v.size, max(v.seg.size-v.size, 0))) // the unflushed batches
+	}
+	if err = errors.Join(err, w.Flush(), out.Sync(), out.Close()); err == nil {
+		err = l.m.fs.Rename(name+truncateSuffix, name)
+	}
+	if err != nil {
+		return storageError("rewrite", name, err)
+	}
+	l.segs[segmentIndexFor(l.segs, v.base)] = fresh
+	l.dropFiles(v.seg)
+	if r.state.indexCheckpoint = min(r.state.indexCheckpoint, v.base); v.base == r.state.active.base {
+		r.state.active = fresh.record()
+	}
+	return nil
+}
+
+// dropFiles closes the files of segments as soon as no reader uses them.
+func (l *segmentLog) dropFiles(segs ...*segment) {
+	for _, s := range segs {
+		for _, cf := range s.files() {
+			l.m.cache.drop(cf)
+		}
+	}
+}

@@ -1,0 +1,171 @@
+package persistence
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+
+	"go.uber.org/zap"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+// BatchSource returns another replica's batches, starting with the first one that ends at or above
+// offset. It returns no batches if that replica has deleted the offset.
+type BatchSource func(offset int64) ([]byte, error)
+
+// Repair restores the damaged segments of an open log to their original bytes, while reads and
+// appends continue. It requests only what is damaged, and changes a segment only if the result
+// matches the segment's digest. Otherwise the error wraps ErrDifferentBatches.
+//
+// The replica must be in sync, because a successful repair deletes any preserved segments.
+func (m *Manager) Repair(tp messages.TopicPartition, source BatchSource) error {
+	l := m.openLog(tp)
+	if l == nil {
+		return ErrClosed
+	}
+	var errs []error
+	for _, s := range l.segments() {
+		if s.damaged.Load() {
+			errs = append(errs, l.repairSegment(s, source))
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	if dir := filepath.Join(l.dir, preservedDir); m.exists(dir) {
+		return m.fs.RemoveAll(dir)
+	}
+	return nil
+}
+
+// Preserve keeps hard links to the segments of an open log until the next successful Repair. A
+// damaged replica calls it before it empties its log, in case the peer fails during the copy.
+func (m *Manager) Preserve(tp messages.TopicPartition) error {
+	l := m.openLog(tp)
+	if l == nil {
+		return ErrClosed
+	}
+	return l.preserve(l.segments())
+}
+
+func (l *segmentLog) preserve(segs []*segment) error {
+	dir := filepath.Join(l.dir, preservedDir)
+	err := l.m.fs.MkdirAll(dir)
+	for _, s := range segs {
+		name := segmentName(s.base, logSuffix)
+		if e := l.m.fs.Link(filepath.Join(l.dir, name), filepath.Join(dir, name)); !errors.Is(e, fs.ErrExist) && !isNotExist(e) {
+			err = cmp.Or(err, e)
+		}
+	}
+	if err = cmp.Or(err, l.m.fs.SyncDir(dir), l.syncDir()); err != nil {
+		return storageError("preserve segments in", dir, err)
+	}
+	l.m.scrub.suspects.Store(l.info.TopicPartition, nil)
+	return nil
+}
+
+// patch collects the replacements for a segment's damaged batches in a sparse temporary file.
+type patch struct {
+	v      segView
+	file   File
+	ranges []Extent
+	at     boundary // how far the segment has been reconstructed
+	digest digest   // of the batches before at
+}
+
+func (l *segmentLog) repairSegment(s *segment, source BatchSource) (err error) {
+	l.mu.RLock()
+	p := patch{v: l.viewLocked(s), at: boundary{next: s.base}}
+	truncations := l.truncations
+	l.mu.RUnlock()
+	if !p.v.digest.known {
+		return ErrDifferentBatches
+	}
+	name := p.v.log.path() + ".patch.tmp"
+	if p.file, err = l.m.fs.OpenFile(name, true); err != nil {
+		return storageError("create", name, err)
+	}
+	defer func() { err = errors.Join(err, p.file.Close(), l.m.fs.Remove(name)) }()
+	gapsVerified := !p.v.dense() && l.verifyHeaders(p.v) == nil
+	for p.at.pos < p.v.size {
+		err := l.scanFile(p.v.log, p.at.pos, p.v.size, true, func(h batch.Header, _ int64, _ *scanner) error {
+			if !gapsVerified && (!p.v.dense() || h.BaseOffset != p.at.next || !p.v.hasExpectedEpoch(h)) {
+				return ErrCorrupt
+			}
+			p.advance(h)
+			return nil
+		})
+		if isDamage(err) {
+			err = p.fetch(source)
+		}
+		if err != nil {
+			return fmt.Errorf("repair %s at offset %d: %w", p.v.log.path(), p.at.next, err)
+		}
+	}
+	if p.digest.headers != p.v.digest.headers {
+		return ErrDifferentBatches
+	}
+	return l.applyPatch(&p, truncations)
+}
+
+func (p *patch) advance(h batch.Header) {
+	p.digest.addBatch(h)
+	p.at = boundary{pos: p.at.pos + int64(h.Size()), next: h.LastOffset() + 1}
+}
+
+// fetch continues the segment with one response from source.
+func (p *patch) fetch(source BatchSource) error {
+	b, err := source(p.at.next)
+	if err != nil {
+		return err
+	}
+	headers, _, err := parseBatches(nil, b, 0, AppendOptions{CheckCRC: true})
+	if err != nil {
+		return err
+	}
+	from := p.at.pos
+	for _, h := range headers {
+		if p.at.pos+int64(h.Size()) > p.v.size || p.v.checkOffsets(h, p.at) != nil {
+			break
+		}
+		p.advance(h)
+	}
+	if p.at.pos == from {
+		return ErrDifferentBatches
+	}
+	p.ranges = append(p.ranges, Extent{Pos: from, Size: p.at.pos - from})
+	_, err = p.file.WriteAt(b[:p.at.pos-from], from)
+	return err
+}
+
+// applyPatch writes in place, which is safe across a crash because it only restores original bytes.
+func (l *segmentLog) applyPatch(p *patch, truncations uint64) error {
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	s := p.v.seg
+	if err := l.checkNotTruncated(truncations); err != nil || !l.hasSegment(s) {
+		return err
+	}
+	f, err := l.m.cache.acquire(s.log, true)
+	if err != nil {
+		return storageError("open", s.log.path(), err)
+	}
+	defer l.m.cache.release(s.log, false)
+	for _, e := range p.ranges {
+		if _, err := io.Copy(io.NewOffsetWriter(f, e.Pos), io.NewSectionReader(p.file, e.Pos, e.Size)); err != nil {
+			return storageError("write", s.log.path(), err)
+		}
+	}
+	if err := cmp.Or(l.m.cache.syncAcquired(s.log, f), l.syncDir()); err != nil {
+		return l.markFailed(storageError("sync", s.log.path(), err))
+	}
+	s.damaged.Store(false)
+	l.m.scrub.repaired.Add(1)
+	l.logger().Info("repaired a damaged segment from other replicas", zap.String("file", s.log.path()))
+	return nil
+}

@@ -1,0 +1,207 @@
+package persistence
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/messages"
+)
+
+const (
+	// scrubStartDelay keeps the first pass away from the startup of the node.
+	scrubStartDelay = 5 * time.Second
+	// scrubStepBytes is how much the scrub reads between two pauses.
+	scrubStepBytes = 256 << 10
+	// scrubLogBytes is charged for each log, so that the rate limit also applies to many small ones.
+	scrubLogBytes = 64 << 10
+)
+
+// scrubState holds what a manager knows about damage.
+type scrubState struct {
+	listing                        sync.Mutex // serializes calls of Damaged
+	suspects                       sync.Map   // its keys are the partitions that may need a Repair
+	bytes, passes, found, repaired atomic.Int64
+}
+
+// ScrubStats describes the verification and repair of a data directory since it was opened.
+type ScrubStats struct {
+	Bytes       int64 // verified by the scrub
+	Passes      int64 // completed passes over all logs
+	Found       int64 // damaged segments found by the scrub, reads or recovery
+	Repaired    int64 // segments repaired in place
+	DamagedLogs int64 // logs that are damaged now
+}
+
+// ScrubStats returns the current counts.
+func (m *Manager) ScrubStats() ScrubStats {
+	s := &m.scrub
+	return ScrubStats{s.bytes.Load(), s.passes.Load(), s.found.Load(), s.repaired.Load(), int64(len(m.Damaged()))}
+}
+
+// Damaged lists the logs that have damaged or preserved segments, or that damage keeps from opening.
+func (m *Manager) Damaged() (damaged []messages.TopicPartition) {
+	m.scrub.listing.Lock()
+	defer m.scrub.listing.Unlock()
+	var suspects []messages.TopicPartition
+	for key := range m.scrub.suspects.Range {
+		suspects = append(suspects, key.(messages.TopicPartition))
+	}
+	for _, tp := range suspects {
+		m.scrub.suspects.Delete(tp) // before the check, so that a concurrent report is not lost
+		l := m.openLog(tp)
+		if l == nil || m.exists(filepath.Join(l.dir, preservedDir)) || slices.ContainsFunc(l.segments(), func(s *segment) bool { return s.damaged.Load() }) {
+			m.scrub.suspects.Store(tp, nil)
+			damaged = append(damaged, tp)
+		}
+	}
+	return damaged
+}
+
+// openLog returns nil if the partition's log is not open.
+func (m *Manager) openLog(tp messages.TopicPartition) *segmentLog {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if e := m.entries[tp]; e != nil {
+		return e.log
+	}
+	return nil
+}
+
+func (l *segmentLog) segments() []*segment {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.segs
+}
+
+// RunScrub verifies all open logs at a limited rate, and repeats that after each interval until
+// ctx is cancelled. The order is random, so frequent restarts do not always skip the same logs.
+func (m *Manager) RunScrub(ctx context.Context, interval time.Duration, bytesPerSecond int64) {
+	unpaced := 0
+	pace := func(bytes int) error {
+		if unpaced += bytes; unpaced < scrubStepBytes {
+			return nil
+		}
+		pause := time.Duration(unpaced) * time.Second / time.Duration(bytesPerSecond)
+		unpaced = 0
+		return m.opts.Clock.Sleep(ctx, pause)
+	}
+	for wait := min(scrubStartDelay, interval); m.opts.Clock.Sleep(ctx, wait) == nil; wait = interval {
+		for _, info := range m.Infos() {
+			err := m.Scrub(info.TopicPartition, pace)
+			if ctx.Err() != nil {
+				return
+			}
+			if err != nil && !errors.Is(err, ErrClosed) {
+				m.log.Warn("log did not pass the scrub", zap.Stringer("log", info.TopicPartition), zap.Error(err))
+			}
+		}
+		m.scrub.passes.Add(1)
+	}
+}
+
+// Scrub verifies every batch of an open log and marks damaged segments for Repair. It reports the
+// bytes that it reads to pace, which may block, or abort the scrub with an error.
+func (m *Manager) Scrub(tp messages.TopicPartition, pace func(bytes int) error) error {
+	l := m.openLog(tp)
+	if l == nil || l.End() == l.LogStart() {
+		return nil
+	}
+	count := func(bytes int) error {
+		m.scrub.bytes.Add(int64(bytes))
+		return pace(bytes)
+	}
+	if err := pace(scrubLogBytes); err != nil || l.isIdleAndIntact(count) {
+		return err
+	}
+	if err := l.ensureLoaded(); err != nil {
+		return err
+	}
+	var damage error
+	for _, s := range l.segments() {
+		err := l.scrubSegment(s, count)
+		if err != nil && !isDamage(err) {
+			return err
+		}
+		damage = cmp.Or(damage, err)
+	}
+	if l.inventoryStale.Load() {
+		l.markInventoryStale()
+	}
+	return damage
+}
+
+// isIdleAndIntact verifies a log that has not been used since a clean shutdown, without loading it.
+func (l *segmentLog) isIdleAndIntact(pace func(int) error) bool {
+	l.writeMu.Lock()
+	e, err := decodeManifestLog(l.manifestEntry)
+	l.writeMu.Unlock()
+	if err != nil {
+		return false
+	}
+	segs := e.segments(l.dir)
+	defer l.dropFiles(segs...)
+	_, err = l.loadDigests(segs)
+	return err == nil && !slices.ContainsFunc(segs, func(s *segment) bool {
+		return !s.digest.known || l.verifySegment(s.view(l.m.cache), pace) != nil
+	})
+}
+
+func (l *segmentLog) scrubSegment(s *segment, pace func(int) error) error {
+	for range readAttempts {
+		if !l.hasSegment(s) {
+			break
+		}
+		err := l.restoreUnlinked(s)
+		v, viewErr := l.view(s)
+		if err = cmp.Or(err, viewErr); err == nil {
+			// A separate handle keeps the scrub from filling the file cache.
+			v.log = &cachedFile{dir: l.dir, base: s.base, suffix: logSuffix, dropped: true}
+			err = l.verifySegment(v, pace)
+		}
+		if err == nil {
+			s.damaged.Store(false)
+			return nil
+		}
+		if now, _ := l.view(s); now.version == v.version && l.hasSegment(s) {
+			return cmp.Or(l.checkOpen(), l.reportDamage(s, v.version, err))
+		}
+	}
+	return nil
+}
+
+// restoreUnlinked recreates a segment file that was deleted while the log was open. If the file is
+// still open, its content is intact. Otherwise the new file is empty and awaits repair.
+func (l *segmentLog) restoreUnlinked(s *segment) error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	old := s.log
+	if _, err := l.m.fs.Stat(old.path()); !isNotExist(err) || !l.hasSegment(s) || l.checkOpen() != nil {
+		return nil
+	}
+	l.logger().Warn("recreating a segment file that was deleted", zap.String("file", old.path()))
+	if err := l.m.fs.MkdirAll(l.dir); err != nil {
+		return storageError("create", l.dir, err)
+	}
+	f, err := l.m.cache.acquire(old, true)
+	if err != nil {
+		return storageError("create", old.path(), err)
+	}
+	defer l.m.cache.release(old, false)
+	size, err := f.Size()
+	if err != nil {
+		return storageError("stat", old.path(), err)
+	}
+	l.identitySynced, l.creationNumber = false, 0 // the whole directory may have been deleted
+	l.markInventoryStale()
+	return cmp.Or(l.copyPrefix(s, size), l.syncDir())
+}

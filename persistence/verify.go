@@ -1,0 +1,177 @@
+package persistence
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"syscall"
+
+	"go.uber.org/zap"
+
+	"kagami/messages/batch"
+)
+
+const (
+	// hotReadBytes is the size above which a read of unflushed batches is not verified. This
+	// process has just written them, so consumers that keep up cost nothing but sendfile.
+	hotReadBytes = 64 << 10
+	// rescanBytesMax is the size up to which a segment with offset gaps has its headers verified
+	// on every read. Larger ones are verified on the first read and by each scrub.
+	rescanBytesMax = 256 << 10
+)
+
+// isDamage reports whether err means that stored bytes are wrong or unreadable.
+func isDamage(err error) bool { return errors.Is(err, ErrCorrupt) || errors.Is(err, syscall.EIO) }
+
+// dense reports whether the segment is known to have no offset gaps. Each batch's base offset then
+// follows from the previous batch.
+func (v segView) dense() bool { return v.digest.known && v.digest.offsets == v.next-v.base }
+
+func (v segView) corrupt(pos, offset int64, reason string) error {
+	return &CorruptError{File: v.log.path(), Pos: pos, Offset: offset, Reason: reason}
+}
+
+// checkOffsets checks the batch h, which starts at the given boundary.
+func (v segView) checkOffsets(h batch.Header, at boundary) error {
+	if h.BaseOffset < at.next || h.LastOffset() >= v.next || h.LastOffset() < 0 || v.dense() && h.BaseOffset != at.next {
+		return v.corrupt(at.pos, at.next, fmt.Sprintf("the batch has the wrong offsets, %d to %d", h.BaseOffset, h.LastOffset()))
+	}
+	return nil
+}
+
+// hasExpectedEpoch reports whether h agrees with the epoch cache, as far as that reaches back.
+func (v segView) hasExpectedEpoch(h batch.Header) bool {
+	return h.LastOffset() < v.logStart || h.LeaderEpoch == v.epochs.forOffset(h.LastOffset())
+}
+
+// checkEpoch lets the digest decide about an unexpected epoch, because the epoch cache cannot
+// describe a log whose epochs decrease.
+func (l *segmentLog) checkEpoch(v segView, h batch.Header) error {
+	if v.hasExpectedEpoch(h) || v.seg.irregularEpochs.Load() {
+		return nil
+	}
+	err := l.verifyHeaders(v)
+	v.seg.irregularEpochs.Store(err == nil)
+	return err
+}
+
+// verifyBatches checks the CRC, offsets and epoch of the batches between at and endPos.
+// It returns the boundary after the last valid one.
+func (l *segmentLog) verifyBatches(v segView, at boundary, endPos int64) (boundary, error) {
+	f, err := l.m.cache.acquire(v.log, false)
+	if err != nil {
+		return at, storageError("open", v.log.path(), err)
+	}
+	defer l.m.cache.release(v.log, false)
+	sc := newScanner(f, v.log.path(), at.pos, endPos)
+	defer sc.close()
+	for at.pos < endPos {
+		h, _, err := sc.next(true)
+		if err == nil {
+			err = v.checkOffsets(h, at)
+		}
+		if err == nil {
+			err = l.checkEpoch(v, h)
+		}
+		if err != nil {
+			return at, err
+		}
+		at = boundary{pos: sc.pos, next: h.LastOffset() + 1}
+	}
+	return at, nil
+}
+
+// verifyHeaders checks everything from which indexes, epochs and producer state are derived: all
+// batch headers of a segment, and its control batches.
+func (l *segmentLog) verifyHeaders(v segView) error { return l.verifySegment(v, nil) }
+
+// verifySegment compares a segment with its digest, or computes the digest if there is none. If
+// pace is not nil, it also checks every CRC and calls pace with the size of each batch.
+func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error {
+	found, next := digest{known: true}, v.base
+	err := l.scanFile(v.log, 0, v.size, pace != nil, func(h batch.Header, pos int64, sc *scanner) error {
+		if err := v.checkOffsets(h, boundary{pos: pos, next: next}); err != nil {
+			return err
+		}
+		found.addBatch(h)
+		if next = h.LastOffset() + 1; pace != nil {
+			return pace(h.Size())
+		}
+		_, err := readIfControlBatch(h, pos, sc)
+		return err
+	})
+	switch {
+	case err != nil:
+	case v.digest.known && found.headers != v.digest.headers:
+		err = v.corrupt(-1, -1, "the batch headers do not match the segment's digest")
+	case v.digest.known:
+	case max(next, v.logStart) < v.next && v.next-next < math.MaxInt32/2:
+		// Compaction keeps a segment's last batch, so only rollOverOffsetGap leaves a gap here.
+		err = v.corrupt(v.size, next, fmt.Sprintf("the batches up to offset %d are missing", v.next))
+	default:
+		l.adoptDigest(v, found)
+	}
+	v.seg.headersVerified.Store(err == nil)
+	return err
+}
+
+// adoptDigest sets the digest of a segment that has none, and accounts for appends since v was taken.
+func (l *segmentLog) adoptDigest(v segView, found digest) {
+	txns, _ := v.readAbortedTxns() // a corrupt index is rebuilt when it is used
+	found.aborted = hashAborted(txns...)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if s := v.seg; l.version == v.version && !s.digest.known {
+		s.digest = found.minus(v.digest.minus(s.digest))
+		l.inventoryStale.Store(true)
+	}
+}
+
+// verifyGaps checks that a segment's offset gaps are genuine, before a read at offset relies on them.
+func (l *segmentLog) verifyGaps(v segView, offset int64) error {
+	if v.dense() || offset >= l.RecoveryPoint() || v.size > rescanBytesMax && v.seg.headersVerified.Load() {
+		return nil
+	}
+	return l.verifyHeaders(v)
+}
+
+// verifyChunk shortens a chunk so that it ends before the first damaged batch. It fails if no
+// batch remains.
+func (l *segmentLog) verifyChunk(v segView, c Chunk) (Chunk, error) {
+	if c.Len > hotReadBytes && c.FirstOffset >= l.RecoveryPoint() {
+		return c, nil
+	}
+	valid, err := l.verifyBatches(v, boundary{pos: c.Pos, next: c.FirstOffset}, c.Pos+int64(c.Len))
+	if err != nil && valid.pos > c.Pos {
+		c.Len, c.NextOffset, err = int(valid.pos-c.Pos), valid.next, nil
+	}
+	return c, err
+}
+
+// reportDamage marks s for repair if err indicates damage, and returns err. The error is ignored
+// if the log no longer has the given version, because batches were then removed during the read.
+func (l *segmentLog) reportDamage(s *segment, version uint64, err error) error {
+	if s == nil || !isDamage(err) {
+		return err
+	}
+	l.mu.RLock()
+	current := l.version == version && !l.closed
+	l.mu.RUnlock()
+	if current && !s.damaged.Swap(true) {
+		l.m.scrub.found.Add(1)
+		l.logger().Error("log segment is damaged; its damaged batches are not served", zap.Error(err), zap.String("remedy", l.remedy()))
+	}
+	if current {
+		l.m.scrub.suspects.Store(l.info.TopicPartition, nil)
+	}
+	return err
+}
+
+// verifyBeforeRebuild keeps an index from being rebuilt from damaged batches.
+func (l *segmentLog) verifyBeforeRebuild(s *segment) error {
+	v, err := l.view(s)
+	if err != nil {
+		return err
+	}
+	return l.reportDamage(s, v.version, l.verifyHeaders(v))
+}
