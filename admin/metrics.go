@@ -40,6 +40,7 @@ type Sample struct {
 	Cleaner                    CleanerSample
 	Secrets                    []SecretSample
 	Quarantine                 QuarantineSample
+	Scrub                      ScrubSample
 	SinceCleaner               time.Duration // time since the cleaner's last full pass; 0 before the first
 }
 
@@ -102,7 +103,7 @@ func stateMetric(name string, state messages.State) metric {
 }
 
 func allMetrics() []metric {
-	return slices.Concat(mirrorMetrics(), healthMetrics(), fetcherMetrics(), trafficMetrics(), authMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), secretMetrics(), quarantineMetrics())
+	return slices.Concat(mirrorMetrics(), healthMetrics(), fetcherMetrics(), trafficMetrics(), authMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), scrubMetrics(), secretMetrics(), quarantineMetrics())
 }
 
 func mirrorMetrics() []metric {

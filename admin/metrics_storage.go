@@ -80,3 +80,24 @@ func cleanerMetrics() []metric {
 			func(s *Sample) float64 { return float64(s.Cleaner.Uncleanable) }),
 	}
 }
+
+// ScrubSample counts the verification, damage and repair of this node's segments.
+type ScrubSample struct{ Bytes, Passes, Found, Repaired, DamagedLogs int64 }
+
+func scrubMetrics() []metric {
+	of := func(name, help string, kind prometheus.ValueType, value func(ScrubSample) int64) metric {
+		return metric{name: name, help: help, kind: kind, values: func(s *Sample, add func(float64, ...string)) { add(float64(value(s.Scrub))) }}
+	}
+	return []metric{
+		of("kagami_scrub_bytes_total", "Bytes of segments that the scrub has verified.",
+			prometheus.CounterValue, func(s ScrubSample) int64 { return s.Bytes }),
+		of("kagami_scrub_passes_total", "Completed passes of the scrub over all logs on this node.",
+			prometheus.CounterValue, func(s ScrubSample) int64 { return s.Passes }),
+		of("kagami_damaged_segments_total", "Damaged segments found by the scrub, a read or recovery.",
+			prometheus.CounterValue, func(s ScrubSample) int64 { return s.Found }),
+		of("kagami_repaired_segments_total", "Damaged segments that were repaired in place from other replicas.",
+			prometheus.CounterValue, func(s ScrubSample) int64 { return s.Repaired }),
+		of("kagami_damaged_logs", "Logs on this node with damage that is not repaired yet.",
+			prometheus.GaugeValue, func(s ScrubSample) int64 { return s.DamagedLogs }),
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -82,12 +83,13 @@ func (f *damageFixture) requireNothingWrong(t *testing.T, want *damageFixture) (
 		}
 	}
 	require.Equal(t, []int64{want.log.LogStart(), want.log.End()}, []int64{f.log.LogStart(), f.log.End()})
-	require.Equal(t, want.log.Epochs(), f.log.Epochs())
 	require.Equal(t, want.log.OpenTransactions(), f.log.OpenTransactions())
 	for offset := range want.log.End() {
 		expected, _ := want.read(offset)
 		got, err := f.read(offset)
 		check("Read", offset, err, len(got) > 0 && (bytes.HasPrefix(expected, got) || bytes.HasPrefix(got, expected)))
+		h, _ := batch.ParseHeader(expected)
+		check("EpochForOffset", offset, nil, f.log.EpochForOffset(h.BaseOffset) == h.LeaderEpoch)
 		expectedTxns, _ := want.log.AbortedTxns(offset, offset+1)
 		txns, err := f.log.AbortedTxns(offset, offset+1)
 		check("AbortedTxns", offset, err, slices.Equal(expectedTxns, txns))
@@ -108,7 +110,7 @@ func damagesOf(name string, b []byte) map[string][]byte {
 		flips = append(flips, 7, second+7, second+11, second+15, second+26) // base offset, length, epoch, last offset delta
 	}
 	if os.Getenv("KAGAMI_DAMAGE_ALL") != "" {
-		for pos := range b {
+		for pos := range min(len(b), 170) { // at least two batches or inventory records
 			flips = append(flips, pos)
 		}
 	}
@@ -132,6 +134,7 @@ func (f *damageFixture) overwrite(t *testing.T, name string, b []byte) {
 	require.NoError(t, errors.Join(err, file.Truncate(int64(len(b)))))
 }
 
+// A fixed sample of the cases runs by default, and all of them under `make damage`.
 func TestDamageToAnyLogFileNeverYieldsWrongData(t *testing.T) {
 	t.Parallel()
 	for _, compacted := range []bool{false, true} {
@@ -158,7 +161,11 @@ func TestDamageToAnyLogFileNeverYieldsWrongData(t *testing.T) {
 					continue
 				}
 				for how, damaged := range damagesOf(name, content) {
-					t.Run(fmt.Sprintf("compacted=%t/%s/%s/%s", compacted, when, file.Name, how), func(t *testing.T) {
+					title := fmt.Sprintf("compacted=%t/%s/%s/%s", compacted, when, file.Name, how)
+					if os.Getenv("KAGAMI_DAMAGE_ALL") == "" && crc32.ChecksumIEEE([]byte(title))%7 != 0 {
+						continue
+					}
+					t.Run(title, func(t *testing.T) {
 						f := prepare(t)
 						f.overwrite(t, name, damaged)
 						f.requireRepairable(t, peer, when != "running", strings.HasSuffix(name, ".log"))
@@ -192,6 +199,7 @@ func (f *damageFixture) requireRepairable(t *testing.T, peer *damageFixture, res
 	require.True(t, failures == 0 || len(f.m.Damaged()) == 1, "a failed read schedules a repair")
 	require.Equal(t, failures > 0, f.m.Scrub(crashTP, unpaced) != nil, "the scrub finds what readers find")
 	require.NoError(t, f.m.Repair(crashTP, peer.read))
+	require.NoError(t, f.m.DiscardPreserved(crashTP))
 	require.Empty(t, f.m.Damaged())
 	require.Zero(t, f.requireNothingWrong(t, peer))
 	require.NoError(t, f.restart(t))

@@ -171,6 +171,9 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 			m.NodeID = messages.NodeID(n)
 		}
 	}
+	if m.ClusterID == "" || m.NodeID == messages.NoNode {
+		return m, true, &CorruptError{File: filepath.Join(dir, metaFile), Pos: -1, Offset: -1, Reason: "cluster.id or node.id is missing; restore the file, or delete it to have it recreated"}
+	}
 	return m, true, nil
 }
 

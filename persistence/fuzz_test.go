@@ -48,7 +48,7 @@ func fuzzLog(t *testing.T, clean bool) (fsys *faultfs.FS, names []string, batche
 }
 
 // FuzzStoreRecover corrupts the files of a log and opens it. Each read must return intact batches
-// in order, or ErrCorrupt. Flushed batches before the first corrupted segment byte must survive.
+// in order, or ErrCorrupt. Flushed batches before the first corrupted segment must survive.
 func FuzzStoreRecover(f *testing.F) {
 	f.Add([]byte{0, 0, 10, 1, 1, 1, 0, 200, 0x80, 0}, true)
 	f.Add([]byte{3, 0, 0, 1, 0, 7, 1, 0, 0, 1}, false)
@@ -68,13 +68,15 @@ func FuzzStoreRecover(f *testing.F) {
 				require.NoError(t, fsys.Flip(name, pos, script[3]))
 			}
 			if base, ok := parseSegmentBase(name); ok {
-				damaged = min(damaged, offsetAt(batches, base, pos))
+				damaged = min(damaged, base)
 			}
 		}
 		o := options(fsys)
 		m, err := persistence.Open(t.Context(), "/data", o)
 		require.NoError(t, err)
-		l, err := m.Open(t.Context(), crashTP, crashConfig)
+		cfg := crashConfig
+		cfg.Replicated = true
+		l, err := m.Open(t.Context(), crashTP, cfg)
 		require.NoError(t, err)
 		checkReadableBatches(t, l, batches, min(damaged, flushed))
 		_, _ = l.AbortedTxns(l.LogStart(), l.End())
@@ -132,21 +134,6 @@ func parseSegmentBase(name string) (int64, bool) {
 		base = base*10 + int64(c-'0')
 	}
 	return base, true
-}
-
-// offsetAt returns the base offset of the batch that contains byte pos of the given segment.
-func offsetAt(batches [][]byte, base, pos int64) int64 {
-	at := int64(0)
-	for _, b := range batches {
-		h, _ := batch.ParseHeader(b)
-		if h.BaseOffset < base {
-			continue
-		}
-		if at += int64(len(b)); pos < at {
-			return h.BaseOffset
-		}
-	}
-	return 1 << 40
 }
 
 // FuzzRecordBatch appends arbitrary bytes. The log must accept the same input as the model, and

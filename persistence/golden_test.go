@@ -49,7 +49,7 @@ func TestDiskFormatsMatchGoldenBytes(t *testing.T) {
 			"state slot", hexOf(st.encode()),
 			"4b4753540001" + "0000" + "0000000000000006" + hexOf(id[:]) + "0000000300000000" + "0000000000000009" +
 				"0000000000000004" + "0000000000000004" + "0000000000000004" + "ffffffffffffffff" + "ffffffffffffffff" + "0000000000000000" + "6282c046" + strings.Repeat("00", 28) +
-				"4b47434c" + "00000000" + "0000000000000006" + "0000000000000007" + "0000000000000005" + "7a9d6f83",
+				"4b47434c" + "00000000" + "0000000000000006" + "0000000000000007" + "0000000000000005" + "7a9d6f83" + strings.Repeat("00", 72) + "7d609f8d",
 		},
 		{
 			"manifest", hexOf(encodeManifest([][]byte{line})),
@@ -78,6 +78,10 @@ func TestNewerFileVersionsAreRejected(t *testing.T) {
 func TestStateFileAndManifestRoundTrip(t *testing.T) {
 	st := newLogState(messages.PartitionKey{TopicID: messages.TopicID{1}, CreatedAt: 1 << 50, Partition: 9}, 1<<40)
 	st.truncateTo, st.restartAt, st.sequence = 5, 6, 7
+	old, ok := decodeStateSlot(st.encode()[:stateActivePos])
+	require.True(t, ok, "earlier versions wrote no segment record")
+	require.Equal(t, st, old)
+	st.active = segmentRecord{1, 2, 3, digest{true, 4, 5, 6}, true, 7, 8}
 	got, ok := decodeStateSlot(st.encode())
 	require.True(t, ok)
 	require.Equal(t, st, got)

@@ -218,7 +218,7 @@ func (r *recovery) salvage(v segView) error {
 			write(batch.Filler(fresh.next, end-1, v.epochs.forOffset(fresh.next), noTimestamp))
 		}
 	}
-	next, trusted := v.base, v.dense() || !v.digest.known || l.verifyHeaders(v) == nil
+	next, trusted := v.base, v.dense() || !v.digest.known || l.verifyHeaders(v) == nil // otherwise any base offset may be wrong
 	err = l.scanFile(v.log, 0, v.size, false, func(h batch.Header, pos int64, sc *scanner) error {
 		b, err := sc.readBatch(pos, h.Size())
 		if !trusted || v.checkOffsets(h, boundary{next: next}) != nil {

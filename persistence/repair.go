@@ -21,8 +21,6 @@ type BatchSource func(offset int64) ([]byte, error)
 // Repair restores the damaged segments of an open log to their original bytes, while reads and
 // appends continue. It requests only what is damaged, and changes a segment only if the result
 // matches the segment's digest. Otherwise the error wraps ErrDifferentBatches.
-//
-// The replica must be in sync, because a successful repair deletes any preserved segments.
 func (m *Manager) Repair(tp messages.TopicPartition, source BatchSource) error {
 	l := m.openLog(tp)
 	if l == nil {
@@ -34,16 +32,18 @@ func (m *Manager) Repair(tp messages.TopicPartition, source BatchSource) error {
 			errs = append(errs, l.repairSegment(s, source))
 		}
 	}
-	if err := errors.Join(errs...); err != nil {
-		return err
-	}
-	if dir := filepath.Join(l.dir, preservedDir); m.exists(dir) {
+	return errors.Join(errs...)
+}
+
+// DiscardPreserved deletes the segments that recovery or Preserve has set aside.
+func (m *Manager) DiscardPreserved(tp messages.TopicPartition) error {
+	if dir := filepath.Join(m.dir, logDirName(tp), preservedDir); m.exists(dir) {
 		return m.fs.RemoveAll(dir)
 	}
 	return nil
 }
 
-// Preserve keeps hard links to the segments of an open log until the next successful Repair. A
+// Preserve keeps hard links to the segments of an open log until DiscardPreserved is called. A
 // damaged replica calls it before it empties its log, in case the peer fails during the copy.
 func (m *Manager) Preserve(tp messages.TopicPartition) error {
 	l := m.openLog(tp)

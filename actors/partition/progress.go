@@ -12,6 +12,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"hash/crc32"
 	"io/fs"
 	"maps"
 	"os"
@@ -26,8 +27,9 @@ import (
 
 const (
 	// progressFormat is the header of an encoded ProgressTable. Big-endian progressRow values
-	// follow it.
-	progressFormat = "kagami-progress-1\n"
+	// follow it, and then a CRC-32 of all preceding bytes. Version 1 had no CRC.
+	progressFormat  = "kagami-progress-2\n"
+	progressFormat1 = "kagami-progress-1\n"
 	// The table is saved every second, or less often to stay below 1,000 rows a second.
 	progressIntervalMin    = time.Second
 	progressIntervalPerRow = time.Millisecond
@@ -54,12 +56,16 @@ func (t ProgressTable) Encode() ([]byte, error) {
 	for key, p := range t {
 		rows = append(rows, progressRow{key, p})
 	}
-	return binary.Append([]byte(progressFormat), binary.BigEndian, rows)
+	b, err := binary.Append([]byte(progressFormat), binary.BigEndian, rows)
+	return binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b)), err
 }
 
 // Merge adds an encoded table, keeping the newer value for each partition.
 func (t ProgressTable) Merge(encoded []byte) error {
-	body, ok := bytes.CutPrefix(encoded, []byte(progressFormat))
+	body, ok := bytes.CutPrefix(encoded, []byte(progressFormat1))
+	if n := len(encoded) - crc32.Size; !ok && n > 0 && crc32.ChecksumIEEE(encoded[:n]) == binary.BigEndian.Uint32(encoded[n:]) {
+		body, ok = bytes.CutPrefix(encoded[:n], []byte(progressFormat))
+	}
 	size := binary.Size(progressRow{})
 	if !ok || len(body)%size != 0 {
 		return errors.New("the progress table is damaged or has an unknown format")

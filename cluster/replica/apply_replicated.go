@@ -15,6 +15,7 @@ import (
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/shard"
 	"kagami/messages"
+	"kagami/persistence"
 )
 
 // bufferBytesMax limits the operations that an out-of-sync replica buffers in memory. On overflow
@@ -97,6 +98,8 @@ type replicatedOrderer struct {
 	overflowed  bool       // the buffer has dropped operations at least once
 	journalEnd  int64      // end offset of the latest delivered append, whether or not it was applied
 	copy        copyOrigin // the peer whose log is being copied during a repair
+	intactPeer  copier     // the peer whose log is to replace this damaged one, or nil
+	replaceLog  bool       // the next copied chunk must empty the log
 
 	pin          pinState
 	replayFrom   uint64 // first journal sequence that a repair must reread; unused while pin is unpinned
@@ -173,7 +176,11 @@ func (o *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 	}
 	// The batches after the checkpoint may never have been committed.
 	if log.End() > cp.State.LogEnd && (!cp.Behind || cp.State.Sequence > 0) {
-		if err := o.saveTail(cp.State.LogEnd); err != nil {
+		if err := o.saveTail(cp.State.LogEnd); errors.Is(err, persistence.ErrCorrupt) {
+			// Damage hides where the committed batches end. Without a sequence, no part of the log is reused.
+			o.status, o.pin, o.local.state.Sequence = missingOperations, unpinned, 0
+			return nil
+		} else if err != nil {
 			return err
 		}
 		if _, err := log.Truncate(cp.State.LogEnd); err != nil {

@@ -27,6 +27,9 @@ func (rep *Replicator) Behind() []byte {
 	}
 	data := rep.data
 	rep.mu.Unlock()
+	for key := range rep.yielding.Range {
+		keys = append(keys, key.(messages.PartitionKey))
+	}
 	if data != nil {
 		keys = slices.AppendSeq(keys, maps.Keys(data.unopenedKeys()))
 	}

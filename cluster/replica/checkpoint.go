@@ -313,7 +313,10 @@ func (c *Checkpoints) compactLocked() error {
 	if err != nil {
 		return err
 	}
-	live, _, _, err := replayCheckpoints(b)
+	live, _, damaged, err := replayCheckpoints(b)
+	if damaged > 0 || int64(len(b)) < c.size { // compaction would hide the damage from the next start
+		return fmt.Errorf("%w; restart the node to repair it: %w", ErrDamaged, errNotReplaced)
+	}
 	if err != nil {
 		return err
 	}
@@ -331,8 +334,13 @@ var errNotReplaced = errors.New("the existing file is unchanged")
 // rewriteLocked atomically replaces the file with one that has only the live records.
 func (c *Checkpoints) rewriteLocked(live map[messages.PartitionKey]Checkpoint) error {
 	b := checkpointHeader()
-	for _, cp := range live {
-		b = appendCheckpointRecord(b, checkpointPut, cp)
+	// Journal positions come last, so that they cannot outlive the checkpoints that they cover.
+	for _, positions := range []bool{false, true} {
+		for _, cp := range live {
+			if isShardKey(cp.Key) == positions {
+				b = appendCheckpointRecord(b, checkpointPut, cp)
+			}
+		}
 	}
 	tmp := c.path + ".tmp"
 	if err := c.writeFile(tmp, b); err != nil {

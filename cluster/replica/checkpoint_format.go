@@ -69,7 +69,7 @@ func checkpointHeader() []byte {
 // checkCheckpointHeader returns the size of the records that follow.
 func checkCheckpointHeader(b []byte) (recordSize int, err error) {
 	if len(b) < checkpointHeaderSize || string(b[:8]) != checkpointMagic {
-		return 0, fmt.Errorf("%w: it does not start with %s", ErrDamaged, checkpointMagic)
+		return 0, fmt.Errorf("%w: it does not start with %s; delete it, and the node restores its state from its logs or its peers", ErrDamaged, checkpointMagic)
 	}
 	switch v := binary.BigEndian.Uint32(b[8:]); v {
 	case checkpointVersion:
@@ -154,6 +154,8 @@ func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 //
 // A corrupt record may have marked a pending truncation as complete. Repeating that truncation
 // could remove newer data, so truncations that were pending before the corruption are dropped.
+// Later journal positions are ignored too, because a partition that falls back to an older
+// checkpoint needs the operations since then.
 func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, records, damaged int, err error) {
 	live = make(map[messages.PartitionKey]Checkpoint)
 	size, err := checkCheckpointHeader(b)
@@ -176,7 +178,7 @@ func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, rec
 		}
 		if kind == checkpointDelete {
 			delete(live, c.Key)
-		} else {
+		} else if damaged == 0 || !isShardKey(c.Key) {
 			live[c.Key] = c
 		}
 	}

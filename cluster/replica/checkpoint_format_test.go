@@ -106,3 +106,25 @@ func FuzzCheckpoints(f *testing.F) {
 		}
 	})
 }
+
+func TestDamagedCheckpointHoldsBackJournalPosition(t *testing.T) {
+	b := appendCheckpointRecord(checkpointHeader(), checkpointPut, shardCheckpoint(0, journal.ShardRecord{Sequence: 5}))
+	b = appendCheckpointRecord(b, checkpointPut, Checkpoint{Replicated: true})
+	b[len(b)-1] ^= 1
+	b = appendCheckpointRecord(b, checkpointPut, shardCheckpoint(0, journal.ShardRecord{Sequence: 9}))
+	live, _, _, err := replayCheckpoints(b)
+	require.NoError(t, err)
+	require.EqualValues(t, 5, shardRecord(live[shardKey(0)]).Sequence)
+}
+
+func TestDamageToCopyResponseIsDetected(t *testing.T) {
+	b := appendChunk(shardKey(0), copyChunk{batches: records(0, 1, 0)})
+	_, err := parseChunk(1, b)
+	require.NoError(t, err)
+	for i := range b {
+		b[i] ^= 1
+		_, err := parseChunk(1, b)
+		require.Error(t, err, "byte %d", i)
+		b[i] ^= 1
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"time"
 
 	"kagami/cluster/peer"
@@ -16,7 +17,7 @@ import (
 //	request    0 version   1 topic ID   17 created at int64   25 partition int32
 //	          29 offset int64   37 sequence uint64
 //	response   0 version   1 status, followed by
-//	           copyOK:      2 position int64   10 checkpoint record, batches
+//	           copyOK:      2 position int64   10 checkpoint record, batches, CRC-32C of the response
 //	           copyPurged:  the same, with Log.PurgedTo int64 before the batches
 //	           copyRefused: 2 error message
 //	           copyBlank:   nothing
@@ -116,8 +117,12 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 		return copyChunk{}, errBlank
 	case b[1] == copyRefused:
 		return copyChunk{}, errors.New(string(b[2:]))
-	case b[1] != copyOK && b[1] != copyPurged || len(b) < 10+checkpointRecordSize || b[1] == copyPurged && len(b) < 18+checkpointRecordSize:
+	case b[1] != copyOK && b[1] != copyPurged || len(b) < 14+checkpointRecordSize || b[1] == copyPurged && len(b) < 22+checkpointRecordSize:
 		return copyChunk{}, fmt.Errorf("malformed copy response (%d bytes)", len(b))
+	}
+	b, sum := b[:len(b)-4], b[len(b)-4:]
+	if crc32.Checksum(b, castagnoli) != binary.BigEndian.Uint32(sum) { // the CRCs of the batches omit their offsets and epochs
+		return copyChunk{}, errors.New("copy response was corrupted in transit")
 	}
 	_, cp, ok := parseCheckpointRecord(b[10 : 10+checkpointRecordSize])
 	if !ok {
@@ -147,7 +152,7 @@ func (rep *Replicator) ServeCopies(link *peer.Transport) (stop func(), err error
 }
 
 func appendChunk(key messages.PartitionKey, p copyChunk) []byte {
-	b := make([]byte, 0, 18+checkpointRecordSize+len(p.batches))
+	b := make([]byte, 0, 22+checkpointRecordSize+len(p.batches))
 	b = append(b, copyVersion, copyOK)
 	b = binary.BigEndian.AppendUint64(b, uint64(p.position))
 	b = appendCheckpointRecord(b, checkpointPut, Checkpoint{Key: key, State: p.state, Truncations: p.truncations, Replicated: true})
@@ -155,7 +160,8 @@ func appendChunk(key messages.PartitionKey, p copyChunk) []byte {
 		b[1] = copyPurged
 		b = binary.BigEndian.AppendUint64(b, uint64(p.purged))
 	}
-	return append(b, p.batches...)
+	b = append(b, p.batches...)
+	return binary.BigEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
 func (rep *Replicator) handleCopy(ctx context.Context, b []byte) (p copyChunk, key messages.PartitionKey, err error) {

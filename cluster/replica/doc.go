@@ -16,6 +16,7 @@
 //	checkpoint_round.go  makes applied operations durable, so the journal can be trimmed
 //	repair.go            brings a replica back in sync, using replay.go and copy.go
 //	unclean_election.go  continues with an incomplete replica if an operator requests it
+//	damage.go            restores damaged segments from other replicas
 //	reconcile.go         opens and deletes replicas after metadata changes
 //	leadership.go        claims and resigns leadership
 //

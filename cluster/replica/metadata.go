@@ -37,7 +37,7 @@ func openMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStor
 		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic},
 		Key:            messages.PartitionKey{TopicID: MetadataTopicID},
 	}
-	cfg := persistence.Config{FlushAlways: s == nil, SegmentBytes: metadataSegmentBytes}
+	cfg := persistence.Config{FlushAlways: s == nil, Replicated: s != nil, SegmentBytes: metadataSegmentBytes}
 	log, err := openOrCreate(ctx, logs, info, cfg)
 	if err != nil {
 		return nil, fmt.Errorf("open metadata log: %w", err)

@@ -172,6 +172,7 @@ func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 	if err := o.shard.replicator.paceCopy(o.local.key, 0); err != nil {
 		return err
 	}
+	peers = o.copySource(peers)
 	for at := o.local.log.End(); ; {
 		p, err := peers.Copy(ctx, o.local.key, at, o.bufferSequence())
 		if errors.Is(err, errAllBlank) && o.startEmpty(errors.Is(err, errOnlyReplica)) {
@@ -249,7 +250,7 @@ func (o *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done boo
 		return false, 0, cluster.ErrClosed
 	case o.status == inSync:
 		return true, 0, nil
-	case !journal.Extends(o.local.state, log.End(), peer) || o.local.failed != nil || o.copy.missesTombstones(log, p):
+	case o.replaceLog || !journal.Extends(o.local.state, log.End(), peer) || o.local.failed != nil || o.copy.missesTombstones(log, p):
 		if fetchOffset != p.state.LogStart && p.state.LogStart < p.state.LogEnd {
 			return false, p.state.LogStart, nil
 		}
@@ -309,7 +310,7 @@ func (o *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 	if _, err := o.local.log.RestartAt(start); err != nil {
 		return fmt.Errorf("empty the log of %s: %w", o.local.key, err)
 	}
-	o.local.state, o.local.failed, o.local.retry = begun, nil, nil
+	o.local.state, o.local.failed, o.local.retry, o.replaceLog = begun, nil, nil, false
 	o.status, o.pin, o.cause = missingOperations, unpinned, nil
 	return o.local.checkpoints.Put(false, o.checkpointLocked())
 }

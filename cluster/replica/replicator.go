@@ -59,6 +59,8 @@ type Replicator struct {
 
 	stagedBytes, fallbackBytes atomic.Int64
 
+	yielding sync.Map // its keys are the damaged replicas that should not lead during their repair
+
 	mu         sync.Mutex
 	meta       *Replica
 	data       *Replicas

@@ -58,6 +58,7 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 func (rs *Replicas) settings(t *metadata.Topic, node map[string]string) topicSettings {
 	s := settingsOf(t, node, rs.opts.FlushAlways)
 	s.log.FlushAlways = s.log.FlushAlways && rs.opts.Replicator == nil
+	s.log.Replicated = rs.opts.Replicator != nil && !slices.ContainsFunc(t.Partitions, func(p metadata.Partition) bool { return len(p.Replicas) < 2 })
 	return s
 }
 

@@ -79,6 +79,9 @@ const (
 	CleanerMapBytes = "log.cleaner.dedupe.buffer.size"
 	CleanerRate     = "log.cleaner.io.max.bytes.per.second"
 
+	ScrubInterval = "kagami.scrub.interval.ms"
+	ScrubRate     = "kagami.scrub.max.bytes.per.second"
+
 	FetchWindowBytes   = "kagami.fetch.window.max.bytes"
 	ReadyMaxLagRecords = "kagami.ready.max.lag.records"
 	ReadyMaxLagMs      = "kagami.ready.max.lag.ms"
@@ -134,6 +137,8 @@ func brokerLogDefs() []Def {
 		{Name: CleanerBackoff, Type: TypeLong, Default: new("15000"), check: atLeast(1), Doc: "Interval between checks for logs that need compaction."},
 		{Name: CleanerMapBytes, Type: TypeLong, Default: new("134217728"), check: atLeast(1 << 20), Doc: "Memory for the log cleaner's offset map, in bytes. A log with more keys than fit is compacted in several passes."},
 		{Name: CleanerRate, Type: TypeDouble, Default: new("1.7976931348623157E308"), check: atLeast(1), Doc: "Limit on the combined read and write rate of the log cleaner."},
+		{Name: ScrubInterval, Type: TypeLong, Default: new("21600000"), Change: ChangeRestart, check: atLeast(0), Doc: "Pause between two passes of the scrub, which verifies all segments on this node. The first pass begins shortly after startup. 0 disables the scrub."},
+		{Name: ScrubRate, Type: TypeLong, Default: new("8388608"), Change: ChangeRestart, check: atLeast(1), Doc: "Limit on the read rate of the scrub."},
 		{Name: MetadataSnapshotBytes, Type: TypeLong, Default: new("20971520"), Change: ChangeRestart, check: atLeast(1),
 			Doc: "Amount of new metadata that triggers a snapshot. A snapshot is also written every 10,000 records."},
 		{Name: "log.retention.minutes", Type: TypeInt, check: atLeast(-1), Change: ChangeRestart, Doc: "Default for the topic config retention.ms, in minutes. Used if log.retention.ms is not set."},

@@ -240,6 +240,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 	n.members.SetSource(func() membership.Heartbeat {
 		return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), Extension: n.journal.Behind()}
 	})
+	n.runInBackground(ctx, func(ctx context.Context) { n.journal.RepairDamage(ctx, n.manager, peers) })
 	stop, err := n.journal.ServeCopies(n.peers)
 	if err != nil {
 		return err
@@ -369,6 +370,7 @@ func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
 	stopLogging()
 	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
 	if err == nil {
+		n.awaitMetadataRepair(ctx)
 		err = n.snapshotFetcher(dir)(ctx)
 	}
 	if err != nil {

@@ -25,6 +25,7 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 	n.sampleAuthentication(&s)
 	n.sampleSecrets(&s)
 	s.Quarantine = admin.QuarantineSample{ByReason: n.quarantine.Stats(), EarlyRemovals: n.replicas.EarlyRemovals()}
+	s.Scrub = admin.ScrubSample(n.manager.ScrubStats())
 	c := n.cleaner.Counts()
 	s.Cleaner = admin.CleanerSample(c)
 	if c.LastMillis > 0 {

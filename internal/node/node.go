@@ -182,7 +182,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	var err error
 	n.manager, err = persistence.Open(ctx, n.cfg.DataDir, persistence.Options{
 		ClusterID: n.clusterID, NodeID: n.cfg.NodeID, Clock: n.clock, Logger: n.log, FlushInterval: n.cfg.flushInterval,
-		OpenFilesMax: n.cfg.limits.maxCachedFiles(), FlushParallel: n.cfg.limits.diskParallelism(),
+		OpenFilesMax: n.cfg.limits.maxCachedFiles(), FlushParallel: n.cfg.limits.diskParallelism(), TrackLogs: n.cfg.cluster == nil,
 	})
 	if err != nil {
 		return err
@@ -225,6 +225,9 @@ func (n *Node) openMetadata(ctx context.Context) error {
 	}
 	n.startedStore.Store(n.store)
 	n.onClose(func(context.Context) error { return n.store.Close() })
+	if id := n.store.Image().ClusterID(); n.journal == nil && id != "" && id != n.clusterID {
+		return fmt.Errorf("meta.properties in %s was lost or altered; set cluster.id=%s in it, which is the ID in the metadata log: %w", n.cfg.DataDir, id, persistence.ErrForeignDir)
+	}
 	return n.checkSecretsDecryptable()
 }
 
@@ -248,6 +251,7 @@ func (n *Node) startReplicas(ctx context.Context) error {
 		n.onStop(n.journal.Close) // cleanups run in reverse order, so this stops the journal before the replicas close
 	}
 	n.onStop(n.store.Subscribe(n.replicas.Apply))
+	n.startScrub(ctx)
 	return nil
 }
 

@@ -212,16 +212,31 @@ func (s *Store) saveManifest(m *manifest) error {
 	return nil
 }
 
+// checksummed wraps the content of a JSON file. Earlier versions wrote the content alone.
+type checksummed struct {
+	CRC     *uint32         `json:"crc32"`
+	Content json.RawMessage `json:"content"`
+}
+
 func (s *Store) readJSON(path string, v any) error {
 	b, err := s.opts.FS.ReadFile(path)
 	if err != nil {
 		return err
+	}
+	var file checksummed
+	if json.Unmarshal(b, &file) == nil && file.CRC != nil {
+		if b = file.Content; crc32.ChecksumIEEE(b) != *file.CRC {
+			return &persistence.CorruptError{File: path, Pos: -1, Offset: -1, Reason: "CRC mismatch"}
+		}
 	}
 	return json.Unmarshal(b, v)
 }
 
 func (s *Store) writeJSON(path string, v any) error {
 	b, err := json.Marshal(v)
+	if err == nil {
+		b, err = json.Marshal(checksummed{new(crc32.ChecksumIEEE(b)), b})
+	}
 	if err != nil {
 		return err
 	}

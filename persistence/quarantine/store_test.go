@@ -199,9 +199,16 @@ func TestDamageIsReportedAndNothingIsDeleted(t *testing.T) {
 	path := filepath.Join(g.dir, id, manifestFile)
 	b, err := g.fs.ReadFile(path)
 	require.NoError(t, err)
-	require.NoError(t, persistence.ReplaceFile(g.fs, path, []byte(strings.Replace(string(b), `"version":1`, `"version":2`, 1))))
-	g.reopen()
-	require.Empty(t, g.List())
+	_, withoutCRC, _ := strings.Cut(string(b[:len(b)-1]), `"content":`)
+	for content, entries := range map[string]int{
+		withoutCRC: 1,
+		strings.Replace(withoutCRC, `"version":1`, `"version":2`, 1):  0,
+		strings.Replace(string(b), `"position":0`, `"position":1`, 1): 0,
+	} {
+		require.NoError(t, persistence.ReplaceFile(g.fs, path, []byte(content)))
+		g.reopen()
+		require.Len(t, g.List(), entries, content)
+	}
 	_, err = g.fs.Stat(path)
 	require.NoError(t, err)
 }

@@ -1,0 +1,165 @@
+package replica
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/cluster/journal"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+)
+
+const (
+	// damagePoll is how soon a repair starts after a read, recovery or the scrub has found damage.
+	damagePoll = 200 * time.Millisecond
+	// damageRetryMax limits the backoff. An attempt may read a whole log from each peer.
+	damageRetryMax = 30 * time.Second
+)
+
+// RepairDamage restores damaged segments from other replicas until ctx is cancelled.
+//
+// A damaged replica keeps applying the journal and serving its intact batches. Replicas that are
+// damaged in different places can therefore repair each other, and damage that nobody can repair
+// blocks neither writes nor a failover.
+func (rep *Replicator) RepairDamage(ctx context.Context, logs *persistence.Manager, peers *PeerClient) {
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	var active sync.Map
+	slots := make(chan struct{}, repairWorkers)
+	for rep.clock.Sleep(ctx, damagePoll) == nil {
+		for _, tp := range logs.Damaged() {
+			r, data := rep.attachedReplicas()
+			if tp.Topic != messages.ClusterMetadataTopic && data != nil {
+				r, _ = data.Get(tp)
+			}
+			if r == nil || r.tp != tp {
+				continue
+			}
+			if _, running := active.LoadOrStore(r, nil); !running {
+				workers.Go(func() {
+					defer active.Delete(r)
+					damageRepair{rep, r.order.(*replicatedOrderer), logs, peers}.run(ctx, slots)
+				})
+			}
+		}
+	}
+}
+
+// damageRepair is the repair of one damaged replica.
+type damageRepair struct {
+	rep     *Replicator
+	replica *replicatedOrderer
+	logs    *persistence.Manager
+	peers   *PeerClient
+}
+
+func (d damageRepair) run(ctx context.Context, slots chan struct{}) {
+	for wait := d.rep.opts.RepairRetry; !d.replica.isClosed(); wait = min(2*wait, damageRetryMax) {
+		slots <- struct{}{}
+		err := d.attempt(ctx, wait == d.rep.opts.RepairRetry)
+		<-slots
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		d.rep.log.Error("repairing a damaged log failed; will retry", zap.Stringer("replica", d.replica.local.tp), zap.Duration("backoff", wait), zap.Error(err))
+		if d.rep.clock.Sleep(ctx, wait) != nil {
+			return
+		}
+	}
+}
+
+// attempt repairs the log in place if possible. With yield, the replica leaves the ISR while a
+// peer is supplying batches, so that the peer can lead. Retries do not yield, because hopeless
+// damage would otherwise keep moving the leadership.
+func (d damageRepair) attempt(ctx context.Context, yield bool) error {
+	o, key, tp := d.replica, d.replica.local.key, d.replica.local.tp
+	if o.isCopying() {
+		return nil
+	}
+	defer d.rep.yielding.Delete(key)
+	err := d.logs.Repair(tp, func(offset int64) ([]byte, error) {
+		p, err := d.peers.Copy(ctx, key, offset, o.shard.Applied())
+		if err == nil && yield {
+			d.rep.yielding.Store(key, nil)
+		}
+		return p.batches, err
+	})
+	switch {
+	case errors.Is(err, persistence.ErrDifferentBatches):
+		return d.copyWholeLog(ctx)
+	case err != nil || o.isBehind():
+		return err
+	default:
+		return d.logs.DiscardPreserved(tp)
+	}
+}
+
+// copyWholeLog replaces the log with that of a peer, once that peer has proved that all of its
+// log is readable. Mixing segments that were compacted differently could bring deleted keys back.
+func (d damageRepair) copyWholeLog(ctx context.Context) error {
+	o, err := d.replica, ErrNoReplica
+	for _, node := range d.peers.holders(o.local.key) {
+		peer := NewPeerClient(d.peers.link, func(messages.PartitionKey) []messages.NodeID { return []messages.NodeID{node} }, d.peers.live)
+		if failed := o.readWholeLog(ctx, peer); failed != nil {
+			err = errors.Join(err, failed)
+			continue
+		}
+		if err := d.logs.Preserve(o.local.tp); err != nil {
+			return err
+		}
+		d.rep.log.Warn("damaged log cannot be repaired in place; copying all of it from a peer", zap.Stringer("replica", o.local.tp), zap.Int32("peer", int32(node)))
+		o.mu.Lock()
+		o.startBufferingLocked(max(o.local.state.Sequence, journal.At(o.shard.Applied()+2, 0)-1))
+		o.status, o.pin, o.cause, o.intactPeer = missingOperations, unpinned, nil, peer
+		o.mu.Unlock()
+		o.applied()
+		return nil
+	}
+	return err
+}
+
+// readWholeLog reads and discards a peer's log up to the local log end.
+func (o *replicatedOrderer) readWholeLog(ctx context.Context, peer copier) error {
+	for offset, end := int64(0), o.local.log.End(); offset < end; {
+		p, err := peer.Copy(ctx, o.local.key, offset, o.shard.Applied())
+		if err != nil {
+			return err
+		}
+		next := p.state.LogStart
+		if err := eachBatch(p.batches, func(h batch.Header, b []byte) error {
+			next = h.LastOffset() + 1
+			return batch.CheckCRC(b)
+		}); err != nil {
+			return err
+		}
+		if end = min(end, p.state.LogEnd); next <= offset && offset < end {
+			return fmt.Errorf("node %d returned no data at offset %d", p.from, offset)
+		}
+		offset = next
+	}
+	return nil
+}
+
+// isCopying reports whether the replica is catching up from a peer's log.
+func (o *replicatedOrderer) isCopying() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.status == missingOperations && o.pin == unpinned
+}
+
+// copySource returns the peers to copy from. If copyWholeLog has chosen one, this one attempt
+// replaces the log. If that peer does not respond, the next attempt keeps the damaged log.
+func (o *replicatedOrderer) copySource(all copier) copier {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.replaceLog = o.intactPeer != nil; o.replaceLog {
+		all, o.intactPeer = o.intactPeer, nil
+	}
+	return all
+}

@@ -1,0 +1,35 @@
+package node
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"kagami/internal/config"
+)
+
+// metadataRepairWait limits how long startup waits for peers to repair the metadata log. The node
+// then tries to start anyway, because a snapshot may cover the damaged records.
+const (
+	metadataRepairWait = 30 * time.Second
+	metadataRepairPoll = 50 * time.Millisecond
+)
+
+// startScrub starts the background verification of the data directory.
+func (n *Node) startScrub(ctx context.Context) {
+	v := config.BrokerValues(nil, n.cfg.static)
+	if interval := time.Duration(v.Int64(config.ScrubInterval)) * time.Millisecond; interval > 0 {
+		n.runInBackground(ctx, func(ctx context.Context) { n.manager.RunScrub(ctx, interval, v.Int64(config.ScrubRate)) })
+	}
+}
+
+// awaitMetadataRepair verifies the metadata log before it is replayed, and waits for its repair.
+func (n *Node) awaitMetadataRepair(ctx context.Context) {
+	tp := n.metaReplica.TopicPartition()
+	_ = n.manager.Scrub(tp, func(int) error { return ctx.Err() }) // the scrub logs the damage that it finds
+	for range metadataRepairWait / metadataRepairPoll {
+		if !slices.Contains(n.manager.Damaged(), tp) || n.clock.Sleep(ctx, metadataRepairPoll) != nil {
+			return
+		}
+	}
+}
