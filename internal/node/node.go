@@ -225,7 +225,7 @@ func (n *Node) openMetadata(ctx context.Context) error {
 	}
 	n.startedStore.Store(n.store)
 	n.onClose(func(context.Context) error { return n.store.Close() })
-	if id := n.store.Image().ClusterID(); n.journal == nil && id != "" && id != n.clusterID {
+	if id := n.store.Image().ClusterID(); n.journal == nil && id != "" && id != n.ClusterID() {
 		return fmt.Errorf("meta.properties in %s was lost or altered; set cluster.id=%s in it, which is the ID in the metadata log: %w", n.cfg.DataDir, id, persistence.ErrForeignDir)
 	}
 	return n.checkSecretsDecryptable()
