@@ -206,15 +206,12 @@ func (o *replicatedOrderer) hasNoStateLocked() bool {
 // reports whether it did. That situation arises if all nodes stopped right after the topic was
 // created. But if this node has missed trimmed journal messages, the partition may have had
 // records. The replica then stays out of sync until an unclean election, unless it is the
-// only replica of a new partition.
+// only replica of a new partition. A log with records is never emptied, because the journal cannot
+// restore staged batches.
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
 	startsEmpty := journal.StartsEmpty(o.local.key, o.shard.Covered(), false)
 	o.mu.Lock()
-	ok := o.hasNoStateLocked() && !o.overflowed && (startsEmpty || sole && o.created && o.local.log.End() == 0)
-	if ok && o.local.log.End() > 0 {
-		_, err := o.local.log.RestartAt(0)
-		ok = err == nil
-	}
+	ok := o.hasNoStateLocked() && !o.overflowed && o.local.log.End() == 0 && (startsEmpty || sole && o.created)
 	if ok {
 		o.applyBufferLocked()
 		o.markDirtyLocked()

@@ -30,7 +30,7 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 		"gap on the only replica":          {covered: math.MaxInt64, sole: true, want: false},
 		"only replica of a new partition":  {covered: math.MaxInt64, sole: true, created: true, want: true},
 		"dropped operations":               {covered: 0, overflowed: true, want: false},
-		"records of an earlier topic":      {covered: 0, bytes: true, want: true},
+		"records without a checkpoint":     {covered: 0, bytes: true, want: false},
 		"only replica has records":         {covered: math.MaxInt64, sole: true, created: true, bytes: true, want: false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -48,7 +48,7 @@ func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 			}
 			require.Equal(t, row.want, s.startEmpty(row.sole))
 			require.Equal(t, !row.want, s.isBehind())
-			require.Equal(t, row.bytes && !row.want, s.local.log.End() > 0)
+			require.Equal(t, row.bytes, s.local.log.End() > 0)
 		})
 	}
 }

@@ -1,7 +1,10 @@
 package replica
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -90,4 +93,39 @@ func TestUncleanElectionYieldsToANewerLeader(t *testing.T) {
 	s.nodes[2].awaitLeader("t")
 	s.awaitEqual(2, "t")
 	s.nodes[3].awaitEnd("t", 3)
+}
+
+func TestOnlyReplicaWaitsForAnUncleanElection(t *testing.T) {
+	for name, row := range map[string]struct {
+		lost []string
+		end  int64
+	}{
+		"checkpoints": {[]string{CheckpointFileName}, 1},
+		"log":         {[]string{"t-0"}, 0},
+		"both":        {[]string{CheckpointFileName, "t-0"}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newTestCluster(t, 1)
+			s.awaitMetadata = true
+			s.createTopic("t", 7, 1)
+			n := s.nodes[1]
+			n.append("t", largeValue("a"))
+			key := n.get("t").key
+			n.stop()
+			for _, file := range row.lost {
+				require.NoError(t, os.RemoveAll(filepath.Join(n.dir, file)))
+			}
+			n.start()
+			require.NoError(t, n.replicas.WaitApplied(t.Context(), n.store.Image().Offset()))
+			require.Eventually(t, func() bool { // the replica changes until its first repair attempt has ended
+				c, err := n.journal.Candidate(t.Context(), key)
+				s.moveLeader(1, 7, 1)
+				e := UncleanElection{Candidate: c, Epoch: n.store.Image().Topic("t").Partitions[0].LeaderEpoch}
+				return err == nil && n.journal.ElectUnclean(t.Context(), key, e) == nil
+			}, 20*time.Second, time.Millisecond)
+			n.awaitLeader("t")
+			n.append("t", "b")
+			n.awaitEnd("t", row.end+1)
+		})
+	}
 }

@@ -153,4 +153,11 @@ func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
 	recovered := &site{t: t, address: addr}
 	recovered.awaitQuarantined(2)
 	recovered.requireAudit("unclean-election-at-offset-2")
+
+	// A later rebuild keeps the quarantine.
+	stopTogether(c, 1, 2, 3)
+	to := t.TempDir()
+	runClusterCommand(t, exitOK, "rebuild", "--from", c.DataDir(3), "--from", c.DataDir(1), "--node-id", "7", "--to", to, "--execute")
+	recovered.address = nodetest.Start(t, to, "node.id=7").Kafka()
+	recovered.awaitQuarantined(2)
 }

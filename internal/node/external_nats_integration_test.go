@@ -20,6 +20,7 @@ import (
 
 	"kagami/cluster/bus"
 	"kagami/cluster/membership"
+	"kagami/cluster/rebuild"
 	"kagami/internal/node"
 	"kagami/messages"
 	"kagami/test/nodetest"
@@ -150,6 +151,31 @@ func TestUnusableExternalNATSIsRejected(t *testing.T) {
 		})
 	}
 	require.NoError(t, os.RemoveAll(dir))
+}
+
+func TestRebuildMovesAClusterToNewExternalNATS(t *testing.T) {
+	t.Parallel()
+	newNATS := func() []string {
+		return []string{"nats.url=" + startNATS(t, t.TempDir(), nodetest.FreeAddr(t), "").ClientURL(), "nats.journal.replicas=1"}
+	}
+	lost := nodetest.NewCluster(t, nil, newNATS()...)
+	lost.Start(1)
+	_, cl, _ := lost.Connect(1)
+	nodetest.CreateTopic(t, cl, "t", 1, 5, nil)
+	lost.Stop(1)
+
+	c := nodetest.NewCluster(t, nil, newNATS()...)
+	plan, err := rebuild.NewPlan(t.Context(), []string{lost.DataDir(1)})
+	require.NoError(t, err)
+	require.NoError(t, plan.Write(t.Context(), c.DataDir(1), messages.Requester{}, time.Now()))
+	require.NoError(t, c.TryStart(1, "nats.url="))
+	c.Stop(1)
+	require.ErrorIs(t, c.TryStart(1, lost.Shared...), membership.ErrForeignCluster)
+	c.Start(1)
+	c.Start(2)
+	c.AwaitEqualReplicas("t", 1, 1, 2)
+	_, _, adm := c.Connect(2)
+	require.EqualValues(t, 5, nodetest.EndOffset(t, adm, "t"))
 }
 
 func startNATS(t *testing.T, dir, listen, config string) *server.Server {
