@@ -332,3 +332,17 @@ func TestLogRecoversFromCrashAtEveryFileOperation(t *testing.T) {
 		})
 	}
 }
+
+func TestFirstSyncAfterCleanRestartSurvivesPowerLoss(t *testing.T) {
+	fsys := faultfs.New()
+	m, _, err := openCrashTestLog(t, fsys)
+	require.NoError(t, err)
+	require.NoError(t, m.Close())
+	_, l, err := openCrashTestLog(t, fsys)
+	require.NoError(t, err)
+	require.NoError(t, l.Stage(batch.Single(1, nil, []byte("a"))))
+	require.NoError(t, l.Sync())
+	_, l, err = openCrashTestLog(t, fsys.Restart(faultfs.LoseUnsynced, nil))
+	require.NoError(t, err)
+	require.EqualValues(t, 1, l.End())
+}

@@ -68,7 +68,7 @@ func (l *segmentLog) loadFromManifest() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.segs, l.producers, l.epochs = segs, prod, epochCache{entries: e.epochs}
-	l.state, l.identitySynced = e.state(l.info.Key), true
+	l.state, l.identitySynced = e.state(l.info.Key), e.end > 0 // Close does not sync a log that was never written to
 	l.state.active = active
 	l.savedRecoveryPoint, l.savedSize = l.state.recoveryPoint, l.size.Load()
 	l.checkpointPos = segs[len(segs)-1].size

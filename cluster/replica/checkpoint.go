@@ -84,6 +84,7 @@ func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Che
 	if size, _ := checkCheckpointHeader(b); size != checkpointRecordSize || damaged > 0 || records > 2*len(live)+64 {
 		err = c.rewriteLocked(live)
 	} else {
+		c.written++ // the previous process may have crashed before it synced its last puts
 		err = c.reopenLocked()
 	}
 	if err != nil {

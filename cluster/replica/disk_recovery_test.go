@@ -203,3 +203,18 @@ type shortLog struct {
 
 func (l *shortLog) Renew() error { return nil }
 func (l *shortLog) End() int64   { return l.end }
+
+// A replica deletes records below its checkpoint after a Sync, whichever process wrote it.
+func TestCheckpointSyncCoversPutsOfACrashedProcess(t *testing.T) {
+	fsys := newFaultFS(t)
+	c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())
+	require.NoError(t, err)
+	require.NoError(t, c.Put(false, checkpointAt(1)))
+	fsys = fsys.Restart(faultfs.LoseNothing, nil)
+	c, err = OpenCheckpoints(fsys, faultDir, zap.NewNop())
+	require.NoError(t, err)
+	require.NoError(t, c.Sync())
+	stored, err := ReadCheckpoints(fsys.Restart(faultfs.LoseUnsynced, nil), faultDir)
+	require.NoError(t, err)
+	require.Contains(t, stored, checkpointAt(1).Key)
+}
