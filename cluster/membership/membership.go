@@ -306,6 +306,10 @@ func (m *Membership) sendHeartbeat(final bool) {
 		b.Extension, b.Shards = nil, nil
 	}
 	m.mu.Lock()
+	if own := m.table.nodes[m.self]; own != nil && own.heartbeat.final {
+		m.mu.Unlock()
+		return // another heartbeat would make this node appear alive again
+	}
 	m.number++
 	b.Number, b.Starting, b.Leaving = m.number, m.starting, m.leaving || final
 	changed := m.table.recordOwnHeartbeat(m.opts.Clock.Now(), &b)
