@@ -69,7 +69,7 @@ func crashWithOutdatedNode(t *testing.T, snapshots bool) *fixture {
 	return w
 }
 
-// produceNumbered writes one batch per record and requires each record to get the given offset.
+// produceNumbered writes small batches and requires the records to get the given offsets.
 func (fix *fixture) produceNumbered(from, to int) {
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
@@ -77,18 +77,26 @@ func (fix *fixture) produceNumbered(from, to int) {
 	cl, err := newProducer(fix.nodes.BootstrapOf(fix.nodes.Running()...))
 	require.NoError(fix.t, err)
 	defer cl.Close()
-	for i := from; i < to; i++ {
-		r, err := cl.ProduceSync(ctx, &kgo.Record{Topic: damagedTopic, Value: numberedValue(i)}).First()
-		require.NoError(fix.t, err)
-		require.EqualValues(fix.t, i, r.Offset)
+	for ; from < to; from += 10 {
+		var records []*kgo.Record
+		for i := from; i < min(from+10, to); i++ {
+			records = append(records, &kgo.Record{Topic: damagedTopic, Value: numberedValue(i)})
+		}
+		require.NoError(fix.t, cl.ProduceSync(ctx, records...).FirstErr())
+		require.EqualValues(fix.t, from, records[0].Offset)
 	}
 }
 
-func (fix *fixture) damageJournal(id int, pattern string, fault func([]byte) []byte) {
+// damageJournal applies a fault to the files that match any of the space-separated patterns.
+func (fix *fixture) damageJournal(id int, patterns string, fault func([]byte) []byte) {
 	fix.t.Helper()
-	paths, err := filepath.Glob(filepath.Join(fix.nodes.Node(id).DataDir(), pattern))
-	require.NoError(fix.t, err)
-	require.NotEmpty(fix.t, paths, pattern)
+	var paths []string
+	for pattern := range strings.FieldsSeq(patterns) {
+		matches, err := filepath.Glob(filepath.Join(fix.nodes.Node(id).DataDir(), pattern))
+		require.NoError(fix.t, err)
+		paths = append(paths, matches...)
+	}
+	require.NotEmpty(fix.t, paths, patterns)
 	for _, path := range paths {
 		content, _ := os.ReadFile(path) // directories are only deleted
 		if content = fault(content); content == nil {
@@ -170,16 +178,14 @@ func TestDamageToJetStreamFiles(t *testing.T) {
 		t.Skip("set KAGAMI_DAMAGE_ALL=1 or run make damage")
 	}
 	t.Parallel()
+	const stores = "kagami-journal/jetstream/*/*/*/"
 	kinds := map[string]string{
-		"journal-directory": "kagami-journal", "cluster-id": "kagami-journal/cluster.id", "progress": "kagami-journal-progress", "meta-commit": metaLog + "commit.idx",
-	}
-	for name, dir := range map[string]string{"log": streamLogs, "meta": metaLog, "stream": streamStores} {
-		kinds[name+"-directory"], kinds[name+"-blocks"] = dir, dir+"msgs/*.blk"
-		kinds[name+"-info"], kinds[name+"-sum"] = dir+"meta.inf", dir+"meta.sum"
-		kinds[name+"-index"] = dir + "msgs/index.db"
-		if dir != streamStores {
-			kinds[name+"-vote"], kinds[name+"-peers"], kinds[name+"-snapshot"] = dir+"tav.idx", dir+"peers.idx", dir+"snapshots/*"
-		}
+		"journal-directory": "kagami-journal", "log-directory": streamLogs, "meta-directory": metaLog, "stream-directory": streamStores,
+		"log-blocks": streamLogs + "msgs/*.blk", "meta-blocks": metaLog + "msgs/*.blk", "stream-blocks": streamStores + "msgs/*.blk",
+		"log-snapshot": streamLogs + "snapshots/*", "meta-snapshot": metaLog + "snapshots/*",
+		// The *.idx files hold the term and vote, the peers and the commit index.
+		"state":  stores + "*.idx " + stores + "meta.inf " + stores + "msgs/index.db kagami-journal/cluster.id",
+		"checks": stores + "meta.sum kagami-journal-progress",
 	}
 	for kind, pattern := range kinds {
 		for name, fault := range journalFaults {
