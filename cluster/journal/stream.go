@@ -40,13 +40,14 @@ type StreamState struct {
 	Leader       messages.NodeID
 	Replicas     int               // configured replication factor
 	Current      []messages.NodeID // nodes whose stream replica is caught up, including the leader
+	Following    []messages.NodeID // like Current, but also has replicas that trail by a few messages, as is normal under load
 	Moving       bool              // replicas are being added or removed
 	MessageCount uint64
 }
 
-// Healthy reports whether all replicas of the stream are caught up and none is being moved.
+// Healthy reports whether all replicas of the stream keep up and none is being moved.
 func (s StreamState) Healthy() bool {
-	return !s.Moving && s.Replicas > 0 && len(s.Current) == s.Replicas
+	return !s.Moving && s.Replicas > 0 && len(s.Following) == s.Replicas
 }
 
 // OrderedStream is the durable, totally ordered message log behind one shard. Package stream

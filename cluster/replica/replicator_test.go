@@ -145,7 +145,7 @@ func (n *clusterNode) isAssigned(id messages.NodeID, key messages.PartitionKey) 
 		return true
 	}
 	t := n.store.Image().TopicByID(key.TopicID)
-	return t != nil && slices.Contains(t.Partitions[key.Partition].Replicas, id)
+	return t != nil && slices.Contains(t.Partitions[key.Partition].Holders(), id)
 }
 
 func (n *clusterNode) start() {

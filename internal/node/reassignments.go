@@ -151,7 +151,7 @@ func (n *Node) journalUse(ctx context.Context) (use messages.JournalUse) {
 	}
 	use.NodesMin = n.journalReplicas()
 	for _, s := range n.journal.States(ctx) {
-		if !s.Healthy() || slices.Contains(s.Current, n.cfg.NodeID) {
+		if !s.Healthy() || slices.Contains(s.Following, n.cfg.NodeID) {
 			use.Streams++
 		}
 	}

@@ -40,7 +40,7 @@ func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []st
 	leads := map[messages.NodeID]int{}
 	for _, shard := range slices.Sorted(maps.Keys(streams)) {
 		if s := streams[shard]; s.Healthy() {
-			shards, sets = append(shards, shard), append(sets, racks.Set{Replicas: s.Current})
+			shards, sets = append(shards, shard), append(sets, racks.Set{Replicas: s.Following})
 			leads[s.Leader]++
 		}
 	}
@@ -67,7 +67,7 @@ func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []st
 		return planned(), true
 	}
 	for _, shard := range shards {
-		for _, to := range streams[shard].Current {
+		for _, to := range streams[shard].Following {
 			if leads[streams[shard].Leader]-leads[to] >= 2 {
 				return []streamMove{{shard, messages.NoNode, to}}, true
 			}

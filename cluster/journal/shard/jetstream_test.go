@@ -15,7 +15,7 @@ func TestRebalancingChoosesNextStep(t *testing.T) {
 		streams = map[int32]journal.StreamState
 	)
 	on := func(leader messages.NodeID, on ...messages.NodeID) journal.StreamState {
-		return journal.StreamState{Leader: leader, Replicas: 3, Current: on}
+		return journal.StreamState{Leader: leader, Replicas: 3, Following: on}
 	}
 	even := streams{0: on(1, 1, 2, 3), 1: on(2, 1, 2, 3)}
 	moving := on(3, 1, 2, 3)

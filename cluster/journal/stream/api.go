@@ -193,6 +193,12 @@ func hasQuorum(info *jetstream.StreamInfo, electionTimeout time.Duration) bool {
 	return heard > peers/2
 }
 
+// A stream replica keeps up if it has responded recently and trails by only a few Raft entries.
+const (
+	followingSilenceMax = 2 * time.Second
+	followingLagMax     = 32
+)
+
 // State returns the stream's size and replication status from its leader.
 func (st *Stream) State(ctx context.Context) (journal.StreamState, error) {
 	info, err := st.leaderInfo(ctx)
@@ -206,13 +212,21 @@ func (st *Stream) State(ctx context.Context) (journal.StreamState, error) {
 		out.Leader = messages.NoNode // the leader is an external NATS server, which has no Kagami node ID
 	}
 	if isNode {
-		out.Current = []messages.NodeID{out.Leader}
+		out.Current, out.Following = []messages.NodeID{out.Leader}, []messages.NodeID{out.Leader}
 	}
 	for _, p := range info.Cluster.Replicas {
-		if id, ok := bus.NodeOfServer(p.Name); ok && p.Current && !p.Offline && !p.Pending {
+		id, ok := bus.NodeOfServer(p.Name)
+		if !ok || p.Offline || p.Pending {
+			continue
+		}
+		if p.Current || p.Active > 0 && p.Active < followingSilenceMax && p.Lag <= followingLagMax {
+			out.Following = append(out.Following, id)
+		}
+		if p.Current {
 			out.Current = append(out.Current, id)
 		}
 	}
 	slices.Sort(out.Current)
+	slices.Sort(out.Following)
 	return out, nil
 }

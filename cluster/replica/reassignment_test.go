@@ -1,0 +1,88 @@
+package replica
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/wire"
+	"kagami/persistence/metadata"
+)
+
+// The old leader commits a batch that the new replica lacks, just before the partition switches to
+// that replica.
+func TestFormerReplicaServesCopiesUntilReleased(t *testing.T) {
+	type nodes = []messages.NodeID
+	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
+	old, next := s.nodes[1], s.nodes[2]
+	s.createTopic("t", 7, 1)
+	key := old.get("t").Key()
+	assign := func(p metadata.Partition) { next.writeMetadata(metadata.PartitionRecord(key.TopicID, 0, p)) }
+	confirms := func(epoch int32) bool {
+		return next.journal.ConfirmInSync(t.Context(), SyncRequest{Checks: []SyncCheck{old.journal.NewSyncCheck(key, epoch)}}) != nil
+	}
+	old.append("t", "a")
+	assign(metadata.Partition{Leader: 1, Replicas: nodes{1, 2}, Adding: nodes{2}, Target: nodes{2}})
+	s.awaitEqual(1, "t")
+	require.True(t, confirms(0))
+	require.False(t, confirms(1))
+
+	next.noStaging.Store(true)
+	s.noCopies.Store(true)
+	old.append("t", strings.Repeat("b", stageBytesMin))
+	require.False(t, confirms(0))
+	assign(metadata.Partition{Leader: 2, LeaderEpoch: 1, Replicas: nodes{2}, Former: nodes{1}, Target: nodes{2}})
+	old.stop()
+	old.start()
+	s.noCopies.Store(false)
+	next.awaitLeader("t")
+	require.True(t, confirms(1))
+	require.EqualValues(t, 2, next.get("t").Log().End())
+
+	old.stop()
+	assign(metadata.Partition{Leader: 2, LeaderEpoch: 1, Replicas: nodes{2}})
+	next.append("t", "c")
+	require.DirExists(t, filepath.Join(old.dir, "t-0"))
+	old.start()
+	require.NoError(t, old.replicas.WaitApplied(t.Context(), next.store.Image().Offset()))
+	require.NoDirExists(t, filepath.Join(old.dir, "t-0"))
+
+	assign(metadata.Partition{Leader: 2, LeaderEpoch: 1, Replicas: nodes{2, 1}, Adding: nodes{1}, Target: nodes{1}})
+	s.awaitEqual(2, "t")
+}
+
+// Nodes 2 and 3 copy from node 1, and the limit is 1 MiB/s.
+func TestThrottleConfigsLimitCopyRate(t *testing.T) {
+	for _, row := range []struct {
+		rate, node, list, replicas string
+		seconds                    float64
+	}{
+		{config.ReassignmentThrottledRate, "", config.FollowerThrottledReplicas, "", 10},
+		{config.FollowerThrottledRate, "2", config.FollowerThrottledReplicas, "0:2", 10},
+		{config.FollowerThrottledRate, "2", config.FollowerThrottledReplicas, "0:3,1:2", 0},
+		{config.LeaderThrottledRate, "1", config.LeaderThrottledReplicas, "*", 20},
+	} {
+		topic := wire.NewPtrTopicRecord()
+		topic.Name, topic.TopicID = "t", messages.TopicID{7}
+		all := []messages.NodeID{1, 2, 3}
+		d, err := metadata.EmptyImage().Apply(0, []metadata.Record{
+			topic, metadata.PartitionRecord(topic.TopicID, 0, metadata.Partition{Leader: 1, Replicas: all, Target: all, Adding: all[1:]}),
+			metadata.ConfigRecord(messages.ResourceTopic, "t", row.list, &row.replicas),
+			metadata.ConfigRecord(messages.ResourceBroker, row.node, row.rate, new("1048576")),
+		})
+		require.NoError(t, err)
+		var throttle copyThrottle
+		rates, now := copyRates(d.New, d.New.Topic("t"), 0, 2), time.Unix(0, 0)
+		for range 10 {
+			for delay := throttle.charge(now, rates, 1<<20); delay > 0; delay = throttle.charge(now, rates, 0) {
+				now = now.Add(delay)
+			}
+		}
+		require.InDelta(t, row.seconds, now.Sub(time.Unix(0, 0)).Seconds(), 0.2, row)
+	}
+}
