@@ -84,7 +84,11 @@ func (n *Node) electUnclean(ctx context.Context, by messages.Requester, key mess
 		return "", messages.ErrUnknownTopicID
 	}
 	tp := messages.TopicPartition{Topic: t.Name, Partition: key.Partition}
-	best, loss, err := n.chooseCandidate(ctx, key, t.Partitions[key.Partition].Replicas)
+	part := t.Partitions[key.Partition]
+	best, loss, err := n.chooseCandidate(ctx, key, part.Holders())
+	if err == nil && !slices.Contains(part.Replicas, best.Node) {
+		return "", fmt.Errorf("node %d has the longest log but is no longer a replica: reassign the partition to include it, and try again", best.Node)
+	}
 	if err != nil || dryRun {
 		return loss, err
 	}
