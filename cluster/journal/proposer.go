@@ -58,9 +58,9 @@ type Ticket uint64
 // or delivered (Applied). A message reported as Lost is resent with the same bytes before any new
 // one, so messages can be stored out of order.
 //
-// Every ticket completes exactly once. Applied and Rejected return tickets with a known outcome,
-// and Skipped and Acked return tickets whose outcome will never be known. The author can also
-// Abandon a ticket.
+// Every ticket completes exactly once. Applied returns tickets with a known outcome, and Skipped
+// and Acked return tickets whose outcome will never be known. The author can also give up on a
+// message (Rejected) or on a ticket (Abandon).
 type Proposer struct {
 	author Author
 	opts   ProposerOptions
@@ -326,7 +326,7 @@ func (p *Proposer) Lost(number uint64) bool {
 	return true
 }
 
-// Rejected drops a message that the stream will never accept, so that it does not block
+// Rejected drops a message that is not worth resending, so that it does not block
 // the messages behind it. It returns the tickets that were waiting for it.
 func (p *Proposer) Rejected(number uint64) []Ticket {
 	m := p.findSent(number)

@@ -12,6 +12,9 @@ var (
 	// ErrJournalFull means that the stream rejected a message because it is at its size limit or
 	// overloaded.
 	ErrJournalFull = errors.New("journal is full")
+	// ErrMessagePending means that the stream rejected a resent message because it has accepted an
+	// earlier copy, which it may or may not store.
+	ErrMessagePending = errors.New("an earlier copy of the message is pending")
 	// ErrJournalRewound means that a stream has lost messages that this node already applied,
 	// typically because it was restored from a backup.
 	ErrJournalRewound = errors.New("journal was rewound")

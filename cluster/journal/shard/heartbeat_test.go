@@ -151,6 +151,30 @@ func TestElectionDoesNotIsolateNode(t *testing.T) {
 	})
 }
 
+// pendingStream stores heartbeats and reports all other messages as pending.
+type pendingStream struct{ *journaltest.Stream }
+
+func (s pendingStream) Publish(id string, payload []byte, done func(uint64, error)) {
+	if id != "" {
+		go done(0, journal.ErrMessagePending)
+		return
+	}
+	s.Stream.Publish(id, payload, done)
+}
+
+func TestMessageThatStaysPendingDoesNotBlockLaterOnes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		set, _ := isolatedSet(t, new(atomic.Bool), func(_ int32, s *droppingStream) journal.OrderedStream { return pendingStream{s.Stream} })
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		for range 2 {
+			_, err := set.shards[0].Propose(ctx, NewProposal(), journal.Entry{Op: journal.Operation{Kind: journal.OpClaim}})
+			require.ErrorIs(t, err, ErrUnknownOutcome)
+			require.ErrorIs(t, err, journal.ErrMessagePending)
+		}
+	})
+}
+
 // A delayed heartbeat proves connectivity only for the time at which it was sent.
 func TestHeartbeatAgeCountsFromSendTime(t *testing.T) {
 	sh := &Shard{stream: journaltest.NewStream(), log: zap.NewNop(), proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}

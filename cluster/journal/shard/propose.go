@@ -140,6 +140,10 @@ func (s *Shard) handlePublishResult(number, sequence uint64, err error) {
 	case err == nil:
 		s.backoff = 0
 		s.failLocked(s.proposer.Acked(number, sequence), ErrUnknownOutcome)
+	case errors.Is(err, journal.ErrMessagePending):
+		// Around an election, JetStream can lose a message but keep its ID for the whole duplicate
+		// window. Resending would block this node's later messages for those two minutes.
+		s.failLocked(s.proposer.Rejected(number), fmt.Errorf("%w: %w", ErrUnknownOutcome, err))
 	case errors.Is(err, messages.ErrTooLarge):
 		s.failLocked(s.proposer.Rejected(number), err)
 	default:

@@ -30,6 +30,7 @@ const (
 	codeStreamNotFound jetstream.ErrorCode = 10059
 	codeStoreFailed    jetstream.ErrorCode = 10077 // the message could not be stored, for example because the stream is full
 	codeStreamOffline  jetstream.ErrorCode = 10118
+	codeIDInProcess    jetstream.ErrorCode = 10158
 	codeTooMany        jetstream.ErrorCode = 10167
 )
 

@@ -146,6 +146,8 @@ func parseAck(m *nats.Msg) (uint64, error) {
 		return ack.Sequence, nil
 	case e == nil:
 		return 0, fmt.Errorf("%w: acknowledgement has no sequence", ErrOutcomeUnknown)
+	case e.ErrorCode == codeIDInProcess:
+		return 0, fmt.Errorf("%w: %w", ErrOutcomeUnknown, journal.ErrMessagePending)
 	case e.ErrorCode == codeMessageSize:
 		return 0, fmt.Errorf("%w: remove max_msg_size from the JetStream stream: %w", messages.ErrTooLarge, e)
 	case e.ErrorCode == codeTooMany, e.ErrorCode == codeStoreFailed && e.Description == "maximum bytes exceeded":

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
@@ -353,4 +354,9 @@ func TestStreamInfoNeedsLeaderWithQuorum(t *testing.T) {
 			require.Equal(t, tc.trusted, isFromLeader(info) && hasQuorum(info, 4*time.Second))
 		})
 	}
+}
+
+func TestMessageIDInProcessIsReportedAsPending(t *testing.T) {
+	_, err := parseAck(&nats.Msg{Data: []byte(`{"error":{"code":409,"err_code":10158,"description":"duplicate message id is in process"}}`)})
+	require.ErrorIs(t, err, journal.ErrMessagePending)
 }
