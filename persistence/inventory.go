@@ -104,10 +104,10 @@ func decodeSegmentRecord(b []byte) segmentRecord {
 }
 
 // readInventory returns the valid records by base offset.
-func (l *segmentLog) readInventory(st logState) (map[int64]segmentRecord, error) {
-	b, err := l.m.fs.ReadFile(filepath.Join(l.dir, inventoryFile))
+func readInventory(fsys FS, dir string, st logState) (map[int64]segmentRecord, error) {
+	b, err := fsys.ReadFile(filepath.Join(dir, inventoryFile))
 	if err != nil && !isNotExist(err) {
-		return nil, storageError("read the inventory of", l.dir, err)
+		return nil, storageError("read the inventory of", dir, err)
 	}
 	records := make(map[int64]segmentRecord)
 	for encoded := range slices.Chunk(b, segmentRecordSize) {
@@ -173,7 +173,7 @@ func (l *segmentLog) markInventoryStale() {
 // the state file's record of the active segment.
 func (l *segmentLog) loadDigests(segs []*segment) (segmentRecord, error) {
 	st, _, stateErr := readState(l.m.fs, l.dir)
-	records, err := l.readInventory(st)
+	records, err := readInventory(l.m.fs, l.dir, st)
 	for _, s := range segs {
 		if r := records[s.base]; r.size == s.size {
 			s.digest = r.digest

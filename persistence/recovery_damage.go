@@ -43,7 +43,7 @@ func (l *segmentLog) lossAccepted() bool {
 // addMissingSegments reads the inventory and creates an empty file for each lost segment. Reads
 // of its offsets then fail instead of skipping them.
 func (r *recovery) addMissingSegments() (err error) {
-	if r.records, err = r.l.readInventory(r.state); err != nil {
+	if r.records, err = readInventory(r.l.m.fs, r.l.dir, r.state); err != nil {
 		return err
 	}
 	var missing []int64

@@ -23,9 +23,10 @@ type OfflineLog struct {
 	LogStart int64
 	Flushed  int64 // the log had at least this end offset
 
-	limit    int64 // target of an interrupted truncation, or MaxInt64
-	segments []offlineSegment
-	tails    []FileInfo // newest first
+	limit     int64 // target of an interrupted truncation, or MaxInt64
+	segments  []offlineSegment
+	tails     []FileInfo // newest first
+	inventory map[int64]segmentRecord
 }
 
 type offlineSegment struct {
@@ -94,6 +95,7 @@ func (l *OfflineLog) readOffsets() error {
 		l.LogStart, l.limit = state.logStart, state.truncateTo
 	default:
 		l.LogStart, l.Flushed = state.logStart, state.recoveryPoint
+		l.inventory, _ = readInventory(OSFS{}, l.Dir, state) // the batches are usable without it
 	}
 	return err
 }
@@ -142,9 +144,13 @@ func (s *offlineScan) readSegments() error {
 		if i+1 < len(segments) {
 			next = segments[i+1].base
 		}
+		epochs := s.expectedEpochs(seg)
 		err := s.readFile(seg.name, func(sc *scanner, h batch.Header, pos int64) error {
 			if h.LastOffset() < s.from && s.end == s.from || h.LastOffset() >= s.log.limit {
 				return nil
+			}
+			if want := epochs.forOffset(h.LastOffset()); want != messages.NoEpoch && want != h.LeaderEpoch {
+				return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "wrong leader epoch"}
 			}
 			return s.accept(sc, h, pos, next)
 		})
@@ -153,6 +159,25 @@ func (s *offlineScan) readSegments() error {
 		}
 	}
 	return nil
+}
+
+// expectedEpochs returns the stored leader epochs if a segment's headers are readable but differ
+// from the inventory. They locate a corrupt epoch, which no CRC covers. Otherwise it returns none,
+// because the epoch file has no checksum and may be outdated.
+func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
+	want := s.log.inventory[seg.base]
+	var have digest
+	_ = s.readFile(seg.name, func(_ *scanner, h batch.Header, pos int64) error { // the caller reads the file again
+		if pos < want.size {
+			have.addBatch(h)
+		}
+		return nil
+	})
+	if want.digest.known && have.offsets == want.digest.offsets && have.headers != want.digest.headers {
+		b, _ := os.ReadFile(filepath.Join(s.log.Dir, epochFile)) // without the file, only the CRCs are checked
+		epochs.entries, _ = decodeEpochs(epochFile, b)
+	}
+	return epochs
 }
 
 // readTail continues with a tail that starts at the current end or contains the latest batch.

@@ -191,3 +191,20 @@ func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
 	require.Equal(t, "co", committedKeys(t, s.address, "t", "o"))
 	require.FileExists(t, filepath.Join(to, "rebuild-report.txt"))
 }
+
+// The first 16 bytes of a batch are outside its CRC, so each field needs a check of its own.
+func TestRebuildDetectsAFlippedBitAnywhereInASegment(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	nodetest.CreateTopic(t, s.cl, "t", 1, 3, nil)
+	nodetest.Stop(t, s.node)
+	segment := filepath.Join(s.dir, "t-0", fmt.Sprintf("%020d.log", 0))
+	b := filesIn(t, s.dir)[segment]
+	require.NotEmpty(t, b)
+	for i := range b {
+		b[i] ^= 1
+		nodetest.WriteFile(t, segment, string(b))
+		require.Contains(t, runClusterCommand(t, exitOK, "rebuild", "--from", s.dir), fmt.Sprintf("MISSING offsets %d to 2", 3*i/len(b)), "byte %d", i)
+		b[i] ^= 1
+	}
+}
