@@ -41,3 +41,11 @@ func TestLimitsLowerOnlyUnsetConfigs(t *testing.T) {
 		"max.connections": "512", config.CleanerMapBytes: "33554432", config.QueuedResponseBytes: "999999999", config.QueuedRequestBytes: "104857600",
 	}, static)
 }
+
+func TestFetchBudgetFollowsFetchSizesAndMemory(t *testing.T) {
+	large, small := processLimits{memoryBytes: 16 << 30}, processLimits{memoryBytes: 512 << 20}
+	raised := map[string]string{"kagami.fetch.window.max.bytes": "67108864"}
+	require.EqualValues(t, 128<<20, large.fetchBytes(nil))
+	require.EqualValues(t, 256<<20, large.fetchBytes(raised))
+	require.EqualValues(t, 64<<20, small.fetchBytes(raised))
+}
