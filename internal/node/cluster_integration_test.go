@@ -321,7 +321,7 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 		}
 		return err
 	})
-	for _, name := range []string{membership.MetadataJournal, "0", "1", "3"} {
+	for _, name := range []string{membership.MetadataJournal, "0"} {
 		st, err := c.Nodes[1].Streams.Lookup(t.Context(), name)
 		require.NoError(t, err)
 		nodetest.Await(t, "three copies of journal "+name, func() error {

@@ -1,0 +1,324 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// fileDamage applies a fault to one of the files that match a pattern.
+type fileDamage struct {
+	pattern string
+	which   int // 0 for the first file, 1 for the middle one, 2 for the last
+	fault   func([]byte) []byte
+}
+
+// apply reports whether a file matched.
+func (d fileDamage) apply(t *testing.T, dir string) bool {
+	t.Helper()
+	paths, err := filepath.Glob(filepath.Join(dir, d.pattern))
+	require.NoError(t, err)
+	if len(paths) == 0 {
+		return false
+	}
+	path := paths[(len(paths)-1)*d.which/2]
+	content, _ := os.ReadFile(path) // directories are only deleted
+	if content = d.fault(content); content == nil {
+		require.NoError(t, os.RemoveAll(path))
+	} else {
+		require.NoError(t, os.WriteFile(path, content, 0o600))
+	}
+	return true
+}
+
+func flipByte(pos int) func([]byte) []byte {
+	return func(b []byte) []byte { b[pos] ^= 1; return b }
+}
+
+// partitionDamages returns every kind of damage to a partition directory, keyed by a topic name.
+func partitionDamages() map[string]fileDamage {
+	cases := map[string]fileDamage{"segments-directory": {"", 0, journalFaults["deleted"]}}
+	faults := map[string]func([]byte) []byte{
+		"offset": flipByte(7), "epoch": flipByte(15),
+		"boundary": func(b []byte) []byte { return b[:12+binary.BigEndian.Uint32(b[8:])] },
+	}
+	maps.Copy(faults, journalFaults)
+	for name, fault := range faults {
+		for which := range 3 {
+			cases[fmt.Sprint("segment", which, "-", name)] = fileDamage{"*.log", which, fault}
+			cases[fmt.Sprint("segment", which, "-compacted-", name)] = fileDamage{"*.log", which, fault}
+		}
+	}
+	for name, fault := range journalFaults {
+		for _, file := range []string{".index", ".timeindex", ".txnindex", ".snapshot", "-checkpoint", ".state", ".segments", ".metadata"} {
+			cases["file"+file+"-"+name] = fileDamage{"*" + file, 2, fault}
+		}
+	}
+	return cases
+}
+
+// startDamageFixture creates topics with several segments, 100 committed records and 30 aborted ones.
+func startDamageFixture(t *testing.T, size int, scrubInterval string, topics []string) *fixture {
+	t.Helper()
+	nodes := StartCluster(t, ClusterOptions{Nodes: size, Alone: size == 1, Direct: true, Properties: map[string]string{
+		"kagami.scrub.interval.ms": scrubInterval, "kagami.journal.checkpoint.interval.ms": "200", "log.flush.interval.ms": "100",
+		"log.cleaner.backoff.ms": "200", "metadata.log.max.record.bytes.between.snapshots": "1000",
+		"transaction.state.log.num.partitions": "1", "transaction.state.log.replication.factor": fmt.Sprint(size),
+	}})
+	if size == 1 {
+		require.NoError(t, nodes.Start(t.Context(), 1))
+	}
+	w := newClusterFixtureFor(t, nil, nodes)
+	for _, topic := range topics {
+		configs := map[string]*string{"segment.bytes": new("32000")}
+		if strings.Contains(topic, "compacted") {
+			configs["cleanup.policy"] = new("compact")
+		}
+		_, err := w.b.Admin.CreateTopic(w.ctx, 1, int16(size), configs, topic)
+		require.NoError(t, err)
+	}
+	cl, err := newProducer(nodes.Bootstrap(), kgo.TransactionalID("damage"), kgo.ManualFlushing())
+	require.NoError(t, err)
+	defer cl.Close()
+	for round := range 13 {
+		require.NoError(t, cl.BeginTransaction())
+		for i := range 10 * len(topics) {
+			cl.Produce(w.ctx, &kgo.Record{Topic: topics[i/10], Key: numberedValue(11*round + i%10), Value: make([]byte, 600)}, nil)
+		}
+		require.NoError(t, cl.Flush(w.ctx))
+		require.NoError(t, cl.EndTransaction(w.ctx, round%5 != 1))
+	}
+	w.awaitIntact(topics)
+	w.awaitFlushed(topics)
+	return w
+}
+
+// damageLogEnd is the end offset after 13 transactions of 10 records and a marker.
+const damageLogEnd = 13 * 11
+
+// awaitFlushed waits for the recovery points, because damage to unflushed data equals a power failure.
+func (fix *fixture) awaitFlushed(topics []string) {
+	fix.t.Helper()
+	end := string(binary.BigEndian.AppendUint64(nil, damageLogEnd))
+	for _, id := range fix.nodes.IDs() {
+		for _, topic := range topics {
+			fix.eventually(40*time.Second, func(context.Context) error {
+				if b, _ := os.ReadFile(filepath.Join(fix.nodes.Node(id).DataDir(), topic+"-0", "kagami.state")); !strings.Contains(string(b), end) {
+					return fmt.Errorf("%s is not flushed on node %d", topic, id)
+				}
+				return nil
+			})
+		}
+	}
+}
+
+// readIntact returns the error of a failed fetch, and fails the test if it gets wrong or too few records.
+func (fix *fixture) readIntact(ctx context.Context, topic string) error {
+	fix.t.Helper()
+	detail, err := fix.b.Topic(ctx, topic)
+	if err != nil {
+		return err
+	}
+	records := 0
+	for offset := int64(0); offset < damageLogEnd; {
+		p, req := kmsg.NewFetchRequestTopicPartition(), kmsg.NewPtrFetchRequest()
+		p.FetchOffset, p.PartitionMaxBytes, req.IsolationLevel = offset, 1<<20, 1
+		req.Topics = []kmsg.FetchRequestTopic{{Topic: topic, TopicID: detail.ID, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
+		resp, err := req.RequestWith(ctx, fix.b.cl.Broker(int(detail.Partitions[0].Leader)))
+		if err == nil {
+			err = kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
+		}
+		if err != nil {
+			return fmt.Errorf("fetch %s at %d: %w", topic, offset, err)
+		}
+		got, next := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: offset, IsolationLevel: kgo.ReadCommitted()},
+			&resp.Topics[0].Partitions[0], kgo.DefaultDecompressor(), nil)
+		require.NoError(fix.t, got.Err, topic)
+		for _, r := range got.Records {
+			require.Equal(fix.t, numberedValue(int(r.Offset)), r.Key, topic)
+		}
+		if next == offset {
+			return fmt.Errorf("%s has no stable records at %d", topic, offset)
+		}
+		records, offset = records+len(got.Records), next
+	}
+	require.Equal(fix.t, 100, records, topic)
+	return nil
+}
+
+func (fix *fixture) awaitIntact(topics []string) {
+	fix.t.Helper()
+	for _, topic := range topics {
+		fix.eventually(40*time.Second, func(ctx context.Context) error { return fix.readIntact(ctx, topic) })
+	}
+}
+
+// awaitCleanScrub waits until a node has completed a new pass of the scrub and has no damage left.
+func (fix *fixture) awaitCleanScrub(id int) {
+	fix.t.Helper()
+	metric := func(name string) (value int) {
+		b, err := fix.nodes.Node(id).Get(fix.ctx, "/metrics")
+		require.NoError(fix.t, err)
+		_, rest, _ := strings.Cut(string(b), "\n"+name+" ")
+		_, err = fmt.Sscan(rest, &value)
+		require.NoError(fix.t, err)
+		return value
+	}
+	before := metric("kagami_scrub_passes_total")
+	fix.eventually(40*time.Second, func(context.Context) error {
+		if passes, damaged := metric("kagami_scrub_passes_total")-before, metric("kagami_damaged_logs"); passes < 2 || damaged > 0 {
+			return fmt.Errorf("node %d has %d damaged logs after %d passes", id, damaged, passes)
+		}
+		return nil
+	})
+}
+
+// whileNodeIs calls damage with the data directory of a node that is running, stopped or killed.
+// It returns the result of starting the node again.
+func (fix *fixture) whileNodeIs(state string, id int, damage func(dir string)) error {
+	fix.t.Helper()
+	n := fix.nodes.Node(id)
+	stop := map[string]func() error{"stopped": n.Stop, "killed": n.Kill9}[state]
+	if stop == nil {
+		damage(n.DataDir())
+		return nil
+	}
+	require.NoError(fix.t, stop())
+	damage(n.DataDir())
+	ctx, cancel := context.WithTimeout(fix.ctx, time.Minute)
+	defer cancel()
+	return n.Start(ctx)
+}
+
+func TestDamagedLeaderIsRepairedBeforeOtherDisksAreReplaced(t *testing.T) {
+	t.Parallel()
+	// Each node leads one topic of each kind.
+	topics := strings.Fields("deleted-a deleted-b deleted-c flipped-a flipped-b flipped-c deleted-compacted")
+	w := startDamageFixture(t, 3, "200", topics)
+	require.NoError(t, w.whileNodeIs("killed", 1, func(dir string) {
+		for _, topic := range topics {
+			fault, _, _ := strings.Cut(topic, "-")
+			require.True(t, fileDamage{topic + "-0/*.log", 1, journalFaults[fault]}.apply(t, dir))
+		}
+	}))
+	w.awaitIntact(topics)
+	w.awaitCleanScrub(1)
+	for _, id := range []int{2, 3} {
+		require.NoError(t, w.whileNodeIs("stopped", id, func(dir string) { require.NoError(t, os.RemoveAll(dir)) }))
+		w.awaitISR(topics, 1, 2, 3)
+		w.awaitReplicas(3, topics[:6]...)
+	}
+	w.awaitIntact(topics)
+}
+
+func TestDamageOnAllReplicasIsRepairedWithoutScrub(t *testing.T) {
+	t.Parallel()
+	w := startDamageFixture(t, 3, "0", []string{"t"})
+	for _, id := range w.nodes.IDs() {
+		require.True(t, fileDamage{"t-0/*.log", 1, flipByte(7000 * id)}.apply(t, w.nodes.Node(id).DataDir()))
+	}
+	w.awaitIntact([]string{"t"})
+}
+
+// forEachDamageSetting runs a test on one and three nodes, for each state of the damaged node.
+func forEachDamageSetting(t *testing.T, states []string, test func(t *testing.T, size int, state string)) {
+	t.Helper()
+	if os.Getenv("KAGAMI_DAMAGE_ALL") != "1" {
+		t.Skip("set KAGAMI_DAMAGE_ALL=1 or run make damage")
+	}
+	t.Parallel()
+	for _, size := range []int{1, 3} {
+		for _, state := range states {
+			t.Run(fmt.Sprint(size, "-", state), func(t *testing.T) {
+				t.Parallel()
+				test(t, size, state)
+			})
+		}
+	}
+}
+
+// Each topic suffers a different kind of damage on node 1.
+func TestDamageToPartitionFiles(t *testing.T) {
+	forEachDamageSetting(t, []string{"running", "stopped", "killed"}, func(t *testing.T, size int, state string) {
+		t.Helper()
+		cases := partitionDamages()
+		topics := slices.Sorted(maps.Keys(cases))
+		w := startDamageFixture(t, size, "500", topics)
+		require.NoError(t, w.whileNodeIs(state, 1, func(dir string) {
+			for topic, d := range cases {
+				require.True(t, d.apply(t, filepath.Join(dir, topic+"-0")), topic)
+			}
+		}))
+		if size == 3 {
+			w.awaitIntact(topics)
+			w.awaitCleanScrub(1)
+			w.awaitISR(topics, 1, 2, 3)
+			w.awaitIntact(topics)
+			w.awaitReplicas(3, slices.DeleteFunc(topics, func(s string) bool { return strings.Contains(s, "compacted") })...)
+			return
+		}
+		for _, topic := range topics {
+			w.eventually(40*time.Second, func(ctx context.Context) error {
+				err := w.readIntact(ctx, topic)
+				if errors.Is(err, kerr.KafkaStorageError) && strings.HasPrefix(topic, "segment") {
+					return nil
+				}
+				return err
+			})
+		}
+	})
+}
+
+// A node either starts and serves the right data, or explains why it does not start.
+func TestDamageToNodeFiles(t *testing.T) {
+	forEachDamageSetting(t, []string{"stopped", "killed"}, func(t *testing.T, size int, state string) {
+		t.Helper()
+		topics := []string{"a", "b", "c"}
+		w := startDamageFixture(t, size, "100", topics)
+		for _, pattern := range []string{
+			"meta.properties", "kagami-journal-checkpoint", "__cluster_metadata-0/*.checkpoint", "__cluster_metadata-0/*.log", "__cluster_metadata-0", "__transaction_state-0/*.log",
+		} {
+			for _, name := range slices.Sorted(maps.Keys(journalFaults)) {
+				if strings.HasSuffix(pattern, "-0") && name != "deleted" {
+					continue
+				}
+				t.Log(pattern, name)
+				n, backup, logged := w.nodes.Node(1), t.TempDir(), 0
+				err := w.whileNodeIs(state, 1, func(dir string) {
+					require.NoError(t, os.CopyFS(backup, os.DirFS(dir)))
+					require.True(t, fileDamage{pattern, 2, journalFaults[name]}.apply(t, dir))
+					logged = len(n.Process().Log())
+				})
+				if err == nil {
+					w.awaitIntact(topics)
+				} else {
+					require.Regexp(t, "corrupt data|corrupt record|meta.properties|belongs to|checkpoint file is damaged", n.Process().Log()[logged:])
+					require.False(t, size == 3 && strings.HasPrefix(pattern, "__"), "peers repair logs: %v", err)
+				}
+				if err != nil || size == 1 {
+					_ = n.Kill9() // the process may have exited
+					require.NoError(t, errors.Join(os.RemoveAll(n.DataDir()), os.CopyFS(n.DataDir(), os.DirFS(backup)), n.Start(w.ctx)))
+				}
+				if w.awaitCleanScrub(1); size == 3 {
+					w.awaitISR(topics, 1, 2, 3)
+					w.awaitReplicas(3, topics...)
+				}
+			}
+		}
+	})
+}
