@@ -135,7 +135,7 @@ func (o *replicatedOrderer) readWholeLog(ctx context.Context, peer copier) error
 		if err := eachBatch(p.batches, func(h batch.Header, b []byte) error {
 			next = h.LastOffset() + 1
 			return batch.CheckCRC(b)
-		}); err != nil {
+		}); err != nil && len(p.batches) > 0 { // a request below the peer's log start returns no batches
 			return err
 		}
 		if end = min(end, p.state.LogEnd); next <= offset && offset < end {

@@ -371,6 +371,9 @@ func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
 	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
 	if err == nil {
 		n.awaitMetadataRepair(ctx)
+		err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard) // the repair may be copying the whole log
+	}
+	if err == nil {
 		err = n.snapshotFetcher(dir)(ctx)
 	}
 	if err != nil {
