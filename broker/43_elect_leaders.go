@@ -131,7 +131,8 @@ func (e *leaderElections) addPartition(topic string, partition int32) {
 		item.Err = fmt.Errorf("%w: %s has %d partitions", messages.ErrUnknownTopicOrPartition, topic, len(t.Partitions))
 	case !e.preferred && e.s.cfg.ElectUnclean != nil && !slices.ContainsFunc(p.Replicas, func(n messages.NodeID) bool { return e.inSync(n, t.Key(partition)) }):
 		e.unclean = append(e.unclean, len(e.items)-1)
-	case e.preferred && p.Leader == to, !e.preferred && p.Leader != messages.NoNode && alive(p.Leader):
+	case e.preferred && p.Leader == to, !e.preferred && p.Leader != messages.NoNode && alive(p.Leader),
+		!e.preferred && e.s.cfg.ElectUnclean != nil: // the controller is about to elect an in-sync replica
 		item.Err = kafkaError(kerr.ElectionNotNeeded, "")
 	case !e.preferred:
 		item.Err = kafkaError(kerr.EligibleLeadersNotAvailable, "no in-sync replica is alive")
