@@ -372,6 +372,9 @@ func (tor *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	defer o.mu.Unlock()
 	want := tor.oracle.latestState(r.key)
 	got := o.local.state
+	// A partition's only replica cannot know that the journal messages it missed had no records for
+	// it, so it waits for an operator. The oracle does know, and lets it start empty.
+	o.created = o.created || want == journal.NewState()
 	if o.status != inSync || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
 		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.local.log.End() != want.LogEnd {
 		tor.markFailed(r.key, r.tp.String())

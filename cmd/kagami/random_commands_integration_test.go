@@ -462,9 +462,12 @@ func (s *siteTopic) loseRecords() {
 		dir := filepath.Join(s.site.dir, fmt.Sprintf("%s-%d", s.name, p))
 		segments, err := filepath.Glob(filepath.Join(dir, "*.log"))
 		require.NoError(s.t, err)
-		lost := []string{dir}
+		// Also remove the files from which the node would notice the loss and refuse to serve.
+		bookkeeping, err := filepath.Glob(filepath.Join(dir, "kagami.*"))
+		require.NoError(s.t, err)
+		lost := []string{dir, filepath.Join(s.site.dir, "kagami-logs", filepath.Base(dir))}
 		if len(segments) > 1 && s.chance(60) {
-			lost = segments[1+s.rand.IntN(len(segments)-1):]
+			lost = append(bookkeeping, segments[1+s.rand.IntN(len(segments)-1):]...)
 		}
 		for _, path := range lost {
 			s.logf("lose %s", strings.TrimPrefix(path, s.site.dir))

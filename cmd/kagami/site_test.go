@@ -142,6 +142,7 @@ func (s *site) losePartition() {
 	nodetest.Stop(s.t, s.node)
 	require.DirExists(s.t, filepath.Join(s.dir, "t-0"))
 	require.NoError(s.t, os.RemoveAll(filepath.Join(s.dir, "t-0")))
+	require.NoError(s.t, os.Remove(filepath.Join(s.dir, "kagami-logs", "t-0"))) // accepts the loss, as the node's error advises
 	s.start()
 }
 

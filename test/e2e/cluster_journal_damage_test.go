@@ -132,6 +132,7 @@ func (fix *fixture) requireJournalRepaired() {
 	fix.produceNumbered(200, 201)
 	fix.awaitISR([]string{damagedTopic}, 1, 2, 3)
 	fix.awaitReplicas(3, damagedTopic)
+	fix.awaitJournalCaughtUp()
 	require.NoError(fix.t, fix.nodes.Node(2).Stop())
 	fix.produceNumbered(201, 202)
 	for _, id := range fix.nodes.IDs() {
