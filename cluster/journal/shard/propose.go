@@ -143,7 +143,8 @@ func (s *Shard) handlePublishResult(number, sequence uint64, err error) {
 	case errors.Is(err, journal.ErrMessagePending):
 		// Around an election, JetStream can lose a message but keep its ID for the whole duplicate
 		// window. Resending would block this node's later messages for those two minutes.
-		s.failLocked(s.proposer.Rejected(number), fmt.Errorf("%w: %w", ErrUnknownOutcome, err))
+		// ErrNotLeader makes fetchers retry instead of failing their partitions.
+		s.failLocked(s.proposer.Rejected(number), fmt.Errorf("%w: %w: %w", messages.ErrNotLeader, ErrUnknownOutcome, err))
 	case errors.Is(err, messages.ErrTooLarge):
 		s.failLocked(s.proposer.Rejected(number), err)
 	default:
