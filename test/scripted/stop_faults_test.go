@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
+	"kagami/internal/ports"
 	"kagami/test/e2e"
 	"kagami/test/kafka/proxy"
 	"kagami/test/kafka/stub"
@@ -322,8 +323,9 @@ func newStopCase(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCas
 		c.src = startSource(t, stub.Options{ClusterID: w.mirror, TLS: settings})
 		configs = append(configs, "security.protocol=SSL", "ssl.truststore.type=PEM", "ssl.truststore.certificates="+trust)
 	}
-	var err error
-	c.proxy, err = proxy.NewFaulty("127.0.0.1:0", c.src.Address())
+	addr, err := ports.FreeAddr() // stays reserved while the proxy is not listening
+	require.NoError(t, err)
+	c.proxy, err = proxy.NewFaulty(addr, c.src.Address())
 	require.NoError(t, err)
 	t.Cleanup(c.proxy.Close)
 	c.src.Broker(0).Advertise(c.proxy.Addr())
