@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -107,7 +108,7 @@ func (t *Transport) serveRelayed(ctx context.Context, s Service, payload []byte)
 	body := pool.Get(len(rest[size:]))
 	copy(body, rest[size:])
 	r := t.handle(ctx, &request{service: s, header: rest[:size:size], body: body})
-	return append(r.data[:len(r.data):len(r.data)], r.status)
+	return append(slices.Clip(r.data), r.status)
 }
 
 // acceptRetry is the pause after Accept fails, for example at the limit of open files.

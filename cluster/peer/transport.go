@@ -106,7 +106,7 @@ func Open(ctx context.Context, o Options) (*Transport, error) {
 	if err := t.listen(ctx); err != nil {
 		return nil, fmt.Errorf("listen for replication on %s (cluster.replication.listen): %w", o.Network.Listen, err)
 	}
-	announcement, err := json.Marshal(t.self)
+	announcement, err := json.Marshal(t.self) //nolint:gosec // the tokens are meant for peers, and travel over the authenticated bus
 	if err != nil {
 		return nil, errors.Join(err, t.listener.Close())
 	}

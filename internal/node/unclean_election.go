@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"go.uber.org/zap"
 
@@ -123,10 +124,10 @@ func (n *Node) electUnclean(ctx context.Context, by messages.Requester, key mess
 func (n *Node) chooseCandidate(ctx context.Context, key messages.PartitionKey, replicas []messages.NodeID) (best replica.Candidate, loss string, err error) {
 	best.Node = messages.NoNode
 	var knownEnd int64
-	var down string
+	var down strings.Builder
 	for _, id := range replicas {
 		if !n.members.IsLive(id) {
-			down += fmt.Sprintf("; node %d is down and may have them", id)
+			fmt.Fprintf(&down, "; node %d is down and may have them", id)
 			continue
 		}
 		c, err := n.requestElection(ctx, id, electionRequest{Key: key})
@@ -144,5 +145,5 @@ func (n *Node) chooseCandidate(ctx context.Context, key messages.PartitionKey, r
 	if knownEnd > best.State.LogEnd {
 		lost = fmt.Sprintf("offsets %d to %d and %s", best.State.LogEnd, knownEnd-1, lost)
 	}
-	return best, fmt.Sprintf("node %d continues at offset %d, without %s%s", best.Node, best.State.LogEnd, lost, down), nil
+	return best, fmt.Sprintf("node %d continues at offset %d, without %s%s", best.Node, best.State.LogEnd, lost, &down), nil
 }

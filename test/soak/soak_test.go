@@ -109,7 +109,7 @@ func newSoak(t *testing.T) *soak {
 	require.NoError(t, err)
 	require.Positive(t, s.rateMiB)
 	s.timeout = min(max(s.duration/2, 90*time.Second), 5*time.Minute)
-	s.dir, err = os.MkdirTemp("", "kagami-soak-")
+	s.dir, err = os.MkdirTemp("", "kagami-soak-") //nolint:usetesting // the logs must outlive the test
 	require.NoError(t, err)
 	log, err := os.Create(filepath.Join(s.dir, "soak.log"))
 	require.NoError(t, err)
