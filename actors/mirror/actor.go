@@ -73,12 +73,11 @@ type (
 	// fetchRequest assigns a partition to a fetcher. leader is set if a fetch response named a new
 	// source leader, and then overrides older metadata.
 	fetchRequest struct {
-		tp        messages.TopicPartition
-		sink      fetch.Sink
-		lag       *fetch.Lag
-		notify    func(fetch.Event)
-		leader    *fetch.Leader
-		throttled bool
+		tp     messages.TopicPartition
+		sink   fetch.Sink
+		lag    *fetch.Lag
+		notify func(fetch.Event)
+		leader *fetch.Leader
 	}
 	unfetchRequest struct{ tp messages.TopicPartition }
 	// refreshRequest asks for source metadata that is read after the request arrives.

@@ -187,7 +187,7 @@ func (cli Client) Suspect(mirror, topic string, loop bool) {
 // Fetch assigns a partition to a fetcher. A non-nil leader overrides the cached metadata.
 func (cli Client) Fetch(ctx context.Context, mirror string, a fetch.Assignment, leader *fetch.Leader) error {
 	return cli.changeAssignment(ctx, mirror, fetchRequest{
-		tp: a.TopicPartition, sink: a.Sink, lag: a.Lag, notify: a.Notify, leader: leader, throttled: a.Throttled,
+		tp: a.TopicPartition, sink: a.Sink, lag: a.Lag, notify: a.Notify, leader: leader,
 	})
 }
 

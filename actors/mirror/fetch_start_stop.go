@@ -229,10 +229,6 @@ func (m *mirrorActor) updateThrottle(c actor.Context, topic string) {
 			continue
 		}
 		now := config.Throttled(value, int32(n), m.node)
-		p.target.req.throttled = now
-		if p.next != nil {
-			p.next.req.throttled = now
-		}
 		c.Send(p.child.pid, fetcher.Throttle{Partition: p.target.req.tp, Throttled: now})
 	}
 }

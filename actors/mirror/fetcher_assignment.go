@@ -94,12 +94,14 @@ func (m *mirrorActor) assignToFetcher(c actor.Context, w fetchTarget) {
 	id := w.id
 	// Fetch by the local topic id, so that the source itself rejects the fetch if the topic was
 	// recreated. Sources without topic ids are fetched by name.
-	if t := m.host.Image().Topic(tp.Topic); t != nil && !id.IsZero() {
+	t := m.host.Image().Topic(tp.Topic)
+	if t != nil && !id.IsZero() {
 		id = t.ID
 	}
+	throttled := t != nil && config.Throttled(t.Configs[config.MirrorThrottledReplicas], tp.Partition, m.node)
 	c.Send(child.pid, fetcher.Add{Number: p.number, Assignment: fetch.Assignment{
 		TopicPartition: tp, TopicID: id, LeaderEpoch: w.leader.Epoch,
-		Sink: w.req.sink, Lag: w.req.lag, Notify: m.wrapNotify(c, tp.Topic, w.req.notify), Throttled: w.req.throttled,
+		Sink: w.req.sink, Lag: w.req.lag, Notify: m.wrapNotify(c, tp.Topic, w.req.notify), Throttled: throttled,
 	}})
 }
 

@@ -23,13 +23,12 @@ const partitionReadDelay = time.Second
 // assignment is what the metadata image says about a partition that this node
 // leads.
 type assignment struct {
-	key       messages.PartitionKey
-	tp        messages.TopicPartition
-	mirror    string
-	desired   messages.Desired
-	epoch     int32
-	replicas  int
-	throttled bool
+	key      messages.PartitionKey
+	tp       messages.TopicPartition
+	mirror   string
+	desired  messages.Desired
+	epoch    int32
+	replicas int
 }
 
 // Messages to a partition actor. Those with an incarnation field are dropped if the actor has
@@ -129,7 +128,6 @@ func (p *partitionActor) Receive(c actor.Context) {
 		p.close()
 	case assignmentChanged:
 		a := p.handle.assigned.Load()
-		p.worker.throttled = a.throttled
 		p.handleInput(c, p.leadershipInput(a))
 		p.allowWritesIfStopped()
 	case ownInput:

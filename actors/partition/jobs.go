@@ -27,14 +27,13 @@ const (
 // worker implements the blocking operations of one partition. Each job gets a copy, so jobs never
 // read the actor's fields.
 type worker struct {
-	manager   *Manager
-	replica   Replica
-	key       messages.PartitionKey
-	tp        messages.TopicPartition
-	mirror    string
-	replicas  int
-	throttled bool
-	lag       *fetch.Lag
+	manager  *Manager
+	replica  Replica
+	key      messages.PartitionKey
+	tp       messages.TopicPartition
+	mirror   string
+	replicas int
+	lag      *fetch.Lag
 }
 
 // jobFor returns the background job that performs a state machine output.
@@ -72,7 +71,7 @@ func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Le
 	w, incarnation, root, self := p.worker, p.incarnation, c.ActorSystem().Root, c.Self()
 	a := fetch.Assignment{
 		TopicPartition: w.tp, TopicID: w.key.TopicID, LeaderEpoch: messages.NoEpoch, Sink: w.newSink(p.grant),
-		Lag: w.lag, Throttled: w.throttled,
+		Lag:    w.lag,
 		Notify: func(e fetch.Event) { root.Send(self, fetchEvent{incarnation: incarnation, work: work, event: e}) },
 	}
 	// This job must not be canceled: its request to start fetching could otherwise reach the

@@ -9,7 +9,6 @@ import (
 
 	"kagami/actors"
 	"kagami/fetch"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -158,7 +157,6 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	tp := messages.TopicPartition{Topic: t.Name, Partition: n}
 	want := assignment{
 		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch, replicas: len(part.Replicas),
-		throttled: config.Throttled(t.Configs[config.MirrorThrottledReplicas], n, s.manager.config.Node),
 	}
 	replica, term := s.leaderReplica(c, tp, part.Leader == s.manager.config.Node && NeedsActors(s.image, t))
 	led := replica != nil
@@ -203,7 +201,7 @@ func (s *supervisor) spawn(c actor.Context, a assignment, replica Replica, term 
 	h.pid = c.SpawnPrefix(actors.Props(ps.config.Clock, ps.config.Log, func() actor.Actor {
 		w := &partitionActor{
 			manager: ps, handle: h,
-			worker: worker{manager: ps, lag: h.lag, replica: replica, key: a.key, tp: a.tp, mirror: a.mirror, replicas: a.replicas, throttled: a.throttled},
+			worker: worker{manager: ps, lag: h.lag, replica: replica, key: a.key, tp: a.tp, mirror: a.mirror, replicas: a.replicas},
 			log: ps.config.Log.Named("partition").With(zap.String(messages.FieldMirror, a.mirror),
 				zap.String(messages.FieldTopic, a.tp.Topic), zap.Int32(messages.FieldPartition, a.tp.Partition)),
 		}
