@@ -99,8 +99,9 @@ type State struct {
 	// ModeOffset is the log end at the last mode change, capped at LogEnd. For a sealed partition,
 	// the last mirror epoch is computed from the records below it.
 	ModeOffset int64
-	// TruncatedAt is the position of the last accepted Truncate, RestartAt or Baseline. Any copy
-	// of the log taken since then is a prefix of the current log.
+	// TruncatedAt is the journal position (not a log offset) of the last RestartAt, Baseline,
+	// UncleanElection, or Truncate that lowered LogEnd. A copy of the log taken since then has not
+	// diverged from it.
 	TruncatedAt int64
 }
 

@@ -62,7 +62,8 @@ func (l *ledger) stored(e *entry, offset int64) error {
 	return e.setOffset(offset)
 }
 
-// committing must be called before a transaction's commit is requested.
+// committing allows w's records to be read. Call it before requesting the commit, because the
+// consumer may see the records before the response arrives.
 func (l *ledger) committing(w *write) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
