@@ -10,8 +10,7 @@ import (
 
 // Internals that the tests in package node_test use.
 const (
-	JournalDir    = journalDir
-	JournalShards = journalShards
+	JournalDir = journalDir
 )
 
 var (

@@ -66,7 +66,7 @@ func TestQueriesSeeTheWholeClusterFromAnyNode(t *testing.T) {
 		controllers, leaders := 0, 0
 		for _, n := range nodes {
 			require.Equal(t, true, n["live"])
-			require.Len(t, n["applied"], node.JournalShards+1)
+			require.Len(t, n["applied"], 2, "the metadata shard and one data shard")
 			if leaders += n["leaders"].(int); n["controller"] == true {
 				controllers++
 			}
