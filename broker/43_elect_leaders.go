@@ -147,7 +147,8 @@ func (e *leaderElections) addPartition(topic string, partition int32) {
 // uncleanElectionsMax limits the concurrent unclean elections of one request.
 const uncleanElectionsMax = 32
 
-// runUnclean handles internal topics first, because the other elections need the group coordinators.
+// runUnclean runs the request's unclean elections and stores their results in e. Internal topics
+// come first, because the other elections need the group coordinators.
 func (e *leaderElections) runUnclean(ctx context.Context, r *request, req *kmsg.ElectLeadersRequest) {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(millis(req.TimeoutMillis)), messages.ErrTimedOut)
 	defer cancel()

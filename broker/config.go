@@ -54,8 +54,8 @@ type Config struct {
 	InSync func() func(messages.NodeID, messages.PartitionKey) bool
 	// OutOfSync, if set, reports whether a replica is known to lack committed records.
 	OutOfSync func(messages.NodeID, messages.PartitionKey) bool
-	// ElectUnclean, if set, continues a partition that has no in-sync replica with the longest
-	// surviving log. It returns a description of the loss.
+	// ElectUnclean, if set, elects the replica with the longest surviving log for a partition that has
+	// no in-sync replica. It returns a description of the lost records.
 	ElectUnclean func(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error)
 
 	// LogLevel, if set, is exposed to clients as the root broker logger.
@@ -63,7 +63,7 @@ type Config struct {
 
 	// LogDir, if set, supplies the data for DescribeLogDirs.
 	LogDir func() LogDir
-	// JournalUse, if set, reports how the journal depends on this node.
+	// JournalUse, if set, reports how many journal streams still need this node.
 	JournalUse func(context.Context) messages.JournalUse
 
 	// NoSendfile copies file ranges through memory even on plain TCP.

@@ -108,7 +108,8 @@ func (v indexView) read(from, to int64) ([]byte, error) {
 	return b, nil
 }
 
-// readError requests a rebuild of an index that was deleted or truncated.
+// readError wraps an error from reading the index. A deleted or truncated file becomes errBadIndex,
+// which causes the index to be rebuilt.
 func (v indexView) readError(err error) error {
 	if isNotExist(err) || errors.Is(err, io.EOF) {
 		err = errBadIndex

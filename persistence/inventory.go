@@ -67,7 +67,8 @@ func (d digest) minus(o digest) digest {
 	return digest{d.known, d.offsets - o.offsets, d.headers - o.headers, d.aborted - o.aborted}
 }
 
-// segmentRecord describes the first size bytes of a segment. The zero value describes nothing.
+// segmentRecord is the inventory entry for the first size bytes of a segment. The zero value means
+// that there is no entry.
 type segmentRecord struct {
 	base, size, next   int64
 	digest             digest
@@ -183,7 +184,8 @@ func (l *segmentLog) loadDigests(segs []*segment) (segmentRecord, error) {
 	return st.active, cmp.Or(stateErr, err)
 }
 
-// recordAfterTruncation returns the record of the segment that a truncation at p makes the active one.
+// recordAfterTruncation returns the inventory entry that the active segment will have after a
+// truncation at p.
 func (l *segmentLog) recordAfterTruncation(p truncationPoint) (segmentRecord, error) {
 	v, err := l.view(l.segs[p.keep-1])
 	r := segmentRecord{base: v.base, size: p.pos, next: p.end, digest: digest{known: true}}
@@ -210,7 +212,8 @@ func (m *Manager) knownLogPath(logDir string) string {
 	return filepath.Join(m.dir, knownLogsDir, filepath.Base(logDir))
 }
 
-// rememberLog needs no sync, because losing the file only disables the check for a missing log.
+// rememberLog creates the marker file that records a log's existence. It does not sync, because
+// losing the file only disables the check for a missing log.
 func (m *Manager) rememberLog(logDir string) {
 	if !m.opts.TrackLogs {
 		return
@@ -234,7 +237,8 @@ func (m *Manager) forgetLog(logDir string) error {
 	return nil
 }
 
-// checkNeverExisted keeps a log whose directory was lost from silently starting again at offset 0.
+// checkNeverExisted returns a CorruptError if a marker file shows that the log existed before. A log
+// whose directory was lost would otherwise silently start again at offset 0.
 func (m *Manager) checkNeverExisted(logDir string) error {
 	if !m.opts.TrackLogs || !m.exists(m.knownLogPath(logDir)) {
 		return nil

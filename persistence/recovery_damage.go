@@ -20,7 +20,8 @@ const (
 	// acceptLossFile is created by an operator in a log's directory. The next recovery then
 	// replaces damaged batches with empty ones, and deletes the file.
 	acceptLossFile = "accept-data-loss"
-	// preservedDir holds the segments that a damaged log gave up, until it has copied them from a peer.
+	// preservedDir holds the segments removed from a damaged log until their records have been copied
+	// from a peer.
 	preservedDir = "damaged"
 )
 
@@ -79,7 +80,8 @@ func (r *recovery) applyRecord(s *segment) {
 	s.tsKnown, s.maxTS, s.maxTSOffset = rec.tsKnown, rec.maxTS, rec.maxTSOffset
 }
 
-// resumeDigest takes the digest from the inventory when replay reaches the position that it describes.
+// resumeDigest restores a segment's digest from its inventory entry once replay has reached the size
+// in that entry.
 func (r *recovery) resumeDigest(s *segment) {
 	if rec := r.records[s.base]; !s.digest.known && rec.size == s.size {
 		s.digest = rec.digest
@@ -145,7 +147,8 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 	return false, err
 }
 
-// hasDamagedHeaders reports whether the batches are less trustworthy than the epoch checkpoint.
+// hasDamagedHeaders reports whether a flushed segment has damaged batch headers, and marks the first
+// such segment for repair. The epoch checkpoint is then more trustworthy than the batches.
 func (r *recovery) hasDamagedHeaders() bool {
 	views, _ := r.flushedViews(0)
 	return slices.ContainsFunc(views, func(v segView) bool { return isDamage(r.l.reportDamage(v.seg, v.version, r.l.verifyHeaders(v))) })

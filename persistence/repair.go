@@ -118,7 +118,7 @@ func (p *patch) advance(h batch.Header) {
 	p.at = boundary{pos: p.at.pos + int64(h.Size()), next: h.LastOffset() + 1}
 }
 
-// fetch continues the segment with one response from source.
+// fetch requests the next batches from source and adds those that fit the segment to the patch.
 func (p *patch) fetch(source BatchSource) error {
 	b, err := source(p.at.next)
 	if err != nil {
@@ -143,7 +143,8 @@ func (p *patch) fetch(source BatchSource) error {
 	return err
 }
 
-// applyPatch writes in place, which is safe across a crash because it only restores original bytes.
+// applyPatch durably writes the replacement batches into the segment file and clears its damage
+// mark. Writing in place is safe across a crash, because it only restores original bytes.
 func (l *segmentLog) applyPatch(p *patch, truncations uint64) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()

@@ -162,8 +162,8 @@ func (s *offlineScan) readSegments() error {
 }
 
 // expectedEpochs returns the stored leader epochs if a segment's headers are readable but differ
-// from the inventory. They locate a corrupt epoch, which no CRC covers. Otherwise it returns none,
-// because the epoch file has no checksum and may be outdated.
+// from the inventory. The stored epochs help to locate a corrupt epoch, which no CRC covers.
+// Otherwise it returns none, because the epoch file has no checksum and may be outdated.
 func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
 	want := s.log.inventory[seg.base]
 	var have digest
@@ -180,7 +180,8 @@ func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
 	return epochs
 }
 
-// readTail continues with a tail that starts at the current end or contains the latest batch.
+// readTail extends the scan with the batches of a saved tail file (see [Tails]), if the file starts
+// at the scan's end offset or contains the last scanned batch.
 func (s *offlineScan) readTail(name string) {
 	joined := false
 	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error { // damage only shortens the tail

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// scrubStartDelay keeps the first pass away from the startup of the node.
+	// scrubStartDelay postpones the first scrub pass, so that it does not compete with node startup.
 	scrubStartDelay = 5 * time.Second
 	// scrubStepBytes is how much the scrub reads between two pauses.
 	scrubStepBytes = 256 << 10
@@ -65,7 +65,7 @@ func (m *Manager) Damaged() (damaged []messages.TopicPartition) {
 	return damaged
 }
 
-// openLog returns nil if the partition's log is not open.
+// openLog returns the partition's log if it is already open, or else nil.
 func (m *Manager) openLog(tp messages.TopicPartition) *segmentLog {
 	m.mu.Lock()
 	defer m.mu.Unlock()

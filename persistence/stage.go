@@ -70,8 +70,8 @@ func (l *segmentLog) Unstage() error {
 	return l.unstageLocked()
 }
 
-// unstageLocked syncs the removal. Otherwise the batches could reappear after a power failure and
-// overlap a later segment. The caller holds writeMu.
+// unstageLocked removes the staged batches from disk and syncs the removal. Without the sync, they
+// could reappear after a power failure and overlap a later segment. The caller holds writeMu.
 func (l *segmentLog) unstageLocked() error {
 	if l.staged == nil {
 		return nil

@@ -85,7 +85,8 @@ func (s logState) encode() []byte {
 	return b
 }
 
-// bindRecordToSlot toggles the XOR that invalidates a segment record left over from an earlier write.
+// bindRecordToSlot XORs the CRC of the active segment's record with the slot's CRC, so that a record
+// left over from an earlier write is invalid. A second call undoes the first.
 func bindRecordToSlot(slot []byte) {
 	for i := range 4 {
 		slot[stateActivePos+segmentRecordSize-4+i] ^= slot[96+i]

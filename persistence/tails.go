@@ -32,8 +32,8 @@ type Tails struct {
 type tailFile struct {
 	path string
 	end  int64 // offset after the last batch
-	// The last search was for the offset searched and stopped at byte pos. A search for a higher
-	// offset continues from there.
+	// searched is the offset of the last search, and pos is the byte position where it stopped. A search
+	// for a higher offset continues from pos.
 	searched, pos int64
 }
 

@@ -31,7 +31,8 @@ func (v segView) corrupt(pos, offset int64, reason string) error {
 	return &CorruptError{File: v.log.path(), Pos: pos, Offset: offset, Reason: reason}
 }
 
-// checkOffsets checks the batch h, which starts at the given boundary.
+// checkOffsets verifies that the offsets of batch h lie within the segment and follow those of the
+// previous batch, which ends at the given boundary.
 func (v segView) checkOffsets(h batch.Header, at boundary) error {
 	if h.BaseOffset < at.next || h.LastOffset() >= v.next || h.LastOffset() < 0 || v.dense() && h.BaseOffset != at.next {
 		return v.corrupt(at.pos, at.next, fmt.Sprintf("the batch has the wrong offsets, %d to %d", h.BaseOffset, h.LastOffset()))
@@ -39,13 +40,15 @@ func (v segView) checkOffsets(h batch.Header, at boundary) error {
 	return nil
 }
 
-// hasExpectedEpoch reports whether h agrees with the epoch cache, as far as that reaches back.
+// hasExpectedEpoch reports whether h's leader epoch matches the epoch cache. Batches below the log
+// start offset always pass.
 func (v segView) hasExpectedEpoch(h batch.Header) bool {
 	return h.LastOffset() < v.logStart || h.LeaderEpoch == v.epochs.forOffset(h.LastOffset())
 }
 
-// checkEpoch lets the digest decide about an unexpected epoch, because the epoch cache cannot
-// describe a log whose epochs decrease.
+// checkEpoch verifies the leader epoch of batch h. If the epoch cache disagrees, checkEpoch compares
+// the segment's headers with its digest, because the cache cannot describe a log whose epochs
+// decrease.
 func (l *segmentLog) checkEpoch(v segView, h batch.Header) error {
 	if v.hasExpectedEpoch(h) || v.seg.irregularEpochs.Load() {
 		return nil
@@ -167,7 +170,8 @@ func (l *segmentLog) reportDamage(s *segment, version uint64, err error) error {
 	return err
 }
 
-// verifyBeforeRebuild keeps an index from being rebuilt from damaged batches.
+// verifyBeforeRebuild verifies a segment's batch headers and marks the segment for repair if they
+// are damaged, so that no index is rebuilt from them.
 func (l *segmentLog) verifyBeforeRebuild(s *segment) error {
 	v, err := l.view(s)
 	if err != nil {

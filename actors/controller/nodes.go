@@ -65,7 +65,7 @@ func (p *plan) layout() racks.Layout {
 	return *p.nodes
 }
 
-// rankedFor orders the eligible nodes by their rank for one partition.
+// rankedFor returns l with its eligible nodes ordered by their rendezvous hash for partition n.
 func rankedFor(l racks.Layout, id messages.TopicID, n int32) racks.Layout {
 	l.Eligible = rankNodes(id, n, l.Eligible, len(l.Eligible))
 	return l

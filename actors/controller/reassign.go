@@ -79,7 +79,8 @@ func startReassignment(id messages.TopicID, n int32, part metadata.Partition, ta
 	return metadata.ReassignmentRecord(id, n, part)
 }
 
-// awaitsSwitch reports whether a reassignment has started and can still be cancelled.
+// awaitsSwitch reports whether a reassignment has started but the partition has not yet switched to
+// the target replicas. Such a reassignment can still be cancelled.
 func awaitsSwitch(part metadata.Partition) bool {
 	return part.Adding != nil || !slices.Equal(part.Replicas, part.Intended())
 }
@@ -113,8 +114,9 @@ func (p *plan) cancelReassignment(c messages.Reassignment, part metadata.Partiti
 	return nil
 }
 
-// advanceReassignments performs the switch or the release. It ignores confirmations for partitions
-// that have changed since.
+// advanceReassignments takes the next step for each confirmed partition: it switches to the target
+// replicas, or else releases the former replicas. It skips a partition that has changed since the
+// confirmation or whose intended replicas are not all live.
 func (p *plan) advanceReassignments(c messages.AdvanceReassignments) {
 	for _, v := range c.Confirmed {
 		n := v.Key.Partition

@@ -27,7 +27,7 @@ func (f *fixture) reassign(r messages.Reassignment) error {
 	return f.run(messages.ReassignPartitions{Changes: []messages.Reassignment{r}}).Items[0].Err
 }
 
-// confirmation confirms all moving partitions in their current state.
+// confirmation returns the command that advances every reassignment in progress.
 func (f *fixture) confirmation() (cmd messages.AdvanceReassignments) {
 	for _, t := range f.img.Topics() {
 		for i, p := range t.Partitions {

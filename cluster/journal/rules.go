@@ -22,10 +22,10 @@ const (
 	OpMode
 	OpBaseline
 	OpCommit
-	// OpUncleanElection makes an out-of-sync replica the leader and its log the partition's content.
-	// Its author cannot know the partition's state, so it needs only a higher leader epoch, and it
-	// replaces the entire state. It has the fields of a Baseline, a Reason, and in Base the position
-	// up to which the author had applied the journal.
+	// OpUncleanElection makes an out-of-sync replica the leader and its log the partition's content. The
+	// proposing node cannot know the partition's state, so the operation needs only a higher leader
+	// epoch and replaces the entire state. The operation has the fields of a Baseline and a Reason. Base
+	// is the position up to which the proposing node had applied the journal.
 	OpUncleanElection
 	// opMark carries a Mark. Decide refuses it, because it does not belong to a partition.
 	opMark OpKind = 64

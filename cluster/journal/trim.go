@@ -57,6 +57,7 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 	return first, nil // trim nothing, because no node would be left with the trimmed data
 }
 
-// OverlapsEveryMajority reports whether any n of a partition's replicas include one that staged its
-// latest Commit. Fewer replicas can all be in sync only because that Commit has not reached them.
+// OverlapsEveryMajority reports whether any n of a partition's replicas share a member with every
+// majority, and so include one that stored the batches of the latest Commit. A smaller set may
+// appear in sync merely because none of its members has received that Commit yet.
 func OverlapsEveryMajority(n, replicas int) bool { return 2*n >= replicas }

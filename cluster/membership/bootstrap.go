@@ -31,12 +31,13 @@ const (
 	metaCreator   = "kagami.cluster.creator"
 	metaOrigin    = "kagami.cluster.founded"
 	metaShards    = "kagami.cluster.shards"
-	// metaLegacyCreator is required by the builds that assume legacyShards. New clusters omit it, so
-	// that such a build refuses to join instead of mapping partitions to the wrong shards.
+	// metaLegacyCreator is a stream metadata key required by older builds, which assume legacyShards.
+	// New clusters omit the key, so that such a build refuses to join instead of mapping partitions to
+	// the wrong shards.
 	metaLegacyCreator = "kagami.cluster.founder"
 )
 
-// legacyShards is the number of data shards of clusters that did not record it.
+// legacyShards is the number of data shards in clusters created before that number was stored.
 const legacyShards = 16
 
 // Origin describes what a cluster was bootstrapped from.

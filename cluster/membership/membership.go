@@ -202,7 +202,8 @@ func (m *Membership) Live() []messages.NodeID {
 	return m.table.liveNodes()
 }
 
-// Rewound returns the live nodes, including this one, whose last heartbeat reported a rewound journal.
+// Rewound returns the live nodes, including this one, whose last heartbeat reported that the journal
+// has lost messages that they had applied.
 func (m *Membership) Rewound() []messages.NodeID {
 	m.mu.Lock()
 	defer m.mu.Unlock()

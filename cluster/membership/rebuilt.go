@@ -2,9 +2,10 @@ package membership
 
 import "strings"
 
-// A rebuilt cluster keeps the ID that clients and mirrors know, but its nodes store and exchange
-// that ID with a unique suffix. The checks that keep different clusters apart therefore also reject
-// data directories and journals from before the rebuild.
+// rebuiltSeparator starts the suffix of a rebuilt cluster's internal ID. A rebuilt cluster keeps the
+// ID that clients and mirrors know, but its nodes store and exchange that ID with a unique suffix.
+// The checks that keep different clusters apart therefore also reject data directories and journals
+// from before the rebuild.
 const rebuiltSeparator = "+rebuilt-"
 
 // RebuiltClusterID returns the ID that the nodes of a rebuilt cluster use among themselves.

@@ -23,7 +23,8 @@ var (
 	errPlaintext       = errors.New("a connection without TLS is not allowed: set cluster.tls.* on all nodes, or cluster.allow.clear=true on a trusted network")
 )
 
-// endpoint is what a node announces over the bus. It must not be logged.
+// endpoint holds the address and credentials of a node's replication port, as announced over the
+// bus. It contains secrets and must not be logged.
 type endpoint struct {
 	Address string `json:"address"`
 	// A requester presents ClientToken, and the node responds with ServerToken. Both are random and

@@ -39,7 +39,7 @@ type link struct {
 	probe   *probe    // nil unless a probe is running
 }
 
-// lane holds the limits of one service on a link.
+// lane limits the requests and bytes in flight for one service of one peer.
 type lane struct{ requests, receivedBytes, relayedBytes *semaphore.Weighted }
 
 // probe is an attempt to discover a peer's endpoint and connect to it.
@@ -147,7 +147,8 @@ func (t *Transport) discover(ctx context.Context, node messages.NodeID) (*endpoi
 	}
 }
 
-// suspect schedules a probe, which distinguishes a slow handler from a port that drops packets.
+// suspect marks a peer's port for a connection probe, which distinguishes a slow handler from a port
+// that drops packets.
 func (t *Transport) suspect(l *link) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -96,7 +96,8 @@ func (t *Transport) handle(ctx context.Context, call *request) (out response) {
 	return response{status: statusOK, data: data}
 }
 
-// serveRelayed returns the response followed by its status, or nothing for a malformed request.
+// serveRelayed handles a request that arrived over the bus. It returns the response followed by a
+// status byte, or nothing for a malformed request.
 func (t *Transport) serveRelayed(ctx context.Context, s Service, payload []byte) []byte {
 	if len(payload) < relayPrefixSize {
 		return nil

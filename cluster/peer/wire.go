@@ -64,7 +64,8 @@ func newConn(socket net.Conn, side func(net.Conn, *tls.Config) *tls.Conn, config
 // abort closes the socket and interrupts reads and writes. It sends no TLS alert, which could block.
 func (c *conn) abort() { _ = c.socket.Close() }
 
-// setDeadline ignores the error of a closed socket, which the next read or write reports.
+// setDeadline sets the socket's read and write deadline. It ignores the error of a closed socket,
+// which the next read or write reports.
 func (c *conn) setDeadline(at time.Time) { _ = c.socket.SetDeadline(at) }
 
 // write sends the parts without copying them, unless it has to encrypt them.

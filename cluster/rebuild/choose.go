@@ -13,7 +13,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// logCopy is the intact prefix of one survivor's log.
+// logCopy is the intact prefix of a log in a surviving data directory.
 //
 // It includes the batches after the checkpoint. The last of them may have been staged and never
 // committed, but only the journal could tell. Keeping such a write is harmless, because a producer
@@ -31,14 +31,15 @@ type logCopy struct {
 	snapshot, image *metadata.Image // for the metadata log: its content at start and at end
 }
 
-// choice is the plan for one partition.
+// choice records which surviving copy of a partition the rebuild uses.
 type choice struct {
 	persistence.Info
 	best   *logCopy
 	newest replica.Checkpoint // the latest checkpoint of any survivor
 }
 
-// choose verifies all copies of a partition and removes them from the survivors' lists.
+// choose verifies all surviving copies of a partition and selects the best one. It removes each copy
+// from survivor.logs.
 func (p *Plan) choose(info persistence.Info, verify func(*logCopy)) choice {
 	c := choice{Info: info, best: &logCopy{}, newest: replica.Checkpoint{State: journal.NewState()}}
 	for _, s := range p.survivors {
@@ -70,7 +71,8 @@ func belongsTo(have, want messages.PartitionKey, checkpointed bool) bool {
 	return have == want || checkpointed && have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID)
 }
 
-// verify finds the end of the copy. An error from check ends the copy before that batch.
+// verify scans the log and records in c where its intact prefix ends. The prefix also ends before
+// the first batch that check rejects.
 func (c *logCopy) verify(check func([]byte) error) {
 	limit := int64(math.MaxInt64)
 	if cp := c.checkpoint; cp.Pending != 0 { // a crash interrupted a truncation
@@ -92,7 +94,9 @@ func (c *logCopy) verify(check func([]byte) error) {
 	c.damage = cmp.Or(rejected, c.damage)
 }
 
-// betterThan prefers the longer of two copies, unless the cluster had abandoned its last records.
+// betterThan reports whether c is a better source for the rebuild than other. A copy that missed a
+// truncation loses. If the copies have diverged, the later leader epoch wins. Otherwise the longer
+// copy wins.
 func (c *logCopy) betterThan(other *logCopy) bool {
 	newer := cmp.Compare(c.checkpoint.State.Sequence, other.checkpoint.State.Sequence)
 	switch {
@@ -105,8 +109,9 @@ func (c *logCopy) betterThan(other *logCopy) bool {
 	}
 }
 
-// contradicts reports whether c has other records in the place of a shorter copy's last batch. It
-// compares only batches above c's checkpoint. Those below it are committed and may be compacted.
+// contradicts reports whether c has different records at the offsets of a shorter copy's last batch.
+// It compares only batches above c's checkpoint, because earlier batches are committed and may have
+// been compacted.
 func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
 	if shorter.bytes == 0 || shorter.end > c.end || shorter.end <= max(c.start, c.checkpoint.State.LogEnd) || c.last == shorter.last {
 		return false

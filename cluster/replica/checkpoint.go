@@ -195,8 +195,9 @@ func (c *Checkpoints) Sync() error {
 }
 
 // Delete removes a partition's checkpoint. It does not fsync, so a caller that may use the key again
-// must call Sync. A failed deletion is repeated with the next write. Otherwise the shard record
-// could pass operations that the checkpoint lacks, and a replica that moves back would trust it.
+// must call Sync. A failed deletion is repeated with the next write. Otherwise the shard's saved
+// journal position could advance past operations that the stale checkpoint lacks, and a replica that
+// is reassigned to this node would trust that checkpoint.
 func (c *Checkpoints) Delete(key messages.PartitionKey) error {
 	c.Take(key)
 	c.mu.Lock()

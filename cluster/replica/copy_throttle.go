@@ -12,7 +12,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// copyDelayMax is how soon a postponed copy notices that a rate or the assignment has changed.
+// copyDelayMax limits each pause of a throttled copy, so that the copy soon notices a change to a
+// rate or to the replica assignment.
 const copyDelayMax = 500 * time.Millisecond
 
 // postponedError makes a repair continue after a delay. Its worker is free meanwhile, so throttled

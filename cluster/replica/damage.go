@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// damagePoll is how soon a repair starts after a read, recovery or the scrub has found damage.
+	// damagePoll is the interval between checks for logs that have been marked as damaged.
 	damagePoll = 200 * time.Millisecond
 	// damageRetryMax limits the backoff. An attempt may read a whole log from each peer.
 	damageRetryMax = 30 * time.Second
@@ -74,9 +74,10 @@ func (d damageRepair) run(ctx context.Context, slots chan struct{}) {
 	}
 }
 
-// attempt repairs the log in place if possible. With yield, the replica leaves the ISR while a
-// peer is supplying batches, so that the peer can lead. Retries do not yield, because hopeless
-// damage would otherwise keep moving the leadership.
+// attempt tries once to repair the log, in place if possible and otherwise by copying a peer's
+// entire log. If yield is set, the replica leaves the ISR while a peer is supplying batches, so that
+// the peer can lead. Retries do not set yield, because irreparable damage would keep moving the
+// leadership.
 func (d damageRepair) attempt(ctx context.Context, yield bool) error {
 	o, key, tp := d.replica, d.replica.local.key, d.replica.local.tp
 	if o.isCopying() {
@@ -153,8 +154,9 @@ func (o *replicatedOrderer) isCopying() bool {
 	return o.status == missingOperations && o.pin == unpinned
 }
 
-// copySource returns the peers to copy from. If copyWholeLog has chosen one, this one attempt
-// replaces the log. If that peer does not respond, the next attempt keeps the damaged log.
+// copySource returns the source for the next copy attempt, which is normally all. If copyWholeLog
+// has chosen a peer, copySource returns that peer once and marks the log for replacement. If the
+// peer does not respond, the following attempt keeps the damaged log.
 func (o *replicatedOrderer) copySource(all copier) copier {
 	o.mu.Lock()
 	defer o.mu.Unlock()

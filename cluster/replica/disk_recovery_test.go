@@ -204,7 +204,8 @@ type shortLog struct {
 func (l *shortLog) Renew() error { return nil }
 func (l *shortLog) End() int64   { return l.end }
 
-// A replica deletes records below its checkpoint after a Sync, whichever process wrote it.
+// Sync must also make the checkpoints of a crashed process durable, because a replica deletes
+// records below its checkpoint after a Sync.
 func TestCheckpointSyncCoversPutsOfACrashedProcess(t *testing.T) {
 	fsys := newFaultFS(t)
 	c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())

@@ -13,8 +13,8 @@ import (
 // SyncRequest asks a node which of its replicas are in sync. Unlike a heartbeat, the response is
 // known to be newer than the metadata that prompted the request.
 type SyncRequest struct {
-	// MetadataOffset is the metadata that the node must have reconciled. Older metadata could still
-	// make it delete a replica.
+	// MetadataOffset is the metadata log offset up to which the node must have reconciled its replicas.
+	// Older metadata could still make the node delete a replica.
 	MetadataOffset int64
 	Checks         []SyncCheck
 }

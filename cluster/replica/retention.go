@@ -19,9 +19,10 @@ import (
 // default interval, records expire at most an hour late.
 const idleRounds = 12
 
-// retentionLoop runs its first round after a tenth of the interval, which by default equals Kafka's
-// initial delay of 30 s. Otherwise a node that restarts often would never delete anything. That round
-// has the number -1 and checks no idle logs.
+// retentionLoop periodically applies retention and expires producers until ctx is cancelled. The
+// first round runs after a tenth of the interval, which by default equals Kafka's initial delay of
+// 30 s. Otherwise a node that restarts often would never delete anything. That round has the number
+// -1 and checks no idle logs.
 func (rs *Replicas) retentionLoop(ctx context.Context) {
 	wait := rs.opts.RetentionInterval / 10
 	for round := -1; rs.opts.Clock.Sleep(ctx, wait) == nil; round++ {

@@ -23,9 +23,9 @@ func (s *stagedAppend) matches(commit journal.Operation) bool {
 	return s != nil && s.commit.Base == commit.Base && s.commit.Size == commit.Size && s.commit.Digest == commit.Digest
 }
 
-// An out-of-sync follower that lacks at most rejoinAppends appends makes the leader wait for up to
-// rejoinWait while it copies them. Under constant load it would otherwise always stay one append
-// behind.
+// The leader waits up to rejoinWait for an out-of-sync follower that is at most rejoinAppends
+// appends behind, so that the follower can catch up. Under constant load the follower would
+// otherwise always stay one append behind.
 const (
 	rejoinAppends = 4
 	rejoinWait    = 250 * time.Millisecond
@@ -165,8 +165,9 @@ func (o *replicatedOrderer) discardStagedLocked() {
 	o.staged = nil
 }
 
-// saveStaged moves the staged batches of an out-of-sync replica to a saved tail, where a repair
-// cannot overwrite them. The leader may have counted this replica towards its quorum.
+// saveStaged moves the staged batches of an out-of-sync replica to a separate file (see
+// [persistence.Tails]), where a repair cannot overwrite them. The leader may have counted this
+// replica towards its quorum.
 func (o *replicatedOrderer) saveStaged() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -24,7 +24,8 @@ type Candidate struct {
 	Buffered    int
 }
 
-// BetterThan prefers the longer log, unless it has missed a truncation that the other has applied.
+// BetterThan reports whether c should be elected instead of other. The longer log wins, unless that
+// log has missed a truncation that the shorter one has applied.
 func (c Candidate) BetterThan(other Candidate) bool {
 	a, b := c.State, other.State
 	oldest := min(a.Sequence, b.Sequence) // 0 if a checkpoint is lost, so that only the length is known
@@ -112,8 +113,9 @@ func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionK
 	return nil
 }
 
-// adoptElection reaches the verdict that an in-sync replica would: the election is accepted if it
-// is the first operation with such a high epoch.
+// adoptElection finds the election among the candidate's buffered operations, and applies it and the
+// operations after it. Like an in-sync replica, the candidate accepts the election only if no
+// earlier operation has an epoch of at least e.Epoch.
 func (o *replicatedOrderer) adoptElection(e UncleanElection) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

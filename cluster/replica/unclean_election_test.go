@@ -13,7 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// loseHolders leaves only node 3 running. It has the first of the three records of topic t.
+// loseHolders returns a cluster in which only node 3 is running, and an unclean election for that
+// node. Node 3 has only the first of the three records of topic t.
 func loseHolders(t *testing.T, meanwhile func(leader *clusterNode)) (*testCluster, UncleanElection) {
 	t.Helper()
 	s := newTestCluster(t, 1, 2, 3)

@@ -316,7 +316,8 @@ func (n *Node) mayHoldOnlyCopy(ctx context.Context, deadNode messages.NodeID, sh
 }
 
 // holdAllRecords reports whether so many replicas are in sync that one of them must hold all
-// committed records. Unlike asking the leader, this works while a full journal rejects claims.
+// committed records. It does not depend on a leader, because no node can claim leadership while the
+// journal is full.
 func holdAllRecords(topic string, p metadata.Partition, inSync func(messages.NodeID) bool) bool {
 	count := 0
 	for _, id := range p.Established() {

@@ -144,7 +144,7 @@ func (n *Node) awaitJournalPlacement(ctx context.Context) {
 	}
 }
 
-// journalUse reports how the journal depends on this node.
+// journalUse reports how many journal streams still need this node, and how many nodes they require.
 func (n *Node) journalUse(ctx context.Context) (use messages.JournalUse) {
 	if n.journal == nil || !n.natsServer.Embedded() {
 		return use

@@ -19,7 +19,8 @@ import (
 // rebuildStepTimeout bounds the wait for the coordinators to load after a rebuild.
 const rebuildStepTimeout = 5 * time.Minute
 
-// checkRebuild refuses a data directory whose rebuild cannot be finished by this start.
+// checkRebuild returns an error if a rebuild of the data directory was interrupted, or if a newly
+// rebuilt directory is not started as a single node.
 func (n *Node) checkRebuild(context.Context) error {
 	pending, err := rebuild.Pending(n.cfg.DataDir)
 	if pending && n.cfg.cluster != nil {
@@ -28,8 +29,9 @@ func (n *Node) checkRebuild(context.Context) error {
 	return err
 }
 
-// finishRebuild runs before the first client of a rebuilt node is served. The logs may come from
-// different moments, so the coordinators can disagree with the partitions.
+// finishRebuild ends orphaned transactions and lowers group offsets to the log end offsets, before a
+// rebuilt node serves its first client. The logs may come from different moments, so the
+// coordinators can disagree with the partitions.
 func (n *Node) finishRebuild(ctx context.Context) error {
 	pending, err := rebuild.Pending(n.cfg.DataDir)
 	if !pending {

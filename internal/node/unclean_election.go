@@ -14,7 +14,8 @@ import (
 	"kagami/messages"
 )
 
-// electionRequest asks a node to carry out Election, or to describe its replica if that is nil.
+// electionRequest asks a node to carry out an unclean election. If Election is nil, the node only
+// describes its replica.
 type electionRequest struct {
 	Key      messages.PartitionKey
 	Election *replica.UncleanElection
@@ -77,8 +78,8 @@ func (n *Node) isOutOfSync(id messages.NodeID, key messages.PartitionKey) bool {
 	return slices.Contains(replica.DecodeBehind(heartbeat.Extension), key)
 }
 
-// electUnclean continues a partition with the longest log of any live replica, and describes the
-// loss. Every live replica must confirm that it is incomplete.
+// electUnclean elects the live replica with the longest log and describes the lost records. Every
+// live replica must confirm that its log is incomplete.
 func (n *Node) electUnclean(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error) {
 	t := n.store.Image().TopicByID(key.TopicID)
 	if t == nil || t.CreatedAt != key.CreatedAt {

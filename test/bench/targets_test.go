@@ -84,7 +84,7 @@ func (b *targets) selected(rows ...string) bool {
 	return slices.ContainsFunc(b.rows, func(row string) bool { return row == "all" || slices.Contains(rows, row) })
 }
 
-// target describes a limit and whether a result meets it.
+// target formats a benchmark's goal and whether result meets it.
 type target func(result float64) string
 
 var verdicts = map[bool]string{true: "met", false: "**missed**"}

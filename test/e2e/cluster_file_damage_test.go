@@ -28,7 +28,7 @@ type fileDamage struct {
 	fault   func([]byte) []byte
 }
 
-// apply reports whether a file matched.
+// apply damages one matching file in dir and reports whether there was one.
 func (d fileDamage) apply(t *testing.T, dir string) bool {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dir, d.pattern))
@@ -111,7 +111,8 @@ func startDamageFixture(t *testing.T, size int, scrubInterval string, topics []s
 // damageLogEnd is the end offset after 13 transactions of 10 records and a marker.
 const damageLogEnd = 13 * 11
 
-// awaitFlushed waits for the recovery points, because damage to unflushed data equals a power failure.
+// awaitFlushed waits until the topics' logs are flushed. Recovery cannot distinguish damage to
+// unflushed data from a power failure.
 func (fix *fixture) awaitFlushed(topics []string) {
 	fix.t.Helper()
 	end := string(binary.BigEndian.AppendUint64(nil, damageLogEnd))
@@ -127,7 +128,8 @@ func (fix *fixture) awaitFlushed(topics []string) {
 	}
 }
 
-// readIntact returns the error of a failed fetch, and fails the test if it gets wrong or too few records.
+// readIntact reads a topic with read_committed isolation. It returns the error of a failed fetch,
+// and fails the test if records are wrong or missing.
 func (fix *fixture) readIntact(ctx context.Context, topic string) error {
 	fix.t.Helper()
 	detail, err := fix.b.Topic(ctx, topic)

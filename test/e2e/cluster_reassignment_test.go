@@ -56,8 +56,8 @@ func (s *stubFixture) createMovedTopic(assignment ...[]int32) {
 	require.NoError(s.t, Produce(s.ctx, s.bootstrap(), movedTopic, Records{Count: 80, Size: 100_000, Random: true, PerFlush: 4}))
 }
 
-// loadMovedTopic writes batches that are large enough to be staged. The returned function stops, and
-// checks that the replicas are equal and have grown by exactly the acknowledged records.
+// loadMovedTopic writes batches that are large enough to be staged. The returned function stops the
+// writes and checks that the replicas are equal and have grown by exactly the acknowledged records.
 func (s *stubFixture) loadMovedTopic() (check func(replicas int)) {
 	s.t.Helper()
 	total := func() (records int64) {

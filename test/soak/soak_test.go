@@ -174,7 +174,7 @@ func (s *soak) startWorkloads() {
 	}
 }
 
-// addWorkload completes w and creates its topic.
+// addWorkload initializes the remaining fields of w, adds w to the run and creates its topic.
 func (s *soak) addWorkload(w *workload) client.TopicMetadata {
 	w.soak, w.ledger, w.values = s, newLedger(), make([]byte, 4<<20)
 	rand.NewChaCha8([32]byte{byte(len(s.workloads))}).Read(w.values)

@@ -25,8 +25,9 @@ const (
 	smallInterval    = 500 * time.Millisecond
 )
 
-// producerKinds describes the producers of each workload. Bulk producers send batches that the nodes
-// stage beside the journal. The others send small batches, which travel inside it, to all partitions.
+// producerKinds describes the producers of each workload. Bulk producers send batches that are large
+// enough to bypass the journal. The others send small batches, which travel through the journal, to
+// all partitions.
 var producerKinds = [...]struct{ transactional, bulk bool }{{true, true}, {true, true}, {false, true}, {true, false}, {false, false}}
 
 // workload is a topic with its producers and its consumer.

@@ -80,7 +80,8 @@ func hasher(name string) func(parts ...[]byte) []byte {
 	}
 }
 
-// readStoreMeta verifies a store's description. For a Raft log it returns the name of the stream.
+// readStoreMeta verifies the metadata file of a JetStream store. If the store is a Raft log,
+// readStoreMeta also returns the name of its stream.
 func readStoreMeta(dir string) (stream string, intact bool) {
 	content, _ := os.ReadFile(filepath.Join(dir, server.JetStreamMetaFile)) // an unreadable file fails the comparison
 	sum, _ := os.ReadFile(filepath.Join(dir, server.JetStreamMetaFileSum))

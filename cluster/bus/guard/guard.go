@@ -74,8 +74,8 @@ type Options struct {
 type Guard struct {
 	opts Options
 	file *os.File
-	// mayHaveLostWrites is set if syncing was off and the machine has restarted since. All nodes
-	// may then lack the end of their logs, which the operator has accepted.
+	// mayHaveLostWrites is set if fsync was disabled and the machine has rebooted since. All nodes may
+	// then lack the end of their logs, a risk that the operator accepted by disabling fsync.
 	mayHaveLostWrites bool
 	wake              chan struct{}
 	stop              context.CancelFunc
@@ -121,7 +121,7 @@ func encodeLine(body []byte) []byte {
 	return fmt.Appendf(nil, "%08x %s\n", crc32.ChecksumIEEE(body), body)
 }
 
-// Start keeps the file up to date until Close. srv is nil if NATS is external.
+// Start keeps the progress file up to date until Close. srv is nil if NATS is external.
 func (g *Guard) Start(ctx context.Context, srv *server.Server) {
 	ctx, g.stop = context.WithCancel(context.WithoutCancel(ctx))
 	g.work.Go(func() {
@@ -162,8 +162,9 @@ func (g *Guard) LastDelivered(stream string) Position {
 	return g.progress.Delivered[stream]
 }
 
-// Recognizes reports whether JetStream's directory is the one that the progress file describes.
-// The Raft groups of streams have random names. Call it before Repair and Start.
+// Recognizes reports whether JetStream's directory is the one that the progress file describes. One
+// matching Raft group of a stream proves this, because such groups have random names. Call
+// Recognizes before Repair and Start.
 func (g *Guard) Recognizes() bool {
 	for name := range g.progress.Groups {
 		if name != metaGroup && !missing(g.groupDir(name)) {

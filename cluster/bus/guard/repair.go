@@ -133,7 +133,7 @@ func (g *Guard) resetGroup(dir string, p groupProgress, self string, vote []byte
 		return err
 	}
 	if filepath.Base(dir) == metaGroup {
-		// JetStream would guess too small a group, in which two empty servers are unanimous.
+		// Record the group size. With JetStream's low guess, two empty servers could elect a leader.
 		peers := append(le.AppendUint32(le.AppendUint32(nil, uint32(p.Size)), 1), self...)
 		if err := writeSynced(filepath.Join(dir, peersFile), peers); err != nil {
 			return err
@@ -169,7 +169,8 @@ func (g *Guard) repairStream(dir string, needed messageRange) error {
 	return errors.Join(err, removeDamagedMeta(dir))
 }
 
-// removeDamagedMeta removes a store's description if it is damaged. JetStream rewrites a missing one.
+// removeDamagedMeta removes the metadata file of a JetStream store if the file is damaged. JetStream
+// recreates a missing file.
 func removeDamagedMeta(dir string) error {
 	if _, intact := readStoreMeta(dir); intact {
 		return nil

@@ -36,7 +36,8 @@ type pendingHeartbeat struct {
 
 // Isolated reports whether no heartbeat sent in the last IsolatedAfter has returned. An isolated
 // node must not lead the shard's partitions. The method reads the clock, so that a process that
-// resumes from a pause notices immediately. All shards are isolated while a node reports a rewind.
+// resumes from a pause notices immediately. All shards are isolated while a node reports that the
+// journal has lost messages (see [Set.Rewound]).
 func (s *Shard) Isolated() bool {
 	if s.link.Load() != linkUp {
 		return true

@@ -31,9 +31,10 @@ type streamMove struct {
 	from, to messages.NodeID
 }
 
-// planStreams returns the next changes to the placement of the streams. The moves that racks and
-// cordoned nodes require come first and all at once. placed is true if none is needed and all
-// streams are healthy. There is then at most one move, which balances replicas or else leaders.
+// planStreams returns the next changes to the placement of the streams. It first returns all moves
+// that empty cordoned nodes or spread replicas over racks. placed is true if no such move is needed
+// and all streams are healthy. In that case moves has at most one element, which balances the
+// replicas or else the leaders.
 func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []streamMove, placed bool) {
 	var shards []int32
 	var sets []racks.Set

@@ -33,8 +33,9 @@ func (s *Shard) verifyHistory(ctx context.Context) {
 	}
 }
 
-// WaitVerified waits until no stream can have lost a message that this node received before it
-// restarted. It keeps waiting if one has, so that the node goes on reporting Rewound.
+// WaitVerified waits until every shard has verified that its stream has lost no message that this
+// node received before restarting. If a message was lost, WaitVerified blocks until ctx ends, so
+// that the node stays up and reports [Set.Rewound] to its peers.
 func (set *Set) WaitVerified(ctx context.Context) error {
 	for _, s := range set.shards {
 		select {
@@ -75,8 +76,9 @@ func (set *Set) Rewound() bool {
 	return false
 }
 
-// checkRewoundNodes halts this node while any node reports a rewound stream. A node that never
-// received the lost messages cannot notice their loss, and would assign their offsets again.
+// checkRewoundNodes halts this node while any node reports a rewound stream, that is, one that has
+// lost delivered messages. A node that never received the lost messages cannot notice their loss,
+// and would assign their offsets again.
 func (set *Set) checkRewoundNodes() {
 	if set.opts.RewoundNodes == nil {
 		return

@@ -181,8 +181,8 @@ func isFromLeader(info *jetstream.StreamInfo) bool {
 		!slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Name == info.Cluster.Leader })
 }
 
-// hasQuorum reports whether a majority has responded to the leader so recently that it cannot have
-// elected another one.
+// hasQuorum reports whether a majority of a stream's replicas have responded to its leader so
+// recently that they cannot have elected another leader.
 func hasQuorum(info *jetstream.StreamInfo, electionTimeout time.Duration) bool {
 	quorumAge := electionTimeout * 7 / 8
 	heard, peers := 1, len(info.Cluster.Replicas)+1

@@ -16,7 +16,8 @@ type move struct {
 }
 
 // plan returns the moves that drain a node, or that balance the cluster if draining is NoNode. Each
-// internal topic is balanced separately, so that its many small partitions do not stand in for data.
+// internal topic is balanced separately, so that its many small partitions do not hide an imbalance
+// of user topics.
 func (s *snapshot) plan(draining messages.NodeID) ([]move, error) {
 	live := s.nodes()
 	layout := racks.Layout{Racks: s.racks, Eligible: messages.NodesExcept(live, append([]messages.NodeID{draining}, s.cordoned...))}

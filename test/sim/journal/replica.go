@@ -232,8 +232,8 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 	return done
 }
 
-// raiseLogStart keeps the log start at or below the checkpoint's log end. Otherwise a replay would
-// reach Commits whose batches have been deleted.
+// raiseLogStart advances the log start offset. It first writes a checkpoint if offset is above the
+// checkpointed log end. Otherwise a replay would reach Commits whose batches have been deleted.
 func (r *replica) raiseLogStart(offset int64) {
 	if offset > r.n.disk.checkpoints[r.key].state.LogEnd && !r.n.w.fault.startAboveCheckpoint {
 		r.flush()
