@@ -146,11 +146,12 @@ func TestCorruptBatchFailsOnlyItsPartition(t *testing.T) {
 }
 
 func TestBatchAboveTheResponseLimitFailsOnlyItsPartition(t *testing.T) {
-	c := startStubWithTopic(t, 3, func(_ *stub.State, topic *stub.Topic) {
+	c := startStubWithTopic(t, 3, func(s *stub.State, topic *stub.Topic) {
 		for _, p := range topic.Partitions {
 			p.Fill(5)
 		}
-		topic.Partitions[1].PutRaw(5, 5, 0, make([]byte, 257<<20))
+		s.OversizedAboveBytes = 2 << 20 // above the partition fetch size, so the batch is sent alone
+		topic.Partitions[1].PutRaw(5, 5, 0, make([]byte, s.OversizedAboveBytes))
 	})
 	w, sinks := newWorker(t, c.Address(), nil), []*memSink{newMemSink(), newMemSink(), newMemSink()}
 	for i, s := range sinks {

@@ -72,7 +72,7 @@ func (b *Broker) serve(conn net.Conn) {
 			}
 			return
 		}
-		if err := writeResponse(conn, resp, corr, req); err != nil {
+		if err := b.writeResponse(conn, resp, corr, req); err != nil {
 			return
 		}
 	}
@@ -155,14 +155,20 @@ func (b *Broker) supportedVersions(key int16) (Range, bool) {
 	return r, ok
 }
 
-func writeResponse(conn net.Conn, resp kmsg.Response, corr int32, req *Request) error {
+func (b *Broker) writeResponse(conn net.Conn, resp kmsg.Response, corr int32, req *Request) error {
 	buf := make([]byte, 4, 1<<12)
 	buf = binary.BigEndian.AppendUint32(buf, uint32(corr))
 	if resp.IsFlexible() && req.Key != keyAPIVersions {
 		buf = append(buf, 0)
 	}
 	buf = resp.AppendTo(buf)
-	binary.BigEndian.PutUint32(buf, uint32(len(buf)-4))
+	size := len(buf) - 4
+	b.c.Read(func(s *State) {
+		if s.OversizedAboveBytes > 0 && size > s.OversizedAboveBytes {
+			size = 1 << 30
+		}
+	})
+	binary.BigEndian.PutUint32(buf, uint32(size))
 	_, err := conn.Write(buf)
 	return err
 }
