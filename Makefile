@@ -9,7 +9,7 @@ TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 BIN      := bin
 
-.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak sim random clean
+.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage upgrade sim random clean
 
 all: build
 
@@ -84,6 +84,18 @@ bench-all:
 soak:
 	KAGAMI_SOAK_DURATION=$(DURATION) KAGAMI_SOAK_SEED=$(SEED) KAGAMI_SOAK_RATE=$(RATE) \
 	  $(GO) test -vet=off -tags soak -count=1 -timeout 0 -v -run '^TestSoak$$' ./test/soak
+
+## damage: delete, truncate, zero and corrupt every kind of file in a data directory, on one node and on three
+damage:
+	KAGAMI_DAMAGE_ALL=1 $(GO) test -vet=off -tags integration -count=1 -p 1 -parallel 4 -timeout 0 -run '^TestDamage' ./persistence ./test/e2e
+
+## upgrade: upgrade three nodes under load from the git revision PREVIOUS, which must have an earlier format version
+upgrade:
+	$(if $(PREVIOUS),,$(error set PREVIOUS to a git revision))
+	rm -rf $(BIN)/previous && mkdir -p $(BIN)/previous && git archive $(PREVIOUS) | tar -xC $(BIN)/previous
+	$(GO) build -C $(BIN)/previous -o ../kagami-previous ./cmd/kagami && rm -rf $(BIN)/previous
+	KAGAMI_PREVIOUS_SERVER=$(abspath $(BIN))/kagami-previous \
+	  $(GO) test -vet=off -tags integration -count=1 -v -run '^TestUpgradeFromPreviousFormat$$' ./test/e2e
 
 ## sim: run the simulation for one seed (SEED=7), the first N seeds (SEEDS=20000), or N seeds starting
 ##      at SEED. A failing seed prints a minimal script for test/sim/testdata.

@@ -153,7 +153,7 @@ func TestCorruptRaftLogDoesNotElectOutdatedNode(t *testing.T) {
 	t.Parallel()
 	w := crashWithOutdatedNode(t, false)
 	w.damageJournal(1, streamLogs+"msgs/*.blk", flipRecord150)
-	w.launchFor(electionWindow, 1, 3)
+	w.launchFor(25*time.Second, 1, 3) // outlasts the startup waits, after which a node might proceed alone
 	w.launchFor(0, 2)
 	w.requireJournalRepaired()
 	require.True(t, w.hasLogged(1, "Raft log is damaged"))

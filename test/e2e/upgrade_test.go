@@ -20,7 +20,7 @@ import (
 func TestUpgradeFromPreviousFormat(t *testing.T) {
 	previous := os.Getenv("KAGAMI_PREVIOUS_SERVER")
 	if previous == "" {
-		t.Skip("set KAGAMI_PREVIOUS_SERVER to the path of a kagami binary with an earlier format version")
+		t.Skip("run make upgrade, or set KAGAMI_PREVIOUS_SERVER to a kagami binary with an earlier format version")
 	}
 	current, err := Program("kagami")
 	require.NoError(t, err)
