@@ -1,12 +1,11 @@
 package partition
 
-// How messages.Progress is stored.
+// This file stores messages.Progress: what a mirror partition last knew about its source.
 //
-// Every record in __mirror_state carries the partition's progress. Between state
-// changes, progress changes too often for that topic, which keeps its history for the
-// audit. So each node also keeps a table with the newest progress of every mirror
-// partition in the cluster, merges its peers' tables into it, and writes it to a file.
-// A new leader starts from the newer of the two values.
+// Each record in __mirror_state includes the progress. Writing a record for every update would
+// bloat that topic, whose old records are kept for audit. So each node also keeps a table of every
+// mirror partition's latest progress, merges its peers' tables into it and saves it to a file.
+// A new leader uses the record or the table entry, whichever is newer.
 
 import (
 	"bytes"

@@ -179,7 +179,7 @@ func (fix *fixture) failover() {
 	fix.src = 1 - fix.src
 }
 
-// stopAll stops the topics, sometimes with crashes in between, and waits until they are
+// stopAll stops mirroring the topics, sometimes with crashes in between, and waits until they are
 // STOPPED.
 func (fix *fixture) stopAll(names []string) {
 	fix.t.Helper()

@@ -292,7 +292,7 @@ func (s *stubFixture) killLeaderWhileFailed() {
 	s.awaitMatchesSource("retrying", "min-isr", "all-replicas", "plain")
 }
 
-// killCoordinatorDuringStop kills the mirror's coordinator and immediately stops a topic.
+// killCoordinatorDuringStop kills the mirror's coordinator and immediately fails a topic over.
 // Every partition must become STOPPED and writable, and keep its last mirror epoch. At the
 // same time an unclean election on the source forces all replicas of another topic to
 // truncate.

@@ -157,7 +157,7 @@ func (r *crashRun) setLastMirrorEpoch(lastMirrorEpoch int32) {
 	})
 }
 
-// failover stops the topic and writes to it.
+// failover stops mirroring the topic and writes to it.
 func (r *crashRun) failover(name string) error {
 	p, err := r.stopTopic()
 	return r.writeAfterStop(name, p, err)

@@ -102,7 +102,7 @@ func (r *crashRun) pauseAndResume() error {
 	return err
 }
 
-// failOverWithOpenTransactions mirrors two open transactions, then stops the topic and writes to
+// failOverWithOpenTransactions mirrors two open transactions, then fails the topic over and writes to
 // it.
 func (r *crashRun) failOverWithOpenTransactions() error {
 	r.updateSource(func(p *stub.Partition) {
@@ -119,7 +119,7 @@ func (r *crashRun) failOverWithOpenTransactions() error {
 	return r.failover("second stop")
 }
 
-// stopAfterFailedEpochLookup stops a partition that failed to look up the last mirror epoch on the
+// stopAfterFailedEpochLookup fails over a partition that failed to look up the last mirror epoch on the
 // source.
 func (r *crashRun) stopAfterFailedEpochLookup() error {
 	const unknownServerError = -1
@@ -152,7 +152,7 @@ func (r *crashRun) deleteMirror() error {
 	})
 }
 
-// scenarioFencing stops the topic in EPOCH_FENCING, while its leader epoch is being bumped.
+// scenarioFencing requests a failover in EPOCH_FENCING, while its leader epoch is being bumped.
 var scenarioFencing = crashScenario{
 	name: "stop out of EPOCH_FENCING", blockAt: "partition.RaiseEpoch.begun,mirror.bump.before",
 	tail: stoppedTail, epochRecords: []int{1}, stateSequence: []string{"MIRRORING", "EPOCH_FENCING", "STOPPING", "LME 0", "STOPPED"},
@@ -191,7 +191,7 @@ var scenarioFencing = crashScenario{
 	},
 }
 
-// scenarioPausing stops the topic in PAUSING, while its partition is being removed from the
+// scenarioPausing requests a failover in PAUSING, while its partition is being removed from the
 // fetcher.
 var scenarioPausing = crashScenario{
 	name: "stop out of PAUSING", blockAt: "partition.Unfetch.begun",
@@ -215,7 +215,7 @@ var scenarioPausing = crashScenario{
 }
 
 // stopInTruncation fails the topic over and then calls startAndStop, which must restart mirroring
-// and stop the topic while it is in LOG_TRUNCATION. The partition must keep the last mirror epoch
+// and fail the topic over while it is in LOG_TRUNCATION. The partition must keep the last mirror epoch
 // of the first stop.
 func stopInTruncation(w *crashRun, startAndStop func() error) error {
 	if err := w.mirrorInitialRecords(); err != nil {
@@ -243,7 +243,7 @@ func stopInTruncation(w *crashRun, startAndStop func() error) error {
 	return errors.Join(err, w.checkAudit())
 }
 
-// scenarioEpochLookup stops the topic while its request for the source's last mirror epoch hangs.
+// scenarioEpochLookup requests a failover while its request for the source's last mirror epoch hangs.
 var scenarioEpochLookup = crashScenario{
 	name:         "stop out of LOG_TRUNCATION",
 	tail:         append([]string{"MIRROR_PID_RESET", "ours 1", "ours 2"}, stoppedTail...),
@@ -265,7 +265,7 @@ var scenarioEpochLookup = crashScenario{
 	},
 }
 
-// scenarioMidTruncation stops the topic after a log truncation is checkpointed but before it is
+// scenarioMidTruncation requests a failover after a log truncation is checkpointed but before it is
 // applied.
 var scenarioMidTruncation = crashScenario{
 	name: "stop during a truncation", blockAt: "journal.data.Truncate.checkpointed", blockAtAfterRestart: "partition.Align.after",

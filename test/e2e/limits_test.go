@@ -37,7 +37,7 @@ func (fix *fixture) destinationRecordCount(ctx context.Context, topic string) (n
 	return n, err
 }
 
-// failOverAndWrite stops a topic and writes one record to each of its partitions.
+// failOverAndWrite stops mirroring a topic and writes one record to each of its partitions.
 func (fix *fixture) failOverAndWrite(mirror, topic string, partitions int32) {
 	fix.t.Helper()
 	fix.stop(mirror, topic)

@@ -341,7 +341,7 @@ func newStopCase(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCas
 	return c
 }
 
-// checkStopUnderFault injects the fault, stops the topic and verifies the result.
+// checkStopUnderFault injects the fault, stops mirroring and verifies the result.
 func (c *stopCase) checkStopUnderFault(f sourceFault, s stopState) {
 	before := c.describe(c.name, 0)
 	end := c.endOffset(c.name, 0)

@@ -87,7 +87,7 @@ type Guard struct {
 	progress progress
 }
 
-// Open locks and reads the progress file. It starts anew if the file is missing or damaged.
+// Open locks and reads the progress file. It starts with no recorded progress if the file is missing or damaged.
 func Open(o Options) (*Guard, error) {
 	file, err := os.OpenFile(o.Dir+FileSuffix, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
