@@ -171,6 +171,7 @@ func TestMessageThatStaysPendingDoesNotBlockLaterOnes(t *testing.T) {
 			_, err := set.shards[0].Propose(ctx, NewProposal(), journal.Entry{Op: journal.Operation{Kind: journal.OpClaim}})
 			require.ErrorIs(t, err, ErrUnknownOutcome)
 			require.ErrorIs(t, err, journal.ErrMessagePending)
+			require.ErrorIs(t, err, messages.ErrNotLeader, "a fetcher must retry instead of failing its partition")
 		}
 	})
 }
