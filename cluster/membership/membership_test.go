@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
@@ -117,6 +118,25 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 	<-changed
 	require.True(t, members[1].IsLive(3))
 	require.NotEqual(t, members[3].Incarnation(), again.Incarnation())
+}
+
+// A heartbeat from a starting node can still be in the subscription's handler during Close. A
+// response to it would make the stopped node appear alive.
+func TestNoHeartbeatFollowsTheFinalOne(t *testing.T) {
+	b := bustest.Open(t, nil)
+	m := openTestMembership(t, b, nil)
+	require.NoError(t, m.Close())
+	sent, err := b.Conn().SubscribeSync(b.Heartbeat())
+	require.NoError(t, err)
+
+	starting := testHeartbeat(m.Self()+1, 1, 1)
+	starting.Starting = true
+	m.receive(&nats.Msg{Data: starting.encode()})
+	require.True(t, m.IsLive(starting.Node))
+	require.NoError(t, b.Conn().Publish(b.Heartbeat(), []byte("end")))
+	first, err := sent.NextMsgWithContext(bustest.Context(t))
+	require.NoError(t, err)
+	require.Equal(t, "end", string(first.Data))
 }
 
 func TestMembershipExpiresSilentNode(t *testing.T) {
