@@ -32,7 +32,7 @@ func testKey(p int32) messages.PartitionKey {
 	return k
 }
 
-// testMessage returns a message that uses every operation kind and field.
+// testMessage returns a message that uses every operation kind and field of version 1.
 func testMessage() Message {
 	return Message{Author: testAuthor(7), Number: 0x1122334455, Entries: []Entry{
 		{Key: testKey(0), Op: Operation{Kind: OpClaim, Epoch: 9, Node: 7}},
@@ -43,6 +43,14 @@ func testMessage() Message {
 		{Key: testKey(5), Op: Operation{Kind: OpMode, Generation: 7, Mode: messages.ModeSealed}},
 		{Key: testKey(6), Op: Operation{Kind: OpBaseline, Mode: messages.ModeMirroring, Epoch: 2, Node: 1, Offset: 10, End: 20}},
 		{Key: testKey(-1), Op: Operation{Kind: 99, Class: -3, Mode: -4, Generation: -1, Base: -2, End: -3, Offset: -4, Epoch: -5, Node: -6}},
+	}}
+}
+
+// testMessageVersion2 returns a message with the operation kinds that need version 2.
+func testMessageVersion2() Message {
+	return Message{Author: testAuthor(7), Number: 0x1122334455, Entries: []Entry{
+		{Key: testKey(0), Op: Operation{Kind: OpCommit, Generation: At(12, 3), Class: messages.ClassClient, Base: 100, End: 203, Size: 0x01020304, Digest: 0xf1f2f3f4f5f6f7f8}},
+		{Key: testKey(1), Op: Operation{Kind: OpUncleanElection, Mode: messages.ModeWritable, Epoch: 9, Node: 7, Base: At(11, 2), Offset: 10, End: 20, Reason: "User:operator"}},
 	}}
 }
 
@@ -63,27 +71,30 @@ func TestPositionsIncreaseInDeliveryOrder(t *testing.T) {
 	}
 }
 
-// The encoding of version 1 must never change.
+// The encoding of an existing version must never change.
 func TestMessageEncodingMatchesGoldenFile(t *testing.T) {
-	const golden = "testdata/message1.hex"
-	m := testMessage()
-	got := m.AppendTo([]byte("in front"))
-	got = got[len("in front"):]
-	if *update {
-		require.NoError(t, os.MkdirAll("testdata", 0o755))
-		require.NoError(t, os.WriteFile(golden, []byte(hexLines(got)), 0o644))
-	}
-	want, err := os.ReadFile(golden)
-	require.NoError(t, err)
-	if d := cmp.Diff(string(want), hexLines(got)); d != "" {
-		t.Fatalf("bytes of version 1 changed (-golden +now):\n%s", d)
-	}
-	b, err := hex.DecodeString(strings.Join(strings.Fields(string(want)), ""))
-	require.NoError(t, err)
-	back, err := Parse(b)
-	require.NoError(t, err)
-	if d := cmp.Diff(m, back); d != "" {
-		t.Fatalf("golden bytes (-want +parsed):\n%s", d)
+	for name, m := range map[string]Message{"message1": testMessage(), "message2": testMessageVersion2()} {
+		t.Run(name, func(t *testing.T) {
+			golden := "testdata/" + name + ".hex"
+			got := m.AppendTo([]byte("in front"))
+			got = got[len("in front"):]
+			if *update {
+				require.NoError(t, os.MkdirAll("testdata", 0o755))
+				require.NoError(t, os.WriteFile(golden, []byte(hexLines(got)), 0o644))
+			}
+			want, err := os.ReadFile(golden)
+			require.NoError(t, err)
+			if d := cmp.Diff(string(want), hexLines(got)); d != "" {
+				t.Fatalf("the encoding changed (-golden +now):\n%s", d)
+			}
+			b, err := hex.DecodeString(strings.Join(strings.Fields(string(want)), ""))
+			require.NoError(t, err)
+			back, err := Parse(b)
+			require.NoError(t, err)
+			if d := cmp.Diff(m, back); d != "" {
+				t.Fatalf("golden bytes (-want +parsed):\n%s", d)
+			}
+		})
 	}
 }
 
@@ -169,6 +180,8 @@ func FuzzMessage(f *testing.F) {
 	m.Entries = m.Entries[:1]
 	f.Add(m.AppendTo(nil))
 	m.Entries = nil
+	f.Add(m.AppendTo(nil))
+	m = testMessageVersion2()
 	f.Add(m.AppendTo(nil))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -20,6 +20,9 @@ func TestDecideAcceptsOrRefusesEachOperationKind(t *testing.T) {
 	appendOp := func(c messages.Class, gen, from, to int64) Operation {
 		return Operation{Kind: OpAppend, Class: c, Generation: gen, Base: from, End: to}
 	}
+	commitOp := func(c messages.Class, gen, from, to int64) Operation {
+		return Operation{Kind: OpCommit, Class: c, Generation: gen, Base: from, End: to, Size: 70_000, Digest: 1}
+	}
 	empty := NewState()
 	for _, tc := range []struct {
 		name   string
@@ -60,6 +63,17 @@ func TestDecideAcceptsOrRefusesEachOperationKind(t *testing.T) {
 		{"append of a future generation", base, appendOp(messages.ClassClient, 11, 200, 203), RefusedGeneration, nil},
 		{"append of nothing", base, appendOp(messages.ClassClient, 10, 200, 200), RefusedMalformed, nil},
 		{"append of no class", base, appendOp(0, 10, 200, 203), RefusedMalformed, nil},
+
+		{"client commit", base, commitOp(messages.ClassClient, 10, 200, 203), Accepted, func(s *State) { s.LogEnd = 203 }},
+		{"mirror commit while mirroring", in(messages.ModeMirroring), commitOp(messages.ClassMirror, 10, 200, 900), Accepted,
+			func(s *State) { s.LogEnd = 900 }},
+		{"mirror commit to a sealed partition", in(messages.ModeSealed), commitOp(messages.ClassMirror, 10, 200, 203), RefusedMode, nil},
+		{"client commit while mirroring", in(messages.ModeMirroring), commitOp(messages.ClassClient, 10, 200, 203), RefusedMode, nil},
+		{"commit below the log end", base, commitOp(messages.ClassClient, 10, 199, 203), RefusedBase, nil},
+		{"commit above the log end", base, commitOp(messages.ClassClient, 10, 201, 203), RefusedBase, nil},
+		{"commit of an older generation", base, commitOp(messages.ClassClient, 9, 200, 203), RefusedGeneration, nil},
+		{"commit of nothing", base, commitOp(messages.ClassClient, 10, 200, 200), RefusedMalformed, nil},
+		{"commit of a negative size", base, Operation{Kind: OpCommit, Class: messages.ClassClient, Generation: 10, Base: 200, End: 203, Size: -1}, RefusedMalformed, nil},
 
 		{"truncate", in(messages.ModeSealed), Operation{Kind: OpTruncate, Generation: 10, Base: 200, Offset: 160}, Accepted,
 			func(s *State) { s.Generation, s.LogEnd, s.TruncatedAt = 21, 160, 21 }},
