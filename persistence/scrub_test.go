@@ -1,0 +1,77 @@
+package persistence_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+	"kagami/persistence/faultfs"
+)
+
+const scrubInterval = time.Hour
+
+// scrubClock records the pauses of the first scrub pass without waiting, and then ends the scrub.
+type scrubClock struct {
+	clock.Wall
+	started bool
+	pauses  []time.Duration
+}
+
+// scrubContext marks the scrub's context, because the manager's other goroutines share the clock.
+type scrubContext struct{}
+
+func (c *scrubClock) Sleep(ctx context.Context, d time.Duration) error {
+	switch {
+	case ctx.Value(scrubContext{}) == nil:
+		return c.Wall.Sleep(ctx, d)
+	case d == scrubInterval:
+		return context.Canceled
+	case c.started:
+		c.pauses = append(c.pauses, d)
+	}
+	c.started = true // the first call is the start delay
+	return nil
+}
+
+// The scrub pauses after every 256 KiB, and counts each log as an additional 64 KiB.
+func TestScrubKeepsToItsRateLimit(t *testing.T) {
+	const bytesPerSecond = 128 << 10
+	for name, row := range map[string]struct{ logs, batches, valueBytes, wantPauses int }{
+		"one large log":   {logs: 1, batches: 16, valueBytes: 64 << 10, wantPauses: 4},
+		"many small logs": {logs: 12, batches: 1, valueBytes: 1, wantPauses: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			clk, opts := &scrubClock{}, options(faultfs.New())
+			opts.Clock = clk
+			m, err := persistence.Open(t.Context(), "/data", opts)
+			require.NoError(t, err)
+			defer m.Close()
+			var size int64
+			for p := range int32(row.logs) {
+				info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: "t", Partition: p}, Key: messages.PartitionKey{TopicID: messages.TopicID{9}, Partition: p}}
+				l, err := m.Create(t.Context(), info, persistence.Config{})
+				require.NoError(t, err)
+				for range row.batches {
+					b := batch.Single(1, nil, make([]byte, row.valueBytes))
+					batch.SetOffsetAndEpoch(b, l.End(), 0)
+					_, err = l.Append(b, persistence.AppendOptions{})
+					require.NoError(t, err)
+				}
+				size += l.SizeBytes()
+			}
+
+			m.RunScrub(context.WithValue(t.Context(), scrubContext{}, true), scrubInterval, bytesPerSecond)
+			require.Equal(t, persistence.ScrubStats{Bytes: size, Passes: 1}, m.ScrubStats())
+			require.Len(t, clk.pauses, row.wantPauses)
+			for _, pause := range clk.pauses {
+				require.InDelta(t, 2, pause.Seconds(), 0.01, "256 KiB at 128 KiB/s, plus batch headers")
+			}
+		})
+	}
+}
