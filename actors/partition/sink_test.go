@@ -3,6 +3,8 @@ package partition
 import (
 	"context"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
@@ -13,6 +15,30 @@ import (
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
+
+// newMirroringSink returns a sink for an empty replica of tp0 that is in mirroring mode.
+func newMirroringSink(t *testing.T) (*replicaSink, *replica.Replica) {
+	t.Helper()
+	ctx, dir := t.Context(), t.TempDir()
+	logs, err := persistence.Open(ctx, dir, persistence.Options{ClusterID: "c", NodeID: 1, Logger: zap.NewNop()})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = logs.Close() })
+	points, err := replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = points.Close() })
+	r, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // any replica will do, and the metadata replica is the easiest to open
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = r.Close() })
+	require.NoError(t, r.Claim(ctx, 3))
+	_, err = r.SetMode(ctx, messages.ModeMirroring)
+	require.NoError(t, err)
+
+	shared := &Manager{}
+	shared.image.Store(freshImage(t, messages.DesiredActive))
+	s := worker{manager: shared, replica: r, tp: tp0}.newSink(nil)
+	s.State()
+	return s, r
+}
 
 // If the source's log start lies inside a batch, the fetcher restarts the local log at that batch
 // and then appends it. That restart must not make the append fail, but a truncation by any other
@@ -28,25 +54,9 @@ func TestSinkAcceptsAppendOnlyAfterItsOwnLogRestart(t *testing.T) {
 	}
 	for _, row := range rows {
 		t.Run(row.name, func(t *testing.T) {
-			ctx, dir := t.Context(), t.TempDir()
-			logs, err := persistence.Open(ctx, dir, persistence.Options{ClusterID: "c", NodeID: 1, Logger: zap.NewNop()})
-			require.NoError(t, err)
-			defer logs.Close()
-			points, err := replica.OpenCheckpoints(persistence.OSFS{}, dir, zap.NewNop())
-			require.NoError(t, err)
-			defer points.Close()
-			replica, err := replica.OpenMetadataReplica(ctx, 1, logs, points, zap.NewNop()) // any replica will do, and the metadata replica is the easiest to open
-			require.NoError(t, err)
-			defer replica.Close()
-			require.NoError(t, replica.Claim(ctx, 3))
-			_, err = replica.SetMode(ctx, messages.ModeMirroring)
-			require.NoError(t, err)
-
-			shared := &Manager{}
-			shared.image.Store(metadata.EmptyImage())
-			s := worker{manager: shared, replica: replica}.newSink(nil)
-			s.State()
-			_, err = s.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "log start 5 lies within a batch"})
+			ctx := t.Context()
+			s, replica := newMirroringSink(t)
+			_, err := s.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap, Detail: "log start 5 lies within a batch"})
 			require.NoError(t, err)
 			if row.truncate {
 				_, _, err = replica.RestartAt(ctx, 4, messages.Removal{Reason: messages.RemovalSourceGap})
@@ -59,17 +69,39 @@ func TestSinkAcceptsAppendOnlyAfterItsOwnLogRestart(t *testing.T) {
 			}
 			require.NoError(t, err)
 			require.Equal(t, replica.State().End, got.End)
+		})
+	}
+}
 
-			// If a group coordinator hangs and the topic is no longer mirrored, the log restart
-			// gives up and leaves the log unchanged.
-			shared.config.Clock = clock.Wall{}
-			shared.config.ClampOffsets = func(ctx context.Context, _ messages.TopicPartition, _ int64) error {
-				<-ctx.Done()
-				return ctx.Err()
-			}
-			_, err = s.RestartAt(ctx, 0, messages.Removal{Reason: messages.RemovalSourceGap})
-			require.ErrorIs(t, err, context.Canceled)
-			require.Equal(t, got.End, replica.State().End)
+// A group coordinator that hangs must not block a failover. The log restart waits for it only while
+// the topic is mirrored, and then gives up without changing the log.
+func TestStopAbortsOffsetClamping(t *testing.T) {
+	for name, image := range map[string]*metadata.Image{
+		"topic stopped": freshImage(t, messages.DesiredStopped),
+		"topic deleted": metadata.EmptyImage(),
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, replica := newMirroringSink(t)
+				_, err := s.AppendMirror(t.Context(), 0, sourceBatch(0, 3, false))
+				require.NoError(t, err)
+				s.manager.config.Clock = clock.Wall{}
+				s.manager.config.ClampOffsets = func(ctx context.Context, _ messages.TopicPartition, _ int64) error {
+					select {
+					case <-ctx.Done():
+						t.Error("clamping was aborted while the topic was still mirrored")
+					case <-time.After(10 * clampStopGrace):
+					}
+					s.manager.image.Store(image)
+					<-ctx.Done()
+					return ctx.Err()
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), 20*clampStopGrace)
+				defer cancel()
+				_, err = s.RestartAt(ctx, 0, messages.Removal{Reason: messages.RemovalSourceGap})
+				require.ErrorIs(t, err, context.Canceled)
+				require.EqualValues(t, 1, replica.State().End)
+			})
 		})
 	}
 }
