@@ -126,15 +126,23 @@ func TestClusterSurvivesLossOfRack(t *testing.T) {
 	_, err := s.b.Admin.CreateTopic(s.ctx, 48, 3, nil, movedTopic)
 	require.NoError(t, err)
 	s.commitOffset(s.b.Admin, "early")
-	streams, err := s.nodes.Node(1).Query(s.ctx, "journal")
-	require.NoError(t, err)
-	for _, stream := range streams {
-		seen := map[int]bool{}
-		for _, id := range stream["current"].([]any) {
-			rack := (int(id.(float64)) - 1) / 2
-			require.False(t, seen[rack], "two replicas share a rack: %v", stream)
-			seen[rack] = true
+	var streams []map[string]any
+	s.eventually(recoveryTimeout, func(ctx context.Context) (err error) {
+		streams, err = s.nodes.Node(1).Query(ctx, "journal")
+		for _, stream := range streams {
+			if current, _ := stream["current"].([]any); len(current) != 3 {
+				return fmt.Errorf("the stream does not have three current replicas: %v", stream)
+			}
 		}
+		return err
+	})
+	require.NotEmpty(t, streams)
+	for _, stream := range streams {
+		var racks []int
+		for _, id := range stream["current"].([]any) {
+			racks = append(racks, (int(id.(float64))-1)/2)
+		}
+		require.ElementsMatch(t, []int{0, 1, 2}, racks, "each rack must have one replica: %v", stream)
 	}
 	require.NoError(t, s.nodes.Node(1).Kill9())
 	require.NoError(t, s.nodes.Node(2).Kill9())
@@ -222,7 +230,10 @@ func TestRebalanceAndDrainUnderLoad(t *testing.T) {
 		}, recoveryTimeout, 20*time.Millisecond)
 	}
 
-	require.Contains(t, run(ctx, "drain", "1"), "Node 1 is drained.")
+	// The first progress line does not depend on timing, because it is printed before any move starts.
+	drained := run(ctx, "drain", "1")
+	require.Regexp(t, `0 partitions moving, [1-9]\d* waiting, \d+\.\d MiB left to copy\. Node 1 has [1-9]\d* replicas`, drained)
+	require.Contains(t, drained, "Node 1 is drained.")
 	require.Contains(t, run(ctx, "rebalance", "--dry-run"), "0 partitions moving, 0 waiting")
 	require.Contains(t, run(ctx, "drain", "2"), "add a node first")
 	s.awaitLogCount(1, 0)
