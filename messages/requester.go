@@ -15,7 +15,6 @@ const (
 	FieldTopic     = "topic"
 	FieldPartition = "partition"
 	FieldEpoch     = "leader_epoch"
-	FieldNode      = "node"
 	FieldOffset    = "offset"
 	FieldState     = "state"
 	FieldSource    = "source_broker"

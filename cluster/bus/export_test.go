@@ -19,3 +19,14 @@ func ElectionTimers() []time.Duration {
 }
 
 func (s *Server) NATS() *server.Server { return s.nats }
+
+// ListenAddress returns the address of the inter-node listener, or "" if there is none.
+func (s *Server) ListenAddress() string {
+	if s.nats == nil {
+		return ""
+	}
+	if a := s.nats.ClusterAddr(); a != nil {
+		return a.String()
+	}
+	return ""
+}

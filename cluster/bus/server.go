@@ -240,17 +240,6 @@ func (s *Server) Node() messages.NodeID { return s.opts.Node }
 // Clustered reports whether this node is configured as part of a multi-node cluster.
 func (s *Server) Clustered() bool { return s.opts.Cluster != nil }
 
-// ListenAddress returns the address of the inter-node listener, or "" if there is none.
-func (s *Server) ListenAddress() string {
-	if s.nats == nil {
-		return ""
-	}
-	if a := s.nats.ClusterAddr(); a != nil {
-		return a.String()
-	}
-	return ""
-}
-
 // Connected returns the sorted IDs of the nodes that this server has a route to.
 func (s *Server) Connected() []messages.NodeID {
 	if s.nats == nil {

@@ -93,22 +93,6 @@ func readRecords(h batch.Header, b []byte) ([]batch.Record, error) {
 	return out, nil
 }
 
-// ReadChange decodes one batch of the metadata log. A control batch yields an empty change.
-func ReadChange(b []byte) (Change, error) {
-	h, err := batch.ParseHeader(b)
-	if err == nil {
-		err = batch.CheckCRC(b)
-	}
-	if err != nil || h.IsControl() {
-		return Change{}, err
-	}
-	raw, err := readRecords(h, b)
-	if err != nil {
-		return Change{}, err
-	}
-	return decodeChange(raw)
-}
-
 func decodeChange(raw []batch.Record) (c Change, err error) {
 	if c.Records, err = decodeRecords(raw); err != nil || len(raw) == 0 {
 		return Change{}, err
