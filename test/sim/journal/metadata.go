@@ -72,7 +72,7 @@ func (sim *simulation) isDeleted(key messages.PartitionKey) bool {
 // it.
 func (n *node) applyMetadata() {
 	meta := n.replicas[metaKey]
-	if meta.behind || meta.log.end <= n.image.end {
+	if meta.status == missingOperations || meta.log.end <= n.image.end {
 		return
 	}
 	n.image = n.w.imageOf(meta.log)
@@ -118,7 +118,7 @@ func (n *node) reconcile() {
 		if r == nil {
 			continue
 		}
-		if r.baseline {
+		if r.status == awaitingBaseline {
 			allJournaled = false
 			n.proposeBaseline(r)
 			continue
@@ -127,11 +127,11 @@ func (n *node) reconcile() {
 			r.claimed = false
 			continue
 		}
-		if !r.behind && r.pending == nil && !n.shards[shardOf(p.key)].stopped && (!r.claimed || r.state.Epoch != p.epoch) && r.state.Epoch <= p.epoch {
+		if r.status != missingOperations && r.pending == nil && !n.shards[shardOf(p.key)].stopped && (!r.claimed || r.state.Epoch != p.epoch) && r.state.Epoch <= p.epoch {
 			n.propose(r, journal.Operation{Kind: journal.OpClaim, Epoch: p.epoch, Node: n.id}, nil)
 		}
 	}
-	if meta := n.replicas[metaKey]; meta.baseline && allJournaled {
+	if meta := n.replicas[metaKey]; meta.status == awaitingBaseline && allJournaled {
 		n.proposeBaseline(meta)
 	}
 }
@@ -153,7 +153,7 @@ func (n *node) claimMetadata() {
 	}
 	meta := n.replicas[metaKey]
 	bootstraps := n.id == 0 && !n.w.grown
-	if meta.behind || meta.baseline || meta.pending != nil || n.shards[metaShard].stopped || meta.log.end == 0 && !bootstraps {
+	if meta.status != inSync || meta.pending != nil || n.shards[metaShard].stopped || meta.log.end == 0 && !bootstraps {
 		return
 	}
 	n.propose(meta, journal.Operation{Kind: journal.OpClaim, Epoch: meta.state.Epoch + 1, Node: n.id}, nil)
@@ -255,7 +255,7 @@ func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 func (n *node) hasCompleteReplica(key messages.PartitionKey) bool {
 	began := len(n.w.oracleOf(key).positions) > 0
 	if r := n.replicas[key]; n.up && r != nil {
-		return !n.shards[shardOf(key)].stopped && !r.behind && !r.baseline && (r.state.Generation > 0 || !began)
+		return !n.shards[shardOf(key)].stopped && r.status == inSync && (r.state.Generation > 0 || !began)
 	}
 	if n.current && n.up {
 		return false // The partition is not assigned to this node.

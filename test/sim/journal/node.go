@@ -416,7 +416,7 @@ func (n *node) sendHeartbeat() {
 // that the node has all metadata written before the heartbeat was sent.
 func (n *node) onHeartbeat(number uint64) {
 	meta := n.replicas[metaKey]
-	if meta.behind {
+	if meta.status == missingOperations {
 		return
 	}
 	if !n.current {
@@ -447,7 +447,7 @@ func (n *node) beginCheckpoint(shard int) {
 	var cps []checkpoint
 	n.schedule(fmt.Sprintf("flushes for a checkpoint of shard %d at %d", shard, record.Sequence), func() {
 		for _, r := range n.list {
-			if shardOf(r.key) == shard && r.dirty && !r.baseline {
+			if shardOf(r.key) == shard && r.dirty && r.status != awaitingBaseline {
 				r.flush()
 				r.dirty = false
 				taken, cps = append(taken, r), append(cps, r.checkpoint())
@@ -457,10 +457,10 @@ func (n *node) beginCheckpoint(shard int) {
 		n.schedule(fmt.Sprintf("writes a checkpoint of shard %d at %d", shard, record.Sequence), func() {
 			sh.checkpointing = false
 			for i, r := range taken {
-				if n.replicas[r.key] != r || cps[i].behind && !r.behind {
+				if n.replicas[r.key] != r || cps[i].behind && r.status != missingOperations {
 					continue // The removal or the completed copy has written a newer checkpoint.
 				}
-				if r.behind {
+				if r.status == missingOperations {
 					cps[i] = r.checkpoint() // The replica has missed operations since the flush, and its checkpoint must say so.
 				}
 				if n.w.fault.staleCheckpoint || journal.Newer(cps[i].state, n.disk.checkpoints[r.key].state) {

@@ -157,7 +157,7 @@ func (sim *simulation) checkReplicas() {
 }
 
 func (sim *simulation) compareWithOracle(n *node, r *replica) {
-	if r.behind || r.baseline || sim.violation != "" {
+	if r.status != inSync || sim.violation != "" {
 		return
 	}
 	want := sim.oracleOf(r.key).snapshotAt(r.state.Sequence)

@@ -11,21 +11,37 @@ import (
 // overflows are exercised.
 const bufferedMax = 20
 
+// replicaStatus says how a replica's log relates to the journal.
+type replicaStatus int8
+
+const (
+	// inSync means that the replica applies operations as they arrive.
+	inSync replicaStatus = iota + 1
+	// awaitingBaseline means that the data is from a single-node cluster and not yet in the journal.
+	awaitingBaseline
+	// missingOperations means that the replica is behind. It buffers new operations until it has
+	// copied a peer's log.
+	missingOperations
+)
+
+func (s replicaStatus) String() string {
+	return [...]string{inSync: "in sync", awaitingBaseline: "awaiting its baseline", missingOperations: "missing operations"}[s]
+}
+
 // replica is a node's copy of one partition.
 type replica struct {
-	n        *node
-	key      messages.PartitionKey
-	state    journal.State
-	log      *modelLog // The node's disk points to the same log, so it survives a crash.
-	claimed  bool      // This process has claimed the leadership.
-	baseline bool      // The data is from a single-node cluster and not yet in the journal.
-	dirty    bool
-	pending  *proposal
+	n       *node
+	key     messages.PartitionKey
+	state   journal.State
+	status  replicaStatus
+	log     *modelLog // The node's disk points to the same log, so it survives a crash.
+	claimed bool      // This process has claimed the leadership.
+	dirty   bool
+	pending *proposal
 
 	stagedFor slot // The slot of log.staged.
 	lastSent  slot // The last slot for which this process sent a transfer as the leader.
 
-	behind        bool // The replica has missed operations and buffers new ones until it has copied a peer's log.
 	buffer        []bufferedOperation
 	bufferedAfter int64 // The buffer holds every operation after this position.
 	copy          *copySession
@@ -51,13 +67,13 @@ func (n *node) openReplica(key messages.PartitionKey) {
 		log = &modelLog{}
 		n.disk.logs[key] = log
 	}
-	r := &replica{n: n, key: key, log: log, state: journal.NewState(), changed: true}
+	r := &replica{n: n, key: key, log: log, state: journal.NewState(), status: inSync, changed: true}
 	n.replicas[key] = r
 	n.list = append(n.list, r)
 	r.bufferedAfter = journal.At(n.shards[shard].applied.Sequence+1, 0) - 1
 	switch {
 	case known && cp.direct:
-		r.state, r.baseline = cp.state, true
+		r.state, r.status = cp.state, awaitingBaseline
 	case known && skipped:
 		n.disk.markSkipped(key, before)
 		r.restore(n.disk.checkpoints[key])
@@ -70,7 +86,7 @@ func (n *node) openReplica(key messages.PartitionKey) {
 		r.fallBehind()
 		n.disk.markSkipped(key, before)
 	}
-	n.w.tracef("node %d opens %s: %+v, log %d to %d, behind %v, baseline %v", n.id, key, r.state, log.start, log.end, r.behind, r.baseline)
+	n.w.tracef("node %d opens %s: %+v, log %d to %d, %s", n.id, key, r.state, log.start, log.end, r.status)
 }
 
 func (n *node) isNewPartition(key messages.PartitionKey) bool {
@@ -115,23 +131,25 @@ func (r *replica) truncate(kind journal.OpKind, offset int64) {
 	}
 }
 
-func (r *replica) checkpoint() checkpoint { return checkpoint{state: r.state, behind: r.behind} }
+func (r *replica) checkpoint() checkpoint {
+	return checkpoint{state: r.state, behind: r.status == missingOperations}
+}
 
 func (r *replica) canPropose() bool {
-	return r.claimed && !r.behind && r.state.Node == r.n.id && r.pending == nil && !r.n.shards[shardOf(r.key)].stopped
+	return r.claimed && r.status != missingOperations && r.state.Node == r.n.id && r.pending == nil && !r.n.shards[shardOf(r.key)].stopped
 }
 
 func (r *replica) fallBehind() {
 	r.n.w.count.behind++
 	r.discardStaged()
 	r.log.promises = nil
-	r.behind, r.claimed, r.buffer, r.copy = true, false, nil, nil
+	r.status, r.claimed, r.buffer, r.copy = missingOperations, false, nil, nil
 }
 
 // markMissed durably records that the operations up to position were missed. rewound means that the log
 // may contain operations that the stream no longer has.
 func (r *replica) markMissed(position int64, rewound bool) {
-	if r.baseline {
+	if r.status == awaitingBaseline {
 		return // The journal has no operations for this partition yet.
 	}
 	r.fallBehind()
@@ -147,21 +165,21 @@ func (r *replica) markMissed(position int64, rewound bool) {
 func (r *replica) apply(position int64, op journal.Operation, x *proposal) result {
 	w := r.n.w
 	switch {
-	case r.behind && w.fault.dropOldOperations && position <= r.state.Sequence:
+	case r.status == missingOperations && w.fault.dropOldOperations && position <= r.state.Sequence:
 		return unknown
-	case r.behind: // Buffer even operations that were already applied, because the state copied from another node may predate them.
+	case r.status == missingOperations: // Buffer even operations that were already applied, because the state copied from another node may predate them.
 		if len(r.buffer) >= bufferedMax {
 			r.buffer, r.bufferedAfter = nil, position
 		} else {
 			r.buffer = append(r.buffer, bufferedOperation{position, op})
 		}
 		return unknown
-	case position <= r.state.Sequence && !r.baseline:
+	case position <= r.state.Sequence && r.status != awaitingBaseline:
 		return unknown // The replica's state already includes this operation.
 	}
 	before := r.state.Generation
 	a := r.execute(position, op)
-	if x == nil && r.pending != nil && r.state.Generation != before && r.pending.op.Kind != journal.OpClaim && !r.behind {
+	if x == nil && r.pending != nil && r.state.Generation != before && r.pending.op.Kind != journal.OpClaim && r.status != missingOperations {
 		r.n.completeProposal(r.pending, refused) // The proposal names an outdated partition generation, so it can never be accepted.
 	}
 	if x != nil && a == done && op.Kind == journal.OpClaim {
@@ -175,13 +193,13 @@ func (r *replica) apply(position int64, op journal.Operation, x *proposal) resul
 func (r *replica) execute(position int64, op journal.Operation) result {
 	w := r.n.w
 	state := r.state
-	if r.baseline {
+	if r.status == awaitingBaseline {
 		state = journal.NewState() // To the journal, the partition is still empty.
 	}
 	next, verdict := w.decide(state, position, op)
 	r.dirty, r.changed = true, true
 	if verdict != journal.Accepted {
-		if r.baseline {
+		if r.status == awaitingBaseline {
 			w.fail("node %d: %s of %s before its baseline: %s", r.n.id, op.Kind, r.key, verdict)
 		}
 		r.state = next
@@ -204,7 +222,7 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 	case journal.OpRaiseLogStart:
 		r.raiseLogStart(next.LogStart)
 	case journal.OpBaseline:
-		if !r.baseline {
+		if r.status != awaitingBaseline {
 			r.state = next
 			r.fallBehind()
 			r.bufferedAfter = position
@@ -213,7 +231,7 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 		// The log from the former single-node cluster is now part of the journal. Checkpoint that
 		// immediately, or a crash after the next append would replay this operation onto a longer
 		// log.
-		r.baseline, r.log.synced = false, r.log.end
+		r.status, r.log.synced = inSync, r.log.end
 		if !w.fault.lateBaseline {
 			r.n.writeCheckpoint(r.key, checkpoint{state: next})
 		}
@@ -299,7 +317,7 @@ type chunk struct {
 func (n *node) requestNextChunk() {
 	var behind []*replica
 	for _, r := range n.list {
-		if r.behind && !n.shards[shardOf(r.key)].stopped {
+		if r.status == missingOperations && !n.shards[shardOf(r.key)].stopped {
 			behind = append(behind, r)
 		}
 	}
@@ -327,7 +345,7 @@ func (n *node) requestNextChunk() {
 			return
 		}
 		n.schedule("receives a chunk", func() {
-			if n.replicas[r.key] == r && r.behind && r.copy == c && offset == r.log.end {
+			if n.replicas[r.key] == r && r.status == missingOperations && r.copy == c && offset == r.log.end {
 				r.applyChunk(p)
 			}
 		})
@@ -358,7 +376,7 @@ func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) 
 			return chunk{state: journal.NewState(), position: position}, true
 		}
 	}
-	if r == nil || r.behind || r.baseline || sh.stopped {
+	if r == nil || r.status != inSync || sh.stopped {
 		return chunk{}, false
 	}
 	p := chunk{state: r.state, position: max(r.state.Sequence, journal.At(sh.applied.Sequence+1, 0)-1)}
@@ -419,7 +437,7 @@ func (r *replica) applyChunk(p chunk) {
 	w.count.copies++
 	w.tracef("node %d has copied %s from node %d: %+v", r.n.id, r.key, c.from.id, state)
 	buffered := r.buffer
-	r.state, r.behind, r.buffer, r.copy, r.dirty, r.changed = state, false, nil, nil, true, true
+	r.state, r.status, r.buffer, r.copy, r.dirty, r.changed = state, inSync, nil, nil, true, true
 	r.adoptLogStart() // An earlier chunk may have had a higher log start.
 	// After a crash, the node may resume the stream beyond the buffered operations. The replica
 	// therefore stays marked as behind on disk until those operations are applied and flushed.

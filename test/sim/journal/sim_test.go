@@ -155,8 +155,8 @@ func (sim *simulation) describeUnsettled() string {
 			return fmt.Sprintf("node %d has image %d of %d", n.id, n.image.end, img.end)
 		}
 		for _, r := range n.list {
-			if r.behind || r.baseline || r.pending != nil {
-				return fmt.Sprintf("node %d: %s is behind (%v), not in the journal (%v), or waits for %+v", n.id, r.key, r.behind, r.baseline, r.pending)
+			if r.status != inSync || r.pending != nil {
+				return fmt.Sprintf("node %d: %s is %s; its pending proposal is %+v", n.id, r.key, r.status, r.pending)
 			}
 		}
 	}

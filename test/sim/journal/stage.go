@@ -93,7 +93,7 @@ func (sim *simulation) releaseDelayed() {
 // receiveTransfer stages and acknowledges a batch if it continues the follower's log.
 func (n *node) receiveTransfer(x *proposal) {
 	w, r, t := n.w, n.replicas[x.key], x.transfer
-	if r == nil || r.behind || r.baseline {
+	if r == nil || r.status != inSync {
 		return
 	}
 	if shard := shardOf(x.key); r.nextSlot() != t.slot && w.streams[shard].up && !n.shards[shard].stopped && w.rng.IntN(4) > 0 {
@@ -200,5 +200,5 @@ func (r *replica) commit(position int64, op journal.Operation) bool {
 // leader epoch and is in sync. Any other replica may yet apply a Commit whose batch it lacks.
 func (n *node) isEstablishedLeader(p imagePart) bool {
 	r := n.replicas[p.key]
-	return r != nil && !r.behind && r.state.Node == n.id && r.state.Epoch == p.epoch
+	return r != nil && r.status != missingOperations && r.state.Node == n.id && r.state.Epoch == p.epoch
 }
