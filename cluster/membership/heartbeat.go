@@ -20,6 +20,7 @@ type Heartbeat struct {
 	Leaving     bool   // the node is shutting down and should lead no partitions
 	Starting    bool   // the node does not serve clients yet and should not be made a leader
 	Rewound     bool   // the journal has lost messages that the node has applied
+	CatchingUp  bool   // the node's JetStream server is still copying the journal
 	final       bool   // the last heartbeat before the process exits
 }
 
@@ -28,13 +29,14 @@ type Heartbeat struct {
 //	version | flags | node (s) | incarnation, 16 bytes | number | leads |
 //	shard count | per shard: shard (s), applied, checkpointed | length | extension
 //
-// Add new data to the extension. Any other change needs a new version, which older nodes reject.
+// Add new data as a flag or to the extension. Any other change needs a new version, which older nodes reject.
 const (
 	heartbeatVersion  = 1
 	flagFinal         = 1
 	flagLeaving       = 2
 	flagStarting      = 4
 	flagRewound       = 8
+	flagCatchingUp    = 16
 	shardsMax         = 1 << 12
 	extensionBytesMax = 64 << 10
 )
@@ -52,6 +54,9 @@ func (h *Heartbeat) encode() []byte {
 	}
 	if h.Rewound {
 		flags |= flagRewound
+	}
+	if h.CatchingUp {
+		flags |= flagCatchingUp
 	}
 	if h.Starting {
 		flags |= flagStarting
@@ -79,7 +84,10 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 		return nil, fmt.Errorf("%w: version %d, but this build supports %d: update this node", errInvalidHeartbeat, in[0], heartbeatVersion)
 	}
 	r := heartbeatReader{rest: in[2:]}
-	b := &Heartbeat{final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0, Rewound: in[1]&flagRewound != 0}
+	b := &Heartbeat{
+		final: in[1]&flagFinal != 0, Leaving: in[1]&flagLeaving != 0, Starting: in[1]&flagStarting != 0,
+		Rewound: in[1]&flagRewound != 0, CatchingUp: in[1]&flagCatchingUp != 0,
+	}
 	b.Node = messages.NodeID(r.readVarint())
 	copy(b.Incarnation[:], r.bytes(uint64(len(b.Incarnation))))
 	b.Number, b.Leads = r.readUvarint(), int(int32(r.readUvarint()))

@@ -16,17 +16,19 @@ import (
 
 // Metadata snapshots are transferred in chunks. Fields are big-endian and listed by byte offset.
 //
-//	request   0 version   1 offset int64   9 snapshot name, empty for the newest
+//	request   0 version   1 offset int64   9 snapshot name, empty for a new one
 //	response  0 version   1 copyOK (or copyRefused and an error message)
 //	          2 total size int64   10 name length uint8   11 name, data
 //
 // Requests after the first name the snapshot, because a newer one may appear meanwhile.
 const snapshotChunkBytesMax = 4 << 20
 
-// ServeSnapshots serves the newest metadata snapshot in dir until stop is called. Nodes need it
-// when the start of the metadata log has been deleted.
-func (rep *Replicator) ServeSnapshots(link *bus.Bus, dir string) (stop func(), err error) {
+// ServeSnapshots serves snapshots of the image that current returns, unless that is nil, until stop
+// is called. Nodes need one when the start of the metadata log has been deleted. This node's snapshot
+// files would not do, because they can end before the requesting node's log starts.
+func (rep *Replicator) ServeSnapshots(link *bus.Bus, current func() *metadata.Image) (stop func(), err error) {
 	var cache struct {
+		offset  int64
 		name    string
 		content []byte
 	}
@@ -38,14 +40,18 @@ func (rep *Replicator) ServeSnapshots(link *bus.Bus, dir string) (stop func(), e
 		offset, name := int64(binary.BigEndian.Uint64(request[1:])), string(request[9:])
 		lock <- struct{}{}
 		defer func() { <-lock }()
-		if name == "" || name != cache.name {
-			var err error
-			if cache.name, cache.content, err = metadata.NewestSnapshot(persistence.OSFS{}, dir); err == nil && name != "" && name != cache.name {
-				err = fmt.Errorf("snapshot %s is gone", name)
-			}
-			if err != nil {
-				return append([]byte{copyVersion, copyRefused}, err.Error()...)
-			}
+		var err error
+		switch img := current(); {
+		case img == nil:
+			err = errors.New("the metadata is not loaded yet")
+		case name != "" && name != cache.name:
+			err = fmt.Errorf("snapshot %s is gone", name)
+		case name == "" && (cache.name == "" || cache.offset != img.Offset()):
+			cache.offset = img.Offset()
+			cache.name, cache.content, err = metadata.EncodeSnapshot(img, rep.clock.Now().UnixMilli())
+		}
+		if err != nil {
+			return append([]byte{copyVersion, copyRefused}, err.Error()...)
 		}
 		size := int64(len(cache.content))
 		offset = min(max(offset, 0), size)
@@ -56,7 +62,7 @@ func (rep *Replicator) ServeSnapshots(link *bus.Bus, dir string) (stop func(), e
 	})
 }
 
-// FetchSnapshot downloads a peer's newest snapshot into dir if the local metadata log cannot be
+// FetchSnapshot downloads a snapshot of a peer's metadata into dir if the local metadata log cannot be
 // replayed without one. It then waits for the log to reach the snapshot's end. It tries nodes in
 // order and retries until ctx is cancelled.
 func (rep *Replicator) FetchSnapshot(ctx context.Context, link *bus.Bus, nodes func() []messages.NodeID, dir string) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -62,29 +63,31 @@ func TestFetchSnapshotAssemblesAndValidatesChunks(t *testing.T) {
 	}
 }
 
-// A real snapshot is copied between directories, and its chunks are never mixed with those of a
-// newer one.
-func TestSnapshotTransferNeverMixesSnapshots(t *testing.T) {
+// A peer serves its current metadata even if it has written no snapshot that recent. The chunks of
+// different snapshots are never mixed.
+func TestSnapshotTransferServesCurrentMetadata(t *testing.T) {
 	b := bustest.Open(t, nil)
 	dir := t.TempDir()
 	single := startNode(t, t.TempDir())
 	defer single.stop()
 	rep := &Replicator{opts: ReplicatorOptions{Options: shard.Options{Node: 1}}, log: zap.NewNop(), clock: clock.Wall{}}
-	stop, err := rep.ServeSnapshots(b, dir)
+	var image atomic.Pointer[metadata.Image]
+	stop, err := rep.ServeSnapshots(b, image.Load)
 	require.NoError(t, err)
 	defer stop()
 	_, _, err = fetchSnapshot(bustest.Context(t), b, 1)
-	require.ErrorContains(t, err, "newest snapshot")
+	require.ErrorContains(t, err, "not loaded yet")
 
 	store := func(topics int) {
 		s, err := metadata.Open(t.Context(), metadata.Options{
-			Journal: single.meta, Source: single.meta, Dir: dir, Now: func() int64 { return 1 }, SnapshotRecords: 1, Logger: zap.NewNop(),
+			Journal: single.meta, Source: single.meta, Dir: dir, Now: func() int64 { return 1 }, Logger: zap.NewNop(),
 		})
 		require.NoError(t, err)
 		for range topics {
 			single.writeMetadata(topicRecords(fmt.Sprint("t", single.meta.Log().End()), byte(single.meta.Log().End()), 1, "", "")...)
 			require.NoError(t, s.WaitFor(bustest.Context(t), single.meta.Log().End()-1))
 		}
+		image.Store(s.Image())
 		require.NoError(t, s.Close())
 	}
 	store(2)
@@ -93,10 +96,9 @@ func TestSnapshotTransferNeverMixesSnapshots(t *testing.T) {
 	into := t.TempDir()
 	end, err := metadata.PutSnapshot(persistence.OSFS{}, into, name, content)
 	require.NoError(t, err)
-	require.Positive(t, end)
+	require.Equal(t, single.meta.Log().End(), end)
 
-	// After a newer snapshot appears, requests for the old one are either served from the cache or
-	// rejected.
+	// After the metadata has changed, the old snapshot is served until another transfer begins.
 	store(3)
 	request := append(binary.BigEndian.AppendUint64([]byte{copyVersion}, 5), name...)
 	response, err := b.Request(bustest.Context(t), b.NodeSnapshot(1), request)

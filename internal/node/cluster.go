@@ -237,9 +237,7 @@ func (n *Node) openJournal(ctx context.Context) error {
 		n.journal.Close()
 		return n.journal.Finish()
 	})
-	n.members.SetSource(func() membership.Heartbeat {
-		return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), Extension: n.journal.Behind()}
-	})
+	n.members.SetSource(n.heartbeat)
 	n.runInBackground(ctx, func(ctx context.Context) { n.journal.RepairDamage(ctx, n.manager, peers) })
 	stop, err := n.journal.ServeCopies(n.peers)
 	if err != nil {
@@ -255,6 +253,11 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return "the journal has not confirmed this node's last writes: start all other nodes, and see docs/how-to/recover-a-cluster.md if they are lost or damaged"
 	})()
 	return n.journal.WaitVerified(ctx)
+}
+
+// heartbeat returns the state of this node's journal for its next heartbeat.
+func (n *Node) heartbeat() membership.Heartbeat {
+	return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), CatchingUp: n.guard.CatchingUp(), Extension: n.journal.Behind()}
 }
 
 // journalTrimView returns the cluster state that decides how far the journal can be trimmed. Only the
@@ -380,11 +383,19 @@ func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, n.metaReplica.Close())
 	}
-	stop, err := n.journal.ServeSnapshots(n.bus, dir)
+	stop, err := n.journal.ServeSnapshots(n.bus, n.currentImage)
 	if err != nil {
 		return errors.Join(err, n.metaReplica.Close())
 	}
 	n.onStop(stop)
+	return nil
+}
+
+// currentImage returns the current metadata, or nil until the metadata store is open.
+func (n *Node) currentImage() *metadata.Image {
+	if store := n.startedStore.Load(); store != nil {
+		return store.Image()
+	}
 	return nil
 }
 
@@ -473,7 +484,9 @@ func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
 func (n *Node) waitForController(ctx context.Context) error {
 	n.members.SetSource(func() membership.Heartbeat { // heartbeats now also carry the metadata offset up to which this node has opened its replicas
 		opened := n.replicas.Opened()
-		return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), Extension: replica.AppendOpened(n.journal.Behind(), opened)}
+		b := n.heartbeat()
+		b.Extension = replica.AppendOpened(b.Extension, opened)
+		return b
 	})
 	stop, err := n.bus.Serve(n.bus.ControllerCommand(n.cfg.NodeID), n.controller.HandleCommand)
 	if err != nil {

@@ -36,9 +36,9 @@ type row map[string]any
 func (q queries) Live(context.Context) error { return nil }
 
 // Ready implements the readiness check. It fails if the node is shutting down or cannot reach a
-// majority of its cluster. It ignores mirrors, because an orchestrator must not remove the node
-// when the source fails. Startup needs no check: the admin server starts after the Kafka
-// listeners.
+// majority of its cluster. It also fails after a start until the node has a complete copy of the
+// journal, so that a rolling restart does not stop the next node too early. It ignores mirrors,
+// because an orchestrator must not remove the node when the source fails.
 func (q queries) Ready(context.Context) error {
 	switch {
 	case q.n.members.Leaving(q.n.cfg.NodeID):
@@ -47,7 +47,10 @@ func (q queries) Ready(context.Context) error {
 		// Both conditions are needed, because healthy nodes also lose contact with the journal
 		// while JetStream elects a stream leader.
 		return errors.New("this node cannot reach a majority of its cluster")
+	case q.n.guard != nil && !q.n.wasReady.Load() && q.n.guard.CatchingUp():
+		return errors.New("this node is still copying the journal from its peers")
 	}
+	q.n.wasReady.Store(true)
 	return nil
 }
 
@@ -377,6 +380,9 @@ func (q queries) nodeRows() any {
 			lag += newest[s.Shard] - s.Applied
 		}
 		r["applied"], r["journalLag"], r["behind"], r["beatAge"] = applied, lag, len(replica.DecodeBehind(b.Extension)), age.Round(time.Millisecond).String()
+		if b.CatchingUp {
+			r["journalLag"] = -1
+		}
 	}
 	return rows
 }
@@ -481,7 +487,11 @@ func (q queries) journalRows(ctx context.Context) []row {
 		}
 		r["streamLeader"], r["first"], r["last"], r["bytes"] = s.Leader, s.First, s.Last, s.Bytes
 		r["behind"] = max(s.Last, s.Applied) - s.Applied
-		r["current"], r["copies"] = s.Current, s.Replicas
+		r["copies"] = s.Replicas
+		r["current"] = slices.DeleteFunc(s.Current, func(id messages.NodeID) bool {
+			b, _, ok := q.n.members.LastHeartbeat(id)
+			return !ok || b.CatchingUp
+		})
 	}
 	return rows
 }

@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,9 +11,18 @@ import (
 	"kagami/persistence"
 )
 
-// NewestSnapshot returns the newest valid snapshot in dir, for transfer to another node. The error
-// wraps persistence.ErrNotFound if there is none.
-func NewestSnapshot(fsys persistence.FS, dir string) (name string, content []byte, err error) {
+// EncodeSnapshot returns the file name and content of a snapshot of img, for transfer to another node.
+func EncodeSnapshot(img *Image, nowMillis int64) (name string, content []byte, err error) {
+	var b bytes.Buffer
+	if err := encodeSnapshot(&b, img, img.ControllerEpoch(), nowMillis); err != nil {
+		return "", nil, fmt.Errorf("encode snapshot: %w", err)
+	}
+	return snapshotName(img.Offset()+1, img.ControllerEpoch()), b.Bytes(), nil
+}
+
+// newestSnapshot returns the newest valid snapshot in dir. The error wraps persistence.ErrNotFound
+// if there is none.
+func newestSnapshot(fsys persistence.FS, dir string) (name string, content []byte, err error) {
 	names, err := listSnapshots(fsys, dir)
 	if err != nil {
 		return "", nil, err
@@ -69,7 +79,7 @@ func SnapshotsReach(fsys persistence.FS, dir string, logStart int64) (bool, erro
 	if logStart == 0 {
 		return true, nil
 	}
-	name, _, err := NewestSnapshot(fsys, dir)
+	name, _, err := newestSnapshot(fsys, dir)
 	switch {
 	case errors.Is(err, persistence.ErrNotFound):
 		return false, nil

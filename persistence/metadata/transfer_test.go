@@ -49,7 +49,7 @@ func TestReplayStopsWhenUnappliedRecordsAreGone(t *testing.T) {
 	ok, err := SnapshotsReach(fsys, own, p.start)
 	require.NoError(t, err)
 	require.False(t, ok)
-	name, content, err := NewestSnapshot(fsys, dir)
+	name, content, err := newestSnapshot(fsys, dir)
 	require.NoError(t, err)
 	end, err := PutSnapshot(fsys, own, name, content)
 	require.NoError(t, err)
@@ -71,7 +71,7 @@ func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 	s := openStore(t, p, func(o *Options) {
 		o.Dir, o.Failed = own, func(err error) { t.Error(err) }
 		o.Missed = func(context.Context) error {
-			name, content, err := NewestSnapshot(persistence.OSFS{}, dir)
+			name, content, err := newestSnapshot(persistence.OSFS{}, dir)
 			if err == nil {
 				_, err = PutSnapshot(persistence.OSFS{}, own, name, content)
 			}
@@ -127,7 +127,7 @@ func TestPutSnapshotRejectsInvalidSnapshots(t *testing.T) {
 	appendTopics(t, s, 0, 10)
 	closeAndAwaitSnapshot(t, s)
 	fsys := persistence.OSFS{}
-	name, content, err := NewestSnapshot(fsys, dir)
+	name, content, err := newestSnapshot(fsys, dir)
 	require.NoError(t, err)
 	flipped := bytes.Clone(content)
 	flipped[len(flipped)/2] ^= 1
@@ -147,7 +147,7 @@ func TestPutSnapshotRejectsInvalidSnapshots(t *testing.T) {
 	}
 	// A corrupt snapshot is not offered to other nodes.
 	require.NoError(t, os.WriteFile(filepath.Join(dir, name), flipped, 0o600))
-	if older, _, err := NewestSnapshot(fsys, dir); err == nil && older == name || err != nil && !errors.Is(err, persistence.ErrNotFound) {
+	if older, _, err := newestSnapshot(fsys, dir); err == nil && older == name || err != nil && !errors.Is(err, persistence.ErrNotFound) {
 		t.Errorf("%s, %v", older, err)
 	}
 }

@@ -173,11 +173,8 @@ func TestRewoundJournalHaltsOutdatedNode(t *testing.T) {
 }
 
 // Each case damages one kind of file in all streams of node 1, which then starts with the outdated
-// node before the intact one returns.
+// node before the intact one returns. Most cases run only under `make damage`.
 func TestDamageToJetStreamFiles(t *testing.T) {
-	if os.Getenv("KAGAMI_DAMAGE_ALL") != "1" {
-		t.Skip("set KAGAMI_DAMAGE_ALL=1 or run make damage")
-	}
 	t.Parallel()
 	const stores = "kagami-journal/jetstream/*/*/*/"
 	kinds := map[string]string{
@@ -190,7 +187,7 @@ func TestDamageToJetStreamFiles(t *testing.T) {
 	}
 	for kind, pattern := range kinds {
 		for name, fault := range journalFaults {
-			if strings.HasSuffix(kind, "-directory") && name != "deleted" {
+			if strings.HasSuffix(kind, "-directory") && name != "deleted" || kind != "log-directory" && os.Getenv("KAGAMI_DAMAGE_ALL") != "1" {
 				continue
 			}
 			t.Run(kind+"-"+name, func(t *testing.T) {

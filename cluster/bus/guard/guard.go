@@ -20,6 +20,7 @@ import (
 	"io"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -70,7 +71,7 @@ type Options struct {
 	Logger   *zap.Logger
 }
 
-// Guard owns the progress file. Delivered and LastDelivered are safe for concurrent use.
+// Guard owns the progress file. Delivered, LastDelivered and CatchingUp are safe for concurrent use.
 type Guard struct {
 	opts Options
 	file *os.File
@@ -82,6 +83,7 @@ type Guard struct {
 	work              sync.WaitGroup
 	saved             []byte // last content written
 	failing           bool   // the last write failed
+	catchingUp        atomic.Bool
 
 	mu       sync.Mutex
 	progress progress
@@ -124,6 +126,7 @@ func encodeLine(body []byte) []byte {
 // Start keeps the progress file up to date until Close. srv is nil if NATS is external.
 func (g *Guard) Start(ctx context.Context, srv *server.Server) {
 	ctx, g.stop = context.WithCancel(context.WithoutCancel(ctx))
+	g.catchingUp.Store(srv != nil)
 	g.work.Go(func() {
 		defer g.save(srv)
 		for g.opts.Clock.Sleep(ctx, saveIntervalMin) == nil {
@@ -162,6 +165,13 @@ func (g *Guard) LastDelivered(stream string) Position {
 	return g.progress.Delivered[stream]
 }
 
+// CatchingUp reports whether the embedded server is still copying a Raft log or a stream from its
+// leader. Such a server cannot be elected, so it does not protect the journal against another failure.
+//
+// The stream's leader cannot tell: it reports a follower as current once the Raft log is complete, even
+// if the follower has yet to request the messages that a snapshot in that log stands for.
+func (g *Guard) CatchingUp() bool { return g.catchingUp.Load() }
+
 // Recognizes reports whether JetStream's directory is the one that the progress file describes. One
 // matching Raft group of a stream proves this, because such groups have random names. Call
 // Recognizes before Repair and Start.
@@ -197,9 +207,9 @@ func (g *Guard) save(srv *server.Server) {
 	g.saved, g.failing = body, err != nil
 }
 
-// observeGroups updates progress.Groups, which no other goroutine uses after Start.
+// observeGroups updates catchingUp and progress.Groups. No other goroutine uses the latter after Start.
 func (g *Guard) observeGroups(srv *server.Server) {
-	running := map[string]bool{}
+	running, catchingUp := map[string]bool{}, false
 	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
 		for name, now := range (*srv.Raftz(&server.RaftzOptions{AccountFilter: account}))[account] {
 			p := g.progress.Groups[name]
@@ -208,8 +218,10 @@ func (g *Guard) observeGroups(srv *server.Server) {
 			}
 			p.Size, p.Term, p.Vote, p.Commit = now.Size, now.Term, now.Vote, max(p.Commit, min(now.Committed, now.PIndex))
 			g.progress.Groups[name], running[name] = p, true
+			catchingUp = catchingUp || !now.EverHadLeader || now.CatchingUp || now.Paused
 		}
 	}
+	g.catchingUp.Store(catchingUp || !running[metaGroup])
 	for name := range g.progress.Groups {
 		if running[metaGroup] && !running[name] && missing(g.groupDir(name)) {
 			delete(g.progress.Groups, name) // the stream has moved to other servers
