@@ -244,6 +244,33 @@ func TestDamageIsFoundWithoutInventory(t *testing.T) {
 	}
 }
 
+func TestDamageIsFoundWithoutStateFile(t *testing.T) {
+	peer := newDamageFixture(t, false)
+	for i, name := range peer.segmentFiles(t)[:2] {
+		content, err := peer.fsys.ReadFile(name)
+		require.NoError(t, err)
+		for how, damaged := range damagesOf(name, content) {
+			t.Run(fmt.Sprint(i, "/", how), func(t *testing.T) {
+				f := newDamageFixture(t, false)
+				f.overwrite(t, damageDir+"kagami.state", nil)
+				f.overwrite(t, name, damaged)
+				f.requireRepairable(t, peer, true, true)
+			})
+		}
+	}
+}
+
+func TestExpiredSegmentIsNotMistakenForLostWithoutStateFile(t *testing.T) {
+	f := newDamageFixture(t, false)
+	f.cfg.Replicated = true
+	require.NoError(t, errors.Join(f.log.RaiseLogStart(20), f.log.Flush()))
+	f.overwrite(t, damageDir+"kagami.state", nil)
+	require.NoError(t, f.restart(t))
+	require.Positive(t, f.log.LogStart())
+	require.Empty(t, f.m.Damaged())
+	require.NoError(t, f.m.Scrub(crashTP, unpaced))
+}
+
 func TestDamageCanBeAcceptedWithoutReusingOffsets(t *testing.T) {
 	f := newDamageFixture(t, false)
 	names, end, want := f.segmentFiles(t), f.log.End(), logtest.Split(logtest.Contents(t, f.log, 1000))

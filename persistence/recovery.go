@@ -265,6 +265,11 @@ func (r *recovery) readDir() error {
 	if st.restartAt >= 0 {
 		return r.finishRestart(list)
 	}
+	if !ok && len(r.bases) > 0 {
+		if err := r.inferState(); err != nil {
+			return err
+		}
+	}
 	if st.truncateTo >= 0 {
 		r.truncateTo = st.truncateTo
 	}

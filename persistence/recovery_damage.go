@@ -67,6 +67,28 @@ func (r *recovery) addMissingSegments() (err error) {
 	return nil
 }
 
+// inferState derives the log start and the recovery point of a log that has lost its state file from
+// its epoch checkpoint and inventory.
+//
+// Taking the first surviving segment for the start would make a lost one look expired, and a leader
+// would have its followers delete their copies too. A recovery point of 0 would make any damage look
+// like an interrupted write, and recovery would delete all later segments.
+func (r *recovery) inferState() error {
+	l, st, first := r.l, &r.state, r.bases[0]
+	st.logStart, st.recoveryPoint, st.active = first, first, segmentRecord{base: r.bases[len(r.bases)-1]}
+	b, _ := l.m.fs.ReadFile(filepath.Join(l.dir, epochFile)) // this file may be lost too
+	if epochs, _ := decodeEpochs(epochFile, b); len(epochs) > 0 {
+		st.logStart = min(first, epochs[0].StartOffset)
+	} else if l.config().Replicated {
+		st.logStart = 0 // at worst, the log is needlessly copied from a peer
+	}
+	flushed, err := readInventory(l.m.fs, l.dir, *st)
+	for _, rec := range flushed {
+		st.recoveryPoint = max(st.recoveryPoint, rec.next)
+	}
+	return err
+}
+
 // applyRecord takes the properties of an inactive segment from the inventory.
 func (r *recovery) applyRecord(s *segment) {
 	rec, ok := r.records[s.base]

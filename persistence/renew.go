@@ -45,6 +45,12 @@ func (l *segmentLog) renewLocked() error {
 	l.version++ // make concurrent reads retry
 	old, before, failure := l.segs, l.end.Load(), l.failure
 	l.mu.Unlock()
+	if l.config().Replicated && !l.m.exists(l.dir) { // the batches of a deleted directory are then copied from a peer
+		if err := l.m.fs.MkdirAll(l.dir); err != nil {
+			return storageError("create", l.dir, err)
+		}
+		l.identitySynced, l.creationNumber = false, 0
+	}
 	if !l.identitySynced {
 		if err := l.m.createFile(l.dir+"/"+partitionFile, encodePartitionMetadata(l.info.Key.TopicID)); err != nil {
 			return err

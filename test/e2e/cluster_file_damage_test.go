@@ -228,6 +228,36 @@ func TestDamagedLeaderIsRepairedBeforeOtherDisksAreReplaced(t *testing.T) {
 	w.awaitIntact(topics)
 }
 
+// Without its state file, a log cannot tell by itself whether its first segment expired or was lost.
+func TestDamagedLeaderWithoutStateFileKeepsItsLogStart(t *testing.T) {
+	t.Parallel()
+	topics := []string{"a", "b", "c"} // each node leads one
+	w := startDamageFixture(t, 3, "200", topics)
+	require.NoError(t, w.whileNodeIs("killed", 1, func(dir string) {
+		for _, topic := range topics {
+			for _, file := range []string{"*.log", "kagami.state"} {
+				require.True(t, fileDamage{topic + "-0/" + file, 0, journalFaults["deleted"]}.apply(t, dir))
+			}
+		}
+	}))
+	w.awaitCleanScrub(1)
+	w.awaitReplicas(3, topics...)
+	w.awaitIntact(topics)
+}
+
+func TestDamageToRunningNodeIsRepairedWhenAnAppendFails(t *testing.T) {
+	t.Parallel()
+	w := startDamageFixture(t, 3, "0", []string{"t"})
+	require.NoError(t, os.RemoveAll(filepath.Join(w.nodes.Node(1).DataDir(), "t-0")))
+	cl, err := newProducer(w.nodes.Bootstrap())
+	require.NoError(t, err)
+	defer cl.Close()
+	for range 3 { // each record needs a new segment
+		require.NoError(t, cl.ProduceSync(w.ctx, &kgo.Record{Topic: "t", Value: make([]byte, 20_000)}).FirstErr())
+	}
+	w.awaitReplicas(3, "t")
+}
+
 func TestDamageOnAllReplicasIsRepairedWithoutScrub(t *testing.T) {
 	t.Parallel()
 	w := startDamageFixture(t, 3, "0", []string{"t"})
