@@ -5,6 +5,9 @@ package broker
 // It lists this node's quarantine entries, which hold records that mirroring removed from a
 // partition. The client merges the responses of all nodes. It requires DESCRIBE on the topic. If
 // the request names no topic, it covers all topics that the client may describe.
+//
+// A damaged entry may belong to any topic, and reveals only its ID. It is listed for every named
+// topic. If the request names none, it requires DESCRIBE on the cluster.
 
 import (
 	"context"
@@ -25,7 +28,16 @@ func (s *Server) handleListQuarantine(_ context.Context, r *request) reply {
 		resp.Nodes = append(resp.Nodes, int32(node.ID))
 	}
 	for _, e := range s.deps.Quarantine.List() {
-		if e.Topic == req.Topic || req.Topic == "" && s.checkQuarantineAccess(r, OpDescribe, e.Topic) == nil {
+		var visible bool
+		switch {
+		case e.Reason == messages.QuarantineDamaged:
+			visible = req.Topic != "" || s.allowedCluster(r, OpDescribe)
+		case req.Topic == "":
+			visible = s.checkQuarantineAccess(r, OpDescribe, e.Topic) == nil
+		default:
+			visible = e.Topic == req.Topic
+		}
+		if visible {
 			resp.Entries = append(resp.Entries, wire.ListQuarantineResponseEntry{
 				EntryID: e.ID, Topic: e.Topic, PartitionIndex: e.Partition, StartOffset: e.StartOffset, EndOffset: e.EndOffset,
 				Bytes: e.Bytes, Timestamp: e.Time.UnixMilli(), Reason: string(e.Reason), Principal: e.Principal, Detail: e.Detail,

@@ -78,7 +78,7 @@ func TestPlanMirrorStartReturnsPlansForAuthorizedTopics(t *testing.T) {
 type fakeQuarantine struct{}
 
 func (fakeQuarantine) List() []messages.QuarantineEntry {
-	return []messages.QuarantineEntry{{ID: "1", Topic: "t"}}
+	return []messages.QuarantineEntry{{ID: "1", Topic: "t"}, {ID: "2", Reason: messages.QuarantineDamaged}}
 }
 
 func (fakeQuarantine) Read(string, string, quarantine.Cursor, bool) (quarantine.Page, error) {
@@ -96,10 +96,19 @@ func TestQuarantineChecksTheTopicsACLs(t *testing.T) {
 		}
 		c, want := w.dial(), map[Operation]int16{denied: kerr.TopicAuthorizationFailed.Code}
 		require.Equal(t, want[OpDescribe], c.call(&wire.ListQuarantineRequest{Topic: "t"}).(*wire.ListQuarantineResponse).ErrorCode)
-		require.Equal(t, denied == OpDescribe, len(c.call(&wire.ListQuarantineRequest{}).(*wire.ListQuarantineResponse).Entries) == 0)
+		require.Equal(t, denied == OpDescribe, len(c.call(&wire.ListQuarantineRequest{}).(*wire.ListQuarantineResponse).Entries) == 1)
 		read := c.call(&wire.ReadQuarantineRequest{Topic: "t", EntryID: "1"}).(*wire.ReadQuarantineResponse)
 		require.Equal(t, want[OpRead], read.ErrorCode)
 		require.Equal(t, denied == OpRead, len(read.Batches) == 0)
 		require.Equal(t, want[OpDelete], c.call(&wire.DropQuarantineRequest{Topic: "t", EntryID: "1"}).(*wire.DropQuarantineResponse).ErrorCode)
+	}
+}
+
+func TestDamagedQuarantineEntryNeedsDescribeOnTheNamedTopicOrTheCluster(t *testing.T) {
+	w := newFakeNode(t)
+	w.createTopic("t", 1, nil)
+	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on != Resource{KindTopic, "t"} }
+	for topic, want := range map[string]int{"t": 2, "": 1, "other": 0} {
+		require.Len(t, w.dial().call(&wire.ListQuarantineRequest{Topic: topic}).(*wire.ListQuarantineResponse).Entries, want, topic)
 	}
 }

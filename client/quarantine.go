@@ -42,6 +42,15 @@ type Quarantine struct {
 	Entries []QuarantineEntry
 	// Unreachable lists the nodes that did not respond. They may hold more entries.
 	Unreachable []NodeError
+	// Damaged lists the copies of entries whose manifest is unreadable. They may hold records of any topic.
+	Damaged []DamagedEntry
+}
+
+// DamagedEntry locates a quarantine entry that a node can neither read nor drop.
+type DamagedEntry struct {
+	Node int32
+	// Dir is relative to the node's data directory.
+	Dir string
 }
 
 // ListQuarantine returns the quarantine entries of a topic. If topic is empty, it covers all
@@ -74,6 +83,10 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 			continue
 		}
 		for _, e := range responses[i].Entries {
+			if e.Reason == string(messages.QuarantineDamaged) {
+				q.Damaged = append(q.Damaged, DamagedEntry{Node: node, Dir: "quarantine/" + e.EntryID})
+				continue
+			}
 			byID[e.EntryID] = byID[e.EntryID].withCopy(node, messages.QuarantineEntry{
 				ID: e.EntryID, Topic: e.Topic, Partition: e.PartitionIndex, StartOffset: e.StartOffset, EndOffset: e.EndOffset, Bytes: e.Bytes,
 				Time: time.UnixMilli(e.Timestamp).UTC(), Reason: messages.RemovalReason(e.Reason), Principal: e.Principal, Detail: e.Detail,

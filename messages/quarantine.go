@@ -2,6 +2,10 @@ package messages
 
 import "time"
 
+// QuarantineDamaged is the Reason of an entry whose manifest is missing or unreadable. Only the ID
+// of such an entry is known, so it may belong to any topic.
+const QuarantineDamaged RemovalReason = "damaged"
+
 // QuarantineEntry describes records that were removed from a partition and can still be
 // read. Its JSON form is part of the manifest on disk.
 type QuarantineEntry struct {

@@ -79,6 +79,17 @@ func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer)
 	for _, n := range q.Unreachable {
 		printf(stderr, "Warning: node %d did not respond and may have further entries: %v\n", n.Node, n.Err)
 	}
+	for _, d := range q.Damaged {
+		printf(stderr, "Warning: node %d has a damaged entry that may hold records of any topic: inspect %s in its data directory and delete it by hand\n", d.Node, d.Dir)
+	}
+	// A restore that succeeded must not fail here, because repeating it duplicates the records.
+	if err = o.run(ctx, c, q, stdout, stderr); err == nil && len(q.Damaged) > 0 && (o.action == "list" || o.action == "drop") {
+		return errors.New("damaged entries remain on disk")
+	}
+	return err
+}
+
+func (o quarantineOptions) run(ctx context.Context, c *client.Client, q *client.Quarantine, stdout, stderr io.Writer) error {
 	entries, err := o.selectEntries(q.Entries, stderr)
 	if err != nil {
 		return err

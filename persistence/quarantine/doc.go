@@ -4,7 +4,7 @@
 //	quarantine/
 //	  policies.json        current and recent cleanup settings of mirror topics
 //	  <entry id>/
-//	    manifest.json      written last; a directory without it is deleted at startup
+//	    manifest.json      lists the segments; an entry that lists none is deleted at startup
 //	    <offset>.log       record batches in Kafka's segment format
 //
 // A [Store] owns the directory, and [Store.Keep] adds a range of a log to it. The store

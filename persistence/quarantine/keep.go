@@ -42,6 +42,9 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	if s.limits.Load().RetentionMillis == 0 {
 		return nil
 	}
+	for s.damaged[r.entryID()] { // start another entry instead of overwriting the damaged one
+		r.Scope += "+"
+	}
 	id := r.entryID()
 	defer s.lockEntry(id)()
 	m, existed := s.getEntry(id)
@@ -61,9 +64,9 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 		err = s.opts.FS.SyncDir(dir)
 	}
 	switch {
-	case existed:
+	case existed || r.From >= r.To:
 	case err != nil || len(m.Segments) == 0:
-		err = errors.Join(err, s.opts.FS.RemoveAll(dir))
+		err = errors.Join(err, s.removeDir(id))
 	default:
 		s.logger(m).Warn("quarantined records that are about to be removed from the log; see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
 	}
@@ -77,6 +80,10 @@ func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
 	dir := filepath.Join(s.dir, m.ID)
 	if len(m.Segments) == 0 {
 		if err := s.makeDir(dir); err != nil {
+			return err
+		}
+		// A manifest without segments lets Open tell an interrupted Keep from a lost manifest.
+		if err := s.writeJSON(filepath.Join(dir, manifestFile), m); err != nil {
 			return err
 		}
 	}

@@ -49,15 +49,23 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	page, section := Page{From: max(seg.From, at.Offset), To: seg.To, Next: at}, io.NewSectionReader(f, seg.Pos, seg.Size)
+	end := seg.From // of the previous batch
 	for page.Next.Position < min(seg.Size, at.Position+pageBytes) {
 		h, b, err := readBatch(section, page.Next.Position)
+		// The CRC does not cover base offsets, so compare with the next batch.
+		if next, failed := readHeader(section, page.Next.Position+int64(len(b))); err == nil && failed == nil && next.BaseOffset <= h.LastOffset() {
+			err = errors.New("offsets out of order")
+		}
+		if err == nil && (h.BaseOffset < 0 || h.BaseOffset >= seg.To && end < seg.To) {
+			err = errors.New("offset out of range")
+		}
 		if err != nil {
 			return Page{}, fmt.Errorf("read quarantine entry %s at byte %d of segment %d: %w: %w", id, page.Next.Position, seg.From, persistence.ErrStorage, err)
 		}
 		if h.LastOffset() >= page.From && h.BaseOffset < page.To && (!committedOnly || m.isCommittedData(h)) {
 			page.Batches = append(page.Batches, b...)
 		}
-		page.Next.Position += int64(len(b))
+		page.Next.Position, end = page.Next.Position+int64(len(b)), h.LastOffset()+1
 	}
 	if page.Next.Position == seg.Size {
 		page.Next = Cursor{Offset: seg.To}
@@ -65,19 +73,23 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 	return page, nil
 }
 
-func readBatch(r *io.SectionReader, pos int64) (batch.Header, []byte, error) {
+func readHeader(r *io.SectionReader, pos int64) (batch.Header, error) {
 	b := make([]byte, batch.HeaderSize)
 	if _, err := r.ReadAt(b, pos); err != nil {
-		return batch.Header{}, nil, err
+		return batch.Header{}, err
 	}
-	h, err := batch.ParseHeader(b)
+	return batch.ParseHeader(b)
+}
+
+func readBatch(r *io.SectionReader, pos int64) (batch.Header, []byte, error) {
+	h, err := readHeader(r, pos)
 	if err != nil {
 		return h, nil, err
 	}
 	if int64(h.Size()) > r.Size()-pos {
 		return h, nil, io.ErrUnexpectedEOF
 	}
-	b = make([]byte, h.Size())
+	b := make([]byte, h.Size())
 	if _, err := r.ReadAt(b, pos); err != nil {
 		return h, nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -22,6 +23,7 @@ import (
 
 const (
 	manifestFile  = "manifest.json"
+	deletedSuffix = ".deleted"
 	formatVersion = 1
 )
 
@@ -47,9 +49,10 @@ type Limits struct {
 // Store keeps the records that mirroring removed from this node's logs. It is safe for concurrent
 // use.
 type Store struct {
-	opts   Options
-	dir    string
-	limits atomic.Pointer[Limits]
+	opts    Options
+	dir     string
+	damaged map[string]bool // IDs of the entries without a usable manifest; constant after Open
+	limits  atomic.Pointer[Limits]
 	// stripes are locks, selected by a hash of the entry ID, that serialize the file operations on
 	// an entry. Lock a stripe before mu.
 	stripes [64]sync.Mutex
@@ -86,7 +89,7 @@ type segment struct {
 func Open(opts Options) (*Store, error) {
 	s := &Store{
 		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{},
-		evicted: map[messages.RemovalReason]int64{}, policies: map[string]policyHistory{},
+		damaged: map[string]bool{}, evicted: map[messages.RemovalReason]int64{}, policies: map[string]policyHistory{},
 	}
 	s.SetLimits(Limits{RetentionMillis: 1<<63 - 1, DeletedBytesMax: -1})
 	files, err := opts.FS.ReadDir(s.dir)
@@ -96,35 +99,45 @@ func Open(opts Options) (*Store, error) {
 	for _, f := range files {
 		var err error
 		if f.Dir {
-			err = s.loadEntry(f.Name)
+			if err = s.loadEntry(f.Name); err != nil {
+				s.damaged[f.Name] = true
+			}
 		} else if f.Name == policiesFile {
 			err = s.readJSON(filepath.Join(s.dir, f.Name), &s.policies)
 		}
 		if err != nil {
-			opts.Logger.Error("ignoring unreadable quarantine data; inspect and delete it by hand", zap.String("path", filepath.Join(s.dir, f.Name)), zap.Error(err))
+			opts.Logger.Error("quarantine data is unreadable; inspect and delete it by hand", zap.String("path", filepath.Join(s.dir, f.Name)), zap.Error(err))
 		}
 	}
 	return s, nil
 }
 
 func (s *Store) loadEntry(id string) error {
+	if filepath.Ext(id) == deletedSuffix {
+		return s.opts.FS.RemoveAll(filepath.Join(s.dir, id))
+	}
 	var m manifest
 	switch err := s.readJSON(filepath.Join(s.dir, id, manifestFile), &m); {
 	case errors.Is(err, fs.ErrNotExist):
-		return s.opts.FS.RemoveAll(filepath.Join(s.dir, id))
+		files, failed := s.opts.FS.ReadDir(filepath.Join(s.dir, id))
+		if failed != nil || slices.ContainsFunc(files, func(f persistence.FileInfo) bool { return filepath.Ext(f.Name) == ".log" }) {
+			return errors.Join(err, failed)
+		}
 	case err != nil:
 		return err
-	case m.Version != formatVersion || m.ID != id || len(m.Segments) == 0:
+	case m.Version != formatVersion || m.ID != id:
 		return fmt.Errorf("not a manifest of version %d for this directory", formatVersion)
 	}
 	for len(m.Segments) > 0 { // skip segments that were deleted to free space just before a crash, but that the manifest still lists
-		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) {
+		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) || !slices.Contains(evictable, m.Reason) {
 			s.entries[id] = m.withTotals()
 			return nil
 		}
+		s.logger(m).Warn("the oldest segment of a quarantine entry is missing; counting it as evicted")
+		s.evicted[m.Reason] += m.Segments[0].Size
 		m.Segments = m.Segments[1:]
 	}
-	return s.deleteLocked(id)
+	return s.removeDir(id)
 }
 
 // SetLimits changes the limits. The next Sweep applies them to existing entries.
@@ -160,14 +173,29 @@ func (s *Store) matchingEntries(match func(manifest) bool) (out []manifest) {
 	return out
 }
 
-// List returns all entries, oldest first.
+// List returns all entries, oldest first, followed by the damaged ones (see
+// messages.QuarantineDamaged).
 func (s *Store) List() []messages.QuarantineEntry {
 	all := s.matchingEntries(func(manifest) bool { return true })
 	out := make([]messages.QuarantineEntry, len(all))
 	for i, m := range all {
 		out[i] = m.QuarantineEntry
 	}
+	for _, id := range slices.Sorted(maps.Keys(s.damaged)) {
+		if s.isDamaged(id) {
+			out = append(out, messages.QuarantineEntry{ID: id, Reason: messages.QuarantineDamaged})
+		}
+	}
 	return out
+}
+
+// isDamaged reports whether Open could not load an entry, and the operator has not deleted it since.
+func (s *Store) isDamaged(id string) bool {
+	if !s.damaged[id] {
+		return false
+	}
+	_, err := s.opts.FS.ReadDir(filepath.Join(s.dir, id))
+	return !errors.Is(err, fs.ErrNotExist)
 }
 
 // Stats returns the number and size of the quarantine entries, grouped by why their records were

@@ -1,6 +1,8 @@
 package quarantine
 
 import (
+	"errors"
+	"fmt"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -74,11 +76,19 @@ func (f *fixture) keep(reason messages.RemovalReason, from, to int64) (id string
 }
 
 // committedOffsets returns the offsets of an entry's committed records.
-func (f *fixture) committedOffsets(id string) (offsets []int64) {
+func (f *fixture) committedOffsets(id string) []int64 {
+	offsets, err := f.readOffsets(id)
+	require.NoError(f.t, err)
+	return offsets
+}
+
+func (f *fixture) readOffsets(id string) (offsets []int64, _ error) {
 	m, _ := f.getEntry(id)
 	for at := (Cursor{Offset: m.StartOffset}); at.Offset < m.EndOffset; {
 		page, err := f.Read("t", id, at, true)
-		require.NoError(f.t, err)
+		if err != nil {
+			return nil, err
+		}
 		for b := page.Batches; len(b) > 0; {
 			h, _, rest, err := batch.Next(b)
 			require.NoError(f.t, err)
@@ -86,7 +96,7 @@ func (f *fixture) committedOffsets(id string) (offsets []int64) {
 		}
 		at = page.Next
 	}
-	return offsets
+	return offsets, nil
 }
 
 func offsetRange(from, to int64) (offsets []int64) {
@@ -200,17 +210,95 @@ func TestDamageIsReportedAndNothingIsDeleted(t *testing.T) {
 	b, err := g.fs.ReadFile(path)
 	require.NoError(t, err)
 	_, withoutCRC, _ := strings.Cut(string(b[:len(b)-1]), `"content":`)
-	for content, entries := range map[string]int{
-		withoutCRC: 1,
-		strings.Replace(withoutCRC, `"version":1`, `"version":2`, 1):  0,
-		strings.Replace(string(b), `"position":0`, `"position":1`, 1): 0,
+	for content, reason := range map[string]messages.RemovalReason{
+		withoutCRC: messages.RemovalFailback,
+		strings.Replace(withoutCRC, `"version":1`, `"version":2`, 1):  messages.QuarantineDamaged,
+		strings.Replace(string(b), `"position":0`, `"position":1`, 1): messages.QuarantineDamaged,
 	} {
 		require.NoError(t, persistence.ReplaceFile(g.fs, path, []byte(content)))
 		g.reopen()
-		require.Len(t, g.List(), entries, content)
+		require.Equal(t, reason, g.List()[0].Reason, content)
 	}
 	_, err = g.fs.Stat(path)
 	require.NoError(t, err)
+}
+
+func TestDamagedFileGivesTheRightDataOrAnError(t *testing.T) {
+	damages := map[string]func(fs *faultfs.FS, path string, size int64) error{
+		"deleted":   func(fs *faultfs.FS, path string, _ int64) error { return fs.Remove(path) },
+		"emptied":   func(fs *faultfs.FS, path string, _ int64) error { return fs.Shorten(path, 0) },
+		"truncated": func(fs *faultfs.FS, path string, size int64) error { return fs.Shorten(path, size/2) },
+		"zeroed": func(fs *faultfs.FS, path string, size int64) error {
+			return persistence.ReplaceFile(fs, path, make([]byte, size))
+		},
+	}
+	// The lowest offset bits of a file's first and last batch are not verified; see docs/reference/limits.md.
+	for _, pos := range []int64{3, 5, 9, 13, 16, 30, 70} {
+		for i := range int64(5) {
+			damages[fmt.Sprint("flipped ", pos, " of part ", i)] = func(fs *faultfs.FS, path string, size int64) error {
+				return fs.Flip(path, (size/5*i+pos)%size, 1)
+			}
+		}
+	}
+	for name, damage := range damages {
+		for _, file := range []string{manifestFile, "../" + policiesFile, "00000000000000000000.log", "00000000000000000010.log", "00000000000000000020.log"} {
+			g := newFixture(t, 15)
+			id := g.keep(messages.RemovalFailback, 0, 30)
+			g.ObservePolicy("t", info.Key, Policy{RetentionMillis: 5000})
+			require.NoError(t, g.SavePolicies())
+			path := filepath.Join(g.dir, id, file)
+			stat, err := g.fs.Stat(path)
+			require.NoError(t, errors.Join(err, damage(g.fs, path, stat.Size)))
+			g.reopen()
+
+			policy, _ := g.Policies("t")
+			require.Contains(t, []Policy{{RetentionMillis: 5000}, {RetentionMillis: -1, RetentionBytes: -1}}, policy, "%s %s", file, name)
+			require.Len(t, g.List(), 1, "%s %s", file, name)
+			if g.List()[0].Reason == messages.QuarantineDamaged {
+				require.Equal(t, manifestFile, file, name)
+			} else if offsets, err := g.readOffsets(id); err != nil {
+				require.ErrorIs(t, err, persistence.ErrStorage, "%s %s", file, name)
+			} else {
+				require.Equal(t, offsetRange(0, 30), offsets, "%s %s", file, name)
+			}
+		}
+	}
+}
+
+func TestDamagedEntryIsNotOverwritten(t *testing.T) {
+	g := newFixture(t, 10)
+	id := g.keep(messages.RemovalSourceDeleted, 0, 10)
+	require.NoError(t, g.fs.Shorten(filepath.Join(g.dir, id, manifestFile), 20))
+	g.reopen()
+	g.keep(messages.RemovalSourceDeleted, 10, 20)
+	g.reopen()
+	require.Len(t, g.List(), 2)
+	require.Equal(t, offsetRange(10, 20), g.committedOffsets(g.List()[0].ID))
+}
+
+func TestInterruptedKeepOrDropIsNotReportedAsDamage(t *testing.T) {
+	for step := range 60 {
+		g := newFixture(t, 15)
+		require.NoError(t, g.log.Flush())
+		left := step
+		g.fs.Fault = func(faultfs.Op) error {
+			if left--; left < 0 {
+				return syscall.EIO
+			}
+			return nil
+		}
+		r := Request{Info: info, To: 30, Removal: messages.Removal{Reason: messages.RemovalFailback}}
+		err := errors.Join(g.Keep(g.log, r), g.Drop("t", r.entryID(), ""))
+		g.fs.Fault = nil
+		g.reopen()
+		for _, e := range g.List() {
+			require.Equal(t, offsetRange(0, 30), g.committedOffsets(e.ID), step)
+		}
+		if err == nil {
+			return
+		}
+	}
+	t.Fatal("the operations never completed")
 }
 
 func TestPolicyDistinguishesEarlyRemovalFromRetention(t *testing.T) {

@@ -3,7 +3,9 @@ package quarantine
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"path/filepath"
+	"syscall"
 
 	"go.uber.org/zap"
 
@@ -16,6 +18,9 @@ const (
 	lowDiskPercent = 5
 	lowDiskBytes   = 4 << 30
 )
+
+// evictable lists the entries that are evicted when disk space is low, in that order.
+var evictable = []messages.RemovalReason{messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair}
 
 // Drop durably deletes an entry of a topic. It does nothing if there is no such entry.
 func (s *Store) Drop(topic, id, principal string) error {
@@ -46,7 +51,7 @@ func (s *Store) Sweep() error {
 	}
 	if total, free := s.opts.Disk(); total > 0 {
 		missing := min(total/100*lowDiskPercent, lowDiskBytes) - free
-		err = errors.Join(err, s.evict("low disk space", missing, messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair))
+		err = errors.Join(err, s.evict("low disk space", missing, evictable...))
 	}
 	return err
 }
@@ -63,11 +68,27 @@ func (s *Store) deleteWhere(cause string, match func(manifest) bool) (err error)
 	return err
 }
 
-// deleteLocked deletes an entry's directory. It removes the manifest first, because Open deletes a
-// directory without a manifest and so finishes an interrupted deletion.
-func (s *Store) deleteLocked(id string) error {
+// removeDir deletes an entry's directory, if it exists. It renames the directory first, so that Open
+// can tell an interrupted deletion from lost files.
+func (s *Store) removeDir(id string) error {
 	fsys, dir := s.opts.FS, filepath.Join(s.dir, id)
-	if err := errors.Join(fsys.RemoveAll(filepath.Join(dir, manifestFile)), fsys.RemoveAll(dir), fsys.SyncDir(s.dir)); err != nil {
+	if _, err := fsys.ReadDir(dir); !errors.Is(err, fs.ErrNotExist) {
+		if err := fsys.RemoveAll(dir + deletedSuffix); err != nil {
+			return err
+		}
+		err := errors.Join(fsys.Rename(dir, dir+deletedSuffix), fsys.SyncDir(s.dir))
+		if errors.Is(err, syscall.ENOSPC) { // eviction must work on a full disk
+			err = fsys.RemoveAll(dir)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return errors.Join(fsys.RemoveAll(dir+deletedSuffix), fsys.SyncDir(s.dir))
+}
+
+func (s *Store) deleteLocked(id string) error {
+	if err := s.removeDir(id); err != nil {
 		return fmt.Errorf("delete quarantine entry %s: %w: %w", id, persistence.ErrStorage, err)
 	}
 	s.mu.Lock()
