@@ -22,6 +22,7 @@ type OfflineLog struct {
 	Dir      string
 	LogStart int64
 	Flushed  int64 // the log had at least this end offset
+	HasState bool  // otherwise LogStart is only the base offset of the first surviving segment
 
 	limit     int64 // target of an interrupted truncation, or MaxInt64
 	segments  []offlineSegment
@@ -85,6 +86,7 @@ func (l *OfflineLog) listFiles() error {
 
 func (l *OfflineLog) readOffsets() error {
 	state, ok, err := readState(OSFS{}, l.Dir)
+	l.HasState = ok
 	switch {
 	case !ok && len(l.segments) > 0:
 		l.LogStart = l.segments[0].base
@@ -146,6 +148,9 @@ func (s *offlineScan) readSegments() error {
 		}
 		epochs := s.expectedEpochs(seg)
 		err := s.readFile(seg.name, func(sc *scanner, h batch.Header, pos int64) error {
+			if h.BaseOffset < seg.base {
+				return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "offsets out of order"}
+			}
 			if h.LastOffset() < s.from && s.end == s.from || h.LastOffset() >= s.log.limit {
 				return nil
 			}

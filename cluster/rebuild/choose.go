@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"math"
+	"slices"
+	"strings"
 
 	"kagami/cluster/journal"
 	"kagami/cluster/replica"
@@ -23,6 +25,11 @@ type logCopy struct {
 	log        *persistence.OfflineLog // nil if no copy survives
 	checkpoint replica.Checkpoint      // zero if it is lost
 	outdated   bool                    // the partition was truncated after the checkpoint
+	knownEpoch int32                   // the latest leader epoch in the metadata and in any checkpoint
+	limit      int64                   // batches from this offset on are ignored
+
+	jumps    map[int64]jump // keyed by the end offset of the previous batch
+	lastFrom int64          // the end offset before the last batch
 
 	start, end, bytes int64
 	last              batch.Header // zero if the copy is empty
@@ -36,17 +43,29 @@ type choice struct {
 	persistence.Info
 	best   *logCopy
 	newest replica.Checkpoint // the latest checkpoint of any survivor
+
+	// A copy without a state file starts at its first surviving segment, which may be too late.
+	deletedTo   int64    // the records below this offset are known to have been deleted deliberately
+	head        *logCopy // supplies records between deletedTo and the start of best; usually nil
+	headReaches int64    // the offset up to which head is complete
+
+	doubt string // why an offset or epoch of best may be corrupt
 }
 
 // choose verifies all surviving copies of a partition and selects the best one. It removes each copy
 // from survivor.logs.
-func (p *Plan) choose(info persistence.Info, verify func(*logCopy)) choice {
+func (p *Plan) choose(info persistence.Info, leaderEpoch int32, verify func(*logCopy)) choice {
 	c := choice{Info: info, best: &logCopy{}, newest: replica.Checkpoint{State: journal.NewState()}}
 	for _, s := range p.survivors {
 		if cp, ok := s.checkpoints[info.Key]; ok && journal.Newer(cp.State, c.newest.State) {
 			c.newest = cp
 		}
 	}
+	verifyTo := func(from *logCopy, limit int64) {
+		from.start, from.limit, from.image = max(from.log.LogStart, from.checkpoint.State.LogStart), limit, nil
+		verify(from)
+	}
+	var copies []*logCopy
 	for _, s := range p.survivors {
 		l := s.logs[info.TopicPartition]
 		cp, known := s.checkpoints[info.Key]
@@ -55,14 +74,66 @@ func (p *Plan) choose(info persistence.Info, verify func(*logCopy)) choice {
 		}
 		delete(s.logs, info.TopicPartition)
 		other := &logCopy{
-			node: s.NodeID, log: l, checkpoint: cp, start: max(l.LogStart, cp.State.LogStart),
+			node: s.NodeID, log: l, checkpoint: cp, knownEpoch: max(leaderEpoch, c.newest.State.Epoch),
 			outdated: cp.Replicated && cp.State.Sequence < c.newest.State.TruncatedAt,
 		}
-		if verify(other); c.best.log == nil || other.betterThan(c.best) {
+		verifyTo(other, math.MaxInt64)
+		copies = append(copies, other)
+	}
+	for _, other := range copies {
+		if offset, ok := other.firstRefuted(copies); ok {
+			verifyTo(other, offset)
+			other.damage = fmt.Errorf("the base offset or leader epoch of the batch at offset %d differs from that in other copies", offset)
+			p.warn("%s is used only up to a corrupt batch: %v.", other.log.Dir, other.damage)
+		}
+	}
+	for _, other := range copies {
+		if c.best.log == nil || other.betterThan(c.best) {
 			c.best = other
 		}
 	}
+	c.doubt = c.best.doubt(copies, c.newest.State.LogEnd)
+	if c.chooseHead(copies); c.head != nil {
+		verifyTo(c.head, min(c.headReaches, c.best.start))
+	}
 	return c
+}
+
+// chooseHead looks for records before the start of the best copy that are not known to be deleted.
+func (c *choice) chooseHead(copies []*logCopy) {
+	c.deletedTo = c.newest.State.LogStart
+	copies = slices.DeleteFunc(slices.Clone(copies), func(o *logCopy) bool { return o.outdated != c.best.outdated })
+	for _, o := range copies {
+		if o.log.HasState || o.image != nil { // a snapshot replaces the start of the metadata log
+			c.deletedTo = max(c.deletedTo, o.start)
+		}
+	}
+	var most int64
+	for _, o := range copies {
+		end := o.end
+		if c.best.contradicts(o) { // its uncommitted batches were abandoned
+			end = min(end, o.checkpoint.State.LogEnd)
+		}
+		if offsets := min(end, c.best.start) - max(o.start, c.deletedTo); offsets > most {
+			c.head, c.headReaches, most = o, end, offsets
+		}
+	}
+}
+
+// parts returns the copies that the rebuilt log consists of, in offset order.
+func (c choice) parts() []*logCopy {
+	if c.head != nil {
+		return []*logCopy{c.head, c.best}
+	}
+	return []*logCopy{c.best}
+}
+
+// start returns the start offset of the rebuilt log.
+func (c choice) start() int64 {
+	if c.head != nil {
+		return max(c.head.start, c.deletedTo)
+	}
+	return c.best.start
 }
 
 // belongsTo reports whether a log is the wanted partition's rather than that of an earlier topic
@@ -74,19 +145,20 @@ func belongsTo(have, want messages.PartitionKey, checkpointed bool) bool {
 // verify scans the log and records in c where its intact prefix ends. The prefix also ends before
 // the first batch that check rejects.
 func (c *logCopy) verify(check func([]byte) error) {
-	limit := int64(math.MaxInt64)
+	limit := c.limit
 	if cp := c.checkpoint; cp.Pending != 0 { // a crash interrupted a truncation
-		if limit = cp.PendingOffset; cp.Pending == journal.OpRestartAt || limit < c.start {
-			c.start = limit
+		if limit = min(limit, cp.PendingOffset); cp.Pending == journal.OpRestartAt || cp.PendingOffset < c.start {
+			c.start = cp.PendingOffset
 		}
 	}
 	var rejected error
-	c.end, c.bytes = c.start, 0
+	c.end, c.bytes, c.last, c.jumps = c.start, 0, batch.Header{}, map[int64]jump{}
 	c.damage = c.log.Scan(c.start, func(h batch.Header, b []byte) bool {
 		if h.LastOffset() >= limit {
 			return false
 		}
 		if rejected = check(b); rejected == nil {
+			c.noteJump(h)
 			c.last, c.end, c.bytes = h, h.LastOffset()+1, c.bytes+int64(len(b))
 		}
 		return rejected == nil
@@ -103,7 +175,7 @@ func (c *logCopy) betterThan(other *logCopy) bool {
 	case c.outdated != other.outdated:
 		return other.outdated
 	case c.contradicts(other) || other.contradicts(c):
-		return cmp.Or(cmp.Compare(c.last.LeaderEpoch, other.last.LeaderEpoch), newer, cmp.Compare(c.end, other.end)) > 0
+		return cmp.Or(cmp.Compare(c.lastEpoch(), other.lastEpoch()), newer, cmp.Compare(c.end, other.end)) > 0
 	default:
 		return cmp.Or(cmp.Compare(c.end, other.end), newer, cmp.Compare(other.start, c.start)) > 0
 	}
@@ -123,8 +195,25 @@ func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
 	return differs
 }
 
-// loss describes what the chosen copy is known to lack, or returns "".
+// loss describes what the rebuilt log lacks or may have wrong, or returns "".
 func (c choice) loss() string {
+	var all []string
+	if c.start() > c.deletedTo {
+		all = append(all, fmt.Sprintf("MISSING offsets %d to %d, unless they were deleted: the log's state file is lost", c.deletedTo, c.start()-1))
+	}
+	if c.head != nil && c.headReaches < c.best.start {
+		all = append(all, fmt.Sprintf("MISSING offsets %d to %d", c.headReaches, c.best.start-1))
+	}
+	if c.doubt != "" {
+		all = append(all, "UNVERIFIED: "+c.doubt)
+	}
+	if end := c.lossAtEnd(); end != "" {
+		all = append(all, end)
+	}
+	return strings.Join(all, "; ")
+}
+
+func (c choice) lossAtEnd() string {
 	best := c.best
 	if best.log == nil {
 		return "LOST: no copy survives, so the partition starts empty"

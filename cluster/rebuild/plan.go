@@ -17,7 +17,6 @@ import (
 
 	"kagami/cluster/replica"
 	"kagami/messages"
-	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
@@ -51,7 +50,7 @@ func NewPlan(ctx context.Context, dirs []string) (*Plan, error) {
 	}
 	p.metadata = p.choose(persistence.Info{
 		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic}, Key: messages.PartitionKey{TopicID: replica.MetadataTopicID},
-	}, (*logCopy).replayMetadata)
+	}, messages.NoEpoch, (*logCopy).replayMetadata)
 	if best := p.metadata.best; best.image == nil || best.image.ClusterID() == "" {
 		return nil, errors.Join(errors.New("no directory has readable cluster metadata: add another node's directory or a backup"), best.damage)
 	}
@@ -59,7 +58,7 @@ func NewPlan(ctx context.Context, dirs []string) (*Plan, error) {
 	for _, t := range p.image().Topics() {
 		for i := range int32(len(t.Partitions)) {
 			info := persistence.Info{TopicPartition: messages.TopicPartition{Topic: t.Name, Partition: i}, Key: t.Key(i)}
-			p.partitions = append(p.partitions, p.choose(info, func(c *logCopy) { c.verify(func([]byte) error { return ctx.Err() }) }))
+			p.partitions = append(p.partitions, p.choose(info, t.Partitions[i].LeaderEpoch, func(c *logCopy) { c.verify(func([]byte) error { return ctx.Err() }) }))
 		}
 	}
 	for _, s := range p.survivors {
@@ -116,7 +115,7 @@ func (c *logCopy) replayMetadata() {
 			}
 			return
 		}
-		c.snapshot, c.image, c.start, c.last = snapshot, snapshot, snapshot.Offset()+1, batch.Header{}
+		c.snapshot, c.image, c.start = snapshot, snapshot, snapshot.Offset()+1
 		c.verify(func(b []byte) error {
 			step, err := c.image.Replay(b)
 			if err == nil {
@@ -135,14 +134,17 @@ func (p *Plan) String() string {
 	_, _ = fmt.Fprintln(table, "PARTITION\tFROM-NODE\tSTART\tEND\tBYTES\tSTATUS")
 	var bytes, affected int64
 	for _, c := range append([]choice{p.metadata}, p.partitions...) {
-		from, loss := "-", c.loss()
+		from, size, loss := "-", c.best.bytes, c.loss()
 		if c.best.log != nil {
 			from = fmt.Sprint(c.best.node)
 		}
-		if bytes += c.best.bytes; loss != "" {
+		if c.head != nil {
+			from, size = fmt.Sprintf("%d,%s", c.head.node, from), size+c.head.bytes
+		}
+		if bytes += size; loss != "" {
 			affected++
 		}
-		_, _ = fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\n", c.TopicPartition, from, c.best.start, c.best.end, c.best.bytes, cmp.Or(loss, "intact"))
+		_, _ = fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\n", c.TopicPartition, from, c.start(), c.best.end, size, cmp.Or(loss, "intact"))
 	}
 	_ = table.Flush() // writing to a strings.Builder cannot fail
 	fmt.Fprintf(&out, "\n%d bytes to copy. %d partition(s) are not intact.\n", bytes, affected)

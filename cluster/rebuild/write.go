@@ -182,9 +182,12 @@ func (c choice) checkpoint(log persistence.Log, leader messages.NodeID, epoch in
 // The log stays open until logs is closed.
 func (c choice) copyTo(ctx context.Context, logs *persistence.Manager, cfg persistence.Config) (persistence.Log, error) {
 	log, err := logs.Create(ctx, c.Info, cfg)
-	if err == nil && c.best.bytes > 0 {
-		err = c.best.appendTo(ctx, log)
-	} else if err == nil && c.best.start > 0 {
+	for _, part := range c.parts() {
+		if err == nil && part.bytes > 0 {
+			err = part.appendTo(ctx, log)
+		}
+	}
+	if err == nil && log.End() == 0 && c.best.start > 0 {
 		_, err = log.RestartAt(c.best.start)
 	}
 	if err != nil {
@@ -192,7 +195,7 @@ func (c choice) copyTo(ctx context.Context, logs *persistence.Manager, cfg persi
 	}
 	// Records that another replica had already deleted must not reappear.
 	if c.Key.TopicID != replica.MetadataTopicID {
-		err = log.RaiseLogStart(min(max(c.best.start, c.newest.State.LogStart), log.End()))
+		err = log.RaiseLogStart(min(max(c.start(), c.newest.State.LogStart), log.End()))
 	}
 	return log, errors.Join(err, log.Flush())
 }
@@ -200,7 +203,7 @@ func (c choice) copyTo(ctx context.Context, logs *persistence.Manager, cfg persi
 func (c *logCopy) appendTo(ctx context.Context, log persistence.Log) (err error) {
 	var pending []byte
 	damage := c.log.Scan(c.start, func(h batch.Header, b []byte) bool {
-		if start := min(c.start, h.BaseOffset); pending == nil && start > 0 {
+		if start := min(c.start, h.BaseOffset); pending == nil && log.End() == 0 && start > 0 {
 			_, err = log.RestartAt(start)
 		}
 		last := h.LastOffset()+1 >= c.end
@@ -216,18 +219,21 @@ func (c *logCopy) appendTo(ctx context.Context, log persistence.Log) (err error)
 	return err
 }
 
-// copyQuarantine copies each complete quarantine entry from the first survivor that has it.
+// copyQuarantine copies each quarantine entry from the first survivor that has it. An entry without a
+// manifest is copied last, so that the rebuilt node reports it as damaged.
 func (p *Plan) copyQuarantine(dir string) error {
 	root := filepath.Join(dir, quarantineDir)
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		return err
 	}
-	for _, s := range p.survivors {
-		manifests, _ := fs.Glob(os.DirFS(s.dir), quarantineDir+"/*/manifest.json") // only a malformed pattern fails
-		for _, manifest := range manifests {
-			if entry := filepath.Dir(manifest); !exists(filepath.Join(dir, entry)) {
-				if err := os.CopyFS(filepath.Join(dir, entry), os.DirFS(filepath.Join(s.dir, entry))); err != nil {
-					return fmt.Errorf("copy the quarantine of %s: %w", s.dir, err)
+	for _, pattern := range []string{"/*/manifest.json", "/*/*.log"} {
+		for _, s := range p.survivors {
+			files, _ := fs.Glob(os.DirFS(s.dir), quarantineDir+pattern) // only a malformed pattern fails
+			for _, file := range files {
+				if entry := filepath.Dir(file); !exists(filepath.Join(dir, entry)) {
+					if err := os.CopyFS(filepath.Join(dir, entry), os.DirFS(filepath.Join(s.dir, entry))); err != nil {
+						return fmt.Errorf("copy the quarantine of %s: %w", s.dir, err)
+					}
 				}
 			}
 		}

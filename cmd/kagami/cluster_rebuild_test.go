@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -146,6 +147,94 @@ func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
 			require.Equal(t, row.want, committedKeys(t, nodetest.Start(t, to).Kafka(), "t", row.want))
 		})
 	}
+}
+
+// The logs have no flushed batches, so nothing but another copy can verify an offset or an epoch.
+func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
+	key := s.node.Store.Image().Topic("t").Key(0)
+	nodetest.Stop(t, s.node)
+	type files = map[int64]string
+	type damage = func(dir string) error
+	size := len(batch.Single(1, []byte{0}, nil))
+	flip := func(index, at int, mask byte) damage {
+		return func(dir string) error {
+			path := filepath.Join(dir, fmt.Sprintf("%020d.log", 0))
+			b, err := os.ReadFile(path)
+			b[index*size+at] ^= mask
+			return errors.Join(err, os.WriteFile(path, b, 0o600))
+		}
+	}
+	noState := func(dir string) error { return os.RemoveAll(filepath.Join(dir, "kagami.state")) }
+	type log struct {
+		segments files
+		damage   damage
+	}
+	abc, gap := files{0: "abc"}, flip(2, 7, 8)
+	for name, row := range map[string]struct {
+		logs       []log
+		logStart   int64
+		want, plan string
+	}{
+		"offset":                  {[]log{{abc, flip(2, 5, 1)}, {abc, nil}}, 0, "abc", `0 3 \d+ intact`},
+		"offset after election":   {[]log{{files{0: "abC"}, flip(2, 5, 1)}, {files{0: "abC"}, nil}}, 0, "abC", `0 3 \d+ intact`},
+		"epoch":                   {[]log{{abc, flip(2, 13, 1)}, {files{0: "abcd"}, nil}}, 0, "abcd", `0 4 \d+ intact`},
+		"slightly higher epoch":   {[]log{{abc, flip(2, 15, 1)}, {files{0: "abcd"}, nil}}, 0, "abcd", `0 4 \d+ intact`},
+		"epoch in the middle":     {[]log{{abc, flip(1, 13, 1)}, {abc, nil}}, 0, "abc", `0 3 \d+ intact .* differs`},
+		"epoch of the only batch": {[]log{{files{0: "a"}, flip(0, 13, 1)}, {files{0: "a"}, nil}}, 0, "a", `0 1 \d+ intact .* differs`},
+		"abandoned batch epoch":   {[]log{{abc, flip(2, 13, 1)}, {files{0: "aX"}, nil}}, 0, "aX", `0 2 \d+ intact`},
+		"retry with a new leader": {[]log{{abc, nil}, {files{0: "abcD"}, flip(2, 15, 1)}}, 0, "abcD", `0 4 \d+ intact`},
+		"gap in both copies":      {[]log{{abc, gap}, {abc, gap}}, 0, "abc", `0 11 \d+ intact`},
+		"gap in the only copy":    {[]log{{abc, gap}}, 0, "abc", `0 11 \d+ UNVERIFIED`},
+		"epoch in the only copy":  {[]log{{abc, flip(2, 13, 1)}}, 0, "abc", `0 3 \d+ UNVERIFIED`},
+		"different gaps":          {[]log{{abc, gap}, {abc, flip(2, 7, 16)}}, 0, "abc", `0 \d+ \d+ UNVERIFIED`},
+		"majority for a gap":      {[]log{{abc, gap}, {abc, flip(2, 7, 16)}, {abc, gap}}, 0, "abc", `0 11 \d+ intact`},
+		"lost start":              {[]log{{files{2: "c"}, noState}}, 0, "c", `2 3 \d+ MISSING offsets 0 to 1`},
+		"deleted start":           {[]log{{files{2: "c"}, noState}, {files{0: "ab"}, nil}}, 2, "c", `2 3 \d+ intact`},
+		"start in a shorter copy": {[]log{{files{2: "cd"}, noState}, {abc, nil}}, 0, "abcd", `0 4 \d+ intact`},
+		"start in a lagging copy": {[]log{{files{2: "cd"}, noState}, {files{0: "a"}, nil}}, 0, "acd", `0 4 \d+ MISSING offsets 1 to 1`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			to := t.TempDir()
+			var from []string
+			for _, l := range row.logs {
+				dir := copyOfDir(t, s.dir)
+				require.NoError(t, os.RemoveAll(filepath.Join(dir, "t-0", fmt.Sprintf("%020d.log", 0))))
+				survivingLog{l.segments, nil, replica.Checkpoint{State: journal.State{Sequence: 5, LogStart: row.logStart}}}.write(t, dir, key)
+				if l.damage != nil {
+					require.NoError(t, l.damage(filepath.Join(dir, "t-0")))
+				}
+				from = append(from, "--from="+dir)
+			}
+			require.Regexp(t, ` t-0 \S+ `+row.plan, runClusterCommand(t, exitOK, append([]string{"rebuild"}, from...)...))
+			slices.Reverse(from)
+			require.Regexp(t, ` t-0 \S+ `+row.plan, runClusterCommand(t, exitOK, append([]string{"rebuild", "--execute", "--to", to}, from...)...))
+			require.Equal(t, row.want, committedKeys(t, nodetest.Start(t, to).Kafka(), "t", row.want))
+		})
+	}
+}
+
+func TestDamagedQuarantineEntryIsReportedAlsoAfterARebuild(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	nodetest.CreateTopic(t, s.cl, "t", 1, 0, nil)
+	nodetest.Stop(t, s.node)
+	entry, from := filepath.Join("quarantine", "0123"), s.dir
+	require.NoError(t, os.MkdirAll(filepath.Join(from, entry), 0o700))
+	nodetest.WriteFile(t, filepath.Join(from, entry, "0.log"), "records")
+	s.dir = t.TempDir()
+	runClusterCommand(t, exitOK, "rebuild", "--from", from, "--execute", "--to", s.dir)
+	s.start()
+	for _, args := range []string{"list", "list --json", "drop --topic t", "drop --id 0123", "export --topic t"} {
+		var out bytes.Buffer
+		require.Equal(t, exitFailed, run(t.Context(), strings.Fields("quarantine "+args+" --bootstrap-server "+s.address), &out, &out), args)
+		require.Regexp(t, `node \d .* quarantine/0123`, out.String(), args)
+	}
+	require.NoError(t, os.RemoveAll(filepath.Join(s.dir, entry)))
+	_, err := s.runKagami("quarantine", "list")
+	require.NoError(t, err)
 }
 
 // The copy of the topic is older than those of the group and transaction coordinators.

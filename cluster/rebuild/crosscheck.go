@@ -1,0 +1,104 @@
+package rebuild
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"kagami/messages/batch"
+)
+
+// epochLagMax is how far a batch's leader epoch can plausibly exceed the latest one in the surviving
+// metadata and checkpoints, which may have missed some elections.
+const epochLagMax = 100
+
+// jump is an unflushed batch whose base offset or leader epoch does not follow from its neighbors.
+// Neither the CRC nor the inventory covers these fields. The cause may be corruption, but it may also
+// be an election or an offset gap in a compacted source.
+type jump struct {
+	batch.Header
+	previousEpoch int32
+	gap           bool // the batch starts above the previous batch's end
+	wildEpoch     bool // the epoch is too far above all known epochs
+}
+
+// noteJump updates c.jumps before h becomes the last batch of c.
+func (c *logCopy) noteJump(h batch.Header) {
+	if j, ok := c.jumps[c.lastFrom]; ok && !j.gap && j.previousEpoch <= j.LeaderEpoch && j.LeaderEpoch <= h.LeaderEpoch {
+		delete(c.jumps, c.lastFrom) // its epoch lies between those of its neighbors
+	}
+	c.lastFrom = c.end
+	j := jump{Header: h, previousEpoch: c.last.LeaderEpoch, gap: h.BaseOffset > c.end}
+	j.wildEpoch = int64(h.LeaderEpoch) > int64(max(c.knownEpoch, j.previousEpoch))+epochLagMax
+	if h.LastOffset() >= c.log.Flushed && (j.gap || c.bytes == 0 || h.LeaderEpoch != j.previousEpoch) {
+		c.jumps[c.end] = j
+	}
+}
+
+// twin is another copy's version of a jump: it has the same CRC and follows the same offset.
+type twin struct {
+	batch.Header
+	certain bool // it is not a jump in that copy
+}
+
+// twins returns the other copies' versions of c's jumps, with the same keys as c.jumps.
+func (c *logCopy) twins(copies []*logCopy) map[int64][]twin {
+	found, offsets := map[int64][]twin{}, slices.Sorted(maps.Keys(c.jumps))
+	for _, other := range copies {
+		if other == c || len(offsets) == 0 || other.outdated != c.outdated {
+			continue
+		}
+		from := max(offsets[0], other.start)
+		_ = other.log.Scan(from, func(h batch.Header, _ []byte) bool { // verify has reported any damage
+			if j, ok := c.jumps[from]; ok && from < other.end && j.CRC == h.CRC {
+				_, uncertain := other.jumps[from]
+				found[from] = append(found[from], twin{h, !uncertain})
+			}
+			from = h.LastOffset() + 1
+			return from <= offsets[len(offsets)-1]
+		})
+	}
+	return found
+}
+
+func (j jump) confirmedBy(twins []twin) bool {
+	return slices.ContainsFunc(twins, func(t twin) bool { return t.Header == j.Header })
+}
+
+// firstRefuted returns the offset before the first jump that the other copies show to be corrupt.
+func (c *logCopy) firstRefuted(copies []*logCopy) (offset int64, ok bool) {
+	all := c.twins(copies)
+	for _, from := range slices.Sorted(maps.Keys(all)) {
+		j, twins := c.jumps[from], all[from]
+		outvoted := len(twins) > 1 && twins[0].Header == twins[1].Header
+		refutes := func(t twin) bool {
+			return t.certain || j.gap && t.BaseOffset <= from || j.wildEpoch && t.LeaderEpoch < j.LeaderEpoch
+		}
+		if !j.confirmedBy(twins) && (outvoted || slices.ContainsFunc(twins, refutes)) {
+			return from, true
+		}
+	}
+	return 0, false
+}
+
+// doubt describes the first jump that may be corrupt, or returns "". A gap is accepted if the next
+// batch or the committed log end bounds it, unless another copy disagrees.
+func (c *logCopy) doubt(copies []*logCopy, committedEnd int64) string {
+	all := c.twins(copies)
+	for _, from := range slices.Sorted(maps.Keys(c.jumps)) {
+		j, twins := c.jumps[from], all[from]
+		unbounded := j.gap && from == c.lastFrom && c.end != committedEnd
+		if !j.confirmedBy(twins) && (len(twins) > 0 || unbounded || j.wildEpoch) {
+			return fmt.Sprintf("no other copy confirms offset %d and leader epoch %d for the batch expected at offset %d", j.BaseOffset, j.LeaderEpoch, from)
+		}
+	}
+	return ""
+}
+
+// lastEpoch returns the last batch's leader epoch, or the previous batch's if it is implausible.
+func (c *logCopy) lastEpoch() int32 {
+	if j := c.jumps[c.lastFrom]; j.wildEpoch {
+		return j.previousEpoch
+	}
+	return c.last.LeaderEpoch
+}
