@@ -61,6 +61,7 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 		if f.Force {
 			return truncate, ""
 		}
+	case messages.QuarantineDamaged: // describes a quarantine entry, and never causes a removal
 	}
 	return KeepRecords, messages.HoldLocalRecords
 }

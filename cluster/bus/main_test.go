@@ -3,7 +3,7 @@ package bus_test
 import (
 	"testing"
 
-	"go.uber.org/goleak"
+	"kagami/cluster/bus/bustest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { bustest.Main(m, nil) }

@@ -177,9 +177,9 @@ func (s *Store) matchingEntries(match func(manifest) bool) (out []manifest) {
 // messages.QuarantineDamaged).
 func (s *Store) List() []messages.QuarantineEntry {
 	all := s.matchingEntries(func(manifest) bool { return true })
-	out := make([]messages.QuarantineEntry, len(all))
-	for i, m := range all {
-		out[i] = m.QuarantineEntry
+	out := make([]messages.QuarantineEntry, 0, len(all))
+	for _, m := range all {
+		out = append(out, m.QuarantineEntry)
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.damaged)) {
 		if s.isDamaged(id) {

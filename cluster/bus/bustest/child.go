@@ -104,11 +104,13 @@ func (c *Child) Kill() {
 // ChildFunc starts additional components in a child process, on top of its server.
 type ChildFunc func(*bus.Server, bus.ClusterOptions) (stop func(), err error)
 
-// Main is the TestMain of packages that call StartChild. It also checks for leaked
+// Main is the TestMain of packages that start NATS servers or call StartChild. It also checks for leaked
 // goroutines. inChild may be nil.
 func Main(m *testing.M, inChild ChildFunc) {
 	if text := os.Getenv(childEnv); text != "" {
 		os.Exit(runChild(text, inChild))
 	}
-	goleak.VerifyTestMain(m)
+	// nats-server does not close a file store that it opens while it shuts down.
+	const server = "github.com/nats-io/nats-server/v2/server"
+	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction(server+".(*fileStore).flushStreamStateLoop"), goleak.IgnoreTopFunction(server+"/ats.Register.func1"))
 }

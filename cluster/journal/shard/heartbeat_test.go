@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 	"go.uber.org/zap"
 
 	"kagami/cluster/bus"
+	"kagami/cluster/bus/bustest"
 	"kagami/cluster/journal"
 	"kagami/cluster/journal/journaltest"
 	"kagami/messages"
@@ -197,4 +197,4 @@ func (emptyNode) MetadataEnd() (int64, bool)            { return 0, false }
 func (emptyNode) ImageOffset() (int64, bool)            { return messages.NoOffset, true }
 func (emptyNode) IsolationChanged(map[int32]bool, bool) {}
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { bustest.Main(m, nil) }
