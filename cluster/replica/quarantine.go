@@ -131,9 +131,14 @@ func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, end
 	case peer.TruncatedAt > d.state.Sequence:
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the whole log of a replica that was copied again after a truncation"}
 	case d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable:
-		current, replaced := d.quarantine.Policies(d.tp.Topic)
+		current, policies := d.quarantine.Policies(d.tp.Topic)
+		// Only the leader knows the source's log end, without which ordinary retention by size looks
+		// like an early removal. If it was one, the replicas that applied it have the records.
+		if current.RetentionBytes < 0 {
+			policies = append(policies, current)
+		}
 		r.To = min(endOffset, peer.LogStart)
-		r.From = d.quarantine.firstRetainedOffset(d.log, r.To, peer.LogEnd, append(replaced, current))
+		r.From = d.quarantine.firstRetainedOffset(d.log, r.To, peer.LogEnd, policies)
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the log start advanced while this replica was behind"}
 	default:
 		return nil

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"kagami/cluster/journal"
 	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -182,11 +183,12 @@ func TestTruncatingCompactedRangeNeedsRecopy(t *testing.T) {
 }
 
 // newClusterWithMirrorTopic returns a cluster whose mirror topic t has 40 old records and keeps them forever.
-func newClusterWithMirrorTopic(t *testing.T) *testCluster {
+func newClusterWithMirrorTopic(t *testing.T, retentionBytes string) *testCluster {
 	t.Helper()
 	s := newStagingCluster(t, 1, 2, 3)
 	s.createTopic("t", 7, 1, 2, 3)
-	s.nodes[1].writeMetadata(topicConfig("t", config.SegmentBytes, "1000"), topicConfig("t", config.RetentionMs, "-1"), topicConfig("t", messages.MirrorNameConfig, "m"))
+	s.nodes[1].writeMetadata(topicConfig("t", config.SegmentBytes, "1000"), topicConfig("t", config.RetentionMs, "-1"),
+		topicConfig("t", config.RetentionBytes, retentionBytes), topicConfig("t", messages.MirrorNameConfig, "m"))
 	mirrorInto(t, s.nodes[1].get("t"), batchRange(0, 40))
 	s.awaitEqual(1, "t")
 	return s
@@ -195,7 +197,7 @@ func newClusterWithMirrorTopic(t *testing.T) *testCluster {
 func TestEveryReplicaQuarantinesRemovedRecords(t *testing.T) {
 	for name, c := range removalCases(t) {
 		t.Run(name, func(t *testing.T) {
-			s := newClusterWithMirrorTopic(t)
+			s := newClusterWithMirrorTopic(t, "-1")
 			s.nodes[2].stop() // node 2 will catch up by replaying the journal
 			s.nodes[3].stop() // node 3 will have to copy a peer's log
 			r := s.nodes[1].get("t")
@@ -222,8 +224,23 @@ func TestEveryReplicaQuarantinesRemovedRecords(t *testing.T) {
 	}
 }
 
+// The mirror lags far behind its source, whose retention by size removes the first 30 records.
+func TestRepairDoesNotQuarantineRecordsThatExpiredBySize(t *testing.T) {
+	s := newClusterWithMirrorTopic(t, "100000")
+	s.nodes[3].stop()
+	r := s.nodes[1].get("t")
+	_, err := r.proposeAndNotify(t.Context(), journal.Operation{Kind: journal.OpRaiseLogStart, Offset: 30})
+	require.NoError(t, err)
+	s.awaitEqual(1, "t")
+	s.purgeDataShards()
+	s.nodes[3].start()
+	s.awaitEqual(1, "t")
+	require.EqualValues(t, 30, s.nodes[3].get("t").State().LogStart)
+	require.Empty(t, s.nodes[3].quarantine.List())
+}
+
 func TestRecordsExpiredByShortenedRetentionAreQuarantined(t *testing.T) {
-	s := newClusterWithMirrorTopic(t)
+	s := newClusterWithMirrorTopic(t, "-1")
 	s.nodes[1].writeMetadata(topicConfig("t", config.RetentionMs, "1"))
 	s.nodes[1].writeMetadata(topicConfig("t", messages.MirrorNameConfig, ""))
 	r := s.nodes[1].get("t")
@@ -238,7 +255,7 @@ func TestRecordsExpiredByShortenedRetentionAreQuarantined(t *testing.T) {
 }
 
 func TestRecordsAreQuarantinedWhenTheSourceEnablesCompaction(t *testing.T) {
-	s := newClusterWithMirrorTopic(t)
+	s := newClusterWithMirrorTopic(t, "-1")
 	s.nodes[1].writeMetadata(topicConfig("t", config.CleanupPolicy, "compact"))
 	c := s.nodes[2].compact("t", 1<<40)
 	require.Positive(t, c.Segments)

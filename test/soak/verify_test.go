@@ -13,10 +13,16 @@ import (
 
 // retry repeats check until it succeeds, and ends the run if that takes too long.
 func (s *soak) retry(what string, check func() error) {
+	const reportInterval = 15 * time.Second
+	report := time.Now().Add(reportInterval)
 	for deadline := time.Now().Add(s.timeout); ; s.wait(500 * time.Millisecond) {
 		err := check()
 		if err == nil {
 			return
+		}
+		if time.Now().After(report) {
+			report = report.Add(reportInterval)
+			s.event("  still waiting for %s: %v", what, err)
 		}
 		if time.Now().After(deadline) {
 			s.must(fmt.Errorf("waited %s for %s: %w", s.timeout, what, err))
