@@ -281,7 +281,7 @@ func (b *targets) measureLatency(t *testing.T, source *system) {
 // millisecond, so the results are up to 1 ms too high.
 func (b *targets) appendToRead(t *testing.T, source, dest *system, topic string) (p50, p99 float64) {
 	t.Helper()
-	const warmUp = 2000
+	const warmUp = 20_000 // Until the source has compiled its fetch path, its compiler occupies half a core.
 	count := warmUp + 1000*e2e.EnvInt(t, "KAGAMI_BENCH_SECONDS", 10)
 	producer, err := smallProducer(source.bootstrap, topic, kgo.ProducerLinger(0))
 	require.NoError(t, err)
