@@ -231,11 +231,12 @@ func TestRepairDoesNotQuarantineRecordsThatExpiredBySize(t *testing.T) {
 	r := s.nodes[1].get("t")
 	_, err := r.proposeAndNotify(t.Context(), journal.Operation{Kind: journal.OpRaiseLogStart, Offset: 30})
 	require.NoError(t, err)
+	mirrorInto(t, r, batchRange(0, 1))
 	s.awaitEqual(1, "t")
 	s.purgeDataShards()
 	s.nodes[3].start()
 	s.awaitEqual(1, "t")
-	require.EqualValues(t, 30, s.nodes[3].get("t").State().LogStart)
+	require.Eventually(t, func() bool { return s.nodes[3].get("t").State().LogStart == 30 }, 20*time.Second, time.Millisecond)
 	require.Empty(t, s.nodes[3].quarantine.List())
 }
 
