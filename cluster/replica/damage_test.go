@@ -28,8 +28,8 @@ type idleShard struct{ journalShard }
 
 func (idleShard) Applied() uint64 { return 0 }
 
-// Before a peer's log replaces a damaged one, it is read from offset 0. A peer returns no batches
-// below its log start, which must not disqualify it.
+// Repair verifies a peer's whole log before using it. If the read at offset 0 is empty because the
+// peer's log starts later, verification continues from that log start.
 func TestRepairVerifiesPeerFromItsLogStart(t *testing.T) {
 	corrupt := records(6, 3, 0)
 	corrupt[len(corrupt)-1] ^= 1

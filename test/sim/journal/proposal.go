@@ -211,7 +211,8 @@ func (n *node) proposeAppend(r *replica, then func(result)) {
 		class = messages.ClassInternal
 	}
 	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: class, Base: s.LogEnd, End: s.LogEnd + 1 + rng.Int64N(3)}
-	// A second transfer for the same slot would replace a batch whose Commit may still arrive.
+	// Stage at most one batch per generation and base offset. A second would replace the first,
+	// whose Commit may still arrive, so a retry goes through the journal instead.
 	if class != messages.ClassInternal && rng.IntN(4) > 0 && (r.lastSent != r.nextSlot() || n.w.fault.stageTwice) {
 		n.proposeStaged(r, op, then)
 	} else {
