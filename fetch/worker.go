@@ -203,8 +203,8 @@ func (w *Worker) appendBacklog() int {
 	return w.appending + w.waitingBytesLocked()
 }
 
-// appendersSaturated reports whether two full responses are waiting for an appender. Fetching
-// further ahead would only use memory. Only the fetch loop may call it.
+// appendersSaturated reports whether more than two full responses, and more than AppendersBytes, wait
+// for an appender. Fetching further ahead would only use memory. Only the fetch loop may call it.
 func (w *Worker) appendersSaturated() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()

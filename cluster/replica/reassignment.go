@@ -26,7 +26,8 @@ type SyncCheck struct {
 	Sequence    uint64 // the journal shard must be applied up to here
 }
 
-// NewSyncCheck returns a check that requires the given epoch and this node's journal position.
+// NewSyncCheck returns a check that a replica passes once it has seen a leader claim the given epoch
+// or a later one, and has applied the partition's journal shard as far as this node has now.
 func (rep *Replicator) NewSyncCheck(key messages.PartitionKey, leaderEpoch int32) SyncCheck {
 	return SyncCheck{Key: key, LeaderEpoch: leaderEpoch, Sequence: rep.shardOf(key).Applied()}
 }

@@ -366,9 +366,9 @@ func (n *node) emptyUntil(key messages.PartitionKey) (position int64, ok bool) {
 	return position, position > 0
 }
 
-// serveChunk returns part of a complete replica and its state. A node without a replica can still
-// confirm that the partition was empty, which is the only way to recover if all replicas missed
-// messages.
+// serveChunk returns an in-sync replica's state and its next batches, or false if this node has not
+// reached minPosition in the journal. A node without a replica returns an empty state if the partition
+// had no operations up to there, which lets replicas recover when all of them missed journal messages.
 func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) (chunk, bool) {
 	r, sh := n.replicas[key], n.shards[shardOf(key)]
 	if r == nil && n.current && key.CreatedAt < n.image.end && !n.image.isDeleted(key) && !sh.stopped {
