@@ -247,10 +247,12 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 	p.machine = NewMachine(in.State.State)
 	p.ticket = in.Ticket
 	p.writeNumber = max(p.writeNumber, in.State.WriteNumber)
-	p.cause = 0
-	if in.State.Hold != "" {
+	switch {
+	case in.State.Hold != "":
 		p.cause = CauseHeld
-	} else if in.State.State == messages.StateFailed {
+	case in.State.State != messages.StateFailed:
+		p.cause = 0
+	case p.cause != CauseConnection: // After a rejected write, the end of the outage must still recover the partition.
 		p.cause = CauseUnknown
 	}
 	p.pursueDesiredState(ReasonRead, env)

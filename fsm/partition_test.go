@@ -503,6 +503,15 @@ func TestPermanentFailureRecoversAfterOutage(t *testing.T) {
 		r.sendInput(fsm.Refreshed{OK: true})
 		require.Equal(t, "MIRRORING prev=2 attempt=0 lme=-1", r.storedSummary())
 	})
+	t.Run("the coordinator moved in the outage", func(t *testing.T) {
+		r := permanent(t, fsm.CauseConnection)
+		r.deferWrites = true
+		r.sendInput(fsm.Refreshed{OK: true})
+		r.deferWrites = false
+		r.sendInput(fsm.WriteRefused{Number: r.deferred[0].Write.Number, Text: "another coordinator"})
+		r.sendInput(fsm.Refreshed{OK: true})
+		require.Equal(t, messages.StateMirroring, r.part.State())
+	})
 	t.Run("other causes stay failed", func(t *testing.T) {
 		r := permanent(t, fsm.CauseInternal)
 		r.sendInput(fsm.Refreshed{OK: false})
