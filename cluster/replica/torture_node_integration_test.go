@@ -394,7 +394,9 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 			continue
 		}
 		record := shardRecord(live[shardKey(tor.shardOf(key))])
-		if want := tor.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1); want.Sequence > cp.State.Sequence {
+		want, stored := tor.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1), cp.State
+		stored.Sequence = want.Sequence // A refused operation changes nothing else, so it need not be stored.
+		if want.Sequence > cp.State.Sequence && stored != want {
 			tor.markFailed(key, key.String())
 			tor.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s, %d damaged)",
 				n.id, loss, tor.shardOf(key), record.Sequence, key, formatPosition(cp.State.Sequence), formatPosition(want.Sequence), cp.Pending, damaged)

@@ -162,6 +162,7 @@ var outputMasks = []struct {
 	{regexp.MustCompile(`^\[[^\]]*\d\d:\d\d:\d\d,\d+\] `), "[TIME] "},
 	{regexp.MustCompile(`correlation id \d+`), "correlation id N"},
 	{regexp.MustCompile(`console-consumer-\d+`), "console-consumer-N"},
+	{regexp.MustCompile(`\[kafka-coordinator-heartbeat-thread[^\]]*\]`), "[main]"}, // Either thread can receive a response.
 	{regexp.MustCompile(`adminclient-\d+`), "adminclient-N"},
 	{regexp.MustCompile(`(ProducerId\s.*\n)\d+`), "${1}PID"},
 	// Compare only exception classes, because Kagami words its messages differently.
