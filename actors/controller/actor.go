@@ -198,6 +198,7 @@ func (a *controllerActor) onAppended(m appendResult) {
 	if m.err != nil {
 		a.state = stateStandby
 		a.failInFlight(m.err)
+		a.processPending() // in a multi-node cluster, rejects queued commands so that callers retry them on the active controller
 		if claiming && errors.Is(m.err, messages.ErrFencedLeaderEpoch) {
 			a.fencedEpoch = a.epoch
 		}

@@ -344,6 +344,20 @@ func TestDeposedControllerIsFenced(t *testing.T) {
 	})
 }
 
+// A node whose elections keep failing must reject the commands that arrived during an election,
+// so that their callers can forward them to the active controller.
+func TestFailedElectionRejectsQueuedCommands(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cs := startControllers(t, messages.NoNode, 1, 2)
+		cs.views[1].set(func(v *sharedView) { v.lost = true })
+		cs.elect(1)
+		time.Sleep(time.Second) // node 1 now waits for the acknowledgement of its election record
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.ErrorIs(t, cs.nodes[1].submitLocal(ctx, alice, newTopic("a")).Err, messages.ErrNotController)
+	})
+}
+
 // A controller that is cut off from the cluster must reject new commands promptly, even while an
 // append is in flight.
 func TestIsolatedControllerRejectsCommands(t *testing.T) {
