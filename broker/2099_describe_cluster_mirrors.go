@@ -12,6 +12,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"kagami/internal/config"
 	"kagami/messages"
@@ -51,6 +52,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 			}
 			m.SourceClusterID = img.Mirror(name).Configs[config.MirrorSourceClusterID]
 			m.Conflicts = slices.DeleteFunc(s.deps.Mirrors.Conflicts(name), func(topic string) bool { return !s.allowed(r, OpDescribe, KindTopic, topic) })
+			m.OffsetsAgeMs = millisOrUnknown(s.deps.Mirrors.OffsetsAge(name))
 			m.Topics, err = s.describeMirror(ctx, name)
 		}
 		m.ErrorCode = r.errorCode(err)
@@ -86,17 +88,23 @@ func partitionDetail(p MirrorPartition) wire.DescribeClusterMirrorsResponseParti
 	d.SourceOffset, d.DestinationOffset, d.Lag = p.SourceOffset, p.DestinationOffset, p.Lag
 	d.State, d.LastMirrorEpoch = p.State.State.String(), p.State.LastMirrorEpoch
 	d.LeaderEpoch, d.OpenTransactions = p.LeaderEpoch, p.OpenTransactions
-	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, -1
+	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, millisOrUnknown(p.SeenSourceAge)
+	d.Protection, d.ProtectionReason, d.RpoMs = string(p.Protection.Level), p.Protection.Reason, millisOrUnknown(p.Protection.RPO)
 	d.SeenLag, d.Stale, d.Stalled, d.CompactionRisk = p.SeenLag, p.Stale, p.Stalled, p.CompactionRisk
 	if stop := p.State.StopRecord(); stop != nil {
 		d.StopLag, d.StopLagAgeMs, d.LocalWritesFrom = stop.Lag, stop.LagAgeMillis, stop.LocalWritesFrom
-	}
-	if p.SeenSourceAge >= 0 {
-		d.SeenSourceAgeMs = p.SeenSourceAge.Milliseconds()
 	}
 	d.Hold = string(p.State.Hold)
 	d.ErrorText, d.RetryAttempt = p.State.Error, p.State.RetryAttempt
 	d.CutRecords, d.CutBytes, d.CutFrom, d.CutTo = p.State.TruncatedRecords, p.State.TruncatedBytes, p.State.TruncatedFrom, p.State.TruncatedTo
 	d.GapFrom, d.GapTo, d.GapAtMs = p.State.GapFrom, p.State.GapTo, p.State.GapAtMillis
 	return d
+}
+
+// millisOrUnknown converts d to milliseconds. A negative duration means unknown and becomes -1.
+func millisOrUnknown(d time.Duration) int64 {
+	if d < 0 {
+		return -1
+	}
+	return d.Milliseconds()
 }

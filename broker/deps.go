@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/messages/txns"
@@ -92,6 +93,9 @@ type Mirrors interface {
 	// Conflicts lists source topics that match the mirror's patterns but are not mirrored, because
 	// a local topic has the same name.
 	Conflicts(mirror string) []string
+	// OffsetsAge returns the time since the mirror's group offsets were last copied, or -1 if this
+	// node does not copy them.
+	OffsetsAge(mirror string) time.Duration
 	// CheckStart reports, for each topic of cmd in order, whether it may start.
 	CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck
 	// CheckDelete returns the last mirror epochs by topic if all of the mirror's partitions are
@@ -140,6 +144,7 @@ type MirrorPartition struct {
 	SeenLag          int64
 	Stale, Stalled   bool // the source offset is out of date, or mirroring makes no progress; State.Error has the cause
 	CompactionRisk   bool // true if the operator should be shown messages.CompactionRiskWarning
+	Protection       protection.Partition
 	State            messages.PartitionState
 }
 

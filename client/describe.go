@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -51,6 +52,9 @@ type DescribedMirror struct {
 	// Conflicts are source topics that match the mirror's patterns but are not mirrored,
 	// because a local topic has the same name.
 	Conflicts []string
+	// OffsetsAge is the time since group offsets were last copied. It is -1 if that is unknown or
+	// all topics are stopped.
+	OffsetsAge time.Duration
 
 	index map[messages.TopicPartition]int // Each partition's index in Partitions; used only while merging the nodes' responses.
 }
@@ -91,6 +95,8 @@ type DescribedPartition struct {
 	Stale, Stalled bool
 	CompactionRisk bool                 // The source may have compacted away tombstones or markers before they were mirrored.
 	Stop           *messages.StopRecord // Details of the failover; nil unless the partition is STOPPED.
+
+	Protection protection.Partition // What would be lost if the source failed now.
 }
 
 // DescribeClusterMirrors returns the state and lag of every partition of the named mirrors, or of
@@ -176,12 +182,13 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		existing := d.Mirrors[m.MirrorName]
 		err := wire.ErrorForCode(m.ErrorCode, "")
 		if existing == nil {
-			existing = &DescribedMirror{Name: m.MirrorName, Err: err, AuthorizedOperations: m.AuthorizedOperations}
+			existing = &DescribedMirror{Name: m.MirrorName, Err: err, AuthorizedOperations: m.AuthorizedOperations, OffsetsAge: -1}
 			d.Mirrors[m.MirrorName] = existing
 		}
 		if err == nil { // A success overrides another node's error, because that node's metadata may be out of date.
 			existing.Err, existing.AuthorizedOperations = nil, m.AuthorizedOperations
 		}
+		existing.OffsetsAge = max(existing.OffsetsAge, durationOrUnknown(m.OffsetsAgeMs))
 		existing.Conflicts = slices.Compact(slices.Sorted(slices.Values(append(existing.Conflicts, m.Conflicts...))))
 		for _, t := range m.Topics {
 			for j := range t.Partitions {
@@ -215,19 +222,25 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 		RetryAttempt: p.RetryAttempt, ErrorText: p.ErrorText, Hold: messages.Hold(p.Hold),
 		TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, OpenTransactions: p.OpenTransactions,
-		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: -1,
+		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: durationOrUnknown(p.SeenSourceAgeMs),
 		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk,
+		Protection: protection.Partition{Level: protection.Level(p.Protection), Reason: p.ProtectionReason, Lag: p.Lag, RPO: durationOrUnknown(p.RpoMs)},
 	}
 	if p.LocalWritesFrom >= 0 {
 		out.Stop = &messages.StopRecord{Lag: p.StopLag, LagAgeMillis: p.StopLagAgeMs, LocalWritesFrom: p.LocalWritesFrom}
 	}
-	if p.SeenSourceAgeMs >= 0 {
-		out.SeenSourceAge = time.Duration(p.SeenSourceAgeMs) * time.Millisecond
+	if p.Protection == "" {
+		out.Protection.Level, out.Protection.Reason = protection.AtRisk, "its leader does not report protection; upgrade that node"
 	}
 	if p.GapAtMs > 0 {
 		out.GapAt = time.UnixMilli(p.GapAtMs).UTC()
 	}
 	return out
+}
+
+// durationOrUnknown converts milliseconds to a duration, keeping -1 for unknown.
+func durationOrUnknown(millis int64) time.Duration {
+	return max(-1, time.Duration(millis)*time.Millisecond)
 }
 
 func hasLeaderlessPartition(meta kadm.Metadata) bool {
@@ -257,7 +270,7 @@ func (d *Description) addUnreportedPartitions(ctx context.Context, c *Client, me
 		}
 		m := d.Mirrors[member.Mirror]
 		if m == nil {
-			m = &DescribedMirror{Name: member.Mirror, AuthorizedOperations: -1 << 31}
+			m = &DescribedMirror{Name: member.Mirror, AuthorizedOperations: -1 << 31, OffsetsAge: -1}
 			d.Mirrors[member.Mirror] = m
 		}
 		for _, p := range meta.Topics[topic].Partitions {
@@ -292,7 +305,7 @@ func (m *DescribedMirror) addIfMissing(topic string, partition, leader int32) {
 		Topic: topic, Partition: partition, Node: leader, State: StateUnavailable,
 		SourceOffset: -1, DestinationOffset: -1, Lag: -1, LastMirrorEpoch: -1, LeaderEpoch: -1,
 		TruncatedFrom: -1, TruncatedTo: -1, GapFrom: -1, GapTo: -1, OpenTransactions: -1,
-		LogEnd: -1, SeenSourceOffset: -1, SeenSourceAge: -1, SeenLag: -1,
+		LogEnd: -1, SeenSourceOffset: -1, SeenSourceAge: -1, SeenLag: -1, Protection: protection.Unreported(),
 	})
 }
 

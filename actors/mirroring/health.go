@@ -2,6 +2,7 @@ package mirroring
 
 import (
 	"fmt"
+	"math"
 	"time"
 
 	"go.uber.org/zap"
@@ -9,6 +10,7 @@ import (
 	"kagami/actors/partition"
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -29,10 +31,24 @@ type MirrorHealth struct {
 	Problem string
 }
 
+// ProtectionLimits returns the configured limits for [partition.Health.Protection].
+func (n *Node) ProtectionLimits() protection.Limits {
+	v := n.settings()
+	return protection.Limits{Lag: v.Int64(config.ReadyMaxLagRecords), RPO: time.Duration(min(v.Int64(config.ReadyMaxLagMs), math.MaxInt64/int64(time.Millisecond))) * time.Millisecond}
+}
+
+// OffsetsAge returns the time since a mirror's group offsets were last copied. The result is -1
+// unless this node coordinates the mirror and the mirror has a topic that is not stopped.
+func (n *Node) OffsetsAge(mirror string) time.Duration {
+	if age, ok := n.Mirrors.OffsetSyncAges()[mirror]; ok {
+		return age
+	}
+	return -1
+}
+
 // MirrorHealth returns the health of every mirror of which this node leads a partition.
 func (n *Node) MirrorHealth() map[string]MirrorHealth {
-	now, v := n.config.Clock.Now(), n.settings()
-	lagMax, rpoMillisMax := v.Int64(config.ReadyMaxLagRecords), v.Int64(config.ReadyMaxLagMs)
+	now, limits := n.config.Clock.Now(), n.ProtectionLimits()
 	out := map[string]MirrorHealth{}
 	n.Partitions.Range(func(p *partition.Handle) bool {
 		m, h, st := out[p.Mirror], p.Health(now), p.Status()
@@ -54,9 +70,9 @@ func (n *Node) MirrorHealth() map[string]MirrorHealth {
 			m.Problem = fmt.Sprintf("%s is FAILED: %s", p.TopicPartition, h.Cause)
 		case h.Stale:
 			m.Problem = fmt.Sprintf("the lag of %s is unknown: %s", p.TopicPartition, h.Cause)
-		case h.Lag > lagMax:
+		case h.Lag > limits.Lag:
 			m.Problem = fmt.Sprintf("%s lags by %d records", p.TopicPartition, h.Lag)
-		case active && h.RPO.Milliseconds() > rpoMillisMax:
+		case active && h.RPO > limits.RPO:
 			m.Problem = fmt.Sprintf("%s has not been complete for %s", p.TopicPartition, h.RPO.Round(time.Second))
 		}
 		out[p.Mirror] = m

@@ -2,9 +2,11 @@ package partition
 
 import (
 	"cmp"
+	"fmt"
 	"time"
 
 	"kagami/fetch"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -37,6 +39,42 @@ type Health struct {
 	CompactionRisk bool
 	// Cause is the current error, or else why the partition is stale or stalled.
 	Cause string
+
+	state       messages.State
+	desired     messages.Desired
+	wasComplete bool // the copy has been complete at least once
+	fetchFailed bool // the latest fetch failed
+}
+
+// fetchErrorGrace is how long fetches may fail before a partition is at risk. It covers an
+// ordinary leader change on the source.
+const fetchErrorGrace = 5 * time.Second
+
+// Protection says what the partition would lose if the source failed now.
+func (h Health) Protection(limits protection.Limits) protection.Partition {
+	p := protection.Partition{Level: protection.AtRisk, Lag: h.Lag, RPO: -1}
+	if h.wasComplete {
+		p.RPO = h.RPO
+	}
+	switch {
+	case h.state == messages.StateFailed:
+		p.Reason = "FAILED: " + h.Cause
+	case h.desired == messages.DesiredStopped:
+		p.Level, p.RPO = protection.FailedOver, -1
+	case h.desired == messages.DesiredPaused:
+		p.Reason = "mirroring is paused"
+	case h.Stalled, h.Stale, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):
+		p.Reason = h.Cause
+	case h.Lag < 0:
+		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
+	case !h.wasComplete:
+		p.Level, p.Reason = protection.CatchingUp, "the initial copy is in progress"
+	case h.Lag > limits.Lag || h.RPO > limits.RPO:
+		p.Level, p.Reason = protection.CatchingUp, fmt.Sprintf("%d records and %s behind", h.Lag, h.RPO.Round(time.Second))
+	default:
+		p.Level = protection.Protected
+	}
+	return p
 }
 
 // Health assesses the partition at the given time.
@@ -50,6 +88,7 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 		return h // the actor has not started yet
 	}
 	p, mirroring := lag.Progress, st.State == messages.StateMirroring
+	h.state, h.desired, h.wasComplete, h.fetchFailed = st.State, st.Desired, p.CompleteAt != 0, mirroring && lag.LastError != nil
 	h.CompactionRisk = p.CompactionRiskAt != 0
 	age := func(millis int64) time.Duration {
 		return max(0, now.Sub(time.UnixMilli(cmp.Or(millis, st.DesiredSince.UnixMilli()))))
@@ -71,7 +110,7 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	}
 	h.Stalled = st.Desired == messages.DesiredActive && min(now.Sub(st.DesiredSince), now.Sub(lag.AdvancedAt)) >= stalledAfter
 	switch {
-	case mirroring && lag.LastError != nil:
+	case h.fetchFailed:
 		h.Cause = lag.LastError.Err.Error()
 	case h.Stale:
 		h.Cause = cmp.Or(lag.Delay, "the source has not responded")

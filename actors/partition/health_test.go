@@ -9,6 +9,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/clock"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -26,15 +27,19 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 		wantLag                int64
 		wantStale, wantStalled bool
 		wantCause              string
+		wantLevel              protection.Level
 	}{
-		{"idle", messages.StateMirroring, messages.DesiredActive, s, s, time.Hour, 10, nil, 0, false, false, ""},
-		{"still fresh", messages.StateMirroring, messages.DesiredActive, 15 * s, 15 * s, time.Hour, 12, nil, 2, false, false, ""},
-		{"hung source", messages.StateMirroring, messages.DesiredActive, 16 * s, 16 * s, time.Hour, 10, nil, -1, true, false, "the source has not responded"},
-		{"killed source", messages.StateMirroring, messages.DesiredActive, 100 * s, 100 * s, time.Hour, 10, errors.New("refused"), -1, true, true, "refused"},
-		{"no progress", messages.StateMirroring, messages.DesiredActive, s, 60 * s, time.Hour, 15, nil, 5, false, true, "the source responds but sends no records"},
-		{"just resumed", messages.StateMirroring, messages.DesiredActive, s, time.Hour, s, 15, nil, 5, false, false, ""},
-		{"stuck start", messages.StateLogTruncation, messages.DesiredActive, time.Hour, time.Hour, 60 * s, 10, nil, -1, false, true, "the partition is still LOG_TRUNCATION"},
-		{"paused", messages.StatePaused, messages.DesiredPaused, time.Hour, time.Hour, time.Hour, 15, nil, -1, false, false, ""},
+		{"idle", messages.StateMirroring, messages.DesiredActive, s, s, time.Hour, 10, nil, 0, false, false, "", protection.Protected},
+		{"still fresh", messages.StateMirroring, messages.DesiredActive, 15 * s, 15 * s, time.Hour, 12, nil, 2, false, false, "", protection.Protected},
+		{"hung source", messages.StateMirroring, messages.DesiredActive, 16 * s, 16 * s, time.Hour, 10, nil, -1, true, false, "the source has not responded", protection.AtRisk},
+		{"killed source", messages.StateMirroring, messages.DesiredActive, 100 * s, 100 * s, time.Hour, 10, errors.New("refused"), -1, true, true, "refused", protection.AtRisk},
+		{"source leader change", messages.StateMirroring, messages.DesiredActive, 2 * s, 2 * s, time.Hour, 10, errors.New("moved"), 0, false, false, "moved", protection.Protected},
+		{"source just died", messages.StateMirroring, messages.DesiredActive, 6 * s, 6 * s, time.Hour, 10, errors.New("refused"), 0, false, false, "refused", protection.AtRisk},
+		{"large lag", messages.StateMirroring, messages.DesiredActive, s, s, time.Hour, 111, nil, 101, false, false, "", protection.CatchingUp},
+		{"no progress", messages.StateMirroring, messages.DesiredActive, s, 60 * s, time.Hour, 15, nil, 5, false, true, "the source responds but sends no records", protection.AtRisk},
+		{"just resumed", messages.StateMirroring, messages.DesiredActive, s, time.Hour, s, 15, nil, 5, false, false, "", protection.CatchingUp},
+		{"stuck start", messages.StateLogTruncation, messages.DesiredActive, time.Hour, time.Hour, 60 * s, 10, nil, -1, false, true, "the partition is still LOG_TRUNCATION", protection.AtRisk},
+		{"paused", messages.StatePaused, messages.DesiredPaused, time.Hour, time.Hour, time.Hour, 15, nil, -1, false, false, "", protection.AtRisk},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			st := Status{DesiredSince: now.Add(-tc.since)}
@@ -48,6 +53,12 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 			h := assessHealth(st, lag, 10, now)
 			require.Equal(t, []any{tc.wantLag, tc.wantStale, tc.wantStalled, tc.wantCause}, []any{h.Lag, h.Stale, h.Stalled, h.Cause})
 			require.Equal(t, []any{tc.source - 10, tc.seen, tc.advanced}, []any{h.SeenLag, h.SeenAge, h.RPO})
+			limits := protection.Limits{Lag: 100, RPO: 30 * s}
+			require.Equal(t, tc.wantLevel, h.Protection(limits).Level)
+			lag.Progress.CompleteAt = 0
+			initial := assessHealth(st, lag, 10, now).Protection(limits)
+			require.NotEqual(t, protection.Protected, initial.Level, "a copy that was never complete")
+			require.Negative(t, initial.RPO)
 		})
 	}
 }

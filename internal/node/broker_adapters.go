@@ -61,6 +61,7 @@ func (m brokerMirrors) WriteMirrorStates(ctx context.Context, mirror string, bod
 // Describe lists the partitions of a mirror that this node leads.
 func (m brokerMirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPartition, error) {
 	var out []broker.MirrorPartition
+	limits := m.ProtectionLimits()
 	m.Partitions.Range(func(h *partition.Handle) bool {
 		if h.Mirror != mirror {
 			return true
@@ -71,7 +72,7 @@ func (m brokerMirrors) Describe(_ context.Context, mirror string) ([]broker.Mirr
 			SourceOffset: health.SourceOffset, DestinationOffset: health.End, Lag: health.Lag, Stale: health.Stale, Stalled: health.Stalled,
 			LeaderEpoch: messages.NoEpoch, OpenTransactions: -1, State: h.Status().PartitionState,
 			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge, SeenLag: health.SeenLag,
-			CompactionRisk: health.CompactionRisk,
+			CompactionRisk: health.CompactionRisk, Protection: health.Protection(limits),
 		}
 		row.State.Error = cmp.Or(health.Cause, row.State.Error)
 		if r, err := m.replicas.Get(h.TopicPartition); err == nil {

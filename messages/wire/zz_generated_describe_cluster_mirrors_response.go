@@ -139,6 +139,8 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	SourceClusterID string `json:"sourceClusterId"`
 	// Source topics that match the patterns but are not mirrored, because a local topic has the same name. Tag 2121.
 	Conflicts []string `json:"conflicts"`
+	// Milliseconds since group offsets were last copied; -1 unless the responding node coordinates the mirror. Tag 2122. Default -1.
+	OffsetsAgeMs int64 `json:"offsetsAgeMs"`
 	// Topics of the mirror.
 	Topics []DescribeClusterMirrorsResponseTopicPartitions `json:"topics"`
 
@@ -153,6 +155,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) Default() {
 	m.AuthorizedOperations = -2147483648
 	m.SourceClusterID = ""
 	m.Conflicts = nil
+	m.OffsetsAgeMs = -1
 	m.Topics = nil
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -184,6 +187,10 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) append(dst []byte, v int
 			t.buf = appendString(t.buf, m.Conflicts[i], true)
 		}
 		t.end(2121)
+	}
+	if m.OffsetsAgeMs != -1 {
+		t.buf = kbin.AppendInt64(t.buf, m.OffsetsAgeMs)
+		t.end(2122)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -219,6 +226,9 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 					m.Conflicts = append(m.Conflicts, e)
 				}
 			}
+			it.done(r)
+		case 2122:
+			m.OffsetsAgeMs = t.int64()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)
@@ -336,6 +346,12 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	StopLagAgeMs int64 `json:"stopLagAgeMs"`
 	// Offset at which local writes begin, -1 unless STOPPED. Tag 2205. Default -1.
 	LocalWritesFrom int64 `json:"localWritesFrom"`
+	// One of `protected`, `catching up`, `at risk` and `failed over`. Tag 2206.
+	Protection string `json:"protection"`
+	// Why the partition is catching up or at risk. Tag 2207.
+	ProtectionReason string `json:"protectionReason"`
+	// Milliseconds since the copy was last known to be complete; -1 if it never was or has failed over. Tag 2208. Default -1.
+	RpoMs int64 `json:"rpoMs"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -372,6 +388,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.StopLag = -1
 	m.StopLagAgeMs = -1
 	m.LocalWritesFrom = -1
+	m.Protection = ""
+	m.ProtectionReason = ""
+	m.RpoMs = -1
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -476,6 +495,18 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendInt64(t.buf, m.LocalWritesFrom)
 		t.end(2205)
 	}
+	if m.Protection != "" {
+		t.buf = appendString(t.buf, m.Protection, true)
+		t.end(2206)
+	}
+	if m.ProtectionReason != "" {
+		t.buf = appendString(t.buf, m.ProtectionReason, true)
+		t.end(2207)
+	}
+	if m.RpoMs != -1 {
+		t.buf = kbin.AppendInt64(t.buf, m.RpoMs)
+		t.end(2208)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -558,6 +589,15 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2205:
 			m.LocalWritesFrom = t.int64()
+			it.done(r)
+		case 2206:
+			m.Protection = t.string(true)
+			it.done(r)
+		case 2207:
+			m.ProtectionReason = t.string(true)
+			it.done(r)
+		case 2208:
+			m.RpoMs = t.int64()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()

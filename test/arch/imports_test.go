@@ -8,7 +8,7 @@ import (
 )
 
 // foundation lists the packages that any package may import.
-const foundation = "messages internal/clock internal/config internal/invariant internal/security"
+const foundation = "messages internal/clock internal/config internal/invariant internal/protection internal/security internal/suggest"
 
 // mayImport lists what a package may import besides the foundation and its parent packages. A
 // path includes its subpackages. A package without an entry uses that of its nearest parent.
@@ -53,7 +53,7 @@ var libraryUsers = map[string]string{
 	"github.com/twmb/franz-go/pkg/kbin":       "messages fetch persistence broker",
 	"github.com/twmb/franz-go/pkg/kfake":      "",
 	"github.com/prometheus":                   "admin",
-	"github.com/spf13/pflag":                  "cmd",
+	"github.com/spf13":                        "cmd",
 	"github.com/magiconair/properties":        "cmd client internal/node",
 	"github.com/xdg-go/scram":                 "broker/sasl",
 	"github.com/go-jose/go-jose":              "broker/sasl",

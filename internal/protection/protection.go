@@ -1,0 +1,157 @@
+// Package protection defines the answer to "if the source failed now, what would be lost?".
+//
+// The leader of each mirror partition assigns it a [Level]. A [Summary] combines the partitions of
+// a topic or a mirror. "kagami status" and the web console both use this package, so they agree.
+package protection
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Level says how well a partition, topic or mirror is protected against the loss of its source.
+// Its values appear in JSON and in DescribeClusterMirrors responses.
+type Level string
+
+// The levels. A reader must treat any other value as AtRisk.
+const (
+	// Protected means that the copy is within its [Limits] and the source has recently confirmed that.
+	Protected Level = "protected"
+	// CatchingUp means that mirroring is starting or making progress, but the copy is outside its [Limits].
+	CatchingUp Level = "catching up"
+	// AtRisk means that mirroring is not making progress, or that its progress is unknown.
+	AtRisk Level = "at risk"
+	// FailedOver means that an operator stopped mirroring, so the copy no longer follows the source.
+	FailedOver Level = "failed over"
+	// PartlyFailedOver means that some partitions are FailedOver and all others are Protected.
+	PartlyFailedOver Level = "partly failed over"
+)
+
+func (l Level) String() string { return string(l) }
+
+// Limits say how far a Protected partition may be behind its source.
+type Limits struct {
+	Lag int64         // in records
+	RPO time.Duration // time since the copy was last known to be complete
+}
+
+// OffsetsAgeMax is the age of the mirrored group offsets above which a mirror is AtRisk.
+const OffsetsAgeMax = 2 * time.Minute
+
+// Partition is the protection of one partition, as reported by its leader.
+type Partition struct {
+	Level  Level
+	Reason string        // why the level is CatchingUp or AtRisk
+	Lag    int64         // records that the copy lacks, or -1 unless the source has recently confirmed the number
+	RPO    time.Duration // time since the copy was last known to be complete, or negative if it never was
+}
+
+// Unreported returns the protection of a partition whose leader did not respond.
+func Unreported() Partition {
+	return Partition{Level: AtRisk, Reason: "its leader did not respond", Lag: -1, RPO: -1}
+}
+
+// Summary combines partitions. The zero value is empty. A Summary can be encoded as JSON, and the
+// summaries of several nodes can be combined with [Summary.Merge].
+type Summary struct {
+	Partitions, CatchingUp, AtRisk, FailedOver int
+	// KnownLag and KnownRPO are the total lag and the longest RPO of the partitions that have one.
+	// UnknownLags and UnknownRPOs count the other partitions, except those that have failed over.
+	KnownLag                 int64
+	KnownRPO                 time.Duration
+	UnknownLags, UnknownRPOs int
+	// Risk and Delay each give one reason for the levels AtRisk and CatchingUp, or are empty.
+	Risk, Delay string
+}
+
+// Add includes a partition. name identifies the partition in the reason, e.g. "orders-3".
+func (s *Summary) Add(name fmt.Stringer, p Partition) {
+	s.Partitions++
+	switch p.Level {
+	case FailedOver:
+		s.FailedOver++
+		return
+	case Protected:
+	case CatchingUp:
+		if s.CatchingUp++; s.Delay == "" {
+			s.Delay = name.String() + ": " + p.Reason
+		}
+	case AtRisk, PartlyFailedOver:
+		fallthrough
+	default:
+		if s.AtRisk++; s.Risk == "" {
+			s.Risk = name.String() + ": " + p.Reason
+		}
+	}
+	s.KnownLag, s.KnownRPO = s.KnownLag+max(0, p.Lag), max(s.KnownRPO, p.RPO)
+	if p.Lag < 0 {
+		s.UnknownLags++
+	}
+	if p.RPO < 0 {
+		s.UnknownRPOs++
+	}
+}
+
+// Merge includes the partitions of other.
+func (s *Summary) Merge(other Summary) {
+	s.Partitions += other.Partitions
+	s.CatchingUp += other.CatchingUp
+	s.AtRisk += other.AtRisk
+	s.FailedOver += other.FailedOver
+	s.KnownLag, s.KnownRPO = s.KnownLag+other.KnownLag, max(s.KnownRPO, other.KnownRPO)
+	s.UnknownLags, s.UnknownRPOs = s.UnknownLags+other.UnknownLags, s.UnknownRPOs+other.UnknownRPOs
+	s.Risk, s.Delay = cmp.Or(s.Risk, other.Risk), cmp.Or(s.Delay, other.Delay)
+}
+
+// AddMirror includes the risks that belong to a whole mirror. Call it after adding the partitions.
+// conflicts are the source topics that are not mirrored because a local topic has the same name.
+// offsetsAge is the time since group offsets were last copied, or negative if that is unknown.
+func (s *Summary) AddMirror(conflicts []string, offsetsAge time.Duration) {
+	switch {
+	case s.Risk != "":
+	case len(conflicts) > 0:
+		s.Risk = "not mirrored because a local topic has the same name: " + strings.Join(conflicts, ", ")
+	case s.FailedOver == s.Partitions:
+	case offsetsAge < 0:
+		s.Delay = cmp.Or(s.Delay, "group offsets have not been copied yet")
+	case offsetsAge > OffsetsAgeMax:
+		s.Risk = fmt.Sprintf("group offsets were last copied %s ago", offsetsAge.Round(time.Second))
+	}
+}
+
+// Level returns the combined level, and a reason if that is CatchingUp or AtRisk.
+func (s *Summary) Level() (level Level, reason string) {
+	switch {
+	case s.Risk != "":
+		return AtRisk, s.Risk
+	case s.Partitions == 0:
+		return AtRisk, "no topic is mirrored"
+	case s.Delay != "":
+		return CatchingUp, s.Delay
+	case s.FailedOver == s.Partitions:
+		return FailedOver, ""
+	case s.FailedOver > 0:
+		return PartlyFailedOver, ""
+	}
+	return Protected, ""
+}
+
+// Lag returns the number of records that the copy lacks. The result is -1 if the lag of any
+// partition is unknown, or if no partition is being mirrored.
+func (s *Summary) Lag() int64 {
+	if s.UnknownLags > 0 || s.FailedOver == s.Partitions {
+		return -1
+	}
+	return s.KnownLag
+}
+
+// RPO returns the time since all partitions were last known to be complete. The result is -1 if
+// that time is unknown for any partition, or if no partition is being mirrored.
+func (s *Summary) RPO() time.Duration {
+	if s.UnknownRPOs > 0 || s.FailedOver == s.Partitions {
+		return -1
+	}
+	return s.KnownRPO
+}
