@@ -8,13 +8,16 @@ NODES    ?= 1
 TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 BIN      := bin
+TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
 .PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage upgrade sim random clean
 
 all: build
 
+## build: bin/kagami, and links to it under the names of Kafka's tools
 build:
-	$(GO) build -o $(BIN)/ ./cmd/...
+	$(GO) build -o $(BIN)/ ./cmd/kagami
+	@for tool in $(TOOLS); do ln -sf kagami $(BIN)/$$tool && ln -sf kagami $(BIN)/$$tool.sh; done
 
 ## run: one node with no configuration: Kafka on :9094, admin on :9644, data in ./data
 run: build

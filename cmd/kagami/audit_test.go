@@ -243,7 +243,7 @@ func TestAuditRejectsInvalidArguments(t *testing.T) {
 		{"future", []string{"--mirror", "m", "--data", dir, "--at", future}, "is in the future"},
 		{"at and follow", []string{"--mirror", "m", "--data", dir, "--at", "1000", "--follow"}, "mutually exclusive"},
 		{"--command-config with --data", []string{"--mirror", "m", "--data", dir, "--command-config", "x"}, "only valid with"},
-		{"unknown option", []string{"--x"}, "unknown flag"},
+		{"unknown option", []string{"--x"}, "unknown option"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			code, out, errs := runKagami(t, append([]string{"audit"}, tc.args...)...)

@@ -1,33 +1,52 @@
 package main
 
 import (
-	"context"
-	"io"
+	"errors"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"kagami/cmd/internal/rebalance"
+	"kagami/messages"
 )
 
-func clusterCommands() []command {
-	return []command{
-		{"recover", "accept data loss in partitions that have no complete replica", runRecover},
-		{"rebalance", "spread replicas evenly over the racks and nodes", runRebalance},
-		{"drain", "move all replicas and journal streams off a node", runDrain},
-		{"rebuild", "create a node from surviving data directories after the journal is lost", runRebuild},
-	}
+func clusterCommand() *cobra.Command {
+	return parentCommand("cluster", "Maintain or recover a cluster of several nodes",
+		recoverCommand(), rebuildCommand(),
+		movingReplicas(&cobra.Command{
+			Use: "rebalance", Short: "Spread replicas evenly over the racks and nodes", Args: noArgs,
+			Example: "  kagami cluster rebalance --dry-run",
+		}),
+		movingReplicas(&cobra.Command{
+			Use: "drain NODE", Short: "Move all replicas and journal streams off a node", Args: oneArg("the ID of the node to drain"),
+			Example: "  kagami cluster drain 4 --throttle 50000000",
+		}))
 }
 
-// runCluster dispatches the subcommands of kagami cluster.
-func runCluster(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	for _, c := range clusterCommands() {
-		if len(args) > 0 && c.name == args[0] {
-			return c.run(ctx, args[1:], stdout, stderr)
+// movingReplicas completes a command that moves replicas. An argument names a node to drain.
+func movingReplicas(cmd *cobra.Command) *cobra.Command {
+	o := rebalance.Options{Drain: messages.NoNode}
+	conn, fs := addConnectionFlags(cmd), cmd.Flags()
+	fs.Int64Var(&o.Throttle, "throttle", 0, "bytes per second that each node may copy")
+	fs.BoolVar(&o.DryRun, "dry-run", false, "print the moves without starting them")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if fs.Changed("throttle") && o.Throttle <= 0 {
+			return errors.New("--throttle must be positive")
 		}
+		if len(args) > 0 {
+			id, err := strconv.ParseUint(args[0], 10, 31)
+			if err != nil {
+				return errors.New("specify the ID of the node to drain")
+			}
+			o.Drain = messages.NodeID(id)
+		}
+		cl, err := conn.open()
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		o.Out = cmd.OutOrStdout()
+		return rebalance.Run(cmd.Context(), cl, o)
 	}
-	w, err := stderr, errUsage
-	if len(args) > 0 && (args[0] == "--help" || args[0] == "-h") {
-		w, err = stdout, errHelp
-	}
-	printf(w, "usage: kagami cluster COMMAND [options]\n")
-	for _, c := range clusterCommands() {
-		printf(w, "  %-10s %s\n", c.name, c.short)
-	}
-	return err
+	return cmd
 }

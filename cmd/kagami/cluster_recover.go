@@ -2,37 +2,44 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"kagami/cmd/internal/kafkacli"
 	"kagami/messages"
 )
 
-// runRecover shows what unclean elections would lose, and optionally runs them.
-func runRecover(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	const line = "cluster recover [--topic TOPIC [--partition N]] [--execute] [options]"
-	fs := pflag.NewFlagSet("cluster recover", pflag.ContinueOnError)
-	bootstrap := fs.String("bootstrap-server", "localhost:9094", "cluster to recover")
-	commandConfig := fs.String("command-config", "", "property file with client settings")
+func recoverCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "recover", Short: "Accept data loss in partitions that have no complete replica", Args: noArgs,
+		Example: "  kagami cluster recover\n  kagami cluster recover --topic orders --execute",
+	}
+	conn, fs := addConnectionFlags(cmd), cmd.Flags()
 	topic := fs.String("topic", "", "select only this topic")
 	partition := fs.Int32("partition", 0, "select only this partition of the topic")
 	execute := fs.Bool("execute", false, "accept the loss and make the partitions available")
-	if err := parseFlags(fs, line, 0, args, stdout, stderr); err != nil {
-		return err
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if *topic == "" && (fs.Changed("topic") || fs.Changed("partition")) {
+			return errors.New("specify a topic with --topic")
+		}
+		cl, err := conn.open()
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		return electUnclean(cmd.Context(), kadm.NewClient(cl), *execute, cmd.OutOrStdout(), func(name string, p int32) bool {
+			return *topic == "" || name == *topic && (p == *partition || !fs.Changed("partition"))
+		})
 	}
-	if *topic == "" && (fs.Changed("topic") || fs.Changed("partition")) {
-		return usageError(fs, line, stderr, "specify a topic with --topic")
-	}
-	conn, err := kafkacli.Connect(*bootstrap, *commandConfig)
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	adm := kadm.NewClient(conn)
+	return cmd
+}
+
+// electUnclean shows what unclean elections of the wanted partitions would lose, and runs the
+// elections if execute is set.
+func electUnclean(ctx context.Context, adm *kadm.Client, execute bool, stdout io.Writer, wanted func(topic string, partition int32) bool) error {
 	adm.SetTimeoutMillis(recoverTimeoutMillis)
 	results, err := adm.ElectLeaders(ctx, messages.ElectionTypeUncleanDryRun, nil)
 	if err != nil {
@@ -41,7 +48,7 @@ func runRecover(ctx context.Context, args []string, stdout, stderr io.Writer) er
 	selected := kadm.TopicsSet{}
 	for name, partitions := range results {
 		for p := range partitions {
-			if *topic == "" || name == *topic && (p == *partition || !fs.Changed("partition")) {
+			if wanted(name, p) {
 				selected.Add(name, p)
 			}
 		}
@@ -49,7 +56,7 @@ func runRecover(ctx context.Context, args []string, stdout, stderr io.Writer) er
 	switch {
 	case len(selected) == 0:
 		printf(stdout, "No selected partition lacks an in-sync replica.\n")
-	case !*execute:
+	case !execute:
 		defer printf(stdout, "Nothing was changed. To accept this loss, repeat the command with --execute.\n")
 	default:
 		if results, err = adm.ElectLeaders(ctx, kadm.ElectLiveReplica, selected); err != nil {

@@ -1,5 +1,6 @@
 // Command kagami runs a node of a Kafka-compatible cluster that mirrors topics from other clusters
-// (KIP-1279). Its other subcommands are tools for operators; "kagami help" lists them.
+// (KIP-1279). Its other subcommands are tools for operators; "kagami help" lists them. When invoked
+// through a link such as kafka-cluster-mirrors or kafka-configs.sh, it acts as that tool.
 //
 // This package parses flags and formats output. The server is assembled in internal/node.
 package main
@@ -11,132 +12,134 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
+	"strings"
 	"syscall"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
+	"github.com/spf13/cobra/doc"
 
-	"kagami/cmd/internal/verify"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/internal/node"
 )
 
-// errUsage means that the command line is invalid and the usage has been printed.
-var errUsage = errors.New("usage")
-
-// errHelp means that the requested help has been printed.
-var errHelp = errors.New("help")
-
-// Exit codes. As with diff(1), verify distinguishes a difference from a failure to compare.
+// Exit codes. As with diff(1), verify and status distinguish a negative result from a failure to
+// get a result.
 const (
 	exitOK           = 0
 	exitFailed       = 1
-	exitDifferent    = 1
 	exitInconclusive = 2
 )
 
-// parseFlags parses the flags of a subcommand that takes at most maxArgs positional arguments.
-// synopsis is the subcommand's usage line without the leading "kagami". Any error is errHelp or
-// errUsage.
-func parseFlags(fs *pflag.FlagSet, synopsis string, maxArgs int, args []string, stdout, stderr io.Writer) error {
-	fs.SetOutput(io.Discard)
-	fs.Usage = func() {}
-	err := fs.Parse(args)
-	if errors.Is(err, pflag.ErrHelp) {
-		printf(stdout, "usage: kagami %s\n%s", synopsis, fs.FlagUsages())
-		return errHelp
-	}
-	if err == nil && fs.NArg() > maxArgs {
-		err = fmt.Errorf("unexpected argument %q", fs.Arg(maxArgs))
-	}
-	if err != nil {
-		return usageError(fs, synopsis, stderr, err.Error())
-	}
-	return nil
-}
+// exitError ends a command with an exit code. The command has already printed the reason.
+type exitError int
 
-// usageError prints the reason and the subcommand's usage, and returns errUsage.
-func usageError(fs *pflag.FlagSet, synopsis string, stderr io.Writer, reason string) error {
-	printf(stderr, "kagami %s: %s\nusage: kagami %s\n%s", fs.Name(), reason, synopsis, fs.FlagUsages())
-	return errUsage
-}
+func (e exitError) Error() string { return fmt.Sprint("exit code ", int(e)) }
 
-type command struct {
-	name  string
+// inconclusiveOnError is the annotation of commands whose errors exit with exitInconclusive.
+const inconclusiveOnError = "inconclusive-on-error"
+
+// kafkaTools are the tools that KIP-1279 defines or extends. They parse their own options.
+var kafkaTools = map[string]struct {
 	short string
-	run   func(ctx context.Context, args []string, stdout, stderr io.Writer) error
-}
-
-func commands() []command {
-	return []command{
-		{"server", "run a node: kagami server [--config FILE] [--set key=value]", runServer},
-		{"demo", "demonstrate mirroring, failover and failback on this machine", runDemo},
-		{"query", "inspect a running cluster: kagami query partitions|mirrors|actors|nodes|journal|groups", runQuery},
-		{"audit", "show the history of a mirror and who requested each change", runAudit},
-		{"verify", "compare a mirror's topics with their source", runVerify},
-		{"quarantine", "recover records that mirroring removed: kagami quarantine list|export|restore|drop", runQuarantine},
-		{"cluster", "maintain or recover a cluster of several nodes", runCluster},
-		{"secrets", "generate a key for encrypting stored credentials: kagami secrets new-key", runSecrets},
-		{"version", "print the version", runVersion},
-	}
-}
-
-func runVersion(_ context.Context, args []string, stdout, stderr io.Writer) error {
-	if err := parseFlags(pflag.NewFlagSet("version", pflag.ContinueOnError), "version", 0, args, stdout, stderr); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintln(stdout, "kagami", node.Version())
-	return err
-}
-
-func printUsage(w io.Writer) {
-	printf(w, "usage: kagami COMMAND [options]\n")
-	for _, c := range commands() {
-		printf(w, "  %-10s %s\n", c.name, c.short)
-	}
-}
-
-// printf ignores write errors, such as a closed pipe.
-func printf(w io.Writer, format string, args ...any) { _, _ = fmt.Fprintf(w, format, args...) }
-
-func exitCode(command string, err error, stderr io.Writer) int {
-	switch {
-	case err == nil, errors.Is(err, errHelp):
-		return exitOK
-	case errors.Is(err, verify.ErrDifferent):
-		return exitDifferent
-	case errors.Is(err, errUsage): // the subcommand has already printed the error and its usage
-	default:
-		printf(stderr, "kagami %s: %v\n", command, err)
-	}
-	if command == "verify" {
-		return exitInconclusive
-	}
-	return exitFailed
+	run   func(context.Context, []string, kafkacli.Streams) int
+}{
+	"kafka-cluster-mirrors": {"Create, start, stop and describe mirrors", kafkacli.ClusterMirrors},
+	"kafka-configs":         {"Describe and alter configs, including those of mirrors", kafkacli.Configs},
+	"kafka-acls":            {"Add, remove and list ACLs, including those on mirrors", kafkacli.ACLs},
+	"kafka-dump-log":        {"Print log segments and mirror state records", kafkacli.DumpLog},
 }
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop) // a second signal terminates the process immediately
-	code := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
+	args := os.Args[1:]
+	if name := strings.TrimSuffix(filepath.Base(os.Args[0]), ".sh"); kafkaTools[name].run != nil {
+		args = append([]string{name}, args...)
+	}
+	code := run(ctx, args, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)
 }
 
+// run executes a command line and returns its exit code.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	if len(args) == 0 {
-		printUsage(stderr)
-		return exitFailed
-	}
-	if args[0] == "help" || args[0] == "--help" || args[0] == "-h" {
-		printUsage(stdout)
+	return runWithInput(ctx, args, os.Stdin, stdout, stderr)
+}
+
+func runWithInput(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	root := rootCommand()
+	root.SetArgs(append([]string{}, args...)) // cobra would replace nil with os.Args
+	root.SetIn(stdin)
+	root.SetOut(stdout)
+	root.SetErr(stderr)
+	cmd, err := root.ExecuteContextC(ctx)
+	if err == nil {
 		return exitOK
 	}
-	for _, c := range commands() {
-		if c.name != args[0] {
-			continue
-		}
-		return exitCode(c.name, c.run(ctx, args[1:], stdout, stderr), stderr)
+	if code, ok := errors.AsType[exitError](err); ok {
+		return int(code)
 	}
-	printf(stderr, "kagami: unknown command %q\n", args[0])
-	printUsage(stderr)
+	printf(stderr, "%s: %v\n", cmd.CommandPath(), err)
+	if _, ok := cmd.Annotations[inconclusiveOnError]; ok {
+		return exitInconclusive
+	}
 	return exitFailed
+}
+
+func rootCommand() *cobra.Command {
+	root := parentCommand("kagami", "Mirror Kafka topics with the same names, offsets and bytes")
+	root.Example = `  kagami server --mirror-from kafka:9092   # start a node that mirrors every topic
+  kagami status                            # what would be lost if the source failed now?
+  kagami switchover                        # planned move, without loss
+  kagami failover                          # the source is gone: make the copy writable`
+	root.Version, root.SilenceErrors, root.SilenceUsage, root.DisableAutoGenTag = node.Version(), true, true, true
+	root.SetVersionTemplate("kagami {{.Version}}\n")
+	root.SetFlagErrorFunc(suggestFlag)
+	root.PersistentPreRunE = applyEnvironment
+	addGroup := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+		for _, c := range commands {
+			c.GroupID = title
+			root.AddCommand(c)
+		}
+	}
+	addGroup("Run", serverCommand(), demoCommand())
+	addGroup("Mirror", verifyCommand(), auditCommand(), quarantineCommand())
+	addGroup("Cluster", queryCommand(), clusterCommand(), secretsCommand())
+	addGroup("Kafka tools (also installed under their own names)", kafkaToolCommands()...)
+	root.AddCommand(versionCommand(), manCommand())
+	return root
+}
+
+func kafkaToolCommands() (commands []*cobra.Command) {
+	for name, tool := range kafkaTools {
+		commands = append(commands, &cobra.Command{
+			Use: name, Short: tool.short, DisableFlagParsing: true,
+			Example: "  " + name + " --help",
+			RunE: func(cmd *cobra.Command, args []string) error {
+				return exitError(tool.run(cmd.Context(), args, kafkacli.Streams{Out: cmd.OutOrStdout(), Err: cmd.ErrOrStderr()}))
+			},
+		})
+	}
+	return commands
+}
+
+func versionCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "version", Short: "Print the version", Example: "  kagami version", Args: noArgs,
+		Run: func(cmd *cobra.Command, _ []string) { printf(cmd.OutOrStdout(), "kagami %s\n", node.Version()) },
+	}
+}
+
+func manCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "man DIR", Short: "Write the man pages to a directory", Hidden: true, Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := os.MkdirAll(args[0], 0o755); err != nil { //nolint:gosec // man pages are public
+				return err
+			}
+			return doc.GenManTree(cmd.Root(), &doc.GenManHeader{Section: "1", Source: "kagami " + node.Version()}, args[0])
+		},
+	}
 }

@@ -14,64 +14,57 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
-	"kagami/cmd/internal/kafkacli"
 	"kagami/messages"
 )
 
 // quarantineOptions is the command line of kagami quarantine.
 type quarantineOptions struct {
-	action, bootstrap, commandConfig string
-	topic, toTopic                   string
-	ids                              []string
-	json, uncommitted                bool
+	action, topic, toTopic string
+	ids                    []string
+	json, uncommitted      bool
 }
 
-func parseQuarantine(args []string, stdout, stderr io.Writer) (o quarantineOptions, _ error) {
-	const line = "quarantine list|export|restore|drop [--topic TOPIC] [--id ID] [options]"
-	fs := pflag.NewFlagSet("quarantine", pflag.ContinueOnError)
-	fs.StringVar(&o.bootstrap, "bootstrap-server", "localhost:9094", "cluster that has the quarantine")
-	fs.StringVar(&o.commandConfig, "command-config", "", "property file with client settings")
-	fs.StringVar(&o.topic, "topic", "", "select the entries of this topic")
-	fs.StringSliceVar(&o.ids, "id", nil, "select these entries (comma-separated)")
-	fs.StringVar(&o.toTopic, "to-topic", "", "restore: existing topic that receives the records")
-	fs.BoolVar(&o.json, "json", false, "list: print JSON")
-	fs.BoolVar(&o.uncommitted, "uncommitted", false, "export: include aborted and unfinished transactions")
-	if err := parseFlags(fs, line, 1, args, stdout, stderr); err != nil {
-		return o, err
+func quarantineCommand() *cobra.Command {
+	cmd := parentCommand("quarantine", "Recover records that mirroring removed")
+	var o quarantineOptions
+	conn := addConnectionFlags(cmd)
+	cmd.PersistentFlags().StringVar(&o.topic, "topic", "", "select the entries of this topic")
+	cmd.PersistentFlags().StringSliceVar(&o.ids, "id", nil, "select these entries (comma-separated)")
+	add := func(action, short, example string) *cobra.Command {
+		child := &cobra.Command{Use: action, Short: short, Args: noArgs, Example: "  kagami quarantine " + action + " " + example}
+		child.RunE = func(cmd *cobra.Command, _ []string) error {
+			switch o.action = action; {
+			case cmd.Flags().Changed("id") && len(o.ids) == 0:
+				return errors.New("--id is empty")
+			case action != "list" && o.topic == "" && len(o.ids) == 0:
+				return errors.New(action + " needs --topic or --id")
+			case action == "restore" && o.toTopic == "":
+				return errors.New("--to-topic is required")
+			}
+			cl, err := conn.open()
+			if err != nil {
+				return err
+			}
+			defer cl.Close()
+			return runQuarantine(cmd.Context(), client.Wrap(cl), o, cmd.OutOrStdout(), cmd.ErrOrStderr())
+		}
+		cmd.AddCommand(child)
+		return child
 	}
-	var problem string
-	switch o.action = fs.Arg(0); {
-	case !slices.Contains([]string{"list", "export", "restore", "drop"}, o.action):
-		problem = "specify list, export, restore or drop"
-	case fs.Changed("id") && len(o.ids) == 0:
-		problem = "--id is empty"
-	case o.action != "list" && o.topic == "" && len(o.ids) == 0:
-		problem = o.action + " needs --topic or --id"
-	case (o.action == "restore") != (o.toTopic != ""):
-		problem = "--to-topic is required for restore, and only valid there"
-	case o.uncommitted && o.action != "export":
-		problem = "--uncommitted is only valid for export"
-	default:
-		return o, nil
-	}
-	return o, usageError(fs, line, stderr, problem)
+	add("list", "List the entries", "--topic orders").Flags().BoolVar(&o.json, "json", false, "print JSON")
+	add("export", "Print the records of entries as JSON lines", "--topic orders > orders.jsonl").
+		Flags().BoolVar(&o.uncommitted, "uncommitted", false, "include aborted and unfinished transactions")
+	add("restore", "Produce the committed records of entries into a topic", "--topic orders --to-topic orders-recovered").
+		Flags().StringVar(&o.toTopic, "to-topic", "", "existing topic that receives the records (required)")
+	add("drop", "Delete entries on every node", "--topic orders")
+	return cmd
 }
 
-func runQuarantine(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	o, err := parseQuarantine(args, stdout, stderr)
-	if err != nil {
-		return err
-	}
-	conn, err := kafkacli.Connect(o.bootstrap, o.commandConfig)
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	c := client.Wrap(conn)
+func runQuarantine(ctx context.Context, c *client.Client, o quarantineOptions, stdout, stderr io.Writer) error {
 	q, err := c.ListQuarantine(ctx, o.topic)
 	if err != nil {
 		return err

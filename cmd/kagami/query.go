@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/url"
 	"regexp"
 	"slices"
@@ -12,7 +13,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 )
 
 // queryColumns lists the table columns of each query. The JSON output has additional fields.
@@ -25,46 +26,50 @@ var queryColumns = map[string][]string{
 	"journal":    {"shard", "streamLeader", "current", "copies", "first", "last", "bytes", "node", "applied", "behind", "isolated", "error"},
 }
 
-// runQuery queries a node's admin server and prints a table or JSON.
-func runQuery(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	fs := pflag.NewFlagSet("query", pflag.ContinueOnError)
-	const line = "query partitions|mirrors|actors|nodes|journal|groups [options]"
+func queryCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "query partitions|mirrors|actors|nodes|journal|groups", Short: "Inspect the internal state of a cluster through a node's admin server",
+		Args: oneArg("partitions, mirrors, actors, nodes, journal or groups"), ValidArgs: slices.Sorted(maps.Keys(queryColumns)),
+		Example: "  kagami query nodes\n  kagami query partitions --mirror dr --admin node1:9644",
+	}
 	var at adminOptions
+	asJSON, fs := addJSONFlag(cmd), cmd.Flags()
 	at.registerFlags(fs, "localhost:9644", "admin address of any node (the journal query shows that node's view)")
-	mirror := fs.String("mirror", "", "show only this mirror")
-	topic := fs.String("topic", "", "show only this topic")
-	group := fs.String("group", "", "show only this group")
-	prefix := fs.String("prefix", "", "show only actors with this name prefix, e.g. partition/")
-	asJSON := fs.Bool("json", false, "print JSON")
+	fromEnvironment(cmd, "admin")
+	filters := map[string]*string{
+		"mirror": fs.String("mirror", "", "show only this mirror"),
+		"topic":  fs.String("topic", "", "show only this topic"),
+		"group":  fs.String("group", "", "show only this group"),
+		"prefix": fs.String("prefix", "", "show only actors with this name prefix, e.g. partition/"),
+	}
 	timeout := fs.Duration("timeout", 15*time.Second, "give up after this long")
-	if err := parseFlags(fs, line, 1, args, stdout, stderr); err != nil {
-		return err
-	}
-	if queryColumns[fs.Arg(0)] == nil {
-		return usageError(fs, line, stderr, fmt.Sprintf("want partitions, mirrors, actors, nodes, journal or groups, not %q", fs.Arg(0)))
-	}
-	what := fs.Arg(0)
-	params := url.Values{}
-	for name, value := range map[string]string{"mirror": *mirror, "topic": *topic, "group": *group, "prefix": *prefix} {
-		if value != "" {
-			params.Set(name, value)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		what, params := args[0], url.Values{}
+		if queryColumns[what] == nil {
+			return unknownName(cmd, "query", what, cmd.ValidArgs)
 		}
+		for name, value := range filters {
+			if *value != "" {
+				params.Set(name, *value)
+			}
+		}
+		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
+		defer cancel()
+		c, err := newAdminClient(at)
+		if err != nil {
+			return err
+		}
+		body, err := c.get(ctx, "/api/"+what+"?"+params.Encode())
+		if err != nil {
+			return err
+		}
+		if *asJSON {
+			_, err = cmd.OutOrStdout().Write(body)
+			return err
+		}
+		return printRows(cmd.OutOrStdout(), queryColumns[what], body)
 	}
-	ctx, cancel := context.WithTimeout(ctx, *timeout)
-	defer cancel()
-	c, err := newAdminClient(at)
-	if err != nil {
-		return err
-	}
-	body, err := c.get(ctx, "/api/"+what+"?"+params.Encode())
-	if err != nil {
-		return err
-	}
-	if *asJSON {
-		_, err = stdout.Write(body)
-		return err
-	}
-	return printRows(stdout, queryColumns[what], body)
+	return cmd
 }
 
 func printRows(w io.Writer, columns []string, body []byte) error {

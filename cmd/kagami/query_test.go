@@ -35,9 +35,9 @@ func TestQueryPrintsAndFiltersClusterState(t *testing.T) {
 		{name: "actors by name", args: []string{"actors", "--admin", admin, "--prefix", "mirror/"}, want: []string{"mirror/m"}, not: []string{"controller", "fetcher"}},
 		{name: "actors of a mirror", args: []string{"actors", "--admin", admin, "--mirror", "m"}, want: []string{"mirror/m", "partition/"}, not: []string{"controller"}},
 		{name: "unknown mirror", args: []string{"partitions", "--admin", admin, "--mirror", "x"}, code: exitFailed, want: []string{"unknown cluster mirror: x"}},
-		{name: "no such query", args: []string{"nothing", "--admin", admin}, code: exitFailed, want: []string{"usage"}},
+		{name: "no such query", args: []string{"nothing", "--admin", admin}, code: exitFailed, want: []string{"unknown query"}},
 		{name: "unreachable node", args: []string{"mirrors", "--admin", "127.0.0.1:1"}, code: exitFailed, want: []string{"is the node running"}},
-		{name: "help", args: []string{"--help"}, want: []string{"usage", "--admin"}},
+		{name: "help", args: []string{"--help"}, want: []string{"Usage", "--admin"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			code, out, errs := runKagami(t, append([]string{"query"}, tc.args...)...)

@@ -1,29 +1,24 @@
 package main
 
 import (
-	"context"
 	"fmt"
-	"io"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 
 	"kagami/internal/security/secrets"
 )
 
-// runSecrets prints a new key for encrypting secrets in the metadata.
-func runSecrets(_ context.Context, args []string, stdout, stderr io.Writer) error {
-	fs := pflag.NewFlagSet("secrets", pflag.ContinueOnError)
-	const line = "secrets new-key > FILE"
-	if err := parseFlags(fs, line, 1, args, stdout, stderr); err != nil {
-		return err
-	}
-	if fs.Arg(0) != "new-key" {
-		return usageError(fs, line, stderr, "specify new-key")
-	}
-	key, err := secrets.NewKey()
-	if err != nil {
-		return err
-	}
-	_, err = fmt.Fprintln(stdout, key)
-	return err
+func secretsCommand() *cobra.Command {
+	return parentCommand("secrets", "Manage the keys that encrypt stored credentials", &cobra.Command{
+		Use: "new-key", Short: "Print a new encryption key", Args: noArgs,
+		Example: "  (umask 077; kagami secrets new-key > secrets.key)",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			key, err := secrets.NewKey()
+			if err != nil {
+				return err
+			}
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), key)
+			return err
+		},
+	})
 }

@@ -7,7 +7,7 @@ import (
 	"io"
 	"syscall"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
@@ -17,18 +17,25 @@ import (
 	"kagami/persistence"
 )
 
+func serverCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "server", Short: "Run a node", Args: noArgs,
+		Example: "  kagami server\n  kagami server --config server.properties --set log.dirs=/var/lib/kagami",
+	}
+	file := cmd.Flags().String("config", "", "properties `FILE` with the node's settings")
+	overrides := cmd.Flags().StringArray("set", nil, "`KEY=VALUE` that overrides the file; may be repeated")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		s, err := node.LoadConfig(*file, *overrides)
+		if err != nil {
+			return err
+		}
+		return runServer(cmd.Context(), s, cmd.OutOrStdout(), cmd.ErrOrStderr())
+	}
+	return cmd
+}
+
 // runServer runs a node until ctx is canceled or the node fails.
-func runServer(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	fs := pflag.NewFlagSet("server", pflag.ContinueOnError)
-	file := fs.String("config", "", "property file with the node's settings (optional)")
-	overrides := fs.StringArray("set", nil, "key=value that overrides the file; may be repeated")
-	if err := parseFlags(fs, "server [options]", 0, args, stdout, stderr); err != nil {
-		return err
-	}
-	s, err := node.LoadConfig(*file, *overrides)
-	if err != nil {
-		return err
-	}
+func runServer(ctx context.Context, s node.Config, stdout, stderr io.Writer) error {
 	core, level := newLogCore(s, stderr)
 	deduplicated := logdedup.New(core, clock.Wall{})
 	defer deduplicated.Close()

@@ -2,34 +2,41 @@ package main
 
 import (
 	"context"
-	"io"
+	"errors"
 	"time"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 
 	"kagami/cmd/internal/verify"
 )
 
-// runVerify compares a mirror's topics with their source. It changes nothing on
-// either side.
-func runVerify(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	fs := pflag.NewFlagSet("verify", pflag.ContinueOnError)
-	const line = "verify --mirror MIRROR [options]"
+func verifyCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "verify --mirror NAME", Short: "Compare a mirror's topics with their source", Args: noArgs,
+		Long: `Compare a mirror's topics with their source, without changing either side.
+The exit code is 0 if they match, 1 if they differ, and 2 if they could not be compared.`,
+		Example:     "  kagami verify --mirror dr\n  kagami verify --mirror dr --topics orders --deep",
+		Annotations: map[string]string{inconclusiveOnError: ""},
+	}
 	var o verify.Options
-	fs.StringVar(&o.Bootstrap, "bootstrap-server", "localhost:9094", "destination cluster")
-	fs.StringVar(&o.CommandConfig, "command-config", "", "property file with client settings for the destination")
+	conn, fs := addConnectionFlags(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "mirror to verify (required)")
-	fs.StringVar(&o.SourceConfig, "source-config", "", "property file that overrides the mirror's source settings, e.g. to supply passwords")
+	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` that overrides the mirror's source settings, e.g. to supply passwords")
 	fs.StringVar(&o.Topics, "topics", ".*", "comma-separated topic names or patterns")
 	fs.BoolVar(&o.Deep, "deep", false, "compare every byte, not only headers and checksums")
 	timeout := fs.Duration("timeout", time.Hour, "give up after this long")
-	if err := parseFlags(fs, line, 0, args, stdout, stderr); err != nil {
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if o.Mirror == "" {
+			return errors.New("--mirror must be specified")
+		}
+		o.Bootstrap, o.CommandConfig = conn.bootstrap, conn.commandConfig
+		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
+		defer cancel()
+		err := verify.Run(ctx, o, cmd.OutOrStdout())
+		if errors.Is(err, verify.ErrDifferent) {
+			return exitError(exitFailed)
+		}
 		return err
 	}
-	if o.Mirror == "" {
-		return usageError(fs, line, stderr, "--mirror must be specified")
-	}
-	ctx, cancel := context.WithTimeout(ctx, *timeout)
-	defer cancel()
-	return verify.Run(ctx, o, stdout)
+	return cmd
 }

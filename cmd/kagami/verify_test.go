@@ -31,7 +31,7 @@ func TestVerifyReportsEqualDifferentOrInconclusive(t *testing.T) {
 		{"bad pattern", []string{"--topics", "("}, "("},
 		{"unreachable cluster", []string{"--bootstrap-server", "127.0.0.1:1", "--timeout", "2s"}, "destination 127.0.0.1:1"},
 		{"no source settings", []string{"--source-config", "/nowhere"}, "/nowhere"},
-		{"unknown option", []string{"--x"}, "unknown flag: --x"},
+		{"unknown option", []string{"--x"}, `unknown option "--x"`},
 		{"argument", []string{"m"}, `unexpected argument "m"`},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -47,6 +47,6 @@ func TestVerifyReportsEqualDifferentOrInconclusive(t *testing.T) {
 	})
 	nodetest.Produce(t, p.SrcClient, "t", 4)
 	code, out, _ := verify()
-	require.Equal(t, exitDifferent, code, out)
+	require.Equal(t, exitFailed, code, out)
 	require.Contains(t, out, "DIFFERENT")
 }

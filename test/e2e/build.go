@@ -21,7 +21,8 @@ var binDir = sync.OnceValues(func() (string, error) { return os.MkdirTemp("", "k
 // package invariant). The first call compiles it.
 func FaultServer() (string, error) { return build("kagami", "faultpoints") }
 
-// Program returns the path of a command in cmd/ and compiles it on first use. If
+// Program returns the path of kagami, or of a link to it such as kafka-configs. The first call
+// compiles it. If
 // KAGAMI_E2E_RACE is set, it compiles with -race. KAGAMI_E2E_BIN names a directory of
 // prebuilt binaries to use instead.
 func Program(name string) (string, error) {
@@ -38,9 +39,16 @@ func build(name, tags string) (string, error) {
 	}
 	path := filepath.Join(dir, "tags-"+tags, name)
 	once, _ := builds.LoadOrStore(path, sync.OnceValue(func() error {
+		if name != "kagami" {
+			binary, err := build("kagami", tags)
+			if err != nil {
+				return err
+			}
+			return os.Symlink(binary, path)
+		}
 		race := fmt.Sprint("-race=", os.Getenv("KAGAMI_E2E_RACE") != "")
 		// Omitting debug information makes linking faster and does not affect stack traces.
-		out, err := exec.Command("go", "build", race, "-tags="+tags, "-ldflags=-s -w", "-o", path, "kagami/cmd/"+name).CombinedOutput()
+		out, err := exec.Command("go", "build", race, "-tags="+tags, "-ldflags=-s -w", "-o", path, "kagami/cmd/kagami").CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("build %s: %w\n%s", name, err, out)
 		}

@@ -14,7 +14,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// Run runs a command from cmd/. A nonzero exit code is reported in the result, not as an
+// Run runs a [Program]. A nonzero exit code is reported in the result, not as an
 // error.
 func Run(ctx context.Context, name string, args ...string) (kafka.Result, error) {
 	path, err := Program(name)
