@@ -13,8 +13,9 @@ func MarkerName(m txns.Marker) string {
 	return "ABORT"
 }
 
-// FaultPoint marks the point "actor.effect.place", at which crash tests can kill or suspend the
-// process. It does nothing without the faultpoints build tag.
+// FaultPoint marks a place in the code at which crash tests can kill or suspend the process. The
+// point's name is the three arguments joined by dots. FaultPoint does nothing without the
+// faultpoints build tag.
 func FaultPoint(actor, effect, place string) {
 	if invariant.FaultPoints {
 		invariant.Reached(actor + "." + effect + "." + place)

@@ -25,8 +25,8 @@ func NewSystem(log *zap.Logger) *System {
 	}), actor.WithDeadLetterRequestLogging(false))
 }
 
-// Backoff for restarting an actor after a panic. protoactor's default strategy gives up after ten
-// failures in ten seconds, which would leave a partition without an actor.
+// Backoff for restarting an actor after a panic. It replaces protoactor's default strategy, which
+// gives up after ten failures in ten seconds and would leave a partition without an actor.
 const (
 	restartDelayFirst = 100 * time.Millisecond
 	restartDelayMax   = 30 * time.Second
@@ -64,7 +64,7 @@ type RequestFailed struct{ Err error }
 var errPanicked = errors.New("actor panicked")
 
 // logPanics logs a panic with its stack trace, which protoactor would omit, and fails the request
-// that caused it.
+// that caused the panic.
 func logPanics(log *zap.Logger) actor.ReceiverMiddleware {
 	return func(next actor.ReceiverFunc) actor.ReceiverFunc {
 		return func(c actor.ReceiverContext, env *actor.MessageEnvelope) {
@@ -89,8 +89,8 @@ func logPanics(log *zap.Logger) actor.ReceiverMiddleware {
 var errStopping = errors.New("the actor is stopping")
 
 // dropWhileStopping rejects messages that arrive after Stopping or Restarting. protoactor keeps
-// delivering them while an actor waits for its children to stop. A child spawned at that point
-// would never be stopped and would block the node's shutdown.
+// delivering messages while an actor waits for its children to stop. If such a message made the
+// actor spawn a child, that child would never be stopped and would block the node's shutdown.
 func dropWhileStopping() actor.ReceiverMiddleware {
 	stopping := false // each actor gets its own flag, because Props creates this middleware per actor
 	return func(next actor.ReceiverFunc) actor.ReceiverFunc {

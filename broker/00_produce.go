@@ -232,9 +232,9 @@ func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.
 
 // awaitWritable returns nil once the partition accepts client writes.
 //
-// During a leadership change, even a stopped mirror partition is briefly read-only. Producers
-// treat the read-only error as fatal, so in that case the request waits instead. If it times out,
-// the producer retries.
+// During a leadership change, even a stopped (failed-over) mirror partition is briefly read-only.
+// Producers treat the read-only error as fatal, so the request waits for the change to finish. If
+// the wait times out, the producer gets a retriable error.
 func (s *Server) awaitWritable(ctx context.Context, t *metadata.Topic, partition int32, part Partition) error {
 	if !part.State().ReadOnly {
 		return nil

@@ -200,8 +200,9 @@ func (f *pendingFetch) readAllPartitions() (due bool) {
 	return due || total >= min(int(f.req.MinBytes), f.maxBytes)
 }
 
-// fromFollower reports whether the client claims to be a follower. Such requests are rejected:
-// Kagami's replicas do not use Fetch, and records above the high watermark may still be lost.
+// fromFollower reports whether the client claims to be a follower. The caller rejects such
+// requests, because Kagami's replicas do not use Fetch, and a follower could read records above the
+// high watermark, which may still be lost.
 func (f *pendingFetch) fromFollower() bool {
 	if f.req.Version >= fetchReplicaState {
 		return f.req.ReplicaState.ID >= 0
@@ -291,8 +292,8 @@ func (f *pendingFetch) readPartition(img *metadata.Image, t *fetchTarget, limit 
 // matches this one (KIP-595).
 //
 // Kafka rejects an epoch newer than the log's latest with OFFSET_OUT_OF_RANGE. Kagami returns the
-// latest epoch instead, because a mirror topic's leader epoch is higher than all epochs in its log
-// until it is stopped.
+// log's latest epoch instead, because a client can validly send a newer one: while a topic is being
+// mirrored, its leader epoch is higher than all epochs in its log.
 func findDivergingEpoch(log persistence.Log, lastEpoch int32, offset int64) *persistence.EpochEntry {
 	if lastEpoch < 0 {
 		return nil

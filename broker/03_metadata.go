@@ -9,9 +9,9 @@ package broker
 // Addresses are those of the listener that received the request. Nodes that are down or lack that
 // listener are omitted, and their partitions appear leaderless.
 //
-// The leader epoch comes from the metadata log. For a mirror topic it is at least as high as every
-// source epoch in the log, because consumers ignore metadata older than the records they have
-// read.
+// The leader epoch comes from the metadata log. For a mirror topic it is at least as high as the
+// epoch of every batch copied from the source, because consumers ignore metadata whose epoch is
+// lower than that of the records they have read.
 
 import (
 	"context"
@@ -180,7 +180,8 @@ func (s *Server) advertisedLeader(img *metadata.Image, p *metadata.Partition, li
 	return messages.NoNode
 }
 
-// hasNoCompleteReplica reports whether a partition's leader lacks records and no replica can take over.
+// hasNoCompleteReplica reports whether a partition's leader lacks committed records and the ISR is
+// empty, so that no other replica can take over.
 func (s *Server) hasNoCompleteReplica(t *metadata.Topic, partition int, isr []int32) bool {
 	return len(isr) == 0 && s.cfg.OutOfSync != nil && s.cfg.OutOfSync(t.Partitions[partition].Leader, t.Key(int32(partition)))
 }
@@ -208,7 +209,8 @@ func (s *Server) isrLookup() func(*metadata.Partition, messages.PartitionKey) []
 	return func(p *metadata.Partition, key messages.PartitionKey) []int32 {
 		out := make([]int32, 0, len(p.Replicas))
 		for _, id := range p.Replicas {
-			// A heartbeat may predate a reassignment, so it proves nothing about a replica being added.
+			// Omit followers that a reassignment is still adding. isInSync relies on the node's
+			// last heartbeat, which may have been sent before the node knew of its new replica.
 			if isInSync(id, key) && (id == p.Leader || !slices.Contains(p.Adding, id)) {
 				out = append(out, int32(id))
 			}

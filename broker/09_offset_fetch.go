@@ -66,8 +66,8 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-// limitPartitionRepeats drops partitions that are listed more than repeatsMax times. Each entry
-// would repeat the commit's metadata in the response.
+// limitPartitionRepeats keeps at most repeatsMax entries for each partition. This bounds the
+// response size, because the response repeats the commit's metadata for every entry.
 func limitPartitionRepeats(g *kmsg.OffsetFetchRequestGroup) {
 	seen := repeats[partitionRef]{}
 	for i := range g.Topics {

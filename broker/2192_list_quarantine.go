@@ -6,8 +6,9 @@ package broker
 // partition. The client merges the responses of all nodes. It requires DESCRIBE on the topic. If
 // the request names no topic, it covers all topics that the client may describe.
 //
-// A damaged entry may belong to any topic, and reveals only its ID. It is listed for every named
-// topic. If the request names none, it requires DESCRIBE on the cluster.
+// The topic of a damaged entry is unknown, so the entry is listed for any topic that a request
+// names. Only its ID is revealed. If the request names no topic, damaged entries are listed only
+// for clients with DESCRIBE on the cluster.
 
 import (
 	"context"

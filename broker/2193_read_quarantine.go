@@ -2,7 +2,8 @@ package broker
 
 // ReadQuarantine: served version 0, specific to Kagami. Requires READ on the topic.
 //
-// It returns the next page, about 1 MiB, of the records in this node's copy of a quarantine entry.
+// A quarantine entry holds records that mirroring removed from a partition. The request returns the
+// next page, about 1 MiB, of this node's copy of an entry.
 
 import (
 	"context"

@@ -2,7 +2,8 @@ package broker
 
 // DropQuarantine: served version 0, specific to Kagami. Requires DELETE on the topic.
 //
-// It deletes this node's copy of a quarantine entry. Deleting an unknown entry succeeds.
+// It deletes this node's copy of a quarantine entry, which holds records that mirroring removed
+// from a partition. Deleting an unknown entry succeeds.
 
 import (
 	"context"

@@ -66,7 +66,8 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 				stored++
 			}
 			if errors.Is(rejected, messages.ErrStaleMemberEpoch) {
-				// Producers do not understand STALE_MEMBER_EPOCH.
+				// Report ILLEGAL_GENERATION, because producers do not understand
+				// STALE_MEMBER_EPOCH.
 				rejected = fmt.Errorf("%w: %w", messages.ErrIllegalGeneration, rejected)
 			}
 			rp := kmsg.NewTxnOffsetCommitResponseTopicPartition()

@@ -74,7 +74,7 @@ func (s *Server) handleDescribeLogDirs(ctx context.Context, r *request) reply {
 	}
 	dir.IsCordoned = s.image().Cordoned(s.cfg.NodeID)
 	if s.cfg.JournalUse != nil && hasTag(&req.UnknownTags, messages.TagJournalUse) {
-		use, _ := json.Marshal(s.cfg.JournalUse(ctx)) // a struct of integers always encodes
+		use, _ := json.Marshal(s.cfg.JournalUse(ctx)) // encoding a struct of integers cannot fail
 		resp.UnknownTags.Set(messages.TagJournalUse, use)
 	}
 	resp.Dirs = append(resp.Dirs, dir)

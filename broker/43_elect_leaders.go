@@ -6,8 +6,8 @@ package broker
 // alive and in sync.
 //
 // An unclean election applies only to a partition without an in-sync replica, and loses
-// acknowledged records. The error message of a successful one describes the loss. Kagami adds the
-// type messages.ElectionTypeUncleanDryRun.
+// acknowledged records. On success, the partition's error message field describes the loss. Kagami
+// adds the election type messages.ElectionTypeUncleanDryRun.
 //
 // A null topic list selects all partitions and omits those that need no election from the
 // response.
@@ -132,7 +132,7 @@ func (e *leaderElections) addPartition(topic string, partition int32) {
 	case !e.preferred && e.s.cfg.ElectUnclean != nil && !slices.ContainsFunc(p.Replicas, func(n messages.NodeID) bool { return e.inSync(n, t.Key(partition)) }):
 		e.unclean = append(e.unclean, len(e.items)-1)
 	case e.preferred && p.Leader == to, !e.preferred && p.Leader != messages.NoNode && alive(p.Leader),
-		!e.preferred && e.s.cfg.ElectUnclean != nil: // the controller is about to elect an in-sync replica
+		!e.preferred && e.s.cfg.ElectUnclean != nil: // an in-sync replica is alive, and the controller will elect it
 		item.Err = kafkaError(kerr.ElectionNotNeeded, "")
 	case !e.preferred:
 		item.Err = kafkaError(kerr.EligibleLeadersNotAvailable, "no in-sync replica is alive")
@@ -148,7 +148,8 @@ func (e *leaderElections) addPartition(topic string, partition int32) {
 const uncleanElectionsMax = 32
 
 // runUnclean runs the request's unclean elections and stores their results in e. Internal topics
-// come first, because the other elections need the group coordinators.
+// come first, because an election for a user topic lowers consumer group offsets, which requires
+// the group coordinators to be available.
 func (e *leaderElections) runUnclean(ctx context.Context, r *request, req *kmsg.ElectLeadersRequest) {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(millis(req.TimeoutMillis)), messages.ErrTimedOut)
 	defer cancel()
@@ -170,7 +171,7 @@ func (e *leaderElections) runUnclean(ctx context.Context, r *request, req *kmsg.
 				return err
 			})
 		}
-		_ = elections.Wait() // each item has its own error
+		_ = elections.Wait() // each election stores its error in e.items
 	}
 }
 

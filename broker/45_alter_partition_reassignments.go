@@ -4,8 +4,9 @@ package broker
 //
 // v1 adds AllowReplicationFactorChange (KIP-860).
 //
-// Null replicas cancel a reassignment. Unlike in Kafka, that also restores the original order of the
-// replicas, and a reassignment completes only when all of its target replicas are in sync.
+// A null replica list cancels a reassignment. There are two differences from Kafka: cancelling also
+// restores the original order of the replicas, and a reassignment completes only when all of its
+// target replicas are in sync.
 
 import (
 	"context"

@@ -2,8 +2,8 @@ package broker
 
 // ListPartitionReassignments: served version 0.
 //
-// A reassignment is listed until the replicas that it removes are no longer needed, which is shortly
-// after Metadata responses stop naming them.
+// A reassignment stays listed until the logs of the removed replicas are no longer needed. That is
+// shortly after those replicas disappear from Metadata responses.
 
 import (
 	"context"

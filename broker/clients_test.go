@@ -63,9 +63,9 @@ func TestConsumerHonorsIsolationLevelAfterFailover(t *testing.T) {
 	}
 }
 
-// A consumer remembers the leader epoch of the last batch it read, which on a mirror topic is the
-// source's. It must keep its position although the destination's leader epoch is higher and
-// changes.
+// A consumer remembers the leader epoch of the last batch that it read. On a mirror topic, that
+// epoch comes from the source. The consumer must keep its offset although the destination's own
+// leader epoch is higher and changes.
 func TestConsumerKeepsPositionWithSourceEpoch(t *testing.T) { consumeAcrossSourceEpochs(t) }
 
 func consumeAcrossSourceEpochs(t *testing.T) *fakeNode {

@@ -63,7 +63,8 @@ type Config struct {
 
 	// LogDir, if set, supplies the data for DescribeLogDirs.
 	LogDir func() LogDir
-	// JournalUse, if set, reports how many journal streams still need this node.
+	// JournalUse, if set, reports how many streams of the replication journal still depend on this
+	// node. DescribeLogDirs returns the result to the tool that drains a node.
 	JournalUse func(context.Context) messages.JournalUse
 
 	// NoSendfile copies file ranges through memory even on plain TCP.

@@ -113,7 +113,8 @@ type Planner interface {
 	PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error)
 }
 
-// Quarantine is this node's store of removed records. *quarantine.Store implements it.
+// Quarantine is this node's store of the records that mirroring removed from partitions.
+// *quarantine.Store implements it.
 type Quarantine interface {
 	List() []messages.QuarantineEntry
 	Read(topic, id string, at quarantine.Cursor, committedOnly bool) (quarantine.Page, error)
@@ -142,10 +143,12 @@ type MirrorPartition struct {
 	SeenSourceOffset int64
 	SeenSourceAge    time.Duration
 	SeenLag          int64
-	Stale, Stalled   bool // the source offset is out of date, or mirroring makes no progress; State.Error has the cause
-	CompactionRisk   bool // true if the operator should be shown messages.CompactionRiskWarning
-	Protection       protection.Partition
-	State            messages.PartitionState
+	// Stale means that the source offset is out of date, and Stalled that mirroring makes no
+	// progress. State.Error has the cause.
+	Stale, Stalled bool
+	CompactionRisk bool // true if the operator should be shown messages.CompactionRiskWarning
+	State          messages.PartitionState
+	Protection     protection.Partition
 }
 
 // Bus forwards KIP-1279's inter-broker requests to a mirror's coordinator. Requests and responses

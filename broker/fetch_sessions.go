@@ -48,9 +48,9 @@ type sessionPartition struct {
 	sentStart    int64
 }
 
-// fetchSession is one client's incremental fetch session. Only the principal that opened it can
-// use or close it. mu is not held while a fetch waits for data. A concurrent request that repeats
-// the session epoch is rejected.
+// fetchSession is one client's incremental fetch session. Only the principal that opened it can use
+// or close it. mu is not held while a fetch waits for data, so requests can overlap. A request that
+// reuses an earlier request's session epoch is rejected.
 type fetchSession struct {
 	id     int32
 	owner  string // principal that opened the session

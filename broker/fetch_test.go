@@ -274,7 +274,8 @@ func TestInvalidFetchReturnsPartitionErrorImmediately(t *testing.T) {
 	}
 }
 
-// A cluster that mirrors this one relies on the diverging epoch to truncate its copy.
+// Fetch must report the diverging epoch, because a cluster that mirrors this one uses it to
+// truncate its copy.
 func TestFetchReportsDivergingEpoch(t *testing.T) {
 	w := newFakeNode(t)
 	w.createTopic("t", 1, nil)

@@ -77,8 +77,8 @@ func (f *frame) release(budget *memoryBudget) {
 type frameLimits struct {
 	largest int // limit for Produce requests
 	small   int // limit for all other requests
-	// previous is the size of the connection's previous frame. It counts as received data when the
-	// buffer grows, so that a steady producer's frames are not copied through ever larger buffers.
+	// previous is the size of the connection's previous frame. The body buffer may grow to four
+	// times this size in one step, which saves repeated copying when a producer sends large frames.
 	previous int
 }
 

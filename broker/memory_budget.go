@@ -81,10 +81,10 @@ func (b *memoryBudget) release(taken int64) {
 	}
 }
 
-// hasLargeResponse reports whether an API's response size grows with the size of the cluster. A
-// response is charged to the memory budget only after it is built, so Server.responseSlots limits
-// how many of these are built at once. Do not list APIs that wait for other nodes, because they
-// would occupy a slot while waiting.
+// hasLargeResponse reports whether an API's response size grows with the size of the cluster. The
+// memory budget covers a response only after it is built, so the semaphore Server.responseSlots
+// limits how many large responses are built at once. Do not list APIs that wait for other nodes,
+// because they would hold the semaphore while waiting.
 func hasLargeResponse(key int16) bool {
 	switch key {
 	case 3, 32, 35, 46, 48, 60, 74, 75, wire.KeyListClusterMirrors, wire.KeyDescribeClusterMirrors, wire.KeyReadMetadataLog:
@@ -97,8 +97,9 @@ func hasLargeResponse(key int16) bool {
 // responseSlotsPerCPU limits how many large responses are built concurrently.
 const responseSlotsPerCPU = 4
 
-// acquireResponseSlot limits how many large responses are built at once: if the API has one, it
-// waits for a free slot. The returned function frees the slot and is idempotent.
+// acquireResponseSlot limits how many large responses are built at once. For an API with large
+// responses, it acquires the Server.responseSlots semaphore. The returned function releases the
+// semaphore and is idempotent.
 func (s *Server) acquireResponseSlot(ctx context.Context, key int16) (release func(), err error) {
 	if !hasLargeResponse(key) {
 		return func() {}, nil

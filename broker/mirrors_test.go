@@ -255,7 +255,8 @@ func topLevelErrorCode(t *testing.T, resp kmsg.Response) int16 {
 	return int16(b[4])<<8 | int16(b[5])
 }
 
-// kgo sends only APIs that the server advertises, so this also covers ApiVersions.
+// kgo sends only requests that the server advertises, so this test also checks that ApiVersions
+// lists the mirror APIs.
 func TestKgoClientCanSendMirrorRequests(t *testing.T) {
 	w := newFakeNode(t)
 	cl := w.client()

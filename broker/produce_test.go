@@ -199,7 +199,8 @@ func TestMirrorTopicRejectsProduce(t *testing.T) {
 	require.Equal(t, []int16{44, 0}, []int16{resp.Topics[0].Partitions[0].ErrorCode, resp.Topics[1].Partitions[0].ErrorCode})
 	require.Equal(t, int64(1), w.partition("u", 0).log.End())
 
-	// The partition can also become read-only between the check and the append.
+	// The error must be the same if the partition becomes read-only between the broker's check and
+	// the append.
 	w.partition("t", 0).updateState(func(s *persistence.ReplicaState) { s.ReadOnly = false })
 	w.partition("t", 0).appendErr = messages.ErrReadOnlyTopic
 	require.Equal(t, int16(44), produceOne(t, c, produceRequest(9, -1, "t", messages.TopicID{}, 0, oneBatch("v"))).ErrorCode)

@@ -46,8 +46,9 @@ func (s *Server) produceRules(t *metadata.Topic, version int16) produceRules {
 	}
 }
 
-// validateAndRecompress validates that b is exactly one well-formed batch and returns it, recompressed if
-// compression.type requires that. slots limits concurrent decompression.
+// validateAndRecompress validates that b is exactly one well-formed batch and returns it,
+// recompressed if compression.type requires that. slots is a semaphore that limits how many batches
+// are decompressed at once.
 func (p produceRules) validateAndRecompress(b []byte, slots chan struct{}) ([]byte, error) {
 	h, err := p.checkBatch(b)
 	if err != nil {

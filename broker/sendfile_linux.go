@@ -13,8 +13,8 @@ import (
 const haveSendfile = true
 
 // sendfile sends a chunk from the page cache to the socket. It passes the file offset explicitly,
-// because all readers of a segment share one open file. That rules out net.TCPConn.ReadFrom, which
-// uses the file's current position.
+// because all readers of a segment share one open file. net.TCPConn.ReadFrom would not work,
+// because it reads from the file's shared current position.
 func (w *frameWriter) sendfile(c *persistence.Chunk) error {
 	out, err := w.tcp.SyscallConn()
 	if err != nil {

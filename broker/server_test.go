@@ -236,7 +236,7 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 	require.ErrorIs(t, err, errMissingDependency)
 }
 
-// TLS cannot use sendfile, so this covers copying records through memory.
+// TLS cannot use sendfile, so this test covers the path that copies records through memory.
 func TestFetchOverTLSReturnsLargeBatchIntact(t *testing.T) {
 	cert := selfSigned(t)
 	w := newFakeNode(t, onDisk, func(_ *fakeNode, c *Config) {

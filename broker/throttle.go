@@ -55,7 +55,7 @@ func (s *Server) chargeQuotas(r *request, frameBytes int, rep *reply, took time.
 }
 
 // chargeMutations charges created or deleted partitions to controller_mutation_rate (KIP-599). If
-// strict is true, an exhausted quota returns THROTTLING_QUOTA_EXCEEDED. It is false for older
+// strict is true, an exhausted quota returns THROTTLING_QUOTA_EXCEEDED. strict is false for older
 // clients, which do not know that error and are throttled after the request instead.
 func (s *Server) chargeMutations(r *request, partitions int, strict bool) error {
 	limit, ok := quota.ForClient(s.image(), r.requester, messages.QuotaMutationRate)

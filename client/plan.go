@@ -83,8 +83,8 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	return plan, nil
 }
 
-// mergePlan adds one node's response to rows. A node that does not have a partition may still
-// report it, so among duplicate entries the one with the highest log end offset wins.
+// mergePlan adds one node's response to rows. Several nodes may report the same partition,
+// including nodes that have no log for it, so the entry with the highest log end offset wins.
 func mergePlan(rows map[messages.TopicPartition]messages.PlannedStart, resp *wire.PlanMirrorStartResponse) {
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {

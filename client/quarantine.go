@@ -42,7 +42,8 @@ type Quarantine struct {
 	Entries []QuarantineEntry
 	// Unreachable lists the nodes that did not respond. They may hold more entries.
 	Unreachable []NodeError
-	// Damaged lists the copies of entries whose manifest is unreadable. They may hold records of any topic.
+	// Damaged lists the copies of entries whose manifest (the file that describes the entry) is
+	// unreadable. They may hold records of any topic.
 	Damaged []DamagedEntry
 }
 
@@ -63,7 +64,8 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 		}
 		return resp, topLevelError(resp.ErrorCode, resp.ErrorMessage)
 	}
-	// Metadata omits nodes that are down, so the node list comes from the first response.
+	// Send a first request to any node to learn the IDs of all nodes. A Metadata request would omit
+	// the nodes that are down, which must be reported as unreachable.
 	first, err := list(ctx, c.kgo)
 	if err != nil {
 		return nil, fmt.Errorf("list quarantine: %w", err)
@@ -123,7 +125,9 @@ func (e QuarantineEntry) withCopy(node int32, add messages.QuarantineEntry) Quar
 	e.QuarantineEntry = e.copies[0]
 	for _, c := range e.copies {
 		e.StartOffset, e.EndOffset = min(e.StartOffset, c.StartOffset), max(e.EndOffset, c.EndOffset)
-		if c.Time.Before(e.Time) { // Report the earliest time, because a node that was down quarantined the records later.
+		// Report the earliest time of all copies. A node that was down during the removal
+		// quarantined the records only when it came back.
+		if c.Time.Before(e.Time) {
 			e.Time = c.Time
 		}
 	}

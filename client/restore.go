@@ -24,8 +24,8 @@ const (
 // existing topic. Records keep their key, value, headers, timestamp and order. They go to
 // their original partition number, modulo the topic's partition count.
 //
-// It returns the number of acknowledged records, also with an error. The entries remain,
-// and a second call produces the records again.
+// It returns the number of acknowledged records, even if it fails. The quarantine entries are not
+// deleted, so a second call produces the records again.
 func (c *Client) RestoreQuarantine(ctx context.Context, topic string, entries ...QuarantineEntry) (restored int64, _ error) {
 	meta, err := kadm.NewClient(c.kgo).Metadata(ctx, topic)
 	if err == nil {

@@ -46,8 +46,9 @@ type topicGoal struct {
 	alreadyErr error // The error for a topic that is already in that state, if any.
 }
 
-// clearErrorsCausedByResend clears errors such as "already paused" after a request was resent, if the
-// topic is in the requested mirror and state. The first attempt presumably succeeded.
+// clearErrorsCausedByResend clears errors such as "already paused" from the results of a request
+// that was resent. If the topic is in the requested mirror and state, the first attempt presumably
+// succeeded and only its response was lost.
 func (c *Client) clearErrorsCausedByResend(ctx context.Context, goal topicGoal, results TopicResults) (TopicResults, error) {
 	var ambiguous []string
 	for _, r := range results {

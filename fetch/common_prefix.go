@@ -56,8 +56,8 @@ func commonPrefix(ctx context.Context, source sourceLog, local LocalLog, limit i
 	floor := max(state.LogStart, p.SourceStart)
 	found, err := searchDivergence(ctx, source, local, floor, p.End)
 	diverged := found.differsAt >= 0
-	// If the search found a difference but no equal batch, it may have skipped one next to a
-	// compacted range. Search again below the difference.
+	// If the search found a difference but no equal batch, it may have skipped an equal batch next
+	// to a compacted range. Search again below the difference.
 	for err == nil && found.differsAt >= 0 && found.equalEnd < 0 {
 		found, err = searchDivergence(ctx, source, local, floor, found.differsAt)
 	}

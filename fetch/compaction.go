@@ -2,7 +2,8 @@ package fetch
 
 // The source's log cleaner removes tombstones and transaction markers after delete.retention.ms. A
 // mirror that lags by more than that may never receive them. It would then keep deleted keys, and
-// could expose aborted records as committed.
+// could expose aborted records as committed. This file detects that case and copies the partition
+// again.
 
 import (
 	"cmp"
@@ -52,15 +53,16 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 		w.retryLater(ctx, p, err)
 	case !missed:
 		w.appendBatches(ctx, p, queued, d)
-	case initial: // Only warn, because a second full copy would be just as slow as the first.
+	case initial: // The initial copy is still running. Only warn, because starting over would be just as slow.
 		if p.lag.Snapshot().Progress.CompactionRiskAt == 0 {
 			p.lag.Update(now, func(s *messages.Progress) { s.CompactionRiskAt = now.UnixMilli() })
 			w.log.Warn(messages.CompactionRiskWarning, p.logField(), zap.Int64("delete_retention_ms", p.deleteRetentionMillis))
 		}
 		w.appendBatches(ctx, p, queued, d)
 	case len(intact) > 0:
-		// First append the batches that precede the compacted range. --force applies only until
-		// the first successful append, so a forced recovery must start exactly at that range.
+		// Append the batches that precede the compacted range, and handle that range with the next
+		// response. An operator's --force expires at the first successful append, so no batch may
+		// be left to append between a forced retry and the removal that it approves.
 		d.Scan, d.Fail = Scan(p.tp, intact, local.End, frameBytesMax), nil
 		w.appendBatches(ctx, p, queued, d)
 		p.resumeAtLogEnd()

@@ -6,8 +6,8 @@ import (
 	"kagami/messages"
 )
 
-// epochBumpMargin is the lead that the local leader epoch should keep over the source's. A smaller
-// lead triggers an epoch bump.
+// epochBumpMargin is how far the local leader epoch should stay ahead of the source's. A smaller
+// difference triggers a bump of the local epoch.
 const epochBumpMargin = 3
 
 // PartitionResponse is the part of a Fetch response that concerns one partition.
@@ -48,7 +48,7 @@ type Verdict int8
 
 // The verdicts are listed in the order in which [Decide] checks for them.
 const (
-	// VerdictDrop discards a response that was not fetched at the local log end.
+	// VerdictDrop discards a response whose fetch offset is no longer the local log end.
 	VerdictDrop Verdict = iota + 1
 	// VerdictCode handles the response's error code as errorPolicies specifies.
 	VerdictCode
@@ -86,7 +86,7 @@ type Decision struct {
 
 // Decide determines how to handle one partition's response. It has no side effects. The order of
 // its checks matters: a stale response is dropped even if it carries an error, and one batch with
-// too high an epoch rejects the batches before it as well.
+// too high an epoch causes the batches before it to be rejected as well.
 func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 	if v.FetchOffset != v.Local.End {
 		return Decision{Verdict: VerdictDrop, Reason: fmt.Sprintf("fetched at %d, log end is %d", v.FetchOffset, v.Local.End)}
@@ -129,7 +129,7 @@ func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 		}
 		d.Restart, d.LogStart = s.Below, start
 	}
-	if r.LogStart > v.Local.LogStart { // The caller caps this at the high watermark.
+	if r.LogStart > v.Local.LogStart { // The caller caps d.LogStart at the local high watermark.
 		d.LogStart = r.LogStart
 	}
 	return d

@@ -25,8 +25,8 @@ func (p *partition) requireComparison() {
 	p.comparisonsRequested++
 }
 
-// markCompared allows appends again, unless requireComparison was called after the given response
-// arrived.
+// markCompared records that the last local batch matches the source. Appends resume, unless
+// requireComparison was called again after the given response arrived.
 func (p *partition) markCompared(queued queuedResponse) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -115,7 +115,7 @@ func (w *Worker) handleMissingLastBatch(ctx context.Context, p *partition, local
 	case len(queued.response.Batches) > 0:
 		queued.offset--
 		w.handlePartialBatch(p, queued, Scanned{Partial: partial})
-	default: // Other partitions filled the response, or the source has compacted the batch away.
+	default: // No batch came: other partitions filled the response, or the source compacted the batch away.
 		p.lag.observeProcessed(queued.fetchTiming, queued.response.HighWatermark, local.End)
 	}
 }
@@ -141,7 +141,7 @@ func (w *Worker) epochsAgree(ctx context.Context, p *partition, local LocalState
 // sink to truncate to it. symptom tells the operator how the divergence was noticed. The topic id
 // is checked first, because a recreated topic also looks like a diverged log.
 func (w *Worker) resolveDivergence(ctx context.Context, p *partition, local LocalState, limit int64, symptom string) {
-	p.requireComparison() // If this attempt fails, new source records must not hide the divergence.
+	p.requireComparison() // If this attempt fails, block appends, so that new records cannot hide the divergence.
 	if !w.confirmTopic(ctx, p) {
 		return
 	}

@@ -30,7 +30,8 @@ var (
 	ErrLoopUnknown = errors.New("the source does not disclose whether it mirrors the topic")
 	// ErrMirrorMoving means that the partition belongs to a mirror on the source, but no source
 	// broker reports its state, typically during a leader change. Its last mirror epoch is then
-	// unknown, so the local log must not be truncated.
+	// unknown, so the common prefix of the logs is unknown too and the local log must not be
+	// truncated.
 	ErrMirrorMoving = errors.New("no source broker currently reports the state of the mirrored partition")
 	// ErrOtherCluster means that a source broker's address now leads to a different cluster.
 	ErrOtherCluster = errors.New("the broker belongs to another cluster, not to the mirror's source")

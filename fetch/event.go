@@ -7,7 +7,8 @@ import "kagami/messages"
 type Event interface{ event() }
 
 // FirstSuccess reports that the partition has appended records or was found to be caught up, for
-// the first time since it was added. It resets the retry counter and ends a forced recovery.
+// the first time since it was added. It resets the retry counter and ends the permission to remove
+// records that --force gave.
 type FirstSuccess struct{}
 
 // BatchEpochAboveLocal reports a batch whose epoch is above the local leader epoch. The worker has
@@ -24,8 +25,8 @@ type BatchEpochAboveSource struct {
 	SourceEpoch int32
 }
 
-// NearEpoch reports that the source's epoch is less than 3 below the local leader epoch, which
-// should therefore be bumped. Mirroring continues. The event is sent once per epoch.
+// NearEpoch reports that the local leader epoch is less than epochBumpMargin ahead of the source's,
+// and should therefore be bumped. Mirroring continues. The event is sent once per epoch.
 type NearEpoch struct {
 	BatchEpoch  int32 // epoch of an appended batch, or NoEpoch
 	SourceEpoch int32 // new epoch of the re-elected source leader, or NoEpoch

@@ -63,7 +63,7 @@ func (w *Worker) run(ctx context.Context) {
 			continue
 		}
 		select {
-		case <-w.wake: // The next plan covers this wakeup, which would otherwise end a pause early.
+		case <-w.wake: // Discard a pending wakeup. The plan below sees its cause, and it would cut the next wait short.
 		default:
 		}
 		if w.appendersSaturated() {
@@ -149,9 +149,8 @@ func (w *Worker) planFetch(now time.Time) fetchPlan {
 	return w.completePlan(plan, orderChanged)
 }
 
-// completePlan adds a serial number and lookup maps to the partitions selected for a Fetch
-// request. It reuses those of the previous request if nothing has changed, as with idle
-// partitions.
+// completePlan adds a serial number and lookup maps to the partitions selected for a Fetch request.
+// It reuses the previous request's number and maps if nothing has changed, as with idle partitions.
 func (w *Worker) completePlan(plan fetchPlan, orderChanged bool) fetchPlan {
 	last := &w.lastPlan
 	if !orderChanged && len(plan.entries) > 0 && slices.Equal(plan.entries, last.entries) {
@@ -356,7 +355,7 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 			}
 		}
 	}
-	for i, p := range plan.partitions { // An incremental response omits unchanged partitions.
+	for i, p := range plan.partitions { // Handle the partitions that an incremental response omits as unchanged.
 		switch _, listed := inResponse[plan.entries[i].tp]; {
 		case listed:
 		case e.throttled:
@@ -404,7 +403,7 @@ func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg
 		reply.Leader.Host, reply.Leader.Port = b.Host, b.Port
 	}
 	n := int64(len(kp.RecordBatches))
-	if n > 0 { // Even an empty slice would keep the entire response in memory.
+	if n > 0 { // Keep no empty slice, because it would keep the entire response in memory.
 		reply.Batches = slices.Clip(kp.RecordBatches)
 	}
 	if w.cfg.Throttle != nil && n > 0 && m.p.isThrottled() {

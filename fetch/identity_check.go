@@ -32,7 +32,7 @@ func (w *Worker) verifyClusterID(ctx context.Context) error {
 		return err
 	}
 	w.checkedDials = dials
-	if w.otherCluster { // The fetch response may still have come from the other cluster, so discard it.
+	if w.otherCluster { // The previous check found another cluster, which may have sent this fetch response. Discard it.
 		w.otherCluster = false
 		return ErrOtherCluster
 	}

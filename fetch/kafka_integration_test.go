@@ -60,7 +60,7 @@ func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 				require.NoError(t, err)
 				require.True(t, bytes.Equal(want, s.bytes()), "partition %d differs from the source's file", i)
 			}
-			for _, epoch := range []int32{0, 10} { // The source has reached epoch 0 but not epoch 10.
+			for _, epoch := range []int32{0, 10} { // Diverge in an epoch that the source has (0) and in one that it lacks (10).
 				local := history{sinks[0].batches[0].b}
 				end := sinks[0].batches[0].h.LastOffset() + 1
 				prefix, err := src.CommonPrefix(t.Context(), tp("t", 0), local.with(end, 300, epoch, "local").toSink(t), 300)

@@ -26,8 +26,8 @@ type Lag struct {
 
 	mu    sync.Mutex
 	state LagSnapshot
-	// processedHW is the high watermark of the last response that was fully processed,
-	// or NoOffset if the current worker has processed none.
+	// processedHW is the source high watermark of the last response that was fully processed, or
+	// NoOffset if the current worker has processed none.
 	processedHW int64
 	// samples holds past source high watermarks that the local log has not reached, oldest first.
 	// When the log reaches one, Progress.CompleteAt advances to the sample's time. This works even
@@ -95,7 +95,7 @@ func (l *Lag) Update(now time.Time, change func(*messages.Progress)) {
 }
 
 // nextVersionLocked advances the progress version. Versions are based on the clock, so that a new
-// leader's versions exceed even those of the previous leader that the new one never saw.
+// leader's versions exceed the previous leader's, even if the new leader never saw the latest one.
 func (l *Lag) nextVersionLocked(now time.Time) {
 	l.state.Progress.Version = max(l.state.Progress.Version+1, now.UnixMilli())
 }
@@ -174,7 +174,7 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 		p.CompleteAt, l.samples = l.samples[0].at, l.samples[1:]
 	}
 	if p.CompleteAt >= max(p.CopyStartedAt, sent-StaleAfter.Milliseconds()) {
-		p.CopyStartedAt = 0 // The initial copy is done, although constant load keeps the lag above zero.
+		p.CopyStartedAt = 0 // The copy has recently caught up, so the initial copy is done even if the lag is not zero.
 	}
 	if n := len(l.samples); n == 0 || sent-l.samples[n-1].at > (sent-l.samples[0].at)/sampleSpacing {
 		l.samples = append(l.samples, watermarkSample{at: sent, offset: sourceHW})

@@ -82,9 +82,9 @@ type queuedResponse struct {
 	response    PartitionResponse
 	version     int16
 	refetchLast bool   // the request also asked for the last local batch, to compare it
-	comparison  uint64 // partition.comparisonsRequested at arrival; a later request needs a newer response
+	comparison  uint64 // partition.comparisonsRequested when the response arrived
 	fail        error  // if set, the partition fails with this error
-	mergeable   bool   // see isMergeable
+	mergeable   bool   // the batches may be merged with those of an adjacent response; see isMergeable
 	next        int64  // the fetch offset that follows this response
 	fetchTiming
 }
@@ -105,9 +105,10 @@ func isMergeable(b []byte, epoch int32) bool {
 	return len(b) == 0
 }
 
-// merge adds a later response to q if the source could have sent both as one. When a fetch is
-// faster than a replicated append, appending each small response separately would let the queue
-// grow steadily. Copying also frees the buffers of the entire Fetch responses.
+// merge adds a later response to q if the source could have sent both as one. Without merging, when
+// a fetch is faster than a replicated append, the queue of small responses would grow steadily.
+// Merging copies the batches, which also frees the much larger buffers of the Fetch responses that
+// held them.
 func (q *queuedResponse) merge(later queuedResponse) bool {
 	a, b := &q.response, later.response
 	if !q.mergeable || !later.mergeable || q.next != later.offset || q.version != later.version || q.comparison != later.comparison ||
@@ -177,7 +178,7 @@ func (p *partition) backoff(until time.Time) {
 }
 
 // remove marks the partition removed and discards its queue. If a response is being processed, it
-// returns a channel that is closed when that has finished. It is idempotent.
+// returns a channel that is closed when the processing has finished. remove is idempotent.
 func (p *partition) remove(b *Budget) <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()

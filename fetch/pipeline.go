@@ -2,9 +2,9 @@ package fetch
 
 // With one request in flight, a link is idle for a round trip after every response. A partition's
 // next fetch offset is unknown until its response arrives, but other partitions can be requested
-// meanwhile. So once the window has detected a high-latency link, the worker divides the lagging
-// partitions between two requests on the same connection. The source then finds the next request
-// waiting when it has sent a response.
+// meanwhile. So on a high-latency link (see window.go), the worker divides the lagging partitions
+// between two requests on the same connection. The source then finds the next request waiting when
+// it has sent a response.
 //
 // These requests use no fetch session, because a session allows only one request at a time.
 
@@ -44,7 +44,7 @@ func (w *Worker) fetchPipelined(ctx context.Context) (sent bool) {
 			return sent
 		}
 		call := <-done
-		if call == first { // It had no request to overlap, so its wait is no reason for larger requests.
+		if call == first { // The first request overlapped no other, so its latency must not increase the fetch size.
 			call.wait, first = 0, nil
 		}
 		w.finishPipelinedCall(ctx, call)
@@ -63,11 +63,11 @@ func (w *Worker) nextPipelinedCall() *fetchCall {
 		return nil
 	}
 	call := w.newFetchCall(plan)
-	if !w.cfg.Budget.tryReserve(call.reserved) { // Waiting could deadlock, because the other request holds memory.
+	if !w.cfg.Budget.tryReserve(call.reserved) { // Do not wait: the other request holds memory that only this loop releases.
 		return nil
 	}
 	new(session).fillRequest(call.req, plan.entries, plan.byID, 0)
-	call.req.SessionID, call.req.SessionEpoch = w.session.id, -1 // This closes the session, if there is one.
+	call.req.SessionID, call.req.SessionEpoch = w.session.id, -1 // Session epoch -1 closes the fetch session, if there is one.
 	w.session.restart(false)
 	for _, p := range plan.partitions {
 		p.inFlight = true
@@ -75,9 +75,9 @@ func (w *Worker) nextPipelinedCall() *fetchCall {
 	return call
 }
 
-// pipelineShare returns a copy of all that contains at most one request's share of the worker's
-// lagging partitions. ok is false if too few partitions lag, or if a throttle applies, which
-// accounts for only one request at a time.
+// pipelineShare reduces the plan all to one request's share of the lagging partitions, leaving the
+// rest for the overlapping request. ok is false if too few partitions lag. It is also false if a
+// throttle applies, because the throttle accounts for only one request at a time.
 func (w *Worker) pipelineShare(all fetchPlan) (plan fetchPlan, ok bool) {
 	lagging := 0
 	for _, p := range w.order {

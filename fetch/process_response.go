@@ -94,7 +94,7 @@ func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedR
 	end := queued.offset
 	for rest := d.Scan.Good; len(rest) > 0; at = end {
 		if p.isRemoved() {
-			return // Remove should wait for one append, not for the entire response.
+			return // Stop here, so that Worker.Remove waits for one append rather than the entire response.
 		}
 		var head []byte
 		head, rest = batch.Split(rest, w.cfg.AppendBytesMax)
@@ -155,7 +155,7 @@ func (w *Worker) raiseLogStart(ctx context.Context, p *partition, newStart, sour
 }
 
 // handlePartialBatch handles a response that contains only an incomplete batch. Brokers normally
-// return the first batch in full, so either this one needs a larger fetch size or the batch's
+// return the first batch in full, so either this broker needs a larger fetch size or the batch's
 // length field is corrupt.
 func (w *Worker) handlePartialBatch(p *partition, queued queuedResponse, s Scanned) {
 	until := w.clock.Now().Add(w.cfg.Backoff)
@@ -176,8 +176,9 @@ func (w *Worker) handlePartialBatch(p *partition, queued queuedResponse, s Scann
 	p.resumeAtLogEnd()
 }
 
-// handleSinkError handles an error from the local log. After a leadership or mode change it only drops
-// the data, because the partition's owner is about to react. Other errors fail the partition.
+// handleSinkError handles an error from the local log. If the local leader has changed or the log
+// no longer accepts mirrored batches, it only drops the data, because the partition's owner is
+// about to react. Other errors fail the partition.
 func (w *Worker) handleSinkError(ctx context.Context, p *partition, err error) {
 	switch {
 	case ctx.Err() != nil:

@@ -19,7 +19,7 @@ type fetchEntry struct {
 }
 
 // position is the per-partition state of a fetch session. An incremental request lists a partition
-// only when it has changed.
+// only when this state has changed.
 type position struct {
 	offset      int64
 	leaderEpoch int32

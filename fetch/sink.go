@@ -28,9 +28,9 @@ type LocalLog interface {
 }
 
 // SinkWriter is write access to the local log. An error that wraps messages.ErrNotLeader,
-// ErrFencedLeaderEpoch or ErrReadOnlyTopic means that the partition's leader or mode has changed.
-// The worker then drops the data and fetches it again after a backoff. Any other error fails the
-// partition.
+// ErrFencedLeaderEpoch or ErrReadOnlyTopic means that the partition's leader has changed or that
+// its log no longer accepts mirrored batches. The worker then drops the data and fetches it again
+// after a backoff. Any other error fails the partition.
 //
 // The worker only detects that records should be removed; the sink applies the removal policy. It
 // may refuse with a *messages.HoldError, truncate further than requested, or ignore RaiseLogStart.

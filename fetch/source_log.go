@@ -103,8 +103,8 @@ func (l sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, err
 		return 0, 0, fmt.Errorf("find epoch end of %s: %w", l.tp, errNotInResponse)
 	}
 	got := resp.Topics[0].Partitions[0]
-	// A version 0 response has no leader epoch, and before Kafka 2.3 only brokers may send this
-	// request.
+	// Two kinds of old broker cannot answer: version 0 of the response has no leader epoch, and
+	// before Kafka 2.3 only brokers are authorized to send this request.
 	if resp.Version == 0 || got.ErrorCode == kerr.ClusterAuthorizationFailed.Code {
 		return 0, 0, ErrUnsupported
 	}

@@ -22,8 +22,8 @@ type Mirrors struct {
 	// Disabled is set if the source supports cluster mirroring but has mirror.version=0.
 	Disabled bool
 	Mirrors  map[string]SourceMirror
-	// Unlisted holds the topics that may belong to a mirror although some of their partitions were
-	// in no broker's response. That happens during a leader change, or if ACLs hide the mirror.
+	// Unlisted holds the topics that may belong to a mirror but have partitions that no broker
+	// reported. That happens during a leader change, or if ACLs hide the mirror.
 	Unlisted map[string]UnlistedTopic
 }
 
@@ -43,12 +43,13 @@ type SourceMirror struct {
 // MirroredPartition is the source's view of a partition that it mirrors itself.
 type MirroredPartition struct {
 	State           string // state name, such as "STOPPED"
-	LastMirrorEpoch int32  // NoEpoch if there is none
+	LastMirrorEpoch int32  // leader epoch of the last batch mirrored before a stop, or NoEpoch
 }
 
-// LastMirrorEpochs returns, for each partition of a topic, the last mirror epoch that the source
-// stored when it stopped mirroring from this cluster, whose id is ownID. If a mirror on the source
-// does not report which cluster it reads from, it is matched by name, as in KIP-1279.
+// LastMirrorEpochs returns, for each partition of a topic, the leader epoch of the last batch that
+// the source copied before it stopped mirroring from this cluster. ownID is this cluster's id. If a
+// mirror on the source does not report which cluster it reads from, it is matched by name, as in
+// KIP-1279.
 func (m Mirrors) LastMirrorEpochs(mirror, ownID, topic string, partitions int) messages.Epochs {
 	epochs := slices.Repeat(messages.Epochs{messages.NoEpoch}, partitions)
 	for name, sm := range m.Mirrors {
@@ -224,7 +225,7 @@ func (s *Source) describeMirrorsOnBroker(ctx context.Context, b Broker, into *Mi
 	}
 	for _, m := range resp.Mirrors {
 		if m.ErrorCode == wire.CodeUnknownClusterMirror || m.ErrorCode == wire.CodeClusterMirrorAuthorizationFailed {
-			continue // findUnlistedTopics detects this mirror's topics by their mirror.name.
+			continue // Skip this mirror. findUnlistedTopics detects its topics by their mirror.name config.
 		}
 		if err := codeError("DescribeClusterMirrors of "+m.MirrorName, m.ErrorCode, nil); err != nil {
 			return false, err

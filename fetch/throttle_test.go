@@ -94,7 +94,8 @@ func TestThrottledPartitionsShareTheQuota(t *testing.T) {
 	}
 }
 
-// A broker that enforces a quota sends empty responses, as it does for idle partitions.
+// A broker that enforces a quota sends empty responses, as it does for idle partitions. Only the
+// responses for idle partitions may count as a fresh measurement of the lag.
 func TestIdleResponsesRefreshLagAndThrottledOnesDoNot(t *testing.T) {
 	c := startStubWithTopic(t, 1, nil)
 	var throttling atomic.Bool

@@ -39,19 +39,19 @@ type windowSample struct {
 	wait    time.Duration // time to first byte
 	elapsed time.Duration // duration of the entire request
 	bytes   int64         // size of the response's batches
-	backlog int64         // bytes of earlier responses that were not yet appended when it arrived
+	backlog int64         // bytes of earlier responses that were not yet appended when this response arrived
 }
 
-// adjust updates the scale after a response. If appends are the bottleneck, larger responses would
-// only use memory.
+// adjust updates the scale after a response. The scale does not grow while appends are the
+// bottleneck, because larger responses would only use memory.
 func (w *window) adjust(s windowSample) {
 	switch {
 	case !s.bounded, s.backlog > max(AppendersBytes, 2*s.bytes), s.backlog > int64(w.limit):
 		w.scale = max(1, w.scale/2)
 	case s.backlog >= AppendersBytes:
 	case w.scale > 1 && s.bytes > int64(w.limit/4*3):
-		// The response cannot grow much. A larger scale would only fill it with fewer partitions,
-		// and so with fewer concurrent appends.
+		// Keep the scale, because the response is near the size limit. A larger scale would only
+		// fill the response with fewer partitions, which means fewer concurrent appends.
 	case s.wait >= highLatency && s.wait*latencyShare > s.elapsed && w.scale < scaleMax && w.limit > 0:
 		w.scale *= 2
 	}

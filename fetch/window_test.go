@@ -14,8 +14,8 @@ import (
 	"kagami/test/kafka/wan"
 )
 
-// The fetch size grows on a high-latency link, unless the partition is throttled or the window is
-// disabled.
+// The fetch size grows on a high-latency link, unless the partition is throttled or WindowMaxBytes
+// is zero.
 func TestFetchSizeGrowsOnHighLatencyLink(t *testing.T) {
 	t.Parallel()
 	const roundTrip = 40 * time.Millisecond

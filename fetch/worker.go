@@ -244,7 +244,7 @@ func (w *Worker) appendLoop(ctx context.Context) {
 		more := w.processNextResponse(ctx, p)
 		w.mu.Lock()
 		w.appending -= bytes
-		if more { // Take turns, because a response stays in memory until its last partition is appended.
+		if more { // Requeue at the back: a Fetch response stays in memory until all its partitions are appended.
 			w.ready = append(w.ready, p)
 		}
 		w.mu.Unlock()

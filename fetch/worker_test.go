@@ -106,8 +106,8 @@ func TestUnresponsiveSourceDoesNotBlockRemoveOrClose(t *testing.T) {
 	require.ErrorIs(t, w.Add(t.Context(), assignment(s, 0)), fetch.ErrClosed)
 }
 
-// An append that is rejected because of a leadership or mode change is fetched again. Any other
-// append error fails the partition.
+// Batches are fetched again if their append is rejected because the leader changed or the log
+// stopped accepting mirrored batches. Any other append error fails the partition.
 func TestAppendIsRetriedOnlyAfterLeaderOrModeChange(t *testing.T) {
 	for name, want := range map[string]struct {
 		err   error

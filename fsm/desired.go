@@ -17,8 +17,8 @@ const (
 // state, or false if no event is needed. fromStop says that the partition entered FAILED from
 // STOPPING.
 //
-// EventReenter is returned only for ReasonLeader and ReasonRead, because in the other cases the
-// work of the current state is already running.
+// EventReenter, which restarts the work of the current state, is returned only for ReasonLeader and
+// ReasonRead, because in the other cases the work of the current state is already running.
 func Evaluate(desired messages.Desired, state messages.State, fromStop bool, reason Reason) (Event, bool) {
 	enter := reason == ReasonLeader || reason == ReasonRead
 	switch desired {

@@ -2,8 +2,9 @@ package fsm
 
 import "kagami/messages"
 
-// workNumberOf returns the Work field that links a result to the [Output] that requested it. It
-// returns false if the input is not such a result.
+// workNumberOf returns the Work field of an input that reports the result of background work, such
+// as a truncation. The number identifies the [Output] that requested the work. For all other
+// inputs, workNumberOf returns false.
 func workNumberOf(in Input) (uint32, bool) {
 	switch in := in.(type) {
 	case Truncated:
@@ -170,9 +171,10 @@ func (p *Partition) onNotification(in Input, env Env) {
 	}
 }
 
-// onRefreshed recovers a partition whose attempts were exhausted by a source outage, once the
-// source is back. The cause of a failure is not stored, so after a restart an outage is assumed if
-// the first refresh fails.
+// onRefreshed handles the result of a refresh of the source metadata. A successful refresh recovers
+// a FAILED partition that ran out of retries during a source outage, or that failed because the
+// source had changed. The cause of a failure is not stored. After a restart, the cause is therefore
+// assumed to be an outage if the first refresh fails.
 func (p *Partition) onRefreshed(ok bool, env Env) {
 	if p.State() != messages.StateFailed {
 		return
@@ -189,8 +191,9 @@ func (p *Partition) onRefreshed(ok bool, env Env) {
 
 // placeHold moves the partition to FAILED and suspends its retries (a hold), after a metadata
 // refresh has found a problem with the source. A partition that failed while stopping keeps
-// retrying, because a stop does not need the source. A hold that only an operator may clear is
-// never replaced, because the new hold could clear automatically.
+// retrying, because a stop does not need the source. If the partition already has a hold that only
+// an operator may clear, that hold is kept. A replacement might clear automatically and so bypass
+// the operator.
 func (p *Partition) placeHold(in Fault, env Env) {
 	d := eventDetails{hold: in.Hold, text: in.Text}
 	switch p.State() {
@@ -205,8 +208,8 @@ func (p *Partition) placeHold(in Fault, env Env) {
 }
 
 // recordLoss adds a local truncation, or an offset range that the source deleted before it was
-// mirrored, to the diagnostics. If they cannot be sent to the coordinator now, the next write
-// carries them.
+// mirrored, to the partition's diagnostics. If the diagnostics cannot be sent to the coordinator
+// now, the next state write includes them.
 func (p *Partition) recordLoss(truncation Truncation, gap Gap) {
 	p.addTruncation(truncation)
 	if gap.To > gap.From {
@@ -231,8 +234,9 @@ func (p *Partition) addTruncation(c Truncation) {
 // mergeDiagnostics returns the state read from the coordinator, plus any truncations and skipped
 // offsets that the coordinator missed because a leader crashed or a write was rejected.
 //
-// Truncation totals only grow, so the larger total wins. The exception is the first read of a
-// leadership: until then this leader has counted from zero, so its counts are added.
+// Truncation totals only grow, so the larger total wins. The exception is the first read after this
+// node became the leader. Until then the node has counted from zero, so its counts are added to the
+// coordinator's.
 func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 	s, local := in.State, p.stored
 	if in.Truncations.Records > s.TruncatedRecords || in.Truncations.Bytes > s.TruncatedBytes {

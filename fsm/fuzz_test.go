@@ -70,7 +70,8 @@ func FuzzTable(f *testing.F) {
 	})
 }
 
-// fuzzInput decodes one byte into an input. Bytes above 128 get a stale work number.
+// fuzzInput decodes one byte into an input. Bytes above 128 get an outdated Work number, which
+// makes the input look like the late result of cancelled work.
 func fuzzInput(b byte, p *fsm.Partition, timer uint32, epoch *int32) fsm.Input {
 	work := p.CurrentWork()
 	if b > 128 {

@@ -31,7 +31,7 @@ type (
 	Loaded struct {
 		State    messages.PartitionState
 		LogEmpty bool  // The log end offset is 0.
-		Ticket   int64 // Identifies the coordinator instance; later writes carry it.
+		Ticket   int64 // Identifies the coordinator instance; sent back with every later write.
 		// Truncations holds the truncation totals that the replica stores with its log. They
 		// exceed the totals in State if a leader crashed before it reported a truncation to the
 		// coordinator.
@@ -54,7 +54,7 @@ type (
 		Text   string
 	}
 
-	// Truncated reports that the log was truncated to the last mirror epoch.
+	// Truncated reports that the log was truncated to the end of the last mirror epoch.
 	Truncated struct {
 		Work       uint32
 		Truncation Truncation
@@ -87,8 +87,9 @@ type (
 	}
 	// FetcherGone reports that the fetcher has no append in flight and cannot start one.
 	FetcherGone struct{ Work uint32 }
-	// LossObserved reports that the fetcher truncated the log or skipped offsets that the source
-	// had deleted. It has no Work field, because it must be recorded however late it arrives.
+	// LossObserved reports that the fetcher truncated the log or skipped offsets that the source had
+	// deleted. Unlike other fetcher results, it has no Work field, so it is never dropped as
+	// outdated.
 	LossObserved struct {
 		Truncation Truncation
 		Gap        Gap
@@ -193,10 +194,10 @@ func (s StopStep) String() string {
 type Output interface{ output() }
 
 type (
-	// ReadState reads the partition's state from the coordinator. The result is Loaded. Afterwards
-	// the coordinator rejects writes from leader epochs before Epoch, and writes with a sequence
-	// number up to Number. Again is set after a rejected write, and the caller then backs off to
-	// avoid a busy loop.
+	// ReadState reads the partition's state from the coordinator. The result is Loaded. After the
+	// read, the coordinator rejects writes from leader epochs before Epoch, and writes with a
+	// sequence number up to Number. Again is set if the read follows a rejected write. The caller
+	// then backs off before reading, to avoid a busy loop.
 	ReadState struct {
 		Again  bool
 		Epoch  int32
@@ -210,8 +211,8 @@ type (
 	// the last mirror epoch on the source and truncates the log to the end of that epoch. The
 	// result is Truncated or Failed.
 	Align struct{ Work uint32 }
-	// AwaitReplicas asks the caller to report how many replicas have truncated, in a Converged
-	// input. It reports now and whenever the counts change, until the work is cancelled.
+	// AwaitReplicas asks the caller to report how many replicas have truncated, in a Converged input.
+	// The caller reports now and whenever the counts change, until the work is cancelled.
 	AwaitReplicas struct{ Work uint32 }
 	// Fetch puts the log in mirroring mode and starts or replaces the fetcher at the log end
 	// offset. Healthy, EpochAhead or Failed may follow at any time.
@@ -248,7 +249,7 @@ type (
 	// RefreshSource refreshes the mirror's source metadata immediately.
 	RefreshSource struct{}
 
-	// Moved reports a completed transition. Like the outputs below, it is only used for logs and
+	// Moved reports a completed transition. Moved and the outputs below are used only for logs and
 	// metrics.
 	Moved Change
 	// Refused reports an event that the state machine did not accept.

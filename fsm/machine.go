@@ -128,8 +128,8 @@ func parseState(name string) messages.State {
 	return messages.StateUnknown
 }
 
-// uncancelled is a context that never ends. If the context of an event is cancelled,
-// looplab stays in mid-transition and rejects every later event.
+// uncancelled is a context that is never cancelled. Machine passes it with every event, because a
+// cancelled context would leave looplab in mid-transition, rejecting all later events.
 type uncancelled struct{}
 
 func (uncancelled) Deadline() (time.Time, bool) { return time.Time{}, false }

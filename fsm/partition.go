@@ -51,7 +51,7 @@ type Partition struct {
 
 	cause        Cause
 	stopFailed   bool  // The partition went from STOPPING to FAILED under the current leader.
-	stopFailures int16 // Counts failed stop attempts, because the coordinator resets its count if the stop interrupted LOG_TRUNCATION.
+	stopFailures int16 // Failed stop attempts. The coordinator does not count them for a stop from LOG_TRUNCATION.
 
 	truncated    bool // The leader has truncated its log and is waiting for the other replicas.
 	batchEpoch   int32
@@ -65,7 +65,7 @@ type Partition struct {
 type cacheState int8
 
 const (
-	cacheEmpty cacheState = iota // The state has not been read during this leadership.
+	cacheEmpty cacheState = iota // The state has not been read since this node became the leader.
 	cacheValid                   // The state has been read and is current.
 	cacheStale                   // A write was rejected, and the state is being read again.
 )
@@ -199,11 +199,11 @@ func (p *Partition) step(in Input, env Env) {
 func (p *Partition) onLead(in Lead, env Env) {
 	if p.epoch == messages.NoEpoch {
 		p.epoch, p.desired = in.Epoch, in.Desired
-		// Derive write numbers from the clock, so that they exceed those of an earlier process
-		// with the same leader epoch whose last write may still be in flight.
+		// Derive the write sequence numbers from the clock. A write from before a restart may still be
+		// in flight with the same leader epoch, and new writes must have higher numbers.
 		p.writeNumber = max(p.writeNumber+1, in.NowMillis<<16)
-		// Block client writes first. They may still be allowed from before the topic was mirrored,
-		// if this node skipped the metadata update that started the mirror.
+		// Block client writes first. If this node skipped the metadata update that made the topic a
+		// mirror topic, the partition still accepts them.
 		p.emit(ClosePartition{})
 		p.emit(ReadState{Epoch: p.epoch, Number: p.writeNumber})
 		return
@@ -252,7 +252,7 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 		p.cause = CauseHeld
 	case in.State.State != messages.StateFailed:
 		p.cause = 0
-	case p.cause != CauseConnection: // After a rejected write, the end of the outage must still recover the partition.
+	case p.cause != CauseConnection: // Keep a known source outage as the cause, so that the partition recovers when it ends.
 		p.cause = CauseUnknown
 	}
 	p.pursueDesiredState(ReasonRead, env)
@@ -288,8 +288,8 @@ func (p *Partition) onWriteRefused(in WriteRefused) {
 		p.resign()
 		return
 	}
-	// This node is still the leader, but another leader or coordinator may have changed the state
-	// since it was read.
+	// This node is still the leader. Read the state again, because another leader or coordinator may
+	// have changed it since the last read.
 	p.reloadState()
 }
 
@@ -426,7 +426,7 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 		}
 	case messages.StateStopping:
 		if p.stored.Previous == messages.StateUnknown {
-			p.stored.LastMirrorEpoch = messages.NoEpoch // The coordinator also removed the old epoch when it stored STOPPING.
+			p.stored.LastMirrorEpoch = messages.NoEpoch // The coordinator removed its copy of this epoch when it stored STOPPING.
 		}
 		if change.From != messages.StateFailed || change.Event == EventStopped {
 			p.stopFailures = 0
@@ -474,8 +474,8 @@ func (p *Partition) deferInput(in Input) {
 	}
 }
 
-// keepStaleTruncation records a truncation even if its result is stale, because the records were
-// removed regardless.
+// keepStaleTruncation adds the truncation that an outdated result reports to the diagnostics. The
+// result is otherwise ignored, but the records are gone from the log.
 func (p *Partition) keepStaleTruncation(in Input) {
 	if t, ok := in.(Truncated); ok {
 		p.recordLoss(t.Truncation, Gap{})

@@ -40,7 +40,8 @@ func newFixture(t *testing.T, desired messages.Desired) *fixture {
 	return r
 }
 
-// restart simulates a crash: the Partition is replaced and the shard is kept.
+// restart simulates a crash of the leader: the Partition is replaced, and the coordinator's state
+// is kept.
 func (f *fixture) restart() {
 	f.part = fsm.NewPartition("m", testPartition, messages.NoOffset)
 	f.outputs, f.deferred, f.timer = nil, nil, fsm.SetTimer{}
@@ -547,8 +548,9 @@ func TestStopDuringTruncationKeepsLastMirrorEpoch(t *testing.T) {
 	require.Equal(t, "STOPPED prev=16 attempt=0 lme=4", r.storedSummary())
 }
 
-// A failed stop is retried with backoff up to the attempt limit, and --recover resumes it. This
-// also holds for a stop from LOG_TRUNCATION, whose stored record does not count the attempts.
+// A failed stop is retried with backoff up to the attempt limit, and --recover resumes it. The
+// limit also applies to a stop from LOG_TRUNCATION, although the coordinator does not count the
+// attempts in that case.
 func TestFailedStopIsRetriedUpToLimit(t *testing.T) {
 	for _, from := range []string{"MIRRORING", "LOG_TRUNCATION"} {
 		t.Run(from, func(t *testing.T) {
@@ -586,7 +588,8 @@ func TestStopWithoutStoredStateWritesNoLastMirrorEpoch(t *testing.T) {
 		r := newFixture(t, messages.DesiredStopped)
 		r.completeStop(3)
 		require.Equal(t, []string{"STOPPING", "STOPPED"}, r.path)
-		// The log may have been written locally, so its last epoch is not a mirror epoch.
+		// Local clients may have written the log, so the stop must not store the log's last epoch as
+		// the last mirror epoch.
 		require.Equal(t, messages.NoEpoch, r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 	})
 	t.Run("a stored last mirror epoch is kept", func(t *testing.T) {
@@ -601,8 +604,8 @@ func TestStopWithoutStoredStateWritesNoLastMirrorEpoch(t *testing.T) {
 	})
 }
 
-// A new coordinator rejects the write that reports a truncation. The state that the partition then
-// reads lacks the truncation, so it must be reported again.
+// A leader reports a log truncation, but a new coordinator rejects the write. The leader then reads
+// a state that lacks the truncation, and must report the truncation again.
 func TestTruncationTotalsSurviveRejectedWrite(t *testing.T) {
 	r := newMirroringFixture(t)
 	r.deferWrites = true
@@ -636,7 +639,7 @@ func TestDiagnosticsKeepLastMirrorEpoch(t *testing.T) {
 	r.sendInput(fsm.LossObserved{Truncation: fsm.Truncation{From: 5, To: 9, Records: 4, Bytes: 40}})
 	require.Equal(t, int32(7), r.shard.Get("m", testPartition, messages.NoOffset).LastMirrorEpoch)
 
-	w := fsm.NewWrite("m", testPartition) // The epoch must also survive if such a write does reach the coordinator.
+	w := fsm.NewWrite("m", testPartition) // Even if the coordinator receives diagnostics in STOPPING, it must keep the epoch.
 	w.Diagnostics.TruncatedRecords, w.Diagnostics.TruncatedFrom, w.Diagnostics.TruncatedTo = 9, 0, 9
 	for _, state := range []messages.State{messages.StateUnknown, messages.StateStopping} {
 		w.State = state

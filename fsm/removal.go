@@ -11,8 +11,9 @@ type RemovalFacts struct {
 	FollowUnclean bool
 	// FollowLogStart is the mirror's mirror.log.start.follow.
 	FollowLogStart bool
-	// Compacted is set if a truncation would remove records or markers that the local
-	// cleaner relied on when it removed earlier records.
+	// Compacted is set if the truncation would remove records or transaction markers that caused the
+	// local log cleaner to discard earlier records. Those earlier records would be needed again, so
+	// the whole log must be copied again.
 	Compacted bool
 }
 
@@ -29,9 +30,9 @@ const (
 	RemoveLog
 )
 
-// DecideRemoval is the policy for every truncation, log restart and log start advance of a mirror
-// partition. A non-empty hold means that the records are kept and mirroring cannot continue until
-// an operator decides.
+// DecideRemoval decides whether mirroring may remove records from a partition, by truncating the
+// log, restarting it at a new offset or advancing its start offset. If the returned Hold is not
+// empty, the records are kept and mirroring cannot continue until an operator intervenes.
 func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction, messages.Hold) {
 	truncate := RemoveRecords
 	if f.Compacted {
@@ -61,13 +62,13 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 		if f.Force {
 			return truncate, ""
 		}
-	case messages.QuarantineDamaged: // describes a quarantine entry, and never causes a removal
+	case messages.QuarantineDamaged: // This reason only labels quarantine entries. It never causes a removal.
 	}
 	return KeepRecords, messages.HoldLocalRecords
 }
 
-// Lineage holds the last mirror epochs (KIP-1279) of one topic on both clusters. The
-// cluster with the newer epoch took over from the other one most recently.
+// Lineage holds the last mirror epochs (KIP-1279) of one topic on both clusters. The cluster with
+// the higher epoch is the one that the most recent failover made writable.
 type Lineage struct {
 	// Source holds the epochs that the source stored when it stopped mirroring the topic from this
 	// cluster.
@@ -77,8 +78,8 @@ type Lineage struct {
 }
 
 // IsFailback reports whether the latest failover moved the partition from this cluster to the
-// source. If the source has no last mirror epoch for the partition, because the partition was
-// empty or was added later, the topic's other partitions decide.
+// source. If the source has no last mirror epoch for the partition, because the partition was empty
+// or was added later, IsFailback compares the epochs of the topic's other partitions instead.
 func (l Lineage) IsFailback(partition int32) bool {
 	if source := l.Source.At(partition); source != messages.NoEpoch {
 		return source > l.Own.At(partition)

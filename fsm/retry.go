@@ -40,8 +40,9 @@ func (p RetryPolicy) Permanent(attempt int16) bool {
 	return p.MaxAttempts > 0 && int32(attempt) >= p.MaxAttempts
 }
 
-// The local leader epoch must never be below the epoch of a mirrored batch (KIP-1279). It is
-// bumped early and with headroom, so that an election on the source rarely interrupts fetching.
+// The local leader epoch must never be below the epoch of a mirrored batch (KIP-1279). The local
+// epoch is therefore bumped before the source's epoch reaches it, and by more than one, so that an
+// election on the source rarely interrupts fetching.
 const (
 	BumpThreshold int32 = 3  // Bump when a batch's epoch is this close to the local epoch.
 	BumpIncrement int32 = 10 // Bump this far beyond the source's epoch.
@@ -84,7 +85,8 @@ func (c Convergence) Done() bool {
 // Cause classifies the failure that led to FAILED. It is not persisted.
 type Cause int8
 
-// The failure causes. CauseUnknown means that FAILED was read from the coordinator.
+// The failure causes. CauseUnknown means that the FAILED state was read from the coordinator, which
+// does not store the cause.
 const (
 	CauseUnknown    Cause = iota + 1
 	CauseInternal         // A general error, retried according to the RetryPolicy.

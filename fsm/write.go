@@ -11,8 +11,8 @@ type Write struct {
 	// FAILED, a write with StateUnknown and no LastMirrorEpoch resets the retry attempts.
 	State           messages.State
 	LastMirrorEpoch int32 // The last mirror epoch to store, or NoEpoch.
-	// Hold is the reason why a FAILED partition must not be retried on a timer, if there is one.
-	// It is ignored unless State is StateFailed.
+	// Hold is the reason why a FAILED partition must not be retried on a timer, or empty if it may be
+	// retried. Hold is ignored unless State is StateFailed.
 	Hold messages.Hold
 
 	// LeaderEpoch is the writer's leader epoch. The coordinator rejects the write if it knows of a
@@ -26,8 +26,8 @@ type Write struct {
 	// disables the check.
 	Ticket int64
 
-	// Diagnostics holds totals, not increments. Unset fields keep their stored values. A change
-	// produces a record even if the state stays the same.
+	// Diagnostics holds totals, not increments. Unset fields keep their stored values. Changed
+	// diagnostics produce a record even if the state stays the same.
 	Diagnostics Diagnostics
 
 	// Progress says how far the partition has been mirrored. It is stored only if the write

@@ -17,7 +17,8 @@ type Election struct {
 // item per change.
 type ReassignPartitions struct {
 	Changes []Reassignment
-	// Automatic means that a planner chose the replicas, so the controller may adjust them later.
+	// Automatic means that "kagami cluster rebalance" or "drain" chose the replicas, rather than
+	// the operator. The controller may then adjust them later.
 	Automatic bool
 }
 
@@ -33,7 +34,7 @@ type Reassignment struct {
 }
 
 // AdvanceReassignments moves reassignments to their next step. For each listed partition, all
-// intended replicas have confirmed that they are in sync under its current leader epoch.
+// target replicas have confirmed that they are in sync under the partition's current leader epoch.
 type AdvanceReassignments struct{ Confirmed []PartitionVersion }
 
 // PartitionVersion identifies one state of a partition's metadata.
@@ -42,7 +43,7 @@ type PartitionVersion struct {
 	PartitionEpoch int32
 }
 
-// These tagged fields extend Kafka's APIs for kagami cluster rebalance and drain.
+// These tagged fields extend Kafka's APIs for the commands "kagami cluster rebalance" and "drain".
 const (
 	// TagAutomaticReassignment in an AlterPartitionReassignments request sets
 	// [ReassignPartitions.Automatic]. It has no content.
@@ -52,11 +53,11 @@ const (
 	TagJournalUse = 2301
 )
 
-// JournalUse describes how the journal depends on a node. It is zero unless the cluster runs
-// embedded NATS servers.
+// JournalUse describes how the replication journal's JetStream streams depend on a node, which
+// shows whether the node can be removed. It is zero unless the cluster runs embedded NATS servers.
 type JournalUse struct {
 	Streams  int // streams that are not known to be fully replicated on other nodes
-	NodesMin int // number of nodes that the streams need
+	NodesMin int // minimum number of nodes, which is the streams' replication factor
 }
 
 // NodesExcept returns a new list of the nodes that are not in excluded, in their original order.
@@ -68,6 +69,7 @@ func (ElectLeaders) command()         {}
 func (ReassignPartitions) command()   {}
 func (AdvanceReassignments) command() {}
 
-// ElectionTypeUncleanDryRun extends Kafka's ElectLeaders request. The response's error messages
-// describe what an unclean election would lose. Apache Kafka rejects the type as invalid.
+// ElectionTypeUncleanDryRun is an extra election type for Kafka's ElectLeaders request. It elects
+// nothing, and the response's error messages describe what an unclean election would lose. Apache
+// Kafka rejects the type as invalid.
 const ElectionTypeUncleanDryRun = 65

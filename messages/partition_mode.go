@@ -30,8 +30,9 @@ func (c Class) String() string {
 // Mode determines which classes of append a partition accepts.
 type Mode int8
 
-// Partition modes. A new partition is writable, and accepts client and internal appends. A sealed
-// partition accepts only internal appends, and a mirroring partition only mirror appends.
+// Partition modes. A new partition is writable, and accepts client and internal appends. A
+// mirroring partition accepts only batches copied from the source. A sealed partition, such as one
+// that is failing over, accepts only internal appends like abort markers.
 const (
 	ModeWritable Mode = iota + 1
 	ModeSealed

@@ -70,7 +70,9 @@ func compilePattern(item string) (*regexp.Regexp, error) {
 	case strings.Contains(item, ","):
 		return nil, fmt.Errorf("%w: pattern %q has a comma, which separates patterns", ErrInvalidRegex, item)
 	}
-	if _, err := regexp.Compile(item); err != nil { // "a)(b" is invalid, but would compile inside the anchoring group
+	// Compile the pattern on its own first. An invalid pattern such as "a)(b" would be accepted
+	// once it is wrapped in the parentheses below.
+	if _, err := regexp.Compile(item); err != nil {
 		return nil, fmt.Errorf("%w: pattern %q: %w", ErrInvalidRegex, item, err)
 	}
 	re, err := regexp.Compile(`\A(?:` + item + `)\z`)

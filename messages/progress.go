@@ -15,8 +15,8 @@ type Progress struct {
 	SourceOffset, SeenAt int64
 	// End is the offset after the last mirrored record.
 	End int64
-	// CompleteAt is the latest time at which the source is known to have had no records beyond
-	// End.
+	// CompleteAt is the latest time at which the copy is known to have been caught up, meaning that
+	// the source had no records beyond End.
 	CompleteAt int64
 	// CopyStartedAt is when the copy began from an empty log. It is 0 once that copy has caught up.
 	CopyStartedAt int64

@@ -2,8 +2,9 @@ package messages
 
 import "time"
 
-// QuarantineDamaged is the Reason of an entry whose manifest is missing or unreadable. Only the ID
-// of such an entry is known, so it may belong to any topic.
+// QuarantineDamaged is the Reason of a quarantine entry whose manifest (the file that describes the
+// entry) is missing or unreadable. Only the ID of such an entry is known, so it may belong to any
+// topic.
 const QuarantineDamaged RemovalReason = "damaged"
 
 // QuarantineEntry describes records that were removed from a partition and can still be

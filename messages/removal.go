@@ -7,7 +7,7 @@ import "fmt"
 // and are shown to operators, so they must not change.
 type RemovalReason string
 
-// The reasons for a truncation, a log restart or a log start advance.
+// The reasons for truncating a log, discarding it entirely or advancing its log start offset.
 const (
 	// RemovalFailback removes, at failback, the local records that the other cluster had not yet
 	// mirrored when it took over.
@@ -37,8 +37,8 @@ const (
 // It appears only in quarantine entries, because the partition as a whole loses nothing.
 const RemovalReplicaRepair = "replica-repair"
 
-// RemovalUncleanElection labels committed records that an operator gave up while their replicas
-// were down. It appears only in quarantine entries.
+// RemovalUncleanElection labels committed records that an unclean election discarded while the
+// replicas that had them were down. It appears only in quarantine entries.
 const RemovalUncleanElection = "unclean-election"
 
 // Removal describes one request to remove records from a mirror partition.
@@ -48,9 +48,9 @@ type Removal struct {
 	Principal string
 	// Detail is one sentence for operators, with the offsets involved.
 	Detail string
-	// SourceEnd is the source's high watermark, or 0 if unknown. When the mirror lags, the
-	// quarantine uses it to estimate the size of the source's log and decide whether
-	// retention.bytes explains a deletion. SourceEnd is not stored.
+	// SourceEnd is the source's high watermark, or 0 if unknown. It is used to estimate the size of
+	// the source's log, which shows whether the source deleted records because of retention.bytes.
+	// Records that expired in that way are not quarantined. SourceEnd is not stored.
 	SourceEnd int64
 }
 

@@ -46,8 +46,8 @@ func (l *segmentLog) Append(batches []byte, opts AppendOptions) (AppendInfo, err
 		return AppendInfo{}, err
 	}
 	// Indexes store 32-bit relative offsets, so a batch that is 2^31 or more offsets above the
-	// previous one needs a new, synced segment. The append is split at such a batch. It is then no
-	// longer atomic, but a mirror must be able to copy such a log.
+	// previous one needs a new, synced segment. The append is split at such a batch. A split append
+	// is not atomic. That is accepted because a mirror must be able to copy any source log.
 	all := l.headers
 	from, n := 0, 0
 	for i, h := range all {
@@ -85,7 +85,8 @@ func (l *segmentLog) appendParsed(batches []byte, hs []batch.Header) error {
 	return l.completeAppend(batches, hs, runs, cfg)
 }
 
-// completeAppend publishes and indexes batches that are already in the segment files.
+// completeAppend indexes batches that are already in the segment files and makes them visible to
+// readers.
 func (l *segmentLog) completeAppend(batches []byte, hs []batch.Header, runs []segmentWrite, cfg Config) error {
 	l.modified.Store(true)
 	for _, s := range l.publishBatches(batches, hs, runs, cfg) {

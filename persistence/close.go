@@ -19,8 +19,8 @@ func (l *segmentLog) Close() error {
 	return nil
 }
 
-// closeLocked flushes the log and returns its manifest entry. A failed log gets no entry, which
-// forces recovery when it is next opened.
+// closeLocked flushes the log and returns its entry for the clean-shutdown manifest. A failed log
+// gets no entry, which forces recovery when it is next opened.
 func (l *segmentLog) closeLocked() ([]byte, error) {
 	l.mu.RLock()
 	failure, encoded := l.failure, l.manifestEntry
@@ -44,13 +44,13 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 		}
 	}
 	if l.staged != nil {
-		return nil, nil // the files extend beyond the log end, which a manifest entry cannot describe
+		return nil, nil // uncommitted batches follow the log end, which a manifest entry cannot describe
 	}
 	return l.encodeManifestEntry()
 }
 
-// closeFiles marks the log closed and releases its files. Unreleased chunks keep their files open.
-// The caller holds writeMu and flushMu.
+// closeFiles marks the log closed and releases its files. A file stays open while a reader holds a
+// Chunk of it. The caller holds writeMu and flushMu.
 func (l *segmentLog) closeFiles() {
 	l.mu.Lock()
 	l.closed = true

@@ -21,7 +21,7 @@ type CompactionPolicy struct {
 	MaxLagMillis          int64        // max.compaction.lag.ms; 0 means no limit
 	MinDirtyRatio         float64      // min.cleanable.dirty.ratio
 	// Force compacts the log even if its dirty ratio is below MinDirtyRatio. With Rule.FromStart,
-	// it also compacts a log that has no dirty segment.
+	// Force also compacts a log that has no dirty segment.
 	Force bool
 	// HighWatermark limits compaction: records at or above it are never compacted.
 	HighWatermark int64
@@ -285,7 +285,8 @@ func (s *producerState) activeProducers() map[int64]compact.Active {
 	return out
 }
 
-// recordPassStart durably records the end offset of a pass before the pass removes any record.
+// recordPassStart durably records the offset up to which a cleaner pass will compact, before the
+// pass removes any record.
 func (l *segmentLog) recordPassStart(truncations uint64, endOffset int64) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()

@@ -77,7 +77,7 @@ func (r *cleanReader) forEachBatch(plan compactionPlan, i int, pass *compact.Pas
 		return err
 	}
 	v, err := r.l.view(s)
-	if err == nil { // the compacted segment's new digest must not vouch for damaged headers
+	if err == nil { // verify the old headers, or the new segment's digest would hide their damage
 		err = r.l.verifyHeaders(v)
 	}
 	if err != nil {

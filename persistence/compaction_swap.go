@@ -73,7 +73,7 @@ func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int
 	if gone {
 		return errSegmentsChanged
 	}
-	if purged > l.state.purgedTo { // persist how far tombstones are removed before they disappear from disk
+	if purged > l.state.purgedTo { // persist purgedTo first, before the removed tombstones disappear from disk
 		l.state.purgedTo = purged
 		if err := l.trySaveState(true); err != nil {
 			return err

@@ -144,7 +144,8 @@ func (h *history) step(kind int) bool {
 	return err == nil
 }
 
-// stage stages and syncs batches, and then commits or discards them.
+// stage writes and syncs batches without making them readable (Log.Stage), and then commits or
+// discards them.
 func (h *history) stage(commit bool) error {
 	h.what = "stage"
 	end := h.now.end()

@@ -107,10 +107,10 @@ func damagesOf(name string, b []byte) map[string][]byte {
 	if strings.HasSuffix(name, ".log") {
 		second := len(logtest.Split(b)[0])
 		out["truncated between batches"], out["one byte short"] = b[:second], b[:len(b)-1]
-		flips = append(flips, 7, second+7, second+11, second+15, second+26) // base offset, length, epoch, last offset delta
+		flips = append(flips, 7, second+7, second+11, second+15, second+26) // bytes of the base offset, length, epoch and last offset delta
 	}
 	if os.Getenv("KAGAMI_DAMAGE_ALL") != "" {
-		for pos := range min(len(b), 170) { // at least two batches or inventory records
+		for pos := range min(len(b), 170) { // 170 bytes cover at least two batches, or two records of the segment inventory
 			flips = append(flips, pos)
 		}
 	}
@@ -232,7 +232,8 @@ func TestDamagedReplicasRepairEachOther(t *testing.T) {
 	require.Zero(t, b.requireNothingWrong(t, newDamageFixture(t, false)))
 }
 
-// A log written by an earlier version has no inventory.
+// A log written by an earlier Kagami version has no inventory (the file kagami.segments, which
+// lists its segments). A deleted segment must be detected all the same.
 func TestDamageIsFoundWithoutInventory(t *testing.T) {
 	for i := range 2 {
 		f := newDamageFixture(t, false)

@@ -126,11 +126,12 @@ func readInfo(fsys FS, dir string, tp messages.TopicPartition, shortened bool) (
 	return info, nil
 }
 
-// FormatVersion is the data directory format that this build writes. It reads all earlier formats.
-// Raise it when an earlier build would misread the directory, and update docs/how-to/upgrade.md.
+// FormatVersion is the data directory format that this build writes. This build also reads all
+// earlier formats. Raise FormatVersion when an earlier build would misread the directory, and
+// update docs/how-to/upgrade.md.
 //
-// From version 2 on, segments can hold acknowledged records that are not in the journal. A build
-// for version 1 would truncate them during recovery.
+// From version 2 on, segments can hold acknowledged records that have no copy in the replication
+// journal. A build for version 1 would truncate those records during recovery.
 const FormatVersion = 2
 
 // Meta is the content of meta.properties, which identifies the owner of a data directory.
@@ -178,8 +179,8 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 }
 
 // UpgradeFormat marks an existing data directory of the given node with FormatVersion, after which
-// earlier builds refuse it. Open does the same, so this is needed only to write to the directory
-// before Open.
+// earlier builds refuse the directory. Open does the same, so call UpgradeFormat only if you write
+// to the directory before Open.
 func UpgradeFormat(fsys FS, dir string, node messages.NodeID) error {
 	lock, err := fsys.Lock(filepath.Join(dir, lockFile))
 	if err != nil {

@@ -57,8 +57,8 @@ func (e *CorruptError) Error() string {
 func (e *CorruptError) Unwrap() error { return ErrCorrupt }
 
 // retriableWriteError is a failed write of an index, snapshot or state file that left the previous
-// content intact, usually because the disk is full. The next flush retries it. Failures that leave
-// the content on disk unknown must not use this type.
+// content intact, usually because the disk is full. The next flush retries the write. Failures that
+// leave the content on disk unknown must not use this type.
 type retriableWriteError struct{ err error }
 
 func (e *retriableWriteError) Error() string { return e.err.Error() }

@@ -8,9 +8,9 @@ import (
 
 // fileCache limits the number of open files by closing the least recently used idle ones.
 //
-// If a file is closed with unsynced writes, an fsync after reopening it may miss write-back
-// errors. The cache therefore makes such a file durable with a later syncfs, which does report
-// them. Without syncfs, the cache calls fsync before closing the file. That is only the fallback
+// If a file is closed with unsynced writes, an fsync after reopening it may miss write-back errors.
+// The cache therefore makes such a file durable with a later syncfs, which does report them.
+// Without syncfs, the cache calls fsync before closing the file. Calling fsync is only the fallback
 // because, with thousands of partitions, it adds an fsync to almost every append.
 type fileCache struct {
 	fs    FS
@@ -98,8 +98,8 @@ func (c *fileCache) refLocked(cf *cachedFile) {
 }
 
 // adopt makes the already open file f the handle of cf, as if acquire had opened it. Until the
-// caller calls release, the cache never reopens the file by name, so it may still have a temporary
-// name.
+// caller calls release, the cache never reopens the file by name, so the file may still have a
+// temporary name.
 func (c *fileCache) adopt(cf *cachedFile, f File) {
 	c.mu.Lock()
 	cf.f, cf.refs = f, 1

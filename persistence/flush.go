@@ -32,8 +32,8 @@ func (l *segmentLog) Flush() error {
 	return nil
 }
 
-// Sync leaves the epoch checkpoint and the recovery point to the next flush, because recovery can
-// derive both from the batches.
+// Sync does not write the epoch checkpoint or the recovery point. Both can wait for the next flush,
+// because recovery can derive both from the batches.
 func (l *segmentLog) Sync() error {
 	if !l.loaded.Load() {
 		return l.checkOpen()
@@ -97,9 +97,9 @@ func (l *segmentLog) prepareCheckpoint() (*indexCheckpoint, error) {
 	return &indexCheckpoint{seg: active, end: l.end.Load(), size: active.size, version: l.version, producers: l.producers.encode()}, nil
 }
 
-// flush syncs segments, directory entries and leader epochs before it writes the state file, so
-// the state file never claims more than is durable. If checkpoint is not nil, flush writes it too,
-// unless the log was truncated or rolled after the checkpoint was captured.
+// flush syncs segments, directory entries and leader epochs before it writes the state file, so the
+// state file never claims more than is durable. If an index checkpoint is given, flush persists
+// that too, unless the log was truncated or rolled after the checkpoint was captured.
 func (l *segmentLog) flush(checkpoint *indexCheckpoint) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
@@ -362,9 +362,9 @@ func (l *segmentLog) syncDirAndEpochs(endOffset int64) error {
 	return nil
 }
 
-// flushAppended completes a FlushAlways append whose batches are already synced. On a full disk it
-// only syncs the directory. The append is still durable, because recovery scans forward from the
-// old recovery point.
+// flushAppended completes a FlushAlways append whose batches are already synced. If the disk is too
+// full to write the state file, it only syncs the directory. The append is then still durable,
+// because recovery scans forward from the old recovery point.
 func (l *segmentLog) flushAppended() error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()

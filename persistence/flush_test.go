@@ -88,8 +88,8 @@ func appendNext(t *testing.T, l *segmentLog, n int) {
 	}
 }
 
-// producersWithLastBatch reduces each producer to its last batch, which is all that a snapshot
-// stores.
+// producersWithLastBatch reduces each producer to its last batch, which is all that a producer
+// snapshot stores.
 func producersWithLastBatch(l Log) []ProducerEntry {
 	out := l.Producers()
 	for i, p := range out {

@@ -10,11 +10,11 @@ import (
 // groupFS is an OSFS that combines concurrent syncs into one syncfs call (group commit).
 //
 // Every fsync costs a file system journal commit, and flushing a log takes three to six of them.
-// That dominates the time when thousands of logs flush at once, as in a failover or shutdown. Up
-// to directSyncsMax syncs therefore use fsync, and any further ones wait for a shared syncfs.
+// That dominates the time when thousands of logs flush at once, as in a failover or shutdown. Up to
+// directSyncsMax syncs therefore use fsync, and any further ones wait for a shared syncfs.
 //
-// A syncfs error does not identify the file, so the waiters then fall back to fsync. syncfs is
-// never used again after that, because the next call would not report the lost write.
+// A syncfs error does not identify the file, so the waiters then fall back to fsync. After one
+// failure syncfs is never used again, because the next call would not report the lost write.
 type groupFS struct {
 	OSFS
 	g *groupSync
@@ -25,7 +25,7 @@ type groupFS struct {
 const directSyncsMax = 16
 
 type groupSync struct {
-	root   *os.File // the data directory; opened before any write, because syncfs reports only errors since the open
+	root   *os.File // the data directory; opened early, because syncfs reports only errors that occur after the open
 	syncfs func(*os.File) error
 	sameFS func(name string) bool // reports whether a file is on the same file system as root
 

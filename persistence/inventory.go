@@ -30,10 +30,10 @@ const (
 	flagTimestampKnown = 2
 )
 
-// digest summarizes the content of a segment. Its fields are sums, so that a truncation can
-// subtract what it removes without reading what it keeps.
+// digest summarizes the content of a segment. Its fields are sums over the batches, so that a
+// truncation can subtract the removed batches without reading the remaining ones.
 type digest struct {
-	known   bool  // false for a segment without an inventory record, until its headers are scanned
+	known   bool  // false if the inventory had no digest and the headers have not been scanned yet
 	offsets int64 // number of offsets that the batches span, excluding gaps between them
 	headers int64 // sum of the hashes of the batch headers
 	aborted int64 // sum of the hashes of the transaction index entries
@@ -41,7 +41,7 @@ type digest struct {
 
 // hashFields returns a hash that always changes if exactly one field does.
 func hashFields(fields ...int64) int64 {
-	const multiplier = 0x9e3779b97f4a7c15 // odd, so that each step is reversible
+	const multiplier = 0x9e3779b97f4a7c15 // an odd multiplier maps different inputs to different results
 	h := uint64(1)
 	for _, f := range fields {
 		h = (h ^ uint64(f)) * multiplier
@@ -139,8 +139,8 @@ func (l *segmentLog) writeInventory(segs []*segment) error {
 	return nil
 }
 
-// recordFlushed updates the inventory after a flush. The caller holds flushMu and then writes the
-// state file.
+// recordFlushed updates the inventory, the on-disk list of segment sizes and digests, after a
+// flush. The caller holds flushMu and then writes the state file.
 func (l *segmentLog) recordFlushed(inactive []*segment, active segmentRecord) error {
 	if active.base != l.state.active.base || l.inventoryStale.Load() {
 		if err := l.writeInventory(inactive); err != nil {
@@ -151,8 +151,9 @@ func (l *segmentLog) recordFlushed(inactive []*segment, active segmentRecord) er
 	return nil
 }
 
-// omitFromInventory removes the records of segments that compaction is about to replace, so that a
-// crash during the replacement is not mistaken for damage. The caller holds flushMu.
+// omitFromInventory removes the inventory entries of the segments that compaction is about to
+// replace, so that a crash during the replacement is not mistaken for damage. The caller holds
+// flushMu.
 func (l *segmentLog) omitFromInventory(g segmentGroup) error {
 	defer l.markInventoryStale()
 	l.mu.RLock()
@@ -170,8 +171,9 @@ func (l *segmentLog) markInventoryStale() {
 	l.m.markDirty(l)
 }
 
-// loadDigests attaches the recorded digests to the segments of a cleanly closed log. It returns
-// the state file's record of the active segment.
+// loadDigests gives each segment of a cleanly closed log the digest (content checksum) that the
+// inventory has for it. It returns the active segment's inventory entry, which is in the state
+// file.
 func (l *segmentLog) loadDigests(segs []*segment) (segmentRecord, error) {
 	st, _, stateErr := readState(l.m.fs, l.dir)
 	records, err := readInventory(l.m.fs, l.dir, st)
@@ -192,7 +194,7 @@ func (l *segmentLog) recordAfterTruncation(p truncationPoint) (segmentRecord, er
 	if err != nil || p.pos == 0 {
 		return r, err
 	}
-	txns, _ := v.readAbortedTxns() // a corrupt index will not match the digest, and is then rebuilt
+	txns, _ := v.readAbortedTxns() // ignore the error: a corrupt index will not match the digest, and is then rebuilt
 	removed := digest{aborted: hashAborted(slices.DeleteFunc(txns, func(t AbortedTxn) bool { return t.LastOffset < p.end })...)}
 	err = l.scan(v.seg, p.pos, v.size, false, func(h batch.Header, _ int64, _ *scanner) error {
 		removed.addBatch(h)
@@ -205,7 +207,8 @@ func (l *segmentLog) recordAfterTruncation(p truncationPoint) (segmentRecord, er
 	return r, err
 }
 
-// knownLogsDir holds an empty file for each log whose directory is durable; see Options.TrackLogs.
+// knownLogsDir holds an empty file for each log whose directory is durable; the file reveals if
+// that directory is lost later. See Options.TrackLogs.
 const knownLogsDir = "kagami-logs"
 
 func (m *Manager) knownLogPath(logDir string) string {

@@ -76,7 +76,7 @@ type Log interface {
 	RaiseLogStart(offset int64) error
 
 	// Roll starts a new segment unless the active one is empty, so that RaiseLogStart can delete
-	// the old one. It does nothing while batches are staged.
+	// the old one. It does nothing while the log has staged (written but uncommitted) batches.
 	Roll() error
 
 	// LogStart returns the log start offset, and End the log end offset.
@@ -153,8 +153,8 @@ type Log interface {
 
 	// Flush makes everything appended so far durable and moves RecoveryPoint.
 	Flush() error
-	// Sync makes all appended and staged batches durable, but need not advance RecoveryPoint. It usually
-	// costs one fsync, where Flush costs several.
+	// Sync makes all appended batches and all staged (written but uncommitted) batches durable, but
+	// need not advance RecoveryPoint. It usually costs one fsync, where Flush costs several.
 	Sync() error
 	// Renew recovers a log in place after a disk failure, so that it accepts writes again. It
 	// verifies, rewrites and syncs all batches above the recovery point, and completes a failed
@@ -172,7 +172,7 @@ type Log interface {
 // AppendOptions holds the options of [Log.Append].
 type AppendOptions struct {
 	CheckCRC bool // check every batch's CRC first; a mismatch wraps ErrCorrupt
-	Staged   bool // the batches are those of the last Stage call, so they need not be written again
+	Staged   bool // Log.Stage has already written these batches, so they need not be written again
 }
 
 // AppendInfo is the result of [Log.Append].
@@ -288,7 +288,7 @@ type Config struct {
 	IndexIntervalBytes int   // bytes between index entries; default 4096
 	FlushAlways        bool  // flush before Append returns; used for internal topics
 	ProducerExpiryMs   int64 // producer.id.expiration.ms; default 86400000
-	Replicated         bool  // other nodes have replicas, so recovery may truncate damaged batches that were flushed
+	Replicated         bool  // other nodes have replicas, so recovery may truncate damaged flushed batches to copy them again
 }
 
 // RetentionPolicy holds the parameters of [Log.ApplyRetention].

@@ -41,8 +41,8 @@ type Options struct {
 	// FlushParallel is how many logs are flushed or closed concurrently. The default of 256 is
 	// high because concurrent flushes share syncs.
 	FlushParallel int
-	// TrackLogs makes Create fail for a log whose directory has disappeared. A single node sets it,
-	// because it has no journal that would reveal the loss.
+	// TrackLogs makes Create fail for a log whose directory has disappeared. A single-node cluster
+	// sets it, because such a cluster has no replication journal that would reveal the loss.
 	TrackLogs bool
 }
 
@@ -89,7 +89,7 @@ type Manager struct {
 	created uint64 // number of logs created so far
 
 	dirSyncMu sync.Mutex
-	synced    uint64 // number of created logs that the last sync of the data directory covered; guarded by dirSyncMu
+	synced    uint64 // value of created at the last sync of the data directory; guarded by dirSyncMu
 
 	dirtyMu   sync.Mutex
 	dirtyLogs []*segmentLog // logs that await the next background flush; guarded by dirtyMu
@@ -186,8 +186,8 @@ func (m *Manager) loadDataDir(ctx context.Context) error {
 	return m.readLogDirs(ctx, dirs)
 }
 
-// readManifest registers the logs that the manifest lists and removes them from dirs. It then
-// deletes the manifest, which would become stale as soon as a log changes.
+// readManifest registers the logs that the clean-shutdown manifest lists and removes them from
+// dirs. It then deletes the manifest, which would become stale as soon as a log changes.
 func (m *Manager) readManifest(dirs map[string]bool) error {
 	name := filepath.Join(m.dir, manifestFile)
 	b, err := m.fs.ReadFile(name)
@@ -478,8 +478,8 @@ func (l *segmentLog) open(encoded []byte) error {
 	return l.ensureLoaded()
 }
 
-// openFromManifest takes the log's offsets from its manifest entry. It returns false if the size
-// of the active segment does not match the entry.
+// openFromManifest takes the log's offsets from its entry in the clean-shutdown manifest. It
+// returns false if the size of the active segment does not match the entry.
 func (l *segmentLog) openFromManifest(encoded []byte) bool {
 	e, err := decodeManifestLog(encoded)
 	if err != nil {
@@ -649,8 +649,8 @@ func (m *Manager) writeManifest() error {
 	return nil
 }
 
-// recordClosedLog stores the manifest entry of a closed log. The entry is nil if the log needs
-// recovery.
+// recordClosedLog keeps a closed log's entry for the clean-shutdown manifest. The entry is nil if
+// the log needs recovery.
 func (m *Manager) recordClosedLog(l *segmentLog, encoded []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

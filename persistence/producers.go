@@ -118,14 +118,14 @@ func (s *producerState) lastStableOffsetAfter(last int64) int64 {
 	return last + 1
 }
 
-// applyPIDReset handles MIRROR_PID_RESET by removing all producers. A failover aborts open transactions
-// first. Any that is still open is aborted here, because a later marker could belong to a new
-// producer with the same ID.
+// applyPIDReset handles MIRROR_PID_RESET by removing all producers. A failover normally aborts open
+// transactions before it writes that marker. Any transaction that is still open is aborted here,
+// because a later marker could belong to a new producer with the same ID.
 func (s *producerState) applyPIDReset(h batch.Header) []AbortedTxn {
 	var aborted []AbortedTxn
 	for i, t := range s.open {
 		stable := h.LastOffset() + 1
-		if i+1 < len(s.open) { // lookups stop at the first entry whose last stable offset is past their range, so the offset must not skip the next transaction
+		if i+1 < len(s.open) { // cap the last stable offset at the next open transaction, or findAbortedTxns would stop early and miss it
 			stable = s.open[i+1].FirstOffset
 		}
 		aborted = append(aborted, AbortedTxn{

@@ -61,7 +61,7 @@ func (l *segmentLog) readOnce(offset int64, maxBytes int, upTo int64, minOne boo
 		}
 		c, err := l.readSegment(v, offset, maxBytes, upTo, minOne)
 		if errors.Is(err, io.EOF) {
-			continue // the rest of the segment was compacted away
+			continue // compaction removed the rest of this segment, so try the next one
 		}
 		return c, version, s, err
 	}

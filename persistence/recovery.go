@@ -68,7 +68,7 @@ func (l *segmentLog) loadFromManifest() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.segs, l.producers, l.epochs = segs, prod, epochCache{entries: e.epochs}
-	l.state, l.identitySynced = e.state(l.info.Key), e.end > 0 // Close does not sync a log that was never written to
+	l.state, l.identitySynced = e.state(l.info.Key), e.end > 0 // an empty log may be unsynced, because Close does not sync a log that was never written to
 	l.state.active = active
 	l.savedRecoveryPoint, l.savedSize = l.state.recoveryPoint, l.size.Load()
 	l.checkpointPos = segs[len(segs)-1].size
@@ -79,7 +79,7 @@ func (l *segmentLog) loadFromManifest() error {
 type recovery struct {
 	l        *segmentLog
 	bases    []int64
-	records  map[int64]segmentRecord // the inventory, by base offset
+	records  map[int64]segmentRecord // the expected size and digest of each flushed segment (the inventory), by base offset
 	state    logState
 	hasState bool // a valid state file was found
 	// epochsChanged means that the epoch checkpoint file must be rewritten.
@@ -273,7 +273,7 @@ func (r *recovery) readDir() error {
 	if st.truncateTo >= 0 {
 		r.truncateTo = st.truncateTo
 	}
-	if r.renew { // bytes above the old log end belong to a failed append
+	if r.renew { // drop the bytes above the old log end, which belong to a failed append
 		r.truncateTo = min(r.truncateTo, r.endMax)
 	}
 	return nil
@@ -380,7 +380,8 @@ func (r *recovery) loadEpochs(replayOffset int64) error {
 	}
 	r.storedEpochs = entries
 	c := epochCache{entries: slices.Clone(entries)}
-	// Keep an entry at the log start: its batches may be deleted, so replay cannot restore it.
+	// Keep the epoch that contains the log start. That epoch's batches may be deleted, so replay
+	// cannot restore it.
 	c.truncateStart(l.start.Load())
 	c.truncateEnd(max(replayOffset, l.start.Load()+1))
 	if err == nil {

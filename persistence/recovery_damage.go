@@ -41,8 +41,9 @@ func (l *segmentLog) lossAccepted() bool {
 	return l.info.TopicPartition.Topic != messages.ClusterMetadataTopic && l.m.exists(filepath.Join(l.dir, acceptLossFile))
 }
 
-// addMissingSegments reads the inventory and creates an empty file for each lost segment. Reads
-// of its offsets then fail instead of skipping them.
+// addMissingSegments reads the inventory, which lists the segments that must exist, and creates an
+// empty file for each lost segment. Reads of a lost segment's offsets then fail instead of skipping
+// them.
 func (r *recovery) addMissingSegments() (err error) {
 	if r.records, err = readInventory(r.l.m.fs, r.l.dir, r.state); err != nil {
 		return err
@@ -55,7 +56,7 @@ func (r *recovery) addMissingSegments() (err error) {
 	}
 	all, start := slices.Concat(r.bases, missing), r.state.logStart
 	if len(all) > 0 && slices.Min(all) > start && slices.Min(all) <= r.state.recoveryPoint {
-		missing = append(missing, start) // the first segment is lost and has no record
+		missing = append(missing, start) // the first segment is lost, and the inventory does not list it
 	}
 	for _, base := range missing {
 		if err := r.l.m.createFile(filepath.Join(r.l.dir, segmentName(base, logSuffix)), nil); err != nil {
@@ -67,20 +68,20 @@ func (r *recovery) addMissingSegments() (err error) {
 	return nil
 }
 
-// inferState derives the log start and the recovery point of a log that has lost its state file from
-// its epoch checkpoint and inventory.
+// inferState derives the log start and the recovery point of a log that has lost its state file. It
+// uses the epoch checkpoint and the inventory, because the simple defaults would lose data.
 //
-// Taking the first surviving segment for the start would make a lost one look expired, and a leader
-// would have its followers delete their copies too. A recovery point of 0 would make any damage look
-// like an interrupted write, and recovery would delete all later segments.
+// If the log started at its first surviving segment, a lost segment would look expired, and a
+// leader would make its followers delete their copies too. If the recovery point were 0, any damage
+// would look like an interrupted write, and recovery would delete all later segments.
 func (r *recovery) inferState() error {
 	l, st, first := r.l, &r.state, r.bases[0]
 	st.logStart, st.recoveryPoint, st.active = first, first, segmentRecord{base: r.bases[len(r.bases)-1]}
-	b, _ := l.m.fs.ReadFile(filepath.Join(l.dir, epochFile)) // this file may be lost too
+	b, _ := l.m.fs.ReadFile(filepath.Join(l.dir, epochFile)) // ignore the error: this file may be lost too
 	if epochs, _ := decodeEpochs(epochFile, b); len(epochs) > 0 {
 		st.logStart = min(first, epochs[0].StartOffset)
 	} else if l.config().Replicated {
-		st.logStart = 0 // at worst, the log is needlessly copied from a peer
+		st.logStart = 0 // the start is unknown; assuming 0 at worst copies the log from a peer needlessly
 	}
 	flushed, err := readInventory(l.m.fs, l.dir, *st)
 	for _, rec := range flushed {
@@ -89,7 +90,8 @@ func (r *recovery) inferState() error {
 	return err
 }
 
-// applyRecord takes the properties of an inactive segment from the inventory.
+// applyRecord sets an inactive segment's size, digest and timestamps from its inventory entry. It
+// marks the segment for repair if the file is shorter than recorded.
 func (r *recovery) applyRecord(s *segment) {
 	rec, ok := r.records[s.base]
 	if !ok || s.base == r.state.active.base {
@@ -102,19 +104,20 @@ func (r *recovery) applyRecord(s *segment) {
 	s.tsKnown, s.maxTS, s.maxTSOffset = rec.tsKnown, rec.maxTS, rec.maxTSOffset
 }
 
-// resumeDigest restores a segment's digest from its inventory entry once replay has reached the size
-// in that entry.
+// resumeDigest restores a segment's digest (content checksum) from its inventory entry, once replay
+// has read as many bytes as that entry covers.
 func (r *recovery) resumeDigest(s *segment) {
 	if rec := r.records[s.base]; !s.digest.known && rec.size == s.size {
 		s.digest = rec.digest
 	}
 }
 
-// flushedViews returns views of the flushed part of the segments from the one that holds offset on.
+// flushedViews returns a view of the flushed part of each segment, starting with the segment that
+// holds offset.
 func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
 	l := r.l
 	b, _ := l.m.fs.ReadFile(filepath.Join(l.dir, epochFile))
-	epochs, _ := decodeEpochs(epochFile, b) // without the epochs, verification relies on the digests
+	epochs, _ := decodeEpochs(epochFile, b) // ignore the error: without the epochs, the segment digests still reveal damage
 	for _, s := range l.segs[segmentIndexFor(l.segs, offset):] {
 		if err := l.statIndexes(s); err != nil {
 			return nil, err
@@ -131,10 +134,11 @@ func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
 	return views, nil
 }
 
-// checkFlushed verifies the flushed batches that replay is about to read, which would mistake
-// damage for a torn write. Damage to the records inside a batch does not hinder replay. After any
-// other damage, a replicated log is truncated so that the rest is copied from a peer, and any
-// other log fails to open. retry means that files have changed and recovery must start again.
+// checkFlushed verifies the flushed batches before replay reads them, because replay would mistake
+// damage for a torn write. Damage to the records inside a batch does not hinder replay, and is only
+// marked for repair. After any other damage, a replicated log is truncated so that the rest is
+// copied from a peer, and an unreplicated log fails to open. retry means that files have changed
+// and recovery must start again.
 func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error) {
 	l := r.l
 	if l.lossAccepted() {
@@ -152,13 +156,13 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 		if v.seg.size < v.size {
 			err = v.corrupt(v.seg.size, -1, fmt.Sprintf("the file is missing or shorter than %d bytes", v.size))
 		}
-		v.seg.irregularEpochs.Store(false) // the epochs in the file may have been wrong
+		v.seg.irregularEpochs.Store(false) // forget mismatches with the epoch checkpoint file, which may itself be wrong
 		switch {
 		case err == nil:
 			_ = l.reportDamage(v.seg, v.version, found)
 		case !isDamage(err):
 			return false, err
-		case l.cfg.Replicated && l.End() == 0 && !r.renew: // the caller has not seen the log end yet
+		case l.cfg.Replicated && l.End() == 0 && !r.renew: // truncating is safe, because the log has not reported an end offset yet
 			l.m.scrub.found.Add(1)
 			l.logger().Error("the end of the log is damaged; it will be copied from another replica", zap.Error(err))
 			return true, r.truncateAtDamage(v)
@@ -176,7 +180,8 @@ func (r *recovery) hasDamagedHeaders() bool {
 	return slices.ContainsFunc(views, func(v segView) bool { return isDamage(r.l.reportDamage(v.seg, v.version, r.l.verifyHeaders(v))) })
 }
 
-// truncateAtDamage preserves the segments from v on, and records a truncation to the intact prefix of v.
+// truncateAtDamage truncates the log after the intact prefix of segment v, and records that in the
+// state file. It first keeps hard links to v and all later segments in preservedDir.
 func (r *recovery) truncateAtDamage(v segView) error {
 	l, st, valid := r.l, &r.state, boundary{next: v.base}
 	if err := l.preserve(l.segs[segmentIndexFor(l.segs, v.base):]); err != nil {
@@ -194,8 +199,8 @@ func (r *recovery) truncateAtDamage(v segView) error {
 	return writeState(l.m.fs, l.dir, st, true)
 }
 
-// skipDamagedBatches rewrites all damaged segments. Their offsets stay in use, so that new
-// records cannot be confused with the lost ones.
+// skipDamagedBatches replaces the damaged batches of all segments with empty ones. Their offsets
+// stay in use, so that new records cannot be confused with the lost ones.
 func (r *recovery) skipDamagedBatches() error {
 	l := r.l
 	views, err := r.flushedViews(0)
@@ -219,7 +224,8 @@ func (r *recovery) skipDamagedBatches() error {
 	return cmp.Or(r.remove(acceptLossFile), l.syncDir())
 }
 
-// salvage replaces a segment with its valid batches, and empty batches for all other offsets.
+// salvage rewrites a damaged segment. It keeps the valid batches and fills all other offsets with
+// empty batches.
 func (r *recovery) salvage(v segView) error {
 	l, name := r.l, v.log.path()
 	in, err := l.m.cache.acquire(v.log, false)
@@ -235,7 +241,7 @@ func (r *recovery) salvage(v segView) error {
 	write := func(b []byte) {
 		h, _ := batch.ParseHeader(b)
 		fresh.trackBatch(h, math.MaxInt)
-		_, _ = w.Write(b) // Flush reports the error
+		_, _ = w.Write(b) // w.Flush below reports any error
 	}
 	fillTo := func(end int64) {
 		if fresh.next < end {
@@ -243,7 +249,7 @@ func (r *recovery) salvage(v segView) error {
 			write(batch.Filler(fresh.next, end-1, v.epochs.forOffset(fresh.next), noTimestamp))
 		}
 	}
-	next, trusted := v.base, v.dense() || !v.digest.known || l.verifyHeaders(v) == nil // otherwise any base offset may be wrong
+	next, trusted := v.base, v.dense() || !v.digest.known || l.verifyHeaders(v) == nil // if trusted is false, any base offset may be wrong, so no batch is kept
 	err = l.scanFile(v.log, 0, v.size, false, func(h batch.Header, pos int64, sc *scanner) error {
 		b, err := sc.readBatch(pos, h.Size())
 		if !trusted || v.checkOffsets(h, boundary{next: next}) != nil {
@@ -257,7 +263,7 @@ func (r *recovery) salvage(v segView) error {
 		return err
 	})
 	if fillTo(v.next); err == nil || isDamage(err) {
-		_, err = io.Copy(w, io.NewSectionReader(in, v.size, max(v.seg.size-v.size, 0))) // the unflushed batches
+		_, err = io.Copy(w, io.NewSectionReader(in, v.size, max(v.seg.size-v.size, 0))) // copy the unflushed batches unchanged
 	}
 	if err = errors.Join(err, w.Flush(), out.Sync(), out.Close()); err == nil {
 		err = l.m.fs.Rename(name+truncateSuffix, name)

@@ -8,8 +8,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// errCleaning means that Renew found a compaction running. A retry will get past it, because
-// compaction stops soon after the log has failed.
+// errCleaning means that Renew found a compaction running. The caller can retry, because compaction
+// stops soon after the log has failed.
 var errCleaning = errors.New("the log is being compacted")
 
 // Renew runs crash recovery on a failed log and rewrites its unsynced batches. The rewrite is
@@ -45,7 +45,7 @@ func (l *segmentLog) renewLocked() error {
 	l.version++ // make concurrent reads retry
 	old, before, failure := l.segs, l.end.Load(), l.failure
 	l.mu.Unlock()
-	if l.config().Replicated && !l.m.exists(l.dir) { // the batches of a deleted directory are then copied from a peer
+	if l.config().Replicated && !l.m.exists(l.dir) { // recreate a deleted directory; its batches are then copied from a peer
 		if err := l.m.fs.MkdirAll(l.dir); err != nil {
 			return storageError("create", l.dir, err)
 		}

@@ -19,8 +19,9 @@ import (
 type BatchSource func(offset int64) ([]byte, error)
 
 // Repair restores the damaged segments of an open log to their original bytes, while reads and
-// appends continue. It requests only what is damaged, and changes a segment only if the result
-// matches the segment's digest. Otherwise the error wraps ErrDifferentBatches.
+// appends continue. It requests only the damaged batches from source, and changes a segment only if
+// the result matches the segment's recorded digest (content checksum). Otherwise the error wraps
+// ErrDifferentBatches.
 func (m *Manager) Repair(tp messages.TopicPartition, source BatchSource) error {
 	l := m.openLog(tp)
 	if l == nil {
@@ -35,7 +36,8 @@ func (m *Manager) Repair(tp messages.TopicPartition, source BatchSource) error {
 	return errors.Join(errs...)
 }
 
-// DiscardPreserved deletes the segments that recovery or Preserve has set aside.
+// DiscardPreserved deletes the segments of a damaged log that recovery or Preserve kept as a
+// backup.
 func (m *Manager) DiscardPreserved(tp messages.TopicPartition) error {
 	if dir := filepath.Join(m.dir, logDirName(tp), preservedDir); m.exists(dir) {
 		return m.fs.RemoveAll(dir)
@@ -44,7 +46,8 @@ func (m *Manager) DiscardPreserved(tp messages.TopicPartition) error {
 }
 
 // Preserve keeps hard links to the segments of an open log until DiscardPreserved is called. A
-// damaged replica calls it before it empties its log, in case the peer fails during the copy.
+// damaged replica calls it before it empties its log, to copy it again from a peer, in case that
+// peer fails during the copy.
 func (m *Manager) Preserve(tp messages.TopicPartition) error {
 	l := m.openLog(tp)
 	if l == nil {
@@ -75,7 +78,7 @@ type patch struct {
 	file   File
 	ranges []Extent
 	at     boundary // how far the segment has been reconstructed
-	digest digest   // of the batches before at
+	digest digest   // digest of the batches reconstructed so far
 }
 
 func (l *segmentLog) repairSegment(s *segment, source BatchSource) (err error) {

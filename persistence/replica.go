@@ -8,7 +8,7 @@ import (
 // ReplicaState is a snapshot of a replica as its leader sees it.
 type ReplicaState struct {
 	LeaderEpoch   int32 // leader epoch in this cluster, not the source's
-	Generation    int64 // changes with each leader change, truncation or mode change; appends prepared under an older value are rejected
+	Generation    int64 // fencing token; changes with the leader, the Mode or a truncation, which rejects appends in flight
 	Mode          messages.Mode
 	LogStart      int64
 	HighWatermark int64
@@ -25,8 +25,8 @@ type ClientAppend struct {
 	NowMillis     int64
 	// MinReplicas is min.insync.replicas if the producer uses acks=all, and 0 otherwise.
 	MinReplicas int
-	// Txn is the guard that was taken before the transaction was verified with its coordinator. It
-	// is nil if the transaction is already open in the partition.
+	// Txn lets the append detect that the transaction has ended since its coordinator verified it.
+	// It is nil if the transaction is already open in the partition.
 	Txn *TxnGuard
 }
 

@@ -21,12 +21,12 @@ type OfflineLog struct {
 	Info
 	Dir      string
 	LogStart int64
-	Flushed  int64 // the log had at least this end offset
-	HasState bool  // otherwise LogStart is only the base offset of the first surviving segment
+	Flushed  int64 // the recovery point: the log was synced to disk at least up to this offset
+	HasState bool  // the state file is intact; if not, LogStart is only the first surviving segment's base offset
 
 	limit     int64 // target of an interrupted truncation, or MaxInt64
 	segments  []offlineSegment
-	tails     []FileInfo // newest first
+	tails     []FileInfo // files with saved copies of the log's last batches (see Tails), newest first
 	inventory map[int64]segmentRecord
 }
 
@@ -97,21 +97,22 @@ func (l *OfflineLog) readOffsets() error {
 		l.LogStart, l.limit = state.logStart, state.truncateTo
 	default:
 		l.LogStart, l.Flushed = state.logStart, state.recoveryPoint
-		l.inventory, _ = readInventory(OSFS{}, l.Dir, state) // the batches are usable without it
+		l.inventory, _ = readInventory(OSFS{}, l.Dir, state) // ignore the error: the batches are usable without the inventory
 	}
 	return err
 }
 
 // Scan calls visit with each intact batch that ends above the offset from, until visit returns
-// false. The bytes are valid only during the call. Saved tails (see [Tails]) are included if they
-// continue the segments. Scan never skips lost data: it stops there and returns the reason.
+// false. The bytes are valid only during the call. After the segments, Scan reads any saved copies
+// of later batches (see [Tails]). Scan never skips lost data: it stops at the first lost batch and
+// returns the reason.
 func (l *OfflineLog) Scan(from int64, visit func(batch.Header, []byte) bool) error {
 	s := offlineScan{log: l, from: from, end: from, visit: visit, last: batch.Header{LeaderEpoch: messages.NoEpoch}}
 	err := s.readSegments()
 	for i := 0; i < len(l.tails) && !s.stopped; i++ {
 		before := s.end
 		if s.readTail(l.tails[i].Name); s.end > before {
-			i = -1 // a tail that was skipped may continue this one
+			i = -1 // start over: a tail file that was skipped earlier may continue from the new end
 		}
 	}
 	if err == nil && !s.stopped && s.end < l.Flushed {
@@ -123,7 +124,7 @@ func (l *OfflineLog) Scan(from int64, visit func(batch.Header, []byte) bool) err
 type offlineScan struct {
 	log       *OfflineLog
 	from, end int64
-	last      batch.Header // of the latest visited batch
+	last      batch.Header // header of the last visited batch
 	visit     func(batch.Header, []byte) bool
 	stopped   bool // visit returned false
 	buffer    []byte
@@ -138,7 +139,9 @@ func (s *offlineScan) readSegments() error {
 		if s.stopped || seg.base >= s.log.limit {
 			break
 		}
-		// A segment starts where the previous one ends, except after rollOverOffsetGap.
+		// A segment starts where the previous one ends, so a gap means that records are lost. The
+		// exception is a gap of about 2^31 offsets or more, which rollOverOffsetGap creates on
+		// purpose.
 		if gap := seg.base - s.end; gap > 0 && gap < math.MaxInt32/2 {
 			return &CorruptError{File: s.log.Dir, Pos: -1, Offset: s.end, Reason: "records are missing before segment " + seg.name}
 		}
@@ -166,20 +169,21 @@ func (s *offlineScan) readSegments() error {
 	return nil
 }
 
-// expectedEpochs returns the stored leader epochs if a segment's headers are readable but differ
-// from the inventory. The stored epochs help to locate a corrupt epoch, which no CRC covers.
-// Otherwise it returns none, because the epoch file has no checksum and may be outdated.
+// expectedEpochs returns the leader epochs from the checkpoint file if a segment's batch headers
+// are readable but do not match its recorded digest. Those epochs help to locate a batch with a
+// corrupt epoch, a field that the CRC does not cover. In all other cases it returns no epochs,
+// because the checkpoint file has no checksum and may be outdated.
 func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
 	want := s.log.inventory[seg.base]
 	var have digest
-	_ = s.readFile(seg.name, func(_ *scanner, h batch.Header, pos int64) error { // the caller reads the file again
+	_ = s.readFile(seg.name, func(_ *scanner, h batch.Header, pos int64) error { // ignore the error: the caller reads the file again and reports it
 		if pos < want.size {
 			have.addBatch(h)
 		}
 		return nil
 	})
 	if want.digest.known && have.offsets == want.digest.offsets && have.headers != want.digest.headers {
-		b, _ := os.ReadFile(filepath.Join(s.log.Dir, epochFile)) // without the file, only the CRCs are checked
+		b, _ := os.ReadFile(filepath.Join(s.log.Dir, epochFile)) // ignore the error: without the file, only the CRCs are checked
 		epochs.entries, _ = decodeEpochs(epochFile, b)
 	}
 	return epochs
@@ -189,7 +193,7 @@ func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
 // at the scan's end offset or contains the last scanned batch.
 func (s *offlineScan) readTail(name string) {
 	joined := false
-	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error { // damage only shortens the tail
+	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error { // ignore the error: the batches before any damage are still usable
 		if joined = joined || pos == 0 && h.BaseOffset == s.end && h.LeaderEpoch >= s.last.LeaderEpoch; joined {
 			return s.accept(sc, h, pos, math.MaxInt64)
 		}
@@ -219,7 +223,8 @@ func (s *offlineScan) readFile(name string, each func(*scanner, batch.Header, in
 
 // accept verifies the batch at pos and visits it. nextSegment is the following segment's base.
 func (s *offlineScan) accept(sc *scanner, h batch.Header, pos, nextSegment int64) error {
-	// The CRC does not cover the base offset, so a jump must agree with what follows it.
+	// The CRC does not cover the base offset. So if the batch starts after an offset gap, check
+	// that it ends before the next batch or segment starts.
 	bound := nextSegment
 	if h.BaseOffset > s.end {
 		if next, err := headerAt(sc.f, sc.name, sc.pos, sc.end); err == nil {

@@ -16,11 +16,13 @@ import (
 )
 
 const (
-	// scrubStartDelay postpones the first scrub pass, so that it does not compete with node startup.
+	// scrubStartDelay postpones the first pass of the scrub (the background verification of all
+	// logs), so that it does not compete with node startup.
 	scrubStartDelay = 5 * time.Second
 	// scrubStepBytes is how much the scrub reads between two pauses.
 	scrubStepBytes = 256 << 10
-	// scrubLogBytes is charged for each log, so that the rate limit also applies to many small ones.
+	// scrubLogBytes is counted for each log in addition to the bytes read, so that the rate limit
+	// also slows the scrub of many small logs.
 	scrubLogBytes = 64 << 10
 )
 
@@ -33,7 +35,7 @@ type scrubState struct {
 
 // ScrubStats describes the verification and repair of a data directory since it was opened.
 type ScrubStats struct {
-	Bytes       int64 // verified by the scrub
+	Bytes       int64 // bytes verified by the background scrub
 	Passes      int64 // completed passes over all logs
 	Found       int64 // damaged segments found by the scrub, reads or recovery
 	Repaired    int64 // segments repaired in place
@@ -46,7 +48,8 @@ func (m *Manager) ScrubStats() ScrubStats {
 	return ScrubStats{s.bytes.Load(), s.passes.Load(), s.found.Load(), s.repaired.Load(), int64(len(m.Damaged()))}
 }
 
-// Damaged lists the logs that have damaged or preserved segments, or that damage keeps from opening.
+// Damaged lists the logs that have damaged segments, that cannot be opened because of damage, or
+// that still keep backup segments from a repair (see Preserve).
 func (m *Manager) Damaged() (damaged []messages.TopicPartition) {
 	m.scrub.listing.Lock()
 	defer m.scrub.listing.Unlock()
@@ -55,7 +58,7 @@ func (m *Manager) Damaged() (damaged []messages.TopicPartition) {
 		suspects = append(suspects, key.(messages.TopicPartition))
 	}
 	for _, tp := range suspects {
-		m.scrub.suspects.Delete(tp) // before the check, so that a concurrent report is not lost
+		m.scrub.suspects.Delete(tp) // delete before checking, so that damage reported during the check is not lost
 		l := m.openLog(tp)
 		if l == nil || m.exists(filepath.Join(l.dir, preservedDir)) || slices.ContainsFunc(l.segments(), func(s *segment) bool { return s.damaged.Load() }) {
 			m.scrub.suspects.Store(tp, nil)
@@ -201,7 +204,7 @@ func (l *segmentLog) restoreUnlinked(s *segment) error {
 	if err != nil {
 		return storageError("stat", old.path(), err)
 	}
-	l.identitySynced, l.creationNumber = false, 0 // the whole directory may have been deleted
+	l.identitySynced, l.creationNumber = false, 0 // make the next flush sync the directory, which may have been deleted too
 	l.markInventoryStale()
 	return cmp.Or(l.copyPrefix(s, size), l.syncDir())
 }

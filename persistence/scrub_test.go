@@ -35,7 +35,7 @@ func (c *scrubClock) Sleep(ctx context.Context, d time.Duration) error {
 	case c.started:
 		c.pauses = append(c.pauses, d)
 	}
-	c.started = true // the first call is the start delay
+	c.started = true // the first call is scrubStartDelay, which is not a pause of the rate limit
 	return nil
 }
 

@@ -39,7 +39,7 @@ type segment struct {
 	digest          digest
 	damaged         atomic.Bool // set from the detection of damage until its repair
 	headersVerified atomic.Bool // the headers matched the digest when they were last scanned
-	irregularEpochs atomic.Bool // intact batches disagree with the epoch cache
+	irregularEpochs atomic.Bool // the batches are intact, although their epochs disagree with the epoch cache
 
 	synced bool // set once the segment has been rolled and synced with its indexes; guarded by flushMu
 }
@@ -231,7 +231,7 @@ func (v segView) findBatch(f File, offset int64) (batch.Header, int64, error) {
 	for next := v.base; ; {
 		h, at, err := sc.next(false)
 		switch {
-		case !v.dense() || at == pos && pos > 0: // the index has confirmed the first batch
+		case !v.dense() || at == pos && pos > 0: // skip the check: offset gaps are possible, or the index already confirmed this batch
 		case err == nil:
 			err = v.checkOffsets(h, boundary{pos: at, next: next})
 		case errors.Is(err, io.EOF) && next < v.next:

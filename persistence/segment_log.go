@@ -51,7 +51,7 @@ type segmentLog struct {
 	mu            sync.RWMutex
 	cfg           Config
 	segs          []*segment     // copy-on-write; never empty once loaded
-	staged        []segmentWrite // where the staged batches are; changed under both writeMu and mu
+	staged        []segmentWrite // where the written but uncommitted batches are (see Stager); changed under both writeMu and mu
 	tails         *Tails
 	epochs        epochCache
 	epochsDirty   bool
@@ -350,8 +350,9 @@ func (l *segmentLog) removeSegments(segs []*segment) error {
 	return nil
 }
 
-// Freeing a large file can take a second, which would stall replication. The kernel frees a deleted
-// file when it is last closed, so up to slowDeletesMax such files are closed in the background.
+// Freeing the blocks of a large file can take a second, which would stall replication. The kernel
+// frees a deleted file when it is last closed. Files of at least slowDeleteBytes are therefore kept
+// open while they are deleted, up to slowDeletesMax of them, and closed in the background.
 const (
 	slowDeleteBytes = 32 << 20
 	slowDeletesMax  = 16

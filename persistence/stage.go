@@ -13,7 +13,7 @@ import (
 // so the caller must then truncate the log to an offset that it knows to be committed.
 type Stager interface {
 	// Stage writes batches after the log end and replaces any staged earlier. Sync makes them
-	// durable, and an Append with AppendOptions.Staged publishes them. Any other Append, a
+	// durable, and an Append with AppendOptions.Staged makes them readable. Any other Append, a
 	// truncation or a Renew of a failed log discards them.
 	Stage(batches []byte) error
 	// Unstage durably discards the staged batches, if there are any.
@@ -33,7 +33,7 @@ func (l *segmentLog) Stage(batches []byte) error {
 	}
 	info, err := l.parseAppend(batches, AppendOptions{})
 	if err == nil && (info.Batches == 0 || info.End-l.End() > math.MaxInt32) {
-		err = ErrOffsetOutOfRange // crossing such a gap changes the log irreversibly; see rollOverOffsetGap
+		err = ErrOffsetOutOfRange // also reject a gap of 2^31 offsets, because rollOverOffsetGap cannot be undone
 	}
 	if err != nil {
 		return fmt.Errorf("stage batches in %s: %w", l.info.TopicPartition, err)
@@ -42,7 +42,8 @@ func (l *segmentLog) Stage(batches []byte) error {
 	if err != nil {
 		return err
 	}
-	// Sync covers only the segments that are part of the log, so a new one is synced here.
+	// Sync covers only the segments that are already part of the log. So if these batches start a
+	// new segment, sync them as they are written.
 	rolls := slices.ContainsFunc(runs, func(r segmentWrite) bool { return r.created })
 	if err := l.writeBatches(batches, runs, rolls); err != nil {
 		return err
@@ -90,8 +91,8 @@ func (l *segmentLog) unstageLocked() error {
 	return nil
 }
 
-// forgetStagedLocked closes the segments that Stage created and leaves the staged batches on disk.
-// The caller holds writeMu and mu.
+// forgetStagedLocked closes the segments that Stage created and leaves the uncommitted batches on
+// disk. The caller holds writeMu and mu.
 func (l *segmentLog) forgetStagedLocked() {
 	for _, r := range l.staged {
 		if r.created {

@@ -85,8 +85,9 @@ func (s logState) encode() []byte {
 	return b
 }
 
-// bindRecordToSlot XORs the CRC of the active segment's record with the slot's CRC, so that a record
-// left over from an earlier write is invalid. A second call undoes the first.
+// bindRecordToSlot XORs the CRC of the active segment's inventory record with the CRC of the slot,
+// the copy of the state that contains the record. A record left over from an earlier write then
+// fails its check. A second call undoes the first.
 func bindRecordToSlot(slot []byte) {
 	for i := range 4 {
 		slot[stateActivePos+segmentRecordSize-4+i] ^= slot[96+i]

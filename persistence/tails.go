@@ -12,20 +12,21 @@ import (
 	"kagami/messages/batch"
 )
 
-// TailSuffix ends the name of a saved tail: "<end offset>-<CRC of the file>.tail". Like a segment,
-// the file is a sequence of record batches.
+// TailSuffix ends the name of a file with saved batches from the end of a log (see Tails): "<end
+// offset>-<CRC of the file>.tail". Like a segment, the file is a sequence of record batches.
 const TailSuffix = ".tail"
 
 // Tails keeps copies of batches from the end of a log.
 //
-// After a crash, a replica truncates its log to the last checkpoint and replays the journal. The
-// journal says which staged batches were committed, but does not contain them. The replica
-// therefore saves the tail before it truncates, and takes the committed batches from there.
+// After a crash, a replica truncates its log to the last checkpoint and replays the journal. For
+// large appends, the journal records only that they were committed and does not contain the
+// batches. The replica therefore saves the tail before it truncates, and takes the committed
+// batches from the saved copy.
 //
 // Tails is not safe for concurrent use.
 type Tails struct {
 	log    *segmentLog
-	listed bool // files reflects the directory
+	listed bool // set once files has been loaded from the directory
 	files  []*tailFile
 }
 

@@ -114,7 +114,7 @@ func (l *segmentLog) firstRecord(v segView, f File, startPos, logStart int64, wa
 	}
 	for next := v.base; ; {
 		h, at, err := sc.next(true)
-		if err == nil && (at > startPos || at == 0) { // the index has confirmed any other first batch
+		if err == nil && (at > startPos || at == 0) { // skip a batch at startPos > 0, whose offset the index already confirmed
 			err = v.checkOffsets(h, boundary{pos: at, next: next})
 		}
 		if next = h.LastOffset() + 1; err == nil {
@@ -156,7 +156,7 @@ func (l *segmentLog) findMaxTimestampRecord(v segView, logStart int64) (Timestam
 	best, from := v.maxTS, int64(0)
 	if v.maxTS < 0 || v.maxTSOff < logStart {
 		// The cached maximum is unset or belongs to a batch below the log start, so scan the
-		// remaining batches for theirs.
+		// remaining batches for their maximum.
 		if best, err = v.scanMaxTimestamp(f, logStart); err != nil {
 			return TimestampOffset{}, false, err
 		}

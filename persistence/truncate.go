@@ -394,7 +394,7 @@ func (l *segmentLog) reloadTimestamps(s *segment) error {
 	defer l.m.cache.release(s.log, false)
 	h, err := headerAt(f, s.log.path(), 0, s.size)
 	if _, damaged := asCorrupt(err); damaged {
-		return nil // the timestamp only decides when the segment is rolled
+		return nil // ignore the damage: the first timestamp only decides when the segment is rolled
 	}
 	s.firstTS = h.MaxTimestamp
 	return err

@@ -2,9 +2,9 @@ package persistence
 
 import "fmt"
 
-// pendingTruncation is a truncation that recorded its intent and then ran out of disk space.
-// Readers already see the truncated log. Writes are rejected until the call is repeated or the log
-// is reopened.
+// pendingTruncation is a truncation that was marked as in progress in the state file and then ran
+// out of disk space. Readers already see the truncated log. Writes are rejected until the call is
+// repeated or the log is reopened.
 type pendingTruncation struct {
 	restart bool // the call was RestartAt rather than Truncate
 	offset  int64

@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// hotReadBytes is the size above which a read of unflushed batches is not verified. This
-	// process has just written them, so consumers that keep up cost nothing but sendfile.
+	// hotReadBytes is the size above which a read of unflushed batches skips verification. This
+	// process has just written those batches, so damage is unlikely, and consumers that keep up can
+	// be served with sendfile alone.
 	hotReadBytes = 64 << 10
 	// rescanBytesMax is the size up to which a segment with offset gaps has its headers verified
 	// on every read. Larger ones are verified on the first read and by each scrub.
@@ -46,9 +47,9 @@ func (v segView) hasExpectedEpoch(h batch.Header) bool {
 	return h.LastOffset() < v.logStart || h.LeaderEpoch == v.epochs.forOffset(h.LastOffset())
 }
 
-// checkEpoch verifies the leader epoch of batch h. If the epoch cache disagrees, checkEpoch compares
-// the segment's headers with its digest, because the cache cannot describe a log whose epochs
-// decrease.
+// checkEpoch verifies the leader epoch of batch h against the epoch cache. A mismatch need not be
+// damage, because the cache cannot describe a log whose epochs decrease. checkEpoch therefore
+// reports a mismatch only if the segment's headers do not match its digest either.
 func (l *segmentLog) checkEpoch(v segView, h batch.Header) error {
 	if v.hasExpectedEpoch(h) || v.seg.irregularEpochs.Load() {
 		return nil
@@ -88,8 +89,9 @@ func (l *segmentLog) verifyBatches(v segView, at boundary, endPos int64) (bounda
 // batch headers of a segment, and its control batches.
 func (l *segmentLog) verifyHeaders(v segView) error { return l.verifySegment(v, nil) }
 
-// verifySegment compares a segment with its digest, or computes the digest if there is none. If
-// pace is not nil, it also checks every CRC and calls pace with the size of each batch.
+// verifySegment compares a segment with its recorded digest (content checksum), or computes the
+// digest if there is none. If pace is not nil, it also checks every CRC and calls pace with the
+// size of each batch.
 func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error {
 	found, next := digest{known: true}, v.base
 	err := l.scanFile(v.log, 0, v.size, pace != nil, func(h batch.Header, pos int64, sc *scanner) error {
@@ -109,7 +111,8 @@ func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error 
 		err = v.corrupt(-1, -1, "the batch headers do not match the segment's digest")
 	case v.digest.known:
 	case max(next, v.logStart) < v.next && v.next-next < math.MaxInt32/2:
-		// Compaction keeps a segment's last batch, so only rollOverOffsetGap leaves a gap here.
+		// The segment ends too early, so batches are lost. Compaction always keeps a segment's last
+		// batch, and the gaps that rollOverOffsetGap creates are much larger.
 		err = v.corrupt(v.size, next, fmt.Sprintf("the batches up to offset %d are missing", v.next))
 	default:
 		l.adoptDigest(v, found)
@@ -118,9 +121,10 @@ func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error 
 	return err
 }
 
-// adoptDigest sets the digest of a segment that has none, and accounts for appends since v was taken.
+// adoptDigest gives a segment without a digest the one that a scan of v found, plus the batches
+// appended since v was taken.
 func (l *segmentLog) adoptDigest(v segView, found digest) {
-	txns, _ := v.readAbortedTxns() // a corrupt index is rebuilt when it is used
+	txns, _ := v.readAbortedTxns() // ignore the error: a corrupt index is rebuilt when it is used
 	found.aborted = hashAborted(txns...)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -130,7 +134,8 @@ func (l *segmentLog) adoptDigest(v segView, found digest) {
 	}
 }
 
-// verifyGaps checks that a segment's offset gaps are genuine, before a read at offset relies on them.
+// verifyGaps checks that a segment's offset gaps come from compaction or the source's log rather
+// than from corrupt base offsets, before a read at offset relies on them.
 func (l *segmentLog) verifyGaps(v segView, offset int64) error {
 	if v.dense() || offset >= l.RecoveryPoint() || v.size > rescanBytesMax && v.seg.headersVerified.Load() {
 		return nil
@@ -151,8 +156,8 @@ func (l *segmentLog) verifyChunk(v segView, c Chunk) (Chunk, error) {
 	return c, err
 }
 
-// reportDamage marks s for repair if err indicates damage, and returns err. The error is ignored
-// if the log no longer has the given version, because batches were then removed during the read.
+// reportDamage marks s for repair if err indicates damage, and returns err. It does not mark s if
+// the log no longer has the given version, because batches were then removed during the read.
 func (l *segmentLog) reportDamage(s *segment, version uint64, err error) error {
 	if s == nil || !isDamage(err) {
 		return err

@@ -49,7 +49,7 @@ func (l *StateLog) Leads() bool { return !l.Follower.Load() }
 // LeadershipVersion returns a number that increases whenever this node gains or loses leadership.
 func (l *StateLog) LeadershipVersion() uint64 { return 1 + l.changes.Load() }
 
-// Watch sets the only function that is notified of leadership changes.
+// Watch registers f to be called after leadership changes, replacing any earlier function.
 func (l *StateLog) Watch(f func()) func() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -79,7 +79,7 @@ type cleanerSettings struct {
 // logState is what the cleaner remembers about a log between rounds. A round is one pass over all
 // logs.
 type logState struct {
-	round      uint64 // latest cleaner round that saw the log; used to detect deleted logs
+	round      uint64 // latest pass over the logs that saw this log; used to detect deleted logs
 	checked    bool
 	end        int64
 	settings   replica.CompactionSettings
@@ -89,8 +89,9 @@ type logState struct {
 }
 
 const (
-	// firstChecksMax limits how many logs one round checks for the first time. A check loads the
-	// log, and after a restart most logs have nothing to compact.
+	// firstChecksMax limits how many logs the cleaner checks for the first time in one pass. A check
+	// loads the log from disk, so the limit spreads that work out after a restart, when most logs
+	// have nothing to compact.
 	firstChecksMax = 100
 	cleanRetry     = time.Minute
 	cleanRetryMax  = time.Hour

@@ -8,8 +8,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// createACLs adds the ACLs that do not exist yet. Creating an ACL that a mirror has copied
-// transfers it to the operator, so the mirror will no longer remove it.
+// createACLs adds the ACLs that do not exist yet. If a requested ACL exists because a mirror copied
+// it from its source, the operator becomes its owner, and the mirror will no longer remove it.
 func (p *plan) createACLs(c messages.CreateACLs) {
 	seen := make(map[messages.ACL]bool, len(c.Entries))
 	for _, a := range c.Entries {
@@ -29,17 +29,18 @@ func (p *plan) createACLs(c messages.CreateACLs) {
 	}
 }
 
-// setACLOwners records which mirrors own an ACL. An ACL that no mirror owns belongs to the
-// operator.
+// setACLOwners records which mirrors own an ACL, that is, have copied it from their sources. An ACL
+// that no mirror owns belongs to the operator.
 func (p *plan) setACLOwners(existing *metadata.StoredACL, mirrors []string) {
 	s := *existing
 	s.Mirrors = mirrors
 	p.addRecords(metadata.ACLRecord(s))
 }
 
-// applyACLSync applies a mirror's ACL sync. Ownership is checked against the current image, which
-// may have changed since the mirror planned the sync. An ACL is removed when its last owning
-// mirror no longer finds it on the source.
+// applyACLSync adds and removes the ACLs that a mirror copies from its source. A mirror may remove
+// only the ACLs that it owns. Ownership is checked against the current metadata, which may have
+// changed since the mirror planned the sync. An ACL is removed when its last owning mirror no
+// longer finds it on the source.
 func (p *plan) applyACLSync(c messages.FollowACLs) error {
 	m, err := p.findMirror(c.Mirror)
 	if err != nil {
@@ -80,8 +81,8 @@ func withoutMirror(mirrors []string, name string) []string {
 	return slices.DeleteFunc(slices.Clone(mirrors), func(m string) bool { return m == name })
 }
 
-// releaseACLs removes a deleted mirror from the owners of its ACLs, so that a later mirror with
-// the same name cannot delete them.
+// releaseACLs removes a deleted mirror from the owner list of every ACL that it copied, so that a
+// later mirror with the same name cannot delete those ACLs.
 func (p *plan) releaseACLs(mirror string) {
 	acls := p.img.ACLs()
 	for i := range acls {

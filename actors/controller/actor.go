@@ -95,8 +95,8 @@ type pendingReply struct {
 	change  int // index into the job's changes, or -1 if the command wrote nothing
 }
 
-// reencryptedSecrets reports whether the command re-encrypted secrets. If so, more secrets may
-// still need re-encryption.
+// reencryptedSecrets reports whether the command re-encrypted secrets. One command handles only a
+// limited number, so the caller must then check whether any are left.
 func (r pendingReply) reencryptedSecrets() bool {
 	_, ok := r.to.cmd.(messages.ResealSecrets)
 	return ok && r.change >= 0
@@ -145,8 +145,8 @@ func (a *controllerActor) start(c actor.Context) {
 	}()
 }
 
-// shutdown stops the worker and fails all commands. Those in flight get a timeout error, because
-// their append may still succeed.
+// shutdown stops the append worker and fails all commands. Commands whose append is in flight get a
+// timeout error, because that append may still succeed.
 func (a *controllerActor) shutdown() {
 	if a.stop == nil {
 		return
@@ -191,14 +191,14 @@ func (a *controllerActor) tryBecomeController() {
 
 // onAppended handles the result of an append. A failed append may still reach the log, so this
 // node's metadata may be out of date afterwards. The actor therefore steps down and runs for
-// controller again. Its new election record follows the failed append in the log, so applying it
-// brings the metadata up to date.
+// controller again. The new election record comes after the failed append in the log, so the
+// metadata is up to date once that record has been applied.
 func (a *controllerActor) onAppended(m appendResult) {
 	claiming := a.state == stateClaiming
 	if m.err != nil {
 		a.state = stateStandby
 		a.failInFlight(m.err)
-		a.processPending() // in a multi-node cluster, rejects queued commands so that callers retry them on the active controller
+		a.processPending() // on a multi-node cluster, rejects queued commands so that callers retry elsewhere
 		if claiming && errors.Is(m.err, messages.ErrFencedLeaderEpoch) {
 			a.fencedEpoch = a.epoch
 		}

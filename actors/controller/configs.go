@@ -94,7 +94,7 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		return err
 	}
 	if cmd.Internal && len(r.undecryptable) > 0 {
-		maps.Copy(updated, r.undecryptable) // when the cluster itself changes configs, secrets that cannot be decrypted stay as they are
+		maps.Copy(updated, r.undecryptable) // an internal change, such as storing the source's cluster id, keeps undecryptable secrets
 	} else if err := r.validateValues(updated); err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
 		clearSourceIDIfConnectionChanged(r.old, updated)
-		if _, ok := updated[config.MirrorTopicsHistory]; ok { // drop the topic patterns that the operator removed from the pattern history too
+		if _, ok := updated[config.MirrorTopicsHistory]; ok { // prune history entries of patterns that the operator removed
 			updated[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(updated).History)
 		}
 	}
@@ -289,8 +289,8 @@ func checkMirrorConnection(values map[string]string) error {
 	return err
 }
 
-// clearSourceIDIfConnectionChanged clears the stored source cluster id when a connection setting changes, because the
-// operator may be pointing the mirror at another cluster.
+// clearSourceIDIfConnectionChanged clears the stored source cluster id when a connection setting
+// changes, because the operator may be pointing the mirror at another cluster.
 func clearSourceIDIfConnectionChanged(old, updated map[string]string) {
 	for _, key := range config.Mirror().Names() {
 		before, had := old[key]
@@ -339,8 +339,8 @@ func (p *plan) addConfigRecords(typ messages.ResourceType, name string, old, upd
 	}
 }
 
-// checkConnectionUnchanged rejects a command that was planned under different connection settings, since
-// it may be based on another source cluster.
+// checkConnectionUnchanged rejects a command that was prepared with connection settings (expect)
+// that the mirror no longer has. Such a command may be based on data from another source cluster.
 func checkConnectionUnchanged(m *metadata.Mirror, expect map[string]string) error {
 	if expect != nil && !maps.Equal(actors.ConnectionConfigs(m.Configs), expect) {
 		return fmt.Errorf("%w: the connection settings of mirror %s have changed", messages.ErrSettingsChanged, m.Name)

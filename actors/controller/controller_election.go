@@ -45,7 +45,7 @@ func (a *controllerActor) onElectionTick() {
 	case stateClaiming:
 	case stateAppending:
 		if deposed() {
-			a.rejectPending() // the append in flight is bound to fail, so do not keep commands waiting for it
+			a.rejectPending() // this node was replaced, so its append will fail; do not make commands wait for that
 		}
 	case stateActive:
 		if !deposed() {
@@ -85,9 +85,9 @@ type Candidacy struct {
 	Live               []messages.NodeID // nodes that are running and not shutting down
 }
 
-// Eligible reports whether the node may become or remain the controller. The incumbent keeps the role
-// until it misses its heartbeats or shuts down. The highest-ranked live node then takes over. If
-// that has not happened after three times DeadAfter, any node may.
+// Eligible reports whether the node may become or remain the controller. The incumbent keeps the
+// role until it misses its heartbeats or shuts down. The highest-ranked live node then takes over.
+// If no node has taken over after three times DeadAfter, any live node is eligible.
 func (c Candidacy) Eligible() bool {
 	switch {
 	case c.Isolated, len(c.Live) > 0 && !slices.Contains(c.Live, c.Node):
@@ -105,9 +105,10 @@ func (c Candidacy) Eligible() bool {
 }
 
 // mayBootstrap reports whether the node may become the cluster's first controller. When a
-// single-node cluster is expanded, only the original node may, and only if it still has its
-// metadata log, because any other controller would permanently replace that log. If all nodes
-// started empty, the others may step in once the bootstrap node has been down for long enough.
+// single-node cluster is expanded, only the original node is eligible, and only if it still has its
+// metadata log. Any other controller would start from an empty log and permanently replace the
+// original. If all nodes started empty, the bootstrap node is eligible at once, and the other nodes
+// once it has been down for long enough.
 func (c Candidacy) mayBootstrap() bool {
 	switch {
 	case c.Origin == membership.OriginSingleNode:

@@ -301,7 +301,7 @@ func TestCommandsAreForwardedToActiveController(t *testing.T) {
 		if out.Err != nil || out.Items[0].Err != nil || cs.views[2].Image().Topic("a") == nil || cs.forwards == 0 {
 			t.Fatalf("%+v, %d forwarded", out, cs.forwards)
 		}
-		// Per-item errors keep their identity when they are forwarded.
+		// errors.Is still recognizes the per-item errors of a forwarded command.
 		if out = cs.nodes[2].Submit(t.Context(), alice, newTopic("a")); out.Err != nil || !errors.Is(out.Items[0].Err, messages.ErrTopicExists) {
 			t.Fatalf("%+v", out)
 		}
@@ -387,8 +387,8 @@ func TestIsolatedControllerRejectsCommands(t *testing.T) {
 	})
 }
 
-// Only NOT_CONTROLLER guarantees that nothing was changed. Other errors are returned to the
-// client.
+// A forwarded command is retried only after NOT_CONTROLLER, the only error that guarantees that
+// nothing was changed. Other errors are returned to the client.
 func TestForwardedCommandIsRetriedOnlyIfRefused(t *testing.T) {
 	for name, row := range map[string]struct {
 		err      error
@@ -423,7 +423,8 @@ func TestForwardedCommandIsRetriedOnlyIfRefused(t *testing.T) {
 	}
 }
 
-// The error must report both the timeout and the missing controller.
+// Without a controller, a command is retried until its deadline. The error must then report both
+// the timeout and the missing controller.
 func TestCommandIsRetriedUntilDeadlineWithoutController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, messages.NoNode, 1, 2)
@@ -465,7 +466,8 @@ func TestForwardingReportsUnknownOutcomeAsTimeout(t *testing.T) {
 	}
 }
 
-// The controller keeps moving leaders off a dead node, a few per command, until none is left.
+// The controller keeps moving leaders off a dead node, a few per command, until that node leads no
+// partition.
 func TestControllerReconcilesPlacement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)
@@ -525,7 +527,7 @@ func imageWithController(t *testing.T, node messages.NodeID, epoch int32) *metad
 	return d.New
 }
 
-// A leader epoch bump is retried across controller changes until one controller responds.
+// A leader epoch bump is retried across controller changes until a controller responds.
 func TestBumpAbandonsUnresponsiveController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var image atomic.Pointer[metadata.Image]

@@ -176,8 +176,8 @@ func TestControllerReclaimsLogAfterFailedAppend(t *testing.T) {
 			if out := c.Submit(t.Context(), alice, newTopic(name)); !errors.Is(out.Err, messages.ErrStorage) {
 				t.Fatalf("%s: %v", name, out.Err)
 			}
-			// A retry of the command waits until appends work again. It then finds that the topic
-			// exists only if the failed append did reach the log.
+			// A retry of the command waits until appends work again. It then fails with ErrTopicExists
+			// exactly if the failed append did reach the log.
 			done := make(chan messages.Outcome)
 			go func() { done <- c.Submit(t.Context(), alice, newTopic(name)) }()
 			time.Sleep(2500 * time.Millisecond)
@@ -190,8 +190,8 @@ func TestControllerReclaimsLogAfterFailedAppend(t *testing.T) {
 	})
 }
 
-// Callers retry on NOT_CONTROLLER, so it must never be returned for a change that may have been
-// applied.
+// Callers retry on NOT_CONTROLLER, so that error must never be returned for a change that may have
+// been applied.
 func TestNotControllerMeansNothingWasWritten(t *testing.T) {
 	for name, row := range map[string]struct{ fault, want, never error }{
 		"refused":                 {fmt.Errorf("injected: %w", messages.ErrNotLeader), messages.ErrNotController, messages.ErrStorage},
@@ -258,7 +258,8 @@ func TestTimedOutCommandsAreDroppedUnlessInFlight(t *testing.T) {
 			t.Errorf("%+v", out)
 		}
 		close(block)
-		// Abandoned commands are dropped. Only the one that was already in flight takes effect.
+		// The commands that timed out while waiting are dropped. Only the command that was already in
+		// flight takes effect.
 		if out := c.Submit(t.Context(), alice, newTopic("last")); out.Err != nil || len(s.Image().Topics()) != 2 {
 			t.Errorf("%+v, %d topics", out, len(s.Image().Topics()))
 		}

@@ -106,8 +106,8 @@ func (n *controllerNode) open(ctx context.Context, fsys *faultfs.FS) error {
 	return n.c.WaitClaimed(claimed)
 }
 
-// The test simulates crashes and power failures. It also checks that no command is partially
-// applied.
+// Every acknowledged command must survive simulated crashes and power failures, and no command may
+// be partially applied.
 func TestAcknowledgedCommandsSurviveCrashes(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -171,9 +171,9 @@ func submitUntilCrash(t *testing.T, n *controllerNode, acked map[string]int32, n
 	return next
 }
 
-// A node may become the metadata log's leader in a new epoch and fail before it writes its
-// election record. The metadata then does not show that the epoch is taken, but the next
-// controller must still find a higher one.
+// A node may become the metadata log's leader in a new epoch and fail before it writes its election
+// record. The metadata then does not show that the epoch is taken, but the next controller must
+// still skip it and use a higher epoch.
 func TestClaimSkipsFencedEpochs(t *testing.T) {
 	fsys := faultfs.New()
 	if err := fsys.MkdirAll("/data"); err != nil {

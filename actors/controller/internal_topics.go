@@ -8,7 +8,7 @@ import (
 )
 
 // internalTopics lists the coordinators' topics with the node settings that size them. All are
-// compacted. Kafka's share coordinator prunes __share_group_state itself; here the cleaner does.
+// compacted. That includes __share_group_state, which Kafka's share coordinator prunes itself.
 var internalTopics = map[string]struct{ partitionsKey, replicasKey, segmentBytesKey, compression string }{
 	messages.MirrorStateTopic:      {config.MirrorStateTopicPartitions, config.MirrorStateTopicRF, "", "producer"},
 	messages.ConsumerOffsetsTopic:  {config.OffsetsTopicPartitions, config.OffsetsTopicRF, config.OffsetsTopicSegmentBytes, "producer"},
@@ -17,13 +17,14 @@ var internalTopics = map[string]struct{ partitionsKey, replicasKey, segmentBytes
 }
 
 // internalTopic returns the definition of one of the internalTopics. The replication factor is
-// capped at the number of live nodes; placement adds the missing replicas as nodes join.
+// capped at the number of live nodes; the controller adds the missing replicas as nodes join.
 func (p *plan) internalTopic(name string) messages.NewTopic {
 	v, spec := p.settings(), internalTopics[name]
 	configs := map[string]*string{config.CleanupPolicy: new("compact"), config.CompressionType: &spec.compression}
 	if name == messages.MirrorStateTopic {
 		configs[config.RetentionMs] = new("-1")
-		// A single record holds the last mirror epochs of all partitions of a mirror.
+		// Allow large messages, because a single record holds the last mirror epochs of all partitions
+		// of a mirror.
 		configs[config.MaxMessageBytes] = new(strconv.Itoa(16 << 20))
 	} else {
 		configs[config.SegmentBytes] = new(strconv.Itoa(v.Int(spec.segmentBytesKey)))

@@ -13,15 +13,17 @@ import (
 // over all nodes. Balancing across topics (see loadClass) spreads many small topics. Only
 // preferred leaders (first replicas) are counted, because any other leadership is temporary.
 
-// leaderLoads counts the preferred leaderships of each node, by load class and by topic.
+// leaderLoads counts the partitions of which each node is the preferred leader, per topic and per
+// group of topics (see loadClass).
 type leaderLoads struct {
 	class map[string]map[messages.NodeID]int
 	topic map[messages.TopicID]map[messages.NodeID]int
 	total map[string]int // number of partitions in each loadClass
 }
 
-// loadClass returns the set of topics within which a topic's leaders are balanced. Each internal
-// topic forms its own class, because its leaders are coordinators. All user topics share one.
+// loadClass returns the name of the group of topics over which the given topic's leaders are
+// balanced. Each internal topic forms its own group, because its leaders are coordinators. All user
+// topics form one group, named "".
 func loadClass(topic string) string {
 	if messages.IsInternalTopic(topic) {
 		return topic
@@ -74,9 +76,10 @@ func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replic
 // some are moved away. It equals the default of Kafka's leader.imbalance.per.broker.percentage.
 const imbalancePercent = 10
 
-// rebalance makes another healthy replica the leader and preferred leader if the current one is
-// overloaded. Otherwise it returns nil. Rebalancing terminates because every move improves the
-// topic's balance, or improves the class's balance without worsening the topic's.
+// rebalance returns a record that makes another healthy replica the leader and preferred leader, if
+// the current leader's node leads too many partitions. Otherwise it returns nil. Repeated calls
+// cannot move leaders forever: every move either improves the balance within the topic, or leaves
+// that no worse and improves the balance across topics (see loadClass).
 func (pl *placement) rebalance(t *metadata.Topic, n int32, part metadata.Partition) *wire.PartitionChangeRecord {
 	if pl.loads == nil || pl.rebalancesLeft <= 0 || part.Leader != part.Replicas[0] {
 		return nil

@@ -26,8 +26,8 @@ func (f *fixture) countPreferredLeaders(topic string) map[messages.NodeID]int {
 	return out
 }
 
-// placeUntilStable repeats a placement command until it changes nothing, and returns the number of leader
-// moves. It fails if a round exceeds the command's limit.
+// placeUntilStable repeats a placement command until it changes nothing, and returns the number of
+// leader moves. It fails the test if one run moves more leaders than the command allows.
 func (f *fixture) placeUntilStable(t *testing.T, cmd messages.PlaceLeaders) (moved int) {
 	t.Helper()
 	for step := 0; PlacementDue(f.img, cmd, 1, f.env.static); step++ {
@@ -114,7 +114,8 @@ func TestLeadersAreRebalancedAfterClusterExpansion(t *testing.T) {
 	}
 }
 
-// During an outage only the failed node's leaderships move, and they return once it has caught up.
+// During an outage only the failed node's leaderships move. They move back once that node has
+// returned and caught up.
 func TestNoRebalancingWhileANodeIsDown(t *testing.T) {
 	w := newFixture(t, 1, 2, 3)
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 3}}})

@@ -44,7 +44,8 @@ func (p *plan) createMirror(c messages.CreateMirror) error {
 	if p.img.Topic(messages.MirrorStateTopic) == nil {
 		before := len(p.records)
 		if _, err := p.createTopic(p.internalTopic(messages.MirrorStateTopic)); err != nil {
-			// The mirror is created anyway, and creating the topic is retried later.
+			// Create the mirror even though __mirror_state could not be created. Creating the topic is
+			// retried later.
 			p.records = p.records[:before]
 		}
 	}
@@ -119,15 +120,15 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 }
 
 // storeStartOptions stores the start request's --force flag, principal and last mirror epochs as
-// topic configs, which partitions read during LOG_TRUNCATION. Every start overwrites the flag, so
-// --force applies to one request only.
+// topic configs, which partitions read during LOG_TRUNCATION. Every start request overwrites the
+// flag, so --force applies to one request only.
 func (p *plan) storeStartOptions(topic string, c messages.StartMirrorTopics) {
 	forced := ""
 	if c.Force {
 		forced = "true"
 	}
 	p.updateTopicConfig(topic, config.MirrorStartForced, forced)
-	if p.img.Topic(topic) != nil { // the principal is stored to audit log truncation, which only affects existing topics
+	if p.img.Topic(topic) != nil { // only existing topics can be truncated, so only they need the principal for the audit
 		p.updateTopicConfig(topic, config.MirrorStartPrincipal, c.Principal)
 	}
 	p.storeLastMirrorEpochs(topic, c.LastEpochs)
@@ -222,8 +223,9 @@ func (s *desiredStates) stopMatching(patterns *messages.Patterns, from ...messag
 	}
 }
 
-// mirrorReplicationFactor returns the initial replication factor of a mirror topic: the configured default,
-// capped at the number of live nodes. Placement adds replicas as nodes join.
+// mirrorReplicationFactor returns the initial replication factor of a mirror topic: the configured
+// default, capped at the number of live nodes. The controller adds the missing replicas as nodes
+// join.
 func (p *plan) mirrorReplicationFactor() int16 {
 	return int16(min(p.settings().Int(config.DefaultReplicationFactor), max(1, len(p.layout().Eligible))))
 }

@@ -40,7 +40,7 @@ func TestCreateMirrorMakesTheStateTopic(t *testing.T) {
 		}
 	}
 	w := newFixture(t)
-	w.env.live = nil // the state topic cannot be created without live nodes
+	w.env.live = nil // __mirror_state cannot be created without live nodes
 	w.createMirror("m")
 	if w.img.Mirror("m") == nil || w.img.Topic(messages.MirrorStateTopic) != nil {
 		t.Fatal("mirror without state topic expected")
@@ -274,7 +274,7 @@ func TestStartAndStopEditTopicPatterns(t *testing.T) {
 	if w.img.Topic("orders-internal") != nil {
 		t.Fatal("excluded topic was created")
 	}
-	// Stopping ".*" adds it to the exclude list and stops all matching topics.
+	// Stopping the pattern ".*" adds it to the exclude list and stops all matching topics.
 	w.startTopics("m", "x")
 	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
 	if got := lists(); got != "orders-.* | __.*,orders-internal,.*" {
@@ -294,7 +294,7 @@ func TestStartAndStopEditTopicPatterns(t *testing.T) {
 	if got := w.topicConfig("x", "mirror.name"); got != "m" {
 		t.Fatalf("x: %q", got)
 	}
-	// Starting ".*" moves it from the exclude list to the include list.
+	// Starting the pattern ".*" moves it from the exclude list to the include list.
 	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "orders-eu"), Include: []string{".*"}})
 	if got := lists(); got != "orders-.*,x,.* | __.*,orders-internal" {
 		t.Fatalf("lists %s", got)

@@ -30,8 +30,8 @@ func (p *plan) registerNode(c messages.RegisterNode) error {
 	return nil
 }
 
-// unregisterNode removes a permanently failed node. Later placement rounds move its leaderships
-// and then its replicas to other nodes.
+// unregisterNode removes a permanently failed node. Later PlaceLeaders commands move its
+// leaderships and then its replicas to other nodes.
 func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 	switch {
 	case p.img.Node(c.ID) == nil:
@@ -43,7 +43,7 @@ func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 	r := wire.NewPtrUnregisterNodeRecord()
 	r.NodeID = int32(c.ID)
 	p.addRecords(r)
-	if p.img.Cordoned(c.ID) { // a new node may reuse the ID
+	if p.img.Cordoned(c.ID) { // clear the cordon, because a new node may reuse the ID
 		p.setConfig(messages.ResourceBroker, fmt.Sprint(int32(c.ID)), config.CordonedLogDirs, nil)
 	}
 	return nil

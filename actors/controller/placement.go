@@ -71,8 +71,9 @@ func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 	p.items = []messages.Item{{Count: int32(len(p.records))}}
 }
 
-// targetReplicationFactor returns a topic's target replication factor, or 0 to leave it unchanged. A topic that a
-// client created keeps its factor, unless it dates from when the cluster had a single node.
+// targetReplicationFactor returns a topic's target replication factor, or 0 to leave it unchanged.
+// A topic that a client created keeps its factor, unless it was created while the cluster had a
+// single node, that is, before the metadata offset singleNodeEnd.
 func (p *plan) targetReplicationFactor(t *metadata.Topic, singleNodeEnd int64) int {
 	switch spec, internal := internalTopics[t.Name]; {
 	case internal:
@@ -117,7 +118,8 @@ func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metada
 func (pl *placement) nextReplicaChange(t *metadata.Topic, n int32, part metadata.Partition, factor int) *wire.PartitionChangeRecord {
 	removed := func(node messages.NodeID) bool { return pl.registered != nil && !pl.registered[node] && !pl.live[node] }
 	if intended := part.Intended(); slices.ContainsFunc(intended, removed) {
-		// An unregistered node never returns with its data, so there is no log to wait for.
+		// Replace the replicas on unregistered nodes. Such a node never returns with its data, so the
+		// change need not wait for it.
 		replaced := rankedFor(pl.layout, t.ID, n).Fill(slices.DeleteFunc(slices.Clone(intended), removed), len(intended))
 		switch {
 		case len(replaced) == 0:
@@ -134,7 +136,8 @@ func (pl *placement) nextReplicaChange(t *metadata.Topic, n int32, part metadata
 		return replicaChangeRecord(t.ID, n, rankedFor(pl.layout, t.ID, n).Fill(part.Replicas, factor))
 	}
 	if messages.IsInternalTopic(t.Name) && pl.loads != nil {
-		// Internal topics are created on first use, possibly before every rack has a node.
+		// Spread the replicas over the racks. An internal topic is created on first use, possibly
+		// before every rack has a node.
 		spread := racks.NewPlan(rankedFor(pl.layout, t.ID, n), racks.Set{Replicas: part.Replicas})
 		spread.Spread()
 		if target := spread.Sets[0].Replicas; !slices.Equal(target, part.Replicas) {

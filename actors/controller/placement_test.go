@@ -95,8 +95,8 @@ func TestPlacementChoosesLeaderAndReplicasByNodeHealth(t *testing.T) {
 	}
 }
 
-// Leaders leave a dead node in commands of bounded size and return a few at a time. Every move
-// raises the leader epoch.
+// Leadership moves off a dead node, and back after the node returns, a limited number of partitions
+// per command. Every move raises the leader epoch.
 func TestLeadersMoveInBoundedSteps(t *testing.T) {
 	w := newFixture(t, 1, 2, 3)
 	w.mustRun(messages.CreateTopics{Topics: []messages.NewTopic{{Name: "t", Partitions: 60, ReplicationFactor: 3}}})

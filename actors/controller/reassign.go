@@ -85,8 +85,9 @@ func awaitsSwitch(part metadata.Partition) bool {
 	return part.Adding != nil || !slices.Equal(part.Replicas, part.Intended())
 }
 
-// switchReplicas returns the record that reduces a partition's replicas to keep, and turns the rest
-// into former replicas. It names part.Leader even if the leader stays, which bumps the leader epoch.
+// switchReplicas returns the record that makes the nodes in keep the partition's only replicas and
+// marks the others as former replicas. The record sets the leader even if it is unchanged, because
+// that bumps the leader epoch.
 func switchReplicas(id messages.TopicID, n int32, part metadata.Partition, keep []messages.NodeID) metadata.Record {
 	part.Former = messages.NodesExcept(part.Holders(), keep)
 	part.Replicas, part.Adding = keep, nil
@@ -114,9 +115,10 @@ func (p *plan) cancelReassignment(c messages.Reassignment, part metadata.Partiti
 	return nil
 }
 
-// advanceReassignments takes the next step for each confirmed partition: it switches to the target
-// replicas, or else releases the former replicas. It skips a partition that has changed since the
-// confirmation or whose intended replicas are not all live.
+// advanceReassignments takes the next reassignment step for each partition whose target replicas
+// have confirmed that they are in sync. It switches to the target replicas or, if that is already
+// done, lets the former replicas delete their logs. It skips a partition that has changed since the
+// confirmation or whose target replicas are not all live.
 func (p *plan) advanceReassignments(c messages.AdvanceReassignments) {
 	for _, v := range c.Confirmed {
 		n := v.Key.Partition

@@ -39,7 +39,7 @@ func (f *fixture) confirmation() (cmd messages.AdvanceReassignments) {
 	return cmd
 }
 
-// settle runs placement and confirms reassignments until nothing changes.
+// settle alternately places leaders and replicas and advances reassignments, until nothing changes.
 func (f *fixture) settle() {
 	for before := (*metadata.Image)(nil); before != f.img; {
 		before = f.img

@@ -35,7 +35,8 @@ func (a *controllerActor) encryptSecrets(img *metadata.Image, d decision) ([]met
 
 // queueReencryption queues a command, ahead of all others, that re-encrypts secrets with this
 // node's primary key. This is how a key rotation takes effect when a controller is elected. One
-// command handles a limited number of secrets, so the actor repeats it until none is left.
+// command handles a limited number of secrets, so the actor repeats the command until all are
+// re-encrypted.
 func (a *controllerActor) queueReencryption() {
 	img, ring := a.c.opts.Store.Image(), a.c.opts.Secrets
 	due := len(img.Reseal(ring))

@@ -128,8 +128,8 @@ func decryptedImage(t *testing.T, img *metadata.Image, ring *secrets.Ring) map[s
 }
 
 // The node crashes at every disk operation of the first encryption and of a key rotation. No data
-// may be lost. The old secrets must be gone from the disk once the node logs that they are, and
-// also after a restart.
+// may be lost. The old secrets must be gone from the disk once the node logs that it has purged
+// them, and also after a restart.
 func TestSecretEncryptionSurvivesCrashes(t *testing.T) {
 	clear := plaintextDisk(t)
 	first, second := secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1)

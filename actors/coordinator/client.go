@@ -35,7 +35,8 @@ type busClient struct {
 
 // NewClient returns a client that finds coordinators in the metadata image and calls them over the
 // bus. Its errors wrap [messages.ErrCoordinatorNotAvailable] if __mirror_state does not exist, and
-// [messages.ErrNotCoordinator] if the shard is not being served or moves during the request.
+// [messages.ErrNotCoordinator] if no node serves the mirror's __mirror_state partition, or if its
+// leader changes during the request.
 func NewClient(bus busRequester, image func() *metadata.Image, c clock.Clock) Client {
 	return busClient{bus: bus, image: image, clock: c}
 }
@@ -77,9 +78,10 @@ func (b busClient) request(ctx context.Context, mirror string, subject func(shar
 type Read struct {
 	Partition messages.TopicPartition
 	Created   int64 // the topic's creation offset in the metadata log, used to detect a recreated topic; 0 skips that check
-	// Epoch is the leader epoch of the partition leader that reads, and Number is the sequence
-	// number that it gives its coordinator requests. After this read, the coordinator rejects
-	// writes with older values. Readers other than the leader set Epoch to [messages.NoEpoch].
+	// Epoch is the leader epoch of the reading partition leader. Number is the read's sequence
+	// number, from the counter that also numbers the leader's writes. After this read, the
+	// coordinator rejects writes with older values. Readers other than the leader set Epoch to
+	// [messages.NoEpoch].
 	Epoch  int32
 	Number int64
 }
@@ -90,8 +92,8 @@ type ReadResult struct {
 	Ticket int64 // changes whenever the coordinator reloads its log; pass it in later writes
 }
 
-// ReadStates sends one ReadMirrorStates request. It returns the partitions that could be read
-// and, if any could not, one of their errors.
+// ReadStates sends one ReadMirrorStates request. It returns the states of the partitions that could
+// be read. If any partition failed, it also returns the first error.
 func ReadStates(ctx context.Context, client Client, mirror string, reads []Read) (map[messages.TopicPartition]ReadResult, error) {
 	resp := wire.NewPtrReadMirrorStatesResponse()
 	body, err := client.ReadMirrorStates(ctx, mirror, encodeReadRequest(mirror, reads))

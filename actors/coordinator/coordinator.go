@@ -31,8 +31,8 @@ type Coordinator struct {
 	shards *shard.Set
 }
 
-// New returns a coordinator that has no shards until Apply is called. It runs until Close, even if
-// ctx is canceled.
+// New returns a coordinator that serves no __mirror_state partition until Apply is called. It runs
+// until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
 	return &Coordinator{config: config, shards: shard.NewSet(ctx, shard.Config{
 		Topic: messages.MirrorStateTopic, Name: "coordinator", Kind: "coordinator", Node: config.Node, Replica: config.Replica,
@@ -52,8 +52,8 @@ func (cs *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) 
 	cs.shards.Apply(image, topics == nil || deletesMirrorOrTopic(cs.shards.Image(), image, topics))
 }
 
-// deletesMirrorOrTopic reports whether a mirror or topic was deleted between two images. Only then
-// can the coordinator have obsolete partition states to remove.
+// deletesMirrorOrTopic reports whether a mirror or topic was deleted between two images. Only such
+// a deletion leaves the coordinator with obsolete partition states to remove.
 func deletesMirrorOrTopic(old, image *metadata.Image, topics map[string]struct{}) bool {
 	for _, m := range old.Mirrors() {
 		if image.Mirror(m.Name) == nil {
@@ -81,7 +81,8 @@ func (cs *Coordinator) Coordinates(mirror string) bool {
 	return ok && p.Leader == cs.config.Node
 }
 
-// Close stops all shards and waits for their workers. It is idempotent.
+// Close stops the actors of all __mirror_state partitions and waits for their workers. It is
+// idempotent.
 func (cs *Coordinator) Close() error {
 	return cs.shards.Close()
 }

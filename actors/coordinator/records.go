@@ -83,8 +83,8 @@ func auditHeaders(r mirrorstate.Record) []batch.RecordHeader {
 	return out
 }
 
-// stateHeaders returns all headers of a state, not only the changed ones, because compaction may
-// remove the previous record.
+// stateHeaders returns all headers of a state record, not only those that changed, because
+// compaction may remove the partition's previous record.
 func stateHeaders(r mirrorstate.Record) []batch.RecordHeader {
 	var out []batch.RecordHeader
 	add := func(key, value string) { out = append(out, batch.RecordHeader{Key: key, Value: []byte(value)}) }

@@ -86,7 +86,7 @@ func (s *shardActor) Receive(c actor.Context) {
 }
 
 func (s *shardActor) replay(ctx context.Context, end int64) (*mirrorstate.Shard, error) {
-	core := mirrorstate.NewShard(s.clock.Now().UnixNano()) // the timestamp identifies this load, so that writes based on an earlier load can be detected
+	core := mirrorstate.NewShard(s.clock.Now().UnixNano()) // the time identifies this replay; writes based on an earlier replay are rejected
 	return core, s.ReplayRecords(ctx, end, func(rec batch.Record) error {
 		r, err := DecodeStateRecord(rec)
 		if err != nil {
@@ -108,8 +108,8 @@ func (s *shardActor) failPendingRequests(err error) {
 	s.servePendingReads()
 }
 
-// serve subscribes to the shard's bus subjects until the actor stops. Requests that arrive during
-// the replay get COORDINATOR_LOAD_IN_PROGRESS.
+// serve subscribes to the bus subjects of this __mirror_state partition until the actor stops.
+// Requests that arrive while the log is being replayed get COORDINATOR_LOAD_IN_PROGRESS.
 func (s *shardActor) serve(c actor.Context) {
 	root, self := c.ActorSystem().Root, c.Self()
 	handler := func(stopped <-chan struct{}, write bool) func(context.Context, []byte) []byte {
@@ -176,7 +176,8 @@ func (s *shardActor) handleRequest(c actor.Context, m coordinatorRequest) {
 		return
 	}
 	if s.inFlight != nil {
-		// The writes in flight were accepted before this read, so it must see them.
+		// Delay the read until the append in flight has finished. The read must see those writes,
+		// because they were accepted before it.
 		s.reads = append(s.reads, pendingRead{req: req, reply: m.reply})
 		return
 	}

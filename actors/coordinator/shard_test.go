@@ -239,7 +239,7 @@ func TestCoordinatorServesOnlyWhileLeading(t *testing.T) {
 	log.ToggleLeadership(1)
 	require.Zero(t, s.write(int8(messages.StateLogTruncation)).Topics[0].Partitions[0].ErrorCode)
 
-	// Another node leads in between and stores MIRRORING.
+	// This node loses leadership. Another node takes over and stores MIRRORING.
 	log.ToggleLeadership(1)
 	require.Eventually(t, unserved, time.Minute, time.Millisecond)
 	other := new(actortest.StateLog).CopyFrom(log)

@@ -30,7 +30,8 @@ type (
 		Assignment fetch.Assignment
 		Number     int64 // request number, echoed in Done
 	}
-	// Remove stops fetching a partition. It completes once no append to it is running.
+	// Remove stops fetching a partition. Done is sent once no append to the partition's log is
+	// running.
 	Remove struct {
 		Partition messages.TopicPartition
 		Number    int64
@@ -74,8 +75,9 @@ type operation struct {
 // Producer returns the protoactor producer of a fetcher actor. The fetcher reports id in [Stopped]
 // and adds its goroutines to the workers wait group.
 //
-// After a panic the restarted actor ignores all messages. The parent receives Stopped and creates
-// a new fetcher, so partitions are always reassigned through the same code path.
+// If the actor panics, its restarted instance ignores all messages. The parent receives Stopped and
+// creates a new fetcher, as it does after any other stop, so a panic needs no separate recovery
+// code.
 func Producer(ctx context.Context, id int64, config fetch.WorkerConfig, workers *sync.WaitGroup, log *zap.Logger) actor.Producer {
 	if config.Stats == nil {
 		config.Stats = fetch.NewStats(config.Clock)

@@ -43,8 +43,8 @@ type groupSettings struct {
 	check time.Duration
 }
 
-// New returns a coordinator that has no shards until Apply is called. It runs until Close, even if
-// ctx is canceled.
+// New returns a coordinator that serves no __consumer_offsets partition until Apply is called. It
+// runs until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
 	co := &Coordinator{config: config}
 	co.topics.Store(&groupTopics{image: metadata.EmptyImage()})
@@ -114,5 +114,6 @@ func (co *Coordinator) List(ctx context.Context) ([]groups.Listed, error) {
 	return shard.List(ctx, co.shards, (*group.Core).List)
 }
 
-// Close stops all shards and waits for their workers. It is idempotent.
+// Close stops the actors of all __consumer_offsets partitions and waits for their workers. It is
+// idempotent.
 func (co *Coordinator) Close() error { return co.shards.Close() }

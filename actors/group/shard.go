@@ -17,8 +17,9 @@ import (
 	"kagami/messages/wire"
 )
 
-// groupShard is the actor that coordinates the groups of one __consumer_offsets partition. A reload
-// restores the members that are in the log; members that were still joining have to join again.
+// groupShard is the actor that coordinates the groups of one __consumer_offsets partition. When the
+// actor reloads its state from the log, it restores the stored members. Members that were still
+// joining have to join again.
 type groupShard struct {
 	*shard.Server[group.Core, groups.Request, groups.Response, group.Write]
 	owner *Coordinator

@@ -21,15 +21,15 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Settings holds the node settings that mirrors use. They are read on every use, so dynamic
+// Settings holds the node settings that mirrors use. The settings are read on every use, so dynamic
 // changes take effect immediately.
 type Settings struct {
 	Refresh        time.Duration // mirror.metadata.refresh.interval.ms
 	Fetchers       int32         // mirror.num.replica.fetchers
 	RequestTimeout time.Duration // replica.socket.timeout.ms
 	Authorizes     bool          // authorizer.class.name is set, so this cluster enforces ACLs
-	// Worker is the template for fetch workers. The mirror adds the identity and connection
-	// fields.
+	// Worker is the template for the configuration of fetch workers. The mirror actor fills in the
+	// fields that identify each worker and its source connection.
 	Worker fetch.WorkerConfig
 }
 
@@ -54,9 +54,9 @@ type Peers interface {
 
 // Listener notifies a mirror's local partitions of events. Its methods must not block.
 type Listener interface {
-	// Refreshed reports the end of a source metadata refresh and whether it succeeded. The healthy
-	// set holds the topics in which the refresh found no problem; their partitions may recover
-	// from an earlier TopicFault.
+	// Refreshed reports the end of a source metadata refresh and whether it succeeded. healthy holds
+	// the topics in which the refresh found no problem. Their partitions may resume if an earlier
+	// TopicFault call suspended them.
 	Refreshed(mirror string, ok bool, healthy map[string]struct{})
 	// SourceChanged reports that the source's cluster id differs from the stored one.
 	SourceChanged(mirror, text string)
@@ -70,8 +70,8 @@ type Listener interface {
 
 // Messages to a mirror.
 type (
-	// fetchRequest assigns a partition to a fetcher. leader is set if a fetch response named a new
-	// source leader, and then overrides older metadata.
+	// fetchRequest assigns a partition to a fetcher. The leader field is set if a fetch response
+	// named a new source leader. That leader is then used instead of older cached metadata.
 	fetchRequest struct {
 		tp     messages.TopicPartition
 		sink   fetch.Sink
@@ -82,8 +82,8 @@ type (
 	unfetchRequest struct{ tp messages.TopicPartition }
 	// refreshRequest asks for source metadata that is read after the request arrives.
 	refreshRequest struct{}
-	// sourceMirrorsRequest asks for a description of the source cluster's own mirrors that is read
-	// after the request arrives.
+	// sourceMirrorsRequest asks for a description of the mirrors that are configured on the source
+	// cluster. The description is read from the source after the request arrives.
 	sourceMirrorsRequest struct{}
 	mirrorRefreshNow     struct{ reason string }
 	mirrorChanged        struct{} // the mirror's configs or topics changed in the cluster metadata
@@ -166,12 +166,12 @@ type mirrorActor struct {
 	lastRefresh  time.Time
 	lastError    error
 	wrongCluster bool               // the source's cluster id is not the expected one
-	suspects     map[string]suspect // topics that may have been deleted, recreated or mirrored back on the source; refreshes check them
+	suspects     map[string]suspect // topics that refreshes must check for deletion, recreation or a mirror loop on the source
 	timerEpoch   int64
 	stopTimer    func() bool
 	lookupWait   []*actor.PID
 	lookupNext   []*actor.PID
-	oneWay       bool // set after logging that the source does not support KIP-1279
+	oneWay       bool // the source does not support KIP-1279, and that has been logged
 	syncState    taskState
 	syncBegun    time.Time // when the latest config and ACL sync started
 	syncCycle    int64     // number of the metadata refresh that started the running config and ACL sync
@@ -191,7 +191,7 @@ func (m *mirrorActor) Receive(c actor.Context) {
 		m.syncState.request()
 		m.connect()
 		m.refresh(c, "start")
-		// After a restart of this actor, partitions have to request their fetchers again.
+		// If this is a restart, the old fetchers are gone, so tell the partitions to request new ones.
 		m.listener.Reconnect(m.name)
 	case *actor.Stopping, *actor.Restarting:
 		m.close(c)

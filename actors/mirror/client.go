@@ -17,7 +17,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// responseTimeout limits the wait for a mirror actor. It is longer than refreshTimeout.
+// responseTimeout limits the wait for a mirror actor's response. It exceeds refreshTimeout, because
+// a response may have to wait for a metadata refresh.
 const responseTimeout = 150 * time.Second
 
 // Client makes blocking calls to this node's mirror actors. It implements partition.Source and
@@ -36,8 +37,8 @@ const (
 	actorStartPoll    = 5 * time.Millisecond
 )
 
-// findActor returns a mirror's actor. It waits briefly if the mirror is already in the image but its
-// actor has not started yet.
+// findActor returns a mirror's actor. It waits briefly if the mirror is already in the cluster
+// metadata but its actor has not started yet.
 func (cli Client) findActor(ctx context.Context, mirror string) (*actor.PID, error) {
 	for until := cli.Clock.Now().Add(actorStartTimeout); ; {
 		if to := cli.Mirror(mirror); to != nil {
@@ -54,8 +55,9 @@ func (cli Client) findActor(ctx context.Context, mirror string) (*actor.PID, err
 
 var errMirrorStopped = errors.New("the mirror actor stopped before responding")
 
-// request sends a message to a mirror and waits for the response. It uses a temporary actor that
-// also watches the mirror, because messages to a stopped actor are silently dropped.
+// request sends a message to a mirror's actor and waits for the response. Messages to a stopped
+// actor are silently dropped, so request sends from a temporary actor that also watches for the
+// mirror actor's termination.
 func (cli Client) request(ctx context.Context, mirror string, request any) (any, error) {
 	to, err := cli.findActor(ctx, mirror)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// fetchWaitMax is how long a fetch request waits for the source leader to become known. It is
-// short because a pause or stop of the partition queues behind the request.
+// fetchWaitMax is how long a fetch request waits for the source leader to become known. The wait is
+// short because a pause or stop of the partition cannot proceed until the request ends.
 const fetchWaitMax = 3 * time.Second
 
 var errSuperseded = errors.New("superseded by a newer request for the partition")
@@ -33,8 +33,9 @@ type waitingFetch struct {
 // waitExpired is the timer message for waiting fetch requests.
 type waitExpired struct{}
 
-// startFetching assigns a partition to the fetcher for its source leader. If the leader is unknown, it
-// starts a refresh and lets the request wait briefly before failing it with ErrLeaderUnknown.
+// startFetching assigns a partition to the fetcher for its source leader. If the leader is unknown,
+// startFetching starts a metadata refresh and queues the request. The request fails with
+// ErrLeaderUnknown if no leader is found soon.
 func (m *mirrorActor) startFetching(c actor.Context, req fetchRequest, to *actor.PID) {
 	m.failWaiting(c, req.tp, errSuperseded)
 	if err := m.checkCanFetch(); err != nil {
@@ -50,10 +51,10 @@ func (m *mirrorActor) startFetching(c actor.Context, req fetchRequest, to *actor
 	m.refresh(c, "no leader for "+req.tp.String())
 }
 
-// awaitsConfigs reports whether fetching should wait for the topic's first config sync. Records
-// that are removed because the source reduced its retention are quarantined, but a reduction can
-// be detected only if the earlier value was synced. After fetchWaitMax the partition is fetched
-// anyway, since the source's configs may be unreadable.
+// awaitsConfigs reports whether fetching should wait for the topic's first config sync. If the
+// source later reduces its retention, the records that the mirror removes as a result are kept in
+// quarantine. Such a reduction can be detected only if the earlier retention was synced first.
+// After fetchWaitMax the partition is fetched anyway, since the source's configs may be unreadable.
 func (m *mirrorActor) awaitsConfigs(req fetchRequest) bool {
 	t := m.host.Image().Topic(req.tp.Topic)
 	return req.leader == nil && t != nil && needsFirstSync(t)
@@ -115,9 +116,9 @@ func (m *mirrorActor) expireWaiting(c actor.Context) {
 	}
 }
 
-// retryWaiting runs after each metadata refresh; err is the refresh's error, if any. It assigns
-// the waiting fetch requests whose source leader is now known, and fails the others unless they
-// arrived during that refresh.
+// retryWaiting runs after each metadata refresh; err is the refresh's error, if any. It assigns the
+// waiting fetch requests whose source leader is now known, and fails those whose leader is still
+// unknown. A request that arrived during the refresh waits for the next refresh instead of failing.
 func (m *mirrorActor) retryWaiting(c actor.Context, err error) {
 	for tp, h := range m.waiting {
 		if closed := m.checkCanFetch(); closed != nil {
@@ -183,7 +184,8 @@ func (m *mirrorActor) rebalanceFetchers(c actor.Context) {
 			continue
 		}
 		w := fetchTarget{req: p.target.req, leader: p.target.leader, id: p.target.id}
-		// Ignore metadata that is older than the leader currently in use.
+		// Switch to the leader in the source's metadata, unless its epoch is lower than the one in use.
+		// Accept a lower epoch only if it persists (see epochRegressed).
 		if l, id, known := view.Leader(tp); known && (l.Epoch >= w.leader.Epoch || m.epochRegressed(p, view.At)) {
 			w.leader, w.id, p.regressedSince = l, id, time.Time{}
 		}
@@ -205,10 +207,11 @@ func (m *mirrorActor) rebalanceFetchers(c actor.Context) {
 	}
 }
 
-// epochRegressed reports whether the source has reported a lower leader epoch than the fetcher
-// uses for a whole refresh interval. A lagging broker would have caught up by then, so the topic
-// was recreated or the source was restored from a backup. The fetcher must switch to the lower
-// epoch, or the source would reject every fetch and the logs would never be compared.
+// epochRegressed reports whether the source's leader epoch has stayed below the fetcher's for a
+// whole refresh interval. A source broker with stale metadata would have caught up by then, so the
+// topic was recreated or the source was restored from a backup. The fetcher must then switch to the
+// lower epoch. Otherwise the source would reject every fetch, and the mirror would never find out
+// whether the logs have diverged.
 func (m *mirrorActor) epochRegressed(p *assignment, at time.Time) bool {
 	if p.regressedSince.IsZero() {
 		p.regressedSince = at

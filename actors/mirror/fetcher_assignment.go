@@ -105,8 +105,9 @@ func (m *mirrorActor) assignToFetcher(c actor.Context, w fetchTarget) {
 	}})
 }
 
-// wrapNotify forwards fetch events and also reports a recreated topic to this actor. A fetcher can
-// see the new topic while a refresh still sees the old one.
+// wrapNotify returns a callback that passes fetch events on to notify. If an event says that the
+// source topic was recreated, the callback also tells this actor, because a fetcher can see the new
+// topic before a metadata refresh does.
 func (m *mirrorActor) wrapNotify(c actor.Context, topic string, notify func(fetch.Event)) func(fetch.Event) {
 	root, self := c.ActorSystem().Root, c.Self()
 	return func(e fetch.Event) {
@@ -144,7 +145,8 @@ func (m *mirrorActor) onFetcherDone(c actor.Context, d fetcher.Done) {
 		// The Remove failed because the fetcher is closing. Its Stopped message will complete the
 		// removal.
 	case errors.Is(d.Err, fetch.ErrClosed), errors.Is(d.Err, context.Canceled):
-		// The Add was interrupted because the fetcher is closing. It will send Stopped.
+		// The Add was interrupted because the fetcher is closing. The partition is dealt with when the
+		// fetcher's Stopped message arrives.
 	case d.Err == nil:
 		p.state = stateFetching
 		m.reply(c, p.target.replyTo, nil)
@@ -154,8 +156,8 @@ func (m *mirrorActor) onFetcherDone(c actor.Context, d fetcher.Done) {
 	}
 }
 
-// onAddFailed drops the assignment and reports err to the waiting caller, or else to the
-// partition.
+// onAddFailed drops the assignment and reports err to the caller that requested it. If no caller is
+// waiting, it sends the partition a fetch.Failed event instead.
 func (m *mirrorActor) onAddFailed(c actor.Context, p *assignment, err error) {
 	w := p.target
 	p.target.replyTo = nil
@@ -229,7 +231,8 @@ func (m *mirrorActor) spawnFetcher(c actor.Context, key fetcher.Key, leader fetc
 	return child
 }
 
-// retireFetcher stops a fetcher. If reassign is set, its partitions move to a new fetcher afterwards.
+// retireFetcher stops a fetcher. If reassign is set, the fetcher's partitions move to a new fetcher
+// afterwards.
 func (m *mirrorActor) retireFetcher(c actor.Context, child *fetcherChild, reassign bool) {
 	m.stopFetcher(c, child)
 	for _, p := range m.assignments {
@@ -247,7 +250,8 @@ func (m *mirrorActor) retireFetcher(c actor.Context, child *fetcherChild, reassi
 	}
 }
 
-// moveFetcherToNewAddress retires a fetcher and moves its partitions to the leader's new address.
+// moveFetcherToNewAddress stops a fetcher and moves its partitions to a new fetcher for the source
+// leader's new address.
 func (m *mirrorActor) moveFetcherToNewAddress(c actor.Context, child *fetcherChild, leader *fetch.Leader) {
 	m.retireFetcher(c, child, true)
 	for _, p := range m.assignments {
@@ -269,8 +273,8 @@ func (m *mirrorActor) stopFetcher(c actor.Context, child *fetcherChild) {
 	m.publishFetcherNames()
 }
 
-// onFetcherStopped releases the partitions of a stopped fetcher. A fetcher that stops without
-// having been retired has panicked, and its partitions are reassigned.
+// onFetcherStopped releases the partitions of a stopped fetcher. If this actor did not ask the
+// fetcher to stop, the fetcher has panicked, and its partitions are reassigned.
 func (m *mirrorActor) onFetcherStopped(c actor.Context, id int64) {
 	child := m.children[id]
 	if child == nil {

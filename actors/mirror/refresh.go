@@ -106,7 +106,7 @@ func (r refresher) listTopics(ctx context.Context, in *refreshInput, view *Sourc
 		s := toSourceTopic(t)
 		in.listed[name] = s
 		if _, described := view.Topics[name]; !described && !s.missing && s.err == nil && in.included(name) {
-			view.Topics[name] = t // lets a discovered topic start fetching without another refresh
+			view.Topics[name] = t // cache the metadata, so that a newly discovered topic can be fetched without another refresh
 		}
 	}
 }
@@ -151,8 +151,9 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	if wrongCluster := checkSourceIdentity(r.mirror, known, id, own); wrongCluster != nil || id == "" || known == id {
 		return wrongCluster, nil
 	}
-	// The connection settings may be changing concurrently. Expect makes the controller reject the
-	// write in that case, so the old source's id is not stored for the new source.
+	// The operator may be changing the connection settings at the same time. The Expect field makes
+	// the controller reject the write in that case, so the old source's id is not stored for the new
+	// source.
 	out := r.host.Submit(ctx, r.who, messages.AlterConfigs{Internal: true, Expect: r.connection, Resources: []messages.ResourceChange{{
 		Type: messages.ResourceClusterMirror, Name: r.mirror,
 		Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Op: messages.ConfigSet, Value: &id}},
@@ -235,7 +236,8 @@ func chunks[T any](items []T, limit int, weight func(T) int) func(yield func([]T
 	}
 }
 
-// withoutLoops drops the topics that the source is itself mirroring, since they could form a loop.
+// withoutLoops drops the topics that the source is itself mirroring, since mirroring them here
+// could form a loop.
 func (r refresher) withoutLoops(ctx context.Context, topics []messages.MirrorTopic) []messages.MirrorTopic {
 	if len(topics) == 0 {
 		return nil

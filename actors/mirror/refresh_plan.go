@@ -28,8 +28,8 @@ type refreshInput struct {
 	image     *metadata.Image
 	mirror    string
 	described map[string]sourceTopic // source metadata of the mirror's active topics
-	// listed holds all non-internal source topics. It is nil if the listing was skipped or failed,
-	// in which case no topic is discovered or considered deleted.
+	// listed holds all non-internal source topics. It is nil if listing them was skipped or failed.
+	// In that case no topic is discovered or considered deleted.
 	listed      map[string]sourceTopic
 	coordinator bool                    // this node coordinates the mirror
 	included    func(topic string) bool // reports whether the mirror's patterns select a source topic for mirroring

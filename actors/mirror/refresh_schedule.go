@@ -25,12 +25,12 @@ type refreshResult struct {
 	healthy      []string
 }
 
-// refreshPause is the pause before a refresh that was requested during the previous one. It keeps
-// many partitions from flooding the source with metadata requests.
+// refreshPause is the pause before a refresh that was requested during the previous one. Without
+// the pause, refresh requests from many partitions could flood the source with metadata requests.
 const refreshPause = 100 * time.Millisecond
 
-// refresh starts a metadata refresh in a worker, or requests another one if one is already
-// running.
+// refresh starts a metadata refresh in a worker goroutine. If a refresh is already running, it
+// schedules another to follow.
 func (m *mirrorActor) refresh(c actor.Context, reason string) {
 	if m.refreshState.running() {
 		m.refreshState.request()
@@ -138,10 +138,10 @@ func (m *mirrorActor) replyRefresh(c actor.Context, seen refreshResponse) {
 	m.refreshWait = nil
 }
 
-// lookUpSourceMirrors describes the source's own mirrors with one request on behalf of all waiting
-// partitions, which need their last mirror epochs for a failback. Callers that arrive during a
-// lookup wait for the next one, because the running lookup may have begun before the source
-// stopped its mirror.
+// lookUpSourceMirrors describes the mirrors that are configured on the source cluster, with one
+// request on behalf of all waiting partitions. The partitions need the source's last mirror epochs
+// for a failback. Callers that arrive during a lookup wait for the next lookup, because the running
+// one may have begun before the source stopped its mirror and stored those epochs.
 func (m *mirrorActor) lookUpSourceMirrors(c actor.Context) {
 	if len(m.lookupWait) > 0 || len(m.lookupNext) == 0 {
 		return
@@ -161,8 +161,8 @@ func (m *mirrorActor) lookUpSourceMirrors(c actor.Context) {
 	})
 }
 
-// sourceMirrors describes the mirrors of the source, after checking that the expected
-// cluster responds.
+// sourceMirrors describes the mirrors that are configured on the source, after checking that the
+// source has the expected cluster id.
 func sourceMirrors(ctx context.Context, source *fetch.Source, host Host, name string) (fetch.Mirrors, error) {
 	id, err := source.ClusterID(ctx)
 	if err != nil {

@@ -20,7 +20,8 @@ import (
 // SyncTask is a kind of metadata that a mirror's coordinator copies from the source.
 type SyncTask int8
 
-// Configs and ACLs are synced after a refresh. Offsets have their own schedule; see offsetSync.
+// The sync tasks. Topic configs and ACLs are synced after a refresh of the source's metadata. Group
+// offsets have their own schedule; see offsetSync.
 const (
 	SyncTopicConfigs SyncTask = iota + 1
 	SyncGroups
@@ -71,13 +72,13 @@ func (ms *Manager) SyncCycles() int64 { return ms.syncs.cycles.Load() }
 // syncDone is sent when a config and ACL sync has ended.
 type syncDone struct{ cycle int64 }
 
-// syncIntervalMin is the minimum time between the starts of two syncs. It limits the load on the source
-// when many topics are started one by one.
+// syncIntervalMin is the minimum time between the starts of two config and ACL syncs. It limits the
+// load on the source when many topics are started one by one.
 const syncIntervalMin = time.Second
 
-// startSyncIfDue runs after a successful refresh. On the mirror's coordinator it starts the config and ACL
-// sync, if the interval has passed or the mirror has changed. The sync has its own worker, so that
-// it does not delay the refreshes that partitions wait for.
+// startSyncIfDue runs after a successful metadata refresh. On the mirror's coordinator it starts
+// the config and ACL sync, if the refresh interval has passed or the mirror has changed. The sync
+// runs in its own goroutine, so that it does not delay the refreshes that partitions wait for.
 func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	template := &syncer{
 		refresher: m.newRefresher("sync"), peers: m.peers, wall: m.clock, view: r.view, healthy: map[string]struct{}{}, logged: m.logged,
@@ -124,7 +125,7 @@ func (m *mirrorActor) syncDue() bool {
 
 func (m *mirrorActor) minSyncInterval() time.Duration {
 	if slices.ContainsFunc(m.host.Image().TopicsOfMirror(m.name), needsFirstSync) {
-		return refreshPause // partitions wait for their first config sync before fetching
+		return refreshPause // sync soon, because partitions wait for their first config sync before fetching
 	}
 	return min(syncIntervalMin, m.settings().Refresh)
 }
@@ -167,7 +168,8 @@ func (s *syncer) runTask(ctx context.Context, task SyncTask, run func(context.Co
 	return err == nil
 }
 
-// healthyActiveTopics returns the mirror's active, healthy topics.
+// healthyActiveTopics returns the mirror's topics that are neither paused nor stopped and in which
+// the latest metadata refresh found no problem.
 func (s *syncer) healthyActiveTopics() []*metadata.Topic {
 	var out []*metadata.Topic
 	for _, t := range s.host.Image().TopicsOfMirror(s.mirror) {
@@ -178,8 +180,9 @@ func (s *syncer) healthyActiveTopics() []*metadata.Topic {
 	return out
 }
 
-// findReplacedTopics returns the topics that were deleted or recreated on the source since the refresh.
-// Metadata read for them must be discarded. It fails if the wrong cluster responds.
+// findReplacedTopics returns the topics that were deleted or recreated on the source since the last
+// metadata refresh. The caller must discard any configs or offsets that it has read for those
+// topics. findReplacedTopics fails if the source's cluster id has changed.
 func (s *syncer) findReplacedTopics(ctx context.Context, topics []string) (map[string]bool, error) {
 	now, err := s.source.Topics(ctx, topics)
 	if err != nil {
@@ -203,7 +206,8 @@ type logOnce struct {
 	count atomic.Int64
 }
 
-// logOnceMax is the number of keys after which the set is cleared, so messages may then repeat.
+// logOnceMax is the number of keys after which a logOnce forgets all of them, to bound its memory.
+// Messages may then be logged again.
 const logOnceMax = 10_000
 
 // isFirstOccurrence records key and reports whether it is new.

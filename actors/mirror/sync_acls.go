@@ -19,9 +19,9 @@ import (
 const (
 	// aclChunkSize is the maximum number of ACL changes per command.
 	aclChunkSize = 5_000
-	// syncACLUnit is the number of string bytes that count as one record when ACL changes are
-	// split into commands. It keeps a command below the bus's message limit even if every
-	// character is escaped.
+	// syncACLUnit converts an ACL's size into a weight, which is used to split ACL changes into
+	// commands: every syncACLUnit bytes of name, principal and host count as one record. The value
+	// keeps a command below the bus's message limit even if every character is escaped.
 	syncACLUnit = 20
 	// syncACLsShown is the maximum number of ACLs in a log line.
 	syncACLsShown = 20
@@ -129,8 +129,8 @@ type aclPlan struct {
 }
 
 // planACLs decides which ACLs to copy and which to remove. An ACL is removed only if this mirror
-// copied it, the rules still select it, and the source no longer has it. ACLs on cluster mirror
-// resources are never synced.
+// copied it, the mirror's ACL include rules still select it, and the source no longer has it. ACLs
+// on cluster mirror resources are never synced.
 func planACLs(mirror string, rules config.ACLRules, local []metadata.StoredACL, source []messages.ACL) aclPlan {
 	var plan aclPlan
 	now := make(map[messages.ACL]*metadata.StoredACL, len(local))

@@ -17,8 +17,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// aclModel is an independent model of ACL ownership. The owner "" is the operator, who never
-// shares an ACL with a mirror.
+// aclModel is an independent model of ACL ownership. It maps each ACL to its owners. An ACL is
+// owned either by the mirrors that copied it or by the operator alone, whose name is "".
 type aclModel map[messages.ACL]map[string]bool
 
 func (m aclModel) syncFromSource(mirror string, match func(messages.ACL) bool, source map[messages.ACL]bool) {
@@ -62,7 +62,8 @@ func (m aclModel) checkMatches(image *metadata.Image) error {
 	return nil
 }
 
-// aclUniverse returns few enough ACLs that mirrors and the operator often pick the same one.
+// aclUniverse returns the ACLs from which the test picks. The set is small, so that the mirrors and
+// the operator often pick the same ACL.
 func aclUniverse() []messages.ACL {
 	var out []messages.ACL
 	for _, kind := range []messages.ACLResourceType{messages.ACLTopic, messages.ACLGroup, messages.ACLClusterMirror} {

@@ -57,8 +57,8 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 }
 
 // withoutHeldTopics drops the config changes of topics in which a partition has failed with its
-// retries suspended (see messages.Hold), so that the source cannot change how their records are
-// retained.
+// retries suspended (see messages.Hold). Such a partition's records are being preserved, and a
+// retention setting copied from the source could delete them.
 func (s *syncer) withoutHeldTopics(ctx context.Context, changes []messages.ResourceChange) ([]messages.ResourceChange, error) {
 	var tps []messages.TopicPartition
 	for _, c := range changes {
@@ -161,8 +161,10 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
 		delete(now, key)
 	}
-	// If the source topic is itself a mirror topic that awaits its first config sync, it reports
-	// only broker defaults, so the local configs remain pending too.
+	// Clear the flag that marks the topic as awaiting its first config sync. Keep the flag if the
+	// source's retention and compaction settings are unknown. Also keep it if the source topic is
+	// itself a mirror topic that awaits its first config sync, because that topic reports only broker
+	// defaults.
 	if configsPending(t.Configs) && cleanupKnown && !configsPending(read.Overrides) {
 		changes = append(changes, messages.ConfigChange{Name: config.MirrorConfigsPending, Op: messages.ConfigDelete})
 	}
@@ -188,9 +190,10 @@ func configsPending(topicConfigs map[string]string) bool {
 	return topicConfigs[config.MirrorConfigsPending] == "true"
 }
 
-// sourceConfigs returns the topic's overrides plus the cleanup and message size settings
-// that it inherits from the source's brokers. The latter become overrides here even if
-// they equal the local defaults, which can differ between nodes and can change.
+// sourceConfigs returns the source topic's overrides, plus the cleanup and message size settings
+// that it inherits from the source's brokers. The inherited settings become topic overrides in this
+// cluster even if they equal the local defaults, because those defaults can differ between nodes
+// and can change.
 func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 	out := map[string]string{}
 	for key, value := range read.Defaults {
@@ -207,8 +210,9 @@ func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 	return out
 }
 
-// copiedSizeLimitMin is the smallest batch size limit, in bytes, that is copied. Operators
-// set smaller ones to block the source's producers before a planned failover.
+// copiedSizeLimitMin is the smallest message or segment size limit, in bytes, that is copied from
+// the source. Operators set smaller limits to block the source's producers before a planned
+// failover. Copying such a limit would also block producers here after the failover.
 const copiedSizeLimitMin = 256
 
 func checkCopiedConfig(key, value string) error {

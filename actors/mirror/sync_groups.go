@@ -188,7 +188,7 @@ func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *grou
 }
 
 // queryLocalGroups requests the groups' state from this cluster's coordinators. Groups whose
-// coordinator does not respond are omitted, so this round skips them.
+// coordinator does not respond are omitted, so this offset sync skips them.
 func (s *syncer) queryLocalGroups(ctx context.Context, names, topics []string, errs *groupErrors) map[string]*localGroup {
 	out := map[string]*localGroup{}
 	for node, subset := range s.splitByCoordinator(ctx, names, errs) {

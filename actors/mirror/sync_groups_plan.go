@@ -17,8 +17,9 @@ type logRange struct {
 	startEpoch, endEpoch int32
 }
 
-// clamp limits a source offset to the local log. An offset that has to be moved gets the local
-// leader epoch and loses its metadata.
+// clamp limits a source offset to the range of the local log. An offset outside the range is
+// replaced by the nearest end of the range, with the local log's leader epoch there and without the
+// commit's metadata string.
 func (r logRange) clamp(c fetch.CommittedOffset) fetch.CommittedOffset {
 	switch {
 	case c.Offset > r.end:

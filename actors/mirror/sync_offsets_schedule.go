@@ -18,13 +18,13 @@ import (
 )
 
 const (
-	// Each round of the offset sync begins with a small request that checks whether the source is
-	// reachable. If the latest check failed, the final sync before a failover repeats it with the
-	// shorter timeout, so that a dead source barely delays the failover.
+	// Each offset sync begins with a small request that checks whether the source is reachable. If
+	// the latest check failed, the final sync before a failover repeats the check with
+	// finalReachabilityTimeout, so that a dead source barely delays the failover.
 	reachabilityTimeout      = 5 * time.Second
 	finalReachabilityTimeout = 300 * time.Millisecond
-	// offsetSyncTick is how often the offset sync checks whether its interval or the mirror's
-	// coordinator has changed.
+	// offsetSyncTick is how often the offset sync checks whether its configured interval has changed
+	// or this node has become the mirror's coordinator.
 	offsetSyncTick = 250 * time.Millisecond
 	// The offset sync pauses between runs for long enough to keep its reads from the source below
 	// these rates.
@@ -34,8 +34,8 @@ const (
 
 // offsetSync schedules the copying of one mirror's group offsets; sync_groups.go and
 // sync_share_groups.go do the copying. It has its own goroutine and source connection, so slow
-// config or ACL requests do not delay it. Rounds run one at a time, so that an older round cannot
-// overwrite the offsets of a newer one.
+// config or ACL requests do not delay it. Syncs run one at a time, so that an older sync cannot
+// overwrite the offsets that a newer one has copied.
 type offsetSync struct {
 	mirror string
 	host   Host
@@ -101,7 +101,7 @@ func (o *offsetSync) run(ctx context.Context, source *fetch.Source) {
 }
 
 // drainRequests takes all waiting requests for an immediate sync, so that concurrent failovers
-// share one round.
+// share one sync.
 func (o *offsetSync) drainRequests() (waiting []chan struct{}) {
 	for {
 		select {
@@ -113,8 +113,8 @@ func (o *offsetSync) drainRequests() (waiting []chan struct{}) {
 	}
 }
 
-// syncOnce copies the group offsets if this node coordinates the mirror and has source metadata.
-// It returns the minimum pause before the next round.
+// syncOnce copies the group offsets if this node coordinates the mirror and has source metadata. It
+// returns the minimum pause before the next sync.
 func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source) (pause time.Duration, ran bool) {
 	if !o.host.Coordinates(o.mirror) {
 		o.freshness.Store(nil)
@@ -145,7 +145,8 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source) (pause 
 	return offsetSyncPause(len(s.listed), s.round.offsets.Load(), o.clock.Now().Sub(began)), true
 }
 
-// offsetSyncPause stretches the interval for a source that has many groups or responds slowly.
+// offsetSyncPause returns the minimum pause before the next offset sync. The pause is longer if the
+// source has many groups or offsets, or responded slowly.
 func offsetSyncPause(groups int, offsets int64, took time.Duration) time.Duration {
 	return max(time.Duration(groups)*time.Second/syncGroupsPerSecond, time.Duration(offsets)*time.Second/syncOffsetsPerSecond, min(took, reachabilityTimeout))
 }
@@ -202,8 +203,8 @@ func (o *offsetSync) syncBeforeStop(ctx context.Context) {
 	case o.requests <- done:
 	case <-ctx.Done():
 	}
-	// Also copy the configs of topics that have had no config sync yet. They would never get one
-	// after the stop.
+	// Also copy the configs of topics that have had no config sync yet. This is their last chance,
+	// because stopped topics are not synced.
 	var pending []*metadata.Topic
 	for _, t := range s.healthyActiveTopics() {
 		if configsPending(t.Configs) {
@@ -217,9 +218,9 @@ func (o *offsetSync) syncBeforeStop(ctx context.Context) {
 	}
 }
 
-// SyncOffsets syncs a mirror's group offsets immediately and returns their age per topic. If ctx
-// ends first, it returns the ages from earlier rounds. It fails with [messages.ErrNotLeader]
-// unless this node coordinates the mirror.
+// SyncOffsets syncs a mirror's group offsets immediately and returns, for each topic, how long ago
+// its offsets were last synced. If ctx ends first, the result reflects earlier syncs. SyncOffsets
+// fails with [messages.ErrNotLeader] unless this node coordinates the mirror.
 func (ms *Manager) SyncOffsets(ctx context.Context, mirror string) (*pb.SyncedOffsets, error) {
 	h := ms.findHandle(mirror)
 	if h == nil || !ms.config.Host.Coordinates(mirror) {

@@ -18,7 +18,7 @@ import (
 )
 
 // syncShareGroups copies the start offsets of share groups. It warns once if the source does not
-// support them.
+// support share groups.
 func (s *syncer) syncShareGroups(ctx context.Context, topics []*metadata.Topic) error {
 	mi := s.host.Image().Mirror(s.mirror)
 	if mi == nil {

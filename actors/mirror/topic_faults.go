@@ -11,15 +11,16 @@ import (
 	"kagami/messages"
 )
 
-// suspect tracks a topic that may have been deleted, recreated or mirrored back on the source,
-// until a metadata refresh confirms or refutes that.
+// suspect tracks a topic that the source may have deleted or recreated, or may itself be mirroring
+// (a mirror loop). The topic is tracked until a metadata refresh confirms or refutes the suspicion.
 type suspect struct {
 	clearableFrom int64 // number of the first metadata refresh that is recent enough to declare the topic healthy
 	loop          bool  // if set, refreshes also check whether the source is itself mirroring the topic
 }
 
-// recordSuspectedFault records a reported fault. If a fetcher saw a recreated topic, the next refresh may still
-// get stale metadata, so only the one after it may clear the fault.
+// recordSuspectedFault notes that a topic may have been recreated on the source or may be part of a
+// mirror loop. If a fetcher saw a recreated topic, the next refresh may still get stale metadata.
+// Only the refresh after that may declare the topic healthy again.
 func (m *mirrorActor) recordSuspectedFault(msg suspectTopic) {
 	s := m.suspects[msg.topic]
 	if msg.loop {
@@ -42,9 +43,9 @@ func (m *mirrorActor) loopSuspects() []string {
 	return out
 }
 
-// reportFaults passes the topic faults that a refresh found to the listener and returns the
-// healthy topics. It omits topics whose fault was reported so recently that this refresh may have
-// seen stale metadata.
+// reportFaults tells the listener about the topic problems that a metadata refresh found, and
+// returns the healthy topics. A topic does not count as healthy if a problem with it was suspected
+// so recently that this refresh may have seen stale metadata.
 func (m *mirrorActor) reportFaults(r refreshResult) map[string]struct{} {
 	for _, f := range r.faults {
 		m.listener.TopicFault(m.name, f.topic, f.hold, f.text)

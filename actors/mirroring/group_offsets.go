@@ -50,9 +50,9 @@ func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, end
 	}
 }
 
-// partitionRanges returns the offset ranges of the requested partitions that this node leads. It
-// omits partitions that may still be truncated, because offsets clamped to their range could end
-// up beyond the log end.
+// partitionRanges returns the offset ranges of the requested partitions that this node leads. The
+// offset sync clamps group offsets to these ranges. Partitions that may still be truncated are
+// omitted, because a clamped offset could end up beyond the new log end.
 func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 	out := &pb.PartitionRanges{}
 	image := n.config.Store.Image()
@@ -92,9 +92,10 @@ func isPastLogTruncation(s partition.Status) bool {
 	return state == messages.StateMirroring || state == messages.StateEpochFencing
 }
 
-// FinalOffsetSync makes one last attempt, limited to two seconds, to copy a mirror's group
-// offsets. Call it before submitting a stop: no partition can be writable yet, and group
-// coordinators still accept copied offsets. Topics whose age is unknown are absent from the result.
+// FinalOffsetSync makes one last attempt, limited to two seconds, to copy a mirror's group offsets.
+// Call it before submitting a stop, while no partition is writable and the group coordinators still
+// accept copied offsets. The result says how recently each topic's offsets were synced, and omits
+// topics for which that is unknown.
 func (n *Node) FinalOffsetSync(ctx context.Context, mirror string) map[string]messages.OffsetSync {
 	ctx, cancel := context.WithTimeoutCause(ctx, finalSyncTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -119,8 +120,9 @@ func (n *Node) FinalOffsetSync(ctx context.Context, mirror string) map[string]me
 }
 
 const (
-	// finalSyncTimeout is the longest that a stop waits for group offsets. The coordinator
-	// gives up finalSyncMargin earlier, so that it can still report their age.
+	// finalSyncTimeout is the longest that a stop waits for group offsets. The mirror's coordinator
+	// gives up finalSyncMargin earlier, so that it can still report when the offsets were last
+	// synced.
 	finalSyncTimeout = 2 * time.Second
 	finalSyncMargin  = 200 * time.Millisecond
 )

@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
 }
 
-// waitTimeout allows for a heavily loaded machine. A typical wait takes about a second.
+// waitTimeout is long enough for a heavily loaded machine. A typical wait takes about a second.
 const waitTimeout = 30 * time.Second
 
 // testNode is a Node with real logs, metadata, bus, controller and group coordinators.

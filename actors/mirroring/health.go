@@ -26,8 +26,8 @@ type MirrorHealth struct {
 	SourceUp bool
 	RPO      time.Duration // longest time since any partition was last known to be caught up (recovery point objective)
 	Stalled  int32
-	// Problem describes one unhealthy partition, a stalled one if there is any. It is
-	// empty if all are healthy.
+	// Problem describes one unhealthy partition, preferring a stalled partition. It is empty if all
+	// partitions are healthy.
 	Problem string
 }
 
@@ -81,8 +81,8 @@ func (n *Node) MirrorHealth() map[string]MirrorHealth {
 	return out
 }
 
-// logStalls logs each mirror that has stalled or recovered since the previous call, whose result
-// is passed as wasStalled. It returns which mirrors are stalled now.
+// logStalls logs each mirror that has stalled or recovered since the previous call, and returns
+// which mirrors are stalled now. wasStalled is the result of the previous call.
 func (n *Node) logStalls(wasStalled map[string]bool) map[string]bool {
 	stalled := map[string]bool{}
 	for mirror, h := range n.MirrorHealth() {

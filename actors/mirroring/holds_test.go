@@ -37,8 +37,8 @@ func withReverseMirror(state messages.State) func(*stub.State) {
 	}
 }
 
-// A partition fails if the source is mirroring the same topic back. It resumes when the source
-// stops doing so, even across a node restart.
+// A partition fails if the source is mirroring the same topic back. The partition resumes when the
+// source stops mirroring the topic, even if the node has restarted in between.
 func TestMirroringResumesWhenLoopEnds(t *testing.T) {
 	t.Parallel()
 	for _, restart := range []bool{false, true} {
@@ -87,9 +87,9 @@ func TestHoldSurvivesRestart(t *testing.T) {
 	n.await("mirroring resumes", func() error { return n.matchesSource(src, "t") })
 }
 
-// While a partition's leader moves on the source, no source broker reports its last mirror epoch.
-// The start must retry, because concluding that it was never mirrored would truncate the entire
-// log.
+// While a partition's leader moves on the source, no source broker reports the partition's last
+// mirror epoch. The failback must then retry the lookup. Concluding that the source never mirrored
+// the partition would truncate the entire log.
 func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)

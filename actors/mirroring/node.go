@@ -37,9 +37,9 @@ type Config struct {
 	Secrets    *secrets.Ring     // decrypts mirror configs; nil if the node has no keys
 	Budget     *fetch.Budget     // limits the memory used by fetched data
 	Random     func() float64    // returns a value in [0, 1); must be safe for concurrent use
-	// Report returns the status of a node's replica, including whether it has applied the
-	// partition's replication stream (the journal) up to position. It is nil in a single-node
-	// cluster.
+	// Report returns the status of a node's replica, including whether the replica has applied the
+	// partition's replication stream (the journal) up to the given position in that stream. Report is
+	// nil in a single-node cluster.
 	Report func(node messages.NodeID, key messages.PartitionKey, position int64) partition.ReplicaReport
 	// AppendBytesMax limits the size of a fetcher's appends (see
 	// [fetch.WorkerConfig.AppendBytesMax]). It is 0 in a single-node cluster.
@@ -125,8 +125,9 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	return n
 }
 
-// lateListener lets the mirror manager notify the partition manager, which is created after it.
-// The field is set before any metadata is applied, and therefore before any mirror actor exists.
+// lateListener forwards the mirror manager's notifications to the partition manager, which does not
+// exist yet when the mirror manager is created. NewNode sets the embedded field before any metadata
+// is applied, and therefore before any mirror actor can use it.
 type lateListener struct{ *partition.Manager }
 
 // States returns a client for the mirror coordinators on all nodes.
@@ -149,7 +150,8 @@ func (n *Node) retryPolicy() fsm.RetryPolicy {
 }
 
 // journalAppenders is how many small appends a fetcher may have in flight in a multi-node cluster.
-// It can be high because the journal batches them and they use little CPU while waiting.
+// The limit can be high because the replication stream (the journal) batches the appends, and a
+// waiting append uses little CPU.
 const journalAppenders = 128
 
 // maxConcurrentAppends returns how many appends a fetcher may have in flight. In a single-node
@@ -254,7 +256,7 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 		}
 		broker := config.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static)
 		values := config.TopicValues(t.Configs, broker)
-		position := r.State().Generation // a replica that has reached this position in the replication stream has applied the truncation
+		position := r.State().Generation // a replica has applied the truncation once it reaches this point in the replication stream
 		return partition.ConvergenceView{
 			LagMax:   time.Duration(config.BrokerValues(broker, nil).Int64(config.ReplicaLagMax)) * time.Millisecond,
 			Replicas: part.Established(), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,

@@ -69,8 +69,9 @@ func (c nodeCall[Request, Response]) runOnNode(ctx context.Context, node message
 	return reply.Response, err
 }
 
-// runOnLeaders runs the request concurrently on every node that leads a partition of the
-// topics. It returns the responses, and an error for each topic with a leader that failed.
+// runOnLeaders runs the request concurrently on every node that leads a partition of the topics. It
+// returns the responses, and an error for each topic for which the request failed on one of those
+// nodes.
 func (c nodeCall[Request, Response]) runOnLeaders(ctx context.Context, image *metadata.Image, topics []string, request Request) ([]Response, map[string]error) {
 	var nodes []messages.NodeID
 	led := map[messages.NodeID][]string{}

@@ -141,8 +141,8 @@ func TestWrongSourceClusterHoldsPartitions(t *testing.T) {
 	n.await("mirroring again", func() error { return n.matchesSource(src, "t") })
 }
 
-// The wrong cluster has no last mirror epoch for the topic. A start that trusted it would truncate
-// the entire log.
+// A different cluster at the source's address has no last mirror epoch for the topic. The start
+// must fail, because trusting that cluster would truncate the entire log.
 func TestWrongSourceClusterTruncatesNothing(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
@@ -444,8 +444,8 @@ func TestThrottleChangesApplyToRunningFetchers(t *testing.T) {
 	n.await("throttle removed", func() error { return n.matchesSource(src, "t") })
 }
 
-// Without topic ids, only the lower leader epoch reveals a recreated topic. The partition must
-// fail instead of waiting forever for the old epoch.
+// If the source has no topic ids, only a lower leader epoch reveals that a topic was recreated. The
+// partition must then fail, instead of fetching with the old epoch forever.
 func TestRecreatedTopicIsDetectedWithoutTopicIDs(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)

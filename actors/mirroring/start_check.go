@@ -26,10 +26,11 @@ const (
 	planParallelism  = 64               // number of partitions that a node compares with the source concurrently
 )
 
-// CheckStart decides whether mirroring may start for each topic, and returns the results in
-// request order. Each partition leader compares its log with the source's while the topic is still
-// writable. LOG_TRUNCATION repeats the comparison after writes are blocked. A write that races
-// with this check is therefore not truncated: the partition fails and waits for an operator.
+// CheckStart decides whether mirroring may start for each topic, and returns the results in request
+// order. Each partition leader compares its log with the source's while the topic is still
+// writable. A client may write after this check, so LOG_TRUNCATION repeats the comparison once
+// writes are blocked. If it finds such a write, the partition fails and waits for an operator
+// instead of truncating it.
 func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
 	image := n.config.Store.Image()
 	request, checks := n.prepareStart(ctx, image, cmd)
@@ -110,7 +111,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			check.Err = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, loop)
 			continue
 		}
-		if t == nil { // the topic is new here; adopt the source's last mirror epochs so that this start is not mistaken for a failback
+		if t == nil { // new topic: inherit the source's last mirror epochs, or this start would look like a failback
 			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax))
 			continue
 		}
@@ -127,9 +128,10 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 // including epochs from earlier mirrors. It fails unless every partition is STOPPED or has no
 // state.
 //
-// The two clusters' epochs are compared to tell which one failed over last. A partition that was
-// stopped before it caught up has a misleadingly low epoch, so each result is raised to just below
-// the leader epoch in which the partition became writable.
+// A start compares these epochs with the source's to tell which cluster the latest failover made
+// writable. A partition that was stopped before it caught up has a misleadingly low last mirror
+// epoch. Each result is therefore raised to just below the leader epoch in which the partition
+// became writable.
 func (n *Node) localLastMirrorEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
 	earlier := messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
 	if t.Mirror == "" {
@@ -156,8 +158,9 @@ func (n *Node) localLastMirrorEpochs(ctx context.Context, t *metadata.Topic) (me
 	return epochs, nil
 }
 
-// CheckDelete fails unless every partition of the mirror's stopped topics is STOPPED. It
-// returns their last mirror epochs by topic, which must outlive the mirror.
+// CheckDelete checks that a mirror may be deleted: every partition of its topics must be STOPPED or
+// have no state. It returns the last mirror epochs by topic. The caller must keep them after the
+// deletion, for a later failback.
 func (n *Node) CheckDelete(ctx context.Context, mirrorName string) (map[string]messages.Epochs, error) {
 	epochs := map[string]messages.Epochs{}
 	for _, t := range n.config.Store.Image().TopicsOfMirror(mirrorName) {
@@ -209,8 +212,8 @@ func newPlannedStart(topic string, index int32) messages.PlannedStart {
 }
 
 // PlanStart is a dry run of cmd: it reports what the start would truncate and changes nothing. It
-// covers the partitions that this node leads, those that do not exist locally yet, and those of
-// topics that are refused outright.
+// covers the partitions that this node leads, the partitions that do not exist locally yet, and all
+// partitions of topics that are refused before their logs are compared.
 func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
 	image := n.config.Store.Image()
 	var err error

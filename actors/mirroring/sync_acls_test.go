@@ -50,8 +50,8 @@ func (n *testNode) hasACLs(want ...messages.ACL) func() error {
 
 const withAuthorizer = config.AuthorizerClass + "=" + config.StandardAuthorizer
 
-// ACLs are added and removed with the source's, while the operator's ACLs are kept. Nothing is
-// removed while the source's ACLs cannot be read.
+// The mirror adds and removes ACLs to match the source, but keeps the ACLs that the operator
+// created locally. Nothing is removed while the source's ACLs cannot be read.
 func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 1)
@@ -93,7 +93,8 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	require.Equal(t, failed, n.Mirrors.SyncErrors(mirror.SyncACLs), "SECURITY_DISABLED must not count as an error")
 	require.NoError(t, n.hasACLs(own, actortest.MirrorACL("m"), copied, later)())
 
-	// An ACL is not removed while all topics are paused or the rules do not select it.
+	// An ACL is not removed while all topics are paused or the mirror's ACL include rules do not
+	// select it.
 	n.alter(messages.ResourceClusterMirror, "m", config.MirrorACLInclude, "TOPIC;copied")
 	n.submit(messages.PauseMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{{Name: "t"}}})
 	n.awaitState(messages.StatePaused, actortest.TP("t", 0))
@@ -116,8 +117,8 @@ func TestACLSyncKeepsLocalACLs(t *testing.T) {
 	require.Contains(t, strings.Join(logged, "\n"), copied.String())
 }
 
-// An ACL is kept while any source broker still has it or returns an error. New ACLs are copied
-// regardless.
+// A copied ACL is not removed while any source broker still has it or returns an error. New ACLs
+// are copied regardless.
 func TestACLRemovalNeedsAllSourceBrokers(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 1)

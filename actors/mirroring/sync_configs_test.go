@@ -124,7 +124,8 @@ func (n *testNode) awaitConfig(key, want string) {
 	})
 }
 
-// runRetention runs retention. It returns the log start of t-0 and whether the cleaner would visit it.
+// runRetention applies retention to the node's logs. It returns the log start offset of t-0 and
+// whether that partition is subject to compaction.
 func (n *testNode) runRetention() (start int64, compacted bool) {
 	n.t.Helper()
 	require.NoError(n.t, n.replicas.WaitApplied(n.t.Context(), n.store.Image().Offset()))
@@ -138,7 +139,8 @@ func (n *testNode) runRetention() (start int64, compacted bool) {
 	return r.State().LogStart, compacted
 }
 
-// The source's 20 records date from 1970, so every finite retention time has passed.
+// Local retention and compaction use the source's settings, unless the mirror excludes them. The
+// source's 20 records date from 1970, so any finite retention time has expired.
 func TestLocalCleanupUsesSourceRetentionSettings(t *testing.T) {
 	t.Parallel()
 	type m = map[string]string

@@ -61,8 +61,8 @@ func (n *testNode) commitLocally(group string, tp messages.TopicPartition, offse
 	require.NoError(n.t, a.Positions[0])
 }
 
-// Offsets of the selected groups follow the source forwards and backwards, within the local log.
-// Offsets deleted on the source are kept.
+// The offsets of the selected groups move forwards and backwards with the source's, clamped to the
+// local log. An offset that is deleted on the source is kept locally.
 func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 2)
@@ -116,8 +116,8 @@ func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 	n.awaitPosition("b", at, 15)
 }
 
-// The sync skips groups with local members. It also skips stopped, paused and unmirrored topics,
-// even after a restart.
+// The offset sync skips groups with local members. It also skips stopped, paused and unmirrored
+// topics, even after a restart.
 func TestOffsetSyncSkipsLocallyActiveGroups(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)

@@ -77,7 +77,8 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 	require.ErrorIs(t, err, messages.ErrUnknownGroup)
 }
 
-// A name can belong to a consumer group in one cluster and to a share group in the other.
+// The offset sync must leave a local group alone if it is a consumer group and the source's group
+// of the same name is a share group, or vice versa.
 func TestOffsetSyncSkipsGroupsOfDifferentType(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)

@@ -31,8 +31,8 @@ type assignment struct {
 	replicas int
 }
 
-// Messages to a partition actor. Those with an incarnation field are dropped if the actor has
-// restarted since the work began.
+// Messages to a partition actor. An incarnation field identifies the instance of the actor that
+// started the work. The message is dropped if the actor has restarted since then.
 type (
 	assignmentChanged struct{} // the partition's metadata changed; Handle.assigned has the new values
 	ownInput          struct {
@@ -61,8 +61,8 @@ type (
 		finished            persistence.Truncation // any earlier truncation that failed on a full disk and has since completed
 	}
 	proactiveBumpDone struct{ incarnation int64 }
-	// recoverRequest retries a FAILED partition. The buffered reply channel receives whether it
-	// was FAILED.
+	// recoverRequest retries a FAILED partition. The buffered reply channel receives whether the
+	// partition was FAILED.
 	recoverRequest struct {
 		request fsm.Recover
 		reply   chan<- bool
@@ -90,10 +90,10 @@ type partitionActor struct {
 	running   *job
 	cancelJob context.CancelFunc
 
-	// grant permits the removal of local records after an operator's recover with --force. It
-	// lasts until the first successful fetch or the next failure, pause or stop. It is kept only
-	// in memory, so after a leader change the partition fails again and the operator must repeat
-	// the request.
+	// grant permits the removal of local records after an operator's recover request with --force.
+	// The permission lasts until the first successful fetch or the next failure, pause or stop. It is
+	// kept only in memory, so after a leader change the partition fails again and the operator must
+	// repeat the request.
 	grant *removalGrant
 
 	readNumber int64  // number of the latest read request to the coordinator
@@ -311,9 +311,9 @@ func (p *partitionActor) requestStoredState(c actor.Context, r fsm.ReadState) {
 	c.Send(p.manager.batcher, readRequest{mirror: p.worker.mirror, read: read, incarnation: p.incarnation, to: c.Self(), abandoned: p.abandoned})
 }
 
-// onStateRead passes the stored state to the state machine. It adds any truncation or skipped
-// offset range that the local replica recorded but that never reached the coordinator, for example
-// because of a crash.
+// onStateRead passes the stored state to the state machine. It also reports any truncation or
+// skipped offset range that the local replica recorded but that never reached the coordinator, for
+// example because of a crash.
 func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 	w := p.worker
 	in := func(missing persistence.Truncation) fsm.Input {
@@ -325,8 +325,9 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 		return loaded
 	}
 	if m.state.State == messages.StateUnknown && w.replica.HasTruncations() {
-		// These truncations belong to a previous mirror. Clear them before the first state is
-		// stored, or they would be attributed to this mirror.
+		// This mirror has no stored state yet, so the replica's truncation history belongs to a
+		// previous mirror. Clear it before the first state is stored, or those truncations would be
+		// attributed to this mirror.
 		p.enqueueJob(c, job{mustFinish: true, readNumber: m.number, run: func(ctx context.Context) fsm.Input {
 			if !w.clearTruncations(ctx) {
 				return nil
@@ -362,9 +363,9 @@ func (p *partitionActor) setTimer(c actor.Context, o fsm.SetTimer) {
 	p.nextRetry = p.manager.config.Clock.Now().Add(o.Delay)
 }
 
-// allowWritesIfStopped lets clients write to a STOPPED partition. It also runs after metadata
-// changes, because a start that is immediately followed by a stop blocks writes without changing
-// the partition's state.
+// allowWritesIfStopped lets clients write to a STOPPED partition. It is also called after every
+// metadata change. If the operator starts the topic and stops it again at once, the replica blocks
+// writes, but the partition stays STOPPED and no transition would unblock them.
 func (p *partitionActor) allowWritesIfStopped() {
 	if p.open && p.core.State() == messages.StateStopped && p.core.View().Desired == messages.DesiredStopped {
 		p.worker.replica.SetAdmit(true)

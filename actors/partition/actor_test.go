@@ -366,7 +366,8 @@ func TestRestartKeepsLogAndStoredState(t *testing.T) {
 	})
 }
 
-// The node stops after skipping an offset gap but before reporting it to the coordinator.
+// The node shuts down after skipping offsets that the source had deleted, but before reporting that
+// gap to the coordinator. The gap must be reported after the restart.
 func TestUnrecordedGapIsStoredAfterRestart(t *testing.T) {
 	dir := t.TempDir()
 	image := freshImage(t, messages.DesiredActive)
@@ -400,8 +401,8 @@ func TestStopCompletesWhileSourceHangs(t *testing.T) {
 	n.await("writable", func() bool { return produce(n) == nil })
 }
 
-// The local leader epoch is raised as soon as a fetch response shows that the source's is close,
-// without waiting for records or a refresh.
+// The local leader epoch is raised as soon as a fetch response shows that the source's epoch is
+// about to overtake it, without waiting for records or a metadata refresh.
 func TestLocalEpochStaysAheadOfIdleSource(t *testing.T) {
 	n := newNode(t, t.TempDir(), freshImage(t, messages.DesiredActive))
 	a := n.awaitFetching()
@@ -426,7 +427,8 @@ func TestPartitionRecoversFromSourceFailures(t *testing.T) {
 	a.Notify(fetch.FirstSuccess{})
 	n.await("healthy", func() bool { return n.status().RetryAttempt == 0 })
 
-	// A batch above the local epoch leads through EPOCH_FENCING back to MIRRORING.
+	// A batch whose epoch exceeds the local leader epoch moves the partition through EPOCH_FENCING
+	// and back to MIRRORING.
 	n.source.set(func(s *fakeSource) { s.epoch = 8 })
 	a.Notify(fetch.BatchEpochAboveLocal{BatchEpoch: 8, LeaderEpoch: 5})
 	n.await("raised", func() bool { s := n.status(); return s.State == messages.StateMirroring && s.LeaderEpoch == 19 })

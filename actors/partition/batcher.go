@@ -80,9 +80,9 @@ type (
 )
 
 // batcher combines the state reads, state writes and epoch bumps of all partitions on a node. Each
-// mirror has at most one read and one write in flight, and later ones join the next request.
-// Stopping 10,000 partitions therefore takes only a few requests per step. Reads and writes are
-// retried until the coordinator gives a final response.
+// mirror has at most one read and one write in flight, and the reads and writes that arrive
+// meanwhile are combined into the next request. Stopping 10,000 partitions therefore takes only a
+// few requests per step. Reads and writes are retried until the coordinator gives a final response.
 type batcher struct {
 	states  coordinator.Client
 	bumper  EpochBumper
@@ -218,8 +218,9 @@ func (bt *batcher) onWritesDone(c actor.Context, m writesDone) {
 	bt.scheduleRetry(c, retryBatch{mirror: m.mirror, write: true}, q.writeDelay, len(retries), m.err)
 }
 
-// nextBackoff doubles the delay up to a limit. The limit is lower while the coordinator is moving
-// or loading, because that ends soon and new partition leaders are waiting for it.
+// nextBackoff doubles the delay up to a limit. The limit is lower while the mirror coordinator is
+// moving or loading, because that condition ends soon and new partition leaders cannot proceed
+// without the coordinator.
 func nextBackoff(delay time.Duration, cause error) time.Duration {
 	limit := backoffMax
 	if errors.Is(cause, messages.ErrNotCoordinator) || errors.Is(cause, messages.ErrCoordinatorLoading) {

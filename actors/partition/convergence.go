@@ -26,8 +26,9 @@ type ConvergenceView struct {
 	Report func(messages.NodeID) ReplicaReport
 }
 
-// Convergence counts the in-sync and the truncated replicas. A live, complete replica is in sync
-// unless it has failed to apply the truncation within LagMax.
+// Convergence counts the replicas that are in sync and those that have applied the truncation. A
+// replica is in sync if its node is alive and it is not missing records, unless it has failed to
+// apply the truncation within LagMax.
 func (v ConvergenceView) Convergence() fsm.Convergence {
 	out := fsm.Convergence{Assigned: len(v.Replicas), MinInSync: v.MinInSync, Unclean: v.Unclean}
 	for _, node := range v.Replicas {

@@ -60,8 +60,8 @@ func TestConvergenceCountsInSyncAndTruncatedReplicas(t *testing.T) {
 	}
 }
 
-// Fetching starts only after the replicas have applied the truncation. A stop does not wait for
-// them.
+// Fetching starts only after the replicas have applied the truncation. A stop does not wait for the
+// replicas.
 func TestLogTruncationAwaitsReplicas(t *testing.T) {
 	for name, row := range map[string]struct {
 		before, after []ReplicaReport

@@ -34,8 +34,8 @@ func (w worker) raiseEpoch(ctx context.Context, o fsm.RaiseEpoch) fsm.Input {
 	return fsm.Raised{Work: o.Work, Epoch: w.replica.State().LeaderEpoch, Min: minEpoch}
 }
 
-// bumpIfSourceIsClose looks up the source's leader epoch and raises the local one if it is less
-// than fsm.BumpThreshold ahead.
+// bumpIfSourceIsClose looks up the source's leader epoch and raises the local leader epoch if that
+// is less than fsm.BumpThreshold ahead of the source's.
 func (w worker) bumpIfSourceIsClose(ctx context.Context) error {
 	sourceEpoch, err := w.manager.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
 	if err != nil || sourceEpoch <= w.replica.State().LeaderEpoch-fsm.BumpThreshold {
@@ -63,7 +63,7 @@ func (w worker) requestEpochBump(ctx context.Context, minEpoch int32) error {
 func (w worker) awaitEpoch(ctx context.Context, minEpoch int32) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	// A context deadline would bypass the injected clock, so use a timer.
+	// Use a timer instead of a context deadline, which would ignore the injected clock.
 	cancelTimer := w.manager.config.Clock.AfterFunc(bumpWaitLimit, func() {
 		stop(fmt.Errorf("leader epoch above %d: %w", minEpoch, messages.ErrTimedOut))
 	})
@@ -87,8 +87,9 @@ func (w worker) awaitEpoch(ctx context.Context, minEpoch int32) error {
 }
 
 // startProactiveBump raises the local leader epoch in the background before the source's epoch
-// overtakes it. If sourceEpoch is NoEpoch, it is looked up first. The periodic metadata refresh
-// could come too late, because a few quick leader elections on the source are enough to catch up.
+// overtakes it. If sourceEpoch is NoEpoch, the source's epoch is looked up first. Waiting for the
+// periodic metadata refresh to bump the epoch could be too late, because a few quick leader
+// elections on the source are enough to overtake the local epoch.
 func (p *partitionActor) startProactiveBump(c actor.Context, sourceEpoch int32) {
 	if p.bumping {
 		return

@@ -9,9 +9,10 @@ import (
 	"kagami/messages"
 )
 
-// outputFaultPoint marks a fault point around an output of the state machine, such as
-// "partition.RunStep(abort).before". place is "before", "begun" (the job has started) or "after".
-// For a state write, "after" comes just before the actor receives the response.
+// outputFaultPoint marks a fault point, at which crash tests can kill the process, around an output
+// of the state machine. An example name is "partition.RunStep(abort).before". place is "before",
+// "begun" (the job has started) or "after". For a state write, "after" comes just before the actor
+// receives the response.
 func outputFaultPoint(o fsm.Output, place string) {
 	if invariant.FaultPoints && o != nil {
 		invariant.Reached("partition." + outputName(o) + "." + place)

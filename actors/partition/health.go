@@ -10,8 +10,8 @@ import (
 	"kagami/messages"
 )
 
-// stalledAfter is how long a partition may neither grow nor be caught up before it counts as
-// stalled.
+// stalledAfter is how long a partition that is not caught up may go without new records before it
+// counts as stalled.
 const stalledAfter = time.Minute
 
 // Health describes how up to date a mirror partition is. Describe, queries, metrics and the health
@@ -25,8 +25,9 @@ type Health struct {
 	// they were measured. All three are -1 if there has been no measurement.
 	SeenOffset, SeenLag int64
 	SeenAge             time.Duration
-	// RPO (recovery point objective) is the time since the copy was last known to be complete.
-	// During an initial copy it is the time since this leader began copying. It is 0 after a stop.
+	// RPO (recovery point objective) is the time since the partition was last known to be caught up
+	// with the source. During an initial copy it is the time since this leader began copying. It is 0
+	// after a stop.
 	RPO time.Duration
 	// Stale means that the partition is MIRRORING but the source has not responded for
 	// fetch.StaleAfter.

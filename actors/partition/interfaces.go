@@ -21,13 +21,14 @@ type replicaReader interface {
 	Log() persistence.Log
 	State() persistence.ReplicaState
 	actors.Leadership
-	// The next three methods do not block, so Receive may call them.
+	// ReconcileTruncations, GapAtOpen and HasTruncations do not block, so the actor may call them
+	// from Receive.
 	ReconcileTruncations(mirror string, stored persistence.Truncation) (missing persistence.Truncation)
 	GapAtOpen(mirror string) (from, to int64, ok bool)
 	HasTruncations() bool
 	TruncationNeedsRecopy(offset int64) bool
-	// TakeRetriedTruncations returns, only once, the truncations that failed on a full disk and have since
-	// completed.
+	// TakeRetriedTruncations returns the truncations that failed on a full disk and have since
+	// completed. Each is returned only once.
 	TakeRetriedTruncations() persistence.Truncation
 }
 
@@ -46,7 +47,7 @@ type replicaCopier interface {
 	SetSourceLogStart(offset int64)
 	AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error)
 	// RestartAt empties the log and restarts it at the given offset. It also returns the replica's
-	// new generation, which later calls of AppendMirrorAt must pass.
+	// new generation, a fencing token that later calls of AppendMirrorAt must pass.
 	RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error)
 	FollowLogStart(ctx context.Context, offset int64, why messages.Removal) error
 }
@@ -60,7 +61,8 @@ type Source interface {
 	// CommonPrefix finds the offset up to which the local log matches the source's (see
 	// [fetch.Source.CommonPrefix]).
 	CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error)
-	// SourceEpoch returns the source's leader epoch from a refresh that starts after the call.
+	// SourceEpoch returns the source's leader epoch from a metadata refresh that starts after the
+	// call.
 	SourceEpoch(ctx context.Context, mirror string, tp messages.TopicPartition) (int32, error)
 	// SourceClusterID returns the stored cluster id of the source, or "" if it is unknown.
 	SourceClusterID(mirror string) string

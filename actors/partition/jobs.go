@@ -21,7 +21,7 @@ const (
 	stopResetDelay   = 5 * time.Second
 	bumpWaitLimit    = 15 * time.Second // how long a raised leader epoch may take to reach the local replica
 	convergeDelay    = 250 * time.Millisecond
-	convergeLogAfter = 2 * time.Second // shorter waits for replicas to truncate are normal and are not logged
+	convergeLogAfter = 2 * time.Second // waiting for replicas to truncate is logged only after this long; shorter waits are normal
 )
 
 // worker implements the blocking operations of one partition. Each job gets a copy, so jobs never
@@ -74,8 +74,8 @@ func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Le
 		Lag:    w.lag,
 		Notify: func(e fetch.Event) { root.Send(self, fetchEvent{incarnation: incarnation, work: work, event: e}) },
 	}
-	// This job must not be canceled: its request to start fetching could otherwise reach the
-	// fetcher after a later request to stop.
+	// Mark the job mustFinish. If it were canceled midway, its request to start fetching could still
+	// reach the fetcher after a later request to stop.
 	return job{mustFinish: true, run: func(ctx context.Context) fsm.Input {
 		err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeMirroring); return err })
 		if err == nil {
@@ -94,8 +94,9 @@ func failureInput(work uint32, what string, err error) fsm.Input {
 	return fsm.Failed{Work: work, Cause: causeOf(err), Hold: holdOf(err), Text: fmt.Sprintf("%s: %v", what, err)}
 }
 
-// causeOf distinguishes connection failures, which are retried as soon as the source is back, from
-// all others.
+// causeOf classifies an error as a failure to reach the source or as an internal error. A partition
+// that could not reach the source recovers once the source is back, even if its retries are
+// exhausted.
 func causeOf(err error) fsm.Cause {
 	var conn *fetch.ConnectionError
 	if errors.As(err, &conn) || errors.Is(err, actors.ErrLeaderUnknown) || errors.Is(err, actors.ErrSourceTimeout) {
@@ -147,9 +148,9 @@ func (w worker) withDiskSlot(ctx context.Context, f func() error) error {
 	return f()
 }
 
-// sealHeldLog suspends retention and compaction on every replica, by sealing the log. It is used
-// while the partition is FAILED without automatic retries. If sealing fails, the next metadata
-// refresh triggers another attempt.
+// sealHeldLog seals the log of a partition that is FAILED without automatic retries. A sealed log
+// accepts no records, and its retention and compaction are suspended on every replica. If sealing
+// fails, the next metadata refresh triggers another attempt.
 func (w worker) sealHeldLog(ctx context.Context) fsm.Input {
 	if err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeSealed); return err }); err != nil {
 		w.manager.logStepFailure(w.tp, "seal a held partition", err)

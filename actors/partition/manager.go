@@ -44,8 +44,9 @@ type Config struct {
 	// Convergence reports how many replicas have applied a truncation, given the time since it was
 	// made. It is nil in a single-node cluster.
 	Convergence func(tp messages.TopicPartition, waited time.Duration) fsm.Convergence
-	// DiskParallel limits how many partitions seal, truncate or append markers at a time. The
-	// default is 256, because concurrent operations share fsync calls.
+	// DiskParallel limits how many partitions block appends, truncate their log or append markers at
+	// a time. The default is 256, which can be this high because concurrent operations share fsync
+	// calls.
 	DiskParallel int
 	Clock        clock.Clock
 	Log          *zap.Logger
@@ -151,8 +152,8 @@ func (m *Manager) Get(tp messages.TopicPartition) *Handle {
 	return nil
 }
 
-// Range calls f for every partition that this node leads, in no order, until it
-// returns false.
+// Range calls f for every partition that this node leads, in no particular order, until f returns
+// false.
 func (m *Manager) Range(f func(*Handle) bool) {
 	m.handles.Range(func(_, h any) bool { return f(h.(*Handle)) }) //nolint:forcetypeassert // the map holds only *Handle values
 }
@@ -214,8 +215,8 @@ func (m *Manager) PolicyChanged() { m.broadcast("", "", true, fsm.PolicyChanged{
 // The next four methods implement mirror.Listener and do not block.
 
 // Refreshed notifies a mirror's FAILED partitions that a source metadata refresh has ended.
-// Partitions of the healthy topics also learn that their source topic is intact again. A partition
-// that misses one call catches up at the next refresh.
+// Partitions of the topics in the healthy set also learn that the refresh found no problem with
+// their source topic. A partition that misses one notification gets another after the next refresh.
 func (m *Manager) Refreshed(mirror string, ok bool, healthy map[string]struct{}) {
 	root := m.config.System.Root
 	m.Range(func(h *Handle) bool {

@@ -1,11 +1,12 @@
 package partition
 
-// This file stores messages.Progress: what a mirror partition last knew about its source.
+// This file persists each mirror partition's messages.Progress: the source's last known end offset,
+// and when the partition was last caught up.
 //
 // Each record in __mirror_state includes the progress. Writing a record for every update would
 // bloat that topic, whose old records are kept for audit. So each node also keeps a table of every
-// mirror partition's latest progress, merges its peers' tables into it and saves it to a file.
-// A new leader uses the record or the table entry, whichever is newer.
+// mirror partition's latest progress, merges the other nodes' tables into it and saves it to a
+// file. A new leader uses the record or the table entry, whichever is newer.
 
 import (
 	"bytes"
@@ -29,7 +30,8 @@ const (
 	// follow it, and then a CRC-32 of all preceding bytes. Version 1 had no CRC.
 	progressFormat  = "kagami-progress-2\n"
 	progressFormat1 = "kagami-progress-1\n"
-	// The table is saved every second, or less often to stay below 1,000 rows a second.
+	// The progress table is saved every second. A table with more than 1,000 rows is saved less
+	// often, so that at most 1,000 rows are written per second.
 	progressIntervalMin    = time.Second
 	progressIntervalPerRow = time.Millisecond
 )
@@ -128,8 +130,8 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	case state == messages.StateMirroring && stopped:
 		w.lag.Update(now, func(p *messages.Progress) {
 			if endOffset >= p.LocalWritesFrom {
-				// This is a failback. The log has been the primary since the stop, so the
-				// earlier progress is obsolete.
+				// This is a failback. Clients have been writing to this log since the stop, so discard the
+				// progress from before the stop.
 				*p = messages.Progress{Version: p.Version, End: endOffset, CompactionRiskAt: p.CompactionRiskAt}
 			}
 			p.StoppedAt, p.LocalWritesFrom = 0, 0
@@ -139,8 +141,8 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 }
 
 // reconcileProgress updates the recorded progress to match a log whose mirrored records end at
-// endOffset. If a power failure or a truncation has shortened the log, the copy is complete only
-// up to the timestamp of its newest record.
+// endOffset. If a power failure or a truncation has shortened the log, the time at which the
+// partition was last caught up is moved back to the timestamp of the newest remaining record.
 func (w worker) reconcileProgress(endOffset int64) {
 	s := w.lag.Snapshot()
 	known := s.Progress
@@ -154,7 +156,7 @@ func (w worker) reconcileProgress(endOffset int64) {
 	case endOffset < known.End:
 		newest, _, err := w.replica.Log().MaxTimestamp()
 		if err != nil {
-			newest.Timestamp = 0 // treat the copy as never complete, rather than let this error block a failover
+			newest.Timestamp = 0 // record the partition as never caught up, rather than let this error block a failover
 		}
 		known.CompleteAt = min(known.CompleteAt, max(0, newest.Timestamp))
 	}

@@ -22,16 +22,17 @@ import (
 type replicaSink struct {
 	worker
 	grant *removalGrant // the operator's start or recover request that is being executed, or nil
-	// generation is the replica's version as of the last State call. It changes when the log is
-	// truncated or sealed or gets a new leader. Appends carry it, so that batches fetched before
-	// such a change are rejected. RestartAt updates it, because the fetcher itself requested that
-	// change.
+	// generation is the replica's fencing token as of the last State call. The token changes when the
+	// log is truncated, is sealed against appends or gets a new leader. Every append carries the
+	// token, so that batches fetched before such a change are rejected. RestartAt updates this field,
+	// because the fetcher itself requested that change.
 	generation atomic.Int64
 }
 
 var _ fetch.Sink = (*replicaSink)(nil)
 
-// removalGrant is the operator request on whose behalf records are removed.
+// removalGrant describes the operator's start or recover request on whose behalf records are
+// removed from the log.
 type removalGrant struct {
 	principal string
 	force     bool
@@ -63,8 +64,8 @@ func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.
 	return action, nil
 }
 
-// decideTruncation applies the removal policy to a truncation. The policy may reject it or extend
-// it to the entire log.
+// decideTruncation checks a truncation against fsm.DecideRemoval and returns the offset to truncate
+// to. That policy may reject the truncation or extend it to the entire log.
 func (s *replicaSink) decideTruncation(offset int64, why messages.Removal) (int64, messages.Removal, error) {
 	state := s.replica.State()
 	action, err := s.decideRemoval(&why, offset > state.LogStart && offset < state.End && s.replica.TruncationNeedsRecopy(offset))
@@ -144,7 +145,7 @@ func (s *replicaSink) clampAndRemove(ctx context.Context, endOffset int64, remov
 	return fetch.Truncation(truncation), sinkError(err)
 }
 
-// clampStopGrace is how long clamping group offsets may delay a failover.
+// clampStopGrace is the longest that lowering the committed group offsets may delay a failover.
 const clampStopGrace = time.Second
 
 // clampGroupOffsets lowers committed group offsets to endOffset. It gives up if the topic is being
@@ -187,8 +188,8 @@ func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messa
 	return sinkError(s.replica.FollowLogStart(ctx, offset, why))
 }
 
-// sinkError wraps ErrNotLeader around errors that only mean that the fetch worker's view is stale:
-// the log end has moved, or the partition has become writable.
+// sinkError additionally marks an error as ErrNotLeader if it only means that the fetch worker's
+// view of the log is outdated: the log end has moved, or the partition has become writable.
 func sinkError(err error) error {
 	if errors.Is(err, replica.ErrNotLogEnd) || errors.Is(err, replica.ErrWritable) {
 		return fmt.Errorf("%w: %w", messages.ErrNotLeader, err)

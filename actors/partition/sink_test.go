@@ -40,9 +40,9 @@ func newMirroringSink(t *testing.T) (*replicaSink, *replica.Replica) {
 	return s, r
 }
 
-// If the source's log start lies inside a batch, the fetcher restarts the local log at that batch
-// and then appends it. That restart must not make the append fail, but a truncation by any other
-// caller must.
+// If the source's log start offset lies inside a batch, the fetcher restarts the local log at that
+// batch and then appends the batch. The append must succeed after the fetcher's own restart, but
+// must fail if another caller has truncated the log in between.
 func TestSinkAcceptsAppendOnlyAfterItsOwnLogRestart(t *testing.T) {
 	rows := []struct {
 		name     string
@@ -73,8 +73,9 @@ func TestSinkAcceptsAppendOnlyAfterItsOwnLogRestart(t *testing.T) {
 	}
 }
 
-// A group coordinator that hangs must not block a failover. The log restart waits for it only while
-// the topic is mirrored, and then gives up without changing the log.
+// A hanging group coordinator must not block a failover. Before the sink restarts the log, it asks
+// the coordinator to lower the committed offsets. Once the topic is stopped or deleted, the sink
+// must give up that request and leave the log unchanged.
 func TestStopAbortsOffsetClamping(t *testing.T) {
 	for name, image := range map[string]*metadata.Image{
 		"topic stopped": freshImage(t, messages.DesiredStopped),

@@ -54,8 +54,8 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 }
 
 // pidResetEpoch returns the epoch of the log's last batch if that is a MIRROR_PID_RESET written by
-// this failover, and NoEpoch otherwise. sealed is the offset at which mirroring ended, so a marker
-// below it was copied from the source.
+// this failover, and NoEpoch otherwise. The sealed argument is the offset at which mirroring ended,
+// so a marker below that offset was copied from the source.
 func pidResetEpoch(log persistence.Log, sealed int64) (int32, error) {
 	end := log.End()
 	if end <= sealed || end <= log.LogStart() {

@@ -127,8 +127,9 @@ func (s *supervisor) watchLeadership(c actor.Context, tp messages.TopicPartition
 	return w
 }
 
-// leaderReplica returns the local replica and its LeadershipVersion if the metadata image assigns
-// the partition to this node and the replica confirms that it leads. Otherwise it returns nil.
+// leaderReplica returns the local replica and its LeadershipVersion if this node leads the
+// partition according to both the metadata (the led argument) and the replica itself. Otherwise it
+// returns nil.
 func (s *supervisor) leaderReplica(c actor.Context, tp messages.TopicPartition, led bool) (Replica, uint64) {
 	if !led {
 		s.unwatch(tp)
@@ -164,7 +165,7 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	switch {
 	case h != nil && (!led || h.Key != want.key || h.Mirror != want.mirror || h.term != term || h.replica != replica):
 		if h.Key == want.key {
-			h.assigned.Store(&want) // the stopping actor must see if the topic has left the mirror, or it would make the topic read-only
+			h.assigned.Store(&want) // tell the stopping actor if the topic has left the mirror, or it would block client writes
 		}
 		s.stop(c, h)
 	case h != nil:

@@ -12,9 +12,9 @@ import (
 	"kagami/messages"
 )
 
-// truncateToSource performs LOG_TRUNCATION: it seals the log and truncates it to the prefix that
-// it shares with the source. The grant is non-nil after a recover with --force. Otherwise the
-// principal and --force flag of the topic's start request apply.
+// truncateToSource performs LOG_TRUNCATION: it blocks appends and truncates the log to the prefix
+// that the log shares with the source. grant is non-nil if an operator ran recover with --force.
+// Otherwise the principal and --force flag of the topic's start request apply.
 func (w worker) truncateToSource(ctx context.Context, work uint32, grant *removalGrant) fsm.Input {
 	if err := w.withDiskSlot(ctx, func() error { return w.sealAtLogEnd(ctx) }); err != nil {
 		return failureInput(work, "seal", err)
@@ -61,9 +61,10 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	return fsm.Truncated{Work: work, Truncation: fsm.Truncation(truncation)}
 }
 
-// sealAtLogEnd blocks appends by sealing the log at its current end. A log that is already sealed
-// is unsealed first, because it would otherwise keep its old seal offset. The next failover would
-// then find the previous failover's MIRROR_PID_RESET above that offset and skip writing its own.
+// sealAtLogEnd seals the log, which blocks appends and records the current log end as the seal
+// offset. A log that is already sealed is unsealed first, because it would otherwise keep its old
+// seal offset. The next failover would then find the previous failover's MIRROR_PID_RESET above
+// that offset and skip writing its own.
 func (w worker) sealAtLogEnd(ctx context.Context) error {
 	if w.replica.State().Mode == messages.ModeSealed {
 		if _, err := w.replica.SetMode(ctx, messages.ModeMirroring); err != nil {

@@ -42,8 +42,9 @@ type truncationPlan struct {
 	why    messages.Removal
 }
 
-// planTruncation compares the log with the source's and classifies the records that the
-// source lacks. The dry run, the check of a start and LOG_TRUNCATION all use it.
+// planTruncation compares the log with the source's and classifies the records that the source
+// lacks. It is used by the dry run of a start, by the safety check before a start and by
+// LOG_TRUNCATION.
 func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncationPlan, error) {
 	log, limit := w.replica.Log(), w.replica.State().End
 	if limit == 0 {
@@ -62,13 +63,15 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	}
 	plan, own := truncationPlan{offset: prefix.End}, facts.Own.At(w.tp.Partition)
 	if !prefix.Proven {
-		// Only leader epochs were compared, and unrelated logs can have the same epochs. Keep only
-		// the epochs that are known to have been mirrored.
+		// The common prefix is based only on leader epochs, not on record contents, and unrelated logs
+		// can have the same epochs. Keep only the records of epochs that are known to have been
+		// mirrored.
 		plan.offset = min(plan.offset, epochEndOffset(log, max(lastMirrorEpoch, own)))
 	}
 	if plan.offset <= log.LogStart() {
-		// No local record remains. Restart no later than the source's log start, because the
-		// source may have different records at the offsets that local retention has deleted.
+		// The truncation leaves no local record. Restart the log no later than the source's log start
+		// offset. The offsets that local retention has deleted cannot be compared, and the source may
+		// have different records there.
 		plan.offset = min(plan.offset, prefix.SourceStart)
 	}
 	if plan.logTail, err = scanTail(w.replica, plan.offset); err != nil {
@@ -104,7 +107,7 @@ func epochEndOffset(log persistence.Log, epoch int32) int64 {
 type logTail struct {
 	records, bytes  int64 // totals for all batches, including control batches
 	dataRecords     int64
-	onlyStopMarkers bool // the tail has at most the ABORT and MIRROR_PID_RESET markers that a failover writes
+	onlyStopMarkers bool // the range holds nothing but a failover's ABORT and MIRROR_PID_RESET markers
 }
 
 func scanTail(replica Replica, offset int64) (logTail, error) {
@@ -142,7 +145,8 @@ func scanTail(replica Replica, offset int64) (logTail, error) {
 	return tail, nil
 }
 
-// readBatches reads whole batches from offset: at least one, and otherwise at most maxBytes.
+// readBatches reads whole batches starting at offset, up to maxBytes. It returns at least one
+// batch, even if that batch is larger.
 func readBatches(log persistence.Log, offset int64, maxBytes int) ([]byte, error) {
 	chunk, err := log.Read(offset, maxBytes, log.End(), true)
 	if err != nil {

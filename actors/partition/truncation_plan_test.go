@@ -25,7 +25,7 @@ func diskLog(t *testing.T) persistence.Log {
 	return log
 }
 
-// fillLog fills a log with batches; each is base offset, last offset, epoch.
+// fillLog fills a log with batches, each given as {base offset, last offset, leader epoch}.
 func fillLog(t *testing.T, log persistence.Log, start int64, batches ...[3]int64) persistence.Log {
 	t.Helper()
 	for _, b := range batches {

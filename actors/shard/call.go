@@ -82,7 +82,7 @@ const (
 	fanOutTimeout     = 15 * time.Second
 )
 
-// FanOut runs n calls to shards concurrently, under one common timeout, and waits for them.
+// FanOut calls f for 0 to n-1 concurrently, under one common timeout, and waits for all calls.
 func FanOut(ctx context.Context, n int, f func(ctx context.Context, i int)) {
 	ctx, cancel := context.WithTimeoutCause(ctx, fanOutTimeout, messages.ErrTimedOut)
 	defer cancel()

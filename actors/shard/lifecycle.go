@@ -23,7 +23,8 @@ const (
 var (
 	// ErrStopped is passed to [Hooks].Unloaded when the shard's actor stops.
 	ErrStopped = fmt.Errorf("the shard has stopped: %w", messages.ErrNotCoordinator)
-	// errLogAhead means that an append that had timed out reached the log after all.
+	// errLogAhead means that the log has records that the coordinator has not loaded, because an
+	// append that had timed out reached the log after all.
 	errLogAhead = fmt.Errorf("the log has records that the coordinator has not loaded: %w", messages.ErrCoordinatorLoading)
 )
 
@@ -48,7 +49,8 @@ type (
 		err error
 	}
 	reload struct{}
-	// stamped wraps a message from a worker or timer, so that it can be dropped after a reload.
+	// stamped wraps a message from a worker or timer with the log replay that was current when the
+	// work began, so that the message can be dropped if the state has been reloaded since.
 	stamped struct {
 		attempt *loadAttempt
 		message any
@@ -75,7 +77,8 @@ type Hooks[Core any] struct {
 	// Unloaded is called after the in-memory state has been discarded because of err. It must fail
 	// all pending requests.
 	Unloaded func(err error)
-	// AppendBytesMax splits larger appends at batch boundaries. Zero means no limit.
+	// AppendBytesMax is the maximum size of one append. Larger appends are split at batch boundaries.
+	// Zero means no limit.
 	AppendBytesMax int
 }
 
@@ -135,7 +138,7 @@ func (l *Lifecycle[Core]) Next(c actor.Context) any {
 		m(l.Core, l.CheckAvailable())
 	case Prune:
 		if l.CheckAvailable() != nil {
-			return nil // safe to drop, because the coordinator also removes deleted topics after every load
+			return nil // safe to drop, because the coordinator also prunes its state after every replay of the log
 		}
 	}
 	return message
@@ -213,8 +216,9 @@ func (l *Lifecycle[Core]) After(c actor.Context, d time.Duration, message any) (
 	return actors.SendAfter(c, l.set.config.Clock, d, stamped{attempt: l.attempt, message: message})
 }
 
-// Append starts to write batches to the log; the shard must be idle. Success leads to [Appended]
-// and failure to a reload. effect names the append in fault points.
+// Append starts to write batches to the log. The shard must be idle. On success the actor receives
+// [Appended], and on failure the state is reloaded. effect names the append in the fault points
+// that crash tests use.
 func (l *Lifecycle[Core]) Append(c actor.Context, batches []byte, effect string) {
 	l.state = stateAppending
 	end := l.end
@@ -226,7 +230,7 @@ func (l *Lifecycle[Core]) Append(c actor.Context, batches []byte, effect string)
 }
 
 // appendAt appends the batches and fails unless they start at expectedOffset. Any other offset
-// means that they were derived from an outdated in-memory state.
+// means that the batches were derived from an outdated in-memory state.
 func (l *Lifecycle[Core]) appendAt(ctx context.Context, expectedOffset int64, batches []byte) appended {
 	ctx, cancel := context.WithTimeoutCause(ctx, appendTimeout, messages.ErrTimedOut)
 	defer cancel()

@@ -47,7 +47,7 @@ type ServerHooks[Core, Req, Resp, Write any] struct {
 	// Reject builds the error response to a request.
 	Reject func(Req, error) Resp
 	// Encode turns the first n queued writes, at least one, into batches with the given timestamp.
-	// effect names the append in fault points.
+	// effect names the append in the fault points that crash tests use.
 	Encode func(queue []Write, millis int64) (n int, batches []byte, effect string)
 	// ExpireInterval, if set, returns the time between two [Expire] events.
 	ExpireInterval func() time.Duration

@@ -21,7 +21,8 @@ type (
 	leadershipChanged struct{ number int32 }
 )
 
-// term identifies one uninterrupted leadership of a shard.
+// term identifies one uninterrupted period in which this node leads a partition of the internal
+// topic.
 type term struct {
 	key        messages.PartitionKey
 	epoch      int32

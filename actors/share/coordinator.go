@@ -42,16 +42,17 @@ type Config struct {
 // __share_group_state partition that it leads. As in Kafka, the group is stored in
 // __consumer_offsets and its per-partition state in __share_group_state.
 //
-// A state is written before the group refers to it, and deleted after the reference. A crash can
-// therefore only leave an unreferenced state behind.
+// A partition's state is written before the partition is added to the group, and deleted after the
+// partition is removed from the group. At worst, a crash therefore leaves behind a state that no
+// group refers to.
 type Coordinator struct {
 	config Config
 	states *shard.Set
 	peers  *bus.ActorRPC
 }
 
-// New returns a coordinator that has no shards until Apply is called. It runs until Close, even if
-// ctx is canceled.
+// New returns a coordinator that serves no __share_group_state partition until Apply is called. It
+// runs until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
 	s := &Coordinator{config: config, peers: bus.NewActorRPC(config.Bus)}
 	s.states = shard.NewSet(ctx, shard.Config{
@@ -68,7 +69,8 @@ func (c *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
 	c.states.Apply(image, c.states.DeletesTopic(image, topics))
 }
 
-// Close stops all shards and waits for their workers. It is idempotent.
+// Close stops the actors of all __share_group_state partitions and waits for their workers. It is
+// idempotent.
 func (c *Coordinator) Close() error { return c.states.Close() }
 
 // HandleQuery serves an encoded pb.Query from any node of the cluster.
@@ -151,7 +153,8 @@ func (c *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 	return c.runGroupCommand(ctx, alter)
 }
 
-// DeleteOffsets deletes a share group's state for the given topics and reports which of them had any.
+// DeleteOffsets deletes a share group's state for the given topics and reports which of those
+// topics had state.
 func (c *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
 	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
@@ -185,8 +188,8 @@ func shareKeysOf(group string, t groups.ShareTopic) []groups.ShareKey {
 	return out
 }
 
-// Delete deletes a share group with its states. The error wraps ErrUnknownGroup if there
-// is none.
+// Delete deletes a share group with its states. The error wraps ErrUnknownGroup if the group does
+// not exist.
 func (c *Coordinator) Delete(ctx context.Context, group string) error {
 	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
@@ -224,8 +227,8 @@ func callGroup[A groups.Response](ctx context.Context, gs GroupCoordinator, req 
 	return a, nil
 }
 
-// storeMirroredOffsets stores start offsets that a mirror has copied and clamped to the local logs. It
-// skips groups that have a different type in this cluster.
+// storeMirroredOffsets stores start offsets that a mirror has copied and clamped to the local logs.
+// It skips a group if this cluster has a group of another type with the same name.
 func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {

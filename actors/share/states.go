@@ -67,7 +67,8 @@ func (c *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (
 	return out, nil
 }
 
-// serveStates executes a request on this node's shards.
+// serveStates executes a request for share-partition states on the __share_group_state partitions
+// that this node leads.
 func (c *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.ShareStatesResult, error) {
 	r, err := decodeShareStates(q)
 	if err != nil {

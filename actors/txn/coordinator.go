@@ -42,7 +42,8 @@ type Coordinator struct {
 	counts  txnCounts
 }
 
-// txnCounts holds the atomic counters behind Counts. All shards update them.
+// txnCounts holds the atomic counters behind Counts. The actors of all __transaction_state
+// partitions update them.
 type txnCounts struct {
 	timedOut, pending, loads, loadMillis, loadMillisMax atomic.Int64
 }
@@ -80,8 +81,8 @@ type txnSettings struct {
 	check time.Duration
 }
 
-// New returns a coordinator that has no shards until Apply is called. It runs until Close, even if
-// ctx is canceled.
+// New returns a coordinator that serves no __transaction_state partition until Apply is called. It
+// runs until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
 	co := &Coordinator{config: config}
 	co.ApplySettings(metadata.EmptyImage())
@@ -92,8 +93,8 @@ func New(ctx context.Context, config Config) *Coordinator {
 	return co
 }
 
-// Apply starts and stops shards to match a metadata image that the replicas have already applied.
-// It does not block.
+// Apply starts and stops the actors of __transaction_state partitions to match a metadata image
+// that the replicas have already applied. It does not block.
 func (co *Coordinator) Apply(image *metadata.Image) { co.shards.Apply(image, false) }
 
 // ApplySettings applies the node's dynamic settings from a metadata image.
@@ -107,7 +108,7 @@ func (co *Coordinator) ApplySettings(image *metadata.Image) {
 
 func (co *Coordinator) settings() txnSettings { return *co.current.Load() }
 
-// Handle sends a request to the local shard that owns its transactional id and waits for the
+// Handle sends a request to the local actor that coordinates its transactional id and waits for the
 // response. Errors are returned inside the response. If ctx ends first, the request may still take
 // effect.
 func (co *Coordinator) Handle(ctx context.Context, req txns.Request) txns.Response {
@@ -127,5 +128,6 @@ func (co *Coordinator) List(ctx context.Context) ([]txns.Listed, error) {
 	return shard.List(ctx, co.shards, (*txn.Core).List)
 }
 
-// Close stops all shards and waits for their workers. It is idempotent.
+// Close stops the actors of all __transaction_state partitions and waits for their workers. It is
+// idempotent.
 func (co *Coordinator) Close() error { return co.shards.Close() }

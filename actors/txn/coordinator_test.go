@@ -174,8 +174,9 @@ func (f *fixture) initError(req txns.Request) error {
 	return err
 }
 
-// A new coordinator completes a stored commit in its own epoch. After a failed append, it reloads
-// the log.
+// A new coordinator completes a commit that its predecessor stored, and sends the markers with its
+// own coordinator epoch. The test also checks that a coordinator reloads its log after a failed
+// append.
 func TestTxnDecisionOutlivesItsCoordinator(t *testing.T) {
 	log := &actortest.StateLog{}
 	w := newFixture(t, log)

@@ -23,8 +23,9 @@ const (
 	markerBackoffMax = time.Second
 )
 
-// markerQueue holds a shard's unwritten markers. Each node has at most one request in flight,
-// which keeps its markers in order.
+// markerQueue holds the transaction markers that the coordinator of one __transaction_state
+// partition still has to write. At most one request per destination node is in flight, which keeps
+// the markers for that node in order.
 type markerQueue struct {
 	queue          map[messages.NodeID][]pendingMarker
 	inFlight       map[messages.NodeID]bool
@@ -97,8 +98,9 @@ func (s *txnShard) routeMarkers(c actor.Context, marks []pendingMarker) {
 	}
 }
 
-// markerLeader returns a partition's leader. It returns false if no marker is needed, because the
-// partition was deleted or a mirror has taken it over and truncates its local writes.
+// markerLeader returns a partition's leader. It returns false if the partition needs no marker:
+// either it was deleted, or its topic has become a mirror topic, in which case the transaction's
+// local writes are truncated.
 func markerLeader(image *metadata.Image, tp messages.TopicPartition) (messages.NodeID, bool) {
 	t := image.Topic(tp.Topic)
 	if t == nil || t.Mirror != "" && t.Desired != messages.DesiredStopped {
@@ -163,7 +165,8 @@ func (s *txnShard) onMarkersWritten(c actor.Context, m markersWritten) {
 		case err == nil:
 			done = append(done, mark)
 		case errors.Is(err, persistence.ErrInvalidProducerEpoch):
-			// The producer has a newer epoch, so the transaction is no longer open.
+			// The producer has a newer epoch on this partition, so the transaction is no longer open
+			// there and needs no marker.
 			s.Log.Warn("dropping a transaction marker because the producer has a newer epoch", zap.String("transactional_id", mark.txn), zap.Stringer("partition", mark.partition), zap.Error(err))
 			done = append(done, mark)
 		default:

@@ -22,8 +22,8 @@ type OAuth struct {
 	Now       func() time.Time
 }
 
-// signatures lists only asymmetric algorithms. With HMAC, anyone who can read the key set could
-// forge tokens.
+// signatures lists the accepted signature algorithms. All are asymmetric, because with HMAC anyone
+// who can read the key set could forge tokens.
 var signatures = []jose.SignatureAlgorithm{
 	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
 }

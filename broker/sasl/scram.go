@@ -137,8 +137,9 @@ type scramExchange struct {
 	sent         string // combined client and server nonce
 }
 
-// repeatsClientNonce reports whether the final message repeats the client nonce before the combined nonce.
-// Kafka 3 accepted that, but Kafka 4 and Kagami require an exact match (CVE-2024-56128).
+// repeatsClientNonce reports whether the final message repeats the client nonce before the combined
+// nonce. Kafka 3 accepted such a message, but Kafka 4 and Kagami require exactly the combined nonce
+// (CVE-2024-56128).
 func (e *scramExchange) repeatsClientNonce(final string) bool {
 	_, rest, _ := strings.Cut(final, ",r=")
 	nonce, _, _ := strings.Cut(rest, ",")
@@ -169,7 +170,7 @@ func (e *scramExchange) Next(_ context.Context, token []byte) ([]byte, bool, err
 	case e.conversation.Done() && !e.conversation.Valid():
 		return nil, false, invalidCredentialsError(e.mechanism.Name())
 	case e.conversation.Done():
-		// The user may have been deleted during the exchange.
+		// Look up the user again, in case it was deleted during the exchange.
 		if _, ok := e.mechanism.users.Credential(e.conversation.Username()); !ok {
 			return nil, false, invalidCredentialsError(e.mechanism.Name())
 		}

@@ -12,8 +12,8 @@ import (
 	pb "kagami/messages/proto"
 )
 
-// ActorHandler delivers a message to the named local actor and returns its response. The
-// requesting node can still match errors that wrap ErrUnknownActor, ErrNotReady,
+// ActorHandler delivers a message to the named local actor and returns its response. On the
+// requesting node, errors.Is still matches an error that wraps ErrUnknownActor, ErrNotReady,
 // messages.ErrNotLeader, messages.ErrInvalidRequest or messages.ErrTimedOut.
 type ActorHandler func(ctx context.Context, actor string, msg []byte) ([]byte, error)
 

@@ -26,8 +26,8 @@ import (
 type Config struct {
 	ClusterID string
 	Node      messages.NodeID
-	// Server is the server to connect to. The caller closes it after the bus. If it is nil, the
-	// bus runs a private single-node server.
+	// Server is the server to connect to. The caller closes it after closing the bus. If Server is
+	// nil, the bus runs a private single-node server.
 	Server *Server
 	// MessageBytesMax limits the size of requests and responses. The default fits the largest
 	// journal message.
@@ -75,7 +75,8 @@ type Bus struct {
 	owned *Server // the server that Open started and Close stops; nil if the caller supplied one
 	conn  *nats.Conn
 
-	// newHandlerContext derives a handler's context, and cancelHandlers cancels all of them.
+	// newHandlerContext creates the context of one handler. cancelHandlers cancels all those
+	// contexts.
 	newHandlerContext func(timeout time.Duration) (context.Context, context.CancelFunc)
 	cancelHandlers    context.CancelCauseFunc
 

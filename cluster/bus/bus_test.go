@@ -82,7 +82,7 @@ func TestBusStopCompletesReceivedRequests(t *testing.T) {
 		requests.Go(func() { _, errs[i] = b.Request(t.Context(), "s", nil) })
 	}
 	<-arrived
-	<-arrived // both handler slots are now busy
+	<-arrived // two handlers are now running, which is the limit
 	close(release)
 	for range n - 2 {
 		<-arrived

@@ -21,7 +21,8 @@ var natsElectionMax time.Duration
 //go:linkname natsHeartbeat github.com/nats-io/nats-server/v2/server.hbInterval
 var natsHeartbeat time.Duration
 
-// These are nats-server's defaults. SetElectionTimeout uses them to verify the linked variables.
+// These are nats-server's defaults. SetElectionTimeout compares the linked variables with them, to
+// detect a change in nats-server.
 const (
 	electionMinDefault = 4 * time.Second
 	electionMaxDefault = 9 * time.Second
@@ -38,10 +39,12 @@ var electionTimers struct {
 	set            time.Duration // the timeout that the first server requested; 0 means the nats-server defaults
 }
 
-// SetElectionTimeout sets the election timer to between timeout and twice that, with a Raft
-// heartbeat every quarter of timeout. Zero keeps the defaults. Running servers read the timers
-// without a lock, so later calls must pass the same value. OpenServer calls it, but a process that
-// also runs other clustered NATS servers must call it before it starts them.
+// SetElectionTimeout makes a Raft follower start an election after a silence of between timeout and
+// 2*timeout. Leaders send a heartbeat every timeout/4. Zero keeps the defaults.
+//
+// Running servers read the timers without a lock, so later calls must pass the same value.
+// OpenServer calls this function. A process that also runs other clustered NATS servers must call
+// it before starting them.
 func SetElectionTimeout(timeout time.Duration) error {
 	t := &electionTimers
 	t.Lock()
@@ -64,7 +67,8 @@ func SetElectionTimeout(timeout time.Duration) error {
 	}
 }
 
-// ElectionTimeout returns the shortest silence after which a stream's leader can be replaced.
+// ElectionTimeout returns the minimum time that a stream's leader must be silent before an
+// election.
 func (s *Server) ElectionTimeout() time.Duration {
 	if !s.Embedded() || s.opts.Cluster.ElectionTimeout == 0 {
 		return electionMinDefault

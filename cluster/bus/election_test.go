@@ -11,8 +11,8 @@ import (
 	"kagami/cluster/bus/bustest"
 )
 
-// The linked variables must be the ones that nats-server uses. An upgrade of the library could
-// break that.
+// The variables that election.go binds with go:linkname must be the election timers that
+// nats-server really uses. An upgrade of the library could break that.
 func TestElectionTimersAreLinked(t *testing.T) {
 	want := bus.DefaultElectionTimers
 	if d := bustest.ElectionTimeout(t); d > 0 {

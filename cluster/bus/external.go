@@ -143,8 +143,8 @@ func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	return s, nil
 }
 
-// dialExternal connects to any server of an external cluster. If all fail, it collects the error
-// of each, because the client library reports only the last.
+// dialExternal connects to any server of an external cluster. If no server accepts the connection,
+// it collects every server's error, because the NATS client reports only the last error.
 func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 	urls := strings.Join(e.URLs, ",")
 	conn, err := nats.Connect(urls, options...)

@@ -20,11 +20,12 @@ import (
 	"kagami/messages"
 )
 
-// Removing a server or moving a stream requires the system account. Only this process can
-// use it, because the embedded server has no client listener.
+// Removing a server or moving a stream requires the system account. Only this process can use that
+// account, because the embedded server has no client listener.
 
-// configureSystemUsers configures a default user for connections without credentials and a system account
-// user, whose key it returns. It uses NKeys because the server warns about plaintext passwords.
+// configureSystemUsers configures two users: a default user for connections without credentials,
+// and a user of the system account. It returns the system user's key. It uses NKeys because the
+// server warns about plaintext passwords.
 func configureSystemUsers(options *server.Options) (nkeys.KeyPair, error) {
 	node, err := nkeys.CreateUser()
 	if err != nil {
@@ -86,9 +87,9 @@ func peerID(name string) string {
 	return string(out)
 }
 
-// JournalServers returns the candidates, dead or alive, whose servers belong to JetStream's meta
-// group. That is the Raft group that manages streams: creating or moving a stream needs a majority
-// of its members.
+// JournalServers returns those candidates, dead or alive, whose servers belong to JetStream's meta
+// group. The meta group is the Raft group that manages streams: creating or moving a stream needs a
+// majority of its members.
 func (s *Server) JournalServers(candidates []messages.NodeID) ([]messages.NodeID, error) {
 	if s.nats == nil {
 		return nil, nil
@@ -121,8 +122,8 @@ func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 	return fmt.Errorf("remove server of node %d from the journal: %w", node, err)
 }
 
-// MoveStream makes one attempt to start moving a stream's replica between two embedded servers. It
-// selects the destination by its name, which every server also has as a tag.
+// MoveStream makes one attempt to start moving a stream's replica between two embedded servers.
+// JetStream selects the destination by tag, and every server is tagged with its own name.
 func (s *Server) MoveStream(ctx context.Context, stream string, from, to messages.NodeID) error {
 	return s.callSystemAPI(ctx, fmt.Sprintf(server.JSApiServerStreamMoveT, server.DEFAULT_GLOBAL_ACCOUNT, stream),
 		server.JSApiMetaServerStreamMoveRequest{Server: ServerName(from), Tags: []string{ServerName(to)}})

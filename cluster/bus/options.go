@@ -16,8 +16,8 @@ import (
 	"kagami/messages"
 )
 
-// ClusterOptions configures a node of a multi-node cluster. Without it, a node has no inter-node
-// listener and does not run JetStream.
+// ClusterOptions configures a node of a multi-node cluster. Without these options, a node has no
+// inter-node listener and does not run JetStream.
 type ClusterOptions struct {
 	// Name is the name of the embedded NATS cluster and must match on all nodes. Default "kagami".
 	Name string

@@ -22,15 +22,15 @@ type ReplicationNetwork struct {
 	Advertise string
 	// TLS is the mutual TLS configuration between nodes, or nil if there is none.
 	TLS *tls.Config
-	// SelfSigned requires encryption although TLS is nil. The node then creates a certificate, which
-	// its peers obtain over the bus.
+	// SelfSigned is true if connections must be encrypted although the TLS field is nil. The node
+	// then creates a self-signed certificate, which its peers obtain over the bus.
 	SelfSigned bool
 	// AllowClear permits plaintext connections on addresses other than loopback.
 	AllowClear bool
 }
 
 // ReplicationNetwork derives the settings of direct connections from those of the bus, so that
-// they are protected at least as well. It requires a multi-node cluster.
+// direct connections are protected at least as well. It requires a multi-node cluster.
 func (b *Bus) ReplicationNetwork() (ReplicationNetwork, error) {
 	o := b.opts.Server.opts.Cluster
 	local := b.conn.LocalAddr()
@@ -43,8 +43,8 @@ func (b *Bus) ReplicationNetwork() (ReplicationNetwork, error) {
 	return n, err
 }
 
-// replicationNetwork sets every field but TLS. local and encrypted describe the connection to an
-// external NATS cluster.
+// replicationNetwork returns the settings without the TLS field. local and encrypted describe this
+// node's connection to an external NATS cluster: its local address and whether it uses TLS.
 func (o ClusterOptions) replicationNetwork(self messages.NodeID, local string, encrypted bool) ReplicationNetwork {
 	bound, reachable := o.Listen, []string{o.Advertise, o.Peers[self], o.Listen}
 	if o.External != nil {
@@ -68,7 +68,7 @@ func firstSpecificHost(addresses []string) string {
 			return host
 		}
 	}
-	name, _ := os.Hostname() // without a name, peers report the port as unreachable
+	name, _ := os.Hostname() // on error the name is empty, and peers report this node's port as unreachable
 	return name
 }
 

@@ -30,8 +30,9 @@ const (
 	// listens only for other servers. The DontListen option cannot be used, because it disables
 	// both listeners.
 	natsNoPort = 1 << 16
-	// natsPendingMin is the lowest threshold for disconnecting a slow consumer. It fits 16
-	// catch-up responses of a journal stream.
+	// natsPendingMin is the minimum number of bytes that the server buffers for a client before it
+	// disconnects the client as a slow consumer. It fits 16 responses to a node that is catching up
+	// with a journal stream.
 	natsPendingMin = 64 << 20
 	// natsStoreMax effectively disables JetStream's default quota of 75% of the free disk. Each
 	// stream has a size limit instead.
@@ -55,13 +56,13 @@ type ServerOptions struct {
 	Node messages.NodeID
 	// Cluster is nil for a single-node cluster.
 	Cluster *ClusterOptions
-	// Guard, if set, verifies JetStream's files before the server starts and then records its
-	// progress. The caller closes it after the server.
+	// Guard, if set, verifies JetStream's files before the server starts and then records what
+	// JetStream has stored. The caller closes the Guard after closing the server.
 	Guard *guard.Guard
 	// MessageBytesMax limits a message's payload. The default of 20 MiB fits a 16 MiB record.
 	MessageBytesMax int
 	// OnNodeIDTaken is called, possibly repeatedly, when a server with this node's ID tries to
-	// connect. The error wraps cluster.ErrNodeIDTaken. It must not block.
+	// connect. The error wraps cluster.ErrNodeIDTaken. The callback must not block.
 	OnNodeIDTaken func(error)
 	Clock         clock.Clock // default clock.Wall
 	Logger        *zap.Logger
@@ -144,9 +145,10 @@ func startServer(ctx context.Context, o ServerOptions, options *server.Options) 
 	return s, nil
 }
 
-// A route (a connection between two NATS servers) is replaced after routePingsOut unanswered
-// pings. The NATS default takes 90 seconds, and TCP backoff keeps a connection silent long after
-// packet loss has ended. Losing another node in that time would cost the journal its quorum.
+// A route (a connection between two NATS servers) is replaced after routePingsOut unanswered pings.
+// A quick replacement matters because TCP backoff keeps a connection silent long after packet loss
+// has ended. With the NATS default of 90 seconds, losing another node in that time would cost the
+// journal its quorum.
 const (
 	routePingMin  = time.Second
 	routePingsOut = 2
@@ -285,8 +287,8 @@ func (s *Server) Connect(name string, log *zap.Logger, more ...nats.Option) (*na
 	return conn, nil
 }
 
-// Close stops the server, which first hands over the streams that it leads. Close all its clients
-// first. It is idempotent.
+// Close stops the server, which first hands over leadership of its streams. Close all the server's
+// clients before calling Close. Close is idempotent.
 func (s *Server) Close() {
 	if s.nats == nil {
 		return

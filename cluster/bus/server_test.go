@@ -112,7 +112,8 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 	}
 }
 
-// Two servers with the same node ID discover each other through their peers, and one reports it.
+// Two servers with the same node ID discover each other through their peers, and one of them
+// reports the duplicate.
 func TestServerReportsDuplicateNodeID(t *testing.T) {
 	taken := make(chan error, 1)
 	c := bustest.StartCluster(t, 3, func(o *bus.ServerOptions) {

@@ -86,7 +86,8 @@ func (s Subjects) NodeEndpoint(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.endpoint", s.prefix, node)
 }
 
-// NodeRelay returns the subject for requests that cannot reach the given node's replication port.
+// NodeRelay returns the subject that carries a replication request over NATS when the given node's
+// replication port is unreachable.
 func (s Subjects) NodeRelay(node messages.NodeID, service string) string {
 	return fmt.Sprintf("%snode.%d.relay.%s", s.prefix, node, service)
 }

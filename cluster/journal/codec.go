@@ -45,8 +45,9 @@ import (
 // The checksum includes the batches, because Kafka's batch CRC does not cover the base offset and
 // leader epoch.
 //
-// A message has version 2 if it contains an operation kind that version 1 lacks. An older node then
-// stops reading the shard, instead of refusing an operation that the other nodes accept.
+// A message has version 2 only if it contains an operation kind that version 1 lacks. A node with
+// older software stops reading the shard at such a message. Otherwise it would refuse an operation
+// that the other nodes accept, and its replicas would diverge.
 const (
 	messageVersion    = 2
 	messageHeaderSize = 36

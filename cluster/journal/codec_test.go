@@ -134,7 +134,8 @@ func TestLongReasonIsShortenedAtCharacterBoundary(t *testing.T) {
 	back, err := Parse(b)
 	require.NoError(t, err)
 	require.Equal(t, strings.Repeat("ä", ReasonBytesMax/2), back.Entries[0].Op.Reason)
-	m.Entries[0].Op.Reason = "x" + m.Entries[0].Op.Reason // now the limit is inside a character
+	// The extra byte makes the length limit fall inside a two-byte character.
+	m.Entries[0].Op.Reason = "x" + m.Entries[0].Op.Reason
 	back, err = Parse(m.AppendTo(nil))
 	require.NoError(t, err)
 	require.Equal(t, "x"+strings.Repeat("ä", ReasonBytesMax/2-1), back.Entries[0].Op.Reason)

@@ -12,31 +12,35 @@
 // A generation is a fencing token. Every claim, truncation and mode change starts a new one, and
 // operations proposed under an older one are refused.
 //
-// A [ShardRecord] is the position up to which a node has checkpointed a shard. Streams are trimmed
-// up to the oldest record. A node that finds its next message trimmed has a gap. Its replicas are
-// then behind and must be copied from peers.
+// A [ShardRecord] is the position up to which a node has checkpointed a shard. Each stream is
+// trimmed up to the lowest such position among the nodes. A node has a gap if messages were trimmed
+// before it read them. Its replicas are then behind (out of sync) and must be copied from peers.
 //
 // # Rules for code that applies operations
 //
 // The simulation in test/sim/journal injects a violation of most of these.
 //
-// A checkpoint is durable before a truncation removes data. An older checkpoint never replaces a
-// newer one. A shard record is written only after the checkpoints that it covers are durable.
+// A checkpoint must be durable before a truncation removes data. An older checkpoint must never
+// replace a newer one. A shard record is written only after the checkpoints that it covers are
+// durable.
 //
-// A node that skips an operation because it has no replica records that durably. A replica opened
-// later must then be copied; see [StartsEmpty].
+// If a node skips an operation because it has no replica of the partition, the node must record
+// that fact durably. A replica that it opens later must be copied; see [StartsEmpty].
 //
-// A replica that is behind buffers every operation, whatever its state says. Its checkpoint shows
-// it as in sync only after the buffer is applied and flushed.
+// A replica that is behind buffers every operation, even one that it has already applied, because
+// it may copy an older state from a peer. Its checkpoint shows it as in sync only after the buffer
+// is applied and flushed.
 //
-// A baseline carries no records, so only its author is in sync after it. The author checkpoints it
-// before the next operation.
+// A Baseline operation announces a log that dates from when the cluster had one node. It carries no
+// records, so only the proposing node is in sync afterwards. That node must write a checkpoint
+// before it applies the next operation.
 //
 // After a restart, a node catches up with the metadata before it reads data shards or deletes
 // replicas.
 //
-// Proposals that were in flight across a gap have an unknown outcome. An abandoned proposal may
-// still be delivered, and only its generation and base offset can fence it.
+// If a node has a gap, the outcome of its proposals in flight is unknown. A proposal that the node
+// has given up on may still be delivered. Only the checks of its generation and base offset can
+// then keep it from taking effect.
 //
 // A stream is never trimmed past a node that has the only in-sync replica of a partition.
 package journal

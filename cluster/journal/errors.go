@@ -3,7 +3,7 @@ package journal
 import "errors"
 
 // ErrNotLogEnd means that the log end changed between proposing and applying an append or
-// truncation. The author should reread it and retry.
+// truncation. The proposing node should reread the log end and retry.
 var ErrNotLogEnd = errors.New("base offset is not the log end")
 
 // ErrDamagedMessage means that a message is corrupt. A node must not skip it, because other nodes

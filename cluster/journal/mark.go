@@ -5,9 +5,9 @@ import "kagami/messages"
 // Mark is a message that is published to a stream before the stream is trimmed. It tells readers
 // which topics are too new to be affected by the trim.
 //
-// A node that missed the trimmed messages can start such topics empty. Without the mark, a topic
-// created after the trim while all its replicas were down would never start, because each replica
-// would wait to copy another.
+// A node that missed the trimmed messages can start its replicas of those topics with empty logs.
+// Without the mark, a topic created after the trim while all its replicas were down would never
+// start, because each replica would wait to copy another.
 type Mark struct {
 	Sequence uint64 // the mark describes the stream's messages up to this sequence
 	Below    int64  // a metadata offset; topics created at or after it have no operations in those messages
@@ -30,9 +30,9 @@ func MarkOf(m Message) (mark Mark, ok bool) {
 	return Mark{Sequence: uint64(op.Base), Below: op.Offset}, true
 }
 
-// Cover is used by a node that missed the messages up to gapEnd. It returns a metadata offset such
-// that topics created from there on had no operations in those messages. covered is the offset
-// known so far, and the result is never higher.
+// Cover tells a node that missed the messages up to sequence gapEnd which topics are unaffected. It
+// returns a metadata offset: topics created at or after that offset had no operations in the missed
+// messages. covered is the offset that the node knew before, and the result is never higher.
 func (m Mark) Cover(covered int64, gapEnd uint64) int64 {
 	if m.Sequence < gapEnd {
 		return covered // the node also missed later messages, about which the mark says nothing

@@ -19,13 +19,13 @@ const (
 type ProposerOptions struct {
 	GatherBytesMax   int // size limit for messages with several entries; default 256 KiB
 	InFlightBytesMax int // limit on bytes neither acknowledged nor delivered; default 2 MiB
-	// SmallInFlightMax controls batching. Once this many messages are in flight, entries wait
-	// until they fill a whole message. That saves work under load, because most of the servers'
-	// cost is per message. Default 1.
+	// SmallInFlightMax controls batching. Once this many messages are in flight, entries wait until
+	// they fill a whole message. That saves work under load, because the NATS servers' cost depends
+	// mostly on the number of messages. Default 1.
 	SmallInFlightMax int
 	UnappliedMax     int // limit on messages sent since the oldest undelivered one; default 16384
-	// Window limits the bytes in flight across all proposers of a node. By default the proposer
-	// gets an unshared window.
+	// Window limits the bytes in flight across all proposers of a node. If it is nil, the proposer
+	// gets a limit of its own.
 	Window *Window
 }
 
@@ -58,9 +58,9 @@ type Ticket uint64
 // or delivered (Applied). A message reported as Lost is resent with the same bytes before any new
 // one, so messages can be stored out of order.
 //
-// Every ticket completes exactly once. Applied returns tickets with a known outcome, and Skipped
-// and Acked return tickets whose outcome will never be known. The author can also give up on a
-// message (Rejected) or on a ticket (Abandon).
+// Add returns a Ticket for each entry, and every ticket completes exactly once. Applied returns the
+// tickets whose outcome is known. Skipped and Acked return the tickets whose outcome will never be
+// known. The caller can also give up on a message (Rejected) or on a ticket (Abandon).
 type Proposer struct {
 	author Author
 	opts   ProposerOptions
@@ -71,7 +71,7 @@ type Proposer struct {
 	// waiting[waitingHead:] holds the unsent entries, oldest first.
 	waiting     []waitingEntry
 	waitingHead int
-	live        int // number of waiting entries that are not abandoned
+	live        int // number of waiting entries that Abandon has not cancelled
 	liveBytes   int
 
 	// sent holds undelivered messages. Message n is at index sentHead+n-firstSent. A completed
@@ -93,7 +93,7 @@ type Proposer struct {
 
 type waitingEntry struct {
 	entry  Entry
-	ticket Ticket // kept after Abandon, so that the queue stays sorted
+	ticket Ticket // kept after Abandon, because the queue is binary-searched by ticket
 	live   bool
 }
 
@@ -135,8 +135,9 @@ func (p *Proposer) Add(e Entry) Ticket {
 	return p.tickets
 }
 
-// Abandon cancels a ticket. An unsent entry is dropped, and a lost message is not resent if all
-// its tickets are abandoned. An entry that was already sent may still be delivered.
+// Abandon gives up on the entry with the given ticket. An unsent entry is dropped, and a lost
+// message is not resent once all its entries are abandoned. An entry that was already sent may
+// still be delivered.
 func (p *Proposer) Abandon(t Ticket) {
 	if number, ok := p.where[t]; ok {
 		p.abandonSent(t, number)
@@ -168,8 +169,8 @@ func (p *Proposer) abandonSent(t Ticket, number uint64) {
 	}
 }
 
-// compactQueue drops abandoned entries from the head, and rebuilds the queue once at most half of
-// it is live.
+// compactQueue drops abandoned entries from the head of the queue. It rebuilds the queue once at
+// least half of its elements are abandoned or already sent.
 func (p *Proposer) compactQueue() {
 	for p.waitingHead < len(p.waiting) && !p.waiting[p.waitingHead].live {
 		p.popWaiting()
@@ -222,8 +223,8 @@ func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 	return p.buildMessage()
 }
 
-// Starved returns the size of the message that the last Next withheld because the shared window
-// was full, or 0. Call Next again when the window has space.
+// Starved returns the size of the message that the last call of Next held back because of the
+// node-wide limit on bytes in flight, or 0. Call Next again once the message fits that limit.
 func (p *Proposer) Starved() int { return p.starved }
 
 // addInFlight adds a message to the in-flight totals, or removes it if bytes is negative.
@@ -293,8 +294,9 @@ func (p *Proposer) findSent(number uint64) *sentMessage {
 	return nil
 }
 
-// Acked records that the stream stored a message at sequence. If this node has already skipped
-// that sequence, Acked returns the message's tickets, whose outcome is unknown.
+// Acked records that the stream stored a message at sequence. If that sequence was trimmed before
+// this node read it, the message will never be delivered here. Acked then returns the tickets of
+// its entries, whose outcome is unknown.
 func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 	m := p.findSent(number)
 	if m == nil || m.state == sentAcked {
@@ -309,8 +311,8 @@ func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 	return unknown
 }
 
-// Lost schedules a message that may not have been stored for resending. It reports whether the
-// message was in flight.
+// Lost schedules a message for resending, because the stream may not have stored it. Lost reports
+// whether the message was in flight.
 func (p *Proposer) Lost(number uint64) bool {
 	m := p.findSent(number)
 	if m == nil || m.state != sentInFlight {
@@ -350,7 +352,8 @@ func (p *Proposer) Unacknowledged() []uint64 {
 }
 
 // Applied records the delivery of a message. ok is true only for the first delivery of one of this
-// Proposer's messages. tickets then parallels m.Entries, with zero for abandoned entries.
+// Proposer's messages. tickets[i] is then the ticket of m.Entries[i], or zero if that entry was
+// abandoned.
 func (p *Proposer) Applied(m Message) (tickets []Ticket, ok bool) {
 	if m.Author != p.author || len(m.Entries) == 0 {
 		return nil, false

@@ -99,7 +99,7 @@ func TestProposerWaitsForFullMessagesUnderLoad(t *testing.T) {
 		mustNotSend(t, p)
 		require.True(t, p.Lost(number))
 		if number <= small {
-			p.Abandon(tickets[number-1]) // an abandoned message is not resent
+			p.Abandon(tickets[number-1]) // a lost message is not resent once its only entry is cancelled
 			continue
 		}
 		again, ok := nextMessage(t, p)
@@ -177,7 +177,7 @@ func TestProposerDropsAbandonedEntries(t *testing.T) {
 	require.Equal(t, []Ticket{c, 0}, got)
 	p.Lost(1)
 	p.Abandon(b)
-	mustNotSend(t, p) // the lost message was abandoned and is not resent
+	mustNotSend(t, p) // the lost message is not resent, because all its entries were cancelled
 	_, ok = p.Applied(m)
 	require.False(t, ok)
 	e := p.Add(appendEntry(4, 10))
@@ -237,7 +237,8 @@ func TestProposerIgnoresMessagesItDidNotSend(t *testing.T) {
 	require.True(t, ok)
 }
 
-// Abandoned entries and undelivered messages do not accumulate without bound.
+// The proposer's memory stays bounded when many entries are cancelled or messages are never
+// delivered.
 func TestProposerMemoryIsBounded(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{UnappliedMax: 50})
 	first := p.Add(appendEntry(0, 1)) // this entry blocks the head of the queue while later ones are abandoned
@@ -256,8 +257,8 @@ func TestProposerMemoryIsBounded(t *testing.T) {
 	require.Equal(t, 50, messages)
 }
 
-// Under random events, every ticket completes once, resent messages keep their bytes, and the
-// proposer drains.
+// Under random events, every proposed entry completes exactly once, resent messages keep their
+// bytes, and nothing remains queued at the end.
 func TestProposerCompletesEveryTicketOnce(t *testing.T) {
 	for seed := range uint64(300) {
 		runRandomProposerEvents(t, rand.New(rand.NewPCG(seed, 5)))

@@ -7,8 +7,8 @@ import (
 	"kagami/messages"
 )
 
-// ShardRecord is a node's durable position in a shard. The partition checkpoints include every
-// operation up to Sequence.
+// ShardRecord is the position up to which a node has made a journal shard durable: the node's
+// partition checkpoints include every operation up to Sequence.
 type ShardRecord struct {
 	Sequence    uint64 // stream sequence of the last checkpointed message; 0 if there is none
 	Fingerprint uint64 // identifies the message at Sequence; 0 if the node never received it
@@ -57,7 +57,8 @@ func AfterGap(sequence uint64) ShardRecord {
 	return ShardRecord{Sequence: sequence, Covered: math.MaxInt64}
 }
 
-// Needs returns the first sequence that the node reads after a restart.
+// Needs returns the first sequence that the node reads after a restart. If the message at Sequence
+// has a fingerprint, the node rereads that message to verify that the stream is unchanged.
 func (r ShardRecord) Needs() uint64 {
 	if r.Fingerprint == 0 {
 		return r.Sequence + 1
@@ -94,9 +95,9 @@ func StartsEmpty(key messages.PartitionKey, covered int64, skipped bool) bool {
 	return key.CreatedAt >= covered && !skipped
 }
 
-// RemovesBytes reports whether op truncates the log. Such an operation needs a flush and a durable
-// pending checkpoint first. Otherwise recovery from an older checkpoint could confuse records from
-// before and after the truncation.
+// RemovesBytes reports whether op truncates the log. Before applying op, a replica must flush its
+// log and durably checkpoint the truncation as pending. Otherwise recovery from an older checkpoint
+// could confuse records from before and after the truncation.
 func RemovesBytes(op Operation) bool {
 	return op.Kind == OpTruncate || op.Kind == OpRestartAt
 }
@@ -110,8 +111,9 @@ func Newer(s, old State) bool { return s.Sequence >= old.Sequence }
 // appending at localEnd. The peer's state must not be older, and the peer must not have truncated
 // since local.Sequence.
 //
-// Otherwise the copy restarts at peer.LogStart, and local.Sequence must be reset to
-// peer.TruncatedAt. A higher value could make chunks from a stale peer look current.
+// If the result is false, the caller must empty the log, copy from peer.LogStart and reset
+// local.Sequence to peer.TruncatedAt. With a higher value, a later call could miss a truncation and
+// mistake the partial copy for a prefix of another peer's log.
 func Extends(local State, localEnd int64, peer State) bool {
 	return local.Sequence > 0 && peer.TruncatedAt <= local.Sequence && local.Sequence <= peer.Sequence && peer.LogStart <= localEnd && localEnd <= peer.LogEnd
 }

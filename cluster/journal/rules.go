@@ -9,10 +9,11 @@ import (
 // OpKind is the kind of an operation in the journal.
 type OpKind int8
 
-// These are the operation kinds. A Claim makes a node the partition's leader, and a Baseline
-// introduces an existing log when a single-node cluster grows. A Commit is an Append whose batches
-// were sent directly to the replicas instead of through the journal. All kinds except Append, Commit
-// and RaiseLogStart change State.Generation, which fences operations that were proposed earlier.
+// These are the operation kinds. A Claim makes a node the partition's leader. A Baseline announces
+// a log that already exists when a single-node cluster grows. A Commit is an Append whose batches
+// were sent directly to the replicas instead of through the journal. All kinds except Append,
+// Commit and RaiseLogStart change State.Generation, which fences operations that were proposed
+// earlier.
 const (
 	OpClaim OpKind = iota + 1
 	OpAppend
@@ -89,19 +90,21 @@ type Operation struct {
 // State is the replicated state of a partition. It depends only on the sequence of operations, so
 // all replicas agree on it.
 type State struct {
-	Sequence   int64 // position of the last operation, accepted or not; 0 if there was none
-	Generation int64 // fencing token: the position of the last accepted Claim, Truncate, RestartAt, Mode or Baseline
+	Sequence int64 // position of the last operation, accepted or not; 0 if there was none
+	// Generation is the fencing token: the position of the last accepted leader change, truncation,
+	// mode change or Baseline.
+	Generation int64
 	Mode       messages.Mode
 	Epoch      int32           // current leader epoch, or NoEpoch if the partition has never had a leader
 	Node       messages.NodeID // the partition's leader in that epoch
 	LogStart   int64
 	LogEnd     int64
-	// ModeOffset is the log end at the last mode change, capped at LogEnd. For a sealed partition,
-	// the last mirror epoch is computed from the records below it.
+	// ModeOffset is the log end at the last mode change, capped at LogEnd. When mirroring stops,
+	// the records below this offset determine the last mirror epoch.
 	ModeOffset int64
-	// TruncatedAt is the journal position (not a log offset) of the last RestartAt, Baseline,
-	// UncleanElection, or Truncate that lowered LogEnd. A copy of the log taken since then has not
-	// diverged from it.
+	// TruncatedAt is the journal position (not a log offset) of the last operation that removed or
+	// replaced the end of the log: a RestartAt, Baseline, UncleanElection, or Truncate that lowered
+	// LogEnd. A copy of the log from after that position has not diverged from the current log.
 	TruncatedAt int64
 }
 
@@ -120,7 +123,7 @@ const (
 	RefusedEpoch              // a leadership claim has an outdated epoch, or an epoch that another node already has
 	RefusedBase               // the base offset is not the log end
 	RefusedMode               // the partition's mode forbids this writer, such as a client while mirroring
-	RefusedMalformed          // the fields are invalid, which indicates a bug in the author
+	RefusedMalformed          // the fields are invalid, which indicates a bug in the proposing node
 )
 
 // String describes the result for error messages.
@@ -143,7 +146,8 @@ func (r Refusal) String() string {
 	}
 }
 
-// RefusalError returns the error for the author of a refused operation, or nil for Accepted.
+// RefusalError returns the error for the caller that proposed a refused operation, or nil for
+// Accepted.
 func RefusalError(r Refusal, s State, op Operation) error {
 	switch r {
 	case Accepted:
@@ -172,9 +176,9 @@ func RefusalError(r Refusal, s State, op Operation) error {
 //	its base offset is the log end (Append, Commit, Truncate, RestartAt)
 //	the mode accepts its class (Append, Commit)
 //
-// A refused operation only advances the sequence. Truncations carry a base offset because an
-// abandoned one can arrive late, and it must not remove records that were acknowledged in the
-// meantime.
+// A refused operation only advances the sequence. Truncations carry a base offset because a
+// truncation that timed out can still arrive later. It must not remove records that were
+// acknowledged in the meantime.
 func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	s.Sequence = seq
 	if isMalformed(op) {
@@ -226,9 +230,9 @@ func stateAfter(s State, seq int64, op Operation) State {
 		s.TruncatedAt = seq
 	case OpMode:
 		if op.Mode != s.Mode {
-			// Sealing an already sealed partition leaves ModeOffset unchanged. Control records may
-			// have been appended since, and the last mirror epoch must come from the records
-			// written before the first seal.
+			// Switching to the current mode again leaves ModeOffset unchanged. This matters when a
+			// failover is retried: it may have appended control records since it first sealed the
+			// partition, and the last mirror epoch must come from the records before those.
 			s.Mode, s.ModeOffset = op.Mode, s.LogEnd
 		}
 	case OpBaseline, OpUncleanElection:

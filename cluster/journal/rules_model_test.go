@@ -9,8 +9,8 @@ import (
 )
 
 // model simulates three nodes that propose pipelined operations over a network with delays and
-// duplicates. Each append carries a fingerprint of the log that its author saw. An append is stale
-// if it is accepted on top of a different log, which would merge two histories.
+// duplicates. Each append carries a hash of the log that the proposing node saw. An append counts
+// as stale if it is accepted on top of a different log, which would merge two histories.
 type model struct {
 	rnd     *rand.Rand
 	decide  func(State, int64, Operation) (State, Refusal)
@@ -35,7 +35,7 @@ type modelAuthor struct {
 
 type modelOp struct {
 	op     Operation
-	before uint64 // fingerprint of the log the author built on
+	before uint64 // hash of the log that the proposing node saw
 	record modelRecord
 }
 
@@ -58,7 +58,7 @@ func newModel(seed uint64, d func(State, int64, Operation) (State, Refusal)) *mo
 func (m *model) step() {
 	a := &m.authors[m.rnd.IntN(len(m.authors))]
 	switch p := m.rnd.IntN(100); {
-	case p < 20: // the author catches up with the journal
+	case p < 20: // the node catches up with the journal
 		if a.state.Generation != m.state.Generation {
 			a.state, a.log = m.state, append([]modelRecord(nil), m.log...)
 		}
@@ -85,7 +85,7 @@ func (m *model) propose(a *modelAuthor) {
 		op.op = Operation{Kind: OpTruncate, Generation: a.state.Generation, Base: end, Offset: m.rnd.Int64N(end + 1)}
 	case p < 6:
 		op.op = Operation{Kind: OpMode, Generation: a.state.Generation, Mode: messages.Mode(1 + m.rnd.IntN(3))}
-	default: // the author assumes that its appends in flight will succeed
+	default: // append, assuming that the node's earlier appends in flight will succeed
 		if a.state.Node != a.node {
 			return
 		}
@@ -127,8 +127,8 @@ func (m *model) check() error {
 	return nil
 }
 
-// Decide never accepts a stale append. As a control, the model must find stale appends when the
-// generation check is disabled.
+// Decide never accepts an append that was built on a different log. As a control, the model must
+// find such appends when the fencing check on Operation.Generation is disabled.
 func TestDecideNeverAcceptsStaleAppend(t *testing.T) {
 	const seeds, steps = 2000, 400
 	landed := 0

@@ -12,8 +12,8 @@ var (
 	// ErrJournalFull means that the stream rejected a message because it is at its size limit or
 	// overloaded.
 	ErrJournalFull = errors.New("journal is full")
-	// ErrMessagePending means that the stream rejected a resent message because it has accepted an
-	// earlier copy, which it may or may not store.
+	// ErrMessagePending means that the stream rejected a resent message because it is still
+	// processing an earlier copy. The earlier copy may or may not end up stored.
 	ErrMessagePending = errors.New("an earlier copy of the message is pending")
 	// ErrJournalRewound means that a stream has lost messages that this node already applied,
 	// typically because it was restored from a backup.
@@ -56,7 +56,7 @@ func (s StreamState) Healthy() bool {
 // OrderedStream is the durable, totally ordered message log behind one shard. Package stream
 // implements it on JetStream. Implementations must be safe for concurrent use.
 type OrderedStream interface {
-	// Publish sends messages in call order and deduplicates them by id, unless it is empty. It
+	// Publish sends messages in call order and deduplicates them by id, unless id is empty. It
 	// calls done from another goroutine. After an error, the message may still have been stored.
 	Publish(id string, payload []byte, done func(sequence uint64, err error))
 	// Follow calls f for every message starting at the given sequence, in order, until ctx is

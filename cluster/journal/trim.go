@@ -15,32 +15,34 @@ type Progress struct {
 	Needs uint64
 	// Live is true while the node's heartbeats arrive.
 	Live bool
-	// Sole is true if the node is assigned a partition of the shard whose committed records the
-	// live nodes are not known to hold.
+	// Sole is true if the node may have the only copy of some committed records: it is assigned a
+	// partition of the shard whose records the live nodes are not known to hold.
 	Sole bool
 }
 
 // Trim returns the first sequence that a stream must keep. first and size are its current first
 // sequence and size in bytes.
 //
-// Normally it keeps everything that any node needs. Above limit it abandons the dead node that is
-// furthest behind, which must then copy its replicas when it returns. The space gained is unknown,
-// so each call abandons only one such node, plus any that never reported.
+// Normally Trim keeps everything that any node needs. If size exceeds limit, Trim abandons the dead
+// node that is furthest behind: it stops keeping messages for that node, which must copy its
+// replicas when it returns. Trim cannot tell how much space this frees, so each call abandons only
+// one dead node, plus any that never reported a position.
 //
-// A Sole node is never abandoned, because its acknowledged appends may exist only in the stream.
-// The stream fills up and rejects writes instead of losing data. No node is abandoned while a live
-// node has a gap that it has not noticed. A node that already has a gap holds nothing back, unless
-// it is Sole.
+// A node marked Sole is never abandoned, because its acknowledged appends may exist only in the
+// stream. The stream then fills up and rejects writes instead of losing data. No node is abandoned
+// while a live node has yet to notice that messages it needs were trimmed. A node whose next
+// message is already trimmed does not limit trimming, unless it is marked Sole.
 //
-// Stale reports are safe and only cause less trimming. A node that was restored from a backup
-// detects its gap with ShardRecord.Compare.
+// Outdated progress reports are safe, because they only cause less trimming. A node that was
+// restored from a backup may need trimmed messages, which it detects with ShardRecord.Compare.
 func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, abandoned []messages.NodeID) {
 	nodes = slices.Clone(nodes)
 	slices.SortStableFunc(nodes, func(a, b Progress) int { return cmp.Compare(a.Needs, b.Needs) })
-	// A live node may not have noticed yet that messages it needs were trimmed. It then still
-	// reports its replicas as in sync, so the Sole flags of the other nodes cannot be trusted.
+	// A live node may not have noticed yet that messages it needs were trimmed. It then wrongly
+	// reports its replicas as in sync, so a dead node may have the only copy of some records
+	// without being marked Sole. In that case, keep the messages of all dead nodes.
 	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool { return n.Live && 0 < n.Needs && n.Needs < first })
-	known := 0 // counts the abandoned nodes with a known position; at most one is allowed
+	known := 0 // number of dead nodes given up on that had reported a position; at most one per call
 	for _, n := range nodes {
 		switch {
 		case 0 < n.Needs && n.Needs < first && !n.Sole: // the messages that this node needs are already gone
@@ -58,6 +60,7 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 }
 
 // OverlapsEveryMajority reports whether any n of a partition's replicas share a member with every
-// majority, and so include one that stored the batches of the latest Commit. A smaller set may
-// appear in sync merely because none of its members has received that Commit yet.
+// majority. A large append is committed once a majority has stored its batches, so at least one of
+// the n replicas then has the latest append. A smaller set may appear in sync only because none of
+// its members has heard of that append yet.
 func OverlapsEveryMajority(n, replicas int) bool { return 2*n >= replicas }

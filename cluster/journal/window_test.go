@@ -8,8 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// Proposers share the window, but a stalled one cannot keep the others from sending one message at
-// a time.
+// Proposers share one limit on bytes in flight. Even if a stalled proposer has used up that limit,
+// the others can still send one message at a time.
 func TestProposersShareInFlightLimit(t *testing.T) {
 	const size = 1000
 	w := NewWindow(3 * size)

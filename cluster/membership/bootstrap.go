@@ -31,13 +31,14 @@ const (
 	metaCreator   = "kagami.cluster.creator"
 	metaOrigin    = "kagami.cluster.founded"
 	metaShards    = "kagami.cluster.shards"
-	// metaLegacyCreator is a stream metadata key required by older builds, which assume legacyShards.
-	// New clusters omit the key, so that such a build refuses to join instead of mapping partitions to
-	// the wrong shards.
+	// metaLegacyCreator is a stream metadata key that older Kagami versions require. Those versions
+	// assume that the journal has legacyShards shards. New clusters omit the key, so that an older
+	// version refuses to join instead of mapping partitions to the wrong shards.
 	metaLegacyCreator = "kagami.cluster.founder"
 )
 
-// legacyShards is the number of data shards in clusters created before that number was stored.
+// legacyShards is the number of journal streams for partition data in old clusters, which do not
+// store that number.
 const legacyShards = 16
 
 // Origin describes what a cluster was bootstrapped from.
@@ -61,7 +62,8 @@ type BootstrapOptions struct {
 	// HadJournal is true if this node has read the cluster's journal before. It then never creates
 	// the cluster, because an empty journal would not match its data.
 	HadJournal bool
-	// Shards is the number of data shards in the journal if this node creates the cluster. Default 1.
+	// Shards is the number of journal streams (shards) that carry partition data. It applies only
+	// if this node creates the cluster. Default 1.
 	Shards int32
 	// Replicas is the replication factor of the metadata stream. Default 3, capped at the number
 	// of nodes.
@@ -80,7 +82,7 @@ type BootstrapResult struct {
 	Creator   messages.NodeID
 	Created   bool   // true if this call created the cluster
 	Origin    Origin // empty for clusters created by older versions
-	Shards    int32  // number of data shards in the journal, which never changes
+	Shards    int32  // number of journal streams for partition data; never changes
 }
 
 // parseCluster reads the description that is stored with the metadata stream.
@@ -249,8 +251,9 @@ func (b *bootstrapper) reportWaitReason(reason string) {
 	b.opts.OnWait(reason)
 }
 
-// duplicateStatusesMin is the number of statuses that prove a duplicate node ID. A single one
-// could be from a process that has just exited.
+// duplicateStatusesMin is how many status messages with this node's ID must arrive from another
+// process before the ID counts as a duplicate. A single message could be from a process that has
+// just exited.
 const duplicateStatusesMin = 2
 
 func (b *bootstrapper) origin() Origin {

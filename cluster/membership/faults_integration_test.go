@@ -94,8 +94,8 @@ func TestBootstrapRaceHasOneWinner(t *testing.T) {
 	require.Equal(t, ids[winner], id)
 }
 
-// If the creator dies before creating the stream, nothing has changed. If it dies afterwards, the
-// others join without it and it rejoins later.
+// The node that should create the cluster dies. If it has not yet created the metadata stream, the
+// bootstrap starts over. If it has, the other nodes join without it and it rejoins later.
 func TestBootstrapSurvivesLossOfCreator(t *testing.T) {
 	t.Run("before", func(t *testing.T) {
 		c := bustest.StartCluster(t, 3, nil)

@@ -17,7 +17,7 @@ func testHeartbeat(node messages.NodeID, incarnation byte, number uint64) *Heart
 	return &Heartbeat{Node: node, Incarnation: messages.TopicID{incarnation}, Number: number}
 }
 
-// Version 1 has a fixed encoding, and the next version is rejected.
+// The encoding of heartbeat version 1 must not change, and a heartbeat of version 2 is rejected.
 func TestHeartbeatEncodingIsStable(t *testing.T) {
 	b := &Heartbeat{
 		Node: 3, Incarnation: messages.TopicID{0xab, 15: 0xcd}, Number: 300, Leads: 7, Extension: []byte("ext"), Leaving: true, Starting: true, final: true,

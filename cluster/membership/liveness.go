@@ -31,8 +31,8 @@ type nodeLiveness struct {
 
 const (
 	formerMax = 4
-	// duplicateHeartbeatsMin is the number of heartbeats that prove a duplicate node ID. A single
-	// one may have been in flight when its process exited.
+	// duplicateHeartbeatsMin is how many heartbeats must arrive from a second process before a node
+	// ID counts as a duplicate. A single heartbeat may have been in flight when its process exited.
 	duplicateHeartbeatsMin = 2
 )
 

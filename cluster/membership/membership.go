@@ -1,7 +1,7 @@
 // Package membership determines which cluster a node belongs to and which of its nodes are alive.
 // At startup, [Probe] checks the peers' cluster ID and [Bootstrap] joins or creates the cluster.
-// [Membership] then exchanges a [Heartbeat] with every node. The controller uses these to place
-// replicas and leaders. The pure decisions are in bootstrap_rules.go and liveness.go.
+// [Membership] then exchanges a [Heartbeat] with every node. The controller uses the heartbeats to
+// place replicas and leaders. The pure decisions are in bootstrap_rules.go and liveness.go.
 package membership
 
 import (
@@ -56,7 +56,7 @@ type Options struct {
 	// Serve is called.
 	Starting bool
 	// OnNodeIDTaken is called, possibly repeatedly, when two processes use the same node ID. The
-	// error wraps cluster.ErrNodeIDTaken. It must not block.
+	// error wraps cluster.ErrNodeIDTaken. The callback must not block.
 	OnNodeIDTaken func(error)
 	// OnSuspended is called before the next heartbeat if this process was suspended for at least
 	// DeadAfter. Peers consider the node dead by then, so the node must resign as leader. The
@@ -332,7 +332,7 @@ func (m *Membership) receive(msg *nats.Msg) {
 	m.mu.Unlock()
 	m.notifyIf(out.changed)
 	if out.changed && b.Starting {
-		m.sendHeartbeat(false) // otherwise the new node could serve clients before it knows that this one is alive
+		m.sendHeartbeat(false) // reply at once, or the starting node could serve clients before it knows that this node is alive
 	}
 	if out.duplicateID {
 		m.opts.OnNodeIDTaken(fmt.Errorf("node %d: %w", b.Node, cluster.ErrNodeIDTaken))

@@ -120,8 +120,8 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 	require.NotEqual(t, members[3].Incarnation(), again.Incarnation())
 }
 
-// A heartbeat from a starting node can still be in the subscription's handler during Close. A
-// response to it would make the stopped node appear alive.
+// A heartbeat from a starting node can still be in the subscription's handler during Close. The
+// closed node must not respond with a heartbeat of its own, which would make it appear alive.
 func TestNoHeartbeatFollowsTheFinalOne(t *testing.T) {
 	b := bustest.Open(t, nil)
 	m := openTestMembership(t, b, nil)
@@ -197,7 +197,8 @@ func TestMembershipReportsSuspension(t *testing.T) {
 
 func TestMain(m *testing.M) { bustest.Main(m, joinFromChild) }
 
-// joinFromChild makes a child process a member. It prints "away" after it was suspended.
+// joinFromChild makes a child process join the cluster. The child prints "away" when it resumes
+// after a suspension.
 func joinFromChild(s *bus.Server, o bus.ClusterOptions) (stop func(), err error) {
 	b, err := bus.Open(context.Background(), bus.Config{ClusterID: bustest.ClusterID, Node: s.Node(), Server: s, Logger: zap.NewNop()})
 	if err != nil {

@@ -27,8 +27,8 @@ var (
 // bus. It contains secrets and must not be logged.
 type endpoint struct {
 	Address string `json:"address"`
-	// A requester presents ClientToken, and the node responds with ServerToken. Both are random and
-	// change at every start.
+	// A connecting node presents ClientToken, and this node responds with ServerToken. Both are
+	// random and change at every start.
 	ClientToken [tokenSize]byte `json:"client_token"`
 	ServerToken [tokenSize]byte `json:"server_token"`
 	// Certificate is the node's self-signed certificate in DER form, if it uses one.

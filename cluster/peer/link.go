@@ -16,12 +16,14 @@ import (
 )
 
 const (
-	// probeInterval is the time between attempts to reach a suspect or unreachable port.
+	// probeInterval is the time between connection attempts to a peer whose port is unreachable or
+	// has had a request time out.
 	probeInterval = time.Second
-	// dialPatience is how long requests wait for the first connection before they use the bus.
+	// dialPatience is how long requests wait for the first direct connection before they are sent
+	// over NATS instead.
 	dialPatience = 250 * time.Millisecond
-	// A bus request is lost if it is sent just as the peer dies. Discovery therefore starts with a
-	// short timeout and doubles it up to the maximum.
+	// A NATS request is lost if it is sent just as the peer dies. The request for a peer's address
+	// therefore starts with a short timeout, which doubles on each retry up to the maximum.
 	discoveryTimeoutMin = 125 * time.Millisecond
 	discoveryTimeoutMax = 2 * time.Second
 )
@@ -98,8 +100,8 @@ func (t *Transport) runProbe(ctx context.Context, l *link, p *probe) {
 	var c *conn
 	var dialErr error
 	to, err := t.discover(ctx, l.node)
-	// A failed dial is repeated after another discovery, so that a peer that has just died,
-	// restarted or resumed after a pause is not reported as unreachable.
+	// If a dial fails, ask the peer for its address again and redial. A peer that has just died,
+	// restarted or resumed after a pause is then not mistaken for one whose port is blocked.
 	for attempt := 0; attempt < 2 && err == nil && c == nil; attempt++ {
 		stop := t.clock.AfterFunc(dialPatience, release)
 		c, dialErr = t.dial(ctx, to)
@@ -147,8 +149,8 @@ func (t *Transport) discover(ctx context.Context, node messages.NodeID) (*endpoi
 	}
 }
 
-// suspect marks a peer's port for a connection probe, which distinguishes a slow handler from a port
-// that drops packets.
+// suspect schedules a test connection to a peer after a request has timed out. The test
+// distinguishes a slow handler from a port that drops packets.
 func (t *Transport) suspect(l *link) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -192,7 +194,8 @@ func (t *Transport) takeIdle(l *link) (c *conn) {
 	return c
 }
 
-// maintain closes idle connections and probes suspect and unreachable ports.
+// maintain periodically closes idle connections, and tries to connect to peers whose port is
+// unreachable or has had a request time out.
 func (t *Transport) maintain(ctx context.Context) {
 	for t.clock.Sleep(ctx, probeInterval) == nil {
 		t.mu.Lock()

@@ -2,9 +2,10 @@
 // copies that NATS makes and keeps bulk data from delaying heartbeats. Start with
 // [Transport.Request] and [Transport.Serve].
 //
-// A node learns a peer's address and tokens over the bus, so only a process that may use the bus
-// can connect. Each connection carries one request at a time. If a peer responds on the bus but its
-// port is unreachable, requests are relayed over the bus until a direct connection succeeds.
+// A node learns a peer's address and authentication tokens over the bus (NATS), so only a process
+// that may use the bus can connect. Each connection carries one request at a time. If a peer
+// responds on the bus but its port is unreachable, requests are relayed over the bus until a direct
+// connection succeeds.
 package peer
 
 import (
@@ -52,18 +53,20 @@ type Handler = func(ctx context.Context, header, body []byte) (response []byte)
 // Limits for each pair of a peer and a service. Requests beyond them wait.
 const (
 	requestsMax      = 64
-	receivedBytesMax = 32 << 20 // held by running handlers
-	relayedBytesMax  = 4 << 20  // in flight on the bus, where heartbeats queue behind them
+	receivedBytesMax = 32 << 20 // bytes of received requests that running handlers hold
+	relayedBytesMax  = 4 << 20  // bytes in flight over NATS; kept low because heartbeats queue behind them
 )
 
 const (
-	// connectionsMax limits inbound connections. Far fewer may be unauthenticated.
+	// connectionsMax limits inbound connections. A much lower limit applies to those that have not
+	// authenticated yet; see accept.
 	connectionsMax = 4096
 
 	handshakeTimeout = 3 * time.Second
 	// requestTimeout applies to requests whose context has no earlier deadline.
 	requestTimeout = 30 * time.Second
-	// idleTimeout is when a requester closes an unused connection. The server waits twice as long.
+	// idleTimeout is how long a requester keeps an unused connection open. The server waits twice
+	// as long.
 	idleTimeout = time.Minute
 )
 
@@ -152,6 +155,6 @@ func (t *Transport) Relayed() map[messages.NodeID]bool {
 	return out
 }
 
-// frameBytesMax limits a response, and the header and body of a request together. Whatever can be
-// sent directly can also be relayed.
+// frameBytesMax limits the size of a response, and of a request's header and body together. It is
+// derived from the NATS message limit, so that any request can fall back to NATS.
 func (t *Transport) frameBytesMax() int { return t.bus.MessageBytesMax() - relayPrefixSize }

@@ -27,7 +27,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const anyPort = "127.0.0.1:0"
 
-// opener starts a node's transport. change may be nil.
+// opener starts a node's transport. change, if not nil, modifies the default options.
 type opener func(id messages.NodeID, change func(*Options)) *Transport
 
 // newCluster marks the test as parallel and returns an opener whose nodes share a NATS server.
@@ -62,7 +62,8 @@ func serve(t *testing.T, tr *Transport, s Service, h Handler) (stop func()) {
 
 func swap(_ context.Context, header, body []byte) []byte { return slices.Concat(body, header) }
 
-// requireSwap sends a request to node 2, which must serve Stage with swap.
+// requireSwap sends a Stage request to node 2 and checks the response. Node 2 must use swap as its
+// handler.
 func requireSwap(t *testing.T, from *Transport, header, body []byte) {
 	t.Helper()
 	got, err := from.Request(t.Context(), 2, Stage, header, body)
@@ -185,7 +186,7 @@ func (c hastyClock) Sleep(ctx context.Context, d time.Duration) error {
 	return c.Wall.Sleep(ctx, d/100)
 }
 
-// firewall is a connection that discards writes while it is dropping.
+// firewall is a connection that discards writes while the dropping flag is set.
 type firewall struct {
 	net.Conn
 	dropping *atomic.Bool

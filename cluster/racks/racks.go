@@ -50,14 +50,16 @@ func (l Layout) Fill(replicas []messages.NodeID, factor int) []messages.NodeID {
 	return out
 }
 
-// Set is the replicas of one partition or stream.
+// Set lists the nodes that hold the replicas of one partition or stream.
 type Set struct {
-	// Topic groups sets. Among equally good moves, a plan prefers the one that evens out a topic.
+	// Topic names the topic that the set belongs to. Among equally good moves, a plan prefers the
+	// one that spreads the topic's replicas most evenly over the nodes.
 	Topic    string
 	Replicas []messages.NodeID
 }
 
-// Plan computes new replicas for several sets. A move replaces a node at its position in the list.
+// Plan computes new replicas for several sets. A move replaces one node in a replica list and keeps
+// the order of the list.
 type Plan struct {
 	// Sets holds the result of the moves so far, in the order given to NewPlan.
 	Sets []Set
@@ -83,7 +85,8 @@ func NewPlan(layout Layout, sets ...Set) *Plan {
 	return p
 }
 
-// move is the replacement of one replica, with how much it evens out racks, nodes and the topic.
+// move replaces the replica on node from with one on node to. Its scores say how much it improves
+// the balance of racks, of all replicas per node, and of the topic's replicas per node.
 type move struct {
 	set                         Set
 	from, to                    messages.NodeID

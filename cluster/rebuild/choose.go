@@ -17,25 +17,26 @@ import (
 
 // logCopy is the intact prefix of a log in a surviving data directory.
 //
-// It includes the batches after the checkpoint. The last of them may have been staged and never
-// committed, but only the journal could tell. Keeping such a write is harmless, because a producer
-// that received no response must expect it to have succeeded.
+// It includes the batches after the replica's last checkpoint. The last of those may have been
+// written to disk but never committed, which only the lost journal could tell. Keeping an
+// uncommitted write is harmless, because a producer that received no response must assume that the
+// write may have succeeded.
 type logCopy struct {
 	node       messages.NodeID
 	log        *persistence.OfflineLog // nil if no copy survives
-	checkpoint replica.Checkpoint      // zero if it is lost
-	outdated   bool                    // the partition was truncated after the checkpoint
+	checkpoint replica.Checkpoint      // zero if the checkpoint is lost
+	outdated   bool                    // the partition was truncated after this copy's checkpoint
 	knownEpoch int32                   // the latest leader epoch in the metadata and in any checkpoint
 	limit      int64                   // batches from this offset on are ignored
 
-	jumps    map[int64]jump // keyed by the end offset of the previous batch
-	lastFrom int64          // the end offset before the last batch
+	jumps    map[int64]jump // batches with a suspicious offset or epoch, keyed by the previous batch's end offset
+	lastFrom int64          // the end offset of the batch that precedes the last one
 
 	start, end, bytes int64
 	last              batch.Header // zero if the copy is empty
 	damage            error        // why the copy ends early, if it does
 
-	snapshot, image *metadata.Image // for the metadata log: its content at start and at end
+	snapshot, image *metadata.Image // for the metadata log: the metadata as of the start and end offsets
 }
 
 // choice records which surviving copy of a partition the rebuild uses.
@@ -44,7 +45,8 @@ type choice struct {
 	best   *logCopy
 	newest replica.Checkpoint // the latest checkpoint of any survivor
 
-	// A copy without a state file starts at its first surviving segment, which may be too late.
+	// A copy that has lost its state file starts at its first surviving segment, so it may lack the
+	// oldest records. The next three fields describe how another copy supplies them.
 	deletedTo   int64    // the records below this offset are known to have been deleted deliberately
 	head        *logCopy // supplies records between deletedTo and the start of best; usually nil
 	headReaches int64    // the offset up to which head is complete
@@ -104,14 +106,14 @@ func (c *choice) chooseHead(copies []*logCopy) {
 	c.deletedTo = c.newest.State.LogStart
 	copies = slices.DeleteFunc(slices.Clone(copies), func(o *logCopy) bool { return o.outdated != c.best.outdated })
 	for _, o := range copies {
-		if o.log.HasState || o.image != nil { // a snapshot replaces the start of the metadata log
+		if o.log.HasState || o.image != nil { // the start offset is reliable: a state file or metadata snapshot confirms it
 			c.deletedTo = max(c.deletedTo, o.start)
 		}
 	}
 	var most int64
 	for _, o := range copies {
 		end := o.end
-		if c.best.contradicts(o) { // its uncommitted batches were abandoned
+		if c.best.contradicts(o) { // o's batches after its checkpoint were never committed, so ignore them
 			end = min(end, o.checkpoint.State.LogEnd)
 		}
 		if offsets := min(end, c.best.start) - max(o.start, c.deletedTo); offsets > most {
@@ -137,7 +139,8 @@ func (c choice) start() int64 {
 }
 
 // belongsTo reports whether a log is the wanted partition's rather than that of an earlier topic
-// with the same name. A log that has lost part of its key needs a checkpoint as evidence.
+// with the same name. A log that has lost its topic ID or creation time counts only if its node has
+// a checkpoint for the wanted partition.
 func belongsTo(have, want messages.PartitionKey, checkpointed bool) bool {
 	return have == want || checkpointed && have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID)
 }
@@ -188,7 +191,7 @@ func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
 	if shorter.bytes == 0 || shorter.end > c.end || shorter.end <= max(c.start, c.checkpoint.State.LogEnd) || c.last == shorter.last {
 		return false
 	}
-	_ = c.log.Scan(max(c.start, c.checkpoint.State.LogEnd), func(h batch.Header, _ []byte) bool { // verify has reported any damage
+	_ = c.log.Scan(max(c.start, c.checkpoint.State.LogEnd), func(h batch.Header, _ []byte) bool { // ignore the error: verify has already reported any damage
 		differs = h != shorter.last
 		return h.LastOffset() < shorter.last.LastOffset()
 	})

@@ -13,8 +13,8 @@ import (
 const epochLagMax = 100
 
 // jump is an unflushed batch whose base offset or leader epoch does not follow from its neighbors.
-// Neither the CRC nor the inventory covers these fields. The cause may be corruption, but it may also
-// be an election or an offset gap in a compacted source.
+// No checksum covers these two fields of an unflushed batch. The cause may be corruption, but it
+// may also be an election or an offset gap in a compacted source.
 type jump struct {
 	batch.Header
 	previousEpoch int32
@@ -22,10 +22,11 @@ type jump struct {
 	wildEpoch     bool // the epoch is too far above all known epochs
 }
 
-// noteJump updates c.jumps before h becomes the last batch of c.
+// noteJump records h in c.jumps if its offset or epoch is suspicious. Call it before h becomes
+// c.last.
 func (c *logCopy) noteJump(h batch.Header) {
 	if j, ok := c.jumps[c.lastFrom]; ok && !j.gap && j.previousEpoch <= j.LeaderEpoch && j.LeaderEpoch <= h.LeaderEpoch {
-		delete(c.jumps, c.lastFrom) // its epoch lies between those of its neighbors
+		delete(c.jumps, c.lastFrom) // the previous batch's epoch lies between those of its neighbors, so it is plausible
 	}
 	c.lastFrom = c.end
 	j := jump{Header: h, previousEpoch: c.last.LeaderEpoch, gap: h.BaseOffset > c.end}
@@ -35,13 +36,15 @@ func (c *logCopy) noteJump(h batch.Header) {
 	}
 }
 
-// twin is another copy's version of a jump: it has the same CRC and follows the same offset.
+// twin is another copy's version of a suspicious batch (a jump). It has the same CRC, and the batch
+// before it ends at the same offset.
 type twin struct {
 	batch.Header
-	certain bool // it is not a jump in that copy
+	certain bool // the batch's offset and epoch are not suspicious in the other copy
 }
 
-// twins returns the other copies' versions of c's jumps, with the same keys as c.jumps.
+// twins finds c's suspicious batches (c.jumps) in the other copies. The result has the same keys as
+// c.jumps.
 func (c *logCopy) twins(copies []*logCopy) map[int64][]twin {
 	found, offsets := map[int64][]twin{}, slices.Sorted(maps.Keys(c.jumps))
 	for _, other := range copies {
@@ -49,7 +52,7 @@ func (c *logCopy) twins(copies []*logCopy) map[int64][]twin {
 			continue
 		}
 		from := max(offsets[0], other.start)
-		_ = other.log.Scan(from, func(h batch.Header, _ []byte) bool { // verify has reported any damage
+		_ = other.log.Scan(from, func(h batch.Header, _ []byte) bool { // ignore the error: verify has already reported any damage
 			if j, ok := c.jumps[from]; ok && from < other.end && j.CRC == h.CRC {
 				_, uncertain := other.jumps[from]
 				found[from] = append(found[from], twin{h, !uncertain})
@@ -65,7 +68,8 @@ func (j jump) confirmedBy(twins []twin) bool {
 	return slices.ContainsFunc(twins, func(t twin) bool { return t.Header == j.Header })
 }
 
-// firstRefuted returns the offset before the first jump that the other copies show to be corrupt.
+// firstRefuted finds the first batch in c.jumps whose offset or epoch the other copies show to be
+// corrupt. It returns the end offset of the batch before it.
 func (c *logCopy) firstRefuted(copies []*logCopy) (offset int64, ok bool) {
 	all := c.twins(copies)
 	for _, from := range slices.Sorted(maps.Keys(all)) {
@@ -81,8 +85,9 @@ func (c *logCopy) firstRefuted(copies []*logCopy) (offset int64, ok bool) {
 	return 0, false
 }
 
-// doubt describes the first jump that may be corrupt, or returns "". A gap is accepted if the next
-// batch or the committed log end bounds it, unless another copy disagrees.
+// doubt describes the first batch in c.jumps that may be corrupt, or returns "". An offset gap is
+// accepted if another batch follows or the copy ends at the committed log end, unless another copy
+// disagrees.
 func (c *logCopy) doubt(copies []*logCopy, committedEnd int64) string {
 	all := c.twins(copies)
 	for _, from := range slices.Sorted(maps.Keys(c.jumps)) {
@@ -95,7 +100,8 @@ func (c *logCopy) doubt(copies []*logCopy, committedEnd int64) string {
 	return ""
 }
 
-// lastEpoch returns the last batch's leader epoch, or the previous batch's if it is implausible.
+// lastEpoch returns the last batch's leader epoch, or the previous batch's if the last one is
+// implausibly high.
 func (c *logCopy) lastEpoch() int32 {
 	if j := c.jumps[c.lastFrom]; j.wildEpoch {
 		return j.previousEpoch

@@ -104,8 +104,8 @@ func (p *Plan) addSurvivor(dir string) error {
 	return nil
 }
 
-// replayMetadata verifies a copy of the metadata log and builds its image. A snapshot replaces the
-// start of the log, and any damaged part that it covers.
+// replayMetadata verifies a copy of the metadata log and builds its image. A snapshot stands in for
+// the deleted start of the log, and for any damaged records that the snapshot covers.
 func (c *logCopy) replayMetadata() {
 	for from := c.start; ; from = c.end + 1 {
 		snapshot, err := metadata.ImageBefore(persistence.OSFS{}, c.log.Dir, from)

@@ -31,7 +31,7 @@ const (
 )
 
 // The lost nodes may have issued leader epochs and producer IDs that no survivor has seen, so the
-// rebuilt cluster skips this many.
+// rebuilt cluster skips ahead by these amounts.
 const (
 	epochsSkipped      = 1000
 	producerIDsSkipped = 1 << 28
@@ -66,7 +66,7 @@ func rename(dir, from, to string) error {
 }
 
 // Write carries out the plan in dir, which must be empty or hold an interrupted rebuild. The
-// metadata log names by as the requester.
+// argument by is recorded in the metadata log as the requester.
 func (p *Plan) Write(ctx context.Context, dir string, by messages.Requester, now time.Time) error {
 	if err := p.clearTarget(dir); err != nil {
 		return err
@@ -116,7 +116,7 @@ func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by mess
 	img := p.image()
 	var records []metadata.Record
 	var checkpoints []replica.Checkpoint
-	if next := img.NextProducerID(); next > 0 { // otherwise the controller picks a random range
+	if next := img.NextProducerID(); next > 0 { // if no producer ID was ever issued, the controller picks a random range
 		r := wire.NewPtrProducerIdsRecord()
 		r.BrokerID, r.NextProducerID = int32(p.Node), next+producerIDsSkipped
 		records = append(records, r)
@@ -219,8 +219,9 @@ func (c *logCopy) appendTo(ctx context.Context, log persistence.Log) (err error)
 	return err
 }
 
-// copyQuarantine copies each quarantine entry from the first survivor that has it. An entry without a
-// manifest is copied last, so that the rebuilt node reports it as damaged.
+// copyQuarantine copies each quarantine entry (a set of records that mirroring removed) from the
+// first survivor that has it. An entry whose manifest is missing on every survivor is copied too,
+// and the rebuilt node reports it as damaged.
 func (p *Plan) copyQuarantine(dir string) error {
 	root := filepath.Join(dir, quarantineDir)
 	if err := os.MkdirAll(root, 0o700); err != nil {

@@ -97,7 +97,8 @@ func (r *Replica) checkClientBatch(h batch.Header, before int, only bool) error 
 	case h.Records != h.LastOffsetDelta+1:
 		return fmt.Errorf("batch of %d records with last offset delta %d: %w", h.Records, h.LastOffsetDelta, messages.ErrInvalidRequest)
 	case h.ProducerID >= 0 && (before > 0 || !only):
-		// The sequence check sees only the log, not earlier batches of the same request.
+		// The sequence check sees only the log, not earlier batches of the same request, so it
+		// cannot validate several batches.
 		return fmt.Errorf("an idempotent batch must be the only batch for its partition: %w", messages.ErrInvalidRequest)
 	default:
 		return nil
@@ -109,15 +110,15 @@ func (r *Replica) checkClientBatch(h batch.Header, before int, only bool) error 
 // base, as on compacted topics. If a batch's epoch exceeds the leader epoch, nothing is appended
 // and the error is an *EpochAheadError. The caller validates CRCs.
 //
-// AppendMirror uses the current generation, so the caller must stop fetching before any
-// truncation. AppendMirrorAt has no such requirement.
+// AppendMirror cannot detect that the batches were fetched before a truncation, so the caller must
+// stop fetching before any truncation. AppendMirrorAt has no such requirement.
 func (r *Replica) AppendMirror(ctx context.Context, base int64, batches []byte) (persistence.AppendInfo, error) {
 	return r.appendMirror(ctx, nil, base, batches)
 }
 
-// AppendMirrorAt is like AppendMirror but takes the State().Generation from when fetching began.
-// It returns messages.ErrNotLeader if there has been a leadership claim, truncation or mode change
-// since.
+// AppendMirrorAt is like AppendMirror but also takes a fencing token: the value of
+// State().Generation from when fetching began. It returns messages.ErrNotLeader if there has been a
+// leadership claim, truncation or mode change since.
 func (r *Replica) AppendMirrorAt(ctx context.Context, generation, base int64, batches []byte) (persistence.AppendInfo, error) {
 	return r.appendMirror(ctx, &generation, base, batches)
 }

@@ -54,12 +54,13 @@ type Applied struct {
 // order. It is the whole journal of a single-node cluster, and replicatedOrderer uses it to apply
 // delivered operations.
 //
-// A truncation is bracketed by two durable checkpoints, one that announces it and one that marks
-// it complete. Recovery repeats it only after a crash between the two.
+// A truncation writes two durable checkpoints: the first marks it as pending, and the second as
+// complete. Recovery repeats the truncation only after a crash between the two.
 //
-// Claims and mode changes are durable before they take effect. If they change only the generation
-// they are not written, because no proposal outlives the process. Restarting a node with many idle
-// partitions therefore writes nothing.
+// Leadership claims and mode changes are durable before they take effect. One that repeats the
+// current leader, epoch and mode changes only the fencing token. It is not written, because no
+// proposal that needs fencing outlives the process. Restarting a node with many idle partitions
+// therefore writes nothing.
 type directOrderer struct {
 	log               persistence.Log
 	checkpoints       *Checkpoints
@@ -137,8 +138,8 @@ func openDirect(o Options) (*directOrderer, error) {
 	return d, nil
 }
 
-// adoptLogBounds does nothing on a replicated log, where all replicas must derive the same state
-// from the operations alone.
+// adoptLogBounds copies the log's start and end offsets into the state. It does nothing in a
+// multi-node cluster, where all replicas must derive the same state from the operations alone.
 func (d *directOrderer) adoptLogBounds() {
 	if d.replicated {
 		return
@@ -208,7 +209,8 @@ func (d *directOrderer) raiseLogStart(next journal.State, op journal.Operation) 
 	switch {
 	case !d.replicated:
 		err = d.checkpoints.Put(true, d.checkpoint(next))
-	case next.LogStart > d.durable.LogEnd: // recovery needs the batches of every Commit after the checkpoint
+	case next.LogStart > d.durable.LogEnd:
+		// Advance the checkpoint first, or recovery would replay Commits whose batches are deleted.
 		err = d.checkpointLogEnd()
 	default:
 		err = d.checkpoints.Sync()
@@ -252,8 +254,9 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 	if err == nil {
 		return *result, nil
 	}
-	// The checkpoint has made the truncation irrevocable. The truncation is retried before the
-	// next operation and when the replica is reopened. Nothing can be appended until it succeeds.
+	// The checkpoint already announces the truncation, so it cannot be cancelled. The truncation is
+	// retried before the next operation and when the replica is reopened. Nothing can be appended
+	// until it succeeds.
 	d.failed, d.pendingCheckpoint = fmt.Errorf("%s to %d is not finished: %w", op.Kind, op.Offset, err), pending
 	d.retry = func() error {
 		if result, err = d.finishTruncation(next, op, before, result); err != nil {
@@ -268,8 +271,8 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 }
 
 // finishTruncation performs a truncation that is checkpointed as pending, and then checkpoints its
-// completion. A non-nil result argument means that an earlier attempt has already truncated the
-// log.
+// completion. If an earlier attempt has already truncated the log, the caller passes that attempt's
+// result, and only the checkpoint is written.
 func (d *directOrderer) finishTruncation(next journal.State, op journal.Operation, before TruncationCount, result *persistence.Truncation) (*persistence.Truncation, error) {
 	if result == nil {
 		truncation, err := d.truncate(op)
@@ -291,8 +294,8 @@ func (d *directOrderer) finishTruncation(next journal.State, op journal.Operatio
 	return result, nil
 }
 
-// removesWholeLog reports whether op leaves no record. The log is then restarted, which
-// unlinks its segments, so the quarantine does not have to copy any.
+// removesWholeLog reports whether op removes every record. The log's segment files are then
+// unlinked instead of shortened, so the quarantine can keep them without copying.
 func (d *directOrderer) removesWholeLog(op journal.Operation) bool {
 	return op.Kind == journal.OpRestartAt || op.Offset <= d.log.LogStart()
 }
@@ -309,9 +312,10 @@ func (d *directOrderer) truncate(op journal.Operation) (persistence.Truncation, 
 	return truncation, padLogTo(d.log, op.Offset)
 }
 
-// persistGeneration checkpoints a leadership claim, mode change or baseline. It skips the write if
-// the operation only repeats the current leader and mode. Before a partition is sealed its log is
-// flushed, because a failover must not lose records that were already mirrored.
+// persistGeneration checkpoints a leadership claim, mode change or Baseline operation. It skips the
+// write if the operation only repeats the current leader and mode. It flushes the log before the
+// partition is sealed (closed to mirrored and client writes), because a failover must not lose
+// records that were already mirrored.
 func (d *directOrderer) persistGeneration(next journal.State, op journal.Operation) error {
 	if d.replicated {
 		return d.persistBaseline(next, op)
@@ -335,9 +339,10 @@ func (d *directOrderer) persistGeneration(next journal.State, op journal.Operati
 	return nil
 }
 
-// persistBaseline writes a checkpoint when a single node's existing log is introduced to the
-// journal by a Baseline operation. This must precede the next append. Otherwise recovery would
-// find the old single-node checkpoint and publish the longer log as a second baseline.
+// persistBaseline writes a checkpoint after a Baseline operation, which announces an existing log
+// to the journal when a single-node cluster grows. The checkpoint must precede the next append.
+// Otherwise recovery would find the old single-node checkpoint and announce the log a second time,
+// with a different end offset.
 func (d *directOrderer) persistBaseline(next journal.State, op journal.Operation) error {
 	if op.Kind != journal.OpBaseline || d.log.End() != op.End {
 		return nil

@@ -18,8 +18,9 @@ import (
 	"kagami/persistence"
 )
 
-// bufferBytesMax limits the operations that an out-of-sync replica buffers in memory. On overflow
-// they are dropped and later replayed or copied.
+// bufferBytesMax limits the size of the operations that an out-of-sync replica buffers in memory.
+// On overflow the buffer is dropped, and the replica later rereads the journal or copies a peer's
+// log.
 const bufferBytesMax = 4 << 20
 
 var (
@@ -35,7 +36,8 @@ var (
 type syncStatus int8
 
 const (
-	// inSync replicas apply each operation on delivery. Only they can lead or be copied.
+	// inSync replicas apply each operation on delivery. Only an in-sync replica can lead or serve
+	// its log to peers.
 	inSync syncStatus = iota
 	// buffering replicas have every unapplied operation in memory.
 	buffering
@@ -43,10 +45,9 @@ const (
 	missingOperations
 )
 
-// pinState describes whether an out-of-sync replica pins the shard record, which is this node's
-// checkpointed position in the journal shard. A pinned record does not advance. The journal then
-// retains the operations that the replica lacks, and the replica's last checkpoint remains valid
-// after a crash.
+// pinState says whether an out-of-sync replica keeps this node's checkpointed position in the
+// journal shard from advancing. While the position is pinned, the journal retains the operations
+// that the replica lacks, so the replica can still recover from its last checkpoint after a crash.
 type pinState int8
 
 const (
@@ -85,7 +86,7 @@ type replicatedOrderer struct {
 	origin  stateOrigin
 	closed  bool
 	created bool          // the partition was created while this process ran
-	staged  *stagedAppend // nil if no batches are waiting for their Commit
+	staged  *stagedAppend // batches written after the log end that are not committed yet, or nil
 
 	inFlight     *shard.Proposal // the one operation in flight, or nil
 	inFlightKind journal.OpKind
@@ -174,10 +175,12 @@ func (o *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 			return err
 		}
 	}
-	// The batches after the checkpoint may never have been committed.
+	// Remove the batches after the checkpoint, because they may never have been committed. Save
+	// them first, in case the journal redelivers a Commit that refers to them.
 	if log.End() > cp.State.LogEnd && (!cp.Behind || cp.State.Sequence > 0) {
 		if err := o.saveTail(cp.State.LogEnd); errors.Is(err, persistence.ErrCorrupt) {
-			// Damage hides where the committed batches end. Without a sequence, no part of the log is reused.
+			// The log is too damaged to find where the committed batches end. Resetting the journal
+			// position to 0 makes the repair discard the whole log and copy it from a peer.
 			o.status, o.pin, o.local.state.Sequence = missingOperations, unpinned, 0
 			return nil
 		} else if err != nil {
@@ -311,7 +314,8 @@ func (o *replicatedOrderer) applyLocked(position int64, op journal.Operation) (A
 		o.bufferLocked(position, op)
 	}
 	if err == nil && o.local.state.Sequence < position {
-		err = shard.ErrUnknownOutcome // the operation's effect must be copied from a peer
+		// op was not applied here, because this replica must first copy a peer's log.
+		err = shard.ErrUnknownOutcome
 	}
 	return done, err
 }
@@ -355,7 +359,9 @@ func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 	}
 	o.markDirtyLocked()
 	o.discardObsoleteLocked()
-	if done.Truncation.From != done.Truncation.To { // the truncation is checkpointed, so no earlier Commit is replayed again
+	if done.Truncation.From != done.Truncation.To {
+		// Recovery never replays operations from before a truncation, so the batches that were
+		// saved for such a replay are no longer needed.
 		o.deleteTailsLocked(math.MaxInt64)
 	}
 	if op.Kind == journal.OpBaseline && err == nil {
@@ -408,8 +414,9 @@ func (o *replicatedOrderer) tryApplyBuffer() (bool, error) {
 }
 
 // applyBufferLocked applies the buffered operations and, if all succeed, leaves the replica in
-// sync. Unless the replica is pinned, the journal may not redeliver these operations after a
-// crash. Any checkpoint written partway through is then marked as Behind.
+// sync. If the replica does not block trimming of the journal (see pinState), a crash could lose
+// the buffered operations for good. Any checkpoint written partway through then marks the replica
+// as out of sync.
 func (o *replicatedOrderer) applyBufferLocked() {
 	buffered, before := o.buffer, o.status
 	o.status, o.local.incomplete = inSync, o.pin == unpinned
@@ -540,8 +547,8 @@ func (o *replicatedOrderer) mergeTruncations(stored TruncationCount) {
 	o.local.mergeTruncations(stored)
 }
 
-// resetTruncations zeroes the totals in memory and lets the next checkpoint round store them. An
-// immediate checkpoint could refer to unflushed records.
+// resetTruncations zeroes the totals of truncated records in memory and lets the next periodic
+// checkpoint store them. An immediate checkpoint could refer to unflushed records.
 func (o *replicatedOrderer) resetTruncations(mirror uint64) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -17,8 +17,8 @@ const behindMax = 1024
 
 const behindKeySize = 28
 
-// Behind encodes the local replicas that are out of sync or failed to open, for the heartbeat
-// extension. The controller does not make them leaders.
+// Behind encodes the list of local replicas that are out of sync or failed to open. The node sends
+// the list in its membership heartbeat, and the controller does not make those replicas leaders.
 func (rep *Replicator) Behind() []byte {
 	rep.mu.Lock()
 	keys := make([]messages.PartitionKey, 0, len(rep.repairs))
@@ -51,7 +51,8 @@ func encodeBehind(keys []messages.PartitionKey, shards int32) []byte {
 }
 
 // collapseToShardKeys shortens a list of partitions to at most behindMax keys. It replaces all
-// partitions of a journal shard with that shard's key, starting with the shard that has the most.
+// partitions of a journal shard with one key that stands for the whole shard, starting with the
+// shard that has the most partitions in the list.
 func collapseToShardKeys(keys []messages.PartitionKey, shards int32) []messages.PartitionKey {
 	in := make(map[int32][]messages.PartitionKey)
 	for _, key := range keys {
@@ -135,13 +136,14 @@ func DecodeBehind(b []byte) []messages.PartitionKey {
 	return out
 }
 
-// openedSize is the size of the offset that follows the keys in a heartbeat extension. It is
-// shorter than a key, so older versions ignore it.
+// openedSize is the size of the metadata offset that follows the partition keys in a heartbeat
+// extension. The offset is shorter than a key, so older versions of Kagami ignore it.
 const openedSize = 8
 
-// AppendOpened appends the metadata offset from Replicas.Opened to a heartbeat extension.
-// Receivers must not assume that replicas assigned after that offset are in sync. Read the offset
-// before calling Replicator.Behind.
+// AppendOpened appends the result of Replicas.Opened to a heartbeat extension. The extension says
+// nothing about replicas assigned after that metadata offset, so receivers must not assume that
+// they are in sync. Read the offset before calling Replicator.Behind, so that the list of
+// out-of-sync replicas is at least as recent.
 func AppendOpened(extension []byte, offset int64) []byte {
 	return binary.BigEndian.AppendUint64(extension, uint64(offset))
 }
@@ -154,8 +156,8 @@ func OpenedOf(extension []byte) (offset int64, ok bool) {
 	return int64(binary.BigEndian.Uint64(extension[len(extension)-openedSize:])), true
 }
 
-// Opened returns the offset of the last metadata image whose local replicas have been opened.
-// Replicator.Behind includes those of them that are out of sync.
+// Opened returns the offset of the last metadata image whose local replicas have been opened. Any
+// of those replicas that is out of sync is listed by Replicator.Behind.
 func (rs *Replicas) Opened() int64 {
 	rs.work.Lock()
 	defer rs.work.Unlock()

@@ -27,8 +27,8 @@ const checkpointCompactBytes = 16 << 20
 // file in which the last record per partition wins, and it is compacted when most records are
 // obsolete. Concurrent durable puts share one fsync.
 //
-// After a failed fsync the kernel may have dropped dirty pages, so every put fails until Renew or
-// a restart. All methods are safe for concurrent use.
+// After a failed fsync the kernel may have dropped dirty pages, so every write fails until Renew is
+// called or the node restarts. All methods are safe for concurrent use.
 type Checkpoints struct {
 	fs   persistence.FS
 	path string
@@ -84,7 +84,9 @@ func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Che
 	if size, _ := checkCheckpointHeader(b); size != checkpointRecordSize || damaged > 0 || records > 2*len(live)+64 {
 		err = c.rewriteLocked(live)
 	} else {
-		c.written++ // the previous process may have crashed before it synced its last puts
+		// Force the next Sync to fsync, because the previous process may have crashed with unsynced
+		// writes.
+		c.written++
 		err = c.reopenLocked()
 	}
 	if err != nil {
@@ -194,10 +196,12 @@ func (c *Checkpoints) Sync() error {
 	return c.syncLocked(c.written)
 }
 
-// Delete removes a partition's checkpoint. It does not fsync, so a caller that may use the key again
-// must call Sync. A failed deletion is repeated with the next write. Otherwise the shard's saved
-// journal position could advance past operations that the stale checkpoint lacks, and a replica that
-// is reassigned to this node would trust that checkpoint.
+// Delete removes a partition's checkpoint. It does not fsync, so a caller that may use the key
+// again must call Sync.
+//
+// A failed deletion is repeated with the next write. Otherwise the stale checkpoint would remain
+// while this node's journal position advances. If the partition were later reassigned to this node,
+// its replica would trust the checkpoint and miss the operations in between.
 func (c *Checkpoints) Delete(key messages.PartitionKey) error {
 	c.Take(key)
 	c.mu.Lock()
@@ -223,7 +227,8 @@ func (c *Checkpoints) writeAndSyncLocked(b []byte) error {
 	at := byteRange{c.size - int64(len(b)), c.size}
 	err := c.syncLocked(c.written)
 	if err != nil && c.failed != nil {
-		c.failedPuts = append(c.failedPuts, at) // the caller will assume that these records were not stored
+		// The caller gets an error, so remember these records for Renew to discard.
+		c.failedPuts = append(c.failedPuts, at)
 	}
 	return err
 }
@@ -316,7 +321,8 @@ func (c *Checkpoints) compactLocked() error {
 		return err
 	}
 	live, _, damaged, err := replayCheckpoints(b)
-	if damaged > 0 || int64(len(b)) < c.size { // compaction would hide the damage from the next start
+	if damaged > 0 || int64(len(b)) < c.size {
+		// Leave the file as it is, so that the next start notices the damage.
 		return fmt.Errorf("%w; restart the node to repair it: %w", ErrDamaged, errNotReplaced)
 	}
 	if err != nil {
@@ -336,7 +342,9 @@ var errNotReplaced = errors.New("the existing file is unchanged")
 // rewriteLocked atomically replaces the file with one that has only the live records.
 func (c *Checkpoints) rewriteLocked(live map[messages.PartitionKey]Checkpoint) error {
 	b := checkpointHeader()
-	// Journal positions come last, so that they cannot outlive the checkpoints that they cover.
+	// Write the node's journal positions after the partition checkpoints. Readers ignore positions
+	// that follow a corrupt record, so a position is never trusted without the checkpoints that it
+	// covers.
 	for _, positions := range []bool{false, true} {
 		for _, cp := range live {
 			if isShardKey(cp.Key) == positions {

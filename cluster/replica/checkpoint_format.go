@@ -153,9 +153,9 @@ func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 // replayCheckpoints decodes the file. damaged counts corrupt records and a torn last one.
 //
 // A corrupt record may have marked a pending truncation as complete. Repeating that truncation
-// could remove newer data, so truncations that were pending before the corruption are dropped.
-// Later journal positions are ignored too, because a partition that falls back to an older
-// checkpoint needs the operations since then.
+// could remove newer data, so truncations that were pending before the corrupt record are dropped.
+// Journal positions after a corrupt record are ignored too. The record's partition falls back to an
+// older checkpoint, so the journal must be replayed from an older position.
 func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, records, damaged int, err error) {
 	live = make(map[messages.PartitionKey]Checkpoint)
 	size, err := checkCheckpointHeader(b)

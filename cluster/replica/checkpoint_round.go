@@ -53,8 +53,8 @@ func (rep *Replicator) Checkpoint() error {
 	if len(ends) == 0 {
 		return errors.Join(errs...)
 	}
-	// Sync the partition checkpoints before writing the shard records. With a single fsync, a
-	// power failure could keep a record but lose the checkpoints that it covers.
+	// Sync the partition checkpoints before writing the journal positions. With a single fsync, a
+	// power failure could keep a position but lose the checkpoints that it covers.
 	if err := rep.checkpoints.Sync(); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
@@ -192,8 +192,8 @@ func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) 
 		o.syncFailedLocked(err)
 		return true, nil
 	}
-	// If the flush failed, the replica was already out of sync and will be copied from a peer, so
-	// the error can be ignored.
+	// A flush error can be ignored here. It gets this far only if the replica was already out of
+	// sync, so the log will be copied from a peer.
 	if err = o.local.checkpoints.Put(false, cp); err == nil && !cp.Behind {
 		o.local.durable = cp.State
 		o.deleteTailsLocked(cp.State.LogEnd)

@@ -38,7 +38,7 @@ func openCheckpoints(tb testing.TB, dataDir string) *Checkpoints {
 	return c
 }
 
-// Everything up to the last durable put survives, however a crash tears the later bytes.
+// Every checkpoint up to the last fsync survives, however a crash tears the later bytes.
 func TestDurableCheckpointsSurviveTornWrite(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)

@@ -74,8 +74,8 @@ func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
 }
 
 // Compact runs the log cleaner on the local log if p says that it is due. It sets p.HighWatermark
-// and p.Durable itself, may run concurrently with appends, and skips replicas that are sealed or
-// behind.
+// and p.Durable itself, and may run concurrently with appends. It skips replicas that are out of
+// sync or whose cleanup is suspended, as it is while mirroring starts or stops.
 //
 // As in Kafka, replicas compact independently. They agree on offsets and on the latest value of
 // each key, but remove superseded records and tombstones at different times.
@@ -113,9 +113,9 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 var errSealed = errors.New("the replica was sealed")
 
 // cleanupSuspended reports whether retention and compaction must leave the log alone. That is the
-// case after SuspendCleanup, and while the partition is sealed because mirroring is starting,
-// stopping or on hold. The sealed mode is replicated and durable, so followers and restarted nodes
-// see it too.
+// case after SuspendCleanup, and while the partition is sealed (closed to mirrored and client
+// writes) because mirroring is starting, is stopping or has halted to avoid data loss. The sealed
+// mode is replicated and durable, so followers and restarted nodes see it too.
 func (r *Replica) cleanupSuspended() bool {
 	return r.suspensions.Load() > 0 || r.State().Mode == messages.ModeSealed
 }
@@ -134,9 +134,9 @@ func (o *replicatedOrderer) canCompact() bool {
 	return o.status == inSync && o.origin != originSingleNode && !o.closed && o.local.failed == nil
 }
 
-// checkpointThrough writes a durable checkpoint whose log end is at least the given offset, before
-// compaction or retention removes records below that offset. Recovery needs the batches after the
-// checkpoint unchanged.
+// checkpointThrough writes a durable checkpoint whose log end is at least the given offset. It must
+// be called before compaction or retention removes records below that offset, because crash
+// recovery needs the batches after the checkpoint to be unchanged.
 func (o *replicatedOrderer) checkpointThrough(offset int64) error {
 	if err := o.local.log.Flush(); err != nil { // do most of the I/O before taking the lock
 		return err

@@ -191,8 +191,8 @@ func (f *syncedFile) Sync() error {
 	return f.File.Sync()
 }
 
-// After a power failure, the surviving checkpoint must lie beyond the compacted range. The log
-// could not be truncated exactly to an offset inside it.
+// After a power failure, the surviving checkpoint must lie beyond the compacted range. Recovery
+// truncates the log to the checkpoint, and cannot do that exactly inside a compacted range.
 func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	disk := &syncedFS{synced: map[string][]byte{}}
 	s := &testCluster{t: t, checkpointFS: disk}
@@ -224,7 +224,8 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	require.Equal(t, left, again, "the log must be neither truncated nor copied")
 }
 
-// A follower has compacted away values that become current again after a truncation.
+// A follower has compacted away old values that a truncation makes current again, so it must copy
+// the log from a peer.
 func TestFollowerCompactedPastTruncationCopiesPeer(t *testing.T) {
 	s := newStagingCluster(t, 1, 2, 3)
 	s.createCompactedTopic("t", 7, 1, 2, 3)
@@ -276,8 +277,8 @@ func TestTruncationIntoCompactedGapIsRepeatable(t *testing.T) {
 	require.Equal(t, int32(3), l.LatestEpoch())
 }
 
-// A replica that missed a tombstone which was since purged must not keep the deleted key. A new
-// replica can copy a compacted log.
+// A replica was down while a tombstone was written and later compacted away. It must not keep the
+// deleted key. The test also checks that a new replica can copy a compacted log.
 func TestRepairCopiesCompactedLog(t *testing.T) {
 	s := newStagingCluster(t, 1, 2, 3)
 	s.createCompactedTopic("t", 7, 1, 2)

@@ -57,8 +57,8 @@ func NewPeerClient(link *peer.Transport, holders func(messages.PartitionKey) []m
 }
 
 // Copy returns a chunk of the partition's log from the first peer that can serve it. It returns
-// errAllBlank if no peer has any state for the partition. The metadata log is exempt, because some
-// node always has state for it.
+// errAllBlank if no peer has any state for the partition. It never returns that error for the
+// metadata log, because some node always has that log.
 func (c *PeerClient) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	request := make([]byte, 0, copyRequestSize)
 	request = append(request, copyVersion)
@@ -121,7 +121,8 @@ func parseChunk(node messages.NodeID, b []byte) (copyChunk, error) {
 		return copyChunk{}, fmt.Errorf("malformed copy response (%d bytes)", len(b))
 	}
 	b, sum := b[:len(b)-4], b[len(b)-4:]
-	if crc32.Checksum(b, castagnoli) != binary.BigEndian.Uint32(sum) { // the CRCs of the batches omit their offsets and epochs
+	if crc32.Checksum(b, castagnoli) != binary.BigEndian.Uint32(sum) {
+		// A separate checksum is needed, because batch CRCs omit offsets and epochs.
 		return copyChunk{}, errors.New("copy response was corrupted in transit")
 	}
 	_, cp, ok := parseCheckpointRecord(b[10 : 10+checkpointRecordSize])

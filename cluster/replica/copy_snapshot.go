@@ -20,12 +20,14 @@ import (
 //	response  0 version   1 copyOK (or copyRefused and an error message)
 //	          2 total size int64   10 name length uint8   11 name, data
 //
-// Requests after the first name the snapshot, because a newer one may appear meanwhile.
+// Every request after the first includes the snapshot's name, so that chunks of different snapshots
+// are never mixed.
 const snapshotChunkBytesMax = 4 << 20
 
-// ServeSnapshots serves snapshots of the image that current returns, unless that is nil, until stop
-// is called. Nodes need one when the start of the metadata log has been deleted. This node's snapshot
-// files would not do, because they can end before the requesting node's log starts.
+// ServeSnapshots serves metadata snapshots to other nodes until stop is called. A node needs one
+// when the start of the metadata log has been deleted. Each snapshot is encoded from the image that
+// current returns, and requests fail while that image is nil. This node's snapshot files are not
+// used, because they can end before the requesting node's log starts.
 func (rep *Replicator) ServeSnapshots(link *bus.Bus, current func() *metadata.Image) (stop func(), err error) {
 	var cache struct {
 		offset  int64

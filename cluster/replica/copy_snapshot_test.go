@@ -18,7 +18,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// A snapshot is assembled from chunks. A replaced, short or malformed one fails the attempt.
+// A snapshot is assembled from chunks. The download fails if the snapshot is replaced meanwhile,
+// ends early or is malformed.
 func TestFetchSnapshotAssemblesAndValidatesChunks(t *testing.T) {
 	b := bustest.Open(t, nil)
 	chunk := func(size int, name string, content []byte) []byte {
@@ -98,7 +99,7 @@ func TestSnapshotTransferServesCurrentMetadata(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, single.meta.Log().End(), end)
 
-	// After the metadata has changed, the old snapshot is served until another transfer begins.
+	// After the metadata has changed, the old snapshot is served until another download begins.
 	store(3)
 	request := append(binary.BigEndian.AppendUint64([]byte{copyVersion}, 5), name...)
 	response, err := b.Request(bustest.Context(t), b.NodeSnapshot(1), request)

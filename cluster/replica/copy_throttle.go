@@ -16,8 +16,8 @@ import (
 // rate or to the replica assignment.
 const copyDelayMax = 500 * time.Millisecond
 
-// postponedError makes a repair continue after a delay. Its worker is free meanwhile, so throttled
-// reassignments do not hold up the repair of other replicas.
+// postponedError asks for a repair to continue after a delay. The repair worker can do other work
+// meanwhile, so throttled reassignments do not hold up the repair of other replicas.
 type postponedError struct{ delay time.Duration }
 
 func (e postponedError) Error() string { return fmt.Sprint("the copy is postponed for ", e.delay) }
@@ -49,7 +49,8 @@ func (c *copyThrottle) charge(now time.Time, rates map[copyLimit]int64, bytes in
 	seconds := 0.0
 	for limit, rate := range rates {
 		perSecond, debt := float64(max(rate, 1)), c.debts[limit]
-		// The credit makes up for the time that the copying itself takes.
+		// Allow up to 100 ms of unused rate to carry over. Otherwise the time spent fetching chunks
+		// would push the actual rate below the limit.
 		credit := perSecond / 10
 		debt = copyDebt{max(debt.bytes-perSecond*now.Sub(debt.at).Seconds(), -credit) + float64(bytes), now}
 		c.debts[limit], seconds = debt, max(seconds, debt.bytes/perSecond)

@@ -83,7 +83,7 @@ type faultModel struct {
 	start     int64
 	mode      messages.Mode
 	epoch     int32
-	seal      int64 // log end when the partition was sealed, or -1 if it is not sealed
+	seal      int64 // log end when the partition switched to ModeSealed, or -1 in other modes
 	synced    int64 // records below this offset were acknowledged as durable
 	truncated int64 // number of truncated records, excluding restarts above the log end
 }

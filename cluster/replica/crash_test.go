@@ -14,14 +14,14 @@ import (
 type crashModel struct {
 	mode    messages.Mode
 	epoch   int32
-	seal    int64 // log end when the partition was sealed, or -1 if it is not sealed
+	seal    int64 // log end when the partition switched to ModeSealed, or -1 in other modes
 	kept    int64 // records below this offset are synced and must survive
 	end     int64
 	pending int64 // offset of an incomplete truncation, or -1
 }
 
-// Acknowledged modes, claims, truncations and synced records survive random crashes and power
-// failures. Interrupted truncations complete.
+// Acknowledged mode changes, leadership claims, truncations and synced records survive random
+// crashes and power failures. Interrupted truncations are completed after the restart.
 func TestReplicaSurvivesRandomCrashes(t *testing.T) {
 	seeds := uint64(60)
 	if testing.Short() {
@@ -62,7 +62,8 @@ func (f *replicaFixture) applyRandomOperation(rnd *rand.Rand, m *crashModel) {
 		switch {
 		case m.mode != messages.ModeSealed:
 			m.seal = -1
-		case m.seal < 0: // sealing flushes the log, so all current records must survive a crash
+		case m.seal < 0:
+			// Switching to ModeSealed flushes the log, so all current records must survive a crash.
 			m.seal, m.kept = offset, m.end
 			require.Equal(f.t, m.end, offset)
 		default:

@@ -18,7 +18,8 @@ import (
 const (
 	// damagePoll is the interval between checks for logs that have been marked as damaged.
 	damagePoll = 200 * time.Millisecond
-	// damageRetryMax limits the backoff. An attempt may read a whole log from each peer.
+	// damageRetryMax limits the backoff between repair attempts. It is long because an attempt may
+	// read a whole log from each peer.
 	damageRetryMax = 30 * time.Second
 )
 
@@ -75,9 +76,9 @@ func (d damageRepair) run(ctx context.Context, slots chan struct{}) {
 }
 
 // attempt tries once to repair the log, in place if possible and otherwise by copying a peer's
-// entire log. If yield is set, the replica leaves the ISR while a peer is supplying batches, so that
-// the peer can lead. Retries do not set yield, because irreparable damage would keep moving the
-// leadership.
+// entire log. If yield is set, the replica leaves the ISR while a peer is supplying batches, so
+// that the peer can lead. Only the first attempt sets yield. Otherwise irreparable damage would
+// move the leadership on every retry.
 func (d damageRepair) attempt(ctx context.Context, yield bool) error {
 	o, key, tp := d.replica, d.replica.local.key, d.replica.local.tp
 	if o.isCopying() {
@@ -101,8 +102,9 @@ func (d damageRepair) attempt(ctx context.Context, yield bool) error {
 	}
 }
 
-// copyWholeLog replaces the log with that of a peer, once that peer has proved that all of its
-// log is readable. Mixing segments that were compacted differently could bring deleted keys back.
+// copyWholeLog schedules the replacement of the whole log with a peer's, after verifying that all
+// of the peer's log is readable. Replacing only the damaged part could bring deleted keys back,
+// because the replicas may have been compacted differently.
 func (d damageRepair) copyWholeLog(ctx context.Context) error {
 	o, err := d.replica, ErrNoReplica
 	for _, node := range d.peers.holders(o.local.key) {
@@ -154,9 +156,10 @@ func (o *replicatedOrderer) isCopying() bool {
 	return o.status == missingOperations && o.pin == unpinned
 }
 
-// copySource returns the source for the next copy attempt, which is normally all. If copyWholeLog
-// has chosen a peer, copySource returns that peer once and marks the log for replacement. If the
-// peer does not respond, the following attempt keeps the damaged log.
+// copySource chooses where the next repair attempt copies from. Normally it returns its argument,
+// which tries every peer. If copyWholeLog has verified one peer's log, copySource returns that peer
+// and marks the local log for replacement. It does so only once: if that peer does not respond, the
+// following attempt keeps the damaged log.
 func (o *replicatedOrderer) copySource(all copier) copier {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -13,7 +13,8 @@ import (
 	"kagami/persistence/faultfs"
 )
 
-// A put on a full disk fails without leaving partial records, and later puts succeed.
+// A checkpoint write on a full disk fails without leaving partial records, and later writes
+// succeed.
 func TestCheckpointPutOnFullDiskLeavesNoPartialRecord(t *testing.T) {
 	for left := int64(0); left < 3*checkpointRecordSize; left += 9 {
 		fsys := newFaultFS(t)

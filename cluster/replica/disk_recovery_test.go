@@ -21,7 +21,8 @@ import (
 	"kagami/persistence/faultfs"
 )
 
-// After any failed disk operation, Renew durably restores exactly the successful puts.
+// After any failed disk operation, Renew restores exactly the checkpoints whose Put succeeded, and
+// makes them durable.
 func TestCheckpointRecoveryKeepsOnlySuccessfulPuts(t *testing.T) {
 	renewed := 0
 	run := func(at int) (effects int) {
@@ -132,8 +133,9 @@ func (f failingFile) Sync() error {
 	return f.File.Sync()
 }
 
-// A replica whose fsync failed returns to sync without a restart, even if it is the only one. With
-// damage, its unsynced tail is corrupt and must be replayed or copied.
+// A replica whose fsync failed gets back in sync without a restart, even if it is the only replica.
+// In the cases with damage=true, the unsynced end of its log is also corrupted and must be restored
+// from the journal or a peer.
 func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 	t.Parallel()
 	for _, damage := range []bool{false, true} {
@@ -147,7 +149,8 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 				n.awaitLeader(name)
 				n.append(name, "durable")
 				n.advanceAndCheckpoint()
-				n.append(name, largeValue("s")) // the journal cannot replay these batches
+				// A large append bypasses the journal, so a replay cannot restore its batches.
+				n.append(name, largeValue("s"))
 				n.append(name, "in doubt")
 				part := "/" + name + "-0/"
 				s.unsynced.Store(&part)
@@ -204,8 +207,8 @@ type shortLog struct {
 func (l *shortLog) Renew() error { return nil }
 func (l *shortLog) End() int64   { return l.end }
 
-// Sync must also make the checkpoints of a crashed process durable, because a replica deletes
-// records below its checkpoint after a Sync.
+// Sync must also make durable the checkpoints that a crashed process wrote without an fsync. A
+// replica relies on that when it calls Sync and then deletes records below its checkpoint.
 func TestCheckpointSyncCoversPutsOfACrashedProcess(t *testing.T) {
 	fsys := newFaultFS(t)
 	c, err := OpenCheckpoints(fsys, faultDir, zap.NewNop())

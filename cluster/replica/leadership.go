@@ -92,7 +92,7 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 	type claim struct {
 		r    *Replica
 		want metadata.Partition
-		none bool // the topic does not belong to a mirror
+		none bool // set if the topic does not belong to a mirror
 	}
 	var todo []claim
 	for name := range topics {
@@ -132,7 +132,9 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 		return
 	}
 	rs.claimLater(retry)
-	for i, c := range todo { // a replica may have become ready before its retry was registered
+	// Retry now if a replica became ready during the attempt, because its wake-up may have been
+	// missed.
+	for i, c := range todo {
 		if again[i] && unready[i] && c.r.order.ready() {
 			rs.claimNow(c.r.key.TopicID)
 		}
@@ -196,8 +198,9 @@ func (rs *Replicas) claimNowLocked(topics map[string]struct{}) {
 }
 
 // claimPartition claims leadership at the leader epoch from the metadata, and returns false if the
-// claim must be retried. If makeWritable is set, it also makes the partition writable: a crash can
-// leave a former mirror topic sealed, with no partition actor to unseal it.
+// claim must be retried. If makeWritable is set, it also makes the partition writable. That is
+// needed because a crash can leave a former mirror topic closed to writes, and such a topic has no
+// partition actor that would reopen it.
 func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadata.Partition, makeWritable bool) bool {
 	if !r.order.connected() {
 		return false // the journal is unreachable, which has already been logged
@@ -262,13 +265,13 @@ func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]str
 // Leads reports whether this node is the partition's leader and can reach the journal.
 func (r *Replica) Leads() bool { return r.leadership.Load()&1 == 1 && r.order.connected() }
 
-// LeadershipVersion increases whenever this node gains or loses leadership, and is odd while it
-// leads. An unchanged value proves that no other node has led in between. Watchers are notified of
-// changes. It does not block.
+// LeadershipVersion returns a counter that increases whenever this node gains or loses leadership,
+// and is odd while the node leads. An unchanged odd value proves that no other node has led in
+// between. Watchers are notified of changes. The method does not block.
 func (r *Replica) LeadershipVersion() uint64 { return r.leadership.Load() }
 
-// Claim makes this node the leader at the given epoch and starts a new generation, which fences
-// earlier proposals. Repeating the current claim needs no disk write. Claim returns
+// Claim makes this node the leader at the given epoch and fences all operations that were proposed
+// earlier. Claiming the current epoch again needs no disk write. Claim returns
 // messages.ErrFencedLeaderEpoch for a lower epoch, and messages.ErrNotLeader if the node resigns
 // during the call.
 func (r *Replica) Claim(ctx context.Context, epoch int32) error {

@@ -12,8 +12,9 @@ import (
 	"kagami/messages/wire"
 )
 
-// The leadership version changes when another node claims the partition, even without a metadata
-// update, and on isolation. An epoch bump by the leader leaves it unchanged.
+// LeadershipVersion changes when another node takes over the partition, even without a metadata
+// update, and when the leader loses contact with the journal. An epoch bump by the leader leaves it
+// unchanged.
 func TestLeadershipVersionTracksChanges(t *testing.T) {
 	t.Parallel()
 	s := newTestCluster(t, 1, 2)
@@ -47,8 +48,8 @@ func TestLeadershipVersionTracksChanges(t *testing.T) {
 	require.Eventually(t, func() bool { return one.Leads() && one.LeadershipVersion() == 5 }, 20*time.Second, time.Millisecond)
 }
 
-// A replica can observe a brief isolation between two checks and stop leading. The next check must
-// restore its leadership.
+// A replica stops leading if it sees that the journal heartbeats are overdue, even if they recover
+// before the next periodic check. That check must still restore its leadership.
 func TestLeadershipResumesAfterBriefIsolation(t *testing.T) {
 	s := (&testCluster{t: t, noTimers: true}).startNodes(1, 2)
 	s.createTopic("t", 7, 1, 2)
@@ -75,8 +76,8 @@ func (o *slowOrder) Propose(ctx context.Context, op journal.Operation) (Applied,
 	return o.orderer.Propose(ctx, op)
 }
 
-// Resigning must invalidate a claim in flight without waiting for it, because waiting would block
-// reconciliation. A later claim succeeds.
+// Resigning must invalidate a leadership claim in flight without waiting for it, because waiting
+// would block the processing of metadata changes. A later claim succeeds.
 func TestResignInvalidatesClaimInFlight(t *testing.T) {
 	g := newReplicaFixture(t)
 	ctx := t.Context()

@@ -20,8 +20,8 @@ var MetadataTopicID = messages.MetadataTopicID
 const metadataSegmentBytes = 64 << 20
 
 // OpenMetadataReplica opens or creates the metadata log of a single-node cluster. Every append is
-// synced. The controller must claim the replica before appending, and the caller closes it after
-// the metadata store.
+// synced. The controller must call Claim before it appends. The caller must close the metadata
+// store before the replica.
 func OpenMetadataReplica(ctx context.Context, node messages.NodeID, logs LogStore, checkpoints *Checkpoints, logger *zap.Logger) (*Replica, error) {
 	return openMetadataReplica(ctx, node, logs, checkpoints, nil, logger)
 }

@@ -62,9 +62,9 @@ func (d *directOrderer) quarantineRange(r quarantine.Request) error {
 	return err
 }
 
-// checkpointLogEnd flushes a replicated log and checkpoints its end. The quarantine hard-links
-// segment files. Crash recovery truncates the log to its checkpoint, so an older checkpoint would
-// shorten the quarantined files too.
+// checkpointLogEnd flushes a replicated log and checkpoints its end. This must precede
+// quarantining, because the quarantine hard-links the log's segment files. Crash recovery truncates
+// the log to its checkpoint, so an older checkpoint would shorten the quarantined files too.
 func (d *directOrderer) checkpointLogEnd() error {
 	if !d.replicated {
 		return nil
@@ -118,9 +118,9 @@ func (d *directOrderer) quarantineDeleted(op journal.Operation) error {
 
 // quarantineBeforeRepairLocked quarantines local records below endOffset that are about to be
 // removed to match a peer's log. Normally the leader's journal operation says what to quarantine,
-// but this replica missed that operation. If the peer has truncated since, all the records are
-// quarantined. If only the log start of a mirror partition has advanced, the unexpired records
-// are.
+// but this replica missed that operation. If the peer has truncated its log since, all the records
+// are quarantined. If only the log start of a mirror partition has advanced, only the records that
+// have not expired are quarantined.
 func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, endOffset int64) error {
 	d := &o.local
 	if d.quarantine == nil || d.failed != nil || d.state.Sequence == 0 {
@@ -132,8 +132,10 @@ func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, end
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the whole log of a replica that was copied again after a truncation"}
 	case d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable:
 		current, policies := d.quarantine.Policies(d.tp.Topic)
-		// Only the leader knows the source's log end, without which ordinary retention by size looks
-		// like an early removal. If it was one, the replicas that applied it have the records.
+		// Apply the current policy only if it has no size limit. Evaluating that limit needs the
+		// source's log end, which only the leader knows, so ordinary retention by size would look
+		// like an early removal here. If records really were removed early, the replicas that
+		// stayed in sync have quarantined them.
 		if current.RetentionBytes < 0 {
 			policies = append(policies, current)
 		}

@@ -10,11 +10,12 @@ import (
 	"kagami/persistence"
 )
 
-// SyncRequest asks a node which of its replicas are in sync. Unlike a heartbeat, the response is
-// known to be newer than the metadata that prompted the request.
+// SyncRequest asks a node which of its replicas are in sync. Heartbeats carry similar information,
+// but a heartbeat may predate the metadata change that prompted the request.
 type SyncRequest struct {
-	// MetadataOffset is the metadata log offset up to which the node must have reconciled its replicas.
-	// Older metadata could still make the node delete a replica.
+	// MetadataOffset is the offset up to which the node must have applied the metadata log before
+	// it responds. Otherwise an older, unapplied change could still make it delete a confirmed
+	// replica.
 	MetadataOffset int64
 	Checks         []SyncCheck
 }
@@ -22,8 +23,8 @@ type SyncRequest struct {
 // SyncCheck is the progress that one replica must have made.
 type SyncCheck struct {
 	Key         messages.PartitionKey
-	LeaderEpoch int32  // a leader must have claimed this epoch or a later one
-	Sequence    uint64 // the journal shard must be applied up to here
+	LeaderEpoch int32  // the replica must have seen a leader take over at this epoch or a later one
+	Sequence    uint64 // the node must have applied the partition's journal shard up to this sequence
 }
 
 // NewSyncCheck returns a check that a replica passes once it has seen a leader claim the given epoch
@@ -70,8 +71,8 @@ func (rs *Replicas) removeUnassigned(ctx context.Context, k *reconcileTask) {
 		return
 	}
 	rs.log.Info("deleting a replica that has moved to other nodes", zap.Stringer("replica", tp))
-	// The checkpoint goes first. If the replica moves back after a crash, whatever remains of its
-	// log is then not trusted.
+	// Delete the checkpoint before the log. If the node crashes in between and later gets the
+	// replica back, the leftover log has no checkpoint and so is not trusted.
 	err := errors.Join(rs.opts.Checkpoints.Delete(key), rs.opts.Checkpoints.Sync())
 	if err == nil {
 		err = rs.opts.Logs.Delete(ctx, tp)

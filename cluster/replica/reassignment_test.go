@@ -14,8 +14,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// The old leader commits a batch that the new replica lacks, just before the partition switches to
-// that replica.
+// The old leader commits a batch that the new replica lacks, just before a reassignment switches to
+// that replica. The old replica must keep its log so that the new one can copy the batch.
 func TestFormerReplicaServesCopiesUntilReleased(t *testing.T) {
 	type nodes = []messages.NodeID
 	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
@@ -56,7 +56,8 @@ func TestFormerReplicaServesCopiesUntilReleased(t *testing.T) {
 	s.awaitEqual(2, "t")
 }
 
-// Nodes 2 and 3 copy from node 1, and the limit is 1 MiB/s.
+// Each throttle config limits a reassignment's copy rate to 1 MiB/s if it applies to the replica.
+// Nodes 2 and 3 both copy from node 1, so they share node 1's leader rate.
 func TestThrottleConfigsLimitCopyRate(t *testing.T) {
 	for _, row := range []struct {
 		rate, node, list, replicas string

@@ -156,9 +156,9 @@ func (rs *Replicas) newTopicReplicas(t *metadata.Topic, s topicSettings) *topicR
 	return n
 }
 
-// publishTopics makes reconciled topics visible to lookups. Whether a new replica accepts client
-// writes is decided under the same lock from the latest metadata image, which may be newer than
-// the reconciled one.
+// publishTopics makes reconciled topics visible to lookups. Under the same lock, it decides whether
+// each new replica accepts client writes. It uses the latest metadata image for that, because a
+// mirror may have been started since the image that was reconciled.
 func (rs *Replicas) publishTopics(next map[string]*topicReplicas, tasks []*reconcileTask) {
 	for _, n := range next {
 		failed := false
@@ -186,8 +186,9 @@ func (rs *Replicas) publishTopics(next map[string]*topicReplicas, tasks []*recon
 	}
 }
 
-// checkpointNew checkpoints new replicas before any operation reaches them. If that fails they are
-// closed again, because after a crash they would look as if they never had data.
+// checkpointNew checkpoints new replicas before any operation reaches them. If that fails, it
+// closes the replicas again. Without a checkpoint, a replica would look after a crash as if it had
+// never had data.
 func (rs *Replicas) checkpointNew(tasks []*reconcileTask) {
 	if rs.opts.Replicator == nil {
 		return
@@ -347,10 +348,11 @@ func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg
 // belongsToOtherTopic reports whether a log on disk belongs to a different topic with the same
 // name.
 //
-// A crash can leave a log without a stored topic ID. The log then counts as the wanted topic's
-// only if that partition has a checkpoint, because a checkpoint is written before the first
-// append. A multi-node cluster uses the same rule if only the creation offset is missing: a
-// recreated topic can reuse its ID, and a log without a checkpoint is copied from a peer anyway.
+// A crash can leave a log without a stored topic ID. Such a log counts as the wanted topic's only
+// if the wanted partition has a checkpoint, because a checkpoint is written before the first
+// append. A multi-node cluster applies the same rule if the ID matches but the topic's creation
+// offset is missing, because a recreated topic can reuse the ID. Deleting the log is safe there,
+// because a log without a checkpoint is copied from a peer anyway.
 func (rs *Replicas) belongsToOtherTopic(have, want messages.PartitionKey) bool {
 	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && rs.opts.Replicator != nil {
 		return !rs.opts.Checkpoints.Known(want)
@@ -409,8 +411,8 @@ type deletedReplica struct {
 }
 
 // deleteStrayLogs runs once and deletes the logs of topics that were deleted while this node was
-// down. It keeps the logs of topics created after the image's offset, because those show that the
-// metadata is out of date.
+// down. It keeps the logs of topics created after the image's offset. Those topics are missing from
+// the image only because the image is out of date.
 func (rs *Replicas) deleteStrayLogs(ctx context.Context, img *metadata.Image) {
 	if rs.straysChecked || img.ClusterID() == "" {
 		return

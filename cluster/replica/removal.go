@@ -98,8 +98,8 @@ func (r *Replica) reportEarlyRemoval(op journal.Operation) {
 }
 
 // TruncationNeedsRecopy reports whether truncating a compacted log to the given offset would lose
-// data below it. For example, the cleaner may have removed a key's old value because of a newer
-// value that the truncation would remove too. The caller must then discard the whole log and
+// data below that offset. For example, the cleaner may have removed a key's old value because of a
+// newer value that the truncation would now remove. The caller must then discard the whole log and
 // mirror it again. The result is also true if the log is unreadable.
 func (r *Replica) TruncationNeedsRecopy(offset int64) bool {
 	// Also check the offset at which the log would really end. It is lower if the requested offset
@@ -110,9 +110,9 @@ func (r *Replica) TruncationNeedsRecopy(offset int64) bool {
 	})
 }
 
-// cleanedTooFarLocked reports whether op is a truncation that this follower cannot apply, because
-// it has compacted further than the leader and lacks values that become current again. The
-// follower must then copy a peer's log.
+// cleanedTooFarLocked reports whether op is a truncation that this follower cannot apply because it
+// has compacted further than the leader. The truncation would remove the latest values of keys
+// whose older values the follower has already discarded. The follower must then copy a peer's log.
 func (o *replicatedOrderer) cleanedTooFarLocked(position int64, op journal.Operation) bool {
 	if op.Kind != journal.OpTruncate || o.local.state.Node == o.shard.replicator.opts.Node {
 		return false
@@ -121,5 +121,6 @@ func (o *replicatedOrderer) cleanedTooFarLocked(position int64, op journal.Opera
 		return false
 	}
 	depends, err := o.local.log.CleanerDependsOn(op.Offset)
-	return depends && err == nil // a failing disk also fails the truncation, which is then retried
+	// Ignore a read error: the truncation will hit the same disk failure and be retried.
+	return depends && err == nil
 }

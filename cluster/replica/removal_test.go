@@ -224,7 +224,9 @@ func TestEveryReplicaQuarantinesRemovedRecords(t *testing.T) {
 	}
 }
 
-// The mirror lags far behind its source, whose retention by size removes the first 30 records.
+// The mirror lags far behind its source, whose retention by size removes the first 30 records. That
+// is ordinary expiry, so a replica that missed it must not quarantine those records during its
+// repair.
 func TestRepairDoesNotQuarantineRecordsThatExpiredBySize(t *testing.T) {
 	s := newClusterWithMirrorTopic(t, "100000")
 	s.nodes[3].stop()

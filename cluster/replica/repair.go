@@ -17,9 +17,9 @@ import (
 
 // copier fetches a partition's log from other nodes.
 type copier interface {
-	// Copy returns about 1 MiB of complete batches starting at offset, with the matching state.
-	// The peer must have applied its shard up to sequence. If no peer qualifies, the error wraps
-	// ErrNoReplica.
+	// Copy returns about 1 MiB of complete batches starting at offset, together with the peer's
+	// partition state. The peer must have applied the partition's journal shard up to sequence. If
+	// no peer qualifies, the error wraps ErrNoReplica.
 	Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error)
 }
 
@@ -153,8 +153,8 @@ func (o *replicatedOrderer) isClosed() bool {
 	return o.closed
 }
 
-// repair brings a replica back in sync by the cheapest means that works: applying its buffer,
-// replaying the stream, or copying a peer's log.
+// repair brings a replica back in sync by the cheapest means that works: applying the operations
+// buffered in memory, rereading them from the journal, or copying a peer's log.
 func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 	if err := o.recoverLog(); err != nil {
 		o.releasePinIfCopyable(ctx, peers)
@@ -189,7 +189,8 @@ func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 		if done || err != nil {
 			return err
 		}
-		if postponed != nil && next == o.local.log.End() { // a postponed copy resumes at the log end
+		if postponed != nil && next == o.local.log.End() {
+			// Pause only if the next chunk starts at the log end, where the copy will resume.
 			return postponed
 		}
 		at = next
@@ -202,12 +203,13 @@ func (o *replicatedOrderer) hasNoStateLocked() bool {
 	return o.status == missingOperations && o.cause == nil && o.local.state == journal.NewState()
 }
 
-// startEmpty starts a partition with an empty log when no replica has any state for it, and
-// reports whether it did. That situation arises if all nodes stopped right after the topic was
-// created. But if this node has missed trimmed journal messages, the partition may have had
-// records. The replica then stays out of sync until an unclean election, unless it is the
-// only replica of a new partition. A log with records is never emptied, because the journal cannot
-// restore staged batches.
+// startEmpty starts a partition with an empty log when no replica has any state for it, and reports
+// whether it did. That situation arises if all nodes stopped right after the topic was created.
+//
+// If this node has missed trimmed journal messages, the partition may have had records. The replica
+// then stays out of sync until an unclean election, unless it is the only replica (sole) of a new
+// partition. A log with records is never emptied, because the journal does not contain the batches
+// of large appends and so could not restore them.
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
 	startsEmpty := journal.StartsEmpty(o.local.key, o.shard.Covered(), false)
 	o.mu.Lock()
@@ -235,8 +237,8 @@ func (o *replicatedOrderer) bufferSequence() uint64 {
 // chunk it adopts the peer's state and applies the buffered operations. Unless done is true, the
 // caller requests another chunk at nextOffset.
 //
-// The appends need no fsync until the replica is in sync, because they do not invalidate its last
-// checkpoint.
+// The appends need no fsync until the replica is in sync. They only extend the log, so its last
+// checkpoint stays valid if they are lost.
 func (o *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done bool, nextOffset int64, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

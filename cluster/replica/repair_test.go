@@ -60,8 +60,8 @@ type coveredShard struct {
 
 func (s coveredShard) Covered() int64 { return s.from }
 
-// The copier must not report "only replica" while the assignment is unknown, because the replica
-// would then start empty.
+// PeerClient.Copy must not return errOnlyReplica while the replica assignment is unknown, because
+// the replica would then start with an empty log.
 func TestCopierDistinguishesNoPeersFromUnavailablePeers(t *testing.T) {
 	copier := func(nodes []messages.NodeID) *PeerClient {
 		return NewPeerClient(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })

@@ -14,9 +14,9 @@ import (
 	"kagami/messages"
 )
 
-// replayStream rereads missed operations from the journal, which still has them if this replica is
-// pinned (see pinState). It reports whether the replica is now in sync. False without an error
-// means that the log must be copied from a peer.
+// replayStream rereads missed operations from the journal, which still has them if this replica has
+// blocked trimming (see pinState). It reports whether the replica is now in sync. False without an
+// error means that the log must be copied from a peer.
 func (o *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
 	o.mu.Lock()
 	from, to, ok := o.replayFrom, journal.SequenceOf(o.bufferAfter), o.status == missingOperations && o.pin != unpinned && !o.closed

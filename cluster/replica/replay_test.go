@@ -63,7 +63,8 @@ func (n *clusterNode) crash() {
 	n.dir = was
 }
 
-// firstNeededSequence returns the first sequence that the node needs from a topic's shard.
+// firstNeededSequence returns the first journal sequence that the node would need after a crash, in
+// the shard of the topic with the given ID.
 func (n *clusterNode) firstNeededSequence(id byte) uint64 {
 	key := messages.PartitionKey{TopicID: messages.TopicID{id}}
 	return n.journal.shardOf(key).firstNeededSequence()
@@ -87,8 +88,9 @@ func (n *clusterNode) awaitLeader(topic string) {
 	}, 20*time.Second, time.Millisecond, topic)
 }
 
-// After a crash, the latest acknowledged records of a sole replica exist only in the stream. If
-// its log fails to open, the stream must retain them until it does.
+// After a crash, the latest acknowledged records of a partition's only replica exist only in the
+// journal. If the replica's log fails to open, the journal must retain those records until the log
+// opens.
 func TestUnopenedSoleReplicaBlocksJournalTrim(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.awaitMetadata = true

@@ -20,10 +20,10 @@ import (
 // for concurrent use. Changes are serialized, while Log and State never wait for a writer. An idle
 // replica has no goroutine and uses less than 1.5 KB besides its log.
 //
-// Changes fail with messages.ErrNotLeader if the generation is stale or this node is not the
-// leader, and with messages.ErrFencedLeaderEpoch for a stale epoch. They fail with
-// messages.ErrReadOnlyTopic if the write gate or the mode rejects the batches. Disk errors wrap
-// persistence.ErrStorage or messages.ErrStorage.
+// Changes fail with messages.ErrNotLeader if this node is not the leader, or if a leader change,
+// truncation or mode change has fenced them. They fail with messages.ErrFencedLeaderEpoch for a
+// stale epoch, and with messages.ErrReadOnlyTopic if the partition does not currently accept this
+// kind of write. Disk errors wrap persistence.ErrStorage or messages.ErrStorage.
 type Replica struct {
 	suspensions atomic.Int32 // retention and compaction are suspended while this is above zero
 
@@ -74,10 +74,10 @@ type Replica struct {
 
 type watcher struct{ f func() }
 
-// The write gate accepts client writes only if gateAdmit alone is set. gateAdmit means that the
-// topic is not mirrored or that its partition actor has reached STOPPED. gateForced means that the
-// metadata shows the topic as mirroring or paused. It overrides the actor, whose view may be
-// stale.
+// These are the bits of Replica.gate. Client writes are accepted only if gateAdmit alone is set.
+// gateAdmit means that the topic is not mirrored or that its partition actor has reached STOPPED.
+// gateForced means that the metadata shows the topic as mirroring or paused. It overrides
+// gateAdmit, because the actor's view may be stale.
 const (
 	gateAdmit  uint32 = 1
 	gateForced uint32 = 2
@@ -201,8 +201,8 @@ func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Appl
 		return Applied{}, fmt.Errorf("%s on %s: replica is closed: %w", op.Kind, r.tp, messages.ErrNotLeader)
 	}
 	if op.Kind != journal.OpClaim && r.replicated() {
-		// The journal accepts any operation that carries the current generation, and followers
-		// know that value too. Check here that this node is the leader.
+		// The journal accepts any operation that carries the current fencing token (Generation).
+		// Followers know that token too, so check here that this node is the leader.
 		if s := r.order.State(); s.Generation == op.Generation {
 			if err := r.checkLeader(s); err != nil {
 				return Applied{}, fmt.Errorf("%s: %w", op.Kind, err)
@@ -217,7 +217,8 @@ func (r *Replica) proposeLocked(ctx context.Context, op journal.Operation) (Appl
 	return done, nil
 }
 
-// proposeAndNotify proposes op under the current generation and notifies the watchers.
+// proposeAndNotify proposes op with the partition's current fencing token and notifies the
+// watchers.
 func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (Applied, error) {
 	r.mu.Lock()
 	op.Generation = r.order.State().Generation
@@ -233,9 +234,9 @@ func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (A
 	return done, err
 }
 
-// SetMode durably changes the mode and returns the log end. For ModeSealed it returns the offset
-// at which the partition was first sealed, even after a restart, so that the last mirror epoch can
-// be recomputed with the same result.
+// SetMode durably changes which writes the partition accepts, and returns the log end. If the
+// partition is already in ModeSealed, sealing it again returns the same offset as the first time,
+// even after a restart. A retried failover therefore computes the same last mirror epoch.
 func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64, err error) {
 	done, err := r.proposeAndNotify(ctx, journal.Operation{Kind: journal.OpMode, Mode: mode})
 	if err != nil {
@@ -248,7 +249,8 @@ func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64
 }
 
 // RaiseLogStart durably advances the log start to the given offset, capped at the log end. It also
-// works on read-only mirror partitions, so the DeleteRecords handler must reject those itself.
+// works on read-only mirror partitions, so the DeleteRecords handler must reject requests for those
+// partitions itself.
 func (r *Replica) RaiseLogStart(ctx context.Context, offset int64) error {
 	if offset <= r.logStart.Load() {
 		return nil
@@ -273,8 +275,8 @@ func (r *Replica) Roll(context.Context) error {
 	return nil
 }
 
-// raiseLocalLogStart advances the log start on this node only. Other nodes may not have a snapshot
-// of the removed metadata yet.
+// raiseLocalLogStart advances the start of the metadata log on this node only. The change is not
+// replicated, because other nodes may not have a snapshot of the removed records yet.
 func (r *Replica) raiseLocalLogStart(offset int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -315,9 +317,9 @@ func (r *Replica) SetConfig(c persistence.Config) {
 // SetAdmit allows or rejects client writes to a mirror partition. SetAdmit(true) is ignored while
 // the metadata shows the topic as mirroring or paused.
 //
-// The partition actor allows writes when both its state and the desired state are stopped. It must
-// repeat the call after every metadata change, because starting and quickly stopping a mirror
-// blocks writes without any state transition in the actor.
+// The partition actor allows writes when both its state and the desired state are stopped. The
+// actor must repeat the call after every metadata change. If a mirror is started and quickly
+// stopped again, the start blocks writes although the actor never changes state.
 func (r *Replica) SetAdmit(admit bool) {
 	r.setGate(func(g uint32) uint32 {
 		if admit && g&gateForced == 0 {
@@ -353,7 +355,7 @@ func (r *Replica) setGate(f func(uint32) uint32) {
 }
 
 // Watch calls f after the high watermark, log start, epoch, mode or read-only status changes, and
-// when the replica closes. f must not block or change the replica. One call may still be running
+// when the replica closes. f must not block or change the replica. A call of f may still be running
 // when cancel returns.
 func (r *Replica) Watch(f func()) (cancel func()) {
 	w := &watcher{f: f}

@@ -250,8 +250,8 @@ func TestTruncateRemovesWholeBatchesOfSealedPartition(t *testing.T) {
 	require.Equal(t, int64(500), s.End)
 }
 
-// Truncations that the coordinator has not stored are reported after a restart, and only to the
-// same mirror.
+// Truncations that the mirror coordinator has not stored are reported after a restart, but only to
+// the mirror under which they happened.
 func TestReplicaCountsTruncations(t *testing.T) {
 	g := newReplicaFixture(t)
 	again := func() {

@@ -38,15 +38,15 @@ type ReplicasOptions struct {
 	Checkpoints *Checkpoints
 	// Replicator is nil in a single-node cluster.
 	Replicator *Replicator
-	// Metadata is the optional metadata replica. A single node recovers it after a disk failure
-	// along with the other logs.
+	// Metadata is the optional replica of the metadata log. On a single node, Replicas makes it
+	// writable again after a disk failure, along with the other logs.
 	Metadata *Replica
 	// Quarantine keeps the records that mirroring removes. If nil, they are not kept.
 	Quarantine *quarantine.Store
 	// Static is the node's static broker configuration, by Kafka config name.
 	Static map[string]string
-	// FlushAlways syncs every append, which otherwise only internal topics do. It has no effect
-	// with a Replicator, because the journal provides durability.
+	// FlushAlways fsyncs every append to any topic. By default only appends to internal topics are
+	// fsynced. It has no effect with a Replicator, because the journal provides durability.
 	FlushAlways bool
 	// RetentionInterval is log.retention.check.interval.ms. Default 5 minutes.
 	RetentionInterval time.Duration
@@ -74,12 +74,12 @@ func (o ReplicasOptions) withDefaults() ReplicasOptions {
 }
 
 // Replicas owns the topic replicas on this node, much like Kafka's ReplicaManager. Following the
-// metadata image, it opens, creates, configures and deletes logs, claims leadership, closes write
-// gates and runs retention. It does not own the metadata log's replica.
+// metadata image, it opens, creates, configures and deletes logs, claims leadership, blocks client
+// writes to mirror topics and runs retention. It does not own the metadata log's replica.
 //
-// Apply only queues an image. reconcileLoop opens and deletes logs and never waits for the
-// journal. claimLoop then claims leadership, which does wait for it. A partition that fails to
-// open is retried and does not affect the others.
+// Apply only queues an image. reconcileLoop opens and deletes logs and never waits for the journal.
+// claimLoop then claims leadership, which requires a round trip through the journal. A partition
+// that fails to open is retried and does not affect the others.
 type Replicas struct {
 	opts ReplicasOptions
 	log  *zap.Logger
@@ -136,8 +136,8 @@ type AppliedImage struct {
 	Topics map[string]struct{}
 }
 
-// NewReplicas returns an empty Replicas. The caller must subscribe its Apply method to the
-// metadata store. It runs until Close, even if ctx is cancelled.
+// NewReplicas returns an empty Replicas. The caller must subscribe its Apply method to the metadata
+// store. The background work runs until Close, even if ctx is cancelled.
 func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 	o = o.withDefaults()
 	ctx, stop := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -371,8 +371,9 @@ func (rs *Replicas) waitFor(ctx context.Context, offset int64, progress func() i
 }
 
 // Subscribe calls f after each applied image, in order, starting with the current one. By then the
-// image's replicas are open and their claims were attempted. f must not block or call WaitApplied
-// or Close. One call may still be running when cancel returns.
+// image's replicas are open, and this node has tried to take over the leaderships assigned to it. f
+// must not block or call WaitApplied or Close. A call of f may still be running when cancel
+// returns.
 func (rs *Replicas) Subscribe(f func(AppliedImage)) (cancel func()) {
 	s := &subscriber{f: f}
 	rs.work.Lock()

@@ -576,8 +576,8 @@ func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 	}
 }
 
-// Each topic is opened once. Topics for which a shard is waiting go first, and the rest keep their
-// order.
+// Each topic is opened once. Topics for which a journal shard is waiting go first, and the rest
+// keep their order.
 func TestTopicsOpenInGroups(t *testing.T) {
 	rs := &Replicas{wanted: make(map[messages.TopicID]struct{})}
 	left := map[messages.TopicID]*metadata.Topic{}

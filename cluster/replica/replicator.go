@@ -23,12 +23,13 @@ type ReplicatorOptions struct {
 	Checkpoints *Checkpoints
 	// Copier fetches from other nodes the records that a replica has missed.
 	Copier copier
-	// Stager sends the batches of large appends to followers. If it is nil, all batches travel
-	// through the journal.
+	// Stager sends the batches of large appends directly to followers, which is called staging. If
+	// Stager is nil, all batches travel through the journal.
 	Stager stager
-	// StageBytesMax is the size of the largest append that can be staged. Default 20 MiB.
+	// StageBytesMax is the size of the largest append that is sent directly to followers. Default
+	// 20 MiB.
 	StageBytesMax int
-	// NoSync acknowledges staged batches without an fsync.
+	// NoSync makes a replica acknowledge directly sent (staged) batches without an fsync.
 	NoSync bool
 	// CheckpointInterval is how often changed replicas are flushed and checkpointed. Default 5 s.
 	CheckpointInterval time.Duration
@@ -36,7 +37,7 @@ type ReplicatorOptions struct {
 	RepairRetry time.Duration
 
 	copyBytes     int // approximate size of one copied chunk; tests lower it
-	stageBytesMin int // size from which an append is staged; tests lower it
+	stageBytesMin int // size from which an append is sent directly to followers; tests lower it
 }
 
 // repairWorkers is the number of replicas that are repaired concurrently.
@@ -70,8 +71,9 @@ type Replicator struct {
 	repairWake chan struct{}
 }
 
-// NewReplicator opens the shards. Delivery begins with StartMetadata and, for data shards, once
-// Replicas has opened its first image. ctx bounds only the opening.
+// NewReplicator opens the journal shards. The metadata shard starts to deliver operations when
+// StartMetadata is called. The data shards start once Replicas has opened the replicas of its first
+// metadata image. ctx limits only this call.
 func NewReplicator(ctx context.Context, o ReplicatorOptions) (*Replicator, error) {
 	o.Options = o.WithDefaults()
 	o.CheckpointInterval = cmp.Or(o.CheckpointInterval, 5*time.Second)
@@ -131,10 +133,10 @@ func (rep *Replicator) StartMetadata(meta *Replica) {
 	rep.attach(meta)
 }
 
-// markAbsentBehind runs at startup for partitions that have a checkpoint but no open replica.
-// Their operations will be skipped, so it durably marks their checkpoints as Behind. Replicas that
-// failed to open block trimming of the journal instead, because the journal may have the only copy
-// of their acknowledged writes.
+// markAbsentBehind runs at startup for partitions that have a checkpoint but no open replica. The
+// node will skip their operations, so it durably marks their checkpoints as out of sync. Replicas
+// that failed to open are not marked. They block trimming of the journal instead, because the
+// journal may have the only copy of their acknowledged writes.
 func (rep *Replicator) markAbsentBehind(unopened map[messages.PartitionKey]struct{}) error {
 	var pins []messages.PartitionKey
 	err := rep.checkpoints.Rewrite(func(cp *Checkpoint) bool {
@@ -222,9 +224,9 @@ func (rep *Replicator) forEachReplica(f func(*Replica)) {
 }
 
 // startsEmpty reports whether this node has seen a partition's entire history, so that a new
-// replica need not be copied. That is never true for topics created before a single-node cluster
-// grew. The metadata log's ModeOffset is the offset at which the cluster grew: the Baseline
-// operation sets it, and the metadata log never changes mode afterwards.
+// replica need not be copied. That is never true for topics created while the cluster had only one
+// node, because their history is not in the journal. The metadata log's ModeOffset identifies those
+// topics: it is set to the log end when the cluster grows, and never changes afterwards.
 func (rep *Replicator) startsEmpty(key messages.PartitionKey) bool {
 	meta, _ := rep.attachedReplicas()
 	covered := rep.shardOf(key).Covered()

@@ -33,7 +33,7 @@ type testCluster struct {
 	nodes         map[messages.NodeID]*clusterNode
 	awaitMetadata bool        // nodes catch up with the metadata at startup, as in production
 	noTimers      bool        // disables periodic heartbeats and claim retries
-	stageBytesMin int         // size from which appends are staged, without an fsync; 0 for the default
+	stageBytesMin int         // size from which appends go directly to followers, without an fsync; 0 for the default
 	noCopies      atomic.Bool // makes copies of topic replicas fail
 
 	unsynced     *atomic.Pointer[string] // if set, fsync fails for paths that contain the stored string
@@ -47,7 +47,8 @@ func newTestCluster(t *testing.T, nodes ...messages.NodeID) *testCluster {
 	return (&testCluster{t: t}).startNodes(nodes...)
 }
 
-// newStagingCluster returns a cluster that stages even the smallest client and mirror appends.
+// newStagingCluster returns a cluster that sends even the smallest client and mirror appends
+// directly to the followers instead of through the journal.
 func newStagingCluster(t *testing.T, nodes ...messages.NodeID) *testCluster {
 	t.Helper()
 	return (&testCluster{t: t, stageBytesMin: 1}).startNodes(nodes...)
@@ -80,7 +81,7 @@ type clusterNode struct {
 	dir         string
 	running     bool
 	broken      brokenLogs
-	noStaging   atomic.Bool // makes staging requests to this node fail
+	noStaging   atomic.Bool // makes this node reject batches that a leader sends to it directly
 	manager     *persistence.Manager
 	checkpoints *Checkpoints
 	journal     *Replicator
@@ -407,7 +408,8 @@ func TestNewReplicaIsCopiedDuringWrites(t *testing.T) {
 	s.awaitEqual(1, "t")
 }
 
-// A leader stops leading while its heartbeats do not return, and resumes when they do.
+// A leader stops leading while it cannot read its own heartbeats back from the journal, and resumes
+// when it can.
 func TestIsolatedLeaderStopsLeading(t *testing.T) {
 	t.Parallel()
 	s := newTestCluster(t, 1, 2)
@@ -426,7 +428,7 @@ func TestIsolatedLeaderStopsLeading(t *testing.T) {
 	require.EqualValues(t, 2, r.State().End)
 }
 
-// A lost message is resent as soon as a later heartbeat overtakes it.
+// A lost journal message is resent as soon as a heartbeat that was sent after it is delivered.
 func TestLostMessageIsResent(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.createTopic("t", 7, 1, 2)
@@ -492,7 +494,8 @@ func TestSingleNodeLogIsReplicatedToAddedNode(t *testing.T) {
 func (c *testCluster) purgeDataShards() {
 	for id := range int32(testShards) {
 		_, last, _ := c.streams[id].Bounds(c.t.Context())
-		for _, n := range c.nodes { // only the stopped nodes may miss messages
+		// Wait for the running nodes first, so that only stopped nodes miss the purged messages.
+		for _, n := range c.nodes {
 			if n.running {
 				require.NoError(c.t, n.journal.Shard(id).WaitApplied(c.t.Context(), last))
 			}

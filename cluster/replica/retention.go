@@ -14,15 +14,15 @@ import (
 	"kagami/persistence"
 )
 
-// idleRounds spreads the retention checks of idle logs over this many rounds. A check loads the
-// log's files and indexes, which should not happen to all logs soon after startup. With the
-// default interval, records expire at most an hour late.
+// idleRounds spreads the retention checks of idle logs over this many retention intervals. A check
+// loads the log's files and indexes, so checking all logs soon after startup would be expensive.
+// With the default interval, records expire at most an hour late.
 const idleRounds = 12
 
 // retentionLoop periodically applies retention and expires producers until ctx is cancelled. The
-// first round runs after a tenth of the interval, which by default equals Kafka's initial delay of
-// 30 s. Otherwise a node that restarts often would never delete anything. That round has the number
-// -1 and checks no idle logs.
+// first round runs after a tenth of the interval, so that a node that restarts often still deletes
+// expired records. By default that equals Kafka's initial delay of 30 s. The first round has the
+// number -1 and checks no idle logs.
 func (rs *Replicas) retentionLoop(ctx context.Context) {
 	wait := rs.opts.RetentionInterval / 10
 	for round := -1; rs.opts.Clock.Sleep(ctx, wait) == nil; round++ {
@@ -114,7 +114,8 @@ func (r *Replica) SetSourceLogStart(offset int64) {
 }
 
 // ApplyRetention deletes the segments that p expires and returns their number. It sets
-// p.HighWatermark itself and skips sealed replicas.
+// p.HighWatermark itself. It does nothing while cleanup is suspended, as it is while mirroring
+// starts or stops.
 func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPolicy) (int, error) {
 	return r.applyRetention(ctx, p, false)
 }

@@ -53,8 +53,9 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 	return s
 }
 
-// settings is like settingsOf but disables the fsync per append in a multi-node cluster. Recovery
-// there truncates the log to its checkpoint and replays the stream anyway.
+// settings is like settingsOf but disables the fsync per append in a multi-node cluster. The fsync
+// would be wasted there, because recovery truncates the log to its checkpoint and replays the
+// journal.
 func (rs *Replicas) settings(t *metadata.Topic, node map[string]string) topicSettings {
 	s := settingsOf(t, node, rs.opts.FlushAlways)
 	s.log.FlushAlways = s.log.FlushAlways && rs.opts.Replicator == nil

@@ -103,7 +103,8 @@ func (s *shardReplicas) markDirty(o *replicatedOrderer) {
 	s.dirty[o] = struct{}{}
 }
 
-// firstNeededSequence returns the first sequence that the stream retains for this node.
+// firstNeededSequence returns the first journal sequence that this node would need after a crash.
+// The stream retains the messages from there on.
 func (s *shardReplicas) firstNeededSequence() uint64 {
 	_, checkpointed := s.Records()
 	return checkpointed.Needs()

@@ -13,7 +13,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// stagedAppend holds batches that are written after the log end and wait for their Commit.
+// stagedAppend holds the batches of a large append that were written after the log end. They become
+// readable when the journal delivers the matching Commit operation.
 type stagedAppend struct {
 	commit  journal.Operation // the expected Commit, with its batches
 	release func()            // frees the batches' buffer; may be nil
@@ -31,13 +32,15 @@ const (
 	rejoinWait    = 250 * time.Millisecond
 )
 
-// stageAsFollower handles a leader's request to stage the batches of the Commit in e. It may call
-// release, which can be nil, once it no longer needs the batches.
+// stageAsFollower handles a leader's request to store the batches of a large append before its
+// Commit, which is in e. It may call release, which can be nil, once it no longer needs the
+// batches.
 func (rep *Replicator) stageAsFollower(ctx context.Context, e journal.Entry, release func()) error {
 	if err := batch.CheckDigest(e.Op.Batches, e.Op.Digest); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, 2*stageTimeout, messages.ErrTimedOut) // the leader gives up first
+	// Wait for twice the leader's timeout, so that the leader gives up first.
+	ctx, cancel := context.WithTimeoutCause(ctx, 2*stageTimeout, messages.ErrTimedOut)
 	defer cancel()
 	_, data := rep.attachedReplicas()
 	if data == nil {
@@ -53,8 +56,8 @@ func (rep *Replicator) stageAsFollower(ctx context.Context, e journal.Entry, rel
 	return r.order.(*replicatedOrderer).stage(e.Op, release)
 }
 
-// awaitBase waits until a follower has applied the operations that precede commit. It returns
-// errBehind if that would take long.
+// awaitBase waits until a follower has applied the operations that precede commit. If the follower
+// is out of sync and does not catch up within rejoinWait, awaitBase returns errBehind.
 func (r *Replica) awaitBase(ctx context.Context, commit journal.Operation) error {
 	changed := make(chan struct{}, 1)
 	defer r.Watch(func() {
@@ -84,14 +87,14 @@ func (r *Replica) awaitBase(ctx context.Context, commit journal.Operation) error
 	}
 }
 
-// stage stores the batches of a Commit that continues the local log. After it has succeeded, the
-// replica holds the entire log through these batches, even across a crash.
+// stage writes the batches of an expected Commit after the log end, where readers cannot see them
+// yet. Once stage has succeeded, the whole log and these batches survive a crash.
 func (o *replicatedOrderer) stage(commit journal.Operation, release func()) error {
 	o.mu.Lock()
 	err := o.stageLocked(commit, release)
 	o.mu.Unlock()
-	// After a failed write, the sync shows whether the log is still usable. It runs without the
-	// lock, so that it does not block the journal shard.
+	// Sync after a failed write too, to find out whether the log is still usable. The sync runs
+	// without the lock, so that it does not block the journal shard.
 	if err == nil && !o.shard.replicator.opts.NoSync || errors.Is(err, messages.ErrStorage) {
 		if failed := o.local.log.Sync(); failed != nil {
 			o.mu.Lock()
@@ -131,8 +134,9 @@ func (o *replicatedOrderer) stageLocked(commit journal.Operation, release func()
 	return nil
 }
 
-// resolveCommitLocked adds the batches to a Commit that is about to be accepted. It leaves other
-// operations unchanged. found is false if this replica does not have the batches.
+// resolveCommitLocked looks up the batches that a Commit refers to and stores them in op. It leaves
+// other operations, and Commits that will be refused, unchanged. found is false if this replica
+// does not have the batches.
 func (o *replicatedOrderer) resolveCommitLocked(op *journal.Operation) (found bool, err error) {
 	if op.Kind != journal.OpCommit {
 		return true, nil
@@ -144,13 +148,14 @@ func (o *replicatedOrderer) resolveCommitLocked(op *journal.Operation) (found bo
 		op.Batches = o.staged.commit.Batches
 		return true, nil
 	}
-	op.Kind = journal.OpAppend // batches from a saved tail still have to be written to the log
+	// Batches that recovery saved to a separate file must be written to the log again.
+	op.Kind = journal.OpAppend
 	op.Batches, err = o.local.log.Tails().Find(op.Base, int(op.Size), op.Digest)
 	return op.Batches != nil, err
 }
 
-// discardObsoleteLocked discards the staged batches if their Commit has been applied or can no
-// longer be accepted.
+// discardObsoleteLocked discards the batches that are waiting for a Commit if that Commit has been
+// applied or can no longer be accepted.
 func (o *replicatedOrderer) discardObsoleteLocked() {
 	if s := o.local.state; o.staged != nil && (s.Generation != o.staged.commit.Generation || s.LogEnd != o.staged.commit.Base) {
 		o.discardStagedLocked()
@@ -158,16 +163,18 @@ func (o *replicatedOrderer) discardObsoleteLocked() {
 }
 
 func (o *replicatedOrderer) discardStagedLocked() {
-	_ = o.local.log.Unstage() // after an error, the log rejects writes until Renew has discarded the batches
+	// The error can be ignored, because the log then rejects writes until Renew has discarded the
+	// batches.
+	_ = o.local.log.Unstage()
 	if o.staged.release != nil {
 		o.staged.release()
 	}
 	o.staged = nil
 }
 
-// saveStaged moves the staged batches of an out-of-sync replica to a separate file (see
-// [persistence.Tails]), where a repair cannot overwrite them. The leader may have counted this
-// replica towards its quorum.
+// saveStaged moves an out-of-sync replica's uncommitted batches to a separate file (see
+// [persistence.Tails]), where a repair cannot overwrite them. They must be kept, because the leader
+// may have counted this replica towards the majority that stores them.
 func (o *replicatedOrderer) saveStaged() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -181,8 +188,9 @@ func (o *replicatedOrderer) saveStaged() error {
 	return nil
 }
 
-// saveTail saves the batches from offset on before the log is rolled back to a checkpoint. The
-// journal can replay inline appends, but not the batches of a Commit.
+// saveTail copies the batches from offset on to a separate file before the log is rolled back to a
+// checkpoint. Replaying the journal restores only small appends. For a large append the journal has
+// just a Commit, so the replay takes the batches from that file.
 func (o *replicatedOrderer) saveTail(offset int64) error {
 	tail, err := o.local.log.PlanTruncation(offset)
 	if err != nil || tail.Bytes < int64(o.shard.replicator.opts.stageBytesMin) || messages.IsInternalTopic(o.local.tp.Topic) {
@@ -191,7 +199,8 @@ func (o *replicatedOrderer) saveTail(offset int64) error {
 	return o.local.log.Tails().SaveFrom(offset)
 }
 
-// deleteTailsLocked deletes the saved tails that end at or below offset.
+// deleteTailsLocked deletes the files written by saveTail and saveStaged whose batches end at or
+// below offset.
 func (o *replicatedOrderer) deleteTailsLocked(offset int64) {
 	if err := o.local.log.Tails().DeleteThrough(offset); err != nil {
 		o.shard.log.Warn("deleting a recovery file that is no longer needed failed", zap.Stringer("replica", o.local.tp), zap.Error(err))

@@ -30,23 +30,25 @@ const (
 
 // stager sends batches to followers.
 type stager interface {
-	// Stage returns nil once the node has staged e.Op.Batches for the Commit in e. It does not use
-	// the batches after it returns.
+	// Stage returns nil once the node has stored e.Op.Batches in preparation for the Commit in e.
+	// Stage does not use the batches after it returns.
 	Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error
 }
 
-// stageHistory is what a leader remembers about its earlier attempts to stage batches.
+// stageHistory is what a leader remembers about its earlier attempts to send batches directly to
+// its followers.
 type stageHistory struct {
-	generation, base int64                         // of the latest attempt
-	skipUntil        map[messages.NodeID]time.Time // followers that have timed out
+	generation, base int64                         // fencing token and base offset of the latest attempt
+	skipUntil        map[messages.NodeID]time.Time // followers that have timed out, and when to try them again
 }
 
-// replicateLocked proposes an Append. If the append is large, its batches are first staged on the
-// replicas, and the journal orders only a Commit. If too few replicas stage them, they are sent
-// inline, inside the journal.
+// replicateLocked proposes an Append. The batches of a large append are first staged, that is, sent
+// directly to the replicas, and the journal carries only a Commit that refers to them. If too few
+// replicas store them, the batches are sent through the journal instead.
 //
-// Each offset is staged at most once per generation, so a retry is inline too. A Commit that timed
-// out can still be delivered, and its batches must not be overwritten until then.
+// A retry at the same offset and generation (fencing token) also goes through the journal. The
+// first attempt's Commit can still be delivered after a timeout, so its batches must not be
+// overwritten.
 func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, minReplicas int) (Applied, error) {
 	o, ok := r.order.(*replicatedOrderer)
 	if !ok || !o.shouldStage(op) {
@@ -57,7 +59,9 @@ func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, min
 		if inlineSuffices {
 			return r.proposeLocked(ctx, op)
 		}
-		// Repeat the leadership claim to start a new generation, and have the caller try again.
+		// The journal stores too few copies to satisfy minReplicas, so the batches must be sent
+		// directly again. Repeat the leadership claim to fence the earlier attempt, and have the
+		// caller retry.
 		if _, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: o.State().Epoch, Node: r.node}); err != nil {
 			return Applied{}, err
 		}
@@ -95,11 +99,11 @@ func (o *replicatedOrderer) shouldStage(op journal.Operation) bool {
 	return verdict == journal.Accepted
 }
 
-// stageOnQuorum stages a Commit's batches on all replicas in parallel. It succeeds if they are
+// stageOnQuorum sends a Commit's batches to all replicas in parallel. It succeeds if they are
 // stored on this node, on a majority and on at least minReplicas replicas.
 //
-// Like a Kafka leader, it waits for every follower that keeps up. A follower that received the
-// Commit before the batches would be out of sync.
+// Like a Kafka leader, it waits for every follower that keeps up, not only for a majority.
+// Otherwise a slower follower could receive the Commit before the batches and fall out of sync.
 func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Operation, minReplicas int) error {
 	rep := o.shard.replicator
 	followers, majority, err := rep.followers(o.local.key)
@@ -137,7 +141,8 @@ func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Op
 		}
 	}
 	if holders < needed {
-		o.history.skipUntil = nil // the next append needs every follower, even a slow one
+		// Too few replicas responded, so the next append must try the slow followers again.
+		o.history.skipUntil = nil
 		return errors.Join(fmt.Errorf("%d of the required %d replicas stored the batches", holders, needed), errors.Join(errs...))
 	}
 	return nil
@@ -146,8 +151,8 @@ func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Op
 var errStageTimeout = fmt.Errorf("follower did not stage the batches within %v", stageTimeout)
 
 // followers returns the other nodes to which a partition is assigned, and the size of a majority.
-// Replicas that a reassignment is adding do not enlarge the majority, because they cannot stage
-// until they have copied the log.
+// Replicas that a reassignment is adding do not enlarge the majority, because they cannot accept
+// new batches until they have copied the log.
 func (rep *Replicator) followers(key messages.PartitionKey) (nodes []messages.NodeID, majority int, err error) {
 	if _, data := rep.attachedReplicas(); data != nil {
 		if _, t, ok := data.lookup(key); ok {
@@ -158,8 +163,8 @@ func (rep *Replicator) followers(key messages.PartitionKey) (nodes []messages.No
 	return nil, 0, fmt.Errorf("%s: %w", key, messages.ErrUnknownTopicOrPartition)
 }
 
-// returnBatches lets the caller of an append reuse its buffer. If the batches are still staged,
-// because the outcome is unknown, the replica keeps a copy.
+// returnBatches lets the caller of an append reuse its buffer. If the replica still needs the
+// batches because their Commit may yet arrive, it makes its own copy.
 func (o *replicatedOrderer) returnBatches() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -168,8 +173,9 @@ func (o *replicatedOrderer) returnBatches() {
 	}
 }
 
-// LargeAppendBytes returns how many bytes this node has staged as a leader, and how many it sent
-// through the journal because too few replicas staged them.
+// LargeAppendBytes returns two totals for the large appends that this node has led. staged counts
+// the bytes sent directly to the replicas. fallback counts the bytes sent through the journal
+// because too few replicas stored them.
 func (rep *Replicator) LargeAppendBytes() (staged, fallback int64) {
 	return rep.stagedBytes.Load(), rep.fallbackBytes.Load()
 }

@@ -12,11 +12,13 @@ import (
 	"kagami/messages"
 )
 
-// The header of a staging request is a journal message with the intended Commit, and the body has
-// the batches. The response is stageOK or an error message.
+// A staging request sends the batches of a large append to a follower. Its header is a journal
+// message with the intended Commit, and its body has the batches. The response is stageOK or an
+// error message.
 const stageOK = "OK"
 
-// Stage asks a follower to stage the batches of the Commit in e, and waits until it has.
+// Stage sends a follower the batches of the Commit in e, and waits until the follower has stored
+// them.
 func (c *PeerClient) Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error {
 	if !c.live(node) {
 		return fmt.Errorf("node %d is down", node)
@@ -30,7 +32,8 @@ func (c *PeerClient) Stage(ctx context.Context, node messages.NodeID, e journal.
 	return err
 }
 
-// ServeStaging serves the staging requests of partition leaders until stop is called.
+// ServeStaging accepts the batches that partition leaders send directly to this node, until stop is
+// called.
 func (rep *Replicator) ServeStaging(link *peer.Transport) (stop func(), err error) {
 	return link.Serve(peer.Stage, func(ctx context.Context, header, body []byte) []byte {
 		m, err := journal.Parse(header)

@@ -109,7 +109,8 @@ func TestReplicaWithoutCommittedBatchesDoesNotLead(t *testing.T) {
 	s.nodes[3].awaitEnd("t", 1)
 }
 
-// A Commit can be delivered after its producer has given up and a follower has restarted.
+// Replicas must keep the batches of a large append until its Commit arrives, even if the producer
+// has given up and a follower has restarted meanwhile.
 func TestStagedBatchesAreKeptForALateCommit(t *testing.T) {
 	s := (&testCluster{t: t, awaitMetadata: true, noTimers: true}).startNodes(1, 2, 3)
 	s.createTopic("t", 7, 1, 2, 3)
@@ -141,7 +142,9 @@ func TestStagedBatchesAreKeptForALateCommit(t *testing.T) {
 	}
 }
 
-// With min.insync.replicas=3 no inline append follows that would reveal the failure.
+// A replica whose fsync fails while it stores a large append must schedule its own repair. With
+// min.insync.replicas=3 the leader does not resend the batches through the journal, so no later
+// write would reveal the failure.
 func TestLogIsRepairedAfterStagingFailedToSync(t *testing.T) {
 	s := (&testCluster{t: t, unsynced: new(atomic.Pointer[string])}).startNodes(1, 2, 3)
 	s.createTopic("t", 7, 1, 2, 3)
@@ -159,7 +162,8 @@ func TestLogIsRepairedAfterStagingFailedToSync(t *testing.T) {
 	require.EqualValues(t, 3, s.nodes[1].get("t").State().End)
 }
 
-// A sole replica has no peer to copy from if a replay reaches a Commit whose batches are gone.
+// A partition's only replica removes records and then crashes. Recovery must not replay the Commits
+// of those records, because their batches are gone and there is no peer to copy from.
 func TestSoleReplicaRecoversAfterRemovingCommittedBatches(t *testing.T) {
 	for name, remove := range map[string]func(n *clusterNode){
 		"compaction": func(n *clusterNode) { require.Positive(n.s.t, n.compact("t", 1<<40).Segments) },

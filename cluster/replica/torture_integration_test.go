@@ -231,7 +231,8 @@ var tortureSteps = []struct {
 }
 
 // resumeUnderLoad brings all nodes and streams back and returns while operations are in flight.
-// Without it, a majority is too rarely available for appends to be staged.
+// Without this step a majority would rarely be up, so few appends would be sent directly to
+// followers.
 func (tor *torture) resumeUnderLoad() {
 	for _, st := range tor.shared {
 		st.Stall(false)
@@ -372,8 +373,9 @@ func (tor *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	defer o.mu.Unlock()
 	want := tor.oracle.latestState(r.key)
 	got := o.local.state
-	// A partition's only replica cannot know that the journal messages it missed had no records for
-	// it, so it waits for an operator. The oracle does know, and lets it start empty.
+	// A partition's only replica cannot tell whether the journal messages that it missed had
+	// records for it, so it waits for an operator. If the oracle shows that there were none, let
+	// the replica start empty.
 	o.created = o.created || want == journal.NewState()
 	if o.status != inSync || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
 		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.local.log.End() != want.LogEnd {

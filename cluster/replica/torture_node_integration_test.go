@@ -177,7 +177,8 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 	return copyChunk{}, err
 }
 
-// tortureStageBytesMin makes about four in five appends large enough to be staged.
+// tortureStageBytesMin makes about four in five appends large enough to be sent directly to
+// followers.
 const tortureStageBytesMin = 180
 
 // Stage calls the follower directly. It loses, delays, repeats and corrupts requests, and loses
@@ -395,7 +396,8 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 		}
 		record := shardRecord(live[shardKey(tor.shardOf(key))])
 		want, stored := tor.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1), cp.State
-		stored.Sequence = want.Sequence // A refused operation changes nothing else, so it need not be stored.
+		// Ignore the position: a refused operation changes only that, and need not be checkpointed.
+		stored.Sequence = want.Sequence
 		if want.Sequence > cp.State.Sequence && stored != want {
 			tor.markFailed(key, key.String())
 			tor.errorf("node %d after %s: the record of shard %d is at %d, the checkpoint of %s at %s, its operation at %s is in neither (pending %s, %d damaged)",

@@ -114,7 +114,8 @@ func (tor *torture) moveLeader() {
 	})
 }
 
-// changeReplicas adds a replica, or removes one if another is the established leader.
+// changeReplicas adds or removes a replica. It removes one only if another replica is the leader
+// and is in sync (see leaderEstablished).
 func (tor *torture) changeReplicas() {
 	tor.writeMetadata(func(img *metadata.Image) []metadata.Record {
 		t := tor.anyTopic(img)
@@ -142,8 +143,8 @@ func (tor *torture) changeReplicas() {
 	})
 }
 
-// leaderEstablished reports whether the partition's leader is reachable, in sync and has applied
-// its own claim.
+// leaderEstablished reports whether the partition's leader is reachable, is in sync and has taken
+// over at the current leader epoch.
 func (tor *torture) leaderEstablished(key messages.PartitionKey, p metadata.Partition) bool {
 	n := tor.nodes[p.Leader-1]
 	run := n.run.Load()
@@ -216,8 +217,8 @@ func (tor *torture) runOperation(ctx context.Context, r *Replica, kind int) {
 	}
 }
 
-// append appends a batch, usually of a class that the mode accepts. It then overwrites the buffer
-// to expose code that retains it.
+// append appends a batch, usually as the kind of writer (client, mirror or broker) that the
+// partition currently accepts. It then overwrites the buffer to expose code that retains it.
 func (tor *torture) append(ctx context.Context, r *Replica, s persistence.ReplicaState) {
 	rs := make([]batch.Record, 1+tor.intn(4))
 	for i := range rs {
@@ -250,8 +251,9 @@ func (tor *torture) append(ctx context.Context, r *Replica, s persistence.Replic
 	}
 }
 
-// truncateAndCrash races truncations with checkpoint rounds and then crashes the node. A round
-// that started earlier must not overwrite a truncation's checkpoint.
+// truncateAndCrash races truncations with periodic checkpoints and then crashes the node. A
+// periodic checkpoint that started before a truncation must not overwrite the truncation's
+// checkpoint.
 func (tor *torture) truncateAndCrash(n *tortureNode) {
 	run := n.run.Load()
 	if run == nil || n.unreachable() {

@@ -47,7 +47,8 @@ func (o *tortureOracle) offer(b []byte) {
 	o.offered[len(b)] = append(o.offered[len(b)], slices.Clone(b))
 }
 
-// committedBatchLocked returns the offered batch that a Commit describes, or nil.
+// committedBatchLocked returns the batch that a Commit refers to, from among those that the test
+// has tried to append. It returns nil if none matches.
 func (o *tortureOracle) committedBatchLocked(commit journal.Operation, epoch int32) []byte {
 	for _, b := range o.offered[int(commit.Size)] {
 		if b = slices.Clone(b); commit.Class == messages.ClassClient {

@@ -171,8 +171,9 @@ func CheckMarker(log persistence.Log, m txns.Marker) error {
 	}
 	bad := m.Epoch < e.ProducerEpoch
 	if m.Version.Bumps() && m.Epoch == e.ProducerEpoch {
-		// An open transaction at this epoch is newer than the marker. Without one, the marker is a
-		// harmless retry.
+		// With transaction version 2, a marker carries the bumped epoch. An open transaction at
+		// that epoch therefore began after the marker's transaction, and must not be ended. If none
+		// is open, the marker is a harmless retry.
 		bad = e.TxnFirstOffset != messages.NoOffset && m.Epoch != math.MaxInt16
 	}
 	switch {

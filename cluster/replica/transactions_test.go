@@ -23,7 +23,8 @@ func idempotentBatch(p txns.Producer, sequence int32, attributes int16, n int) [
 	return batch.Append(nil, batch.Props{ProducerID: p.ID, ProducerEpoch: p.Epoch, BaseSequence: sequence, Attributes: attributes}, rs...)
 }
 
-// The first batch of a transaction needs a guard that no marker has invalidated (KIP-890).
+// The first batch of a transaction is accepted only if no marker has ended the transaction since it
+// was verified with the coordinator (KIP-890).
 func TestFirstTransactionalBatchNeedsValidGuard(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	defer n.stop()
@@ -70,7 +71,8 @@ func TestFirstTransactionalBatchNeedsValidGuard(t *testing.T) {
 }
 
 // If a producer's first batch fails verification, its second batch must not overtake it
-// (KAFKA-14920). The guards kept for this are bounded and removed by markers.
+// (KAFKA-14920). The verification guards that enforce this are limited in number, and transaction
+// markers remove them.
 func TestLaterBatchCannotOvertakeRejectedBatch(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	defer n.stop()
@@ -207,7 +209,8 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				part, err = n.replicas.Get(messages.TopicPartition{Topic: "t"})
 				require.NoError(t, err)
 				require.NoError(t, part.Claim(t.Context(), part.State().LeaderEpoch+1))
-				for _, m := range models { // a snapshot has each producer's last batch only
+				// After a restart, the producer snapshot has only each producer's last batch.
+				for _, m := range models {
 					m.batches = m.batches[max(0, len(m.batches)-1):]
 				}
 				history, ends = nil, nil
@@ -224,8 +227,8 @@ func TestProducerSequenceChecksMatchModel(t *testing.T) {
 				for id, e := range history[i] {
 					models[id] = &e
 				}
-				// The number of batches that the log remembers after a rebuild depends on its
-				// snapshot.
+				// After a truncation, the log rebuilds its producer state from a snapshot and may
+				// remember fewer batches per producer. Trim the model to match.
 				for id, m := range models {
 					e, ok := part.Log().Producer(id)
 					require.True(t, ok)

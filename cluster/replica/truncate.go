@@ -37,8 +37,9 @@ type TruncationCount struct {
 }
 
 // plus returns the totals with one more truncation added. As in package fsm, an empty truncation
-// does not count, and neither does a RestartAt above the log end. The offsets that such a restart
-// skipped are kept until the next truncation, so that they can still be reported after a crash.
+// does not count. Neither does a RestartAt that moves the log forward, but the offsets that it
+// skipped are kept in From and To until the next truncation, so that they can still be reported
+// after a crash.
 func (c TruncationCount) plus(truncation persistence.Truncation) TruncationCount {
 	switch {
 	case truncation.To == truncation.From, truncation.To == 0:
@@ -174,8 +175,8 @@ func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Remov
 }
 
 // RestartAt removes all records and continues with an empty log at offset, for example when the
-// source's retention has overtaken the mirror. It returns the new generation for the next append.
-// Otherwise it behaves like Truncate.
+// source's retention has overtaken the mirror. It returns the new fencing token to pass to
+// AppendMirrorAt. Otherwise it behaves like Truncate.
 func (r *Replica) RestartAt(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, int64, error) {
 	r.mu.Lock()
 	done, err := r.truncateLocked(ctx, journal.OpRestartAt, offset, why)

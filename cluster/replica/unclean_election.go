@@ -15,11 +15,14 @@ var errCandidateChanged = errors.New("the partition changed during the election;
 
 // Candidate describes what an out-of-sync replica would keep in an unclean election.
 type Candidate struct {
-	Node  messages.NodeID
-	State journal.State // as far as the replica has applied the journal, with the bounds of its log
+	Node messages.NodeID
+	// State is the state that the replica has reached, but with the actual start and end of its
+	// log.
+	State journal.State
 	// KnownEnd is the highest log end that the replica has heard of. The partition may be longer.
 	KnownEnd int64
-	// The replica has buffered all operations after the position BufferAfter. Buffered counts them.
+	// The replica has buffered all operations after the journal position BufferAfter. Buffered is
+	// their number.
 	BufferAfter int64
 	Buffered    int
 }
@@ -28,15 +31,17 @@ type Candidate struct {
 // log has missed a truncation that the shorter one has applied.
 func (c Candidate) BetterThan(other Candidate) bool {
 	a, b := c.State, other.State
-	oldest := min(a.Sequence, b.Sequence) // 0 if a checkpoint is lost, so that only the length is known
+	// oldest is 0 if either replica has lost its checkpoint. The log ends then decide.
+	oldest := min(a.Sequence, b.Sequence)
 	if oldest > 0 && oldest < max(a.TruncatedAt, b.TruncatedAt) || a.LogEnd == b.LogEnd {
 		return a.Sequence > b.Sequence
 	}
 	return a.LogEnd > b.LogEnd
 }
 
-// Candidate catches up with the journal and describes the local replica of a partition. It fails
-// if the replica can get all committed records without a peer.
+// Candidate catches up with the journal and describes the local replica of a partition for an
+// unclean election. It fails if the replica needs no election because it may still recover all
+// committed records on its own.
 func (rep *Replicator) Candidate(ctx context.Context, key messages.PartitionKey) (Candidate, error) {
 	s := rep.shardOf(key)
 	if err := rep.Shard(s.id).CatchUp(ctx); err != nil {
@@ -77,14 +82,16 @@ func (o *replicatedOrderer) candidateLocked() (Candidate, error) {
 // UncleanElection is an operator's decision to continue a partition with a candidate's log.
 type UncleanElection struct {
 	Candidate Candidate
-	// Epoch must have been issued by the controller after the candidate was described. The
-	// candidate has then buffered every operation that could make the journal refuse the election.
+	// Epoch is the new leader epoch. The controller must have issued it after Replicator.Candidate
+	// returned. Any competing operation with this epoch or a higher one is then in the candidate's
+	// buffer, so the candidate can tell whether the journal accepted the election.
 	Epoch     int32
 	Principal string
 }
 
-// ElectUnclean carries out an election on the candidate's node and brings its replica in sync.
-// After an error, replicas that return later may still apply the election.
+// ElectUnclean carries out an unclean election on the candidate's node and brings its replica in
+// sync. The election may be in the journal even after an error, so replicas that return later may
+// still apply it.
 func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionKey, e UncleanElection) error {
 	o, err := rep.localOrderer(key)
 	if err != nil {
@@ -108,7 +115,9 @@ func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionK
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
 	if job := rep.repairs[o]; job != nil && job.stopBackoff != nil && job.stopBackoff() {
-		rep.queueLocked(job) // the replica is reported as out of sync until its repair job ends
+		// Rerun the repair job now, because the replica is reported as out of sync until the job
+		// ends.
+		rep.queueLocked(job)
 	}
 	return nil
 }
@@ -139,8 +148,9 @@ func (o *replicatedOrderer) adoptElection(e UncleanElection) error {
 	return errCandidateChanged
 }
 
-// lacksElectedLogLocked reports whether op is an unclean election whose log this replica cannot
-// obtain by truncating its own. It must then copy the new leader's log.
+// lacksElectedLogLocked reports whether op is an unclean election after which this replica must
+// copy the new leader's log. That is the case if truncating the local log would not make the two
+// logs equal.
 func (o *replicatedOrderer) lacksElectedLogLocked(op journal.Operation) bool {
 	if op.Kind != journal.OpUncleanElection || op.End == 0 {
 		return false

@@ -118,7 +118,9 @@ func TestOnlyReplicaWaitsForAnUncleanElection(t *testing.T) {
 			}
 			n.start()
 			require.NoError(t, n.replicas.WaitApplied(t.Context(), n.store.Image().Offset()))
-			require.Eventually(t, func() bool { // the replica changes until its first repair attempt has ended
+			// Retry, because the election fails if the replica's first repair attempt changes it
+			// meanwhile.
+			require.Eventually(t, func() bool {
 				c, err := n.journal.Candidate(t.Context(), key)
 				s.moveLeader(1, 7, 1)
 				e := UncleanElection{Candidate: c, Epoch: n.store.Image().Topic("t").Partitions[0].LeaderEpoch}

@@ -328,7 +328,9 @@ func TestAuditShowsTruncations(t *testing.T) {
 	res, err := back.StartMirrorTopics(t.Context(), "m", []string{"t"}, client.StartOptions{})
 	require.NoError(t, errors.Join(err, res.Err()))
 	requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
-	nodetest.Await(t, "the truncation is recorded", func() error { // poll, because a divergence within one leader epoch is only detected by the first fetch
+	// Poll, because the truncation may come after the partition reaches MIRRORING: logs that
+	// diverge within one leader epoch are truncated only after the first fetch.
+	nodetest.Await(t, "the truncation is recorded", func() error {
 		rows, err := auditRows(t, "--data", p.Src.Config.DataDir)
 		if slices.ContainsFunc(rows, func(r auditRow) bool { return r.CutRecords == 7 }) {
 			return nil
@@ -351,8 +353,8 @@ func TestAuditFollowsAcrossRestart(t *testing.T) {
 		ended <- run(ctx, []string{"audit", "--mirror", "m", "--follow", "--bootstrap-server", addr}, lines, notes)
 	}()
 	lines.awaitLine(t, "LOG_TRUNCATION -> MIRRORING")
-	// The audit survives an outage only after it has printed the existing history. Wait until it
-	// prints a new request, which proves that it has got that far.
+	// audit --follow reconnects after an outage only once it has printed the existing history. To
+	// be sure of that before stopping the node, make new requests and wait until they are printed.
 	changeTopics(t, p.Mirrors.PauseMirrorTopics, "c")
 	lines.awaitLine(t, "PAUSING -> PAUSED")
 	changeTopics(t, p.Mirrors.ResumeMirrorTopics, "c")

@@ -79,10 +79,11 @@ func groupOffset(t *testing.T, adm *kadm.Client, topic string) int64 {
 	return offsets[topic][0].At
 }
 
-// survivingLog describes a copy of t-0. Each letter of a file is a batch with one record. Capital
-// letters have a later leader epoch, ! is a batch with a bad CRC, and ^ one with a wrong offset.
+// survivingLog describes one node's copy of partition t-0. A file's content is written as a string
+// in which each character is a batch with one record. A capital letter has a later leader epoch, !
+// has a bad CRC, and ^ has a wrong offset.
 type survivingLog struct {
-	segments, tails map[int64]string // by first offset
+	segments, tails map[int64]string // contents of the .log and .tail files, by first offset
 	checkpoint      replica.Checkpoint
 }
 
@@ -149,7 +150,8 @@ func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
 	}
 }
 
-// The logs have no flushed batches, so nothing but another copy can verify an offset or an epoch.
+// A batch's CRC does not cover its offset or leader epoch. These logs were never flushed, so the
+// rebuild can detect damage to those fields only by comparing with another node's copy.
 func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
@@ -237,7 +239,8 @@ func TestDamagedQuarantineEntryIsReportedAlsoAfterARebuild(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// The copy of the topic is older than those of the group and transaction coordinators.
+// The topic's log has lost its newest records, but the group and transaction coordinators still
+// refer to them. The rebuilt node must lower the group offset and rewrite the lost markers.
 func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	s := &site{t: t, dir: t.TempDir(), address: nodetest.FreeAddr(t), options: []string{"transaction.state.log.num.partitions=1", "metadata.log.max.record.bytes.between.snapshots=1"}}
@@ -281,7 +284,8 @@ func TestRebuildReconcilesCoordinatorsAndCanBeRepeated(t *testing.T) {
 	require.FileExists(t, filepath.Join(to, "rebuild-report.txt"))
 }
 
-// The first 16 bytes of a batch are outside its CRC, so each field needs a check of its own.
+// The first 16 bytes of a batch are not covered by its CRC, so the rebuild must detect damage to
+// those fields with separate checks.
 func TestRebuildDetectsAFlippedBitAnywhereInASegment(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)

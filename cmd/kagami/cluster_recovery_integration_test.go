@@ -19,7 +19,8 @@ import (
 	"kagami/test/nodetest"
 )
 
-// produceStaged writes one record per letter of keys. Each is large enough to bypass the journal.
+// produceStaged writes one record per letter of keys. Each record is large enough to be staged,
+// that is, sent directly to the replicas instead of through the journal.
 func produceStaged(t *testing.T, addr, topic, keys string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
@@ -78,7 +79,9 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 	t.Parallel()
 	id := membership.NewClusterID()
 	c, source := startMirroringCluster(t, "cluster.id="+id, "kagami.journal.checkpoint.interval.ms=60000")
-	var crashed string // node 3 as a crash would leave it, with all records after its checkpoints
+	// crashed is a copy of node 3's directory as a crash would leave it: the records are in the
+	// logs, but no checkpoint covers them yet.
+	var crashed string
 	nodetest.Await(t, "a copy of node 3", func() error {
 		crashed = t.TempDir()
 		return os.CopyFS(crashed, os.DirFS(c.DataDir(3)))
@@ -115,7 +118,8 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 	require.ErrorIs(t, c.TryStart(1, fmt.Sprint("log.dirs=", stale)), membership.ErrForeignCluster)
 }
 
-// Node 3 misses two staged records, node 2 loses its logs, and node 1 returns too late.
+// Node 3 is down while two records are written. Then node 1 stops and node 2 loses its logs, so no
+// live replica has those records. Node 1 returns only after the unclean election.
 func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
 	t.Parallel()
 	c, source := startMirroringCluster(t)
@@ -154,7 +158,7 @@ func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
 	recovered.awaitQuarantined(2)
 	recovered.requireAudit("unclean-election-at-offset-2")
 
-	// A later rebuild keeps the quarantine.
+	// Rebuilding the cluster afterwards must keep the quarantined records.
 	stopTogether(c, 1, 2, 3)
 	to := t.TempDir()
 	runClusterCommand(t, exitOK, "rebuild", "--from", c.DataDir(3), "--from", c.DataDir(1), "--node-id", "7", "--to", to, "--execute")

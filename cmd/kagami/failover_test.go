@@ -61,8 +61,8 @@ func TestRestartAfterDrillRemovesOnlyStopMarkers(t *testing.T) {
 	b.awaitCopyOf(a)
 	require.Regexp(t, `"cutRecords":1,"cutBytes":\d+,"cutFrom":20,`, b.mustRunTool("--describe --json"))
 
-	// The pattern t.* now overrides the earlier stop of .*: the mirror discovers the new topic t2,
-	// and does not stop t again.
+	// The start with pattern t.* overrides the earlier stop with pattern .*, so the mirror must
+	// discover the new topic t2 and keep mirroring t.
 	nodetest.CreateTopic(t, a.cl, "t2", 1, 1, nil)
 	b.awaitOutput("--describe --json", `"topic":"t2"`)
 	a.produce(1)
@@ -94,8 +94,9 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 	}
 	standby.awaitCopyOf(active)
 
-	// Recreating the mirror must not erase that this cluster failed over last. Otherwise the start
-	// would pass for a failback and remove the new records without --force.
+	// Even after its mirror is recreated, the cluster must remember that it was the last to fail
+	// over. Otherwise it would mistake the start for a failback and remove its new records without
+	// --force.
 	standby.mustRunTool("--stop --topics .* --wait")
 	standby.produce(2)
 	standby.mustRunTool("--delete")

@@ -132,8 +132,8 @@ func (s *siteTopic) startMatching(pattern, force string) {
 	accepted, _ := s.runMirrorCommand("--start --topics " + pattern + force)
 	for _, y := range accepted {
 		require.True(s.t, y.matches(pattern), "invariant access: %s was started without a request", y)
-		// Starting a compacted topic may discard its log and copy it again. Without --force, that
-		// is allowed only if the source has every local record.
+		// When mirroring of a compacted topic starts, the server may discard the local log and copy
+		// it again. Without --force, that is allowed only if the source has every local record.
 		recopy := y.name == compactedTopic && y.containedInSource()
 		if failback := y.peer.writable() && y.peer.stoppedAt > y.stoppedAt; failback || recopy || force != "" {
 			y.permitTruncation()
@@ -462,7 +462,8 @@ func (s *siteTopic) loseRecords() {
 		dir := filepath.Join(s.site.dir, fmt.Sprintf("%s-%d", s.name, p))
 		segments, err := filepath.Glob(filepath.Join(dir, "*.log"))
 		require.NoError(s.t, err)
-		// Also remove the files from which the node would notice the loss and refuse to serve.
+		// Also remove Kagami's bookkeeping files. Otherwise the node would notice the loss and
+		// refuse to serve the partition.
 		bookkeeping, err := filepath.Glob(filepath.Join(dir, "kagami.*"))
 		require.NoError(s.t, err)
 		lost := []string{dir, filepath.Join(s.site.dir, "kagami-logs", filepath.Base(dir))}
@@ -474,8 +475,8 @@ func (s *siteTopic) loseRecords() {
 			require.NoError(s.t, os.RemoveAll(path))
 		}
 	})
-	// Always bump the leader epoch of the compacted topic. Compaction rewrites batches, so the
-	// mirror cannot detect the loss by comparing them.
+	// Always bump the leader epoch of the compacted topic, so that the mirror can detect the loss.
+	// Comparing batches would not reveal it, because compaction rewrites them.
 	if s.chance(30) || s.name == compactedTopic {
 		s.logf("begin a new leader epoch of %s-%d", s.name, p)
 		t := s.site.node.Store.Image().Topic(s.name)

@@ -17,17 +17,17 @@ import (
 	"kagami/test/nodetest"
 )
 
-// The oracle of TestRandomOperations. What it permits follows from the commands that were
-// issued and from the contents of the logs. It never consults the server's removal reasons
-// or last mirror epochs. A failure names one of these invariants:
+// This file checks the invariants of TestRandomOperations. It derives the permitted outcomes from
+// the commands that were issued and from the contents of the logs, and never relies on the server's
+// own removal reasons or last mirror epochs. A failure names one of these invariants:
 //
-//	durability   A record that was acknowledged by a site, or seen in its log, stays in that
-//	             log or quarantine, unless compaction or a command on that site removed it.
+//	durability   A record that was acknowledged by a cluster, or seen in its log, stays in that
+//	             log or quarantine, unless compaction or a command on that cluster removed it.
 //	removal      A record leaves a log only after --force, a failback, or its deletion on the source.
 //	access       Only a stop makes a topic writable, and only an accepted start makes it read-only.
 //	stop         Every stop ends with a successful write.
-//	convergence  An unimpaired copy reaches MIRRORING with lag 0 and the source's records, or a justified hold.
-//	no force     A drill and a failback need no --force.
+//	convergence  Without faults, a mirror partition catches up with its source, or halts for a valid reason.
+//	no force     A failback, or a restart after a failover without local writes, needs no --force.
 
 type topicRole int8
 
@@ -105,9 +105,9 @@ func (s *siteTopic) markSourceDamaged() {
 	}
 }
 
-// updateModelAfterDataLoss makes the records that survived an injected data loss the partition's
-// expected contents. Compaction may already have removed older values of the lost keys, so those
-// may be missing too, even if the other cluster still has them.
+// updateModelAfterDataLoss sets the partition's expected contents to the records that survived an
+// injected data loss. Older records with the same key as a lost record may be missing too, even if
+// the other cluster still has them, because compaction may already have removed them.
 func (s *siteTopic) updateModelAfterDataLoss(p int32) {
 	left := s.readLog(p)
 	s.partitions[p].log, s.peer.partitions[p].sourceDamaged = left, true
@@ -267,7 +267,9 @@ func (s *siteTopic) checkConverged(p int32) (messages.Hold, error) {
 		return "", err
 	case status.State == "STOPPED" && s.acceptsWrites(p):
 		s.checkAccess()
-	case status.Hold == messages.HoldLocalRecords: // halting to keep local records is always allowed, as the source may have changed since --start
+	// Halting to protect local records is always allowed, because the source may have changed since
+	// --start.
+	case status.Hold == messages.HoldLocalRecords:
 		return status.Hold, nil
 	case status.Hold != "" && s.partitions[p].sourceDamaged:
 		return status.Hold, nil

@@ -142,7 +142,9 @@ func (s *site) losePartition() {
 	nodetest.Stop(s.t, s.node)
 	require.DirExists(s.t, filepath.Join(s.dir, "t-0"))
 	require.NoError(s.t, os.RemoveAll(filepath.Join(s.dir, "t-0")))
-	require.NoError(s.t, os.Remove(filepath.Join(s.dir, "kagami-logs", "t-0"))) // accepts the loss, as the node's error advises
+	// Also remove the file that records the log's existence, so that the node accepts the loss. The
+	// node's error message tells operators to do the same.
+	require.NoError(s.t, os.Remove(filepath.Join(s.dir, "kagami-logs", "t-0")))
 	s.start()
 }
 

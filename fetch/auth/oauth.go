@@ -193,8 +193,8 @@ func (t *tokenSource) Authenticate(ctx context.Context, host string) (sasl.Sessi
 	return &tokenSession{Session: session, tokens: t, token: auth.Token}, first, nil
 }
 
-// tokenSession records when the broker rejects a token, so that it is replaced early. The token
-// may have been signed with a key that the broker no longer trusts.
+// tokenSession records when the broker rejects a token, so that the token is replaced early. The
+// token may have been signed with a key that the broker no longer trusts.
 type tokenSession struct {
 	sasl.Session
 	tokens *tokenSource

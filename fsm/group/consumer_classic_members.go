@@ -162,7 +162,7 @@ func (c *Core) topicsChanged(con *consumer) bool {
 	if c.topicsHash(con) != con.hash {
 		return true
 	}
-	if len(con.regexes) == 0 { // Groups with regex subscriptions keep the old version, so that refreshRegexes still sees the change.
+	if len(con.regexes) == 0 { // With regex subscriptions, keep the old version so that refreshRegexes still sees the change.
 		con.topicsVersion = c.topics.Version()
 	}
 	return false

@@ -181,7 +181,7 @@ func mergeMemberInfo(m *consumerMember, r groups.ConsumerHeartbeat) groups.Consu
 // the target assignment.
 func (c *Core) updateMember(g *group, m *consumerMember, id string, info groups.ConsumerMember, visible func(string) bool, now int64) bool {
 	con := g.consumer
-	if m != nil && sameInfo(m.info, info) { // Nothing changed, so skip the code below, which scans all members.
+	if m != nil && sameInfo(m.info, info) { // The member is unchanged, so return before the costly scans of all members below.
 		if con.topicsVersion != c.topics.Version() {
 			c.refreshRegexes(now, g, visible)
 		}

@@ -46,7 +46,7 @@ func (c *Core) removeMembers(now int64, g *group, gone ...*consumerMember) {
 	}
 	c.dropUnusedRegexes(g)
 	c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.topicsHash(con)}})
-	if len(con.members) == 0 { // No member is left whose heartbeat would update the target assignment.
+	if len(con.members) == 0 { // Heartbeats normally advance the target epoch, but no member is left to send one.
 		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
 	}
 }

@@ -41,7 +41,8 @@ func (t *fakeTopics) Name(id messages.TopicID) (string, bool) {
 
 func (t *fakeTopics) Names() iter.Seq[string] { return maps.Keys(t.counts) }
 
-// withTopic returns a new version with the given partition count. 0 deletes the topic.
+// withTopic returns a new snapshot in which the topic has the given partition count. A count of 0
+// deletes the topic.
 func (t *fakeTopics) withTopic(name string, partitions int32) *fakeTopics {
 	next := &fakeTopics{version: t.version + 1, counts: maps.Clone(t.counts)}
 	if next.counts == nil {
@@ -346,7 +347,8 @@ func TestStaticConsumerKeepsAssignmentAcrossRestart(t *testing.T) {
 	require.Equal(t, []int32{0, 1}, b.partitions("t"), "the static member's session expired")
 }
 
-// A pattern matches entire names and picks up new topics, except unauthorized ones.
+// A regex subscription must match entire topic names. It picks up new topics, except those that the
+// member is not authorized to see.
 func TestRegexSubscriptionTracksMatchingTopics(t *testing.T) {
 	w := newConsumerFixture(t, 2)
 	a := w.newClient("a")
@@ -418,7 +420,8 @@ func TestOffsetRequestsValidateMemberEpoch(t *testing.T) {
 	require.Zero(t, w.core.Groups(), "nothing stays in the log either")
 }
 
-// Heartbeats are processed while a write is in flight, but their responses wait for it.
+// Heartbeats are processed while a write is in flight, but their responses wait until the write is
+// stored.
 func TestConsumerResponsesWaitForWrite(t *testing.T) {
 	w := newConsumerFixture(t, 4)
 	w.deferWrites = true

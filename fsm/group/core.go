@@ -95,7 +95,7 @@ type Core struct {
 	seq         int64 // Counts joins, to order members deterministically.
 
 	txns   map[int64]map[string]struct{} // The groups with pending offsets, by producer ID.
-	ending map[int64]int                 // The IDs of the producers whose transaction marker is being written.
+	ending map[int64]int                 // Nonzero for each producer ID whose transaction marker is being written.
 }
 
 // write tracks a Write in flight and what to do when it is stored.

@@ -9,8 +9,8 @@ import (
 	"kagami/messages/groups"
 )
 
-// fixture runs a Core on an in-memory log. Writes are stored immediately, unless deferWrites is
-// set and they wait for a call to storeWrites.
+// fixture runs a Core on an in-memory log. Writes are stored immediately. If deferWrites is set,
+// they instead wait for a call to storeWrites.
 type fixture struct {
 	t           *testing.T
 	core        *Core

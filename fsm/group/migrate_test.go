@@ -41,8 +41,8 @@ func (f *fixture) rejoin(id string) (*groups.Joined, []groups.Partitions) {
 	return j, got
 }
 
-// A classic group is upgraded when a consumer-protocol member joins, and downgraded when it
-// leaves. Both changes survive a replay.
+// A classic group is upgraded when a consumer-protocol member joins, and downgraded when that
+// member leaves. Both changes survive a replay of the log.
 func TestGroupMigratesToConsumerProtocolAndBack(t *testing.T) {
 	w := newConsumerFixture(t, 4)
 	m := createTwoMemberClassicGroup(w)

@@ -28,8 +28,8 @@ func (c *Core) lookupOffsets(r groups.LookupOffsets) *groups.LookupOffsetsRespon
 	return out
 }
 
-// An unchanged synced offset is rewritten after Retention/refreshDivisor, so that it does not
-// expire.
+// refreshDivisor sets how often offset sync rewrites an unchanged offset to keep it from expiring:
+// once per Config.Retention/refreshDivisor.
 const refreshDivisor = 4
 
 // syncOffsets commits offsets copied from a mirror's source. It never changes a group that has
@@ -87,10 +87,11 @@ func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset
 	return nil
 }
 
-// clampOffsets lowers committed offsets that lie beyond the end of a truncated partition. If an
-// open transaction has a pending offset beyond the end, the group's committed offset is written
-// again, which discards the pending one. Committing a lowered pending offset would be wrong,
-// because the transaction may still abort.
+// clampOffsets lowers committed offsets that lie beyond the end of a truncated partition. An open
+// transaction may also have a pending offset beyond the end. clampOffsets discards that pending
+// offset by writing the group's committed offset again, because a later commit overrides it.
+// Lowering and committing the pending offset would be wrong, because the transaction may still
+// abort.
 func (c *Core) clampOffsets(now int64, t Ticket, r groups.Clamp) {
 	at := offsetKey{r.Topic, r.Partition}
 	committed, above := map[string]*groups.Offset{}, map[string]struct{}{}
@@ -112,7 +113,7 @@ func (c *Core) clampOffsets(now int64, t Ticket, r groups.Clamp) {
 			}
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(c.inFlight)) { // Commits in flight will be applied first, so include them.
+	for _, id := range slices.Sorted(maps.Keys(c.inFlight)) { // Include the commits in flight, which will be applied before this write.
 		for _, rec := range c.inFlight[id].records {
 			if rec.Kind == groups.KindOffset && at == (offsetKey{rec.Topic, rec.Partition}) {
 				note(rec.Group, rec.Offset, c.inFlight[id].txn != nil)

@@ -92,8 +92,8 @@ func TestOffsetSyncSkipsUnchangedOffsets(t *testing.T) {
 	require.Equal(t, int64(50), w.offset("t"))
 }
 
-// Under random commits, joins and crashes, a sync must only replace the offset that it read, and
-// must never change a group that has members.
+// Under random commits, joins and crashes, offset sync may replace a committed offset only if that
+// offset is unchanged since the mirror read it. It must never change a group that has members.
 func TestOffsetSyncNeverOverwritesConcurrentCommits(t *testing.T) {
 	for seed := range uint64(200) {
 		w := newFixture(t)

@@ -74,7 +74,7 @@ func (c *Core) validateCommit(now int64, r groups.Commit) error {
 	}
 	c.renewSession(now, m)
 	if g.state == CompletingRebalance {
-		return messages.ErrRebalanceInProgress // This generation has no assignment yet.
+		return messages.ErrRebalanceInProgress // Reject the commit, because this generation has no assignment yet.
 	}
 	return nil
 }
@@ -290,8 +290,8 @@ func (c *Core) offsetExpired(now int64, g *group, p offsetKey) bool {
 	return now-from >= c.config.Retention
 }
 
-// subscribesTo reports whether a member subscribes to a topic, assuming that it does if its
-// subscription cannot be decoded.
+// subscribesTo reports whether any member subscribes to a topic. A subscription that cannot be
+// decoded is assumed to include the topic.
 func (g *group) subscribesTo(topic string) bool {
 	if g.isEmpty() {
 		return false

@@ -10,8 +10,8 @@ import (
 	"kagami/messages/groups"
 )
 
-// share is a share group (KIP-932). Kagami does not support share consumers, so it only tracks the
-// partitions for which the group has state.
+// share is a share group (KIP-932). Kagami does not support share consumers, so this type only
+// tracks the partitions for which the group has state.
 type share struct {
 	epoch  int32
 	hash   int64
@@ -55,8 +55,8 @@ func (c *Core) applyShare(r groups.Record) {
 	}
 }
 
-// handleShare processes a request for a share group. Requests for other group types get the same
-// errors as in Kafka.
+// handleShare processes a request for a share group. Requests that are meant for another group
+// type, such as JoinGroup, get the same errors as in Kafka.
 func (c *Core) handleShare(t Ticket, g *group, req groups.Request) {
 	other := fmt.Errorf("%w: group %s is a share group", messages.ErrUnknownGroup, g.id)
 	switch r := req.(type) {

@@ -36,7 +36,7 @@ func TestShareGroupPersistsAndRejectsOtherGroupRequests(t *testing.T) {
 	require.Equal(t, want, w.lookupShareGroup())
 	require.Equal(t, groups.Listed{Group: "g", ProtocolType: "share", State: "Empty", Type: "share", Offsets: 4, Epoch: 1}, w.core.List()[0])
 
-	// Requests for other group types are rejected.
+	// The share group rejects requests that are meant for other group types.
 	require.ErrorIs(t, responseTo[*groups.Joined](w, w.send(joinRequest("", ""))).Err, messages.ErrInconsistentProtocol)
 	require.ErrorIs(t, w.commit(nonMember, "t", 1), messages.ErrUnknownGroup)
 	require.Equal(t, int64(-1), w.offset("t"))

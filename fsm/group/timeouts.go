@@ -28,7 +28,7 @@ func (c *Core) tickClassic(now int64, g *group) {
 		switch {
 		case m.expires > now:
 		case m.join != 0 && !m.isNew, m.sync != 0:
-			c.renewSession(now, m) // A member cannot heartbeat while its request is pending.
+			c.renewSession(now, m) // Keep the member: it cannot heartbeat while its JoinGroup or SyncGroup is pending.
 		default:
 			c.removeClassicMember(g, m)
 			lost = true

@@ -10,8 +10,8 @@ import (
 )
 
 // Transactional offsets are written immediately but stay pending in group.txns until the
-// transaction's marker arrives. As in Kafka, a non-transactional commit made in the meantime wins,
-// because it is later in the log.
+// transaction's marker arrives. As in Kafka, a non-transactional commit made in the meantime
+// overrides them, because it is later in the log.
 
 // ApplyTxn applies a stored record that belongs to a producer's open transaction.
 func (c *Core) ApplyTxn(producer int64, r groups.Record) {

@@ -11,7 +11,8 @@ import (
 	"kagami/messages/txns"
 )
 
-// txnFixture records entire writes, so that a replay sees producers and markers.
+// txnFixture keeps each Write, not only its records, so that a replay also sees the transactional
+// producers and their markers.
 type txnFixture struct {
 	*fixture
 	writes []Write

@@ -143,8 +143,9 @@ func (s *Shard) PlanDeleteMirror(mirror, cause string) Plan {
 type TopicLookup func(topic string) (created int64, ok bool)
 
 // PlanForget discards the data of deleted and recreated topics. It removes their partition states
-// from memory immediately. That needs no record, because a replayed state is ignored if it belongs
-// to an earlier topic of the same name. The returned plan removes the last mirror epochs.
+// from memory immediately, without a record. No record is needed, because a replayed state is
+// ignored if it belongs to an earlier topic of the same name. The returned plan removes the topics'
+// last mirror epochs.
 func (s *Shard) PlanForget(lookup TopicLookup, cause string) Plan {
 	maps.DeleteFunc(s.fences, func(k partitionKey, f fence) bool {
 		created, ok := lookup(k.tp.Topic)

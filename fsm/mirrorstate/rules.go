@@ -33,10 +33,10 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		return cur, false, false, nil
 	}
 	next = applyDiagnostics(cur, w.Diagnostics)
-	// In STOPPING, a change to only the diagnostics is not stored; the leader sends them again
-	// with its next write. A second STOPPING record would remove the last mirror epoch. If the
-	// coordinator crashed right after that record, it would also mistake the retried write for a
-	// duplicate.
+	// Changed diagnostics normally produce a record, but not in STOPPING, where the leader sends them
+	// again with its next write. A second STOPPING record would remove the last mirror epoch. Also, a
+	// write that carries the epoch would then need two records. After a crash between the two, the
+	// coordinator would ignore the retried write as a duplicate.
 	newDiagnostics := next != cur && cur.State != messages.StateStopping
 	switch {
 	case w.State == messages.StateUnknown && w.LastMirrorEpoch == messages.NoEpoch && cur.State == messages.StateFailed:
@@ -155,9 +155,10 @@ func enterState(next, cur messages.PartitionState, to messages.State) (messages.
 func enterStopping(next, cur messages.PartitionState) (messages.PartitionState, bool) {
 	switch {
 	case cur.State == messages.StateLogTruncation, cur.State == messages.StateFailed && cur.Previous == messages.StateLogTruncation, cur.State == messages.StateUnknown:
-		// The log is not known to match the source, so local clients may have written its last
-		// batch. If that batch's epoch became the last mirror epoch, a failback would wrongly
-		// assume that both clusters have the same records in that epoch.
+		// The log is not known to match the source, so local clients may have written its last batch.
+		// Set Previous to LOG_TRUNCATION, so that the stop does not store that batch's epoch as the
+		// last mirror epoch. Otherwise a failback would wrongly assume that both clusters have the same
+		// records in that epoch.
 		next.Previous, next.RetryAttempt = messages.StateLogTruncation, 0
 		return next, false
 	case cur.State == messages.StateFailed && cur.Previous == messages.StateStopping:

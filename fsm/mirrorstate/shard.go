@@ -89,8 +89,8 @@ type mirrorStates struct {
 //
 // A read by a partition leader sets a fence. The shard then rejects writes with an older leader
 // epoch or write number, so a delayed write cannot change what the new leader has read. Fences are
-// not persisted. Instead, each coordinator instance has a different ticket, and a leader that
-// holds an old ticket must read again.
+// not persisted. Instead, each coordinator instance has a unique ID, its ticket. A write that
+// carries another instance's ticket is rejected, so the leader must read again.
 type Shard struct {
 	mirrors map[string]*mirrorStates
 	ticket  int64
@@ -116,13 +116,14 @@ func NewShard(ticket int64) *Shard {
 // back with their writes.
 func (s *Shard) Ticket() int64 { return s.ticket }
 
-// fenceJump is added to the highest known write sequence number when a leader reads with a number
-// that is not higher. It exceeds the number of writes that an earlier leader can have in flight.
+// fenceJump is used when a leader's read has a sequence number that does not exceed the highest
+// known one. The shard then rejects writes up to the highest known number plus fenceJump. The value
+// is larger than the number of writes that an earlier leader can have in flight.
 const fenceJump = 1 << 12
 
-// Read is like [Shard.Get], but also fences the writes that were sent before this read. The
-// leader's later writes need sequence numbers above the returned WriteNumber. Repeating a read
-// returns the same result.
+// Read is like [Shard.Get], but also sets a fence: the shard rejects writes that were sent before
+// this read. The leader's later writes need sequence numbers above the returned WriteNumber.
+// Repeating a read returns the same result.
 //
 // Read must not be called while a plan is being stored, because that plan was not checked against
 // the new fence.
@@ -177,8 +178,8 @@ func (s *Shard) getOrCreateMirror(name string) *mirrorStates {
 	return m
 }
 
-// Apply updates the shard with one record. An error means that the record is corrupt. Its
-// partition then has no state, and the rest of the shard stays valid.
+// Apply updates the shard with one record. An error means that the record is corrupt. The partition
+// that the record describes then has no state, and the rest of the shard stays valid.
 func (s *Shard) Apply(r Record) error {
 	switch r.Kind {
 	case RecordState:

@@ -206,8 +206,8 @@ func TestReadFencesEarlierWrites(t *testing.T) {
 	require.ErrorIs(t, err(by(write(0, stateTruncation), 6, 101, 7)), messages.ErrInvalidMirrorStates)
 }
 
-// One record holds all last mirror epochs of a mirror. It must not carry over an outdated epoch of
-// another partition that is also stopping.
+// One record holds all last mirror epochs of a mirror. When one partition stores its epoch, the
+// record must not include the outdated epoch of another partition that is also stopping.
 func TestLastMirrorEpochsShareOneRecord(t *testing.T) {
 	s := NewShard(1)
 	commitWrites(t, s, write(0, stateTruncation), write(1, stateTruncation))

@@ -72,7 +72,8 @@ func (c *Core) Apply(r groups.ShareRecord) {
 	c.states[r.Key] = *r.State
 }
 
-// Handle processes a request. Its reads are served after its writes are stored.
+// Handle processes a request. If the request both changes and reads states, the reads are served
+// after the changes are stored.
 func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 	var records []groups.ShareRecord
 	for _, s := range slices.Concat(r.Set, c.clampStartOffsets(r.Clamp)) {

@@ -84,7 +84,7 @@ type txn struct {
 	lastEpoch int16                                // The epoch that a retried request may use (KIP-360). Not persisted.
 	pending   bool                                 // A state change of this transactional ID is being written to the log.
 	unmarked  map[messages.TopicPartition]struct{} // The partitions that still need the marker.
-	marking   int64                                // The number of the latest request to write markers; results of earlier ones are ignored.
+	marking   int64                                // The latest Marking.Number. Results of earlier marker requests are ignored.
 }
 
 // busy reports whether a write or markers are in flight, which blocks other changes.
@@ -230,7 +230,7 @@ func (c *Core) Supply(now int64, ids ...int64) Effects {
 }
 
 // NoIDs reports that allocating producer IDs failed. Waiting requests fail with err, and waiting
-// timeouts are retried later.
+// aborts of timed-out transactions are retried later.
 func (c *Core) NoIDs(now int64, err error) Effects {
 	waiters := c.idWaiters
 	c.idWaiters = nil

@@ -10,8 +10,8 @@ import (
 	"kagami/messages/txns"
 )
 
-// fixture wraps a Core. It stores writes immediately and holds markers until writeMarkers is
-// called.
+// fixture wraps a Core. It stores writes immediately, but queues transaction markers until
+// writeMarkers is called.
 type fixture struct {
 	t     *testing.T
 	c     *Core

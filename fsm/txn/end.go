@@ -40,14 +40,14 @@ func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 	}
 }
 
-// validateEnd checks an EndTxn under transaction.version 2, where every transaction bumps the
-// epoch and the previous epoch identifies a retry (KIP-890). done means that the request is a
-// retry of a completed transaction.
+// validateEnd checks an EndTxn under transaction.version 2 (KIP-890). In that version every commit
+// or abort bumps the producer epoch, so a request with the previous epoch is a retry. done is true
+// if the request retries an EndTxn that has already completed.
 func (t *txn) validateEnd(r txns.End) (done bool, err error) {
 	idRotated := t.PreviousID == r.Producer.ID && r.Epoch == 1<<15-2 && t.Epoch == 0
-	// Unlike Kafka, also require that the completed transaction used transaction.version 2.
-	// Otherwise, after an older client has completed a transaction in the next epoch, a fenced
-	// producer's request would look like a retry and succeed.
+	// Unlike Kafka, treat the request as a retry only if the completed transaction used
+	// transaction.version 2. Otherwise an older client could complete a transaction in the next
+	// epoch, and a request from the producer that it fenced would look like a retry and succeed.
 	isRetry := (idRotated || t.Epoch == r.Epoch+1) && t.Version.Bumps() && (t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort)
 	switch {
 	case t.busy():
@@ -155,8 +155,8 @@ func (c *Core) emitMarkers(now int64, t *txn) {
 	}})
 }
 
-// Marked reports that partitions have the marker of a [Marking] or no longer need it. Duplicate
-// and late reports are ignored.
+// Marked reports that the given partitions have the marker that a [Marking] requested, or no longer
+// need it. Duplicate and late reports are ignored.
 func (c *Core) Marked(now int64, id string, number int64, partitions ...messages.TopicPartition) Effects {
 	t := c.ids[id]
 	if t == nil || t.marking != number || !t.Status.Preparing() || t.pending || len(t.unmarked) == 0 {

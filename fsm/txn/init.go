@@ -36,7 +36,8 @@ func (c *Core) handleInitProducerID(now int64, ticket Ticket, r txns.Init) {
 	case known && !t.acceptsProducer(r.Producer):
 		refuse(fencedError(t, r.Producer))
 	case t.Status == txns.Ongoing:
-		// The client retries until the abort completes.
+		// Start the abort and respond with CONCURRENT_TRANSACTIONS, which makes the client retry until
+		// the abort has completed.
 		if c.abortAndFence(now, t, idWaiter{ticket: ticket, req: r}) {
 			refuse(concurrentError(t))
 		}
@@ -46,7 +47,7 @@ func (c *Core) handleInitProducerID(now int64, ticket Ticket, r txns.Init) {
 }
 
 // acceptsProducer reports whether p has the current producer ID, or is retrying the request that
-// replaced its exhausted ID.
+// gave it a new ID after its epochs ran out.
 func (t *txn) acceptsProducer(p txns.Producer) bool {
 	return t.Epoch == txns.NoEpoch || p.ID == t.ID || p.ID == t.PreviousID && isEpochExhausted(p.Epoch)
 }

@@ -156,7 +156,8 @@ func (s *simCluster) deliverMarker() {
 }
 
 // deliverLateMarker delivers a delayed marker, possibly from an earlier coordinator. Only
-// transaction.version 2 protects against those, so older versions are skipped.
+// transaction.version 2 protects against late markers, so markers of older versions are not
+// delivered.
 func (s *simCluster) deliverLateMarker() {
 	if len(s.late) == 0 {
 		return
@@ -188,7 +189,7 @@ func (p *simPartition) applyMarker(m txns.Marker) bool {
 	case m.CoordinatorEpoch < k.coordinator:
 		return false
 	case int32(m.Epoch) < k.epoch, m.Version.Bumps() && int32(m.Epoch) == k.epoch && k.open:
-		return true // The marker's transaction has already ended.
+		return true // Ignore the marker, because its transaction has already ended.
 	}
 	if g, ok := p.guards[m.ID]; ok && (g < m.Epoch || g == m.Epoch && !m.Version.Bumps()) {
 		delete(p.guards, m.ID)

@@ -97,7 +97,9 @@ func (s *Set) Candidates(name string, resourceLayers, nodeLayers []Layer) []Cand
 	}
 	written := d.Default
 	if scaled {
-		if written = nil; ofNode { // Kafka lists the default of a key like log.retention.hours only if the node sets a synonym
+		// Like Kafka, list the default of a key such as log.retention.hours only if the node's
+		// config sets one of the synonyms.
+		if written = nil; ofNode {
 			written = Broker().defs[last].Default
 		}
 	}

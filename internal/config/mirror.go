@@ -35,7 +35,7 @@ func NeverCopied(topicConfig string) bool {
 		// have fewer replicas, and producers resend records with old timestamps after an outage.
 		return true
 	case LeaderThrottledReplicas, FollowerThrottledReplicas:
-		return true // the source's values refer to its own brokers
+		return true // the values contain broker IDs of the source cluster
 	}
 	return strings.HasPrefix(topicConfig, "mirror.")
 }

@@ -231,8 +231,9 @@ var listenerSet = func() map[string]*Def {
 	return out
 }()
 
-// isAuthPlugin reports whether key configures a Java class that takes part in authentication.
-// Ignoring such a key could admit clients that the class would reject.
+// isAuthPlugin reports whether key configures a Java class that takes part in authentication. Such
+// keys are rejected rather than ignored, because ignoring one could admit clients that the class
+// would refuse.
 func isAuthPlugin(key string) bool {
 	for _, name := range []string{"principal.builder.class", "sasl.server.callback.handler.class", "ssl.engine.factory.class"} {
 		if key == name || strings.HasSuffix(key, "."+name) {

@@ -48,7 +48,8 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// JetStream writes to the data directory before openDataDir runs.
+	// Mark the data directory with the current format version now. openDataDir would do that too,
+	// but JetStream writes to the directory before then.
 	if err := persistence.UpgradeFormat(persistence.OSFS{}, n.cfg.DataDir, n.cfg.NodeID); err != nil {
 		return err
 	}
@@ -92,7 +93,8 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	return membership.WriteJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
 }
 
-// openGuard opens the record of how far this node's journal had progressed.
+// openGuard opens the file that records how far this node has read the journal. The guard uses that
+// file to detect lost or damaged JetStream data at startup.
 func (n *Node) openGuard() (err error) {
 	c := n.cfg.cluster
 	n.guard, err = guard.Open(guard.Options{Dir: c.StoreDir, Unsynced: c.External == nil && c.SyncInterval > 0, Clock: n.clock, Logger: n.log.Named("journal")})
@@ -142,7 +144,9 @@ func (n *Node) expectedClusterID(data string) (string, error) {
 		return "", err
 	}
 	if data != "" && journal != data && n.guard.Recognizes() {
-		journal = "" // one of the two files is damaged, and the peers will confirm or reject the other
+		// The guard confirms that the two directories belong together, so one of the stored IDs
+		// must be damaged. Use the data directory's ID, which the peers will confirm or reject.
+		journal = ""
 	}
 	var id, origin string
 	for _, found := range []struct{ id, origin string }{
@@ -220,7 +224,9 @@ func (n *Node) openJournal(ctx context.Context) error {
 	peers := replica.NewPeerClient(n.peers, n.replicaPeers, n.members.IsLive)
 	n.journal, err = replica.NewReplicator(ctx, replica.ReplicatorOptions{
 		Checkpoints: n.checkpoints, Copier: peers, Stager: peers, NoSync: n.cfg.cluster.SyncInterval > 0,
-		StageBytesMax:      min(n.natsServer.BatchBytesMax(), int(n.cfg.cluster.JournalBytesMax/2)), // what the journal could carry if staging fails
+		// If sending an append directly to the followers (staging) fails, the append goes through
+		// the journal instead. It must therefore also fit the journal's limits.
+		StageBytesMax:      min(n.natsServer.BatchBytesMax(), int(n.cfg.cluster.JournalBytesMax/2)),
 		CheckpointInterval: n.cfg.checkpointInterval,
 		Options: shard.Options{
 			Node: n.cfg.NodeID, Incarnation: n.members.Incarnation(), Shards: n.formed.Shards, Streams: n.streams, Replicas: n.journalReplicas(),
@@ -248,7 +254,9 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return err
 	}
 	n.onStop(stop)
-	// Opening a replica truncates it to its checkpoint, which is safe only if the journal has the rest.
+	// Wait until the journal confirms that it still has this node's last writes. Opening a replica
+	// truncates its log to the last checkpoint, and the later records must be replayed from the
+	// journal.
 	defer n.logWhileWaiting(ctx, func() string {
 		return "the journal has not confirmed this node's last writes: start all other nodes, and see docs/how-to/recover-a-cluster.md if they are lost or damaged"
 	})()
@@ -260,8 +268,8 @@ func (n *Node) heartbeat() membership.Heartbeat {
 	return membership.Heartbeat{Shards: n.journal.Shards(), Rewound: n.journal.Rewound(), CatchingUp: n.guard.CatchingUp(), Extension: n.journal.Behind()}
 }
 
-// journalTrimView returns the cluster state that decides how far the journal can be trimmed. Only the
-// controller trims.
+// journalTrimView returns the cluster state that decides which old journal messages can be deleted
+// (trimmed). Only the controller trims the journal.
 func (n *Node) journalTrimView() shard.TrimView {
 	store := n.startedStore.Load()
 	if store == nil {
@@ -286,8 +294,8 @@ func (n *Node) journalTrimView() shard.TrimView {
 	return v
 }
 
-// mayHoldOnlyCopy reports whether deadNode hosts a partition in the given journal shard whose
-// committed records the live nodes are not known to hold.
+// mayHoldOnlyCopy reports whether deadNode may have the only copy of a committed record in any
+// partition that uses the given journal shard (one stream of the journal).
 func (n *Node) mayHoldOnlyCopy(ctx context.Context, deadNode messages.NodeID, shard int32) bool {
 	behind := map[messages.NodeID]replica.BehindSet{}
 	for _, id := range n.members.Live() {
@@ -304,7 +312,7 @@ func (n *Node) mayHoldOnlyCopy(ctx context.Context, deadNode messages.NodeID, sh
 			case journal.ShardOf(key, n.formed.Shards) != shard, !slices.Contains(p.Holders(), deadNode), holdAllRecords(t.Name, p, inSync):
 			case !inSync(p.Leader):
 				return true
-			default: // a leader that is in sync after its own claim holds everything
+			default: // ask the leader to confirm that it has all committed records
 				checks[p.Leader] = append(checks[p.Leader], n.journal.NewSyncCheck(key, p.LeaderEpoch))
 			}
 		}
@@ -319,8 +327,8 @@ func (n *Node) mayHoldOnlyCopy(ctx context.Context, deadNode messages.NodeID, sh
 }
 
 // holdAllRecords reports whether so many replicas are in sync that one of them must hold all
-// committed records. It does not depend on a leader, because no node can claim leadership while the
-// journal is full.
+// committed records. This check works without a leader, which matters because no node can become
+// leader while the journal is full.
 func holdAllRecords(topic string, p metadata.Partition, inSync func(messages.NodeID) bool) bool {
 	count := 0
 	for _, id := range p.Established() {
@@ -328,7 +336,9 @@ func holdAllRecords(topic string, p metadata.Partition, inSync func(messages.Nod
 			count++
 		}
 	}
-	if messages.IsInternalTopic(topic) { // its batches are never staged
+	// Batches of internal topics always travel through the journal, so any one in-sync replica has
+	// all of them.
+	if messages.IsInternalTopic(topic) {
 		return count > 0
 	}
 	return !p.Moving() && journal.OverlapsEveryMajority(count, len(p.Replicas))
@@ -375,7 +385,7 @@ func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
 	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
 	if err == nil {
 		n.awaitMetadataRepair(ctx)
-		err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard) // the repair may be copying the whole log
+		err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard) // wait again, because the repair may still be copying the log from a peer
 	}
 	if err == nil {
 		err = n.snapshotFetcher(dir)(ctx)
@@ -416,9 +426,9 @@ func (n *Node) snapshotFetcher(dir string) func(ctx context.Context) error {
 // old data.
 var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: move the directory aside to rejoin as a new node")
 
-// rejectStaleData keeps an unregistered node from rejoining with partition data, which is out of
-// date. A node that has never registered may have partitions, because the controller assigns
-// replicas to any node that sends heartbeats.
+// rejectStaleData keeps a node that was removed with UnregisterBroker from rejoining with its
+// outdated partition data. A new node is not rejected. It may have partitions before it first
+// registers, because the controller assigns replicas to any node that sends heartbeats.
 func (n *Node) rejectStaleData() error {
 	if n.journal == nil || !n.isUnregistered(n.cfg.NodeID) {
 		return nil
@@ -469,9 +479,9 @@ func (n *Node) mayBeController() bool {
 	}.Eligible()
 }
 
-// waitMetadataCaughtUp waits until the metadata image reflects the whole metadata log. An image
-// that names a controller may still be in the middle of the replay, and clients would find topics
-// missing.
+// waitMetadataCaughtUp waits until the metadata image reflects the whole metadata log. Waiting only
+// until the image names a controller is not enough: the log may still be replaying, and clients
+// would find topics missing.
 func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
 	if err := n.journal.WaitCaughtUp(ctx, journal.MetadataShard); err != nil {
 		return err

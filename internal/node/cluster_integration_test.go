@@ -164,8 +164,8 @@ func TestDirectoriesOfAnotherClusterAreRejected(t *testing.T) {
 	require.Equal(t, id, c.Nodes[3].ClusterID())
 }
 
-// A node is down until the journal and the metadata log are trimmed past its position. It recovers
-// from a peer's snapshot.
+// A node stays down until the journal and the metadata log have deleted records that it has not
+// applied. After a restart, it recovers from a peer's snapshot.
 func TestRestartedNodeRecoversFromSnapshot(t *testing.T) {
 	t.Parallel()
 	c := nodetest.StartCluster(t, "metadata.log.max.record.bytes.between.snapshots=20000", "kagami.journal.max.bytes=1048576")
@@ -333,8 +333,8 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 		})
 	}
 
-	// The old directory is rejected before the node contacts the journal. That holds even without
-	// meta.properties, because the journal directory is stale too.
+	// Node 4 must be rejected with its old directory, before it contacts the journal. Removing
+	// meta.properties must not change that, because the journal directory is stale too.
 	err := c.TryStart(4)
 	require.ErrorIs(t, err, node.ErrUnregistered)
 	require.ErrorIs(t, err, membership.ErrNodeRemoved)

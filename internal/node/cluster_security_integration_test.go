@@ -23,8 +23,8 @@ import (
 	"kagami/test/nodetest"
 )
 
-// testCertificates issues certificates from a new CA. The result returns the settings for
-// a node's CA, certificate and key files, in that order.
+// testCertificates issues node certificates from a new CA. It returns a function that gives a
+// node's settings for the CA, certificate and key files, in that order.
 func testCertificates(t *testing.T, ids ...messages.NodeID) func(messages.NodeID) []string {
 	t.Helper()
 	ca, settings := nodetest.NewAuthority(t), map[messages.NodeID][]string{}
@@ -36,8 +36,8 @@ func testCertificates(t *testing.T, ids ...messages.NodeID) func(messages.NodeID
 	return func(id messages.NodeID) []string { return settings[id] }
 }
 
-// produceLarge writes incompressible records to topic t that are large enough to be staged, and
-// returns their total size.
+// produceLarge writes incompressible records to topic t and returns their total size. The records
+// are large enough to be sent directly to the replicas instead of through NATS.
 func produceLarge(t *testing.T, cl *kgo.Client) (size uint64) {
 	t.Helper()
 	for i := range 12 {

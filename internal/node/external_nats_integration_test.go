@@ -187,7 +187,8 @@ func startNATS(t *testing.T, dir, listen, config string) *server.Server {
 
 func runNATS(t *testing.T, file string) *server.Server {
 	t.Helper()
-	require.NoError(t, bus.SetElectionTimeout(time.Second)) // the default of the nodes in this process
+	// The Raft election timeout is global to the process, so it must equal the nodes' default.
+	require.NoError(t, bus.SetElectionTimeout(time.Second))
 	o, err := server.ProcessConfigFile(file)
 	require.NoError(t, err)
 	o.NoSigs, o.NoLog = true, true

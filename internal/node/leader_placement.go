@@ -62,8 +62,8 @@ func (n *Node) reconcileLeaders(img *metadata.Image) messages.Command {
 }
 
 // assignmentTracker remembers the metadata offset at which replica assignments last changed. A
-// heartbeat from before that offset does not show whether the node's new replicas are complete
-// enough to lead.
+// heartbeat sent before its node reached that offset says nothing about the node's new replicas, so
+// it cannot show that they are ready to lead.
 type assignmentTracker struct {
 	image     *metadata.Image
 	changedAt int64

@@ -59,8 +59,8 @@ func TestMirrorVersionZeroSuspendsMirroring(t *testing.T) {
 	}
 }
 
-// A STOPPED topic accepts writes as soon as a restarted node serves requests. A read-only error
-// would be fatal for a producer that was waiting for the node.
+// A STOPPED topic must accept writes as soon as a restarted node serves requests. Even a brief
+// read-only error would be fatal for a producer that was waiting for the node.
 func TestStoppedTopicIsWritableRightAfterRestart(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)

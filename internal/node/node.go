@@ -49,7 +49,7 @@ type Node struct {
 	clusterID string
 	formed    membership.BootstrapResult // which node formed the cluster, and whether it had data; zero in a single-node cluster
 
-	guard         *guard.Guard        // nil in a single-node cluster
+	guard         *guard.Guard        // detects lost or damaged journal files; nil in a single-node cluster
 	natsServer    *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
 	streams       *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
 	journal       *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster

@@ -40,8 +40,8 @@ func readProcessLimits() processLimits {
 func (l processLimits) maxCachedFiles() int { return min(4096, l.files/4) }
 
 // diskParallelism returns how many logs may be flushed at once. The same limit applies separately
-// to sealing and truncating logs. It depends on the open file limit, because each such operation
-// opens a few extra files.
+// to truncating logs and to sealing them (blocking appends, as in a failover). It depends on the
+// open file limit, because each such operation opens a few extra files.
 func (l processLimits) diskParallelism() int { return max(1, min(256, l.files/32)) }
 
 // bufferBytes returns the memory budget for each of these: mirror fetches, queued requests, queued

@@ -36,16 +36,16 @@ type row map[string]any
 func (q queries) Live(context.Context) error { return nil }
 
 // Ready implements the readiness check. It fails if the node is shutting down or cannot reach a
-// majority of its cluster. It also fails after a start until the node has a complete copy of the
-// journal, so that a rolling restart does not stop the next node too early. It ignores mirrors,
-// because an orchestrator must not remove the node when the source fails.
+// majority of its cluster. After a restart, it also fails until the node has caught up with the
+// journal, so that a rolling restart does not stop the next node too early. The health of mirrors
+// is ignored, because an orchestrator must not remove the node when a source cluster fails.
 func (q queries) Ready(context.Context) error {
 	switch {
 	case q.n.members.Leaving(q.n.cfg.NodeID):
 		return errors.New("this node is shutting down")
 	case q.n.journal != nil && q.n.journal.Isolated(journal.MetadataShard) && 2*len(q.n.members.Live()) <= len(q.n.store.Image().Nodes()):
-		// Both conditions are needed, because healthy nodes also lose contact with the journal
-		// while JetStream elects a stream leader.
+		// Losing contact with the journal is not enough to fail the check, because that also
+		// happens to healthy nodes while JetStream elects a stream leader.
 		return errors.New("this node cannot reach a majority of its cluster")
 	case q.n.guard != nil && !q.n.wasReady.Load() && q.n.guard.CatchingUp():
 		return errors.New("this node is still copying the journal from its peers")

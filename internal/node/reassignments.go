@@ -16,15 +16,17 @@ import (
 )
 
 const (
-	// confirmWait is how long a node may catch up before it reports which replicas are in sync.
+	// confirmWait is how long a node waits for its replicas to catch up when the controller asks
+	// which of them are in sync.
 	confirmWait = time.Second
-	// journalPlacementWait bounds how long a node that joins a rack waits for journal streams to move.
+	// journalPlacementWait bounds how long a node with a new rack setting waits at startup for the
+	// journal's streams to be spread over the racks.
 	journalPlacementWait = 20 * time.Second
 )
 
 // serveReassignments starts responding to the controller's in-sync checks, and advances
-// reassignments while this node is the controller. It runs late in startup, because a node that
-// confirms a replica may become its leader.
+// reassignments while this node is the controller. It runs late in startup, because once this node
+// reports a replica as in sync, the controller may make that replica the leader.
 func (n *Node) serveReassignments(ctx context.Context) error {
 	if n.journal == nil {
 		return nil
@@ -36,7 +38,7 @@ func (n *Node) serveReassignments(ctx context.Context) error {
 		}
 		ctx, cancel := context.WithTimeoutCause(ctx, confirmWait, messages.ErrTimedOut)
 		defer cancel()
-		response, _ := json.Marshal(n.journal.ConfirmInSync(ctx, req)) // an empty response confirms nothing
+		response, _ := json.Marshal(n.journal.ConfirmInSync(ctx, req)) // on error the response is empty, so no replica counts as in sync
 		return response
 	})
 	if err != nil {
@@ -54,8 +56,8 @@ func (n *Node) serveReassignments(ctx context.Context) error {
 	return nil
 }
 
-// advanceReassignments advances each moving partition whose intended replicas all confirm that they
-// are in sync. It reports whether any partition is moving.
+// advanceReassignments takes a reassignment to its next step once all of its target replicas
+// confirm that they are in sync. It reports whether any reassignment is in progress.
 func (n *Node) advanceReassignments(ctx context.Context, img *metadata.Image) bool {
 	checks := map[messages.NodeID][]replica.SyncCheck{}
 	for _, t := range img.Topics() {
@@ -128,8 +130,9 @@ func (n *Node) journalPeersView() shard.PeersView {
 	return v
 }
 
-// awaitJournalPlacement waits until the journal's streams are spread over the racks. JetStream creates
-// them before any rack is known, and a new cluster should tolerate the loss of a rack once it serves.
+// awaitJournalPlacement waits until the journal's streams are spread over the racks, so that a new
+// cluster tolerates the loss of a rack as soon as it serves clients. The streams must be moved
+// first, because JetStream creates them before any node's rack is known.
 func (n *Node) awaitJournalPlacement(ctx context.Context) {
 	if n.journal == nil || !n.natsServer.Embedded() {
 		return
@@ -144,7 +147,8 @@ func (n *Node) awaitJournalPlacement(ctx context.Context) {
 	}
 }
 
-// journalUse reports how many journal streams still need this node, and how many nodes they require.
+// journalUse reports how many of the journal's streams still depend on this node, and the minimum
+// number of nodes that the journal needs.
 func (n *Node) journalUse(ctx context.Context) (use messages.JournalUse) {
 	if n.journal == nil || !n.natsServer.Embedded() {
 		return use

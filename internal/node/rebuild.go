@@ -19,8 +19,8 @@ import (
 // rebuildStepTimeout bounds the wait for the coordinators to load after a rebuild.
 const rebuildStepTimeout = 5 * time.Minute
 
-// checkRebuild returns an error if a rebuild of the data directory was interrupted, or if a newly
-// rebuilt directory is not started as a single node.
+// checkRebuild returns an error if "kagami cluster rebuild" was interrupted while writing the data
+// directory, or if a newly rebuilt directory is not started as a single node.
 func (n *Node) checkRebuild(context.Context) error {
 	pending, err := rebuild.Pending(n.cfg.DataDir)
 	if pending && n.cfg.cluster != nil {
@@ -29,9 +29,9 @@ func (n *Node) checkRebuild(context.Context) error {
 	return err
 }
 
-// finishRebuild ends orphaned transactions and lowers group offsets to the log end offsets, before a
-// rebuilt node serves its first client. The logs may come from different moments, so the
-// coordinators can disagree with the partitions.
+// finishRebuild runs before a rebuilt node serves its first client. It ends orphaned transactions
+// and lowers group offsets to the log end offsets. This is needed because the recovered logs may
+// end at different points in time, so the coordinators' state can disagree with the partitions.
 func (n *Node) finishRebuild(ctx context.Context) error {
 	pending, err := rebuild.Pending(n.cfg.DataDir)
 	if !pending {
@@ -47,7 +47,8 @@ func (n *Node) finishRebuild(ctx context.Context) error {
 			return err == nil
 		}
 	}
-	// Transactions come first, because a commit can publish group offsets.
+	// End transactions before lowering group offsets, because committing a transaction can make
+	// more group offsets visible.
 	if n.replicas.Range(retry(n.endOrphanedTransactions)); err != nil {
 		return err
 	}
@@ -61,18 +62,19 @@ func (n *Node) finishRebuild(ctx context.Context) error {
 	return rebuild.Finish(n.cfg.DataDir)
 }
 
-// endOrphanedTransactions ends the open transactions of a partition that no coordinator would ever
-// end. They would block read_committed consumers. A transaction is committed only if the producer
-// epoch proves that its coordinator committed it.
+// endOrphanedTransactions ends the transactions that are open in a partition but that no
+// coordinator would ever end. Left open, they would block read_committed consumers. A transaction
+// is committed if its coordinator's state proves that it was committed, and aborted otherwise.
 func (n *Node) endOrphanedTransactions(ctx context.Context, r *replica.Replica) error {
 	tp, open := r.TopicPartition(), r.Log().OpenTransactions()
 	if t := n.store.Image().Topic(tp.Topic); len(open) > 0 && t != nil && t.Desired == messages.DesiredStopped {
-		// The partition's actor makes a stopped partition writable in the background.
+		// Wait until the failed-over partition is writable, which its actor arranges in the
+		// background.
 		for until := n.clock.Now().Add(statesTimeout); r.State().ReadOnly && n.clock.Now().Before(until) && n.clock.Sleep(ctx, actors.NotReadyDelay) == nil; {
 			open = r.Log().OpenTransactions()
 		}
 	}
-	if len(open) == 0 || r.State().ReadOnly { // a mirror fetches its markers from the source
+	if len(open) == 0 || r.State().ReadOnly { // a read-only mirror partition gets its markers from the source
 		return nil
 	}
 	known, err := n.txns.List(ctx)

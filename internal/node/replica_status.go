@@ -55,7 +55,9 @@ func (n *Node) inSyncSnapshotter() func() func(messages.NodeID, messages.Partiti
 			live[id] = replica.NewBehindSet(heartbeats[id].Extension, n.formed.Shards)
 		}
 		if len(n.members.Rewound()) > 0 {
-			clear(live) // the replicas have different histories, so their positions cannot be compared
+			// The journal has lost messages that some nodes had already applied. The nodes'
+			// progress can no longer be compared, so report no replica as in sync.
+			clear(live)
 		}
 		return func(id messages.NodeID, key messages.PartitionKey) bool {
 			behind, ok := live[id]
@@ -64,8 +66,9 @@ func (n *Node) inSyncSnapshotter() func() func(messages.NodeID, messages.Partiti
 	}
 }
 
-// replicaLag decides which nodes are in sync for a journal shard: those that have applied
-// everything that the shard contained replica.lag.time.max.ms ago.
+// replicaLag decides which nodes are in sync for a journal shard (one stream of the journal). A
+// node is in sync if it has applied everything that the shard contained replica.lag.time.max.ms
+// ago.
 type replicaLag struct {
 	samples  []lagSample // recent journal end positions, oldest first; used only by the watchLag goroutine
 	required atomic.Pointer[map[int32]uint64]

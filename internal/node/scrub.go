@@ -23,7 +23,8 @@ func (n *Node) startScrub(ctx context.Context) {
 	}
 }
 
-// awaitMetadataRepair verifies the metadata log before it is replayed, and waits for its repair.
+// awaitMetadataRepair checks the metadata log for corruption before it is replayed. If the log is
+// damaged, it waits up to metadataRepairWait for a repair from the peers.
 func (n *Node) awaitMetadataRepair(ctx context.Context) {
 	tp := n.metaReplica.TopicPartition()
 	_ = n.manager.Scrub(tp, func(int) error { return ctx.Err() }) // the scrub logs the damage that it finds

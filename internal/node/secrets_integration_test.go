@@ -69,8 +69,8 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 		t.Helper()
 		_, cl, _ := nodetest.Connect(t, c.Nodes[1].Kafka())
 		nodetest.AwaitFor(t, 4*nodetest.ClusterTimeout, what, func() error {
-			// JetStream reclaims purged data only after another 2 MiB of writes, which would take
-			// long with heartbeats alone.
+			// Write filler data, because JetStream removes purged data from disk only after another
+			// 2 MiB of writes. Heartbeats alone would take too long to write that much.
 			for range filling {
 				fills++
 				alter := nodetest.AlterMirror(t, cl, "fill", map[string]*string{"ssl.truststore.location": new(fmt.Sprint("/", strings.Repeat("x", 30<<10), fills))})

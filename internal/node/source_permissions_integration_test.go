@@ -164,7 +164,9 @@ func TestRevokedSourceACLStopsOnlyTheSyncThatNeedsIt(t *testing.T) {
 	nodetest.DeleteACLs(t, admin, mirror)
 	awaitAllExcept("")
 	nodetest.StartTopics(t, l.Mirrors, src, "m", "later")
-	l.AwaitCaughtUp("later") // a new topic needs no DESCRIBE on the source's mirror, since it has no records to truncate
+	// A new topic is mirrored even without DESCRIBE on the source's CLUSTER_MIRROR resource. That
+	// ACL is needed only to decide which local records to truncate, and a new topic has none.
+	l.AwaitCaughtUp("later")
 	nodetest.CreateACLs(t, admin, mirror)
 
 	// A topic that the user can no longer describe must not be treated as deleted or be truncated.

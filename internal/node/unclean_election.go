@@ -45,7 +45,7 @@ func (n *Node) serveElections(context.Context) error {
 		if err != nil {
 			resp.Error = err.Error()
 		}
-		payload, _ = json.Marshal(resp) // numbers and strings always encode
+		payload, _ = json.Marshal(resp) // encoding numbers and strings cannot fail
 		return payload
 	})
 	if err == nil {
@@ -72,14 +72,15 @@ func (n *Node) requestElection(ctx context.Context, to messages.NodeID, req elec
 	return resp.Candidate, nil
 }
 
-// isOutOfSync reports whether a node's heartbeat names a replica as unable to lead.
+// isOutOfSync reports whether a node's last heartbeat lists its replica of a partition as out of
+// sync.
 func (n *Node) isOutOfSync(id messages.NodeID, key messages.PartitionKey) bool {
 	heartbeat, _, _ := n.members.LastHeartbeat(id)
 	return slices.Contains(replica.DecodeBehind(heartbeat.Extension), key)
 }
 
-// electUnclean elects the live replica with the longest log and describes the lost records. Every
-// live replica must confirm that its log is incomplete.
+// electUnclean elects the live replica with the longest log and returns a description of the lost
+// records. It fails unless every live replica confirms that it lacks committed records.
 func (n *Node) electUnclean(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error) {
 	t := n.store.Image().TopicByID(key.TopicID)
 	if t == nil || t.CreatedAt != key.CreatedAt {
@@ -94,7 +95,8 @@ func (n *Node) electUnclean(ctx context.Context, by messages.Requester, key mess
 	if err != nil || dryRun {
 		return loss, err
 	}
-	// A group beyond the new log end would skip the records that reuse the lost offsets.
+	// Lower the committed group offsets to the new log end offset. Otherwise consumers would skip
+	// the new records that reuse the lost offsets.
 	if !messages.IsInternalTopic(t.Name) {
 		if err := n.mirroring.ClampOffsets(ctx, tp, best.State.LogEnd); err != nil {
 			return "", fmt.Errorf("group offsets cannot be lowered; make the group coordinators available first: %w", err)

@@ -148,7 +148,8 @@ func decompressSnappyBlock(dst, block []byte, limit int) ([]byte, error) {
 		return nil, tooLargeError(limit)
 	}
 	if int64(n) > 64*int64(len(block))+64 {
-		// snappy cannot expand this much, so do not allocate the claimed size
+		// Valid snappy data never expands this much, so reject the block before allocating the size
+		// that it claims.
 		return nil, s2.ErrCorrupt
 	}
 	plain, err := s2.Decode(nil, block)

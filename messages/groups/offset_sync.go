@@ -17,9 +17,9 @@ type LookupOffsetsResponse struct {
 	Positions []Position
 }
 
-// Follow commits offsets that were copied from a mirror's source. It fails with ErrNonEmptyGroup
-// if the group has members. A position fails with ErrSettingsChanged if its committed offset has
-// changed since the caller read it. The response is *Committed.
+// Follow commits offsets that were copied from a mirror's source. It fails with ErrNonEmptyGroup if
+// the group has members. An entry of Positions fails with ErrSettingsChanged if the partition's
+// committed offset has changed since the caller read it. The response is *Committed.
 type Follow struct {
 	Group     string
 	Positions []FollowPosition

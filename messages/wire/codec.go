@@ -244,7 +244,7 @@ type tagWriter struct {
 
 type taggedValue struct {
 	tag uint32
-	end int // end of the value in buf; it starts at the end of the previous one
+	end int // end of this field's value in buf; the value starts where the previous one ends
 }
 
 func (t *tagWriter) end(tag uint32) { t.tags = append(t.tags, taggedValue{tag, len(t.buf)}) }

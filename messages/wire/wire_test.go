@@ -86,8 +86,8 @@ func fillFields(v reflect.Value, n *int) {
 	}
 }
 
-// versionsOf lists the versions of a message: 0 to MaxVersion. Messages
-// without a version have one.
+// versionsOf lists the versions of a message, from 0 to MaxVersion. It returns a single version for
+// a message that has no MaxVersion method.
 func versionsOf(c codec) []int16 {
 	v, ok := c.(interface{ MaxVersion() int16 })
 	if !ok {

@@ -33,7 +33,7 @@ type Pass struct {
 	txns *transactions // replaced by StartFiltering, because filtering reads the batches again
 
 	kept    []Aborted
-	parents map[string]struct{} // parent identities (see Rule.Identity) of the records retained so far
+	parents map[string]struct{} // the parent keys (see Rule.Identity) of the records retained so far
 	nextDue int64
 	purged  int64
 	stats   Stats

@@ -8,9 +8,10 @@ import (
 
 // Rule defines which records supersede each other.
 type Rule struct {
-	// Identity returns a record's compaction key as id (nil if it has none) and, optionally, the key
-	// of a group that it belongs to as parent. The record is superseded by a later one whose id equals
-	// either. MirrorState uses this so that one tombstone deletes all partition states of a mirror.
+	// Identity returns a record's compaction key as id (nil if it has none) and, optionally, the
+	// key of a group that it belongs to as parent. The record is superseded by a later one whose id
+	// equals this record's id or parent. MirrorState uses this so that one tombstone deletes all
+	// partition states of a mirror.
 	Identity func(r batch.Record) (id, parent []byte)
 	// KeepUnidentified retains records for which Identity returns no key. Otherwise they are
 	// dropped, as in Kafka.

@@ -34,7 +34,7 @@ type FS struct {
 	// that the file system never crashes.
 	CrashAt int
 	// Fault, if set, runs before each call that changes the file system. If it returns an error,
-	// the call fails with that error. It must not call the FS.
+	// the call fails with that error. Fault must not call the FS.
 	Fault func(Op) error
 	// OnSync, if set, is called before each file sync. It may block and may call the FS.
 	OnSync func(name string)

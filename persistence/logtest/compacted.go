@@ -108,8 +108,8 @@ func (c Compacted) checkRecordsUnchanged(tb testing.TB, want, got view) {
 	}
 }
 
-// checkLatestRecordPerKey checks that every key has the same latest record, unless that is a
-// purged tombstone.
+// checkLatestRecordPerKey checks that every key has the same latest record, unless that record is a
+// tombstone that compaction may have removed.
 func (c Compacted) checkLatestRecordPerKey(tb testing.TB, want, got view) {
 	tb.Helper()
 	for key, r := range want.last {

@@ -262,7 +262,8 @@ func lastBatches(l persistence.Log) []persistence.ProducerEntry {
 	for i := range out {
 		if n := len(out[i].Batches); n > 0 {
 			out[i].Batches = out[i].Batches[n-1:]
-			// A snapshot stores the producer's last timestamp, not that of the batch.
+			// A producer snapshot stores the producer's last timestamp, not that of the batch, so
+			// compare that instead.
 			out[i].Batches[0].Timestamp = out[i].LastTimestamp
 		}
 	}

@@ -237,7 +237,7 @@ func testTruncationCounts(t *testing.T, h Harness) {
 			truncation, err := do(b.log)
 			require.NoError(t, err)
 			require.Equal(t, want, truncation, name)
-			if name != "restart" { // PlanTruncation cannot predict this case, because its offset is above the log end
+			if name != "restart" { // the "restart" case moves the log above its end, which PlanTruncation cannot predict
 				require.Equal(t, want, plan, name)
 			}
 			require.NoError(t, b.log.Close())

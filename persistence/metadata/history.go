@@ -15,7 +15,8 @@ import (
 type Step struct {
 	Change
 	Delta Delta
-	// Stale means that the batch came from a fenced controller, so its records were ignored.
+	// Stale means that the batch came from a controller that had already been replaced, so its
+	// records were ignored.
 	Stale bool
 }
 

@@ -63,7 +63,8 @@ type Partition struct {
 	// Adding lists the members of Replicas that cancelling the reassignment would remove.
 	Adding []messages.NodeID
 	// Former lists removed replicas that may hold committed records that the others still lack.
-	// They keep their logs, apply the journal and serve copies until the controller releases them.
+	// Until the controller removes them from this list, they keep their logs up to date and let
+	// other replicas copy from them.
 	Former []messages.NodeID
 	// Manual is true once an operator has reassigned the partition. The controller then changes its
 	// replicas only to replace unregistered nodes.
@@ -86,7 +87,8 @@ func (p Partition) Intended() []messages.NodeID {
 	return p.Replicas
 }
 
-// Moving reports whether a reassignment is in progress or former replicas await their release.
+// Moving reports whether a reassignment is in progress or a removed replica still has to keep its
+// log (see Former).
 func (p Partition) Moving() bool { return p.Target != nil || p.Former != nil }
 
 // Mirror is a cluster mirror. Its configs include secrets and must not be logged.
@@ -248,7 +250,7 @@ type Delta struct {
 	Features   bool
 	ACLs       bool
 	// Secrets is true if a secret was set or removed. Rekeyed is true if a secret's encryption key
-	// changed, so that its older copies must be purged.
+	// changed, so that the files with the secret's older copies must be deleted.
 	Secrets, Rekeyed bool
 }
 

@@ -36,8 +36,8 @@ type PageRequest struct {
 // Page is a part of the metadata history with secrets redacted, for audits.
 //
 // Start reading at offset 0. If the beginning of the log has been deleted, the first pages come
-// from a snapshot. Pass Snapshot back until its Position is NoOffset, then continue with the log
-// from the snapshot's offset.
+// from a snapshot. Pass each page's Snapshot cursor in the next request until its Position is
+// NoOffset, then continue with the log from the snapshot's offset.
 type Page struct {
 	LogStart int64          // first offset that can be read
 	End      int64          // high watermark

@@ -51,7 +51,8 @@ func configBinding(kind messages.ResourceType, resource, name string) secrets.Bi
 	return secrets.Binding{"config", strconv.Itoa(int(kind)), resource, name}
 }
 
-// scramBinding binds an encrypted SCRAM key to its user, salt and iteration count.
+// scramBinding returns the associated data that ties an encrypted SCRAM key to its user, salt and
+// iteration count.
 func scramBinding(u ScramUser, which string, salt []byte, iterations int32) secrets.Binding {
 	return secrets.Binding{"scram", u.Name, u.Mechanism.String(), which, string(salt), strconv.Itoa(int(iterations))}
 }
@@ -61,8 +62,8 @@ const (
 	scramServer = "server key"
 )
 
-// Seal returns the records with their secrets encrypted by the ring's primary key, if it has one.
-// It does not modify its input.
+// Seal returns the records with their secrets encrypted by the key ring's primary key. Without a
+// primary key they stay in plaintext. Seal does not modify its input.
 func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 	if ring.Primary() == "" {
 		return records, nil

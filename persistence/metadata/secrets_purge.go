@@ -37,9 +37,9 @@ func (s *Store) verifyPurge(snapshotEnd int64) error {
 	return nil
 }
 
-// hasOutdatedSecrets reports whether a segment or snapshot contains a secret that is encrypted
-// with a key that is no longer in use, or a plaintext secret although no current secret is
-// plaintext. It returns false if no key is configured and the image has no secrets.
+// hasOutdatedSecrets reports whether a segment or snapshot contains an outdated secret. A secret is
+// outdated if its encryption key is no longer in use, or if it is plaintext although no current
+// secret is. The result is false if no key is configured and the image has no secrets.
 func (s *Store) hasOutdatedSecrets() (bool, error) {
 	keysInUse := s.Image().SecretCounts()
 	if s.opts.SecretsKey != "" {

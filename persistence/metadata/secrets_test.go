@@ -151,8 +151,8 @@ func TestOutdatedSecretsArePurged(t *testing.T) {
 
 const purgedMessage = "purged outdated secrets from this node's metadata log and snapshots"
 
-// Keys are rotated during a purge and again just as it finishes. The last purge must run although
-// no further change triggers it.
+// The encryption key is rotated while the files with outdated secrets are being purged, and again
+// just as that purge finishes. The last purge must run although no further change triggers it.
 func TestKeyRotationDuringPurgeTriggersAnotherPurge(t *testing.T) {
 	rings := []*secrets.Ring{secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1), secretstest.Ring(t, 3, 2)}
 	p := newFakePartition()
@@ -189,7 +189,8 @@ func TestKeyRotationDuringPurgeTriggersAnotherPurge(t *testing.T) {
 	}, 30*time.Second, time.Millisecond)
 }
 
-// Only mirror configs are ever decrypted, so no other resource may have a dynamic password config.
+// The code decrypts only the configs of mirrors, so no other resource may have a dynamic password
+// config.
 func TestOnlyMirrorsHaveSecrets(t *testing.T) {
 	for _, kind := range []messages.ResourceType{messages.ResourceTopic, messages.ResourceBroker, messages.ResourceGroup, messages.ResourceClientMetrics} {
 		set := configSet(kind)

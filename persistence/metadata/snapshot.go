@@ -82,7 +82,7 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 		select {
 		case <-s.snap.running:
 		default:
-			return // a snapshot is being written; this check runs again when it succeeds
+			return // a snapshot is being written; this check runs again when that write succeeds
 		}
 	}
 	if end := s.snap.purgedTo.Swap(0); end > 0 && end >= s.snap.rekeyed && s.snap.purge {

@@ -14,7 +14,8 @@ import (
 	"kagami/persistence"
 )
 
-// Journal is the write side of the metadata partition's local replica.
+// Journal is the interface through which the store writes to the metadata partition's local
+// replica.
 type Journal interface {
 	// AppendInternal appends whole batches, assigns their offsets and leader epoch,
 	// and returns when they are committed and durable.
@@ -25,7 +26,7 @@ type Journal interface {
 	Roll(ctx context.Context) error
 }
 
-// Source is the read side of the metadata partition's local replica.
+// Source is the interface through which the store reads the metadata partition's local replica.
 type Source interface {
 	Log() persistence.Log
 	// State provides the high watermark, up to which the store applies records.
@@ -142,8 +143,8 @@ type subscription struct {
 // Open loads the newest valid snapshot, replays the log up to the high watermark and then follows
 // it until Close. ctx applies only to the initial load.
 //
-// The error wraps persistence.ErrCorrupt if no valid snapshot connects to the log, and
-// ErrUnknownRecord if a newer release wrote the log.
+// The error wraps persistence.ErrCorrupt if no valid snapshot covers the records below the log
+// start, and ErrUnknownRecord if a newer release wrote the log.
 func Open(ctx context.Context, opts Options) (*Store, error) {
 	if err := opts.Validate(); err != nil {
 		return nil, err

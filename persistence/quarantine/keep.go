@@ -42,7 +42,7 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	if s.limits.Load().RetentionMillis == 0 {
 		return nil
 	}
-	for s.damaged[r.entryID()] { // start another entry instead of overwriting the damaged one
+	for s.damaged[r.entryID()] { // if the entry is damaged, change the ID to start a new entry instead of overwriting it
 		r.Scope += "+"
 	}
 	id := r.entryID()
@@ -82,7 +82,8 @@ func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
 		if err := s.makeDir(dir); err != nil {
 			return err
 		}
-		// A manifest without segments lets Open tell an interrupted Keep from a lost manifest.
+		// Write a manifest without segments first, so that Open can tell an interrupted Keep from a
+		// lost manifest.
 		if err := s.writeJSON(filepath.Join(dir, manifestFile), m); err != nil {
 			return err
 		}
@@ -136,7 +137,8 @@ func (s *Store) growLastSegment(m *manifest, e persistence.Extent) bool {
 func (s *Store) addSegment(id string, e persistence.Extent, mustCopy bool) (_ segment, err error) {
 	fsys, seg := s.opts.FS, segment{From: e.From, To: e.To, Size: e.Size}
 	path := s.segmentPath(id, seg)
-	// An interrupted attempt may have left a link. Writing through it would damage the log.
+	// An interrupted attempt may have left a hard link to the log's segment at this path. Remove
+	// the link, because writing through it would damage the log.
 	if err := fsys.RemoveAll(path); err != nil {
 		return seg, err
 	}

@@ -21,9 +21,9 @@ const clockSkewMillisMax = 60_000
 // mistake, rather than as the topic's normal retention.
 const purgeRetentionMillis = 1000
 
-// estimateMargin allows records that are not mirrored yet to be larger than the average. Retention by
-// size leaves barely more than retention.bytes, so a slightly low estimate would quarantine whole
-// segments that expired normally.
+// estimateMargin inflates the estimated size of the records that are not mirrored yet, which may be
+// larger than the average. Retention by size leaves barely more than retention.bytes on the source,
+// so a slightly low estimate would quarantine whole segments that expired normally.
 const estimateMargin = 1.1
 
 // Policy is the cleanup settings of a topic. A limit of -1 means none.
@@ -44,7 +44,7 @@ func (p Policy) keepsMoreThan(o Policy) bool {
 func (p Policy) FirstKept(log persistence.Log, newLogStart, sourceEnd int64, now time.Time) (int64, error) {
 	if p.RetentionBytes >= 0 {
 		// If the source still has at least retention.bytes, retention by size explains the whole
-		// deletion.
+		// deletion, so no record needs to be kept.
 		left, err := estimateSourceBytesFrom(log, newLogStart, sourceEnd)
 		if err != nil || left >= p.RetentionBytes {
 			return newLogStart, err
@@ -58,7 +58,7 @@ func (p Policy) FirstKept(log persistence.Log, newLogStart, sourceEnd int64, now
 	if found || err != nil {
 		return min(first.Offset, newLogStart), err
 	}
-	if newest, found, err := log.MaxTimestamp(); !found || newest.Timestamp < 0 { // records without timestamps cannot be shown to have expired
+	if newest, found, err := log.MaxTimestamp(); !found || newest.Timestamp < 0 { // without timestamps, no record can be shown to have expired, so keep them all
 		return log.LogStart(), err
 	}
 	return newLogStart, nil
@@ -86,9 +86,9 @@ func estimateSourceBytesFrom(log persistence.Log, from, sourceEnd int64) (int64,
 }
 
 // policyHistory holds a topic's current cleanup settings and recently replaced ones that kept more
-// data. Config sync often copies a shortened retention before the source deletes anything. Judged
-// by the current settings alone, the deletion would look like ordinary retention and would not be
-// quarantined.
+// data. Config sync often copies a shortened retention before the source deletes anything. The
+// earlier settings are kept because, judged by the current ones alone, the deletion would look like
+// ordinary retention and would not be quarantined.
 type policyHistory struct {
 	Key      messages.PartitionKey `json:"key"`
 	Current  Policy                `json:"current"`

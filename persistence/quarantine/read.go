@@ -49,10 +49,11 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	page, section := Page{From: max(seg.From, at.Offset), To: seg.To, Next: at}, io.NewSectionReader(f, seg.Pos, seg.Size)
-	end := seg.From // of the previous batch
+	end := seg.From // end offset of the previous batch
 	for page.Next.Position < min(seg.Size, at.Position+pageBytes) {
 		h, b, err := readBatch(section, page.Next.Position)
-		// The CRC does not cover base offsets, so compare with the next batch.
+		// The CRC does not cover the base offset, so check that this batch ends before the next one
+		// starts.
 		if next, failed := readHeader(section, page.Next.Position+int64(len(b))); err == nil && failed == nil && next.BaseOffset <= h.LastOffset() {
 			err = errors.New("offsets out of order")
 		}

@@ -232,7 +232,8 @@ func TestDamagedFileGivesTheRightDataOrAnError(t *testing.T) {
 			return persistence.ReplaceFile(fs, path, make([]byte, size))
 		},
 	}
-	// The lowest offset bits of a file's first and last batch are not verified; see docs/reference/limits.md.
+	// The test does not flip the lowest bits of a base offset, because Read cannot detect that in a
+	// file's first and last batch; see docs/reference/limits.md.
 	for _, pos := range []int64{3, 5, 9, 13, 16, 30, 70} {
 		for i := range int64(5) {
 			damages[fmt.Sprint("flipped ", pos, " of part ", i)] = func(fs *faultfs.FS, path string, size int64) error {

@@ -19,7 +19,8 @@ const (
 	lowDiskBytes   = 4 << 30
 )
 
-// evictable lists the entries that are evicted when disk space is low, in that order.
+// evictable lists the removal reasons whose entries are evicted when disk space is low, in order of
+// eviction.
 var evictable = []messages.RemovalReason{messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair}
 
 // Drop durably deletes an entry of a topic. It does nothing if there is no such entry.

@@ -79,7 +79,7 @@ func (s *Store) resolveOpenTransactions(log persistence.Log, id string) error {
 	before := m.Open
 	m.Aborted, m.Open = slices.Clip(m.Aborted), nil
 	for _, t := range before {
-		if t.To < log.LogStart() || t.To >= log.End() { // the marker may already be deleted, or nothing was appended since the last check
+		if t.To < log.LogStart() || t.To >= log.End() { // leave the transaction open: its marker may already be deleted, or nothing was appended since the last check
 			m.Open = append(m.Open, t)
 			continue
 		}

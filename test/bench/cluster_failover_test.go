@@ -118,8 +118,8 @@ func (c *mirrorCluster) leaderCounts(ctx context.Context, t *testing.T) map[int]
 	return led
 }
 
-// awaitBalanced waits until the node leads at least a quarter of the partitions, and returns their
-// number.
+// awaitBalanced waits until node id leads at least a quarter of the partitions. It returns the
+// number of partitions that the node leads.
 func (c *mirrorCluster) awaitBalanced(ctx context.Context, t *testing.T, id int) int {
 	t.Helper()
 	led := 0

@@ -135,7 +135,7 @@ func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 // awaitSteadyCPU waits until CPU usage levels off after the initial checkpoints and flushes.
 func awaitSteadyCPU(ctx context.Context, t *testing.T, c *e2e.Cluster) {
 	t.Helper()
-	const samples, tolerance = 10, 0.15 // The tolerance is in cores, summed over all nodes.
+	const samples, tolerance = 10, 0.15 // The tolerance is in CPU cores, summed over all nodes.
 	last := [3]float64{100}
 	for range samples {
 		_, cores := sampleUsage(ctx, t, c, 3*time.Second)

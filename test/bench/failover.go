@@ -13,7 +13,7 @@ import (
 // SourceState is the condition of the source cluster during a failover.
 type SourceState string
 
-// A killed source refuses connections. A black hole accepts them but never responds.
+// A killed source refuses connections. A black-holed source accepts connections but never responds.
 const (
 	SourceLive      SourceState = "live"
 	SourceKilled    SourceState = "killed (kill -9)"

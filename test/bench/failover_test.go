@@ -162,11 +162,13 @@ func (s *failoverSource) measureStart(ctx context.Context, t *testing.T, node *e
 	f.Query = time.Since(start)
 }
 
-// awaitIdle waits until the node is idle. Every log is flushed a second after its last append, which
-// must not count towards the failover.
+// awaitIdle waits until the node uses almost no CPU. The node flushes each log a second after its
+// last append, and that work must not be measured as part of the failover.
 func (s *failoverSource) awaitIdle(ctx context.Context, t *testing.T, node *e2e.Node) {
 	t.Helper()
-	const quiet, atMost = 20 * time.Millisecond, 15 // The node is idle below this CPU time per second. Wait at most 15 s for that.
+	// The node counts as idle when it uses less than 20 ms of CPU time per second. Stop waiting
+	// after 15 seconds.
+	const quiet, atMost = 20 * time.Millisecond, 15
 	last, err := node.Process().CPU()
 	require.NoError(t, err)
 	tick := time.NewTicker(time.Second)

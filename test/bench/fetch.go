@@ -17,7 +17,7 @@ import (
 	"kagami/test/e2e"
 )
 
-// These fetch sizes equal a mirror's defaults.
+// These fetch size limits are the same as a mirror's defaults.
 const (
 	responseBytesMax  = 10 << 20
 	partitionBytesMax = 1 << 20

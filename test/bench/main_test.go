@@ -149,8 +149,8 @@ func profileNodes(t *testing.T, name string, nodes []*e2e.Node) (stop func()) {
 	return func() { cancel(); all.Wait() }
 }
 
-// profileCPU records a CPU profile until ctx ends. It then closes its sending side of the connection,
-// which makes net/http/pprof end the profile early and send it.
+// profileCPU records a CPU profile until ctx ends. It then half-closes its HTTP connection, which
+// makes net/http/pprof end the profile early and send the result.
 func profileCPU(ctx context.Context, node *e2e.Node) ([]byte, error) {
 	conn, err := net.Dial("tcp", node.AdminAddr())
 	if err != nil {
@@ -173,8 +173,9 @@ func profileCPU(ctx context.Context, node *e2e.Node) ([]byte, error) {
 	return io.ReadAll(resp.Body)
 }
 
-// warmMemoryPages touches and releases free memory for the page cache to reuse. In a virtual machine,
-// the first use of a page causes a host page fault that would dominate the result.
+// warmMemoryPages touches free memory and releases it again, so that the page cache gets pages that
+// have been used before. In a virtual machine, the first use of a page causes a page fault on the
+// host, and those faults would dominate the measurement.
 func warmMemoryPages(t *testing.T, bytes int64) {
 	t.Helper()
 	free, err := proc.FreeMemory()

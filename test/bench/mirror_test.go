@@ -96,8 +96,9 @@ func (b *bench) measureFetchOnly(topic string, partitions int) int64 {
 	return run.Bytes
 }
 
-// measureFetchAndWrite measures an upper bound for any mirror: fetching into files without validation,
-// indexes or fsync. On some machines, allocating page cache costs far more than fetching.
+// measureFetchAndWrite measures fetching into files without validation, indexes or fsync, which is
+// an upper bound for any mirror's throughput. Fetching alone would be an unrealistic bound, because
+// on some machines allocating page cache costs far more than fetching.
 func (b *bench) measureFetchAndWrite(topic string, partitions int, bytes int64) {
 	b.t.Helper()
 	dir, err := os.MkdirTemp("", "kagami-bench-")
@@ -202,7 +203,7 @@ func (b *bench) measureIdleMemory(n int) {
 }
 
 // memoryDir returns a directory on tmpfs if possible. Kafka calls fsync several times per new
-// partition, which would only slow down the setup.
+// partition, so creating thousands of partitions on a disk would be slow.
 func (b *bench) memoryDir() string {
 	b.t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "kagami-bench-")
@@ -213,8 +214,8 @@ func (b *bench) memoryDir() string {
 	return dir
 }
 
-// minResidentMemory returns the node's lowest resident memory over 45 seconds, to exclude garbage
-// from startup.
+// minResidentMemory returns the node's lowest resident memory over 45 seconds. Taking the minimum
+// excludes garbage from startup that has not been collected yet.
 func (b *bench) minResidentMemory(node *e2e.Node) int64 {
 	b.t.Helper()
 	const period = 45 * time.Second

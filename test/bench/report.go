@@ -100,8 +100,8 @@ func totalMemory() string {
 	return fmt.Sprintf("%d GiB", (kb+1<<19)>>20)
 }
 
-// javaOptions names the variable that overrides a JVM's command line. The test fixture disables
-// the optimizing compiler for fast startup, which would be unfair to Kafka in a benchmark.
+// javaOptions names the environment variable that overrides a JVM's options. Benchmarks use it to
+// enable the optimizing JIT compiler, which package test/kafka disables for faster startup.
 const javaOptions = "_JAVA_OPTIONS"
 
 // productionJVM selects the compiler and garbage collector that Kafka's start scripts use.

@@ -92,7 +92,7 @@ func (s *system) startMirror(ctx context.Context, t *testing.T, source, topic st
 	require.NoError(t, res.Err())
 }
 
-// awaitRecords waits until a topic has at least goal records, and returns their number.
+// awaitRecords waits until a topic has at least goal records, and returns its record count.
 func (s *system) awaitRecords(ctx context.Context, t *testing.T, topic string, goal int64) (n int64) {
 	t.Helper()
 	require.NoError(t, kafka.Poll(ctx, func() error {
@@ -125,7 +125,8 @@ func (s *system) usage(t *testing.T) (cpu time.Duration, written int64) {
 	return cpu, written
 }
 
-// measure returns the cost of work, which returns the number of bytes that it transferred.
+// measure runs work and returns its duration and resource usage. work must return the number of
+// bytes that it transferred.
 func (s *system) measure(t *testing.T, work func() int64) Run {
 	t.Helper()
 	cpuBefore, writtenBefore := s.usage(t)
@@ -147,8 +148,8 @@ func (s *system) peakMiB(t *testing.T) (peaks []int64) {
 	return peaks
 }
 
-// isolationMessages counts the log messages in which a node reports that it has lost contact with the
-// journal, or that a peer has left or returned.
+// isolationMessages counts the log messages in which a node reports that it has lost contact with
+// the rest of the cluster, or that a peer has left or returned.
 func (s *system) isolationMessages() (count int) {
 	for _, p := range s.processes {
 		log := p.Log()

@@ -119,7 +119,8 @@ func (b *targets) addRun(t *testing.T, name string, s *system, run Run) {
 func (b *targets) compareProduce(t *testing.T) {
 	var reference Run
 	if b.withKafka {
-		const warmUps = 3 // The JVM needs several GB to compile the data path.
+		// Kafka needs several GB of traffic before the JIT compiler has optimized its data path.
+		const warmUps = 3
 		t.Run("kafka", func(t *testing.T) { reference = b.measureProduce(t, startKafka(t, 3), "Kafka", "", warmUps) })
 	}
 	compare := func(row, name string, props map[string]string, throughput target) {
@@ -129,7 +130,7 @@ func (b *targets) compareProduce(t *testing.T) {
 				b.add(name+": throughput relative to Kafka", run.MBps()/reference.MBps(), throughput, "")
 				b.add(name+": CPU per GB relative to Kafka", run.CPUPerGB()/reference.CPUPerGB(), atMost(0.5), "")
 			}
-			if run.Written > 0 { // Writes to tmpfs are not counted.
+			if run.Written > 0 { // Written is zero if the data directories are on tmpfs.
 				b.add(name+": bytes written per byte", run.WrittenPerByte(), atMost(3.3), "")
 			}
 		})
@@ -148,7 +149,7 @@ func (b *targets) measureProduce(t *testing.T, s *system, name, profile string, 
 	produce := func(topic string) Run {
 		s.createTopic(b.ctx, t, topic, nil)
 		warmMemoryPages(t, 3*b.bytes)
-		stop := profileNodes(t, profile, s.nodes) // The profiles of the last run remain.
+		stop := profileNodes(t, profile, s.nodes) // Each run overwrites the previous run's profiles.
 		run := s.measure(t, func() int64 {
 			require.NoError(t, ProduceBulk(b.ctx, s.bootstrap, topic, b.bytes))
 			return b.bytes
@@ -157,7 +158,8 @@ func (b *targets) measureProduce(t *testing.T, s *system, name, profile string, 
 		t.Logf("%s: %.0f MB/s, %.2f CPU s/GB", topic, run.MBps(), run.CPUPerGB())
 		_, err := s.side.Admin.DeleteTopic(b.ctx, topic)
 		require.NoError(t, err)
-		require.NoError(t, pause(b.ctx, time.Second)) // The servers delete the files in the background.
+		// Give the servers time to delete the topic's files in the background.
+		require.NoError(t, pause(b.ctx, time.Second))
 		syscall.Sync()
 		return run
 	}
@@ -258,8 +260,9 @@ func (b *targets) measureMirrorMaker(t *testing.T, source, dest *system) Run {
 	})
 }
 
-// measureLatency measures the time from the source's append until a consumer of the mirror has the
-// record. A first pass reads from the source itself, which warms it up and shows its share of the time.
+// measureLatency measures the time from an append on the source until a consumer of the mirror has
+// the record. A first pass consumes directly from the source. That pass warms up the source and
+// shows how much of the latency is not caused by mirroring.
 func (b *targets) measureLatency(t *testing.T, source *system) {
 	t.Helper()
 	syscall.Sync()
@@ -281,7 +284,9 @@ func (b *targets) measureLatency(t *testing.T, source *system) {
 // millisecond, so the results are up to 1 ms too high.
 func (b *targets) appendToRead(t *testing.T, source, dest *system, topic string) (p50, p99 float64) {
 	t.Helper()
-	const warmUp = 20_000 // Until the source has compiled its fetch path, its compiler occupies half a core.
+	// Ignore the first records, because the source's JIT compiler occupies half a core until it has
+	// optimized the fetch path.
+	const warmUp = 20_000
 	count := warmUp + 1000*e2e.EnvInt(t, "KAGAMI_BENCH_SECONDS", 10)
 	producer, err := smallProducer(source.bootstrap, topic, kgo.ProducerLinger(0))
 	require.NoError(t, err)

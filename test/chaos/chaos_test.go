@@ -193,7 +193,7 @@ func (fix *fixture) stopAll(names []string) {
 	begun := time.Now()
 	if crash {
 		go func() { _ = stop(ctx) }()
-		for range 1 + fix.rng.IntN(4) { // Later crashes interrupt the resumed stop.
+		for range 1 + fix.rng.IntN(4) { // Further crashes interrupt the stop again after it has resumed.
 			fix.runFor(0, 60)
 			fix.kill(fix.dest())
 			fix.ensureRunning(fix.dest())
@@ -258,7 +258,8 @@ func (fix *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
 				theirs[b.Base] = b
 			}
 			for _, b := range batches[:len(batches)-1] {
-				if gone := len(from[n]) == 0 || b.Base < from[n][0].Base; !gone && theirs[b.Base] != b { // Retention may have deleted the source's batch.
+				// Skip batches that retention has already deleted from the source.
+				if gone := len(from[n]) == 0 || b.Base < from[n][0].Base; !gone && theirs[b.Base] != b {
 					fix.t.Fatalf("%s-%d: %v on %s, %v on %s", name, n, b, fix.dest().name, theirs[b.Base], fix.source().name)
 				}
 			}
@@ -267,8 +268,8 @@ func (fix *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
 	return out
 }
 
-// deleteMirror deletes the mirror and its last mirror epochs, so the next failback must be
-// forced.
+// deleteMirror deletes the mirror, which also deletes its last mirror epochs. Without those epochs,
+// the next failback needs --force.
 func (fix *fixture) deleteMirror() {
 	fix.t.Helper()
 	ctx, cancel := fix.requestContext()

@@ -15,8 +15,8 @@ import (
 	"kagami/test/e2e"
 )
 
-// newDisposableTopic mirrors a topic that the source may later delete or recreate. Its name
-// does not match the discovery pattern.
+// newDisposableTopic mirrors a topic that the test may later delete or recreate on the source. The
+// topic's name does not match the mirror's include pattern, so the mirror never discovers it.
 func (fix *fixture) newDisposableTopic() {
 	if !fix.source().usable() || !fix.dest().usable() || len(fix.topicNames("v")) >= 3 {
 		return

@@ -65,7 +65,8 @@ type cluster struct {
 // segmentBytes is small so that segments roll often.
 const segmentBytes = 64 << 10
 
-// batchFitsSegment keeps batches below the segment size, above which they are rejected.
+// batchFitsSegment keeps producer batches below the segment size, because a node rejects batches
+// that are larger than a segment.
 var batchFitsSegment = kgo.ProducerBatchMaxBytes(segmentBytes - 1024)
 
 // startCluster starts a node with a direct listener for clients and a proxied listener for the
@@ -168,7 +169,7 @@ type fixture struct {
 	created int // number of topics created, used for unique names
 	begun   time.Time
 	trace   []string
-	usage   map[int]usage // first goroutine and file counts of each node process, by pid, which checkUsage compares against
+	usage   map[int]usage // baseline for checkUsage: the first measurement of each node process, by pid
 }
 
 func newFixture(t *testing.T, seed uint64) *fixture {
@@ -276,7 +277,7 @@ func (fix *fixture) newTopic(prefix string, partitions int32) error {
 	return nil
 }
 
-// start starts mirroring the given topics and the discovery pattern.
+// start starts mirroring the given topics, and sets the include pattern for topic discovery.
 func (fix *fixture) start(ctx context.Context, topics []string) error {
 	list, err := fix.source().side.Admin.ListTopics(ctx, topics...)
 	if err != nil {

@@ -168,7 +168,7 @@ func TestLiveCopyOfDataDirIsUsable(t *testing.T) {
 	w.checkStored(a, "t")
 }
 
-// Repeated crashes under several producers lose or duplicate no records.
+// Repeated crashes while several producers write must not lose or duplicate any record.
 func TestCrashesLoseNoRecordsOfConcurrentProducers(t *testing.T) {
 	a := startCluster(t, "A", nil)
 	w := newFixtureFor(t, a, a)

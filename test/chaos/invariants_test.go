@@ -115,7 +115,8 @@ func (fix *fixture) checkAllMirroring(ctx context.Context) error {
 	return nil
 }
 
-// readPositions returns all positions of each value in a topic, and the partitions' offset ranges.
+// readPositions reads a topic and returns the partitions and offsets at which each record value
+// occurs. It also returns each partition's start and end offset.
 func (fix *fixture) readPositions(c *cluster, name string) (map[string][]recordPosition, map[int32]e2e.Ends, error) {
 	ctx, cancel := context.WithTimeout(fix.ctx, time.Minute)
 	defer cancel()
@@ -249,8 +250,8 @@ type usage struct{ partitions, goroutines, files int }
 
 var goroutineCount = regexp.MustCompile(`goroutine profile: total (\d+)`)
 
-// checkUsage verifies that goroutines and open files have grown no more than new partitions
-// explain.
+// checkUsage checks a node for leaked goroutines and open files. Compared with the first
+// measurement of the same process, each count may grow by 8 per new partition, plus some slack.
 func (fix *fixture) checkUsage(c *cluster) {
 	fix.t.Helper()
 	const slack = 40 // extra goroutines and open files that are tolerated, because client connections come and go
@@ -292,8 +293,8 @@ func (fix *fixture) checkUsage(c *cluster) {
 	fix.tracef("%s: %+v", c.name, now)
 }
 
-// openFiles counts a process's file descriptors. It excludes existing data files, which a
-// bounded cache keeps open.
+// openFiles counts a process's file descriptors. It ignores files that exist in the data directory,
+// because the node keeps those open on purpose in a bounded cache.
 func openFiles(pid int, data string) (int, error) {
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	files, err := os.ReadDir(dir)

@@ -257,8 +257,8 @@ func (fix *fixture) deleteRecords() {
 	fix.tracef("delete records of %s %v: %v", name, offsets[name], err)
 }
 
-// deleteMirrorTopic deletes a topic on the destination. Discovery must mirror it again from
-// the beginning.
+// deleteMirrorTopic deletes a topic on the destination. The mirror must then rediscover the topic
+// on the source and copy it again from the beginning.
 func (fix *fixture) deleteMirrorTopic() {
 	name := fix.randomTopic("t")
 	if name == "" || !fix.dest().usable() {
@@ -270,8 +270,8 @@ func (fix *fixture) deleteMirrorTopic() {
 	fix.tracef("delete %s on %s: %v", name, fix.dest().name, err)
 }
 
-// checkReadOnly tries to modify each topic that is not stopped and fails the test if that
-// succeeds.
+// checkReadOnly tries to modify each mirror topic that is not stopped. It fails the test if a
+// modification succeeds.
 func (fix *fixture) checkReadOnly() {
 	if !fix.dest().usable() {
 		return
@@ -292,7 +292,9 @@ func (fix *fixture) checkReadOnly() {
 				fix.t.Fatalf("produce to %s (%s), acks %d: %v", name, m.Desired, acks, err)
 			}
 		}
-		_ = fix.produceOnce(fix.dest(), name, 0) // acks=0 has no response; the log comparison detects a stored record.
+		// With acks=0 there is no response to check. If the node wrongly stores the record, the
+		// later comparison with the source's log fails.
+		_ = fix.produceOnce(fix.dest(), name, 0)
 		res, err := fix.dest().side.Admin.CreatePartitions(ctx, 1, name)
 		if err == nil && res.Error() == nil {
 			fix.t.Fatalf("%s (%s) can be grown", name, m.Desired)
@@ -326,7 +328,8 @@ func (fix *fixture) moveBootstrap() {
 	fix.tracef("bootstrap direct=%t: %v", direct, fix.alterBootstrap(ctx, direct))
 }
 
-// alterBootstrap points the mirror at the source itself or at its proxy.
+// alterBootstrap sets the mirror's bootstrap.servers to the source's own address if direct is true,
+// and otherwise to the address of the source's proxy.
 func (fix *fixture) alterBootstrap(ctx context.Context, direct bool) error {
 	value := fix.bootstrap(direct)
 	have, err := fix.dest().adm.ListClusterMirrors(ctx)

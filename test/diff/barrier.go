@@ -30,7 +30,7 @@ var metadataWrites = []kmsg.Key{
 // acknowledges a change before the broker has applied it. Kagami needs no barrier: a node
 // applies a change before it responds, and the comparison checks that.
 type metadataBarrier struct {
-	admin  *side // super user's connection to Kafka, used to write and read the marker config
+	admin  *side // super user's connection to Kafka, which wait uses to set and read a topic config
 	dirty  bool  // set after a metadata change, until Kafka's broker is known to have applied it
 	marker int64 // last retention.ms value written to the barrier topic to detect that the broker has caught up
 }
@@ -55,12 +55,13 @@ func (b *metadataBarrier) beforeStep(key int16) error {
 	return nil
 }
 
-// wait returns once the broker has applied all earlier metadata changes and loaded its
-// coordinators. It writes a marker config and polls until the broker shows it.
+// wait returns once Kafka's broker has applied all earlier metadata changes and loaded its
+// coordinators. It sets a topic config to a new marker value and polls until the broker reports
+// that value.
 //
-// One marker is not enough. The broker updates its metadata cache before it passes the
-// same records to its replicas, coordinators and authorizer. The second marker arrives in
-// a later update, so seeing it proves that the previous update is complete.
+// wait does this twice, because the broker updates its metadata cache before it passes the same
+// records to its replicas, coordinators and authorizer. The second marker arrives in a later
+// metadata update, so seeing that marker proves that the first update is complete.
 func (b *metadataBarrier) wait() error {
 	if b == nil {
 		return nil

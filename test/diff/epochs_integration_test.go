@@ -28,7 +28,9 @@ func TestLeaderEpochResponsesMatchKafka(t *testing.T) {
 	runSteps(t, sides, epochTopicSteps())
 	require.NoError(t, k.Kill(1))
 	require.NoError(t, k.Restart(ctx, 1))
-	for range 2 { // restart Kagami twice to reach the same epoch, because Kafka also bumps it when the partition becomes leaderless
+	// Restart Kagami twice to reach the same leader epoch as Kafka. One restart of Kafka bumps the
+	// epoch twice, because Kafka also bumps it when the partition becomes leaderless.
+	for range 2 {
 		require.NoError(t, n.Kill9())
 		require.NoError(t, n.Start(ctx))
 	}

@@ -331,7 +331,9 @@ func compare(kafka, kagami flatResponse) []difference {
 			gone = append(gone, path)
 		}
 		if inA != inB && (a == "no elements" || b == "no elements") {
-			continue // skip the empty list, because each element of the other cluster's list is reported already
+			// Do not report the empty list itself, because each element of the other cluster's list
+			// is already reported as a difference.
+			continue
 		}
 		out = append(out, difference{path: path, kafka: a, kagami: b})
 	}

@@ -1,6 +1,6 @@
 package diff
 
-// generalDifferences apply to every API.
+// generalDifferences returns the known differences that apply to every API.
 func generalDifferences() []knownDifference {
 	return []knownDifference{
 		{key: anyKey, path: "*ErrorMessage", kafka: "null", kagami: "a message", reason: "Kagami adds an error message where Kafka returns only a code."},

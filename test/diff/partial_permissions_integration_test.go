@@ -146,8 +146,9 @@ func coordinatorSteps() []step {
 	}
 }
 
-// concernsAuthorization reports whether only one side denies access, only one side shows a
-// resource, or the authorized operations differ. TestResponsesMatchKafka covers all other differences.
+// concernsAuthorization reports whether a difference is about permissions: only one cluster denies
+// access, only one cluster shows a resource, or the authorized operations differ.
+// TestResponsesMatchKafka covers all other differences.
 func concernsAuthorization(d difference) bool {
 	refused := func(value string) bool { return strings.Contains(value, "AUTHORIZATION_FAILED") }
 	shows := d.kafka == "absent" || d.kagami == "absent"
@@ -179,7 +180,8 @@ func replaceACLs(t *testing.T, root *side, acls []kmsg.CreateACLsRequestCreation
 	require.NoError(t, root.barrier.wait())
 }
 
-// partialPermissionDifferences are visible only to a user with some, but not all, permissions.
+// partialPermissionDifferences returns the known differences that only a user with some, but not
+// all, permissions can observe.
 func partialPermissionDifferences() []knownDifference {
 	const order = "The request is both invalid and unauthorized, and the clusters check in a different order."
 	return []knownDifference{

@@ -119,8 +119,8 @@ func (d denials) checkPage(t *testing.T) {
 	require.Equal(t, string(b), d.renderPage(), "the page is out of date: run this test with -update")
 }
 
-// mirrorRequests returns one request for each Kagami-only API. The mirror does not exist, which an
-// unauthorized user must not be able to find out.
+// mirrorRequests returns one request for each API that only Kagami has. The requests name a mirror
+// that does not exist. The responses must not reveal that fact to an unauthorized user.
 func mirrorRequests() []kmsg.Request {
 	const m = "m"
 	return []kmsg.Request{

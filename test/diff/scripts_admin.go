@@ -450,7 +450,9 @@ func deleteTopicsSteps() []step {
 			return r
 		}}
 	}
-	made := func(s *side, v int16) string { return s.versionedName("made", max(v, 2)) } // the script creates one topic per CreateTopics version from v2, so DeleteTopics v1 uses the v2 topic
+	// made returns the name of the topic that CreateTopics created in version v. CreateTopics is
+	// sent only in v2 and later, so DeleteTopics v1 uses the topic of v2.
+	made := func(s *side, v int16) string { return s.versionedName("made", max(v, 2)) }
 	plain := func(n string) func(*side, int16) string {
 		return func(s *side, _ int16) string { return s.scopedName(n) }
 	}

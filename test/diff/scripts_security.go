@@ -25,7 +25,9 @@ func securitySteps() []step {
 		})},
 		{name: "all SCRAM users", req: fixedRequest(func() kmsg.Request {
 			req := kmsg.NewPtrDescribeUserSCRAMCredentialsRequest()
-			req.Users = []kmsg.DescribeUserSCRAMCredentialsRequestUser{} // with a null list, Kafka fails while building its authorization error
+			// Send an empty list, because with a null list Kafka fails while it builds its
+			// authorization error.
+			req.Users = []kmsg.DescribeUserSCRAMCredentialsRequestUser{}
 			return req
 		})},
 		{name: "a SCRAM user", req: fixedRequest(func() kmsg.Request {

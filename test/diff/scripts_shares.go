@@ -55,8 +55,8 @@ func describeShareGroups(groups ...string) func(*side, int16) kmsg.Request {
 	}
 }
 
-// unauthorizedShareSteps covers the share group APIs. They run only without permissions, because
-// Kafka's share coordinator takes seconds for each authorized request.
+// unauthorizedShareSteps covers the share group APIs. These steps run only as a user without
+// permissions, because Kafka's share coordinator takes seconds for each authorized request.
 func unauthorizedShareSteps() []step {
 	return []step{
 		{name: "a share group", req: describeShareGroups("sg")},

@@ -163,8 +163,8 @@ func (c txnClient) initProducerStep(name string) step {
 	return st
 }
 
-// shiftedProducer returns a transaction's producer ID and epoch plus the given deltas, to simulate
-// stale or foreign producers.
+// shiftedProducer returns a transaction's producer ID and epoch plus the given deltas. Nonzero
+// deltas simulate a request with a wrong epoch or with another producer's ID.
 func shiftedProducer(s *side, txn string, epochs int16, ids int64) (int64, int16) {
 	p := s.producer(txn)
 	return p.id + ids, p.epoch + epochs
@@ -436,7 +436,9 @@ func (c txnClient) endSteps() []step {
 		}
 		return st
 	}
-	before := int16(0) // epoch delta for retrying EndTxn with the original epoch, since EndTxn v5 bumps it
+	// EndTxn v5 bumps the producer epoch, but a client retries with the epoch from before the bump.
+	// The variable before is the difference between that epoch and the current one.
+	before := int16(0)
 	if c.implicitAdd {
 		before = -1
 	}

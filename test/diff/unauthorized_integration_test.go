@@ -107,7 +107,8 @@ func TestUnauthorizedRequestsMatchKafka(t *testing.T) {
 // permissionFixtures creates the topics and records that the restricted user tries to access.
 func permissionFixtures() []step { return slices.Concat(topicSteps(), produceSteps()) }
 
-// unauthorizedDifferences are visible only to a user who lacks permissions.
+// unauthorizedDifferences returns the known differences that only a user without permissions can
+// observe.
 func unauthorizedDifferences() []knownDifference {
 	const first = "Kagami authorizes before it validates. Kafka validates first."
 	const top = "Kagami reports a denied request only in the top-level error code."

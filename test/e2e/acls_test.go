@@ -190,8 +190,8 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 		require.NoError(t, err, "DESCRIBE must not depend on READ")
 	}
 
-	// The source deletes one ACL and adds another. A copied ACL that is deleted on the destination
-	// is restored.
+	// The source deletes one ACL and adds another, and the destination must follow. The test also
+	// deletes a copied ACL on the destination, and the mirror must restore it.
 	require.NoError(t, deleteACL(w.ctx, w.a, payroll))
 	require.NoError(t, addACLs(w.ctx, w.a, later))
 	require.NoError(t, deleteACL(w.ctx, w.b, theirs[0]))

@@ -35,8 +35,8 @@ type auditedState struct {
 }
 
 // The node is killed at random times while topics are constantly paused, resumed, stopped and
-// started. Afterwards, an audit of its files, an audit over the Kafka protocol and the live state
-// must agree.
+// started. Afterwards, `kagami audit` must report the live partition states, both when it reads the
+// node's files and when it reads over the Kafka protocol.
 func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 	t.Parallel()
 	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)
@@ -103,8 +103,8 @@ func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 	require.NoError(t, kafka.Poll(ctx, func() error { return compareAuditsWithLiveState(ctx, node, adm) }))
 }
 
-// compareAuditsWithLiveState compares the live partition states with an audit of the files and an
-// audit over the protocol.
+// compareAuditsWithLiveState compares the live partition states with the output of `kagami audit`.
+// It runs the audit once on the node's files and once over the Kafka protocol.
 func compareAuditsWithLiveState(ctx context.Context, node *Node, adm *client.Client) error {
 	live, err := Partitions(ctx, adm, "m")
 	if err != nil {

@@ -17,8 +17,8 @@ var builds sync.Map
 
 var binDir = sync.OnceValues(func() (string, error) { return os.MkdirTemp("", "kagami-bin-") })
 
-// FaultServer returns the path of a server binary built with the faultpoints tag (see
-// package invariant). The first call compiles it.
+// FaultServer returns the path of a server binary with fault points: named places in the code at
+// which a test can crash or block the server (see package invariant). The first call compiles it.
 func FaultServer() (string, error) { return build("kagami", "faultpoints") }
 
 // Program returns the path of kagami, or of a link to it such as kafka-configs. The first call
@@ -72,7 +72,8 @@ func LimitedServer(tb testing.TB, ulimit string) string {
 	server, err := Program("kagami")
 	require.NoError(tb, err)
 	script := filepath.Join(tb.TempDir(), "limited")
-	// A concurrent fork would inherit the open file and make exec fail with ETXTBSY.
+	// Block forks while the script is open for writing. A concurrently forked child would inherit
+	// the open file, and executing the script would then fail with ETXTBSY.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	require.NoError(tb, os.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\nulimit %s && exec %q \"$@\"\n", ulimit, server), 0o700))

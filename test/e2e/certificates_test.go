@@ -182,7 +182,9 @@ func (f *tlsFixture) awaitProgress(l *tlsLoad, j *kafka.Java) {
 // connections fail because it has expired.
 func (f *tlsFixture) expireServerCertificate() {
 	f.t.Helper()
-	for life := 2 * time.Second; ; life *= 2 { // Retry with a longer lifetime on a slow machine.
+	// On a slow machine the certificate can expire before its first use. In that case, retry with a
+	// longer lifetime.
+	for life := 2 * time.Second; ; life *= 2 {
 		pki.Put(f.t, f.path("server.pem"), f.servers.Issue(f.t, "short", time.Now().Add(life)).PEM(f.t))
 		if f.tryConnect("old") == nil {
 			break
@@ -194,9 +196,9 @@ func (f *tlsFixture) expireServerCertificate() {
 	require.ErrorContains(f.t, err, "certificate has expired")
 }
 
-// The server certificate expires under load. New connections fail with a clear error until it is
-// replaced. The client CA is then rotated too. Neither change needs a restart, and existing
-// connections lose or duplicate no records.
+// The server certificate expires under load. New connections fail with a clear error until the
+// certificate is replaced. The client CA is then rotated too. Neither change needs a restart, and
+// clients on existing connections must not lose or duplicate records.
 func TestCertificatesReplacedUnderLoad(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)

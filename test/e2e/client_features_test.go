@@ -270,7 +270,8 @@ func (c clientRun) testAdmin(t *testing.T) string {
 	require.Equal(t, int64(4), c.committedOffsets(c.ctx, t, group, records)[0])
 
 	c.c.job(c.ctx, t, "admin", append(settings, "phase=remove")...)
-	require.NoError(t, kafka.Poll(c.ctx, func() error { // The client's metadata cache may be slightly stale.
+	// Poll, because the client's metadata cache may be slightly stale.
+	require.NoError(t, kafka.Poll(c.ctx, func() error {
 		if _, err := c.side.Topic(c.ctx, topic); !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			return errors.Join(fmt.Errorf("topic %s isn't removed", topic), err)
 		}

@@ -120,7 +120,8 @@ func startMemberProcess(t *testing.T, command ...string) *membership {
 	})
 	t.Cleanup(func() {
 		if t.Failed() {
-			_ = cmd.Process.Kill() // Kill the client first, because close would wait forever for a stuck one.
+			// Kill the client first, because m.close would wait forever if the client is stuck.
+			_ = cmd.Process.Kill()
 			_ = m.close()
 			t.Logf("--- members:\n%s", errs.String())
 		}
@@ -191,7 +192,9 @@ func (c clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, par
 	require.NoError(t, m.join("b"))
 	read("b has some", owns("b", 1))
 	read("both have some", func(records []memberRecord) bool { return owns("a", 1)(records) && owns("b", 1)(records) })
-	if c.c.name == "kcat" { // On SIGTERM, kcat can commit a record that it has not printed, so pause the producer.
+	// On SIGTERM, kcat can commit a record that it has not printed, which would look like a skipped
+	// record. So pause the producer and let the members catch up before one of them leaves.
+	if c.c.name == "kcat" {
 		quiet.Lock()
 		c.awaitCaughtUp(t, m, topic)
 	}

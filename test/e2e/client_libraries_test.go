@@ -135,7 +135,7 @@ func startToolHost(t *testing.T, v kafka.Version) *kafka.Host {
 	return h
 }
 
-// kcatClients returns kcat, which stands in for librdkafka.
+// kcatClients returns kcat as the client that represents librdkafka in the compatibility table.
 func kcatClients(t *testing.T, _ string) []matrixClient {
 	t.Helper()
 	res, err := kafka.Kcat(t.Context(), nil, "-V")

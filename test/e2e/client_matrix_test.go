@@ -41,7 +41,7 @@ type matrixClient struct {
 	lacks         map[string]string // reason for each feature that the library lacks
 	job           func(ctx context.Context, t *testing.T, job string, args ...string) []string
 	members       func(t *testing.T, args ...string) *membership
-	host          *kafka.Host // runs the release's command-line tools; nil for non-Java clients
+	host          *kafka.Host // JVM that runs the Kafka tools of the client's release; nil for non-Java clients
 	retriedKeys   []int16     // transactional API keys that the client retries after a lost response
 	retryNote     string      // note for the table about requests that the client does not retry
 	throttled     bool        // whether the client reports its throttle time

@@ -58,7 +58,8 @@ type clientReport struct {
 
 func newClientReport() *clientReport { return &clientReport{rows: map[string][]clientRow{}} }
 
-// reserveRows reserves a client's position in the table.
+// reserveRows reserves a place in the table for a client's rows, which fixes the order of the
+// clients.
 func (r *clientReport) reserveRows(client, version string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -89,8 +89,8 @@ func (r *mirrorReaders) consumedOffsets() map[string]map[string]map[int64]bool {
 	return out
 }
 
-// checkCommits verifies that no group has committed past a log end offset. It reads the
-// commits first, because end offsets only grow.
+// checkCommits verifies that no group has committed past a log end offset. It reads the commits
+// before the end offsets, so that records that arrive in between cannot cause a false alarm.
 func (r *mirrorReaders) checkCommits() {
 	r.w.t.Helper()
 	offsets := map[string]map[string]int64{}

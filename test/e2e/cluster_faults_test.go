@@ -106,9 +106,10 @@ func (fix *fixture) surviveFault(fault string, id int, mirror string, mirrored, 
 	return out
 }
 
-// recoveryTimes measures the recovery from a node fault. The first three durations start at the
-// fault and end when all partitions have a leader, fetch again and are described as MIRRORING.
-// inSync starts when the fault is undone and ends when the node is back in every ISR.
+// recoveryTimes measures the recovery from a node fault. Three durations start at the fault: led
+// ends when all partitions have a leader, fetching when they all fetch again, and described when
+// they are all reported as MIRRORING. inSync starts when the fault is undone and ends when the node
+// is back in every ISR.
 type recoveryTimes struct{ led, fetching, described, inSync time.Duration }
 
 func (t recoveryTimes) String() string {
@@ -171,8 +172,8 @@ func (fix *fixture) awaitFetchingOn(mirror string, ids []int, topics ...string) 
 	})
 }
 
-// viaNodes runs f with clients that bootstrap from the given nodes only. An isolated or paused
-// node would return stale data or not respond.
+// viaNodes runs f with clients that bootstrap from the given nodes only. Use it to avoid an
+// isolated or paused node, which would return stale data or not respond.
 func (fix *fixture) viaNodes(ids []int, f func(w *fixture)) {
 	fix.t.Helper()
 	some := *fix

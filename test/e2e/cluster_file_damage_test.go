@@ -37,7 +37,9 @@ func (d fileDamage) apply(t *testing.T, dir string) bool {
 		return false
 	}
 	path := paths[(len(paths)-1)*d.which/2]
-	content, _ := os.ReadFile(path) // directories are only deleted
+	// Ignore the error. Reading fails for a directory, but the only fault that is applied to
+	// directories is deletion, which needs no content.
+	content, _ := os.ReadFile(path)
 	if content = d.fault(content); content == nil {
 		require.NoError(t, os.RemoveAll(path))
 	} else {
@@ -108,11 +110,12 @@ func startDamageFixture(t *testing.T, size int, scrubInterval string, topics []s
 	return w
 }
 
-// damageLogEnd is the end offset after 13 transactions of 10 records and a marker.
+// damageLogEnd is the log end offset after 13 transactions, each with 10 records and one marker.
 const damageLogEnd = 13 * 11
 
-// awaitFlushed waits until the topics' logs are flushed. Recovery cannot distinguish damage to
-// unflushed data from a power failure.
+// awaitFlushed waits until the topics' logs are flushed on all nodes. Tests must damage only
+// flushed data, because recovery treats damage to unflushed data as the normal result of a power
+// failure.
 func (fix *fixture) awaitFlushed(topics []string) {
 	fix.t.Helper()
 	end := string(binary.BigEndian.AppendUint64(nil, damageLogEnd))
@@ -170,7 +173,8 @@ func (fix *fixture) awaitIntact(topics []string) {
 	}
 }
 
-// awaitCleanScrub waits until a node has completed a new pass of the scrub and has no damage left.
+// awaitCleanScrub waits until a node has completed a new pass of the scrub, its background check of
+// log files, and reports no remaining damage.
 func (fix *fixture) awaitCleanScrub(id int) {
 	fix.t.Helper()
 	metric := func(name string) (value int) {
@@ -190,8 +194,9 @@ func (fix *fixture) awaitCleanScrub(id int) {
 	})
 }
 
-// whileNodeIs calls damage with the data directory of a node that is running, stopped or killed.
-// It returns the result of starting the node again.
+// whileNodeIs puts a node into the given state ("running", "stopped" or "killed") and calls damage
+// with its data directory. It then restarts a node that is down, and returns the error of that
+// start.
 func (fix *fixture) whileNodeIs(state string, id int, damage func(dir string)) error {
 	fix.t.Helper()
 	n := fix.nodes.Node(id)
@@ -209,7 +214,8 @@ func (fix *fixture) whileNodeIs(state string, id int, damage func(dir string)) e
 
 func TestDamagedLeaderIsRepairedBeforeOtherDisksAreReplaced(t *testing.T) {
 	t.Parallel()
-	// Each node leads one topic of each kind.
+	// The name of a topic begins with the damage that it gets. There are three topics per kind of
+	// damage, so that every node leads one of them.
 	topics := strings.Fields("deleted-a deleted-b deleted-c flipped-a flipped-b flipped-c deleted-compacted")
 	w := startDamageFixture(t, 3, "200", topics)
 	require.NoError(t, w.whileNodeIs("killed", 1, func(dir string) {
@@ -228,10 +234,12 @@ func TestDamagedLeaderIsRepairedBeforeOtherDisksAreReplaced(t *testing.T) {
 	w.awaitIntact(topics)
 }
 
-// Without its state file, a log cannot tell by itself whether its first segment expired or was lost.
+// A leader loses its first segment and its state file. From its own files it cannot tell whether
+// the segment was lost or deleted by retention. It must restore the segment from the other replicas
+// instead of advancing the log start offset.
 func TestDamagedLeaderWithoutStateFileKeepsItsLogStart(t *testing.T) {
 	t.Parallel()
-	topics := []string{"a", "b", "c"} // each node leads one
+	topics := []string{"a", "b", "c"} // Each of the three nodes leads one topic.
 	w := startDamageFixture(t, 3, "200", topics)
 	require.NoError(t, w.whileNodeIs("killed", 1, func(dir string) {
 		for _, topic := range topics {
@@ -252,7 +260,9 @@ func TestDamageToRunningNodeIsRepairedWhenAnAppendFails(t *testing.T) {
 	cl, err := newProducer(w.nodes.Bootstrap())
 	require.NoError(t, err)
 	defer cl.Close()
-	for range 3 { // each record needs a new segment
+	// Each record is large enough to need a new segment, which node 1 cannot create in the deleted
+	// directory.
+	for range 3 {
 		require.NoError(t, cl.ProduceSync(w.ctx, &kgo.Record{Topic: "t", Value: make([]byte, 20_000)}).FirstErr())
 	}
 	w.awaitReplicas(3, "t")

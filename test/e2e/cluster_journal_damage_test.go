@@ -26,7 +26,8 @@ const (
 	streamStores = "kagami-journal/jetstream/$G/streams/*/"
 )
 
-// journalFaults return the new content of a file, or nil to delete it.
+// journalFaults lists the ways to damage a file. Each function takes the file's content and returns
+// the damaged content, or nil to delete the file.
 var journalFaults = map[string]func([]byte) []byte{
 	"deleted":   func([]byte) []byte { return nil },
 	"truncated": func(b []byte) []byte { return b[:len(b)/2] },
@@ -48,8 +49,9 @@ func flipRecord150(b []byte) []byte {
 	return b
 }
 
-// crashWithOutdatedNode returns a stopped cluster in which node 3 has 100 records, and the killed
-// nodes 1 and 2 have 200. With snapshots, node 1 has had a clean restart, which writes them.
+// crashWithOutdatedNode returns a cluster whose nodes are all down. Node 3 was stopped with 100
+// records, and nodes 1 and 2 were killed with 200. If snapshots is true, node 1 is also restarted
+// cleanly along the way, which makes it write Raft snapshots.
 func crashWithOutdatedNode(t *testing.T, snapshots bool) *fixture {
 	t.Helper()
 	nodes := StartCluster(t, ClusterOptions{Properties: map[string]string{"kagami.journal.checkpoint.interval.ms": "600000"}})
@@ -98,7 +100,9 @@ func (fix *fixture) damageJournal(id int, patterns string, fault func([]byte) []
 	}
 	require.NotEmpty(fix.t, paths, patterns)
 	for _, path := range paths {
-		content, _ := os.ReadFile(path) // directories are only deleted
+		// Ignore the error. Reading fails for a directory, but the only fault that is applied to
+		// directories is deletion, which needs no content.
+		content, _ := os.ReadFile(path)
 		if content = fault(content); content == nil {
 			require.NoError(fix.t, os.RemoveAll(path))
 		} else {
@@ -107,8 +111,8 @@ func (fix *fixture) damageJournal(id int, patterns string, fault func([]byte) []
 	}
 }
 
-// launchFor starts nodes that may not become ready. For the given time, it requires that the topic
-// is either unavailable or has all 200 records.
+// launchFor starts nodes that might never become ready, and watches the topic for up to d. The
+// topic may stay unavailable, but if it becomes available, it must have all 200 records.
 func (fix *fixture) launchFor(d time.Duration, ids ...int) {
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(fix.ctx, d)
@@ -126,7 +130,8 @@ func (fix *fixture) launchFor(d time.Duration, ids ...int) {
 	})
 }
 
-// requireJournalRepaired checks the replicas, and then that node 1 counts towards a quorum again.
+// requireJournalRepaired checks that all replicas are equal. It then stops node 2 and produces a
+// record, which succeeds only if the repaired node 1 counts towards the quorum again.
 func (fix *fixture) requireJournalRepaired() {
 	fix.t.Helper()
 	fix.produceNumbered(200, 201)
@@ -146,20 +151,24 @@ func (fix *fixture) hasLogged(id int, text string) bool {
 	return strings.Contains(fix.nodes.Node(id).Process().Log(), text)
 }
 
-// electionWindow is long enough for two nodes to elect leaders, if they can.
+// electionWindow is how long a test gives two nodes to elect Raft leaders without the third node.
 const electionWindow = 8 * time.Second
 
 func TestCorruptRaftLogDoesNotElectOutdatedNode(t *testing.T) {
 	t.Parallel()
 	w := crashWithOutdatedNode(t, false)
 	w.damageJournal(1, streamLogs+"msgs/*.blk", flipRecord150)
-	w.launchFor(25*time.Second, 1, 3) // outlasts the startup waits, after which a node might proceed alone
+	// Run nodes 1 and 3 for longer than a starting node waits for its peers, so that the test would
+	// notice if they went ahead without node 2.
+	w.launchFor(25*time.Second, 1, 3)
 	w.launchFor(0, 2)
 	w.requireJournalRepaired()
 	require.True(t, w.hasLogged(1, "Raft log is damaged"))
 }
 
-// Both journals that had the last 100 records are damaged, and no checkpoint includes them.
+// The journal loses the last 100 records, because its Raft log is damaged on both nodes that had
+// them, and no checkpoint covers them. The outdated node 3 must report the loss instead of serving
+// its shorter log, and node 1 must not truncate its complete log.
 func TestRewoundJournalHaltsOutdatedNode(t *testing.T) {
 	t.Parallel()
 	w := crashWithOutdatedNode(t, false)
@@ -172,8 +181,9 @@ func TestRewoundJournalHaltsOutdatedNode(t *testing.T) {
 	require.False(t, w.hasLogged(1, "log truncated"), "the only complete copies must stay untouched")
 }
 
-// Each case damages one kind of file in all streams of node 1, which then starts with the outdated
-// node before the intact one returns. Most cases run only under `make damage`.
+// Each case damages one kind of JetStream file on node 1. Node 1 then starts together with the
+// outdated node 3, and the intact node 2 starts later. No record may be lost. Most cases run only
+// under `make damage`.
 func TestDamageToJetStreamFiles(t *testing.T) {
 	t.Parallel()
 	const stores = "kagami-journal/jetstream/*/*/*/"
@@ -181,7 +191,7 @@ func TestDamageToJetStreamFiles(t *testing.T) {
 		"journal-directory": "kagami-journal", "log-directory": streamLogs, "meta-directory": metaLog, "stream-directory": streamStores,
 		"log-blocks": streamLogs + "msgs/*.blk", "meta-blocks": metaLog + "msgs/*.blk", "stream-blocks": streamStores + "msgs/*.blk",
 		"log-snapshot": streamLogs + "snapshots/*", "meta-snapshot": metaLog + "snapshots/*",
-		// The *.idx files hold the term and vote, the peers and the commit index.
+		// The *.idx files hold Raft's term, vote, peer list and commit index.
 		"state":  stores + "*.idx " + stores + "meta.inf " + stores + "msgs/index.db kagami-journal/cluster.id",
 		"checks": stores + "meta.sum kagami-journal-progress",
 	}

@@ -83,8 +83,8 @@ func (s *stubFixture) startSourceLoad(topics ...string) (stop func()) {
 	return func() { close(end); <-ended }
 }
 
-// awaitJournalCaughtUp waits until all replicas of every journal stream have caught up. Until
-// then, losing another node would break the quorum.
+// awaitJournalCaughtUp waits until all replicas of every journal stream have caught up. Call it
+// between faults, because losing a node while another one is behind would break the quorum.
 func (fix *fixture) awaitJournalCaughtUp() {
 	fix.t.Helper()
 	fix.eventually(recoveryTimeout, func(ctx context.Context) error {

@@ -24,7 +24,8 @@ import (
 // movedTopic is a writable topic, and mirroredTopic is mirrored from the stub source.
 const movedTopic, mirroredTopic = "moved", "mirrored"
 
-// startRacks starts one node per letter, which names its rack, and mirrors mirroredTopic.
+// startRacks starts one node for each letter in racks, with that letter as its broker.rack. It then
+// starts mirroring mirroredTopic.
 func startRacks(t *testing.T, racks string) *stubFixture {
 	t.Helper()
 	nodes := StartCluster(t, ClusterOptions{Nodes: len(racks), Alone: true, Properties: map[string]string{
@@ -56,8 +57,9 @@ func (s *stubFixture) createMovedTopic(assignment ...[]int32) {
 	require.NoError(s.t, Produce(s.ctx, s.bootstrap(), movedTopic, Records{Count: 80, Size: 100_000, Random: true, PerFlush: 4}))
 }
 
-// loadMovedTopic writes batches that are large enough to be staged. The returned function stops the
-// writes and checks that the replicas are equal and have grown by exactly the acknowledged records.
+// loadMovedTopic writes to movedTopic in the background. The batches are large enough to be sent
+// directly to the followers instead of through the journal. The returned function stops the writes
+// and checks that the replicas are equal and have grown by exactly the acknowledged records.
 func (s *stubFixture) loadMovedTopic() (check func(replicas int)) {
 	s.t.Helper()
 	total := func() (records int64) {
@@ -86,7 +88,8 @@ func (s *stubFixture) loadMovedTopic() (check func(replicas int)) {
 
 // logCount returns the number of partition directories that a node has for a topic.
 func (s *stubFixture) logCount(id int, topic string) int {
-	dirs, _ := filepath.Glob(filepath.Join(s.nodes.Node(id).DataDir(), topic+"-*")) // the pattern is valid
+	// Glob fails only for a malformed pattern, so ignore the error.
+	dirs, _ := filepath.Glob(filepath.Join(s.nodes.Node(id).DataDir(), topic+"-*"))
 	return len(dirs)
 }
 
@@ -95,8 +98,8 @@ func (s *stubFixture) awaitLogCount(id, want int) {
 	require.Eventually(s.t, func() bool { return s.logCount(id, movedTopic) == want }, recoveryTimeout, 20*time.Millisecond)
 }
 
-// checkServes writes to every partition of movedTopic, commits offsets for many groups and fails
-// the mirror topic over.
+// checkServes checks that the cluster still works. It writes to every partition of movedTopic,
+// commits offsets for many groups and fails over the mirror topic.
 func (s *stubFixture) checkServes(partitions int32) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
@@ -225,7 +228,9 @@ func TestRebalanceAndDrainUnderLoad(t *testing.T) {
 	require.NotContains(t, <-interrupted, "balanced")
 	require.Contains(t, run(ctx, "rebalance", "--throttle", "100000000"), "The cluster is balanced.")
 	for _, id := range s.nodes.IDs() {
-		require.Eventually(t, func() bool { // 14 partitions have 42 replicas
+		// The 14 partitions have 42 replicas in total, so each of the four nodes must have 10 or
+		// 11.
+		require.Eventually(t, func() bool {
 			return slices.Contains([]int{10, 11}, s.logCount(id, movedTopic)+s.logCount(id, mirroredTopic))
 		}, recoveryTimeout, 20*time.Millisecond)
 	}

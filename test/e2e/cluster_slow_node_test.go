@@ -103,8 +103,8 @@ func (s *stubFixture) awaitEndOffset(nodes []int, endOffset int64, filter func(M
 	}
 }
 
-// starveOfCPU lets a node run only a tenth of the time until stop is called. Each pause is shorter
-// than the node timeout.
+// starveOfCPU lets a node run only a tenth of the time until stop is called. Each pause is too
+// short for the other nodes to declare the node dead.
 func (s *stubFixture) starveOfCPU(id int) (stop func()) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	var work sync.WaitGroup

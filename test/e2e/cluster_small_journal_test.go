@@ -31,7 +31,7 @@ func TestSuspendedNodeCatchesUpBeyondJournalRetention(t *testing.T) {
 	require.NoError(t, nodes.Pause(stopped))
 	alive := nodes.Others(stopped)
 	w.awaitLeadersAmong(alive, "small")
-	// Wait for a new controller, because requests to the suspended one would hang.
+	// Wait for a new controller, because requests to a suspended controller would hang.
 	require.NoError(t, kafka.Poll(w.ctx, func() (err error) {
 		w.viaNodes(alive, func(w *fixture) {
 			m, requested := w.b.Admin.BrokerMetadata(w.ctx)

@@ -140,7 +140,8 @@ func (s *stubFixture) blockNextTruncation(id int) (held, release func()) {
 	var pipe *os.File
 	held = func() {
 		s.t.Helper()
-		require.NoError(s.t, kafka.Poll(s.ctx, func() (err error) { // Opening fails with ENXIO until the node reads the FIFO.
+		// Opening the FIFO for writing fails with ENXIO until the node has opened it for reading.
+		require.NoError(s.t, kafka.Poll(s.ctx, func() (err error) {
 			pipe, err = os.OpenFile(s.fifos[id], os.O_WRONLY|syscall.O_NONBLOCK, 0)
 			return err
 		}))
@@ -255,10 +256,11 @@ func (s *stubFixture) checkTruncationWaitsForFollower() {
 	s.awaitMatchesSource("lagging")
 }
 
-// killLeaderWhileFailed kills the leader of a repeatedly failing partition and checks that the
-// new leader continues the retry count. While that node is down, a topic must stay in
-// LOG_TRUNCATION if it has min.insync.replicas=3 or
-// mirror.support.unclean.leader.election=true.
+// killLeaderWhileFailed kills the leader of a repeatedly failing partition and checks that the new
+// leader continues the retry count. While the killed node is down, it also starts topics that need
+// all three replicas to truncate (min.insync.replicas=3 or
+// mirror.support.unclean.leader.election=true). Those topics must stay in LOG_TRUNCATION until the
+// node returns.
 func (s *stubFixture) killLeaderWhileFailed() {
 	const unknownServerError = -1
 	s.setSourceMirrors(nil, unknownServerError)

@@ -122,8 +122,8 @@ func readSurvivors(ctx context.Context, bootstrap, topic string, endOffset int64
 	}
 	defer cl.Close()
 	var out []survivor
-	// Any record at or after endOffset-1 ends the loop. The record at endOffset-1 itself may
-	// belong to an aborted transaction, and a read_committed consumer then never receives it.
+	// Any record at or after endOffset-1 ends the loop. Waiting for exactly endOffset-1 could hang,
+	// because a read_committed consumer never receives that record if its transaction was aborted.
 	for next := int64(0); next < endOffset; {
 		f := cl.PollFetches(ctx)
 		if err := f.Err0(); err != nil {
@@ -155,7 +155,8 @@ func lastValues(all []survivor) map[string]string {
 	return out
 }
 
-// compactionPoints lists the fault points in the log cleaner's segment swap.
+// compactionPoints lists the fault points at which the node can crash while the log cleaner
+// replaces old segments with a compacted one.
 var compactionPoints = []string{
 	"file.data.cleaned.write.half", "file.data.cleaned.sync.before", "file.data.swap.rename.before", "file.data.swap.rename.after",
 	"file.data.index.rename.after", "file.data.timeindex.rename.before", "file.data.log.rename.before", "file.data.log.rename.after",

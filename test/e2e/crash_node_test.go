@@ -44,8 +44,8 @@ const (
 	strayFetchWait = 100 * time.Millisecond
 )
 
-// crashNode is a node that kills itself at fault points and is restarted automatically. Its
-// request methods retry until they succeed.
+// crashNode is a node that kills itself at chosen places in its code (fault points) and is
+// restarted automatically. Its request methods retry until they succeed.
 type crashNode struct {
 	ctx  context.Context
 	node *Node
@@ -70,9 +70,10 @@ type ackedRecord struct {
 	offset int64
 }
 
-// crashNodeOptions configures a crashNode. blockAt lists the fault points at which a test can
-// block the node (see package invariant). blockAtAfterRestart, if set, replaces that list after a
-// crash, because a node that blocks during startup with a replica locked never becomes ready.
+// crashNodeOptions configures a crashNode. blockAt lists the fault points at which a test can block
+// the node (see package invariant). blockAtAfterRestart, if set, replaces that list after a crash.
+// Set it if a restarting node could block at a blockAt point while it holds a replica's lock,
+// because the node would then never become ready.
 type crashNodeOptions struct {
 	dir                          string
 	blockAt, blockAtAfterRestart string
@@ -80,7 +81,8 @@ type crashNodeOptions struct {
 	envs                         [][]string
 }
 
-// newCrashNode starts a node. Each successive process uses the next entry of o.envs.
+// newCrashNode starts a node. Each start or restart of the node takes its extra environment
+// variables from the next entry of o.envs.
 func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 	path, err := FaultServer()
 	if err != nil {
@@ -253,8 +255,7 @@ func (n *crashNode) requestStop() error {
 	})
 }
 
-// requestStopAndConfirm requests a stop and waits until the partition's desired state reflects
-// it.
+// requestStopAndConfirm requests a stop and waits until the partition's desired state is "stopped".
 func (n *crashNode) requestStopAndConfirm() error {
 	if err := n.requestStop(); err != nil {
 		return err

@@ -136,7 +136,9 @@ func readMirrorStates(data string) (list []string, live int, err error) {
 	for len(log) > 0 {
 		_, raw, rest, err := batch.Next(log)
 		if err != nil {
-			return list, 0, err // A running node may be writing this batch.
+			// Return the records read so far, because a running node may still be writing this
+			// batch.
+			return list, 0, err
 		}
 		log = rest
 		for r, err := range batch.Records(raw) {

@@ -40,9 +40,10 @@ func (c crashCase) envs() [][]string {
 	return envs
 }
 
-// TestCrashAtFaultPointDoesNotChangeOutcome kills the node between two side effects and requires
-// the same outcome as without a crash. By default it samples the fault points. Set
-// KAGAMI_CRASHPOINTS to "all" or to a comma-separated list of name substrings to choose them.
+// TestCrashAtFaultPointDoesNotChangeOutcome kills the node at a fault point, a named place in the
+// code between two side effects. The outcome must be the same as without a crash. By default the
+// test uses a sample of the fault points. To choose them, set KAGAMI_CRASHPOINTS to "all" or to a
+// comma-separated list of name substrings.
 func TestCrashAtFaultPointDoesNotChangeOutcome(t *testing.T) {
 	for _, row := range []struct {
 		crashScenario
@@ -192,8 +193,9 @@ func sampleEvenly(points []string, n int) (some []string) {
 	return some
 }
 
-// stopPoints returns the partition, journal and coordinator fault points between each STOPPING
-// and the following STOPPED.
+// stopPoints returns the fault points that the node passed during a stop, from storing STOPPING to
+// storing STOPPED. It keeps only the points in the partition actor, the journal and the
+// coordinator.
 func stopPoints(points []string) (out []string) {
 	begin := "partition.PersistWrite(" + messages.StateStopping.String() + ").before"
 	end := "partition.PersistWrite(" + messages.StateStopped.String() + ").after"

@@ -32,8 +32,8 @@ type crashScenario struct {
 	tail          []string
 	epochRecords  []int
 	stateSequence []string
-	// epochSlack is the allowed difference between the final leader epochs of two runs, in
-	// addition to one per crash.
+	// epochSlack is how much the final leader epoch may differ from that of the crash-free run.
+	// Each crash allows a further difference of one.
 	epochSlack int32
 }
 
@@ -118,7 +118,7 @@ func (r *crashRun) awaitCopied() (client.DescribedPartition, error) {
 
 // awaitTruncated waits until the node has caught up and reports the given number of truncated
 // records. gapTo is the expected end of the offset range that was lost to source retention, or -1
-// if there is none. The node may report both values after it has caught up.
+// if there is none. The node may report these two values only some time after it has caught up.
 func (r *crashRun) awaitTruncated(records, gapTo int64) (client.DescribedPartition, error) {
 	if p, err := r.awaitCopied(); err != nil {
 		return p, err
@@ -144,8 +144,8 @@ func (r *crashRun) mirrorInitialRecords() error {
 	return err
 }
 
-// forceStart starts mirroring with --force, because the scenarios discard local writes. The
-// permission to truncate those writes must survive a crash.
+// forceStart starts mirroring with --force, which allows the node to truncate the records that the
+// scenario wrote locally. The node must remember the --force across a crash.
 func (r *crashRun) forceStart() error { return r.startTopic(r.id, 1, true) }
 
 // setLastMirrorEpoch makes the source report a last mirror epoch.
@@ -163,9 +163,9 @@ func (r *crashRun) failover(name string) error {
 	return r.writeAfterStop(name, p, err)
 }
 
-// writeAfterStop runs the writes that follow a stop. The source gets a record that must not be
-// fetched. Two producers write to the node, one starting in the middle of its sequence and one
-// at zero.
+// writeAfterStop writes to both clusters after a stop. The source gets a record that the node must
+// not fetch. The node gets records from two producers: one starts with a nonzero sequence number,
+// and the other starts at zero.
 func (r *crashRun) writeAfterStop(name string, p client.DescribedPartition, err error) error {
 	if err := r.recordSnapshot(name, p, err); err != nil {
 		return err

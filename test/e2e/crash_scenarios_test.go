@@ -20,7 +20,9 @@ var scenarioLifecycle = crashScenario{
 	name:         "life",
 	tail:         append([]string{"ABORT of 5", "ABORT of 6"}, append(stoppedTail, "MIRROR_PID_RESET", "kept last")...),
 	epochRecords: []int{1, 1, 0},
-	epochSlack:   1, // Both the fetcher and the metadata refresh may request an epoch bump.
+	// The fetcher and the metadata refresh may both request an epoch bump, which adds one more
+	// epoch.
+	epochSlack: 1,
 	run: func(w *crashRun) error {
 		err := w.runSteps(
 			crashStep{"mirror", w.mirrorInitialRecords},
@@ -152,11 +154,14 @@ func (r *crashRun) deleteMirror() error {
 	})
 }
 
-// scenarioFencing requests a failover in EPOCH_FENCING, while its leader epoch is being bumped.
+// scenarioFencing requests a failover while the partition is in EPOCH_FENCING, waiting for its
+// leader epoch to be bumped.
 var scenarioFencing = crashScenario{
 	name: "stop out of EPOCH_FENCING", blockAt: "partition.RaiseEpoch.begun,mirror.bump.before",
 	tail: stoppedTail, epochRecords: []int{1}, stateSequence: []string{"MIRRORING", "EPOCH_FENCING", "STOPPING", "LME 0", "STOPPED"},
-	epochSlack: 30, // The metadata refresh may or may not adopt the source's epoch before the stop.
+	// The scenario raises the source's leader epoch to 30. Depending on timing, a metadata refresh
+	// may or may not bump the destination's epoch past 30 before the stop.
+	epochSlack: 30,
 	run: func(w *crashRun) error {
 		if err := w.mirrorInitialRecords(); err != nil {
 			return err
@@ -191,8 +196,8 @@ var scenarioFencing = crashScenario{
 	},
 }
 
-// scenarioPausing requests a failover in PAUSING, while its partition is being removed from the
-// fetcher.
+// scenarioPausing requests a failover while the partition is in PAUSING and is being removed from
+// its fetcher.
 var scenarioPausing = crashScenario{
 	name: "stop out of PAUSING", blockAt: "partition.Unfetch.begun",
 	tail: stoppedTail, epochRecords: []int{1}, stateSequence: []string{"MIRRORING", "PAUSING", "STOPPING", "LME 0", "STOPPED"},
@@ -243,7 +248,8 @@ func stopInTruncation(w *crashRun, startAndStop func() error) error {
 	return errors.Join(err, w.checkAudit())
 }
 
-// scenarioEpochLookup requests a failover while its request for the source's last mirror epoch hangs.
+// scenarioEpochLookup requests a failover while the node's request for the source's last mirror
+// epoch hangs.
 var scenarioEpochLookup = crashScenario{
 	name:         "stop out of LOG_TRUNCATION",
 	tail:         append([]string{"MIRROR_PID_RESET", "ours 1", "ours 2"}, stoppedTail...),
@@ -251,7 +257,9 @@ var scenarioEpochLookup = crashScenario{
 	run: func(w *crashRun) error {
 		return stopInTruncation(w, func() error {
 			w.source.Intercept(wire.KeyDescribeClusterMirrors, func(*stub.Request) stub.Reply {
-				states, _, _ := readMirrorStates(w.node.DataDir()) // The node also sends this request to validate the start, so hang only in LOG_TRUNCATION.
+				// Hang only once the partition is in LOG_TRUNCATION. The node sends the same
+				// request earlier to validate the start, and that request must succeed.
+				states, _, _ := readMirrorStates(w.node.DataDir())
 				return stub.Reply{Hang: len(states) > 0 && states[len(states)-1] == "LOG_TRUNCATION"}
 			})
 			if err := w.forceStart(); err != nil {
@@ -265,8 +273,8 @@ var scenarioEpochLookup = crashScenario{
 	},
 }
 
-// scenarioMidTruncation requests a failover after a log truncation is checkpointed but before it is
-// applied.
+// scenarioMidTruncation requests a failover after the node has durably recorded a pending log
+// truncation, but before it has truncated the log.
 var scenarioMidTruncation = crashScenario{
 	name: "stop during a truncation", blockAt: "journal.data.Truncate.checkpointed", blockAtAfterRestart: "partition.Align.after",
 	tail: stoppedTail, epochRecords: []int{1, 0}, stateSequence: []string{"STOPPED", "LOG_TRUNCATION", "STOPPING", "STOPPED"},

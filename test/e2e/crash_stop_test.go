@@ -19,8 +19,8 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// sampleCases returns cases for a sample of points, or for all of them if KAGAMI_CRASHPOINTS
-// is set.
+// sampleCases returns crash cases for a sample of the fault points, or for all of them if
+// KAGAMI_CRASHPOINTS is set.
 func sampleCases(points []string, sample int) (cases []crashCase) {
 	if os.Getenv("KAGAMI_CRASHPOINTS") == "" {
 		points = sampleEvenly(points, sample)
@@ -31,8 +31,8 @@ func sampleCases(points []string, sample int) (cases []crashCase) {
 	return cases
 }
 
-// A stop that is interrupted after any step completes after the restart and writes the original
-// last mirror epoch once.
+// If a crash interrupts a stop after any of its steps, the stop completes after the restart. It
+// stores the last mirror epoch exactly once, with the same value as without the crash.
 func TestStopCompletesAfterCrashAtEachStep(t *testing.T) {
 	base, points := runBaseline(t, &scenarioLifecycle)
 	after := slices.DeleteFunc(stopPoints(points), func(p string) bool {
@@ -57,8 +57,9 @@ func TestStopDuringTruncationKeepsEpochAcrossCrash(t *testing.T) {
 	}
 }
 
-// Two partitions are stopped for the second time, and the node is killed after storing the last
-// mirror epoch of only one. Epochs from the two stops must never be mixed.
+// Two partitions are stopped for the second time, and the node is killed after it has stored the
+// new last mirror epoch of only one partition. The node must never store the other partition's
+// epoch from the first stop together with an epoch from the second stop.
 func TestCrashDoesNotMixLastMirrorEpochsOfTwoStops(t *testing.T) {
 	ctx, cancel := crashContext(t)
 	defer cancel()

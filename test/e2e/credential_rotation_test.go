@@ -79,8 +79,8 @@ func (f *rotationFixture) awaitProgress(what string) {
 	f.t.Logf("%s: mirroring after %s", what, time.Since(began).Round(time.Millisecond))
 }
 
-// awaitAuthFailure waits until mirror "live" reports an error that contains want. It checks
-// that this mirror copies nothing while the other one stays healthy.
+// awaitAuthFailure waits until mirror "live" reports an error that contains want. It checks that
+// mirror "live" copies nothing while mirror "calm" stays healthy.
 func (f *rotationFixture) awaitAuthFailure(want string) {
 	f.t.Helper()
 	f.eventually(recoveryTimeout, func(ctx context.Context) error {
@@ -141,9 +141,9 @@ func (f *rotationFixture) requireNoSecret(text string) {
 	}
 }
 
-// startFaultyTokenEndpoint starts a proxy for an OAuth token endpoint and returns its URL and a
-// fault selector. To inject a fault, store the error text that the mirror should report, such as
-// "HTTP status 500", in the selector.
+// startFaultyTokenEndpoint starts a proxy for an OAuth token endpoint. It returns the proxy's URL
+// and a value that selects the proxy's fault. To inject a fault, set that value to the error text
+// that the mirror should report, such as "HTTP status 500".
 func startFaultyTokenEndpoint(t *testing.T, target string) (string, *atomic.Value) {
 	t.Helper()
 	mode := new(atomic.Value)
@@ -198,9 +198,10 @@ func rewriteFile(t *testing.T, file string, change func(string) string) (undo fu
 	return func() { pki.Put(t, file, was) }
 }
 
-// A mirror under load switches between authentication mechanisms, gets wrong credentials, and
-// loses its token endpoint, its KDC and its coordinator. It must report each cause, recover
-// automatically, and lose or duplicate nothing. KAGAMI_SECURITY_LIVE=all adds more faults.
+// A mirror under load switches between authentication mechanisms, gets wrong credentials, and loses
+// its token endpoint, its KDC and its coordinator. It must report the cause of each failure and
+// recover automatically without losing or duplicating records. KAGAMI_SECURITY_LIVE=all adds more
+// faults.
 func TestCredentialsRotateUnderLoad(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)

@@ -34,7 +34,8 @@ func (g *migratingGroup) consume(ctx context.Context, bootstrap string) {
 	cl, err := kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.MetadataMinAge(50 * time.Millisecond),
-		kgo.RetryTimeout(2 * time.Second), // This bounds LeaveGroup once the source is dead.
+		// This timeout keeps LeaveGroup from blocking for long once the source is dead.
+		kgo.RetryTimeout(2 * time.Second),
 	}, g.opts...)...)
 	if err != nil {
 		g.err = err

@@ -67,8 +67,9 @@ func TestRepeatedFailbacksConvergeAndReportTruncations(t *testing.T) {
 		common := f.offsetRanges(source)
 		f.stop(dest)
 
-		// Both clusters accept writes, first in their current epochs and then in an epoch with the
-		// same number but different records.
+		// Both clusters accept writes, first in their current leader epochs. Both are then bumped
+		// to the same epoch and accept more writes, so that one epoch holds different records on
+		// each cluster.
 		f.expectLost(f.write(source, 7+round))
 		f.expectKept(f.write(dest, 11+round))
 		epoch := f.bumpEpochs(source, dest)

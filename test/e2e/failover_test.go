@@ -190,7 +190,8 @@ func TestFailbackTruncatesOldSourceAndCopiesDifference(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, Ends{0, 8}, ends[0])
 
-	run("A", "--stop", "--mirror", "m", "--topics", topic) // Make A writable again, so that B can go back to mirroring it.
+	// Stop mirroring on A, so that A is writable again and B can go back to mirroring A.
+	run("A", "--stop", "--mirror", "m", "--topics", topic)
 	await("A", "STOPPED")
 	require.NoError(t, Produce(ctx, nodes["A"].Bootstrap(), topic, Records{Count: 1, From: 300}))
 	mirror("A", "B", false)

@@ -49,9 +49,9 @@ const (
 	memberLifetime = 4 * time.Second
 )
 
-// StartGroupHistory starts the clients on an existing topic. If __consumer_offsets is compacted,
-// set the compacted flag: the log then lacks the history needed to check partition ownership in
-// the KIP-848 group. The caller must call Stop or Check.
+// StartGroupHistory starts the clients on an existing topic. Set compacted if __consumer_offsets is
+// being compacted. Check then skips the partition ownership check of the KIP-848 group, which needs
+// the full history. The caller must call Stop or Check.
 func StartGroupHistory(bootstrap string, partitions int32, compacted bool) (*GroupHistory, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	h := &GroupHistory{bootstrap: bootstrap, compacted: compacted, cancel: cancel, commits: map[groupPart]int64{}}

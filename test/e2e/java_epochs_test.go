@@ -131,14 +131,14 @@ func noResetConfigs(protocol string) map[string]string {
 	return settings("auto.offset.reset=none", "group.protocol="+protocol)
 }
 
-// Java consumers of both protocols start from a position that carries a source epoch. They must
-// keep consuming through source elections, a failover and crashes, without offset resets or
-// metadata refresh loops. A control consumer with an impossibly high epoch shows the failure mode:
-// it rejects all metadata as stale.
+// Java consumers of both group protocols start from an offset with a leader epoch of the source.
+// They must keep consuming through source elections, a failover and crashes, without offset resets
+// or metadata refresh loops. For comparison, the consumer "control" starts with an impossibly high
+// epoch and shows what a failure looks like: it rejects all metadata as stale.
 func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	kafka.RequireJava(t)
-	// The long metadata refresh interval leaves it to the fetcher to keep the destination's leader
-	// epoch ahead of the source's.
+	// With such a long metadata refresh interval, the fetcher alone must keep the destination's
+	// leader epoch ahead of the source's.
 	w := newFixture(t, NodeOptions{Properties: settings("mirror.metadata.refresh.interval.ms=30000")})
 	const topic, old, killed, young = "epochs", 12, 19, 25
 	w.createTopic(topic, 1, 2)
@@ -186,8 +186,11 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 		}
 		return nil
 	}))
-	require.Empty(t, j.Events("control", "record")) // Check this before the kill: the consumer then rebootstraps and forgets its impossibly high epoch.
-	require.NoError(t, w.node.Kill9())              // The source's epoch also rises while the node is down.
+	// The "control" consumer must not have read anything. Check that before killing the node,
+	// because the consumer then rebootstraps and forgets its impossibly high epoch.
+	require.Empty(t, j.Events("control", "record"))
+	// Kill the node, and raise the source's leader epoch while the node is down.
+	require.NoError(t, w.node.Kill9())
 	w.electUntil(topic, killed+1, record)
 	require.NoError(t, w.node.Start(w.ctx))
 	w.electUntil(topic, young, record)
@@ -202,8 +205,8 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	end, endOffset = w.epochEnd(topic, epoch)
 	require.Equal(t, []int64{int64(epoch), 50}, []int64{int64(end), endOffset}, "as before")
 	w.awaitEqual(topic)
-	// Run more source elections than one epoch bump on the destination covers. No records are
-	// produced, so no batch carries the new epochs.
+	// Run enough source elections that the destination must bump its leader epoch again to stay
+	// ahead. No records are produced, so the destination cannot learn the new epochs from batches.
 	w.electUntil(topic, young+13, func() { w.runFor(200 * time.Millisecond) })
 	_, sourceEpoch, err := w.source.Leader(w.ctx, topic, 0)
 	require.NoError(t, err)
@@ -220,8 +223,8 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 	own()
 	require.Equal(t, mirrored+4, next, "the reset and three records")
 
-	// These consumers arrive after the failover with the last record's epoch, an old epoch, and
-	// the source's newest epoch, which no record has.
+	// These consumers start after the failover, each with a different leader epoch: the epoch of
+	// the last mirrored record, an old epoch, and the source's newest epoch, which no record has.
 	late := w.startJavaJobs(job("late-last", "classic", fmt.Sprintf("0:%d:%d", mirrored, young)), job("late-old", "consumer", committed),
 		job("late-newest", "classic", fmt.Sprintf("0:%d:%d", mirrored, sourceEpoch)))
 	for _, reader := range []string{"late-last", "late-old", "late-newest"} {

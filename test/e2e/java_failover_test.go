@@ -162,8 +162,9 @@ func (f *javaFailover) awaitNewRecordsConsumed(w *fixture, j *kafka.Java, count 
 	return j.Events("reader-b", "record")
 }
 
-// countLostRecords counts the acknowledged source records that the destination lacks. They must form a
-// suffix no longer than the reported lag plus the records written after the last fetch.
+// countLostRecords counts the records that the source acknowledged but the destination lacks. The
+// lost records must be at the end of each log. Their number must not exceed the reported lag plus
+// the records written after the last fetch.
 func (f *javaFailover) countLostRecords(w *fixture, name string) int {
 	w.t.Helper()
 	total := 0
@@ -196,9 +197,10 @@ func (f *javaFailover) countLostRecords(w *fixture, name string) int {
 	return total
 }
 
-// checkReusedProducerID checks that sequence 0 from a producer id that occurs in the mirrored log is
-// stored instead of being treated as a duplicate. The test forces the id, because the
-// destination allocates from a different range.
+// checkReusedProducerID produces sequence 0 with a producer id that also occurs in the mirrored
+// log. The record must be stored instead of being treated as a duplicate. The test sets the
+// producer id by hand, because the destination allocates ids from a different range than the
+// source.
 func (fix *fixture) checkReusedProducerID() {
 	fix.t.Helper()
 	mirrored := fix.producedBatches(fix.b, "payments", 0, 0)

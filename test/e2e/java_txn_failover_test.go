@@ -13,9 +13,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// A Java transaction is open on the source at the failover. read_committed consumers block at it
-// until the stop aborts it, and never see aborted records, even after a crash. Kafka's tools can
-// then write, read and dump the topic.
+// A Java transaction is open on the source at the failover. It blocks read_committed consumers
+// until the stop aborts it. The consumers never see aborted records, even after a crash. Kafka's
+// tools can then write, read and dump the topic.
 func TestFailoverAbortsOpenJavaTransaction(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)

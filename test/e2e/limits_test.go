@@ -19,7 +19,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// productDefaults undoes the short intervals that the harness gives to every node.
+// productDefaults returns properties that restore Kagami's default intervals, which the test
+// harness otherwise shortens on every node.
 func productDefaults() map[string]string {
 	out := map[string]string{}
 	for _, key := range []string{config.MirrorRefreshInterval, config.MirrorFetchBackoff, config.MirrorFailedRetryInitial} {

@@ -168,7 +168,7 @@ func ProduceTransactions(ctx context.Context, bootstrap, topic string, count int
 			}
 		}
 	}
-	// Kafka acknowledges EndTxn before it writes the markers.
+	// Wait for the transaction markers, because Kafka acknowledges EndTxn before it writes them.
 	side := &Side{Name: bootstrap, Admin: kadm.NewClient(cls[0]), cl: cls[0]}
 	if err := kafka.Poll(ctx, func() error { return side.checkNoOpenTransaction(ctx, topic) }); err != nil {
 		return nil, err

@@ -28,8 +28,8 @@ const testTimeout = 5 * time.Minute
 // convergeTimeout bounds one wait for a state or for equal logs.
 const convergeTimeout = 2 * time.Minute
 
-// sharedSource starts the Kafka cluster that most tests use. It has two brokers so that
-// leaders can move, and a long session timeout so that CPU load does not fence them.
+// sharedSource starts the Kafka cluster that most tests use. It has two brokers so that leaders can
+// move. Its long session timeout keeps the controller from fencing a broker on a busy machine.
 var sharedSource = sync.OnceValues(func() (*kafka.Cluster, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
@@ -145,8 +145,8 @@ func (fix *fixture) createTopic(name string, partitions int32, replicas int16, c
 	fix.awaitSourceTopic(name, partitions)
 }
 
-// awaitSourceTopic waits until every source broker knows a topic and its leaders serve
-// it. Kafka acknowledges the creation before that.
+// awaitSourceTopic waits until every source broker knows a new topic and its leaders serve
+// requests. Kafka acknowledges CreateTopics before the brokers have applied the change.
 func (fix *fixture) awaitSourceTopic(name string, partitions int32) {
 	fix.t.Helper()
 	_, _, err := fix.source.Leader(fix.ctx, name, partitions-1)

@@ -15,8 +15,9 @@ import (
 // requestTimeout bounds a request to a node that is expected to be alive.
 const requestTimeout = 5 * time.Second
 
-// Leaders returns the partition leaders according to this node's Metadata response. An
-// ordinary client could send the request to a suspended node and block until it times out.
+// Leaders returns the partition leaders according to this node's Metadata response. It asks this
+// node directly, because an ordinary client could pick a suspended node and block until the request
+// times out.
 func (n *Node) Leaders(ctx context.Context, topics ...string) (map[string][]int32, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -38,8 +38,8 @@ const handshakeBytesMax = 64 << 10
 
 var errNoName = errors.New("no server name in the NATS handshake")
 
-// NewPeerNetwork starts a proxy for each target address, which maps to its node id. The caller
-// must close the network.
+// NewPeerNetwork starts a proxy for each listener in targets, which maps a listener's address to
+// the id of its node. The caller must close the network.
 func NewPeerNetwork(targets map[string]int) (*PeerNetwork, error) {
 	c := &PeerNetwork{proxies: map[string]*proxy.Server{}, isolated: map[int]bool{}, changed: make(chan struct{})}
 	for target, id := range targets {

@@ -66,7 +66,8 @@ var historyClient = []kgo.Opt{
 // historyPause is the interval at which a producer writes to each partition.
 const historyPause = 15 * time.Millisecond
 
-// historyKey returns a large key for one value in 50, so that staged and inline appends alternate.
+// historyKey returns a large record key for one value in 50, and nil otherwise. Nodes replicate
+// large batches directly and small ones through the journal, so the test exercises both paths.
 func historyKey(value string) []byte {
 	if crc32.ChecksumIEEE([]byte(value))%50 != 0 {
 		return nil
@@ -127,7 +128,8 @@ func (h *ProduceHistory) addViolation(format string, args ...any) {
 	h.violations = append(h.violations, fmt.Sprintf(format, args...))
 }
 
-// recordAck records an acknowledgement. A second one for the same value is a violation.
+// recordAck records an acknowledgement. It reports a violation if the value was already
+// acknowledged.
 func (h *ProduceHistory) recordAck(kind, value string, at recordPosition) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -177,7 +179,7 @@ func (h *ProduceHistory) produce(ctx context.Context, cl *kgo.Client, kind strin
 }
 
 func (h *ProduceHistory) readFromStart() []kgo.Opt {
-	// An automatic offset reset would hide data loss.
+	// Disable automatic offset resets, because they would hide data loss.
 	return []kgo.Opt{kgo.ConsumeTopics(h.topic), kgo.ConsumeStartOffset(kgo.NewOffset().At(0)), kgo.ConsumeResetOffset(kgo.NoResetOffset()), kgo.FetchMaxWait(200 * time.Millisecond)}
 }
 
@@ -376,7 +378,9 @@ func checkHistory(acked map[string]recordPosition, read, log map[recordPosition]
 		i := strings.LastIndex(value, "-")
 		var number int
 		if _, err := fmt.Sscan(value[i+1:], &number); err != nil || kind == kindPinned {
-			continue // Skip unnumbered values, and producers that write to one fixed node, whose timed-out writes may be reordered.
+			// Skip the order check for values without a number, and for pinned producers. A pinned
+			// producer's write can time out and still be stored after its next write.
+			continue
 		}
 		first := slices.MinFunc(at, func(a, b recordPosition) int { return int(a.offset - b.offset) })
 		byProducer[value[:i]] = append(byProducer[value[:i]], series{value[:i], number, first.offset})

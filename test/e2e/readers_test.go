@@ -143,8 +143,9 @@ func (fix *fixture) checkOffsetsAgree(topics string) {
 		la, lb := a.Lines(), b.Lines()
 		require.NotEmpty(fix.t, la)
 		if at == "max-timestamp" {
-			// Kafka also considers records below the log start offset in undeleted segments. The
-			// mirror never received those.
+			// Skip the topic whose records were all deleted. Kafka's max-timestamp lookup still
+			// finds records below the log start offset while their segment exists, but the mirror
+			// never received them.
 			below := func(line string) bool { return strings.HasPrefix(line, "mx-all-deleted:") }
 			la, lb = slices.DeleteFunc(la, below), slices.DeleteFunc(lb, below)
 		}
@@ -200,7 +201,8 @@ func (fix *fixture) checkDumpMatchesSource(topic string, partition int32) {
 	leader := int(detail.Partitions[partition].Leader)
 	theirs := fix.dumpBatches(partitionFiles(fix.t, fix.source.LogDir(leader), dirName, ".log"))
 	ours := fix.dumpBatches(partitionFiles(fix.t, fix.node.DataDir(), dirName, ".log"))
-	// The source's first segment may still contain batches below the log start offset.
+	// Drop the source's extra leading lines. Its first segment may still contain batches below the
+	// log start offset, which were never mirrored.
 	if extra := len(theirs) - len(ours); extra > 0 {
 		theirs = theirs[extra:]
 	}

@@ -68,8 +68,8 @@ type leakFixture struct {
 	misplaced map[string]string
 }
 
-// newSecret generates and registers a secret. It contains characters that encodings escape, and
-// is ASCII because properties files are Latin-1.
+// newSecret generates and registers a secret. The secret contains characters that URL, HTML and
+// other encodings must escape. It is ASCII only, because properties files are Latin-1.
 func (f *leakFixture) newSecret(name string) string {
 	s := fmt.Sprintf("%s&s3cret/%d+x=~", strings.ReplaceAll(name, " ", "-"), 1000+len(f.secrets))
 	f.secrets[name] = s
@@ -153,7 +153,7 @@ func newLeakFixture(t *testing.T) *leakFixture {
 	return w
 }
 
-// Two nodes at log level debug go through valid and invalid authentication, mirror configs and
+// Two nodes run at log level debug. The test exercises valid and invalid logins, mirror configs and
 // config changes, all tools and admin pages, and a crash with a goroutine dump. No output or data
 // file may contain a secret in any encoding.
 func TestNoOutputContainsSecrets(t *testing.T) {

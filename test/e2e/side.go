@@ -190,7 +190,8 @@ func (s *Side) fetch(ctx context.Context, topic kadm.TopicDetail, partition, lea
 }
 
 // Compare returns the first difference between two copies of a topic as an error. It compares
-// partition counts, start and end offsets, all bytes and, if ids is set, the topic ids.
+// partition counts, start and end offsets, the bytes of all batches and, if ids is true, the topic
+// ids.
 func Compare(ctx context.Context, a, b *Side, topic string, ids bool) error {
 	ta, err := a.Topic(ctx, topic)
 	if err != nil {

@@ -297,7 +297,8 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 		loaded++
 		w.awaitEqual(topicOf("OAUTH"))
 	}
-	loadAll() // The original SASL sessions have expired by now.
+	// The original SASL sessions have expired by now, so this also tests reauthentication.
+	loadAll()
 	for name := range source.valid {
 		w.awaitEqual(topicOf(name))
 	}

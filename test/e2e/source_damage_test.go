@@ -71,7 +71,8 @@ func TestCopySurvivesLossOfSourceDirectory(t *testing.T) {
 	w.awaitEqual("t")
 }
 
-// Before Kafka 2.7, a fetch response does not report a diverging epoch.
+// Before Kafka 2.7, a Fetch response does not report a diverging epoch. The mirror must detect an
+// unclean election on such a source anyway.
 func TestUncleanElectionOnOldKafkaIsDetected(t *testing.T) {
 	t.Parallel()
 	w := newFixtureFor(t, kafka.Start(t, kafka.Options{Version: kafka.V26, Brokers: 2}), NodeOptions{})
@@ -157,8 +158,8 @@ func TestRoutineSourceOperationsAreNotMistakenForDataLoss(t *testing.T) {
 	}
 	require.NoError(t, load.Stop())
 
-	// While the topic is paused, compaction on the source removes the last mirrored batch. On
-	// resume, the mirror cannot use that batch to check for divergence.
+	// While the topic is paused, compaction on the source removes the last mirrored batch. The
+	// mirror must resume even though it can no longer compare that batch with the source's.
 	w.runMirrorsTool("--pause", "--mirror", "m", "--topics", "compacted")
 	w.awaitState("m", "PAUSED", "compacted")
 	w.produceToSource("compacted", Records{Count: 200, From: 1000, Keys: 7})

@@ -188,8 +188,8 @@ func (pf *permissionsFixture) createDiscoverableTopic() func() error {
 	}
 }
 
-// changeAllExcept changes every kind of synced data except the named ones, and returns a function that
-// waits for the changes to arrive.
+// changeAllExcept changes every kind of synced data on the source except the named kinds. It
+// returns a function that waits until the destination has the changes.
 func (pf *permissionsFixture) changeAllExcept(except ...string) (awaitSynced func()) {
 	pf.t.Helper()
 	waits := map[string]func() error{}
@@ -335,7 +335,8 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 		w.waitFor(row.part+" again", missed)
 	}
 
-	// Without DESCRIBE on the cluster, ACL sync stops and unauthorized groups are not even listed.
+	// Without DESCRIBE on the cluster, ACL sync stops. The source also stops listing the groups
+	// that the mirror may not describe, so those groups do not count as sync errors.
 	w.revoke(cluster, group)
 	missed, missedGroup, others := w.changeACLs(), w.changeGroupOffset(), w.changeAllExcept("ACLs", "group")
 	before, err := listACLs(w.ctx, w.b)
@@ -357,8 +358,8 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	w.waitFor("ACLs again", missed)
 	w.waitFor("offsets again", missedGroup)
 
-	// Without any permission, invisible topics must not be treated as deleted. A topic that really
-	// was deleted fails once the permissions are restored.
+	// Without any permission, the mirror cannot see the source's topics, but it must not treat them
+	// as deleted. A topic that really was deleted becomes FAILED once the permissions are restored.
 	had, err := w.b.TopicEnds(w.ctx, permissionsTopic)
 	require.NoError(t, err)
 	w.revoke(read, describe, configs, group, shares, cluster)

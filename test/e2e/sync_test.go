@@ -92,7 +92,9 @@ func TestTopicConfigsFollowKafka(t *testing.T) {
 	w.alterTopic(w.a, "configs", map[string]*string{"retention.ms": new("1")})
 	w.createTopic("configs-later", 1, 1, "retention.ms=5000000000")
 	w.start("m", "configs-later")
-	w.awaitOverrides("configs-later", map[string]string{"retention.ms": "5000000000"}) // Once this topic has its config, a sync has run that could have changed the other topic.
+	// Once "configs-later" has its config, a config sync has run. That sync must not have changed
+	// the paused topic "configs".
+	w.awaitOverrides("configs-later", map[string]string{"retention.ms": "5000000000"})
 	w.awaitOverrides("configs", map[string]string{"retention.ms": "7200000000", "cleanup.policy": "compact", "segment.bytes": "2097152", "max.message.bytes": "2000000"})
 }
 
@@ -213,7 +215,9 @@ func TestGroupOffsetsFollowKafka(t *testing.T) {
 		offsets.AddOffset("offsets", 0, 7, -1)
 		require.NoError(t, w.a.Admin.CommitAllOffsets(w.ctx, group, offsets))
 	}
-	w.awaitGroupSynced("offsets-marker") // Once this group is synced, a sync has run that could have overwritten "offsets-live".
+	// Once "offsets-marker" is synced, an offset sync has run. That sync must not have overwritten
+	// the offsets of "offsets-live".
+	w.awaitGroupSynced("offsets-marker")
 	after, err := fetchCommittedOffsets(w.ctx, w.b, "offsets-live")
 	require.NoError(t, err)
 	require.Equal(t, before, after)

@@ -19,8 +19,8 @@ import (
 	"kagami/messages"
 )
 
-// txnClusterFaults lists the faults in the order in which the test injects them. "die at X" makes
-// a node crash when it reaches the fault point X.
+// txnClusterFaults lists the faults in the order in which the test injects them. "die at X" makes a
+// node crash when it reaches the place in its code that is named X (a fault point).
 var txnClusterFaults = []string{
 	"die at marker.data.COMMIT.before",
 	"SIGSTOP of the coordinator",
@@ -220,7 +220,8 @@ func (f *txnFixture) restart(id int, env ...string) {
 	f.electPreferredLeaders()
 }
 
-// crashAtFaultPoint makes a node crash the nth time it reaches a fault point, then restores it.
+// crashAtFaultPoint makes a node crash the nth time it reaches a fault point, then restarts the
+// node.
 func (f *txnFixture) crashAtFaultPoint(point string, n int) string {
 	f.t.Helper()
 	role := "leader"

@@ -19,7 +19,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// txnPoints lists the prefixes of the fault points that transactions and groups pass.
+// txnPoints lists the name prefixes of the fault points that a node passes while it serves
+// transactions and consumer groups.
 var txnPoints = []string{"transactions.", "groups.", "marker.", "file.internal.", "file.data.", "journal.internal.", "journal.data."}
 
 // A single node crashes at random fault points under transactional and consumer group workloads.

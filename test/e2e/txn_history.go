@@ -15,10 +15,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// TxnHistory runs transactional clients during faults and records what they observe.
-// Transformers consume, transform and produce in a group. Writers commit, abort or abandon
-// multi-partition transactions. Consumers use read_committed. Check compares the observations
-// with the final logs.
+// TxnHistory runs transactional clients during faults and records what they observe. There are
+// three kinds of client. Transformers run consume-transform-produce loops in a consumer group.
+// Writers commit, abort or abandon multi-partition transactions. Consumers read with
+// read_committed. Check compares the observations with the final logs.
 type TxnHistory struct {
 	bootstrap string
 	opts      TxnHistoryOptions
@@ -29,7 +29,7 @@ type TxnHistory struct {
 	mu         sync.Mutex
 	fed        map[int32]int64 // number of acknowledged input records, by partition
 	attempts   map[string]*txnAttempt
-	reads      []map[txnPosition]string // for each consumer, the record value that it read at each position
+	reads      []map[txnPosition]string // for each consumer, the values that it read, by partition and offset
 	violations []string
 	next       int
 }
@@ -80,7 +80,8 @@ type txnAttempt struct {
 
 func (a *txnAttempt) name() string { return fmt.Sprintf("%s|%d", a.id, a.number) }
 
-// clientOptions returns client options with timeouts short enough to get past a suspended node.
+// clientOptions returns client options with short timeouts, so that a client does not wait long for
+// a node that is suspended by SIGSTOP.
 func (h *TxnHistory) clientOptions(opts ...kgo.Opt) []kgo.Opt {
 	all := []kgo.Opt{
 		kgo.SeedBrokers(strings.Split(h.bootstrap, ",")...), kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second),

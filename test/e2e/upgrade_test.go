@@ -16,7 +16,8 @@ import (
 )
 
 // Three nodes are upgraded under load from the server binary in KAGAMI_PREVIOUS_SERVER, which must
-// have an earlier format version. That binary must then refuse their data directories.
+// have an earlier data format version. Afterwards, the old binary must refuse to start on the
+// upgraded data directories.
 func TestUpgradeFromPreviousFormat(t *testing.T) {
 	previous := os.Getenv("KAGAMI_PREVIOUS_SERVER")
 	if previous == "" {
@@ -48,7 +49,9 @@ func TestUpgradeFromPreviousFormat(t *testing.T) {
 			history, err := StartProduceHistory(nodes, detail)
 			require.NoError(t, err)
 			defer history.Stop()
-			s.runFor(6 * time.Second) // longer than the checkpoint interval
+			// Run for longer than the checkpoint interval, so that the old binary writes
+			// checkpoints.
+			s.runFor(6 * time.Second)
 			for _, ids := range tc.steps {
 				for _, id := range ids {
 					require.NoError(t, tc.stop(nodes.Node(id)))

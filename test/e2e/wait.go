@@ -91,8 +91,8 @@ func AwaitEnds(ctx context.Context, a, b *Side, topics ...string) error {
 // truncationTimeout bounds the wait for a diverged destination to truncate and catch up.
 const truncationTimeout = time.Minute
 
-// AwaitConverged is like [AwaitEqual] but retries while the contents differ. A diverged
-// destination can have the right end offset before it truncates.
+// AwaitConverged is like [AwaitEqual] but retries while the contents differ. Use it for a diverged
+// destination, whose end offset can match the source's before it has truncated its log.
 func AwaitConverged(ctx context.Context, a, b *Side, topics ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, truncationTimeout)
 	defer cancel()

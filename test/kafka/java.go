@@ -111,8 +111,9 @@ func StartJava(ctx context.Context, dir string, jobs ...JavaJob) (*Java, error) 
 	args := []string{
 		"-Xmx192m",
 		simple + "logFile=" + j.log, simple + "showDateTime=true", simple + "defaultLogLevel=info",
-		simple + "log.org.apache.kafka.clients.Metadata=debug", // Tests count the logged metadata refreshes.
-		simple + "log.org.apache.kafka.common=warn",            // Keep the clients from logging all their configs at startup.
+		// Tests count metadata refreshes, which the clients log only at debug level.
+		simple + "log.org.apache.kafka.clients.Metadata=debug",
+		simple + "log.org.apache.kafka.common=warn", // Keep the clients from logging all their configs at startup.
 		"-cp", jars + ":" + classes, "Client",
 	}
 	for i, job := range jobs {

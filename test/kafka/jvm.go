@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 )
 
-// jvmFlags returns JVM options that minimize startup time, which dominates the cost of a JVM in
-// these tests, and appends the extra options. The JVM's class path must begin with classPath, or
-// the class archive is not used.
+// jvmFlags returns JVM options that minimize startup time, followed by the extra options. Startup
+// dominates the cost of a JVM in these tests. The JVM's class path must begin with classPath, or
+// the JVM ignores the class data sharing archive that speeds up its start.
 func jvmFlags(classPath string, extra ...string) []string {
 	flags := []string{
 		"-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Xshare:auto", "-Xlog:disable",
@@ -44,7 +44,8 @@ func buildClassArchive(ctx context.Context, classPath, classList string) error {
 	if err != nil {
 		return err
 	}
-	// The broker is still writing the list, so its last line may be incomplete.
+	// Use a copy of the list without its last, possibly incomplete line, because the broker is
+	// still writing the list.
 	snapshot := classList + ".snapshot"
 	if err := os.WriteFile(snapshot, list[:bytes.LastIndexByte(list, '\n')+1], 0o600); err != nil {
 		return err

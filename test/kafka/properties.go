@@ -46,11 +46,12 @@ func (c *Cluster) properties(id int) string {
 	}
 	if c.opts.Version.usesZooKeeper() {
 		maps.Copy(all, map[string]string{
-			"broker.id":                       fmt.Sprint(id),
-			"listeners":                       "PLAINTEXT://" + proc.Addr(b.port),
-			"zookeeper.connect":               proc.Addr(c.zkPort),
-			"zookeeper.session.timeout.ms":    "6000",
-			"zookeeper.connection.timeout.ms": "60000", // ZooKeeper starts concurrently with the broker.
+			"broker.id":                    fmt.Sprint(id),
+			"listeners":                    "PLAINTEXT://" + proc.Addr(b.port),
+			"zookeeper.connect":            proc.Addr(c.zkPort),
+			"zookeeper.session.timeout.ms": "6000",
+			// The timeout is long because ZooKeeper starts at the same time as the broker.
+			"zookeeper.connection.timeout.ms": "60000",
 		})
 	} else {
 		maps.Copy(all, c.kraftProperties(b))

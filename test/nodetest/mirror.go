@@ -28,7 +28,7 @@ type Pair struct {
 func StartPair(t *testing.T, settings ...string) *Pair {
 	t.Helper()
 	// Use reserved ports, because tests restart these nodes on the same address. A parallel test
-	// could take an ephemeral port in the meantime.
+	// could take an ephemeral port while its node is down.
 	listener := func() string { return "listeners=PLAINTEXT://" + FreeAddr(t) }
 	p := &Pair{T: t, Src: Start(t, t.TempDir(), listener()), Dst: Start(t, t.TempDir(), append(settings, listener())...)}
 	_, p.SrcClient, _ = Connect(t, p.Src.Kafka())

@@ -116,7 +116,9 @@ func TestCompactionHonorsAuditRetention(t *testing.T) {
 				gone++
 			}
 		}
-		if gone > len(first)/2 { // The remaining records may be in the active segment, which is not compacted.
+		// Require only half of the records to be gone, because the rest may be in the active
+		// segment, which is not compacted.
+		if gone > len(first)/2 {
 			return
 		}
 		require.NoError(t, w.ctx.Err(), "after %d rounds %d of the first %d records are gone", round, gone, len(first))

@@ -14,9 +14,9 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// createDivergedTopic gives the node a stopped topic with four mirrored records, MIRROR_PID_RESET
-// and one local record. It then switches to a new source that has different records in that
-// topic.
+// createDivergedTopic gives the node a stopped topic with four mirrored records, a MIRROR_PID_RESET
+// control record and one locally written record. It then switches to a new source that has
+// different records in that topic.
 func (fix *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string) {
 	fix.t.Helper()
 	fix.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
@@ -43,7 +43,8 @@ func (fix *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string
 
 const oneWay = "the source has no mirror API: mirroring is one-way, failback into it is not available"
 
-// Without a last mirror epoch on the source, replacing an unrelated log needs --force.
+// If the source reports no last mirror epoch and its log is unrelated to the local one, a start
+// needs --force to replace the local log.
 func TestStartWithoutLastMirrorEpochNeedsForce(t *testing.T) {
 	mirror := func(w *fixture, f func(*wire.DescribeClusterMirrorsResponseDescribedMirror)) func(*stub.State) {
 		return func(s *stub.State) {

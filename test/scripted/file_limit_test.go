@@ -57,8 +57,8 @@ func (fix *fixture) removeFileLimit() {
 	fix.setFileLimit(new(uint64(unix.RLIM_INFINITY)))
 }
 
-// largeBatch builds a batch with one large record. Its timestamp is current, so that
-// segment.ms does not roll a new file.
+// largeBatch builds a batch with one large record. The timestamp is current, because an old one
+// would make segment.ms roll a new segment before the file reaches the size limit.
 func largeBatch(p *stub.Partition, size int) []byte {
 	return stub.Build(stub.Spec{
 		Base: p.End(), Epoch: p.Epoch, Timestamp: time.Now().UnixMilli(), Records: []stub.Record{{Value: make([]byte, size)}},

@@ -29,8 +29,9 @@ import (
 
 const (
 	testTimeout = 4 * time.Minute
-	// waitTimeout bounds one wait. It allows for a loaded machine, but must stay below the 60 s
-	// socket timeout of the stop tests, so that they detect a stop that waits for the source.
+	// waitTimeout bounds one wait. It is long enough for a loaded machine. It must stay below the
+	// 60 s socket timeout that the stop tests configure, so that those tests fail if a stop waits
+	// for the source.
 	waitTimeout = 45 * time.Second
 )
 
@@ -354,7 +355,7 @@ func (fix *fixture) logBytes(topic string, partition int32) []byte {
 	return out
 }
 
-// tryLogBytes fetches the entire log and returns an error if it is truncated concurrently.
+// tryLogBytes fetches the entire log. It returns an error if the log is truncated during the read.
 func (fix *fixture) tryLogBytes(topic string, partition int32) ([]byte, error) {
 	fix.t.Helper()
 	var out []byte

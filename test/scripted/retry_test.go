@@ -119,7 +119,8 @@ func TestStopAndStartAfterPermanentFailure(t *testing.T) {
 	require.Equal(t, []messages.State{messages.StateLogTruncation, messages.StateMirroring}, stateSequence(w.storedStates(topic, 0)[from:]))
 }
 
-// Stopping a FAILED partition cancels its pending retry and stores the last mirror epoch.
+// Stopping a FAILED partition cancels the partition's pending retry and stores its last mirror
+// epoch.
 func TestStopCancelsPendingRetry(t *testing.T) {
 	w := withFileLimit(t, "mirror.failed.retry.initial.backoff.ms=1000", "mirror.failed.retry.max.backoff.ms=300000")
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
@@ -258,8 +259,9 @@ func TestFailedEpochLookupTruncatesNothing(t *testing.T) {
 	require.Equal(t, int64(2), w.describe(topic, 0).TruncatedRecords, "MIRROR_PID_RESET and the local record")
 }
 
-// While the leader epoch cannot be bumped, a batch with a higher epoch is rejected and the
-// partition alternates between EPOCH_FENCING and FAILED. Afterwards the batch is appended once.
+// While the destination cannot bump its leader epoch, it rejects a source batch with a higher
+// epoch, and the partition alternates between EPOCH_FENCING and FAILED. Once the bump succeeds, the
+// batch is appended exactly once.
 func TestBlockedEpochBumpDelaysBatch(t *testing.T) {
 	w := onDedicatedNode(t, "mirror.failed.retry.initial.backoff.ms=50", "mirror.state.topic.num.partitions=1", "replica.socket.timeout.ms=1000")
 	topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })

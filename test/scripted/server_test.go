@@ -128,7 +128,9 @@ func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
 		w.stop(topic)
 		w.write(topic, "open", 11)
 		hangs.Store(true)
-		w.forceStart(topic) // The start succeeds after its check for mirror loops has timed out.
+		// The node asks the source whether the start would create a mirror loop. That request
+		// hangs, and the start succeeds after the request has timed out.
+		w.forceStart(topic)
 		w.awaitState("LOG_TRUNCATION", topic)
 		w.checkReadOnly(topic, 12)
 		w.stop(topic)
@@ -201,7 +203,9 @@ func (fix *fixture) checkReadOnly(topic string, end int64) {
 	made.Topics = append(made.Topics, ct)
 	require.Equal(t, codeInvalidConfig, roundTrip[*kmsg.CreateTopicsResponse](fix, made, 5).Topics[0].ErrorCode)
 
-	replace := kmsg.NewPtrAlterConfigsRequest() // AlterConfigs resets all configs that the request does not list.
+	// AlterConfigs resets all configs that the request does not list, but it must leave
+	// mirror.name unchanged.
+	replace := kmsg.NewPtrAlterConfigsRequest()
 	r := kmsg.NewAlterConfigsRequestResource()
 	r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, topic
 	r.Configs = []kmsg.AlterConfigsRequestResourceConfig{{Name: "retention.ms", Value: new("987654321")}}

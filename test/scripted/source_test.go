@@ -169,7 +169,9 @@ func TestExtraLocalPartitionsAreRejected(t *testing.T) {
 	require.NoError(t, err)
 	w.write(topic, "ours", 0)
 	w.createMirror()
-	w.src.Update(func(s *stub.State) { s.Topics[topic].ID = messages.TopicID{} }) // Without a topic id, only the partition count conflicts.
+	// Remove the source's topic id, so that the start is rejected because of the partition count
+	// and not because the topic ids differ.
+	w.src.Update(func(s *stub.State) { s.Topics[topic].ID = messages.TopicID{} })
 	require.ErrorIs(t, w.tryStart(topic), kerr.InvalidRequest)
 	require.Equal(t, int64(1), w.endOffset(topic, 0))
 	w.write(topic, "still ours", 1)
@@ -184,8 +186,9 @@ func TestExtraLocalPartitionsAreRejected(t *testing.T) {
 	require.Equal(t, int64(5), w.endOffset(later, 0))
 }
 
-// A partition leaves the fetch session, is truncated and rejoins at its new offset. Session errors
-// create a new session without a state change.
+// A partition is removed from the fetch session while it is truncated, and is added back at its new
+// offset. After a fetch session error, the mirror creates a new session and the partition states do
+// not change.
 func TestSourceFetchSessionRecovers(t *testing.T) {
 	w := onSharedNode(t)
 	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
@@ -279,7 +282,8 @@ func TestOldSourceGetsOnlySupportedRequests(t *testing.T) {
 	require.Zero(t, w.src.Dropped(), "connections closed because of unsupported requests")
 	require.Empty(t, w.src.Seen(23), "OffsetForLeaderEpoch")
 
-	// Without topic ids, a recreated topic can be detected only from its log.
+	// Without topic ids, the mirror can detect a recreated source topic only by noticing that its
+	// log no longer matches the copy.
 	again := w.createSourceTopic("again", 1, func(tp *stub.Topic) {
 		tp.ID = messages.TopicID{}
 		tp.Partitions[0].Epoch = 2
@@ -304,8 +308,8 @@ func (fix *fixture) topicID(topic string) messages.TopicID {
 	return messages.TopicID(l[topic].ID)
 }
 
-// An empty Fetch response with a throttle time delays the next fetch. It does not count as an
-// error or as zero lag.
+// An empty Fetch response with a throttle time delays the next fetch. The mirror must not treat
+// that response as an error or as a sign that it has caught up.
 func TestSourceThrottleDelaysFetches(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(7) })
@@ -392,8 +396,8 @@ func TestThrottleAdmitsBatchAboveRate(t *testing.T) {
 	require.Equal(t, "MIRRORING", w.describe(topic, 0).State)
 }
 
-// An unresolvable advertised address affects only that broker's partitions and appears in their
-// error.
+// If a source broker advertises an unresolvable address, only that broker's partitions are
+// affected, and their error text names the address.
 func TestUnreachableSourceBrokerIsReported(t *testing.T) {
 	w := onSharedNode(t)
 	w.src = startSource(t, stub.Options{Brokers: 2, ClusterID: "source-of-" + w.mirror})

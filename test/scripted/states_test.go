@@ -156,7 +156,8 @@ func TestDeleteRequiresStoppedTopics(t *testing.T) {
 }
 
 func TestCreateValidatesMirrorName(t *testing.T) {
-	w := onDedicatedNode(t) // Mirroring must work on a new cluster without any feature flag.
+	// Use a dedicated node, because the test checks the complete list of mirrors.
+	w := onDedicatedNode(t)
 	for _, row := range []struct{ what, name string }{
 		{"stopped", "a.stopped"}, {"paused", "a.paused"}, {"empty", ""}, {"long", strings.Repeat("x", 250)}, {"slash", "a/b"},
 	} {
@@ -201,8 +202,9 @@ func TestLeaderEpochStaysAheadOfSource(t *testing.T) {
 		require.Zero(t, p.RetryAttempt, "no FAILED")
 		last = p.LeaderEpoch
 	}
-	// The source's epoch is now 14, less than 3 below the destination's 16, which triggers a bump
-	// to 25. The result is 26 if both the metadata refresh and the fetcher request a bump.
+	// The source's epoch is now 14 and the destination's is 16. A lead of less than 3 triggers a
+	// bump to 14 + 10 + 1 = 25. The result is 26 if both the metadata refresh and the fetcher
+	// request a bump.
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.LeaderEpoch > 16 })
 	require.Contains(t, []int32{25, 26}, p.LeaderEpoch)
 	require.NotContains(t, w.node.Process().Log(), `"topic": "`+topic+`", "partition": 0, "from": "MIRRORING", "state": "FAILED"`)
@@ -246,7 +248,8 @@ func TestStartAndStopStorePatterns(t *testing.T) {
 	w.awaitRefreshes(2)
 	require.NotContains(t, w.localTopics(), out)
 
-	// A stop adds its pattern to the excludes, and a start with the same pattern removes it.
+	// A stop adds its pattern to the exclude list, and a start with the same pattern removes the
+	// pattern from that list.
 	res, err = w.adm.StopMirrorTopics(w.ctx, w.mirror, []string{in}, ".*")
 	w.requireOK(res, err)
 	w.awaitState("STOPPED", in)

@@ -117,11 +117,13 @@ type stopState struct {
 // statesBeforeStopping returns the states that may directly precede STOPPING.
 func (s stopState) statesBeforeStopping() []string {
 	switch {
-	case s.beforeStop != nil: // The pause may already have completed.
+	case s.beforeStop != nil: // beforeStop requests a pause, which may complete before the stop.
 		return []string{"PAUSING", "PAUSED"}
 	case s.state == "STOPPED":
 		return []string{"MIRRORING"}
-	case s.state == "LOG_TRUNCATION", s.state == "EPOCH_FENCING": // The partition becomes FAILED first if the fault resets its pending request to the source.
+	// These states have a request to the source in flight. If the fault resets that connection, the
+	// partition becomes FAILED before the stop arrives.
+	case s.state == "LOG_TRUNCATION", s.state == "EPOCH_FENCING":
 		return []string{s.state, "FAILED"}
 	default:
 		return []string{s.state}
@@ -133,7 +135,9 @@ func stopStates() []stopState {
 		{name: "LOG_TRUNCATION", state: "LOG_TRUNCATION", reach: func(c *stopCase) {
 			c.requireOK(c.adm.StopMirrorTopics(c.ctx, c.mirror, []string{c.name}))
 			c.awaitState("STOPPED", c.name)
-			c.hang[keyDescribeMirrors].hangAfter(1) // Let one request through, which the start uses to check for mirror loops.
+			// Let the first request through, because the start uses it to check for a mirror loop.
+			// The second request then hangs and keeps the partition in LOG_TRUNCATION.
+			c.hang[keyDescribeMirrors].hangAfter(1)
 			require.NoError(c.t, c.tryStart(c.name))
 		}},
 		{name: "EPOCH_FENCING", state: "EPOCH_FENCING", reach: func(c *stopCase) {
@@ -323,7 +327,9 @@ func newStopCase(t *testing.T, f sourceFault, s stopState, n *e2e.Node) *stopCas
 		c.src = startSource(t, stub.Options{ClusterID: w.mirror, TLS: settings})
 		configs = append(configs, "security.protocol=SSL", "ssl.truststore.type=PEM", "ssl.truststore.certificates="+trust)
 	}
-	addr, err := ports.FreeAddr() // stays reserved while the proxy is not listening
+	// FreeAddr reserves the port, so no other test takes it when a fault closes the proxy's
+	// listener.
+	addr, err := ports.FreeAddr()
 	require.NoError(t, err)
 	c.proxy, err = proxy.NewFaulty(addr, c.src.Address())
 	require.NoError(t, err)
@@ -353,7 +359,8 @@ func (c *stopCase) checkStopUnderFault(f sourceFault, s stopState) {
 	if s.concurrent {
 		times = 4
 	}
-	if s.name == "MIRRORING" { // Run the command-line tools for only one of the states, so that they run once per fault.
+	// Run the command-line tools in only one of the states, because once per fault is enough.
+	if s.name == "MIRRORING" {
 		c.checkTools()
 	}
 	c.stopAndWrite(times, func(p client.DescribedPartition) {

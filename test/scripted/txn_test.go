@@ -184,8 +184,9 @@ func TestReadCommittedOnMirrorTopic(t *testing.T) {
 	check([]int64{1})
 }
 
-// A failback truncates records of the last common epoch that never reached the other cluster. The
-// node plays the old source A, and the stub plays B after its failover.
+// A failback truncates the records that never reached the other cluster, even though their leader
+// epoch exists on both clusters. The node plays the old source A, and the stub plays B after its
+// failover.
 func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 	w := onSharedNode(t)
 	id := messages.NewTopicID()

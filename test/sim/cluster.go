@@ -21,7 +21,7 @@ type lookupMode string
 
 const (
 	lookupOK    lookupMode = "ok"
-	lookupEmpty lookupMode = "blind"  // The source has lost its state.
+	lookupEmpty lookupMode = "blind"  // The source responds but has lost its last mirror epochs.
 	lookupFails lookupMode = "silent" // The source does not respond.
 )
 
@@ -44,7 +44,7 @@ type cluster struct {
 	nodes    []*node
 	coord    coordinator
 	log      []mirrorstate.Record // The records of __mirror_state.
-	replayed *mirrorstate.Shard   // The reference state, built by replaying those records.
+	replayed *mirrorstate.Shard   // The expected coordinator state, built by replaying log.
 	audits   []audit
 
 	link   link
@@ -112,8 +112,8 @@ type described struct {
 }
 
 // describeMirror merges the DescribeClusterMirrors responses of all nodes for one partition. A
-// mirror partition without a leader is reported with an unknown state. Treating it as not mirrored
-// would miss a mirror loop and truncate the original log to zero.
+// mirror partition without a leader is still listed, with an unknown state. If it were omitted, the
+// other cluster could miss a mirror loop and truncate its original log to zero.
 func (c *cluster) describeMirror(p int) described {
 	d := described{listed: c.image[p].desired != messages.DesiredNone, lastMirrorEpoch: messages.NoEpoch}
 	for _, n := range c.nodes {
@@ -121,7 +121,8 @@ func (c *cluster) describeMirror(p int) described {
 		if v := pt.core.View(); d.listed && pt.epoch >= 0 && (!d.known || v.LastMirrorEpoch >= d.lastMirrorEpoch) {
 			d.known, d.state, d.lastMirrorEpoch = true, v.State, v.LastMirrorEpoch
 			if v.State == messages.StateStopped && !n.gates[p].isOpen() {
-				d.state = messages.StateStopping // STOPPED is stored, but clients cannot write yet.
+				// Report STOPPING, because clients cannot write yet even though STOPPED is stored.
+				d.state = messages.StateStopping
 			}
 		}
 	}

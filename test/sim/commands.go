@@ -245,7 +245,8 @@ func (c *cluster) setAllDesired(arg string) (did bool) {
 	return did
 }
 
-// refreshSourceMetadata simulates the periodic refresh of source metadata, including early epoch bumps.
+// refreshSourceMetadata simulates the periodic refresh of source metadata. The refresh also bumps a
+// partition's leader epoch if the source's epoch is about to overtake it.
 func (c *cluster) refreshSourceMetadata(string) bool {
 	for p := range c.image {
 		switch c.link {
@@ -297,7 +298,7 @@ type follower int8
 
 const (
 	followerUp      follower = iota + 1
-	followerLagging          // The follower is in the ISR but does not apply operations.
+	followerLagging          // The follower is in the ISR but does not apply truncations.
 	followerDown             // The follower has dropped out of the ISR.
 )
 

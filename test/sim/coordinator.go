@@ -5,8 +5,8 @@ import (
 	"kagami/fsm/mirrorstate"
 )
 
-// coordinator is a cluster's only mirror coordinator shard. It batches writes and may crash
-// before, during or after an append.
+// coordinator is a cluster's mirror coordinator, which stores partition states in __mirror_state.
+// It batches writes and may crash before, during or after an append.
 type coordinator struct {
 	shard       *mirrorstate.Shard // Nil while the coordinator is down or loading.
 	queue       []waitingWrite

@@ -30,7 +30,8 @@ func (cov *coverage) add(w *simulation) {
 	}
 }
 
-// collectSituations derives the situations that a partition reached from __mirror_state.
+// collectSituations reads a partition's __mirror_state records and marks in reached each situation
+// that the partition went through, such as a state transition.
 func (cov *coverage) collectSituations(c *cluster, p int, reached map[string]bool) {
 	was, stops := messages.StateUnknown, 0
 	for _, r := range c.log {

@@ -16,7 +16,8 @@ const (
 	codeUnknownLeaderEpoch = 75
 )
 
-// fetcher is the fetch state of one partition. [fetch.Decide] makes its decisions.
+// fetcher is the fetch state of one partition. The production function [fetch.Decide] decides what
+// to do with each response.
 type fetcher struct {
 	work        uint32
 	sourceEpoch int32
@@ -177,8 +178,8 @@ func (n *node) stopFetcher(p int, f *fetcher, in fsm.Input) {
 	n.notify(p, in)
 }
 
-// appendFetched stores fetched batches, follows the source's log start offset and bumps the leader epoch
-// if the batches come close to it.
+// appendFetched stores fetched batches and adopts the source's log start offset. It also bumps the
+// local leader epoch if the epochs of the batches are about to overtake it.
 func (n *node) appendFetched(p int, f *fetcher, got fetchResponse, d fetch.Decision, generation int64, fault bool) {
 	f.inFlight = false
 	rep := n.c.replicas[p]
@@ -210,7 +211,8 @@ func (n *node) appendFetched(p int, f *fetcher, got fetchResponse, d fetch.Decis
 	}
 }
 
-// bumpEpochIfSourceIsNear raises the leader epoch before the source's epoch can overtake it.
+// bumpEpochIfSourceIsNear bumps the local leader epoch if the source's epoch is about to overtake
+// it.
 func (n *node) bumpEpochIfSourceIsNear(p int) {
 	sourceEpoch := n.c.source.image[p].epoch
 	if sourceEpoch <= n.c.replicas[p].claimed-fsm.BumpThreshold {

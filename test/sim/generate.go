@@ -144,8 +144,8 @@ func (g *generator) randomPartition(fits func(c *cluster, p int) bool) string {
 	return g.w.clusters[i].name + " " + topics[p]
 }
 
-// isProduceTarget reports whether clients should write to c. They start on cluster a and use b only
-// after a failover.
+// isProduceTarget reports whether clients should write to c. Clients start on cluster "a" and use
+// cluster "b" only after a failover.
 func (g *generator) isProduceTarget(c *cluster, p int) bool {
 	return c.writable(p) && (c.name == "a" || c.image[p].desired != messages.DesiredNone)
 }
@@ -160,8 +160,8 @@ func (g *generator) randomLeader() string {
 	return c.nodes[i].name + " " + topics[p]
 }
 
-// desiredStateCommand returns a command that changes a desired state. A topic is always mirrored from a to b
-// first.
+// desiredStateCommand returns a command that starts, pauses or stops a topic. The first such
+// command for a topic always starts mirroring it from cluster "a" to cluster "b".
 func (g *generator) desiredStateCommand() string {
 	p, c := g.rng.IntN(g.partitions), g.randomCluster()
 	to := []string{"active", "active", "paused", "stopped", "stopped"}[g.rng.IntN(5)]

@@ -60,7 +60,8 @@ func (s *simulation) heal() {
 	}
 	for p := range simPartitions {
 		a, b := s.clusters[0], s.clusters[1]
-		if a.isMirroring(p) && b.isMirroring(p) { // Resolve a mirror loop as an operator would.
+		// If the clusters mirror each other, break the loop as an operator would.
+		if a.isMirroring(p) && b.isMirroring(p) {
 			a.setDesired(p, "stopped")
 		}
 	}

@@ -37,7 +37,7 @@ const (
 
 // audit is the history of one partition that the invariant checks need.
 type audit struct {
-	stopping    bool // A stop has begun and not finished, even if it failed.
+	stopping    bool // A stop has begun and not finished. This stays true while the stop is FAILED.
 	stopEpoch   int32
 	epochWrites int // How often a last mirror epoch was stored during the current stop.
 	resets      int // The number of MIRROR_PID_RESET batches appended during the current stop.
@@ -115,13 +115,15 @@ func (n *node) logAcceptsWrites(p int) bool {
 	return rep.mode == messages.ModeWritable && rep.node == n.id && n.image != nil && n.image[p].epoch == rep.claimed
 }
 
-// mayWrite reports whether accepting client writes is correct: the partition is STOPPED, or the
-// node has not yet seen the topic's first start.
+// mayWrite reports whether the node may accept client writes without violating an invariant. That
+// is the case if the partition is STOPPED, or if the node does not know yet that the topic is
+// mirrored.
 func (n *node) mayWrite(p int, stored messages.State) bool {
 	return stored == messages.StateStopped || stored == messages.StateUnknown && n.image[p].desired == messages.DesiredNone
 }
 
-// truncate removes the records from offset on, and checks that the state allows it.
+// truncate removes the records from offset on, and checks that the partition's state allows a
+// truncation.
 func (c *cluster) truncate(p, offset int) fsm.Truncation {
 	rep, a := c.replicas[p], &c.audits[p]
 	if offset >= rep.end() {
@@ -231,8 +233,9 @@ func (c *cluster) checkTransition(p int, before messages.PartitionState, to mess
 	}
 }
 
-// checkStopped verifies the log when STOPPED is stored. If a start was stopped before it changed
-// anything, the log still ends with the previous stop's batches.
+// checkStopped verifies the log when STOPPED is stored. If mirroring was restarted and stopped
+// again before the log changed, the log may still end with the control batches of the previous
+// stop.
 func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 	a, rep := &c.audits[p], c.replicas[p]
 	reset := rep.resetEpoch(rep.modeOffset)

@@ -8,8 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// job carries out one fsm.Output. Its result is delivered by a separate action, so a crash or
-// cancellation can come in between.
+// job carries out one action that the state machine requested (an fsm.Output). The result is
+// delivered in a later simulation step, so a crash or cancellation can happen in between.
 type job struct {
 	out             fsm.Output
 	name            string
@@ -146,8 +146,9 @@ func jobFailure(work uint32, cause fsm.Cause, text string) (fsm.Input, bool) {
 	return fsm.Failed{Work: work, Cause: cause, Text: text}, false
 }
 
-// runAlign carries out fsm.Align in two calls. The first seals the log and looks up the last
-// mirror epoch, and the second truncates the log.
+// runAlign carries out fsm.Align, the truncation that precedes mirroring, in two calls. The first
+// call seals the log against appends and looks up the last mirror epoch on the source. The second
+// call truncates the log to the end of that epoch.
 func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool) {
 	rep, src := n.c.replicas[p], n.c.source
 	if !n.holdsClaim(p) {
@@ -158,7 +159,9 @@ func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool
 	}
 	if !j.requested {
 		if rep.mode == messages.ModeSealed {
-			rep.setMode(messages.ModeMirroring) // Unseal first, so that the seal below records the current log end.
+			// Leave the sealed mode first. setMode records the current log end only when the mode
+			// changes.
+			rep.setMode(messages.ModeMirroring)
 		}
 		rep.setMode(messages.ModeSealed)
 		if fault || n.c.link != linkUp || n.c.lookup == lookupFails {

@@ -30,7 +30,7 @@ type node struct {
 // partitionActor stands in for the actor that owns an fsm.Partition.
 type partitionActor struct {
 	core             *fsm.Partition
-	epoch            int32 // The claimed leader epoch, or -1 if not leading a mirror partition.
+	epoch            int32 // The leader epoch in which this node leads the mirror partition, or -1.
 	write            *fsm.Write
 	reading          *fsm.ReadState
 	timer            uint32
@@ -39,7 +39,7 @@ type partitionActor struct {
 	running          *job
 	fetcher          *fetcher
 	opening          uint32
-	priorTruncations fsm.Truncation // The journal's truncation totals when this leadership began.
+	priorTruncations fsm.Truncation // The log's cumulative truncation counts when this node became leader.
 	term             int            // Changes when leadership starts or ends, so that stale job results can be dropped.
 }
 
@@ -125,15 +125,16 @@ func (n *node) holdsClaim(p int) bool {
 	return n.parts[p].epoch >= 0 && n.parts[p].epoch == rep.claimed && rep.node == n.id
 }
 
-// admitWritesIfStopped lets clients write once the log is writable and the partition is meant to
-// stay STOPPED.
+// admitWritesIfStopped lets clients write once the log is writable, the partition is STOPPED and
+// the operator has not requested another start.
 func (n *node) admitWritesIfStopped(p int) {
 	if pt := n.parts[p]; pt.opening == opened && pt.core.State() == messages.StateStopped && pt.core.View().Desired == messages.DesiredStopped {
 		n.gates[p].admit = true
 	}
 }
 
-// opened is the value of partitionActor.opening once the log is writable.
+// opened is the value of partitionActor.opening once the log is writable. Until then, that field
+// holds the ID of the pending request to make the log writable, or zero.
 const opened = ^uint32(0)
 
 func (n *node) notify(p int, in fsm.Input) {

@@ -30,8 +30,8 @@ type record struct {
 	txn   uint32 // The transaction that the record belongs to or ends.
 }
 
-// replica is a partition's replicated log and journal state. Both nodes share it, and only the one
-// that holds the leadership claim may change it.
+// replica is a partition's replicated log and its replication state. Both nodes of a cluster share
+// one replica, and only the node that it records as the leader may change it.
 type replica struct {
 	start int // The offset of log[0].
 	log   []record
@@ -43,7 +43,8 @@ type replica struct {
 	modeEpoch  int32
 	generation int64
 
-	// truncations holds the totals that the journal stores atomically with each truncation.
+	// truncations holds cumulative counts of the truncated data. As in the real journal, they are
+	// updated atomically with each truncation.
 	truncations fsm.Truncation
 	acked       map[uint32]int // The offsets of acknowledged client records, by record ID.
 	tail        tail
@@ -98,8 +99,8 @@ func (r *replica) claim(epoch int32, node int) bool {
 	return true
 }
 
-// setMode returns the offset at which the mode began. Setting the same mode again keeps that
-// offset.
+// setMode sets which appends the log accepts, and returns the log end offset at which that mode
+// began. Setting the current mode again does not change that offset.
 func (r *replica) setMode(m messages.Mode) int {
 	if m != r.mode {
 		r.mode, r.modeOffset, r.modeEpoch = m, r.end(), r.claimed
@@ -204,8 +205,8 @@ func (r *replica) epochBefore(seal int) int32 {
 	return r.at(seal - 1).epoch
 }
 
-// resetEpoch returns the epoch of the last record if that record is a MIRROR_PID_RESET written
-// after the log was sealed. Otherwise it returns NoEpoch.
+// resetEpoch returns the epoch of the last record if that record is a MIRROR_PID_RESET at or after
+// seal, the offset at which a stop ended mirroring. Otherwise it returns NoEpoch.
 func (r *replica) resetEpoch(seal int) int32 {
 	last := r.end() - 1
 	if last >= max(seal, r.start) && len(r.log) > 0 && r.at(last).kind == kindReset {

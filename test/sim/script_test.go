@@ -52,9 +52,9 @@ func TestCommandsAreUniqueAndDocumented(t *testing.T) {
 // scripted lists the commands that only scripts can use.
 var scripted = map[string]func(w *simulation, arg string){
 	healCommand: func(w *simulation, _ string) { w.heal() },
-	// "settle" runs everything that does not need a timer.
+	// "settle" runs all pending work, but does not fire the retry timers.
 	"settle": func(w *simulation, _ string) { w.settle(false) },
-	// "time" fires the retry timers once and then settles.
+	// "time" fires the retry timers once and then runs all pending work.
 	"time": func(w *simulation, _ string) { w.runRound(true); w.settle(false) },
 	// "until NAME" runs pending actions, oldest first, and stops before the named one.
 	"until": func(w *simulation, name string) {

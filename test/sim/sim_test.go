@@ -68,8 +68,8 @@ func seedRange(t *testing.T, count uint64) (from, to uint64) {
 	return from, from + count
 }
 
-// TestMirroringInvariantsHoldUnderRandomFaults checks the invariants on a sample of seeds. TestSimCoversEveryTransition in the
-// integration tier runs many more.
+// TestMirroringInvariantsHoldUnderRandomFaults checks the invariants on a sample of seeds.
+// TestSimCoversEveryTransition, which needs the integration build tag, runs many more seeds.
 func TestMirroringInvariantsHoldUnderRandomFaults(t *testing.T) { runSeeds(t, 100) }
 
 func runSeeds(t *testing.T, count uint64) {

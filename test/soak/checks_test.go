@@ -14,7 +14,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// Each history concerns one transaction. Its records a and b are in one partition, and c is in another.
+// Each test case lists the events of one transaction with three records. Records a and b are in one
+// partition, and c is in another. The event "a" means that the consumer reads record a.
 func TestLedgerDetectsViolations(t *testing.T) {
 	for history, want := range map[string]error{
 		"commit ack a b c finish": nil,

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// fault is applied to some nodes at once. If it both isolates and kills them, it isolates them first, so
-// that they die with writes that their peers have not received.
+// fault is a failure that affects one or more nodes at once. If both isolate and kill are set, the
+// nodes are isolated first, so that they die with writes that their peers have not received.
 type fault struct {
 	name                 string
 	nodes                int
@@ -30,11 +30,12 @@ var faults = []fault{
 	{name: "isolate and kill", nodes: 1, isolate: true, kill: true},
 }
 
-// faultSeconds lists durations on both sides of the node timeout and of replica.lag.time.max.ms.
+// faultSeconds lists the possible durations of a fault. Some are shorter and some are longer than
+// the timeout for declaring a node dead and than replica.lag.time.max.ms.
 var faultSeconds = []time.Duration{1, 2, 3, 5, 8, 12, 20, 40}
 
-// injectFaults alternates between faults and healthy periods until done returns true. It never kills the
-// node with the id spared.
+// injectFaults alternates between faults and healthy periods until done returns true. The parameter
+// spared is the id of a node that is never killed, or 0 for none.
 func (s *soak) injectFaults(spared int, done func() bool) {
 	for !done() {
 		if len(s.round) == 0 {
@@ -49,7 +50,8 @@ func (s *soak) injectFaults(spared int, done func() bool) {
 		s.random.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
 		s.inject(f, slices.Sorted(slices.Values(ids[:min(f.nodes, len(ids))])))
 
-		// A recovery could also damage older data, so compare all that one partition retains.
+		// A recovery could also damage data that was already compared, so compare the entire
+		// retained log of one random partition again.
 		w := s.workloads[s.random.IntN(len(s.workloads))]
 		w.compareRetained(s.random.IntN(len(w.partitions)))
 		for range 1 + s.random.IntN(5) {

@@ -13,12 +13,13 @@ var (
 	errMoved       = errors.New("a record is not at its acknowledged offset")
 )
 
-// write is a set of records that must become visible together or not at all: a transaction, or one
-// record of a producer without transactions. If the producer gets no response, both outcomes are valid.
+// write is a set of records that must become visible together or not at all. It is either a
+// transaction or a single record of a non-transactional producer. If the producer gets no response,
+// the write may or may not become visible.
 type write struct {
-	allowed  bool   // the producer has requested the commit, or needs none
-	required bool   // the write was acknowledged, or one of its records was read
-	missing  *entry // a record that the consumer has passed without seeing it
+	allowed  bool   // the records may be read, because the commit was requested or none is needed
+	required bool   // all records must be read, because the write was acknowledged or partly read
+	missing  *entry // a record of this write that the consumer skipped, if any
 }
 
 // lane identifies the records of one producer in one partition, which must stay in order.
@@ -35,8 +36,9 @@ type entry struct {
 	offset int64  // -1 until the record is acknowledged or read
 }
 
-// ledger checks what a read_committed consumer reads against what producers were told. A record may be
-// read before or after its acknowledgement arrives. It is safe for concurrent use.
+// ledger checks the records that a read_committed consumer reads against the acknowledgements that
+// producers received. A record may be read before or after its acknowledgement arrives. A ledger is
+// safe for concurrent use.
 type ledger struct {
 	mu     sync.Mutex
 	last   uint64
@@ -55,7 +57,7 @@ func (l *ledger) send(w *write, to lane) *entry {
 	return e
 }
 
-// stored registers the offset in a record's produce response.
+// stored registers the offset that the produce response reported for a record.
 func (l *ledger) stored(e *entry, offset int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -78,7 +80,8 @@ func (l *ledger) acknowledged(w *write) error {
 	return w.check()
 }
 
-// read registers a consumed record. The earlier unread records of its lane can no longer appear.
+// read registers a consumed record. Earlier unread records of the same producer and partition count
+// as skipped, because they can no longer arrive in order.
 func (l *ledger) read(from lane, number uint64, offset int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

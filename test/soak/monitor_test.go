@@ -17,7 +17,8 @@ const (
 	sampleInterval = 15 * time.Second
 	diskBytesMax   = 25e9
 	logBytesMax    = 64 << 20
-	// growthSamplesMin is the number of samples below which growth cannot be told from warming up.
+	// growthSamplesMin is the minimum number of samples for the growth check. With fewer samples, a
+	// leak cannot be distinguished from a node that is still warming up.
 	growthSamplesMin = int(20 * time.Minute / sampleInterval)
 )
 
@@ -33,7 +34,7 @@ var resources = [...]struct {
 
 // usage holds the results of the monitor.
 type usage struct {
-	samples  [len(resources)][]float64 // samples of the long-lived node
+	samples  [len(resources)][]float64 // samples of the node that is exempt from kills
 	peaks    [len(resources)]float64   // highest sample of any node
 	diskPeak int64
 }

@@ -11,8 +11,9 @@ import (
 )
 
 // compareLogs compares the batches in the offset range [from, to) of several partition directories,
-// whose segment boundaries may differ. It returns the offset up to which they are equal and the size of
-// the equal batches, also after an error. The servers may be running.
+// whose segment boundaries may differ. It returns the offset up to which the logs are equal and the
+// total size of the equal batches. Both results are valid even if err is not nil. The servers may
+// be running.
 func compareLogs(dirs []string, from, to int64) (next, size int64, err error) {
 	readers := make([]logReader, len(dirs))
 	for i, dir := range dirs {

@@ -38,7 +38,7 @@ type soak struct {
 	fail context.CancelCauseFunc // ends the run from any goroutine; the first cause is reported
 
 	duration time.Duration
-	timeout  time.Duration // bounds each wait; it detects a hang and says nothing about speed
+	timeout  time.Duration // bounds each wait; meant to detect hangs, not to check performance
 	seed     int
 	rateMiB  int // MiB per second, summed over the workloads
 	dir      string
@@ -55,7 +55,7 @@ type soak struct {
 	killed     sync.Map     // processes whose exit is expected
 	longLived  atomic.Int64 // id of the node that is currently exempt from kills, or 0
 	monitoring sync.WaitGroup
-	usage      usage // belongs to the monitor while it runs
+	usage      usage // only the monitor goroutine accesses this field until it exits
 
 	// Only the test's goroutine uses the remaining fields.
 	random      *rand.Rand
@@ -79,13 +79,15 @@ func TestSoak(t *testing.T) {
 		return func() bool { return time.Since(s.began) >= s.duration/100*percent }
 	}
 	s.injectFaults(0, after(15))
-	// A restart would hide a leak, so one node is only paused and isolated for most of the run.
+	// A restart would hide a resource leak. So for most of the run, one node is never killed,
+	// although it is still paused and isolated.
 	spared := 1 + s.random.IntN(3)
 	s.event("node %d is exempt from kills", spared)
 	s.longLived.Store(int64(spared))
 	s.injectFaults(spared, after(85))
 	s.longLived.Store(0)
-	// A slow machine gets up to a quarter more time to reach nine tenths of the planned volume.
+	// If a slow machine has not reached 90% of the planned data volume in time, extend the run by
+	// up to 25%.
 	volume := 0.9 * float64(s.rateMiB<<20) * s.duration.Seconds()
 	s.injectFaults(0, func() bool { return after(100)() && s.comparedTotal() >= volume || after(125)() })
 	s.drain()
@@ -132,8 +134,8 @@ func (s *soak) startClusters() {
 	require.NoError(t, err)
 	dir := filepath.Join(s.dir, "kafka")
 	require.NoError(t, os.Mkdir(dir, 0o755))
-	// The fixture turns off the optimizing compiler, which saves CPU time only in short tests. The long
-	// session timeout keeps a loaded machine from fencing the only broker.
+	// Enable the optimizing JIT compiler, which package test/kafka disables to speed up short
+	// tests. The long session timeout keeps the only broker from being fenced on a loaded machine.
 	ctx, cancel := context.WithTimeout(s.ctx, 15*time.Minute)
 	defer cancel()
 	s.kafka, err = kafka.New(ctx, kafka.Options{
@@ -152,9 +154,10 @@ func (s *soak) startClusters() {
 	t.Cleanup(s.admin.Close)
 }
 
-// startWorkloads creates the topics and the mirror, and starts the clients. The local topic gets only a
-// tenth of the data, because the nodes check its retention only every five minutes. The mirrored topic
-// follows the source's log start continuously.
+// startWorkloads creates the topics and the mirror, and starts the clients. To limit disk usage,
+// the local topic gets only a tenth of the data, because the nodes enforce its retention only every
+// five minutes. The mirrored topic shrinks continuously, as it follows the source's log start
+// offset.
 func (s *soak) startWorkloads() {
 	rate := float64(s.rateMiB << 20)
 	s.mirrored = &workload{topic: "mirrored", rate: rate * 0.9, retention: 320 << 20, partitions: make([]partition, 8), sourceDir: s.kafka.LogDir(1)}
@@ -179,7 +182,7 @@ func (s *soak) addWorkload(w *workload) client.TopicMetadata {
 	w.soak, w.ledger, w.values = s, newLedger(), make([]byte, 4<<20)
 	rand.NewChaCha8([32]byte{byte(len(s.workloads))}).Read(w.values)
 	s.workloads = append(s.workloads, w)
-	// A short run retains less, so that it still deletes segments.
+	// Lower retention.bytes for a short run, so that retention still deletes some segments.
 	count := int32(len(w.partitions))
 	w.retention = min(w.retention, max(32<<20, int64(w.rate*s.duration.Seconds())/int64(count)/4))
 	s.retry("all nodes to register", func() error {

@@ -44,7 +44,9 @@ func (s *soak) await(what string, check func(*workload) error) {
 // in sync.
 func (s *soak) awaitHealthy(since time.Time) {
 	s.await("progress", func(w *workload) error {
-		err := w.compareNew() // Bulk producers may be waiting for the comparison.
+		// Advance the comparison first, because bulk producers pause while too much data is
+		// uncompared.
+		err := w.compareNew()
 		if stalled := w.checkProgress(since, true); stalled != nil {
 			return errors.Join(stalled, err)
 		}
@@ -104,8 +106,9 @@ func (w *workload) origin() *e2e.Side {
 	return w.destination
 }
 
-// compareNew continues the comparison of all copies up to the consumer's position. A difference is final
-// only if it persists, because a replica that is behind may still hold staged data that it will discard.
+// compareNew compares all copies from the last compared offset up to the consumer's position.
+// Callers retry after a difference, because a lagging replica's files may still hold uncommitted
+// batches that the replica will discard.
 func (w *workload) compareNew() (errs error) {
 	for i := range w.partitions {
 		p := &w.partitions[i]
@@ -117,8 +120,9 @@ func (w *workload) compareNew() (errs error) {
 	return errs
 }
 
-// awaitEqual waits until all copies are equal up to the consumer's current position. The goal is fixed,
-// because a healthy follower may always be slightly behind the consumer.
+// awaitEqual waits until all copies are equal up to the offsets that the consumer has reached at
+// the time of the call. It does not follow the consumer further, because a healthy follower may
+// always be slightly behind the consumer.
 func (s *soak) awaitEqual() {
 	goals := map[*partition]int64{}
 	for _, w := range s.workloads {

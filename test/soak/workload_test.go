@@ -25,9 +25,9 @@ const (
 	smallInterval    = 500 * time.Millisecond
 )
 
-// producerKinds describes the producers of each workload. Bulk producers send batches that are large
-// enough to bypass the journal. The others send small batches, which travel through the journal, to
-// all partitions.
+// producerKinds describes the producers of each workload. Bulk producers send large batches, which
+// the leader replicates directly to its followers. The other producers send small batches to all
+// partitions, and those batches are replicated through the journal.
 var producerKinds = [...]struct{ transactional, bulk bool }{{true, true}, {true, true}, {false, true}, {true, false}, {false, false}}
 
 // workload is a topic with its producers and its consumer.
@@ -55,7 +55,8 @@ type partition struct {
 	newest [len(producerKinds)]atomic.Int64
 }
 
-// value returns the value of a record, which follows from its key.
+// value returns the value of a record. The value is derived from the two parts of the record's key,
+// so the consumer can recompute and check it.
 func (w *workload) value(producer int, number uint64) []byte {
 	value := w.values[number*(bulkRecordBytes+1)%uint64(len(w.values)-bulkRecordBytes):]
 	if producerKinds[producer].bulk {
@@ -64,7 +65,7 @@ func (w *workload) value(producer int, number uint64) []byte {
 	return value[:smallRecordBytes]
 }
 
-// check ends the run if err is a violation.
+// check ends the run with a failure if err is not nil.
 func (w *workload) check(err error) {
 	if err != nil {
 		w.fail(fmt.Errorf("topic %s: %w", w.topic, err))
@@ -75,7 +76,8 @@ func (w *workload) noteError(err error) {
 	w.lastError.Store(fmt.Sprintf("%s at %s", err, time.Now().Format(time.TimeOnly)))
 }
 
-// newClient returns a client whose timeouts are short enough to get past a suspended node.
+// newClient returns a client with short timeouts, so that it does not wait long for a node that is
+// suspended by SIGSTOP.
 func newClient(bootstrap string, opts ...kgo.Opt) *kgo.Client {
 	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
 		kgo.ProduceRequestTimeout(5*time.Second), kgo.RequestTimeoutOverhead(5*time.Second), kgo.RetryTimeout(20*time.Second),
@@ -112,7 +114,8 @@ func (w *workload) consume() {
 	}
 }
 
-// checkRecord checks a consumed record. Its key is the producer's index followed by the ledger's number.
+// checkRecord checks a consumed record. The record's key is the producer's index followed by the
+// number that the ledger assigned to the record.
 func (w *workload) checkRecord(r *kgo.Record) error {
 	if len(r.Key) != 9 || int(r.Key[0]) >= len(producerKinds) {
 		return fmt.Errorf("partition %d has the unknown key %x at offset %d", r.Partition, r.Key, r.Offset)
@@ -126,8 +129,9 @@ func (w *workload) checkRecord(r *kgo.Record) error {
 	return w.ledger.read(lane{producer, r.Partition}, number, r.Offset)
 }
 
-// checkProgress returns an error unless the consumer has read records that were created after since:
-// from each producer of small batches in every partition and, if bulk is set, from each bulk producer.
+// checkProgress returns an error unless the consumer has read records that were created after
+// since. It requires such a record from each small-batch producer in every partition. If bulk is
+// set, it also requires one from each bulk producer in any partition.
 func (w *workload) checkProgress(since time.Time, bulk bool) error {
 	for producer, kind := range producerKinds {
 		var idle []int
@@ -167,7 +171,8 @@ func (w *workload) startProducers(bootstrap string) {
 	}
 }
 
-// producer is one of the producerKinds. One goroutine uses it.
+// producer writes records as described by one entry of producerKinds. It is not safe for concurrent
+// use.
 type producer struct {
 	*workload
 	index               int
@@ -204,7 +209,8 @@ var errAbandoned = errors.New("abandoned the transaction")
 func (p *producer) runSession() (stopped bool) {
 	cl := p.connect()
 	defer cl.Close()
-	if _, _, err := cl.ProducerID(p.ctx); err != nil { // This request also ends the previous client's transaction.
+	// Initializing the producer id also ends any transaction that the previous client left open.
+	if _, _, err := cl.ProducerID(p.ctx); err != nil {
 		p.noteError(err)
 		return false
 	}
@@ -219,8 +225,9 @@ func (p *producer) runSession() (stopped bool) {
 			p.interrupted.Add(1)
 			p.noteError(err)
 		}
-		// A producer without transactions keeps its client, because a new one would not fence the old
-		// one's requests in flight.
+		// After an error, only a transactional producer replaces its client. Without a
+		// transactional id, a new client would not fence the requests that the old client still has
+		// in flight.
 		if err != nil && p.transactional {
 			return false
 		}
@@ -262,8 +269,8 @@ func (p *producer) transact(cl *kgo.Client) error {
 	return nil
 }
 
-// plan returns the partitions and the records per partition of one write, and schedules the next one.
-// After a delay, the producer catches up at twice its rate.
+// plan chooses the partitions and the number of records per partition for one write, and schedules
+// the following write. After a delay, the producer catches up at twice its normal rate.
 func (p *producer) plan() (partitions []int, records int) {
 	partitions, records = p.random.Perm(len(p.partitions)), 1+p.random.IntN(2)
 	interval := smallInterval
@@ -279,7 +286,7 @@ func (p *producer) plan() (partitions []int, records int) {
 // a transaction.
 func (p *producer) send(cl *kgo.Client, txn *write) error {
 	var responses sync.WaitGroup
-	var failed error // The client runs its callbacks one at a time.
+	var failed error // No lock is needed, because the client runs its callbacks one at a time.
 	partitions, records := p.plan()
 	for i := range len(partitions) * records {
 		w := txn

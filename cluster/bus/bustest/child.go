@@ -110,7 +110,8 @@ func Main(m *testing.M, inChild ChildFunc) {
 	if text := os.Getenv(childEnv); text != "" {
 		os.Exit(runChild(text, inChild))
 	}
-	// nats-server does not close a file store that it opens while it shuts down.
+	// Ignore the goroutines of a leak in nats-server: it does not close a file store that it opens
+	// while it shuts down.
 	const server = "github.com/nats-io/nats-server/v2/server"
 	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction(server+".(*fileStore).flushStreamStateLoop"), goleak.IgnoreTopFunction(server+"/ats.Register.func1"))
 }

@@ -169,8 +169,8 @@ func ElectionTimeout(tb testing.TB) time.Duration {
 	return d
 }
 
-// RunWithShortElections runs the named tests in a new process with a one-second election
-// timeout. The timeout is global to a process, so it cannot be changed in this one.
+// RunWithShortElections runs the named tests in a new process with a one-second election timeout.
+// The timeout is global to a process, so it cannot be changed in the running test process.
 func RunWithShortElections(t *testing.T, tests ...string) {
 	t.Helper()
 	t.Parallel()

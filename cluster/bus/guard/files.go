@@ -41,7 +41,7 @@ const (
 	sectorBytes         = 512
 
 	hasHeadersBit = 1 << 31 // in a record's length
-	erasedBit     = 1 << 63 // in a record's sequence: a placeholder without content
+	erasedBit     = 1 << 63 // in a record's sequence: the record is a placeholder without content
 	tombstoneBit  = 1 << 62 // in a record's sequence: the record with this sequence was removed
 )
 
@@ -83,7 +83,7 @@ func hasher(name string) func(parts ...[]byte) []byte {
 // readStoreMeta verifies the metadata file of a JetStream store. If the store is a Raft log,
 // readStoreMeta also returns the name of its stream.
 func readStoreMeta(dir string) (stream string, intact bool) {
-	content, _ := os.ReadFile(filepath.Join(dir, server.JetStreamMetaFile)) // an unreadable file fails the comparison
+	content, _ := os.ReadFile(filepath.Join(dir, server.JetStreamMetaFile)) // if the file is unreadable, the checksum below does not match
 	sum, _ := os.ReadFile(filepath.Join(dir, server.JetStreamMetaFileSum))
 	var config struct {
 		Metadata map[string]string `json:"metadata"`
@@ -159,7 +159,8 @@ func parseRecord(raw []byte, hash func(...[]byte) []byte) (r record, ok bool) {
 	}
 	subject, body := body[:subjectBytes], body[subjectBytes:]
 	if le.Uint32(raw)&hasHeadersBit != 0 {
-		// The hash does not cover the length of the headers, which end with an empty line.
+		// The hash does not cover the headers' length field, so check that field against the empty
+		// line that ends the headers.
 		if len(body) < 4 || int(le.Uint32(body)) != bytes.Index(body[4:], []byte("\r\n\r\n"))+4 {
 			return r, false
 		}
@@ -171,7 +172,7 @@ func parseRecord(raw []byte, hash func(...[]byte) []byte) (r record, ok bool) {
 }
 
 // corrupt reports whether the block has an invalid record that an interrupted write cannot explain.
-// Such a write leaves a record that is too short, or has zeros in place of some sectors.
+// An interrupted write leaves a record that is too short, or has zeros in place of some sectors.
 func (b block) corrupt() bool {
 	raw := nextRecord(b.rest)
 	return raw != nil && raw[len(raw)-1] != 0 && !bytes.Contains(raw, make([]byte, sectorBytes))
@@ -202,8 +203,9 @@ func readSnapshot(dir string) (index uint64, state []byte, err error) {
 	return index, b[min(end, snapshotHeaderBytes+int(le.Uint32(b[16:]))):end], nil
 }
 
-// purgedBelow returns the first stream sequence that the purges in a Raft log record keep, or 0.
-// After its header, the record has entries of the form: length 4 | type 1 | operation 1 | data.
+// purgedBelow looks for purge operations in a Raft log record. It returns the first stream sequence
+// that they keep, or 0 if there is no purge. After its header, the record has entries of the form:
+// length 4 | type 1 | operation 1 | data.
 func purgedBelow(payload []byte) (first uint64) {
 	const headerBytes, purgePrefix = 42, "\x00\x05"
 	for b := payload[min(headerBytes, len(payload)):]; len(b) >= 4 && uint64(le.Uint32(b)) <= uint64(len(b)-4); b = b[4+le.Uint32(b):] {

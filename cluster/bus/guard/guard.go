@@ -1,8 +1,9 @@
-// Package guard keeps damage to JetStream's files on one node from losing committed messages.
+// Package guard prevents the loss of committed messages when JetStream's files on one node are
+// damaged.
 //
 // JetStream silently truncates a damaged Raft log and then votes as if the rest had never existed,
-// which can elect a leader that lacks committed entries. It does protect a server whose log is
-// empty: that server's vote counts only in a unanimous election. [Guard.Repair] therefore replaces
+// which can elect a leader that lacks committed entries. An empty log is safe, because the vote of
+// a server with an empty log counts only in a unanimous election. [Guard.Repair] therefore replaces
 // a damaged log with an empty one before JetStream starts.
 //
 // A log that has lost its end looks just like one whose last write was interrupted. To tell them
@@ -33,8 +34,9 @@ import (
 // FileSuffix is appended to the path of JetStream's directory to name the progress file.
 const FileSuffix = "-progress"
 
-// The progress file is updated after every delivery, but not more often than saveIntervalMin.
-// Elections deliver nothing, so it is also updated every saveIntervalMax.
+// The progress file is updated whenever this node receives a stream message, but at most once per
+// saveIntervalMin. An election changes the Raft state without delivering a message, so the file is
+// also updated every saveIntervalMax.
 const (
 	saveIntervalMin = 10 * time.Millisecond
 	saveIntervalMax = 250 * time.Millisecond
@@ -57,7 +59,7 @@ type groupProgress struct {
 
 // progress is the content of the progress file, which is one line: a CRC in hexadecimal, then JSON.
 type progress struct {
-	Boot      string                   `json:"boot"` // identifies the boot of the operating system
+	Boot      string                   `json:"boot"` // the operating system's boot ID, which reveals a reboot
 	Unsynced  bool                     `json:"unsynced"`
 	Groups    map[string]groupProgress `json:"groups"`
 	Delivered map[string]Position      `json:"delivered"`
@@ -66,7 +68,7 @@ type progress struct {
 // Options configures a Guard. Dir, Clock and Logger are required.
 type Options struct {
 	Dir      string // JetStream's directory, which need not exist
-	Unsynced bool   // JetStream does not sync every write
+	Unsynced bool   // true if JetStream does not fsync every write
 	Clock    clock.Clock
 	Logger   *zap.Logger
 }
@@ -103,12 +105,12 @@ func Open(o Options) (*Guard, error) {
 		return nil, errors.Join(fmt.Errorf("read journal progress: %w", err), file.Close())
 	}
 	p := progress{Unsynced: o.Unsynced, Groups: map[string]groupProgress{}, Delivered: map[string]Position{}}
-	line, _, _ := bytes.Cut(content, []byte("\n")) // the end of an older, longer line may follow
+	line, _, _ := bytes.Cut(content, []byte("\n")) // the rest of the file may be left over from an older, longer line
 	_, body, _ := bytes.Cut(line, []byte(" "))
 	if len(content) > 0 && (!bytes.HasPrefix(content, encodeLine(body)) || json.Unmarshal(body, &p) != nil) {
 		o.Logger.Warn("journal progress file is damaged; rewriting it", zap.String("file", file.Name()))
 	}
-	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it, every start counts as a reboot
+	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if the boot ID is unreadable, every start counts as a reboot
 	g := &Guard{opts: o, file: file, wake: make(chan struct{}, 1), stop: func() {}}
 	if g.mayHaveLostWrites = p.Unsynced && (p.Boot == "" || p.Boot != string(boot)); g.mayHaveLostWrites {
 		clear(p.Groups)
@@ -145,7 +147,7 @@ func (g *Guard) Start(ctx context.Context, srv *server.Server) {
 func (g *Guard) Close() {
 	g.stop()
 	g.work.Wait()
-	_ = g.file.Close() // an outdated file is safe
+	_ = g.file.Close() // ignore the error, because an outdated progress file is safe
 }
 
 // Delivered records that this node has received a message of the named stream.
@@ -166,10 +168,12 @@ func (g *Guard) LastDelivered(stream string) Position {
 }
 
 // CatchingUp reports whether the embedded server is still copying a Raft log or a stream from its
-// leader. Such a server cannot be elected, so it does not protect the journal against another failure.
+// leader. Such a server cannot be elected, so it does not protect the journal against another
+// failure.
 //
-// The stream's leader cannot tell: it reports a follower as current once the Raft log is complete, even
-// if the follower has yet to request the messages that a snapshot in that log stands for.
+// Asking the stream's leader would not work: the leader reports a follower as current once the
+// follower's Raft log is complete, even if the follower still lacks the messages that a snapshot in
+// that log covers.
 func (g *Guard) CatchingUp() bool { return g.catchingUp.Load() }
 
 // Recognizes reports whether JetStream's directory is the one that the progress file describes. One
@@ -207,7 +211,8 @@ func (g *Guard) save(srv *server.Server) {
 	g.saved, g.failing = body, err != nil
 }
 
-// observeGroups updates catchingUp and progress.Groups. No other goroutine uses the latter after Start.
+// observeGroups updates catchingUp and progress.Groups. No other goroutine uses progress.Groups
+// after Start.
 func (g *Guard) observeGroups(srv *server.Server) {
 	running, catchingUp := map[string]bool{}, false
 	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {

@@ -27,8 +27,9 @@ func open(t *testing.T, dir string, log *zap.Logger) *guard.Guard {
 	return g
 }
 
-// writeJournal returns copies of a real server's files as a crash and as a shutdown leave them.
-// The stream has 40 messages. The first 10 are purged, and are so large that they left the disk.
+// writeJournal runs a real server and returns two copies of its files: one as a crash leaves them,
+// and one after a clean shutdown. The stream has 40 messages. The first 10 are purged, and are so
+// large that the purge removed them from disk.
 func writeJournal(t *testing.T) (crashed, stopped string) {
 	t.Helper()
 	var g *guard.Guard
@@ -130,7 +131,7 @@ func damage(t *testing.T, pattern string, fault func([]byte) []byte) {
 	paths, _ := filepath.Glob(pattern)
 	require.NotEmpty(t, paths)
 	for _, path := range paths {
-		content, _ := os.ReadFile(path) // directories are only deleted
+		content, _ := os.ReadFile(path) // this fails for a directory, which the test only deletes
 		require.NoError(t, os.RemoveAll(path))
 		if content = fault(content); content != nil {
 			require.NoError(t, os.WriteFile(path, content, 0o600))

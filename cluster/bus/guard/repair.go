@@ -17,8 +17,8 @@ const DamagedDir = "damaged"
 
 var errDamaged = errors.New("damaged Raft log")
 
-// messageRange is the range of sequences that a stream must hold according to its Raft log.
-// JetStream restores later messages from that log.
+// messageRange is the range of sequences that a stream's files must hold according to the stream's
+// Raft log. Later messages may be missing, because JetStream restores them from that log.
 type messageRange struct{ first, last uint64 }
 
 // Repair verifies JetStream's files and moves damaged ones aside, so that JetStream copies their
@@ -42,7 +42,7 @@ func (g *Guard) Repair(self string, servers int) error {
 	}
 	for name, p := range g.progress.Groups {
 		if groupsOfStream[p.Stream] > 1 {
-			p.Stream = "" // one of the groups is a leftover, whose log says nothing about the stream
+			p.Stream = "" // one of the stream's groups is stale, so do not check the stream against their logs
 		}
 		p.Size = cmp.Or(p.Size, servers)
 		if err := g.repairGroup(g.groupDir(name), p, self); err != nil {
@@ -64,8 +64,8 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
 	if len(vote) >= 8 {
 		term, vote = le.Uint64(vote), vote[8:]
 	}
-	// A server that votes for itself in a new term can neither vote twice in an earlier term nor
-	// follow a deposed leader.
+	// newVote replaces a vote that may be lost. It is a vote for this server in a new term, so the
+	// server can neither vote twice in an earlier term nor follow a deposed leader.
 	newVote := append(le.AppendUint64(nil, max(term, p.Term)+1), self...)
 	needed, err := g.verifyLog(dir, p.Commit)
 	if errors.Is(err, errDamaged) {
@@ -83,8 +83,8 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
 	return errors.Join(err, removeDamagedMeta(dir))
 }
 
-// verifyLog returns errDamaged unless the snapshot and the log hold every entry up to commit, and
-// have lost no later entry except to an interrupted write.
+// verifyLog checks a Raft group's snapshot and log. It returns errDamaged if an entry up to commit
+// is missing, or if a later entry is damaged in a way that an interrupted write cannot explain.
 func (g *Guard) verifyLog(dir string, commit uint64) (messageRange, error) {
 	needed := messageRange{first: 1}
 	snapshot, state, err := readSnapshot(dir)
@@ -93,7 +93,7 @@ func (g *Guard) verifyLog(dir string, commit uint64) (messageRange, error) {
 	}
 	if s, err := server.DecodeStreamState(state); err == nil {
 		needed = messageRange{max(s.FirstSeq, 1), s.LastSeq}
-	} else if s := (server.StreamState{}); json.Unmarshal(state, &s) == nil { // used until the peers' versions are known
+	} else if s := (server.StreamState{}); json.Unmarshal(state, &s) == nil { // JetStream writes JSON until it knows its peers' versions
 		needed = messageRange{max(s.FirstSeq, 1), s.LastSeq}
 	}
 	last := snapshot
@@ -118,8 +118,8 @@ func (g *Guard) verifyLog(dir string, commit uint64) (messageRange, error) {
 	return needed, err
 }
 
-// resetGroup makes this server a member with an empty log. If it is interrupted, the next start
-// still finds the group damaged.
+// resetGroup moves a damaged Raft group's files aside, so that this server rejoins the group with
+// an empty log. If the reset is interrupted, the next start still finds the group damaged.
 func (g *Guard) resetGroup(dir string, p groupProgress, self string, vote []byte) error {
 	if p.Stream != "" {
 		if err := g.moveAside(g.streamDir(p.Stream)); err != nil {
@@ -133,7 +133,8 @@ func (g *Guard) resetGroup(dir string, p groupProgress, self string, vote []byte
 		return err
 	}
 	if filepath.Base(dir) == metaGroup {
-		// Record the group size. With JetStream's low guess, two empty servers could elect a leader.
+		// Record the group size. Otherwise JetStream guesses a size that is too low, and two
+		// servers with empty logs could elect a leader.
 		peers := append(le.AppendUint32(le.AppendUint32(nil, uint32(p.Size)), 1), self...)
 		if err := writeSynced(filepath.Join(dir, peersFile), peers); err != nil {
 			return err
@@ -142,8 +143,9 @@ func (g *Guard) resetGroup(dir string, p groupProgress, self string, vote []byte
 	return writeSynced(filepath.Join(dir, voteFile), vote)
 }
 
-// repairStream truncates a stream at its first missing message. JetStream restores a missing end
-// from the Raft log or the leader, but would take a gap for deleted messages.
+// repairStream truncates a stream at its first missing message. JetStream restores missing messages
+// at the end of a stream from the Raft log or the leader, but would assume that messages missing
+// from the middle were deleted on purpose.
 func (g *Guard) repairStream(dir string, needed messageRange) error {
 	next, gap, truncated := needed.first, false, false
 	err := forEachBlock(dir, func(b block) error {

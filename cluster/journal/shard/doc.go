@@ -9,9 +9,9 @@
 //	Shard.Propose ──▶ stream ──▶ Applier.Apply (on every node) ──▶ Proposal.Resolve
 //	Shard.Checkpointed ──▶ membership heartbeats ──▶ Set.Trim
 //
-// Delivery and durability are separate. An Applier may accept an entry that it cannot write
-// yet, so that one partition does not block its shard. Only [Shard.Checkpointed] releases
-// messages for trimming, so the user alone decides when a node really holds the data.
+// Delivery and durability are separate. An Applier may accept an entry that it cannot write yet, so
+// that one partition does not block its shard. Messages are trimmed only after the package's user
+// has called [Shard.Checkpointed] to declare them durable on this node.
 //
 // Start with set.go, then read propose.go and shard.go.
 package shard

@@ -8,9 +8,9 @@ import (
 	"kagami/cluster/journal"
 )
 
-// findCoverage recomputes Shard.Covered in the background after this node has missed trimmed
-// messages. It uses the current end of the metadata log, because topics created later cannot have
-// had operations in those messages.
+// findCoverage runs after this node has missed trimmed messages. In the background, it sets
+// Shard.Covered to the current end of the metadata log. Topics created from that offset on are too
+// new to have had operations in the missed messages.
 func (set *Set) findCoverage(ctx context.Context, s *Shard) {
 	meta := set.shards[journal.MetadataShard]
 	if s == meta {
@@ -35,7 +35,8 @@ func (s *Shard) setCoverage(gapCount, metadataOffset int64) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	if s.gaps.Load() == gapCount {
-		s.covered.Store(min(s.covered.Load(), metadataOffset)) // applyMark may already have found a lower offset, which is more precise
+		// Keep a lower offset from applyMark, which shows more topics to be unaffected.
+		s.covered.Store(min(s.covered.Load(), metadataOffset))
 	}
 }
 
@@ -47,9 +48,10 @@ func (s *Shard) applyMark(m journal.Mark) {
 	s.covered.Store(m.Cover(s.covered.Load(), s.gapEnd))
 }
 
-// buildMark builds the journal.Mark to publish before a trim. ok is false for the metadata shard,
-// and while this node cannot tell which topics have operations in the shard. Call it before
-// TrimView.Sole, so that Sole considers every topic older than the mark.
+// buildMark builds the journal.Mark to publish before a trim. The mark tells readers which topics
+// are too new to be affected by the trim. ok is false for the metadata shard, and while this node
+// cannot tell which topics have operations in the shard. Call buildMark before TrimView.Sole, so
+// that Sole checks every topic that the trim may affect.
 func (set *Set) buildMark(s *Shard) (m journal.Mark, ok bool) {
 	m.Sequence = s.applied.Load() // read first, so that the metadata image includes the topic of every entry up to this sequence
 	covered := s.covered.Load()

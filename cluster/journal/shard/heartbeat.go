@@ -20,8 +20,8 @@ const (
 	linkSteppedDown              // isolated, and the local server was asked to resign as the stream's leader
 )
 
-// pendingHeartbeatsMax limits the heartbeats tracked per shard. Older ones are too late to end an
-// isolation.
+// pendingHeartbeatsMax limits the undelivered heartbeats tracked per shard. Older heartbeats are
+// forgotten, because they would arrive too late to prove that the stream is reachable.
 const pendingHeartbeatsMax = 64
 
 // pendingHeartbeat is a heartbeat that was sent but not yet delivered.
@@ -34,10 +34,11 @@ type pendingHeartbeat struct {
 	before []uint64
 }
 
-// Isolated reports whether no heartbeat sent in the last IsolatedAfter has returned. An isolated
-// node must not lead the shard's partitions. The method reads the clock, so that a process that
-// resumes from a pause notices immediately. All shards are isolated while a node reports that the
-// journal has lost messages (see [Set.Rewound]).
+// Isolated reports whether this node is cut off from the shard's stream: it has read back none of
+// the heartbeats that it sent in the last IsolatedAfter. An isolated node must not lead the shard's
+// partitions. The method reads the clock, so that a process that resumes from a pause notices
+// immediately. All shards count as isolated while any node reports that the journal has lost
+// messages (see [Set.Rewound]).
 func (s *Shard) Isolated() bool {
 	if s.link.Load() != linkUp {
 		return true
@@ -51,8 +52,9 @@ func (s *Shard) Isolated() bool {
 }
 
 // While a stream delivers nothing, heartbeats are sent only once per silentIntervals heartbeat
-// intervals. An isolated JetStream leader stores every heartbeat and later needs two seconds to
-// roll back each one. The stream cannot tolerate another failure during that time.
+// intervals. A JetStream leader that has lost its quorum still stores every heartbeat, and later
+// needs two seconds to roll back each one. The stream cannot tolerate another failure during the
+// rollback, so sending fewer heartbeats reduces that risk.
 const silentIntervals = 4
 
 func (s *Shard) heartbeatDue(now time.Time) bool {
@@ -83,9 +85,10 @@ func (s *Shard) sendHeartbeat(now time.Time) {
 // leaderPollInterval is the time between heartbeats to a stream that has no leader.
 const leaderPollInterval = 100 * time.Millisecond
 
-// pollLeaderLoop repeats a heartbeat that was refused because the stream had no leader. Such a
-// heartbeat was not stored, so it needs no backoff. Waiting for the next regular one would let an
-// ordinary election isolate the surviving nodes.
+// pollLeaderLoop quickly repeats a heartbeat that was refused because the stream had no leader. A
+// refused heartbeat is not stored, so repeating it often is harmless. If nodes waited for the next
+// regular heartbeat, an ordinary JetStream election could take long enough to make them give up
+// their partition leaderships.
 func (s *Shard) pollLeaderLoop(ctx context.Context) {
 	for {
 		select {
@@ -99,9 +102,10 @@ func (s *Shard) pollLeaderLoop(ctx context.Context) {
 	}
 }
 
-// receiveHeartbeat handles the delivery of one of this node's heartbeats. It uses the send time,
-// because old heartbeats that arrive after a pause prove nothing about the present. Messages that
-// the heartbeat overtook are resent, which is harmless if they were only late.
+// receiveHeartbeat handles the delivery of one of this node's heartbeats. It records the time at
+// which the heartbeat was sent, because an old heartbeat that arrives after a pause does not prove
+// that the stream is reachable now. Earlier messages that are still in flight are assumed lost and
+// are resent, which is harmless if they were only late.
 func (s *Shard) receiveHeartbeat(number uint64) {
 	s.mu.Lock()
 	i := 0
@@ -172,8 +176,8 @@ func (set *Set) recoveryLoop(ctx context.Context) {
 	}
 }
 
-// checkIsolation updates a shard's link state. On isolation it fails pending proposals
-// immediately. The host is notified asynchronously.
+// checkIsolation records whether this node still reaches the shard's stream. If it has just lost
+// contact, pending proposals fail immediately. The Host is notified asynchronously.
 func (set *Set) checkIsolation(s *Shard) {
 	set.isolationMu.Lock()
 	defer set.isolationMu.Unlock()
@@ -200,8 +204,8 @@ func (set *Set) checkIsolation(s *Shard) {
 	wake(set.notifyWake)
 }
 
-// notifyLoop calls Host.IsolationChanged. It has a separate goroutine because, with many
-// partitions, the call can outlast a heartbeat interval.
+// notifyLoop calls Host.IsolationChanged. It runs in its own goroutine so that it does not delay
+// heartbeats: with many partitions, the call can take longer than a heartbeat interval.
 func (set *Set) notifyLoop(ctx context.Context) {
 	for {
 		select {

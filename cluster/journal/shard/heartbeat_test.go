@@ -66,7 +66,8 @@ func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStr
 	return set, streams
 }
 
-// A node steps down once per isolation, and only if it cannot see a majority.
+// A node that is cut off from the journal resigns stream leadership once per outage, and only if it
+// cannot see a majority of the nodes.
 func TestIsolatedNodeStepsDown(t *testing.T) {
 	alive := new(atomic.Bool)
 	alive.Store(true)

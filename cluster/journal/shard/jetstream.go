@@ -77,7 +77,8 @@ func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []st
 	return nil, true
 }
 
-// placementPoll is how often BalanceStreams runs while racks or cordoned nodes may require moves.
+// placementPoll is how often BalanceStreams checks whether stream replicas must move to other racks
+// or off cordoned nodes.
 const placementPoll = 500 * time.Millisecond
 
 // BalanceStreams keeps the streams' replicas spread over the racks and off cordoned nodes until ctx
@@ -183,7 +184,8 @@ func (set *Set) MaintainServer() {
 	}
 }
 
-// These capabilities are found by type assertion, so a renamed method would silently disable them.
+// The package finds these optional methods by type assertion. This check makes the build fail if
+// one is renamed, which would otherwise silently disable it.
 var _ interface {
 	resigner
 	scalable

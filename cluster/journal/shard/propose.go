@@ -75,7 +75,7 @@ func (s *Shard) abandonProposal(p *Proposal) {
 	if s.waiting[p.ticket] == p {
 		delete(s.waiting, p.ticket)
 		s.proposer.Abandon(p.ticket)
-		s.wakePublisher() // abandoning a lost message frees in-flight capacity
+		s.wakePublisher() // if the entry was in a lost message, dropping that message makes room for others
 	}
 }
 
@@ -141,9 +141,9 @@ func (s *Shard) handlePublishResult(number, sequence uint64, err error) {
 		s.backoff = 0
 		s.failLocked(s.proposer.Acked(number, sequence), ErrUnknownOutcome)
 	case errors.Is(err, journal.ErrMessagePending):
-		// Around an election, JetStream can lose a message but keep its ID for the whole duplicate
-		// window. Resending would block this node's later messages for those two minutes.
-		// ErrNotLeader makes fetchers retry instead of failing their partitions.
+		// Around an election, JetStream can lose a message but keep rejecting its ID as a duplicate
+		// for two minutes. Resending it would block this node's later messages for that long, so
+		// give up on it. ErrNotLeader makes fetchers retry instead of failing their partitions.
 		s.failLocked(s.proposer.Rejected(number), fmt.Errorf("%w: %w: %w", messages.ErrNotLeader, ErrUnknownOutcome, err))
 	case errors.Is(err, messages.ErrTooLarge):
 		s.failLocked(s.proposer.Rejected(number), err)

@@ -76,9 +76,9 @@ func (set *Set) Rewound() bool {
 	return false
 }
 
-// checkRewoundNodes halts this node while any node reports a rewound stream, that is, one that has
-// lost delivered messages. A node that never received the lost messages cannot notice their loss,
-// and would assign their offsets again.
+// checkRewoundNodes keeps this node from leading partitions while any node reports a rewound
+// stream, that is, a stream that has lost delivered messages. If this node never received those
+// messages, it cannot notice the loss itself and would reuse their offsets for new records.
 func (set *Set) checkRewoundNodes() {
 	if set.opts.RewoundNodes == nil {
 		return

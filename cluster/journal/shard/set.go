@@ -24,14 +24,14 @@ type Applier interface {
 	// Apply delivers the entry at a position (see journal.At). The entry's batches are valid only
 	// during the call. After an error or a restart, entries can be delivered again.
 	//
-	// The proposal is non-nil if this process is waiting for the entry, and the Applier must then
-	// resolve it. Returning an error stalls the whole shard, so a refusal or a failure of one
-	// partition belongs in the proposal instead.
+	// own is non-nil if this process proposed the entry and is waiting for it. Apply must then
+	// resolve own. Returning an error stalls the whole shard, so Apply should report a refusal or
+	// the failure of one partition through own instead.
 	Apply(ctx context.Context, position int64, e journal.Entry, own *Proposal) error
 
-	// Skip reports that the messages up to record.Sequence were trimmed before this node read
-	// them. It must durably mark the shard's replicas as behind and then store the record.
-	// The shard calls repair after it has moved past the gap.
+	// Skip reports that the messages up to record.Sequence were trimmed before this node read them.
+	// It must durably mark the shard's replicas as out of sync, and then store record as the node's
+	// new position. The shard calls repair after it has moved past the missed messages.
 	Skip(record journal.ShardRecord) (repair func(), err error)
 }
 
@@ -67,11 +67,11 @@ type Options struct {
 	IsolatedAfter time.Duration
 	// FollowRetry is the wait after reading a stream has failed. Default 1 s.
 	FollowRetry time.Duration
-	// Guard, if set, remembers the last delivered messages across restarts. They reveal a rewound
-	// stream even if no checkpoint includes them.
+	// Guard, if set, remembers each shard's last delivered message across restarts. The node can
+	// then detect that a stream has lost this message, even if no checkpoint includes it.
 	Guard *guard.Guard
-	// RewoundNodes, if set, returns the live nodes that report Set.Rewound. While there are any,
-	// all shards count as isolated.
+	// RewoundNodes, if set, returns the live nodes that report that a stream has lost messages (see
+	// Set.Rewound). While there are any, this node leads no partitions.
 	RewoundNodes func() []messages.NodeID
 	// Trim returns the cluster state that trimming needs. If it is nil, nothing is trimmed.
 	Trim func() TrimView
@@ -127,7 +127,7 @@ type Set struct {
 	heartbeatReturned chan struct{} // signals that a heartbeat of an isolated shard has returned
 	notifyWake        chan struct{} // signals that a call of Host.IsolationChanged is due
 	stepDownWake      chan struct{} // signals that a shard has become isolated
-	halted            atomic.Bool   // a live node reports a rewound stream
+	halted            atomic.Bool   // set while a live node reports that a stream has lost messages
 	isolationMu       sync.Mutex    // serializes checkIsolation
 }
 

@@ -47,8 +47,8 @@ type Shard struct {
 	heartbeatAt atomic.Int64 // send time of the last heartbeat that returned, in Unix nanoseconds
 	link        atomic.Int32 // whether this node reaches the stream: linkUp, linkIsolated or linkSteppedDown
 	// lapsed records that Isolated returned true since the last checkIsolation. Replicas may have
-	// stopped leading as a result, so the next check must notify the Host even if the isolation is
-	// already over.
+	// stopped leading as a result. The next check must therefore notify the Host, so that they can
+	// lead again, even if the isolation is already over.
 	lapsed    atomic.Bool
 	notifyDue atomic.Bool
 	rewound   atomic.Bool // the stream lacks a message that this node has applied
@@ -134,9 +134,9 @@ func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byt
 // concurrentRemovalsMax limits the truncations and deletions that a shard applies at a time.
 const concurrentRemovalsMax = 64
 
-// applyEntries applies the entries of one message, which belong to different partitions. Those that
-// remove records run concurrently. Each needs several fsyncs, and a failback of many partitions
-// would otherwise delay the heartbeats behind them.
+// applyEntries applies the entries of one message, which belong to different partitions. Entries
+// that remove records are applied concurrently, because each needs several fsyncs. Otherwise a
+// failback that truncates many partitions would delay the heartbeats that follow in the stream.
 func (s *Shard) applyEntries(ctx context.Context, sequence uint64, entries []journal.Entry, own []*Proposal) error {
 	var removals errgroup.Group
 	removals.SetLimit(concurrentRemovalsMax)
@@ -209,8 +209,8 @@ func (s *Shard) Records() (applied, checkpointed journal.ShardRecord) {
 	return s.last, s.checkpointed
 }
 
-// Checkpointed reports that everything up to the record is durable on this node, which
-// allows the stream to be trimmed up to it. An older record is ignored.
+// Checkpointed tells the shard that everything up to the given position is durable on this node, so
+// the stream may be trimmed up to there. A position older than the current one is ignored.
 func (s *Shard) Checkpointed(record journal.ShardRecord) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()

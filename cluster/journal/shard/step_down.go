@@ -15,12 +15,13 @@ type resigner interface {
 	Resign(ctx context.Context) error
 }
 
-// stepDownTimeout is short because a local stream leader responds immediately.
+// stepDownTimeout is short because the request goes to the local NATS server, which responds
+// immediately if it leads the stream.
 const stepDownTimeout = time.Second
 
 // stepDownWhenIsolated resigns stream leadership while this node cannot reach a majority. An
-// isolated leader accepts messages that can never commit, and later needs two seconds to roll back
-// each one. JetStream itself would step down only after ten seconds or more.
+// isolated JetStream leader accepts messages that can never commit, and later needs two seconds to
+// roll back each one. JetStream itself would step down only after ten seconds or more.
 func (set *Set) stepDownWhenIsolated(ctx context.Context) {
 	for {
 		select {

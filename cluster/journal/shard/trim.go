@@ -21,8 +21,9 @@ type TrimView struct {
 	// Progress returns the positions in a node's last membership heartbeat and whether the node is
 	// alive. ok is false if it never sent one.
 	Progress func(node messages.NodeID) (shards []journal.ShardProgress, live, ok bool)
-	// Sole reports whether the node is assigned a partition of the shard whose committed records
-	// the live nodes are not known to hold. It is called only for dead nodes, when a stream is too large.
+	// Sole reports whether the node may have the only copy of some committed records: it is
+	// assigned a partition of the shard whose records the live nodes are not known to hold. Sole is
+	// called only for dead nodes, when a stream is too large.
 	Sole func(ctx context.Context, node messages.NodeID, shard int32) bool
 }
 
@@ -43,8 +44,8 @@ type scalable interface {
 	Scale(ctx context.Context, replicas int) error
 }
 
-// scaleUp raises a stream's replication factor to the configured one once enough nodes are alive.
-// It never lowers it.
+// scaleUp raises a stream's replication factor to the configured value once enough nodes are alive.
+// The factor is never lowered.
 func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal.StreamState) error {
 	st, ok := set.shards[id].stream.(scalable)
 	if !ok || state.Replicas == 0 || state.Replicas >= set.opts.Replicas || state.Moving {
@@ -105,7 +106,9 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	}
 	if id != journal.MetadataShard {
 		if !marks || mark.Sequence < keep-1 {
-			return nil // postpone the trim until this node knows which topics the messages may concern
+			// Postpone the trim until this node can tell which topics the trimmed messages may
+			// belong to.
+			return nil
 		}
 		expanded, err := set.shards[id].publishMarkEvenIfFull(ctx, mark)
 		if expanded != nil {
@@ -122,9 +125,9 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	return st.Purge(ctx, keep-1)
 }
 
-// metadataStale reports whether this node may have missed metadata. Isolation alone does not prove
-// that, because a full stream rejects heartbeats too. An isolated node therefore checks whether it
-// has applied the stream's last message.
+// metadataStale reports whether this node may have missed metadata. Overdue heartbeats alone do not
+// prove that, because a full stream rejects heartbeats too. If heartbeats are overdue, the node
+// therefore checks whether it has applied the metadata stream's last message.
 func (set *Set) metadataStale(ctx context.Context) bool {
 	if !set.Isolated(journal.MetadataShard) {
 		return false
@@ -140,7 +143,8 @@ type expandable interface {
 }
 
 // markExtraBytes is added to a full stream's size limit, so that the stream accepts the
-// journal.Mark that must precede a trim. Other publishers may use up the space first.
+// journal.Mark that must precede a trim. If other publishers use up the space first, the trim fails
+// and is retried.
 const markExtraBytes = 256 << 10
 
 // publishMarkEvenIfFull publishes the journal.Mark that must precede a trim. If the stream is

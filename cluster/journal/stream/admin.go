@@ -37,9 +37,9 @@ func (st *Stream) Leader(ctx context.Context) (messages.NodeID, error) {
 	return id, nil
 }
 
-// StepDown moves leadership to the preferred node, or to any other server if preferred is
-// negative. It does nothing if that node already leads, or if a node is named while NATS is
-// external.
+// StepDown moves the stream's leadership to the preferred node, or to any other server if preferred
+// is negative. It does nothing if the preferred node already leads. With external NATS, a request
+// for a specific node does nothing either.
 func (st *Stream) StepDown(ctx context.Context, preferred messages.NodeID) error {
 	request := struct {
 		Placement any `json:"placement,omitempty"`

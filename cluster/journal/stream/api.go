@@ -139,8 +139,9 @@ func (st *Stream) info(ctx context.Context) (*jetstream.StreamInfo, error) {
 	return info, nil
 }
 
-// leaderInfo retries until the stream's leader responds. Other peers can respond with stale data:
-// any peer during an election, and the preferred peer for 10 s after it starts.
+// leaderInfo requests the stream's info, and retries until the response comes from the stream's
+// leader. Other servers can respond with stale data: any replica during an election, and the
+// preferred leader for 10 s after it starts.
 func (st *Stream) leaderInfo(ctx context.Context) (*jetstream.StreamInfo, error) {
 	return st.awaitInfo(ctx, isFromLeader)
 }
@@ -174,8 +175,8 @@ func (st *Stream) awaitInfo(ctx context.Context, accept func(*jetstream.StreamIn
 	return info, nil
 }
 
-// isFromLeader reports whether the leader sent info. The responding server omits itself from the
-// replica list.
+// isFromLeader reports whether the stream's leader sent info. The responding server omits itself
+// from the replica list, so the leader is missing from that list only in its own response.
 func isFromLeader(info *jetstream.StreamInfo) bool {
 	return info.Cluster != nil && info.Cluster.Leader != "" &&
 		!slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return p.Name == info.Cluster.Leader })

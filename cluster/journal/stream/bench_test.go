@@ -43,7 +43,9 @@ func BenchmarkStreamRoundTrip(b *testing.B) {
 					defer acknowledged.Done()
 					if err != nil {
 						b.Error(err)
-						credits <- struct{}{} // free the in-flight slot here, because the message may never be delivered
+						// Allow the next publish here, because the failed message may never be
+						// delivered.
+						credits <- struct{}{}
 					}
 				})
 			}
@@ -64,7 +66,7 @@ func BenchmarkStreamRoundTrip(b *testing.B) {
 			for range tc.inFlight {
 				<-credits
 			}
-			acknowledged.Wait() // delivery can precede the acknowledgement
+			acknowledged.Wait() // delivery can precede the acknowledgement, so some may still be outstanding
 			b.ReportMetric((cpuTime()-cpu).Seconds()/(float64(n*tc.bytes)/1e9), "cpu-s/GB")
 			slices.Sort(took)
 			if tc.inFlight == 1 { // a sample measures one round trip only if messages are sent one at a time

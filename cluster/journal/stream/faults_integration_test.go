@@ -287,8 +287,8 @@ func peersOf(t *testing.T, st *Stream) (peers []messages.NodeID, leader messages
 	return slices.Compact(peers), leader
 }
 
-// After a dead server is removed, its stream replicas move, two of the remaining three form a
-// quorum, and an empty server can rejoin under its name.
+// After a dead server is removed, its stream replicas move to other servers, and two of the
+// remaining three form a quorum. An empty server can then rejoin under the removed server's name.
 func TestRemovedServerIsReplacedAndCanRejoin(t *testing.T) {
 	c := bustest.StartCluster(t, 4, nil)
 	all := []messages.NodeID{1, 2, 3, 4}
@@ -356,7 +356,9 @@ func TestFullStreamAcceptsExtraCapacity(t *testing.T) {
 	st, err := s.Open(bustest.Context(t), "wide", 1)
 	require.NoError(t, err)
 	fill := func() (err error) {
-		ctx := bustest.Context(t) // a new or updated stream can briefly lack a leader
+		// This context limits the retries below, which are needed because a new or updated stream
+		// can briefly lack a leader.
+		ctx := bustest.Context(t)
 		for err == nil || errors.Is(err, ErrOutcomeUnknown) && ctx.Err() == nil {
 			err = publishAll(st, fmt.Sprint(time.Now().UnixNano(), strings.Repeat("x", 1000)))[0].err
 		}

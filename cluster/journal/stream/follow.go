@@ -82,9 +82,10 @@ type reader struct {
 	delivered bool // this reader has delivered a message
 }
 
-// rewindChecks is how often in a row the stream must end before an already delivered message until
-// Follow returns journal.ErrJournalRewound. Once is not enough, because the message may have come
-// from a stream replica that was briefly ahead of its leader.
+// rewindChecks is the number of consecutive checks that must find an already delivered message
+// missing from the end of the stream before Follow returns journal.ErrJournalRewound. One check is
+// not enough, because the message may have come from a stream replica that was briefly ahead of its
+// leader.
 const rewindChecks = 3
 
 func (r *reader) run(ctx context.Context) error {
@@ -120,8 +121,9 @@ func (r *reader) run(ctx context.Context) error {
 	}
 }
 
-// receive returns the next republished message, or nil when a bounds check is due. Queued messages
-// come first, because a check could report them as purged.
+// receive returns the next republished message, or nil when it is time to check the stream's
+// bounds. Queued messages are returned first. The stream may have purged them already, so a check
+// would wrongly report them as missed.
 func (r *reader) receive(ctx context.Context) (*nats.Msg, error) {
 	n, _, err := r.sub.Pending()
 	if err != nil {
@@ -151,7 +153,7 @@ func (r *reader) receive(ctx context.Context) (*nats.Msg, error) {
 }
 
 func (r *reader) parseSequence(m *nats.Msg) (uint64, bool) {
-	// Index the header directly, because this runs for every message.
+	// This runs for every message, so read the header map directly to keep it cheap.
 	values := m.Header[jetstream.SequenceHeader]
 	if len(values) == 0 {
 		return 0, false
@@ -200,7 +202,9 @@ func (r *reader) checkBounds(ctx context.Context) error {
 }
 
 func (r *reader) noteRewind(last uint64) error {
-	if !r.delivered { // the position is from an earlier reader, so the leader has had time to reach it
+	if !r.delivered {
+		// Recheck soon: the message was read before this Follow call, so the leader has had time to
+		// catch up.
 		r.checkAt = r.streams.opts.Clock.Now().Add(retryWaitMin)
 	}
 	if r.rewinds++; r.rewinds < rewindChecks {
@@ -254,8 +258,8 @@ func (r *reader) catchUp(ctx context.Context, upTo uint64) error {
 	return nil
 }
 
-// fetchBatch fetches and delivers messages with one direct get request. If the response skips the
-// expected message, nextAvailable is the sequence that arrived instead.
+// fetchBatch fetches and delivers messages with one JetStream direct get request. If the response
+// skips the expected message, nextAvailable is the sequence that arrived instead.
 func (r *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err error) {
 	inbox := r.streams.read.NewRespInbox()
 	sub, err := r.streams.read.SubscribeSync(inbox)

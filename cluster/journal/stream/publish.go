@@ -194,8 +194,8 @@ func (c *Client) failWaiting(err error, which func(*publish) bool) {
 	}
 }
 
-// messageBytesMax is the size of the largest journal message. Only half of a stream is
-// certain to become free: the other half may be retained for a node that is down.
+// messageBytesMax is the size of the largest journal message. It is at most half of a stream's size
+// limit, because the other half may be filled with messages that are kept for a dead node.
 func (c *Client) messageBytesMax() int {
 	return int(min(int64(c.server.JournalMessageBytesMax()), c.opts.BytesMax/2))
 }

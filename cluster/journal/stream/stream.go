@@ -147,7 +147,8 @@ type Stream struct {
 	follow  string // subject on which JetStream republishes stored messages
 }
 
-// Stream names and subjects omit the cluster ID, because nodes learn it from the first stream.
+// Stream names and subjects omit the cluster ID, because a starting node must open a stream to
+// learn that ID.
 const (
 	streamPrefix  = "KAGAMI-"
 	journalPrefix = "kagami.journal."
@@ -256,7 +257,7 @@ func (st *Stream) Name() string { return st.name }
 
 // Bounds returns the first and last sequence. For an empty stream, first is last+1. The result
 // comes from a leader with a quorum, so it includes every acknowledged message. A stream replica
-// can briefly be ahead of it.
+// can briefly serve messages beyond last.
 func (st *Stream) Bounds(ctx context.Context) (first, last uint64, err error) {
 	info, err := st.quorumInfo(ctx)
 	if err != nil {
@@ -273,8 +274,9 @@ func bounds(info *jetstream.StreamInfo) (first, last uint64) {
 	return info.State.FirstSeq, info.State.LastSeq
 }
 
-// Purge removes all messages up to and including upTo. It checks upTo against the bounds, because
-// JetStream treats zero as "everything" and advances the sequence when purging past the end.
+// Purge removes all messages up to and including upTo. It first limits upTo to the stream's bounds,
+// because JetStream treats zero as "everything" and advances the stream's sequence when asked to
+// purge past the end.
 func (st *Stream) Purge(ctx context.Context, upTo uint64) error {
 	first, last, err := st.Bounds(ctx)
 	if err != nil {
@@ -296,8 +298,8 @@ func (st *Stream) Purge(ctx context.Context, upTo uint64) error {
 // Server returns the server that the client is connected to.
 func (c *Client) Server() *bus.Server { return c.server }
 
-// Conn returns the connection used for reads. Bootstrap shares it, because the bus cannot
-// be opened until the cluster ID is known.
+// Conn returns the connection used for reads. Cluster bootstrap uses this connection too, because
+// it runs before the cluster ID is known and so cannot open a bus.Bus.
 func (c *Client) Conn() *nats.Conn { return c.read }
 
 // TryMetadata makes one attempt to read the metadata stored with a stream. It returns

@@ -84,7 +84,7 @@ type testReader struct {
 	err     error
 	ended   chan struct{}
 	stop    context.CancelFunc
-	proceed chan struct{} // if set, each delivery waits for a token
+	proceed chan struct{} // if set, each delivery blocks until the test sends on this channel
 }
 
 func startReader(tb testing.TB, st *Stream, from uint64, slow bool) *testReader {

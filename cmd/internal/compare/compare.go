@@ -81,8 +81,9 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 
 func comparePartition(ctx context.Context, source, dest *Side, topic string, p int32, opts Options) (Row, error) {
 	row := Row{Topic: topic, Partition: p}
-	// Read the destination's offsets first. If the source deleted records between the two reads,
-	// the other order could show a destination whose log starts after the source's.
+	// Read the destination's offsets before the source's. In the opposite order, both clusters
+	// could delete old records between the two reads, and those records would appear to be missing
+	// only on the destination.
 	db, err := dest.listOffsets(ctx, topic, p)
 	if err != nil {
 		return row, err

@@ -175,8 +175,8 @@ func decodeMirrorState(r batch.Record) (mirrorStateRecord, error) {
 	return out, nil
 }
 
-// mirrorStateText formats a record for --mirror-state-decoder. As in Kafka's tool, type and
-// version are JSON strings in this format.
+// mirrorStateText formats a record for --mirror-state-decoder. Like Kafka's tool, it prints the
+// record's type and version as JSON strings rather than numbers.
 func mirrorStateText(r batch.Record) (key, payload string) {
 	m, err := decodeMirrorState(r)
 	if errors.Is(err, wire.ErrUnknownType) {

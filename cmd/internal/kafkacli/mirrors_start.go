@@ -89,8 +89,8 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	var topics, excluded []string
 	meta := map[string]client.TopicMetadata{}
 	for name, st := range cluster.Topics {
-		// Also request a topic that --topics names exactly but the mirror's stored patterns
-		// exclude, so that the user sees why the cluster rejects it.
+		// If --topics names a topic exactly, request it even if the mirror's stored patterns
+		// exclude it. The user then sees the cluster's reason for rejecting the topic.
 		if st.Err == nil && (selector.Discovers(name) || len(exclude) == 0 && slices.Contains(include, name)) {
 			topics = append(topics, name)
 			meta[name] = client.TopicMetadata{ID: st.ID, Partitions: int32(len(st.Partitions))}

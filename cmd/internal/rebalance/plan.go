@@ -69,7 +69,8 @@ func planClass(layout racks.Layout, partitions []partition, draining messages.No
 	return plan.Sets
 }
 
-// checkReplicasLive fails if a replica is down, because its partition could not finish a move.
+// checkReplicasLive returns an error if any replica's node is down, because a reassignment of that
+// replica's partition could not finish.
 func (s *snapshot) checkReplicasLive() error {
 	live := s.nodes()
 	for _, p := range s.partitions {

@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// movesMax limits the concurrent moves. It keeps a node's incomplete replicas few enough for its
-	// heartbeats to list them individually.
+	// movesMax limits the concurrent partition moves. A node's heartbeat can list only a limited
+	// number of out-of-sync replicas individually, and each move adds such a replica.
 	movesMax     = 256
 	pollInterval = time.Second
 	pollTimeout  = 30 * time.Second

@@ -17,17 +17,17 @@ import (
 
 // snapshot is the state of the cluster at one poll.
 type snapshot struct {
-	racks      map[messages.NodeID]string // has the live nodes only
+	racks      map[messages.NodeID]string // the rack of each live node
 	cordoned   []messages.NodeID
 	partitions []partition
 	logs       map[messages.NodeID]map[messages.TopicPartition]int64 // log sizes in bytes
-	journal    messages.JournalUse                                   // of the node that is being drained
+	journal    messages.JournalUse                                   // how the replication journal depends on the node being drained
 }
 
 type partition struct {
 	messages.TopicPartition
 	leader   messages.NodeID
-	replicas []messages.NodeID // the target, if the partition is moving
+	replicas []messages.NodeID // the target replicas if the partition is moving, else the current ones
 	adding   []messages.NodeID
 	moving   bool
 }

@@ -125,8 +125,8 @@ func (c *jksCursor) skipCertificate() {
 }
 
 // checkIterations rejects excessive iteration counts in a PKCS12 file. It recognizes a count as an
-// INTEGER that follows an OCTET STRING, the salt. Counts inside encrypted parts are invisible, but
-// tools use the same count throughout.
+// INTEGER that follows an OCTET STRING, the salt. Counts inside the encrypted parts cannot be
+// checked, but common tools use the same count throughout a file.
 func checkIterations(der []byte, depth int) error {
 	var before asn1.RawValue
 	for len(der) > 0 && depth < derDepthMax {

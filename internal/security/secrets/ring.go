@@ -14,7 +14,7 @@ import (
 	"strings"
 )
 
-// A sealed value has this text form:
+// A sealed (encrypted) value has this text form:
 //
 //	kagami-sealed:1:<key ID>:<base64 of nonce, ciphertext and tag>
 //

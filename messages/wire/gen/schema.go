@@ -250,8 +250,8 @@ func (m *message) hasCommonStruct(name string) bool {
 	return false
 }
 
-// resolveDefault turns the schema's default (a JSON string or a bare value)
-// into a Go literal; Kafka's rule: no default means the zero value.
+// resolveDefault turns the schema's default (a JSON string or a bare value) into a Go literal. As
+// in Kafka, a field without a default gets the zero value.
 func (f *field) resolveDefault() error {
 	text := strings.Trim(string(f.Default), `"`)
 	if len(f.Default) > 0 && f.Default[0] == '"' {
@@ -312,7 +312,8 @@ func (f *field) resolveDefault() error {
 	return nil
 }
 
-// goName returns the exported Go name: Id becomes ID where a word ends.
+// goName returns the exported Go form of a schema name. It writes the word "Id" as "ID", so
+// TopicIds becomes TopicIDs.
 func goName(s string) string {
 	s = strings.ToUpper(s[:1]) + s[1:]
 	for i := 0; i+2 <= len(s); i++ {

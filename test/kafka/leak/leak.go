@@ -61,7 +61,7 @@ func encodings(secret string) map[string][]byte {
 			begin := []int{0, 2, 3}[shift] // Skip characters that depend on the preceding bytes.
 			end := len(text)
 			if (shift+len(secret))%3 != 0 {
-				end-- // The last character depends on the following byte.
+				end-- // Drop the last character, because it depends on the byte after the secret.
 			}
 			out[fmt.Sprint(name, " from ", shift)] = []byte(text[begin:end])
 		}

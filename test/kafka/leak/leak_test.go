@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Every encoding must match inside other text, and must not match when its first byte is missing.
+// The scanner must find each encoding of a secret inside other text. It must not report a match if
+// the encoding's first byte is missing.
 func TestScannerFindsSecretInEveryEncoding(t *testing.T) {
 	const secret = `pa"ss=w/ö&rd-4711`
 	h := New(t, map[string]string{"a password": secret})

@@ -50,8 +50,8 @@ func Start(spec Spec) (*Process, error) {
 	p := &Process{spec: spec, cmd: cmd, done: make(chan struct{})}
 	started := make(chan error, 1)
 	go func() {
-		// The parent-death signal fires when the forking thread exits, so that thread must outlive
-		// the child.
+		// The parent-death signal fires when the forking thread exits. Lock this goroutine to its
+		// thread, so that the thread lives as long as the child.
 		runtime.LockOSThread()
 		defer close(p.done)
 		defer log.Close()

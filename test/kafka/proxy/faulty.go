@@ -109,8 +109,8 @@ func (p *Faulty) waitWhile(blocking Fault) Fault {
 	}
 }
 
-// copyWithFaults copies one direction of a connection. It sets stalled after forwarding half a
-// response, which also blocks the other direction.
+// copyWithFaults copies one direction of a connection. Under the HalfResponse fault, it forwards
+// half a response and then sets stalled, which also blocks the other direction.
 func (p *Faulty) copyWithFaults(dst, src net.Conn, stalled *atomic.Bool, responses bool) {
 	defer func() { _ = dst.Close(); _ = src.Close() }()
 	buf := make([]byte, chunk)

@@ -189,7 +189,9 @@ func (b *Broker) buildFetchResponseLocked(req *kmsg.FetchRequest, s *fetchSessio
 		for _, u := range updates {
 			u.sp.sent, u.sp.sentHW, u.sp.sentStart = true, u.hw, u.start
 		}
-		if len(hasData) > 0 { // Like Kafka, move partitions that returned data to the end for fairness.
+		// Like Kafka, move the partitions that returned data to the end of the session's order, so
+		// that the other partitions are served first next time.
+		if len(hasData) > 0 {
 			slices.SortStableFunc(s.order, func(x, y fetchKey) int { return fairnessRank(hasData[x]) - fairnessRank(hasData[y]) })
 		}
 	}

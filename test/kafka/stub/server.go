@@ -124,7 +124,8 @@ func (b *Broker) readRequest(conn net.Conn) (*Request, int32, error) {
 	client := r.NullableString()
 	offered, ok := b.supportedVersions(key)
 	if key == keyAPIVersions && ok && (version < offered.Min || version > offered.Max) {
-		// Version -1 selects a v0 response with UNSUPPORTED_VERSION (KIP-511).
+		// Mark the request with version -1, so that it gets a v0 response with UNSUPPORTED_VERSION
+		// (KIP-511).
 		return &Request{Broker: b.ID, Key: key, Version: -1, Body: kmsg.NewPtrApiVersionsRequest()}, corr, nil
 	}
 	if !ok || version < offered.Min || version > offered.Max {

@@ -28,8 +28,8 @@ type State struct {
 	// PartialLastBatch ends a Fetch response with a partial batch when more data is available, as Kafka
 	// does.
 	PartialLastBatch bool
-	// OversizedAboveBytes, if positive, makes every larger response declare a size of 1 GiB. A test can
-	// then exceed a client's response size limit without building a response of that size.
+	// OversizedAboveBytes, if positive, makes every response above this size claim a size of 1 GiB.
+	// A test can then exceed a client's response size limit without building such a large response.
 	OversizedAboveBytes int
 
 	ids map[messages.TopicID]*Topic // lazily built index of Topics

@@ -42,8 +42,8 @@ func (p *pipe) reserve(arrived time.Time, n int) time.Time {
 	return p.free
 }
 
-// NewLink listens on a free loopback port. The rate is in bytes per second and direction, and
-// zero means unlimited. The caller must close the link.
+// NewLink listens on a free loopback port. rate is the bandwidth of each direction in bytes per
+// second, and zero means unlimited. The caller must close the link.
 func NewLink(target string, roundTrip time.Duration, rate int64) (*Link, error) {
 	s, err := proxy.Listen(proxy.AnyPort)
 	if err != nil {

@@ -5,7 +5,8 @@ const (
 	followerBytesMax    = 16 << 20
 )
 
-// FollowerOptions limits the messages buffered behind a missing one.
+// FollowerOptions limits the out-of-order messages that a Follower buffers while it waits for a
+// missing one.
 type FollowerOptions struct {
 	MessagesMax int // The maximum number of buffered messages; 0 means 4096.
 	BytesMax    int // The maximum total size of buffered messages; 0 means 16 MiB.

@@ -20,15 +20,15 @@ type modelLog struct {
 	sum        uint64  // A checksum of batches.
 	synced     int64   // The offset up to which the log survives a power failure.
 
-	staged       batch // The unpublished batch after end, or the zero value.
+	staged       batch // The uncommitted batch that is stored after the log end, or the zero value.
 	stagedSynced bool
-	discarded    batch     // A staged batch whose removal has not been synced.
-	tails        [][]batch // The batches that each recovery removed from the log. They are durable.
+	discarded    batch     // An uncommitted batch that was removed without a sync, so a power failure restores it.
+	tails        [][]batch // The batches that each crash recovery removed from the log and saved durably.
 	promises     []promise
 }
 
-// crash leaves the log as recovery finds it. A segment does not distinguish staged batches from
-// committed ones.
+// crash puts the log in the state in which recovery would find it. An uncommitted (staged) batch
+// becomes part of the log, because a segment file does not distinguish it from committed batches.
 func (l *modelLog) crash(power bool, rng *rand.Rand) {
 	if power && l.discarded != (batch{}) {
 		l.truncate(l.discarded.base)

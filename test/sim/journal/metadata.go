@@ -27,7 +27,7 @@ type imagePart struct {
 	leader   messages.NodeID
 	epoch    int32
 	replicas []messages.NodeID
-	moved    bool // The replicas have changed, so a Commit may have had a majority of other nodes.
+	moved    bool // The replicas have changed, so the majority that stored a batch may include former replicas.
 }
 
 func (sim *simulation) imageOf(l *modelLog) image {
@@ -39,7 +39,9 @@ func (sim *simulation) imageOf(l *modelLog) image {
 		}
 		part := imagePart{leader: rec.leader, epoch: rec.epoch, replicas: rec.replicas}
 		if rec.part > len(img.parts) || rec.part == len(img.parts) && !rec.created {
-			continue // This happens only when an injected fault disables a rule.
+			// Skip a record of an unknown partition, which occurs only with a deliberately injected
+			// bug.
+			continue
 		}
 		if rec.created {
 			part.key = keyOf(rec.part, b.base)
@@ -99,8 +101,9 @@ func (n *node) removeReplica(r *replica) {
 	if r.pending != nil {
 		n.completeProposal(r.pending, unknown)
 	}
-	// Write the checkpoint before deleting the log, even for a deleted partition. After a crash
-	// the node may have older metadata that still contains it.
+	// Mark the replica as absent before deleting its log, even if the partition was deleted. After
+	// a crash, the node may have older metadata that still lists the partition, and must not trust
+	// the old checkpoint.
 	n.disk.checkpoints[r.key] = absentReplica
 	n.maybeCrash()
 	delete(n.disk.logs, r.key)
@@ -198,8 +201,9 @@ func (n *node) proposeRecord(rec record) {
 	}, nil)
 }
 
-// pickReplicas chooses the replicas of a new partition, preferring nodes that are in sync. A
-// lagging node may need to copy the partition and have no replica to copy from.
+// pickReplicas chooses the replicas of a new partition, preferring nodes that are caught up with
+// the journal. A lagging node may miss the partition's first operations and then needs another
+// replica to copy from.
 func (n *node) pickReplicas(part int) []messages.NodeID {
 	shard := shardOf(keyOf(part, 0))
 	var ids, late []messages.NodeID
@@ -227,9 +231,9 @@ func (n *node) inSync(shard int) bool {
 	return n.w.reports[n.id][shard] >= n.w.streams[shard].first && n.running() && !n.shards[shard].stopped && n.shards[shard].applied.Sequence == n.w.streams[shard].lastSequence()
 }
 
-// reassignReplicas may add or remove one replica. It removes one only if a remaining replica is
-// the established leader. Any other may yet reach an OpBaseline or OpCommit, and
-// would then need another replica to copy the data from.
+// reassignReplicas may add or remove one replica. It removes one only if a remaining replica is in
+// sync and has taken over as leader. A follower is not enough: it may still reach an OpBaseline or
+// OpCommit whose data it lacks, and would then need the removed replica to copy from.
 func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 	w := n.w
 	id := messages.NodeID(w.rng.IntN(len(w.nodes)))
@@ -250,8 +254,8 @@ func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 	return p.replicas
 }
 
-// hasCompleteReplica reports whether the node has all of a journaled partition's data. For a node
-// that is down, it checks the disk.
+// hasCompleteReplica reports whether the node has an in-sync replica of the partition. For a node
+// that is down, it checks the checkpoint on disk.
 func (n *node) hasCompleteReplica(key messages.PartitionKey) bool {
 	began := len(n.w.oracleOf(key).positions) > 0
 	if r := n.replicas[key]; n.up && r != nil {

@@ -17,7 +17,7 @@ type disk struct {
 	checkpoints map[messages.PartitionKey]checkpoint
 	records     [shards]journal.ShardRecord
 	// highest holds, for each journal shard, the newest message that any partition checkpoint
-	// refers to. It can be ahead of the shard's own record, because a truncation checkpoints its
+	// refers to. It can be ahead of the position in records, because a truncation checkpoints its
 	// partition immediately.
 	highest [shards]journal.ShardRecord
 }
@@ -64,8 +64,10 @@ type node struct {
 	incarnation  int
 	up, paused   bool
 	disk, backup *disk
-	unreported   bool         // Trimming may purge messages that this node needs, until it reports its progress again.
-	holeExpected [shards]bool // A purge legitimately removed messages that the node needed.
+	unreported   bool // Trimming may purge messages that this node needs, until it reports its progress again.
+	// By shard: messages that the node needed were purged legitimately, so missing them is no
+	// violation.
+	holeExpected [shards]bool
 	author       journal.Author
 	// A network partition can separate the node from its peers, from the journal, or from both.
 	cutFromPeers, cutFromJournal bool
@@ -458,7 +460,9 @@ func (n *node) beginCheckpoint(shard int) {
 			sh.checkpointing = false
 			for i, r := range taken {
 				if n.replicas[r.key] != r || cps[i].behind && r.status != missingOperations {
-					continue // The removal or the completed copy has written a newer checkpoint.
+					// A newer checkpoint was written meanwhile, when the replica was removed or
+					// finished copying.
+					continue
 				}
 				if r.status == missingOperations {
 					cps[i] = r.checkpoint() // The replica has missed operations since the flush, and its checkpoint must say so.

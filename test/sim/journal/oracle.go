@@ -99,7 +99,7 @@ func (o *oracle) execute(w *simulation, x *proposal, position int64, op journal.
 		o.maxStart = max(o.maxStart, next.LogStart)
 	case journal.OpBaseline:
 		o.log = *x.baseline
-	case journal.OpUncleanElection: // the simulation never gives up committed records
+	case journal.OpUncleanElection: // the simulation never proposes an unclean election
 	case journal.OpClaim, journal.OpMode:
 	}
 	if op.Kind != journal.OpAppend && op.Kind != journal.OpRaiseLogStart {

@@ -28,7 +28,7 @@ type proposal struct {
 	last       uint64
 	mode       messages.Mode
 	baseline   *modelLog
-	transfer   *transfer // It is nil unless the batch was staged.
+	transfer   *transfer // Set only if the batch was sent directly to the replicas.
 	then       func(result)
 
 	result          result
@@ -39,7 +39,8 @@ type proposal struct {
 
 func (p *proposal) hasResult() bool { return p.result != 0 }
 
-// rewind resets the proposal's bookkeeping before a rewound stream is replayed.
+// rewind resets the proposal's bookkeeping after its stream was restored from an older copy that
+// ends at the given sequence.
 func (p *proposal) rewind(shard int, to uint64) {
 	if shardOf(p.key) == shard {
 		p.accepted = 0
@@ -211,8 +212,9 @@ func (n *node) proposeAppend(r *replica, then func(result)) {
 		class = messages.ClassInternal
 	}
 	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: class, Base: s.LogEnd, End: s.LogEnd + 1 + rng.Int64N(3)}
-	// Stage at most one batch per generation and base offset. A second would replace the first,
-	// whose Commit may still arrive, so a retry goes through the journal instead.
+	// Send at most one batch directly to the replicas per generation (fencing token) and base
+	// offset. A second batch would replace the first, whose Commit may still arrive, so a retry
+	// goes through the journal instead.
 	if class != messages.ClassInternal && rng.IntN(4) > 0 && (r.lastSent != r.nextSlot() || n.w.fault.stageTwice) {
 		n.proposeStaged(r, op, then)
 	} else {
@@ -239,7 +241,7 @@ func (n *node) proposeMode(r *replica, m messages.Mode, then func(result)) {
 	n.propose(r, journal.Operation{Kind: journal.OpMode, Generation: r.state.Generation, Mode: m}, then)
 }
 
-// startMirroring seals the log, truncates it and switches to mirroring mode.
+// startMirroring blocks writes to the log, truncates it and switches to mirroring mode.
 func (n *node) startMirroring(r *replica) {
 	n.proposeMode(r, messages.ModeSealed, n.onSuccess(r, func() {
 		offset := r.log.batchStartOffset(n.w.rng.IntN(len(r.log.batches) + 1))
@@ -249,7 +251,7 @@ func (n *node) startMirroring(r *replica) {
 	}))
 }
 
-// stopMirroring seals the log, appends markers and makes it writable.
+// stopMirroring blocks mirrored writes, appends the failover's markers and makes the log writable.
 func (n *node) stopMirroring(r *replica) {
 	n.proposeMode(r, messages.ModeSealed, n.onSuccess(r, func() {
 		if r.state.Mode != messages.ModeSealed {

@@ -7,7 +7,7 @@ import (
 	"kagami/messages"
 )
 
-// bufferedMax limits the operations that a replica buffers while it is behind. It is small so that
+// bufferedMax limits the operations that an out-of-sync replica buffers. It is small so that
 // overflows are exercised.
 const bufferedMax = 20
 
@@ -39,8 +39,10 @@ type replica struct {
 	dirty   bool
 	pending *proposal
 
-	stagedFor slot // The slot of log.staged.
-	lastSent  slot // The last slot for which this process sent a transfer as the leader.
+	stagedFor slot // The generation and base offset for which the uncommitted batch in log.staged was stored.
+	// The generation and base offset of the last batch that this process sent directly to
+	// followers.
+	lastSent slot
 
 	buffer        []bufferedOperation
 	bufferedAfter int64 // The buffer holds every operation after this position.
@@ -180,7 +182,9 @@ func (r *replica) apply(position int64, op journal.Operation, x *proposal) resul
 	before := r.state.Generation
 	a := r.execute(position, op)
 	if x == nil && r.pending != nil && r.state.Generation != before && r.pending.op.Kind != journal.OpClaim && r.status != missingOperations {
-		r.n.completeProposal(r.pending, refused) // The proposal names an outdated partition generation, so it can never be accepted.
+		// The operation has changed the fencing token, so the pending proposal can never be
+		// accepted.
+		r.n.completeProposal(r.pending, refused)
 	}
 	if x != nil && a == done && op.Kind == journal.OpClaim {
 		r.claimed = true
@@ -236,7 +240,7 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 			r.n.writeCheckpoint(r.key, checkpoint{state: next})
 		}
 		r.n.maybeCrash()
-	case journal.OpUncleanElection: // the simulation never gives up committed records
+	case journal.OpUncleanElection: // the simulation never proposes an unclean election
 	case journal.OpClaim, journal.OpMode:
 		if w.fault.generationDeletesTail {
 			r.log.tails = nil
@@ -352,8 +356,8 @@ func (n *node) requestNextChunk() {
 	})
 }
 
-// emptyUntil returns the position up to which this node knows that a partition had no operations,
-// although it holds no replica.
+// emptyUntil is for a partition of which this node has no replica. It returns the journal position
+// up to which the node knows that the partition had no operations.
 func (n *node) emptyUntil(key messages.PartitionKey) (position int64, ok bool) {
 	sh := n.shards[shardOf(key)]
 	if n.isNewPartition(key) {
@@ -367,8 +371,9 @@ func (n *node) emptyUntil(key messages.PartitionKey) (position int64, ok bool) {
 }
 
 // serveChunk returns an in-sync replica's state and its next batches, or false if this node has not
-// reached minPosition in the journal. A node without a replica returns an empty state if the partition
-// had no operations up to there, which lets replicas recover when all of them missed journal messages.
+// reached minPosition in the journal. A node without a replica returns an empty state if it knows
+// that the partition had no operations up to minPosition. The replicas can then recover even if all
+// of them missed journal messages.
 func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) (chunk, bool) {
 	r, sh := n.replicas[key], n.shards[shardOf(key)]
 	if r == nil && n.current && key.CreatedAt < n.image.end && !n.image.isDeleted(key) && !sh.stopped {
@@ -439,8 +444,9 @@ func (r *replica) applyChunk(p chunk) {
 	buffered := r.buffer
 	r.state, r.status, r.buffer, r.copy, r.dirty, r.changed = state, inSync, nil, nil, true, true
 	r.adoptLogStart() // An earlier chunk may have had a higher log start.
-	// After a crash, the node may resume the stream beyond the buffered operations. The replica
-	// therefore stays marked as behind on disk until those operations are applied and flushed.
+	// The buffer is lost in a crash, and the restarted node may resume the stream after the
+	// buffered operations. The replica therefore stays marked as out of sync on disk until those
+	// operations are applied and flushed.
 	r.replaying = true
 	for _, k := range buffered {
 		r.apply(k.position, k.op, nil)

@@ -20,7 +20,8 @@ type scenario struct {
 	shard   int
 }
 
-// Each schedule must be harmless with all rules in force, and cause a violation without its rule.
+// Each scripted sequence of events must be harmless with all safety rules in force, and must cause
+// a violation when the rule that it targets is disabled.
 func TestRulesHoldInRareSchedules(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
@@ -73,7 +74,8 @@ func (s *scenario) run() {
 	}
 }
 
-// operation returns an append of one record, a truncation of one record, or a repeated claim.
+// operation builds an operation of the given kind for leader a: an append of one record, a
+// truncation of one record, or a leadership claim at the current epoch.
 func (s *scenario) operation(kind journal.OpKind) journal.Operation {
 	state := s.a.replicas[s.key].state
 	return journal.Operation{
@@ -89,7 +91,8 @@ func (s *scenario) propose(kinds ...journal.OpKind) {
 	}
 }
 
-// stage starts a transfer that reaches only the given followers. Their acknowledgements are lost.
+// stage makes the leader send a batch directly to only the given followers. Their acknowledgements
+// are lost.
 func (s *scenario) stage(followers ...*node) *proposal {
 	r := s.a.replicas[s.key]
 	s.a.cutFromPeers = true
@@ -110,7 +113,7 @@ func (s *scenario) commitWith(follower *node) *proposal {
 
 func (s *scenario) stopCheckpoints(n *node) { n.shards[s.shard].checkpointing = true }
 
-// restartBehind restarts b as out of sync, and keeps it from copying.
+// restartBehind restarts node b as out of sync, and keeps it from copying a peer's log.
 func (s *scenario) restartBehind() {
 	s.b.crash(false)
 	s.b.disk.markSkipped(s.key, 0)
@@ -119,7 +122,8 @@ func (s *scenario) restartBehind() {
 	s.run()
 }
 
-// delayChunk reads a chunk from the leader now and returns a function that delivers it to b.
+// delayChunk reads a part of the leader's log now, and returns a function that later delivers it to
+// node b.
 func (s *scenario) delayChunk() func() {
 	p, _ := s.a.serveChunk(s.key, 0, 0)
 	return func() {
@@ -185,7 +189,7 @@ func reassignDuringCommit(s *scenario) {
 	x := s.commitWith(s.b)
 	s.a.completeProposal(x, unknown)
 	p := s.c.image.parts[0]
-	for range 100 { // Remove as many of the holders as the controller allows.
+	for range 100 { // Remove as many as the controller allows of the replicas that have the batch.
 		if left := s.c.reassignReplicas(p); len(left) < len(p.replicas) && slices.Contains(left, s.c.id) {
 			p.replicas = left
 		}

@@ -29,18 +29,20 @@ type faults struct {
 	dropOldOperations  bool // Do not buffer operations older than the replica's state.
 	completeTooEarly   bool // Checkpoint a copied replica as in sync before its buffered operations are applied.
 	lateBaseline       bool // Skip the checkpoint after a single-node cluster's log is added to the journal.
-	abandonOnlyReplica bool // Purge messages that the only complete replica still needs.
+	abandonOnlyReplica bool // Purge messages that a partition's only in-sync replica still needs.
 
-	stageTwice            bool // Stage a retry at the same generation and offset.
-	stageAnyGeneration    bool // Stage a transfer from another generation.
-	acknowledgeByOffset   bool // Count an acknowledgement for any transfer at the same offset.
-	acknowledgeUnsynced   bool // Acknowledge a transfer without syncing the log.
-	discardUnsynced       bool // Do not sync the removal of a staged batch.
-	noDigest              bool // Match a Commit with a batch by offsets alone.
-	noTail                bool // Truncate to the checkpoint without saving the tail.
-	overwriteTail         bool // Keep only the tail of the latest recovery.
-	deleteTailEarly       bool // Delete saved tails at the first flush.
-	generationDeletesTail bool // Delete saved tails when a generation change is replayed.
+	stageTwice         bool // Send a retry directly to the replicas, replacing the batch of the first attempt.
+	stageAnyGeneration bool // Store a batch that was sent before a leader change, mode change or truncation.
+	// Count a follower's acknowledgement of one batch for any other batch at the same offset.
+	acknowledgeByOffset bool
+	acknowledgeUnsynced bool // Acknowledge a directly sent batch without syncing the log.
+	discardUnsynced     bool // Do not sync the removal of an uncommitted batch.
+	noDigest            bool // Match a Commit with a batch by offsets alone.
+	noTail              bool // In recovery, truncate to the checkpoint without saving the removed batches.
+	overwriteTail       bool // Keep only the batches that the latest recovery saved.
+	deleteTailEarly     bool // Delete the batches that recovery saved at the first flush.
+	// Delete the batches that recovery saved when a leader or mode change is replayed.
+	generationDeletesTail bool
 	trustBehindTail       bool // Do not truncate an out-of-sync replica to its checkpoint.
 	startAboveCheckpoint  bool // Raise the log start above the checkpoint's log end.
 	abandonHolders        bool // Trim past a dead node as soon as any other replica is in sync.

@@ -8,7 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// slot is the place in a partition's history for which a batch is staged.
+// slot says where in a partition's history a directly sent batch belongs: the fencing token
+// (generation) and base offset that its Commit must have.
 type slot struct{ generation, base int64 }
 
 func (r *replica) nextSlot() slot { return slot{r.state.Generation, r.state.LogEnd} }
@@ -19,19 +20,22 @@ type transfer struct {
 	batch        batch
 	quorum       int
 	acknowledged map[messages.NodeID]bool // The replicas that the leader counts.
-	stored       map[messages.NodeID]bool // The replicas that really staged the batch. Only the oracle reads it.
-	finished     bool                     // The leader has proposed a Commit or an inline Append.
+	// The replicas that really stored the batch. Only the oracle reads this field.
+	stored   map[messages.NodeID]bool
+	finished bool // The leader has proposed a Commit, or has sent the batch through the journal instead.
 }
 
-// promise is what a replica guarantees by acknowledging a transfer: even after a power failure, it
-// has that batch and every batch committed up to the position. Only the checks read it.
+// promise records what a replica guarantees by acknowledging a directly sent batch: even after a
+// power failure, it has that batch and every batch committed up to the journal position. Only the
+// simulation's checks read promises.
 type promise struct {
 	id       uint64
 	position int64
 }
 
-// proposeStaged sends an append's batch to the replicas in the leader's own, possibly outdated,
-// metadata. It proposes a Commit once a majority has the batch, or else an inline Append.
+// proposeStaged sends an append's batch directly to the replicas listed in the leader's metadata,
+// which may be outdated. Once a majority has the batch, the leader proposes a Commit. After a
+// timeout, it sends the batch through the journal instead.
 func (n *node) proposeStaged(r *replica, op journal.Operation, then func(result)) {
 	w, replicas := n.w, n.image.parts[r.key.TopicID[0]].replicas
 	x := n.newProposal(r, op, then)
@@ -51,7 +55,8 @@ func (n *node) proposeStaged(r *replica, op journal.Operation, then func(result)
 	n.scheduleFallback(x)
 }
 
-// scheduleFallback proposes the append inline if its transfer is unfinished after a random time.
+// scheduleFallback sends the batch through the journal if a majority of the replicas has not
+// acknowledged it after a random time.
 func (n *node) scheduleFallback(x *proposal) {
 	n.schedule("checks the timeout of a transfer", func() {
 		switch {
@@ -90,7 +95,8 @@ func (sim *simulation) releaseDelayed() {
 	}
 }
 
-// receiveTransfer stages and acknowledges a batch if it continues the follower's log.
+// receiveTransfer stores and acknowledges a batch from the leader if it continues the follower's
+// log.
 func (n *node) receiveTransfer(x *proposal) {
 	w, r, t := n.w, n.replicas[x.key], x.transfer
 	if r == nil || r.status != inSync {
@@ -139,7 +145,7 @@ func (r *replica) stage(t *transfer) {
 	r.n.maybeCrash()
 }
 
-// discardStaged durably removes the staged batch.
+// discardStaged durably removes the uncommitted batch after the log end.
 func (r *replica) discardStaged() {
 	if r.n.w.fault.discardUnsynced && r.log.stagedSynced {
 		r.log.discarded = r.log.staged
@@ -147,7 +153,8 @@ func (r *replica) discardStaged() {
 	r.log.staged, r.log.stagedSynced = batch{}, false
 }
 
-// flush syncs the log and deletes the saved tails that it has made redundant.
+// flush syncs the log. It also deletes the batches that recovery had saved, once the log has them
+// again.
 func (r *replica) flush() {
 	l := r.log
 	l.synced, l.stagedSynced, l.discarded = l.end, l.staged != batch{}, batch{}
@@ -155,7 +162,7 @@ func (r *replica) flush() {
 }
 
 // rollBack truncates a recovered log to its checkpoint. It first saves the removed batches, because
-// the journal cannot supply those that were staged.
+// the journal cannot supply batches that the leader sent directly.
 func (r *replica) rollBack(end int64) {
 	l, fault := r.log, r.n.w.fault
 	if tail := l.batchesFrom(end, len(l.batches)); len(tail) > 0 && !fault.noTail {
@@ -167,8 +174,9 @@ func (r *replica) rollBack(end int64) {
 	l.truncate(end)
 }
 
-// commit appends the batch of an accepted Commit from the staged bytes or a saved tail. It returns
-// false if the replica has neither.
+// commit appends the batch that an accepted Commit refers to. The batch is either the one that the
+// leader last sent directly or one that recovery saved. commit returns false if the replica does
+// not have it.
 func (r *replica) commit(position int64, op journal.Operation) bool {
 	w, l := r.n.w, r.log
 	candidates := append([]batch{l.staged}, slices.Concat(l.tails...)...)
@@ -196,8 +204,9 @@ func (r *replica) commit(position int64, op journal.Operation) bool {
 	return true
 }
 
-// isEstablishedLeader reports whether the node has applied its own claim for the partition's current
-// leader epoch and is in sync. Any other replica may yet apply a Commit whose batch it lacks.
+// isEstablishedLeader reports whether the node is in sync and has taken over as leader at the
+// partition's current epoch. Only that replica is certain to have all committed batches. Any other
+// replica may still receive a Commit for a batch that it lacks.
 func (n *node) isEstablishedLeader(p imagePart) bool {
 	r := n.replicas[p.key]
 	return r != nil && r.status != missingOperations && r.state.Node == n.id && r.state.Epoch == p.epoch

@@ -163,7 +163,7 @@ func (sim *simulation) trimStream(shard int) {
 }
 
 // isIndispensable reports whether losing this node's replicas on a journal shard could lose data.
-// That is the case if one of the partitions cannot spare its replica, or if replica
+// That is the case if the node may have the only copy of some partition's records, or if replica
 // assignments are changing.
 func (n *node) isIndispensable(shard int) bool {
 	for key, cp := range n.disk.checkpoints {
@@ -189,7 +189,7 @@ func (sim *simulation) canSpare(p imagePart, n *node) bool {
 		slices.ContainsFunc(others, func(o *node) bool { return o.isEstablishedLeader(p) || sim.fault.abandonHolders })
 }
 
-// otherReplicas returns the live nodes besides the given one that have a complete replica.
+// otherReplicas returns the live nodes besides the given one that have an in-sync replica.
 func (sim *simulation) otherReplicas(key messages.PartitionKey, except *node) (nodes []*node) {
 	for _, n := range sim.nodes {
 		safe := n.running() && sim.reports[n.id][shardOf(key)] >= sim.streams[shardOf(key)].first
@@ -238,8 +238,8 @@ func (sim *simulation) alwaysAssigned(key messages.PartitionKey, id messages.Nod
 	return in
 }
 
-// survivesRewind reports whether the node's disk would match the stream after a rewind to the
-// given sequence.
+// survivesRewind reports whether the node's disk would still match the stream if the stream lost
+// all messages after the given sequence.
 func (n *node) survivesRewind(shard int, to uint64) bool {
 	s := n.w.streams[shard]
 	for _, r := range []journal.ShardRecord{n.disk.records[shard], n.disk.highest[shard]} {
@@ -250,9 +250,9 @@ func (n *node) survivesRewind(shard int, to uint64) bool {
 	return n.disk.records[shard].Needs() >= s.first
 }
 
-// rewindStream restores a stream from an older copy and crashes all nodes. It does nothing unless every
-// partition has a complete replica that survives, because recovery would otherwise need an
-// operator.
+// rewindStream restores a stream from an older copy and crashes all nodes. It does nothing unless
+// every partition has an in-sync replica that would still match the restored stream, because
+// recovery would otherwise need an operator.
 func (sim *simulation) rewindStream(shard int) {
 	s := sim.streams[shard]
 	if s.lastSequence() <= s.first || s.rewound {
@@ -260,7 +260,7 @@ func (sim *simulation) rewindStream(shard int) {
 	}
 	for _, n := range sim.nodes {
 		if max(n.disk.records[shard].Sequence, n.disk.highest[shard].Sequence) < s.first {
-			return // This node also missed messages, so it could not detect the rewind.
+			return // This node's position was trimmed from the stream, so it could not detect the rewind.
 		}
 	}
 	to := s.first + sim.rng.Uint64N(s.lastSequence()-s.first)
@@ -289,7 +289,7 @@ func (sim *simulation) rewindStream(shard int) {
 			n.crash(false)
 		}
 		for _, l := range n.disk.logs {
-			l.promises = nil // They refer to positions that the stream will reuse.
+			l.promises = nil // The promises refer to journal positions that the stream will reuse.
 		}
 		n.backup = nil // A backup from before the rewind may contain operations that the stream has lost.
 	}
