@@ -1,12 +1,14 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -43,7 +45,7 @@ type Config struct {
 	LogJSON     bool
 	pprof       bool
 	rack        string
-	unknown     []string // unrecognized keys, logged at startup
+	unknown     []string // unrecognized keys and environment variables, logged at startup
 
 	cluster            *bus.ClusterOptions // settings for connecting to the other nodes; nil in a single-node cluster
 	clusterID          string              // value of cluster.id; empty if the operator did not set it
@@ -64,8 +66,8 @@ type Config struct {
 	static map[string]string
 }
 
-// LoadConfig reads an optional properties file and applies overrides of the form key=value. The
-// error reports all invalid settings.
+// LoadConfig reads an optional properties file, then applies the KAGAMI_ environment variables, and
+// then overrides of the form key=value. The error reports all invalid settings.
 func LoadConfig(file string, overrides []string) (Config, error) {
 	values := map[string]string{}
 	if file != "" {
@@ -75,14 +77,30 @@ func LoadConfig(file string, overrides []string) (Config, error) {
 		}
 		maps.Copy(values, p.Map())
 	}
+	set := map[string]string{}
 	for _, o := range overrides {
 		k, v, ok := strings.Cut(o, "=")
 		if !ok {
 			return Config{}, fmt.Errorf("%w: --set %q is not key=value", ErrConfigValue, o)
 		}
-		values[strings.TrimSpace(k)] = strings.TrimSpace(v)
+		set[strings.TrimSpace(k)] = strings.TrimSpace(v)
 	}
-	return parseConfig(values)
+	listeners := cmp.Or(set["listeners"], os.Getenv(config.Variable("listeners")), config.BrokerValues(nil, values).String("listeners"))
+	env, unknown, envErr := config.FromEnvironment(os.Environ(), listeners)
+	maps.Copy(values, env)
+	maps.Copy(values, set)
+	c, err := parseConfig(values)
+	c.unknown = append(c.unknown, unknown...)
+	errs := []error{err}
+	for _, key := range slices.Sorted(maps.Keys(env)) {
+		if _, overridden := set[key]; !overridden && err != nil && strings.Contains(err.Error(), ": "+key) {
+			errs = append(errs, fmt.Errorf("%s is set by the environment variable %s", key, config.Variable(key)))
+		}
+	}
+	if envErr != nil {
+		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, envErr))
+	}
+	return c, errors.Join(errs...)
 }
 
 func parseConfig(static map[string]string) (Config, error) {

@@ -107,3 +107,29 @@ func TestLoadConfigAppliesOverridesToFile(t *testing.T) {
 	_, err = LoadConfig(filepath.Join(t.TempDir(), "none"), nil)
 	require.ErrorIs(t, err, ErrConfigFile)
 }
+
+func TestEnvironmentOverridesFileAndYieldsToSet(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "node.properties")
+	require.NoError(t, os.WriteFile(file, []byte("node.id=1\nbroker.rack=file\nnum.partitions=1\nlisteners=FILE://localhost:1\n"), 0o600))
+	t.Setenv("KAGAMI_NODE_ID", "2")
+	t.Setenv("KAGAMI_NUM_PARTITIONS", "2")
+	t.Setenv("KAGAMI_LISTENERS", "FROM_ENV://localhost:2")
+	t.Setenv("KAGAMI_LISTENER_SECURITY_PROTOCOL_MAP", "FROM_ENV:PLAINTEXT")
+	t.Setenv("KAGAMI_LISTENER_NAME_FROM_ENV_CONNECTIONS_MAX_REAUTH_MS", "5")
+	t.Setenv("KAGAMI_CLUSTER_PASSWROD", "secret")
+	c, err := LoadConfig(file, []string{"num.partitions=3"})
+	require.NoError(t, err)
+	require.Equal(t, map[string]string{
+		"broker.rack": "file", "node.id": "2", "num.partitions": "3", "listeners": "FROM_ENV://localhost:2",
+		"listener.security.protocol.map": "FROM_ENV:PLAINTEXT", "listener.name.from_env.connections.max.reauth.ms": "5",
+	}, c.static)
+	require.Contains(t, c.unknown, "KAGAMI_CLUSTER_PASSWROD")
+
+	_, err = LoadConfig(file, []string{"listeners=PLAINTEXT://localhost:3"})
+	require.ErrorContains(t, err, "KAGAMI_LISTENER_NAME_FROM_ENV_CONNECTIONS_MAX_REAUTH_MS is not a setting of any listener")
+
+	t.Setenv("KAGAMI_NODE_ID", "two")
+	_, err = LoadConfig(file, nil)
+	require.ErrorIs(t, err, ErrConfigValue)
+	require.ErrorContains(t, err, "node.id is set by the environment variable KAGAMI_NODE_ID")
+}

@@ -8,9 +8,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
+	"kagami/internal/config"
 	"kagami/internal/ports"
 )
 
@@ -59,6 +61,11 @@ func (n *nodeProcess) start(ctx context.Context) error {
 		args = append(args, "--set", setting)
 	}
 	n.cmd = exec.Command(self, args...)
+	// Inherited settings, such as KAGAMI_CLUSTER_PEERS, could connect the demo to a real cluster.
+	n.cmd.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool {
+		settings, _, err := config.FromEnvironment([]string{entry}, "")
+		return len(settings) > 0 || err != nil
+	})
 	n.cmd.Stdout, n.cmd.Stderr = out, out
 	n.cmd.SysProcAttr = ChildAttr()
 	if err := n.cmd.Start(); err != nil {

@@ -1,0 +1,90 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"kagami/messages"
+)
+
+const variablePrefix = "KAGAMI_"
+
+// otherVariable matches the KAGAMI_ variables that are not node settings: the secrets key, the
+// options of commands, and those that Kubernetes defines for a Service whose name begins with
+// "kagami".
+var otherVariable = regexp.MustCompile(`^KAGAMI_(SECRETS_KEY|BOOTSTRAP_SERVER|COMMAND_CONFIG|ADMIN|TOPICS|MIRROR|MIRROR_FROM|MIRROR_CONFIG)$` +
+	`|_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)$`)
+
+// Variable returns the name of the environment variable that sets a node config.
+func Variable(key string) string {
+	return variablePrefix + strings.ToUpper(strings.NewReplacer(".", "_", "-", "_").Replace(strings.TrimPrefix(key, "kagami.")))
+}
+
+// FromEnvironment returns the node configs that environ, a list of NAME=value, sets. It also returns
+// the sorted names of the KAGAMI_ variables that it does not recognize.
+//
+// An underscore can stand for a dot, a hyphen or itself, so variables are compared with the known
+// keys instead of being converted. listeners, the node's effective value of that config, determines
+// which per-listener keys exist.
+func FromEnvironment(environ []string, listeners string) (values map[string]string, unknown []string, err error) {
+	variables := map[string]string{}
+	for _, entry := range environ {
+		if name, value, _ := strings.Cut(entry, "="); strings.HasPrefix(name, variablePrefix) && !otherVariable.MatchString(name) {
+			variables[name] = strings.TrimSpace(value)
+		}
+	}
+	keys := keysByVariable(listeners)
+	values = map[string]string{}
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(variables)) {
+		dotted := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(name, variablePrefix), "_", "."))
+		switch matches := keys[name]; {
+		case len(matches) == 1:
+			values[matches[0]] = variables[name]
+		case len(matches) > 1:
+			errs = append(errs, fmt.Errorf("%w: %s can mean %s: rename a listener, or use the properties file", messages.ErrInvalidConfig, name, strings.Join(matches, " or ")))
+		case isAuthPlugin(dotted):
+			values[dotted] = variables[name] // ValidateFile rejects this key
+		case strings.HasPrefix(dotted, listenerPrefix):
+			// Ignoring the variable could leave a listener without its authentication settings.
+			errs = append(errs, fmt.Errorf("%w: %s is not a setting of any listener in %s: correct the name or unset the variable", messages.ErrInvalidConfig, name, listeners))
+		default:
+			unknown = append(unknown, name)
+		}
+	}
+	return values, unknown, errors.Join(errs...)
+}
+
+// keysByVariable indexes every key that a node with these listeners accepts.
+func keysByVariable(listeners string) map[string][]string {
+	scopes := []string{""}
+	for _, item := range messages.ParseList(listeners) {
+		name, _, _ := strings.Cut(item, "://")
+		scopes = append(scopes, listenerPrefix+strings.ToLower(name)+".")
+	}
+	prefixes := append([]string{adminPrefix}, scopes...)
+	for _, scope := range scopes {
+		for _, mechanism := range Mechanisms() {
+			prefixes = append(prefixes, scope+strings.ToLower(mechanism)+".")
+		}
+	}
+	keys := slices.Clone(brokerSet.names)
+	for _, prefix := range prefixes {
+		for key := range listenerSet {
+			if lookupPrefixedKey(prefix+key) != nil {
+				keys = append(keys, prefix+key)
+			}
+		}
+	}
+	slices.Sort(keys)
+	out := map[string][]string{}
+	for _, key := range slices.Compact(keys) {
+		name := Variable(key)
+		out[name] = append(out[name], key)
+	}
+	return out
+}
