@@ -37,6 +37,7 @@ type Sample struct {
 	Version                    string
 	Groups                     []GroupSample // groups that this node coordinates
 	Txns                       TxnSample
+	Cluster                    ClusterSample
 	Cleaner                    CleanerSample
 	Secrets                    []SecretSample
 	Quarantine                 QuarantineSample
@@ -103,7 +104,7 @@ func stateMetric(name string, state messages.State) metric {
 }
 
 func allMetrics() []metric {
-	return slices.Concat(mirrorMetrics(), healthMetrics(), fetcherMetrics(), trafficMetrics(), authMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), scrubMetrics(), secretMetrics(), quarantineMetrics())
+	return slices.Concat(mirrorMetrics(), healthMetrics(), clusterMetrics(), fetcherMetrics(), trafficMetrics(), authMetrics(), groupMetrics(), txnMetrics(), cleanerMetrics(), scrubMetrics(), secretMetrics(), quarantineMetrics())
 }
 
 func mirrorMetrics() []metric {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"time"
 
@@ -20,6 +21,7 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 		ShareErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncShareGroups), ACLErrors: n.mirroring.Mirrors.SyncErrors(mirror.SyncACLs),
 	}
 	s.OffsetSyncAges = n.mirroring.Mirrors.OffsetSyncAges()
+	s.Cluster = n.sampleCluster()
 	n.sampleTraffic(&s)
 	n.sampleTxns(ctx, &s)
 	n.sampleAuthentication(&s)
@@ -48,6 +50,28 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 		}
 		return true
 	})
+	return s
+}
+
+func (n *Node) sampleCluster() admin.ClusterSample {
+	s, image := admin.ClusterSample{MirrorPartitions: map[string]int{}}, n.store.Image()
+	s.DiskBytes, s.DiskFreeBytes = diskBytes(n.cfg.DataDir)
+	live := append([]messages.NodeID{n.cfg.NodeID}, n.members.Live()...)
+	for _, t := range image.Topics() {
+		for _, p := range t.Partitions {
+			if !slices.Contains(live, p.Leader) {
+				s.Offline++
+			}
+			if slices.ContainsFunc(p.Established(), func(id messages.NodeID) bool { return !slices.Contains(live, id) || !slices.Contains(p.ISR, id) }) {
+				s.UnderReplicated++
+			}
+		}
+	}
+	for _, m := range image.Mirrors() {
+		for _, t := range image.TopicsOfMirror(m.Name) {
+			s.MirrorPartitions[m.Name] += len(t.Partitions)
+		}
+	}
 	return s
 }
 

@@ -1,0 +1,37 @@
+package admin
+
+import "github.com/prometheus/client_golang/prometheus"
+
+// ClusterSample describes the whole cluster as this node sees it, and this node's disk.
+type ClusterSample struct {
+	Offline, UnderReplicated int            // partitions of all topics
+	MirrorPartitions         map[string]int // by mirror
+	DiskBytes, DiskFreeBytes int64          // negative if unknown
+}
+
+func clusterMetrics() []metric {
+	disk := func(name, help string, value func(ClusterSample) int64) metric {
+		return metric{name: name, help: help + " Only on Linux.", kind: prometheus.GaugeValue, values: func(s *Sample, add func(float64, ...string)) {
+			if s.Cluster.DiskBytes > 0 {
+				add(float64(value(s.Cluster)))
+			}
+		}}
+	}
+	return []metric{
+		{
+			name: "kagami_cluster_mirror_partitions", kind: prometheus.GaugeValue, labels: []string{"mirror"},
+			help: "Partitions of the mirror's topics, in any state. Every node reports the whole cluster.",
+			values: func(s *Sample, add func(float64, ...string)) {
+				for mirror, count := range s.Cluster.MirrorPartitions {
+					add(float64(count), mirror)
+				}
+			},
+		},
+		unlabeledMetric("kagami_cluster_offline_partitions", "Partitions without a live leader. The mirror metrics omit them. Every node reports the whole cluster.",
+			prometheus.GaugeValue, func(s *Sample) float64 { return float64(s.Cluster.Offline) }),
+		unlabeledMetric("kagami_cluster_under_replicated_partitions", "Partitions with a replica that is out of sync or on a dead node. Every node reports the whole cluster.",
+			prometheus.GaugeValue, func(s *Sample) float64 { return float64(s.Cluster.UnderReplicated) }),
+		disk("kagami_disk_size_bytes", "Size of the file system that holds log.dirs.", func(c ClusterSample) int64 { return c.DiskBytes }),
+		disk("kagami_disk_free_bytes", "Usable space on the file system that holds log.dirs.", func(c ClusterSample) int64 { return c.DiskFreeBytes }),
+	}
+}
