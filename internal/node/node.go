@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -435,14 +434,6 @@ func itemErrors(items []messages.Item) error {
 		errs = append(errs, i.Err)
 	}
 	return errors.Join(errs...)
-}
-
-// Version returns the module version of the running program.
-func Version() string {
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
-		return info.Main.Version
-	}
-	return "(unknown)"
 }
 
 // startCleaner starts log compaction. The cleaner stops before the replicas are closed.
