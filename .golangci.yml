@@ -1,7 +1,7 @@
 version: "2"
 run:
   timeout: 15m
-  build-tags: [integration, bench, soak]
+  build-tags: [integration, bench, soak, deploy]
 linters:
   default: none
   enable:

@@ -7,16 +7,19 @@ SOURCE   ?= kagami
 NODES    ?= 1
 TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+HELM     ?= $(GO) run helm.sh/helm/v4/cmd/helm@v4.3.2
+RELEASER ?= $(GO) run github.com/goreleaser/goreleaser/v2@v2.17.0
+VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null || git describe --always --exclude '*' --dirty 2>/dev/null | sed 's/^/v0.0.0-g/')
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage upgrade sim random clean
+.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage upgrade sim random release release-files test-deploy clean
 
 all: build
 
 ## build: bin/kagami, and links to it under the names of Kafka's tools
 build:
-	$(GO) build -o $(BIN)/ ./cmd/kagami
+	$(GO) build -ldflags '-X kagami/internal/node.version=$(VERSION)' -o $(BIN)/ ./cmd/kagami
 	@for tool in $(TOOLS); do ln -sf kagami $(BIN)/$$tool && ln -sf kagami $(BIN)/$$tool.sh; done
 
 ## run: one node with no configuration: Kafka on :9094, admin on :9644, data in ./data
@@ -43,7 +46,7 @@ test-race:
 INTEGRATION_FILES = $(shell grep -rl --include='*_test.go' '^//go:build integration' .)
 INTEGRATION_TESTS = $(shell grep -hoE '^func (Test|Fuzz)[A-Za-z0-9_]+' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|' -)
 
-## test-integration: the tests in files with the build tag "integration". They need a JDK 17, Maven, kcat and npm.
+## test-integration: the tests in files with the build tag "integration". They need a JDK 17, Maven, kcat, npm and Prometheus.
 ##                   test/e2e takes longest, so it starts first.
 test-integration:
 	@$(GO) run $(TESTSUM) -- -vet=off -tags integration -count=1 -p 2 -parallel 4 -timeout 60m \
@@ -56,7 +59,7 @@ format:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "not formatted:"; echo "$$out"; exit 1; fi
 
 vet:
-	$(GO) vet -tags integration,bench,soak ./...
+	$(GO) vet -tags integration,bench,soak,deploy ./...
 
 lint:
 	$(GO) run $(LINT) run
@@ -111,5 +114,20 @@ random:
 	KAGAMI_RANDOM_SEED=$(SEED) KAGAMI_RANDOM_SEEDS=$(or $(SEEDS),$(if $(SEED),1,50)) \
 	  $(GO) test -tags integration -count=1 -timeout 0 -parallel 6 -run '^TestRandomOperations$$' ./cmd/kagami
 
+## release: archives, deb and rpm packages and checksums in dist/. A commit without a version tag gets a snapshot version.
+release:
+	$(RELEASER) release --clean $(if $(shell git tag --points-at HEAD 'v[0-9]*'),,--snapshot)
+
+# GoReleaser calls this target for the generated files that it packages.
+release-files: build
+	rm -rf $(BIN)/release && mkdir -p $(BIN)/release/links $(BIN)/release/man $(BIN)/release/completions
+	cp -RP $(foreach tool,$(TOOLS),$(BIN)/$(tool) $(BIN)/$(tool).sh) $(BIN)/release/links
+	$(BIN)/kagami man $(BIN)/release/man && gzip -9n $(BIN)/release/man/*
+	set -e; for shell in bash zsh fish; do $(BIN)/kagami completion $$shell > $(BIN)/release/completions/kagami.$$shell; done
+
+## test-deploy: lint the Helm chart, and run three nodes from its rendered configuration. HELM=helm uses an installed Helm.
+test-deploy:
+	HELM='$(HELM)' $(GO) test -vet=off -tags deploy -count=1 -timeout 60m ./test/deploy
+
 clean:
-	rm -rf $(BIN)
+	rm -rf $(BIN) dist

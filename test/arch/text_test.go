@@ -106,3 +106,24 @@ func TestLogFieldKeysAreSnakeCase(t *testing.T) {
 		}
 	}
 }
+
+func TestAlertsHaveRunbooksTestsAndExistingMetrics(t *testing.T) {
+	files := readFiles(t, ".md", ".yml")
+	alerts := strings.Split(files["deploy/prometheus/alerts.yml"], "- alert: ")[1:]
+	require.NotEmpty(t, alerts)
+	runbook, metric := regexp.MustCompile(`runbook_url: (\S+)#(\S+)`), regexp.MustCompile(`\b(kagami|kafka)_\w+`)
+	for _, alert := range alerts {
+		name, _, _ := strings.Cut(alert, "\n")
+		if m := runbook.FindStringSubmatch(alert); m == nil || !hasAnchor(files[m[1]], m[2]) {
+			t.Errorf("%s: runbook_url is missing or broken", name)
+		}
+		if !strings.Contains(files["deploy/prometheus/alerts_test.yml"], "alertname: "+name+"\n") {
+			t.Errorf("%s has no unit test", name)
+		}
+		for _, m := range metric.FindAllString(alert, -1) {
+			if !strings.Contains(files["docs/reference/metrics.md"], "| `"+m+"` |") {
+				t.Errorf("%s uses the unknown metric %s", name, m)
+			}
+		}
+	}
+}

@@ -1,0 +1,8 @@
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "kagami.name" . }}
+  labels: {{ include "kagami.labels" . }}
+data:
+  node.properties: |
+    {{- include "kagami.properties" . | trim | nindent 4 }}

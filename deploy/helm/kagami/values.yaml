@@ -1,0 +1,54 @@
+# docs/how-to/run-in-containers.md explains how to install this chart.
+
+# Required. An image built from deploy/Dockerfile, as REPOSITORY:TAG.
+image: ""
+imagePullSecrets: []
+
+# Number of nodes, at least 3. The ID of a node is the index of its pod.
+replicas: 3
+
+# Required. Each key of this Secret becomes an environment variable. It must have KAGAMI_CLUSTER_PASSWORD
+# and KAGAMI_ADMIN_PASSWORD. Put other secret settings here too, such as KAGAMI_SECRETS_KEY.
+secretName: ""
+
+tls:
+  # If false, all traffic is unencrypted, including passwords.
+  enabled: true
+  # Secret for the Kafka listener and the admin server. Its tls-combined.pem holds the key and the certificate chain.
+  serverSecretName: ""
+  # Secret for mutual TLS between nodes, with tls.crt, tls.key and ca.crt. Use a CA that signs nothing else.
+  clusterSecretName: ""
+
+# Node settings, which override those of the chart. The Kafka listener is named CLIENTS.
+# They are stored in a ConfigMap, so do not put passwords here.
+# For advertised.listeners and broker.rack, which differ between pods, use extraEnv.
+config: {}
+
+# Additional environment variables. A value can refer to $(POD_NAME) and $(KAGAMI_NODE_ID).
+extraEnv: []
+
+storage:
+  size: 100Gi
+  # Empty selects the default storage class.
+  className: ""
+
+resources:
+  requests: {cpu: "1", memory: 4Gi}
+  # A node sizes its heap and buffers from the memory limit.
+  limits: {memory: 4Gi}
+
+spread:
+  # DoNotSchedule enforces an even spread. ScheduleAnyway only prefers it.
+  # With DoNotSchedule, every Kubernetes node needs the corresponding topology label.
+  zones: ScheduleAnyway
+  hosts: DoNotSchedule
+
+# RollingUpdate, or OnDelete to restart each pod yourself.
+updateStrategy: RollingUpdate
+# Time that a restarted pod gets to catch up before a rolling update continues.
+minReadySeconds: 30
+
+clusterDomain: cluster.local
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []

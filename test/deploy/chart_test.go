@@ -1,0 +1,357 @@
+//go:build deploy
+
+package deploy
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"gopkg.in/yaml.v3"
+
+	"kagami/internal/node"
+	"kagami/test/e2e"
+	"kagami/test/kafka/pki"
+	"kagami/test/kafka/proc"
+	"kagami/test/nodetest"
+)
+
+const (
+	chart      = "../../deploy/helm/kagami"
+	withTLS    = "--set=image=kagami:test,secretName=passwords,tls.serverSecretName=server,tls.clusterSecretName=cluster"
+	withoutTLS = "--set=image=kagami:test,secretName=passwords,tls.enabled=false"
+	podTimeout = 2 * time.Minute
+)
+
+func TestMain(m *testing.M) {
+	code := m.Run()
+	if err := e2e.RemovePrograms(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		code = 1
+	}
+	os.Exit(code)
+}
+
+// helm runs the command in the HELM variable, which `make test-deploy` sets.
+func helm(t *testing.T, args ...string) (string, error) {
+	t.Helper()
+	command := append(strings.Fields(cmp.Or(os.Getenv("HELM"), "helm")), args...)
+	cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%w: %s%s", err, out, &stderr)
+	}
+	return string(out), err
+}
+
+func TestChartPassesLintAndRejectsBadValues(t *testing.T) {
+	for _, values := range []string{withTLS, withoutTLS} {
+		_, err := helm(t, "lint", "--strict", chart, values)
+		require.NoError(t, err)
+	}
+	for value, want := range map[string]string{
+		"image=": "set image", "secretName=": "KAGAMI_CLUSTER_PASSWORD", "tls.clusterSecretName=": "tls.enabled=false",
+		"replicas=2": "replicas", "replica=5": "replica",
+	} {
+		_, err := helm(t, "template", chart, withTLS, "--set="+value)
+		require.ErrorContains(t, err, want)
+	}
+}
+
+// The test starts the pods of a new StatefulSet as local processes, replaces each as a rolling
+// update does, and reads back the records that it wrote in between.
+func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
+	for name, values := range map[string]string{"tls": withTLS, "plaintext": withoutTLS} {
+		t.Run(name, func(t *testing.T) {
+			r := render(t, values, `--set-json=config={"log.retention.ms": 604800000}`)
+			pods := r.createPods(t)
+			require.Len(t, pods, 3)
+
+			// A single pod passes no probe. The other pods must start and resolve its name anyway, and
+			// the liveness probe must not restart it.
+			pods[0].start(t)
+			nodetest.AwaitFor(t, podTimeout, "the first pod waits for its peers", func() error { return dial(r.addresses[pods[0].host+":7094"]) })
+			require.Error(t, pods[0].probe(r.container.ReadinessProbe))
+			require.Equal(t, "Parallel", r.set.Spec.PodManagementPolicy)
+			require.True(t, r.objects["Service/"+r.set.Spec.ServiceName].Spec.PublishNotReadyAddresses)
+			require.GreaterOrEqual(t, r.container.StartupProbe.PeriodSeconds*r.container.StartupProbe.FailureThreshold, 3600)
+			pods[1].start(t)
+			pods[2].start(t)
+			for _, p := range pods {
+				p.awaitReady(t)
+			}
+
+			ctx, cancel := context.WithTimeout(t.Context(), 3*podTimeout)
+			defer cancel()
+			options := []kgo.Opt{kgo.SeedBrokers(r.addresses[pods[0].host+":9094"]), kgo.ConsumeTopics("t"), kgo.MetadataMinAge(100 * time.Millisecond)}
+			if values == withTLS {
+				options = append(options, kgo.DialTLSConfig(r.clientTLS))
+			}
+			cl, err := kgo.NewClient(options...)
+			require.NoError(t, err)
+			defer cl.Close()
+			created, err := kadm.NewClient(cl).CreateTopic(ctx, 1, -1, nil, "t")
+			require.NoError(t, err)
+			require.EqualValues(t, 3, created.ReplicationFactor)
+			for _, p := range slices.Backward(pods) {
+				require.NoError(t, p.process.Stop(time.Duration(r.set.Spec.Template.Spec.TerminationGracePeriodSeconds)*time.Second))
+				require.NoError(t, p.process.Err())
+				require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte(p.host)}).FirstErr())
+				p.start(t)
+				p.awaitReady(t)
+			}
+			for read := 0; read < len(pods); read += cl.PollFetches(ctx).NumRecords() {
+				require.NoError(t, ctx.Err())
+			}
+			for _, p := range pods {
+				require.NotContains(t, p.process.Log(), "unknown config key")
+				require.ErrorContains(t, p.probe(probe{HTTPGet: httpGet{"/metrics", "admin", r.container.ReadinessProbe.HTTPGet.Scheme}}), "401")
+			}
+		})
+	}
+}
+
+// object has the fields of Kubernetes objects that the test needs.
+type object struct {
+	Kind     string
+	Metadata struct{ Name string }
+	Data     map[string]string
+	Spec     struct {
+		Replicas                 int
+		ServiceName              string `yaml:"serviceName"`
+		PodManagementPolicy      string `yaml:"podManagementPolicy"`
+		PublishNotReadyAddresses bool   `yaml:"publishNotReadyAddresses"`
+		Template                 struct {
+			Spec struct {
+				TerminationGracePeriodSeconds int `yaml:"terminationGracePeriodSeconds"`
+				Containers                    []container
+				Volumes                       []struct {
+					Name      string
+					ConfigMap struct{ Name string } `yaml:"configMap"`
+					Secret    struct {
+						Name string `yaml:"secretName"`
+					}
+				}
+			}
+		}
+	}
+}
+
+type container struct {
+	Args    []string
+	EnvFrom []struct {
+		SecretRef struct{ Name string } `yaml:"secretRef"`
+	} `yaml:"envFrom"`
+	Env []struct {
+		Name, Value string
+		ValueFrom   struct {
+			FieldRef struct {
+				Path string `yaml:"fieldPath"`
+			} `yaml:"fieldRef"`
+		} `yaml:"valueFrom"`
+	}
+	Ports []struct {
+		Name   string
+		Number int `yaml:"containerPort"`
+	}
+	VolumeMounts []struct {
+		Name string
+		Path string `yaml:"mountPath"`
+	} `yaml:"volumeMounts"`
+	StartupProbe   probe `yaml:"startupProbe"`
+	LivenessProbe  probe `yaml:"livenessProbe"`
+	ReadinessProbe probe `yaml:"readinessProbe"`
+}
+
+type probe struct {
+	HTTPGet          httpGet `yaml:"httpGet"`
+	PeriodSeconds    int     `yaml:"periodSeconds"`
+	FailureThreshold int     `yaml:"failureThreshold"`
+}
+
+type httpGet struct{ Path, Port, Scheme string }
+
+// release is the rendered chart, and the Secrets that an operator would create.
+type release struct {
+	objects   map[string]object // by kind/name
+	set       object
+	container container
+	clientTLS *tls.Config
+	addresses map[string]string // local address by a pod's DNS name and port
+}
+
+func render(t *testing.T, values ...string) *release {
+	t.Helper()
+	text, err := helm(t, append([]string{"template", "dr", chart, "--namespace=ns"}, values...)...)
+	require.NoError(t, err)
+	r := &release{objects: map[string]object{}, addresses: map[string]string{}, clientTLS: &tls.Config{RootCAs: x509.NewCertPool()}}
+	for decoder := yaml.NewDecoder(strings.NewReader(text)); ; {
+		var o object
+		err := decoder.Decode(&o)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		require.NoError(t, err)
+		r.objects[o.Kind+"/"+o.Metadata.Name] = o
+	}
+	r.set = r.objects["StatefulSet/dr-kagami"]
+	r.container = r.set.Spec.Template.Spec.Containers[0]
+	serverCA, clusterCA, expiry := pki.NewAuthority(t), pki.NewAuthority(t), time.Now().Add(time.Hour)
+	r.clientTLS.RootCAs.AddCert(serverCA.Cert)
+	key, certificate, _ := strings.Cut(string(clusterCA.Issue(t, "node", expiry).PEM(t)), "-----BEGIN CERTIFICATE")
+	r.objects["Secret/cluster"] = object{Data: map[string]string{"tls.key": key, "tls.crt": "-----BEGIN CERTIFICATE" + certificate, "ca.crt": string(clusterCA.CA())}}
+	r.objects["Secret/server"] = object{Data: map[string]string{"tls-combined.pem": string(serverCA.Issue(t, "server", expiry).PEM(t))}}
+	r.objects["Secret/passwords"] = object{Data: map[string]string{"KAGAMI_CLUSTER_PASSWORD": "one", "KAGAMI_ADMIN_PASSWORD": "two"}}
+	return r
+}
+
+// pod is a process that runs with the arguments, environment and volumes of the rendered container.
+// Only mount paths and network addresses are translated.
+type pod struct {
+	*release
+	name, host, root string
+	index            int
+	process          *proc.Process
+}
+
+func (r *release) createPods(t *testing.T) (pods []*pod) {
+	t.Helper()
+	for i := range r.set.Spec.Replicas {
+		p := &pod{release: r, index: i, name: fmt.Sprintf("%s-%d", r.set.Metadata.Name, i), root: t.TempDir()}
+		p.host = p.name + "." + r.set.Spec.ServiceName + ".ns.svc.cluster.local"
+		for _, port := range r.container.Ports {
+			r.addresses[fmt.Sprintf("%s:%d", p.host, port.Number)] = nodetest.FreeAddr(t)
+		}
+		// A node checks more on addresses other than loopback, so validate the untranslated ones too.
+		t.Run("settings of "+p.name, func(t *testing.T) {
+			args, env := p.mount(t, func(s string) string { return s })
+			for _, entry := range env {
+				name, value, _ := strings.Cut(entry, "=")
+				t.Setenv(name, value)
+			}
+			c, err := node.LoadConfig(args[len(args)-1], nil)
+			require.NoError(t, err)
+			require.EqualValues(t, i, c.NodeID)
+			require.Equal(t, p.host, c.Advertised[0].Host)
+			require.Contains(t, c.DataDir, p.root, "the data must be on a volume")
+		})
+		pods = append(pods, p)
+	}
+	return pods
+}
+
+// mount writes the pod's volumes, and returns its arguments and environment.
+func (p *pod) mount(t *testing.T, translateAddresses func(string) string) (args, env []string) {
+	t.Helper()
+	var replacements []string
+	mounts := map[string]string{}
+	for _, m := range p.container.VolumeMounts {
+		mounts[m.Name] = filepath.Join(p.root, m.Path)
+		replacements = append(replacements, m.Path, mounts[m.Name])
+		require.NoError(t, os.MkdirAll(mounts[m.Name], 0o700))
+	}
+	translate := func(s string) string { return translateAddresses(strings.NewReplacer(replacements...).Replace(s)) }
+	for _, v := range p.set.Spec.Template.Spec.Volumes {
+		for name, text := range p.objects["ConfigMap/"+v.ConfigMap.Name].Data {
+			nodetest.WriteFile(t, filepath.Join(mounts[v.Name], name), translate(text))
+		}
+		for name, text := range p.objects["Secret/"+v.Secret.Name].Data {
+			file := nodetest.WriteFile(t, filepath.Join(mounts[v.Name], name), text)
+			require.NoError(t, os.Chmod(file, 0o640)) // fsGroup makes Secrets readable by the group
+		}
+	}
+	for _, from := range p.container.EnvFrom {
+		for name, value := range p.objects["Secret/"+from.SecretRef.Name].Data {
+			env = append(env, name+"="+value)
+		}
+	}
+	fields := map[string]string{"metadata.name": p.name, "metadata.labels['apps.kubernetes.io/pod-index']": strconv.Itoa(p.index)}
+	var earlier []string
+	for _, e := range p.container.Env {
+		value := fields[e.ValueFrom.FieldRef.Path] + strings.NewReplacer(earlier...).Replace(e.Value)
+		earlier = append(earlier, "$("+e.Name+")", value)
+		env = append(env, e.Name+"="+translate(value))
+	}
+	for _, arg := range p.container.Args {
+		args = append(args, translate(arg))
+	}
+	return args, env
+}
+
+func (p *pod) start(t *testing.T) {
+	t.Helper()
+	args, env := p.mount(t, func(s string) string {
+		return regexp.MustCompile(`[\w.-]+:\d{4}\b`).ReplaceAllStringFunc(s, func(address string) string {
+			local := p.addresses[strings.Replace(address, "0.0.0.0", p.host, 1)]
+			require.NotEmpty(t, local, "%s is not a port of any pod", address)
+			return local
+		})
+	})
+	program, err := e2e.Program("kagami")
+	require.NoError(t, err)
+	process, err := proc.Start(proc.Spec{Name: p.name, Path: program, Args: args, Env: env, Log: filepath.Join(p.root, "log")})
+	require.NoError(t, err)
+	p.process = process
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("--- %s:\n%s", p.name, process.Tail(20))
+		}
+		require.NoError(t, process.Kill())
+	})
+}
+
+func (p *pod) awaitReady(t *testing.T) {
+	t.Helper()
+	nodetest.AwaitFor(t, podTimeout, p.name+" passes its probes", func() error {
+		require.True(t, p.process.Running())
+		return errors.Join(p.probe(p.container.StartupProbe), p.probe(p.container.LivenessProbe), p.probe(p.container.ReadinessProbe))
+	})
+}
+
+func (p *pod) probe(pr probe) error {
+	address := ""
+	for _, port := range p.container.Ports {
+		if port.Name == pr.HTTPGet.Port {
+			address = p.addresses[fmt.Sprintf("%s:%d", p.host, port.Number)]
+		}
+	}
+	client := http.Client{Timeout: nodetest.Timeout, Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: p.clientTLS}}
+	resp, err := client.Get(pr.HTTPGet.Scheme + "://" + address + pr.HTTPGet.Path)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s: %s", pr.HTTPGet.Path, resp.Status)
+	}
+	return nil
+}
+
+func dial(address string) error {
+	c, err := net.Dial("tcp", address)
+	if err != nil {
+		return err
+	}
+	return c.Close()
+}
