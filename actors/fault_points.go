@@ -5,7 +5,8 @@ import (
 	"kagami/messages/txns"
 )
 
-// MarkerName returns "COMMIT" or "ABORT" for use in fault point names.
+// MarkerName returns "COMMIT" or "ABORT" for use in the names of crash test locations (see
+// [FaultPoint]).
 func MarkerName(m txns.Marker) string {
 	if m.Commit {
 		return "COMMIT"

@@ -39,8 +39,8 @@ type InternalTopics struct {
 	Clock  clock.Clock
 }
 
-// Ensure returns the named internal topic. If the topic is missing, Ensure creates it and waits
-// for it to appear in the local image.
+// Ensure returns the named internal topic. If the topic is missing, Ensure creates it and waits for
+// it to appear in the metadata of this node.
 func (it InternalTopics) Ensure(ctx context.Context, who messages.Requester, name string) (*metadata.Topic, error) {
 	if t := it.Image().Topic(name); t != nil {
 		return t, nil

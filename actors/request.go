@@ -16,9 +16,9 @@ import (
 const RoleCheckInterval = 100 * time.Millisecond
 
 // RequestWhile runs a request to a controller or coordinator, and cancels it with errMoved as soon
-// as stillInRole reports that the target node has lost that role. A frozen or partitioned node
-// keeps its connections open, so the caller would otherwise wait for its full deadline even though
-// a successor has been elected.
+// as stillInRole reports that the target node has lost that role. Without this, a request to a
+// frozen or unreachable node would wait for its full deadline, even after a successor has been
+// elected.
 func RequestWhile[T any](ctx context.Context, c clock.Clock, stillInRole func() bool, errMoved error, request func(ctx context.Context) (T, error)) (T, error) {
 	ctx, end := context.WithCancelCause(ctx)
 	var watcher sync.WaitGroup

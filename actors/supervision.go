@@ -92,7 +92,7 @@ var errStopping = errors.New("the actor is stopping")
 // delivering messages while an actor waits for its children to stop. If such a message made the
 // actor spawn a child, that child would never be stopped and would block the node's shutdown.
 func dropWhileStopping() actor.ReceiverMiddleware {
-	stopping := false // each actor gets its own flag, because Props creates this middleware per actor
+	stopping := false // per actor, because Props calls dropWhileStopping once for each actor
 	return func(next actor.ReceiverFunc) actor.ReceiverFunc {
 		return func(c actor.ReceiverContext, env *actor.MessageEnvelope) {
 			switch env.Message.(type) {

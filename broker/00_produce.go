@@ -1,14 +1,13 @@
 package broker
 
 // Produce: served versions 3-13. Versions 0-2 are advertised but return an error for each
-// partition, because librdkafka disables compression if the minimum version is not 0
-// (KAFKA-18659).
+// partition, because librdkafka disables compression if the minimum version is not 0 (KAFKA-18659).
 //
 // v5 adds the log start offset, v7 zstd, v8 error messages, v10 leader hints (KIP-951), v11
 // TRANSACTION_ABORTABLE, v12 implicit AddPartitionsToTxn (KIP-890), v13 topic IDs (KIP-516).
 //
-// Every acks setting waits until the append is committed to the journal. With acks=0 there is no
-// response, so an error closes the connection.
+// Every acks setting waits until the append is committed to the journal, Kagami's replication log.
+// With acks=0 there is no response, so an error closes the connection.
 //
 // Each partition must carry exactly one batch, which produce_validation.go checks. A mirror
 // partition that is not STOPPED returns POLICY_VIOLATION with a message that starts with
@@ -97,7 +96,8 @@ type produceTarget struct {
 	err   error
 }
 
-// produceTargets resolves the partitions of req and adds an entry for each of them to resp.
+// produceTargets looks up the topic of each partition in req, and adds an entry for the partition
+// to resp. A target's err is set if the lookup or the transaction check in tx failed.
 func (s *Server) produceTargets(r *request, req *kmsg.ProduceRequest, resp *kmsg.ProduceResponse, tx *txnProduce) []*produceTarget {
 	img, byID := s.image(), req.Version >= produceTopicIDs
 	var targets []*produceTarget
@@ -126,11 +126,12 @@ func (s *Server) produceTargets(r *request, req *kmsg.ProduceRequest, resp *kmsg
 	return targets
 }
 
-// produceAll appends to the targets that have no error yet, and stores the result in each. It
-// returns an error only if an append panicked.
+// produceAll appends the batch of each target that has no error yet, and stores the result in that
+// target. It returns an error only if an append panicked.
 //
-// On several nodes an append mostly waits for replication, so different partitions are appended
-// concurrently. On a single node, starting goroutines would cost more than it saves.
+// In a multi-node cluster an append mostly waits for replication, so different partitions are
+// appended concurrently. On a single node they are appended one by one, because starting goroutines
+// would cost more than it saves.
 func (s *Server) produceAll(ctx context.Context, r *request, req *kmsg.ProduceRequest, targets []*produceTarget) error {
 	inOrder := func(targets []*produceTarget) (err error) {
 		defer r.recoverPanic(&err)
@@ -263,8 +264,9 @@ func (s *Server) awaitWritable(ctx context.Context, t *metadata.Topic, partition
 	return nil
 }
 
-// leadershipMoving reports whether a partition is read-only merely because this node is gaining or
-// losing its leadership.
+// leadershipMoving reports whether a read-only partition should be writable, because its topic is
+// not mirrored or has been stopped (failed over). In that case the partition is read-only merely
+// because this node is gaining or losing its leadership.
 func (s *Server) leadershipMoving(t *metadata.Topic, partition int32) bool {
 	if t.Desired != messages.DesiredStopped {
 		return t.Desired == messages.DesiredNone
@@ -302,8 +304,9 @@ func (s *Server) addLeaderHintNodes(r *request, resp *kmsg.ProduceResponse, hint
 	}
 }
 
-// checkProduceArrayLengths checks the array lengths in a Produce body before it is decoded, because kmsg
-// allocates whatever length the client claims.
+// checkProduceArrayLengths rejects a Produce body that is truncated or declares more than
+// produceItemsMax topics and partitions. It runs before decoding, because kmsg allocates arrays of
+// whatever length the client declares.
 func checkProduceArrayLengths(body []byte, version int16) error {
 	r := kbin.Reader{Src: body}
 	flex := version >= produceFlexible

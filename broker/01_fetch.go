@@ -58,9 +58,9 @@ type fetchTarget struct {
 	hw        int64
 	lso       int64
 	logStart  int64
-	diverging *persistence.EpochEntry // set if the client's log has diverged; its StartOffset field carries the epoch's end offset
+	diverging *persistence.EpochEntry // set if the client's log has diverged; StartOffset is the offset to truncate to
 	leader    *metadata.Partition     // leader hint to send with an error
-	committed bool                    // true for read_committed, where an empty list of aborted transactions must not be encoded as null
+	committed bool                    // true for read_committed; the aborted list is then never encoded as null
 	aborted   []persistence.AbortedTxn
 	chunk     persistence.Chunk
 }
@@ -288,8 +288,8 @@ func (f *pendingFetch) readPartition(img *metadata.Image, t *fetchTarget, limit 
 	return err
 }
 
-// findDivergingEpoch returns the epoch and offset to which the client must truncate, or nil if its log
-// matches this one (KIP-595).
+// findDivergingEpoch returns the epoch and offset to which the client must truncate, or nil if the
+// client's log has not diverged from log (KIP-595).
 //
 // Kafka rejects an epoch newer than the log's latest with OFFSET_OUT_OF_RANGE. Kagami returns the
 // log's latest epoch instead, because a client can validly send a newer one: while a topic is being

@@ -2,12 +2,12 @@ package broker
 
 // ListOffsets: served versions 1-11.
 //
-// v2 adds the isolation level and v4 leader epochs (KIP-320). checkSpecialTimestamp has the first
-// version for each negative timestamp.
+// v2 adds the isolation level and v4 leader epochs (KIP-320). Negative timestamps select special
+// offsets, such as "earliest", and checkSpecialTimestamp lists the version that introduced each.
 //
 // Kagami has no tiered storage, so "earliest local" equals "earliest", and "latest tiered" and
-// "earliest pending upload" return offset -1. A timestamp after the last record also returns
-// offset -1, without an error.
+// "earliest pending upload" return offset -1. A timestamp after the last record also returns offset
+// -1, without an error.
 
 import (
 	"context"

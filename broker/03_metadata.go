@@ -9,9 +9,9 @@ package broker
 // Addresses are those of the listener that received the request. Nodes that are down or lack that
 // listener are omitted, and their partitions appear leaderless.
 //
-// The leader epoch comes from the metadata log. For a mirror topic it is at least as high as the
-// epoch of every batch copied from the source, because consumers ignore metadata whose epoch is
-// lower than that of the records they have read.
+// Consumers ignore metadata whose leader epoch is lower than that of the records they have read. A
+// mirror topic's leader epoch is therefore kept at least as high as the epoch of every batch copied
+// from the source.
 
 import (
 	"context"
@@ -105,9 +105,9 @@ func invalidMetadataResponse(r *request, req *kmsg.MetadataRequest) reply {
 	return respond(resp)
 }
 
-// advertisedController returns the node that clients should send admin requests to. If the
-// controller is down or lacks the listener, it returns this node, because any node can forward
-// those requests.
+// advertisedController returns the node that clients should send admin requests to. That is the
+// controller, unless the controller is down or lacks the listener. In that case it is this node,
+// because any node can forward admin requests.
 func (s *Server) advertisedController(img *metadata.Image, listener string) messages.NodeID {
 	if _, ok := s.endpointOf(img.Node(img.Controller()), listener); ok {
 		return img.Controller()
@@ -143,8 +143,8 @@ func (s *Server) requestedTopicMetadata(r *request, img *metadata.Image, req *km
 	return s.topicMetadata(r, img, t, req.IncludeTopicAuthorizedOperations)
 }
 
-// requestedByID reports whether a topic is identified by its ID. The Java client then sends an
-// empty name instead of null.
+// requestedByID reports whether a Metadata request identifies topic t by ID instead of by name.
+// Such a topic has a null name, or an empty name if the Java client sent the request.
 func requestedByID(t *kmsg.MetadataRequestTopic) bool {
 	return t.Topic == nil || *t.Topic == "" && t.TopicID != messages.TopicID{}
 }
@@ -172,7 +172,8 @@ func (s *Server) topicMetadata(r *request, img *metadata.Image, t *metadata.Topi
 	return out
 }
 
-// advertisedLeader returns the leader of p, or NoNode if it is down or lacks the listener.
+// advertisedLeader returns the leader of p, or NoNode if the leader is down or does not have the
+// named listener.
 func (s *Server) advertisedLeader(img *metadata.Image, p *metadata.Partition, listener string) messages.NodeID {
 	if _, ok := s.endpointOf(img.Node(p.Leader), listener); ok {
 		return p.Leader
@@ -198,9 +199,9 @@ func (s *Server) offlineReplicas(ids []messages.NodeID) []int32 {
 	return out
 }
 
-// isrLookup returns a function that computes a partition's ISR: the replicas that are alive and
-// are not missing any records. The ISR is only informational and is not updated in the metadata
-// log, because a write is committed by the replicated journal, not by the ISR.
+// isrLookup returns a function that computes a partition's ISR: the replicas that are alive and are
+// not missing any records. Kagami commits writes through its replication journal, not through the
+// ISR. The ISR is therefore computed only for clients, and is not updated in the metadata log.
 func (s *Server) isrLookup() func(*metadata.Partition, messages.PartitionKey) []int32 {
 	if s.cfg.InSync == nil {
 		return func(p *metadata.Partition, _ messages.PartitionKey) []int32 { return nodeIDs(p.ISR) }
@@ -209,8 +210,9 @@ func (s *Server) isrLookup() func(*metadata.Partition, messages.PartitionKey) []
 	return func(p *metadata.Partition, key messages.PartitionKey) []int32 {
 		out := make([]int32, 0, len(p.Replicas))
 		for _, id := range p.Replicas {
-			// Omit followers that a reassignment is still adding. isInSync relies on the node's
-			// last heartbeat, which may have been sent before the node knew of its new replica.
+			// Omit followers that a reassignment is still adding, because isInSync can wrongly
+			// report them as in sync: it relies on the follower's last heartbeat, which may predate
+			// the new replica.
 			if isInSync(id, key) && (id == p.Leader || !slices.Contains(p.Adding, id)) {
 				out = append(out, int32(id))
 			}
@@ -227,8 +229,9 @@ func nodeIDs(ids []messages.NodeID) []int32 {
 	return out
 }
 
-// autoCreateTopics creates missing topics if auto.create.topics.enable and the ACLs allow it. The client
-// sees a failed creation as an unknown topic.
+// autoCreateTopics creates the requested topics that do not exist, if auto.create.topics.enable and
+// the ACLs allow it. It returns true if the controller processed a creation command, even if some
+// topics in it failed. The client sees a failed creation as an unknown topic.
 func (s *Server) autoCreateTopics(ctx context.Context, r *request, img *metadata.Image, req *kmsg.MetadataRequest) bool {
 	if s.brokerConfig(configAutoCreate) != "true" {
 		return false

@@ -38,7 +38,7 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 		commit.RetentionMillis = req.RetentionTimeMillis
 	}
 	img := s.image()
-	errs := map[[2]int]error{} // errors found before calling the coordinator, keyed by the topic's and partition's positions in the request
+	errs := map[[2]int]error{} // errors found so far, keyed by {topic index, partition index} in req
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		topic := s.resolveTopic(r, img, OpRead, t.Topic, t.TopicID, req.Version >= groupTopicIDSince)

@@ -66,8 +66,9 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-// limitPartitionRepeats keeps at most repeatsMax entries for each partition. This bounds the
-// response size, because the response repeats the commit's metadata for every entry.
+// limitPartitionRepeats removes entries from g so that no partition is listed more than repeatsMax
+// times. This bounds the response size, because the response repeats the commit's metadata for
+// every entry.
 func limitPartitionRepeats(g *kmsg.OffsetFetchRequestGroup) {
 	seen := repeats[partitionRef]{}
 	for i := range g.Topics {

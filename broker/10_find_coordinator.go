@@ -79,8 +79,9 @@ func (s *Server) findCoordinator(ctx context.Context, r *request, req *kmsg.Find
 	return s.coordinatorForKey(ctx, r, messages.MirrorStateTopic, config.MirrorStateTopicPartitions, key)
 }
 
-// coordinatorForKey returns the leader of the key's partition in an internal topic, creating the topic if
-// necessary.
+// coordinatorForKey returns the key's coordinator, which is the leader of the key's partition in an
+// internal topic. If the topic does not exist, coordinatorForKey creates it and returns
+// ErrCoordinatorNotAvailable, so that the client retries.
 func (s *Server) coordinatorForKey(ctx context.Context, r *request, topic, partitionCountConfig, key string) (*messages.Node, error) {
 	img := s.image()
 	t := img.Topic(topic)

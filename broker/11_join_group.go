@@ -5,7 +5,7 @@ package broker
 // v1 adds the rebalance timeout, v4 MEMBER_ID_REQUIRED (KIP-394), v5 static members (KIP-345), v7
 // the protocol type, v9 SkipAssignment (KIP-814).
 //
-// The request blocks its connection until the new generation starts.
+// The request blocks its connection until the rebalance starts the group's next generation.
 
 import (
 	"context"

@@ -76,7 +76,7 @@ func (s *Server) newTopicPartitionCount(t messages.NewTopic) int {
 	case t.Partitions > 0:
 		return int(t.Partitions)
 	}
-	n, _ := strconv.Atoi(s.brokerConfig(config.NumPartitions)) // validated when the config was set
+	n, _ := strconv.Atoi(s.brokerConfig(config.NumPartitions)) // cannot fail: the value was validated when it was set
 	return n
 }
 

@@ -2,10 +2,11 @@ package broker
 
 // StartMirrorTopics: served version 0 (KIP-1279).
 //
-// This node checks each topic's partition states, looks for mirror loops, and checks whether
-// starting would remove local records. Topics that fail get their own error code. The rest go to
-// the controller together with the patterns. Force and RemovedRecords are Kagami-specific tagged
-// fields.
+// For each topic, this node checks that its partitions are in a state that allows a start, that the
+// source is not mirroring it back from this cluster, and whether starting would remove local
+// records. A topic that fails a check gets its own error code. The other topics go to the
+// controller, together with the include and exclude patterns. Force and RemovedRecords are
+// Kagami-specific tagged fields.
 
 import (
 	"context"

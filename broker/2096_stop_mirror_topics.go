@@ -3,8 +3,8 @@ package broker
 // StopMirrorTopics: served version 0 (KIP-1279).
 //
 // This is the failover request, so it is accepted in every partition state. Group offsets are
-// synced one last time before the stop, and tagged fields report their age. The response lists the
-// named topics but not those matched only by a pattern.
+// synced one last time before the stop, and tagged fields in the response report how long ago they
+// were last synced. The response lists the named topics but not those matched only by a pattern.
 
 import (
 	"context"

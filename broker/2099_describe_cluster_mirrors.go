@@ -4,8 +4,8 @@ package broker
 // retries, truncation and gaps.
 //
 // Each node reports the partitions that it leads, and the client merges the responses. STOPPED
-// partitions are included because the other cluster needs their last mirror epoch for failback. An
-// empty name list selects all mirrors that the client may describe.
+// partitions are included because failback needs their last mirror epoch, the leader epoch of the
+// last mirrored batch. An empty name list selects all mirrors that the client may describe.
 
 import (
 	"cmp"

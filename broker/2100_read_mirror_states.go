@@ -43,7 +43,8 @@ func (s *Server) handleReadMirrorStates(ctx context.Context, r *request) reply {
 	return respond(resp)
 }
 
-// checkInterBrokerAccess requires that mirroring is enabled and that the client has CLUSTER_ACTION.
+// checkInterBrokerAccess returns an error unless mirroring is enabled and the client has
+// CLUSTER_ACTION on the cluster.
 func (s *Server) checkInterBrokerAccess(r *request) error {
 	if err := s.checkMirroringEnabled(); err != nil {
 		return err

@@ -3,7 +3,8 @@ package broker
 // BumpLeaderEpochs: served version 0 (KIP-1279), an inter-broker API.
 //
 // Each partition's leader epoch becomes max(MinLeaderEpoch, current) + 1. The request identifies
-// topics by ID and the response by name, in the same order. An unknown ID gets an empty name.
+// topics by ID. The response lists them in the same order by name, with an empty name for an
+// unknown ID.
 
 import (
 	"context"

@@ -3,8 +3,9 @@ package broker
 // ListQuarantine: served version 0, specific to Kagami.
 //
 // It lists this node's quarantine entries, which hold records that mirroring removed from a
-// partition. The client merges the responses of all nodes. It requires DESCRIBE on the topic. If
-// the request names no topic, it covers all topics that the client may describe.
+// partition. The client merges the responses of all nodes. The request requires DESCRIBE on the
+// topic. If it names no topic, the response has the entries of all topics that the client may
+// describe.
 //
 // The topic of a damaged entry is unknown, so the entry is listed for any topic that a request
 // names. Only its ID is revealed. If the request names no topic, damaged entries are listed only

@@ -22,8 +22,8 @@ import (
 // producerIDBlock is the number of IDs that a node reserves at a time, as in Kafka.
 const producerIDBlock = 1000
 
-// producerIDs is this node's reserved block of producer IDs. mu is held during a refill, so that
-// concurrent requests share one new block.
+// producerIDs is this node's reserved block of producer IDs. mu is held while the node reserves the
+// next block, so that concurrent requests share one new block.
 type producerIDs struct {
 	mu   sync.Mutex
 	next int64

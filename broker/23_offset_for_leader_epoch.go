@@ -2,12 +2,12 @@ package broker
 
 // OffsetForLeaderEpoch: served versions 2-4.
 //
-// It returns the log's largest epoch at or below the requested one, and that epoch's end offset.
-// As in Kafka, an epoch older than the whole log ends where the first epoch starts.
+// It returns the log's largest epoch at or below the requested one, and that epoch's end offset. As
+// in Kafka, an epoch older than the whole log ends where the first epoch starts.
 //
-// A mirror topic's log contains the source's epochs, and its local leader epoch is higher than
-// those. A request for an epoch above all epochs in the log returns the log's latest epoch and end
-// offset, so that consumers do not detect a false truncation.
+// A mirror topic's log contains the source's epochs, and the topic's local leader epoch is higher
+// than those. A request for an epoch above all epochs in the log returns the log's latest epoch and
+// end offset, so that consumers do not detect a false truncation.
 
 import (
 	"context"

@@ -1,9 +1,10 @@
 package broker
 
-// WriteTxnMarkers: served versions 1-2. Requires CLUSTER_ACTION or ALTER on the cluster.
+// WriteTxnMarkers: served versions 1-2. Requires CLUSTER_ACTION or ALTER on the cluster. v2 adds
+// the transaction version (KIP-1228).
 //
-// v2 adds the transaction version (KIP-1228). Kagami's coordinators do not use this API. It lets
-// administrators abort hanging transactions with kafka-transactions.sh.
+// Kagami's coordinators do not use this API. It is served so that administrators can abort hanging
+// transactions with kafka-transactions.sh.
 
 import (
 	"context"

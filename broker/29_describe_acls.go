@@ -52,8 +52,8 @@ func sameResource(r *kmsg.DescribeACLsResponseResource, a messages.ACL) bool {
 	return r.ResourceName == a.Name && int8(r.ResourceType) == int8(a.Type) && int8(r.ResourcePatternType) == int8(a.Pattern)
 }
 
-// checkACLAccess requires that an authorizer is configured and that the client has op on the
-// cluster.
+// checkACLAccess returns an error unless an authorizer is configured and the client may perform op
+// on the cluster.
 func (s *Server) checkACLAccess(r *request, op Operation) error {
 	switch {
 	case s.noAuthorizer:

@@ -52,7 +52,7 @@ type resourceConfigs struct {
 	set              *config.Set
 	own, node        []config.Layer
 	setOnly          bool // omit configs that have their default value
-	noBrokerDefaults bool // the defaults do not come from broker configs, so they are not listed as synonyms
+	noBrokerDefaults bool // this resource type inherits no defaults from broker configs
 }
 
 func (s *Server) lookUpResourceConfigs(r *request, res *kmsg.DescribeConfigsRequestResource) (resourceConfigs, error) {
@@ -146,7 +146,7 @@ func (r resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []stri
 		all := r.set.Candidates(name, r.own, r.node)
 		unset := all[0].Source == config.SourceDefault
 		if unset && (r.setOnly || def.Change == config.ChangeNever) {
-			continue // omit the unset config, such as mirror.name on a topic that is not mirrored
+			continue // omit an unset config, such as mirror.name on an unmirrored topic
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
 		c.Name, c.Value, c.Source = name, redactIfSensitive(def, all[0].Value), kmsg.ConfigSource(all[0].Source)

@@ -3,8 +3,9 @@ package broker
 // DescribeLogDirs: served versions 1-5.
 //
 // v3 adds a top-level error, v4 disk sizes (KIP-827), v5 cordoned directories (KIP-1066). A node
-// has one data directory. Offset lag is always reported as 0. Kagami adds the tagged field
-// messages.TagJournalUse.
+// has one data directory. Offset lag is always reported as 0. The tool that drains a node sets the
+// Kagami-specific tagged field messages.TagJournalUse to ask how many replication streams still
+// depend on the node.
 
 import (
 	"cmp"

@@ -7,10 +7,10 @@ package broker
 //
 // An unclean election applies only to a partition without an in-sync replica, and loses
 // acknowledged records. On success, the partition's error message field describes the loss. Kagami
-// adds the election type messages.ElectionTypeUncleanDryRun.
+// adds the election type messages.ElectionTypeUncleanDryRun, which reports the loss without
+// electing a leader.
 //
-// A null topic list selects all partitions and omits those that need no election from the
-// response.
+// A null topic list selects all partitions and omits those that need no election from the response.
 
 import (
 	"cmp"
@@ -108,7 +108,7 @@ type leaderElections struct {
 	items     []messages.Item
 	sent      []int
 	unclean   []int    // indexes of the items that need an unclean election
-	losses    []string // for each item, what its unclean election loses
+	losses    []string // for each item, a description of the records that its unclean election loses
 	cmd       messages.ElectLeaders
 }
 

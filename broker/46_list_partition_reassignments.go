@@ -2,8 +2,9 @@ package broker
 
 // ListPartitionReassignments: served version 0.
 //
-// A reassignment stays listed until the logs of the removed replicas are no longer needed. That is
-// shortly after those replicas disappear from Metadata responses.
+// A reassignment stays listed until the remaining replicas confirm that they are in sync, so that
+// the removed replicas may delete their logs. This happens shortly after the removed replicas
+// disappear from Metadata responses.
 
 import (
 	"context"

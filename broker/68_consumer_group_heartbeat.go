@@ -74,7 +74,7 @@ func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) r
 	return respond(resp)
 }
 
-// checkTopicsVisible requires DESCRIBE on every named topic.
+// checkTopicsVisible returns an error unless the client has DESCRIBE on every named topic.
 func (s *Server) checkTopicsVisible(r *request, names []string) error {
 	for _, name := range names {
 		if !s.allowed(r, OpDescribe, KindTopic, name) {

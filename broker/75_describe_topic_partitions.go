@@ -76,8 +76,8 @@ func (s *Server) namesToDescribe(r *request, req *kmsg.DescribeTopicPartitionsRe
 	return names[at:], from
 }
 
-// describeTopic describes at most limit partitions. next is the first partition that did not fit,
-// or -1.
+// describeTopic describes at most limit partitions of a topic, starting at partition from. next is
+// the first partition that did not fit, or -1 if all did.
 func (s *Server) describeTopic(r *request, name string, from int32, limit int) (out kmsg.DescribeTopicPartitionsResponseTopic, next int32) {
 	out = kmsg.NewDescribeTopicPartitionsResponseTopic()
 	out.Topic, out.AuthorizedOperations, next = &name, noOperations, -1

@@ -42,7 +42,7 @@ func (a *api) newRequest() kmsg.Request {
 // connection.
 func apis() []api { return append(dataAPIs(), adminAndMirrorAPIs()...) }
 
-// dataAPIs returns keys 0 to 28, which cover producers, consumers and topics.
+// dataAPIs returns the APIs with keys 0 to 28, which serve producers, consumers and topics.
 func dataAPIs() []api {
 	return []api{
 		{0, "Produce", 0, 13, (*Server).handleProduce, checkProduceArrayLengths},
@@ -133,8 +133,8 @@ func adminAndMirrorAPIs() []api {
 	}
 }
 
-// mirrorAPI describes a mirror API. These have only version 0 and are advertised even while
-// mirror.version is 0.
+// mirrorAPI returns the table entry for a mirror API. Mirror APIs have only version 0. They are
+// advertised even while the mirror.version feature is 0, which disables them.
 func mirrorAPI(key int16, handle func(*Server, context.Context, *request) reply) api {
 	return api{key, wire.KeyName(key), 0, 0, handle, nil}
 }

@@ -119,7 +119,8 @@ func (c *conn) handshakeTLS(ctx context.Context, t *tls.Conn, deadline time.Time
 
 const userPrefix = "User:"
 
-// setAuthDeadline sets the socket deadline for authentication. It fails if the server is closing.
+// setAuthDeadline sets the socket deadline for authentication. It returns ErrServerClosed if the
+// server has already stopped this connection.
 func (c *conn) setAuthDeadline(deadline time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -158,7 +159,8 @@ func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, deadline t
 	}
 }
 
-// preAuthHooks applies the authentication deadline and the budget for unauthenticated clients.
+// preAuthHooks returns the hooks for reading a frame from an unauthenticated client. They enforce
+// the authentication deadline and take memory from the budget for unauthenticated clients.
 func (c *conn) preAuthHooks(ctx context.Context, deadline time.Time) frameHooks {
 	stall := &stallDetector{c: c, budget: c.s.preAuthBudget}
 	return frameHooks{
@@ -243,8 +245,8 @@ func (s *saslSession) lifetime() time.Duration {
 	return max(0, s.expires.Sub(s.since))
 }
 
-// expired reports whether a request must be rejected because the session has expired. SASL
-// requests remain allowed.
+// expired reports whether a request with the given API key must be rejected because the session has
+// expired. SASL requests remain allowed, so that the client can re-authenticate.
 func (s *saslSession) expired(key int16, now time.Time) bool {
 	return s != nil && s.user != "" && !s.expires.IsZero() && now.After(s.expires) && key != keySASLHandshake && key != keySASLAuthenticate
 }

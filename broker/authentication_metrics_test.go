@@ -33,7 +33,8 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	require.Eventually(t, ok, 30*time.Second, 5*time.Millisecond, what)
 }
 
-// The counters must match Kafka's, and each failure must be logged without secrets.
+// The authentication counters must count the same events as Kafka's, and each failure must be
+// logged without the password.
 func TestAuthenticationsAreCountedAndLogged(t *testing.T) {
 	var logs *observer.ObservedLogs
 	w := newFakeNode(t, withSASL(time.Hour), withLogs(&logs))
@@ -225,7 +226,7 @@ func TestDelayedConnectionsCanBeEvicted(t *testing.T) {
 	for range 5 * limit {
 		c := w.dial()
 		c.handshake(1, "PLAIN")
-		for range 5 { // the first request fails, and the others wait behind its failure delay
+		for range 5 { // the first request fails; the other four queue up during the failure delay
 			req := kmsg.NewPtrSASLAuthenticateRequest()
 			req.Version, req.SASLAuthBytes = 1, []byte("\x00alice\x00wrong")
 			c.send(req)

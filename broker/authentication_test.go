@@ -361,7 +361,7 @@ func FuzzAuthenticationOrder(f *testing.F) {
 					who = "bob"
 				}
 				if !bare {
-					continue // the server would parse the raw token as a request
+					continue // without a v0 handshake, the server would parse the raw token as a request
 				}
 				text := plainToken(who)
 				_, _ = c.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...))
@@ -385,7 +385,7 @@ func FuzzAuthenticationOrder(f *testing.F) {
 			case stepCount:
 			}
 			if bare {
-				return // the server would parse the request as a raw token
+				return // after a v0 handshake, the server would parse the request as a raw token
 			}
 			correlation := uint32(len(steps))
 			if _, err := c.Write(encodeRequest(req, int32(correlation), "fuzz")); err != nil {

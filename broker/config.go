@@ -63,11 +63,12 @@ type Config struct {
 
 	// LogDir, if set, supplies the data for DescribeLogDirs.
 	LogDir func() LogDir
-	// JournalUse, if set, reports how many streams of the replication journal still depend on this
-	// node. DescribeLogDirs returns the result to the tool that drains a node.
+	// JournalUse, if set, reports how many JetStream streams of the replication journal still
+	// depend on this node. DescribeLogDirs returns the result to the tool that drains a node.
 	JournalUse func(context.Context) messages.JournalUse
 
-	// NoSendfile copies file ranges through memory even on plain TCP.
+	// NoSendfile disables sendfile, so that records are copied from segment files through memory
+	// even on connections without TLS.
 	NoSendfile bool
 }
 

@@ -163,8 +163,8 @@ func (c *conn) readRequests(ctx context.Context, r *bufio.Reader, quit <-chan st
 	}
 }
 
-// resetReadDeadline resets the read deadline. The timeout is shorter within a frame, because a partial
-// frame holds memory.
+// resetReadDeadline sets the read deadline to the idle timeout from now. If midFrame is true, part
+// of a request has arrived and is occupying memory, so FrameTimeout applies if it is shorter.
 func (c *conn) resetReadDeadline(midFrame bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -188,12 +188,14 @@ type stallDetector struct {
 
 const (
 	stallInterval = 2 * time.Second
-	// stallBytesMin is the number of bytes that a request must deliver per interval while other
-	// connections wait for memory.
+	// stallBytesMin is the number of bytes of a request that must arrive per stallInterval while
+	// other connections wait for memory. A slower client is disconnected.
 	stallBytesMin = 4 << 10
 )
 
-// check sets the next read deadline, or returns an error if the request has stalled.
+// check sets the next read deadline, or returns an error if the request has stalled: either no data
+// arrived for FrameTimeout, or the request arrives slowly while it occupies memory that other
+// connections are waiting for. got is the number of body bytes received so far.
 func (d *stallDetector) check(got int, reservedBytes int64) error {
 	now := d.c.s.clock.Now()
 	if d.since.IsZero() {
@@ -375,8 +377,9 @@ func waitsForOtherClients(key int16) bool {
 	return key == keyFetch || key == keyJoinGroup || key == keySyncGroup
 }
 
-// decode parses a frame. A large frame acquires the Server.decoding semaphore. The caller releases
-// it by calling the returned function, which is idempotent, once the request is no longer needed.
+// decode parses a frame into a request. To limit memory use, it first acquires a large frame's size
+// from the Server.decoding semaphore. The caller must call done, which is idempotent, to release
+// the semaphore once it has finished with the request.
 func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, done func(), err error) {
 	done = func() {}
 	if n := int64(min(len(f.body), decodeBytesMax)); n > decodeBytesSmall && a.checkBody == nil {
@@ -437,7 +440,8 @@ func (c *conn) handle(ctx context.Context, r *request) (rep reply) {
 	return r.api.handle(c.s, ctx, r)
 }
 
-// recoverPanic logs a panic and stores it in err. Every goroutine of a handler must defer it.
+// recoverPanic recovers from a panic, logs it and stores it in err. Every goroutine of a handler
+// must defer recoverPanic.
 func (r *request) recoverPanic(err *error) {
 	if p := recover(); p != nil {
 		r.log.Error("request handler panicked; closing the connection", zap.String("api", r.api.name), zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))

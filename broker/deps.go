@@ -47,13 +47,13 @@ type Partition interface {
 	// ClientAppend.Txn, and free it with ReleaseTxn.
 	GuardTxn(p txns.Producer, v txns.Version, sequence int32) *persistence.TxnGuard
 	ReleaseTxn(id int64, guard *persistence.TxnGuard)
-	// HoldsTxn reports whether the transaction is open in this partition or the guard is still
-	// valid.
+	// HoldsTxn reports whether p's transaction is open in this partition, or guard (from GuardTxn)
+	// has not been invalidated since, for example by a transaction marker.
 	HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool
 	// RaiseLogStart durably advances the log start offset.
 	RaiseLogStart(ctx context.Context, offset int64) error
-	// Watch calls f whenever the high watermark, log start offset, leader epoch, mode or read-only
-	// flag changes, until cancel is called. f must not block.
+	// Watch calls f whenever the high watermark, log start offset, leader epoch, append mode (see
+	// messages.Mode) or read-only flag changes, until cancel is called. f must not block.
 	Watch(f func()) (cancel func())
 }
 
@@ -77,7 +77,7 @@ type Controller interface {
 	Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
 }
 
-// Mirrors gives access to mirror partitions. Describe and State cover only partitions that this
+// Mirrors gives access to mirror partitions. Describe and State report only on partitions that this
 // node leads. CheckStart, CheckDelete and Recover contact other nodes.
 type Mirrors interface {
 	// Describe lists the partitions of a mirror that this node leads, in any order.
@@ -98,8 +98,9 @@ type Mirrors interface {
 	OffsetsAge(mirror string) time.Duration
 	// CheckStart reports, for each topic of cmd in order, whether it may start.
 	CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck
-	// CheckDelete returns the last mirror epochs by topic if all of the mirror's partitions are
-	// STOPPED. Otherwise its error wraps ErrInvalidMirrorStates or the coordinator's error.
+	// CheckDelete checks that all of the mirror's partitions are STOPPED, and returns the leader
+	// epoch of each partition's last mirrored batch, by topic. On failure, its error wraps
+	// ErrInvalidMirrorStates or the coordinator's error.
 	CheckDelete(ctx context.Context, mirror string) (map[string]messages.Epochs, error)
 	// Recover retries the FAILED partitions of the topics and returns one item per topic, in
 	// order. The caller checks that the topics belong to the mirror.
@@ -139,14 +140,15 @@ type MirrorPartition struct {
 	OpenTransactions  int32 // -1 if unknown
 	LogEnd            int64 // local log end offset, reported in every mirror state; -1 if unknown
 	// SeenSourceOffset is the last high watermark received from the source, and SeenSourceAge is
-	// its age. Both are set in every state, and are -1 if the source has never responded.
+	// the time since it was received. Both are set in every mirror state, and are -1 if the source
+	// has never responded.
 	SeenSourceOffset int64
 	SeenSourceAge    time.Duration
 	SeenLag          int64
 	// Stale means that the source offset is out of date, and Stalled that mirroring makes no
 	// progress. State.Error has the cause.
 	Stale, Stalled bool
-	CompactionRisk bool // true if the operator should be shown messages.CompactionRiskWarning
+	CompactionRisk bool // true if the initial copy may have missed tombstones that the source compacted
 	State          messages.PartitionState
 	Protection     protection.Partition
 }
@@ -154,7 +156,8 @@ type MirrorPartition struct {
 // Bus forwards KIP-1279's inter-broker requests to a mirror's coordinator. Requests and responses
 // are encoded v0 bodies without headers.
 type Bus interface {
-	// Both methods return ErrCoordinatorNotAvailable until __mirror_state exists.
+	// ReadMirrorStates and WriteMirrorStates return ErrCoordinatorNotAvailable until the
+	// __mirror_state topic exists.
 	ReadMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error)
 	WriteMirrorStates(ctx context.Context, mirror string, body []byte) ([]byte, error)
 }

@@ -12,8 +12,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Node 2 leads both partitions and is down. Node 1 is in sync only for partition 0, where the
-// controller is about to elect it.
+// Node 2 leads both partitions and is down. Node 1 is in sync for partition 0, so the controller
+// will elect it there, and only partition 1 needs an unclean election.
 func TestUncleanElectionIsNotNeededWhileAnInSyncReplicaIsAlive(t *testing.T) {
 	w := newFakeNode(t, func(_ *fakeNode, c *Config) {
 		c.Live = func(node messages.NodeID) bool { return node == 1 }

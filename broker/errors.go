@@ -13,7 +13,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// codeError carries a Kafka error code directly, for protocol errors that have no sentinel.
+// codeError carries a Kafka error code directly. It is used for protocol errors that have no
+// sentinel error in package messages or persistence.
 type codeError struct {
 	code int16
 	text string

@@ -88,7 +88,7 @@ func (f *fakeGroups) submit(req groups.Request, reply chan groups.Response) erro
 	f.waiting[f.ticket] = reply
 	now := time.Now().UnixMilli()
 	f.applyEffects(now, f.core.Handle(now, f.ticket, fmt.Sprintf("id-%d", f.ticket), req))
-	if at, ok := f.core.Wake(); ok && at <= now { // with no initial rebalance delay, the first generation starts immediately
+	if at, ok := f.core.Wake(); ok && at <= now { // no initial rebalance delay is set, so the first rebalance completes now
 		f.applyEffects(now, f.core.Tick(now))
 	}
 	return nil

@@ -19,7 +19,7 @@ type fakeTxns struct {
 	core      *txn.Core
 	ticket    txn.Ticket
 	responses map[txn.Ticket]txns.Response
-	hold      bool // delay markers until writeDelayedMarkers is called
+	hold      bool // if true, transaction markers are delayed until writeDelayedMarkers is called
 	held      []txn.Marking
 	err       error // if set, every request fails with it
 	joins     []txns.Add
@@ -125,7 +125,8 @@ func (p *fakePartition) appendMarker(m txns.Marker) error {
 	return err
 }
 
-// GuardTxn returns a guard unless the transaction is open. The fake never invalidates guards.
+// GuardTxn returns a verification guard (KIP-890), or nil if the producer's transaction is already
+// open in this partition. The fake never invalidates guards.
 func (p *fakePartition) GuardTxn(producer txns.Producer, v txns.Version, sequence int32) *persistence.TxnGuard {
 	if e, ok := p.log.Producer(producer.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == producer.Epoch {
 		return nil

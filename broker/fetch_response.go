@@ -15,7 +15,7 @@ type fetchReply struct {
 	throttle  int32          // milliseconds
 	targets   []*fetchTarget // partitions included in the response
 	nodes     []hintNode
-	all       []*fetchTarget // every partition that was read, including omitted ones, so that their segment files can be released
+	all       []*fetchTarget // all partitions that were read, even if not in targets; release frees their files
 }
 
 // hintNode is the address of a partition's current leader, sent so that the client can reconnect

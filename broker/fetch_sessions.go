@@ -26,7 +26,7 @@ const (
 	sessionEpochInitial int32 = 0
 	sessionEpochFinal   int32 = -1
 	// sessionPartitionsMax limits the partitions cached in all sessions, at about 250 bytes each.
-	// Beyond it, clients get session ID 0 and use full fetches.
+	// Once the limit is reached, new clients get session ID 0 and use full fetches.
 	sessionPartitionsMax = 500_000
 )
 
@@ -49,8 +49,8 @@ type sessionPartition struct {
 }
 
 // fetchSession is one client's incremental fetch session. Only the principal that opened it can use
-// or close it. mu is not held while a fetch waits for data, so requests can overlap. A request that
-// reuses an earlier request's session epoch is rejected.
+// or close it. mu is not locked while a fetch waits for data, so several requests of one session
+// can be in progress at once. A request that reuses an earlier request's session epoch is rejected.
 type fetchSession struct {
 	id     int32
 	owner  string // principal that opened the session
@@ -152,8 +152,8 @@ func (c *sessionCache) newIDLocked() int32 {
 	}
 }
 
-// updatePartitionCount updates the cache's count of a session's partitions. It evicts a session that has
-// outgrown the cache; its client then falls back to full fetches.
+// updatePartitionCount records that session s now has size partitions. If all sessions together
+// then exceed sessionPartitionsMax, it evicts s, whose client falls back to full fetches.
 func (c *sessionCache) updatePartitionCount(s *fetchSession, size int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -251,7 +251,8 @@ func (s *fetchSession) nextEpochLocked() {
 func (s *fetchSession) putLocked(t *fetchTarget) {
 	e := s.parts[t.key]
 	if e == nil {
-		// -2 matches no real offset, so the next response includes the partition.
+		// No real offset is -2, so the offsets will appear changed and the next response will
+		// include the partition.
 		e = s.order.PushBack(&sessionPartition{key: t.key, sentHW: -2, sentStart: -2})
 		s.parts[t.key] = e
 	}

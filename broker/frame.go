@@ -157,7 +157,8 @@ func (f *frame) readBody(r io.Reader, size, previous int, hooks frameHooks) erro
 	return nil
 }
 
-// growBody extends the body to n bytes, after reserving the capacity of the new buffer.
+// growBody extends the body to n bytes. If the new buffer is larger than frameChunk, growBody first
+// reserves its capacity from the memory budget.
 func (f *frame) growBody(n int, hooks frameHooks) (err error) {
 	capacity, allocate := n, func(n int) []byte { return make([]byte, n) }
 	if f.pooled(n) {

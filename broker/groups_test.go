@@ -10,8 +10,8 @@ import (
 	"kagami/messages"
 )
 
-// TestConsumerGroupRequestsAreValidated covers the validation and error mapping that the broker adds on top of
-// the group coordinator.
+// TestConsumerGroupRequestsAreValidated tests the request validation and error mapping that the
+// broker does in addition to the group coordinator's.
 func TestConsumerGroupRequestsAreValidated(t *testing.T) {
 	w := newFakeNode(t)
 	w.groups.image = w.Image

@@ -95,7 +95,8 @@ func queryEpochEndOffset(c *rawConn, topic string, current, epoch int32) kmsg.Of
 	return c.call(req).(*kmsg.OffsetForLeaderEpochResponse).Topics[0].Partitions[0]
 }
 
-// Both the source's epoch and the higher local leader epoch must return a valid end offset.
+// On a mirrored partition, OffsetForLeaderEpoch must return the log end offset both for the
+// source's epoch (12) and for the higher local leader epoch (22).
 func TestOffsetForLeaderEpochOnMirroredData(t *testing.T) {
 	w := newFakeNode(t)
 	w.createTopic("t", 1, nil)

@@ -19,8 +19,8 @@ var errOverloaded = errors.New("memory limit for queued requests or responses re
 // frees its memory for other connections.
 const budgetWait = 5 * time.Second
 
-// memoryBudget limits the buffer memory that all connections hold together. Buffers up to
-// budgetSmall are exempt, because the connection limit already bounds them.
+// memoryBudget limits the total size of the buffers of all connections. Buffers of up to
+// budgetSmall bytes are exempt, because the connection limit already bounds their total.
 type memoryBudget struct {
 	name  string
 	sem   *semaphore.Weighted // nil means unlimited
@@ -39,8 +39,9 @@ func newBudget(name string, limit int64) *memoryBudget {
 	return b
 }
 
-// acquire reserves n bytes, waiting at most budgetWait. A size above the limit reserves the entire
-// budget.
+// acquire reserves n bytes, waiting at most budgetWait, and returns the number of bytes to release
+// later. That is 0 if the budget is unlimited or n is at most budgetSmall. If n exceeds the limit,
+// acquire reserves the entire budget.
 func (b *memoryBudget) acquire(ctx context.Context, n int) (taken int64, err error) {
 	if b.sem == nil || n <= budgetSmall {
 		return 0, nil
@@ -81,10 +82,10 @@ func (b *memoryBudget) release(taken int64) {
 	}
 }
 
-// hasLargeResponse reports whether an API's response size grows with the size of the cluster. The
-// memory budget covers a response only after it is built, so the semaphore Server.responseSlots
-// limits how many large responses are built at once. Do not list APIs that wait for other nodes,
-// because they would hold the semaphore while waiting.
+// hasLargeResponse reports whether an API's response size grows with the size of the cluster. A
+// response is charged to the memory budget only after it is built, so the semaphore
+// Server.responseSlots limits how many large responses are built at once. Do not list APIs that
+// wait for other nodes, because they would hold the semaphore while waiting.
 func hasLargeResponse(key int16) bool {
 	switch key {
 	case 3, 32, 35, 46, 48, 60, 74, 75, wire.KeyListClusterMirrors, wire.KeyDescribeClusterMirrors, wire.KeyReadMetadataLog:

@@ -19,8 +19,8 @@ func (s *Server) checkMirroringEnabled() error {
 	return nil
 }
 
-// checkMirrorChange requires that mirroring is enabled, the mirror exists, and the client has
-// ALTER on it and ALTER_CONFIGS on every topic. An error fails the whole request.
+// checkMirrorChange returns an error unless mirroring is enabled, the mirror exists, and the client
+// has ALTER on the mirror and ALTER_CONFIGS on every topic. An error fails the whole request.
 func (s *Server) checkMirrorChange(r *request, mirror string, topics []messages.MirrorTopic) error {
 	if err := s.checkMirroringEnabled(); err != nil {
 		return err
@@ -39,7 +39,8 @@ func (s *Server) checkMirrorChange(r *request, mirror string, topics []messages.
 	return nil
 }
 
-// checkForcePermission requires DELETE on every topic of a forced request, which can remove records.
+// checkForcePermission returns an error if force is set and the client lacks DELETE on one of the
+// topics. DELETE is required because a forced request can remove records.
 func (s *Server) checkForcePermission(r *request, force bool, topics []messages.MirrorTopic) error {
 	for _, t := range topics {
 		if force && !s.allowed(r, OpDelete, KindTopic, t.Name) {

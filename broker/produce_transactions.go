@@ -22,8 +22,8 @@ const (
 	produceJoins     = 12 // partitions are added to the transaction implicitly
 )
 
-// txnProduce holds a verification guard or an error for each transactional batch of a Produce
-// request, keyed by topic and partition index.
+// txnProduce holds a verification guard (KIP-890) or an error for each transactional batch of a
+// Produce request. The map keys are {topic index, partition index} in the request.
 type txnProduce struct {
 	guards map[[2]int]*persistence.TxnGuard
 	errs   map[[2]int]error
@@ -46,10 +46,10 @@ func (t *txnProduce) releaseGuards() {
 	}
 }
 
-// prepareTxnProduce handles the partitions to which a transaction is writing for the first time.
-// It asks the transaction coordinator to add them to the transaction or, before Produce v12, to
-// verify that the client has added them. It skips invalid partitions, which producePartition
-// reports.
+// prepareTxnProduce handles the partitions to which a transaction is writing for the first time. It
+// asks the transaction coordinator to add them to the transaction or, before Produce v12, to verify
+// that the client has added them. It skips invalid partitions, because producePartition later
+// reports their errors.
 func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.ProduceRequest) *txnProduce {
 	out := &txnProduce{}
 	add := txns.Add{Producer: txns.None(), Version: txns.V2}
@@ -121,8 +121,8 @@ func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.Pr
 const addToTxnBackoffMin = time.Millisecond
 
 // addToTxnWithRetry asks the coordinator to add partitions to a transaction, or to verify them.
-// For KIP-890 clients it retries with exponential backoff while the previous transaction is still
-// completing.
+// When adding for a KIP-890 client, it retries with exponential backoff while the previous
+// transaction is still completing.
 func (s *Server) addToTxnWithRetry(ctx context.Context, add txns.Add) *txns.Added {
 	left := s.brokerConfigDuration(config.TransactionAddBackoffMax)
 	longest := s.brokerConfigDuration(config.TransactionAddBackoff)

@@ -190,7 +190,8 @@ type compression struct {
 	level int
 }
 
-// recompress returns the validated batch b compressed with another codec.
+// recompress returns batch b compressed with the codec and level in to. The caller must have
+// validated b.
 func recompress(b []byte, h batch.Header, to compression) ([]byte, error) {
 	return batch.Recompress(b, h, to.codec, to.level, decompressedBytesMax)
 }

@@ -24,7 +24,7 @@ type request struct {
 	conn      *conn
 
 	// throttle is a quota delay that the handler imposes on the client. idleTime is how long the
-	// handler waited for data, which does not count toward the request_percentage quota.
+	// handler waited for data. That wait does not count toward the request_percentage quota.
 	throttle, idleTime time.Duration
 
 	// disconnected is closed when the client disconnects or the server shuts down. Closing it ends

@@ -106,8 +106,9 @@ func (w *frameWriter) write(b []byte) error {
 	return nil
 }
 
-// writeFile sends a chunk's file range. If the log was truncated meanwhile, the frame cannot be
-// completed and the error closes the connection.
+// writeFile sends the range of a segment file that c describes. If the file has been truncated
+// since c was read, the response cannot be completed, so writeFile returns an error that closes the
+// connection.
 func (w *frameWriter) writeFile(c *persistence.Chunk) error {
 	if w.tcp != nil {
 		return w.sendfile(c)

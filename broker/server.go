@@ -52,7 +52,7 @@ type Server struct {
 	conns           map[*conn]struct{}
 	perIP           map[string]int
 	unauthenticated *list.List // *conn values that have yet to authenticate, oldest first
-	throttled       int        // number of connections that throttleConnection is waiting to close
+	throttled       int        // connections over their IP's rate quota that are waiting to be closed
 	closed          bool
 }
 
@@ -230,8 +230,8 @@ func (s *Server) admitConnection(ctx context.Context, l *listener, nc net.Conn) 
 	s.mu.Unlock()
 }
 
-// evictUnauthenticatedLocked closes the oldest unauthenticated connection and reports whether
-// there was one. This keeps an attacker from using up the connection limit.
+// evictUnauthenticatedLocked closes the oldest unauthenticated connection and reports whether there
+// was one. Eviction keeps unauthenticated clients from using up the connection limit.
 func (s *Server) evictUnauthenticatedLocked() bool {
 	oldest := s.unauthenticated.Front()
 	if oldest == nil {

@@ -118,7 +118,8 @@ func TestConnectionOverPerIPLimitIsClosed(t *testing.T) {
 	w.dial().call(sampleRequest(w, keyAPIVersions, 3, 0))
 }
 
-// A connection with a pending long poll must not count as idle.
+// A connection must be closed after the idle timeout, or after the shorter frame timeout if it
+// stops in the middle of a request. It is not idle while a long poll is pending.
 func TestIdleConnectionIsClosed(t *testing.T) {
 	const idle, poll, frame = 10 * time.Minute, 12 * time.Minute, time.Minute
 	for _, row := range []struct {

@@ -11,8 +11,8 @@ import (
 // requestThrottleMax caps the throttle time for request_percentage, as in Kafka.
 const requestThrottleMax = time.Second
 
-// countsAsRequestTime reports whether an API counts toward request_percentage. APIs that mostly
-// wait for the controller or other clients do not.
+// countsAsRequestTime reports whether the time spent handling an API is charged to the
+// request_percentage quota. APIs that mostly wait for the controller or other clients are exempt.
 func countsAsRequestTime(key int16) bool {
 	switch key {
 	case keyProduce, 1, 2, 3, 8, 9, 10, 12, 13, 15, 16, keyAPIVersions, 23, 32, 48, 60, 74, 75:
@@ -76,13 +76,13 @@ func (s *Server) chargeMutations(r *request, partitions int, strict bool) error 
 	return nil
 }
 
-// throttledConnectionsMax limits how many throttled connections are held open. Further ones are
-// closed immediately.
+// throttledConnectionsMax limits how many connections over the connection rate quota are kept open
+// until their throttle time ends. Any further ones are closed immediately.
 const throttledConnectionsMax = 1000
 
-// throttleConnection reports whether the address has exceeded its connection creation quota, and
-// if so takes ownership of nc. Like Kafka, it holds the connection for the throttle time before
-// closing it, to slow down clients that reconnect immediately.
+// throttleConnection reports whether the address has exceeded its connection creation quota, and if
+// so takes ownership of nc. Like Kafka, it keeps the connection open but unserved for the throttle
+// time and then closes it, to slow down clients that reconnect immediately.
 func (s *Server) throttleConnection(nc net.Conn, host string) bool {
 	limit, ok := quota.ForIP(s.image(), host)
 	if !ok {

@@ -179,8 +179,8 @@ func TestRequestTimeQuotaExcludesLongPollWait(t *testing.T) {
 	require.Equal(t, int32(1000), c.call(sampleRequest(w, 3, 9, 0)).(*kmsg.MetadataResponse).ThrottleMillis, "the throttle time is capped at one second")
 }
 
-// A connection over the quota is held for the throttle time and then closed. A per-IP quota
-// overrides the default (KIP-612).
+// A connection that exceeds the connection rate quota stays open for the throttle time and is then
+// closed. A quota for a specific IP address overrides the default quota (KIP-612).
 func TestConnectionOverRateQuotaIsDelayedThenClosed(t *testing.T) {
 	clk := newManualClock()
 	w := newFakeNode(t, withClock(clk))

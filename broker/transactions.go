@@ -56,8 +56,9 @@ func txnErrorCode(r *request, err error, fencedSince, abortableSince int16) int1
 	}
 }
 
-// isTransientTxnError reports whether a coordinator error must be replaced by one that
-// producers retry. KIP-890 clients retry CONCURRENT_TRANSACTIONS by themselves.
+// isTransientTxnError reports whether err is a temporary transaction coordinator error, which the
+// caller must replace with an error that producers retry. CONCURRENT_TRANSACTIONS is excluded for
+// KIP-890 clients, because they retry it by themselves.
 func isTransientTxnError(err error, v txns.Version) bool {
 	return errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
 		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||

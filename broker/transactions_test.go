@@ -129,7 +129,7 @@ func TestMirrorTopicRejectsTransactions(t *testing.T) {
 	require.Empty(t, w.txns.joins)
 }
 
-// The expected codes are those that Kafka 4.4 returns in test/diff.
+// The expected error codes are those that Kafka 4.4 returned in the comparison tests in test/diff.
 func TestTransactionErrorCodesMatchKafka(t *testing.T) {
 	w := newFakeNode(t)
 	w.groups.image = w.Image

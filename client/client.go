@@ -169,9 +169,9 @@ type TopicResult struct {
 	// Offsets says how recently the topic's group offsets were synced. It is nil unless this
 	// request stopped the topic and the server reports it.
 	Offsets *messages.OffsetSync
-	// RemovedRecords is the number of local records that StartMirrorTopics will move to
-	// quarantine, as counted when the request was validated. It is -1 if StartOptions.Force was
-	// set and the local log could not be compared with the source's.
+	// RemovedRecords is the number of local records that StartMirrorTopics will truncate and move
+	// to quarantine (see [Client.ListQuarantine]), as counted when the request was validated. It is
+	// -1 if StartOptions.Force was set and the local log could not be compared with the source's.
 	RemovedRecords int64
 }
 

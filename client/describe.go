@@ -84,7 +84,8 @@ type DescribedPartition struct {
 
 	LogEnd int64 // The destination's log end offset. Unlike DestinationOffset, it is reported in every state.
 	// SeenSourceOffset is the last high watermark received from the source, and SeenSourceAge is
-	// its age. Both are reported in every state, and are -1 if the source has never responded.
+	// the time since it was received. Both are reported in every mirror state, and are -1 if the
+	// source has never responded.
 	SeenSourceOffset int64
 	SeenSourceAge    time.Duration
 	SeenLag          int64 // The last known lag, or -1.
@@ -198,8 +199,8 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 	}
 }
 
-// add records a partition. During a leader change two nodes may report it, and the higher leader
-// epoch wins.
+// add records a partition. During a leader change two nodes may report the same partition, in which
+// case the report with the higher leader epoch is kept.
 func (m *DescribedMirror) add(p DescribedPartition) {
 	tp := messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 	i, known := m.index[tp]
@@ -298,8 +299,8 @@ func (d *Description) incompleteTopics(topics kadm.TopicDetails) kadm.TopicDetai
 	return out
 }
 
-// addIfMissing adds a placeholder. Its leader epoch is -1, so it never replaces a reported
-// partition.
+// addIfMissing adds a placeholder with the state StateUnavailable for a partition, unless a node
+// has already reported that partition.
 func (m *DescribedMirror) addIfMissing(topic string, partition, leader int32) {
 	m.add(DescribedPartition{
 		Topic: topic, Partition: partition, Node: leader, State: StateUnavailable,

@@ -54,8 +54,9 @@ type DamagedEntry struct {
 	Dir string
 }
 
-// ListQuarantine returns the quarantine entries of a topic. If topic is empty, it covers all
-// topics that the caller is authorized to describe.
+// ListQuarantine returns a topic's quarantine entries, which hold the records that mirroring
+// removed from its partitions. If topic is empty, it returns the entries of all topics that the
+// caller is authorized to describe.
 func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine, error) {
 	list := func(ctx context.Context, to kmsg.Requestor) (*wire.ListQuarantineResponse, error) {
 		resp, err := (&wire.ListQuarantineRequest{Topic: topic}).RequestWith(ctx, to)
@@ -64,8 +65,8 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 		}
 		return resp, topLevelError(resp.ErrorCode, resp.ErrorMessage)
 	}
-	// Send a first request to any node to learn the IDs of all nodes. A Metadata request would omit
-	// the nodes that are down, which must be reported as unreachable.
+	// Send a first request to any node, because its response lists the IDs of all nodes. A Metadata
+	// response would omit the nodes that are down, which must be reported as unreachable.
 	first, err := list(ctx, c.kgo)
 	if err != nil {
 		return nil, fmt.Errorf("list quarantine: %w", err)
@@ -181,9 +182,8 @@ func (c *Client) ExportQuarantine(ctx context.Context, e QuarantineEntry, isolat
 	return nil
 }
 
-// findCopy returns the index of the most complete copy that contains the next quarantined record
-// at or after offset. It skips copies whose node has already failed, and returns -1 if none is
-// left.
+// findCopy returns the index of the largest copy that contains the first quarantined offset at or
+// after offset. It skips each copy i for which failed[i] is set, and returns -1 if none is left.
 func (e QuarantineEntry) findCopy(offset int64, failed []error) int {
 	first := e.EndOffset
 	for _, c := range e.copies {

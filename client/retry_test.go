@@ -13,8 +13,8 @@ import (
 	"kagami/messages/wire/wiretest"
 )
 
-// The first response is lost, and the retry gets an error such as "already paused". That counts as
-// success only if the topic is in the requested mirror and state.
+// The first response is lost, and the retry gets an error such as "already paused". The client must
+// treat that error as success only if the topic is in the requested mirror and state.
 func TestRetryAfterLostResponseSucceeds(t *testing.T) {
 	start := func(ctx context.Context, c *Client) (TopicResults, error) {
 		return c.StartMirrorTopics(ctx, "m", []string{"a", "b", "c"}, StartOptions{})

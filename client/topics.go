@@ -93,8 +93,9 @@ func (c *Client) RecoverMirrorTopics(ctx context.Context, mirror string, topics 
 }
 
 // ForceRecoverMirrorTopics is like [Client.RecoverMirrorTopics], but also recovers partitions that
-// wait for an operator (see DescribedPartition.Hold). They move the local records that differ from
-// the source to quarantine and resume mirroring. It requires DELETE on the topics.
+// are not retried because that would remove local records (see DescribedPartition.Hold). These
+// partitions move the records that differ from the source to quarantine and resume mirroring. The
+// call requires DELETE on the topics.
 func (c *Client) ForceRecoverMirrorTopics(ctx context.Context, mirror string, topics []string) (TopicResults, error) {
 	return c.recoverTopics(ctx, mirror, topics, true)
 }

@@ -31,8 +31,8 @@ func TestBatchesLargerThanFetchSizeAreMirrored(t *testing.T) {
 	require.Zero(t, countEvents[fetch.Failed](a))
 }
 
-// The source truncates the first batch unless the request has room for all of it. The worker must
-// raise its fetch size.
+// The source sends only part of the first batch unless the requested fetch size is large enough for
+// all of it. The worker must raise its fetch size.
 func TestPartialFirstBatchRaisesFetchSize(t *testing.T) {
 	largeBatch := stub.Build(stub.Spec{Base: 0, Records: recordOfSize(3000000)})
 	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Put(largeBatch) })

@@ -17,16 +17,17 @@ type Prefix struct {
 	// End is the first offset that is not shared. It is never above SourceEnd. If no local record
 	// is shared, End is the lower of the two logs' start offsets.
 	End int64
-	// Proven is true if at least one batch compared equal. Otherwise End rests on leader
-	// epochs alone, and unrelated logs can have the same epochs.
+	// Proven is true if at least one batch is identical in both logs. Otherwise End was derived from
+	// leader epochs alone, which is weak evidence: unrelated logs can have the same epochs.
 	Proven bool
 	// SourceStart and SourceEnd are the source's log start and high watermark.
 	SourceStart, SourceEnd int64
 }
 
-// CommonPrefix finds where the local log stops matching the source's log. It ignores local records
-// at and above limit. Leader epochs give a first estimate of that offset, which is then confirmed
-// or lowered by comparing batch headers and CRCs, in a logarithmic number of requests.
+// CommonPrefix finds the offset up to which the local log and the source's log have the same
+// records. It ignores local records at and above limit. Leader epochs give a first estimate of that
+// offset, which is then confirmed or lowered by comparing batch headers and CRCs, in a logarithmic
+// number of requests.
 //
 // It returns a retriable error while the source's high watermark is below the estimate.
 func (s *Source) CommonPrefix(ctx context.Context, tp messages.TopicPartition, local LocalLog, limit int64) (Prefix, error) {
@@ -76,8 +77,9 @@ func commonPrefix(ctx context.Context, source sourceLog, local LocalLog, limit i
 	return p, nil
 }
 
-// prefixEndByEpochs returns the highest offset, at most endOffset, up to which the leader epochs
-// of both logs agree (KIP-279). If the error is ErrUnsupported, the result is only an upper bound.
+// prefixEndByEpochs returns the highest offset, at most endOffset, up to which the leader epochs of
+// both logs agree (KIP-279). It returns ErrUnsupported if either log cannot report its epochs. The
+// returned offset is then only an upper bound.
 func prefixEndByEpochs(ctx context.Context, source sourceLog, local LocalLog, startOffset, endOffset int64) (int64, error) {
 	for endOffset > startOffset {
 		epoch := local.EpochForOffset(endOffset - 1)
@@ -138,8 +140,8 @@ func searchDivergence(ctx context.Context, source sourceLog, local LocalLog, low
 	return found, nil
 }
 
-// comparison is the result of comparing local batches with the source's. A field is NoOffset if
-// there is no such batch.
+// comparison is the result of comparing local batches with the source's. equalEnd is NoOffset if no
+// batch is equal, and differsAt is NoOffset if no batch differs.
 type comparison struct {
 	equalEnd  int64 // offset after the last equal batch
 	differsAt int64 // base offset of the first local batch that differs

@@ -53,16 +53,18 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 		w.retryLater(ctx, p, err)
 	case !missed:
 		w.appendBatches(ctx, p, queued, d)
-	case initial: // The initial copy is still running. Only warn, because starting over would be just as slow.
+	case initial:
+		// The partition is being copied for the first time. Only warn, because a new copy would take
+		// just as long and run the same risk.
 		if p.lag.Snapshot().Progress.CompactionRiskAt == 0 {
 			p.lag.Update(now, func(s *messages.Progress) { s.CompactionRiskAt = now.UnixMilli() })
 			w.log.Warn(messages.CompactionRiskWarning, p.logField(), zap.Int64("delete_retention_ms", p.deleteRetentionMillis))
 		}
 		w.appendBatches(ctx, p, queued, d)
 	case len(intact) > 0:
-		// Append the batches that precede the compacted range, and handle that range with the next
-		// response. An operator's --force expires at the first successful append, so no batch may
-		// be left to append between a forced retry and the removal that it approves.
+		// Append the batches that precede the compacted range now. The next response then starts at
+		// that range, so the log is emptied with no append before it. This matters if emptying the log
+		// needs an operator's approval: --force expires at the first successful append.
 		d.Scan, d.Fail = Scan(p.tp, intact, local.End, frameBytesMax), nil
 		w.appendBatches(ctx, p, queued, d)
 		p.resumeAtLogEnd()
@@ -94,9 +96,9 @@ func (p *partition) lastCaughtUpAt(now time.Time, local LocalState, fetched []by
 		return since, s.CopyStartedAt > 0, nil
 	}
 	// No progress is recorded, as at the start of a failback. The logs were last equal at the
-	// failover, whose time is in the control batches that the source wrote when it stopped
-	// mirroring. If those batches are missing, use the timestamp of the last local batch as an
-	// estimate.
+	// failover. The source wrote control batches at that time, when it stopped mirroring, so use the
+	// timestamp of the first fetched batch if it is one of them. Otherwise use the timestamp of the
+	// last local batch as an estimate.
 	h, _, _ := peekHeader(fetched, frameBytesMax)
 	if !h.IsControl() || (h.IsTransactional() && h.BaseOffset > local.End) {
 		last, err := p.sink.ReadBatches(local.End-1, 1)
@@ -110,8 +112,9 @@ func (p *partition) lastCaughtUpAt(now time.Time, local LocalState, fetched []by
 	return since, false, nil
 }
 
-// refreshDeleteRetention reads delete.retention.ms from the source, because the local topic's
-// value is out of date after a pause and may be excluded from config sync.
+// refreshDeleteRetention reads the topic's delete.retention.ms from the source, unless the value
+// cached in p is still fresh. The local topic's value cannot be used, because it is out of date
+// after a pause and may be excluded from config sync.
 func (w *Worker) refreshDeleteRetention(ctx context.Context, p *partition) error {
 	if w.clock.Now().Before(p.deleteRetentionExpiry) {
 		return nil

@@ -29,7 +29,7 @@ func (r PartitionResponse) isData() bool {
 	return r.Code == 0 && r.DivergingEpoch < 0 && r.DivergingEnd < 0
 }
 
-// View is the partition state against which [Decide] evaluates a response.
+// View is the state of a partition that [Decide] takes into account when it evaluates a response.
 type View struct {
 	TopicPartition messages.TopicPartition
 	FetchOffset    int64 // offset in the request
@@ -50,9 +50,10 @@ type Verdict int8
 const (
 	// VerdictDrop discards a response whose fetch offset is no longer the local log end.
 	VerdictDrop Verdict = iota + 1
-	// VerdictCode handles the response's error code as errorPolicies specifies.
+	// VerdictCode means that the response has an error code, to be handled as the errorPolicies table
+	// specifies.
 	VerdictCode
-	// VerdictNewEpoch adopts the higher epoch of an unchanged source leader.
+	// VerdictNewEpoch means that the same source broker is still the leader, with a higher epoch.
 	VerdictNewEpoch
 	// VerdictMoved means that another source broker now leads the partition.
 	VerdictMoved
@@ -77,10 +78,11 @@ type Decision struct {
 	Offset   int64 // upper bound of the truncation offset, for VerdictTruncate
 	Reason   string
 	Scan     Scanned
-	Near     bool  // true if a batch's epoch is so close to the local leader epoch that a bump is due
+	Near     bool  // true if the local leader epoch needs a bump: a batch's epoch is too close to it
 	Fail     error // if set, the partition fails after the append
 	LogStart int64 // log start to set after the append, or NoOffset
-	// Restart is the offset at which to restart the local log before the append, or NoOffset.
+	// Restart is NoOffset, or tells the caller to empty the local log before the append and to make
+	// it begin at this offset.
 	Restart int64
 }
 
@@ -118,11 +120,11 @@ func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 		d.Fail = s.Err
 	}
 	if s.Below >= 0 {
-		// The first batch begins before the fetch offset. That is expected if the log start offset
-		// lies inside the batch and no local record needs to be kept. Like a Kafka follower
-		// (Partition.appendRecordsToFollowerOrFutureReplica), restart the local log at the batch's
-		// base offset and then restore the log start offset. In any other case the logs have
-		// diverged.
+		// The first batch begins before the fetch offset. That is expected if the local or the source's
+		// log start offset lies inside the batch, at or above the local log end. No local record is
+		// then worth keeping. Like a Kafka follower (Partition.appendRecordsToFollowerOrFutureReplica),
+		// restart the local log at the batch's base offset and then restore the log start offset. In
+		// any other case the logs have diverged.
 		start := max(v.Local.LogStart, r.LogStart)
 		if start < v.Local.End {
 			return Decision{Verdict: VerdictTruncate, Offset: s.Below, Reason: "one of its batches spans the end of the copy"}
@@ -154,10 +156,10 @@ func decideOnErrorCode(v View, r PartitionResponse) Decision {
 	return d
 }
 
-// decideOnDivergingEpoch truncates to the lower of two offsets: the end of the diverging epoch on the
-// source, and the end of the latest local epoch that is not newer. The source's offset alone would
-// leave divergent records after two quick elections (KIP-279). If the local log has no epoch that
-// old, all of it diverges.
+// decideOnDivergingEpoch decides to truncate to the lower of two offsets: the end of the diverging
+// epoch on the source, and the end of the latest local epoch that is at most the diverging epoch.
+// Using only the source's offset would leave divergent records after two quick elections (KIP-279).
+// If every local epoch is above the diverging epoch, the entire local log diverges.
 func decideOnDivergingEpoch(v View, r PartitionResponse, ends EpochEnds) Decision {
 	d := Decision{Verdict: VerdictTruncate, Offset: v.Local.LogStart}
 	e, end, found := ends(r.DivergingEpoch)

@@ -25,8 +25,9 @@ func (p *partition) requireComparison() {
 	p.comparisonsRequested++
 }
 
-// markCompared records that the last local batch matches the source. Appends resume, unless
-// requireComparison was called again after the given response arrived.
+// markCompared records that the comparison of the last local batch with the source found no
+// difference. Appends resume, unless requireComparison was called again after the given response
+// arrived.
 func (p *partition) markCompared(queued queuedResponse) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -38,8 +39,9 @@ func (p *partition) needsComparisonLocked() bool {
 }
 
 // requireComparisonAfterReconnect makes every partition compare its last batch with the source if
-// kgo has opened a new connection, because the broker may have restarted and lost data. An
-// incremental response proves that the broker kept its fetch session and so did not restart.
+// kgo has opened a new connection, because the broker may have restarted and lost data. The
+// comparison is skipped if the latest Fetch response was incremental: the broker then kept its
+// fetch session, so it did not restart.
 func (w *Worker) requireComparisonAfterReconnect(incremental bool) {
 	dials := w.latency.dials.Load()
 	if dials != w.seenDials && !incremental {
@@ -50,10 +52,11 @@ func (w *Worker) requireComparisonAfterReconnect(incremental bool) {
 	w.seenDials = dials
 }
 
-// recheckLowHighWatermark queues an empty response for a partition whose last known source high
-// watermark is below the local log end, so that the logs are compared again. The previous
-// comparison may have failed, and an incremental fetch session does not repeat an unchanged high
-// watermark.
+// recheckLowHighWatermark handles a partition that an incremental Fetch response omitted while its
+// last batch was waiting to be compared with the source. If the last known source high watermark is
+// below the local log end, the source may have lost records, but it will not report the unchanged
+// high watermark again. The method therefore queues an empty response with that high watermark,
+// which triggers the comparison.
 func (w *Worker) recheckLowHighWatermark(ctx context.Context, p *partition, requested fetchEntry) {
 	end := requested.position.offset + 1
 	if !requested.refetchLast || p.reportedHW >= end {
@@ -65,9 +68,9 @@ func (w *Worker) recheckLowHighWatermark(ctx context.Context, p *partition, requ
 	}
 }
 
-// verifyLastBatch compares the first batch of a response with the last local batch. If the logs
-// agree, it returns the remaining batches. If ok is false, the caller must not process the
-// response any further.
+// verifyLastBatch compares the first batch of a response with the last local batch. If it finds no
+// divergence, it returns the response's batches without the repeated one. If ok is false, it has
+// already dealt with the response, for example by truncating the log, and the caller must stop.
 func (w *Worker) verifyLastBatch(ctx context.Context, p *partition, local LocalState, queued queuedResponse) (rest []byte, ok bool) {
 	first, size, err := peekHeader(queued.response.Batches, frameBytesMax)
 	switch {
@@ -120,8 +123,9 @@ func (w *Worker) handleMissingLastBatch(ctx context.Context, p *partition, local
 	}
 }
 
-// epochsAgree compares the logs by leader epoch when there is no batch to compare. If it returns
-// false, the partition has been truncated, has failed or is backing off.
+// epochsAgree reports whether leader epochs show no divergence between the local log and the
+// source's. It is used when there is no batch to compare, and also returns true if epochs are
+// unavailable. If it returns false, the partition has been truncated, has failed or is backing off.
 func (w *Worker) epochsAgree(ctx context.Context, p *partition, local LocalState) bool {
 	requestCtx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
@@ -137,11 +141,12 @@ func (w *Worker) epochsAgree(ctx context.Context, p *partition, local LocalState
 	return false
 }
 
-// resolveDivergence finds the offset, at most limit, up to which both logs match, and asks the
-// sink to truncate to it. symptom tells the operator how the divergence was noticed. The topic id
-// is checked first, because a recreated topic also looks like a diverged log.
+// resolveDivergence finds the offset, at most limit, up to which both logs have the same records,
+// and truncates the local log to it. symptom tells the operator how the divergence was noticed. The
+// topic id is checked first, because a recreated topic also looks like a diverged log.
 func (w *Worker) resolveDivergence(ctx context.Context, p *partition, local LocalState, limit int64, symptom string) {
-	p.requireComparison() // If this attempt fails, block appends, so that new records cannot hide the divergence.
+	// Block appends in case this attempt fails, or new records would hide the divergence.
+	p.requireComparison()
 	if !w.confirmTopic(ctx, p) {
 		return
 	}

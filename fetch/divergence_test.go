@@ -48,8 +48,9 @@ func (h history) replaceSourceLog(st *stub.State) *stub.Partition {
 
 func sharedHistory(n int64) history { return history{}.with(0, n, 1, "shared") }
 
-// requireHold waits until the partition fails with the given hold, a failure that needs an
-// operator's approval. It then allows the local log to remove records, as --force does.
+// requireHold waits until the partition fails with a HoldError of the kind want, which means that
+// removing records needs an operator's approval. It then allows the local log to remove records, as
+// the operator's --force would.
 func requireHold(t *testing.T, s *memSink, want messages.Hold, detail string) {
 	t.Helper()
 	err := waitEvent[fetch.Failed](t, s).Err

@@ -28,10 +28,9 @@ var (
 	ErrMirrorLoop = errors.New("mirror loop")
 	// ErrLoopUnknown means that missing ACLs or a disabled feature hide the source's mirrors.
 	ErrLoopUnknown = errors.New("the source does not disclose whether it mirrors the topic")
-	// ErrMirrorMoving means that the partition belongs to a mirror on the source, but no source
-	// broker reports its state, typically during a leader change. Its last mirror epoch is then
-	// unknown, so the common prefix of the logs is unknown too and the local log must not be
-	// truncated.
+	// ErrMirrorMoving means that the source cluster mirrors the partition itself, but no source
+	// broker reports the partition's state, typically during a leader change. Without that state, it
+	// is unknown up to which epoch the two logs agree, so the local log must not be truncated yet.
 	ErrMirrorMoving = errors.New("no source broker currently reports the state of the mirrored partition")
 	// ErrOtherCluster means that a source broker's address now leads to a different cluster.
 	ErrOtherCluster = errors.New("the broker belongs to another cluster, not to the mirror's source")

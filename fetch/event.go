@@ -2,13 +2,14 @@ package fetch
 
 import "kagami/messages"
 
-// Event notifies a partition's owner of a change on the source side. All event types are defined
-// in this file. Ordinary progress is tracked in [Lag] and produces no events.
+// Event tells a partition's owner (the caller of [Worker.Add]) what happened while fetching it. All
+// event types are defined in this file. Ordinary progress is tracked in [Lag] and produces no
+// events.
 type Event interface{ event() }
 
-// FirstSuccess reports that the partition has appended records or was found to be caught up, for
-// the first time since it was added. It resets the retry counter and ends the permission to remove
-// records that --force gave.
+// FirstSuccess reports that records were appended to the partition, or that it was found to be
+// caught up, for the first time since it was added to the worker. The receiver then resets its
+// retry counter and revokes any permission to remove records that an operator gave with --force.
 type FirstSuccess struct{}
 
 // BatchEpochAboveLocal reports a batch whose epoch is above the local leader epoch. The worker has
@@ -19,7 +20,7 @@ type BatchEpochAboveLocal struct {
 }
 
 // BatchEpochAboveSource reports a batch whose epoch is above the known source leader epoch. The
-// worker has removed the partition. The owner must refresh the source's metadata.
+// worker has stopped fetching the partition. The receiver must refresh the source's metadata.
 type BatchEpochAboveSource struct {
 	BatchEpoch  int32
 	SourceEpoch int32
@@ -33,14 +34,14 @@ type NearEpoch struct {
 	LeaderEpoch int32
 }
 
-// SourceLeaderMoved reports a new leader on the source. The worker has removed the partition, and
-// the owner should add it to the worker for that leader.
+// SourceLeaderMoved reports a new leader on the source. The worker has stopped fetching the
+// partition, and the receiver should add the partition to the worker for the new leader.
 type SourceLeaderMoved struct {
 	Leader Leader
 }
 
-// LeaderUnknown reports that the broker is no longer the leader and did not name a new one. The
-// worker has removed the partition. The owner must refresh the source's metadata.
+// LeaderUnknown reports that the source broker is no longer the leader and did not name a new one.
+// The worker has stopped fetching the partition. The receiver must refresh the source's metadata.
 type LeaderUnknown struct {
 	Err error
 }
@@ -57,7 +58,7 @@ type Failed struct {
 }
 
 // GapSkipped reports that the source deleted offsets [From, To) before they were mirrored. The
-// local log has been restarted at To.
+// local log has been emptied and now begins at To.
 type GapSkipped struct {
 	From, To int64
 	// Fresh is set if the local log was new. Mirroring then simply begins at the source's log

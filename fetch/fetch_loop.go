@@ -28,9 +28,9 @@ const (
 	reserveMin = 64 << 10
 )
 
-// fetchPlan lists the partitions of one Fetch request. An unchanged plan shares the maps and
-// slices of the previous one, because reallocating them twice a second would dominate garbage
-// collection on a node with many idle partitions.
+// fetchPlan lists the partitions of one Fetch request. If the list has not changed since the
+// previous request, the plan reuses the previous plan's maps and slices. Reallocating them for
+// every request would dominate garbage collection on a node with many idle partitions.
 type fetchPlan struct {
 	entries    []fetchEntry
 	byID       bool // true if every topic has an id, so the request need not use names
@@ -63,7 +63,9 @@ func (w *Worker) run(ctx context.Context) {
 			continue
 		}
 		select {
-		case <-w.wake: // Discard a pending wakeup. The plan below sees its cause, and it would cut the next wait short.
+		case <-w.wake:
+			// Drop a pending wakeup: the plan below sees the latest state, and the next wait must not end
+			// early.
 		default:
 		}
 		if w.appendersSaturated() {
@@ -123,8 +125,9 @@ func (w *Worker) planFetch(now time.Time) fetchPlan {
 		switch ready {
 		case fetchable:
 			if entry.throttled {
-				// Request only as many partitions as the remaining quota covers. Otherwise a
-				// single response could use up many seconds of a low rate.
+				// Request only as many throttled partitions as the remaining quota allows at
+				// PartitionMaxBytes each, but at least one. Otherwise a single response could use up many
+				// seconds' worth of a low quota.
 				if throttled > 0 && remaining < int64(w.cfg.PartitionMaxBytes) {
 					plan.throttled = true
 					p.lag.setDelay(delayThrottle)
@@ -170,8 +173,8 @@ func (w *Worker) completePlan(plan fetchPlan, orderChanged bool) fetchPlan {
 	return plan
 }
 
-// refreshOrder applies added and removed partitions to w.order, and reports whether there were
-// any.
+// refreshOrder updates w.order, the order in which partitions are requested, after partitions were
+// added to or removed from the worker. It reports whether there was such a change.
 func (w *Worker) refreshOrder() (changed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -262,7 +265,8 @@ func (w *Worker) newFetchCall(plan fetchPlan) *fetchCall {
 	return &fetchCall{plan: plan, req: req, limit: limit, reserved: max(reserveMin, min(w.lastBytes, int64(limit)))}
 }
 
-// roundTrip sends the request and stores the result in call. It may run outside the fetch loop.
+// roundTrip sends the request and stores the result in call. It is safe to call from a goroutine
+// other than the fetch loop's.
 func (w *Worker) roundTrip(ctx context.Context, call *fetchCall) {
 	call.plan.sent = w.clock.Now()
 	call.resp, call.err = w.client.SeedBrokers()[0].Request(ctx, capFetchVersion(call.req, call.plan.byID))
@@ -288,7 +292,8 @@ func (w *Worker) finishFetch(ctx context.Context, call *fetchCall) {
 // on the worker and remain in MIRRORING.
 func (w *Worker) handleConnectionError(plan fetchPlan, err *ConnectionError) {
 	now := w.clock.Now()
-	w.session.restart(true) // The session epoch is unknown, because the source may have processed the request.
+	// Send a full request next: it is unknown whether the source advanced the session epoch.
+	w.session.restart(true)
 	w.failedRequests++
 	w.window.scale = 1 // Return to the configured fetch size, in case a large response caused a timeout.
 	w.outage.Store(true)
@@ -403,7 +408,7 @@ func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg
 		reply.Leader.Host, reply.Leader.Port = b.Host, b.Port
 	}
 	n := int64(len(kp.RecordBatches))
-	if n > 0 { // Keep no empty slice, because it would keep the entire response in memory.
+	if n > 0 { // Do not store an empty slice, which would keep the entire response buffer in memory.
 		reply.Batches = slices.Clip(kp.RecordBatches)
 	}
 	if w.cfg.Throttle != nil && n > 0 && m.p.isThrottled() {
@@ -424,8 +429,9 @@ func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg
 	return n
 }
 
-// rotateFetchOrder moves the partitions that received data to the end of the order, so that a full response
-// cannot starve the others. Within a fetch session the source does this itself.
+// rotateFetchOrder moves the partitions that received data to the end of the request order, so that
+// they cannot fill every response and starve the others. It does nothing within a fetch session,
+// where the source rotates the partitions itself.
 func (w *Worker) rotateFetchOrder(resp *kmsg.FetchResponse, plan fetchPlan) {
 	if w.session.epoch != 0 || len(w.order) < 2 {
 		return

@@ -70,10 +70,10 @@ func (w *Worker) checkNotRecreated(ctx context.Context, p *partition) bool {
 	return w.checkTopic(ctx, p, false)
 }
 
-// confirmTopic checks that the source topic exists and has not been recreated. If it returns
-// false, the partition has failed or is backing off. Call it before changing the log because of a
-// response that has no topic id: while a topic is being recreated, Kafka 3.0 can report a
-// divergence at offset 0 before the new topic appears in its metadata.
+// confirmTopic checks that the source topic exists and has not been recreated. If it returns false,
+// the partition has failed or is backing off. Call it before changing the log in reaction to a
+// response that has no topic id. Such a response can mislead: while a topic is being recreated,
+// Kafka 3.0 can report a divergence at offset 0 before the new topic appears in its metadata.
 func (w *Worker) confirmTopic(ctx context.Context, p *partition) bool {
 	return w.checkTopic(ctx, p, true)
 }

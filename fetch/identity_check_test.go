@@ -13,8 +13,8 @@ import (
 )
 
 // After a reconnect, the broker's address leads to another cluster that has a topic with the same
-// name and id, as a mirror would. The worker must neither append nor truncate, and must resume
-// when the original cluster is back.
+// name and id, as a cluster that mirrors the source would. The worker must neither append nor
+// truncate, and must resume when the original cluster is back.
 func TestResponsesFromAnotherClusterAreIgnored(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {

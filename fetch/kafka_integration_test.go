@@ -60,7 +60,8 @@ func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 				require.NoError(t, err)
 				require.True(t, bytes.Equal(want, s.bytes()), "partition %d differs from the source's file", i)
 			}
-			for _, epoch := range []int32{0, 10} { // Diverge in an epoch that the source has (0) and in one that it lacks (10).
+			// The local log diverges in an epoch that the source has (0), then in one it lacks (10).
+			for _, epoch := range []int32{0, 10} {
 				local := history{sinks[0].batches[0].b}
 				end := sinks[0].batches[0].h.LastOffset() + 1
 				prefix, err := src.CommonPrefix(t.Context(), tp("t", 0), local.with(end, 300, epoch, "local").toSink(t), 300)
@@ -77,7 +78,8 @@ func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 			require.False(t, m.Supported)
 
 			checkRealGroups(t, c, src)
-			late := newMemSink() // The source's log start now lies inside a batch.
+			// An empty log starts mirroring now that the source's log start lies inside a batch.
+			late := newMemSink()
 			require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topic.ID, LeaderEpoch: topic.Partitions[0].Leader.Epoch, Sink: late, Notify: late.notify}))
 			late.waitEnd(t, ends["t"][0].Offset)
 			late.waitFor(t, "log start 120", func() bool { return late.start == 120 })
@@ -201,8 +203,8 @@ func TestWorkerFollowsApacheKafkaLeaderChange(t *testing.T) {
 	s.waitEnd(t, 40)
 }
 
-// No record of a recreated topic may be mirrored, whether it is fetched by id (Kafka 4.4) or by
-// name (Kafka 3.0).
+// After the source topic is deleted and recreated, none of the new topic's records may be mirrored,
+// whether the worker fetches by topic id (Kafka 4.4) or by name (Kafka 3.0).
 func TestWorkerDetectsRecreatedApacheKafkaTopic(t *testing.T) {
 	for _, version := range []kafka.Version{kafka.V44, kafka.V30} {
 		t.Run(string(version), func(t *testing.T) {
@@ -245,7 +247,8 @@ func TestWorkerDetectsRecreatedApacheKafkaTopic(t *testing.T) {
 				for _, e := range s.events {
 					switch e := e.(type) {
 					case fetch.LeaderUnknown:
-						return true // The owner's metadata refresh would find the new id.
+						// Also acceptable: the metadata refresh that this event triggers would find the new id.
+						return true
 					case fetch.Failed:
 						require.ErrorIs(t, e.Err, fetch.ErrTopicRecreated)
 						return true

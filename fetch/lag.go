@@ -11,7 +11,8 @@ import (
 // StaleAfter is how long the source's last response about a partition counts as current.
 const StaleAfter = 15 * time.Second
 
-// longPollMax caps replica.fetch.wait.max.ms, so that an idle partition never looks stale.
+// longPollMax caps replica.fetch.wait.max.ms, so that even an idle partition gets a response well
+// within StaleAfter.
 const longPollMax = StaleAfter / 3
 
 // sampleSpacing limits the high watermark samples kept for a partition that is far behind. The
@@ -19,8 +20,8 @@ const longPollMax = StaleAfter / 3
 // week of lag then needs only a few hundred samples.
 const sampleSpacing = 16
 
-// Lag tracks how far a mirror partition is behind its source. It is safe for concurrent use. The
-// partition's owner keeps the same Lag when the partition moves between workers.
+// Lag tracks how far a mirror partition is behind its source. It is safe for concurrent use. A
+// partition keeps the same Lag when it moves between workers.
 type Lag struct {
 	processing atomic.Bool // responses are queued or being processed
 
@@ -30,8 +31,9 @@ type Lag struct {
 	// NoOffset if the current worker has processed none.
 	processedHW int64
 	// samples holds past source high watermarks that the local log has not reached, oldest first.
-	// When the log reaches one, Progress.CompleteAt advances to the sample's time. This works even
-	// under constant load, when the lag is never zero.
+	// When the log reaches a sample's offset, it has everything that the source had at the sample's
+	// time, so Progress.CompleteAt is set to that time. CompleteAt thus advances even under constant
+	// load, when the lag is never zero.
 	samples []watermarkSample
 }
 
@@ -75,7 +77,8 @@ func (l *Lag) Snapshot() LagSnapshot {
 	return s
 }
 
-// Restore adopts stored progress unless newer progress is known.
+// Restore replaces the current progress with p, a previously saved value, if p has a higher
+// version.
 func (l *Lag) Restore(p messages.Progress) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -94,8 +97,9 @@ func (l *Lag) Update(now time.Time, change func(*messages.Progress)) {
 	l.nextVersionLocked(now)
 }
 
-// nextVersionLocked advances the progress version. Versions are based on the clock, so that a new
-// leader's versions exceed the previous leader's, even if the new leader never saw the latest one.
+// nextVersionLocked advances the progress version to at least the current Unix time in
+// milliseconds. Using the clock makes a new leader's versions exceed the previous leader's, even if
+// the new leader does not know the previous leader's last version.
 func (l *Lag) nextVersionLocked(now time.Time) {
 	l.state.Progress.Version = max(l.state.Progress.Version+1, now.UnixMilli())
 }
@@ -174,7 +178,8 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 		p.CompleteAt, l.samples = l.samples[0].at, l.samples[1:]
 	}
 	if p.CompleteAt >= max(p.CopyStartedAt, sent-StaleAfter.Milliseconds()) {
-		p.CopyStartedAt = 0 // The copy has recently caught up, so the initial copy is done even if the lag is not zero.
+		// The mirror was caught up moments ago, so the initial copy is done even if some lag remains.
+		p.CopyStartedAt = 0
 	}
 	if n := len(l.samples); n == 0 || sent-l.samples[n-1].at > (sent-l.samples[0].at)/sampleSpacing {
 		l.samples = append(l.samples, watermarkSample{at: sent, offset: sourceHW})

@@ -12,7 +12,8 @@ func timingAt(second int64) fetchTiming {
 }
 
 func TestCompleteAtAdvancesWhileLagIsNeverZero(t *testing.T) {
-	for _, behind := range []int64{1, 10, 5000} { // The source receives one record per second.
+	// The source gains one record per second, and the mirror trails by this many records.
+	for _, behind := range []int64{1, 10, 5000} {
 		l := NewLag()
 		for second := int64(1); second < 4*behind; second++ {
 			l.observeProcessed(timingAt(second), second, max(0, second-behind))

@@ -59,8 +59,9 @@ func TestEpochBumpIsRequestedOncePerSourceEpoch(t *testing.T) {
 	require.Equal(t, 1, countEvents[fetch.NearEpoch](s))
 }
 
-// Re-electing the same source leader raises its epoch. The worker must report an epoch close to
-// the local one even if no record has been written in it.
+// Re-electing the same source leader raises its epoch. When that epoch gets close to the local
+// leader epoch, the worker must send NearEpoch, even if no record has been written in the new
+// epoch.
 func TestSourceLeaderReelectionRequestsEpochBump(t *testing.T) {
 	c := startStubWithTopic(t, 1, func(_ *stub.State, topic *stub.Topic) { topic.Partitions[0].Fill(5) })
 	s := newMemSink()

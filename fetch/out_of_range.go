@@ -43,8 +43,8 @@ func (w *Worker) handleOutOfRange(ctx context.Context, p *partition, v View, que
 	}
 }
 
-// skipDeletedOffsets restarts the local log at the source's log start, after the source has deleted records
-// that were not yet mirrored.
+// skipDeletedOffsets empties the local log and makes it begin at start, the source's log start
+// offset. It is called when the source has deleted records that were not yet mirrored.
 func (w *Worker) skipDeletedOffsets(ctx context.Context, p *partition, v View, start int64) {
 	reason := fmt.Sprintf("source log starts at %d, above the local log end %d", start, v.FetchOffset)
 	truncation, err := p.sink.RestartAt(ctx, start, messages.Removal{Reason: messages.RemovalSourceGap, Detail: reason})

@@ -24,8 +24,8 @@ const (
 	stateRemoved
 )
 
-// partition is a worker's state for one partition. Every Add creates a new one, so that responses
-// for an earlier assignment are discarded.
+// partition is a worker's state for one partition. Every call to Worker.Add creates a new value, so
+// that responses requested before the partition was removed and added again are discarded.
 type partition struct {
 	tp        messages.TopicPartition
 	id        messages.TopicID
@@ -34,8 +34,9 @@ type partition struct {
 	notifyFn  func(Event)
 	baseBytes int32
 
-	// topicVerified is false if the source topic may have been recreated unnoticed, for
-	// example during a reconnect. It matters only when fetching by topic name.
+	// topicVerified is false if the source topic may have been recreated unnoticed, for example
+	// during a reconnect. The topic id is then checked before the next append. This matters only for
+	// Fetch versions that identify topics by name.
 	topicVerified atomic.Bool
 
 	mu                sync.Mutex
@@ -53,14 +54,16 @@ type partition struct {
 	maxSize           int32 // PartitionMaxBytes of the next request
 	empty             bool  // the local log has no records
 	// comparisonsRequested is incremented whenever the source may have lost records, for example
-	// after a reconnect. comparisonsDone catches up with it once the last local batch has been
-	// found to match the source. Nothing is appended while the two differ.
+	// after a reconnect. comparisonsDone is set to the same value once the last local batch has been
+	// compared with the source's and no difference was found. Nothing is appended while the two
+	// counters differ.
 	comparisonsRequested, comparisonsDone uint64
 
-	// reportedHW is the high watermark in the latest response that listed the partition,
-	// which may not have been processed yet. Owned by the worker's loop.
+	// reportedHW is the high watermark in the latest response that listed the partition. That
+	// response may not have been processed yet. Only the worker's fetch loop uses this field.
 	reportedHW int64
-	// inFlight is set while the partition is in a pipelined request. Owned by the worker's loop.
+	// inFlight is set while the partition is in one of the overlapping requests that fetchPipelined
+	// sends. Only the worker's fetch loop uses this field.
 	inFlight bool
 
 	// The remaining fields need no lock: only the goroutine that is processing the partition's
@@ -76,7 +79,7 @@ type partition struct {
 	deleteRetentionExpiry time.Time
 }
 
-// queuedResponse is a partition's response that is waiting for an appender.
+// queuedResponse is one partition's part of a Fetch response, waiting to be appended to the log.
 type queuedResponse struct {
 	offset      int64 // the local log end offset at which the new batches belong
 	response    PartitionResponse
@@ -92,8 +95,9 @@ type queuedResponse struct {
 // mergeBytesMax is the size below which a partition's queued responses are merged.
 const mergeBytesMax = 256 << 10
 
-// isMergeable reports whether b is small and consists of complete batches of the given leader
-// epoch. Epoch changes are not merged, because Decide checks them between responses.
+// isMergeable reports whether b is shorter than mergeBytesMax and consists of complete batches of
+// the given leader epoch. A response that changes the epoch must stay separate, because Decide
+// detects a decreasing epoch only by comparing a response with the local log.
 func isMergeable(b []byte, epoch int32) bool {
 	for len(b) > 0 && len(b) < mergeBytesMax {
 		h, n, err := peekHeader(b, frameBytesMax)
@@ -105,10 +109,10 @@ func isMergeable(b []byte, epoch int32) bool {
 	return len(b) == 0
 }
 
-// merge adds a later response to q if the source could have sent both as one. Without merging, when
-// a fetch is faster than a replicated append, the queue of small responses would grow steadily.
-// Merging copies the batches, which also frees the much larger buffers of the Fetch responses that
-// held them.
+// merge appends a later response to q if the source could have sent both as one, and reports
+// whether it did. Without merging, small responses would pile up in the queue whenever fetching is
+// faster than appending. Merging copies the batches, which also frees the much larger buffers of
+// the Fetch responses that held them.
 func (q *queuedResponse) merge(later queuedResponse) bool {
 	a, b := &q.response, later.response
 	if !q.mergeable || !later.mergeable || q.next != later.offset || q.version != later.version || q.comparison != later.comparison ||
@@ -234,7 +238,8 @@ func (p *partition) finishResponse(queued queuedResponse) {
 	defer p.mu.Unlock()
 	p.pending -= len(queued.response.Batches)
 	if p.state == stateRemoved {
-		p.lag.reset() // The appender may have updated the lag after remove reset it.
+		// The goroutine that processed the response may have updated the lag after remove reset it.
+		p.lag.reset()
 	}
 	close(p.running)
 	p.running = nil
@@ -254,7 +259,8 @@ func (p *partition) cancelOnRemoval(ctx context.Context) (context.Context, conte
 }
 
 // enqueue queues a response unless it is stale, and advances the fetch position so that the next
-// request can be sent before the append. wake reports that the caller must schedule an appender.
+// request can be sent before the append. taken reports whether the response was queued. If wake is
+// true, the caller must schedule a goroutine to process the queue.
 func (p *partition) enqueue(queued queuedResponse, batchBytesMax int) (taken, wake bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -320,7 +326,8 @@ func (p *partition) nextFetchEntry(now time.Time, credit int, quotaExceeded bool
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	size := p.maxSize
-	if window.scale > 1 && !p.throttled { // Large responses would overshoot the throttle.
+	// Scale up only unthrottled partitions: large responses would exceed the quota.
+	if window.scale > 1 && !p.throttled {
 		size = window.size(size)
 		credit = max(credit, int(size)+1)
 	}

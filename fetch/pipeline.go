@@ -18,8 +18,8 @@ import (
 // pipelineDepth is the maximum number of requests that a worker has in flight.
 const pipelineDepth = 2
 
-// fetchPipelined sends overlapping requests for as long as that is useful, and reports whether it
-// sent any. No request is in flight when it returns.
+// fetchPipelined sends overlapping requests for as long as the link has high latency and several
+// partitions lag. It reports whether it sent any. No request is in flight when it returns.
 func (w *Worker) fetchPipelined(ctx context.Context) (sent bool) {
 	if w.window.scale == 1 {
 		return false
@@ -44,15 +44,18 @@ func (w *Worker) fetchPipelined(ctx context.Context) (sent bool) {
 			return sent
 		}
 		call := <-done
-		if call == first { // The first request overlapped no other, so its latency must not increase the fetch size.
+		if call == first {
+			// The first request overlapped no other, so its long wait is expected. Do not raise the fetch
+			// size for it.
 			call.wait, first = 0, nil
 		}
 		w.finishPipelinedCall(ctx, call)
 	}
 }
 
-// nextPipelinedCall prepares a request and reserves its partitions and memory. It returns nil if
-// no pipelined request should be sent now.
+// nextPipelinedCall prepares a request that may overlap another one. It marks the request's
+// partitions as in flight and reserves memory for the response. It returns nil if no such request
+// should be sent now.
 func (w *Worker) nextPipelinedCall() *fetchCall {
 	now := w.clock.Now()
 	if w.window.scale == 1 || now.Before(w.backoffUntil) || !w.connectionVerified() || w.appendersSaturated() {
@@ -75,9 +78,10 @@ func (w *Worker) nextPipelinedCall() *fetchCall {
 	return call
 }
 
-// pipelineShare reduces the plan all to one request's share of the lagging partitions, leaving the
-// rest for the overlapping request. ok is false if too few partitions lag. It is also false if a
-// throttle applies, because the throttle accounts for only one request at a time.
+// pipelineShare selects from all the partitions for one of two overlapping requests: about half of
+// the worker's lagging partitions, plus those that do not lag. ok is false if too few partitions
+// lag. It is also false if any partition is throttled, because the throttle accounts for only one
+// request at a time.
 func (w *Worker) pipelineShare(all fetchPlan) (plan fetchPlan, ok bool) {
 	lagging := 0
 	for _, p := range w.order {
@@ -103,9 +107,10 @@ func (w *Worker) pipelineShare(all fetchPlan) (plan fetchPlan, ok bool) {
 	return plan, taken > 0
 }
 
-// finishPipelinedCall handles a response and releases its partitions and memory. After a reconnect
-// it discards the response, which may have come from either connection. The next request is then
-// sent alone and checks the cluster id and the logs.
+// finishPipelinedCall handles the response to an overlapping request, makes its partitions
+// available for the next request and releases its memory. After a reconnect it discards the
+// response, because the broker on the new connection has not been verified. The next request is
+// then sent alone, and the worker checks the cluster id and compares the logs.
 func (w *Worker) finishPipelinedCall(ctx context.Context, call *fetchCall) {
 	if call.err != nil || w.connectionVerified() {
 		w.finishFetch(ctx, call)
@@ -116,8 +121,8 @@ func (w *Worker) finishPipelinedCall(ctx context.Context, call *fetchCall) {
 	w.cfg.Budget.Release(call.reserved)
 }
 
-// connectionVerified reports whether no connection has failed or been opened since the worker
-// last checked the source's identity.
+// connectionVerified reports whether the last request succeeded and no new connection has been
+// opened since the worker last checked the broker for a restart or a different cluster id.
 func (w *Worker) connectionVerified() bool {
 	dials := w.latency.dials.Load()
 	return w.failedRequests == 0 && dials == w.seenDials && (w.cfg.ClusterID == "" || dials == w.checkedDials)

@@ -76,8 +76,9 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 // lag.
 func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedResponse, d Decision) {
 	changesLog := d.Scan.Batches > 0 || d.Restart >= 0 || d.LogStart > p.sink.State().LogStart
-	// A response without topic ids may belong to a recreated topic. topicVerified is set before
-	// confirmTopic runs, so that a concurrent reconnect can clear it again.
+	// A response without topic ids may belong to a recreated topic, so check the topic id first.
+	// topicVerified is set before that check rather than after it, so that a reconnect during the
+	// check leaves the flag cleared.
 	if changesLog && queued.version <= fetchVersionByName && !p.topicVerified.Swap(true) && !w.confirmTopic(ctx, p) {
 		p.topicVerified.Store(false)
 		return
@@ -177,8 +178,8 @@ func (w *Worker) handlePartialBatch(p *partition, queued queuedResponse, s Scann
 }
 
 // handleSinkError handles an error from the local log. If the local leader has changed or the log
-// no longer accepts mirrored batches, it only drops the data, because the partition's owner is
-// about to react. Other errors fail the partition.
+// no longer accepts mirrored batches, it drops the fetched data and backs off, because the
+// partition is about to be removed from this worker anyway. Other errors fail the partition.
 func (w *Worker) handleSinkError(ctx context.Context, p *partition, err error) {
 	switch {
 	case ctx.Err() != nil:
@@ -193,14 +194,15 @@ func (w *Worker) handleSinkError(ctx context.Context, p *partition, err error) {
 	}
 }
 
-// failPartition removes the partition from the worker and reports err to its owner.
+// failPartition removes the partition from the worker and reports err in a Failed event.
 func (w *Worker) failPartition(p *partition, err error) {
 	w.log.Error("partition failed during fetching and was removed from its fetcher", p.logField(), zap.Error(err))
 	w.evictPartition(p, Failed{Err: err})
 	p.lag.recordError(w.clock.Now(), err)
 }
 
-// reportTruncation notifies the owner of a truncation and resumes at the new log end.
+// reportTruncation logs a truncation, sends a Truncated event and resumes fetching at the new log
+// end.
 func (w *Worker) reportTruncation(p *partition, truncation Truncation, reason string) {
 	w.log.Warn("removed records from the local log to match the source", p.logField(), zap.String("reason", reason), zap.Int64("old_end", truncation.To), zap.Int64("first_removed_offset", truncation.From), zap.Int64("removed_records", truncation.Records))
 	p.notify(Truncated{Truncation: truncation, Reason: reason})

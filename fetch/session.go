@@ -36,8 +36,8 @@ type session struct {
 	id    int32
 	epoch int32 // 0 if the next request must be a full one
 	byID  bool  // topics are identified by id; fixed for the life of a session
-	// serial is the fetchPlan.serial of the last request. While it stays the same, no partition
-	// has changed.
+	// serial is the fetchPlan.serial of the last request. If the next request has the same serial,
+	// its partitions and their fetch positions are unchanged.
 	serial uint64
 	known  map[messages.TopicPartition]fetchEntry
 	// removed holds the partitions that were removed during this session. Adding one again starts

@@ -52,8 +52,7 @@ func anyFetchForgets(seen []stub.Seen, partition int32) bool {
 	return false
 }
 
-// When the source evicts the fetch session, the worker opens a new one without notifying the
-// partition's owner.
+// When the source evicts the fetch session, the worker opens a new one without sending an Event.
 func TestEvictedSessionIsReopened(t *testing.T) {
 	for _, sessions := range []bool{true, false} {
 		t.Run(fmt.Sprint("sessions ", sessions), func(t *testing.T) {

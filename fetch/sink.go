@@ -32,8 +32,9 @@ type LocalLog interface {
 // its log no longer accepts mirrored batches. The worker then drops the data and fetches it again
 // after a backoff. Any other error fails the partition.
 //
-// The worker only detects that records should be removed; the sink applies the removal policy. It
-// may refuse with a *messages.HoldError, truncate further than requested, or ignore RaiseLogStart.
+// The worker only asks for records to be removed; the sink decides whether removing them is safe.
+// The sink may refuse with a *messages.HoldError, which waits for an operator's approval. It may
+// also truncate further than requested, or ignore RaiseLogStart.
 type SinkWriter interface {
 	// AppendMirror appends complete batches unchanged. It fails unless the log ends at
 	// expectedEnd. The first batch may start at a higher offset because of compaction. The

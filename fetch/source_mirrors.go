@@ -65,9 +65,9 @@ func (m Mirrors) LastMirrorEpochs(mirror, ownID, topic string, partitions int) m
 	return epochs
 }
 
-// CheckLoop returns an error that wraps [ErrMirrorLoop] if the source mirrors the topic
-// and has not STOPPED every partition. The result is inconclusive if the error wraps
-// [ErrMirrorMoving] or [ErrLoopUnknown].
+// CheckLoop returns an error that wraps [ErrMirrorLoop] if the topic is itself a mirror topic on
+// the source, and not all of its partitions are STOPPED there. The result is inconclusive if the
+// error wraps [ErrMirrorMoving] or [ErrLoopUnknown].
 func (m Mirrors) CheckLoop(topic string) error {
 	names := make([]string, 0, len(m.Mirrors))
 	for name := range m.Mirrors {
@@ -84,8 +84,8 @@ func (m Mirrors) CheckLoop(topic string) error {
 	return m.checkLoopByTopicConfig(topic)
 }
 
-// checkLoopByTopicConfig checks for a loop by using the topic's mirror.name config on the source. It covers
-// partitions that no broker has listed.
+// checkLoopByTopicConfig is the part of CheckLoop for partitions whose state no source broker
+// reported. It uses the topic's mirror.name config on the source instead.
 func (m Mirrors) checkLoopByTopicConfig(topic string) error {
 	u, unlisted := m.Unlisted[topic]
 	_, visible := m.Mirrors[u.Mirror]
@@ -189,8 +189,9 @@ func (s *Source) describeMirrors(ctx context.Context) (Mirrors, error) {
 	case len(unreachable) > 0 && (lacking == 0 || supporting > 0):
 		return Mirrors{}, errors.Join(unreachable...)
 	case len(unreachable) > 0:
-		// If one broker lacks the API, the feature cannot be enabled in its cluster. The
-		// unreachable brokers can be ignored, so that they delay only the partitions they lead.
+		// The reachable brokers lack the API, so mirroring cannot be enabled anywhere in the source
+		// cluster. Ignore the unreachable brokers, so that their outage does not delay the partitions
+		// that other brokers lead.
 	case supporting > 0 && lacking > 0:
 		return Mirrors{}, errMixedSource
 	}
@@ -235,8 +236,9 @@ func (s *Source) describeMirrorsOnBroker(ctx context.Context, b Broker, into *Mi
 	return true, nil
 }
 
-// mergeMirror adds one broker's view of a mirror. If two brokers list the same partition because
-// its leader moved between the requests, the higher epoch wins.
+// mergeMirror adds one broker's description of a mirror to into. If two brokers list the same
+// partition because its leader moved between the requests, the entry with the higher
+// LastMirrorEpoch is kept.
 func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResponseDescribedMirror) {
 	sm, ok := into[m.MirrorName]
 	if !ok {

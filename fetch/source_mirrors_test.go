@@ -12,15 +12,16 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// During a leader change on the source, no broker lists the mirror partition. Treating it as never
-// mirrored would truncate the entire local log.
+// During a leader change on the source, no broker reports the state of a partition that the source
+// mirrors. CheckLoop must detect this from the topic's mirror.name config. Treating the partition
+// as never mirrored would make a failback truncate the entire local log.
 func TestLoopCheckCoversPartitionsThatNoBrokerReports(t *testing.T) {
 	const mirrored, others, plain, code = "m.stopped", "other.stopped", "", 0
 	for name, row := range map[string]struct {
 		value  string // mirror.name of the topic on the source
 		code   int16  // error code of DescribeConfigs
 		listed []int32
-		want   []int32 // last mirror epoch of each partition
+		want   []int32 // expected epoch of the last batch that the source mirrored, by partition
 		loop   error
 	}{
 		"both partitions listed":         {mirrored, code, []int32{0, 1}, []int32{5, 5}, nil},

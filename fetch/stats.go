@@ -31,8 +31,8 @@ func (s *Stats) Bytes() int64 { return s.bytes.Load() }
 // Dead returns the number of workers that failed to start.
 func (s *Stats) Dead() int64 { return s.dead.Load() }
 
-// CountDead adds n to Dead. A worker's owner adds 1 when the worker fails to start, and -1 when
-// the owner itself stops.
+// CountDead adds n to the number that Dead returns. The code that runs a worker adds 1 if the
+// worker fails to start, and subtracts it again when shutting down.
 func (s *Stats) CountDead(n int64) { s.dead.Add(n) }
 
 // Workers returns a sample of each running worker, sorted by client id and address.

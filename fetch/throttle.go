@@ -29,8 +29,8 @@ const (
 const Unlimited int64 = math.MaxInt64
 
 // Meter measures a byte rate as Kafka's replication quotas do. It averages one-second samples over
-// at least ten seconds, so that a single large batch can pass. One Meter serves all mirrors of a
-// node. It is safe for concurrent use.
+// at least ten seconds, so that a single large batch does not exceed the limit at once. One Meter
+// throttles all mirrors of a node. It is safe for concurrent use.
 type Meter struct {
 	clock clock.Clock
 

@@ -133,8 +133,8 @@ func (c *manualClock) AfterFunc(time.Duration, func()) (stop func() bool) {
 
 func (c *manualClock) Sleep(context.Context, time.Duration) error { return nil }
 
-// With a limit of 1000 bytes/s, the source receives a burst of 5000 bytes and then 1000 bytes/s
-// for 20 seconds.
+// The meter's limit is 1000 bytes/s. The simulated source receives a burst of 5000 bytes and then
+// 1000 bytes/s for 20 seconds. The meter must let all of it through, at about the limit.
 func TestMeterAllowsBurstAndKeepsAverageRate(t *testing.T) {
 	c := &manualClock{now: time.Unix(1000, 0)}
 	m := fetch.NewMeter(c, 1000)

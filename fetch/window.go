@@ -17,15 +17,16 @@ const (
 	scaleMax     = 1 << 10
 )
 
-// window adapts the fetch size to the latency of the link. A partition is in only one request at
-// a time, so it waits for one round trip per request, and larger responses amortize that. The
-// window belongs to the worker's fetch loop.
+// window adapts the fetch size to the latency of the link. A partition is in only one request at a
+// time, so it receives at most one response per round trip. On a high-latency link, larger
+// responses therefore raise its throughput. Only the worker's fetch loop uses the window.
 type window struct {
 	limit int32 // maximum bytes, both per partition and per response
 	scale int32 // a power of two that multiplies the configured fetch sizes
 }
 
-// size scales a configured fetch size. The result is never below base.
+// size returns base, a configured fetch size, multiplied by the scale and capped at the limit. The
+// result is never below base.
 func (w *window) size(base int32) int32 {
 	if int64(base)*int64(w.scale) >= int64(w.limit) {
 		return max(base, w.limit)
@@ -42,8 +43,9 @@ type windowSample struct {
 	backlog int64         // bytes of earlier responses that were not yet appended when this response arrived
 }
 
-// adjust updates the scale after a response. The scale does not grow while appends are the
-// bottleneck, because larger responses would only use memory.
+// adjust doubles the scale if latency limits the throughput, and halves it if the response was not
+// full or appends are far behind. The scale does not grow while appends are the bottleneck, because
+// larger responses would only use memory.
 func (w *window) adjust(s windowSample) {
 	switch {
 	case !s.bounded, s.backlog > max(AppendersBytes, 2*s.bytes), s.backlog > int64(w.limit):

@@ -184,7 +184,8 @@ func (w *Worker) wakeLoop() {
 	}
 }
 
-// scheduleAppender queues a partition for an appender, and starts one if the limit allows.
+// scheduleAppender puts a partition in line to have its queued responses appended. It starts
+// another appender goroutine unless the maximum number is already running.
 func (w *Worker) scheduleAppender(ctx context.Context, p *partition) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -203,8 +204,9 @@ func (w *Worker) appendBacklog() int {
 	return w.appending + w.waitingBytesLocked()
 }
 
-// appendersSaturated reports whether more than two full responses, and more than AppendersBytes, wait
-// for an appender. Fetching further ahead would only use memory. Only the fetch loop may call it.
+// appendersSaturated reports whether the fetched data that is waiting for an appender goroutine
+// exceeds both AppendersBytes and the size of two full responses. Fetching more would then only use
+// memory. Only the fetch loop may call it.
 func (w *Worker) appendersSaturated() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -218,7 +220,8 @@ func (w *Worker) waitingBytesLocked() (n int) {
 	return n
 }
 
-// appenderLimitLocked returns the number of appenders that may currently run.
+// appenderLimitLocked returns how many appender goroutines may run now: AppendersMax while the
+// running appends total less than AppendersBytes, and Appenders otherwise.
 func (w *Worker) appenderLimitLocked() int {
 	if w.appending < AppendersBytes {
 		return w.cfg.AppendersMax
@@ -226,8 +229,9 @@ func (w *Worker) appenderLimitLocked() int {
 	return w.cfg.Appenders
 }
 
-// appendLoop processes the queued responses of one partition after another. It exits when no
-// partition is waiting or too many of these loops are running, so an idle worker has none.
+// appendLoop is the body of an appender goroutine. It processes the queued responses of one
+// partition after another. It exits when no partition is waiting or too many appenders are running,
+// so an idle worker has no appenders.
 func (w *Worker) appendLoop(ctx context.Context) {
 	for {
 		w.mu.Lock()
@@ -244,7 +248,9 @@ func (w *Worker) appendLoop(ctx context.Context) {
 		more := w.processNextResponse(ctx, p)
 		w.mu.Lock()
 		w.appending -= bytes
-		if more { // Requeue at the back: a Fetch response stays in memory until all its partitions are appended.
+		if more {
+			// Let other partitions go first: a Fetch response is freed only when all its partitions are
+			// appended.
 			w.ready = append(w.ready, p)
 		}
 		w.mu.Unlock()
@@ -263,7 +269,8 @@ func (w *Worker) processNextResponse(ctx context.Context, p *partition) (more bo
 	return p.staysScheduled()
 }
 
-// evictPartition removes a partition on the worker's initiative and sends the reason to its owner.
+// evictPartition removes a partition that the worker cannot continue to fetch, and sends the event
+// e, which gives the reason, to the partition's Notify function.
 func (w *Worker) evictPartition(p *partition, e Event) {
 	p.remove(w.cfg.Budget)
 	w.mu.Lock()

@@ -32,8 +32,8 @@ type WorkerConfig struct {
 	// PartitionMaxBytes is replica.fetch.max.bytes; default 1048576. A larger batch is still
 	// returned if it is the first in the response.
 	PartitionMaxBytes int32
-	// WindowMaxBytes is kagami.fetch.window.max.bytes. On a high-latency link, MaxBytes and
-	// PartitionMaxBytes grow up to this value. Zero disables that.
+	// WindowMaxBytes is kagami.fetch.window.max.bytes. On a high-latency link, the worker raises its
+	// fetch sizes above MaxBytes and PartitionMaxBytes, up to this value. Zero keeps the sizes fixed.
 	WindowMaxBytes int32
 	// Backoff is mirror.fetch.backoff.ms. It is at least 10 ms, to avoid a busy loop when requests
 	// fail immediately.
@@ -101,8 +101,8 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 	return c
 }
 
-// AppendersBytes is the volume of running appends at which a worker lowers its concurrency from
-// AppendersMax to Appenders.
+// AppendersBytes is the total size of running appends at which a worker lowers its limit on
+// concurrent appends from WorkerConfig.AppendersMax to WorkerConfig.Appenders.
 const AppendersBytes = 4 << 20
 
 const backoffMin = 10 * time.Millisecond

@@ -2,13 +2,13 @@ package fsm
 
 import "kagami/messages"
 
-// Reason says what prompted a comparison of the desired state with the stored state.
+// Reason says why [Evaluate] is comparing a partition's desired state with its stored state.
 type Reason int8
 
 // The occasions on which [Evaluate] is called.
 const (
 	ReasonLeader  Reason = iota + 1 // This node became the leader.
-	ReasonDesired                   // The topic's mirror.name changed.
+	ReasonDesired                   // The operator started, paused, resumed or stopped the topic.
 	ReasonRead                      // The state was just read from the coordinator.
 	ReasonDone                      // A transition just finished.
 )

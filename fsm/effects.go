@@ -76,8 +76,9 @@ func (p *Partition) emitEffects(list []Effect, env Env) {
 	}
 }
 
-// scheduleRetry sets the retry timer of a FAILED partition, unless its retries are suspended (see
-// messages.Hold) or no attempts are left.
+// scheduleRetry sets the retry timer of a FAILED partition. It does nothing if timed retries are
+// suspended (p.stored.Hold is set). If no attempts are left, it reports a permanent failure
+// instead.
 func (p *Partition) scheduleRetry(env Env) {
 	if p.stored.Hold != "" {
 		return
@@ -173,8 +174,10 @@ func (p *Partition) onNotification(in Input, env Env) {
 
 // onRefreshed handles the result of a refresh of the source metadata. A successful refresh recovers
 // a FAILED partition that ran out of retries during a source outage, or that failed because the
-// source had changed. The cause of a failure is not stored. After a restart, the cause is therefore
-// assumed to be an outage if the first refresh fails.
+// source cluster had changed.
+//
+// The cause of a failure is not stored, so it is unknown after a restart. If the first refresh
+// after the restart fails, the cause is assumed to be a source outage.
 func (p *Partition) onRefreshed(ok bool, env Env) {
 	if p.State() != messages.StateFailed {
 		return
@@ -190,10 +193,10 @@ func (p *Partition) onRefreshed(ok bool, env Env) {
 }
 
 // placeHold moves the partition to FAILED and suspends its retries (a hold), after a metadata
-// refresh has found a problem with the source. A partition that failed while stopping keeps
-// retrying, because a stop does not need the source. If the partition already has a hold that only
-// an operator may clear, that hold is kept. A replacement might clear automatically and so bypass
-// the operator.
+// refresh has found a problem with the source. A partition that is stopping, or failed while
+// stopping, gets no hold, because a stop does not need the source. An existing hold that only an
+// operator may clear is kept, because the new hold might clear automatically and so bypass the
+// operator.
 func (p *Partition) placeHold(in Fault, env Env) {
 	d := eventDetails{hold: in.Hold, text: in.Text}
 	switch p.State() {
@@ -207,9 +210,9 @@ func (p *Partition) placeHold(in Fault, env Env) {
 	}
 }
 
-// recordLoss adds a local truncation, or an offset range that the source deleted before it was
-// mirrored, to the partition's diagnostics. If the diagnostics cannot be sent to the coordinator
-// now, the next state write includes them.
+// recordLoss adds a local truncation, or a gap (offsets that the source deleted before they were
+// mirrored), to the diagnostics that are stored with the partition's state. If the diagnostics
+// cannot be sent to the coordinator now, the next state write includes them.
 func (p *Partition) recordLoss(truncation Truncation, gap Gap) {
 	p.addTruncation(truncation)
 	if gap.To > gap.From {
@@ -234,9 +237,9 @@ func (p *Partition) addTruncation(c Truncation) {
 // mergeDiagnostics returns the state read from the coordinator, plus any truncations and skipped
 // offsets that the coordinator missed because a leader crashed or a write was rejected.
 //
-// Truncation totals only grow, so the larger total wins. The exception is the first read after this
-// node became the leader. Until then the node has counted from zero, so its counts are added to the
-// coordinator's.
+// The totals of truncated records and bytes only grow, so the larger of the local and the
+// coordinator's total is used. The exception is the first read after this node became the leader.
+// Until then the node has counted from zero, so the two totals are added.
 func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 	s, local := in.State, p.stored
 	if in.Truncations.Records > s.TruncatedRecords || in.Truncations.Bytes > s.TruncatedBytes {
@@ -260,9 +263,10 @@ func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 	return s
 }
 
-// sendDiagnostics stores the diagnostics without changing the state. In FAILED such a write would
-// reset the retry attempts, and in STOPPING it would remove the last mirror epoch, so in those
-// states the diagnostics are sent with the next regular write.
+// sendDiagnostics sends the truncation totals and skipped offsets to the coordinator without
+// changing the state. It does nothing in FAILED, where the write would reset the retry attempts, or
+// in STOPPING, where it would remove the last mirror epoch. In those states the next regular write
+// carries the values.
 func (p *Partition) sendDiagnostics() {
 	if s := p.State(); s == messages.StateFailed || s == messages.StateStopping {
 		return

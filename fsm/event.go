@@ -5,8 +5,8 @@ import "fmt"
 // Event triggers a [Transition].
 type Event int8
 
-// The first three events come from [Evaluate] when the desired state differs from the stored
-// state. The others report progress, failures and operator requests.
+// EventActive, EventPaused and EventStopped come from [Evaluate] when the desired state differs
+// from the stored state. The other events report progress, failures and operator requests.
 const (
 	EventActive        Event = iota + 1 // The operator wants the topic mirrored.
 	EventPaused                         // The operator wants mirroring paused.
@@ -21,7 +21,7 @@ const (
 	EventRecover                        // An operator ran --recover, or the failure's cause is gone.
 	EventSourceChanged                  // The source cluster or topic is not the expected one.
 	EventMirrorDeleted                  // The mirror was deleted.
-	EventReenter                        // The current state's work must restart, after a leader change or reconnect.
+	EventReenter                        // Restart the current state's work, such as fetching, after a leader change or reconnect.
 )
 
 // String returns the event's name as used in logs and the audit trail.

@@ -1,6 +1,7 @@
 package fsm
 
-// CurrentWork returns the Work value that a result needs in order not to be dropped as stale.
+// CurrentWork returns the number of the latest request for background work. The partition drops a
+// result whose Work field has any other value.
 func (p *Partition) CurrentWork() uint32 { return p.work }
 
 // LastWriteNumber returns the sequence number of the latest request to the coordinator.

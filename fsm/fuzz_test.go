@@ -70,7 +70,7 @@ func FuzzTable(f *testing.F) {
 	})
 }
 
-// fuzzInput decodes one byte into an input. Bytes above 128 get an outdated Work number, which
+// fuzzInput decodes one byte into an input. Bytes above 128 produce an outdated Work number, which
 // makes the input look like the late result of cancelled work.
 func fuzzInput(b byte, p *fsm.Partition, timer uint32, epoch *int32) fsm.Input {
 	work := p.CurrentWork()

@@ -10,7 +10,7 @@ import (
 // Facts describes a partition, so that a [Guard] can decide whether a transition is allowed.
 type Facts struct {
 	Desired  messages.Desired
-	Previous messages.State // The state before the failure, or StateUnknown.
+	Previous messages.State // The state from which the partition entered FAILED, or StateUnknown.
 	// Attempts counts consecutive failures. Limit is mirror.failed.retry.max.attempts, where 0
 	// means unlimited.
 	Attempts int16
@@ -18,7 +18,7 @@ type Facts struct {
 
 	LogEmpty    bool // The log end offset is 0.
 	Converged   bool // Enough replicas have truncated; see [Convergence.Done].
-	EpochRaised bool // The local leader epoch exceeds the requested minimum.
+	EpochRaised bool // The local leader epoch exceeds the minimum that the epoch bump requested.
 	ResetAcked  bool // The ISR has acknowledged MIRROR_PID_RESET.
 	StopFailed  bool // The partition went from STOPPING to FAILED under the current leader.
 	AllStopped  bool // Every partition of the mirror is STOPPED.
@@ -57,7 +57,8 @@ var (
 	retryPaused = Guard{"attempts left, desired paused, previous not LOG_TRUNCATION", func(f Facts) bool {
 		return f.attemptsLeft() && f.Desired == messages.DesiredPaused && f.Previous != messages.StateLogTruncation
 	}}
-	// A partition must finish its truncation before it may pause.
+	// retryAlign also accepts DesiredPaused, because a partition must finish its truncation before
+	// it may pause.
 	retryAlign = Guard{"attempts left, desired active or paused, previous LOG_TRUNCATION", func(f Facts) bool {
 		return f.attemptsLeft() && f.Previous == messages.StateLogTruncation &&
 			(f.Desired == messages.DesiredActive || f.Desired == messages.DesiredPaused)

@@ -7,19 +7,19 @@ import (
 	"kagami/messages"
 )
 
-// Input is a message to a [Partition]. An input with a Work field is the result of the [Output]
-// that had the same Work value. The Partition drops that result if it has since started other
-// work.
+// Input is a message to a [Partition]. An input with a Work field reports the result of background
+// work, which was requested by the [Output] with the same Work number. The Partition drops the
+// result if it has since requested other work.
 type Input interface{ input() }
 
 type (
 	// Lead reports that this node leads the partition in Epoch. It is sent again when the epoch is
-	// bumped or the desired state changes. NowMillis is the current Unix time, from which the
-	// first sequence number for coordinator writes is derived.
+	// bumped or the desired state changes. NowMillis is the current Unix time, from which the first
+	// sequence number for coordinator writes is derived.
 	//
-	// If another node has led the partition since the last Lead, the caller must send Resign
-	// first, even if it never saw that leader in metadata. Otherwise running work would continue
-	// on a log that the other leader has changed.
+	// If another node has led the partition since the last Lead, the caller must send Resign first,
+	// even if this node's metadata never showed the other leader. Otherwise a running fetch or
+	// truncation would continue on a log that the other leader has changed.
 	Lead struct {
 		Epoch     int32
 		Desired   messages.Desired
@@ -37,7 +37,7 @@ type (
 		// coordinator.
 		Truncations Truncation
 	}
-	// DesiredChanged reports that the topic's mirror.name changed.
+	// DesiredChanged reports that the operator started, paused, resumed or stopped the topic.
 	DesiredChanged struct{ Desired messages.Desired }
 	// Written reports that the coordinator has stored a write.
 	Written struct {
@@ -80,25 +80,27 @@ type (
 		Work       uint32
 		BatchEpoch int32
 	}
-	// Raised reports the new local leader epoch and the minimum that was requested.
+	// Raised reports a finished epoch bump. Epoch is the new local leader epoch, and Min is the
+	// value that it had to exceed.
 	Raised struct {
 		Work       uint32
 		Epoch, Min int32
 	}
 	// FetcherGone reports that the fetcher has no append in flight and cannot start one.
 	FetcherGone struct{ Work uint32 }
-	// LossObserved reports that the fetcher truncated the log or skipped offsets that the source had
-	// deleted. Unlike other fetcher results, it has no Work field, so it is never dropped as
-	// outdated.
+	// LossObserved reports that the fetcher truncated the log or skipped offsets that the source
+	// had deleted. It is processed even if that fetcher has since been replaced, so it has no Work
+	// number.
 	LossObserved struct {
 		Truncation Truncation
 		Gap        Gap
 	}
-	// Sealed is the result of StepDetach: the log accepts no more mirrored batches.
+	// Sealed reports that the first stop step (StepDetach) has finished: the fetcher is removed,
+	// and the log accepts no more mirrored batches.
 	Sealed struct {
 		Work       uint32
 		LastEpoch  int32 // The leader epoch of the last mirrored batch, or NoEpoch.
-		ResetEpoch int32 // The epoch of this stop's MIRROR_PID_RESET if already written, or NoEpoch.
+		ResetEpoch int32 // The leader epoch of this stop's MIRROR_PID_RESET record, or NoEpoch if not yet written.
 	}
 	// StepDone is the result of every stop step except StepDetach.
 	StepDone struct {
@@ -195,9 +197,9 @@ type Output interface{ output() }
 
 type (
 	// ReadState reads the partition's state from the coordinator. The result is Loaded. After the
-	// read, the coordinator rejects writes from leader epochs before Epoch, and writes with a
-	// sequence number up to Number. Again is set if the read follows a rejected write. The caller
-	// then backs off before reading, to avoid a busy loop.
+	// read, the coordinator rejects writes with a leader epoch below Epoch or a sequence number of
+	// at most Number. Again is set if the read follows a rejected write. The caller then backs off
+	// before reading, to avoid a busy loop.
 	ReadState struct {
 		Again  bool
 		Epoch  int32
@@ -214,8 +216,8 @@ type (
 	// AwaitReplicas asks the caller to report how many replicas have truncated, in a Converged input.
 	// The caller reports now and whenever the counts change, until the work is cancelled.
 	AwaitReplicas struct{ Work uint32 }
-	// Fetch puts the log in mirroring mode and starts or replaces the fetcher at the log end
-	// offset. Healthy, EpochAhead or Failed may follow at any time.
+	// Fetch makes the log accept mirrored batches and starts or replaces the fetcher at the log end
+	// offset. The fetcher may report Healthy, EpochAhead or Failed at any time.
 	Fetch struct{ Work uint32 }
 	// Unfetch removes the fetcher. It cannot be cancelled. The result is FetcherGone.
 	Unfetch struct{ Work uint32 }
@@ -237,7 +239,7 @@ type (
 	OpenPartition struct{ Work uint32 }
 	// ClosePartition rejects client writes from now on.
 	ClosePartition struct{}
-	// Cancel abandons all running work except Unfetch.
+	// Cancel abandons all running background work, except the removal of a fetcher (Unfetch).
 	Cancel struct{}
 	// SetTimer sets or replaces the partition's retry timer. The result is RetryDue.
 	SetTimer struct {
@@ -258,7 +260,8 @@ type (
 	Permanent struct{ Attempt int16 }
 	// Fenced reports that the coordinator rejected a write.
 	Fenced struct{ Text string }
-	// Mismatch reports that the stored last mirror epoch differs from the log's.
+	// Mismatch reports that the last mirror epoch stored at the coordinator differs from the one
+	// that a stop computed from the log.
 	Mismatch struct{ Stored, Computed int32 }
 )
 

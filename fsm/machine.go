@@ -22,13 +22,12 @@ type Change struct {
 	Transition *Transition
 }
 
-// Machine is the looplab/fsm state machine of one partition. It holds the state,
-// accepts or refuses events and determines their target. The caller changes the state
-// in three steps: it calls [Machine.Propose], persists the target, and calls
-// [Machine.Commit].
+// Machine is the looplab/fsm state machine of one partition. It holds the state, accepts or refuses
+// events and determines their target. The caller changes the state in three steps: it calls
+// [Machine.Propose], persists the target, and calls [Machine.Commit].
 //
-// A looplab machine takes several kilobytes, so an idle partition can free it with
-// [Machine.Release]. The next event rebuilds it in the same state.
+// The underlying looplab FSM takes several kilobytes, so an idle partition can free that memory
+// with [Machine.Release]. The next event rebuilds the FSM in the same state.
 type Machine struct {
 	active     *fsm.FSM       // The looplab machine. It is built on demand and is nil after Release.
 	releasedIn messages.State // The partition's state, used only while there is no looplab machine.
@@ -81,7 +80,8 @@ func (m *Machine) ensureFSM() *fsm.FSM {
 	return m.active
 }
 
-// proposal carries a guard into beforeEvent and the target state out of it.
+// proposal is the argument of the beforeEvent callback, which checks guard against facts and sets
+// target to the transition's target state.
 type proposal struct {
 	guard  Guard
 	facts  Facts

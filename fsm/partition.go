@@ -51,17 +51,18 @@ type Partition struct {
 
 	cause        Cause
 	stopFailed   bool  // The partition went from STOPPING to FAILED under the current leader.
-	stopFailures int16 // Failed stop attempts. The coordinator does not count them for a stop from LOG_TRUNCATION.
+	stopFailures int16 // Failed stop attempts, counted here because the coordinator omits those of a stop from LOG_TRUNCATION.
 
 	truncated    bool // The leader has truncated its log and is waiting for the other replicas.
 	batchEpoch   int32
-	stopMinEpoch int32 // In STOPPING, the new leader epoch must exceed this value.
+	stopMinEpoch int32 // The value that the leader epoch must exceed after a stop's epoch bump.
 
 	staleInputs uint64
 	out         []Output
 }
 
-// cacheState says how Partition.stored relates to the coordinator's copy.
+// cacheState says whether Partition.stored, the cached copy of the state at the coordinator, is up
+// to date.
 type cacheState int8
 
 const (
@@ -146,8 +147,8 @@ func (p *Partition) Step(in Input, env Env) []Output {
 	return out
 }
 
-// isIdle reports whether the partition is in a state that it can stay in indefinitely,
-// with no transition in progress.
+// isIdle reports whether the partition is in a long-lived state, such as MIRRORING or PAUSED, and
+// has no coordinator write in flight.
 func (p *Partition) isIdle() bool {
 	switch p.State() {
 	case sTruncation, sFencing, sPausing, sStopping:
@@ -220,9 +221,9 @@ func (p *Partition) setDesired(d messages.Desired, env Env) {
 	p.pursueDesiredState(ReasonDesired, env)
 }
 
-// resign stops all work and discards the state, which is read again if this node regains
-// leadership. The work, timer and write counters are kept, so that late results from this
-// leadership are still recognized as stale.
+// resign stops all work and discards the cached state, which is read again if this node regains
+// leadership. The counters that number background work, timers and writes are not reset, so a
+// result that arrives late is still recognized as stale.
 func (p *Partition) resign() {
 	wasLeader := p.epoch != messages.NoEpoch
 	work, timer, stale, number := p.work+1, p.timer+1, p.staleInputs, p.writeNumber
@@ -252,7 +253,7 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 		p.cause = CauseHeld
 	case in.State.State != messages.StateFailed:
 		p.cause = 0
-	case p.cause != CauseConnection: // Keep a known source outage as the cause, so that the partition recovers when it ends.
+	case p.cause != CauseConnection: // If the cause is a source outage, keep it, so that the partition recovers after the outage.
 		p.cause = CauseUnknown
 	}
 	p.pursueDesiredState(ReasonRead, env)
@@ -288,8 +289,8 @@ func (p *Partition) onWriteRefused(in WriteRefused) {
 		p.resign()
 		return
 	}
-	// This node is still the leader. Read the state again, because another leader or coordinator may
-	// have changed it since the last read.
+	// This node may still be the leader. Another leader or coordinator may have changed the stored
+	// state since the last read, so read the state again.
 	p.reloadState()
 }
 
@@ -323,8 +324,8 @@ type eventDetails struct {
 }
 
 // fireEvent proposes an event to the state machine. If the event is accepted, fireEvent emits the
-// transition's Before effects and the write of the new state. A transition that stores nothing
-// completes at once.
+// transition's Before effects and asks the coordinator to store the new state. The Then effects
+// follow once the state is stored, or at once if the transition stores nothing.
 func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
 	f := p.guardFacts(env)
 	if d.facts != nil {
@@ -359,8 +360,8 @@ func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
 	p.sendWrite(pw, w)
 }
 
-// sendWrite gives a write its sequence number and the current diagnostics, and emits it for the
-// coordinator.
+// sendWrite adds the next sequence number, the leader epoch, the truncation totals and the skipped
+// offsets to w, and emits w as a write to the coordinator. pw is kept until the response arrives.
 func (p *Partition) sendWrite(pw pendingWrite, w Write) {
 	p.writeNumber++
 	pw.number, pw.epoch = p.writeNumber, p.epoch
@@ -426,7 +427,7 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 		}
 	case messages.StateStopping:
 		if p.stored.Previous == messages.StateUnknown {
-			p.stored.LastMirrorEpoch = messages.NoEpoch // The coordinator removed its copy of this epoch when it stored STOPPING.
+			p.stored.LastMirrorEpoch = messages.NoEpoch // Like the coordinator, forget the old epoch when a new stop begins.
 		}
 		if change.From != messages.StateFailed || change.Event == EventStopped {
 			p.stopFailures = 0
@@ -450,8 +451,9 @@ func (p *Partition) drainDeferred(env Env) {
 	}
 }
 
-// deferInput queues an input until the pending write completes. If that write changes the state,
-// results of the old state's work are dropped instead, because the next state starts new work.
+// deferInput queues an input until the pending coordinator write completes, replacing any queued
+// input of the same type. Two kinds of input are dropped instead: RetryDue, and results of
+// background work if the write belongs to a transition, because the transition starts new work.
 func (p *Partition) deferInput(in Input) {
 	if _, ok := workNumberOf(in); ok && (p.pending.kind == writeState || p.pending.kind == writeReset) {
 		p.keepStaleTruncation(in)
@@ -474,8 +476,8 @@ func (p *Partition) deferInput(in Input) {
 	}
 }
 
-// keepStaleTruncation adds the truncation that an outdated result reports to the diagnostics. The
-// result is otherwise ignored, but the records are gone from the log.
+// keepStaleTruncation handles a result of cancelled work. If the result reports a truncation, the
+// truncation is still added to the partition's totals, because the records are gone from the log.
 func (p *Partition) keepStaleTruncation(in Input) {
 	if t, ok := in.(Truncated); ok {
 		p.recordLoss(t.Truncation, Gap{})

@@ -124,7 +124,8 @@ func (f *fixture) fireRetryTimer() {
 	f.sendInput(fsm.RetryDue{Timer: due.Timer})
 }
 
-// completeStop completes a stop sequence that is waiting for the result of StepDetach.
+// completeStop reports success for every step of a stop that has just begun. lastEpoch is the
+// leader epoch of the last mirrored batch.
 func (f *fixture) completeStop(lastEpoch int32) {
 	f.sendInput(fsm.Sealed{Work: f.currentWork(), LastEpoch: lastEpoch, ResetEpoch: messages.NoEpoch})
 	f.epoch++
@@ -331,7 +332,7 @@ func TestStopResumesAfterCrashAtEachStep(t *testing.T) {
 			require.Equal(t, []string{"ClosePartition", "ClosePartition", "RunStep detach"}, r.outputs, "the stop resumes at its first step")
 			log.Work = r.currentWork()
 			if killAfter >= 2 {
-				log.LastEpoch = 99 // Report a different epoch, to check that the stored last mirror epoch wins.
+				log.LastEpoch = 99 // Report a different epoch, to check that the stored one is not overwritten.
 				if killAfter == 5 {
 					log.LastEpoch = 7
 				}
@@ -688,7 +689,7 @@ func TestInputsWaitForPendingWrite(t *testing.T) {
 	require.Len(t, r.deferred, 1, "one write at a time")
 	r.deferWrites = false
 	r.storeWrite(r.deferred[0])
-	// The stop takes precedence, and the error from MIRRORING is dropped as stale.
+	// The partition stops. The fetch error, which arrived during the pending write, is dropped.
 	require.Equal(t, []string{"STOPPING"}, r.path)
 	st := r.shard.Get("m", testPartition, messages.NoOffset)
 	require.Equal(t, int64(2), st.TruncatedRecords)

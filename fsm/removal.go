@@ -7,13 +7,15 @@ import "kagami/messages"
 type RemovalFacts struct {
 	// Force is set if the start or recover request being executed carried --force.
 	Force bool
-	// FollowUnclean is the topic's mirror.support.unclean.leader.election.
+	// FollowUnclean is the topic's mirror.support.unclean.leader.election. It allows truncating the
+	// log when the source's log has diverged.
 	FollowUnclean bool
-	// FollowLogStart is the mirror's mirror.log.start.follow.
+	// FollowLogStart is the mirror's mirror.log.start.follow. It allows deleting the records that
+	// the source has deleted.
 	FollowLogStart bool
-	// Compacted is set if the truncation would remove records or transaction markers that caused the
-	// local log cleaner to discard earlier records. Those earlier records would be needed again, so
-	// the whole log must be copied again.
+	// Compacted is set if compaction has discarded older records because of records or transaction
+	// markers that the truncation would remove. A truncation cannot bring the older records back,
+	// so the whole log must be copied again.
 	Compacted bool
 }
 
@@ -77,9 +79,10 @@ type Lineage struct {
 	Own messages.Epochs
 }
 
-// IsFailback reports whether the latest failover moved the partition from this cluster to the
-// source. If the source has no last mirror epoch for the partition, because the partition was empty
-// or was added later, IsFailback compares the epochs of the topic's other partitions instead.
+// IsFailback reports whether mirroring the partition would reverse the latest failover, which is
+// the case if the source's last mirror epoch is higher than this cluster's. The source has no such
+// epoch for a partition that was empty or was added later. The result is then true if the source's
+// epoch is higher for some other partition of the topic and lower for none.
 func (l Lineage) IsFailback(partition int32) bool {
 	if source := l.Source.At(partition); source != messages.NoEpoch {
 		return source > l.Own.At(partition)

@@ -68,9 +68,10 @@ type Convergence struct {
 	Unclean           bool // The topic's mirror.support.unclean.leader.election.
 }
 
-// Done reports whether the partition may enter MIRRORING. The ISR must have its minimum size and
-// all its members must have truncated. With unclean leader elections any replica can become the
-// leader, so all assigned replicas must have truncated.
+// Done reports whether enough replicas have truncated for the partition to enter MIRRORING. The ISR
+// must have its minimum size and all its members must have truncated. With unclean leader elections
+// any replica can become the leader, so all assigned replicas must have truncated and be in sync. A
+// partition with a single replica never waits.
 func (c Convergence) Done() bool {
 	switch {
 	case c.Assigned <= 1:

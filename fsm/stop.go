@@ -5,14 +5,15 @@ import "kagami/messages"
 // The stop sequence makes a mirror partition writable without contacting the source. A new leader
 // runs it from the start and skips the steps that are done.
 //
-//	1. Remove the fetcher and seal the log.
+//	1. Remove the fetcher and block further mirrored appends (seal the log).
 //	2. Store the epoch of the last mirrored batch as the last mirror epoch.
 //	3. Bump the leader epoch above the last mirror epoch.
 //	4. Append an ABORT marker for each open transaction.
 //	5. Append MIRROR_PID_RESET, which expires the source's producer IDs.
 //	6. Store STOPPED.
 
-// onSealed continues the stop sequence at the first step that an earlier attempt did not finish.
+// onSealed runs once a stop has removed the fetcher and blocked mirrored appends. It continues with
+// the next stop step, skipping those that an earlier attempt is known to have finished.
 func (p *Partition) onSealed(in Sealed, env Env) {
 	if p.State() != messages.StateStopping {
 		return

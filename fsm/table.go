@@ -237,8 +237,9 @@ var transitions = []Transition{
 // Transitions returns a copy of the transition table.
 func Transitions() []Transition { return slices.Clone(transitions) }
 
-// CanTransition reports whether any persisted transition leads from one state to the other,
-// ignoring guards. The coordinator rejects all other state changes.
+// CanTransition reports whether the transition table has an entry that moves a partition from one
+// state to the other and stores the new state. Guards are ignored. The coordinator rejects all
+// other state changes.
 func CanTransition(from, to messages.State) bool {
 	for i := range transitions {
 		if transitions[i].Persist == PersistState && transitions[i].To == to && slices.Contains(transitions[i].From, from) {

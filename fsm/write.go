@@ -26,12 +26,12 @@ type Write struct {
 	// disables the check.
 	Ticket int64
 
-	// Diagnostics holds totals, not increments. Unset fields keep their stored values. Changed
-	// diagnostics produce a record even if the state stays the same.
+	// Diagnostics holds the last error, truncation totals (not increments) and skipped offsets.
+	// Unset fields keep their stored values. A change is stored even if State stays the same.
 	Diagnostics Diagnostics
 
-	// Progress says how far the partition has been mirrored. It is stored only if the write
-	// produces a record for another reason.
+	// Progress says how far the partition has been mirrored. It is stored only together with
+	// another change, such as a new state.
 	Progress messages.Progress
 
 	// These fields are stored as record headers for the audit trail.

@@ -62,8 +62,8 @@ func (t ACLResourceType) String() string {
 // ACLPattern is Kafka's PatternType, which defines how a resource name is matched.
 type ACLPattern int8
 
-// ACL pattern types. The first two are valid only in filters. ACLPatternMatch selects every
-// literal, wildcard and prefixed ACL that applies to a name.
+// ACL pattern types. ACLPatternAny and ACLPatternMatch are valid only in filters. ACLPatternMatch
+// selects every literal, wildcard and prefixed ACL that applies to a name.
 const (
 	ACLPatternAny   ACLPattern = 1
 	ACLPatternMatch ACLPattern = 2
@@ -239,8 +239,9 @@ type CreateACLs struct{ Entries []ACL }
 // lists the deleted ACLs.
 type DeleteACLs struct{ Filters []ACLFilter }
 
-// FollowACLs applies the ACL changes of a mirror's source in order. It never changes an operator's
-// ACLs and never creates ACLs on cluster mirrors. The outcome has one item per change.
+// FollowACLs is the command that copies ACL changes from a mirror's source cluster, in order. It
+// never changes ACLs that an operator created, and never creates ACLs on cluster mirror resources.
+// The outcome has one item per change.
 type FollowACLs struct {
 	Mirror  string
 	Changes []ACLChange

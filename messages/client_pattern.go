@@ -6,9 +6,10 @@ import (
 	"regexp/syntax"
 )
 
-// Limits on a regular expression from a client. RE2 matching is linear in the input, but also in
-// the size of the compiled program. A 1 KB pattern such as (a?){500}(a?){500}... takes a second
-// per name, and parsing an 8 MB pattern takes 2 GB of memory.
+// Limits on a regular expression from a client. RE2's matching time is proportional to the input
+// length times the size of the compiled pattern. Without the limits, a 1 KB pattern such as
+// (a?){500}(a?){500}... takes a second to match one name, and parsing an 8 MB pattern takes 2 GB of
+// memory.
 const (
 	clientPatternBytesMax = 4096
 	clientPatternSizeMax  = 8192 // maximum number of instructions in the compiled pattern, as estimated by patternSize
@@ -40,8 +41,8 @@ const (
 	patternListSizeMax  = 64 << 10
 )
 
-// checkListSize rejects a list that is too long (ErrInvalidConfig) or too expensive
-// (ErrInvalidRegex). It leaves syntax errors to the caller.
+// checkListSize rejects a pattern list that has too many bytes (ErrInvalidConfig) or would compile
+// to too many instructions (ErrInvalidRegex). It leaves syntax errors to the caller.
 func checkListSize(items []string) error {
 	bytes, size := 0, 0
 	for _, item := range items {

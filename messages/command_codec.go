@@ -94,8 +94,8 @@ func strictDecoder(b []byte) *json.Decoder {
 	return d
 }
 
-// wireErrors lists the sentinels that survive the transfer between nodes. They are identified by
-// their text, which therefore must not change.
+// wireErrors lists the sentinel errors that errors.Is still matches after an error has been sent to
+// another node. They are identified by their text, which therefore must not change.
 func wireErrors() []error {
 	return []error{
 		ErrUnknownTopicOrPartition, ErrUnknownTopicID, ErrInconsistentTopicID, ErrInvalidTopic, ErrTopicExists,

@@ -53,7 +53,7 @@ type CreateTopics struct {
 	ValidateOnly bool
 }
 
-// DeleteTopics deletes topics by name, or by id where the name is empty.
+// DeleteTopics deletes the topics listed in Names and in IDs.
 type DeleteTopics struct {
 	Names []string
 	IDs   []TopicID
@@ -80,9 +80,10 @@ type AlterConfigs struct {
 	Resources    []ResourceChange
 	Replace      bool
 	ValidateOnly bool
-	Internal     bool // set when a mirror, not a client, makes the change; it may then set keys that clients cannot
-	// Expect, if not nil, holds the mirror's connection settings on which the change is based. If
-	// they have changed since, the command fails with [ErrSettingsChanged].
+	Internal     bool // true if mirroring, not a client, makes the change; allows keys that clients cannot set
+	// Expect, if not nil, holds the mirror's connection settings as they were when the caller read
+	// these configs from the source. If the settings have changed since, the command fails with
+	// [ErrSettingsChanged].
 	Expect map[string]string
 }
 
@@ -116,7 +117,8 @@ type MirrorTopic struct {
 }
 
 // StartMirrorTopics adds topics to a mirror, creates the missing ones and updates the mirror's
-// patterns. The caller must have checked the partition states and ruled out a mirroring loop.
+// patterns. The caller must have checked that the partitions' states allow a start, and that the
+// source is not itself mirroring the topics from this cluster.
 type StartMirrorTopics struct {
 	Mirror  string
 	Topics  []MirrorTopic
@@ -125,7 +127,7 @@ type StartMirrorTopics struct {
 	// CreateOnly rejects topics that already exist locally. It is set when topic discovery, rather
 	// than an operator, starts the topics.
 	CreateOnly bool
-	// Force allows LOG_TRUNCATION to remove local records that the source lacks.
+	// Force allows the start to truncate local records that the source does not have.
 	Force bool
 	// Principal is the user who requested the start. It is stored with any records that the start
 	// truncates.
@@ -180,8 +182,8 @@ type UnregisterNode struct{ ID NodeID }
 // PlaceLeaders makes the controller repair and balance partition assignments. The controller:
 //
 //   - elects new leaders for partitions whose leader is dead;
-//   - moves up to Back leaderships to preferred replicas or, if all nodes are live, away from
-//     overloaded nodes;
+//   - moves leaderships to preferred replicas or, if all nodes are live, away from overloaded
+//     nodes (the field Back limits the number of these moves);
 //   - reassigns the replicas of unregistered nodes;
 //   - adds replicas to internal and mirror topics that have fewer than configured;
 //   - spreads the replicas of internal topics over the racks.
@@ -190,20 +192,20 @@ type UnregisterNode struct{ ID NodeID }
 type PlaceLeaders struct {
 	// Live lists the nodes that the controller considers alive.
 	Live []NodeID
-	// Behind lists, for each node, the replicas that are not ready to lead.
+	// Behind lists, for each node, the partitions whose replica on that node is not ready to lead.
 	Behind map[NodeID][]PartitionKey
 	// Lagging lists live nodes that are catching up or not serving yet. They keep their
-	// leaderships, but gain new ones only as a last resort.
+	// leaderships, but become leaders of other partitions only if no other replica can.
 	Lagging []NodeID
-	// Alone is the metadata offset up to which the cluster had a single node. Topics created below
-	// that offset could have only one replica, so the controller adds replicas to them too.
+	// Alone is the metadata offset up to which the cluster had a single node. Topics created before
+	// that offset were limited to one replica, so the controller adds replicas to them now.
 	Alone int64
 	Back  int
 	// Max limits the number of changes. The remaining ones need another command.
 	Max int
 }
 
-// Node is a registered node. Host has no brackets for IPv6.
+// Node is a registered node. IPv6 hosts in its endpoints are written without brackets.
 type Node struct {
 	ID          NodeID
 	Rack        string

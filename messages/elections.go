@@ -18,7 +18,7 @@ type Election struct {
 type ReassignPartitions struct {
 	Changes []Reassignment
 	// Automatic means that "kagami cluster rebalance" or "drain" chose the replicas, rather than
-	// the operator. The controller may then adjust them later.
+	// the operator. The controller is free to change such an assignment later.
 	Automatic bool
 }
 
@@ -33,11 +33,13 @@ type Reassignment struct {
 	Cancel    bool // cancel the reassignment in progress and ignore Replicas
 }
 
-// AdvanceReassignments moves reassignments to their next step. For each listed partition, all
-// target replicas have confirmed that they are in sync under the partition's current leader epoch.
+// AdvanceReassignments moves the reassignments of the listed partitions to their next step. The
+// caller lists a partition only after all of its target replicas have confirmed that they are in
+// sync under the current leader epoch.
 type AdvanceReassignments struct{ Confirmed []PartitionVersion }
 
-// PartitionVersion identifies one state of a partition's metadata.
+// PartitionVersion identifies a partition at one partition epoch, which changes whenever the
+// partition's metadata changes.
 type PartitionVersion struct {
 	Key            PartitionKey
 	PartitionEpoch int32
@@ -53,11 +55,11 @@ const (
 	TagJournalUse = 2301
 )
 
-// JournalUse describes how the replication journal's JetStream streams depend on a node, which
-// shows whether the node can be removed. It is zero unless the cluster runs embedded NATS servers.
+// JournalUse tells whether a node can be removed without harming the JetStream streams through
+// which partitions are replicated. It is zero unless the cluster runs embedded NATS servers.
 type JournalUse struct {
-	Streams  int // streams that are not known to be fully replicated on other nodes
-	NodesMin int // minimum number of nodes, which is the streams' replication factor
+	Streams  int // streams not known to be fully replicated without this node
+	NodesMin int // fewest nodes that the cluster can have: the streams' replication factor
 }
 
 // NodesExcept returns a new list of the nodes that are not in excluded, in their original order.

@@ -15,8 +15,8 @@ const MirrorVersionFeature = "mirror.version"
 //
 // metadata.version only advertises the Kafka release whose requests Kagami understands.
 // group.version 1 enables the consumer protocol (KIP-848). transaction.version 2 makes clients use
-// a new epoch for each transaction (KIP-890); the coordinator follows the version of each request
-// regardless of the level.
+// a new producer epoch for each transaction (KIP-890). The coordinator ignores that level, and
+// chooses its behavior by each request's API version.
 func Features() []Feature {
 	const (
 		kafka44      = 33

@@ -27,14 +27,15 @@ func JavaAbs(v int32) int32 {
 	return v
 }
 
-// CoordinatorShard returns the partition of __mirror_state that holds a mirror.
-// shards is the partition count of that topic, at least 1.
+// CoordinatorShard returns the partition of __mirror_state that stores a mirror's state. shards is
+// the topic's partition count, at least 1. The same hash maps group IDs and transactional IDs to
+// the partitions of their internal topics.
 func CoordinatorShard(mirror string, shards int32) int32 {
 	return JavaAbs(JavaHash(mirror)) % shards
 }
 
-// FetcherNumber returns the index of the fetcher that copies tp. fetchers is
-// mirror.num.replica.fetchers, and at least 1.
+// FetcherNumber returns the index of the fetcher that copies tp. fetchers is the value of
+// mirror.num.replica.fetchers and must be at least 1.
 func FetcherNumber(tp TopicPartition, fetchers int32) int32 {
 	return JavaAbs(31*JavaHash(tp.Topic)+tp.Partition) % fetchers
 }

@@ -108,18 +108,21 @@ func (p *Patterns) Items() []string {
 	return p.items
 }
 
-// TopicPatterns is the pair of lists that selects the topics of a mirror.
+// TopicPatterns holds the include and exclude lists of regular expressions that select the topics
+// of a mirror.
 type TopicPatterns struct {
 	Include []string
 	Exclude []string
 	// History lists, oldest first, the patterns of stop requests ("-pattern") and of the start
-	// requests that followed them ("+pattern"). A stop request's pattern only prevents automatic
-	// discovery. If several entries match a topic, the newest one decides.
+	// requests that followed them ("+pattern"). Topic discovery, the periodic search for new source
+	// topics, skips a topic if the newest entry that matches it comes from a stop request. An
+	// explicit start request can still start that topic.
 	History []string
 }
 
-// EffectiveTopicPatterns reads the lists from a mirror's configs. The default exclude list applies
-// if that config is unset, but not if it is empty.
+// EffectiveTopicPatterns reads the include, exclude and history lists from a mirror's configs. If
+// mirror.topics.exclude is unset, the default exclude list applies. If it is set but empty, nothing
+// is excluded.
 func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
 	exclude, ok := configs[MirrorTopicsExcludeConfig]
 	if !ok {
@@ -130,8 +133,9 @@ func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
 	}.withPrunedHistory()
 }
 
-// Start returns the lists after a start request. It moves the include patterns to Include, and
-// then the exclude patterns to Exclude.
+// Start returns t as updated by a start request. Each pattern in the include argument is added to
+// t.Include and removed from t.Exclude. Each pattern in the exclude argument is then moved the
+// other way.
 func (t TopicPatterns) Start(include, exclude []string) TopicPatterns {
 	out := t.movePatterns(include, true).movePatterns(exclude, false)
 	for _, p := range include {
@@ -140,14 +144,16 @@ func (t TopicPatterns) Start(include, exclude []string) TopicPatterns {
 	return out.withPrunedHistory()
 }
 
-// StartSelector returns a selector for the topics that a start request with these patterns applies
-// to. Exclude patterns added by earlier stop requests are ignored.
+// StartSelector returns a selector for the topics that a start request should start. A topic is
+// selected if it matches the include argument and no exclude pattern. The exclude patterns are the
+// exclude argument and t.Exclude, except for patterns that the include argument repeats or that
+// stop requests added.
 func (t TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, error) {
 	return TopicPatterns{Include: include, Exclude: t.Start(include, exclude).configuredExcludes()}.Compile()
 }
 
-// Stop returns the lists after a stop request. It moves the patterns to Exclude, so that discovery
-// does not select those topics again.
+// Stop returns t as updated by a stop request. It moves the given patterns from Include to Exclude,
+// so that the periodic search for new source topics does not start the matching topics again.
 func (t TopicPatterns) Stop(patterns []string) TopicPatterns {
 	out, configured := t.movePatterns(patterns, false), t.configuredExcludes()
 	for _, p := range patterns {
@@ -227,12 +233,15 @@ type requestPattern struct {
 	stop bool
 }
 
-// Excludes reports whether the topic would be selected but for an exclude pattern.
+// Excludes reports whether topic matches both an include and an exclude pattern. It returns false
+// for internal topics.
 func (s TopicSelector) Excludes(topic string) bool {
 	return s.Include.Match(topic) && s.Exclude.Match(topic) && !IsInternalTopic(topic)
 }
 
-// Discovers reports whether discovery should start mirroring the source topic.
+// Discovers reports whether the periodic search for new source topics should start mirroring topic.
+// The topic must match Include, must not match Exclude, and must not be internal. In addition, the
+// newest start or stop request whose pattern matches it must not be a stop.
 func (s TopicSelector) Discovers(topic string) bool {
 	if !s.Include.Match(topic) || s.Exclude.Match(topic) || IsInternalTopic(topic) {
 		return false

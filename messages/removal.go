@@ -15,8 +15,8 @@ const (
 	// RemovalStopMarkers removes the ABORT and MIRROR_PID_RESET markers that this cluster wrote
 	// when it stopped mirroring.
 	RemovalStopMarkers RemovalReason = "stop-markers"
-	// RemovalLocalRecords removes local records that the source lacks when mirroring starts, if
-	// neither of the reasons above applies.
+	// RemovalLocalRecords removes local records that the source lacks when mirroring starts, unless
+	// RemovalFailback or RemovalStopMarkers applies.
 	RemovalLocalRecords RemovalReason = "local-records"
 	// RemovalSourceDiverged removes mirrored records that the source has since lost or replaced.
 	RemovalSourceDiverged RemovalReason = "source-diverged"
@@ -28,8 +28,8 @@ const (
 	// RemovalMissedCompaction removes the whole log, because the source may have compacted away
 	// tombstones or transaction markers before they were mirrored.
 	RemovalMissedCompaction RemovalReason = "missed-compaction"
-	// RemovalRecopy removes the whole log so that it is copied again, because a truncation reached
-	// into a compacted range.
+	// RemovalRecopy removes the whole log so that it is copied again. It applies when the log must
+	// be truncated to an offset inside a range that has already been compacted.
 	RemovalRecopy RemovalReason = "recopy"
 )
 
@@ -48,18 +48,19 @@ type Removal struct {
 	Principal string
 	// Detail is one sentence for operators, with the offsets involved.
 	Detail string
-	// SourceEnd is the source's high watermark, or 0 if unknown. It is used to estimate the size of
-	// the source's log, which shows whether the source deleted records because of retention.bytes.
-	// Records that expired in that way are not quarantined. SourceEnd is not stored.
+	// SourceEnd is the source's high watermark, or 0 if unknown. Kagami uses it to estimate the
+	// size of the source's log, and from that whether retention.bytes made the source delete the
+	// records. If so, the removed records are not copied to the quarantine. SourceEnd is not
+	// stored.
 	SourceEnd int64
 }
 
 // String returns the reason and the detail, for logs.
 func (r Removal) String() string { return fmt.Sprintf("%s: %s", r.Reason, r.Detail) }
 
-// Hold is the durable reason why a FAILED partition is not retried. A held partition
-// stays readable and read-only, and nothing removes its records. The zero value means
-// that the partition is not held. The values are stored in __mirror_state.
+// Hold is the reason why a FAILED partition is not retried automatically: a retry could destroy
+// data. Such a partition stays readable and read-only, and none of its records are removed. The
+// zero value means that there is no such reason. The values are stored in __mirror_state.
 type Hold string
 
 // Reasons why a FAILED partition is not retried automatically.
@@ -82,8 +83,9 @@ const (
 	HoldSourceChanged Hold = "source-changed"
 )
 
-// NeedsOperator reports whether the partition stays FAILED until an operator sends a recover or
-// stop request. Otherwise mirroring resumes when a metadata refresh finds that the cause is gone.
+// NeedsOperator reports whether a partition that failed for reason h stays FAILED until an operator
+// sends a recover or stop request. For the other reasons, mirroring resumes when a refresh of the
+// source's metadata finds that the cause is gone.
 func (h Hold) NeedsOperator() bool {
 	return h == HoldSourceDiverged || h == HoldMissedCompaction || h == HoldLocalRecords
 }

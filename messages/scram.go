@@ -67,8 +67,8 @@ type ScramChange struct {
 	Set       ScramCredential
 }
 
-// AlterScram changes SCRAM credentials. With OnlyFirst, it does nothing if any credential already
-// exists. The outcome has one item per change.
+// AlterScram changes SCRAM credentials. If OnlyFirst is set, the command does nothing if the
+// cluster already has any SCRAM credential. The outcome has one item per change.
 type AlterScram struct {
 	Changes   []ScramChange
 	OnlyFirst bool
@@ -76,8 +76,8 @@ type AlterScram struct {
 
 func (AlterScram) command() {}
 
-// ResealSecrets re-encrypts one batch of stored secrets with the primary key. The controller
-// issues it internally, so it has no wire form.
+// ResealSecrets re-encrypts a limited number of stored secrets with the current primary encryption
+// key. The controller issues it internally, so it has no wire form.
 type ResealSecrets struct{}
 
 func (ResealSecrets) command() {}

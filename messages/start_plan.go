@@ -10,7 +10,7 @@ type PlannedStart struct {
 	Records         int64 // records to remove, including control records; -1 if unknown
 	DataRecords     int64 // records to remove, excluding control records; not sent to clients
 	Bytes           int64 // bytes to remove; -1 if unknown
-	LastMirrorEpoch int32 `json:"LME"` // last mirror epoch reported by the source, or NoEpoch
+	LastMirrorEpoch int32 `json:"LME"` // last epoch that the source mirrored from this cluster, or NoEpoch
 	Reason          string
 	Unknown         bool // the effect could not be determined; see Reason
 	Refused         bool // the start would be rejected; see Reason
@@ -31,6 +31,6 @@ type RecoverMirrorTopics struct {
 	By     Requester
 	Mirror string
 	Topics []string
-	// Force allows the retry to remove local records so that the log matches the source again.
+	// Force allows the retry to truncate local records that the source does not have.
 	Force bool
 }

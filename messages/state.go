@@ -56,11 +56,12 @@ func (s State) String() string {
 	}
 }
 
-// Storable reports whether s is valid as the current state in a __mirror_state record.
+// Storable reports whether s may be written to __mirror_state as a partition's current state. Every
+// defined state except StateUnknown may.
 func (s State) Storable() bool { return s >= StateLogTruncation && s <= StateFailed }
 
-// Desired is the state that the operator requested for a topic. It is encoded in the suffix of the
-// mirror.name config.
+// Desired is the state that the operator requested for a topic. The suffix of the topic's
+// mirror.name config encodes it: none for active, ".paused" or ".stopped".
 type Desired int8
 
 // Desired states. DesiredNone means that the topic belongs to no mirror.
@@ -145,8 +146,9 @@ type PartitionState struct {
 
 	Progress Progress // the mirrored and source offsets at the time this state was written
 
-	// LeaderEpoch and WriteNumber identify the last accepted write. The coordinator uses them to
-	// fence old leaders and detect retries.
+	// LeaderEpoch and WriteNumber identify the last write of this state that the coordinator
+	// accepted. The coordinator uses them to reject writes from former leaders and to recognize
+	// retried writes.
 	LeaderEpoch int32
 	WriteNumber int64
 }

@@ -46,8 +46,9 @@ func (l *segmentLog) Append(batches []byte, opts AppendOptions) (AppendInfo, err
 		return AppendInfo{}, err
 	}
 	// Indexes store 32-bit relative offsets, so a batch that is 2^31 or more offsets above the
-	// previous one needs a new, synced segment. The append is split at such a batch. A split append
-	// is not atomic. That is accepted because a mirror must be able to copy any source log.
+	// previous one needs a new, synced segment. The append is split at such a batch, and is then not
+	// atomic. Rejecting the append is not an option, because a mirror must be able to copy any source
+	// log.
 	all := l.headers
 	from, n := 0, 0
 	for i, h := range all {
@@ -157,8 +158,9 @@ func parseBatches(hs []batch.Header, b []byte, logEnd int64, opts AppendOptions)
 }
 
 // planSegmentWrites distributes the batches over the active segment and any new ones. A new
-// segment's base offset is the previous log end rather than the offset of its first batch. That
-// lets recovery distinguish a lost segment from a gap in the offsets.
+// segment's base offset is the previous log end rather than the offset of its first batch. Each
+// segment thus begins where the previous one ends, even if offsets are skipped, and recovery can
+// treat a gap between segments as a lost segment.
 func (l *segmentLog) planSegmentWrites(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
 	l.mu.RLock()
 	seg := l.activeSegment()
@@ -199,9 +201,9 @@ func (l *segmentLog) planSegmentWrites(hs []batch.Header, total int, cfg Config)
 	return runs, nil
 }
 
-// rollOverOffsetGap starts a segment for hs[0], which is more than 2^31 offsets above the log end. It
-// flushes the log and moves the recovery point past the gap, so that recovery does not mistake the
-// gap for a lost segment.
+// rollOverOffsetGap starts a segment for the batch hs[0], which is more than 2^31 offsets above the
+// log end, and then plans the writes again. It flushes the log and moves the recovery point past
+// the gap, so that recovery does not mistake the gap for a lost segment.
 func (l *segmentLog) rollOverOffsetGap(hs []batch.Header, total int, cfg Config) ([]segmentWrite, error) {
 	if err := l.flush(nil); err != nil {
 		return nil, err
@@ -353,8 +355,9 @@ func (l *segmentLog) publishBatches(b []byte, hs []batch.Header, runs []segmentW
 	return snaps
 }
 
-// writeIndexes writes the buffered entries of each index of s that has buffered at least minBytes.
-// The caller holds writeMu if s is the active segment, and flushMu otherwise.
+// writeIndexes writes the buffered index entries of s to the index files. It skips an index that
+// has less than minBytes buffered. The caller holds writeMu if s is the active segment, and flushMu
+// otherwise.
 func (l *segmentLog) writeIndexes(s *segment, minBytes int) error {
 	l.mu.RLock()
 	v := s.view(l.m.cache)

@@ -19,8 +19,9 @@ func (l *segmentLog) Close() error {
 	return nil
 }
 
-// closeLocked flushes the log and returns its entry for the clean-shutdown manifest. A failed log
-// gets no entry, which forces recovery when it is next opened.
+// closeLocked flushes the log and returns its entry for the manifest, the file that lets the next
+// startup skip recovery. A log that had a disk failure gets no entry, so it is recovered when it is
+// next opened.
 func (l *segmentLog) closeLocked() ([]byte, error) {
 	l.mu.RLock()
 	failure, encoded := l.failure, l.manifestEntry
@@ -44,7 +45,7 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 		}
 	}
 	if l.staged != nil {
-		return nil, nil // uncommitted batches follow the log end, which a manifest entry cannot describe
+		return nil, nil // no manifest entry: it cannot describe the uncommitted batches after the log end
 	}
 	return l.encodeManifestEntry()
 }

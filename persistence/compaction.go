@@ -103,8 +103,8 @@ func (l *segmentLog) Compact(ctx context.Context, p CompactionPolicy) (Compactio
 	}
 }
 
-// compactOnce runs one pass over as many dirty records as fit into the offset map. more reports
-// that another pass is needed.
+// compactOnce runs one cleaner pass over as many dirty records as fit into the offset map. more is
+// true if the map filled up, so that another pass is needed.
 func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan compactionPlan) (_ Compaction, more bool, err error) {
 	if err := l.flushForCompaction(); err != nil {
 		return plan.result, false, err
@@ -262,8 +262,8 @@ func (l *segmentLog) firstBatchTimestamp(v segView) (int64, error) {
 	return h.MaxTimestamp, err
 }
 
-// activeProducers returns the producers whose last batch must be retained. It first expires idle
-// producers, because retention never runs on a compact-only log.
+// activeProducers returns the producers whose last batch compaction must keep. It first expires
+// idle producers. ApplyRetention normally does that, but never runs on a compact-only log.
 func (l *segmentLog) activeProducers(now int64) map[int64]compact.Active {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
@@ -297,7 +297,8 @@ func (l *segmentLog) recordPassStart(truncations uint64, endOffset int64) error 
 	return l.trySaveState(true)
 }
 
-// recordPassEnd advances the first dirty offset, unless the log was truncated during the pass.
+// recordPassEnd advances the first dirty offset to endOffset after a cleaner pass. It fails instead
+// if the log was truncated during the pass.
 func (l *segmentLog) recordPassEnd(truncations uint64, endOffset int64) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()

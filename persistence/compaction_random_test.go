@@ -47,7 +47,8 @@ func (h *compactHistory) end() int64 {
 	return h.start
 }
 
-// model returns an uncompacted log that holds the batches below end.
+// model returns an uncompacted reference log with the batches below offset end and the given log
+// start offset.
 func (h *compactHistory) model(end, start int64) persistence.Log {
 	h.t.Helper()
 	model := persistence.NewModelLog(compactConfig)
@@ -252,8 +253,8 @@ func TestCompactionSurvivesCrashAtSampledFileOperations(t *testing.T) {
 	sweepCompactionCrashes(t, 7)
 }
 
-// sweepCompactionCrashes crashes at every stride-th file system operation, with each kind of
-// data loss. The recovered log must hold every live record once and in order.
+// sweepCompactionCrashes crashes at every stride-th file system operation, with each kind of data
+// loss. The recovered log must have each key's latest record, without duplicates and in order.
 func sweepCompactionCrashes(t *testing.T, stride int) {
 	t.Helper()
 	for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {

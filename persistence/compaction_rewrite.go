@@ -77,7 +77,8 @@ func (r *cleanReader) forEachBatch(plan compactionPlan, i int, pass *compact.Pas
 		return err
 	}
 	v, err := r.l.view(s)
-	if err == nil { // verify the old headers, or the new segment's digest would hide their damage
+	// Check the old batch headers, or their damage would be copied undetected into the new segment.
+	if err == nil {
 		err = r.l.verifyHeaders(v)
 	}
 	if err != nil {
@@ -151,7 +152,8 @@ func (l *segmentLog) rewriteSegments(ctx context.Context, p CompactionPolicy, pl
 }
 
 // cleanWriter writes the retained batches of a segment group to .cleaned files. For a group of one
-// segment, it writes nothing until the first batch changes.
+// segment, it writes nothing until compaction changes or removes a batch, so an unchanged segment
+// is not rewritten.
 type cleanWriter struct {
 	l        *segmentLog
 	reader   *cleanReader
@@ -175,8 +177,8 @@ func (w *cleanWriter) writeRetainedBatches(plan compactionPlan, pass *compact.Pa
 	}
 	for i := range w.group.segs {
 		size := plan.summaries[first+i].size
-		// The group's last batch is kept even if it becomes empty. The segment then keeps its end
-		// offset, which matters if all later segments are truncated.
+		// The group's last batch is kept even if compaction removes all its records. The segment thus
+		// keeps its end offset, which becomes the log end if all later segments are truncated.
 		last := i == len(w.group.segs)-1
 		err := w.reader.forEachBatch(plan, first+i, pass, func(h batch.Header, b []byte, pos int64) error {
 			out, err := pass.Filter(h, b, last && pos+int64(h.Size()) == size)

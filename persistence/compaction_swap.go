@@ -57,8 +57,9 @@ func (l *segmentLog) removeCleanedFiles() error {
 	return nil
 }
 
-// swapSegments replaces the segments that w has read with the compacted segment that it has
-// written. From the rename to .swap onwards, a disk error makes the log read-only.
+// swapSegments replaces the segments that w has read with the compacted segment that w has written.
+// purged is the offset below which the cleaner has removed tombstones or transaction markers. From
+// the rename to .swap onwards, a disk error makes the log read-only.
 func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int64) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
@@ -94,7 +95,8 @@ func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int
 	w.file = nil
 	l.publishCompacted(at, g, fresh)
 	if err := l.installCompacted(g, fresh, swapped); err != nil {
-		return l.markFailed(err) // leave the new segment open for readers, because it may still have its temporary name
+		// Keep the new segment's file open: under its temporary name, readers could not reopen it.
+		return l.markFailed(err)
 	}
 	l.m.cache.release(fresh.log, false)
 	return nil
@@ -148,7 +150,8 @@ func (l *segmentLog) installCompacted(g segmentGroup, fresh *segment, swapped st
 	return nil
 }
 
-// finishSwaps completes segment swaps that a crash interrupted, and updates r.bases.
+// finishSwaps completes the replacement of segments with their compacted version, if a crash
+// interrupted it and left a .swap file in list. It updates r.bases accordingly.
 func (r *recovery) finishSwaps(list []FileInfo) error {
 	for _, e := range list {
 		base, next, ok := parseSwapName(e.Name)

@@ -65,8 +65,8 @@ func countRecords(tb testing.TB, l persistence.Log) (n int) {
 	return n
 }
 
-// Truncating to the first dirty offset must leave the log end exactly there, although compaction
-// has removed records.
+// Compaction must keep the end offset of the last segment that it cleans. Truncating the log to the
+// first dirty offset must therefore put the log end at exactly that offset.
 func TestCompactionPreservesSegmentEndOffset(t *testing.T) {
 	l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
 	fillKeyed(t, l, 40, 3, 10)

@@ -172,8 +172,8 @@ func (h *history) stage(commit bool) error {
 	return err
 }
 
-// check verifies that the recovered log matches the state before or after the interrupted
-// operation.
+// check verifies that the recovered log has the batches and offsets expected either before or after
+// the interrupted operation. Unsynced batches may be missing after a power loss.
 func (h *history) check(got persistence.Log, loss faultfs.Loss) {
 	h.t.Helper()
 	floor := h.durable
@@ -250,7 +250,7 @@ func openOrCreate(tb testing.TB, fsys *faultfs.FS, cfg persistence.Config) (*per
 	return m, l, err
 }
 
-// randomOperation picks an operation for step. Most values select an append.
+// randomOperation returns a random argument for history.step, which selects the operation to run.
 func randomOperation(rng *rand.Rand) int { return rng.IntN(14) }
 
 // runCrash applies random log operations, crashes at file system operation number crashAt, and

@@ -72,7 +72,8 @@ func (f *damageFixture) read(offset int64) ([]byte, error) {
 	return c.Bytes, err
 }
 
-// requireNothingWrong requires every query to return the right result or ErrCorrupt.
+// requireNothingWrong requires every query on f's log to return either the same result as on the
+// intact log in want, or ErrCorrupt. It returns the number of ErrCorrupt results.
 func (f *damageFixture) requireNothingWrong(t *testing.T, want *damageFixture) (failures int) {
 	t.Helper()
 	check := func(what string, offset int64, err error, right bool) {
@@ -100,7 +101,8 @@ func (f *damageFixture) requireNothingWrong(t *testing.T, want *damageFixture) (
 	return failures
 }
 
-// damagesOf returns the damaged versions of a file by name. nil stands for a deleted file.
+// damagesOf returns damaged versions of the file content b, keyed by a description of the damage. A
+// nil value stands for a deleted file.
 func damagesOf(name string, b []byte) map[string][]byte {
 	out := map[string][]byte{"deleted": nil, "emptied": {}, "halved": b[:len(b)/2], "zeroed": make([]byte, len(b))}
 	flips := []int{len(b) / 2, len(b) - 2}
@@ -110,7 +112,8 @@ func damagesOf(name string, b []byte) map[string][]byte {
 		flips = append(flips, 7, second+7, second+11, second+15, second+26) // bytes of the base offset, length, epoch and last offset delta
 	}
 	if os.Getenv("KAGAMI_DAMAGE_ALL") != "" {
-		for pos := range min(len(b), 170) { // 170 bytes cover at least two batches, or two records of the segment inventory
+		// 170 bytes span at least two batches, or two entries of kagami.segments.
+		for pos := range min(len(b), 170) {
 			flips = append(flips, pos)
 		}
 	}
@@ -134,7 +137,8 @@ func (f *damageFixture) overwrite(t *testing.T, name string, b []byte) {
 	require.NoError(t, errors.Join(err, file.Truncate(int64(len(b)))))
 }
 
-// A fixed sample of the cases runs by default, and all of them under `make damage`.
+// Each case damages one of a log's files in one way. The log must never return wrong data. A fixed
+// sample of the cases runs by default, and all of them under `make damage`.
 func TestDamageToAnyLogFileNeverYieldsWrongData(t *testing.T) {
 	t.Parallel()
 	for _, compacted := range []bool{false, true} {

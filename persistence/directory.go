@@ -178,9 +178,9 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 	return m, true, nil
 }
 
-// UpgradeFormat marks an existing data directory of the given node with FormatVersion, after which
-// earlier builds refuse the directory. Open does the same, so call UpgradeFormat only if you write
-// to the directory before Open.
+// UpgradeFormat writes FormatVersion to the meta.properties of the given node's data directory.
+// Builds that support only earlier formats then refuse the directory. Open does the same, so call
+// UpgradeFormat only if you write to the directory before calling Open.
 func UpgradeFormat(fsys FS, dir string, node messages.NodeID) error {
 	lock, err := fsys.Lock(filepath.Join(dir, lockFile))
 	if err != nil {

@@ -22,7 +22,8 @@
 //
 // # Damage
 //
-// The inventory (inventory.go) records what flushed segments contain. Reads (verify.go), recovery
-// (recovery_damage.go) and the scrub (scrub.go) compare segments with it, and repair.go restores
-// them from another replica's batches.
+// The inventory (inventory.go) is an on-disk list of each flushed segment's size, offsets and
+// checksums. Reads (verify.go), recovery (recovery_damage.go) and a background check called the
+// scrub (scrub.go) compare segments with the inventory. repair.go restores damaged segments from
+// another replica's batches.
 package persistence

@@ -33,8 +33,8 @@ func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error
 		}
 		e := Extent{Path: s.log.path(), Size: s.size, From: from, To: min(to, next)}
 		if e.From > s.base || e.To < next {
-			// If the segment is corrupt, the extent covers all of it. Returning an error would
-			// prevent the caller from saving a copy of the records and then removing them.
+			// If the segment is corrupt, ignore the error and return the entire file as the extent.
+			// Otherwise the caller could not save a copy of the records before removing them.
 			if err := l.narrowExtent(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
 				return err
 			}

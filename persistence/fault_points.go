@@ -9,17 +9,18 @@ import (
 	"kagami/messages"
 )
 
-// triggerFileFaultPoint triggers the fault point "file.<scope>.<kind>.<op>.<place>", for example
-// "file.data.log.write.half". Deriving the name from the file puts a fault point between any two
-// file operations without listing them all.
+// triggerFileFaultPoint triggers a fault point, a named place at which tests can inject a crash.
+// The name has the form "file.<scope>.<kind>.<op>.<place>", for example "file.data.log.write.half".
+// Because the name is derived from the file, every file operation gets a fault point without being
+// listed anywhere.
 func triggerFileFaultPoint(op, name, place string) {
 	if invariant.FaultPoints {
 		invariant.Reached("file." + fileScope(name) + "." + fileKind(name) + "." + op + "." + place)
 	}
 }
 
-// writeInHalves is WriteAt with fault points before, halfway through and after the write. The
-// middle one simulates a torn write.
+// writeInHalves is like WriteAt, but lets tests inject a crash before, halfway through and after
+// the write. A crash halfway through simulates a torn write.
 func writeInHalves(f *os.File, b []byte, at int64) (int, error) {
 	triggerFileFaultPoint("write", f.Name(), "before")
 	half := len(b) / 2

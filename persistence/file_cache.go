@@ -30,14 +30,16 @@ type cachedFile struct {
 	base   int64
 	suffix string
 
-	f         File
-	refs      int
-	dirty     bool   // set if the file was written since it was opened or last synced
-	syncRound uint64 // if the file was closed with unsynced writes, the number of the syncfs call that will cover them; otherwise 0
-	dropped   bool   // set when the log no longer needs the file, so that the last release closes it
-	syncErr   error  // error from syncing or closing on eviction; returned by every later acquire
-	readers   int    // number of Log.Read results (Chunks) that still refer to the file
-	readEnd   int64  // the highest byte position that those readers need
+	f     File
+	refs  int
+	dirty bool // set if the file was written since it was opened or last synced
+	// syncRound is 0 unless the file was closed with unsynced writes. It is then the number of the
+	// syncfs call that will make them durable.
+	syncRound uint64
+	dropped   bool  // set when the log no longer needs the file, so that the last release closes it
+	syncErr   error // error from syncing or closing on eviction; returned by every later acquire
+	readers   int   // number of Log.Read results (Chunks) that still refer to the file
+	readEnd   int64 // the highest byte position that those readers need
 	prev      *cachedFile
 	nextIdle  *cachedFile
 }

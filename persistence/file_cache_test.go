@@ -29,8 +29,8 @@ func (f countedFile) Sync() error {
 	return f.File.Sync()
 }
 
-// Evicting a dirty file does not wait for fsync if syncfs can cover it. A later sync of that file
-// reports the result of the syncfs.
+// Evicting a file with unsynced writes from the cache skips the fsync if a later syncfs can make
+// the file durable instead. A later sync of that file reports the result of the syncfs.
 func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 	bad := errors.New("input/output error")
 	for _, c := range []struct {

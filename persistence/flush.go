@@ -9,16 +9,18 @@ import (
 type flushKind int
 
 const (
-	flushData flushKind = iota + 1 // for callers that have synced the active segment themselves; writes the state file only occasionally
-	flushAll                       // sync all segments and write the state file
+	// flushData is like flushAll for a caller that has already synced the active segment. It writes
+	// the state file only occasionally.
+	flushData flushKind = iota + 1
+	flushAll            // sync all segments and write the state file
 )
 
 const (
-	// stateEveryBytes is how much a FlushAlways log appends between writes of the state file. It
-	// limits how much recovery has to verify.
+	// stateEveryBytes is how many bytes a log with Config.FlushAlways appends between writes of the
+	// state file, which stores the recovery point. It limits how much recovery has to verify.
 	stateEveryBytes = 8 << 20
-	// checkpointEveryBytes is how much is appended between index checkpoints. It limits how much
-	// recovery has to scan.
+	// checkpointEveryBytes is how many bytes are appended before the indexes and the producer state
+	// are synced again (an index checkpoint). It limits how much recovery has to scan.
 	checkpointEveryBytes = 64 << 20
 )
 
@@ -57,7 +59,8 @@ func (l *segmentLog) syncLocked() error {
 	dirDirty, pending := l.dirDirty, active.size > 0 && l.end.Load() > l.recoveryPoint.Load()
 	staged, rolled := l.staged != nil, n > 1 && !l.segs[n-2].synced
 	l.mu.RUnlock()
-	if !l.identitySynced || dirDirty || l.startUnsynced || rolled { // metadata files or an older segment are unsynced too, which takes a full flush
+	// Metadata files or an older segment also need a sync, so do a full flush.
+	if !l.identitySynced || dirDirty || l.startUnsynced || rolled {
 		if err := l.flushLocked(flushAll, nil); err != nil || !staged {
 			return err
 		}
@@ -80,8 +83,9 @@ type indexCheckpoint struct {
 	producers []byte
 }
 
-// prepareCheckpoint writes the buffered index entries and captures the producer state. The caller
-// holds writeMu, but may release it before the flush.
+// prepareCheckpoint writes the buffered index entries and returns the current log end and producer
+// state, for a later flush to persist. The caller holds writeMu, but may release it before that
+// flush.
 func (l *segmentLog) prepareCheckpoint() (*indexCheckpoint, error) {
 	if err := l.checkWritable(); err != nil {
 		return nil, err
@@ -97,9 +101,10 @@ func (l *segmentLog) prepareCheckpoint() (*indexCheckpoint, error) {
 	return &indexCheckpoint{seg: active, end: l.end.Load(), size: active.size, version: l.version, producers: l.producers.encode()}, nil
 }
 
-// flush syncs segments, directory entries and leader epochs before it writes the state file, so the
-// state file never claims more than is durable. If an index checkpoint is given, flush persists
-// that too, unless the log was truncated or rolled after the checkpoint was captured.
+// flush syncs segments, directory entries and leader epochs, and only then writes the new recovery
+// point to the state file. The recovery point is therefore never ahead of the synced data. If
+// checkpoint is not nil, flush also persists the indexes and the producer state that checkpoint
+// describes, unless the log was truncated or rolled after it was captured.
 func (l *segmentLog) flush(checkpoint *indexCheckpoint) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
@@ -323,8 +328,8 @@ func (l *segmentLog) syncCheckpoint(checkpoint *indexCheckpoint) error {
 	return nil
 }
 
-// dropSnapshot deletes the producer snapshot of an old index checkpoint. A snapshot at a segment's
-// base offset is kept as long as the segment.
+// dropSnapshot deletes the producer snapshot at offset, which a newer snapshot has replaced. It
+// keeps the snapshot if a segment starts at offset.
 func (l *segmentLog) dropSnapshot(offset int64) error {
 	l.mu.RLock()
 	keep := l.hasSegmentStartingAt(offset)
@@ -362,9 +367,9 @@ func (l *segmentLog) syncDirAndEpochs(endOffset int64) error {
 	return nil
 }
 
-// flushAppended completes a FlushAlways append whose batches are already synced. If the disk is too
-// full to write the state file, it only syncs the directory. The append is then still durable,
-// because recovery scans forward from the old recovery point.
+// flushAppended completes an append to a log with Config.FlushAlways, after the batches have been
+// synced. If the disk is too full to write the state file, it only syncs the directory. The append
+// is then still durable, because recovery scans forward from the old recovery point.
 func (l *segmentLog) flushAppended() error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
@@ -387,8 +392,9 @@ func (l *segmentLog) flushAppended() error {
 	return nil
 }
 
-// flushAndCheckpoint flushes the log and writes an index checkpoint if one is due. Appends are
-// blocked only while the checkpoint is captured, never during a sync.
+// flushAndCheckpoint flushes the log. If checkpointEveryBytes have been appended since the last
+// index checkpoint, it also persists the indexes and the producer state. Appends are blocked only
+// while that state is captured, never during a sync.
 func (l *segmentLog) flushAndCheckpoint() error {
 	if !l.checkpointDue() {
 		return l.flush(nil)

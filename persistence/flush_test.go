@@ -14,9 +14,9 @@ func idempotentBatch(base int64) []byte {
 	return batch.Append(nil, p, batch.Record{Timestamp: 1000 + base, Value: make([]byte, 300)})
 }
 
-// The log changes between capturing and syncing an index checkpoint, and then the process crashes.
-// A checkpoint that became stale must be discarded, and recovery must restore all batches and
-// producers.
+// A flush captures the log end and the producer state (an index checkpoint), and persists them
+// later. Here the log changes in between, and then the process crashes. A checkpoint that became
+// stale must be discarded, and recovery must restore all batches and producers.
 func TestFlushDiscardsStaleIndexCheckpoint(t *testing.T) {
 	cfg := Config{SegmentBytes: 4000, IndexIntervalBytes: 500}
 	for _, row := range []struct {

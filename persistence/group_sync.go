@@ -125,8 +125,8 @@ func (g *groupSync) canDeferSync(name string) (round uint64, ok bool) {
 }
 
 // waitForRound waits until the syncfs call with the given number, or a later one, has succeeded.
-// coversLatestWrites is true if that syncfs started after waitForRound was called. An error may
-// stem from any file on the file system.
+// coversLatestWrites is true if that syncfs started after waitForRound was called, and so has also
+// synced all writes made up to now. An error may stem from any file on the file system.
 func (g *groupSync) waitForRound(round uint64) (coversLatestWrites bool, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -140,8 +140,8 @@ func (g *groupSync) waitForRound(round uint64) (coversLatestWrites bool, err err
 	}
 }
 
-// waitLocked waits for a syncfs that starts after the call and reports whether it succeeded. The
-// first waiter runs it on behalf of all others.
+// waitLocked waits for a syncfs that starts after waitLocked was called, and reports whether that
+// syncfs succeeded. The first waiter calls syncfs on behalf of all others.
 func (g *groupSync) waitLocked() bool {
 	g.requested++
 	ticket := g.requested

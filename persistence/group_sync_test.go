@@ -43,7 +43,8 @@ func (f *groupSyncFixture) sync(n int) {
 	synctest.Wait()
 }
 
-// Syncs beyond directSyncsMax share a syncfs, which must start after they were requested.
+// Once directSyncsMax fsync calls are in flight, further syncs share one syncfs. That syncfs must
+// start after they were requested.
 func TestConcurrentSyncsShareOneSyncfs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newGroupSyncFixture()

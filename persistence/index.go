@@ -117,8 +117,8 @@ func (v indexView) readError(err error) error {
 	return storageError("read", v.ix.cf.path(), err)
 }
 
-// indexBlock is the number of entries at which a binary search reads the remaining range in one
-// call.
+// indexBlock is the number of remaining entries at which a binary search stops reading single
+// entries and reads all of them in one call.
 const indexBlock = 512
 
 // search returns the number of leading entries for which less is true, using binary search.

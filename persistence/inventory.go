@@ -12,14 +12,15 @@ import (
 	"kagami/messages/batch"
 )
 
-// The inventory records what each flushed segment must contain. Without it, a lost segment would
-// look like a compaction gap, and nothing would protect a batch's base offset and leader epoch,
-// which its CRC does not cover.
+// The inventory is an on-disk list of each flushed segment's size, offset range and checksums.
+// Without it, a lost segment would look like a compaction gap. Damage to a batch's base offset or
+// leader epoch would also go unnoticed, because the batch's CRC does not include them.
 //
 // The active segment's record is part of the state file. The records of earlier segments are in
-// inventoryFile, which is synced before the state file names a later active segment. Only records
-// between the log start and the active segment count, so truncation and retention need not
-// rewrite that file. A record consists of big-endian int64 values and their CRC32C:
+// inventoryFile, which is synced before the state file names a later active segment. Readers of
+// inventoryFile ignore records below the log start or beyond the active segment's base, so
+// truncation and retention need not rewrite that file. A record consists of big-endian int64 values
+// and their CRC32C:
 //
 //	base | size | next | flags | offsets | headers | aborted | max timestamp | its offset | CRC
 const (
@@ -33,7 +34,7 @@ const (
 // digest summarizes the content of a segment. Its fields are sums over the batches, so that a
 // truncation can subtract the removed batches without reading the remaining ones.
 type digest struct {
-	known   bool  // false if the inventory had no digest and the headers have not been scanned yet
+	known   bool  // false if no digest was stored on disk and the batch headers have not been scanned yet
 	offsets int64 // number of offsets that the batches span, excluding gaps between them
 	headers int64 // sum of the hashes of the batch headers
 	aborted int64 // sum of the hashes of the transaction index entries
@@ -67,8 +68,8 @@ func (d digest) minus(o digest) digest {
 	return digest{d.known, d.offsets - o.offsets, d.headers - o.headers, d.aborted - o.aborted}
 }
 
-// segmentRecord is the inventory entry for the first size bytes of a segment. The zero value means
-// that there is no entry.
+// segmentRecord describes the first size bytes of a segment. It is stored on disk (in the
+// inventory) to detect later damage. The zero value means that nothing is recorded.
 type segmentRecord struct {
 	base, size, next   int64
 	digest             digest
@@ -104,7 +105,8 @@ func decodeSegmentRecord(b []byte) segmentRecord {
 	return segmentRecord{f(0), f(1), f(2), digest{f(3)&flagDigestKnown != 0, f(4), f(5), f(6)}, f(3)&flagTimestampKnown != 0, f(7), f(8)}
 }
 
-// readInventory returns the valid records by base offset.
+// readInventory returns the stored sizes and checksums of a log's segments, by base offset. It
+// skips records that are corrupt or that describe segments no longer in the log.
 func readInventory(fsys FS, dir string, st logState) (map[int64]segmentRecord, error) {
 	b, err := fsys.ReadFile(filepath.Join(dir, inventoryFile))
 	if err != nil && !isNotExist(err) {
@@ -122,8 +124,8 @@ func readInventory(fsys FS, dir string, st logState) (map[int64]segmentRecord, e
 	return records, nil
 }
 
-// writeInventory durably records the given inactive segments, which must be synced. The caller
-// holds flushMu.
+// writeInventory durably replaces the inventory file with the sizes and checksums of the given
+// inactive segments, which must be synced. The caller holds flushMu.
 func (l *segmentLog) writeInventory(segs []*segment) error {
 	var b []byte
 	l.inventoryStale.Store(false)
@@ -151,9 +153,9 @@ func (l *segmentLog) recordFlushed(inactive []*segment, active segmentRecord) er
 	return nil
 }
 
-// omitFromInventory removes the inventory entries of the segments that compaction is about to
-// replace, so that a crash during the replacement is not mistaken for damage. The caller holds
-// flushMu.
+// omitFromInventory removes the segments that compaction is about to replace from the inventory,
+// the on-disk list of segment sizes and checksums. Otherwise recovery would mistake a crash during
+// the replacement for damage. The caller holds flushMu.
 func (l *segmentLog) omitFromInventory(g segmentGroup) error {
 	defer l.markInventoryStale()
 	l.mu.RLock()
@@ -164,7 +166,8 @@ func (l *segmentLog) omitFromInventory(g segmentGroup) error {
 	return l.writeInventory(segs)
 }
 
-// markInventoryStale schedules a flush that rewrites the inventory.
+// markInventoryStale schedules a flush that rewrites the inventory, the on-disk list of segment
+// sizes and checksums.
 func (l *segmentLog) markInventoryStale() {
 	l.inventoryStale.Store(true)
 	l.modified.Store(true)
@@ -186,15 +189,16 @@ func (l *segmentLog) loadDigests(segs []*segment) (segmentRecord, error) {
 	return st.active, cmp.Or(stateErr, err)
 }
 
-// recordAfterTruncation returns the inventory entry that the active segment will have after a
-// truncation at p.
+// recordAfterTruncation returns the size, end offset and checksums that the active segment will
+// have after a truncation at p.
 func (l *segmentLog) recordAfterTruncation(p truncationPoint) (segmentRecord, error) {
 	v, err := l.view(l.segs[p.keep-1])
 	r := segmentRecord{base: v.base, size: p.pos, next: p.end, digest: digest{known: true}}
 	if err != nil || p.pos == 0 {
 		return r, err
 	}
-	txns, _ := v.readAbortedTxns() // ignore the error: a corrupt index will not match the digest, and is then rebuilt
+	// Ignore the error: a corrupt index fails a later checksum test and is rebuilt then.
+	txns, _ := v.readAbortedTxns()
 	removed := digest{aborted: hashAborted(slices.DeleteFunc(txns, func(t AbortedTxn) bool { return t.LastOffset < p.end })...)}
 	err = l.scan(v.seg, p.pos, v.size, false, func(h batch.Header, _ int64, _ *scanner) error {
 		removed.addBatch(h)

@@ -45,9 +45,9 @@ type Log interface {
 	Append(batches []byte, opts AppendOptions) (AppendInfo, error)
 
 	// Read returns complete batches, starting with the first one whose last offset is at or above
-	// offset. All of them end below upTo, and together they have at most maxBytes. With minOne,
-	// the first batch is returned even if it is larger. The chunk is empty if offset equals End or
-	// is at or above upTo. The caller must release the chunk.
+	// offset. All of them end below the offset upTo, and their total size is at most maxBytes. With
+	// minOne, the first batch is returned even if it is larger. The chunk is empty if offset equals
+	// End or is at or above upTo. The caller must release the chunk.
 	//
 	// The chunk ends before a damaged batch, and a read that starts at one wraps ErrCorrupt.
 	Read(offset int64, maxBytes int, upTo int64, minOne bool) (Chunk, error)
@@ -143,8 +143,8 @@ type Log interface {
 	// full disk or a corrupt batch leaves the affected segments unchanged.
 	Compact(ctx context.Context, p CompactionPolicy) (Compaction, error)
 	// PurgedTo returns the offset below which Compact may have removed tombstones or transaction
-	// markers. A replica whose log ends below that offset can no longer fetch those records, so
-	// the replica must copy the whole log again.
+	// markers. Another replica whose log ends below that offset can no longer fetch those records
+	// from this log, so that replica must discard its data and copy the whole log again.
 	PurgedTo() int64
 	// CleanerDependsOn reports whether Compact may have removed records below offset because of a
 	// newer value or a transaction marker at or above offset. If so, truncating to offset would
@@ -288,7 +288,9 @@ type Config struct {
 	IndexIntervalBytes int   // bytes between index entries; default 4096
 	FlushAlways        bool  // flush before Append returns; used for internal topics
 	ProducerExpiryMs   int64 // producer.id.expiration.ms; default 86400000
-	Replicated         bool  // other nodes have replicas, so recovery may truncate damaged flushed batches to copy them again
+	// Replicated means that other nodes have replicas of the log. Recovery may then truncate damaged
+	// flushed batches, so that they are copied again.
+	Replicated bool
 }
 
 // RetentionPolicy holds the parameters of [Log.ApplyRetention].
@@ -302,5 +304,7 @@ type RetentionPolicy struct {
 // Info identifies a log on disk.
 type Info struct {
 	TopicPartition messages.TopicPartition
-	Key            messages.PartitionKey // Key.CreatedAt, the topic's offset in the metadata log, is 0 if the directory has no state file
+	// Key identifies the partition by topic ID. Key.CreatedAt, the topic's offset in the metadata
+	// log, is 0 if the log's directory has no state file.
+	Key messages.PartitionKey
 }

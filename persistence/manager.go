@@ -20,8 +20,9 @@ import (
 
 // Options configures a [Manager].
 type Options struct {
-	// ClusterID and NodeID are written to meta.properties in a new directory, and must match it in
-	// an existing one. An empty ClusterID is neither checked nor written.
+	// ClusterID and NodeID are written to meta.properties in a new directory. In an existing
+	// directory, Open fails unless they equal the values in that file. An empty ClusterID is neither
+	// checked nor written.
 	ClusterID string
 	NodeID    messages.NodeID
 	// Clock schedules the background flush. The default is the wall clock.
@@ -38,8 +39,8 @@ type Options struct {
 	FlushInterval time.Duration
 	// Parallel is how many log directories Open inspects concurrently. The default is 8.
 	Parallel int
-	// FlushParallel is how many logs are flushed or closed concurrently. The default of 256 is
-	// high because concurrent flushes share syncs.
+	// FlushParallel is how many logs are flushed or closed concurrently. The default of 256 is high
+	// because many concurrent flushes can be served by one syncfs call.
 	FlushParallel int
 	// TrackLogs makes Create fail for a log whose directory has disappeared. A single-node cluster
 	// sets it, because such a cluster has no replication journal that would reveal the loss.
@@ -102,10 +103,12 @@ type Manager struct {
 // entry describes a log in the data directory, which may or may not be open. It is guarded by
 // Manager.mu.
 type entry struct {
-	key           messages.PartitionKey
-	dirName       string // name of the log's directory; empty if it is the usual "topic-partition"
-	manifestEntry []byte // the summary saved when the log was closed cleanly (an encoded manifestLog); nil if it is open or needs recovery
-	unclean       bool   // set if the previous process did not close the log cleanly
+	key     messages.PartitionKey
+	dirName string // name of the log's directory; empty if it is the usual "topic-partition"
+	// manifestEntry is the summary saved when the log was closed cleanly (an encoded manifestLog). It
+	// is nil if the log is open or needs recovery.
+	manifestEntry []byte
+	unclean       bool // set if the previous process did not close the log cleanly
 	log           *segmentLog
 	busy          bool // set while the log is being opened, created or deleted
 }
@@ -186,8 +189,9 @@ func (m *Manager) loadDataDir(ctx context.Context) error {
 	return m.readLogDirs(ctx, dirs)
 }
 
-// readManifest registers the logs that the clean-shutdown manifest lists and removes them from
-// dirs. It then deletes the manifest, which would become stale as soon as a log changes.
+// readManifest registers the logs listed in the manifest, the file that a clean shutdown writes,
+// and removes their directory names from the dirs set. It then deletes the manifest, which would
+// become stale as soon as a log changes.
 func (m *Manager) readManifest(dirs map[string]bool) error {
 	name := filepath.Join(m.dir, manifestFile)
 	b, err := m.fs.ReadFile(name)
@@ -410,8 +414,8 @@ func (m *Manager) createFile(name string, data []byte) error {
 }
 
 // syncDataDir syncs the data directory so that the directory of a new log is durable. Logs are
-// numbered in order of creation, and the sync is skipped if an earlier one already covered the log
-// with the given creationNumber.
+// numbered in order of creation. The sync is skipped if the data directory has already been synced
+// since the log with the given creationNumber was created.
 func (m *Manager) syncDataDir(creationNumber uint64) error {
 	m.dirSyncMu.Lock()
 	defer m.dirSyncMu.Unlock()
@@ -478,8 +482,9 @@ func (l *segmentLog) open(encoded []byte) error {
 	return l.ensureLoaded()
 }
 
-// openFromManifest takes the log's offsets from its entry in the clean-shutdown manifest. It
-// returns false if the size of the active segment does not match the entry.
+// openFromManifest sets the log's offsets from encoded, the summary that was saved at a clean
+// shutdown. It returns false if the summary is corrupt, or if the active segment's file no longer
+// has the size recorded there.
 func (l *segmentLog) openFromManifest(encoded []byte) bool {
 	e, err := decodeManifestLog(encoded)
 	if err != nil {
@@ -649,8 +654,8 @@ func (m *Manager) writeManifest() error {
 	return nil
 }
 
-// recordClosedLog keeps a closed log's entry for the clean-shutdown manifest. The entry is nil if
-// the log needs recovery.
+// recordClosedLog marks a log as no longer open, and keeps its encoded summary for the manifest
+// file that Manager.Close writes. encoded is nil if the log needs recovery.
 func (m *Manager) recordClosedLog(l *segmentLog, encoded []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -8,9 +8,10 @@ import (
 	"kagami/messages"
 )
 
-// The manifest marks a clean shutdown, and lets a node open many logs without reading their files.
-// It has one entry per cleanly closed log and is deleted at startup. A log is recovered if it has
-// no entry, or if the size of its active segment does not match.
+// The manifest is a file that marks a clean shutdown, and lets a node open many logs without
+// reading their files. It has one entry per cleanly closed log and is deleted at startup. A log
+// goes through crash recovery if it has no entry, or if the size of its active segment differs from
+// the size in its entry.
 //
 //	magic "KGMF" | version uint16 (1) | count uint32 | (length uvarint | entry)* | CRC32C
 //

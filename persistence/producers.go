@@ -118,9 +118,10 @@ func (s *producerState) lastStableOffsetAfter(last int64) int64 {
 	return last + 1
 }
 
-// applyPIDReset handles MIRROR_PID_RESET by removing all producers. A failover normally aborts open
-// transactions before it writes that marker. Any transaction that is still open is aborted here,
-// because a later marker could belong to a new producer with the same ID.
+// applyPIDReset handles MIRROR_PID_RESET, the control record that a failover writes to expire the
+// source's producer IDs, by removing all producers. A failover normally aborts open transactions
+// first. Any transaction that is still open is aborted here, because a later COMMIT or ABORT marker
+// could belong to a new producer with the same ID.
 func (s *producerState) applyPIDReset(h batch.Header) []AbortedTxn {
 	var aborted []AbortedTxn
 	for i, t := range s.open {

@@ -126,7 +126,9 @@ func (v segView) extendRead(f File, endPos, nextOffset, maxPos, offsetLimit int6
 		return 0, 0, err
 	}
 	from := endPos
-	if n >= 2 { // scan from the second-to-last matching index entry, because the last one's batch may end beyond maxPos
+	// Start at the second-to-last index entry within the limits: the last one's batch may end beyond
+	// maxPos.
+	if n >= 2 {
 		e, err := v.readOffsetEntry(f, n-2)
 		if err != nil {
 			return 0, 0, err

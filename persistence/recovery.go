@@ -37,7 +37,8 @@ func (l *segmentLog) load() error {
 	return l.recover()
 }
 
-// loadFromManifest loads the log from its manifest entry and its last producer snapshot.
+// loadFromManifest loads the log from the summary saved at a clean shutdown and from its last
+// producer snapshot.
 func (l *segmentLog) loadFromManifest() error {
 	e, err := decodeManifestLog(l.manifestEntry)
 	if err != nil {
@@ -87,8 +88,9 @@ type recovery struct {
 	storedEpochs  []EpochEntry // entries of the epoch checkpoint file, oldest first
 	dirDirty      bool         // files were created or removed, so the directory needs a sync
 	truncateTo    int64        // target of an interrupted truncation; MaxInt64 if there is none
-	// renew is set by Renew, which also rewrites the batches above the recovery point. endMax is
-	// then the log end at the time of the disk failure.
+	// renew is set if Log.Renew started this recovery after a disk failure. Recovery then also
+	// rewrites the batches above the recovery point, and truncates the log to endMax, the log end
+	// offset at the time of the failure.
 	renew  bool
 	endMax int64
 }
@@ -155,8 +157,9 @@ type boundary struct {
 	badIndex bool
 }
 
-// findReplayStart returns the offset and position at which replay begins. It picks the newest producer
-// snapshot that is neither above the index checkpoint nor beyond the surviving batches.
+// findReplayStart returns the offset and file position from which recovery rereads batches to
+// rebuild indexes and producer state. That is the offset of the newest producer snapshot up to
+// which the indexes are synced (the index checkpoint) and the batches have survived.
 func (r *recovery) findReplayStart() (int64, boundary, error) {
 	l := r.l
 	limit := min(r.state.indexCheckpoint, r.truncateTo)
@@ -273,7 +276,7 @@ func (r *recovery) readDir() error {
 	if st.truncateTo >= 0 {
 		r.truncateTo = st.truncateTo
 	}
-	if r.renew { // drop the bytes above the old log end, which belong to a failed append
+	if r.renew { // Renew: drop any batches above the old log end, which belong to a failed append
 		r.truncateTo = min(r.truncateTo, r.endMax)
 	}
 	return nil
@@ -404,7 +407,8 @@ func (r *recovery) loadEpochs(replayOffset int64) error {
 	return nil
 }
 
-// checkEpochs verifies each entry against the batches on both sides of its start offset.
+// checkEpochs verifies that each leader epoch entry agrees with the epochs of the batches just
+// before and at its start offset.
 func (r *recovery) checkEpochs(entries []EpochEntry, replayOffset int64) error {
 	l := r.l
 	bad := func(e EpochEntry) error {

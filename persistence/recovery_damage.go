@@ -90,8 +90,9 @@ func (r *recovery) inferState() error {
 	return err
 }
 
-// applyRecord sets an inactive segment's size, digest and timestamps from its inventory entry. It
-// marks the segment for repair if the file is shorter than recorded.
+// applyRecord sets an inactive segment's size, checksums and timestamps to the values that were
+// stored when it was flushed. It marks the segment for repair if the file is shorter than the
+// stored size.
 func (r *recovery) applyRecord(s *segment) {
 	rec, ok := r.records[s.base]
 	if !ok || s.base == r.state.active.base {
@@ -104,8 +105,9 @@ func (r *recovery) applyRecord(s *segment) {
 	s.tsKnown, s.maxTS, s.maxTSOffset = rec.tsKnown, rec.maxTS, rec.maxTSOffset
 }
 
-// resumeDigest restores a segment's digest (content checksum) from its inventory entry, once replay
-// has read as many bytes as that entry covers.
+// resumeDigest sets a segment's digest (content checksum) to the one stored at the last flush. It
+// does so only if the digest is unknown and replay has reached exactly the size that the segment
+// had at that flush.
 func (r *recovery) resumeDigest(s *segment) {
 	if rec := r.records[s.base]; !s.digest.known && rec.size == s.size {
 		s.digest = rec.digest
@@ -117,7 +119,8 @@ func (r *recovery) resumeDigest(s *segment) {
 func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
 	l := r.l
 	b, _ := l.m.fs.ReadFile(filepath.Join(l.dir, epochFile))
-	epochs, _ := decodeEpochs(epochFile, b) // ignore the error: without the epochs, the segment digests still reveal damage
+	// Ignore the error: without the epochs, the segment checksums still reveal damage.
+	epochs, _ := decodeEpochs(epochFile, b)
 	for _, s := range l.segs[segmentIndexFor(l.segs, offset):] {
 		if err := l.statIndexes(s); err != nil {
 			return nil, err
@@ -134,11 +137,12 @@ func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
 	return views, nil
 }
 
-// checkFlushed verifies the flushed batches before replay reads them, because replay would mistake
-// damage for a torn write. Damage to the records inside a batch does not hinder replay, and is only
-// marked for repair. After any other damage, a replicated log is truncated so that the rest is
-// copied from a peer, and an unreplicated log fails to open. retry means that files have changed
-// and recovery must start again.
+// checkFlushed verifies the flushed batches that recovery is about to replay, starting at offset
+// from, because replay would mistake damage for a torn write. Damage to the records inside a batch
+// does not hinder replay, so the segment is only marked for repair. After any other damage, a
+// replicated log is truncated so that the rest is copied from a peer, and an unreplicated log fails
+// to open. If the operator has created acceptLossFile, damaged batches are replaced with empty ones
+// instead. retry means that files have changed and recovery must start again.
 func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error) {
 	l := r.l
 	if l.lossAccepted() {
@@ -162,7 +166,9 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 			_ = l.reportDamage(v.seg, v.version, found)
 		case !isDamage(err):
 			return false, err
-		case l.cfg.Replicated && l.End() == 0 && !r.renew: // truncating is safe, because the log has not reported an end offset yet
+		case l.cfg.Replicated && l.End() == 0 && !r.renew:
+			// End is 0 if the log is still being opened, so no caller has seen the offsets that are
+			// removed.
 			l.m.scrub.found.Add(1)
 			l.logger().Error("the end of the log is damaged; it will be copied from another replica", zap.Error(err))
 			return true, r.truncateAtDamage(v)
@@ -173,8 +179,9 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 	return false, err
 }
 
-// hasDamagedHeaders reports whether a flushed segment has damaged batch headers, and marks the first
-// such segment for repair. The epoch checkpoint is then more trustworthy than the batches.
+// hasDamagedHeaders reports whether a flushed segment has damaged batch headers, and marks the
+// first such segment for repair. If so, the caller trusts the leader epoch checkpoint file over the
+// epochs in the batches.
 func (r *recovery) hasDamagedHeaders() bool {
 	views, _ := r.flushedViews(0)
 	return slices.ContainsFunc(views, func(v segView) bool { return isDamage(r.l.reportDamage(v.seg, v.version, r.l.verifyHeaders(v))) })

@@ -167,8 +167,8 @@ func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 
 const reasonTruncation = "truncation finished"
 
-// sealSegment writes the indexes of a replayed segment, and the producer snapshot at nextBase, the base
-// offset of the following segment.
+// sealSegment finishes the recovery of a segment that is not the last one. It writes the segment's
+// indexes, and the producer snapshot at nextBase, the base offset of the following segment.
 func (r *recovery) sealSegment(s *segment, nextBase int64) error {
 	l := r.l
 	l.mu.Lock()
@@ -264,8 +264,9 @@ func (r *recovery) applyBatch(s *segment, h batch.Header, body []byte) {
 	}
 }
 
-// resetSegment drops the index entries of s at or after the boundary. If the offset index is
-// corrupt, it rebuilds the offset and time indexes up to the boundary.
+// resetSegment prepares s for replay by dropping its index entries for the batches from position at
+// onwards. If the offset index is corrupt, it rebuilds the offset and time indexes up to that
+// position.
 func (r *recovery) resetSegment(s *segment, from int64, at boundary) error {
 	l := r.l
 	s.synced, s.digest.known = false, false

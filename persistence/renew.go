@@ -114,8 +114,9 @@ func (r *recovery) rewriteBatch(sc *scanner, f File, last, pos int64, size int) 
 	return nil
 }
 
-// rewriteSize forces the next fsync to write the file size, which a truncation may have changed
-// before the failed sync. It applies only during Renew.
+// rewriteSize grows and shrinks the file by one byte, so that the next fsync writes the file size
+// again. A size change may have been lost with the failed sync. It does nothing unless Renew
+// started the recovery.
 func (r *recovery) rewriteSize(f File, size int64) error {
 	if !r.renew {
 		return nil

@@ -15,7 +15,8 @@ import (
 
 // runRenew applies random log operations while failureCount consecutive file system operations
 // fail, starting with number firstFailure. It repairs the log with Renew, continues, and checks
-// that all flushed batches survive a power loss.
+// that all flushed batches survive a power loss. It returns the number of file system operations
+// and whether any log operation failed.
 func runRenew(t *testing.T, seed uint64, firstFailure, failureCount int) (effects int, failed bool) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(seed, 11))
@@ -65,8 +66,9 @@ func runRenew(t *testing.T, seed uint64, firstFailure, failureCount int) (effect
 	return effects, failed
 }
 
-// TestRenewKeepsBatchesAfterAnyDiskError fails each file system operation in turn. Renew must keep all
-// acknowledged batches and make them durable, although a failed sync drops its writes.
+// TestRenewKeepsBatchesAfterAnyDiskError fails each file system operation in turn. Renew must keep
+// all acknowledged batches and make them durable, even though the simulated disk, like Linux, never
+// persists the writes that preceded a failed sync.
 func TestRenewKeepsBatchesAfterAnyDiskError(t *testing.T) {
 	failures := 0
 	for seed := range *crashSeeds {

@@ -45,9 +45,9 @@ func (m *Manager) DiscardPreserved(tp messages.TopicPartition) error {
 	return nil
 }
 
-// Preserve keeps hard links to the segments of an open log until DiscardPreserved is called. A
-// damaged replica calls it before it empties its log, to copy it again from a peer, in case that
-// peer fails during the copy.
+// Preserve backs up the segments of an open log as hard links, until DiscardPreserved is called. A
+// damaged replica calls Preserve before it empties its log to copy it again from a peer. The old
+// records then survive if that peer fails during the copy.
 func (m *Manager) Preserve(tp messages.TopicPartition) error {
 	l := m.openLog(tp)
 	if l == nil {
@@ -121,7 +121,9 @@ func (p *patch) advance(h batch.Header) {
 	p.at = boundary{pos: p.at.pos + int64(h.Size()), next: h.LastOffset() + 1}
 }
 
-// fetch requests the next batches from source and adds those that fit the segment to the patch.
+// fetch requests the batches from offset p.at.next on from source, and adds them to the patch. It
+// stops at the first batch that would exceed the segment's size or has offsets that cannot belong
+// there.
 func (p *patch) fetch(source BatchSource) error {
 	b, err := source(p.at.next)
 	if err != nil {

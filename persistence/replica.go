@@ -7,8 +7,10 @@ import (
 
 // ReplicaState is a snapshot of a replica as its leader sees it.
 type ReplicaState struct {
-	LeaderEpoch   int32 // leader epoch in this cluster, not the source's
-	Generation    int64 // fencing token; changes with the leader, the Mode or a truncation, which rejects appends in flight
+	LeaderEpoch int32 // leader epoch in this cluster, not the source's
+	// Generation is a fencing token. It changes with the leader, the Mode or a truncation, and
+	// appends that carry an earlier value are rejected.
+	Generation    int64
 	Mode          messages.Mode
 	LogStart      int64
 	HighWatermark int64

@@ -65,7 +65,8 @@ type segmentSummary struct {
 	firstTS          int64
 }
 
-// planRetentionLogStart returns the log start offset that the policy calls for.
+// planRetentionLogStart returns the log start offset that would result from deleting the segments
+// that exceed the policy's time or size limit.
 func (l *segmentLog) planRetentionLogStart(ctx context.Context, segs []*segment, p RetentionPolicy) (int64, error) {
 	list := make([]segmentSummary, 0, len(segs))
 	for i, s := range segs {

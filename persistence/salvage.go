@@ -44,7 +44,8 @@ func CheckStopped(dir string) error {
 	case errors.Is(err, ErrLocked):
 		return fmt.Errorf("%s: %w", dir, err)
 	default:
-		return nil // the directory is read-only, so no node can use it
+		// The lock file cannot be opened, as on a read-only disk, so assume that no node is running.
+		return nil
 	}
 }
 
@@ -112,7 +113,7 @@ func (l *OfflineLog) Scan(from int64, visit func(batch.Header, []byte) bool) err
 	for i := 0; i < len(l.tails) && !s.stopped; i++ {
 		before := s.end
 		if s.readTail(l.tails[i].Name); s.end > before {
-			i = -1 // start over: a tail file that was skipped earlier may continue from the new end
+			i = -1 // start over: a file that was skipped earlier may have the batches that follow the new end
 		}
 	}
 	if err == nil && !s.stopped && s.end < l.Flushed {
@@ -170,9 +171,9 @@ func (s *offlineScan) readSegments() error {
 }
 
 // expectedEpochs returns the leader epochs from the checkpoint file if a segment's batch headers
-// are readable but do not match its recorded digest. Those epochs help to locate a batch with a
-// corrupt epoch, a field that the CRC does not cover. In all other cases it returns no epochs,
-// because the checkpoint file has no checksum and may be outdated.
+// are readable but differ from the checksum stored for them. Those epochs help to locate a batch
+// with a corrupt epoch, a field that the CRC does not cover. In all other cases it returns no
+// epochs, because the checkpoint file has no checksum and may be outdated.
 func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
 	want := s.log.inventory[seg.base]
 	var have digest
@@ -189,8 +190,9 @@ func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
 	return epochs
 }
 
-// readTail extends the scan with the batches of a saved tail file (see [Tails]), if the file starts
-// at the scan's end offset or contains the last scanned batch.
+// readTail continues the scan with a file of batches that were saved before a truncation (see
+// [Tails]). It uses the file only if the file starts at the scan's end offset or contains the last
+// scanned batch.
 func (s *offlineScan) readTail(name string) {
 	joined := false
 	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error { // ignore the error: the batches before any damage are still usable
@@ -221,7 +223,8 @@ func (s *offlineScan) readFile(name string, each func(*scanner, batch.Header, in
 	return err
 }
 
-// accept verifies the batch at pos and visits it. nextSegment is the following segment's base.
+// accept checks the offsets and the CRC of the batch at pos, and passes it to s.visit. nextSegment
+// is the base offset of the following segment.
 func (s *offlineScan) accept(sc *scanner, h batch.Header, pos, nextSegment int64) error {
 	// The CRC does not cover the base offset. So if the batch starts after an offset gap, check
 	// that it ends before the next batch or segment starts.

@@ -26,7 +26,7 @@ const (
 	scrubLogBytes = 64 << 10
 )
 
-// scrubState holds what a manager knows about damage.
+// scrubState holds a manager's list of possibly damaged logs and the counters for ScrubStats.
 type scrubState struct {
 	listing                        sync.Mutex // serializes calls of Damaged
 	suspects                       sync.Map   // its keys are the partitions that may need a Repair
@@ -141,7 +141,8 @@ func (m *Manager) Scrub(tp messages.TopicPartition, pace func(bytes int) error) 
 	return damage
 }
 
-// isIdleAndIntact verifies a log that has not been used since a clean shutdown, without loading it.
+// isIdleAndIntact reports whether the log has been unused since a clean shutdown and all its
+// segments pass verification. It does not load the log into memory.
 func (l *segmentLog) isIdleAndIntact(pace func(int) error) bool {
 	l.writeMu.Lock()
 	e, err := decodeManifestLog(l.manifestEntry)

@@ -16,14 +16,16 @@ import (
 
 const scrubInterval = time.Hour
 
-// scrubClock records the pauses of the first scrub pass without waiting, and then ends the scrub.
+// scrubClock is a clock for Manager.RunScrub. It records the pauses of the first pass without
+// waiting, and stops RunScrub before the second pass.
 type scrubClock struct {
 	clock.Wall
 	started bool
 	pauses  []time.Duration
 }
 
-// scrubContext marks the scrub's context, because the manager's other goroutines share the clock.
+// scrubContext is a context key that lets scrubClock tell RunScrub's calls from those of the
+// manager's other goroutines, which use the same clock.
 type scrubContext struct{}
 
 func (c *scrubClock) Sleep(ctx context.Context, d time.Duration) error {
@@ -39,7 +41,8 @@ func (c *scrubClock) Sleep(ctx context.Context, d time.Duration) error {
 	return nil
 }
 
-// The scrub pauses after every 256 KiB, and counts each log as an additional 64 KiB.
+// The scrub (the background verification of logs) pauses after every 256 KiB, and counts each log
+// as an additional 64 KiB.
 func TestScrubKeepsToItsRateLimit(t *testing.T) {
 	const bytesPerSecond = 128 << 10
 	for name, row := range map[string]struct{ logs, batches, valueBytes, wantPauses int }{

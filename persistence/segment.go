@@ -38,7 +38,7 @@ type segment struct {
 
 	digest          digest
 	damaged         atomic.Bool // set from the detection of damage until its repair
-	headersVerified atomic.Bool // the headers matched the digest when they were last scanned
+	headersVerified atomic.Bool // the batch headers had the expected checksum when they were last scanned
 	irregularEpochs atomic.Bool // the batches are intact, although their epochs disagree with the epoch cache
 
 	synced bool // set once the segment has been rolled and synced with its indexes; guarded by flushMu
@@ -174,7 +174,7 @@ func (s *segment) loadStats(c *fileCache) error {
 var errBadIndex = errors.New("index does not match its segment")
 
 // timeEntryAt returns time index entry i and the position of its batch. ok is false if the entry
-// does not match the batch.
+// cannot be read, or if no batch has the entry's last offset and max timestamp.
 func (v segView) timeEntryAt(f File, i int64) (e timeEntry, pos int64, ok bool) {
 	b, err := v.time.read(i, i+1)
 	if err != nil {
@@ -231,7 +231,9 @@ func (v segView) findBatch(f File, offset int64) (batch.Header, int64, error) {
 	for next := v.base; ; {
 		h, at, err := sc.next(false)
 		switch {
-		case !v.dense() || at == pos && pos > 0: // skip the check: offset gaps are possible, or the index already confirmed this batch
+		case !v.dense() || at == pos && pos > 0:
+			// Skip the offset check: the segment may have gaps, or this batch was checked against the
+			// index.
 		case err == nil:
 			err = v.checkOffsets(h, boundary{pos: at, next: next})
 		case errors.Is(err, io.EOF) && next < v.next:

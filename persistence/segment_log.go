@@ -22,9 +22,9 @@ import (
 //	flushMu    serializes syncs and writes of the state file
 //	mu         guards in-memory state; not held while batches are written or synced
 //
-// Each lock guards the fields that follow it. The offsets are atomic, so that reading them takes
-// no lock. A cleanly closed log is loaded on first use, and until then holds only its offsets and
-// its manifest entry.
+// Each lock guards the fields that follow it. The offsets are atomic, so that reading them takes no
+// lock. A cleanly closed log is loaded on first use. Until then, only its offsets and the summary
+// saved at shutdown (manifestEntry) are in memory.
 type segmentLog struct {
 	m    *Manager
 	dir  string
@@ -72,7 +72,7 @@ type segmentLog struct {
 	latestEpoch   atomic.Int32
 	modified      atomic.Bool // set once the log has changed since it was opened, so that Close flushes it
 
-	inventoryStale atomic.Bool // the next flush must rewrite the inventory file
+	inventoryStale atomic.Bool // the next flush must rewrite the file of segment sizes and checksums
 
 	hints [hintSlots]atomic.Pointer[hint]
 }

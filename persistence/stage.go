@@ -33,7 +33,8 @@ func (l *segmentLog) Stage(batches []byte) error {
 	}
 	info, err := l.parseAppend(batches, AppendOptions{})
 	if err == nil && (info.Batches == 0 || info.End-l.End() > math.MaxInt32) {
-		err = ErrOffsetOutOfRange // also reject a gap of 2^31 offsets, because rollOverOffsetGap cannot be undone
+		// Also reject a gap of 2^31 offsets: it needs a new segment that Unstage could not remove.
+		err = ErrOffsetOutOfRange
 	}
 	if err != nil {
 		return fmt.Errorf("stage batches in %s: %w", l.info.TopicPartition, err)
@@ -42,7 +43,7 @@ func (l *segmentLog) Stage(batches []byte) error {
 	if err != nil {
 		return err
 	}
-	// Sync covers only the segments that are already part of the log. So if these batches start a
+	// Log.Sync syncs only the segments that are already part of the log. So if these batches start a
 	// new segment, sync them as they are written.
 	rolls := slices.ContainsFunc(runs, func(r segmentWrite) bool { return r.created })
 	if err := l.writeBatches(batches, runs, rolls); err != nil {
@@ -71,8 +72,9 @@ func (l *segmentLog) Unstage() error {
 	return l.unstageLocked()
 }
 
-// unstageLocked removes the staged batches from disk and syncs the removal. Without the sync, they
-// could reappear after a power failure and overlap a later segment. The caller holds writeMu.
+// unstageLocked removes the staged (written but uncommitted) batches from disk and syncs the
+// removal. Without the sync, they could reappear after a power failure and overlap a later segment.
+// The caller holds writeMu.
 func (l *segmentLog) unstageLocked() error {
 	if l.staged == nil {
 		return nil

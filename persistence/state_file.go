@@ -26,8 +26,8 @@ import (
 // The compaction section at byte 128 is valid only if both sequence numbers match.
 //
 // A slot normally describes data that is already durable, so it needs no sync. The exceptions are
-// intents such as truncateTo and restartAt. They are synced before the operation begins, so that
-// recovery can complete it.
+// fields that announce an operation, such as truncateTo and restartAt. They are synced before the
+// operation begins, so that recovery can complete it.
 type logState struct {
 	sequence        uint64
 	key             messages.PartitionKey
@@ -85,17 +85,18 @@ func (s logState) encode() []byte {
 	return b
 }
 
-// bindRecordToSlot XORs the CRC of the active segment's inventory record with the CRC of the slot,
-// the copy of the state that contains the record. A record left over from an earlier write then
-// fails its check. A second call undoes the first.
+// bindRecordToSlot ties the description of the active segment to the rest of slot, one encoded copy
+// of the log's state, by XORing the description's CRC with the slot's CRC. After a torn write, a
+// description left over from an earlier write then fails its CRC check. A second call undoes the
+// first.
 func bindRecordToSlot(slot []byte) {
 	for i := range 4 {
 		slot[stateActivePos+segmentRecordSize-4+i] ^= slot[96+i]
 	}
 }
 
-// decodeCompactionSection reads the compaction section. Older files lack it, and their logs count
-// as never compacted.
+// decodeCompactionSection reads cleanedTo and purgedTo from an encoded state. Older state files
+// lack these fields, and their logs are treated as never compacted.
 func (s *logState) decodeCompactionSection(b []byte) {
 	be := binary.BigEndian
 	if len(b) < stateActivePos {

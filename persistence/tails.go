@@ -18,10 +18,11 @@ const TailSuffix = ".tail"
 
 // Tails keeps copies of batches from the end of a log.
 //
-// After a crash, a replica truncates its log to the last checkpoint and replays the journal. For
-// large appends, the journal records only that they were committed and does not contain the
-// batches. The replica therefore saves the tail before it truncates, and takes the committed
-// batches from the saved copy.
+// After a crash, a replica truncates its log to its last checkpoint and replays the replication
+// journal, the ordered stream of changes to the partition. For large appends, the journal records
+// only that they were committed and does not contain the batches. The replica therefore saves the
+// batches that it is about to truncate (the tail), and takes the committed ones from the saved
+// copy.
 //
 // Tails is not safe for concurrent use.
 type Tails struct {
@@ -115,8 +116,8 @@ func (t *Tails) list() error {
 	return nil
 }
 
-// Find returns the saved batches that begin at or after offset, take size bytes and have the
-// given [batch.Digest]. It returns nil if no tail has an intact copy of them.
+// Find returns size bytes of saved batches, starting with the first batch at or after offset. It
+// returns nil unless one of the saved files has such bytes with the given [batch.Digest].
 func (t *Tails) Find(offset int64, size int, digest uint64) ([]byte, error) {
 	if err := t.list(); err != nil {
 		return nil, err
@@ -162,7 +163,7 @@ func (t *tailFile) read(fsys FS, offset int64, size int) ([]byte, error) {
 	}
 }
 
-// DeleteThrough deletes the tails that end at or below offset.
+// DeleteThrough deletes the files of saved batches that end at or below offset.
 func (t *Tails) DeleteThrough(offset int64) error {
 	err := t.list()
 	t.files = slices.DeleteFunc(t.files, func(file *tailFile) bool {

@@ -114,7 +114,8 @@ func (l *segmentLog) firstRecord(v segView, f File, startPos, logStart int64, wa
 	}
 	for next := v.base; ; {
 		h, at, err := sc.next(true)
-		if err == nil && (at > startPos || at == 0) { // skip a batch at startPos > 0, whose offset the index already confirmed
+		// Check offsets, except for a first batch that was already checked against the index.
+		if err == nil && (at > startPos || at == 0) {
 			err = v.checkOffsets(h, boundary{pos: at, next: next})
 		}
 		if next = h.LastOffset() + 1; err == nil {

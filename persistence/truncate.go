@@ -13,8 +13,9 @@ import (
 	"kagami/messages/batch"
 )
 
-// Truncate records its intent in the state file before it changes any segment, and clears it
-// afterwards. Recovery can therefore complete a truncation that a crash interrupted.
+// Truncate marks the truncation as in progress in the state file before it changes any segment, and
+// clears the mark afterwards. Recovery can therefore complete a truncation that a crash
+// interrupted.
 func (l *segmentLog) Truncate(offset int64) (Truncation, error) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()

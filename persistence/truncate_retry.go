@@ -12,8 +12,9 @@ type pendingTruncation struct {
 	finish  func() error // performs the remaining disk changes; safe to call again after a failure
 }
 
-// finishTruncationLocked completes u, or keeps it for a retry if the disk is full. The caller
-// holds writeMu and flushMu.
+// finishTruncationLocked performs the remaining disk changes of the truncation u. On any error the
+// log rejects writes. If the disk was full, u is kept for a retry. The caller holds writeMu and
+// flushMu.
 func (l *segmentLog) finishTruncationLocked(u *pendingTruncation) error {
 	l.mu.Lock()
 	l.failure = nil

@@ -15,7 +15,8 @@ import (
 	"kagami/persistence/logtest"
 )
 
-// truncationFixture is a log on a faulty disk and a model with the same content.
+// truncationFixture is a log on a disk with injected faults, and an in-memory reference log (model)
+// with the same content.
 type truncationFixture struct {
 	fsys  *faultfs.FS
 	m     *persistence.Manager
@@ -58,7 +59,7 @@ func (f *truncationFixture) requireMatchesModel(t *testing.T) {
 type removalCase struct {
 	name           string
 	do             func(l persistence.Log) (persistence.Truncation, error)
-	canStayPending bool // the operation can stay half done instead of rolling back
+	canStayPending bool // on a full disk, the operation can stay half done instead of rolling back
 }
 
 // Truncate, RestartAt and RaiseLogStart run out of disk space at each of their writes. The
@@ -104,7 +105,8 @@ func TestTruncationResumesAfterDiskFull(t *testing.T) {
 }
 
 // runWithWriteLimit runs c with disk space for the given number of writes, and retries without a
-// limit if it fails.
+// limit if it fails. failed reports whether the first attempt failed, and hidden whether that
+// failed attempt had already changed the log end.
 func (f *truncationFixture) runWithWriteLimit(t *testing.T, c removalCase, writes int, reopen bool) (failed, hidden bool) {
 	t.Helper()
 	end := f.log.End()
@@ -130,15 +132,16 @@ func (f *truncationFixture) runWithWriteLimit(t *testing.T, c removalCase, write
 		require.NoError(t, err, "after %d writes", writes)
 	}
 	f.limitWrites(-1)
-	if !reopen || !failed { // a retry after a reopen may report less, because recovery can complete the removal itself
+	// Skip a retry after a reopen: recovery may have done the removal, so the retry reports less.
+	if !reopen || !failed {
 		require.Equal(t, want, result, "after %d writes", writes)
 	}
 	f.requireMatchesModel(t)
 	return failed, hidden
 }
 
-// limitWrites returns ENOSPC after the given number of writes and file creations. -1 removes the
-// limit.
+// limitWrites makes the file system fail with ENOSPC after the given number of writes and file
+// creations. -1 removes the limit.
 func (f *truncationFixture) limitWrites(writes int) {
 	if writes < 0 {
 		f.fsys.Fault = nil

@@ -67,7 +67,8 @@ func (l *segmentLog) findAbortedTxns(segs []*segment, from, to int64) ([]Aborted
 func (v segView) readAbortedTxns() ([]AbortedTxn, error) {
 	b, err := v.txn.read(0, v.txn.entryCount())
 	if err != nil {
-		return nil, errBadIndex // the caller rebuilds the index, and that reports the error if the disk has really failed
+		// The caller then rebuilds the index, which reports the error if the disk has really failed.
+		return nil, errBadIndex
 	}
 	out := make([]AbortedTxn, 0, v.txn.entryCount())
 	last := v.base

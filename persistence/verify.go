@@ -16,16 +16,17 @@ const (
 	// process has just written those batches, so damage is unlikely, and consumers that keep up can
 	// be served with sendfile alone.
 	hotReadBytes = 64 << 10
-	// rescanBytesMax is the size up to which a segment with offset gaps has its headers verified
-	// on every read. Larger ones are verified on the first read and by each scrub.
+	// rescanBytesMax is the size up to which a segment with offset gaps has its batch headers
+	// verified on every read. Larger segments are verified only on the first read and by each
+	// background check (Manager.Scrub).
 	rescanBytesMax = 256 << 10
 )
 
 // isDamage reports whether err means that stored bytes are wrong or unreadable.
 func isDamage(err error) bool { return errors.Is(err, ErrCorrupt) || errors.Is(err, syscall.EIO) }
 
-// dense reports whether the segment is known to have no offset gaps. Each batch's base offset then
-// follows from the previous batch.
+// dense reports whether the segment is known to have no offset gaps. Each batch must then start at
+// the offset at which the previous batch ended.
 func (v segView) dense() bool { return v.digest.known && v.digest.offsets == v.next-v.base }
 
 func (v segView) corrupt(pos, offset int64, reason string) error {
@@ -41,15 +42,15 @@ func (v segView) checkOffsets(h batch.Header, at boundary) error {
 	return nil
 }
 
-// hasExpectedEpoch reports whether h's leader epoch matches the epoch cache. Batches below the log
-// start offset always pass.
+// hasExpectedEpoch reports whether h has the leader epoch that the epoch cache lists for its
+// offset. It always returns true for a batch below the log start offset.
 func (v segView) hasExpectedEpoch(h batch.Header) bool {
 	return h.LastOffset() < v.logStart || h.LeaderEpoch == v.epochs.forOffset(h.LastOffset())
 }
 
 // checkEpoch verifies the leader epoch of batch h against the epoch cache. A mismatch need not be
 // damage, because the cache cannot describe a log whose epochs decrease. checkEpoch therefore
-// reports a mismatch only if the segment's headers do not match its digest either.
+// returns an error only if the segment's batch headers also fail their checksum test.
 func (l *segmentLog) checkEpoch(v segView, h batch.Header) error {
 	if v.hasExpectedEpoch(h) || v.seg.irregularEpochs.Load() {
 		return nil
@@ -85,8 +86,8 @@ func (l *segmentLog) verifyBatches(v segView, at boundary, endPos int64) (bounda
 	return at, nil
 }
 
-// verifyHeaders checks everything from which indexes, epochs and producer state are derived: all
-// batch headers of a segment, and its control batches.
+// verifyHeaders checks a segment's batch headers against their stored checksum, and the CRCs of its
+// control batches. Indexes, epochs and producer state are derived from only those bytes.
 func (l *segmentLog) verifyHeaders(v segView) error { return l.verifySegment(v, nil) }
 
 // verifySegment compares a segment with its recorded digest (content checksum), or computes the
@@ -111,8 +112,9 @@ func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error 
 		err = v.corrupt(-1, -1, "the batch headers do not match the segment's digest")
 	case v.digest.known:
 	case max(next, v.logStart) < v.next && v.next-next < math.MaxInt32/2:
-		// The segment ends too early, so batches are lost. Compaction always keeps a segment's last
-		// batch, and the gaps that rollOverOffsetGap creates are much larger.
+		// The segment ends too early, so batches are lost. There is no harmless explanation: compaction
+		// always keeps a segment's last batch, and the deliberate gaps that rollOverOffsetGap creates
+		// are much larger.
 		err = v.corrupt(v.size, next, fmt.Sprintf("the batches up to offset %d are missing", v.next))
 	default:
 		l.adoptDigest(v, found)
@@ -121,8 +123,8 @@ func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error 
 	return err
 }
 
-// adoptDigest gives a segment without a digest the one that a scan of v found, plus the batches
-// appended since v was taken.
+// adoptDigest sets the digest (content checksum) of a segment that has none. found was computed by
+// scanning the snapshot v, so the batches appended since v was taken are added to it.
 func (l *segmentLog) adoptDigest(v segView, found digest) {
 	txns, _ := v.readAbortedTxns() // ignore the error: a corrupt index is rebuilt when it is used
 	found.aborted = hashAborted(txns...)
@@ -134,8 +136,9 @@ func (l *segmentLog) adoptDigest(v segView, found digest) {
 	}
 }
 
-// verifyGaps checks that a segment's offset gaps come from compaction or the source's log rather
-// than from corrupt base offsets, before a read at offset relies on them.
+// verifyGaps verifies the batch headers of a segment that has offset gaps, before a read at offset.
+// A gap may come from compaction or from the source's log, but also from a corrupt base offset. The
+// check is skipped for unflushed batches and for a large segment that has already passed it.
 func (l *segmentLog) verifyGaps(v segView, offset int64) error {
 	if v.dense() || offset >= l.RecoveryPoint() || v.size > rescanBytesMax && v.seg.headersVerified.Load() {
 		return nil
@@ -143,8 +146,9 @@ func (l *segmentLog) verifyGaps(v segView, offset int64) error {
 	return l.verifyHeaders(v)
 }
 
-// verifyChunk shortens a chunk so that it ends before the first damaged batch. It fails if no
-// batch remains.
+// verifyChunk checks the batches of a read result, and shortens it so that it ends before the first
+// damaged batch. It fails if no batch remains. A large read of unflushed batches is not checked
+// (see hotReadBytes).
 func (l *segmentLog) verifyChunk(v segView, c Chunk) (Chunk, error) {
 	if c.Len > hotReadBytes && c.FirstOffset >= l.RecoveryPoint() {
 		return c, nil

@@ -51,8 +51,8 @@ func (b *LocalBus) Request(ctx context.Context, subject string, body []byte) ([]
 	return (*h)(ctx, body), nil
 }
 
-// ScriptedBus simulates failed nodes. Requests to Hanging subjects block, those to Unserved
-// subjects fail, and all others return Response.
+// ScriptedBus simulates failed nodes. Requests to the subjects in Hanging block until they are
+// canceled, requests to the subjects in Unserved fail, and all others return Response.
 type ScriptedBus struct {
 	LocalBus
 	Hanging, Unserved map[string]bool
@@ -60,7 +60,7 @@ type ScriptedBus struct {
 	Requested         []string
 }
 
-// ControllerBump returns the subject for a controller's epoch bumps.
+// ControllerBump returns the subject for BumpLeaderEpochs requests to the controller on a node.
 func (b *ScriptedBus) ControllerBump(node messages.NodeID) string {
 	return fmt.Sprintf("bump.%d", node)
 }

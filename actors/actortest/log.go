@@ -26,7 +26,8 @@ func (l logView) Read(offset int64, n int, upTo int64, one bool) (persistence.Ch
 	return l.of.Read(offset, n, upTo, one)
 }
 
-// StateLog is an in-memory shard.Replica. The zero value is an empty log that this node leads.
+// StateLog is an in-memory replica of a coordinator's log, such as a __mirror_state partition. It
+// implements shard.Replica. The zero value is an empty log that this node leads.
 type StateLog struct {
 	mu       sync.Mutex
 	bytes    []byte
@@ -57,7 +58,8 @@ func (l *StateLog) Watch(f func()) func() {
 	return func() {}
 }
 
-// ToggleLeadership loses or regains leadership n times and then notifies the watcher.
+// ToggleLeadership switches this node between leader and follower n times, and then calls the
+// function registered with Watch once.
 func (l *StateLog) ToggleLeadership(n uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

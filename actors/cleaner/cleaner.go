@@ -42,7 +42,7 @@ type Config struct {
 // Cleaner compacts a node's logs one at a time, throttled to log.cleaner.io.max.bytes.per.second.
 //
 // Every log.cleaner.backoff.ms it selects the logs that have grown, have changed configs or have
-// reached a compaction deadline. Other logs are not even loaded.
+// reached a compaction deadline. Other logs are not read from disk.
 type Cleaner struct {
 	config  Config
 	log     *zap.Logger
@@ -153,7 +153,8 @@ type dueLog struct {
 	force bool
 }
 
-// compactDueLogs compacts the logs that are due, starting with the one that has grown most.
+// compactDueLogs compacts the logs that are new, have grown, have changed configs or have reached a
+// deadline, starting with the log that has grown most. It then updates the cleaner's gauges.
 func (c *Cleaner) compactDueLogs(ctx context.Context, round uint64) {
 	due := c.selectDueLogs(round)
 	slices.SortStableFunc(due, func(a, b dueLog) int { return cmp.Compare(b.grown, a.grown) })

@@ -8,8 +8,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// createACLs adds the ACLs that do not exist yet. If a requested ACL exists because a mirror copied
-// it from its source, the operator becomes its owner, and the mirror will no longer remove it.
+// createACLs adds the ACLs that do not exist yet. If a requested ACL already exists because a
+// mirror copied it from the source cluster, the ACL is marked as created by an operator, so that
+// ACL sync never removes it.
 func (p *plan) createACLs(c messages.CreateACLs) {
 	seen := make(map[messages.ACL]bool, len(c.Entries))
 	for _, a := range c.Entries {
@@ -37,10 +38,9 @@ func (p *plan) setACLOwners(existing *metadata.StoredACL, mirrors []string) {
 	p.addRecords(metadata.ACLRecord(s))
 }
 
-// applyACLSync adds and removes the ACLs that a mirror copies from its source. A mirror may remove
-// only the ACLs that it owns. Ownership is checked against the current metadata, which may have
-// changed since the mirror planned the sync. An ACL is removed when its last owning mirror no
-// longer finds it on the source.
+// applyACLSync adds and removes the ACLs that a mirror copies from its source. Each ACL lists the
+// mirrors that copied it (its owners). An ACL is removed once the last of its owners no longer
+// finds it on the source. ACLs that an operator created are never removed.
 func (p *plan) applyACLSync(c messages.FollowACLs) error {
 	m, err := p.findMirror(c.Mirror)
 	if err != nil {

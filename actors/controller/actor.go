@@ -66,7 +66,7 @@ const (
 )
 
 // controllerActor turns commands into metadata records, one command after another. Each command is
-// validated against an image that includes the records of all earlier commands. At most one append
+// validated against metadata that includes the records of all earlier commands. At most one append
 // is in flight, and callers get their responses once that append has been applied.
 type controllerActor struct {
 	c    *Controller
@@ -88,7 +88,8 @@ type controllerActor struct {
 	inFlight    []pendingReply
 }
 
-// pendingReply is an outcome that is withheld until the append in flight has been applied.
+// pendingReply is a command's result that is not sent to the caller until the append in flight has
+// been applied.
 type pendingReply struct {
 	to      *submission
 	outcome messages.Outcome
@@ -96,7 +97,7 @@ type pendingReply struct {
 }
 
 // reencryptedSecrets reports whether the command re-encrypted secrets. One command handles only a
-// limited number, so the caller must then check whether any are left.
+// limited number of secrets, so the caller must then check whether any are left.
 func (r pendingReply) reencryptedSecrets() bool {
 	_, ok := r.to.cmd.(messages.ResealSecrets)
 	return ok && r.change >= 0
@@ -237,7 +238,7 @@ func (a *controllerActor) failInFlight(err error) {
 	case errors.Is(err, metadata.ErrStale):
 		err = fmt.Errorf("%w: another node has claimed the metadata log", messages.ErrNotController)
 	case errors.Is(err, messages.ErrTimedOut), errors.Is(err, metadata.ErrMissed):
-		err = fmt.Errorf("%w: %s", messages.ErrTimedOut, err.Error()) // hide a wrapped ErrNotLeader, which clients would think refers to their own topic
+		err = fmt.Errorf("%w: %s", messages.ErrTimedOut, err.Error()) // do not wrap err: clients would take its ErrNotLeader to refer to their own topic
 	case errors.Is(err, messages.ErrNotLeader): // the append was rejected, so a retry is safe
 		err = fmt.Errorf("%w: %w", messages.ErrNotController, err)
 	default:

@@ -94,7 +94,7 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		return err
 	}
 	if cmd.Internal && len(r.undecryptable) > 0 {
-		maps.Copy(updated, r.undecryptable) // an internal change, such as storing the source's cluster id, keeps undecryptable secrets
+		maps.Copy(updated, r.undecryptable) // an internal change, such as storing the source's cluster id, must not drop these secrets
 	} else if err := r.validateValues(updated); err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
 		clearSourceIDIfConnectionChanged(r.old, updated)
-		if _, ok := updated[config.MirrorTopicsHistory]; ok { // prune history entries of patterns that the operator removed
+		if _, ok := updated[config.MirrorTopicsHistory]; ok { // mirror.topics.history lists earlier start and stop patterns; drop those that were removed
 			updated[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(updated).History)
 		}
 	}
@@ -116,7 +116,8 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	return nil
 }
 
-// valuesBeforeChange returns the values before the change, decrypted where possible.
+// valuesBeforeChange returns the resource's configs as they were before the change. Secrets are
+// decrypted, except those for which this node has no key.
 func (r resource) valuesBeforeChange() map[string]string {
 	if len(r.undecryptable) == 0 {
 		return r.old
@@ -201,9 +202,10 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 	return updated, errors.Join(append(errs, r.checkUndecryptable(cmd))...)
 }
 
-// checkSettable rejects changes that the requester may not make. Only internal requests may set the
-// source's cluster id, and mirror.name changes only through the mirror APIs. Keys unknown to this
-// build may be deleted.
+// checkSettable rejects a config change that the requester may not make, such as setting an unknown
+// or read-only key or changing the retention of an internal topic. There are two exceptions: a
+// request from the cluster itself (internal) may set a mirror's source cluster id, and anyone may
+// delete a key that this build does not know.
 func (r resource) checkSettable(ch messages.ConfigChange, internal bool) error {
 	if r.change.Type == messages.ResourceClusterMirror && internal && ch.Name == config.MirrorSourceClusterID {
 		return nil
@@ -261,8 +263,8 @@ func (r resource) applyChange(updated map[string]string, ch messages.ConfigChang
 	return nil
 }
 
-// validateValues validates the values after the change. It ignores unchanged keys that this build does not
-// know.
+// validateValues validates the resource's configs as they will be after the change. A key that this
+// build does not know is skipped if its value is unchanged.
 func (r resource) validateValues(updated map[string]string) error {
 	known := make(map[string]string, len(updated))
 	var errs []error
@@ -302,8 +304,9 @@ func clearSourceIDIfConnectionChanged(old, updated map[string]string) {
 	}
 }
 
-// updateCopiedConfigList updates the topic's list of configs that were copied from the source. The config
-// sync only ever deletes keys on that list.
+// updateCopiedConfigList records the changes of a config sync in the topic's list of configs that
+// were copied from the source: it adds the keys that were set and removes those that were deleted.
+// Later syncs delete only keys on that list.
 func updateCopiedConfigList(changes []messages.ConfigChange, updated map[string]string) {
 	copied := messages.ParseList(updated[config.MirrorCopiedConfigs])
 	for _, ch := range changes {
@@ -339,8 +342,9 @@ func (p *plan) addConfigRecords(typ messages.ResourceType, name string, old, upd
 	}
 }
 
-// checkConnectionUnchanged rejects a command that was prepared with connection settings (expect)
-// that the mirror no longer has. Such a command may be based on data from another source cluster.
+// checkConnectionUnchanged rejects a command if the mirror's connection settings differ from
+// expect, the settings with which the command was prepared. The command might otherwise apply data
+// from a different source cluster. A nil expect skips the check.
 func checkConnectionUnchanged(m *metadata.Mirror, expect map[string]string) error {
 	if expect != nil && !maps.Equal(actors.ConnectionConfigs(m.Configs), expect) {
 		return fmt.Errorf("%w: the connection settings of mirror %s have changed", messages.ErrSettingsChanged, m.Name)

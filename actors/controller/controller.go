@@ -158,9 +158,9 @@ func (c *Controller) WaitClaimed(ctx context.Context) error {
 	}
 }
 
-// Submit runs a command on the active controller and returns once the result is durable and
-// visible in this node's image. If the outcome's error wraps [messages.ErrTimedOut], the change
-// may or may not have been made. The caller must not modify cmd afterwards.
+// Submit runs a command on the active controller and returns once the result is durable and visible
+// in this node's metadata. If the outcome's error wraps [messages.ErrTimedOut], the change may or
+// may not have been made. The caller must not modify cmd afterwards.
 func (c *Controller) Submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.opts.SubmitTimeout, fmt.Errorf("%w: the controller did not respond within %s", messages.ErrTimedOut, c.opts.SubmitTimeout))
 	defer cancel()

@@ -28,9 +28,9 @@ func (a *controllerActor) scheduleElectionTick() {
 	}
 }
 
-// onElectionTick makes a standby node try to become the controller. An active controller steps
-// down if it has been replaced or is no longer eligible. Otherwise it checks whether partition
-// leaders or replicas must move.
+// onElectionTick runs periodically. On a standby node, it tries to become the controller if the
+// node is eligible. An active controller steps down if it has been replaced or is no longer
+// eligible, and otherwise checks whether partition leaders or replicas must move.
 func (a *controllerActor) onElectionTick() {
 	if a.stop == nil {
 		return
@@ -45,7 +45,7 @@ func (a *controllerActor) onElectionTick() {
 	case stateClaiming:
 	case stateAppending:
 		if deposed() {
-			a.rejectPending() // this node was replaced, so its append will fail; do not make commands wait for that
+			a.rejectPending() // the append in flight is expected to fail, so reject queued commands without waiting for it
 		}
 	case stateActive:
 		if !deposed() {
@@ -85,9 +85,10 @@ type Candidacy struct {
 	Live               []messages.NodeID // nodes that are running and not shutting down
 }
 
-// Eligible reports whether the node may become or remain the controller. The incumbent keeps the
-// role until it misses its heartbeats or shuts down. The highest-ranked live node then takes over.
-// If no node has taken over after three times DeadAfter, any live node is eligible.
+// Eligible reports whether the node may become or remain the controller. The current controller
+// keeps the role until it misses its heartbeats or shuts down. The live node with the lowest
+// controllerRank then takes over. If no node has taken over after three times DeadAfter, any live
+// node is eligible.
 func (c Candidacy) Eligible() bool {
 	switch {
 	case c.Isolated, len(c.Live) > 0 && !slices.Contains(c.Live, c.Node):
@@ -104,11 +105,12 @@ func (c Candidacy) Eligible() bool {
 	return c.ranksFirst()
 }
 
-// mayBootstrap reports whether the node may become the cluster's first controller. When a
-// single-node cluster is expanded, only the original node is eligible, and only if it still has its
-// metadata log. Any other controller would start from an empty log and permanently replace the
-// original. If all nodes started empty, the bootstrap node is eligible at once, and the other nodes
-// once it has been down for long enough.
+// mayBootstrap reports whether the node may become the cluster's first controller.
+//
+// When a single-node cluster is expanded, only the original node may, and only if it still has its
+// metadata log. Any other node would start from an empty log, and the original metadata would be
+// lost. If all nodes started empty, the bootstrap node may do so at once, and the other nodes once
+// the bootstrap node has been silent for several times DeadAfter.
 func (c Candidacy) mayBootstrap() bool {
 	switch {
 	case c.Origin == membership.OriginSingleNode:

@@ -296,7 +296,7 @@ func TestCommandsAreForwardedToActiveController(t *testing.T) {
 		if e := cs.log.tip.ControllerEpoch(); e != 1 {
 			t.Fatalf("epoch %d: the other node claimed as well", e)
 		}
-		// A forwarded command returns only once the forwarding node's image shows the change.
+		// A forwarded command returns only once the forwarding node's metadata shows the change.
 		out := cs.nodes[2].Submit(t.Context(), alice, newTopic("a"))
 		if out.Err != nil || out.Items[0].Err != nil || cs.views[2].Image().Topic("a") == nil || cs.forwards == 0 {
 			t.Fatalf("%+v, %d forwarded", out, cs.forwards)
@@ -305,7 +305,7 @@ func TestCommandsAreForwardedToActiveController(t *testing.T) {
 		if out = cs.nodes[2].Submit(t.Context(), alice, newTopic("a")); out.Err != nil || !errors.Is(out.Items[0].Err, messages.ErrTopicExists) {
 			t.Fatalf("%+v", out)
 		}
-		// When node 2 is elected, node 1 steps down and forwards its commands.
+		// When node 2 is elected, node 1 steps down and forwards commands to node 2.
 		cs.elect(2)
 		cs.awaitController(2)
 		if out = cs.nodes[1].Submit(t.Context(), alice, newTopic("b")); out.Err != nil || out.Items[0].Err != nil {

@@ -25,7 +25,7 @@ type memoryStore struct {
 	appends int
 	who     []messages.Requester
 
-	fail  func(changes []metadata.Change) (landed bool, err error) // if set, decides whether an append fails
+	fail  func(changes []metadata.Change) (landed bool, err error) // if set, returns an append's error and whether its records still reach the log
 	block chan struct{}                                            // if set, appends wait until it is closed
 }
 
@@ -176,8 +176,8 @@ func TestControllerReclaimsLogAfterFailedAppend(t *testing.T) {
 			if out := c.Submit(t.Context(), alice, newTopic(name)); !errors.Is(out.Err, messages.ErrStorage) {
 				t.Fatalf("%s: %v", name, out.Err)
 			}
-			// A retry of the command waits until appends work again. It then fails with ErrTopicExists
-			// exactly if the failed append did reach the log.
+			// A retry of the command waits until appends work again. The retry must fail with
+			// ErrTopicExists if the failed append reached the log, and succeed otherwise.
 			done := make(chan messages.Outcome)
 			go func() { done <- c.Submit(t.Context(), alice, newTopic(name)) }()
 			time.Sleep(2500 * time.Millisecond)

@@ -39,7 +39,8 @@ func (n *controllerNode) shutdown() {
 	}
 }
 
-// openControllerNode returns nil if the file system crashes during startup.
+// openControllerNode starts a controller on fsys. It returns nil if the file system crashes during
+// startup.
 func openControllerNode(ctx context.Context, t *testing.T, fsys *faultfs.FS) *controllerNode {
 	t.Helper()
 	n := &controllerNode{}

@@ -35,8 +35,8 @@ const CommandRecordsMax = 200_000
 
 func rejectCommand(err error) decision { return decision{outcome: messages.Outcome{Err: err}} }
 
-// decide validates a command against the image and returns the records that implement it. It is
-// deterministic for a given environment and has no side effects.
+// decide validates a command against the cluster metadata (img) and returns the records that
+// implement it. It is deterministic for a given environment and has no side effects.
 func decide(img *metadata.Image, cmd messages.Command, env environment) decision {
 	p := &plan{img: img, env: env}
 	switch c := cmd.(type) {

@@ -2,7 +2,7 @@
 // as CreateTopics or StartMirrorTopics and stores each one as an atomic batch of records.
 //
 // Every node runs a [Controller]. One of them is active (see [Candidacy]) and the others forward
-// commands to it. Start with decide.go, the pure function from an image and a command to records,
-// which dispatches to one file per subject. actor.go orders the commands and appends their
-// records.
+// commands to it. Start with decide.go, which turns the current metadata and a command into records
+// without side effects. It calls into one file per subject, such as topics.go. actor.go orders the
+// commands and appends their records.
 package controller

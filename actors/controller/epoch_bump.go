@@ -179,8 +179,9 @@ func requestBumps(ctx context.Context, request func(ctx context.Context, payload
 	return errs, nil
 }
 
-// bumpEpochs raises leader epochs. Each record carries the larger of the requested minimum and the
-// current epoch, so applying it always increases the epoch.
+// bumpEpochs raises partitions' leader epochs above both the requested minimum and the current
+// epoch. It writes the larger of those two values as the record's MinLeaderEpoch. Applying the
+// record sets the epoch one higher.
 func (p *plan) bumpEpochs(c messages.BumpLeaderEpochs) error {
 	for _, b := range c.Bumps {
 		item := messages.Item{TopicID: b.TopicID, Partition: b.Partition}

@@ -8,7 +8,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// fixture applies commands directly to an image, without an actor. Generated ids are sequential.
+// fixture applies commands directly to in-memory metadata, without an actor. The topic and ACL ids
+// that it generates are sequential.
 type fixture struct {
 	t   *testing.T
 	img *metadata.Image

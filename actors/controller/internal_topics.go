@@ -7,8 +7,9 @@ import (
 	"kagami/messages"
 )
 
-// internalTopics lists the coordinators' topics with the node settings that size them. All are
-// compacted. That includes __share_group_state, which Kafka's share coordinator prunes itself.
+// internalTopics lists the coordinators' topics, each with the names of the node settings for its
+// partition count, replication factor and segment size. All are compacted, including
+// __share_group_state, which Apache Kafka does not compact.
 var internalTopics = map[string]struct{ partitionsKey, replicasKey, segmentBytesKey, compression string }{
 	messages.MirrorStateTopic:      {config.MirrorStateTopicPartitions, config.MirrorStateTopicRF, "", "producer"},
 	messages.ConsumerOffsetsTopic:  {config.OffsetsTopicPartitions, config.OffsetsTopicRF, config.OffsetsTopicSegmentBytes, "producer"},

@@ -10,8 +10,9 @@ import (
 )
 
 // Partition leaders are balanced at two levels. Balancing within each topic spreads a busy topic
-// over all nodes. Balancing across topics (see loadClass) spreads many small topics. Only
-// preferred leaders (first replicas) are counted, because any other leadership is temporary.
+// over all nodes. Balancing across topics (see loadClass) spreads many small topics. The counts use
+// each partition's preferred leader (its first replica), because any other replica leads only
+// temporarily.
 
 // leaderLoads counts the partitions of which each node is the preferred leader, per topic and per
 // group of topics (see loadClass).
@@ -76,10 +77,12 @@ func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replic
 // some are moved away. It equals the default of Kafka's leader.imbalance.per.broker.percentage.
 const imbalancePercent = 10
 
-// rebalance returns a record that makes another healthy replica the leader and preferred leader, if
-// the current leader's node leads too many partitions. Otherwise it returns nil. Repeated calls
-// cannot move leaders forever: every move either improves the balance within the topic, or leaves
-// that no worse and improves the balance across topics (see loadClass).
+// rebalance returns a record that makes another healthy replica the partition's leader and
+// preferred leader, if the current leader's node leads too many partitions. Otherwise it returns
+// nil.
+//
+// Repeated calls cannot move leaders back and forth. Every move either improves the balance within
+// the topic, or improves the balance across topics without making the topic's balance worse.
 func (pl *placement) rebalance(t *metadata.Topic, n int32, part metadata.Partition) *wire.PartitionChangeRecord {
 	if pl.loads == nil || pl.rebalancesLeft <= 0 || part.Leader != part.Replicas[0] {
 		return nil
@@ -114,8 +117,8 @@ func (pl *placement) rebalance(t *metadata.Topic, n int32, part metadata.Partiti
 	return r
 }
 
-// canRebalance reports whether all registered nodes are live and caught up. Rebalancing waits for
-// that, so that a brief outage does not change preferred leaders.
+// canRebalance reports whether all registered nodes are live and caught up, and there are at least
+// two. Leaders are rebalanced only then, so that a brief outage does not change preferred leaders.
 func (pl *placement) canRebalance() bool {
 	for node := range pl.registered {
 		if !pl.live[node] || pl.lagging[node] {

@@ -12,8 +12,8 @@ import (
 	"kagami/messages"
 )
 
-// countPreferredLeaders counts preferred leaderships per node for one topic, or for all user topics if topic
-// is empty.
+// countPreferredLeaders counts preferred leaderships per node for one topic, or for all user topics
+// if topic is empty.
 func (f *fixture) countPreferredLeaders(topic string) map[messages.NodeID]int {
 	out := map[messages.NodeID]int{}
 	for _, t := range f.img.Topics() {

@@ -121,14 +121,14 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 
 // storeStartOptions stores the start request's --force flag, principal and last mirror epochs as
 // topic configs, which partitions read during LOG_TRUNCATION. Every start request overwrites the
-// flag, so --force applies to one request only.
+// flag, so an earlier --force does not carry over to a later start.
 func (p *plan) storeStartOptions(topic string, c messages.StartMirrorTopics) {
 	forced := ""
 	if c.Force {
 		forced = "true"
 	}
 	p.updateTopicConfig(topic, config.MirrorStartForced, forced)
-	if p.img.Topic(topic) != nil { // only existing topics can be truncated, so only they need the principal for the audit
+	if p.img.Topic(topic) != nil { // the principal is logged with a truncation, which only an existing topic can need
 		p.updateTopicConfig(topic, config.MirrorStartPrincipal, c.Principal)
 	}
 	p.storeLastMirrorEpochs(topic, c.LastEpochs)
@@ -155,8 +155,9 @@ func (p *plan) updateTopicConfig(topic, key, value string) {
 	}
 }
 
-// editPatterns validates a request's patterns, adds records for the pattern lists that changed,
-// and returns the new exclude patterns.
+// editPatterns adds the records that change the mirror's topic patterns to updated, and returns the
+// compiled exclude patterns. given holds the patterns in the request. They must be valid, and
+// nothing is written if there are none.
 func (p *plan) editPatterns(m *metadata.Mirror, updated messages.TopicPatterns, given []string) (*messages.Patterns, error) {
 	if _, err := messages.CompilePatterns(given); err != nil {
 		return nil, err
@@ -350,8 +351,8 @@ func (p *plan) changeDesiredState(mirror string, topics []messages.MirrorTopic, 
 	return nil
 }
 
-// findMirrorTopic looks up a topic of the mirror by name. If the request includes a topic id, it must
-// match.
+// findMirrorTopic looks up a topic of the mirror by name. If the request also has a topic id, the
+// topic must have that id.
 func (p *plan) findMirrorTopic(mirror string, requested messages.MirrorTopic) (*metadata.Topic, error) {
 	t := p.img.Topic(requested.Name)
 	switch {

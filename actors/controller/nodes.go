@@ -49,8 +49,9 @@ func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 	return nil
 }
 
-// layoutOf returns the racks and the live nodes that may receive replicas. In a cluster with racks,
-// a node must have registered first, because its rack is unknown until then.
+// layoutOf returns each node's rack and the nodes that may receive new replicas, which are the live
+// nodes that are not cordoned. In a cluster with racks, a node must also have registered, because
+// its rack is unknown until then.
 func layoutOf(img *metadata.Image, live []messages.NodeID) racks.Layout {
 	hasRacks := slices.ContainsFunc(img.Nodes(), func(n messages.Node) bool { return n.Rack != "" })
 	return racks.Layout{Racks: img.Racks(), Eligible: slices.DeleteFunc(slices.Clone(live), func(n messages.NodeID) bool {

@@ -32,8 +32,8 @@ func PlacementDue(img *metadata.Image, cmd messages.PlaceLeaders, node messages.
 	return len(decide(img, cmd, environment{node: node, live: cmd.Live, static: static}).records) > 0
 }
 
-// placeLeaders replaces failed leaders, restores preferred leaders, adds missing replicas and
-// rebalances. It changes at most c.Max partitions.
+// placeLeaders replaces failed leaders, moves leadership back to preferred leaders, adds missing
+// replicas and evens out the number of leaders per node. It changes at most c.Max partitions.
 func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 	pl := placement{live: make(map[messages.NodeID]bool, len(c.Live)), behind: make(map[messages.NodeID]map[messages.PartitionKey]bool), lagging: make(map[messages.NodeID]bool), rebalancesLeft: c.Back, changesLeft: c.Max}
 	for _, n := range c.Live {
@@ -71,9 +71,10 @@ func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 	p.items = []messages.Item{{Count: int32(len(p.records))}}
 }
 
-// targetReplicationFactor returns a topic's target replication factor, or 0 to leave it unchanged.
-// A topic that a client created keeps its factor, unless it was created while the cluster had a
-// single node, that is, before the metadata offset singleNodeEnd.
+// targetReplicationFactor returns the number of replicas that a topic should get as nodes join, or
+// 0 to leave it unchanged. Internal topics and mirror topics get the configured factor. So do
+// topics that were created while the cluster had a single node, that is, before the metadata offset
+// singleNodeEnd.
 func (p *plan) targetReplicationFactor(t *metadata.Topic, singleNodeEnd int64) int {
 	switch spec, internal := internalTopics[t.Name]; {
 	case internal:
@@ -85,7 +86,9 @@ func (p *plan) targetReplicationFactor(t *metadata.Topic, singleNodeEnd int64) i
 	}
 }
 
-// nextPartitionChange returns the most urgent change for one partition, or nil if it needs none.
+// nextPartitionChange returns the next change for one partition, or nil if it needs none. In order
+// of priority, it replaces a leader that is down or behind, moves leadership back to the preferred
+// leader, or changes the replica list.
 func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metadata.Partition, factor int) metadata.Record {
 	key := t.Key(n)
 	eligible := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
@@ -113,8 +116,9 @@ func (pl *placement) nextPartitionChange(t *metadata.Topic, n int32, part metada
 	return nil
 }
 
-// nextReplicaChange returns the most urgent change to the replica list of a partition whose leader
-// is healthy, or nil.
+// nextReplicaChange returns the next change to the replica list of a partition whose leader is
+// healthy, or nil. In order of priority, it replaces replicas on unregistered nodes, adds missing
+// replicas, spreads an internal topic over the racks, or picks a less loaded preferred leader.
 func (pl *placement) nextReplicaChange(t *metadata.Topic, n int32, part metadata.Partition, factor int) *wire.PartitionChangeRecord {
 	removed := func(node messages.NodeID) bool { return pl.registered != nil && !pl.registered[node] && !pl.live[node] }
 	if intended := part.Intended(); slices.ContainsFunc(intended, removed) {
@@ -157,8 +161,9 @@ func replicaChangeRecord(id messages.TopicID, n int32, replicas []messages.NodeI
 	return r
 }
 
-// rankNodes ranks nodes for a partition by rendezvous hashing and returns the best ones, in order.
-// Adding or removing a node does not change the relative order of the others.
+// rankNodes orders the live nodes for a partition by rendezvous hashing and returns at most
+// replicas of them, highest score first. Adding or removing a node does not change the relative
+// order of the others.
 func rankNodes(id messages.TopicID, partition int32, live []messages.NodeID, replicas int) []messages.NodeID {
 	type ranked struct {
 		node  messages.NodeID

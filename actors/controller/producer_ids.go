@@ -30,7 +30,8 @@ func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 	return nil
 }
 
-// producerIDRange is the distance between the possible first producer ids of two clusters.
+// producerIDRange is the size of the id range in which a cluster starts to allocate producer ids.
+// Each cluster's first id is a random multiple of this value.
 const producerIDRange = 1 << 32
 
 // firstProducerID picks a random multiple of producerIDRange below 2^53. If this cluster started

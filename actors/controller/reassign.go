@@ -17,8 +17,9 @@ import (
 //	release  [2 3]                             node 1 deletes its log
 //
 // The switch and the release each wait until the target replicas confirm that they are in sync.
-// One confirmation is not enough: until the new epoch fences it, the leader can commit records
-// that only a majority of the old replica list holds.
+// The second confirmation is needed because, until the switch, the leader can still commit records
+// that are stored on only a majority of the old replicas. Deleting node 1's log at the switch could
+// lose those records.
 
 func (p *plan) reassign(c messages.ReassignPartitions) {
 	seen := make(map[messages.PartitionKey]bool)
@@ -67,8 +68,9 @@ func (p *plan) checkReassignment(c messages.Reassignment, part metadata.Partitio
 	return nil
 }
 
-// startReassignment returns the record that starts moving a partition to target, replacing any
-// earlier target. A mere change of order takes effect immediately.
+// startReassignment returns the record that starts moving a partition to the target replicas,
+// replacing any reassignment in progress. If target only reorders the current replicas, the record
+// applies the new order at once.
 func startReassignment(id messages.TopicID, n int32, part metadata.Partition, target []messages.NodeID) *wire.PartitionChangeRecord {
 	added := messages.NodesExcept(target, part.Replicas)
 	if part.Target == nil && len(added) == 0 && len(target) == len(part.Replicas) {
@@ -85,9 +87,9 @@ func awaitsSwitch(part metadata.Partition) bool {
 	return part.Adding != nil || !slices.Equal(part.Replicas, part.Intended())
 }
 
-// switchReplicas returns the record that makes the nodes in keep the partition's only replicas and
-// marks the others as former replicas. The record sets the leader even if it is unchanged, because
-// that bumps the leader epoch.
+// switchReplicas returns the record that makes the nodes in keep the partition's only replicas. The
+// other nodes become former replicas, which keep their logs until the reassignment ends. The record
+// names the leader even if the leader is unchanged, in order to bump the leader epoch.
 func switchReplicas(id messages.TopicID, n int32, part metadata.Partition, keep []messages.NodeID) metadata.Record {
 	part.Former = messages.NodesExcept(part.Holders(), keep)
 	part.Replicas, part.Adding = keep, nil

@@ -27,7 +27,8 @@ func (f *fixture) reassign(r messages.Reassignment) error {
 	return f.run(messages.ReassignPartitions{Changes: []messages.Reassignment{r}}).Items[0].Err
 }
 
-// confirmation returns the command that advances every reassignment in progress.
+// confirmation returns a command that reports the target replicas of every reassignment in progress
+// as in sync, which advances each reassignment by one step.
 func (f *fixture) confirmation() (cmd messages.AdvanceReassignments) {
 	for _, t := range f.img.Topics() {
 		for i, p := range t.Partitions {

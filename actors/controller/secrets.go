@@ -10,9 +10,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// encryptSecrets encrypts the secrets in a decision's records. A controller without a key refuses to write
-// secrets if the log already holds encrypted ones, so that one misconfigured node cannot leak
-// plaintext.
+// encryptSecrets returns a command's records, with their secrets encrypted, and its outcome. If
+// this controller has no key but the log already contains encrypted secrets, a command that writes
+// secrets fails. One misconfigured node thus cannot store secrets in plaintext.
 func (a *controllerActor) encryptSecrets(img *metadata.Image, d decision) ([]metadata.Record, messages.Outcome) {
 	refused := func(err error) ([]metadata.Record, messages.Outcome) {
 		return nil, messages.Outcome{Err: err}

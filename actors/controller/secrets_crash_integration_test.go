@@ -127,9 +127,9 @@ func decryptedImage(t *testing.T, img *metadata.Image, ring *secrets.Ring) map[s
 	return out
 }
 
-// The node crashes at every disk operation of the first encryption and of a key rotation. No data
-// may be lost. The old secrets must be gone from the disk once the node logs that it has purged
-// them, and also after a restart.
+// The node is crashed at each disk operation in turn, while it first encrypts its secrets and while
+// it rotates the key. No data may be lost. Plaintext secrets and those under the old key must be
+// gone from the disk once the node logs that it has purged them, and after a restart.
 func TestSecretEncryptionSurvivesCrashes(t *testing.T) {
 	clear := plaintextDisk(t)
 	first, second := secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1)

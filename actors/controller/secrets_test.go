@@ -48,8 +48,9 @@ func TestUnchangedSecretsAreNotRewritten(t *testing.T) {
 	require.Len(t, decide(w.img, messages.ResealSecrets{}, w.env).records, 1)
 }
 
-// A controller without the key still applies internal changes and can delete or replace secrets.
-// It rejects other changes and never loses a secret.
+// A controller that lacks the key of a mirror's secret still applies changes that the cluster
+// itself makes, and lets clients delete or replace the secret. It rejects other config changes and
+// never loses the secret.
 func TestAlterConfigsWithoutDecryptionKey(t *testing.T) {
 	for name, ring := range map[string]*secrets.Ring{"no key": nil, "another key": secretstest.Ring(t, 9)} {
 		t.Run(name, func(t *testing.T) {

@@ -312,5 +312,6 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 	return nil
 }
 
-// collisionKey is equal for topics whose metric names would collide in Kafka.
+// collisionKey replaces '.' with '_' in a topic name. Two topics with the same result would have
+// the same metric names in Kafka.
 func collisionKey(name string) string { return strings.ReplaceAll(name, ".", "_") }

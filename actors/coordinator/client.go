@@ -78,10 +78,10 @@ func (b busClient) request(ctx context.Context, mirror string, subject func(shar
 type Read struct {
 	Partition messages.TopicPartition
 	Created   int64 // the topic's creation offset in the metadata log, used to detect a recreated topic; 0 skips that check
-	// Epoch is the leader epoch of the reading partition leader. Number is the read's sequence
-	// number, from the counter that also numbers the leader's writes. After this read, the
-	// coordinator rejects writes with older values. Readers other than the leader set Epoch to
-	// [messages.NoEpoch].
+	// Epoch is the reader's leader epoch, or [messages.NoEpoch] if the reader is not the
+	// partition's leader. Number is the read's sequence number, from the counter that also numbers
+	// the leader's writes. After a leader's read, the coordinator rejects writes with an older
+	// epoch or number.
 	Epoch  int32
 	Number int64
 }
@@ -120,8 +120,9 @@ func ReadStates(ctx context.Context, client Client, mirror string, reads []Read)
 	return results, err
 }
 
-// WriteStates sends one WriteMirrorStates request and returns one outcome per write, even on
-// error. A nil outcome means that the write must be retried, and the error says why.
+// WriteStates sends one WriteMirrorStates request. It always returns one outcome per write:
+// [fsm.Written], [fsm.WriteRefused], or nil if the write must be retried. In the last case the
+// error says why.
 func WriteStates(ctx context.Context, client Client, mirror string, writes []fsm.Write) ([]fsm.Input, error) {
 	outcomes, resp := make([]fsm.Input, len(writes)), wire.NewPtrWriteMirrorStatesResponse()
 	body, err := client.WriteMirrorStates(ctx, mirror, encodeWriteRequest(mirror, writes))
@@ -181,8 +182,8 @@ func encodeReadRequest(mirror string, reads []Read) []byte {
 	return req.AppendTo(nil)
 }
 
-// encodeWriteRequest encodes writes, grouped by topic. The regrouping is safe because each partition has
-// at most one write in flight.
+// encodeWriteRequest encodes writes as a WriteMirrorStates request. Grouping them by topic changes
+// their order, which is safe because each partition has at most one write in flight.
 func encodeWriteRequest(mirror string, writes []fsm.Write) []byte {
 	req := wire.NewWriteMirrorStatesRequest()
 	req.MirrorName = mirror
@@ -210,7 +211,9 @@ func encodeWriteRequest(mirror string, writes []fsm.Write) []byte {
 	return req.AppendTo(nil)
 }
 
-// inputForWriteResult converts a result to a state machine input, or to nil if the write must be retried.
+// inputForWriteResult converts the coordinator's result for one write into fsm.Written or
+// fsm.WriteRefused. It returns nil if the write must be retried, which includes a missing result
+// (!ok).
 func inputForWriteResult(number int64, a wire.WriteMirrorStatesResponsePartitionResult, ok bool) fsm.Input {
 	if !ok {
 		return nil

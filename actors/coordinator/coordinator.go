@@ -45,9 +45,9 @@ func New(ctx context.Context, config Config) *Coordinator {
 	})}
 }
 
-// Apply updates the actors to match a metadata image that the replicas have already applied.
-// Images must be passed in order. topics names the changed topics, and nil means all. Apply does
-// not block.
+// Apply starts and stops actors so that one runs for each __mirror_state partition that this node
+// leads in image. Images must be passed in order, and after the local replicas have applied them.
+// topics names the changed topics, and nil means all. Apply does not block.
 func (cs *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
 	cs.shards.Apply(image, topics == nil || deletesMirrorOrTopic(cs.shards.Image(), image, topics))
 }

@@ -131,9 +131,9 @@ func errorCode(err error) int16 {
 	case err == nil:
 		return kafkaNone
 	case errors.Is(err, messages.ErrFencedLeaderEpoch):
-		return kafkaFencedLeaderEpoch // the write is from an older leader, or is a delayed duplicate
+		return kafkaFencedLeaderEpoch // the write is from an older leader
 	case errors.Is(err, messages.ErrInvalidMirrorStates):
-		return wire.CodeInvalidClusterMirrorStates // the transition is not allowed
+		return wire.CodeInvalidClusterMirrorStates // the transition is not allowed, or the write is outdated
 	case errors.Is(err, messages.ErrNotCoordinator), errors.Is(err, messages.ErrNotLeader):
 		return kafkaNotCoordinator
 	case errors.Is(err, messages.ErrCoordinatorLoading):

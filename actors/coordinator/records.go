@@ -20,7 +20,7 @@ const (
 	headerWriter   = "writer"        // "epoch=N number=N" of the last accepted write, used for fencing
 	headerHold     = "hold"          // why automatic retries are suspended; see messages.Hold
 	headerCreated  = "topic-created" // offset in the metadata log at which the topic was created
-	headerProgress = "progress"      // the partition's mirrored offsets and their timestamps; see formatProgress
+	headerProgress = "progress"      // how far the partition has been mirrored, and when; see formatProgress
 )
 
 // encodeStateRecord encodes a record as an uncompressed single-record batch.

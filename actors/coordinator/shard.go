@@ -48,7 +48,7 @@ type shardActor struct {
 	queue      []pendingRequest
 	reads      []pendingRead // reads that wait for the append in flight
 	inFlight   *writeGroup
-	needsPrune bool // mirrors or topics may have been deleted since the last check
+	needsPrune bool // set if mirrors or topics may have been deleted, so that their states must be removed
 }
 
 type pendingRequest struct {
@@ -86,7 +86,7 @@ func (s *shardActor) Receive(c actor.Context) {
 }
 
 func (s *shardActor) replay(ctx context.Context, end int64) (*mirrorstate.Shard, error) {
-	core := mirrorstate.NewShard(s.clock.Now().UnixNano()) // the time identifies this replay; writes based on an earlier replay are rejected
+	core := mirrorstate.NewShard(s.clock.Now().UnixNano()) // the time is a unique id (ticket); writes that follow a read before this replay are rejected
 	return core, s.ReplayRecords(ctx, end, func(rec batch.Record) error {
 		r, err := DecodeStateRecord(rec)
 		if err != nil {
@@ -202,10 +202,10 @@ func (s *shardActor) serveRead(req *wire.ReadMirrorStatesRequest, reply chan<- [
 	}, s.Core.Ticket(), nil)
 }
 
-// checkTopicCreation returns a retriable error if the partition leader and the coordinator
-// disagree on when the topic was created, which happens briefly after a topic is recreated. Leader
-// epochs restart in the new topic, so accepting the old topic's higher epoch would fence the new
-// topic's leader.
+// checkTopicCreation returns a retriable error if the partition leader and the coordinator disagree
+// on the metadata offset at which the topic was created. That happens briefly after a topic is
+// recreated. Leader epochs restart in the new topic, so if the coordinator accepted the old topic's
+// higher epoch, it would then reject the new topic's leader.
 func checkTopicCreation(lookup mirrorstate.TopicLookup, topic string, createdAt int64) error {
 	if known, _ := lookup(topic); createdAt > 0 && createdAt != known {
 		return fmt.Errorf("topic %s was just created or deleted: %w", topic, messages.ErrCoordinatorLoading)
@@ -316,8 +316,8 @@ func (s *shardActor) storeWriteGroup(c actor.Context, g writeGroup) {
 	s.Append(c, batches, "append")
 }
 
-// stateAppendBytesMax limits the size of one append, so that it fits into the replication stream
-// (the journal) even at that stream's smallest configurable size.
+// stateAppendBytesMax limits the size of one append, so that the append fits into the JetStream
+// stream that replicates it, even at that stream's smallest configurable size.
 const stateAppendBytesMax = 480 << 10
 
 // finishWriteGroup responds to the write requests in flight. If err is nil, it first applies their

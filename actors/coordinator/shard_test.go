@@ -249,7 +249,7 @@ func TestCoordinatorServesOnlyWhileLeading(t *testing.T) {
 	log.ToggleLeadership(1)
 	require.Equal(t, messages.StateMirroring, s.read(0).State)
 
-	// After an epoch change, the old epoch's subject is no longer served.
+	// After an epoch change, the coordinator no longer listens on the old epoch's bus subject.
 	r := wire.NewPtrPartitionChangeRecord()
 	r.TopicID, r.PartitionID, r.MinLeaderEpoch = image.Topic(messages.MirrorStateTopic).ID, 0, 8
 	d, err := image.Apply(image.Offset()+1, []metadata.Record{r})

@@ -56,9 +56,9 @@ func New(ctx context.Context, config Config) *Coordinator {
 	return co
 }
 
-// Apply updates the actors to match a metadata image that the replicas have already applied.
-// Images must be passed in order. topics names the changed topics, and nil means all. Apply does
-// not block.
+// Apply starts and stops actors so that one runs for each __consumer_offsets partition that this
+// node leads in image. Images must be passed in order, and after the local replicas have applied
+// them. topics names the changed topics, and nil means all. Apply does not block.
 func (co *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
 	co.topics.Store(co.topics.Load().withImage(image, topics))
 	co.shards.Apply(image, co.shards.DeletesTopic(image, topics))

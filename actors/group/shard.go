@@ -75,7 +75,8 @@ func (s *groupShard) applyEffects(e group.Effects) {
 	s.Enqueue(e.Writes)
 }
 
-// pruneDeletedTopics removes the committed offsets of deleted topics.
+// pruneDeletedTopics removes the committed offsets of deleted topics, if this node still leads the
+// __consumer_offsets partition.
 func (s *groupShard) pruneDeletedTopics() {
 	if image := s.owner.topics.Load().image; s.Replica.Leads() {
 		s.applyEffects(s.Core.TopicsGone(func(topic string) bool { return image.Topic(topic) != nil }))

@@ -45,8 +45,8 @@ func (t *groupTopics) Names() iter.Seq[string] {
 	}
 }
 
-// withImage returns the view of a newer image. changed names the topics that may differ, and nil means
-// all.
+// withImage returns a groupTopics for newer metadata, with a higher version if a topic may have
+// been created, deleted or expanded. changed names the topics that may differ, and nil means all.
 func (t *groupTopics) withImage(image *metadata.Image, changed map[string]struct{}) *groupTopics {
 	out := &groupTopics{image: image, version: t.version}
 	if changed == nil {

@@ -38,8 +38,9 @@ func (co *Coordinator) EndTxn(ctx context.Context, partition int32, m txns.Marke
 // txnGuards is implemented by replicas that track transaction verification (KIP-890).
 type txnGuards interface{ EndTxnGuard(m txns.Marker) }
 
-// checkTxn validates a marker or a transactional offset commit against the producer state in the
-// log.
+// checkTxn rejects a transaction marker or a transactional offset commit that conflicts with the
+// producer state in the log, for example because its producer epoch is outdated. For an accepted
+// marker, it also ends the replica's verification of that transaction (KIP-890).
 func (s *groupShard) checkTxn(req groups.Request) error {
 	switch r := req.(type) {
 	case groups.EndTxn:

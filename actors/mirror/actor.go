@@ -54,9 +54,9 @@ type Peers interface {
 
 // Listener notifies a mirror's local partitions of events. Its methods must not block.
 type Listener interface {
-	// Refreshed reports the end of a source metadata refresh and whether it succeeded. healthy holds
-	// the topics in which the refresh found no problem. Their partitions may resume if an earlier
-	// TopicFault call suspended them.
+	// Refreshed reports the end of a source metadata refresh and whether it succeeded. healthy
+	// names the topics in which the refresh found no problem. If an earlier TopicFault call
+	// suspended such a topic, its partitions may now resume.
 	Refreshed(mirror string, ok bool, healthy map[string]struct{})
 	// SourceChanged reports that the source's cluster id differs from the stored one.
 	SourceChanged(mirror, text string)
@@ -70,8 +70,9 @@ type Listener interface {
 
 // Messages to a mirror.
 type (
-	// fetchRequest assigns a partition to a fetcher. The leader field is set if a fetch response
-	// named a new source leader. That leader is then used instead of older cached metadata.
+	// fetchRequest asks the mirror actor to assign a partition to a fetcher. The leader field is
+	// set if a fetch response named a new source leader. That leader is used unless the cached
+	// metadata has a higher leader epoch.
 	fetchRequest struct {
 		tp     messages.TopicPartition
 		sink   fetch.Sink
@@ -278,8 +279,9 @@ func (m *mirrorActor) connect() {
 	}
 }
 
-// onImageChanged reconnects after a change of the connection settings, and
-// refreshes at once after any other change of the mirror or its topics.
+// onImageChanged handles a change of the mirror or its topics in the cluster metadata. It
+// reconnects to the source if the connection settings changed, and then refreshes the source's
+// metadata.
 func (m *mirrorActor) onImageChanged(c actor.Context) {
 	mi := m.host.Image().Mirror(m.name)
 	if mi == nil {

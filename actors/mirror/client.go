@@ -121,7 +121,8 @@ func (cli Client) Source(ctx context.Context, mirror string) (*fetch.Source, err
 	return resp.source, cmp.Or(err, resp.err)
 }
 
-// CommonPrefix calls [fetch.Source.CommonPrefix] on the mirror's connection.
+// CommonPrefix compares the local log with the source's to find how far they have the same records.
+// It calls [fetch.Source.CommonPrefix] on the mirror's connection.
 func (cli Client) CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error) {
 	source, err := cli.Source(ctx, mirror)
 	if err != nil {

@@ -26,16 +26,16 @@ var errSuperseded = errors.New("superseded by a newer request for the partition"
 type waitingFetch struct {
 	req     fetchRequest
 	replyTo *actor.PID
-	cycle   int64 // the request fails if the leader is still unknown after the metadata refresh with this number
+	cycle   int64 // number of the last metadata refresh that the request waits for before it fails
 	since   time.Time
 }
 
 // waitExpired is the timer message for waiting fetch requests.
 type waitExpired struct{}
 
-// startFetching assigns a partition to the fetcher for its source leader. If the leader is unknown,
-// startFetching starts a metadata refresh and queues the request. The request fails with
-// ErrLeaderUnknown if no leader is found soon.
+// startFetching assigns a partition to the fetcher for its source leader. If the leader is unknown
+// or the topic's configs have not been copied yet, it queues the request and starts a metadata
+// refresh. The request fails with ErrLeaderUnknown if no leader is found soon.
 func (m *mirrorActor) startFetching(c actor.Context, req fetchRequest, to *actor.PID) {
 	m.failWaiting(c, req.tp, errSuperseded)
 	if err := m.checkCanFetch(); err != nil {
@@ -51,10 +51,11 @@ func (m *mirrorActor) startFetching(c actor.Context, req fetchRequest, to *actor
 	m.refresh(c, "no leader for "+req.tp.String())
 }
 
-// awaitsConfigs reports whether fetching should wait for the topic's first config sync. If the
-// source later reduces its retention, the records that the mirror removes as a result are kept in
-// quarantine. Such a reduction can be detected only if the earlier retention was synced first.
-// After fetchWaitMax the partition is fetched anyway, since the source's configs may be unreadable.
+// awaitsConfigs reports whether a fetch request should wait until the topic's configs have been
+// copied from the source for the first time. The mirror needs the original retention in order to
+// notice when the source reduces it, and to keep the records that it then deletes in quarantine (a
+// store from which they can be recovered). The request waits for about fetchWaitMax at most,
+// because the source's configs may be unreadable.
 func (m *mirrorActor) awaitsConfigs(req fetchRequest) bool {
 	t := m.host.Image().Topic(req.tp.Topic)
 	return req.leader == nil && t != nil && needsFirstSync(t)
@@ -96,7 +97,8 @@ func (m *mirrorActor) startWaitTimer(c actor.Context) {
 	m.stopWaitTimer = actors.SendAfter(c, m.clock, fetchWaitMax, waitExpired{})
 }
 
-// expireWaiting assigns or fails the requests that have waited long enough.
+// expireWaiting handles the fetch requests whose wait has timed out. It assigns a partition to a
+// fetcher if its source leader is known, and fails the request otherwise.
 func (m *mirrorActor) expireWaiting(c actor.Context) {
 	m.stopWaitTimer = nil
 	now := m.clock.Now()
@@ -118,7 +120,8 @@ func (m *mirrorActor) expireWaiting(c actor.Context) {
 
 // retryWaiting runs after each metadata refresh; err is the refresh's error, if any. It assigns the
 // waiting fetch requests whose source leader is now known, and fails those whose leader is still
-// unknown. A request that arrived during the refresh waits for the next refresh instead of failing.
+// unknown. A request keeps waiting if it arrived during this refresh, or if its topic's configs
+// have not been copied yet.
 func (m *mirrorActor) retryWaiting(c actor.Context, err error) {
 	for tp, h := range m.waiting {
 		if closed := m.checkCanFetch(); closed != nil {
@@ -207,11 +210,11 @@ func (m *mirrorActor) rebalanceFetchers(c actor.Context) {
 	}
 }
 
-// epochRegressed reports whether the source's leader epoch has stayed below the fetcher's for a
-// whole refresh interval. A source broker with stale metadata would have caught up by then, so the
-// topic was recreated or the source was restored from a backup. The fetcher must then switch to the
-// lower epoch. Otherwise the source would reject every fetch, and the mirror would never find out
-// whether the logs have diverged.
+// epochRegressed is called while the source reports a lower leader epoch than the fetcher uses. It
+// reports whether that has lasted for a whole refresh interval. A source broker with stale metadata
+// would have caught up by then, so the topic was recreated or the source was restored from a
+// backup. The fetcher must then switch to the lower epoch. Otherwise the source would reject every
+// fetch, and the mirror would never find out whether the logs have diverged.
 func (m *mirrorActor) epochRegressed(p *assignment, at time.Time) bool {
 	if p.regressedSince.IsZero() {
 		p.regressedSince = at

@@ -65,7 +65,8 @@ type fetcherChild struct {
 	retired bool
 }
 
-// assignToFetcher adds a partition to the fetcher for its target, after removing it from any other fetcher.
+// assignToFetcher adds a partition to the fetcher for the source leader w.leader. If another
+// fetcher has the partition, it is removed there first and added when that removal has finished.
 func (m *mirrorActor) assignToFetcher(c actor.Context, w fetchTarget) {
 	tp := w.req.tp
 	p := m.assignments[tp]
@@ -145,8 +146,8 @@ func (m *mirrorActor) onFetcherDone(c actor.Context, d fetcher.Done) {
 		// The Remove failed because the fetcher is closing. Its Stopped message will complete the
 		// removal.
 	case errors.Is(d.Err, fetch.ErrClosed), errors.Is(d.Err, context.Canceled):
-		// The Add was interrupted because the fetcher is closing. The partition is dealt with when the
-		// fetcher's Stopped message arrives.
+		// The Add was interrupted because the fetcher is closing. onFetcherStopped will reassign or
+		// drop the partition.
 	case d.Err == nil:
 		p.state = stateFetching
 		m.reply(c, p.target.replyTo, nil)
@@ -169,7 +170,8 @@ func (m *mirrorActor) onAddFailed(c actor.Context, p *assignment, err error) {
 	w.req.notify(fetch.Failed{Err: err})
 }
 
-// onRemoved drops the assignment and moves the partition to its next target, if it has one.
+// onRemoved runs once a partition has left its fetcher. It responds to the callers that waited for
+// that, and assigns the partition to another fetcher if a move was pending (p.next).
 func (m *mirrorActor) onRemoved(c actor.Context, p *assignment) {
 	p.child.count--
 	delete(m.assignments, p.target.req.tp)
@@ -273,8 +275,9 @@ func (m *mirrorActor) stopFetcher(c actor.Context, child *fetcherChild) {
 	m.publishFetcherNames()
 }
 
-// onFetcherStopped releases the partitions of a stopped fetcher. If this actor did not ask the
-// fetcher to stop, the fetcher has panicked, and its partitions are reassigned.
+// onFetcherStopped removes the partition assignments of a stopped fetcher and completes any pending
+// moves. If this actor did not ask the fetcher to stop, the fetcher has panicked, and all its
+// partitions move to a new fetcher.
 func (m *mirrorActor) onFetcherStopped(c actor.Context, id int64) {
 	child := m.children[id]
 	if child == nil {

@@ -73,9 +73,9 @@ func NewManager(ctx context.Context, config Config, listener Listener) *Manager 
 	return ms
 }
 
-// Apply updates the actors to match a metadata image that the replicas have already applied.
-// Images must be passed in order. topics names the changed topics, and nil means all. Apply does
-// not block.
+// Apply starts and stops actors so that one runs for each mirror in image, and notifies the actors
+// of changes. Images must be passed in order, and after the local replicas have applied them.
+// topics names the changed topics, and nil means all. Apply does not block.
 func (ms *Manager) Apply(image *metadata.Image, topics map[string]struct{}) {
 	ms.newest.Store(image)
 	ms.config.System.Root.Send(ms.pid, imageApplied{image: image, topics: topics})

@@ -212,8 +212,9 @@ func topicsField[T any](items []T, name func(T) string) zap.Field {
 	return zap.Strings("topics", out)
 }
 
-// chunks splits items into slices of at most limit items and cycleRecordsMax total weight. Each
-// item counts as 1 plus its weight, and weight may be nil. An overweight item gets its own slice.
+// chunks splits items into consecutive slices. Each slice has at most limit items and a total cost
+// of at most cycleRecordsMax. An item costs 1 plus weight(item), or 1 if weight is nil. An item
+// that exceeds the maximum by itself gets its own slice.
 func chunks[T any](items []T, limit int, weight func(T) int) func(yield func([]T) bool) {
 	return func(yield func([]T) bool) {
 		from, sum := 0, 0

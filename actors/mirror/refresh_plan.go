@@ -51,7 +51,7 @@ type refreshPlan struct {
 	excluded   []messages.MirrorTopic // active topics that match an exclude pattern
 	discovered []messages.MirrorTopic
 	faults     []topicFault
-	healthy    []string // topics that still exist on the source with a matching id and enough partitions
+	healthy    []string // topics that still exist on the source with the same id and at least as many partitions as here
 	bumps      []messages.EpochBump
 	conflicts  []string // source topics skipped because a local topic has the same name
 }

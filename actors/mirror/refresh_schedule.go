@@ -25,8 +25,8 @@ type refreshResult struct {
 	healthy      []string
 }
 
-// refreshPause is the pause before a refresh that was requested during the previous one. Without
-// the pause, refresh requests from many partitions could flood the source with metadata requests.
+// refreshPause is the delay between two metadata refreshes if the second was requested while the
+// first was running. Without it, requests from many partitions could flood the source.
 const refreshPause = 100 * time.Millisecond
 
 // refresh starts a metadata refresh in a worker goroutine. If a refresh is already running, it

@@ -106,7 +106,8 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	})
 }
 
-// onSyncDone schedules another sync if one was requested while this one ran.
+// onSyncDone records the end of a config and ACL sync. If another sync was requested meanwhile, it
+// schedules a metadata refresh, which will start that sync.
 func (m *mirrorActor) onSyncDone(c actor.Context, done syncDone) {
 	if !m.syncState.running() || done.cycle != m.syncCycle {
 		return // the result is from before an actor restart
@@ -156,7 +157,8 @@ func (s *syncer) run(ctx context.Context) {
 	}
 }
 
-// runTask reports whether a task succeeded. A failure is logged and counted.
+// runTask runs a sync task with a timeout and reports whether it succeeded. A failure is logged and
+// counted.
 func (s *syncer) runTask(ctx context.Context, task SyncTask, run func(context.Context) error) bool {
 	limited, cancel := context.WithTimeoutCause(ctx, syncTaskTimeout, fmt.Errorf("sync of %s took too long: %w", task, messages.ErrTimedOut))
 	defer cancel()

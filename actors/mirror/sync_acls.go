@@ -19,9 +19,10 @@ import (
 const (
 	// aclChunkSize is the maximum number of ACL changes per command.
 	aclChunkSize = 5_000
-	// syncACLUnit converts an ACL's size into a weight, which is used to split ACL changes into
-	// commands: every syncACLUnit bytes of name, principal and host count as one record. The value
-	// keeps a command below the bus's message limit even if every character is escaped.
+	// syncACLUnit is used to split ACL changes into controller commands of limited size. Every
+	// syncACLUnit bytes of an ACL's name, principal and host count as one record towards the limit
+	// per command. The value keeps a command within the bus's maximum message size even if every
+	// character is escaped.
 	syncACLUnit = 20
 	// syncACLsShown is the maximum number of ACLs in a log line.
 	syncACLsShown = 20
@@ -70,9 +71,9 @@ func (s *syncer) syncACLs(ctx context.Context, _ []*metadata.Topic) error {
 	return errors.Join(errs...)
 }
 
-// confirmRemovals drops a planned removal unless every source broker confirms that the ACL is
-// gone. A lagging broker may not know a new ACL yet, and removing a DENY even briefly would grant
-// access.
+// confirmRemovals cancels each planned ACL removal unless every source broker confirms that the ACL
+// is gone. The broker that listed the ACLs may lag and not know a new ACL yet, and removing a DENY
+// rule even briefly would grant access.
 func (s *syncer) confirmRemovals(ctx context.Context, plan *aclPlan) error {
 	if plan.hasRemovals() && len(s.view.Brokers) == 0 {
 		plan.cancelAllRemovals()

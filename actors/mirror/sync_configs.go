@@ -41,7 +41,7 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 			s.log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic), zap.String("error", n.text))
 		}
 	}
-	if len(plan.changes) > 0 { // verify that the topics were not recreated in the meantime
+	if len(plan.changes) > 0 { // skip topics that were recreated on the source while their configs were read
 		replaced, err := s.findReplacedTopics(ctx, changedNames(plan.changes))
 		if err != nil {
 			return err
@@ -161,9 +161,9 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
 		delete(now, key)
 	}
-	// Clear the flag that marks the topic as awaiting its first config sync. Keep the flag if the
-	// source's retention and compaction settings are unknown. Also keep it if the source topic is
-	// itself a mirror topic that awaits its first config sync, because that topic reports only broker
+	// Clear the flag that marks the topic as awaiting its first config sync, unless the source's
+	// retention and compaction settings are still unknown. They are also unknown if the source
+	// topic is itself a mirror topic with this flag, because such a topic reports only broker
 	// defaults.
 	if configsPending(t.Configs) && cleanupKnown && !configsPending(read.Overrides) {
 		changes = append(changes, messages.ConfigChange{Name: config.MirrorConfigsPending, Op: messages.ConfigDelete})
@@ -190,10 +190,10 @@ func configsPending(topicConfigs map[string]string) bool {
 	return topicConfigs[config.MirrorConfigsPending] == "true"
 }
 
-// sourceConfigs returns the source topic's overrides, plus the cleanup and message size settings
-// that it inherits from the source's brokers. The inherited settings become topic overrides in this
-// cluster even if they equal the local defaults, because those defaults can differ between nodes
-// and can change.
+// sourceConfigs returns the configs to copy: the source topic's overrides, plus the retention,
+// compaction and message size settings that it inherits from the source's brokers. The inherited
+// settings become topic overrides here even if they equal the local defaults, because those
+// defaults can differ between nodes and can change.
 func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 	out := map[string]string{}
 	for key, value := range read.Defaults {

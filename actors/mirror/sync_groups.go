@@ -115,8 +115,8 @@ func forEachChunk(names []string, f func(part []string, errs *groupErrors)) grou
 	return errs
 }
 
-// syncGroupChunk reads the groups' offsets from the source, clamps them to the local logs and
-// commits them.
+// syncGroupChunk reads the groups' offsets from the source, limits each to the offset range of the
+// local log, and commits them in this cluster. Only the topics in active are synced.
 func (s *syncer) syncGroupChunk(ctx context.Context, names []string, active map[string]struct{}, errs *groupErrors) {
 	if ctx.Err() != nil {
 		errs.add(context.Cause(ctx))
@@ -154,8 +154,9 @@ func (s *syncer) syncGroupChunk(ctx context.Context, names []string, active map[
 	s.commitOffsets(ctx, commits, errs)
 }
 
-// queryLogRanges requests the offset ranges of the topics' local logs from their leaders. It omits
-// partitions whose leader does not respond, and topics that were recreated on the source.
+// queryLogRanges asks this cluster's partition leaders for the start and end offsets of the topics'
+// logs. It omits partitions whose leader does not respond, and topics that were recreated on the
+// source.
 func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *groupErrors) map[messages.TopicPartition]logRange {
 	replaced, err := s.findReplacedTopics(ctx, topics)
 	if err != nil {
@@ -242,7 +243,8 @@ func (s *syncer) commitOffsets(ctx context.Context, commits []*pb.GroupOffsets, 
 	}
 }
 
-// splitByCoordinator partitions group names by their coordinator's node.
+// splitByCoordinator groups the consumer group names by the node that coordinates them. It creates
+// __consumer_offsets if that topic is missing.
 func (s *syncer) splitByCoordinator(ctx context.Context, names []string, errs *groupErrors) map[messages.NodeID][]string {
 	out := map[messages.NodeID][]string{}
 	if len(names) == 0 {

@@ -37,8 +37,9 @@ type localGroup struct {
 	offsets map[messages.TopicPartition]int64
 }
 
-// planGroupOffsets returns the offsets to commit for a group, or nil if there are none. local is nil if
-// the group's state in this cluster could not be read.
+// planGroupOffsets returns a group's source offsets, limited to the ranges of the local logs, for
+// committing in this cluster. It returns nil if there are none, if the group is in use here, or if
+// its state here could not be read (local is nil).
 func planGroupOffsets(group string, source map[messages.TopicPartition]fetch.CommittedOffset, ranges map[messages.TopicPartition]logRange, local *localGroup) *pb.GroupOffsets {
 	if local == nil || local.live {
 		return nil
@@ -47,7 +48,7 @@ func planGroupOffsets(group string, source map[messages.TopicPartition]fetch.Com
 	for tp, c := range source {
 		r, ok := ranges[tp]
 		if !ok || c.Offset < 0 {
-			continue // there is no local log, or the group has no committed offset
+			continue // the local log's offset range is unknown, or the group has no committed offset
 		}
 		before, committed := local.offsets[tp]
 		if !committed {

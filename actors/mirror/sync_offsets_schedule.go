@@ -40,8 +40,9 @@ type offsetSync struct {
 	mirror string
 	host   Host
 	clock  clock.Clock
-	// template holds the inputs with which each offset sync starts. Every successful metadata
-	// refresh replaces it, and it is nil before the first one.
+	// template holds the source metadata and other inputs that each offset sync copies when it
+	// starts. Every successful metadata refresh replaces the template. It is nil until the first
+	// refresh on the current connection.
 	template atomic.Pointer[syncer]
 	// Sending a channel on requests starts an offset sync immediately. That channel is closed when
 	// the sync ends.
@@ -55,7 +56,7 @@ type offsetSync struct {
 // offsetFreshness records when group offsets were last synced without errors. It is immutable.
 type offsetFreshness struct {
 	mirror time.Time            // when the last successful sync started; initially, when this node became the coordinator
-	topics map[string]time.Time // for each topic, when the last successful sync that covered all its partitions started
+	topics map[string]time.Time // for each topic, when the last successful sync that skipped none of its partitions started
 }
 
 // run syncs group offsets periodically and on request until ctx ends.
@@ -191,8 +192,9 @@ func (s *syncer) checkSourceReachable(ctx context.Context, timeout time.Duration
 	return err
 }
 
-// syncBeforeStop triggers an immediate offset sync and waits until it finishes or ctx ends. It
-// does nothing if the source is still unreachable.
+// syncBeforeStop triggers an immediate group offset sync and waits until it finishes or ctx ends.
+// It does nothing if there is no source metadata yet, or if the source was unreachable during the
+// last sync and still is.
 func (o *offsetSync) syncBeforeStop(ctx context.Context) {
 	s := o.template.Load()
 	if s == nil || o.unreachable.Load() && s.checkSourceReachable(ctx, finalReachabilityTimeout) != nil {
@@ -246,8 +248,8 @@ func (ms *Manager) SyncOffsets(ctx context.Context, mirror string) (*pb.SyncedOf
 	return out, nil
 }
 
-// OffsetSyncAges returns the time since the last complete group offset sync, for each mirror that
-// this node coordinates and that has an active or paused topic.
+// OffsetSyncAges returns the time since the last group offset sync without errors, for each mirror
+// that this node coordinates and that has an active or paused topic.
 func (ms *Manager) OffsetSyncAges() map[string]time.Duration {
 	out := map[string]time.Duration{}
 	image := ms.config.Host.Image()

@@ -110,8 +110,8 @@ func (s *syncer) commitShareOffsets(ctx context.Context, node messages.NodeID, q
 	return errs.join()
 }
 
-// planShareOffsets returns a share group's start offsets clamped to the local logs, or nil if there are
-// none.
+// planShareOffsets returns a share group's start offsets, limited to the offset ranges of the local
+// logs, or nil if there are none.
 func planShareOffsets(group string, source map[messages.TopicPartition]int64, ranges map[messages.TopicPartition]logRange) *pb.GroupOffsets {
 	committed := map[messages.TopicPartition]fetch.CommittedOffset{}
 	for tp, start := range source {

@@ -18,9 +18,10 @@ type suspect struct {
 	loop          bool  // if set, refreshes also check whether the source is itself mirroring the topic
 }
 
-// recordSuspectedFault notes that a topic may have been recreated on the source or may be part of a
-// mirror loop. If a fetcher saw a recreated topic, the next refresh may still get stale metadata.
-// Only the refresh after that may declare the topic healthy again.
+// recordSuspectedFault notes that a topic may have been recreated on the source, or that the source
+// may itself be mirroring it (a loop). Only a refresh that starts later may declare the topic
+// healthy again. For a recreated topic it takes the second such refresh, because the first may
+// still get stale metadata.
 func (m *mirrorActor) recordSuspectedFault(msg suspectTopic) {
 	s := m.suspects[msg.topic]
 	if msg.loop {

@@ -50,9 +50,9 @@ func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, end
 	}
 }
 
-// partitionRanges returns the offset ranges of the requested partitions that this node leads. The
-// offset sync clamps group offsets to these ranges. Partitions that may still be truncated are
-// omitted, because a clamped offset could end up beyond the new log end.
+// partitionRanges returns the log start and end offsets of the requested partitions that this node
+// leads. The offset sync limits the group offsets that it copies to these ranges. Partitions that
+// may still be truncated are omitted, because a copied offset could end up beyond the new log end.
 func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 	out := &pb.PartitionRanges{}
 	image := n.config.Store.Image()
@@ -82,8 +82,9 @@ func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 	return out
 }
 
-// isPastLogTruncation reports whether a partition is in MIRRORING or EPOCH_FENCING, or has failed
-// in one of those states without its retries being suspended (see messages.Hold).
+// isPastLogTruncation reports whether a partition has finished its initial truncation and is
+// copying records. That means MIRRORING or EPOCH_FENCING, or a failure in one of those states that
+// does not suspend retries (s.Hold is empty).
 func isPastLogTruncation(s partition.Status) bool {
 	state := s.State
 	if state == messages.StateFailed && s.Hold == "" {

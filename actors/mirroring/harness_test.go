@@ -323,7 +323,8 @@ func (n *testNode) refresh() error {
 	return err
 }
 
-// awaitSync waits for a complete config, ACL and offset sync that starts after the call.
+// awaitSync waits until a config sync, an ACL sync and a group offset sync have each started and
+// finished after the call.
 func (n *testNode) awaitSync() {
 	n.t.Helper()
 	at := n.Mirrors.SyncCycles()

@@ -16,12 +16,12 @@ import (
 
 // MirrorHealth sums up the partitions of one mirror that this node leads.
 type MirrorHealth struct {
-	// Current counts the partitions whose lag is up to date, and Lag is the sum of their lags in
-	// records. Unknown counts the partitions that should be mirroring but whose lag is unknown or
-	// stale.
+	// Current counts the partitions whose lag was measured recently, and Lag is the sum of their
+	// lags in records. Unknown counts the partitions that should be mirroring but have no recent
+	// measurement.
 	Current, Unknown int32
 	Lag              int64
-	// SourceUp means that a recent response from the source covered at least one of the
+	// SourceUp means that the source has recently reported the offsets of at least one of the
 	// partitions.
 	SourceUp bool
 	RPO      time.Duration // longest time since any partition was last known to be caught up (recovery point objective)
@@ -31,7 +31,8 @@ type MirrorHealth struct {
 	Problem string
 }
 
-// ProtectionLimits returns the configured limits for [partition.Health.Protection].
+// ProtectionLimits returns the configured maximum lag, in records and in time, up to which a
+// partition counts as safe to fail over. See [partition.Health.Protection].
 func (n *Node) ProtectionLimits() protection.Limits {
 	v := n.settings()
 	return protection.Limits{Lag: v.Int64(config.ReadyMaxLagRecords), RPO: time.Duration(min(v.Int64(config.ReadyMaxLagMs), math.MaxInt64/int64(time.Millisecond))) * time.Millisecond}

@@ -88,8 +88,8 @@ func TestHoldSurvivesRestart(t *testing.T) {
 }
 
 // While a partition's leader moves on the source, no source broker reports the partition's last
-// mirror epoch. The failback must then retry the lookup. Concluding that the source never mirrored
-// the partition would truncate the entire log.
+// mirror epoch. The failback must then retry the lookup. If it concluded that the source never
+// mirrored the partition, it would truncate the entire log.
 func TestFailbackWhileTheSourceMovesALeader(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)

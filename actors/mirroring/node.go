@@ -37,9 +37,9 @@ type Config struct {
 	Secrets    *secrets.Ring     // decrypts mirror configs; nil if the node has no keys
 	Budget     *fetch.Budget     // limits the memory used by fetched data
 	Random     func() float64    // returns a value in [0, 1); must be safe for concurrent use
-	// Report returns the status of a node's replica, including whether the replica has applied the
-	// partition's replication stream (the journal) up to the given position in that stream. Report is
-	// nil in a single-node cluster.
+	// Report returns the status of a partition's replica on a node. The status says whether the
+	// replica has applied the journal (the JetStream stream that replicates the partition) up to
+	// the given position. Report is nil in a single-node cluster.
 	Report func(node messages.NodeID, key messages.PartitionKey, position int64) partition.ReplicaReport
 	// AppendBytesMax limits the size of a fetcher's appends (see
 	// [fetch.WorkerConfig.AppendBytesMax]). It is 0 in a single-node cluster.
@@ -47,7 +47,8 @@ type Config struct {
 	// DiskParallel limits how many partitions truncate their log or append markers at a time. Zero
 	// selects the default (see [partition.Config.DiskParallel]).
 	DiskParallel int
-	// ProgressFile is where the node saves the progress of mirror partitions.
+	// ProgressFile is where the node saves how far each mirror partition has been copied, so that
+	// lag can be reported after a restart.
 	ProgressFile string
 	// RefreshPause is the lower bound of the metadata refresh interval. Zero means one second.
 	RefreshPause time.Duration
@@ -237,8 +238,8 @@ func (n *Node) Conflicts(mirrorName string) []string {
 	})
 }
 
-// newTruncatedReplicaCounter returns the function that reports how many replicas have applied the leader's
-// truncation. It returns nil in a single-node cluster.
+// newTruncatedReplicaCounter returns the function that reports how many replicas have applied the
+// leader's truncation. It returns nil in a single-node cluster.
 func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, waited time.Duration) fsm.Convergence {
 	if n.config.Report == nil {
 		return nil
@@ -256,7 +257,7 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 		}
 		broker := config.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static)
 		values := config.TopicValues(t.Configs, broker)
-		position := r.State().Generation // a replica has applied the truncation once it reaches this point in the replication stream
+		position := r.State().Generation // the truncation's position in the stream that replicates the partition
 		return partition.ConvergenceView{
 			LagMax:   time.Duration(config.BrokerValues(broker, nil).Int64(config.ReplicaLagMax)) * time.Millisecond,
 			Replicas: part.Established(), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,

@@ -11,12 +11,13 @@ import (
 	"kagami/messages"
 )
 
-// progressActor is the actor RPC name under which a node serves its partition.ProgressTable.
+// progressActor is the actor RPC name under which a node serves its table of how far each mirror
+// partition has been copied (partition.ProgressTable).
 const progressActor = "progress"
 
-// trackProgress loads the saved progress of mirror partitions. It then periodically merges in the
-// other nodes' progress, saves the result and logs stalled mirrors. The returned function saves
-// one last time and ends the tracking.
+// trackProgress loads the saved table of how far each mirror partition has been copied. It then
+// periodically merges in the other nodes' tables, saves the result and logs stalled mirrors. The
+// returned function saves one last time and ends the tracking.
 func (n *Node) trackProgress(ctx context.Context) (stop func()) {
 	n.Partitions.LoadProgress(n.config.ProgressFile)
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))

@@ -238,7 +238,8 @@ func (n *Node) listActors(q *pb.ActorListQuery) *pb.ActorList {
 	return out
 }
 
-// stateTopicPartitionCount returns the partition count of __mirror_state, or 0 if the topic does not exist.
+// stateTopicPartitionCount returns the partition count of __mirror_state, or 0 if the topic does
+// not exist.
 func stateTopicPartitionCount(image *metadata.Image) int32 {
 	if t := image.Topic(messages.MirrorStateTopic); t != nil {
 		return int32(len(t.Partitions))

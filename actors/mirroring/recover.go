@@ -12,9 +12,10 @@ import (
 // recoverTimeout bounds the wait for the partitions' leaders.
 const recoverTimeout = 10 * time.Second
 
-// Recover returns the FAILED partitions of topics to their previous state, each on the
-// node that leads it. It returns one item per topic, in order. A topic fails if one of
-// its leaders does not respond, even if the others recovered their partitions.
+// Recover returns the FAILED partitions of topics to their previous state, each on the node that
+// leads it. It returns one item per topic, in order. An item has an error if the topic has no
+// FAILED partition, or if one of its leaders does not respond, even if the other leaders recovered
+// their partitions.
 func (n *Node) Recover(ctx context.Context, r messages.RecoverMirrorTopics) []messages.Item {
 	ctx, cancel := context.WithTimeoutCause(ctx, recoverTimeout, messages.ErrTimedOut)
 	defer cancel()

@@ -43,7 +43,8 @@ func TestRecoverIsSentToPartitionLeaders(t *testing.T) {
 	_, err = n.recoverCall().runOnNode(t.Context(), 2, requested)
 	require.ErrorContains(t, err, "disk")
 
-	// Now test how this node serves a recover request from another node. It has no FAILED partition.
+	// Now send this node a recover request as another node would. No partition is FAILED, so none
+	// is recovered.
 	body, err := json.Marshal(requested)
 	require.NoError(t, err)
 	response, err := n.config.Bus.Request(t.Context(), n.config.Bus.NodeRecover(1), body)

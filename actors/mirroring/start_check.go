@@ -27,10 +27,12 @@ const (
 )
 
 // CheckStart decides whether mirroring may start for each topic, and returns the results in request
-// order. Each partition leader compares its log with the source's while the topic is still
-// writable. A client may write after this check, so LOG_TRUNCATION repeats the comparison once
-// writes are blocked. If it finds such a write, the partition fails and waits for an operator
-// instead of truncating it.
+// order. Each partition leader compares its log with the source's, to find local records that the
+// start would remove.
+//
+// The topic is still writable during this check, so LOG_TRUNCATION repeats the comparison once
+// writes are blocked. If a client has written in between, the partition fails and waits for an
+// operator instead of removing the client's records.
 func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
 	image := n.config.Store.Image()
 	request, checks := n.prepareStart(ctx, image, cmd)
@@ -111,7 +113,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			check.Err = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, loop)
 			continue
 		}
-		if t == nil { // new topic: inherit the source's last mirror epochs, or this start would look like a failback
+		if t == nil { // new topic: copy the source's last mirror epochs, because lower ones here would indicate a failback
 			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax))
 			continue
 		}
@@ -128,10 +130,10 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 // including epochs from earlier mirrors. It fails unless every partition is STOPPED or has no
 // state.
 //
-// A start compares these epochs with the source's to tell which cluster the latest failover made
-// writable. A partition that was stopped before it caught up has a misleadingly low last mirror
-// epoch. Each result is therefore raised to just below the leader epoch in which the partition
-// became writable.
+// A start compares these epochs with the source's: the cluster with the higher epochs is the one
+// that the latest failover made writable. A partition that was stopped before it caught up has a
+// misleadingly low last mirror epoch. Each result is therefore at least the leader epoch in which
+// the partition became writable, minus one.
 func (n *Node) localLastMirrorEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
 	earlier := messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
 	if t.Mirror == "" {
@@ -211,9 +213,9 @@ func newPlannedStart(topic string, index int32) messages.PlannedStart {
 	return messages.PlannedStart{Topic: topic, Partition: index, LogEnd: messages.NoOffset, TruncateTo: messages.NoOffset, Records: -1, Bytes: -1, LastMirrorEpoch: messages.NoEpoch}
 }
 
-// PlanStart is a dry run of cmd: it reports what the start would truncate and changes nothing. It
-// covers the partitions that this node leads, the partitions that do not exist locally yet, and all
-// partitions of topics that are refused before their logs are compared.
+// PlanStart is a dry run of cmd: it reports what the start would truncate and changes nothing. The
+// result lists the partitions that this node leads, the partitions that do not exist locally yet,
+// and all partitions of topics that are refused before their logs are compared.
 func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
 	image := n.config.Store.Image()
 	var err error
@@ -240,8 +242,9 @@ func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([
 	return rows, err
 }
 
-// selectTopics lists the source topics that a start selects. If the source does not
-// respond, it lists the mirror's stopped topics instead.
+// selectTopics lists the source topics that the start request cmd applies to, according to the
+// request's and the mirror's patterns. If the source does not respond, it applies the patterns to
+// the mirror's stopped topics instead.
 func (n *Node) selectTopics(ctx context.Context, image *metadata.Image, cmd messages.StartMirrorTopics) ([]messages.MirrorTopic, error) {
 	m := image.Mirror(cmd.Mirror)
 	if m == nil {

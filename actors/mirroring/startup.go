@@ -30,7 +30,8 @@ func (n *Node) WaitStates(ctx context.Context) error {
 	}
 }
 
-// findUnreadyPartition returns a partition that is not ready, or nil if all are.
+// findUnreadyPartition returns a mirror partition that this node leads and that has not loaded its
+// state yet, or is STOPPED but still read-only. It returns nil if there is none.
 func (n *Node) findUnreadyPartition(image *metadata.Image) *messages.TopicPartition {
 	for _, t := range image.Topics() {
 		if !partition.NeedsActors(image, t) {

@@ -61,8 +61,8 @@ func (n *testNode) commitLocally(group string, tp messages.TopicPartition, offse
 	require.NoError(n.t, a.Positions[0])
 }
 
-// The offsets of the selected groups move forwards and backwards with the source's, clamped to the
-// local log. An offset that is deleted on the source is kept locally.
+// The offsets of the selected groups follow the source's, forwards and backwards, but stay within
+// the local log's start and end offsets. An offset that is deleted on the source is kept locally.
 func TestOffsetSyncClampsAndFiltersGroups(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 2, 2)

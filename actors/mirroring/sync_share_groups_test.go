@@ -38,7 +38,8 @@ func (n *testNode) checkShareStartOffset(group string, tp messages.TopicPartitio
 	return err
 }
 
-// Start offsets are clamped to the local log, survive a restart and no longer change after a stop.
+// The copied start offsets of a share group stay within the local log's offset range, survive a
+// restart and no longer change after the topic is stopped.
 func TestShareStartOffsetsAreSynced(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 3)

@@ -57,7 +57,7 @@ type (
 	jobResult struct {
 		incarnation, number int64
 		in                  fsm.Input
-		opened              uint32                 // non-zero if the job made the log writable; equals job.openWork
+		opened              uint32                 // if the job made the log writable, the id of that request (job.openWork); otherwise 0
 		finished            persistence.Truncation // any earlier truncation that failed on a full disk and has since completed
 	}
 	proactiveBumpDone struct{ incarnation int64 }
@@ -91,9 +91,9 @@ type partitionActor struct {
 	cancelJob context.CancelFunc
 
 	// grant permits the removal of local records after an operator's recover request with --force.
-	// The permission lasts until the first successful fetch or the next failure, pause or stop. It is
-	// kept only in memory, so after a leader change the partition fails again and the operator must
-	// repeat the request.
+	// The permission lasts until the first successful fetch or the next failure, pause or stop. It
+	// is not persisted, so if the leader changes first, the partition fails again and the operator
+	// must repeat the request.
 	grant *removalGrant
 
 	readNumber int64  // number of the latest read request to the coordinator
@@ -168,7 +168,8 @@ func (p *partitionActor) Receive(c actor.Context) {
 	}
 }
 
-// recoverIfFailed retries the partition if it is FAILED, and reports whether it did.
+// recoverIfFailed retries the partition if it is FAILED, and reports whether it did. A request with
+// --force also permits the retry to remove local records.
 func (p *partitionActor) recoverIfFailed(c actor.Context, request fsm.Recover) bool {
 	if !p.core.View().Loaded || p.core.State() != messages.StateFailed {
 		return false
@@ -344,8 +345,8 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 	}
 	p.handleInput(c, in(missing))
 	if s.State == messages.StateFailed {
-		// Have the mirror recheck the topic, because the cause of the failure may have been fixed
-		// while the partition had no leader.
+		// Ask the mirror actor to recheck the topic on the source, because the cause of the failure
+		// may have been fixed while the partition had no leader.
 		p.manager.config.Source.Suspect(w.mirror, w.tp.Topic, s.Hold == messages.HoldMirrorLoop)
 	}
 	if from, to, ok := w.replica.GapAtOpen(w.mirror); ok && (s.GapFrom != from || s.GapTo != to) {
@@ -363,9 +364,10 @@ func (p *partitionActor) setTimer(c actor.Context, o fsm.SetTimer) {
 	p.nextRetry = p.manager.config.Clock.Now().Add(o.Delay)
 }
 
-// allowWritesIfStopped lets clients write to a STOPPED partition. It is also called after every
-// metadata change. If the operator starts the topic and stops it again at once, the replica blocks
-// writes, but the partition stays STOPPED and no transition would unblock them.
+// allowWritesIfStopped lets clients write to a partition that is STOPPED and should remain so. It
+// runs when the stop has finished and again after every metadata change. The repeat is needed if
+// the operator starts the topic and at once stops it again: the replica then blocks writes, but the
+// partition stays STOPPED, so no transition would unblock them.
 func (p *partitionActor) allowWritesIfStopped() {
 	if p.open && p.core.State() == messages.StateStopped && p.core.View().Desired == messages.DesiredStopped {
 		p.worker.replica.SetAdmit(true)

@@ -329,7 +329,8 @@ func TestMirrorFailoverAndFailback(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, messages.StateStopped, states[tp0].State)
 
-	// A start truncates everything after the source's last mirror epoch.
+	// Starting the topic again truncates everything after the last mirror epoch that the source
+	// reports.
 	n.source.set(func(s *fakeSource) { s.lastMirrorEpoch = 3 })
 	n.setDesired(messages.DesiredActive)
 	n.awaitFetching()

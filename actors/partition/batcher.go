@@ -79,10 +79,11 @@ type (
 	}
 )
 
-// batcher combines the state reads, state writes and epoch bumps of all partitions on a node. Each
-// mirror has at most one read and one write in flight, and the reads and writes that arrive
-// meanwhile are combined into the next request. Stopping 10,000 partitions therefore takes only a
-// few requests per step. Reads and writes are retried until the coordinator gives a final response.
+// batcher combines the state reads, state writes and epoch bumps of all partitions on a node. For
+// each mirror, at most one read request and one write request to the coordinator are in flight.
+// Reads and writes that arrive meanwhile are combined into the next request. Stopping 10,000
+// partitions therefore takes only a few requests per step. Reads and writes are retried until the
+// coordinator accepts or permanently rejects them.
 type batcher struct {
 	states  coordinator.Client
 	bumper  EpochBumper
@@ -194,8 +195,8 @@ func (bt *batcher) dropIfEmpty(mirror string) {
 	}
 }
 
-// onWritesDone delivers final outcomes to the partitions and schedules a retry for the remaining
-// writes.
+// onWritesDone tells the partitions which state writes the coordinator accepted or permanently
+// rejected, and schedules a retry for the remaining writes.
 func (bt *batcher) onWritesDone(c actor.Context, m writesDone) {
 	q := bt.queueFor(m.mirror)
 	var retries []writeRequest

@@ -34,8 +34,8 @@ func (w worker) raiseEpoch(ctx context.Context, o fsm.RaiseEpoch) fsm.Input {
 	return fsm.Raised{Work: o.Work, Epoch: w.replica.State().LeaderEpoch, Min: minEpoch}
 }
 
-// bumpIfSourceIsClose looks up the source's leader epoch and raises the local leader epoch if that
-// is less than fsm.BumpThreshold ahead of the source's.
+// bumpIfSourceIsClose looks up the source's leader epoch and raises the local leader epoch unless
+// it is at least fsm.BumpThreshold above the source's.
 func (w worker) bumpIfSourceIsClose(ctx context.Context) error {
 	sourceEpoch, err := w.manager.config.Source.SourceEpoch(ctx, w.mirror, w.tp)
 	if err != nil || sourceEpoch <= w.replica.State().LeaderEpoch-fsm.BumpThreshold {

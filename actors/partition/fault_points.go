@@ -31,8 +31,8 @@ func outputName(o fsm.Output) string {
 	}
 }
 
-// stateWriteName names a write in fault points: the new state, "LME" if it only stores the last mirror
-// epoch, and "note" otherwise.
+// stateWriteName returns the name by which crash tests identify a state write: the new state, "LME"
+// if the write only stores the last mirror epoch, and "note" otherwise.
 func stateWriteName(w fsm.Write) string {
 	switch {
 	case w.State != messages.StateUnknown:

@@ -43,7 +43,7 @@ type Health struct {
 
 	state       messages.State
 	desired     messages.Desired
-	wasComplete bool // the copy has been complete at least once
+	wasComplete bool // the partition has caught up with the source at least once
 	fetchFailed bool // the latest fetch failed
 }
 
@@ -51,7 +51,8 @@ type Health struct {
 // ordinary leader change on the source.
 const fetchErrorGrace = 5 * time.Second
 
-// Protection says what the partition would lose if the source failed now.
+// Protection rates how well the partition is protected if the source fails now: protected, catching
+// up, at risk or already failed over. limits is the most lag that still counts as protected.
 func (h Health) Protection(limits protection.Limits) protection.Partition {
 	p := protection.Partition{Level: protection.AtRisk, Lag: h.Lag, RPO: -1}
 	if h.wasComplete {

@@ -21,8 +21,9 @@ type replicaReader interface {
 	Log() persistence.Log
 	State() persistence.ReplicaState
 	actors.Leadership
-	// ReconcileTruncations, GapAtOpen and HasTruncations do not block, so the actor may call them
-	// from Receive.
+	// ReconcileTruncations, GapAtOpen and HasTruncations report the truncations and skipped source
+	// offsets that the replica has recorded. They do not block, so the actor may call them from
+	// Receive.
 	ReconcileTruncations(mirror string, stored persistence.Truncation) (missing persistence.Truncation)
 	GapAtOpen(mirror string) (from, to int64, ok bool)
 	HasTruncations() bool
@@ -58,8 +59,8 @@ type Source interface {
 	// SourceMirrors describes the mirrors that are configured on the source cluster. The result
 	// comes from a request that is sent after this call.
 	SourceMirrors(ctx context.Context, mirror string) (fetch.Mirrors, error)
-	// CommonPrefix finds the offset up to which the local log matches the source's (see
-	// [fetch.Source.CommonPrefix]).
+	// CommonPrefix finds the offset, at most limit, up to which the local log has the same records
+	// as the source's (see [fetch.Source.CommonPrefix]).
 	CommonPrefix(ctx context.Context, mirror string, tp messages.TopicPartition, local fetch.LocalLog, limit int64) (fetch.Prefix, error)
 	// SourceEpoch returns the source's leader epoch from a metadata refresh that starts after the
 	// call.

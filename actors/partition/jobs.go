@@ -74,8 +74,8 @@ func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Le
 		Lag:    w.lag,
 		Notify: func(e fetch.Event) { root.Send(self, fetchEvent{incarnation: incarnation, work: work, event: e}) },
 	}
-	// Mark the job mustFinish. If it were canceled midway, its request to start fetching could still
-	// reach the fetcher after a later request to stop.
+	// Set mustFinish, so that the job is never canceled. A canceled job's request to start fetching
+	// could still reach the fetcher after a later request to stop fetching.
 	return job{mustFinish: true, run: func(ctx context.Context) fsm.Input {
 		err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeMirroring); return err })
 		if err == nil {
@@ -148,9 +148,9 @@ func (w worker) withDiskSlot(ctx context.Context, f func() error) error {
 	return f()
 }
 
-// sealHeldLog seals the log of a partition that is FAILED without automatic retries. A sealed log
-// accepts no records, and its retention and compaction are suspended on every replica. If sealing
-// fails, the next metadata refresh triggers another attempt.
+// sealHeldLog freezes the log of a partition that is FAILED without automatic retries, by putting
+// the log in sealed mode. A sealed log accepts no records, and its retention and compaction are
+// suspended on every replica. If sealing fails, the next metadata refresh triggers another attempt.
 func (w worker) sealHeldLog(ctx context.Context) fsm.Input {
 	if err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeSealed); return err }); err != nil {
 		w.manager.logStepFailure(w.tp, "seal a held partition", err)

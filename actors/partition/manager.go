@@ -136,9 +136,9 @@ func NewManager(ctx context.Context, config Config) *Manager {
 	return ps
 }
 
-// Apply starts, updates and stops actors to match a metadata image that the replicas have already
-// applied. Images must be passed in order. topics names the changed topics, and nil means all.
-// Apply does not block.
+// Apply starts, updates and stops actors so that one runs for each mirror partition that this node
+// leads in image. Images must be passed in order, and after the local replicas have applied them.
+// topics names the changed topics, and nil means all. Apply does not block.
 func (m *Manager) Apply(image *metadata.Image, topics map[string]struct{}) {
 	m.image.Store(image)
 	m.config.System.Root.Send(m.pid, imageApplied{image: image, topics: topics})

@@ -36,8 +36,8 @@ const (
 	progressIntervalPerRow = time.Millisecond
 )
 
-// ProgressTable holds the latest known progress of each mirror partition. A published table is
-// immutable.
+// ProgressTable records how far each mirror partition has been copied, as last known. A table must
+// not be modified once it is stored in the Manager.
 type ProgressTable map[messages.PartitionKey]messages.Progress
 
 type progressRow struct {
@@ -112,8 +112,9 @@ func (m *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTab
 	return persistence.ReplaceFile(persistence.OSFS{}, file, encoded)
 }
 
-// restoreProgress initializes the partition's progress from its stored state or from the node's
-// progress table, whichever is newer.
+// restoreProgress initializes the record of how far the partition has been copied. It uses the
+// value stored at the mirror coordinator or the one in this node's progress table, whichever is
+// newer.
 func (w worker) restoreProgress(stored messages.PartitionState) {
 	w.lag.Restore(stored.Progress)
 	if stored.State != messages.StateStopped { // a STOPPED partition's stored progress is final, so the table is not consulted
@@ -121,7 +122,9 @@ func (w worker) restoreProgress(stored messages.PartitionState) {
 	}
 }
 
-// progressFor returns the progress to store with a change to the given state.
+// progressFor returns the record of how far the partition has been copied, to be stored with a
+// change to the given state. For STOPPED it first adds the time of the stop and the offset at which
+// client writes begin. It clears both when mirroring starts again.
 func (w worker) progressFor(state messages.State) messages.Progress {
 	now, endOffset := w.manager.config.Clock.Now(), w.replica.State().End
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
@@ -130,8 +133,8 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	case state == messages.StateMirroring && stopped:
 		w.lag.Update(now, func(p *messages.Progress) {
 			if endOffset >= p.LocalWritesFrom {
-				// This is a failback. Clients have been writing to this log since the stop, so discard the
-				// progress from before the stop.
+				// This is a failback. Clients have been writing to this log since the stop, so
+				// discard the progress from before the stop.
 				*p = messages.Progress{Version: p.Version, End: endOffset, CompactionRiskAt: p.CompactionRiskAt}
 			}
 			p.StoppedAt, p.LocalWritesFrom = 0, 0
@@ -140,9 +143,10 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	return w.lag.Snapshot().Progress
 }
 
-// reconcileProgress updates the recorded progress to match a log whose mirrored records end at
-// endOffset. If a power failure or a truncation has shortened the log, the time at which the
-// partition was last caught up is moved back to the timestamp of the newest remaining record.
+// reconcileProgress corrects the record of how far the partition has been copied, given that the
+// log's mirrored records end at endOffset. If a power failure or a truncation has shortened the
+// log, the time at which the partition was last caught up is moved back to the timestamp of the
+// newest remaining record.
 func (w worker) reconcileProgress(endOffset int64) {
 	s := w.lag.Snapshot()
 	known := s.Progress

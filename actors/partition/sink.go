@@ -17,15 +17,17 @@ import (
 	"kagami/persistence"
 )
 
-// replicaSink is the fetch.Sink through which a fetch worker writes to the local replica. It
-// checks every truncation and log start change against [fsm.DecideRemoval].
+// replicaSink is the fetch.Sink through which a fetch worker writes to the local replica. Before it
+// truncates the log or advances the log start offset, it asks [fsm.DecideRemoval] whether the
+// records may be removed.
 type replicaSink struct {
 	worker
 	grant *removalGrant // the operator's start or recover request that is being executed, or nil
-	// generation is the replica's fencing token as of the last State call. The token changes when the
-	// log is truncated, is sealed against appends or gets a new leader. Every append carries the
-	// token, so that batches fetched before such a change are rejected. RestartAt updates this field,
-	// because the fetcher itself requested that change.
+	// generation is the replica's fencing token as of the last State call. The replica changes its
+	// token when the log is truncated, is closed to appends or gets a new leader. Every append
+	// carries this field, so that batches fetched before such a change are rejected. RestartAt
+	// updates the field, because the fetcher itself requested that change and must be able to go on
+	// appending.
 	generation atomic.Int64
 }
 
@@ -64,8 +66,9 @@ func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.
 	return action, nil
 }
 
-// decideTruncation checks a truncation against fsm.DecideRemoval and returns the offset to truncate
-// to. That policy may reject the truncation or extend it to the entire log.
+// decideTruncation asks fsm.DecideRemoval whether the log may be truncated to offset, and returns
+// the offset and reason to use. It returns an error if the truncation is not allowed, and offset 0
+// if the entire log must be removed and copied again.
 func (s *replicaSink) decideTruncation(offset int64, why messages.Removal) (int64, messages.Removal, error) {
 	state := s.replica.State()
 	action, err := s.decideRemoval(&why, offset > state.LogStart && offset < state.End && s.replica.TruncationNeedsRecopy(offset))
@@ -149,7 +152,7 @@ func (s *replicaSink) clampAndRemove(ctx context.Context, endOffset int64, remov
 const clampStopGrace = time.Second
 
 // clampGroupOffsets lowers committed group offsets to endOffset. It gives up if the topic is being
-// stopped, so that an unavailable group coordinator cannot block a failover.
+// stopped or was deleted, so that an unavailable group coordinator cannot block a failover.
 func (s *replicaSink) clampGroupOffsets(ctx context.Context, endOffset int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	watched := make(chan struct{})
@@ -188,8 +191,9 @@ func (s *replicaSink) RaiseLogStart(ctx context.Context, offset int64, why messa
 	return sinkError(s.replica.FollowLogStart(ctx, offset, why))
 }
 
-// sinkError additionally marks an error as ErrNotLeader if it only means that the fetch worker's
-// view of the log is outdated: the log end has moved, or the partition has become writable.
+// sinkError wraps err in ErrNotLeader if err only means that the fetch worker's view of the log is
+// outdated: the log end has moved, or the partition has become writable. It returns other errors
+// unchanged.
 func sinkError(err error) error {
 	if errors.Is(err, replica.ErrNotLogEnd) || errors.Is(err, replica.ErrWritable) {
 		return fmt.Errorf("%w: %w", messages.ErrNotLeader, err)

@@ -87,8 +87,9 @@ func (s *supervisor) apply(c actor.Context, m imageApplied) {
 	}
 }
 
-// reconcileTopic starts and stops a topic's partition actors to match the current metadata. The
-// previous metadata reveals which partitions were deleted.
+// reconcileTopic starts an actor for each of a mirror topic's partitions that this node leads, and
+// stops the topic's other partition actors. previous is the earlier metadata, which shows the
+// partitions that have since been deleted.
 func (s *supervisor) reconcileTopic(c actor.Context, name string, previous *metadata.Image) {
 	count := 0
 	if t := s.image.Topic(name); t != nil {
@@ -107,8 +108,8 @@ func (s *supervisor) reconcileTopic(c actor.Context, name string, previous *meta
 	}
 }
 
-// watchLeadership subscribes to the leadership of a partition. If the replica is unavailable, it schedules a
-// retry and returns nil.
+// watchLeadership subscribes to the leadership of a partition. If the replica is unavailable, it
+// schedules a retry and returns nil.
 func (s *supervisor) watchLeadership(c actor.Context, tp messages.TopicPartition) *partitionWatch {
 	config := s.manager.config
 	replica, err := config.Replica(tp)
@@ -165,7 +166,7 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	switch {
 	case h != nil && (!led || h.Key != want.key || h.Mirror != want.mirror || h.term != term || h.replica != replica):
 		if h.Key == want.key {
-			h.assigned.Store(&want) // tell the stopping actor if the topic has left the mirror, or it would block client writes
+			h.assigned.Store(&want) // the stopping actor must learn if the topic has left the mirror, or it would block client writes
 		}
 		s.stop(c, h)
 	case h != nil:
@@ -179,9 +180,9 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	}
 }
 
-// NeedsActors reports whether a topic's partitions need partition actors, as mirror topics do.
-// With mirror.version=0 only stopped mirror topics get actors, so that their failover completes
-// and they stay writable.
+// NeedsActors reports whether a topic's partitions need partition actors, which is true for mirror
+// topics. If mirroring is disabled (mirror.version=0), only stopped mirror topics get actors, so
+// that their failover completes and they stay writable.
 func NeedsActors(image *metadata.Image, t *metadata.Topic) bool {
 	return t.Mirror != "" && (image.MirrorVersion() >= 1 || t.Desired == messages.DesiredStopped)
 }

@@ -13,8 +13,9 @@ import (
 )
 
 // truncateToSource performs LOG_TRUNCATION: it blocks appends and truncates the log to the prefix
-// that the log shares with the source. grant is non-nil if an operator ran recover with --force.
-// Otherwise the principal and --force flag of the topic's start request apply.
+// that the log shares with the source. grant names the operator who permits the removal of local
+// records, after a recover request with --force. If grant is nil, the principal and --force flag of
+// the topic's start request are used.
 func (w worker) truncateToSource(ctx context.Context, work uint32, grant *removalGrant) fsm.Input {
 	if err := w.withDiskSlot(ctx, func() error { return w.sealAtLogEnd(ctx) }); err != nil {
 		return failureInput(work, "seal", err)
@@ -61,10 +62,12 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	return fsm.Truncated{Work: work, Truncation: fsm.Truncation(truncation)}
 }
 
-// sealAtLogEnd seals the log, which blocks appends and records the current log end as the seal
-// offset. A log that is already sealed is unsealed first, because it would otherwise keep its old
-// seal offset. The next failover would then find the previous failover's MIRROR_PID_RESET above
-// that offset and skip writing its own.
+// sealAtLogEnd puts the log in sealed mode, which blocks mirrored and client appends and records
+// the current log end as the offset at which mirroring ended.
+//
+// A log that is already sealed would keep its old offset, so it is unsealed first. Otherwise the
+// next failover would find the previous failover's MIRROR_PID_RESET above that offset, take it for
+// its own, and not write a new one.
 func (w worker) sealAtLogEnd(ctx context.Context) error {
 	if w.replica.State().Mode == messages.ModeSealed {
 		if _, err := w.replica.SetMode(ctx, messages.ModeMirroring); err != nil {

@@ -15,18 +15,20 @@ import (
 // scanChunkBytes is how much of a log one step of a header scan covers.
 const scanChunkBytes = 64 << 20
 
-// StartFacts holds the topic-level inputs for deciding whether a partition can start safely.
+// StartFacts holds what is known about a topic when deciding whether its partitions can start
+// mirroring without losing records.
 type StartFacts struct {
 	fsm.Lineage
 	Force bool
-	// Unknown says why a mirror loop could not be ruled out. If it is set, only partitions with an
-	// empty log may start.
+	// Unknown is set if it could not be checked whether the source is itself mirroring the topic (a
+	// mirror loop), and gives the reason. Only partitions with an empty log may then start.
 	Unknown string
 }
 
-// LoopCheckFailure returns why a mirror loop could not be ruled out, given the error of the loop
-// check, or "" if the start may proceed. A forced start may proceed if the source does not
-// disclose its mirrors, but not if the check failed temporarily.
+// LoopCheckFailure interprets err, the result of checking whether the source is itself mirroring a
+// topic (a mirror loop). It returns "" if the start may proceed, and otherwise the reason why it
+// may not. A forced start may proceed if the source does not disclose its mirrors, but not after
+// any other error.
 func LoopCheckFailure(err error, force bool) string {
 	if err == nil || force && errors.Is(err, fetch.ErrLoopUnknown) {
 		return ""
@@ -42,9 +44,9 @@ type truncationPlan struct {
 	why    messages.Removal
 }
 
-// planTruncation compares the log with the source's and classifies the records that the source
-// lacks. It is used by the dry run of a start, by the safety check before a start and by
-// LOG_TRUNCATION.
+// planTruncation compares the log with the source's and returns the offset to truncate to, the
+// amount of data above that offset, and the reason why the source lacks it. It is used by the dry
+// run of a start, by the safety check before a start and by LOG_TRUNCATION.
 func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncationPlan, error) {
 	log, limit := w.replica.Log(), w.replica.State().End
 	if limit == 0 {
@@ -69,9 +71,9 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		plan.offset = min(plan.offset, epochEndOffset(log, max(lastMirrorEpoch, own)))
 	}
 	if plan.offset <= log.LogStart() {
-		// The truncation leaves no local record. Restart the log no later than the source's log start
-		// offset. The offsets that local retention has deleted cannot be compared, and the source may
-		// have different records there.
+		// The truncation removes every local record, so choose where the empty log restarts: at or
+		// before the source's log start offset. A later offset would skip source records that could
+		// not be compared, because local retention has deleted those offsets.
 		plan.offset = min(plan.offset, prefix.SourceStart)
 	}
 	if plan.logTail, err = scanTail(w.replica, plan.offset); err != nil {
@@ -107,7 +109,7 @@ func epochEndOffset(log persistence.Log, epoch int32) int64 {
 type logTail struct {
 	records, bytes  int64 // totals for all batches, including control batches
 	dataRecords     int64
-	onlyStopMarkers bool // the range holds nothing but a failover's ABORT and MIRROR_PID_RESET markers
+	onlyStopMarkers bool // the range has no data and no COMMIT marker, only markers such as those that a failover writes
 }
 
 func scanTail(replica Replica, offset int64) (logTail, error) {

@@ -12,7 +12,8 @@ import (
 	"kagami/messages"
 )
 
-// Ref addresses the running actor of one coordinator shard.
+// Ref addresses a running shard, which is the actor for one partition of a coordinator's internal
+// topic.
 type Ref struct {
 	root    *actor.RootContext
 	pid     *actor.PID
@@ -21,9 +22,10 @@ type Ref struct {
 	cancel  context.CancelFunc
 }
 
-// Call sends a request to a shard that uses [Server] and waits for the response. The error wraps
-// [messages.ErrNotCoordinator] if the shard stops first, and [messages.ErrTimedOut] if ctx ends
-// or the optional channel abandoned is closed. The request may still take effect after an error.
+// Call sends a request to a coordinator's actor (a shard), which must embed [Server], and waits for
+// the response. The error wraps [messages.ErrNotCoordinator] if the shard stops first, and
+// [messages.ErrTimedOut] if ctx ends or the optional channel abandoned is closed. The request may
+// still take effect after an error.
 func Call[Resp, Req any](ctx context.Context, to *Ref, req Req, abandoned <-chan struct{}) (resp Resp, err error) {
 	reply := make(chan Resp, 1)
 	to.root.Send(to.pid, call[Req, Resp]{req: req, reply: reply})
@@ -42,8 +44,8 @@ func Call[Resp, Req any](ctx context.Context, to *Ref, req Req, abandoned <-chan
 // error if the shard is unavailable.
 type inspect[Core any] func(core *Core, err error)
 
-// List calls list inside the actor of every shard on this node and concatenates the results in
-// no particular order. It fails if a shard is still loading.
+// List calls list with the in-memory state of every coordinator actor (shard) in s, inside that
+// actor, and concatenates the results in no particular order. It fails if a shard is still loading.
 func List[Core, T any](ctx context.Context, s *Set, list func(*Core) []T) ([]T, error) {
 	type result struct {
 		items []T

@@ -82,8 +82,9 @@ type Hooks[Core any] struct {
 	AppendBytesMax int
 }
 
-// Lifecycle keeps a coordinator's in-memory state, the core, equal to a replay of its log. A shard
-// actor embeds it and uses it only from Receive.
+// Lifecycle keeps a coordinator's in-memory state (Core) consistent with its log. It replays the
+// log at startup, and again whenever the two may differ. A shard actor embeds the Lifecycle and
+// uses it only from Receive.
 type Lifecycle[Core any] struct {
 	Env
 	Core *Core // the coordinator's in-memory state; nil while the log is being replayed
@@ -102,8 +103,8 @@ func NewLifecycle[Core any](env Env, hooks Hooks[Core]) *Lifecycle[Core] {
 	return l
 }
 
-// Next processes the actor's current message. It returns the event or message that the actor must
-// handle itself, or nil if there is none.
+// Next handles the actor's current message if it concerns loading, appending or stopping. It
+// returns the event or message that the actor must handle itself, or nil if there is none.
 func (l *Lifecycle[Core]) Next(c actor.Context) any {
 	message := c.Message()
 	if m, ok := message.(stamped); ok {

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// AppendBytesTarget is the size at which an encoder stops adding writes to an append.
+	// AppendBytesTarget is the size in bytes at which ServerHooks.Encode stops adding queued writes
+	// to an append.
 	AppendBytesTarget = 1 << 20
 	// pendingMax is the number of pending requests above which a shard rejects new ones.
 	pendingMax = 100_000

@@ -79,8 +79,9 @@ func NewSet(ctx context.Context, config Config) *Set {
 	return s
 }
 
-// Apply starts and stops shards to match a metadata image that the replicas have already applied.
-// If prune is set, every shard then receives [Prune]. Apply does not block.
+// Apply starts and stops shards so that one runs for each partition of the internal topic that this
+// node leads in image. The local replicas must already have applied image. If prune is set, every
+// shard then receives [Prune]. Apply does not block.
 func (s *Set) Apply(image *metadata.Image, prune bool) {
 	s.image.Store(image)
 	s.config.System.Root.Send(s.pid, imageApplied{image: image, prune: prune})
@@ -89,8 +90,8 @@ func (s *Set) Apply(image *metadata.Image, prune bool) {
 // Image returns the cluster metadata most recently passed to Apply.
 func (s *Set) Image() *metadata.Image { return s.image.Load() }
 
-// DeletesTopic reports whether one of the changed topics exists in the current image but not in
-// the given newer one.
+// DeletesTopic reports whether one of the changed topics was deleted, that is, exists in the
+// metadata last passed to Apply but not in next.
 func (s *Set) DeletesTopic(next *metadata.Image, changed map[string]struct{}) bool {
 	for name := range changed {
 		if s.Image().Topic(name) != nil && next.Topic(name) == nil {
@@ -103,8 +104,8 @@ func (s *Set) DeletesTopic(next *metadata.Image, changed map[string]struct{}) bo
 // Running returns the running shards by partition. The caller must not modify the map.
 func (s *Set) Running() map[int32]*Ref { return *s.running.Load() }
 
-// ForKey returns the shard that owns a key, such as a group id. The error wraps
-// [messages.ErrCoordinatorLoading] if the shard is about to start on this node, and
+// ForKey returns the shard that coordinates a key, such as a group id. If that shard is not running
+// on this node, the error wraps [messages.ErrCoordinatorLoading] if it is about to start here, and
 // [messages.ErrNotCoordinator] otherwise.
 func (s *Set) ForKey(key string) (*Ref, error) {
 	t := s.Image().Topic(s.config.Topic)

@@ -62,9 +62,9 @@ func New(ctx context.Context, config Config) *Coordinator {
 	return s
 }
 
-// Apply updates the actors to match a metadata image that the replicas have already applied.
-// Images must be passed in order. topics names the changed topics, and nil means all. Apply does
-// not block.
+// Apply starts and stops actors so that one runs for each __share_group_state partition that this
+// node leads in image. Images must be passed in order, and after the local replicas have applied
+// them. topics names the changed topics, and nil means all. Apply does not block.
 func (c *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) {
 	c.states.Apply(image, c.states.DeletesTopic(image, topics))
 }
@@ -227,8 +227,8 @@ func callGroup[A groups.Response](ctx context.Context, gs GroupCoordinator, req 
 	return a, nil
 }
 
-// storeMirroredOffsets stores start offsets that a mirror has copied and clamped to the local logs.
-// It skips a group if this cluster has a group of another type with the same name.
+// storeMirroredOffsets stores the share group start offsets that a mirror has copied from its
+// source. It skips a group if this cluster has a group of another type with the same name.
 func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {

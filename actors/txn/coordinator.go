@@ -93,8 +93,8 @@ func New(ctx context.Context, config Config) *Coordinator {
 	return co
 }
 
-// Apply starts and stops the actors of __transaction_state partitions to match a metadata image
-// that the replicas have already applied. It does not block.
+// Apply starts and stops actors so that one runs for each __transaction_state partition that this
+// node leads in image. The local replicas must already have applied image. Apply does not block.
 func (co *Coordinator) Apply(image *metadata.Image) { co.shards.Apply(image, false) }
 
 // ApplySettings applies the node's dynamic settings from a metadata image.

@@ -63,8 +63,8 @@ func (w *MarkerWriter) write(ctx context.Context, m txns.Marker, tp messages.Top
 	return r.AppendMarker(ctx, m, w.Clock.Now().UnixMilli())
 }
 
-// markerFaultPoint marks a fault point around the append of a marker, such as
-// "marker.data.COMMIT.before".
+// markerFaultPoint marks a place before or after the append of a transaction marker at which crash
+// tests can kill the process. An example name is "marker.data.COMMIT.before".
 func markerFaultPoint(tp messages.TopicPartition, m txns.Marker, place string) {
 	if !invariant.FaultPoints {
 		return

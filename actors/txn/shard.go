@@ -147,8 +147,8 @@ func encodeTxnWrites(queue []txn.Write, millis int64) (n int, batches []byte, ef
 	return n, batch.Append(nil, batch.Plain(), records...), faultPointName(queue[0])
 }
 
-// faultPointName names an append after its first write, as in the fault point
-// "transactions.store(PrepareCommit).before".
+// faultPointName returns the name by which crash tests identify an append, given its first write.
+// An example is "store(PrepareCommit)". The name is empty without the faultpoints build tag.
 func faultPointName(w txn.Write) string {
 	if !invariant.FaultPoints {
 		return ""

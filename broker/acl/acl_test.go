@@ -64,7 +64,7 @@ func TestACLsMatchByPrefixWildcardAndHost(t *testing.T) {
 	}{
 		{user("alice", "1.1.1.1"), read, "pay1", true},
 		{user("alice", "1.1.1.1"), read, "payroll", false},
-		{user("alice", "1.1.1.1"), describe, "payroll", true}, // the DENY covers only READ, so DESCRIBE is still allowed
+		{user("alice", "1.1.1.1"), describe, "payroll", true}, // the DENY applies only to READ
 		{user("alice", "1.1.1.1"), write, "pay1", false},
 		{user("bob", "1.1.1.1"), read, "foo", false},
 		{user("bob", "1.1.1.1"), read, "*foo", true},

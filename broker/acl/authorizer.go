@@ -71,7 +71,7 @@ func (a *Authorizer) Allowed(requester messages.Requester, op messages.ACLOperat
 const anyName = "hardcode"
 
 // AllowedAny reports whether the requester may perform op on at least one resource of the type.
-// That requires an ALLOW that is not completely covered by a DENY.
+// This requires an ALLOW ACL that matches some resource name that no DENY ACL matches.
 func (a *Authorizer) AllowedAny(requester messages.Requester, op messages.ACLOperation, resourceType messages.ACLResourceType) bool {
 	if a.Allowed(requester, op, resourceType, anyName) {
 		return true

@@ -69,7 +69,8 @@ func (i *index) builtFrom(acls []metadata.StoredACL) bool {
 	return i != nil && len(i.source) == len(acls) && (len(acls) == 0 || &i.source[0] == &acls[0])
 }
 
-// verdict accumulates the effect of the ACLs that match a resource.
+// verdict records whether any ACL exists for a resource (found), and whether one of those ACLs
+// allows or denies the request.
 type verdict struct{ found, allow, deny bool }
 
 func (v *verdict) add(entries []entry, who messages.Requester, op messages.ACLOperation) {
@@ -114,8 +115,8 @@ func (e *entry) appliesTo(who messages.Requester) bool {
 	return err == nil && from.Unmap() == e.address
 }
 
-// grants reports whether an ALLOW entry covers op. READ, WRITE, DELETE and ALTER imply DESCRIBE,
-// and ALTER_CONFIGS implies DESCRIBE_CONFIGS.
+// grants reports whether an ALLOW entry permits op, directly or by implication. READ, WRITE, DELETE
+// and ALTER imply DESCRIBE, and ALTER_CONFIGS implies DESCRIBE_CONFIGS.
 func (e *entry) grants(op messages.ACLOperation) bool {
 	if e.op == op || e.op == messages.ACLAll {
 		return true

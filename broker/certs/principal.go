@@ -36,7 +36,8 @@ var (
 // RULE:pattern/replacement/[LU] with RE2 patterns.
 //
 // As in Kafka, a rule applies if its pattern matches the entire subject, but the replacement is
-// then applied to every unanchored match. The two differ when a pattern ends in a lazy group.
+// then applied to every unanchored match. An unanchored match can be shorter than the subject, for
+// example if the pattern ends in a lazy group.
 func ParseRules(text string) (Rules, error) {
 	var out Rules
 	for rest := strings.TrimSpace(text); rest != ""; {

@@ -36,8 +36,8 @@ type Server struct {
 	config  *tls.Config
 }
 
-// fileStamps detects changes to the key store and trust store files. An element is nil if there is
-// no file.
+// fileStamps holds the os.Stat results of the key store and trust store files, which are compared
+// to detect changes. An element is nil if there is no file.
 type fileStamps [2]os.FileInfo
 
 func (s fileStamps) same(b fileStamps) bool {

@@ -127,8 +127,8 @@ func (l *Limiter) bucketLocked(now time.Time, s Quota) *bucket {
 	return b
 }
 
-// dropIdleLocked evicts idle buckets, and then arbitrary ones until the map is half empty, so that
-// eviction is rare. At worst a client's throttle time is forgotten.
+// dropIdleLocked evicts idle buckets. It then evicts arbitrary ones until at most bucketsMax/2
+// remain, so that it rarely has to run. At worst, a client's throttle time is forgotten.
 func (l *Limiter) dropIdleLocked(now time.Time) {
 	for k, b := range l.buckets {
 		if now.Sub(b.at) >= l.window {

@@ -132,8 +132,8 @@ func TestInvalidTokensAreRejected(t *testing.T) {
 	}
 }
 
-// FuzzBearerToken checks that a token is accepted only if its header and claims are the signed
-// ones.
+// FuzzBearerToken checks that a token is accepted only if its header and claims are exactly those
+// that the identity provider signed.
 func FuzzBearerToken(f *testing.F) {
 	p := newIDP(f)
 	f.Add(p.good)

@@ -29,7 +29,7 @@ const (
 
 // KeySet caches the public keys that verify tokens (JWKS). It loads them on first use, and again
 // when they are stale or a key ID is unknown. If loading fails, the cached keys stay in use. A
-// lookup of a cached key never waits for another caller's load.
+// caller whose key is cached never waits for a load that another caller started.
 type KeySet struct {
 	url     *url.URL
 	refresh time.Duration
@@ -79,14 +79,17 @@ func (k *KeySet) CheckFile() error {
 	return nil
 }
 
-// isSecureURL reports whether responses from u are safe from tampering in transit.
+// isSecureURL reports whether u uses HTTPS, or HTTP to a loopback host, so that its responses
+// cannot be tampered with in transit.
 func isSecureURL(u *url.URL) bool {
 	ip := net.ParseIP(u.Hostname())
 	local := u.Hostname() == "localhost" || ip != nil && ip.IsLoopback()
 	return u.Scheme == "https" && u.Host != "" || u.Scheme == "http" && local
 }
 
-// findKeys returns the keys with the given ID, or all keys if id is empty.
+// findKeys returns the keys with the given ID, or all keys if id is empty. It first reloads the key
+// set if the ID is unknown or the set is older than the refresh interval, but at most once per
+// keySetRetry.
 func (k *KeySet) findKeys(ctx context.Context, id string) ([]jose.JSONWebKey, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -29,7 +29,7 @@ type scramMechanism struct {
 	mechanism messages.ScramMechanism
 	users     ScramUsers
 	server    *scram.Server
-	secret    [32]byte // seeds the fake salts sent to unknown users, if no real credential exists to seed them
+	secret    [32]byte // seeds the fake salts for unknown users while no user has a credential
 }
 
 // NewScram returns the SCRAM-SHA-256 or SCRAM-SHA-512 mechanism (RFC 5802, RFC 7677).
@@ -82,9 +82,9 @@ func visibleParamsOf(c messages.ScramCredential) visibleParams {
 // saltText is the alphabet of the salts that Kafka's Java tools generate.
 const saltText = "0123456789abcdefghijklmnopqrstuvwxyz"
 
-// decoyCredential returns a fake credential for an unknown user, with the salt format and
-// iteration count of a real one. The salt is derived from the user name and a stored server key,
-// so that, like a real salt, it is the same on all nodes and across restarts.
+// decoyCredential returns a fake credential for an unknown user, with the salt format and iteration
+// count of a real credential. The salt is derived from the user name and a stored server key, so
+// that, like a real salt, it is the same on all nodes and across restarts.
 func (m *scramMechanism) decoyCredential(user string) messages.ScramCredential {
 	secret, shapes := m.secret[:], []visibleParams(nil)
 	for i, c := range m.users.Credentials() {

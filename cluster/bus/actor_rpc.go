@@ -80,7 +80,7 @@ func (a *ActorRPC) Request(ctx context.Context, node messages.NodeID, actor stri
 	return response.GetPayload(), nil
 }
 
-// Query calls Request with a protobuf query and decodes the result.
+// Query sends a protobuf query to an actor on a node and returns the decoded result.
 func (a *ActorRPC) Query(ctx context.Context, node messages.NodeID, actor string, q *pb.Query) (*pb.QueryResult, error) {
 	msg, err := proto.Marshal(q)
 	if err != nil {
@@ -116,7 +116,8 @@ func handleActorRequest(ctx context.Context, h ActorHandler, payload []byte) []b
 	return b
 }
 
-// actorErrors lists the sentinels that errors.Is still matches on the requesting node.
+// actorErrors maps sentinel errors to status codes and back, so that errors.Is works on an error
+// that was returned by another node.
 var actorErrors = []struct {
 	code pb.Code
 	err  error
@@ -144,7 +145,8 @@ func ErrorStatus(err error) *pb.Status {
 	return &pb.Status{Code: pb.Code_CODE_INTERNAL, Message: err.Error()}
 }
 
-// StatusError decodes the result of ErrorStatus. A nil status means success.
+// StatusError converts a status received from another node back into an error. It returns nil if
+// the status is nil or OK.
 func StatusError(s *pb.Status) error {
 	if s == nil || s.GetCode() == pb.Code_CODE_OK {
 		return nil

@@ -80,15 +80,15 @@ type Bus struct {
 	newHandlerContext func(timeout time.Duration) (context.Context, context.CancelFunc)
 	cancelHandlers    context.CancelCauseFunc
 
-	unresponsiveSince atomic.Int64 // time of the last failed ping in Unix nanoseconds; 0 after a successful one
+	unresponsiveSince atomic.Int64 // time of the last failed ping of the NATS server, in Unix nanoseconds; 0 after a successful ping
 
 	mu     sync.Mutex
 	served map[*service]struct{}
 	closed bool
 }
 
-// Open connects to the configured server, or starts one. The bus runs until Close, even if ctx is
-// cancelled.
+// Open connects to the NATS server in o.Server, or starts a private one if that is nil. The bus
+// runs until Close, even if ctx is cancelled.
 func Open(ctx context.Context, o Config) (*Bus, error) {
 	o = o.withDefaults()
 	log := o.Logger.Named("bus")
@@ -176,8 +176,8 @@ func requestError(ctx context.Context, err error) error {
 	}
 }
 
-// Close stops serving, waits for running handlers and disconnects. It also stops the server if
-// Open started it. It is idempotent and must not be called from a handler.
+// Close stops serving, waits for running handlers and disconnects. If Open started the NATS server,
+// Close stops it too. Close is idempotent and must not be called from a handler.
 func (b *Bus) Close() error {
 	b.mu.Lock()
 	if b.closed {

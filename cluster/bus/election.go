@@ -9,8 +9,8 @@ import (
 	"kagami/cluster"
 )
 
-// nats-server has no options for its election timers, so these variables link to its unexported
-// ones. They apply to every server in the process.
+// nats-server has no options for its election timers, so the following variables use go:linkname to
+// access its unexported timer variables. Changing them affects every server in the process.
 //
 //go:linkname natsElectionMin github.com/nats-io/nats-server/v2/server.minElectionTimeout
 var natsElectionMin time.Duration
@@ -42,9 +42,9 @@ var electionTimers struct {
 // SetElectionTimeout makes a Raft follower start an election after a silence of between timeout and
 // 2*timeout. Leaders send a heartbeat every timeout/4. Zero keeps the defaults.
 //
-// Running servers read the timers without a lock, so later calls must pass the same value.
-// OpenServer calls this function. A process that also runs other clustered NATS servers must call
-// it before starting them.
+// The setting is global to the process. Running servers read it without a lock, so only the first
+// call changes it, and a later call with a different value fails. OpenServer calls this function. A
+// process that also runs other clustered NATS servers must call it before starting them.
 func SetElectionTimeout(timeout time.Duration) error {
 	t := &electionTimers
 	t.Lock()

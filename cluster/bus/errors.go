@@ -3,8 +3,8 @@ package bus
 import "errors"
 
 var (
-	// ErrNoResponders means that a subject has no handler, because the node is down or the
-	// coordinator shard has no leader.
+	// ErrNoResponders means that no handler is subscribed to a subject, because the target node is
+	// down or the coordinator's partition has no leader.
 	ErrNoResponders = errors.New("no responders for this subject")
 	// ErrNoLeader means that JetStream has no leader that is in contact with a quorum.
 	ErrNoLeader = errors.New("the journal has no leader with a quorum")

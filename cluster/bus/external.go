@@ -33,8 +33,8 @@ type External struct {
 	TLSCA, TLSCert, TLSKey string
 }
 
-// Validate returns all problems joined, each wrapping cluster.ErrBadOption. It does not read
-// files.
+// Validate checks the settings and returns all problems as one joined error. Each wraps
+// cluster.ErrBadOption. Validate does not read the files that the settings name.
 func (e External) Validate() error {
 	var errs []error
 	bad := func(format string, v ...any) {
@@ -104,10 +104,11 @@ func (e External) connectOptions(log *zap.Logger) ([]nats.Option, error) {
 	return append(out, nats.Secure(config)), nil
 }
 
-// externalWait bounds one connection attempt.
+// externalWait is the timeout of one attempt to connect to an external NATS server.
 const externalWait = 5 * time.Second
 
-// openExternal verifies that the external cluster supports large messages, headers and JetStream.
+// openExternal returns a Server that stands for an external NATS cluster. It first verifies that
+// the cluster supports large messages, headers and JetStream.
 func openExternal(ctx context.Context, o ServerOptions) (*Server, error) {
 	e := o.Cluster.External
 	if err := e.Validate(); err != nil {
@@ -161,8 +162,8 @@ func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 	return nil, fmt.Errorf("connect to NATS: %w", refusal)
 }
 
-// collectConnectErrors returns the connection errors of all servers in URL order, or nil if one accepts the
-// connection.
+// collectConnectErrors tries to connect to every server and returns their errors in URL order. It
+// returns nil if any server accepts the connection.
 func (e External) collectConnectErrors(options []nats.Option) error {
 	errs := make([]error, len(e.URLs))
 	var probing sync.WaitGroup
@@ -230,8 +231,9 @@ func (d *recordingDialer) Dial(network, address string) (net.Conn, error) {
 	return conn, err
 }
 
-// reconnectOptions makes a connection retry forever. By default the NATS client gives up after two
-// authentication failures. All other asynchronous errors are passed to onOtherError.
+// reconnectOptions returns options that make a connection retry forever. By default the NATS client
+// gives up after two authentication failures. Asynchronous errors that are unrelated to
+// authentication are passed to onOtherError.
 func reconnectOptions(log *zap.Logger, onOtherError nats.ErrHandler) []nats.Option {
 	var logged atomic.Value // the last error logged, so that rapid reconnect attempts do not repeat it
 	lost := func(conn *nats.Conn, err error) {

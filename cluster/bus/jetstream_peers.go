@@ -20,8 +20,8 @@ import (
 	"kagami/messages"
 )
 
-// Removing a server or moving a stream requires the system account. Only this process can use that
-// account, because the embedded server has no client listener.
+// Removing a server or moving a stream requires the NATS system account. Only this process can use
+// that account, because the embedded server has no client listener.
 
 // configureSystemUsers configures two users: a default user for connections without credentials,
 // and a user of the system account. It returns the system user's key. It uses NKeys because the
@@ -59,21 +59,22 @@ func systemAuth(key nkeys.KeyPair) (nats.Option, error) {
 	return nats.Nkey(id, key.Sign), nil
 }
 
-// natsPeerRemoved is how long nats-server keeps a removed server's name from rejoining. We shorten
-// it, because only dead servers are removed and a replacement may reuse the node ID.
+// natsPeerRemoved is how long nats-server keeps a removed server's name from rejoining.
+// setRejoinDelay shortens it, because only dead servers are removed and a replacement may reuse the
+// node ID.
 //
 //go:linkname natsPeerRemoved github.com/nats-io/nats-server/v2/server.peerRemoveTimeout
 var natsPeerRemoved time.Duration
 
 const rejoinDelay = 5 * time.Second
 
-// setRejoinDelay must run before the first server starts, because servers read the value without a
-// lock.
+// setRejoinDelay sets how long a removed server's name is kept from rejoining. It must run before
+// the first server starts, because servers read the value without a lock.
 var setRejoinDelay = sync.OnceFunc(func() { natsPeerRemoved = rejoinDelay })
 
 const systemAPITimeout = 3 * time.Second
 
-// codeNotMember is JetStream's error code for a server that is not in the meta group.
+// codeNotMember is JetStream's error code for a server that is not a member of its cluster.
 const codeNotMember jetstream.ErrorCode = 10044
 
 // peerID computes the Raft peer ID that JetStream derives from a server name.
@@ -108,9 +109,10 @@ func (s *Server) JournalServers(candidates []messages.NodeID) ([]messages.NodeID
 	return slices.DeleteFunc(slices.Clone(candidates), func(id messages.NodeID) bool { return !slices.Contains(ids, peerID(ServerName(id))) }), nil
 }
 
-// RemoveServer permanently removes a dead node's server from the meta group and from all streams.
-// JetStream reassigns its stream replicas where it can. RemoveServer makes one attempt, which
-// times out if the group has no leader. It does nothing for a non-member or with external NATS.
+// RemoveServer permanently removes a dead node's server from all streams and from JetStream's meta
+// group, the Raft group that manages them. JetStream reassigns the server's stream replicas where
+// it can. RemoveServer makes one attempt, which times out if the meta group has no leader. It does
+// nothing if the server is not a member, or with external NATS.
 func (s *Server) RemoveServer(ctx context.Context, node messages.NodeID) error {
 	if s.nats == nil {
 		return nil

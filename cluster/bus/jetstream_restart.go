@@ -9,15 +9,16 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// restartFreeBytesMin is the free space needed to restart JetStream. With less it would stop again
-// immediately.
+// restartFreeBytesMin is the free disk space needed to restart JetStream. With less, JetStream
+// would stop again immediately.
 const restartFreeBytesMin = 4 << 20
 
 // restartDelay gives JetStream's asynchronous shutdown time to finish.
 const restartDelay = 2 * time.Second
 
 // RestartJetStream restarts JetStream if it shut down on a full disk and space is available again.
-// It reports whether it did. It must not be called concurrently, or during or after Close.
+// The result is true if JetStream was restarted. RestartJetStream must not be called concurrently,
+// or during or after Close.
 func (s *Server) RestartJetStream() (bool, error) {
 	if s.nats == nil || !s.Clustered() || !s.nats.Running() || s.nats.JetStreamConfig() != nil {
 		s.stoppedSince = time.Time{}
@@ -44,7 +45,8 @@ func (s *Server) RestartJetStream() (bool, error) {
 	return true, nil
 }
 
-// checkFreeSpace writes and removes a temporary file of the given size.
+// checkFreeSpace checks that dir has room for the given number of bytes, by writing and removing a
+// temporary file.
 func checkFreeSpace(dir string, bytes int) error {
 	f, err := os.CreateTemp(dir, "room-*")
 	if err != nil {

@@ -71,8 +71,8 @@ func (o ClusterOptions) WithDefaults() ClusterOptions {
 	return o
 }
 
-// Validate returns all problems joined, each wrapping cluster.ErrBadOption. It does not read
-// files.
+// Validate checks the options of node self and returns all problems as one joined error. Each wraps
+// cluster.ErrBadOption. Validate does not read the files that the options name.
 func (o ClusterOptions) Validate(self messages.NodeID) error {
 	o = o.WithDefaults()
 	var errs []error
@@ -162,8 +162,8 @@ func (o ClusterOptions) checkSecurity(bad func(string, ...any), addresses []stri
 	}
 }
 
-// mayListen reports whether the listener may bind to an address. Plaintext needs loopback or
-// AllowClear.
+// mayListen reports whether the inter-node listener may bind to an address. Without TLS, that is
+// allowed only for a loopback address or if AllowClear is set.
 func (o ClusterOptions) mayListen(at net.IP) bool {
 	return o.TLSCert != "" || o.AllowClear || at.IsLoopback()
 }
@@ -185,7 +185,7 @@ func checkAddress(bad func(string, ...any), what, address string, zeroPort bool)
 func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
-		return true // the address is unset, or checkAddress reports it
+		return true // the address is unset or malformed, and checkAddress reports the latter
 	}
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip != nil && ip.IsLoopback()
@@ -197,8 +197,8 @@ func (o ClusterOptions) peerIDs(self messages.NodeID) []messages.NodeID {
 	return slices.DeleteFunc(ids, func(id messages.NodeID) bool { return id == self })
 }
 
-// credentials returns the user and password for routes. NATS routes do not support tokens, so a
-// token becomes the password of a fixed user.
+// credentials returns the user and password for routes, the connections between NATS servers.
+// Routes do not support tokens, so a token becomes the password of a fixed user.
 func (o ClusterOptions) credentials() (user, password string) {
 	if o.Token != "" {
 		return "token", o.Token

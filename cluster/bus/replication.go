@@ -29,8 +29,9 @@ type ReplicationNetwork struct {
 	AllowClear bool
 }
 
-// ReplicationNetwork derives the settings of direct connections from those of the bus, so that
-// direct connections are protected at least as well. It requires a multi-node cluster.
+// ReplicationNetwork returns the settings of the direct connections that carry record batches
+// between nodes. It derives them from the NATS settings, so that direct connections are at least as
+// secure as the bus. It requires a multi-node cluster.
 func (b *Bus) ReplicationNetwork() (ReplicationNetwork, error) {
 	o := b.opts.Server.opts.Cluster
 	local := b.conn.LocalAddr()

@@ -95,7 +95,8 @@ func (p *silentProxy) silenceAll() {
 	p.silence = make(chan struct{})
 }
 
-// Blackholed routes are replaced within seconds instead of the NATS default of 90.
+// A connection between two NATS servers that silently drops all data is replaced within seconds,
+// instead of after the NATS default of 90 seconds.
 func TestSilentRouteIsReplaced(t *testing.T) {
 	proxies := map[messages.NodeID]*silentProxy{}
 	peers := map[messages.NodeID]string{}

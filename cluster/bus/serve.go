@@ -66,9 +66,9 @@ func (s *service) stop() {
 	s.bus.mu.Unlock()
 }
 
-// drain stops accepting requests and lets the queued ones run. If the server is unresponsive it
-// drops them instead, because draining would block for ten seconds and no response could be
-// delivered.
+// drain stops accepting requests and lets the queued ones run. If the NATS server is unresponsive,
+// drain drops the queued requests instead, because draining would block for ten seconds and no
+// response could be delivered.
 func (s *service) drain() {
 	s.drained.Do(func() {
 		end := s.sub.Drain
@@ -87,8 +87,8 @@ const (
 	pingBackoff = 10 * time.Second
 )
 
-// ServerResponds pings the server. It caches a failure for pingBackoff, so that a shutdown does
-// not wait for one timeout per component.
+// ServerResponds reports whether the NATS server answers a ping. It caches a failure for
+// pingBackoff, so that during a shutdown not every component waits for its own ping to time out.
 func (b *Bus) ServerResponds() bool {
 	if !b.conn.IsConnected() {
 		return false
@@ -109,8 +109,8 @@ func (s *service) wait() {
 	s.running.Wait()
 }
 
-// receive blocks the subscription's goroutine while all handler slots are busy, which keeps
-// further requests queued.
+// receive starts a handler for a request. While HandlersMax handlers are running, it blocks the
+// subscription's goroutine, which keeps further requests queued.
 func (s *service) receive(m *nats.Msg) {
 	s.slots <- struct{}{}
 	s.running.Go(func() {

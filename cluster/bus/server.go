@@ -77,8 +77,9 @@ func (o ServerOptions) withDefaults() ServerOptions {
 }
 
 // Server is the embedded NATS server, which accepts only in-process clients. In a multi-node
-// cluster it also connects to the other nodes' servers and runs JetStream. With
-// ClusterOptions.External it runs nothing and connects clients to the external cluster.
+// cluster it also connects to the other nodes' servers and runs JetStream. If
+// ClusterOptions.External is set, there is no embedded server, and Server only opens client
+// connections to the external cluster.
 type Server struct {
 	opts         ServerOptions
 	nats         *server.Server // nil with an external cluster
@@ -147,8 +148,8 @@ func startServer(ctx context.Context, o ServerOptions, options *server.Options) 
 
 // A route (a connection between two NATS servers) is replaced after routePingsOut unanswered pings.
 // A quick replacement matters because TCP backoff keeps a connection silent long after packet loss
-// has ended. With the NATS default of 90 seconds, losing another node in that time would cost the
-// journal its quorum.
+// has ended. With the NATS defaults, the peer would stay cut off for 90 seconds, and the journal
+// would lose its quorum if another node failed in that time.
 const (
 	routePingMin  = time.Second
 	routePingsOut = 2
@@ -242,7 +243,8 @@ func (s *Server) Node() messages.NodeID { return s.opts.Node }
 // Clustered reports whether this node is configured as part of a multi-node cluster.
 func (s *Server) Clustered() bool { return s.opts.Cluster != nil }
 
-// Connected returns the sorted IDs of the nodes that this server has a route to.
+// Connected returns the sorted IDs of the nodes whose NATS servers are connected to this one. It
+// returns nil with external NATS.
 func (s *Server) Connected() []messages.NodeID {
 	if s.nats == nil {
 		return nil

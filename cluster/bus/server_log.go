@@ -43,7 +43,8 @@ func (l natsLogger) Fatalf(format string, v ...any) {
 	}
 }
 
-// Errorf also detects duplicate node IDs, which the server reports only in its log.
+// Errorf logs a server error. It also detects duplicate node IDs, which the server reports only in
+// its log.
 func (l natsLogger) Errorf(format string, v ...any) {
 	level := zap.ErrorLevel
 	if strings.HasPrefix(format, "Error trying to connect to route") {

@@ -101,7 +101,8 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 				_, err := both.Request(bustest.Context(t), "right", nil)
 				return err == nil
 			})
-			// Node 3 is not checked, because it can list routes that are about to be rejected.
+			// Node 3's connections are not checked, because it can list some that are about to be
+			// rejected.
 			require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
 			require.Equal(t, []messages.NodeID{1}, c.Servers[2].Connected())
 			_, err := outsider.Request(bustest.Context(t), "right", nil)
@@ -187,7 +188,8 @@ func TestInvalidClusterOptionsAreRejected(t *testing.T) {
 	}
 }
 
-// The bound address is checked too, in case "localhost" does not resolve to loopback.
+// Without TLS, the listener may bind only to a loopback address unless AllowClear is set. The
+// server applies this check to the bound address, in case "localhost" does not resolve to loopback.
 func TestPlaintextListenerNeedsLoopbackOrOptIn(t *testing.T) {
 	here, there := net.IPv6loopback, net.IPv4zero
 	require.True(t, bus.MayListen(bus.ClusterOptions{}, here))

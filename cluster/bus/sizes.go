@@ -1,7 +1,8 @@
 package bus
 
-// Size limits between nodes. Each layer has room for the headers of the one before it,
-// so a batch that the journal accepts can also be copied to a replica that is behind:
+// These are the size limits for data sent between nodes. Each layer below wraps the one to its left
+// and has extra room for its headers. A batch that the journal accepts can therefore also be copied
+// to a replica that is behind:
 //
 //	record batch < journal message < bus message < NATS payload
 const (

@@ -15,13 +15,15 @@ func NewSubjects(clusterID string) Subjects {
 	return Subjects{prefix: "kagami." + SubjectToken(clusterID) + "."}
 }
 
-// MirrorRead returns the subject for ReadMirrorStates requests to a coordinator shard. It includes
-// the leader epoch, so that a former coordinator does not receive them.
+// MirrorRead returns the subject for ReadMirrorStates requests to the coordinator of a
+// __mirror_state partition (shard). The subject includes the partition's leader epoch, so that a
+// former coordinator does not receive the requests.
 func (s Subjects) MirrorRead(shard, epoch int32) string {
 	return fmt.Sprintf("%smirror.%d.%d.read", s.prefix, shard, epoch)
 }
 
-// MirrorWrite returns the subject for WriteMirrorStates requests to a coordinator shard.
+// MirrorWrite returns the subject for WriteMirrorStates requests to the coordinator of a
+// __mirror_state partition (shard) at the given leader epoch.
 func (s Subjects) MirrorWrite(shard, epoch int32) string {
 	return fmt.Sprintf("%smirror.%d.%d.write", s.prefix, shard, epoch)
 }
@@ -72,7 +74,8 @@ func (s Subjects) NodeInSync(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.insync", s.prefix, node)
 }
 
-// NodeElection returns the subject for the steps of an unclean election on the given node.
+// NodeElection returns the subject on which the given node serves the requests of an unclean leader
+// election.
 func (s Subjects) NodeElection(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.election", s.prefix, node)
 }
@@ -80,8 +83,8 @@ func (s Subjects) NodeElection(node messages.NodeID) string {
 // Heartbeat returns the subject on which all nodes broadcast membership heartbeats.
 func (s Subjects) Heartbeat() string { return s.prefix + "beat" }
 
-// NodeEndpoint returns the subject on which the given node announces how to connect to its
-// replication port.
+// NodeEndpoint returns the subject on which the given node answers requests for the address and
+// credentials of its replication port.
 func (s Subjects) NodeEndpoint(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.endpoint", s.prefix, node)
 }

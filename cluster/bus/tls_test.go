@@ -90,8 +90,8 @@ func TestServerLogsWhyPeerWasRejected(t *testing.T) {
 	}
 }
 
-// A replaced certificate is used at the next handshake. During an incomplete rotation, the
-// previous one stays in use.
+// A replaced certificate is used at the next handshake. While only the certificate file has been
+// replaced and not yet the key, the previous certificate stays in use.
 func TestServerCertificateReloaded(t *testing.T) {
 	ca := newTestCA(t)
 	o := bus.ClusterOptions{TLSCA: filepath.Join(ca.dir, "ca.pem")}
@@ -128,8 +128,8 @@ func TestServerCertificateReloaded(t *testing.T) {
 	require.ErrorContains(t, err, o.TLSCert)
 }
 
-// When certificates expire, existing routes stay up and a restarted node is rejected. Renewed
-// certificates let it connect without another restart.
+// When certificates expire, existing connections between nodes stay up, but a restarted node is
+// rejected. Renewed certificates let that node connect without another restart.
 func TestExpiredCertificatesBlockOnlyNewConnections(t *testing.T) {
 	ca := newTestCA(t)
 	name := func(id messages.NodeID) string { return fmt.Sprint("route-", id) }

@@ -22,7 +22,7 @@ import (
 //	28   8  message number
 //	36      entries
 //
-// Every entry has all fields, whatever its kind:
+// Every entry has all of the following fields, whatever the kind of its operation:
 //
 //	 0  16  topic ID
 //	16   8  metadata offset of the topic's creation
@@ -61,19 +61,20 @@ const (
 	ReasonBytesMax = 1024
 )
 
-// A position (see At) stores an entry's index within its message in the low positionIndexBits
-// bits.
+// positionIndexBits is the number of low bits of a journal position (see At) that store an entry's
+// index within its message. The high bits store the message's stream sequence.
 const positionIndexBits = 12
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// At combines a message's stream sequence and an entry's index into a position. Positions increase
-// in delivery order.
+// At returns the journal position of an entry, given its message's stream sequence and its index
+// within that message. Positions increase in delivery order.
 func At(sequence uint64, index int) int64 {
 	return int64(sequence<<positionIndexBits | uint64(index))
 }
 
-// SequenceOf returns the stream sequence of the message that contains a position.
+// SequenceOf returns the stream sequence of the message that contains the entry at a journal
+// position.
 func SequenceOf(position int64) uint64 { return uint64(position) >> positionIndexBits }
 
 // Author identifies the process that published a message. The random incarnation distinguishes it
@@ -100,7 +101,7 @@ func (e *Entry) size() int {
 }
 
 // Message is the unit that is published to a stream. A message without entries is a heartbeat: its
-// delivery shows the author that the stream works. Heartbeats are numbered separately.
+// delivery shows the author that the stream works. Heartbeats have their own series of numbers.
 type Message struct {
 	Author  Author
 	Number  uint64 // each author numbers its messages to a journal shard from 1
@@ -163,8 +164,8 @@ func (e *Entry) appendTo(b []byte) []byte {
 	return append(b, op.Batches...)
 }
 
-// Parse decodes a message, whose batches then alias b. It returns ErrDamagedMessage or
-// ErrNewerMessage. Validating the operations is left to Decide.
+// Parse decodes a message. The batches in the result point into b and are not copied. An error
+// wraps ErrDamagedMessage or ErrNewerMessage. Parse does not validate the operations; Decide does.
 func Parse(b []byte) (Message, error) {
 	be := binary.BigEndian
 	if len(b) > 0 && b[0] > messageVersion {

@@ -187,7 +187,7 @@ func FuzzMessage(f *testing.F) {
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fixed := bytes.Clone(b)
-		if len(fixed) >= messageHeaderSize { // fix the checksum so that the input reaches the entry parser
+		if len(fixed) >= messageHeaderSize { // fix the checksum, so that Parse goes on to decode the entries
 			setChecksum(fixed)
 		}
 		for _, b := range [][]byte{b, fixed} {

@@ -21,11 +21,12 @@
 // The simulation in test/sim/journal injects a violation of most of these.
 //
 // A checkpoint must be durable before a truncation removes data. An older checkpoint must never
-// replace a newer one. A shard record is written only after the checkpoints that it covers are
-// durable.
+// replace a newer one. A shard record is written only after the partition checkpoints include every
+// operation up to its position and are durable.
 //
 // If a node skips an operation because it has no replica of the partition, the node must record
-// that fact durably. A replica that it opens later must be copied; see [StartsEmpty].
+// that fact durably. If the node later opens a replica of that partition, it must copy the log from
+// a peer; see [StartsEmpty].
 //
 // A replica that is behind buffers every operation, even one that it has already applied, because
 // it may copy an older state from a peer. Its checkpoint shows it as in sync only after the buffer

@@ -10,6 +10,6 @@ var ErrNotLogEnd = errors.New("base offset is not the log end")
 // may have applied it and the replicas would diverge.
 var ErrDamagedMessage = errors.New("damaged journal message")
 
-// ErrNewerMessage means that a newer version of Kagami wrote the message. The shard stalls on this
-// node until the node is upgraded.
+// ErrNewerMessage means that a newer version of Kagami wrote the message. This node stops reading
+// the journal shard at that message until the node is upgraded.
 var ErrNewerMessage = errors.New("journal message of a newer version")

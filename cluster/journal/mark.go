@@ -3,7 +3,7 @@ package journal
 import "kagami/messages"
 
 // Mark is a message that is published to a stream before the stream is trimmed. It tells readers
-// which topics are too new to be affected by the trim.
+// which topics were created too recently to have any operation in the trimmed messages.
 //
 // A node that missed the trimmed messages can start its replicas of those topics with empty logs.
 // Without the mark, a topic created after the trim while all its replicas were down would never
@@ -16,7 +16,8 @@ type Mark struct {
 // markKey is a reserved key that no partition uses.
 var markKey = messages.PartitionKey{TopicID: messages.TopicID{15: 4}}
 
-// Message encodes the mark. It needs no message number, because duplicates are harmless.
+// Message returns the journal message that carries the mark. The message has no number for
+// deduplication, because duplicate marks are harmless.
 func (m Mark) Message(author Author) Message {
 	return Message{Author: author, Entries: []Entry{{Key: markKey, Op: Operation{Kind: opMark, Base: int64(m.Sequence), Offset: m.Below}}}}
 }
@@ -32,7 +33,7 @@ func MarkOf(m Message) (mark Mark, ok bool) {
 
 // Cover tells a node that missed the messages up to sequence gapEnd which topics are unaffected. It
 // returns a metadata offset: topics created at or after that offset had no operations in the missed
-// messages. covered is the offset that the node knew before, and the result is never higher.
+// messages. covered is the previous such offset, which the mark can only lower.
 func (m Mark) Cover(covered int64, gapEnd uint64) int64 {
 	if m.Sequence < gapEnd {
 		return covered // the node also missed later messages, about which the mark says nothing

@@ -7,7 +7,7 @@ import (
 	"kagami/messages"
 )
 
-// Default values of ProposerOptions.
+// These are the default values of ProposerOptions.
 const (
 	GatherBytesMax   = 256 << 10
 	InFlightBytesMax = 2 << 20
@@ -84,7 +84,7 @@ type Proposer struct {
 	starved         int // size of the next message if the node-wide in-flight limit blocks it, otherwise 0
 	unapplied       int // number of undelivered messages
 	lost            numberHeap
-	where           map[Ticket]uint64 // message number of each sent ticket that is still awaited
+	where           map[Ticket]uint64 // maps the ticket of each sent, still awaited entry to its message's number
 	skippedTo       uint64            // sequence of the last trimmed message that this node had to skip
 
 	taken   map[messages.PartitionKey]struct{} // partitions in the message being built
@@ -126,7 +126,8 @@ func NewProposer(author Author, o ProposerOptions) *Proposer {
 // Author returns the author of this Proposer's messages.
 func (p *Proposer) Author() Author { return p.author }
 
-// Add queues an entry. Its batches are not copied and must not change until the ticket completes.
+// Add queues an entry and returns a ticket that identifies it. The entry's batches are not copied,
+// so the caller must not modify them while the entry is queued.
 func (p *Proposer) Add(e Entry) Ticket {
 	p.tickets++
 	p.waiting = append(p.waiting, waitingEntry{entry: e, ticket: p.tickets, live: true})
@@ -193,9 +194,9 @@ func (p *Proposer) popWaiting() {
 	p.waitingHead++
 }
 
-// Next returns the oldest lost message, or else builds a new one from the queue. ok is false if
-// there is nothing to send or an in-flight limit is reached. The caller must not modify the
-// payload.
+// Next returns the next message to publish: the oldest one that must be resent (see Lost), or else
+// a new one built from the queue. ok is false if there is nothing to send or an in-flight limit is
+// reached. The caller must not modify the payload.
 func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 	for len(p.lost) > 0 {
 		number := heap.Pop(&p.lost).(uint64)
@@ -282,7 +283,7 @@ func (p *Proposer) Heartbeat() (number uint64, payload []byte) {
 	return p.heartbeats, m.AppendTo(make([]byte, 0, messageHeaderSize))
 }
 
-// findSent returns a sent message, or nil if it has completed.
+// findSent returns the sent message with the given number, or nil if it is no longer tracked.
 func (p *Proposer) findSent(number uint64) *sentMessage {
 	i := number - p.firstSent
 	if number < p.firstSent || i >= uint64(len(p.sent)-p.sentHead) {
@@ -328,8 +329,8 @@ func (p *Proposer) Lost(number uint64) bool {
 	return true
 }
 
-// Rejected drops a message that is not worth resending, so that it does not block
-// the messages behind it. It returns the tickets that were waiting for it.
+// Rejected drops a message that the stream refused and that will not be resent, so that it does not
+// block later messages. It returns the tickets of the message's entries that were not abandoned.
 func (p *Proposer) Rejected(number uint64) []Ticket {
 	m := p.findSent(number)
 	if m == nil || m.state == sentAcked {
@@ -406,7 +407,7 @@ func (p *Proposer) markDone(m *sentMessage) {
 	p.unapplied--
 }
 
-// dropCompleted drops completed messages from the head of sent.
+// dropCompleted removes the messages that need no more tracking from the front of p.sent.
 func (p *Proposer) dropCompleted() {
 	for p.sentHead < len(p.sent) && p.sent[p.sentHead].state == sentDone {
 		p.sentHead++

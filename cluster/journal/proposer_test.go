@@ -91,7 +91,7 @@ func TestProposerWaitsForFullMessagesUnderLoad(t *testing.T) {
 	p.Add(appendEntry(12, 10))
 	mustNotSend(t, p)
 	p.Add(appendEntry(13, 1000))
-	mustNext(t, p, small+2, 12) // enough bytes are queued for a full message
+	mustNext(t, p, small+2, 12) // the queued bytes now fill a message, so sending resumes
 	mustNext(t, p, small+3, 13)
 
 	p.Add(appendEntry(14, 10))
@@ -241,7 +241,7 @@ func TestProposerIgnoresMessagesItDidNotSend(t *testing.T) {
 // delivered.
 func TestProposerMemoryIsBounded(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{UnappliedMax: 50})
-	first := p.Add(appendEntry(0, 1)) // this entry blocks the head of the queue while later ones are abandoned
+	first := p.Add(appendEntry(0, 1)) // this unsent entry keeps the later, abandoned ones from being dropped off the front of the queue
 	for i := range 10_000 {
 		p.Abandon(p.Add(appendEntry(int32(i), 1)))
 	}
@@ -257,8 +257,9 @@ func TestProposerMemoryIsBounded(t *testing.T) {
 	require.Equal(t, 50, messages)
 }
 
-// Under random events, every proposed entry completes exactly once, resent messages keep their
-// bytes, and nothing remains queued at the end.
+// Under a random mix of sends, losses, cancellations and deliveries, every proposed entry is
+// reported as finished exactly once, resent messages keep their bytes, and nothing remains queued
+// at the end.
 func TestProposerCompletesEveryTicketOnce(t *testing.T) {
 	for seed := range uint64(300) {
 		runRandomProposerEvents(t, rand.New(rand.NewPCG(seed, 5)))

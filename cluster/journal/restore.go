@@ -7,11 +7,11 @@ import (
 	"kagami/messages"
 )
 
-// ShardRecord is the position up to which a node has made a journal shard durable: the node's
-// partition checkpoints include every operation up to Sequence.
+// ShardRecord is a node's checkpointed position in a journal shard. The node's durable partition
+// checkpoints include every operation of the shard up to Sequence.
 type ShardRecord struct {
 	Sequence    uint64 // stream sequence of the last checkpointed message; 0 if there is none
-	Fingerprint uint64 // identifies the message at Sequence; 0 if the node never received it
+	Fingerprint uint64 // hash of the header of the message at Sequence; 0 if the node never received it
 	Covered     int64  // metadata offset; the node has missed no operation of topics created at or after it
 }
 
@@ -29,11 +29,11 @@ const (
 	// StartFollow means that the node can continue with the message after its checkpointed
 	// position.
 	StartFollow Start = iota + 1
-	// StartCopy means that the next message is gone or cannot be verified, so replicas must be
-	// copied from peers.
+	// StartCopy means that the messages that the node needs were trimmed, or that the node cannot
+	// verify that the stream is unchanged. Its replicas must be copied from peers.
 	StartCopy
 	// StartRewound means that the stream was restored from a backup or recreated. The node's logs
-	// may contain operations that the stream no longer has, so it must not continue with them.
+	// may contain operations that the stream no longer has, so the node must not resume reading.
 	StartRewound
 )
 
@@ -51,8 +51,8 @@ func (s Start) String() string {
 	}
 }
 
-// AfterGap returns the shard record of a node that skipped trimmed messages up to and including
-// the given sequence.
+// AfterGap returns the position to checkpoint for a node that missed the messages up to and
+// including sequence, because they were trimmed. It assumes that the gap affects every topic.
 func AfterGap(sequence uint64) ShardRecord {
 	return ShardRecord{Sequence: sequence, Covered: math.MaxInt64}
 }
@@ -84,9 +84,9 @@ func (r ShardRecord) Compare(first, last uint64, payload []byte) Start {
 	}
 }
 
-// StartsEmpty reports whether a replica without a checkpoint may start from NewState. That is safe
-// only if the node has missed no operation of the partition. Otherwise the replica would accept
-// operations that all others refuse, so it must be copied from a peer.
+// StartsEmpty reports whether a replica without a checkpoint may start with an empty log and the
+// initial state. That is safe only if the node has missed no operation of the partition. Otherwise
+// the replica would accept operations that all others refuse, so it must be copied from a peer.
 //
 // covered is a metadata offset: the node has received every operation of the topics created at or
 // after it. It is zero if the node has read the journal shard from the start. skipped is true if
@@ -112,8 +112,8 @@ func Newer(s, old State) bool { return s.Sequence >= old.Sequence }
 // since local.Sequence.
 //
 // If the result is false, the caller must empty the log, copy from peer.LogStart and reset
-// local.Sequence to peer.TruncatedAt. With a higher value, a later call could miss a truncation and
-// mistake the partial copy for a prefix of another peer's log.
+// local.Sequence to peer.TruncatedAt. If local.Sequence stayed higher, a later call could overlook
+// a truncation and mistake the partial copy for a prefix of another peer's log.
 func Extends(local State, localEnd int64, peer State) bool {
 	return local.Sequence > 0 && peer.TruncatedAt <= local.Sequence && local.Sequence <= peer.Sequence && peer.LogStart <= localEnd && localEnd <= peer.LogEnd
 }

@@ -23,16 +23,18 @@ const (
 	OpMode
 	OpBaseline
 	OpCommit
-	// OpUncleanElection makes an out-of-sync replica the leader and its log the partition's content. The
-	// proposing node cannot know the partition's state, so the operation needs only a higher leader
-	// epoch and replaces the entire state. The operation has the fields of a Baseline and a Reason. Base
-	// is the position up to which the proposing node had applied the journal.
+	// OpUncleanElection makes an out-of-sync replica the leader, and all replicas adopt its log.
+	// The proposing node does not know the partition's current state, so the operation is checked
+	// only for a higher leader epoch and replaces the entire state. It uses the same fields as a
+	// Baseline, plus Reason and Base. Base is the position up to which the proposing node had
+	// applied the journal.
 	OpUncleanElection
-	// opMark carries a Mark. Decide refuses it, because it does not belong to a partition.
+	// opMark carries a Mark, which announces that the stream is about to be trimmed. Decide refuses
+	// it, because it does not belong to a partition.
 	opMark OpKind = 64
 )
 
-// String returns the name used in logs and fault points.
+// String returns the kind's name, as used in logs and in the names of test crash points.
 func (k OpKind) String() string {
 	switch k {
 	case OpClaim:
@@ -90,7 +92,7 @@ type Operation struct {
 // State is the replicated state of a partition. It depends only on the sequence of operations, so
 // all replicas agree on it.
 type State struct {
-	Sequence int64 // position of the last operation, accepted or not; 0 if there was none
+	Sequence int64 // journal position of the last operation, accepted or not; 0 if there was none
 	// Generation is the fencing token: the position of the last accepted leader change, truncation,
 	// mode change or Baseline.
 	Generation int64
@@ -104,7 +106,7 @@ type State struct {
 	ModeOffset int64
 	// TruncatedAt is the journal position (not a log offset) of the last operation that removed or
 	// replaced the end of the log: a RestartAt, Baseline, UncleanElection, or Truncate that lowered
-	// LogEnd. A copy of the log from after that position has not diverged from the current log.
+	// LogEnd. A replica that has applied the journal up to that position has no diverging records.
 	TruncatedAt int64
 }
 
@@ -168,17 +170,17 @@ func RefusalError(r Refusal, s State, op Operation) error {
 	}
 }
 
-// Decide validates op at position seq against s and returns the next state. It is deterministic.
-// An operation is accepted if all of these hold:
+// Decide validates op, which is at journal position seq, against the partition's state s and
+// returns the next state. It is deterministic. An operation is accepted if all of these hold:
 //
 //	its generation is current (Claim: its epoch is higher, or equal from the same node;
 //	UncleanElection: its epoch is higher)
 //	its base offset is the log end (Append, Commit, Truncate, RestartAt)
 //	the mode accepts its class (Append, Commit)
 //
-// A refused operation only advances the sequence. Truncations carry a base offset because a
-// truncation that timed out can still arrive later. It must not remove records that were
-// acknowledged in the meantime.
+// A refused operation changes only State.Sequence. A truncation is checked against the log end
+// because it can still be delivered after its proposer has timed out. It must then not remove
+// records that were acknowledged in the meantime.
 func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	s.Sequence = seq
 	if isMalformed(op) {
@@ -202,7 +204,7 @@ func Decide(s State, seq int64, op Operation) (State, Refusal) {
 
 func (op *Operation) appends() bool { return op.Kind == OpAppend || op.Kind == OpCommit }
 
-// hasBase reports whether the operation is valid only at a specific log end.
+// hasBase reports whether the operation is accepted only if op.Base equals the log end offset.
 func (op *Operation) hasBase() bool {
 	return op.appends() || op.Kind == OpTruncate || op.Kind == OpRestartAt
 }
@@ -239,7 +241,7 @@ func stateAfter(s State, seq int64, op Operation) State {
 		s.Mode, s.Epoch, s.Node = op.Mode, op.Epoch, op.Node
 		s.LogStart, s.LogEnd, s.ModeOffset = op.Offset, op.End, op.End
 		s.TruncatedAt = seq
-	case opMark: // unreachable, because Decide refuses marks as malformed
+	case opMark: // unreachable, because Decide refuses this kind as malformed
 	}
 	s.Generation = seq
 	return s

@@ -127,8 +127,9 @@ func (m *model) check() error {
 	return nil
 }
 
-// Decide never accepts an append that was built on a different log. As a control, the model must
-// find such appends when the fencing check on Operation.Generation is disabled.
+// Decide never accepts an append that was proposed against a log with different contents. To prove
+// that the model can detect such appends, the test also runs it with the fencing check on
+// Operation.Generation disabled, and expects to find some.
 func TestDecideNeverAcceptsStaleAppend(t *testing.T) {
 	const seeds, steps = 2000, 400
 	landed := 0

@@ -9,8 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// Most cases start from a partition at sequence 20 and generation 10 that node 1 leads at epoch 5,
-// with offsets 100 to 199.
+// Most cases start from a partition with offsets 100 to 199, which node 1 leads at epoch 5. Its
+// journal position (Sequence) is 20 and its fencing token (Generation) is 10.
 func TestDecideAcceptsOrRefusesEachOperationKind(t *testing.T) {
 	base := State{
 		Sequence: 20, Generation: 10, Mode: messages.ModeWritable, Epoch: 5, Node: 1,

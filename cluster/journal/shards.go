@@ -10,8 +10,8 @@ import (
 // MetadataShard is the ID of the metadata log's shard. Data shards are numbered from 0.
 const MetadataShard int32 = -1
 
-// ShardOf returns a partition's data shard. The mapping is part of the stored format and must
-// never change.
+// ShardOf returns the journal shard that carries a partition's operations, given the number of
+// shards. Stored data depends on this mapping, so it must never change.
 func ShardOf(key messages.PartitionKey, shards int32) int32 {
 	h := binary.BigEndian.Uint64(key.TopicID[:8]) ^ binary.BigEndian.Uint64(key.TopicID[8:])
 	h += uint64(uint32(key.Partition)) * 0x9e3779b97f4a7c15
@@ -33,5 +33,5 @@ func ShardName(shard int32) string {
 type ShardProgress struct {
 	Shard        int32
 	Applied      uint64 // sequence of the last message applied
-	Checkpointed uint64 // first sequence that the node would need after a crash
+	Checkpointed uint64 // first sequence that the node would have to reread after a crash
 }

@@ -48,7 +48,8 @@ type StreamState struct {
 	MessageCount uint64
 }
 
-// Healthy reports whether all replicas of the stream keep up and none is being moved.
+// Healthy reports whether every replica of the stream is at most a few messages behind the leader
+// and no replica is being added or removed.
 func (s StreamState) Healthy() bool {
 	return !s.Moving && s.Replicas > 0 && len(s.Following) == s.Replicas
 }

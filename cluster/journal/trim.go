@@ -7,7 +7,7 @@ import (
 	"kagami/messages"
 )
 
-// Progress is the input to Trim for one node.
+// Progress describes how far one node has read a stream. It is the input to Trim.
 type Progress struct {
 	Node messages.NodeID
 	// Needs is the first stream sequence that the node would read after a restart, as it last
@@ -15,18 +15,19 @@ type Progress struct {
 	Needs uint64
 	// Live is true while the node's heartbeats arrive.
 	Live bool
-	// Sole is true if the node may have the only copy of some committed records: it is assigned a
-	// partition of the shard whose records the live nodes are not known to hold.
+	// Sole is true if the node may have the only copy of some committed records. That is the case
+	// if it has a replica of a partition of the shard, and the live nodes are not known to have all
+	// of that partition's records.
 	Sole bool
 }
 
 // Trim returns the first sequence that a stream must keep. first and size are its current first
 // sequence and size in bytes.
 //
-// Normally Trim keeps everything that any node needs. If size exceeds limit, Trim abandons the dead
-// node that is furthest behind: it stops keeping messages for that node, which must copy its
-// replicas when it returns. Trim cannot tell how much space this frees, so each call abandons only
-// one dead node, plus any that never reported a position.
+// Normally Trim keeps every message that any node has not checkpointed yet. If size exceeds limit,
+// Trim abandons the dead node that is furthest behind: it stops keeping messages for that node,
+// which must copy its replicas when it returns. Trim cannot tell how much space this frees, so each
+// call abandons only one dead node, plus any dead nodes that never reported a position.
 //
 // A node marked Sole is never abandoned, because its acknowledged appends may exist only in the
 // stream. The stream then fills up and rejects writes instead of losing data. No node is abandoned
@@ -59,8 +60,8 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 	return first, nil // trim nothing, because no node would be left with the trimmed data
 }
 
-// OverlapsEveryMajority reports whether any n of a partition's replicas share a member with every
-// majority. A large append is committed once a majority has stored its batches, so at least one of
-// the n replicas then has the latest append. A smaller set may appear in sync only because none of
-// its members has heard of that append yet.
+// OverlapsEveryMajority reports whether n out of the given number of replicas always include a
+// member of every possible majority. A large append is committed once a majority has stored its
+// batches, so at least one of the n replicas then has the latest append. Fewer replicas could all
+// appear to be in sync merely because none of them has heard of that append yet.
 func OverlapsEveryMajority(n, replicas int) bool { return 2*n >= replicas }

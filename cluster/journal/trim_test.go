@@ -9,8 +9,8 @@ import (
 	"kagami/messages"
 )
 
-// A node that never reported its position, such as a misconfigured peer, does not prevent trimming
-// past a dead node.
+// An oversized stream is trimmed past a dead node even if another node, such as a misconfigured
+// peer, has never reported its position.
 func TestTrimAbandonsDeadNodeDespiteUnreportedPeer(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 90, Live: true}, {Node: 2, Needs: 20}, {Node: 3, Needs: 50}, {Node: 9}}
 	keep, abandoned := Trim(10, 200, 100, nodes)
@@ -26,7 +26,8 @@ func TestTrimAbandonsDeadNodeDespiteUnreportedPeer(t *testing.T) {
 }
 
 // Node 3 has missed trimmed messages without noticing, so its replicas only appear to be in sync.
-// Until it notices, the messages that dead node 1 needs are kept.
+// Dead node 1 may then have the only copy of some records, so Trim must keep the messages that node
+// 1 has not checkpointed until node 3 notices.
 func TestTrimWaitsForUnnoticedGap(t *testing.T) {
 	nodes := []Progress{{Node: 1, Needs: 40}, {Node: 2, Needs: 90, Live: true}, {Node: 3, Needs: 20, Live: true}}
 	keep, abandoned := Trim(30, 100, 10, nodes)

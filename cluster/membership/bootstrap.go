@@ -60,7 +60,8 @@ type BootstrapOptions struct {
 	// Configured is the cluster ID in the configuration, or "" to accept any.
 	Configured string
 	// HadJournal is true if this node has read the cluster's journal before. It then never creates
-	// the cluster, because an empty journal would not match its data.
+	// the cluster, because a new, empty journal would lack the operations that its logs already
+	// contain.
 	HadJournal bool
 	// Shards is the number of journal streams (shards) that carry partition data. It applies only
 	// if this node creates the cluster. Default 1.
@@ -85,7 +86,8 @@ type BootstrapResult struct {
 	Shards    int32  // number of journal streams for partition data; never changes
 }
 
-// parseCluster reads the description that is stored with the metadata stream.
+// parseCluster decodes the cluster's ID, creator, origin and shard count from the key-value
+// metadata of the metadata log's stream.
 func parseCluster(stored map[string]string) (BootstrapResult, error) {
 	if stored[metaClusterID] == "" {
 		return BootstrapResult{}, fmt.Errorf("%w: stream %s has no cluster id and was not created by Kagami", cluster.ErrBadOption, MetadataJournal)
@@ -263,7 +265,8 @@ func (b *bootstrapper) origin() Origin {
 	return OriginEmpty
 }
 
-// collectView combines the metadata stream's state with the statuses received so far.
+// collectView gathers the input of decideBootstrap: whether the metadata stream exists, and the
+// statuses received from other nodes so far. existing describes the cluster if the stream exists.
 func (b *bootstrapper) collectView(ctx context.Context) (v bootstrapView, existing BootstrapResult, err error) {
 	stored, err := b.streams.TryMetadata(ctx, MetadataJournal)
 	switch {

@@ -19,9 +19,11 @@ import (
 //	a peer has data            wait for that peer to create it
 //	all nodes report no data   the node with the lowest ID creates it
 //
-// This file has the pure decision. bootstrap.go gathers its input and acts on it.
+// This file makes the decision and does no I/O. bootstrap.go gathers the input and acts on the
+// result.
 
-// nodeStatus is the message that nodes exchange while they bootstrap or probe.
+// nodeStatus is the message in which a starting node and its peers tell each other their cluster
+// IDs.
 type nodeStatus struct {
 	Version    int             `json:"version"`
 	Node       messages.NodeID `json:"node"`
@@ -36,7 +38,8 @@ const statusVersion = 1
 // requiredID returns the only cluster ID that the node accepts, or "" if it accepts any.
 func (s nodeStatus) requiredID() string { return cmp.Or(s.Stored, s.Configured) }
 
-// bootstrapView is the input of decideBootstrap.
+// bootstrapView is what a node knows when it decides whether to join the cluster, create it or
+// wait.
 type bootstrapView struct {
 	self     nodeStatus
 	peers    []messages.NodeID // the other configured nodes
@@ -75,7 +78,8 @@ type bootstrapDecision struct {
 	reason string
 }
 
-// decideBootstrap chooses the next action. An error means that this node can never join its peers.
+// decideBootstrap decides whether to join the cluster, create it or wait. An error means that this
+// node has a different cluster ID and can never join its peers.
 func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 	if v.streamID != "" {
 		if v.self.conflictsWith(nodeStatus{Stored: v.streamID}) {
@@ -103,8 +107,9 @@ func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 	}
 }
 
-// decideForEmptyNode handles an empty node when no stream exists. It waits for every peer, because an
-// unreachable one may have the only copy of the data.
+// decideForEmptyNode decides whether a node without data creates the cluster, given that the
+// cluster does not exist yet. The node waits until every peer has reported, because an unreachable
+// peer may have the only copy of the data. missing lists the peers that have not reported.
 func decideForEmptyNode(v bootstrapView, missing []messages.NodeID) bootstrapDecision {
 	creator, configured := v.self.Node, v.self.Configured
 	var withData []messages.NodeID

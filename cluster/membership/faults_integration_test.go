@@ -16,8 +16,8 @@ import (
 	"kagami/messages"
 )
 
-// Empty nodes bootstrap only when all are present, and keep their cluster ID across restarts in
-// any order.
+// Nodes without data create the cluster only when all of them are running. They keep its cluster ID
+// when they are restarted in any order.
 func TestBootstrapWaitsForAllEmptyNodes(t *testing.T) {
 	c := bustest.NewCluster(t, 3, nil)
 	first := startBootstrap(t, c.Start(1), "", "")
@@ -50,8 +50,8 @@ func TestBootstrapWaitsForAllEmptyNodes(t *testing.T) {
 	}
 }
 
-// Two nodes race to create the stream with different cluster IDs. Exactly one wins, and the other
-// ID is rejected afterwards.
+// Two nodes race to create the metadata stream with different cluster IDs. Exactly one wins, and a
+// node with the loser's ID is rejected afterwards.
 func TestBootstrapRaceHasOneWinner(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	var creators [2]*bootstrapper

@@ -49,8 +49,8 @@ type Options struct {
 	Incarnation messages.TopicID
 	// Interval is the time between heartbeats. Default 250 ms.
 	Interval time.Duration
-	// DeadAfter is the time without a heartbeat after which a node is considered dead. Default 2.5
-	// s.
+	// DeadAfter is the time without a heartbeat after which a node is considered dead. The default
+	// is 2.5 s.
 	DeadAfter time.Duration
 	// Starting makes heartbeats announce that the node is not ready to lead partitions, until
 	// Serve is called.
@@ -166,7 +166,8 @@ func (m *Membership) Leave() {
 	}
 }
 
-// Serve clears the Starting flag in future heartbeats.
+// Serve makes future heartbeats announce that this node has finished starting and can lead
+// partitions.
 func (m *Membership) Serve() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -266,7 +267,7 @@ func (m *Membership) Watch(f func()) (cancel func()) {
 	}
 }
 
-// run sends heartbeats and expires silent nodes.
+// run periodically sends a heartbeat and marks nodes as dead whose heartbeats have timed out.
 func (m *Membership) run(ctx context.Context) {
 	last := m.opts.Clock.Now()
 	for m.opts.Clock.Sleep(ctx, m.opts.Interval) == nil {

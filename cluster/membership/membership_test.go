@@ -105,7 +105,8 @@ func TestMembershipTracksJoinsAndLeaves(t *testing.T) {
 	require.True(t, ok)
 	require.Equal(t, 5, own.Leads)
 
-	// The final heartbeat takes effect without waiting for the ten-second timeout.
+	// The final heartbeat that Close sends marks the node as dead at once, without the ten-second
+	// timeout.
 	changed := make(chan struct{}, 10)
 	cancel := members[1].Watch(func() { changed <- struct{}{} })
 	defer cancel()

@@ -20,9 +20,9 @@ import (
 	"kagami/persistence"
 )
 
-// JetStream's meta group does not check cluster identity. A server with another cluster's journal
-// could join it and win an election. A node therefore probes its peers' cluster ID before it
-// starts JetStream.
+// JetStream's meta group, the Raft group that manages the streams, does not check cluster identity.
+// A server with another cluster's journal could join it and win an election. A node therefore asks
+// for its peers' cluster ID (a probe) before it starts JetStream.
 
 const (
 	probeSubject = "kagami.ident" // has no cluster ID prefix, because probes must work across clusters
@@ -129,8 +129,8 @@ func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk
 	}
 }
 
-// ServeProbes responds to other nodes' probes until stop is called. removed reports whether a node
-// was removed from the cluster and must not block.
+// ServeProbes answers starting nodes that ask for this node's cluster ID, until stop is called.
+// removed reports whether a node was removed from the cluster. It must not block.
 func ServeProbes(s *stream.Client, log *zap.Logger, clusterID string, removed func(messages.NodeID) bool) (stop func(), err error) {
 	return serveProbes(s, log, nodeStatus{Version: statusVersion, Node: s.Server().Node(), Stored: clusterID}, removed)
 }

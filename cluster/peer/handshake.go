@@ -134,7 +134,8 @@ func (c *conn) use(ctx context.Context, f func() error) error {
 	return err
 }
 
-// greet performs the requester's side of the handshake.
+// greet performs the connecting side of the handshake: it sends this node's ID and the peer's
+// ClientToken, and verifies the ServerToken in the response.
 func (c *conn) greet(self messages.NodeID, to *endpoint) error {
 	if err := c.write(append(binary.BigEndian.AppendUint32([]byte(magic), uint32(self)), to.ClientToken[:]...)); err != nil {
 		return err
@@ -149,7 +150,8 @@ func (c *conn) greet(self messages.NodeID, to *endpoint) error {
 	return nil
 }
 
-// welcome performs the server's side of the handshake and returns the requester's node ID.
+// welcome performs the accepting side of the handshake: it verifies the ClientToken and responds
+// with the ServerToken. It returns the connecting node's ID.
 func (c *conn) welcome(self *endpoint) (messages.NodeID, error) {
 	var b [greetingSize]byte
 	if err := c.read(b[:]); err != nil {

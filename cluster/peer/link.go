@@ -28,17 +28,17 @@ const (
 	discoveryTimeoutMax = 2 * time.Second
 )
 
-// link is this node's state for one peer.
+// link holds this node's connections to one peer and records whether the peer's port is reachable.
 type link struct {
 	node  messages.NodeID
 	lanes [servicesEnd]lane
 
 	// Transport.mu guards the remaining fields.
 	direct  *endpoint // nil unless the peer's port is known to be reachable
-	idle    []*conn   // connections to direct, the most recently used last
+	idle    []*conn   // unused connections to the endpoint in direct, the most recently used last
 	relayed bool      // the peer responds on the bus, but its port is unreachable
 	suspect bool      // a direct request got no response in time
-	probe   *probe    // nil unless a probe is running
+	probe   *probe    // the running attempt to discover and dial the peer's port, or nil
 }
 
 // lane limits the requests and bytes in flight for one service of one peer.
@@ -46,7 +46,7 @@ type lane struct{ requests, receivedBytes, relayedBytes *semaphore.Weighted }
 
 // probe is an attempt to discover a peer's endpoint and connect to it.
 type probe struct {
-	ready chan struct{} // closed when requests should stop waiting
+	ready chan struct{} // closed when the attempt ends or has taken so long that requests should use the bus
 	err   error         // set if the peer did not respond on the bus; guarded by Transport.mu
 }
 
@@ -84,7 +84,8 @@ func (t *Transport) route(ctx context.Context, l *link) (*endpoint, error) {
 	return l.direct, errors.Join(ctx.Err(), p.err)
 }
 
-// probeLocked returns the link's running probe, and starts one if there is none.
+// probeLocked returns the running attempt to connect to the link's peer, and starts one if there is
+// none.
 func (t *Transport) probeLocked(l *link) *probe {
 	if l.probe == nil {
 		p := &probe{ready: make(chan struct{})}
@@ -133,7 +134,7 @@ func (t *Transport) runProbe(ctx context.Context, l *link, p *probe) {
 	}
 }
 
-// discover requests a peer's endpoint over the bus.
+// discover asks a peer, over the bus, for the address and credentials of its replication port.
 func (t *Transport) discover(ctx context.Context, node messages.NodeID) (*endpoint, error) {
 	for timeout := discoveryTimeoutMin; ; timeout *= 2 {
 		attempt, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
@@ -157,7 +158,8 @@ func (t *Transport) suspect(l *link) {
 	l.suspect = true
 }
 
-// forget drops an endpoint that has failed, unless a probe has already replaced it.
+// forget discards a peer's address and credentials after a request with them has failed, so that
+// they are discovered again. It does nothing if they have already been replaced.
 func (t *Transport) forget(l *link, failed *endpoint) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -174,7 +176,8 @@ func (l *link) setDirectLocked(e *endpoint) {
 	l.direct, l.idle = e, nil
 }
 
-// keepLocked saves a connection for reuse, or closes it if its endpoint has been replaced.
+// keepLocked saves a connection for reuse. If to is no longer the peer's current endpoint, it
+// closes the connection instead.
 func (l *link) keepLocked(c *conn, to *endpoint, now time.Time) {
 	if l.direct != to {
 		c.abort()

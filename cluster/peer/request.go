@@ -100,7 +100,7 @@ func (t *Transport) sendDirect(ctx context.Context, l *link, to *endpoint, call 
 	return r, err
 }
 
-// relay sends a request over the bus.
+// relay sends a request over the NATS bus, for a peer whose replication port is unreachable.
 func (t *Transport) relay(ctx context.Context, l *link, call request) (response, error) {
 	size := relayPrefixSize + len(call.header) + len(call.body)
 	weight := int64(min(size, relayedBytesMax))

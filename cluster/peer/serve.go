@@ -27,7 +27,7 @@ type registration struct {
 }
 
 // Serve handles the requests of a service with h, concurrently, until stop is called. stop cancels
-// the running handlers and waits for them. It is idempotent. Serve may be called again for the
+// the running handlers and waits for them, and is idempotent. Serve may be called again for the
 // same service only after stop.
 func (t *Transport) Serve(s Service, h Handler) (stop func(), err error) {
 	r := &registration{handle: h, cancels: map[*request]context.CancelCauseFunc{}}
@@ -115,7 +115,8 @@ func (t *Transport) serveRelayed(ctx context.Context, s Service, payload []byte)
 // acceptRetry is the pause after Accept fails, for example at the limit of open files.
 const acceptRetry = 100 * time.Millisecond
 
-// accept serves inbound connections. At a connection limit, new ones wait in the listen backlog.
+// accept serves inbound connections. While the limit on open connections or on concurrent
+// handshakes is reached, new connections wait in the listen backlog.
 func (t *Transport) accept(ctx context.Context) {
 	handshakes, connections := semaphore.NewWeighted(2*t.requests), semaphore.NewWeighted(connectionsMax)
 	for ctx.Err() == nil {

@@ -27,12 +27,12 @@ import (
 	"kagami/messages"
 )
 
-// Service identifies a kind of request. Each service has its own limits, so one
-// cannot block another.
+// Service identifies a kind of request. Each service has its own limits on concurrent requests and
+// bytes, so that one service cannot block another.
 type Service uint8
 
 const (
-	// Stage pushes a leader's record batches to a follower.
+	// Stage sends the batches of a large append from a leader to a follower, bypassing the journal.
 	Stage Service = iota + 1
 	// Copy reads a part of a log for an out-of-sync replica.
 	Copy
@@ -50,10 +50,10 @@ func (s Service) String() string {
 // is sent once more, so a handler must tolerate duplicates.
 type Handler = func(ctx context.Context, header, body []byte) (response []byte)
 
-// Limits for each pair of a peer and a service. Requests beyond them wait.
+// These limits apply separately to each combination of peer and service. Requests beyond them wait.
 const (
 	requestsMax      = 64
-	receivedBytesMax = 32 << 20 // bytes of received requests that running handlers hold
+	receivedBytesMax = 32 << 20 // total size of the received requests whose handlers are running
 	relayedBytesMax  = 4 << 20  // bytes in flight over NATS; kept low because heartbeats queue behind them
 )
 
@@ -132,7 +132,8 @@ func Open(ctx context.Context, o Options) (*Transport, error) {
 	return t, nil
 }
 
-// Close closes the listener and the connections. Stop the services first. It is idempotent.
+// Close closes the listener and the connections. First call the stop functions that Serve returned.
+// Close is idempotent.
 func (t *Transport) Close() {
 	t.mu.Lock()
 	t.closed = true

@@ -85,7 +85,8 @@ func selfSigned(o *Options) { o.Network.SelfSigned = true }
 
 func unreachable(o *Options) { o.Network.Advertise = "127.0.0.1:1" }
 
-// forEachPath runs a test with nodes 1 and 2 for each path that a request can take.
+// forEachPath runs a test with nodes 1 and 2 for each path that a request can take: plaintext, TLS,
+// and relayed over the bus.
 func forEachPath(t *testing.T, test func(t *testing.T, from, to *Transport)) {
 	t.Helper()
 	t.Parallel()
@@ -179,7 +180,8 @@ func TestPanicFailsOnlyItsRequest(t *testing.T) {
 	})
 }
 
-// hastyClock shortens the interval between probes.
+// hastyClock sleeps a hundred times faster, which shortens the interval between attempts to
+// reconnect to a peer's port.
 type hastyClock struct{ clock.Wall }
 
 func (c hastyClock) Sleep(ctx context.Context, d time.Duration) error {

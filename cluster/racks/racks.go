@@ -1,6 +1,7 @@
 // Package racks decides which nodes hold the replicas of a partition or a journal stream. It
-// spreads replicas over racks first and over nodes second. [Layout] answers questions about one
-// set of replicas, and [Plan] moves the replicas of many. The package is deterministic and does no I/O.
+// spreads replicas over racks first and over nodes second. [Layout] chooses nodes for the replicas
+// of one partition, and [Plan] moves the replicas of many. The package is deterministic and does no
+// I/O.
 package racks
 
 import (
@@ -14,11 +15,13 @@ import (
 type Layout struct {
 	// Racks has the rack of each node. Nodes without a rack count as one rack.
 	Racks map[messages.NodeID]string
-	// Eligible lists the nodes that may receive replicas. Earlier nodes win ties.
+	// Eligible lists the nodes that may receive replicas. If several are equally good, the one
+	// listed first is chosen.
 	Eligible []messages.NodeID
 }
 
-// rackMates counts the replicas that are in the same rack as node, not counting the replica except.
+// rackMates counts the replicas that are in the same rack as node. It ignores the replica on the
+// node given as except.
 func (l Layout) rackMates(replicas []messages.NodeID, node, except messages.NodeID) (count int) {
 	for _, r := range replicas {
 		if r != except && l.Racks[r] == l.Racks[node] {
@@ -34,8 +37,8 @@ func (l Layout) rackGain(replicas []messages.NodeID, from, to messages.NodeID) i
 	return l.rackMates(replicas, from, from) - l.rackMates(replicas, to, from)
 }
 
-// Fill returns replicas extended to factor nodes, or to as many as are eligible. Each added node is
-// from a rack with the fewest replicas so far.
+// Fill adds eligible nodes to a copy of replicas until it has factor nodes or none are left, and
+// returns the copy. Each added node is from a rack with the fewest replicas so far.
 func (l Layout) Fill(replicas []messages.NodeID, factor int) []messages.NodeID {
 	out := slices.Clone(replicas)
 	for len(out) < factor {
@@ -58,8 +61,8 @@ type Set struct {
 	Replicas []messages.NodeID
 }
 
-// Plan computes new replicas for several sets. A move replaces one node in a replica list and keeps
-// the order of the list.
+// Plan computes new replica assignments for several partitions or streams, one move at a time. A
+// move replaces one node in a replica list and keeps the order of the list.
 type Plan struct {
 	// Sets holds the result of the moves so far, in the order given to NewPlan.
 	Sets []Set
@@ -110,8 +113,9 @@ func (p *Plan) apply(m move) {
 	}
 }
 
-// bestMove returns the best way to move one of the given replicas of s. Later replicas win ties, so
-// that the preferred leader stays.
+// bestMove returns the best way to move one of the given replicas of s to an eligible node. Among
+// equally good moves it prefers to move a later replica, so that the first one, the preferred
+// leader, stays.
 func (p *Plan) bestMove(s Set, replicas ...messages.NodeID) (best move, ok bool) {
 	for _, to := range messages.NodesExcept(p.layout.Eligible, s.Replicas) {
 		for _, from := range slices.Backward(replicas) {
@@ -152,8 +156,9 @@ func (p *Plan) Balance() {
 	}
 }
 
-// BalanceOnce moves one replica from the fullest possible node to the emptiest possible one. It
-// returns false if no move improves the balance without worsening the spread over racks.
+// BalanceOnce makes one move that evens out the number of replicas per node. It prefers the node
+// with the fewest replicas as the target, and the node with the most as the origin. It returns
+// false if no move improves the balance without worsening the spread over racks.
 func (p *Plan) BalanceOnce() bool {
 	nodes := slices.Clone(p.layout.Eligible)
 	slices.SortStableFunc(nodes, func(a, b messages.NodeID) int { return cmp.Compare(p.load[a], p.load[b]) })

@@ -9,7 +9,9 @@ import (
 	"kagami/messages"
 )
 
-// Two topics of 12 partitions start on nodes 1 to 3. Each letter is the rack of one node.
+// Two topics with 12 partitions each start with all their replicas on nodes 1 to 3. Each map key
+// has one letter per node, which is that node's rack. The values are the expected replicas per
+// node.
 func TestPlanMovesFewestReplicas(t *testing.T) {
 	for racks, want := range map[string][]int{
 		"aaa":    {24, 24, 24},

@@ -26,7 +26,7 @@ type logCopy struct {
 	log        *persistence.OfflineLog // nil if no copy survives
 	checkpoint replica.Checkpoint      // zero if the checkpoint is lost
 	outdated   bool                    // the partition was truncated after this copy's checkpoint
-	knownEpoch int32                   // the latest leader epoch in the metadata and in any checkpoint
+	knownEpoch int32                   // the latest leader epoch found in the metadata or in any checkpoint
 	limit      int64                   // batches from this offset on are ignored
 
 	jumps    map[int64]jump // batches with a suspicious offset or epoch, keyed by the previous batch's end offset
@@ -45,17 +45,18 @@ type choice struct {
 	best   *logCopy
 	newest replica.Checkpoint // the latest checkpoint of any survivor
 
-	// A copy that has lost its state file starts at its first surviving segment, so it may lack the
-	// oldest records. The next three fields describe how another copy supplies them.
+	// A copy that has lost its log state file, which records the start offset, is assumed to start
+	// at its first surviving segment. It may therefore lack the oldest records. The next three
+	// fields describe how another copy supplies them.
 	deletedTo   int64    // the records below this offset are known to have been deleted deliberately
 	head        *logCopy // supplies records between deletedTo and the start of best; usually nil
-	headReaches int64    // the offset up to which head is complete
+	headReaches int64    // the offset up to which head's records can be used
 
 	doubt string // why an offset or epoch of best may be corrupt
 }
 
-// choose verifies all surviving copies of a partition and selects the best one. It removes each copy
-// from survivor.logs.
+// choose verifies all surviving copies of a partition and selects the best one. It removes each
+// copy from survivor.logs, so that only logs of unknown partitions remain there in the end.
 func (p *Plan) choose(info persistence.Info, leaderEpoch int32, verify func(*logCopy)) choice {
 	c := choice{Info: info, best: &logCopy{}, newest: replica.Checkpoint{State: journal.NewState()}}
 	for _, s := range p.survivors {
@@ -101,7 +102,8 @@ func (p *Plan) choose(info persistence.Info, leaderEpoch int32, verify func(*log
 	return c
 }
 
-// chooseHead looks for records before the start of the best copy that are not known to be deleted.
+// chooseHead looks in the other copies for records that precede the start of the best copy and are
+// not known to have been deleted. It stores the copy with the most such offsets in c.head.
 func (c *choice) chooseHead(copies []*logCopy) {
 	c.deletedTo = c.newest.State.LogStart
 	copies = slices.DeleteFunc(slices.Clone(copies), func(o *logCopy) bool { return o.outdated != c.best.outdated })
@@ -138,9 +140,9 @@ func (c choice) start() int64 {
 	return c.best.start
 }
 
-// belongsTo reports whether a log is the wanted partition's rather than that of an earlier topic
-// with the same name. A log that has lost its topic ID or creation time counts only if its node has
-// a checkpoint for the wanted partition.
+// belongsTo reports whether a log with the key have belongs to the partition want, rather than to
+// an earlier topic with the same name. A log that has lost its topic ID or creation offset is
+// accepted only if checkpointed is true, meaning that its node has a checkpoint for want.
 func belongsTo(have, want messages.PartitionKey, checkpointed bool) bool {
 	return have == want || checkpointed && have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID)
 }
@@ -184,9 +186,9 @@ func (c *logCopy) betterThan(other *logCopy) bool {
 	}
 }
 
-// contradicts reports whether c has different records at the offsets of a shorter copy's last batch.
-// It compares only batches above c's checkpoint, because earlier batches are committed and may have
-// been compacted.
+// contradicts reports whether c has different records at the offsets of a shorter copy's last
+// batch. It compares only batches above c's checkpoint. Earlier batches are committed, so they can
+// differ only because of compaction.
 func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
 	if shorter.bytes == 0 || shorter.end > c.end || shorter.end <= max(c.start, c.checkpoint.State.LogEnd) || c.last == shorter.last {
 		return false
@@ -198,7 +200,8 @@ func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
 	return differs
 }
 
-// loss describes what the rebuilt log lacks or may have wrong, or returns "".
+// loss returns a description of the records that are missing from the rebuilt log or may be wrong
+// in it. It returns "" if the log is intact.
 func (c choice) loss() string {
 	var all []string
 	if c.start() > c.deletedTo {

@@ -12,9 +12,9 @@ import (
 // metadata and checkpoints, which may have missed some elections.
 const epochLagMax = 100
 
-// jump is an unflushed batch whose base offset or leader epoch does not follow from its neighbors.
-// No checksum covers these two fields of an unflushed batch. The cause may be corruption, but it
-// may also be an election or an offset gap in a compacted source.
+// jump is a batch whose base offset or leader epoch does not continue from the previous batch, in
+// the part of a log that was never flushed. No checksum protects these two fields there. The cause
+// may be corruption, but it may also be an election or an offset gap in a compacted source.
 type jump struct {
 	batch.Header
 	previousEpoch int32
@@ -22,8 +22,8 @@ type jump struct {
 	wildEpoch     bool // the epoch is too far above all known epochs
 }
 
-// noteJump records h in c.jumps if its offset or epoch is suspicious. Call it before h becomes
-// c.last.
+// noteJump records batch h in c.jumps if it is unflushed and its offset or epoch does not continue
+// from the previous batch, which may indicate corruption. Call it before h becomes c.last.
 func (c *logCopy) noteJump(h batch.Header) {
 	if j, ok := c.jumps[c.lastFrom]; ok && !j.gap && j.previousEpoch <= j.LeaderEpoch && j.LeaderEpoch <= h.LeaderEpoch {
 		delete(c.jumps, c.lastFrom) // the previous batch's epoch lies between those of its neighbors, so it is plausible
@@ -43,8 +43,8 @@ type twin struct {
 	certain bool // the batch's offset and epoch are not suspicious in the other copy
 }
 
-// twins finds c's suspicious batches (c.jumps) in the other copies. The result has the same keys as
-// c.jumps.
+// twins looks up each of c's batches with a suspicious offset or epoch (c.jumps) in the other
+// copies, and returns their versions of it. The result is keyed like c.jumps.
 func (c *logCopy) twins(copies []*logCopy) map[int64][]twin {
 	found, offsets := map[int64][]twin{}, slices.Sorted(maps.Keys(c.jumps))
 	for _, other := range copies {
@@ -68,8 +68,8 @@ func (j jump) confirmedBy(twins []twin) bool {
 	return slices.ContainsFunc(twins, func(t twin) bool { return t.Header == j.Header })
 }
 
-// firstRefuted finds the first batch in c.jumps whose offset or epoch the other copies show to be
-// corrupt. It returns the end offset of the batch before it.
+// firstRefuted finds c's first batch with a suspicious offset or epoch (c.jumps) that the other
+// copies show to be corrupt. It returns the end offset of the batch before it.
 func (c *logCopy) firstRefuted(copies []*logCopy) (offset int64, ok bool) {
 	all := c.twins(copies)
 	for _, from := range slices.Sorted(maps.Keys(all)) {
@@ -85,9 +85,9 @@ func (c *logCopy) firstRefuted(copies []*logCopy) (offset int64, ok bool) {
 	return 0, false
 }
 
-// doubt describes the first batch in c.jumps that may be corrupt, or returns "". An offset gap is
-// accepted if another batch follows or the copy ends at the committed log end, unless another copy
-// disagrees.
+// doubt describes c's first batch with a suspicious offset or epoch (c.jumps) that may be corrupt,
+// or returns "". An offset gap is considered genuine if another batch follows it or the copy ends
+// at committedEnd, unless another copy has that batch at a different offset.
 func (c *logCopy) doubt(copies []*logCopy, committedEnd int64) string {
 	all := c.twins(copies)
 	for _, from := range slices.Sorted(maps.Keys(c.jumps)) {

@@ -104,8 +104,9 @@ func (p *Plan) addSurvivor(dir string) error {
 	return nil
 }
 
-// replayMetadata verifies a copy of the metadata log and builds its image. A snapshot stands in for
-// the deleted start of the log, and for any damaged records that the snapshot covers.
+// replayMetadata verifies a copy of the metadata log and builds the metadata image from it. It
+// starts from a snapshot in place of the deleted start of the log. If it then hits a damaged
+// record, it continues from a later snapshot if there is one.
 func (c *logCopy) replayMetadata() {
 	for from := c.start; ; from = c.end + 1 {
 		snapshot, err := metadata.ImageBefore(persistence.OSFS{}, c.log.Dir, from)

@@ -65,8 +65,8 @@ func rename(dir, from, to string) error {
 	return errors.Join(os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)), persistence.OSFS{}.SyncDir(dir))
 }
 
-// Write carries out the plan in dir, which must be empty or hold an interrupted rebuild. The
-// argument by is recorded in the metadata log as the requester.
+// Write creates the rebuilt data directory in dir, which must be empty or contain an interrupted
+// rebuild. The argument by is recorded in the metadata log as the requester.
 func (p *Plan) Write(ctx context.Context, dir string, by messages.Requester, now time.Time) error {
 	if err := p.clearTarget(dir); err != nil {
 		return err
@@ -85,7 +85,8 @@ func (p *Plan) Write(ctx context.Context, dir string, by messages.Requester, now
 	return rename(dir, copyingFile, pendingFile)
 }
 
-// clearTarget deletes the files of an interrupted rebuild, and refuses to touch any others.
+// clearTarget makes sure that dir exists and is empty, by deleting the files of an interrupted
+// rebuild. It fails if dir has any other contents.
 func (p *Plan) clearTarget(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -171,7 +172,8 @@ func (p *Plan) writeMetadata(ctx context.Context, logs *persistence.Manager, cha
 	return log, log.Flush()
 }
 
-// checkpoint returns the single-node checkpoint of a copied log.
+// checkpoint returns the checkpoint with which the rebuilt node opens the copied log, as its leader
+// at the given epoch.
 func (c choice) checkpoint(log persistence.Log, leader messages.NodeID, epoch int32) replica.Checkpoint {
 	s := c.newest.State
 	s.Node, s.Epoch, s.LogStart, s.LogEnd, s.ModeOffset = leader, epoch, log.LogStart(), log.End(), min(s.ModeOffset, log.End())

@@ -15,9 +15,10 @@ import (
 // offsets, the leader epoch and, with LogAppendTime, the timestamp into batches in place. The
 // caller must have validated CRCs, sizes and records.
 //
-// A *persistence.DuplicateError means success at the offsets that it carries. Besides the errors
-// of [Replica], it returns producer errors such as persistence.ErrOutOfOrderSequence,
-// messages.ErrUnknownLeaderEpoch if the client's epoch is newer, and messages.ErrInvalidRequest.
+// A *persistence.DuplicateError means that the batch was already appended, at the offsets given in
+// the error. Besides the errors listed on [Replica], AppendClient returns producer errors such as
+// persistence.ErrOutOfOrderSequence, messages.ErrUnknownLeaderEpoch if the client's leader epoch is
+// newer, and messages.ErrInvalidRequest.
 func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persistence.ClientAppend) (persistence.AppendInfo, error) {
 	r.mu.Lock()
 	info, err := r.retryAtLogEndLocked(func() (persistence.AppendInfo, error) { return r.appendClientLocked(ctx, batches, opts) })
@@ -214,7 +215,8 @@ func (r *Replica) checkEpochMonotonic(s journal.State) error {
 	return nil
 }
 
-// eachBatch calls f for each batch in b. An incomplete batch returns batch.ErrCorrupt.
+// eachBatch calls f for each batch in b. It returns batch.ErrCorrupt if the last batch is cut
+// short.
 func eachBatch(b []byte, f func(h batch.Header, b []byte) error) error {
 	if len(b) == 0 {
 		return fmt.Errorf("no batch: %w", messages.ErrInvalidRequest)

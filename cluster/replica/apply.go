@@ -25,19 +25,20 @@ type orderer interface {
 	// finalCheckpoint returns the checkpoint to write at a clean shutdown. ok is false if nothing
 	// has changed or the state must not be written.
 	finalCheckpoint() (cp Checkpoint, ok bool)
-	// ready reports whether this replica can apply a new proposal now.
+	// ready reports whether this replica can accept a proposal: it is in sync and this node is
+	// receiving the journal.
 	ready() bool
 	// connected reports whether this node is receiving the journal. It does not block.
 	connected() bool
-	// abort fails the proposal in flight. Its operation may still be applied.
+	// abort makes a waiting call of Propose return cause. Its operation may still be applied.
 	abort(cause error)
 	// stopApplying makes the replica ignore further journal operations, because it is being
 	// closed.
 	stopApplying()
 	// truncationCount returns the totals of the records truncated from this partition.
 	truncationCount() TruncationCount
-	// mergeTruncations raises the totals to those that the mirror coordinator has stored, or
-	// replaces them if they were counted for another mirror.
+	// mergeTruncations raises the totals of truncated records to those that the mirror coordinator
+	// has stored. If the local totals were counted for a different mirror, it replaces them.
 	mergeTruncations(stored TruncationCount)
 	// resetTruncations zeroes the truncation totals, both in memory and in the checkpoint.
 	resetTruncations(mirror uint64) error
@@ -57,10 +58,10 @@ type Applied struct {
 // A truncation writes two durable checkpoints: the first marks it as pending, and the second as
 // complete. Recovery repeats the truncation only after a crash between the two.
 //
-// Leadership claims and mode changes are durable before they take effect. One that repeats the
-// current leader, epoch and mode changes only the fencing token. It is not written, because no
-// proposal that needs fencing outlives the process. Restarting a node with many idle partitions
-// therefore writes nothing.
+// Leadership claims and mode changes are checkpointed durably before they take effect. The
+// exception is an operation that repeats the current leader, epoch and mode, and so changes only
+// the fencing token. The token need not survive a restart, because the proposals that it fences do
+// not either. Restarting a node with many idle partitions therefore writes nothing.
 type directOrderer struct {
 	log               persistence.Log
 	checkpoints       *Checkpoints
@@ -76,8 +77,8 @@ type directOrderer struct {
 	// retried sums up the truncations that failed at first and were completed later.
 	retried persistence.Truncation
 	// replicated is true in a multi-node cluster, where the journal redelivers operations after a
-	// crash. Most operations then need no immediate checkpoint, and the state never depends on the
-	// local log.
+	// crash. Most operations then need no immediate checkpoint, and the offsets in state come only
+	// from the operations, never from the local log.
 	replicated bool
 	// incomplete is set while the replica lacks data that the journal would not redeliver after a
 	// crash. Checkpoints written meanwhile mark the replica as out of sync.
@@ -128,9 +129,9 @@ func openDirect(o Options) (*directOrderer, error) {
 	}
 	d.adoptLogBounds()
 	if log.End() < cp.State.LogStart {
-		// The log now ends below its checkpointed start, so new records will reuse offsets that
-		// may be in quarantine. Record this as a truncation, so that the quarantine keeps the old
-		// and new records apart.
+		// The log now ends below its checkpointed start, so new records will reuse the offsets of
+		// removed records that may be in quarantine. Record this as a truncation, so that the
+		// quarantine can distinguish old and new records with the same offset.
 		d.state.Sequence++
 		d.state.TruncatedAt = d.state.Sequence
 		return d, d.persist(true)
@@ -161,8 +162,8 @@ func (d *directOrderer) Propose(ctx context.Context, op journal.Operation) (Appl
 	return done, err
 }
 
-// apply validates op at the given sequence and executes it. decided is false after a disk error,
-// which leaves the state unchanged.
+// apply validates op at the given sequence and, if op is accepted, executes it. decided is true if
+// op was executed or refused. It is false after a disk error, which leaves the state unchanged.
 func (d *directOrderer) apply(sequence int64, op journal.Operation) (_ Applied, decided bool, _ error) {
 	next, verdict := journal.Decide(d.state, sequence, op)
 	if verdict != journal.Accepted {
@@ -210,7 +211,9 @@ func (d *directOrderer) raiseLogStart(next journal.State, op journal.Operation) 
 	case !d.replicated:
 		err = d.checkpoints.Put(true, d.checkpoint(next))
 	case next.LogStart > d.durable.LogEnd:
-		// Advance the checkpoint first, or recovery would replay Commits whose batches are deleted.
+		// The new log start is beyond the checkpointed log end, so checkpoint the current end
+		// first. Otherwise crash recovery would replay Commit operations whose batches have been
+		// deleted from the log.
 		err = d.checkpointLogEnd()
 	default:
 		err = d.checkpoints.Sync()
@@ -229,7 +232,8 @@ func (d *directOrderer) checkpoint(s journal.State) Checkpoint {
 	return Checkpoint{Key: d.key, State: s, Truncations: d.truncations, Replicated: d.replicated, Behind: d.incomplete}
 }
 
-// applyTruncation truncates the log atomically with respect to crashes.
+// applyTruncation quarantines the records that op removes and truncates the log. It first
+// checkpoints the truncation as pending, so that recovery can finish it after a crash.
 func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation) (persistence.Truncation, error) {
 	if op.Kind == journal.OpTruncate && op.Offset >= d.log.End() || op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset {
 		return persistence.Truncation{From: d.log.End(), To: d.log.End()}, nil // nothing to remove
@@ -312,10 +316,10 @@ func (d *directOrderer) truncate(op journal.Operation) (persistence.Truncation, 
 	return truncation, padLogTo(d.log, op.Offset)
 }
 
-// persistGeneration checkpoints a leadership claim, mode change or Baseline operation. It skips the
-// write if the operation only repeats the current leader and mode. It flushes the log before the
-// partition is sealed (closed to mirrored and client writes), because a failover must not lose
-// records that were already mirrored.
+// persistGeneration checkpoints a leadership claim or mode change on a single node, unless the
+// operation only repeats the current leader and mode. It flushes the log before the partition is
+// sealed (closed to mirrored and client writes), because a failover must not lose records that were
+// already mirrored. In a multi-node cluster, it checkpoints only Baseline operations.
 func (d *directOrderer) persistGeneration(next journal.State, op journal.Operation) error {
 	if d.replicated {
 		return d.persistBaseline(next, op)

@@ -51,12 +51,14 @@ const (
 type pinState int8
 
 const (
-	// unpinned allows the journal to be trimmed. Missing records must be copied from a peer.
+	// unpinned allows the journal to be trimmed, so the replica must copy missing records from a
+	// peer.
 	unpinned pinState = iota
-	// pinned prevents trimming, because no other replica is known to have the data.
+	// pinned keeps the journal from being trimmed, because no other replica is known to have the
+	// records that this replica lacks.
 	pinned
-	// releasable means that a peer has the data, so the next periodic checkpoint allows trimming
-	// again.
+	// releasable means that a peer has the records that this replica lacks, so the next periodic
+	// checkpoint allows the journal to be trimmed again.
 	releasable
 )
 
@@ -68,16 +70,17 @@ const (
 	originJournal stateOrigin = iota
 	// originNewPartition means that the state started empty when the partition was created.
 	originNewPartition
-	// originSingleNode means that the state dates from when the cluster had one node. It must be
-	// published to the journal as a Baseline operation.
+	// originSingleNode means that the state dates from when the cluster had one node. The other
+	// replicas learn of it from a Baseline operation, which this node has yet to publish.
 	originSingleNode
 )
 
-// replicatedOrderer is the orderer of a multi-node cluster. Leader and followers alike change their
-// log only when the shard delivers an operation, and Propose waits for that delivery.
+// replicatedOrderer orders and applies a partition's operations in a multi-node cluster. Leader and
+// followers alike change their log only when the journal delivers an operation, and Propose waits
+// for that delivery.
 type replicatedOrderer struct {
 	shard   *shardReplicas
-	applied func()       // publishes the state and notifies watchers; called without mu
+	applied func()       // makes the new state visible to readers and notifies watchers; called without mu
 	dirty   atomic.Bool  // set if the replica has changed since the last periodic checkpoint
 	history stageHistory // guarded by Replica.mu
 
@@ -95,12 +98,12 @@ type replicatedOrderer struct {
 	cause       error // the disk error that put the replica out of sync, if any
 	buffer      []bufferedOperation
 	bufferBytes int
-	bufferAfter int64      // the buffer has every operation after this position
+	bufferAfter int64      // the buffer has every operation after this journal position
 	overflowed  bool       // the buffer has dropped operations at least once
 	journalEnd  int64      // end offset of the latest delivered append, whether or not it was applied
 	copy        copyOrigin // the peer whose log is being copied during a repair
 	intactPeer  copier     // the peer whose log is to replace this damaged one, or nil
-	replaceLog  bool       // the next copied chunk must empty the log
+	replaceLog  bool       // the log must be emptied before the next chunk from a peer is appended
 
 	pin          pinState
 	replayFrom   uint64 // first journal sequence that a repair must reread; unused while pin is unpinned
@@ -113,8 +116,8 @@ type bufferedOperation struct {
 }
 
 // openReplicated restores a replica to its checkpoint. The journal then redelivers the later
-// operations. Without a checkpoint, the log must be copied from a peer unless o.startsEmpty is
-// set.
+// operations. A replica without a checkpoint starts with an empty log if o.startsEmpty is set.
+// Otherwise it is marked as out of sync and must copy a peer's log.
 func openReplicated(o Options) (*replicatedOrderer, error) {
 	s := &replicatedOrderer{created: o.created, shard: o.shard}
 	s.local = directOrderer{log: o.Log, checkpoints: o.Checkpoints, key: o.Key, scope: faultPointScope(o.Partition), replicated: true,
@@ -176,7 +179,8 @@ func (o *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 		}
 	}
 	// Remove the batches after the checkpoint, because they may never have been committed. Save
-	// them first, in case the journal redelivers a Commit that refers to them.
+	// them to a file first: the journal may redeliver a Commit operation, which refers to batches
+	// without containing them.
 	if log.End() > cp.State.LogEnd && (!cp.Behind || cp.State.Sequence > 0) {
 		if err := o.saveTail(cp.State.LogEnd); errors.Is(err, persistence.ErrCorrupt) {
 			// The log is too damaged to find where the committed batches end. Resetting the journal
@@ -329,8 +333,9 @@ func (o *replicatedOrderer) startBufferingLocked(position int64) {
 	o.shard.replicator.scheduleRepair(o)
 }
 
-// executeLocked validates and applies op. The status must be inSync. It becomes buffering after a
-// disk error, or missingOperations if the log must be copied.
+// executeLocked validates and applies op. The replica's status must be inSync. The status changes
+// to buffering after a disk error, or to missingOperations if op can only be applied by copying a
+// peer's log.
 func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) (Applied, error) {
 	if o.local.failed != nil {
 		if o.local.retry() != nil {
@@ -381,7 +386,8 @@ func (o *replicatedOrderer) markDirtyLocked() {
 	}
 }
 
-// bufferLocked buffers an operation. On overflow it discards the whole buffer.
+// bufferLocked keeps an operation in memory until the replica can apply it. On overflow it discards
+// the whole buffer and marks the replica as missing operations.
 func (o *replicatedOrderer) bufferLocked(position int64, op journal.Operation) {
 	if o.bufferBytes += len(op.Batches) + bufferOverhead; o.bufferBytes > bufferBytesMax {
 		o.overflowed = true
@@ -414,8 +420,8 @@ func (o *replicatedOrderer) tryApplyBuffer() (bool, error) {
 }
 
 // applyBufferLocked applies the buffered operations and, if all succeed, leaves the replica in
-// sync. If the replica does not block trimming of the journal (see pinState), a crash could lose
-// the buffered operations for good. Any checkpoint written partway through then marks the replica
+// sync. If the replica is unpinned, the journal may already have trimmed those operations and
+// cannot redeliver them after a crash. A checkpoint written partway through then marks the replica
 // as out of sync.
 func (o *replicatedOrderer) applyBufferLocked() {
 	buffered, before := o.buffer, o.status
@@ -461,8 +467,8 @@ func bufferSize(buffered []bufferedOperation) (n int) {
 const bufferOverhead = 128
 
 // attach makes an out-of-sync replica start buffering operations. It is called once the journal
-// shard can route operations to the replica. A message that is being delivered during the call
-// counts as missed.
+// shard can route operations to the replica. A message that is being delivered during the call may
+// not reach the replica, so the buffer is considered to start after that message.
 func (o *replicatedOrderer) attach() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -495,8 +501,9 @@ func (o *replicatedOrderer) checkpointLocked() Checkpoint {
 	return cp
 }
 
-// pinsRecordLocked reports whether this node's checkpointed journal position must not advance,
-// because the journal may have the only durable copy of what this replica lacks.
+// pinsRecordLocked reports whether this node's checkpointed journal position must not advance.
+// Advancing it would let the journal trim operations that this replica lacks and that may be stored
+// nowhere else.
 func (o *replicatedOrderer) pinsRecordLocked() bool { return o.status != inSync && o.pin == pinned }
 
 func (o *replicatedOrderer) State() journal.State {

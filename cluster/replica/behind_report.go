@@ -12,7 +12,7 @@ import (
 )
 
 // behindMax limits the out-of-sync replicas listed in a membership heartbeat. If there are more,
-// whole journal shards are listed instead; see [ExpandBehind].
+// the heartbeat lists journal shards, each of which stands for all of its partitions.
 const behindMax = 1024
 
 const behindKeySize = 28
@@ -95,7 +95,8 @@ func NewBehindSet(extension []byte, shards int32) BehindSet {
 	return b
 }
 
-// Has reports whether the set includes the partition or its whole shard.
+// Has reports whether the set includes the partition, either by its own key or by the key that
+// stands for all partitions of its journal shard.
 func (b BehindSet) Has(key messages.PartitionKey) bool {
 	return len(b.keys) > 0 && (b.keys[key] || b.keys[shardKey(journal.ShardOf(key, b.shards))])
 }
@@ -140,10 +141,11 @@ func DecodeBehind(b []byte) []messages.PartitionKey {
 // extension. The offset is shorter than a key, so older versions of Kagami ignore it.
 const openedSize = 8
 
-// AppendOpened appends the result of Replicas.Opened to a heartbeat extension. The extension says
-// nothing about replicas assigned after that metadata offset, so receivers must not assume that
-// they are in sync. Read the offset before calling Replicator.Behind, so that the list of
-// out-of-sync replicas is at least as recent.
+// AppendOpened appends offset to the list of out-of-sync replicas in a heartbeat. offset is the
+// metadata offset up to which this node has opened its replicas (Replicas.Opened). The list says
+// nothing about replicas assigned later, so receivers must not assume that those are in sync. Read
+// the offset before building the list with Replicator.Behind, so that the list is at least as
+// recent.
 func AppendOpened(extension []byte, offset int64) []byte {
 	return binary.BigEndian.AppendUint64(extension, uint64(offset))
 }

@@ -19,8 +19,8 @@ import (
 // CheckpointFileName is the name of the checkpoint file in the data directory.
 const CheckpointFileName = "kagami-journal-checkpoint"
 
-// checkpointCompactBytes is the size, about 120,000 records, below which the open checkpoint file
-// is not compacted.
+// checkpointCompactBytes is the minimum size at which the checkpoint file is compacted while it is
+// open. It corresponds to about 120,000 records.
 const checkpointCompactBytes = 16 << 20
 
 // Checkpoints stores the journal state of all partitions in a data directory. It is an append-only
@@ -40,7 +40,7 @@ type Checkpoints struct {
 	compactAt  int64
 	untaken    map[messages.PartitionKey]Checkpoint // checkpoints read from the file at startup that Take has not returned yet
 	written    uint64                               // number of completed writes
-	synced     uint64                               // number of writes covered by an fsync
+	synced     uint64                               // number of writes that an fsync has made durable
 	syncing    bool
 	syncDone   chan struct{} // closed when the running fsync completes
 	failed     error
@@ -106,7 +106,7 @@ func ReadCheckpoints(fsys persistence.FS, dataDir string) (map[messages.Partitio
 }
 
 // Take returns the checkpoint that a partition had when the file was opened, and releases it from
-// memory. A second call finds nothing.
+// memory. A second call for the same partition returns false.
 func (c *Checkpoints) Take(key messages.PartitionKey) (Checkpoint, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -115,7 +115,8 @@ func (c *Checkpoints) Take(key messages.PartitionKey) (Checkpoint, bool) {
 	return cp, ok
 }
 
-// peek is like Take but keeps the checkpoint available.
+// peek returns the checkpoint that a partition had when the file was opened. Unlike Take, it does
+// not release the checkpoint from memory.
 func (c *Checkpoints) peek(key messages.PartitionKey) (Checkpoint, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -123,7 +124,8 @@ func (c *Checkpoints) peek(key messages.PartitionKey) (Checkpoint, bool) {
 	return cp, ok
 }
 
-// Known reports whether Take would find a checkpoint for key.
+// Known reports whether the file had a checkpoint for key when it was opened, and Take has not
+// released that checkpoint yet.
 func (c *Checkpoints) Known(key messages.PartitionKey) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -227,7 +229,8 @@ func (c *Checkpoints) writeAndSyncLocked(b []byte) error {
 	at := byteRange{c.size - int64(len(b)), c.size}
 	err := c.syncLocked(c.written)
 	if err != nil && c.failed != nil {
-		// The caller gets an error, so remember these records for Renew to discard.
+		// The caller is told that the write failed, so these records must not take effect later.
+		// Remember them, so that Renew leaves them out when it rewrites the file.
 		c.failedPuts = append(c.failedPuts, at)
 	}
 	return err
@@ -313,8 +316,8 @@ func (c *Checkpoints) failLocked(verb string, err error) error {
 	return c.failed
 }
 
-// compactLocked rebuilds the file from its own contents, so that live records need not stay in
-// memory.
+// compactLocked rewrites the file with only the latest checkpoint of each partition. It reads them
+// back from the file, so that they need not be kept in memory.
 func (c *Checkpoints) compactLocked() error {
 	b, err := c.fs.ReadFile(c.path)
 	if err != nil {
@@ -339,12 +342,12 @@ func (c *Checkpoints) compactLocked() error {
 // errNotReplaced means that a rewrite failed before it touched the existing file.
 var errNotReplaced = errors.New("the existing file is unchanged")
 
-// rewriteLocked atomically replaces the file with one that has only the live records.
+// rewriteLocked atomically replaces the file with one that contains only the checkpoints in live.
 func (c *Checkpoints) rewriteLocked(live map[messages.PartitionKey]Checkpoint) error {
 	b := checkpointHeader()
 	// Write the node's journal positions after the partition checkpoints. Readers ignore positions
-	// that follow a corrupt record, so a position is never trusted without the checkpoints that it
-	// covers.
+	// that follow a corrupt record. If a partition's checkpoint is corrupted, the node therefore
+	// does not resume the journal after the operations that the lost checkpoint included.
 	for _, positions := range []bool{false, true} {
 		for _, cp := range live {
 			if isShardKey(cp.Key) == positions {
@@ -445,7 +448,7 @@ func (c *Checkpoints) renewLocked() error {
 		c.replaced = c.replaced || !errors.Is(err, errNotReplaced)
 		return err
 	}
-	_ = old.Close() // Close would only repeat the known failure
+	_ = old.Close() // the old file has already failed, so an error from Close adds nothing
 	return nil
 }
 

@@ -45,12 +45,12 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 type Checkpoint struct {
 	Key   messages.PartitionKey
 	State journal.State
-	// Pending is OpTruncate or OpRestartAt if such a truncation was accepted but may not have
-	// completed, and zero otherwise. State already reflects the truncation, and opening the
-	// replica repeats it.
+	// Pending is OpTruncate or OpRestartAt if a truncation of that kind was accepted but may not
+	// have completed, and zero otherwise. State already reflects the truncation. Opening the
+	// replica performs the truncation again.
 	Pending       journal.OpKind
 	PendingOffset int64
-	// Truncations sums up all truncations, including a pending one.
+	// Truncations has the total records and bytes removed by truncations, including a pending one.
 	Truncations TruncationCount
 	// Replicated is set in a multi-node cluster, where State.Sequence is a position in the journal
 	// instead of a local counter.
@@ -66,7 +66,8 @@ func checkpointHeader() []byte {
 	return b
 }
 
-// checkCheckpointHeader returns the size of the records that follow.
+// checkCheckpointHeader validates the file header at the start of b and returns the record size of
+// the file's version.
 func checkCheckpointHeader(b []byte) (recordSize int, err error) {
 	if len(b) < checkpointHeaderSize || string(b[:8]) != checkpointMagic {
 		return 0, fmt.Errorf("%w: it does not start with %s; delete it, and the node restores its state from its logs or its peers", ErrDamaged, checkpointMagic)
@@ -150,12 +151,14 @@ func parseCheckpointRecord(b []byte) (kind byte, c Checkpoint, ok bool) {
 	return b[4], c, b[4] == checkpointPut || b[4] == checkpointDelete
 }
 
-// replayCheckpoints decodes the file. damaged counts corrupt records and a torn last one.
+// replayCheckpoints decodes the contents of a checkpoint file. live has the latest checkpoint of
+// each partition. damaged counts the corrupt records, including a partly written last one.
 //
 // A corrupt record may have marked a pending truncation as complete. Repeating that truncation
 // could remove newer data, so truncations that were pending before the corrupt record are dropped.
-// Journal positions after a corrupt record are ignored too. The record's partition falls back to an
-// older checkpoint, so the journal must be replayed from an older position.
+//
+// The partition of a corrupt record falls back to an older checkpoint, so the journal must be
+// replayed from an older position. Journal positions after a corrupt record are therefore ignored.
 func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, records, damaged int, err error) {
 	live = make(map[messages.PartitionKey]Checkpoint)
 	size, err := checkCheckpointHeader(b)

@@ -14,7 +14,8 @@ import (
 	"kagami/persistence"
 )
 
-// These are golden records of each version. checkpoint_format.go describes their layout.
+// These constants hold a hex-encoded checkpoint record for each file version. checkpoint_format.go
+// describes their layout.
 const (
 	goldenHead = "010203"
 	goldenBody = "0102030405060708090a0b0c0d0e0f10" + "0000000000000011" +

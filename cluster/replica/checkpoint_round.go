@@ -25,9 +25,10 @@ func (rep *Replicator) checkpointLoop(ctx context.Context) {
 	}
 }
 
-// Checkpoint runs one checkpoint round. It flushes the changed replicas and then stores this
-// node's position in each journal shard (the shard record), which allows the journal to be
-// trimmed. Calls must not overlap.
+// Checkpoint flushes and checkpoints the replicas that have changed. It then stores this node's
+// position in each journal shard, which allows the journal to be trimmed up to there. A shard's
+// position does not advance while one of its replicas still needs to reread older messages. Calls
+// must not overlap.
 func (rep *Replicator) Checkpoint() error {
 	var ends []Checkpoint
 	var errs []error
@@ -54,7 +55,8 @@ func (rep *Replicator) Checkpoint() error {
 		return errors.Join(errs...)
 	}
 	// Sync the partition checkpoints before writing the journal positions. With a single fsync, a
-	// power failure could keep a position but lose the checkpoints that it covers.
+	// power failure could keep a position but lose the partition checkpoints, and the node would
+	// resume the journal after operations that its replicas no longer have.
 	if err := rep.checkpoints.Sync(); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
@@ -69,7 +71,7 @@ func (rep *Replicator) Checkpoint() error {
 
 // Finish stores this node's final journal positions after the replicas have been closed. If any
 // replica's checkpoint failed, Finish writes nothing, and the next start replays the journal from
-// the last checkpoint round.
+// the last periodic checkpoint.
 func (rep *Replicator) Finish() error {
 	if rep.unclean.Load() {
 		return nil
@@ -90,9 +92,10 @@ func (rep *Replicator) Finish() error {
 	return rep.checkpoints.Put(true, ends...)
 }
 
-// flushAndCheckpoint flushes the dirty replicas and writes their checkpoints without an fsync.
-// keepPosition is true if a replica needs this node's checkpointed journal position to stay where
-// it is. After an error, all the replicas stay dirty.
+// flushAndCheckpoint flushes the given changed replicas and writes their checkpoints without an
+// fsync. keepPosition is true if this node's checkpointed journal position must not advance,
+// because a replica may have to reread the journal from there. After an error, all the replicas
+// remain marked as changed.
 func (s *shardReplicas) flushAndCheckpoint(dirty map[*replicatedOrderer]struct{}) (keepPosition bool, err error) {
 	var work errgroup.Group
 	work.SetLimit(concurrentFlushesMax)
@@ -153,8 +156,8 @@ func shardRecord(cp Checkpoint) journal.ShardRecord {
 
 // flushAndCheckpoint flushes the log and writes a checkpoint without an fsync. The flush runs
 // without the lock and is repeated if the replica was truncated or changed status meanwhile.
-// keepPosition is true if this node's checkpointed journal position must not advance. A failed
-// flush makes the replica out of sync.
+// keepPosition is true if this node's checkpointed journal position must not advance, because the
+// replica may have to reread the journal from there. A failed flush makes the replica out of sync.
 func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) {
 	o.mu.Lock()
 	o.dirty.Store(false) // a change after this point marks the replica for the next checkpoint
@@ -192,8 +195,8 @@ func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) 
 		o.syncFailedLocked(err)
 		return true, nil
 	}
-	// A flush error can be ignored here. It gets this far only if the replica was already out of
-	// sync, so the log will be copied from a peer.
+	// If the flush failed, the replica was already out of sync; the other case returned above. The
+	// error can be ignored, because the log will be copied from a peer.
 	if err = o.local.checkpoints.Put(false, cp); err == nil && !cp.Behind {
 		o.local.durable = cp.State
 		o.deleteTailsLocked(cp.State.LogEnd)

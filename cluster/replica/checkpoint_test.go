@@ -38,7 +38,8 @@ func openCheckpoints(tb testing.TB, dataDir string) *Checkpoints {
 	return c
 }
 
-// Every checkpoint up to the last fsync survives, however a crash tears the later bytes.
+// Every checkpoint written before the last fsync survives, wherever a crash cuts off or corrupts
+// the bytes written after it.
 func TestDurableCheckpointsSurviveTornWrite(t *testing.T) {
 	dataDir := t.TempDir()
 	c := openCheckpoints(t, dataDir)
@@ -97,7 +98,7 @@ func TestCorruptCheckpointCancelsPendingTruncation(t *testing.T) {
 	path := filepath.Join(dataDir, CheckpointFileName)
 	b, err := os.ReadFile(path)
 	require.NoError(t, err)
-	b[checkpointHeaderSize+checkpointRecordSize+50] ^= 1 // corrupt the record that could have completed the truncation
+	b[checkpointHeaderSize+checkpointRecordSize+50] ^= 1 // corrupt the next record; a reader cannot tell whether it marked the truncation as complete
 	require.NoError(t, os.WriteFile(path, b, 0o600))
 	c = openCheckpoints(t, dataDir)
 	got, ok := c.Take(pending.Key)
@@ -141,7 +142,7 @@ func TestCheckpointCompactionKeepsLatestRecords(t *testing.T) {
 	for n := range 1000 {
 		require.NoError(t, c.Put(n%100 == 0, checkpointAt(n)))
 		if c.size < 25*checkpointRecordSize {
-			c.compactAt = 40 * checkpointRecordSize // compaction resets the threshold to its default
+			c.compactAt = 40 * checkpointRecordSize // lower the threshold again, because each compaction resets it to the default
 		}
 	}
 	require.Less(t, c.size, int64(60*checkpointRecordSize))
@@ -221,8 +222,8 @@ func BenchmarkCheckpointsPut(b *testing.B) {
 	}
 }
 
-// orderedFS counts how often a journal position is written while earlier partition checkpoints are
-// not synced yet.
+// orderedFS is a file system that checks the order of writes to the checkpoint file. It counts how
+// often a journal position is written while earlier partition checkpoints are not synced yet.
 type orderedFS struct {
 	persistence.OSFS
 	order *checkpointOrder

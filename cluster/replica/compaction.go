@@ -14,8 +14,8 @@ import (
 	"kagami/persistence/compact"
 )
 
-// CompactionSettings holds a topic's log cleaner configs. It is comparable, so callers can detect
-// changes.
+// CompactionSettings holds a topic's log cleaner configs. Callers can detect changes by comparing
+// values with ==.
 type CompactionSettings struct {
 	DeleteRetentionMillis int64
 	MinLagMillis          int64
@@ -73,9 +73,9 @@ func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
 	}
 }
 
-// Compact runs the log cleaner on the local log if p says that it is due. It sets p.HighWatermark
-// and p.Durable itself, and may run concurrently with appends. It skips replicas that are out of
-// sync or whose cleanup is suspended, as it is while mirroring starts or stops.
+// Compact runs the log cleaner on the local log if the thresholds in p are reached. It sets
+// p.HighWatermark and p.Durable itself, and may run concurrently with appends. It does nothing if
+// the replica is out of sync or its cleanup is suspended, as it is while mirroring starts or stops.
 //
 // As in Kafka, replicas compact independently. They agree on offsets and on the latest value of
 // each key, but remove superseded records and tombstones at different times.
@@ -120,8 +120,9 @@ func (r *Replica) cleanupSuspended() bool {
 	return r.suspensions.Load() > 0 || r.State().Mode == messages.ModeSealed
 }
 
-// SuspendCleanup stops compaction and retention on this replica until resume is called, so that
-// the result of TruncationNeedsRecopy stays valid until the truncation.
+// SuspendCleanup stops compaction and retention on this replica until resume is called. Callers use
+// it to keep the log unchanged between planning a truncation (see TruncationNeedsRecopy) and
+// performing it.
 func (r *Replica) SuspendCleanup() (resume func()) {
 	r.suspensions.Add(1)
 	r.notifyWatchers() // cancels a running compaction
@@ -165,20 +166,22 @@ func padLogTo(log persistence.Log, endOffset int64) error {
 
 // copyOrigin identifies the peer that a log is being copied from.
 type copyOrigin struct {
-	node   messages.NodeID // NoNode if several peers have contributed
+	node   messages.NodeID // NoNode if parts of the log were copied from different peers
 	purged int64           // when the copy began, the peer had removed tombstones only below this offset
 }
 
-// missesTombstones reports whether the peer has purged tombstones or transaction markers above the
-// local log end. Appending its log would leave deleted keys or open transactions here forever, so
-// the copy must start over.
+// missesTombstones reports whether the peer that sent chunk p has removed tombstones or transaction
+// markers above the local log end. Appending its log would leave deleted keys or open transactions
+// here forever, so the copy must start over. The result is false if the local log is empty, or if
+// all of it came from that peer and the peer has removed no more since the copy began.
 func (c copyOrigin) missesTombstones(log persistence.Log, p copyChunk) bool {
 	end := log.End()
 	return p.purged > end && end > log.LogStart() && c != copyOrigin{p.from, p.purged}
 }
 
-// notePeer records that the next batches come from the sender of chunk p, for use by
-// missesTombstones.
+// notePeer tracks where the local log's batches came from, before chunk p is appended. If the log
+// is empty, p's sender becomes the origin. If p is from a different peer, the log has no single
+// origin.
 func (c *copyOrigin) notePeer(log persistence.Log, p copyChunk) {
 	switch {
 	case log.End() == log.LogStart():

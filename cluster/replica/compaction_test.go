@@ -143,7 +143,8 @@ func TestReplicasCompactIndependently(t *testing.T) {
 	s.awaitEnds(1, "t")
 	s.nodes[2].put("t", "key 1", "new")
 	s.awaitEnds(2, "t")
-	// The compacted replica leads a truncation, and all replicas must end at the same offset.
+	// The compacted replica, now the leader, truncates its log. All replicas must then end at the
+	// same offset.
 	r := s.nodes[2].get("t")
 	for _, mode := range []messages.Mode{messages.ModeSealed} {
 		_, err := r.SetMode(t.Context(), mode)
@@ -191,8 +192,9 @@ func (f *syncedFile) Sync() error {
 	return f.File.Sync()
 }
 
-// After a power failure, the surviving checkpoint must lie beyond the compacted range. Recovery
-// truncates the log to the checkpoint, and cannot do that exactly inside a compacted range.
+// After a power failure, the log end in the surviving checkpoint must lie beyond the compacted
+// range. Recovery truncates the log to that offset, and cannot do so exactly inside a compacted
+// range.
 func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	disk := &syncedFS{synced: map[string][]byte{}}
 	s := &testCluster{t: t, checkpointFS: disk}
@@ -224,8 +226,8 @@ func TestCompactedLogKeepsItsCheckpoint(t *testing.T) {
 	require.Equal(t, left, again, "the log must be neither truncated nor copied")
 }
 
-// A follower has compacted away old values that a truncation makes current again, so it must copy
-// the log from a peer.
+// A truncation removes a key's latest values, so an older value becomes current again. A follower
+// that has already compacted that older value away must copy the log from a peer.
 func TestFollowerCompactedPastTruncationCopiesPeer(t *testing.T) {
 	s := newStagingCluster(t, 1, 2, 3)
 	s.createCompactedTopic("t", 7, 1, 2, 3)
@@ -258,7 +260,8 @@ func TestFollowerCompactedPastTruncationCopiesPeer(t *testing.T) {
 	}
 }
 
-// Repeating a truncation into a compacted gap, as recovery does, gives the same log end.
+// A truncation to an offset that compaction has removed leaves the log ending at exactly that
+// offset, also when it is repeated, as in crash recovery.
 func TestTruncationIntoCompactedGapIsRepeatable(t *testing.T) {
 	l := logtest.NewLog(t)
 	for _, at := range []int64{0, 10} {

@@ -43,7 +43,8 @@ var errOnlyReplica = fmt.Errorf("%w: there is no other replica", errAllBlank)
 // errBlank means that a replica has never had any state for its partition.
 var errBlank = errors.New("the replica is blank")
 
-// PeerClient sends copy and staging requests to other replicas. It is safe for concurrent use.
+// PeerClient sends requests to a partition's other replicas, to copy their logs or to send them the
+// batches of a large append. It is safe for concurrent use.
 type PeerClient struct {
 	link    *peer.Transport
 	holders func(key messages.PartitionKey) (nodes []messages.NodeID)
@@ -56,7 +57,8 @@ func NewPeerClient(link *peer.Transport, holders func(messages.PartitionKey) []m
 	return &PeerClient{link: link, holders: holders, live: live}
 }
 
-// Copy returns a chunk of the partition's log from the first peer that can serve it. It returns
+// Copy returns a chunk of the partition's log, starting at offset, from the first peer that can
+// serve it. The peer first waits until it has applied the journal up to sequence. Copy returns
 // errAllBlank if no peer has any state for the partition. It never returns that error for the
 // metadata log, because some node always has that log.
 func (c *PeerClient) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {

@@ -64,8 +64,8 @@ func TestFetchSnapshotAssemblesAndValidatesChunks(t *testing.T) {
 	}
 }
 
-// A peer serves its current metadata even if it has written no snapshot that recent. The chunks of
-// different snapshots are never mixed.
+// A node serves a snapshot of its current metadata, even if its snapshot files are older. A
+// download never mixes the chunks of different snapshots.
 func TestSnapshotTransferServesCurrentMetadata(t *testing.T) {
 	b := bustest.Open(t, nil)
 	dir := t.TempDir()

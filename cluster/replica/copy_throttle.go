@@ -28,7 +28,8 @@ type copyLimit struct {
 	node   messages.NodeID
 }
 
-// copyThrottle tracks by how many bytes this node's copies are ahead of each rate limit.
+// copyThrottle tracks, for each rate limit, how many more bytes this node has copied than the limit
+// allows so far.
 type copyThrottle struct {
 	mu    sync.Mutex
 	debts map[copyLimit]copyDebt
@@ -58,8 +59,9 @@ func (c *copyThrottle) charge(now time.Time, rates map[copyLimit]int64, bytes in
 	return time.Duration(min(seconds, copyDelayMax.Seconds()) * float64(time.Second))
 }
 
-// paceCopy accounts for bytes that a replica has copied, and returns a postponedError if it must not
-// copy more yet. Only reassignments are slowed down, because other copies restore redundancy.
+// paceCopy charges the bytes that a replica has copied to the replication throttles. It returns a
+// postponedError if the replica must wait before it copies more. Only reassignments are throttled,
+// because other copies restore lost redundancy.
 func (rep *Replicator) paceCopy(key messages.PartitionKey, bytes int) error {
 	_, data := rep.attachedReplicas()
 	if data == nil {

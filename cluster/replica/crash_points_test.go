@@ -62,7 +62,8 @@ func openFaultFixture(ctx context.Context, fsys *faultfs.FS) (g *faultFixture, e
 	return g, err
 }
 
-// countedTruncations returns what earlier processes truncated for mirror m.
+// countedTruncations returns the totals of the records that were truncated under mirror "m" before
+// the replica was opened.
 func countedTruncations(r *Replica) persistence.Truncation {
 	return r.ReconcileTruncations("m", persistence.Truncation{})
 }
@@ -85,12 +86,13 @@ type faultModel struct {
 	epoch     int32
 	seal      int64 // log end when the partition switched to ModeSealed, or -1 in other modes
 	synced    int64 // records below this offset were acknowledged as durable
-	truncated int64 // number of truncated records, excluding restarts above the log end
+	truncated int64 // number of records removed by truncations; RestartAt above the log end does not add to it
 }
 
 func (m faultModel) end() int64 { return int64(len(m.values)) }
 
-// faultStep returns the expected next state and the function that performs the step.
+// faultStep is one step of the crash test. Given the expected state before the step, it returns the
+// expected state after it and a function that performs the step.
 type faultStep func(ctx context.Context, g *faultFixture, m faultModel) (faultModel, func() error)
 
 func stepAppend(class messages.Class, n int) faultStep {
@@ -164,8 +166,9 @@ func stepRaise(to int64) faultStep {
 	}
 }
 
-// faultScript takes a partition through client writes, mirroring, divergence, failover, failback
-// and a restart after source retention.
+// faultScript returns the steps of the crash test. They take a partition through client writes,
+// mirroring, divergence, failover, failback, and a jump to a higher offset as after source
+// retention.
 func faultScript() []faultStep {
 	return []faultStep{
 		stepClaim(2), stepAppend(messages.ClassClient, 2), stepAppend(messages.ClassClient, 3), stepAppend(messages.ClassClient, 1),
@@ -179,8 +182,8 @@ func faultScript() []faultStep {
 	}
 }
 
-// runFaultScript runs until a step fails. It returns the last acknowledged state and the state
-// that the failed step would have produced.
+// runFaultScript runs the steps of faultScript until one fails. It returns the state after the last
+// successful step and the state that the failed step would have produced.
 func runFaultScript(ctx context.Context, fsys *faultfs.FS) (acked, wanted faultModel, err error) {
 	acked = faultModel{mode: messages.ModeWritable, epoch: messages.NoEpoch, seal: -1}
 	g, err := openFaultFixture(ctx, fsys)
@@ -199,8 +202,9 @@ func runFaultScript(ctx context.Context, fsys *faultfs.FS) (acked, wanted faultM
 	return acked, acked, nil
 }
 
-// A crash or power failure before any disk operation never undoes an acknowledged change, never
-// restores truncated records, and leaves a usable partition.
+// The test injects a crash or power failure before each disk operation in turn. Afterwards no
+// acknowledged change may be undone, no truncated record may reappear, and the partition must be
+// usable.
 func TestReplicaSurvivesCrashAtEveryDiskOperation(t *testing.T) {
 	clean := newFaultFS(t)
 	first := clean.Effects() + 1
@@ -272,8 +276,8 @@ func checkAfterCrash(ctx context.Context, fsys *faultfs.FS, loss faultfs.Loss, a
 	return nil
 }
 
-// isPrefix reports whether the log matches the model, allowing for a lost tail and an older log
-// start.
+// isPrefix reports whether got, the record values in the log, equals the model's values at the same
+// offsets. The log may end earlier than the model, and may start earlier.
 func isPrefix(s persistence.ReplicaState, got []string, m faultModel) bool {
 	if s.End > m.end() || s.LogStart > m.start || s.End < m.start {
 		return s.End == 0 && len(got) == 0 && m.start == 0

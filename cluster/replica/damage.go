@@ -77,8 +77,8 @@ func (d damageRepair) run(ctx context.Context, slots chan struct{}) {
 
 // attempt tries once to repair the log, in place if possible and otherwise by copying a peer's
 // entire log. If yield is set, the replica leaves the ISR while a peer is supplying batches, so
-// that the peer can lead. Only the first attempt sets yield. Otherwise irreparable damage would
-// move the leadership on every retry.
+// that the peer can lead. The caller sets yield only on the first attempt, because irreparable
+// damage would otherwise move the leadership on every retry.
 func (d damageRepair) attempt(ctx context.Context, yield bool) error {
 	o, key, tp := d.replica, d.replica.local.key, d.replica.local.tp
 	if o.isCopying() {
@@ -127,7 +127,8 @@ func (d damageRepair) copyWholeLog(ctx context.Context) error {
 	return err
 }
 
-// readWholeLog reads and discards a peer's log up to the local log end.
+// readWholeLog verifies that a peer's log is readable up to the local log end. It fetches the
+// batches, checks their CRCs and discards them.
 func (o *replicatedOrderer) readWholeLog(ctx context.Context, peer copier) error {
 	for offset, end := int64(0), o.local.log.End(); offset < end; {
 		p, err := peer.Copy(ctx, o.local.key, offset, o.shard.Applied())

@@ -22,7 +22,7 @@ func TestCheckpointPutOnFullDiskLeavesNoPartialRecord(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, c.Put(true, checkpointAt(1)))
 		fsys.SpaceLeft = left
-		// Some of these three records may fit.
+		// The write must fail even if some of the three records fit on the disk.
 		require.ErrorIs(t, c.Put(true, checkpointAt(2), checkpointAt(3), checkpointAt(4)), messages.ErrStorage)
 		fsys.SpaceLeft = -1
 		require.NoError(t, c.Put(true, checkpointAt(5)), "left %d", left)
@@ -39,8 +39,8 @@ func TestCheckpointPutOnFullDiskLeavesNoPartialRecord(t *testing.T) {
 	}
 }
 
-// The disk fills up at every point of a series of changes. Once space is free, the replica
-// continues without being reopened, and a restart finds the same state.
+// The disk fills up at many different points during a series of changes. Once space is free, the
+// replica continues without being reopened, and a restart finds the same state.
 func TestReplicaContinuesAfterDiskWasFull(t *testing.T) {
 	for left := int64(0); left < 1200; left += 11 {
 		fsys, ctx := newFaultFS(t), t.Context()
@@ -89,8 +89,8 @@ func TestReplicaContinuesAfterDiskWasFull(t *testing.T) {
 	}
 }
 
-// Each write of a truncation fails once with ENOSPC. The next change completes the truncation, and
-// it is reported exactly once.
+// The disk fills up (ENOSPC) at each write of a truncation in turn. Once space is free, the next
+// change completes the truncation, and the removed records are reported exactly once.
 func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 	truncations := map[string]func(r *Replica) (persistence.Truncation, error){
 		"truncate": func(r *Replica) (persistence.Truncation, error) { return r.Truncate(t.Context(), 7, testRemoval) },

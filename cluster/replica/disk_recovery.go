@@ -104,7 +104,8 @@ func (rs *Replicas) recoveryLoop(ctx context.Context) {
 	}
 }
 
-// retryUnopened queues the partitions that failed to open and reports whether there were any.
+// retryUnopened schedules another attempt to open the partitions that failed to open, and reports
+// whether there were any.
 func (rs *Replicas) retryUnopened() bool {
 	again := make(map[string]struct{})
 	for _, t := range rs.allTopics() {

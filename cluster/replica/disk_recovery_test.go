@@ -187,7 +187,8 @@ func TestReplicatedLogRecoversFromFailedFsync(t *testing.T) {
 	}
 }
 
-// Records lost below the last checkpoint cannot be replayed and must be copied.
+// If a disk failure loses records from before the last checkpoint, replaying the journal cannot
+// restore them. The replica must copy them from a peer.
 func TestLossBelowCheckpointNeedsCopy(t *testing.T) {
 	s := &replicatedOrderer{status: buffering, pin: pinned, shard: &shardReplicas{log: zap.NewNop()}}
 	log := &shortLog{end: 3}

@@ -12,7 +12,8 @@ var (
 	// ErrNotLogEnd means that an append's base offset is not the log end. The caller should reread
 	// the log end and retry.
 	ErrNotLogEnd = journal.ErrNotLogEnd
-	// ErrWritable refuses to truncate a partition that accepts client writes. Seal it first.
+	// ErrWritable means that a truncation was refused because the partition accepts client writes.
+	// The caller must first block them by switching the partition to ModeSealed.
 	ErrWritable = errors.New("partition is writable")
 	// ErrMultiNodeData means that a node without peers was started on the data directory of a
 	// multi-node cluster.

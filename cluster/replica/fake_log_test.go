@@ -148,7 +148,7 @@ func (l *fakeLog) ApplyRetention(_ context.Context, p persistence.RetentionPolic
 	if p.Bytes < 0 || p.Bytes > int64(l.appended) || len(l.batches) == 0 {
 		return 0, nil
 	}
-	l.start = l.end // treat all records as expired
+	l.start = l.end // once the size limit is reached, treat all records as expired
 	return 1, nil
 }
 

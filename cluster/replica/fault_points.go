@@ -8,8 +8,9 @@ import (
 	"kagami/messages"
 )
 
-// faultPointScope returns the prefix of a partition's fault points. It lets a test crash a node during
-// a data append but not during a metadata append.
+// faultPointScope returns the prefix for the names of the points at which tests can crash the node.
+// The prefix depends on the kind of topic, so that a test can crash a node during a data append but
+// not during a metadata append.
 func faultPointScope(tp messages.TopicPartition) string {
 	switch {
 	case tp.Topic == messages.ClusterMetadataTopic:

@@ -17,7 +17,7 @@ import (
 // Replicas.work guards it.
 type claimWork struct {
 	img            *metadata.Image
-	last           *metadata.Image // most recent image passed to queueClaims
+	last           *metadata.Image // most recent metadata image passed to queueClaims; used for retries
 	topics         map[string]struct{}
 	retry          map[string]struct{} // topics with a partition whose leadership claim failed
 	retryScheduled bool
@@ -132,8 +132,8 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 		return
 	}
 	rs.claimLater(retry)
-	// Retry now if a replica became ready during the attempt, because its wake-up may have been
-	// missed.
+	// If a replica became ready during the failed attempt, retry now. The notification that
+	// normally triggers a retry may have come before the topic was added to the retry set.
 	for i, c := range todo {
 		if again[i] && unready[i] && c.r.order.ready() {
 			rs.claimNow(c.r.key.TopicID)
@@ -141,8 +141,8 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 	}
 }
 
-// claimLater retries the topics' failed leadership claims after ClaimRetry. The retry comes sooner
-// if the journal becomes reachable again or a replica is repaired.
+// claimLater retries the topics' failed leadership claims after the ClaimRetry delay. The retry
+// comes sooner if the journal becomes reachable again or a replica is repaired.
 func (rs *Replicas) claimLater(topics map[string]struct{}) {
 	rs.work.Lock()
 	defer rs.work.Unlock()
@@ -198,9 +198,9 @@ func (rs *Replicas) claimNowLocked(topics map[string]struct{}) {
 }
 
 // claimPartition claims leadership at the leader epoch from the metadata, and returns false if the
-// claim must be retried. If makeWritable is set, it also makes the partition writable. That is
-// needed because a crash can leave a former mirror topic closed to writes, and such a topic has no
-// partition actor that would reopen it.
+// claim must be retried. If makeWritable is set, it also makes the partition writable. The caller
+// sets it for topics outside any mirror: a crash can leave a former mirror topic closed to writes,
+// and no mirroring code runs for that topic any more to reopen it.
 func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadata.Partition, makeWritable bool) bool {
 	if !r.order.connected() {
 		return false // the journal is unreachable, which has already been logged
@@ -236,8 +236,9 @@ func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadat
 	return true
 }
 
-// notifySubscribers tells subscribers and WaitApplied that the local replicas now reflect the
-// metadata in img.
+// notifySubscribers tells subscribers and callers of WaitApplied that the local replicas now
+// reflect the metadata in img. If isNew is false, img was announced before, and only subscribers
+// that have never been called are notified.
 func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]struct{}, isNew bool) {
 	if img == nil {
 		return
@@ -266,8 +267,8 @@ func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]str
 func (r *Replica) Leads() bool { return r.leadership.Load()&1 == 1 && r.order.connected() }
 
 // LeadershipVersion returns a counter that increases whenever this node gains or loses leadership,
-// and is odd while the node leads. An unchanged odd value proves that no other node has led in
-// between. Watchers are notified of changes. The method does not block.
+// and is odd while the node leads. If two calls return the same odd value, no other node has led in
+// between. Callbacks registered with Watch are called when it changes. The method does not block.
 func (r *Replica) LeadershipVersion() uint64 { return r.leadership.Load() }
 
 // Claim makes this node the leader at the given epoch and fences all operations that were proposed
@@ -286,8 +287,8 @@ func (r *Replica) Claim(ctx context.Context, epoch int32) error {
 	return err
 }
 
-// resign ends this node's leadership of the partition. It does not wait for a concurrent call of
-// Claim, which fails.
+// resign ends this node's leadership of the partition. A concurrent call of Claim fails, and resign
+// does not wait for it.
 func (r *Replica) resign() {
 	r.pubMu.Lock()
 	r.resigned.Add(1)

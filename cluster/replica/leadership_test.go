@@ -63,7 +63,8 @@ func TestLeadershipResumesAfterBriefIsolation(t *testing.T) {
 	require.Eventually(t, func() bool { return one.Leads() && one.LeadershipVersion()%2 == 1 }, 20*time.Second, time.Millisecond)
 }
 
-// slowOrder runs a callback in the middle of each leadership claim, to provoke races.
+// slowOrder wraps a replica's orderer to run a callback in the middle of each leadership claim,
+// which provokes races.
 type slowOrder struct {
 	orderer
 	meanwhile func()
@@ -76,8 +77,9 @@ func (o *slowOrder) Propose(ctx context.Context, op journal.Operation) (Applied,
 	return o.orderer.Propose(ctx, op)
 }
 
-// Resigning must invalidate a leadership claim in flight without waiting for it, because waiting
-// would block the processing of metadata changes. A later claim succeeds.
+// When a node resigns, its attempt to take over leadership that is still in flight must fail.
+// resign must not wait for that attempt, because waiting would block the processing of metadata
+// changes. A later attempt succeeds.
 func TestResignInvalidatesClaimInFlight(t *testing.T) {
 	g := newReplicaFixture(t)
 	ctx := t.Context()
@@ -105,7 +107,8 @@ func TestResignInvalidatesClaimInFlight(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// Resigning also invalidates a call of Claim that is still waiting for the replica's lock.
+// If a node resigns after a call of Claim has started, for example while that call waits for the
+// replica's lock, the call must not make the node the leader.
 func TestResignInvalidatesWaitingClaim(t *testing.T) {
 	g := newReplicaFixture(t)
 	require.NoError(t, g.r.Claim(t.Context(), 11))

@@ -31,17 +31,18 @@ type nodeQuarantine struct {
 	*quarantine.Store
 	clock clock.Clock
 	log   *zap.Logger
-	// earlyOffsets counts the offsets that source clusters removed before their retention was due.
+	// earlyOffsets counts the offsets that source clusters removed although the topic's retention
+	// settings would have kept them.
 	earlyOffsets atomic.Int64
 }
 
-// EarlyRemovals counts the offsets that sources removed before their retention was due,
-// in the partitions that this node led at the time.
+// EarlyRemovals counts the offsets that source clusters removed although the topic's retention
+// settings would have kept them. It includes only partitions that this node led at the time.
 func (rs *Replicas) EarlyRemovals() int64 { return rs.quarantine.earlyOffsets.Load() }
 
-// quarantineRange saves a range of the log in the quarantine before the caller removes it. It
-// first looks in the log for the commit or abort markers of transactions that were quarantined
-// while still open. Pass an empty range to do only that.
+// quarantineRange saves a range of the log in the quarantine before the caller removes it. First it
+// searches the log for the commit or abort markers of transactions that were quarantined while
+// still open, and records their outcome. With an empty range, it performs only that search.
 func (d *directOrderer) quarantineRange(r quarantine.Request) error {
 	if d.quarantine == nil {
 		return nil
@@ -62,9 +63,10 @@ func (d *directOrderer) quarantineRange(r quarantine.Request) error {
 	return err
 }
 
-// checkpointLogEnd flushes a replicated log and checkpoints its end. This must precede
-// quarantining, because the quarantine hard-links the log's segment files. Crash recovery truncates
-// the log to its checkpoint, so an older checkpoint would shorten the quarantined files too.
+// checkpointLogEnd flushes the log and checkpoints its end. It does nothing on a single node. It
+// must be called before records are quarantined, because the quarantine hard-links the log's
+// segment files. Crash recovery truncates the log to its checkpoint, so an older checkpoint would
+// shorten the quarantined files too.
 func (d *directOrderer) checkpointLogEnd() error {
 	if !d.replicated {
 		return nil
@@ -75,14 +77,14 @@ func (d *directOrderer) checkpointLogEnd() error {
 	return d.persist(true)
 }
 
-// quarantineTruncated quarantines what a Truncate or RestartAt is about to remove.
+// quarantineTruncated quarantines the records that op, a Truncate or RestartAt, is about to remove.
 func (d *directOrderer) quarantineTruncated(op journal.Operation) error {
 	r := quarantine.Request{From: d.log.LogStart(), To: d.log.End(), Removal: decodeRemoval(op.Reason), Scope: fmt.Sprint(op.Kind, op.Offset, op.Base)}
 	if !d.removesWholeLog(op) {
 		r.From, r.InPlace = op.Offset, true
 	}
-	// The control records that a failover wrote need no quarantine. Verify that the range has no
-	// data records instead of trusting the stated reason.
+	// The control records that a failover wrote need not be quarantined. Do not rely on the
+	// operation's reason alone: also verify that the range contains no data records.
 	if r.Removal.Reason == messages.RemovalStopMarkers && onlyMarkersFrom(d.log, r.From) {
 		r.From = r.To
 	}
@@ -105,9 +107,9 @@ func onlyMarkersFrom(log persistence.Log, offset int64) bool {
 	return true
 }
 
-// quarantineDeleted quarantines the records that a RaiseLogStart removes although they have not
-// expired. The leader has put their range in op. Removals within the same hour share one
-// quarantine entry, because some applications delete records continuously.
+// quarantineDeleted quarantines the unexpired records that op, a RaiseLogStart, is about to remove.
+// The leader has put their range in op. Removals within the same hour share one quarantine entry,
+// because some applications delete records continuously.
 func (d *directOrderer) quarantineDeleted(op journal.Operation) error {
 	r := quarantine.Request{Removal: messages.Removal{Reason: messages.RemovalSourceDeleted}}
 	if op.Reason != "" {
@@ -116,11 +118,11 @@ func (d *directOrderer) quarantineDeleted(op journal.Operation) error {
 	return d.quarantineRange(r)
 }
 
-// quarantineBeforeRepairLocked quarantines local records below endOffset that are about to be
-// removed to match a peer's log. Normally the leader's journal operation says what to quarantine,
-// but this replica missed that operation. If the peer has truncated its log since, all the records
-// are quarantined. If only the log start of a mirror partition has advanced, only the records that
-// have not expired are quarantined.
+// quarantineBeforeRepairLocked quarantines local records below endOffset that a repair is about to
+// remove because the peer's log does not have them. Normally the leader's journal operation says
+// what to quarantine, but this replica missed that operation. If the peer has truncated its log
+// since, all the records are quarantined. If only the log start of a mirror partition has advanced,
+// only the records that have not expired are quarantined.
 func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, endOffset int64) error {
 	d := &o.local
 	if d.quarantine == nil || d.failed != nil || d.state.Sequence == 0 {
@@ -132,10 +134,10 @@ func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, end
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the whole log of a replica that was copied again after a truncation"}
 	case d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable:
 		current, policies := d.quarantine.Policies(d.tp.Topic)
-		// Apply the current policy only if it has no size limit. Evaluating that limit needs the
-		// source's log end, which only the leader knows, so ordinary retention by size would look
-		// like an early removal here. If records really were removed early, the replicas that
-		// stayed in sync have quarantined them.
+		// Use the topic's current retention settings to find unexpired records only if they have no
+		// size limit. Evaluating a size limit needs the source's log end, which only the leader
+		// knows, so records deleted by size would look unexpired here. If unexpired records really
+		// were removed, the replicas that stayed in sync have quarantined them.
 		if current.RetentionBytes < 0 {
 			policies = append(policies, current)
 		}
@@ -183,8 +185,9 @@ func (r *Replica) quarantineUncompacted(endOffset int64) error {
 	})
 }
 
-// withLogLocked calls f while no operation is applied to the log. It returns errBehind
-// if the log does not match the journal's state.
+// withLogLocked calls f while holding the lock that keeps journal operations from changing the log.
+// It returns errBehind instead if the replica is closed, is out of sync, has an unfinished
+// truncation, or has a single-node log that is not yet announced to the journal.
 func (r *Replica) withLogLocked(f func(*directOrderer) error) error {
 	d, ok := r.order.(*directOrderer)
 	if ok {
@@ -217,8 +220,9 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 			continue
 		}
 		// A topic that existed before mirroring started keeps its local retention settings until
-		// the source's are copied. Record the local settings too. If the source's retention is
-		// shorter, the records that expire after a failback are then quarantined.
+		// the source's are copied. Report those local settings to the quarantine too. If a failback
+		// then copies a shorter retention from the source, the records that expire as a result are
+		// quarantined.
 		if s := rs.settings(t, node); !s.pending || t.Configs[config.MirrorStartPrincipal] != "" {
 			p := quarantine.Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: s.compacts}
 			if s.deletes {

@@ -14,13 +14,13 @@ import (
 // but a heartbeat may predate the metadata change that prompted the request.
 type SyncRequest struct {
 	// MetadataOffset is the offset up to which the node must have applied the metadata log before
-	// it responds. Otherwise an older, unapplied change could still make it delete a confirmed
-	// replica.
+	// it responds. Otherwise the node could confirm a replica and then delete it because of an
+	// older metadata change that it had not applied yet.
 	MetadataOffset int64
 	Checks         []SyncCheck
 }
 
-// SyncCheck is the progress that one replica must have made.
+// SyncCheck describes the progress that one replica must have made to be confirmed as in sync.
 type SyncCheck struct {
 	Key         messages.PartitionKey
 	LeaderEpoch int32  // the replica must have seen a leader take over at this epoch or a later one
@@ -33,8 +33,9 @@ func (rep *Replicator) NewSyncCheck(key messages.PartitionKey, leaderEpoch int32
 	return SyncCheck{Key: key, LeaderEpoch: leaderEpoch, Sequence: rep.shardOf(key).Applied()}
 }
 
-// ConfirmInSync returns the keys of the local replicas that pass their checks. Such a replica holds
-// every record that was committed under an earlier leader epoch.
+// ConfirmInSync returns the keys of the local replicas that are in sync and have reached the leader
+// epoch and journal sequence given in req.Checks. Such a replica has every record that was
+// committed under an earlier leader epoch.
 func (rep *Replicator) ConfirmInSync(ctx context.Context, req SyncRequest) (confirmed []messages.PartitionKey) {
 	if _, data := rep.attachedReplicas(); data == nil || data.WaitOpened(ctx, req.MetadataOffset) != nil {
 		return nil

@@ -56,8 +56,9 @@ func TestFormerReplicaServesCopiesUntilReleased(t *testing.T) {
 	s.awaitEqual(2, "t")
 }
 
-// Each throttle config limits a reassignment's copy rate to 1 MiB/s if it applies to the replica.
-// Nodes 2 and 3 both copy from node 1, so they share node 1's leader rate.
+// Each case sets one throttle config to 1 MiB/s and checks how long node 2 takes to copy 10 MiB for
+// a reassignment. The leader throttle doubles the time, because nodes 2 and 3 both copy from node 1
+// and share its rate.
 func TestThrottleConfigsLimitCopyRate(t *testing.T) {
 	for _, row := range []struct {
 		rate, node, list, replicas string

@@ -14,9 +14,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// reconcileLoop opens and deletes replicas to match each new metadata image. It must never wait
-// for the journal. That could deadlock, because journal shards wait for this loop to open
-// replicas.
+// reconcileLoop opens and deletes replicas as each new metadata image requires. It must never wait
+// for the journal. That could deadlock, because journal shards wait for this loop to open replicas.
 func (rs *Replicas) reconcileLoop(ctx context.Context) {
 	for {
 		select {
@@ -91,9 +90,9 @@ func (rs *Replicas) reconcileImage(ctx context.Context, img *metadata.Image, top
 // partition that is not visible yet.
 const partitionsPerGroup = 256
 
-// nextTopics picks the next group of topics to reconcile and removes them from the pending map.
-// Topics that block a journal shard come first. The group is then filled from the head of the
-// queue, whose remainder is returned as rest.
+// nextTopics picks the next group of topics to reconcile and removes them from the pending map. It
+// first takes the topics that a journal shard is waiting for in order to deliver an operation. It
+// then fills the group from the head of queue, and returns the remainder of queue as rest.
 func (rs *Replicas) nextTopics(pending map[messages.TopicID]*metadata.Topic, queue []*metadata.Topic) (out, rest []*metadata.Topic) {
 	partitions := 0
 	take := func(t *metadata.Topic) {
@@ -117,7 +116,8 @@ func (rs *Replicas) nextTopics(pending map[messages.TopicID]*metadata.Topic, que
 	return out, queue
 }
 
-// reconcileTopics reconciles a group of topics and makes their replicas visible to lookups.
+// reconcileTopics opens, reconfigures or deletes the local replicas of a group of topics, and makes
+// the result visible to lookups. It returns the number of partitions processed.
 func (rs *Replicas) reconcileTopics(ctx context.Context, topics []*metadata.Topic, node map[string]string) (partitions int) {
 	var tasks []*reconcileTask
 	next := make(map[string]*topicReplicas, len(topics))
@@ -144,7 +144,8 @@ func (rs *Replicas) reconcileTopics(ctx context.Context, topics []*metadata.Topi
 	return len(tasks)
 }
 
-// newTopicReplicas returns a new topicReplicas that has the topic's existing replicas.
+// newTopicReplicas builds the entry for a topic from its new metadata and settings, carrying over
+// the replicas that are already open.
 func (rs *Replicas) newTopicReplicas(t *metadata.Topic, s topicSettings) *topicReplicas {
 	n := &topicReplicas{topic: t, settings: s, replicas: make([]*Replica, len(t.Partitions))}
 	rs.mu.RLock()
@@ -186,9 +187,9 @@ func (rs *Replicas) publishTopics(next map[string]*topicReplicas, tasks []*recon
 	}
 }
 
-// checkpointNew checkpoints new replicas before any operation reaches them. If that fails, it
-// closes the replicas again. Without a checkpoint, a replica would look after a crash as if it had
-// never had data.
+// checkpointNew checkpoints new replicas before any operation reaches them. Without a checkpoint, a
+// replica would look after a crash as if it had never had data. If the write fails, checkpointNew
+// closes the replicas, and opening them is retried later.
 func (rs *Replicas) checkpointNew(tasks []*reconcileTask) {
 	if rs.opts.Replicator == nil {
 		return
@@ -225,8 +226,8 @@ func freshReplicas(tasks []*reconcileTask) (out []*Replica) {
 	return out
 }
 
-// reconcile opens, reconfigures or removes one replica to match the metadata, and resigns if
-// another node is now the leader.
+// reconcile opens, reconfigures or removes one replica as the metadata requires. It also resigns
+// the leadership if the metadata names another node as the leader.
 func (rs *Replicas) reconcile(ctx context.Context, k *reconcileTask) {
 	want := k.topic.Partitions[k.p]
 	r := k.next.replicas[k.p]
@@ -302,7 +303,8 @@ func (rs *Replicas) startsEmpty(k *reconcileTask) bool {
 	return rs.opts.Replicator != nil && rs.isNew(k) && rs.opts.Replicator.startsEmpty(k.topic.Key(k.p))
 }
 
-// isNew reports whether the partition was created after the last reconciled image.
+// isNew reports whether the partition was created after the last reconciled metadata image. It
+// returns false while the first image after startup is being reconciled.
 func (rs *Replicas) isNew(k *reconcileTask) bool {
 	if rs.previous == nil {
 		return false
@@ -348,10 +350,12 @@ func openOrCreate(ctx context.Context, logs LogStore, info persistence.Info, cfg
 // belongsToOtherTopic reports whether a log on disk belongs to a different topic with the same
 // name.
 //
-// A crash can leave a log without a stored topic ID. Such a log counts as the wanted topic's only
-// if the wanted partition has a checkpoint, because a checkpoint is written before the first
-// append. A multi-node cluster applies the same rule if the ID matches but the topic's creation
-// offset is missing, because a recreated topic can reuse the ID. Deleting the log is safe there,
+// have is the key stored with the log, and want is the partition's key in the metadata. A crash can
+// leave a log without a stored topic ID. Such a log is attributed to want only if want has a
+// checkpoint, because a checkpoint is written before the first append.
+//
+// A multi-node cluster applies the same rule if the IDs are equal but the log lacks the topic's
+// creation offset, because a recreated topic can reuse the ID. Deleting the log is safe there,
 // because a log without a checkpoint is copied from a peer anyway.
 func (rs *Replicas) belongsToOtherTopic(have, want messages.PartitionKey) bool {
 	if have.TopicID.IsZero() || have.TopicID == want.TopicID && have.CreatedAt == 0 && rs.opts.Replicator != nil {

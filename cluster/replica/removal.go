@@ -15,8 +15,9 @@ import (
 	"kagami/persistence/quarantine"
 )
 
-// encodeRemoval packs a removal into the reason of a journal operation. The detail
-// comes last because the journal shortens long reasons.
+// encodeRemoval encodes why and by whom records are removed, for the Reason field of a journal
+// operation. The free-form detail comes last, because the journal cuts off the end of a long
+// Reason.
 func encodeRemoval(r messages.Removal) string {
 	return string(r.Reason) + "\x00" + r.Principal + "\x00" + r.Detail
 }
@@ -45,9 +46,9 @@ func (r *Replica) FollowLogStart(ctx context.Context, offset int64, why messages
 	return err
 }
 
-// expireLocked deletes the segments that retention has expired. If a shorter retention was
-// recently copied from the source, some of those records would have survived under the previous
-// settings. They are removed by a journal operation, so that every replica quarantines them.
+// expireLocked deletes the segments that retention has expired. If a shorter retention was recently
+// copied from the source, some of the records would have survived under the previous settings.
+// Those records are removed by a journal operation, so that every replica quarantines them.
 func (r *Replica) expireLocked(ctx context.Context, p persistence.RetentionPolicy) (int, error) {
 	var replaced []quarantine.Policy
 	if r.quarantine != nil {

@@ -75,7 +75,8 @@ func mirrorInto(t *testing.T, r *Replica, batches ...[]byte) {
 	require.NoError(t, r.Flush(t.Context()))
 }
 
-// quarantiningReplica opens the only replica of a partition with small segments.
+// quarantiningReplica opens a single-node replica that has small segments and quarantines the
+// records that it removes.
 func quarantiningReplica(t *testing.T, fs persistence.FS) *Replica {
 	t.Helper()
 	m, err := persistence.Open(t.Context(), "/data", persistence.Options{FS: fs, FlushInterval: -1})
@@ -99,7 +100,8 @@ type fixedTime struct{ clock.Wall }
 
 func (fixedTime) Now() time.Time { return time.UnixMilli(2000) }
 
-// removalCase removes [from, to) of a log with the offsets 0 to 39.
+// removalCase is one way of removing records. Its run function removes the offsets [from, to) from
+// a log with the offsets 0 to 39.
 type removalCase struct {
 	from, to int64
 	run      func(*Replica) error
@@ -182,7 +184,8 @@ func TestTruncatingCompactedRangeNeedsRecopy(t *testing.T) {
 	}
 }
 
-// newClusterWithMirrorTopic returns a cluster whose mirror topic t has 40 old records and keeps them forever.
+// newClusterWithMirrorTopic returns a three-node cluster whose mirror topic t has 40 old records.
+// The topic has no retention by time, and the given retention.bytes.
 func newClusterWithMirrorTopic(t *testing.T, retentionBytes string) *testCluster {
 	t.Helper()
 	s := newStagingCluster(t, 1, 2, 3)

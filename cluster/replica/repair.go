@@ -33,7 +33,7 @@ type copyChunk struct {
 	batches     []byte // record batches from the requested offset on; empty at the peer's log end
 }
 
-// copyBytesMax is the approximate size of a chunk.
+// copyBytesMax is the approximate number of bytes of its log that a peer returns per copy request.
 const copyBytesMax = 1 << 20
 
 // repairRetryMax limits the backoff, so that a repair resumes soon after a peer has returned.
@@ -71,7 +71,7 @@ func (rep *Replicator) wakeRepairer() {
 	}
 }
 
-// nextRepair dequeues the oldest job, or returns nil.
+// nextRepair dequeues the oldest repair job, or returns nil if the queue is empty.
 func (rep *Replicator) nextRepair() *repairJob {
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
@@ -197,8 +197,9 @@ func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 	}
 }
 
-// hasNoStateLocked reports whether this replica has never had any state. Its log may still hold
-// records, from a deleted topic or after a lost checkpoint, but they are not trusted.
+// hasNoStateLocked reports whether this replica is out of sync and has no state from a checkpoint,
+// the journal or a peer. Its log may still contain records, from a deleted topic or after a lost
+// checkpoint, but they are not trusted.
 func (o *replicatedOrderer) hasNoStateLocked() bool {
 	return o.status == missingOperations && o.cause == nil && o.local.state == journal.NewState()
 }
@@ -207,9 +208,10 @@ func (o *replicatedOrderer) hasNoStateLocked() bool {
 // whether it did. That situation arises if all nodes stopped right after the topic was created.
 //
 // If this node has missed trimmed journal messages, the partition may have had records. The replica
-// then stays out of sync until an unclean election, unless it is the only replica (sole) of a new
-// partition. A log with records is never emptied, because the journal does not contain the batches
-// of large appends and so could not restore them.
+// then stays out of sync until an unclean election. The exception is a partition that was created
+// while this process ran and has no other replica, which the argument sole indicates. A log with
+// records is never emptied, because the journal does not contain the batches of large appends and
+// so could not restore them.
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
 	startsEmpty := journal.StartsEmpty(o.local.key, o.shard.Covered(), false)
 	o.mu.Lock()
@@ -226,7 +228,8 @@ func (o *replicatedOrderer) startEmpty(sole bool) bool {
 	return ok
 }
 
-// bufferSequence returns the stream sequence after which all operations are buffered.
+// bufferSequence returns the journal sequence after which this out-of-sync replica has every
+// operation buffered in memory.
 func (o *replicatedOrderer) bufferSequence() uint64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -237,8 +240,8 @@ func (o *replicatedOrderer) bufferSequence() uint64 {
 // chunk it adopts the peer's state and applies the buffered operations. Unless done is true, the
 // caller requests another chunk at nextOffset.
 //
-// The appends need no fsync until the replica is in sync. They only extend the log, so its last
-// checkpoint stays valid if they are lost.
+// The appends need no fsync until the replica is in sync. They only extend the log, so if a crash
+// loses them, the replica can still recover from its last checkpoint.
 func (o *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done bool, nextOffset int64, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -273,7 +276,7 @@ func (o *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done boo
 	}
 	state, ok := journal.Install(p.state, p.position, o.bufferAfter)
 	if !ok {
-		return false, log.End(), nil // operations after the peer's state are no longer buffered, so request a newer state
+		return false, log.End(), nil // the operations that follow the peer's state are not all buffered, so ask for a newer state
 	}
 	state.LogStart = max(state.LogStart, min(log.LogStart(), state.LogEnd))
 	o.local.state, o.local.truncations, o.cause = state, p.truncations, nil
@@ -334,7 +337,9 @@ func (o *replicatedOrderer) appendChunkLocked(p copyChunk) error {
 	return nil
 }
 
-// readChunk serves a peer's Copy request from this replica.
+// readChunk serves a peer's copy request. It waits until this node has applied the journal up to
+// sequence, and returns the replica's state and the batches from offset on. The chunk has no
+// batches if offset is outside the log.
 func (o *replicatedOrderer) readChunk(ctx context.Context, offset int64, sequence uint64) (copyChunk, error) {
 	if err := o.shard.WaitApplied(ctx, sequence); err != nil {
 		return copyChunk{}, err

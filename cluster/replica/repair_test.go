@@ -17,7 +17,9 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// If no replica has any state, a replica starts empty only if it cannot have missed operations.
+// If no replica of a partition has any state, a replica starts with an empty log only if that
+// cannot lose records. covered is the metadata offset from which on topics are unaffected by the
+// journal messages that the node missed (the gap).
 func TestBlankReplicaStartsEmptyOnlyWhenSafe(t *testing.T) {
 	for name, row := range map[string]struct {
 		covered                                int64
@@ -60,8 +62,8 @@ type coveredShard struct {
 
 func (s coveredShard) Covered() int64 { return s.from }
 
-// PeerClient.Copy must not return errOnlyReplica while the replica assignment is unknown, because
-// the replica would then start with an empty log.
+// While the replica assignment is unknown, PeerClient.Copy must not report that there is no other
+// replica (errOnlyReplica), because the replica would then start with an empty log.
 func TestCopierDistinguishesNoPeersFromUnavailablePeers(t *testing.T) {
 	copier := func(nodes []messages.NodeID) *PeerClient {
 		return NewPeerClient(nil, func(messages.PartitionKey) []messages.NodeID { return nodes }, func(messages.NodeID) bool { return false })
@@ -77,7 +79,8 @@ func TestCopierDistinguishesNoPeersFromUnavailablePeers(t *testing.T) {
 	require.ErrorIs(t, err, ErrNoReplica)
 }
 
-// trimAll trims all streams as if the other nodes were dead.
+// trimAll checkpoints node n and trims all journal streams up to its position, as if the other
+// nodes were dead.
 func (n *clusterNode) trimAll() {
 	n.s.t.Helper()
 	require.NoError(n.s.t, n.journal.Checkpoint())
@@ -106,8 +109,9 @@ func (n *clusterNode) createTopic(name string, id byte, replicas ...messages.Nod
 }
 
 // The journal is trimmed past two stopped nodes, and then new topics are assigned to only those
-// nodes. The journal.Mark tells the nodes that the missed messages predate these topics, so the
-// replicas start empty.
+// nodes. The message that announces the trim (journal.Mark) tells the nodes that the missed
+// messages predate these topics. Their replicas therefore start empty instead of waiting to copy
+// each other.
 func TestTopicCreatedAfterTrimStartsEmpty(t *testing.T) {
 	s := newTestCluster(t, 1, 2, 3)
 	s.awaitMetadata = true

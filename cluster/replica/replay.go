@@ -80,13 +80,13 @@ func (o *replicatedOrderer) replayOperationLocked(position int64, op journal.Ope
 	return nil
 }
 
-// pinnedRoundsMin is the number of checkpoint rounds for which a replica with a failing disk
+// pinnedRoundsMin is the number of periodic checkpoints for which a replica with a failing disk
 // blocks trimming of the journal before it checks whether a peer has its data.
 const pinnedRoundsMin = 12
 
 // releasePinIfCopyable lets the journal be trimmed again if this replica has blocked trimming for
-// pinnedRoundsMin rounds and a peer has its data. The replica must then be repaired by copying
-// from a peer.
+// pinnedRoundsMin periodic checkpoints and a peer has the records that it lacks. The replica must
+// then be repaired by copying from a peer.
 func (o *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copier) {
 	o.mu.Lock()
 	due, at := o.pinsRecordLocked() && o.pinnedRounds >= pinnedRoundsMin && !o.closed, o.bufferAfter
@@ -142,8 +142,9 @@ func (s *shardReplicas) unopenedKeys() []messages.PartitionKey {
 	return slices.Collect(maps.Keys(s.unopened))
 }
 
-// abandonUnopened durably marks replicas that failed to open as out of sync, and stops retaining
-// the journal for them. They are copied from a peer once they open.
+// abandonUnopened durably marks replicas that failed to open as out of sync, and lets the journal
+// be trimmed of the operations that they have missed. Their logs are copied from a peer once they
+// open.
 func (rep *Replicator) abandonUnopened(s *shardReplicas, keys ...messages.PartitionKey) error {
 	if len(keys) == 0 {
 		return nil
@@ -168,8 +169,8 @@ func (rep *Replicator) abandonUnopened(s *shardReplicas, keys ...messages.Partit
 	return err
 }
 
-// releaseUnopened stops retaining the journal for a replica that failed to open, if the replica is
-// no longer assigned to this node or a peer has its data.
+// releaseUnopened stops a replica that failed to open from blocking the trimming of the journal. It
+// does so only if the replica is no longer assigned to this node or a peer has its data.
 func (rep *Replicator) releaseUnopened(ctx context.Context, key messages.PartitionKey, assigned bool) {
 	s := rep.shardOf(key)
 	if _, ok := s.replayStartFor(key); !ok {

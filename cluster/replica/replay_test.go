@@ -70,7 +70,8 @@ func (n *clusterNode) firstNeededSequence(id byte) uint64 {
 	return n.journal.shardOf(key).firstNeededSequence()
 }
 
-// advanceAndCheckpoint waits for a few more messages in every shard and runs a checkpoint round.
+// advanceAndCheckpoint waits until every journal shard has delivered a few more messages, such as
+// heartbeats, and then checkpoints the node.
 func (n *clusterNode) advanceAndCheckpoint() {
 	n.s.t.Helper()
 	for id, s := range n.journal.shards {

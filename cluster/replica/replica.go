@@ -38,8 +38,8 @@ type Replica struct {
 
 	mu    sync.Mutex // held for the duration of each change
 	order orderer
-	// localStart means that each node advances its log start independently, as for the metadata
-	// log.
+	// localStart is set if each node advances its log start independently instead of through the
+	// journal. That is the case for the metadata log.
 	localStart bool
 	claimed    atomic.Bool   // set when this process claims leadership, cleared when it resigns; written under pubMu
 	resigned   atomic.Uint64 // number of resignations; written under pubMu
@@ -54,7 +54,7 @@ type Replica struct {
 
 	// These fields track how much was truncated from the log; see TruncationCount.
 	truncationsAtOpen  atomic.Pointer[TruncationCount] // totals from the checkpoint; nil if nothing had been truncated
-	truncationsStored  atomic.Pointer[TruncationCount] // totals stored by the mirror coordinator; merged into the local ones at the next truncation
+	truncationsStored  atomic.Pointer[TruncationCount] // totals stored by the mirror coordinator; merged into the local totals at the next truncation
 	hasTruncations     atomic.Bool
 	truncatedSinceOpen atomic.Bool
 	watchers           atomic.Pointer[[]*watcher]
@@ -75,9 +75,9 @@ type Replica struct {
 type watcher struct{ f func() }
 
 // These are the bits of Replica.gate. Client writes are accepted only if gateAdmit alone is set.
-// gateAdmit means that the topic is not mirrored or that its partition actor has reached STOPPED.
+// gateAdmit means that the topic is not mirrored or that the partition's mirror state is STOPPED.
 // gateForced means that the metadata shows the topic as mirroring or paused. It overrides
-// gateAdmit, because the actor's view may be stale.
+// gateAdmit, because the partition actor that sets gateAdmit may not have seen that metadata yet.
 const (
 	gateAdmit  uint32 = 1
 	gateForced uint32 = 2
@@ -102,7 +102,7 @@ type Options struct {
 }
 
 // Open restores a replica from its log and checkpoint, and completes a truncation that a crash has
-// interrupted. Appends fail until Claim succeeds.
+// interrupted. Appends fail until this node has become the leader by calling Claim.
 func Open(o Options) (*Replica, error) {
 	r := &Replica{key: o.Key, tp: o.Partition, node: o.Node, log: o.Log, checkpoints: o.Checkpoints, logger: o.Logger, quarantine: o.quarantine}
 	if err := r.openOrderer(o); err != nil {
@@ -144,7 +144,8 @@ func (r *Replica) replicated() bool {
 	return ok
 }
 
-// Key identifies the partition. A recreated topic has different keys.
+// Key identifies the partition by topic ID, topic creation offset and partition number. A topic
+// that is deleted and recreated therefore gets different keys.
 func (r *Replica) Key() messages.PartitionKey { return r.key }
 
 // TopicPartition returns the topic name and partition number.
@@ -153,8 +154,8 @@ func (r *Replica) TopicPartition() messages.TopicPartition { return r.tp }
 // Log returns the log for reading. Writing to it directly would bypass the journal.
 func (r *Replica) Log() persistence.Log { return r.log }
 
-// State returns a consistent snapshot without locking. LeaderEpoch is the last epoch claimed by
-// any node, or NoEpoch.
+// State returns a consistent snapshot of the replica's offsets, epoch and mode, without locking.
+// LeaderEpoch is the epoch of the latest leader, which need not be this node, or NoEpoch.
 func (r *Replica) State() persistence.ReplicaState {
 	for {
 		v := r.version.Load()
@@ -175,7 +176,7 @@ func (r *Replica) State() persistence.ReplicaState {
 	}
 }
 
-// publishState makes the journal's state visible to readers.
+// publishState copies the partition's current state to the atomic fields that State and Leads read.
 func (r *Replica) publishState() {
 	r.pubMu.Lock()
 	defer r.pubMu.Unlock()
@@ -224,7 +225,7 @@ func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (A
 	op.Generation = r.order.State().Generation
 	done, err := r.proposeLocked(ctx, op)
 	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation && r.hasRetriedLocked() {
-		op.Generation = now // an earlier failed truncation has just completed and fenced op, so retry
+		op.Generation = now // an earlier failed truncation has just completed and changed the fencing token, so retry
 		done, err = r.proposeLocked(ctx, op)
 	}
 	r.mu.Unlock()
@@ -235,8 +236,9 @@ func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (A
 }
 
 // SetMode durably changes which writes the partition accepts, and returns the log end. If the
-// partition is already in ModeSealed, sealing it again returns the same offset as the first time,
-// even after a restart. A retried failover therefore computes the same last mirror epoch.
+// partition is already in ModeSealed (closed to mirrored and client writes), setting that mode
+// again returns the same offset as the first time, even after a restart. A retried failover
+// therefore computes the same last mirror epoch.
 func (r *Replica) SetMode(ctx context.Context, mode messages.Mode) (offset int64, err error) {
 	done, err := r.proposeAndNotify(ctx, journal.Operation{Kind: journal.OpMode, Mode: mode})
 	if err != nil {
@@ -317,9 +319,10 @@ func (r *Replica) SetConfig(c persistence.Config) {
 // SetAdmit allows or rejects client writes to a mirror partition. SetAdmit(true) is ignored while
 // the metadata shows the topic as mirroring or paused.
 //
-// The partition actor allows writes when both its state and the desired state are stopped. The
-// actor must repeat the call after every metadata change. If a mirror is started and quickly
-// stopped again, the start blocks writes although the actor never changes state.
+// The partition actor, which runs the partition's mirror state machine, allows writes when the
+// mirror state is STOPPED and the metadata also shows the topic as stopped. The actor must repeat
+// the call after every metadata change. If a mirror is started and quickly stopped again, the start
+// blocks writes although the actor never changes state.
 func (r *Replica) SetAdmit(admit bool) {
 	r.setGate(func(g uint32) uint32 {
 		if admit && g&gateForced == 0 {
@@ -329,8 +332,8 @@ func (r *Replica) SetAdmit(admit bool) {
 	})
 }
 
-// forceGate blocks client writes regardless of SetAdmit, or lifts that block. Blocking also
-// revokes an earlier SetAdmit(true).
+// forceGate(true) blocks client writes and revokes an earlier SetAdmit(true). While that block is
+// in place, SetAdmit cannot allow writes. forceGate(false) lifts the block.
 func (r *Replica) forceGate(closed bool) {
 	r.setGate(func(g uint32) uint32 {
 		if closed {

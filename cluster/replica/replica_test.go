@@ -206,7 +206,8 @@ func TestReplicaEpochsNeverGoBack(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A stale fetcher is fenced even if the log was truncated and has grown back to its fetch offset.
+// An append from a fetcher that started before a truncation is rejected, even if the log has since
+// grown back to that fetcher's offset.
 func TestReplicaFencesStaleFetchers(t *testing.T) {
 	g := newReplicaFixture(t)
 	g.setMode(messages.ModeMirroring)
@@ -250,8 +251,8 @@ func TestTruncateRemovesWholeBatchesOfSealedPartition(t *testing.T) {
 	require.Equal(t, int64(500), s.End)
 }
 
-// Truncations that the mirror coordinator has not stored are reported after a restart, but only to
-// the mirror under which they happened.
+// After a restart, the replica reports the truncations that are missing from the mirror
+// coordinator's stored totals, but only to the mirror under which they happened.
 func TestReplicaCountsTruncations(t *testing.T) {
 	g := newReplicaFixture(t)
 	again := func() {
@@ -375,7 +376,8 @@ func TestWatchersAreNotifiedOfEveryChange(t *testing.T) {
 	require.Nil(t, g.r.watchers.Load())
 }
 
-// The power fails at each stage of a truncation.
+// Each case simulates a power failure at a different point of a truncation. After recovery, a
+// truncation that had started must be complete, and later flushed appends must survive.
 func TestTruncationIsAtomicAcrossPowerFailure(t *testing.T) {
 	for _, tc := range []struct {
 		name    string

@@ -23,9 +23,10 @@ import (
 type LogStore interface {
 	// Infos lists the logs on disk.
 	Infos() []persistence.Info
-	// Open opens a log. It wraps persistence.ErrNotFound if there is none.
+	// Open opens an existing log. The error wraps persistence.ErrNotFound if the log does not
+	// exist.
 	Open(ctx context.Context, tp messages.TopicPartition, cfg persistence.Config) (persistence.Log, error)
-	// Create makes an empty log. It wraps persistence.ErrExists if there is one.
+	// Create creates an empty log. The error wraps persistence.ErrExists if the log already exists.
 	Create(ctx context.Context, info persistence.Info, cfg persistence.Config) (persistence.Log, error)
 	// Delete closes a log if it is open and removes it.
 	Delete(ctx context.Context, tp messages.TopicPartition) error
@@ -50,8 +51,8 @@ type ReplicasOptions struct {
 	FlushAlways bool
 	// RetentionInterval is log.retention.check.interval.ms. Default 5 minutes.
 	RetentionInterval time.Duration
-	// Parallel is the number of partitions that are opened, claimed or closed concurrently.
-	// Default 32. With a Replicator, up to claimsMax are claimed concurrently.
+	// Parallel is the number of partitions that are opened, closed or taken over as leader
+	// concurrently. Default 32. A multi-node cluster takes over up to claimsMax concurrently.
 	Parallel int
 	// ClaimTimeout bounds one attempt to take over a partition's leadership. Default 10 s.
 	ClaimTimeout time.Duration
@@ -77,9 +78,9 @@ func (o ReplicasOptions) withDefaults() ReplicasOptions {
 // metadata image, it opens, creates, configures and deletes logs, claims leadership, blocks client
 // writes to mirror topics and runs retention. It does not own the metadata log's replica.
 //
-// Apply only queues an image. reconcileLoop opens and deletes logs and never waits for the journal.
-// claimLoop then claims leadership, which requires a round trip through the journal. A partition
-// that fails to open is retried and does not affect the others.
+// Apply only queues a metadata image. reconcileLoop opens and deletes logs and never waits for the
+// journal. claimLoop then claims leadership, which requires a round trip through the journal. A
+// partition that fails to open is retried and does not affect the others.
 type Replicas struct {
 	opts ReplicasOptions
 	log  *zap.Logger
@@ -89,7 +90,7 @@ type Replicas struct {
 	mu     sync.RWMutex
 	byName map[string]*topicReplicas
 	byID   map[messages.TopicID]*topicReplicas
-	latest *metadata.Image // newest metadata received; it blocks client writes even before it is reconciled
+	latest *metadata.Image // newest metadata received; it decides which topics reject client writes, even before it is reconciled
 
 	work          sync.Mutex // guards the fields below
 	todo          map[string]struct{}
@@ -97,7 +98,7 @@ type Replicas struct {
 	newest        *metadata.Image // last metadata queued for reconcileLoop; queued again to retry failed opens
 	brokerChanged bool            // broker configs changed, so every topic must be reconfigured
 	wake          chan struct{}
-	wanted        map[messages.TopicID]struct{} // topics that a journal shard is blocked on; they are opened first
+	wanted        map[messages.TopicID]struct{} // topics that a journal shard is waiting for; they are opened first
 	opened        int64                         // metadata offset up to which replicas have been opened
 	done          int64                         // metadata offset up to which leadership claims have also been attempted
 	progressed    chan struct{}                 // closed and replaced whenever reconciliation makes progress
@@ -115,7 +116,8 @@ type Replicas struct {
 	disk   map[messages.TopicPartition]persistence.Info // logs found at startup that are not yet opened or deleted
 }
 
-// topicReplicas holds the replicas of one topic. It is immutable once published.
+// topicReplicas holds the local replicas of one topic. It is immutable once it is stored in
+// Replicas.byName.
 type topicReplicas struct {
 	topic    *metadata.Topic
 	settings topicSettings
@@ -128,11 +130,12 @@ type subscriber struct {
 	initialized bool
 }
 
-// AppliedImage is a metadata image that the local replicas now reflect.
+// AppliedImage is a metadata image for which this node has opened or deleted its replicas and tried
+// to take over its leaderships.
 type AppliedImage struct {
 	Image *metadata.Image
-	// Topics names the topics created, changed or deleted since the last notification. It is nil
-	// in the first one, meaning all topics.
+	// Topics names the topics created, changed or deleted since the last notification. It is nil in
+	// the first notification, which applies to all topics.
 	Topics map[string]struct{}
 }
 
@@ -180,8 +183,8 @@ func (rs *Replicas) ByID(id messages.TopicID, partition int32) (*Replica, error)
 	return t.get(t.topic.Name, partition)
 }
 
-// awaitReplica returns the local replica of a partition, or nil if this node has none. If the
-// topic is not open yet, it has reconcileLoop open that topic next and waits.
+// awaitReplica returns the local replica of a partition, or nil if this node has none. If the topic
+// is not open yet, awaitReplica asks reconcileLoop to open it next and waits.
 func (rs *Replicas) awaitReplica(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
 	if r, _, ok := rs.lookup(key); ok {
 		return r, nil
@@ -208,8 +211,9 @@ func (rs *Replicas) awaitReplica(ctx context.Context, key messages.PartitionKey)
 	}
 }
 
-// lookup is the non-blocking part of awaitReplica. ok is true if the partition has been reconciled. t is
-// the topic that currently has the key's topic ID.
+// lookup returns the local replica of a partition, or nil, without waiting. ok is false if the
+// metadata processed so far does not include the partition. t is the topic that currently has the
+// key's topic ID, which may be a recreated one.
 func (rs *Replicas) lookup(key messages.PartitionKey) (r *Replica, t *topicReplicas, ok bool) {
 	rs.mu.RLock()
 	defer rs.mu.RUnlock()
@@ -220,8 +224,9 @@ func (rs *Replicas) lookup(key messages.PartitionKey) (r *Replica, t *topicRepli
 	return nil, t, false
 }
 
-// Leading is like Get but also requires this node to be the leader. A non-zero id must match the
-// topic's ID, or it returns messages.ErrUnknownTopicID.
+// Leading returns a local replica like Get, but fails with messages.ErrNotLeader unless this node
+// is the leader. If id is not zero and differs from the topic's ID, it returns
+// messages.ErrUnknownTopicID.
 func (rs *Replicas) Leading(tp messages.TopicPartition, id messages.TopicID) (*Replica, error) {
 	r, err := rs.Get(tp)
 	switch {
@@ -299,8 +304,8 @@ func (rs *Replicas) wakeLocked() {
 	}
 }
 
-// gateChange says whether the metadata blocks (close) or allows (admit) client writes to a
-// replica. If it does neither, the partition actor decides.
+// gateChange says whether the metadata blocks (close) or allows (admit) client writes to a replica.
+// If neither is set, the mirror topic is stopped, and the partition's mirror state decides.
 type gateChange struct {
 	r            *Replica
 	close, admit bool
@@ -338,13 +343,15 @@ func gateFor(r *Replica, t *metadata.Topic) gateChange {
 	}
 }
 
-// WaitApplied waits until the replicas reflect the metadata log up to the given offset. It fails
-// with the cause of ctx or cluster.ErrClosed.
+// WaitApplied waits until this node has acted on the metadata log up to the given offset: it has
+// opened or deleted its replicas and tried to take over its leaderships. WaitApplied fails with the
+// cause of ctx or cluster.ErrClosed.
 func (rs *Replicas) WaitApplied(ctx context.Context, offset int64) error {
 	return rs.waitFor(ctx, offset, func() int64 { return rs.done })
 }
 
-// WaitOpened is like WaitApplied but does not wait for leadership claims.
+// WaitOpened waits until this node has opened or deleted its replicas for the metadata log up to
+// the given offset. Unlike WaitApplied, it does not wait for the node to take over leaderships.
 func (rs *Replicas) WaitOpened(ctx context.Context, offset int64) error {
 	return rs.waitFor(ctx, offset, func() int64 { return rs.opened })
 }
@@ -370,10 +377,10 @@ func (rs *Replicas) waitFor(ctx context.Context, offset int64, progress func() i
 	}
 }
 
-// Subscribe calls f after each applied image, in order, starting with the current one. By then the
-// image's replicas are open, and this node has tried to take over the leaderships assigned to it. f
-// must not block or call WaitApplied or Close. A call of f may still be running when cancel
-// returns.
+// Subscribe calls f after each metadata image has been applied, in order, starting with the current
+// one. By then the image's replicas are open, and this node has tried to take over the leaderships
+// assigned to it. f must not block or call WaitApplied or Close. A call of f may still be running
+// when cancel returns.
 func (rs *Replicas) Subscribe(f func(AppliedImage)) (cancel func()) {
 	s := &subscriber{f: f}
 	rs.work.Lock()

@@ -248,7 +248,7 @@ func TestRecreatedTopicStartsEmpty(t *testing.T) {
 	require.NoError(t, err)
 	id := w.img.Topic("a").ID
 	w.applyAsync(removeTopic(id))
-	w.apply(topicRecords("a", 1, 1)...) // both changes may be reconciled together
+	w.apply(topicRecords("a", 1, 1)...) // the deletion and the recreation may be processed in one step
 	r := w.get("a", 0)
 	require.NotSame(t, old, r)
 	require.Zero(t, r.State().End)
@@ -301,8 +301,8 @@ func TestTopicDeletionRemovesLogThatFailedToOpen(t *testing.T) {
 	require.Zero(t, w.get("a", 0).State().End)
 }
 
-// Client writes fail as soon as the topic's metadata has mirror.name, before any background work
-// runs.
+// Client writes fail as soon as Replicas receives metadata that gives the topic a mirror.name,
+// before the background reconciliation has processed that metadata.
 func TestWriteGateClosesWithMetadata(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
@@ -576,8 +576,8 @@ func TestMetadataLogRestoresTopicsAfterRestart(t *testing.T) {
 	}
 }
 
-// Each topic is opened once. Topics for which a journal shard is waiting go first, and the rest
-// keep their order.
+// nextTopics returns each topic exactly once, in groups of limited size. Topics for which a journal
+// shard is waiting go first, and the rest keep their order.
 func TestTopicsOpenInGroups(t *testing.T) {
 	rs := &Replicas{wanted: make(map[messages.TopicID]struct{})}
 	left := map[messages.TopicID]*metadata.Topic{}

@@ -110,7 +110,8 @@ func (rep *Replicator) Close() {
 	rep.running.Wait()
 }
 
-// attachedReplicas returns the metadata replica and the topic replicas. Each is nil until its shards start.
+// attachedReplicas returns the replica of the metadata log and the set of topic replicas. Each is
+// nil until the journal starts to deliver operations to it.
 func (rep *Replicator) attachedReplicas() (meta *Replica, data *Replicas) {
 	rep.mu.Lock()
 	defer rep.mu.Unlock()
@@ -124,7 +125,8 @@ func (rep *Replicator) shardOf(key messages.PartitionKey) *shardReplicas {
 	return rep.shards[journal.ShardOf(key, rep.opts.Shards)]
 }
 
-// StartMetadata starts applying the metadata shard to meta.
+// StartMetadata starts delivering the operations of the metadata journal shard to meta, the local
+// replica of the metadata log.
 func (rep *Replicator) StartMetadata(meta *Replica) {
 	rep.mu.Lock()
 	rep.meta = meta
@@ -176,8 +178,8 @@ func (rep *Replicator) startDataShards(ctx context.Context, rs *Replicas) {
 	}
 }
 
-// attach is called once the journal shard can route operations to a newly opened replica. It
-// schedules a repair if the replica is out of sync.
+// attach makes a newly opened replica that is out of sync start buffering operations, and schedules
+// its repair. It is called once the journal shard can route operations to the replica.
 func (rep *Replicator) attach(r *Replica) {
 	o := r.order.(*replicatedOrderer)
 	if o.attach(); o.isBehind() {
@@ -236,8 +238,8 @@ func (rep *Replicator) startsEmpty(key messages.PartitionKey) bool {
 	return journal.StartsEmpty(key, covered, false)
 }
 
-// WaitCaughtUp waits until this node has applied everything that a shard held at the time of the
-// call, and the shard's local replicas are in sync.
+// WaitCaughtUp waits until this node has applied every message that was in a journal shard at the
+// time of the call, and the local replicas of that shard's partitions are in sync.
 func (rep *Replicator) WaitCaughtUp(ctx context.Context, shard int32) error {
 	if err := rep.Shard(shard).CatchUp(ctx); err != nil {
 		return err
@@ -257,7 +259,7 @@ func (rep *Replicator) WaitCaughtUp(ctx context.Context, shard int32) error {
 const caughtUpPoll = 20 * time.Millisecond
 
 // SingleNodeEnd returns the metadata offset at which the cluster grew from a single node, or 0 if
-// it always had several. It is valid after StartMetadata.
+// the cluster always had several nodes. Call it only after StartMetadata.
 func (rep *Replicator) SingleNodeEnd() int64 {
 	meta, _ := rep.attachedReplicas()
 	if meta == nil {

@@ -32,7 +32,7 @@ type testCluster struct {
 	streams       map[int32]*journaltest.Stream
 	nodes         map[messages.NodeID]*clusterNode
 	awaitMetadata bool        // nodes catch up with the metadata at startup, as in production
-	noTimers      bool        // disables periodic heartbeats and claim retries
+	noTimers      bool        // disables periodic journal heartbeats and timed retries of leadership claims
 	stageBytesMin int         // size from which appends go directly to followers, without an fsync; 0 for the default
 	noCopies      atomic.Bool // makes copies of topic replicas fail
 
@@ -237,7 +237,8 @@ func (c *testCluster) createTopic(name string, id byte, replicas ...messages.Nod
 	c.nodes[replicas[0]].writeMetadata(r, p)
 }
 
-// moveLeader moves the leadership of a topic's partition 0, which raises its epoch.
+// moveLeader makes leader the leader of partition 0 of the topic with the given ID, which raises
+// its epoch. Node by writes the metadata change.
 func (c *testCluster) moveLeader(by messages.NodeID, id byte, leader messages.NodeID) {
 	c.t.Helper()
 	r := wire.NewPtrPartitionChangeRecord()
@@ -320,7 +321,8 @@ func TestAppendsReplicateAcrossLeaderChange(t *testing.T) {
 	require.EqualValues(t, 100, s.nodes[3].get("t").State().End)
 }
 
-// A restarted node replays what it missed, or copies from a peer if the stream was purged.
+// A restarted node replays the journal messages that it missed. If they were purged from the
+// stream, it copies the log from a peer.
 func TestRestartedReplicaCatchesUp(t *testing.T) {
 	for _, purged := range []bool{false, true} {
 		t.Run(fmt.Sprint("purged=", purged), func(t *testing.T) {
@@ -440,7 +442,8 @@ func TestLostMessageIsResent(t *testing.T) {
 	require.EqualValues(t, 2, s.nodes[1].get("t").State().End)
 }
 
-// A process that resumes from a pause stops leading without waiting for the next heartbeat round.
+// A process that was paused for longer than the isolation timeout stops leading as soon as it
+// resumes, without waiting for the next periodic heartbeat check.
 func TestResumedProcessIsIsolatedImmediately(t *testing.T) {
 	s := newTestCluster(t, 1, 2)
 	s.createTopic("t", 7, 1, 2)

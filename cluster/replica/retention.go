@@ -14,15 +14,15 @@ import (
 	"kagami/persistence"
 )
 
-// idleRounds spreads the retention checks of idle logs over this many retention intervals. A check
-// loads the log's files and indexes, so checking all logs soon after startup would be expensive.
-// With the default interval, records expire at most an hour late.
+// idleRounds is the number of retention intervals over which the checks of idle logs are spread. A
+// check loads the log's files and indexes, so checking all logs soon after startup would be
+// expensive. With the default interval, records expire at most an hour late.
 const idleRounds = 12
 
 // retentionLoop periodically applies retention and expires producers until ctx is cancelled. The
-// first round runs after a tenth of the interval, so that a node that restarts often still deletes
-// expired records. By default that equals Kafka's initial delay of 30 s. The first round has the
-// number -1 and checks no idle logs.
+// first round runs after a tenth of the interval, which by default is Kafka's initial delay of 30
+// s. A node that restarts often therefore still deletes expired records. The first round has the
+// number -1, so it checks no idle logs.
 func (rs *Replicas) retentionLoop(ctx context.Context) {
 	wait := rs.opts.RetentionInterval / 10
 	for round := -1; rs.opts.Clock.Sleep(ctx, wait) == nil; round++ {
@@ -77,9 +77,9 @@ func (rs *Replicas) applyRetentionWhere(ctx context.Context, due func(*Replica) 
 	return deleted
 }
 
-// applyTopicRetention applies a topic's retention settings to one log. A mirror partition normally
-// keeps every record that the source still has. Only retention settings that the operator excluded
-// from config sync may remove such records.
+// applyTopicRetention applies a topic's retention settings to one log and returns the number of
+// deleted segments. A mirror partition normally keeps every record that the source still has. Only
+// retention settings that the operator excluded from config sync may remove such records.
 func (rs *Replicas) applyTopicRetention(ctx context.Context, r *Replica, t *topicReplicas) int {
 	p := persistence.RetentionPolicy{NowMillis: rs.opts.Clock.Now().UnixMilli(), Millis: t.settings.retentionMillis, Bytes: t.settings.retentionBytes}
 	n, err := r.applyRetention(ctx, p, true)
@@ -113,9 +113,9 @@ func (r *Replica) SetSourceLogStart(offset int64) {
 	}
 }
 
-// ApplyRetention deletes the segments that p expires and returns their number. It sets
-// p.HighWatermark itself. It does nothing while cleanup is suspended, as it is while mirroring
-// starts or stops.
+// ApplyRetention deletes the segments that have expired under policy p and returns their number. It
+// sets p.HighWatermark itself. It does nothing on a follower, or while cleanup is suspended, as it
+// is while mirroring starts or stops.
 func (r *Replica) ApplyRetention(ctx context.Context, p persistence.RetentionPolicy) (int, error) {
 	return r.applyRetention(ctx, p, false)
 }

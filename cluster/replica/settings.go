@@ -31,8 +31,9 @@ func (s topicSettings) mayExpire(sizeBytes int64) bool {
 
 const producerExpiry = "producer.id.expiration.ms"
 
-// settingsOf resolves a topic's configs against the broker defaults. Every append is synced for
-// internal topics and with flush.messages=1 or flush.ms=0.
+// settingsOf derives a topic's log settings from its configs, with the broker configs in node as
+// defaults. Every append is fsynced if flushAlways is set, the topic is internal, or it has
+// flush.messages=1 or flush.ms=0.
 func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) topicSettings {
 	v := config.TopicValues(t.Configs, node)
 	s := topicSettings{
@@ -53,9 +54,9 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 	return s
 }
 
-// settings is like settingsOf but disables the fsync per append in a multi-node cluster. The fsync
-// would be wasted there, because recovery truncates the log to its checkpoint and replays the
-// journal.
+// settings derives a topic's log settings from its configs. In a multi-node cluster it disables the
+// fsync per append. The fsync would be wasted there, because recovery truncates the log to its
+// checkpoint and replays the journal.
 func (rs *Replicas) settings(t *metadata.Topic, node map[string]string) topicSettings {
 	s := settingsOf(t, node, rs.opts.FlushAlways)
 	s.log.FlushAlways = s.log.FlushAlways && rs.opts.Replicator == nil

@@ -14,8 +14,9 @@ import (
 	"kagami/messages"
 )
 
-// journalShard is everything that replicas need from the journal. *shard.Shard implements and
-// documents it. The journal calls back through shard.Applier and shard.Host, implemented below.
+// journalShard is the interface through which replicas use one shard of the journal. *shard.Shard
+// implements it and documents the methods. The journal calls back through shard.Applier and
+// shard.Host, which are implemented below.
 type journalShard interface {
 	Propose(ctx context.Context, p *shard.Proposal, e journal.Entry) (any, error)
 	Isolated() bool
@@ -29,8 +30,8 @@ type journalShard interface {
 	Checkpointed(record journal.ShardRecord)
 }
 
-// shardReplicas routes a shard's entries to the local replicas and tracks what they have not
-// yet made durable.
+// shardReplicas routes the operations of one journal shard to the local replicas, and tracks which
+// of those replicas need a new checkpoint.
 type shardReplicas struct {
 	journalShard
 	replicator    *Replicator
@@ -39,7 +40,7 @@ type shardReplicas struct {
 	pinnedAtClose atomic.Bool // set if a replica closed without a checkpoint, so the stored journal position must not advance
 
 	dirtyMu  sync.Mutex
-	dirty    map[*replicatedOrderer]struct{}    // replicas that changed since the last checkpoint round
+	dirty    map[*replicatedOrderer]struct{}    // replicas that changed since the last periodic checkpoint
 	unopened map[messages.PartitionKey]struct{} // replicas that failed to open and block trimming of the journal
 }
 
@@ -61,7 +62,8 @@ func (s *shardReplicas) Apply(ctx context.Context, position int64, e journal.Ent
 	return nil
 }
 
-// findReplica returns the local replica, or nil. It waits until the metadata image includes the partition.
+// findReplica returns the local replica of a partition, or nil if this node has none. It first
+// waits until this node has processed the metadata that created the partition.
 func (s *shardReplicas) findReplica(ctx context.Context, key messages.PartitionKey) (*Replica, error) {
 	meta, data := s.replicator.attachedReplicas()
 	if s.id == journal.MetadataShard {
@@ -70,7 +72,9 @@ func (s *shardReplicas) findReplica(ctx context.Context, key messages.PartitionK
 	return data.awaitReplica(ctx, key)
 }
 
-// Skip implements shard.Applier.
+// Skip implements shard.Applier. It is called when this node has missed trimmed journal messages.
+// It durably marks the shard's replicas as out of sync and stores record as the new journal
+// position. The returned function schedules the replicas' repair.
 func (s *shardReplicas) Skip(record journal.ShardRecord) (repair func(), err error) {
 	var cps []Checkpoint
 	var behind []*replicatedOrderer

@@ -24,17 +24,17 @@ func (s *stagedAppend) matches(commit journal.Operation) bool {
 	return s != nil && s.commit.Base == commit.Base && s.commit.Size == commit.Size && s.commit.Digest == commit.Digest
 }
 
-// The leader waits up to rejoinWait for an out-of-sync follower that is at most rejoinAppends
-// appends behind, so that the follower can catch up. Under constant load the follower would
-// otherwise always stay one append behind.
+// When the leader sends a large append to an out-of-sync follower that is at most rejoinAppends
+// appends behind, the follower delays its response by up to rejoinWait in order to catch up. Under
+// constant load the follower would otherwise always stay one append behind.
 const (
 	rejoinAppends = 4
 	rejoinWait    = 250 * time.Millisecond
 )
 
-// stageAsFollower handles a leader's request to store the batches of a large append before its
-// Commit, which is in e. It may call release, which can be nil, once it no longer needs the
-// batches.
+// stageAsFollower handles a leader's request to store the batches of a large append. e is the
+// Commit operation that the leader will propose afterwards. release, which can be nil, frees the
+// batches' buffer. It may be called once the replica no longer needs them.
 func (rep *Replicator) stageAsFollower(ctx context.Context, e journal.Entry, release func()) error {
 	if err := batch.CheckDigest(e.Op.Batches, e.Op.Digest); err != nil {
 		return err
@@ -56,8 +56,9 @@ func (rep *Replicator) stageAsFollower(ctx context.Context, e journal.Entry, rel
 	return r.order.(*replicatedOrderer).stage(e.Op, release)
 }
 
-// awaitBase waits until a follower has applied the operations that precede commit. If the follower
-// is out of sync and does not catch up within rejoinWait, awaitBase returns errBehind.
+// awaitBase waits until this follower has applied the operations that precede commit, so that its
+// log ends at commit.Base. If the follower is out of sync, awaitBase returns errBehind, but first
+// gives one that is only slightly behind rejoinWait to catch up.
 func (r *Replica) awaitBase(ctx context.Context, commit journal.Operation) error {
 	changed := make(chan struct{}, 1)
 	defer r.Watch(func() {
@@ -87,8 +88,9 @@ func (r *Replica) awaitBase(ctx context.Context, commit journal.Operation) error
 	}
 }
 
-// stage writes the batches of an expected Commit after the log end, where readers cannot see them
-// yet. Once stage has succeeded, the whole log and these batches survive a crash.
+// stage writes the batches of a large append after the log end, where readers cannot see them until
+// the journal delivers commit. Unless the NoSync option is set, it fsyncs the log, so that the
+// whole log and these batches survive a crash.
 func (o *replicatedOrderer) stage(commit journal.Operation, release func()) error {
 	o.mu.Lock()
 	err := o.stageLocked(commit, release)
@@ -106,7 +108,8 @@ func (o *replicatedOrderer) stage(commit journal.Operation, release func()) erro
 	return err
 }
 
-// syncFailedLocked takes the replica out of sync until a repair has made its log writable again.
+// syncFailedLocked handles a failed fsync. It marks the replica as out of sync until a repair has
+// made its log writable again.
 func (o *replicatedOrderer) syncFailedLocked(err error) {
 	if o.status == inSync && !o.closed {
 		o.cause = fmt.Errorf("sync %s: %w", o.local.key, err)
@@ -134,9 +137,9 @@ func (o *replicatedOrderer) stageLocked(commit journal.Operation, release func()
 	return nil
 }
 
-// resolveCommitLocked looks up the batches that a Commit refers to and stores them in op. It leaves
-// other operations, and Commits that will be refused, unchanged. found is false if this replica
-// does not have the batches.
+// resolveCommitLocked fills in op.Batches for a Commit operation, which refers to batches that were
+// sent to this replica earlier. It leaves other operations, and Commits that will be refused,
+// unchanged. found is false if this replica does not have the batches.
 func (o *replicatedOrderer) resolveCommitLocked(op *journal.Operation) (found bool, err error) {
 	if op.Kind != journal.OpCommit {
 		return true, nil
@@ -148,14 +151,15 @@ func (o *replicatedOrderer) resolveCommitLocked(op *journal.Operation) (found bo
 		op.Batches = o.staged.commit.Batches
 		return true, nil
 	}
-	// Batches that recovery saved to a separate file must be written to the log again.
+	// The batches are not waiting at the log end, but recovery may have saved them to a separate
+	// file. They must then be written to the log again, as in an ordinary append.
 	op.Kind = journal.OpAppend
 	op.Batches, err = o.local.log.Tails().Find(op.Base, int(op.Size), op.Digest)
 	return op.Batches != nil, err
 }
 
-// discardObsoleteLocked discards the batches that are waiting for a Commit if that Commit has been
-// applied or can no longer be accepted.
+// discardObsoleteLocked forgets the batches of a large append once its Commit operation has been
+// applied or can no longer be accepted. Batches that were not committed are removed from the log.
 func (o *replicatedOrderer) discardObsoleteLocked() {
 	if s := o.local.state; o.staged != nil && (s.Generation != o.staged.commit.Generation || s.LogEnd != o.staged.commit.Base) {
 		o.discardStagedLocked()
@@ -163,8 +167,8 @@ func (o *replicatedOrderer) discardObsoleteLocked() {
 }
 
 func (o *replicatedOrderer) discardStagedLocked() {
-	// The error can be ignored, because the log then rejects writes until Renew has discarded the
-	// batches.
+	// The error can be ignored. After a failure, the log rejects writes until its recovery
+	// (Log.Renew) has discarded the batches.
 	_ = o.local.log.Unstage()
 	if o.staged.release != nil {
 		o.staged.release()
@@ -189,8 +193,9 @@ func (o *replicatedOrderer) saveStaged() error {
 }
 
 // saveTail copies the batches from offset on to a separate file before the log is rolled back to a
-// checkpoint. Replaying the journal restores only small appends. For a large append the journal has
-// just a Commit, so the replay takes the batches from that file.
+// checkpoint. The journal contains the batches of small appends only, so a replay takes those of
+// large appends from that file. Nothing is saved if the range is too small to contain a large
+// append, or if the topic is internal, because its appends always go through the journal.
 func (o *replicatedOrderer) saveTail(offset int64) error {
 	tail, err := o.local.log.PlanTruncation(offset)
 	if err != nil || tail.Bytes < int64(o.shard.replicator.opts.stageBytesMin) || messages.IsInternalTopic(o.local.tp.Topic) {
@@ -199,8 +204,8 @@ func (o *replicatedOrderer) saveTail(offset int64) error {
 	return o.local.log.Tails().SaveFrom(offset)
 }
 
-// deleteTailsLocked deletes the files written by saveTail and saveStaged whose batches end at or
-// below offset.
+// deleteTailsLocked deletes the files in which batches were saved for a journal replay (see
+// saveTail and saveStaged), if those batches end at or below offset.
 func (o *replicatedOrderer) deleteTailsLocked(offset int64) {
 	if err := o.local.log.Tails().DeleteThrough(offset); err != nil {
 		o.shard.log.Warn("deleting a recovery file that is no longer needed failed", zap.Stringer("replica", o.local.tp), zap.Error(err))

@@ -28,10 +28,11 @@ const (
 	journalCopies = 2
 )
 
-// stager sends batches to followers.
+// stager sends the batches of large appends directly to followers, bypassing the journal.
 type stager interface {
-	// Stage returns nil once the node has stored e.Op.Batches in preparation for the Commit in e.
-	// Stage does not use the batches after it returns.
+	// Stage sends e.Op.Batches to a node and returns nil once the node has stored them. e is the
+	// Commit operation that will later add them to the log. Stage does not use the batches after it
+	// returns.
 	Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error
 }
 
@@ -88,7 +89,9 @@ func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, min
 	}
 }
 
-// shouldStage reports whether op is a large append that the journal is expected to accept.
+// shouldStage reports whether op's batches should be sent directly to the followers instead of
+// through the journal. That applies to large client or mirror appends to non-internal topics, if
+// the journal is expected to accept them.
 func (o *replicatedOrderer) shouldStage(op journal.Operation) bool {
 	opts := &o.shard.replicator.opts
 	if opts.Stager == nil || op.Class == messages.ClassInternal || messages.IsInternalTopic(o.local.tp.Topic) ||
@@ -99,8 +102,9 @@ func (o *replicatedOrderer) shouldStage(op journal.Operation) bool {
 	return verdict == journal.Accepted
 }
 
-// stageOnQuorum sends a Commit's batches to all replicas in parallel. It succeeds if they are
-// stored on this node, on a majority and on at least minReplicas replicas.
+// stageOnQuorum sends the batches of a large append to all replicas in parallel, before its Commit
+// is proposed. It succeeds if they are stored on this node, on a majority and on at least
+// minReplicas replicas.
 //
 // Like a Kafka leader, it waits for every follower that keeps up, not only for a majority.
 // Otherwise a slower follower could receive the Commit before the batches and fall out of sync.
@@ -164,7 +168,7 @@ func (rep *Replicator) followers(key messages.PartitionKey) (nodes []messages.No
 }
 
 // returnBatches lets the caller of an append reuse its buffer. If the replica still needs the
-// batches because their Commit may yet arrive, it makes its own copy.
+// batches because their Commit may yet arrive, returnBatches gives the replica its own copy.
 func (o *replicatedOrderer) returnBatches() {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -17,8 +17,8 @@ import (
 // error message.
 const stageOK = "OK"
 
-// Stage sends a follower the batches of the Commit in e, and waits until the follower has stored
-// them.
+// Stage sends a follower the batches of a large append, and waits until the follower has stored
+// them. e is the Commit operation that will later add the batches to the log.
 func (c *PeerClient) Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error {
 	if !c.live(node) {
 		return fmt.Errorf("node %d is down", node)

@@ -23,12 +23,13 @@ func largeBatch(s string) []byte {
 	return batch.Append(nil, batch.Plain(), batch.Record{Value: []byte(largeValue(s))})
 }
 
-// kill stops a node and leaves its files as they were while it ran.
+// kill simulates a crash. It copies the node's directory while the node runs, stops the node, and
+// makes the copy its directory.
 func (n *clusterNode) kill() {
 	t := n.s.t
 	t.Helper()
 	var dir string
-	require.Eventually(t, func() bool { // a background flush can rename a file during the copy
+	require.Eventually(t, func() bool { // retry, because the copy fails if a background flush renames a file meanwhile
 		dir = t.TempDir()
 		return os.CopyFS(dir, os.DirFS(n.dir)) == nil
 	}, 20*time.Second, time.Millisecond)
@@ -109,8 +110,8 @@ func TestReplicaWithoutCommittedBatchesDoesNotLead(t *testing.T) {
 	s.nodes[3].awaitEnd("t", 1)
 }
 
-// Replicas must keep the batches of a large append until its Commit arrives, even if the producer
-// has given up and a follower has restarted meanwhile.
+// Replicas must keep the batches of a large append until the journal delivers its Commit operation,
+// even if the producer has given up and a follower has restarted meanwhile.
 func TestStagedBatchesAreKeptForALateCommit(t *testing.T) {
 	s := (&testCluster{t: t, awaitMetadata: true, noTimers: true}).startNodes(1, 2, 3)
 	s.createTopic("t", 7, 1, 2, 3)
@@ -162,8 +163,9 @@ func TestLogIsRepairedAfterStagingFailedToSync(t *testing.T) {
 	require.EqualValues(t, 3, s.nodes[1].get("t").State().End)
 }
 
-// A partition's only replica removes records and then crashes. Recovery must not replay the Commits
-// of those records, because their batches are gone and there is no peer to copy from.
+// A partition's only replica removes records and then crashes. Recovery must not replay the Commit
+// operations that appended those records. A Commit only refers to its batches, which are now gone,
+// and there is no peer to copy from.
 func TestSoleReplicaRecoversAfterRemovingCommittedBatches(t *testing.T) {
 	for name, remove := range map[string]func(n *clusterNode){
 		"compaction": func(n *clusterNode) { require.Positive(n.s.t, n.compact("t", 1<<40).Segments) },

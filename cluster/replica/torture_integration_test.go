@@ -48,8 +48,8 @@ func (tor *torture) withTimeout(ctx context.Context, d time.Duration) (context.C
 }
 
 // torture runs random operations on three nodes with real replicas and segments. Their file system
-// loses unsynced data in crashes, and their streams lose, delay, duplicate and reorder messages.
-// An oracle computes from the streams what every replica must hold.
+// loses unsynced data in crashes, and their streams lose, delay, duplicate and reorder messages. A
+// reference model (the oracle) computes every replica's expected log from the stored messages.
 type torture struct {
 	t             *testing.T
 	seed          uint64
@@ -59,7 +59,7 @@ type torture struct {
 	names         int            // number of topics created
 	ops, late     sync.WaitGroup // running operations, and delayed stream callbacks
 	quiet         atomic.Bool    // disables fault injection
-	rewound       atomic.Bool    // set once the test has rewound a stream, so that errors about it are expected
+	rewound       atomic.Bool    // set once the test has replaced the end of a stream, so that errors about lost messages are expected
 	clock         fastClock
 	steps         strings.Builder // names of the steps taken
 	acked, copied atomic.Int64
@@ -170,7 +170,8 @@ func runTorture(t *testing.T, seed uint64) {
 	t.Logf("%s; %d messages, %d commits, %d appends acknowledged, %d chunks copied", &x.steps, x.oracle.messages, x.oracle.commits, x.acked.Load(), x.copied.Load())
 }
 
-// step performs one random action and checks the replicas.
+// step performs one random action, and then compares the in-sync replicas with their expected
+// states.
 func (tor *torture) step() {
 	n := tor.nodes[tor.intn(len(tor.nodes))]
 	for k, i := tor.intn(100), 0; i < len(tortureSteps); i++ {
@@ -255,7 +256,8 @@ func (tor *torture) resumeUnderLoad() {
 	}
 }
 
-// heal stops all faults and waits until every replica matches the oracle.
+// heal stops all faults, restarts the nodes, and waits until every replica has the state and log
+// that the reference model expects. It fails the test if that does not happen.
 func (tor *torture) heal() {
 	tor.quiet.Store(true)
 	tor.tracef(traceStep + "heal")
@@ -296,9 +298,10 @@ func (tor *torture) heal() {
 	tor.errorf("not healed: %s", why)
 }
 
-// The cluster is stuck if the same mismatch persists for stuckFor of real time while every shard
-// applies stuckMessages more messages. Requiring both avoids false alarms on slow machines.
-// healMax catches a cluster that makes no progress at all.
+// heal considers the cluster stuck if a replica differs from its expected state in the same way for
+// stuckFor of real time, while every shard applies stuckMessages more messages. Requiring both
+// avoids false alarms on slow machines. healMax is the overall timeout, for a cluster that makes no
+// progress at all.
 const (
 	stuckFor      = 20 * time.Second
 	stuckMessages = 500
@@ -333,7 +336,8 @@ func (tor *torture) restartAll() {
 	starting.Wait()
 }
 
-// firstMismatch describes the first deviation from the expected state, or returns "".
+// firstMismatch describes the first node or replica that is not in its expected final state, or
+// returns "".
 func (tor *torture) firstMismatch() string {
 	for _, n := range tor.nodes {
 		run := n.run.Load()
@@ -374,8 +378,8 @@ func (tor *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	want := tor.oracle.latestState(r.key)
 	got := o.local.state
 	// A partition's only replica cannot tell whether the journal messages that it missed had
-	// records for it, so it waits for an operator. If the oracle shows that there were none, let
-	// the replica start empty.
+	// records for it, so it waits for an operator. If the reference model shows that the partition
+	// never had an operation, mark it as newly created, which lets the replica start empty.
 	o.created = o.created || want == journal.NewState()
 	if o.status != inSync || got.Generation != want.Generation || got.LogEnd != want.LogEnd || got.Mode != want.Mode ||
 		got.LogStart < want.LogStart || got.Epoch != want.Epoch || o.local.log.End() != want.LogEnd {
@@ -385,7 +389,8 @@ func (tor *torture) diffFromOracle(n *tortureNode, r *Replica) string {
 	return ""
 }
 
-// checkAllLogBytes checks the bytes of every in-sync replica against the oracle.
+// checkAllLogBytes compares the log bytes of every in-sync replica with those that the reference
+// model expects.
 func (tor *torture) checkAllLogBytes() {
 	for _, n := range tor.nodes {
 		run := n.run.Load()
@@ -421,7 +426,8 @@ func (tor *torture) checkLogBytes(n *tortureNode, r *Replica) {
 	}
 }
 
-// checkReplicaStates checks each in-sync replica against the oracle's state at the same position.
+// checkReplicaStates compares each in-sync replica's state with the reference model's state at the
+// same journal position.
 func (tor *torture) checkReplicaStates() {
 	for _, n := range tor.nodes {
 		run := n.run.Load()

@@ -51,7 +51,7 @@ func (w tortureWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// tortureNode is one node; run is nil while it is down.
+// tortureNode is one node of the random fault test. Its run field is nil while the node is down.
 type tortureNode struct {
 	x              *torture
 	id             messages.NodeID
@@ -118,7 +118,8 @@ func (n *tortureNode) attachDisk(fs *faultfs.FS) {
 	}
 }
 
-// Copy behaves like PeerClient.Copy but calls the other nodes directly and injects faults.
+// Copy fetches a chunk of a peer's log like PeerClient.Copy, but calls the other nodes directly. It
+// injects timeouts and delays, and sometimes crashes the peer.
 func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offset int64, sequence uint64) (copyChunk, error) {
 	if n.frozen.wait(); n.x.faultChance(5) || n.paused.Load() || n.cutFromPeers.Load() && key.TopicID != MetadataTopicID {
 		return copyChunk{}, messages.ErrTimedOut
@@ -181,8 +182,8 @@ func (n *tortureNode) Copy(ctx context.Context, key messages.PartitionKey, offse
 // followers.
 const tortureStageBytesMin = 180
 
-// Stage calls the follower directly. It loses, delays, repeats and corrupts requests, and loses
-// responses.
+// Stage sends the batches of a large append to a follower by calling it directly. It randomly
+// loses, delays, repeats and corrupts requests, and loses responses.
 func (n *tortureNode) Stage(ctx context.Context, node messages.NodeID, e journal.Entry) error {
 	x, other := n.x, n.x.nodes[node-1]
 	if n.frozen.wait(); n.paused.Load() || n.cutFromPeers.Load() || other.cutFromPeers.Load() || x.faultChance(5) {
@@ -396,7 +397,8 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 		}
 		record := shardRecord(live[shardKey(tor.shardOf(key))])
 		want, stored := tor.oracle.stateAt(key, journal.At(record.Sequence+1, 0)-1), cp.State
-		// Ignore the position: a refused operation changes only that, and need not be checkpointed.
+		// Ignore a difference in Sequence. A refused operation changes only that field, and need
+		// not be checkpointed.
 		stored.Sequence = want.Sequence
 		if want.Sequence > cp.State.Sequence && stored != want {
 			tor.markFailed(key, key.String())
@@ -422,7 +424,8 @@ func (n *tortureNode) pause(on bool) {
 	}
 }
 
-// trimView simulates what the node would learn from membership heartbeats.
+// trimView returns the node's view of the cluster for trimming the journal. It simulates what the
+// node would learn from membership heartbeats.
 func (n *tortureNode) trimView() shard.TrimView {
 	v := shard.TrimView{IsController: n.run.Load() != nil && !n.x.quiet.Load(), Nodes: []messages.NodeID{1, 2, 3}}
 	v.Progress = func(id messages.NodeID) ([]journal.ShardProgress, bool, bool) {
@@ -458,7 +461,8 @@ func (tor *torture) image() *metadata.Image {
 	return newest
 }
 
-// hasOnlyInSyncReplica implements TrimView.Sole from the actual state of the nodes.
+// hasOnlyInSyncReplica reports whether node id may have the only in-sync replica of a partition in
+// the given journal shard. It implements TrimView.Sole by inspecting the nodes directly.
 func (tor *torture) hasOnlyInSyncReplica(_ context.Context, id messages.NodeID, shard int32) bool {
 	whole := func(other *tortureNode, key messages.PartitionKey) bool {
 		run := other.run.Load()
@@ -553,8 +557,8 @@ func (c frozenClock) Sleep(ctx context.Context, d time.Duration) error {
 	return err
 }
 
-// pendingWork describes proposals that are still queued or in flight. On a healed cluster they
-// indicate a lost message that was never resent.
+// pendingWork describes proposals that are still queued or in flight, or returns "". Once all
+// faults have stopped, such proposals indicate a lost message that was never resent.
 func (run *tortureRun) pendingWork() string {
 	for id := range run.journal.shards {
 		if s := run.journal.Shard(id).Stats(); s.InFlightMessages > 0 || s.InFlightBytes > 0 || s.QueuedEntries > 0 {

@@ -16,7 +16,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// tortureOracle computes the expected logs from the messages that the streams store.
+// tortureOracle is the reference model of the random fault test. It computes the expected logs from
+// the messages that the streams store.
 type tortureOracle struct {
 	mu       sync.Mutex
 	messages int
@@ -47,8 +48,8 @@ func (o *tortureOracle) offer(b []byte) {
 	o.offered[len(b)] = append(o.offered[len(b)], slices.Clone(b))
 }
 
-// committedBatchLocked returns the batch that a Commit refers to, from among those that the test
-// has tried to append. It returns nil if none matches.
+// committedBatchLocked returns the batch whose size and digest a Commit operation names, from among
+// those that the test has tried to append. It returns nil if there is none.
 func (o *tortureOracle) committedBatchLocked(commit journal.Operation, epoch int32) []byte {
 	for _, b := range o.offered[int(commit.Size)] {
 		if b = slices.Clone(b); commit.Class == messages.ClassClient {
@@ -239,7 +240,8 @@ func (t *tortureTrace) relevant(line string, shards map[int32]bool) bool {
 	return strings.Contains(line, traceStep)
 }
 
-// traceStep marks lines that are about whole nodes.
+// traceStep is the prefix of trace lines about test steps and whole nodes, as opposed to single
+// partitions.
 const traceStep = "-- "
 
 func (tor *torture) shardOf(key messages.PartitionKey) int32 {

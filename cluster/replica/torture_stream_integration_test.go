@@ -12,7 +12,8 @@ import (
 	"kagami/cluster/journal"
 )
 
-// tortureStream guarantees only that stored messages are retained and delivered in order.
+// tortureStream is an in-memory journal stream for the random fault test. It guarantees only that
+// stored messages are retained and delivered in order.
 type tortureStream struct {
 	x       *torture
 	mu      sync.Mutex
@@ -57,7 +58,8 @@ func (s *tortureStream) Stall(on bool) {
 	}
 }
 
-// deferIfStalled defers f until the current stall ends. It returns false if the stream is not stalled.
+// deferIfStalled queues f until the test lets the stream accept messages again. If the stream is
+// not stalled, it returns false and does not call f.
 func (s *tortureStream) deferIfStalled(f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,21 +13,23 @@ import (
 	"kagami/persistence"
 )
 
-// txnGuards tracks producers whose transaction is being verified with its coordinator, like
-// Kafka's VerificationGuard. A marker removes the guard, so a late batch cannot reopen a completed
-// transaction (KIP-890). The guard of a rejected batch stays, so that later pipelined batches
-// cannot overtake its retry (KAFKA-14920).
+// txnGuards tracks producers whose transaction is being verified with its coordinator, like Kafka's
+// VerificationGuard. A transaction marker removes the producer's guard, so a late batch cannot
+// reopen a completed transaction (KIP-890). If a batch is rejected, its guard is kept, so that
+// later pipelined batches cannot overtake the batch's retry (KAFKA-14920).
 type txnGuards struct {
 	mu    sync.Mutex
 	users map[*persistence.TxnGuard]int
 	byID  map[int64]*persistence.TxnGuard
 }
 
-// txnGuardsRefusedMax limits the guards that a partition keeps for rejected batches.
+// txnGuardsRefusedMax limits the transaction verification guards that a partition keeps for
+// rejected batches.
 const txnGuardsRefusedMax = 1000
 
-// GuardTxn must be called before verifying a transaction with its coordinator. sequence is the
-// batch's base sequence. Pass the guard to the append and then to ReleaseTxn. A nil guard means
+// GuardTxn returns a verification guard, which lets the append detect that the transaction ended
+// while it was being verified with its coordinator. Call GuardTxn before that verification, with
+// the batch's base sequence. Pass the guard to the append and then to ReleaseTxn. A nil guard means
 // that the transaction is already open here and needs no verification.
 func (r *Replica) GuardTxn(p txns.Producer, v txns.Version, sequence int32) *persistence.TxnGuard {
 	if e, ok := r.log.Producer(p.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == p.Epoch {
@@ -49,7 +51,8 @@ func (r *Replica) GuardTxn(p txns.Producer, v txns.Version, sequence int32) *per
 	return guard
 }
 
-// ReleaseTxn releases a guard from GuardTxn, which may be nil.
+// ReleaseTxn tells the replica that an append has finished using a verification guard from
+// GuardTxn. id is the producer ID. guard may be nil.
 func (r *Replica) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
 	if guard == nil {
 		return
@@ -80,8 +83,9 @@ func (g *txnGuards) evictLocked() {
 	}
 }
 
-// HoldsTxn reports whether the producer has an open transaction in this partition or its guard is
-// still valid.
+// HoldsTxn reports whether the producer has an open transaction in this partition, or else whether
+// guard, from GuardTxn, is still the producer's current guard. A transaction marker invalidates the
+// guard.
 func (r *Replica) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool {
 	if e, ok := r.log.Producer(p.ID); ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == p.Epoch {
 		return true
@@ -90,9 +94,9 @@ func (r *Replica) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool {
 	return ok
 }
 
-// EndTxnGuard invalidates the guard of the transaction that m ends. With transaction version 2 the
-// marker carries the next epoch, so a guard at that epoch belongs to the next transaction and
-// stays.
+// EndTxnGuard invalidates the verification guard of the transaction that marker m ends. With
+// transaction version 2 the marker carries the next producer epoch, so a guard at that epoch
+// belongs to the next transaction and is kept.
 func (r *Replica) EndTxnGuard(m txns.Marker) {
 	g := &r.guards
 	g.mu.Lock()
@@ -102,7 +106,8 @@ func (r *Replica) EndTxnGuard(m txns.Marker) {
 	}
 }
 
-// checkGuard reports whether a guard is still valid and returns the lowest sequence registered with it.
+// checkGuard reports whether guard is still the current verification guard of producer id. If so,
+// it also returns the lowest base sequence of the batches that have used the guard.
 func (g *txnGuards) checkGuard(id int64, guard *persistence.TxnGuard) (lowest int32, ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -112,8 +117,9 @@ func (g *txnGuards) checkGuard(id int64, guard *persistence.TxnGuard) (lowest in
 	return guard.LowestSequence, true
 }
 
-// checkTxn accepts a transactional batch if its transaction is open here, or if it was verified
-// and no marker has been written since.
+// checkTxn accepts a transactional batch if its transaction is open in this partition. Otherwise
+// the batch must have been verified with the coordinator, no marker may have been written since,
+// and its sequence must be the first of the transaction.
 func (r *Replica) checkTxn(h batch.Header, guard *persistence.TxnGuard) error {
 	e, known := r.log.Producer(h.ProducerID)
 	if known && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == h.ProducerEpoch {

@@ -70,9 +70,9 @@ func TestFirstTransactionalBatchNeedsValidGuard(t *testing.T) {
 	require.Empty(t, r.guards.users)
 }
 
-// If a producer's first batch fails verification, its second batch must not overtake it
-// (KAFKA-14920). The verification guards that enforce this are limited in number, and transaction
-// markers remove them.
+// If a producer's first batch fails verification with the transaction coordinator, its second batch
+// must not be appended ahead of the retry (KAFKA-14920). The test also checks that the verification
+// guards that enforce this are limited in number, and that transaction markers remove them.
 func TestLaterBatchCannotOvertakeRejectedBatch(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	defer n.stop()
@@ -87,7 +87,7 @@ func TestLaterBatchCannotOvertakeRejectedBatch(t *testing.T) {
 		_, err := r.AppendClient(t.Context(), idempotentBatch(me, sequence, batch.AttrTransactional, 1), opts)
 		return err
 	}
-	r.ReleaseTxn(me.ID, r.GuardTxn(me, txns.V0, 0)) // simulates an unavailable coordinator
+	r.ReleaseTxn(me.ID, r.GuardTxn(me, txns.V0, 0)) // leaves the guard of a rejected batch, as when the coordinator is unavailable
 	require.ErrorIs(t, write(1), persistence.ErrOutOfOrderSequence)
 	require.NoError(t, write(0))
 	require.NoError(t, write(1))
@@ -179,8 +179,9 @@ func addSequence(sequence int32, n int) int32 {
 	return int32((int64(sequence) + int64(n)) & math.MaxInt32)
 }
 
-// The replica must agree with the model under duplicate and missing batches, producer epoch
-// changes, sequence wraparound, restarts, truncations and leader epoch bumps.
+// The replica's checks of producer sequences must give the same results as producerModel, under
+// duplicate and missing batches, producer epoch changes, sequence wraparound, restarts, truncations
+// and leader epoch bumps.
 func TestProducerSequenceChecksMatchModel(t *testing.T) {
 	for seed := range uint64(6) {
 		r := rand.New(rand.NewPCG(seed, 7))

@@ -36,10 +36,10 @@ type TruncationCount struct {
 	persistence.Truncation
 }
 
-// plus returns the totals with one more truncation added. As in package fsm, an empty truncation
-// does not count. Neither does a RestartAt that moves the log forward, but the offsets that it
-// skipped are kept in From and To until the next truncation, so that they can still be reported
-// after a crash.
+// plus returns the totals with one more truncation added. A truncation that leaves the log end
+// unchanged is ignored. A RestartAt that moves the log forward adds nothing to Records and Bytes.
+// The offsets that it skipped are kept in From and To until the next truncation, so that they can
+// still be reported after a crash.
 func (c TruncationCount) plus(truncation persistence.Truncation) TruncationCount {
 	switch {
 	case truncation.To == truncation.From, truncation.To == 0:
@@ -62,9 +62,10 @@ func mirrorHash(mirror string) uint64 {
 	return h.Sum64()
 }
 
-// ReconcileTruncations compares the local totals with those stored by the mirror coordinator. It
-// returns the truncations that an earlier process performed but crashed before reporting. It does
-// not block. For a partition that is new to the mirror, call ResetTruncations instead.
+// ReconcileTruncations compares the local totals of truncated records with those stored by the
+// mirror coordinator. It returns the difference: truncations that an earlier process performed but
+// did not report before it crashed. It does not block. For a partition that is new to the mirror,
+// call ResetTruncations instead.
 func (r *Replica) ReconcileTruncations(mirror string, stored persistence.Truncation) (missing persistence.Truncation) {
 	hash := mirrorHash(mirror)
 	r.truncationsStored.Store(&TruncationCount{Mirror: hash, Truncation: stored})
@@ -75,9 +76,9 @@ func (r *Replica) ReconcileTruncations(mirror string, stored persistence.Truncat
 	return persistence.Truncation{From: c.From, To: c.To, Records: max(0, c.Records-stored.Records), Bytes: max(0, c.Bytes-stored.Bytes)}
 }
 
-// GapAtOpen returns the offsets [from, to) that an earlier process skipped by restarting the log
-// above its end, and may not have reported. ok is false if there is no such gap or the log was
-// truncated since. It does not block.
+// GapAtOpen returns the offsets [from, to) that were skipped before the replica was opened, when
+// RestartAt moved the log beyond its end. The previous process may have crashed before it reported
+// that gap. ok is false if there is no such gap or the log was truncated since. It does not block.
 func (r *Replica) GapAtOpen(mirror string) (from, to int64, ok bool) {
 	c := r.truncationsAtOpen.Load()
 	if c == nil || r.truncatedSinceOpen.Load() || c.Mirror != mirrorHash(mirror) || c.From <= c.To {
@@ -113,11 +114,12 @@ func (r *Replica) hasRetriedLocked() bool {
 	return ok && *f.retriedTruncations() != persistence.Truncation{}
 }
 
-// HasTruncations reports whether any truncation has been counted. It does not block.
+// HasTruncations reports whether the log has been truncated since the partition joined its mirror,
+// that is, since ResetTruncations. It does not block.
 func (r *Replica) HasTruncations() bool { return r.hasTruncations.Load() }
 
 // ResetTruncations zeroes the totals of truncated records when the partition joins a mirror. The
-// caller must wait for it before storing the partition's first mirror state.
+// caller must not store the partition's first mirror state until this call has returned.
 func (r *Replica) ResetTruncations(_ context.Context, mirror string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -164,8 +166,8 @@ func (d *directOrderer) resetTruncations(mirror uint64) error {
 
 // Truncate durably removes the records at and above the given offset. It removes whole batches, so
 // the new log end may be lower. Every replica quarantines the records with the given reason. A
-// truncation that has started completes even across a crash. A writable partition returns
-// ErrWritable.
+// truncation that has started completes even across a crash. Truncate returns ErrWritable if the
+// partition accepts client writes.
 func (r *Replica) Truncate(ctx context.Context, offset int64, why messages.Removal) (persistence.Truncation, error) {
 	r.mu.Lock()
 	done, err := r.truncateLocked(ctx, journal.OpTruncate, r.batchBoundary(offset), why)

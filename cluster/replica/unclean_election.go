@@ -16,10 +16,11 @@ var errCandidateChanged = errors.New("the partition changed during the election;
 // Candidate describes what an out-of-sync replica would keep in an unclean election.
 type Candidate struct {
 	Node messages.NodeID
-	// State is the state that the replica has reached, but with the actual start and end of its
-	// log.
+	// State is the partition state that the replica last applied, except that the start and end
+	// offsets are those of its actual log.
 	State journal.State
-	// KnownEnd is the highest log end that the replica has heard of. The partition may be longer.
+	// KnownEnd is the highest log end offset that the replica has seen in its state or in a journal
+	// operation. The partition's true log end may be higher.
 	KnownEnd int64
 	// The replica has buffered all operations after the journal position BufferAfter. Buffered is
 	// their number.
@@ -31,7 +32,8 @@ type Candidate struct {
 // log has missed a truncation that the shorter one has applied.
 func (c Candidate) BetterThan(other Candidate) bool {
 	a, b := c.State, other.State
-	// oldest is 0 if either replica has lost its checkpoint. The log ends then decide.
+	// oldest is the lower of the two journal positions. It is 0 if either replica has lost its
+	// checkpoint, and the longer log then wins.
 	oldest := min(a.Sequence, b.Sequence)
 	if oldest > 0 && oldest < max(a.TruncatedAt, b.TruncatedAt) || a.LogEnd == b.LogEnd {
 		return a.Sequence > b.Sequence
@@ -40,8 +42,8 @@ func (c Candidate) BetterThan(other Candidate) bool {
 }
 
 // Candidate catches up with the journal and describes the local replica of a partition for an
-// unclean election. It fails if the replica needs no election because it may still recover all
-// committed records on its own.
+// unclean election. It fails if no election is needed, because the replica is in sync or may still
+// recover all committed records on its own.
 func (rep *Replicator) Candidate(ctx context.Context, key messages.PartitionKey) (Candidate, error) {
 	s := rep.shardOf(key)
 	if err := rep.Shard(s.id).CatchUp(ctx); err != nil {
@@ -122,9 +124,9 @@ func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionK
 	return nil
 }
 
-// adoptElection finds the election among the candidate's buffered operations, and applies it and the
-// operations after it. Like an in-sync replica, the candidate accepts the election only if no
-// earlier operation has an epoch of at least e.Epoch.
+// adoptElection finds the election among the candidate's buffered operations, and applies it and
+// the operations after it. It uses the same rule as an in-sync replica: the election is refused if
+// an earlier operation has an epoch of at least e.Epoch.
 func (o *replicatedOrderer) adoptElection(e UncleanElection) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -14,7 +14,8 @@ import (
 )
 
 // loseHolders returns a cluster in which only node 3 is running, and an unclean election for that
-// node. Node 3 has only the first of the three records of topic t.
+// node. Node 3 has only the first of the three records of topic t. meanwhile is called with the
+// leader just before the other two nodes are stopped.
 func loseHolders(t *testing.T, meanwhile func(leader *clusterNode)) (*testCluster, UncleanElection) {
 	t.Helper()
 	s := newTestCluster(t, 1, 2, 3)
@@ -118,8 +119,8 @@ func TestOnlyReplicaWaitsForAnUncleanElection(t *testing.T) {
 			}
 			n.start()
 			require.NoError(t, n.replicas.WaitApplied(t.Context(), n.store.Image().Offset()))
-			// Retry, because the election fails if the replica's first repair attempt changes it
-			// meanwhile.
+			// Retry, because the election fails if the replica's first repair attempt changes the
+			// replica's state at the same time.
 			require.Eventually(t, func() bool {
 				c, err := n.journal.Candidate(t.Context(), key)
 				s.moveLeader(1, 7, 1)

@@ -175,7 +175,8 @@ func changeTopics(t *testing.T, f func(context.Context, string, []string) (clien
 	require.NoError(t, errors.Join(err, res.Err()))
 }
 
-// Replaying the stored records yields the node's live state, in every state and after a restart.
+// "kagami audit" replays the stored state records. The result must equal the node's live partition
+// states at every step of a mirror's life, and after a restart.
 func TestAuditMatchesLiveState(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)
@@ -184,7 +185,7 @@ func TestAuditMatchesLiveState(t *testing.T) {
 	changeTopics(t, adm.PauseMirrorTopics, "t")
 	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "PAUSED", "PAUSED")
 	paused := time.Now().UnixMilli()
-	for time.Now().UnixMilli() == paused { // wait for the next millisecond, so that the resume is timestamped after paused
+	for time.Now().UnixMilli() == paused { // wait for the next millisecond, so that the resume gets a later timestamp
 		runtime.Gosched()
 	}
 	changeTopics(t, adm.ResumeMirrorTopics, "t")
@@ -353,8 +354,9 @@ func TestAuditFollowsAcrossRestart(t *testing.T) {
 		ended <- run(ctx, []string{"audit", "--mirror", "m", "--follow", "--bootstrap-server", addr}, lines, notes)
 	}()
 	lines.awaitLine(t, "LOG_TRUNCATION -> MIRRORING")
-	// audit --follow reconnects after an outage only once it has printed the existing history. To
-	// be sure of that before stopping the node, make new requests and wait until they are printed.
+	// audit --follow reconnects after an outage only once it has printed the existing history.
+	// Pause and resume a topic and wait until both are printed, which proves that the history has
+	// been printed. Only then stop the node.
 	changeTopics(t, p.Mirrors.PauseMirrorTopics, "c")
 	lines.awaitLine(t, "PAUSING -> PAUSED")
 	changeTopics(t, p.Mirrors.ResumeMirrorTopics, "c")

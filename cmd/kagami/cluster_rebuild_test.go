@@ -53,7 +53,8 @@ func filesIn(t *testing.T, dir string) map[string][]byte {
 	return files
 }
 
-// committedKeys reads a topic up to the record with the key last, and returns the joined keys.
+// committedKeys reads a topic with read_committed until it has seen the keys in last, and returns
+// all keys concatenated.
 func committedKeys(t *testing.T, addr, topic, last string) (keys string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
@@ -80,8 +81,8 @@ func groupOffset(t *testing.T, adm *kadm.Client, topic string) int64 {
 }
 
 // survivingLog describes one node's copy of partition t-0. A file's content is written as a string
-// in which each character is a batch with one record. A capital letter has a later leader epoch, !
-// has a bad CRC, and ^ has a wrong offset.
+// in which each character stands for a batch with one record. A capital letter is a batch with a
+// later leader epoch, ! is a batch with a bad CRC, and ^ is a batch with a wrong offset.
 type survivingLog struct {
 	segments, tails map[int64]string // contents of the .log and .tail files, by first offset
 	checkpoint      replica.Checkpoint
@@ -150,8 +151,9 @@ func TestRebuildChoosesTheBestIntactPrefix(t *testing.T) {
 	}
 }
 
-// A batch's CRC does not cover its offset or leader epoch. These logs were never flushed, so the
-// rebuild can detect damage to those fields only by comparing with another node's copy.
+// A batch's CRC does not include its offset or leader epoch. In this test the logs were never
+// flushed, so the rebuild can detect damage to those two fields only by comparing the copies of
+// different nodes.
 func TestRebuildComparesWhatOneCopyCannotVerify(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)

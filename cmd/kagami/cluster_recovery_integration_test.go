@@ -19,8 +19,9 @@ import (
 	"kagami/test/nodetest"
 )
 
-// produceStaged writes one record per letter of keys. Each record is large enough to be staged,
-// that is, sent directly to the replicas instead of through the journal.
+// produceStaged writes one record for each letter in keys, with that letter as its key. Each record
+// is large enough to be "staged": sent directly to the replicas instead of through the replication
+// journal.
 func produceStaged(t *testing.T, addr, topic, keys string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
@@ -50,7 +51,9 @@ func startMirroringCluster(t *testing.T, settings ...string) (c *nodetest.Cluste
 	return c, source
 }
 
-// produceToBoth writes records to t and to the source of u, and checks the content of both.
+// produceToBoth writes one record for each letter in keys to the local topic t and to the source's
+// topic u. It then requires that the cluster at addr has the keys wantLocal in t and wantMirrored
+// in u.
 func produceToBoth(t *testing.T, addr string, source *site, keys, wantLocal, wantMirrored string) {
 	t.Helper()
 	produceStaged(t, addr, "t", keys)
@@ -80,7 +83,7 @@ func TestRebuiltClusterGrowsBackAndRefusesOldNodes(t *testing.T) {
 	id := membership.NewClusterID()
 	c, source := startMirroringCluster(t, "cluster.id="+id, "kagami.journal.checkpoint.interval.ms=60000")
 	// crashed is a copy of node 3's directory as a crash would leave it: the records are in the
-	// logs, but no checkpoint covers them yet.
+	// logs, but were written after the last checkpoint.
 	var crashed string
 	nodetest.Await(t, "a copy of node 3", func() error {
 		crashed = t.TempDir()

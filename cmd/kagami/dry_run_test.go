@@ -157,7 +157,8 @@ func TestDryRunPredictsTruncation(t *testing.T) {
 	}
 }
 
-// matchLeaderEpochs bumps the leader epochs of topic t to those of another cluster.
+// matchLeaderEpochs raises the leader epochs of topic t on node n to the epochs in like, which
+// describes another cluster's partitions.
 func matchLeaderEpochs(t *testing.T, n *nodetest.Node, like []client.DescribedPartition) {
 	t.Helper()
 	topic := n.Store.Image().Topic("t")

@@ -84,7 +84,8 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 		require.Contains(t, active.runTool(exitFailed, "--start --topics t --force"), "mirror loop")
 		standby.mustRunTool("--stop --topics .* --wait")
 		active.produce(3) // these records are not mirrored, so the failback must truncate them
-		// Also write to partition 1. It was empty at the failover, so it has no last mirror epoch.
+		// Also write to partition 1. It was empty at the failover, so the failback has no last
+		// mirrored leader epoch to truncate to.
 		_, cl, _ := nodetest.Connect(t, active.address)
 		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: 1}).FirstErr())
 		active, standby = standby, active
@@ -94,9 +95,9 @@ func TestRepeatedFailoverAndFailbackNeedNoForce(t *testing.T) {
 	}
 	standby.awaitCopyOf(active)
 
-	// Even after its mirror is recreated, the cluster must remember that it was the last to fail
-	// over. Otherwise it would mistake the start for a failback and remove its new records without
-	// --force.
+	// Even after its mirror is deleted and recreated, this cluster must remember that it failed
+	// over more recently than the other cluster. Otherwise it would mistake the start for a
+	// failback and remove its new records without --force.
 	standby.mustRunTool("--stop --topics .* --wait")
 	standby.produce(2)
 	standby.mustRunTool("--delete")

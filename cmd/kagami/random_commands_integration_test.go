@@ -143,8 +143,8 @@ func (s *siteTopic) startMatching(pattern, force string) {
 	}
 }
 
-// awaitStarted waits until the topic's partitions have acted on a start request. A stop before
-// that point would only cancel the request, and would not count as a failover.
+// awaitStarted waits until the topic's partitions have acted on a start request. Otherwise a later
+// stop might merely cancel the start, while the test's model would treat it as a failover.
 func (s *siteTopic) awaitStarted() {
 	for p := range int32(randomPartitions) {
 		nodetest.Await(s.t, fmt.Sprint("invariant convergence: start of ", s), func() error {
@@ -216,8 +216,9 @@ func (s *siteTopic) failOver(pattern string) (stopped []*siteTopic) {
 
 func (s *siteTopic) stopDuringOutage() { s.peer.restart(s.stop) }
 
-// awaitCaughtUp waits for mirroring to converge and reports whether the topic then equals its
-// source.
+// awaitCaughtUp waits until all mirror partitions have caught up or halted. It reports whether this
+// topic then equals its source: the source topic must be writable, and no partition may have halted
+// to wait for an operator.
 func (s *siteTopic) awaitCaughtUp() bool {
 	s.awaitConvergence()
 	return s.peer.writable() && !s.hasHeldPartition()
@@ -237,8 +238,8 @@ func (s *siteTopic) runFailoverDrill() {
 // failOverAndBack fails over and then mirrors in the opposite direction. The old source first gets
 // records that are never mirrored, which the failback must truncate without --force.
 func (s *siteTopic) failOverAndBack() {
-	// Skip empty topics. They have no last mirror epoch, so the server could not recognize the
-	// start as a failback.
+	// Skip empty topics. The server recognizes a failback by the leader epoch of the last mirrored
+	// batch, and an empty topic has no such batch.
 	if s.awaitCaughtUp() && !s.site.denies && len(s.partitions[0].log.records)+len(s.partitions[1].log.records) > 0 {
 		s.stopMatching(s.name)
 		s.peer.produce()

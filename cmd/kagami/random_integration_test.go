@@ -56,7 +56,7 @@ type randomRun struct {
 	trace       []string
 	topics      []*siteTopic       // the topics of both clusters
 	serial      int                // counter that makes record values and transactional IDs unique, and orders stops
-	compactable map[string]bool    // values of records that compaction may remove even without a later record of the same key
+	compactable map[string]bool    // record values that compaction may remove even if their key has no later record
 	produced    map[int64][]string // values of transactional records, by producer id
 }
 
@@ -125,7 +125,7 @@ func (r *randomRun) run() {
 		}
 	}
 	// After any sequence of commands, both clusters must be able to fail over, and their
-	// quarantines must hold all removed records.
+	// quarantines must contain all removed records.
 	for _, s := range []*randomSite{a, b} {
 		s.topics[0].clearInjectedFaults()
 		s.topics[0].stopMatching(".*")

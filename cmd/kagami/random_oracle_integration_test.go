@@ -51,7 +51,7 @@ type siteTopic struct {
 type topicModel struct {
 	role        topicRole
 	paused      bool
-	stoppedAt   int  // value of randomRun.serial at the last stop; shows which cluster failed over last
+	stoppedAt   int  // randomRun.serial at the last stop; the cluster that stopped later has the higher value
 	mayExpire   bool // records may expire, because the mirror may have copied retention.ms=1 from the source
 	quarantined []loggedRecord
 	partitions  [randomPartitions]partitionModel
@@ -61,7 +61,8 @@ type topicModel struct {
 type partitionModel struct {
 	log logContents // contents at the last read, plus the records acknowledged since
 
-	// The following fields are reset whenever the mirror partition is found to equal its source.
+	// The following fields are reset whenever the test finds the mirror partition equal to its
+	// source.
 	mayTruncate   bool  // the log may be truncated, because a --force request or a failback was accepted
 	deletedBelow  int64 // the source has deleted the records below this offset, so the mirror may too
 	sourceDamaged bool  // the source lost records, was deleted, or is itself a mirror topic
@@ -106,8 +107,8 @@ func (s *siteTopic) markSourceDamaged() {
 }
 
 // updateModelAfterDataLoss sets the partition's expected contents to the records that survived an
-// injected data loss. Older records with the same key as a lost record may be missing too, even if
-// the other cluster still has them, because compaction may already have removed them.
+// injected data loss. Compaction may have removed an older record in favor of one that is now lost.
+// Such older records are marked as allowed to be missing, even if the other cluster still has them.
 func (s *siteTopic) updateModelAfterDataLoss(p int32) {
 	left := s.readLog(p)
 	s.partitions[p].log, s.peer.partitions[p].sourceDamaged = left, true
@@ -267,8 +268,8 @@ func (s *siteTopic) checkConverged(p int32) (messages.Hold, error) {
 		return "", err
 	case status.State == "STOPPED" && s.acceptsWrites(p):
 		s.checkAccess()
-	// Halting to protect local records is always allowed, because the source may have changed since
-	// --start.
+	// A partition may always halt because it has local records that the source lacks: the source
+	// may have changed since --start checked it.
 	case status.Hold == messages.HoldLocalRecords:
 		return status.Hold, nil
 	case status.Hold != "" && s.partitions[p].sourceDamaged:

@@ -56,8 +56,9 @@ func TestAcknowledgedRecordsSurviveKill(t *testing.T) {
 	require.NoError(t, err, "SIGTERM must lead to exit code 0")
 }
 
-// After a crash, a writable partition gets a new leader epoch before the first write, because a
-// mirror may have copied records that the crash lost. A clean shutdown keeps the epoch.
+// After a crash, a writable partition gets a new leader epoch before the first write, so that a
+// mirror that copied records lost in the crash can detect the divergence. A clean shutdown keeps
+// the epoch.
 func TestCrashBumpsLeaderEpochs(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")

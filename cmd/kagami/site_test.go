@@ -142,8 +142,8 @@ func (s *site) losePartition() {
 	nodetest.Stop(s.t, s.node)
 	require.DirExists(s.t, filepath.Join(s.dir, "t-0"))
 	require.NoError(s.t, os.RemoveAll(filepath.Join(s.dir, "t-0")))
-	// Also remove the file that records the log's existence, so that the node accepts the loss. The
-	// node's error message tells operators to do the same.
+	// Also remove the file that records the log's existence, because the node otherwise refuses to
+	// serve the partition. Its error message tells operators to remove that file.
 	require.NoError(s.t, os.Remove(filepath.Join(s.dir, "kagami-logs", "t-0")))
 	s.start()
 }

@@ -76,7 +76,8 @@ func parseEndpoint(text string) (string, error) {
 	u, err := url.Parse(text)
 	switch {
 	case err != nil || u.Host == "" || u.Hostname() == "" || (u.Scheme != "https" && u.Scheme != "http"):
-		return "", invalidConfigError(keyTokenEndpoint, "must have the form https://host[:port]/path") // err would quote the URL, which may contain a password.
+		// Omit err: it quotes the URL, which may contain a password.
+		return "", invalidConfigError(keyTokenEndpoint, "must have the form https://host[:port]/path")
 	case u.User != nil:
 		return "", invalidConfigError(keyTokenEndpoint, "must not contain credentials: set clientId and clientSecret in %s", keyJAAS)
 	}
@@ -136,8 +137,9 @@ func newTokenSource(credentials clientcredentials.Config, settings *tlsSettings,
 	return t
 }
 
-// currentToken returns the token for a new SASL session, refreshing it if necessary. Callers that wait
-// during a failing request share its error, so a hanging endpoint costs one timeout in total.
+// currentToken returns the token for a new SASL session, refreshing it if necessary. If a token
+// request fails, the callers that were waiting for it do not send their own. An unresponsive
+// endpoint therefore costs one timeout in total rather than one per caller.
 func (t *tokenSource) currentToken(ctx context.Context) (oauth.Auth, error) {
 	before := t.failed.Load()
 	select {

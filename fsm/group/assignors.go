@@ -134,8 +134,9 @@ func (s assignmentSpec) assignUniformHomogeneous() [][]partition {
 	return out
 }
 
-// retainValidAssignments returns the still valid part of each member's previous target, and the partitions that
-// are unassigned.
+// retainValidAssignments returns each member's previous target assignment, without the partitions
+// that no longer exist, whose topic the member no longer subscribes to, or that an earlier member
+// keeps. free lists the subscribed partitions that are left unassigned.
 func (s assignmentSpec) retainValidAssignments(subscribers map[messages.TopicID][]int) (out [][]partition, free []partition) {
 	out = make([][]partition, len(s.members))
 	taken := map[partition]struct{}{}

@@ -155,7 +155,8 @@ func (c *Core) joinKnownMember(now int64, g *group, t Ticket, r groups.Join) {
 	}
 }
 
-// findMember returns a member, checking that it still owns its instance ID.
+// findMember returns the member with the given ID. If instance is set, findMember fails unless that
+// group.instance.id belongs to the member.
 func (g *group) findMember(id, instance string) (*member, error) {
 	if instance != "" {
 		switch known, ok := g.statics[instance]; {
@@ -223,8 +224,9 @@ func (c *Core) replaceStaticMember(now int64, g *group, t Ticket, old, id string
 	}
 }
 
-// staticRejoinResponse stops a returning static leader from computing a new assignment. Clients
-// that predate SkipAssignment (KIP-814) get the old leader ID, so they act as followers.
+// staticRejoinResponse returns the JoinGroup response for a static member that rejoins without a
+// rebalance. If the member is the leader, it must not compute a new assignment, so the response
+// sets SkipAssignment (KIP-814). Older clients get the old leader ID instead and act as followers.
 func (g *group) staticRejoinResponse(m *member, leaderBefore string, maySkip bool) *groups.Joined {
 	out := g.joinResponse(m)
 	if maySkip {

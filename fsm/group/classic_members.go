@@ -24,7 +24,8 @@ func (c *Core) handleLeaveGroup(now int64, t Ticket, r groups.Leave) {
 	c.reply(t, c.leaveClassicGroup(now, r))
 }
 
-// validateSender returns the sender of a request, after checking its generation.
+// validateSender returns the classic group and the member that sent a request. It fails if either
+// is unknown or if the request's generation is not the group's.
 func (c *Core) validateSender(w groups.Sender) (*group, *member, error) {
 	if w.Group == "" {
 		return nil, nil, messages.ErrInvalidGroupID

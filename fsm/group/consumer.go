@@ -50,7 +50,7 @@ func (e partitionEpochs) toRecord() []groups.TopicPartitions {
 	return out
 }
 
-// sameKeys reports whether both hold the same partitions, ignoring epochs.
+// sameKeys reports whether e and other contain the same partitions, ignoring epochs.
 func (e partitionEpochs) sameKeys(other partitionEpochs) bool {
 	return len(e) == len(other) && e.isSubsetOf(other)
 }
@@ -109,7 +109,7 @@ type assignmentState struct {
 	epoch, previous int32
 	stage           groups.MemberStage
 	assigned        partitionEpochs // The partitions that the member may consume.
-	revoking        partitionEpochs // The partitions to revoke before the epoch advances.
+	revoking        partitionEpochs // The partitions that the member must revoke before its epoch advances.
 }
 
 // owned returns the assigned partitions plus those still being revoked.
@@ -256,7 +256,8 @@ func (con *consumer) isAvailableTo(p partition, member string) bool {
 	return !taken || owner == member
 }
 
-// preferredAssignor returns the assignor that most members prefer, or the first known one.
+// preferredAssignor returns the assignor in known that most members prefer. If no member has a
+// preference, it returns known[0].
 func (con *consumer) preferredAssignor(known []string) string {
 	votes := map[string]int{}
 	for _, m := range con.members {

@@ -13,7 +13,8 @@ import (
 // send JoinGroup, SyncGroup and Heartbeat as before, but the coordinator computes the assignment
 // instead of a group leader.
 
-// joinConsumer treats a JoinGroup like a ConsumerGroupHeartbeat.
+// joinConsumer handles a classic member's JoinGroup in a consumer-protocol group. Like a
+// ConsumerGroupHeartbeat, the request updates the member's subscription and assignment.
 func (c *Core) joinConsumer(now int64, t Ticket, uniqueID string, g *group, r groups.Join) {
 	con := g.consumer
 	sub, ok := wire.Subscription{}, false
@@ -59,8 +60,8 @@ func (con *consumer) supportsAny(protocols []groups.Protocol) bool {
 	})
 }
 
-// joiningMember returns the existing member, or nil, and the member ID to use. An empty ID means
-// that the client must first get MEMBER_ID_REQUIRED.
+// joiningMember returns the member that sent a JoinGroup, or nil for a new member, and the ID that
+// the member will have. An empty ID means that the caller must respond with MEMBER_ID_REQUIRED.
 func (con *consumer) joiningMember(r groups.Join, uniqueID string) (*consumerMember, string, error) {
 	if r.Instance == "" {
 		switch m := con.members[r.Member]; {
@@ -153,8 +154,8 @@ func (c *Core) heartbeatClassicMember(now int64, g *group, r groups.Heartbeat) e
 	return nil
 }
 
-// topicsChanged reports whether the subscribed topics have changed since the last group epoch. The
-// next join then bumps the epoch.
+// topicsChanged reports whether the metadata of the subscribed topics has changed since the group
+// epoch was last bumped. It does not bump the epoch; the next JoinGroup does.
 func (c *Core) topicsChanged(con *consumer) bool {
 	if con.topicsVersion == c.topics.Version() {
 		return false
@@ -168,7 +169,7 @@ func (c *Core) topicsChanged(con *consumer) bool {
 	return false
 }
 
-// awaitsRelease reports whether another member still owns part of m's target.
+// awaitsRelease reports whether another member still owns a partition of m's target assignment.
 func (con *consumer) awaitsRelease(m *consumerMember) bool {
 	return slices.ContainsFunc(con.targets[m.id], func(p partition) bool { return !con.isAvailableTo(p, m.id) })
 }

@@ -117,8 +117,9 @@ func (con *consumer) heartbeatSender(r groups.ConsumerHeartbeat) (*consumerMembe
 	return m, m.checkEpoch(r)
 }
 
-// checkEpoch accepts the member's current epoch. Because a response can be lost, it also accepts
-// the previous epoch if the member owns only assigned partitions.
+// checkEpoch returns an error unless the heartbeat carries the member's current epoch. The response
+// with that epoch may have been lost, so the previous epoch is also accepted if every partition
+// that the heartbeat reports as owned is still assigned to the member.
 func (m *consumerMember) checkEpoch(r groups.ConsumerHeartbeat) error {
 	switch {
 	case r.Epoch == m.epoch:
@@ -270,7 +271,7 @@ func (c *Core) applyAndQueue(g *group, records ...groups.Record) {
 	}
 }
 
-// replyWhenStored responds once all of the group's queued records are durable.
+// replyWhenStored writes the group's queued records and sends the response once they are durable.
 func (c *Core) replyWhenStored(g *group, t Ticket, a groups.Response) {
 	c.flushRecords(g)
 	if w := c.inFlight[g.lastFlush]; w != nil {

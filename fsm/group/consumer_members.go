@@ -7,8 +7,9 @@ import (
 	"kagami/messages/groups"
 )
 
-// leaveConsumer handles a heartbeat with a leave epoch. If it returns an error, the caller must
-// send the response.
+// leaveConsumer handles a heartbeat with a negative member epoch, by which a member leaves the
+// group. On success it sends the response. If it returns an error, the caller must send the
+// response.
 func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.ConsumerHeartbeat) error {
 	if g == nil || g.consumer == nil {
 		return fmt.Errorf("%w: consumer group %q", messages.ErrUnknownGroup, r.Group)
@@ -46,7 +47,7 @@ func (c *Core) removeMembers(now int64, g *group, gone ...*consumerMember) {
 	}
 	c.dropUnusedRegexes(g)
 	c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.topicsHash(con)}})
-	if len(con.members) == 0 { // Heartbeats normally advance the target epoch, but no member is left to send one.
+	if len(con.members) == 0 { // Advance the target epoch here, because no member is left whose heartbeat would.
 		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
 	}
 }

@@ -87,7 +87,8 @@ func (c *testConsumer) join() *groups.ConsumerHeartbeatResponse {
 	return c.receive(c.w.send(r))
 }
 
-// heartbeat reports the member's epoch and owned partitions.
+// heartbeat sends a heartbeat with the member's epoch and owned partitions, and applies the
+// response.
 func (c *testConsumer) heartbeat() *groups.ConsumerHeartbeatResponse {
 	c.w.t.Helper()
 	owned := c.assigned
@@ -300,8 +301,8 @@ func TestInvalidConsumerHeartbeatIsRejected(t *testing.T) {
 	}
 }
 
-// A member that missed its new epoch may use the previous one, unless it claims partitions that
-// are no longer assigned to it.
+// A member that missed the response with its new epoch may heartbeat with the previous epoch,
+// unless it claims partitions that are no longer assigned to it.
 func TestPreviousMemberEpochIsAcceptedAfterLostResponse(t *testing.T) {
 	w := newConsumerFixture(t, 2)
 	a, b := w.newClient("a"), w.newClient("b")

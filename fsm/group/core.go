@@ -53,7 +53,7 @@ func (c Config) consumerConfigFor(group string) ConsumerConfig {
 }
 
 // newMemberTimeout is how many milliseconds a new member may wait for its first generation before
-// it is removed (Kafka's NewMemberJoinTimeoutMs).
+// the member is removed (Kafka's NewMemberJoinTimeoutMs).
 const newMemberTimeout = 5 * 60_000
 
 // Ticket correlates a request with its [Reply]. Ticket 0 gets no reply.
@@ -77,7 +77,7 @@ type Write struct {
 }
 
 // Effects lists the responses to send and the records to append after a call to a [Core] method.
-// The responses need not wait for the appends.
+// The caller may send the responses before the appends finish.
 type Effects struct {
 	Replies []Reply
 	Writes  []Write

@@ -76,7 +76,7 @@ type group struct {
 	share         *share          // The share group state, or nil for other group types.
 	consumer      *consumer       // The KIP-848 membership and assignments, or nil for other group types.
 	queuedRecords []groups.Record // Records that are applied in memory but not yet part of a Write.
-	lastFlush     int64           // The ID of the latest write of queuedRecords; responses wait until it is durable.
+	lastFlush     int64           // The ID of the latest Write made from queuedRecords. Responses wait until that Write is durable.
 }
 
 // initialDelay is the state of the wait that lets more members join before an empty
@@ -86,7 +86,7 @@ type initialDelay int8
 const (
 	delayNone    initialDelay = iota // The group is not waiting.
 	delayRunning                     // The wait ends at joinBy.
-	delayExtend                      // A member joined during the wait, so it is extended at joinBy.
+	delayExtend                      // A member joined during the wait, so the wait will be extended when joinBy is reached.
 )
 
 func newGroup(id string) *group {
@@ -96,8 +96,8 @@ func newGroup(id string) *group {
 	}
 }
 
-// member is a member of a classic group. join and sync are the tickets of its pending requests.
-// Times are in milliseconds.
+// member is a member of a classic group. join and sync identify its JoinGroup and SyncGroup
+// requests that await a response, or are 0. Times are in milliseconds.
 type member struct {
 	id, instance                     string
 	clientID, host                   string

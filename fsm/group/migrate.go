@@ -94,8 +94,8 @@ func (c *Core) validateUpgrade(g *group) error {
 	return nil
 }
 
-// upgradeToConsumerProtocol converts a classic group with members to the consumer protocol. The members keep their
-// assignments and continue to send classic requests.
+// upgradeToConsumerProtocol converts a classic group with members to the consumer protocol. The
+// members keep their assignments and continue to send classic requests.
 func (c *Core) upgradeToConsumerProtocol(now int64, g *group) {
 	con := newConsumer()
 	generation, members := g.generation, g.sortedMembers()
@@ -178,8 +178,8 @@ func (c *Core) encodeAssignment(m *consumerMember) []byte {
 	return wire.EncodeAssignment(sub.Version, out)
 }
 
-// downgradeToClassicProtocol converts a group that has only classic members back to the classic protocol and
-// triggers a rebalance. It returns false if that is not possible.
+// downgradeToClassicProtocol converts a group that has only classic members back to the classic
+// protocol and triggers a rebalance. It returns false if that is not possible.
 func (c *Core) downgradeToClassicProtocol(now int64, g *group) bool {
 	con := g.consumer
 	if c.config.Migration != MigrateDown && c.config.Migration != MigrateBoth || len(con.members) == 0 || len(con.members) > c.config.SizeMax {

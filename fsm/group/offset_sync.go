@@ -87,11 +87,13 @@ func (c *Core) validateOffsetSync(g *group, at offsetKey, current *groups.Offset
 	return nil
 }
 
-// clampOffsets lowers committed offsets that lie beyond the end of a truncated partition. An open
-// transaction may also have a pending offset beyond the end. clampOffsets discards that pending
-// offset by writing the group's committed offset again, because a later commit overrides it.
-// Lowering and committing the pending offset would be wrong, because the transaction may still
-// abort.
+// clampOffsets lowers every committed offset that lies beyond the end of a truncated partition to
+// that end.
+//
+// An open transaction may also have a pending offset beyond the end. That offset cannot be lowered
+// and committed, because the transaction may still abort. Instead, clampOffsets writes the group's
+// committed offset again, or a tombstone if there is none. The newer record cancels the pending
+// offset.
 func (c *Core) clampOffsets(now int64, t Ticket, r groups.Clamp) {
 	at := offsetKey{r.Topic, r.Partition}
 	committed, above := map[string]*groups.Offset{}, map[string]struct{}{}

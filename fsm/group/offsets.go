@@ -36,8 +36,8 @@ func (c *Core) commitOffsets(now int64, t Ticket, r groups.Commit) {
 	c.emitWrite(write{records: records, txn: r.Txn, groups: []*group{c.getOrCreate(r.Group)}, then: func(int64) { c.reply(t, out) }})
 }
 
-// validateCommit accepts commits from members of the current generation, and from any client if
-// the group is empty.
+// validateCommit returns an error unless the sender may commit offsets. Members of the current
+// generation may commit, and so may any client if the group is empty.
 func (c *Core) validateCommit(now int64, r groups.Commit) error {
 	if err := c.validateTxnCommit(r.Txn); err != nil {
 		return err
@@ -222,7 +222,7 @@ func (c *Core) writeTombstones(g *group, gone []offsetKey, then func(now int64))
 			records = append(records, groups.Record{Group: g.id, Kind: groups.KindGroup, Tombstone: true})
 		}
 		if g.consumer != nil {
-			c.applyAndQueue(g, g.consumer.tombstones(g.id)...) // Apply now, so that a concurrent join creates a new group.
+			c.applyAndQueue(g, g.consumer.tombstones(g.id)...) // Apply the tombstones before they are stored, so that a concurrent join creates a new group.
 			c.flushRecords(g)
 		}
 	}

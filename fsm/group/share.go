@@ -121,8 +121,9 @@ func (c *Core) alterShare(t Ticket, r groups.AlterShare) {
 	c.storeShare(t, c.getOrCreate(r.Group), records)
 }
 
-// storeShare applies records immediately, so that a concurrent join cannot create a group of
-// another type. The response waits until they are stored.
+// storeShare writes a share group's records and responds once they are durable. It applies the
+// records in memory at once, so that a concurrent join cannot create a group of another type with
+// the same ID.
 func (c *Core) storeShare(t Ticket, g *group, records []groups.Record) {
 	for _, r := range records {
 		c.applyShare(r)

@@ -420,9 +420,10 @@ func runSim(t *testing.T, seed uint64) {
 	s.converge()
 }
 
-// TestAssignmentsConvergeUnderRandomFaults runs clients of both protocols through crashes, lost responses, topic changes
-// and coordinator changes. No partition may have two owners, member epochs must not decrease, a
-// replay must match the live state, and every partition must be assigned in the end.
+// TestAssignmentsConvergeUnderRandomFaults runs clients of both protocols through crashes, lost
+// responses, topic changes and coordinator changes. No partition may have two owners, member epochs
+// must not decrease, a replay must match the live state, and every partition must be assigned in
+// the end.
 func TestAssignmentsConvergeUnderRandomFaults(t *testing.T) {
 	if seed, err := strconv.ParseUint(os.Getenv("GROUP_SIM_SEED"), 10, 64); err == nil {
 		runSim(t, seed)

@@ -45,7 +45,8 @@ func compileRegex(pattern string) (*regexp.Regexp, error) {
 	return re, nil
 }
 
-// resolveRegex returns the sorted topics that match a pattern and pass the visible filter.
+// resolveRegex returns the sorted names of the topics that match a pattern. If visible is not nil,
+// it omits the topics that visible rejects, which the client is not authorized to see.
 func (c *Core) resolveRegex(pattern string, visible func(string) bool) []string {
 	out := []string{}
 	re, err := compileRegex(pattern)
@@ -121,7 +122,8 @@ func (c *Core) dropUnusedRegexes(g *group) (used map[string]struct{}) {
 	return used
 }
 
-// refreshRegexes resolves new patterns, or all patterns if the topics have changed.
+// refreshRegexes updates the stored list of matching topics for each regex subscription that is
+// new, or for all of them if the cluster's topics have changed. It also deletes unused patterns.
 func (c *Core) refreshRegexes(now int64, g *group, visible func(string) bool) {
 	con := g.consumer
 	used := c.dropUnusedRegexes(g)

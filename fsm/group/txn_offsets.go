@@ -11,7 +11,7 @@ import (
 
 // Transactional offsets are written immediately but stay pending in group.txns until the
 // transaction's marker arrives. As in Kafka, a non-transactional commit made in the meantime
-// overrides them, because it is later in the log.
+// overrides the pending offset, because that commit is later in the log.
 
 // ApplyTxn applies a stored record that belongs to a producer's open transaction.
 func (c *Core) ApplyTxn(producer int64, r groups.Record) {
@@ -75,7 +75,8 @@ func (g *group) allOffsetKeys() []offsetKey {
 	return out
 }
 
-// endTxn writes a marker on behalf of the transaction coordinator.
+// endTxn writes a COMMIT or ABORT marker to this __consumer_offsets partition for the transaction
+// coordinator. It fails with a retriable error while another marker of the producer is in flight.
 func (c *Core) endTxn(t Ticket, r groups.EndTxn) {
 	producer := r.Marker.Producer
 	if c.ending[producer.ID] > 0 {
@@ -93,7 +94,8 @@ func (c *Core) endTxn(t Ticket, r groups.EndTxn) {
 	}})
 }
 
-// validateTxnCommit rejects offsets while the producer's marker is being written.
+// validateTxnCommit returns a retriable error for a transactional offset commit that arrives while
+// the same producer's COMMIT or ABORT marker is being written.
 func (c *Core) validateTxnCommit(p *txns.Producer) error {
 	if p != nil && c.ending[p.ID] > 0 {
 		return fmt.Errorf("%w: the transaction of producer %d is being ended", messages.ErrCoordinatorLoading, p.ID)

@@ -67,7 +67,8 @@ func (f *txnFixture) endTxn(producer int64, commit bool) error {
 	return responseTo[*groups.Done](f.fixture, f.send(groups.EndTxn{Marker: txns.Marker{Producer: txns.Producer{ID: producer, Epoch: 2}, Commit: commit}})).Err
 }
 
-// committedOffset returns the committed offset and whether it is stable.
+// committedOffset returns the committed offset, and true unless an open transaction has a pending
+// offset for the partition.
 func (f *txnFixture) committedOffset() (int64, bool) {
 	f.t.Helper()
 	fetch := func(stable bool) groups.Position {
@@ -76,8 +77,8 @@ func (f *txnFixture) committedOffset() (int64, bool) {
 	return fetch(false).Offset, fetch(true).Err == nil
 }
 
-// Transactional offsets stay pending until the marker. A later plain commit or group deletion
-// takes precedence.
+// Transactional offsets take effect only when the COMMIT marker is written. A non-transactional
+// commit or a group deletion before the marker overrides them.
 func TestTxnOffsetsStayPendingUntilMarker(t *testing.T) {
 	for _, row := range []struct {
 		name    string
@@ -118,7 +119,8 @@ func TestTxnOffsetsStayPendingUntilMarker(t *testing.T) {
 	}
 }
 
-// While a marker is being written, more offsets and a second marker are rejected.
+// While a producer's transaction marker is being written, further transactional commits and markers
+// of that producer are rejected.
 func TestTxnOffsetsAreRejectedDuringMarkerWrite(t *testing.T) {
 	w := newTxnFixture(t)
 	w.commitTxn(1, 9)
@@ -134,7 +136,8 @@ func TestTxnOffsetsAreRejectedDuringMarkerWrite(t *testing.T) {
 	require.NoError(t, responseTo[*groups.Committed](w.fixture, w.commitTxn(1, 12)).Err)
 }
 
-// A replay must match the live state after any sequence of commits, markers and deletions.
+// After any sequence of commits, markers and deletions, replaying the log must produce the same
+// offsets as those in memory.
 func TestReplayReproducesTxnOffsets(t *testing.T) {
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 3))

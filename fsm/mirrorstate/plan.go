@@ -143,8 +143,8 @@ func (s *Shard) PlanDeleteMirror(mirror, cause string) Plan {
 type TopicLookup func(topic string) (created int64, ok bool)
 
 // PlanForget discards the data of deleted and recreated topics. It removes their partition states
-// from memory immediately, without a record. No record is needed, because a replayed state is
-// ignored if it belongs to an earlier topic of the same name. The returned plan removes the topics'
+// from memory immediately. That needs no record, because a replayed state is ignored if it belongs
+// to an earlier topic of the same name. The returned plan has the records that remove the topics'
 // last mirror epochs.
 func (s *Shard) PlanForget(lookup TopicLookup, cause string) Plan {
 	maps.DeleteFunc(s.fences, func(k partitionKey, f fence) bool {
@@ -180,7 +180,7 @@ func (s *Shard) PlanForget(lookup TopicLookup, cause string) Plan {
 	return plan
 }
 
-// Stale returns the mirrors that no longer exist but still need tombstones.
+// Stale returns the deleted mirrors for which the shard still has data. They need tombstones.
 func (s *Shard) Stale(exists func(mirror string) bool) []string {
 	return slices.DeleteFunc(s.Mirrors(), exists)
 }

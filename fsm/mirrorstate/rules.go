@@ -33,10 +33,11 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		return cur, false, false, nil
 	}
 	next = applyDiagnostics(cur, w.Diagnostics)
-	// Changed diagnostics normally produce a record, but not in STOPPING, where the leader sends them
-	// again with its next write. A second STOPPING record would remove the last mirror epoch. Also, a
-	// write that carries the epoch would then need two records. After a crash between the two, the
-	// coordinator would ignore the retried write as a duplicate.
+	// Changed diagnostics normally produce a state record. In STOPPING they do not, and the leader
+	// sends them again with its next write. There are two reasons. First, a second STOPPING record
+	// would remove the last mirror epoch. Second, the write that stores that epoch would need two
+	// records. If the coordinator crashed after the first record, it would ignore the retried write
+	// as a duplicate and never store the epoch.
 	newDiagnostics := next != cur && cur.State != messages.StateStopping
 	switch {
 	case w.State == messages.StateUnknown && w.LastMirrorEpoch == messages.NoEpoch && cur.State == messages.StateFailed:
@@ -94,8 +95,9 @@ func isDuplicate(cur messages.PartitionState, w fsm.Write) bool {
 	return w.LeaderEpoch != messages.NoEpoch && w.Number != 0 && w.LeaderEpoch == cur.LeaderEpoch && w.Number == cur.WriteNumber
 }
 
-// checkTransition rejects a state change that the transition table does not allow. A change from
-// FAILED must also match the state in which the partition failed.
+// checkTransition rejects a state change that the transition table does not allow. From FAILED, the
+// allowed targets also depend on the state in which the partition failed. For example, only a
+// partition that failed in LOG_TRUNCATION may return to LOG_TRUNCATION.
 func checkTransition(cur messages.PartitionState, to messages.State) error {
 	ok := fsm.CanTransition(cur.State, to)
 	if ok && cur.State == messages.StateFailed {
@@ -119,8 +121,8 @@ func checkTransition(cur messages.PartitionState, to messages.State) error {
 	return nil
 }
 
-// enterState sets the previous state and retry attempt for a new state. It also reports whether
-// the last mirror epoch must be removed.
+// enterState returns next with its state set to the given target, and with the previous state and
+// retry count updated accordingly. It also reports whether the last mirror epoch must be removed.
 func enterState(next, cur messages.PartitionState, to messages.State) (messages.PartitionState, bool) {
 	next.State, next.Hold = to, ""
 	switch to {
@@ -155,10 +157,10 @@ func enterState(next, cur messages.PartitionState, to messages.State) (messages.
 func enterStopping(next, cur messages.PartitionState) (messages.PartitionState, bool) {
 	switch {
 	case cur.State == messages.StateLogTruncation, cur.State == messages.StateFailed && cur.Previous == messages.StateLogTruncation, cur.State == messages.StateUnknown:
-		// The log is not known to match the source, so local clients may have written its last batch.
-		// Set Previous to LOG_TRUNCATION, so that the stop does not store that batch's epoch as the
-		// last mirror epoch. Otherwise a failback would wrongly assume that both clusters have the same
-		// records in that epoch.
+		// The log may not have been truncated to the source's yet, so local clients may have
+		// written its last batch. Set Previous to LOG_TRUNCATION, so that the stop does not store
+		// that batch's epoch as the last mirror epoch. Otherwise a failback would wrongly assume
+		// that both clusters have the same records in that epoch.
 		next.Previous, next.RetryAttempt = messages.StateLogTruncation, 0
 		return next, false
 	case cur.State == messages.StateFailed && cur.Previous == messages.StateStopping:

@@ -87,10 +87,11 @@ type mirrorStates struct {
 // Shard is the in-memory state of one __mirror_state partition, built by applying its records in
 // order. It is not safe for concurrent use.
 //
-// A read by a partition leader sets a fence. The shard then rejects writes with an older leader
-// epoch or write number, so a delayed write cannot change what the new leader has read. Fences are
-// not persisted. Instead, each coordinator instance has a unique ID, its ticket. A write that
-// carries another instance's ticket is rejected, so the leader must read again.
+// When a mirror partition's leader reads its state, the shard sets a fence: it rejects writes with
+// an older leader epoch or sequence number than the read. A delayed write thus cannot change what
+// the leader has read. Fences are lost when the coordinator restarts or moves, so each coordinator
+// instance has a unique ID, its ticket. A write with another instance's ticket is rejected, which
+// makes the leader read again and set a new fence.
 type Shard struct {
 	mirrors map[string]*mirrorStates
 	ticket  int64
@@ -116,17 +117,18 @@ func NewShard(ticket int64) *Shard {
 // back with their writes.
 func (s *Shard) Ticket() int64 { return s.ticket }
 
-// fenceJump is used when a leader's read has a sequence number that does not exceed the highest
-// known one. The shard then rejects writes up to the highest known number plus fenceJump. The value
-// is larger than the number of writes that an earlier leader can have in flight.
+// fenceJump is how many sequence numbers the shard skips when a leader's read is numbered no higher
+// than an earlier request. Writes up to the highest known number plus fenceJump are then rejected.
+// The value exceeds the number of writes that an earlier leader can have in flight.
 const fenceJump = 1 << 12
 
-// Read is like [Shard.Get], but also sets a fence: the shard rejects writes that were sent before
-// this read. The leader's later writes need sequence numbers above the returned WriteNumber.
-// Repeating a read returns the same result.
+// Read is like [Shard.Get], but also makes the shard reject writes that were sent before this read.
+// epoch and number are the reader's leader epoch and request sequence number. The reader's later
+// writes need sequence numbers above the returned WriteNumber. A retried read returns the same
+// result.
 //
-// Read must not be called while a plan is being stored, because that plan was not checked against
-// the new fence.
+// Read must not be called between [Shard.Plan] and [Shard.Commit], because the planned writes could
+// no longer be rejected.
 func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, epoch int32, number int64) messages.PartitionState {
 	out := s.Get(mirror, tp, created)
 	k := partitionKey{mirror, tp}
@@ -152,7 +154,8 @@ func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, e
 	return out
 }
 
-// checkFence rejects a write that is based on an outdated read.
+// checkFence rejects a write that was sent before the partition's latest read, or whose sender read
+// the state from a different coordinator instance.
 func (s *Shard) checkFence(k partitionKey, w fsm.Write) error {
 	if w.Ticket != 0 && s.ticket != 0 && w.Ticket != s.ticket {
 		return fmt.Errorf("%w: the coordinator changed since the state was read", messages.ErrInvalidMirrorStates)

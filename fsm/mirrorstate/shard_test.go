@@ -140,7 +140,8 @@ func TestIllegalStateTransitionsAreRejected(t *testing.T) {
 	}
 }
 
-// permissiveFacts returns the facts under which tr is most likely to be accepted.
+// permissiveFacts returns guard inputs that satisfy the guard of tr whenever the given previous
+// state allows that.
 func permissiveFacts(tr fsm.Transition, previous messages.State) fsm.Facts {
 	f := fsm.Facts{Previous: previous, LogEmpty: tr.Name == "stop-empty-log", Converged: true, EpochRaised: true, ResetAcked: true, Desired: messages.DesiredActive}
 	switch tr.Name {

@@ -33,7 +33,7 @@ type Write struct {
 }
 
 // Effects lists the responses to send and the records to append after a call to a [Core] method.
-// The responses need not wait for the appends.
+// The caller may send the responses before the appends finish.
 type Effects struct {
 	Replies []Reply
 	Writes  []Write

@@ -49,9 +49,9 @@ type Marking struct {
 	Marker txns.Marker
 }
 
-// Effects lists the responses to send and the records and markers to write after a call to a
-// [Core] method. The responses need not wait for the writes. If NeedID is set, the caller must
-// allocate producer IDs and then call [Core.Supply], or [Core.NoIDs] on failure.
+// Effects lists the responses to send and the records and markers to write after a call to a [Core]
+// method. The caller may send the responses before the writes finish. If NeedID is set, the caller
+// must allocate producer IDs and then call [Core.Supply], or [Core.NoIDs] on failure.
 type Effects struct {
 	Replies []Reply
 	Writes  []Write
@@ -81,13 +81,14 @@ type txn struct {
 	id     string
 	stored bool
 	txns.State
-	lastEpoch int16                                // The epoch that a retried request may use (KIP-360). Not persisted.
+	lastEpoch int16                                // The producer epoch before the last bump, accepted in a retried InitProducerId (KIP-360). Not persisted.
 	pending   bool                                 // A state change of this transactional ID is being written to the log.
 	unmarked  map[messages.TopicPartition]struct{} // The partitions that still need the marker.
 	marking   int64                                // The latest Marking.Number. Results of earlier marker requests are ignored.
 }
 
-// busy reports whether a write or markers are in flight, which blocks other changes.
+// busy reports whether a state record or the markers of this transactional ID are still being
+// written. No other change is allowed until they are done.
 func (t *txn) busy() bool { return t.pending || t.Status.Preparing() }
 
 type write struct {
@@ -202,7 +203,8 @@ func (c *Core) storeState(t *txn, s *txns.State, then func(now int64)) {
 	c.out.Writes = append(c.out.Writes, Write{ID: c.lastWriteID, Record: w.record})
 }
 
-// takeProducerID takes a spare producer ID. If there is none, it queues w for a retry.
+// takeProducerID returns an unused producer ID. If none is left, it asks the caller for more,
+// queues the operation w to be retried when they arrive, and returns false.
 func (c *Core) takeProducerID(w idWaiter) (int64, bool) {
 	if len(c.spareIDs) == 0 {
 		c.idWaiters = append(c.idWaiters, w)

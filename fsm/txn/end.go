@@ -46,8 +46,9 @@ func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 func (t *txn) validateEnd(r txns.End) (done bool, err error) {
 	idRotated := t.PreviousID == r.Producer.ID && r.Epoch == 1<<15-2 && t.Epoch == 0
 	// Unlike Kafka, treat the request as a retry only if the completed transaction used
-	// transaction.version 2. Otherwise an older client could complete a transaction in the next
-	// epoch, and a request from the producer that it fenced would look like a retry and succeed.
+	// transaction.version 2. Otherwise this could happen: an older client fences the sender and
+	// completes a transaction in the next epoch. The fenced sender's request then has the previous
+	// epoch, looks like a retry, and succeeds.
 	isRetry := (idRotated || t.Epoch == r.Epoch+1) && t.Version.Bumps() && (t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort)
 	switch {
 	case t.busy():
@@ -91,12 +92,13 @@ func (t *txn) invalidStateError(r txns.End) error {
 	return fmt.Errorf("%w: cannot %s the transaction of %q in state %s", messages.ErrInvalidTxnState, what, t.id, t.Status)
 }
 
-// abortAndFence aborts an open transaction and fences its producer by bumping the epoch. It returns false
-// if it must first wait for a new producer ID.
+// abortAndFence starts to abort an open transaction and fences its producer by bumping the epoch.
+// If the epochs are exhausted and no new producer ID is available yet, it queues w for a retry and
+// returns false.
 func (c *Core) abortAndFence(now int64, t *txn, w idWaiter) bool {
 	fence := t.State
 	if !t.Version.Bumps() && fence.Epoch < 1<<15-1 {
-		fence.Epoch++ // With transaction.version 2, prepareEndFrom bumps the epoch instead.
+		fence.Epoch++ // Only older versions bump here. With transaction.version 2, prepareEndFrom does it.
 	}
 	return c.prepareEndFrom(now, t, fence, false, t.Version, w, nil)
 }
@@ -105,8 +107,9 @@ func (c *Core) prepareEnd(now int64, t *txn, commit bool, v txns.Version, w idWa
 	c.prepareEndFrom(now, t, t.State, commit, v, w, then)
 }
 
-// prepareEndFrom stores PrepareCommit or PrepareAbort and then emits the markers. It returns false if
-// it must first wait for a new producer ID.
+// prepareEndFrom stores next with the status PrepareCommit or PrepareAbort, and then requests the
+// transaction markers. If the producer's epochs are exhausted and no new producer ID is available
+// yet, it queues w for a retry and returns false.
 func (c *Core) prepareEndFrom(now int64, t *txn, next txns.State, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) bool {
 	if next.Status != txns.Ongoing { // This is the abort of an empty transaction.
 		next.StartedMillis, next.Partitions = now, nil

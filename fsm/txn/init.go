@@ -46,8 +46,9 @@ func (c *Core) handleInitProducerID(now int64, ticket Ticket, r txns.Init) {
 	}
 }
 
-// acceptsProducer reports whether p has the current producer ID, or is retrying the request that
-// gave it a new ID after its epochs ran out.
+// acceptsProducer reports whether an InitProducerId request may name p as its existing producer. p
+// must have the current producer ID, or the previous ID with an exhausted epoch, as in a retry of
+// the request that replaced the ID. Any p is accepted if the transactional ID is new.
 func (t *txn) acceptsProducer(p txns.Producer) bool {
 	return t.Epoch == txns.NoEpoch || p.ID == t.ID || p.ID == t.PreviousID && isEpochExhausted(p.Epoch)
 }

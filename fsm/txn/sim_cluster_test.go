@@ -220,7 +220,7 @@ func (p *simPartition) write(txn int, producer txns.Producer) bool {
 	return true
 }
 
-// settle completes all pending writes and markers.
+// settle stores pending writes and delivers markers until none are left.
 func (s *simCluster) settle() {
 	s.noIDs = false
 	for range 10_000 {

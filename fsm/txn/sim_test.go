@@ -35,9 +35,10 @@ type sim struct {
 	acknowledged map[int]bool // The outcome returned for each transaction; true is a commit.
 }
 
-// TestTransactionsStayAtomicUnderRandomFaults runs random producers with coordinator crashes and lost or duplicated messages.
-// Transactions must be atomic, acknowledged outcomes must hold, fenced producers must not commit,
-// and a replay must reproduce the live state.
+// TestTransactionsStayAtomicUnderRandomFaults runs random producers with coordinator crashes and
+// lost or duplicated messages. Transactions must be atomic, an acknowledged commit or abort must be
+// the one in the logs, fenced producers must not commit, and a replay must reproduce the live
+// state.
 func TestTransactionsStayAtomicUnderRandomFaults(t *testing.T) {
 	for seed := range uint64(*simSeeds) {
 		s := &sim{simCluster: newSimCluster(t, seed), acknowledged: map[int]bool{}}
@@ -190,7 +191,8 @@ func (s *sim) endTxn(p *producer) {
 	})
 }
 
-// checkOutcomes verifies the outcome of every transaction on every partition.
+// checkOutcomes verifies that every transaction has ended, with the same outcome on all of its
+// partitions, and that the outcome is the one that the producer was told.
 func (s *sim) checkOutcomes(seed uint64) {
 	outcome := map[int]byte{}
 	for _, p := range s.parts {

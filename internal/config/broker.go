@@ -252,8 +252,9 @@ func crossCheckBroker(v Values) []error {
 }
 
 // ValidateFile validates a node's properties file and reports all errors, each wrapping
-// messages.ErrInvalidConfig. It returns unknown keys separately and sorted. They deserve only a
-// warning, because a file written for Kafka has many.
+// messages.ErrInvalidConfig. Unknown keys are not errors, because a file written for Kafka has many
+// keys that Kagami does not use. They are returned in sorted order, so that the caller can log a
+// warning.
 func ValidateFile(static map[string]string) (unknown []string, err error) {
 	known := make(map[string]string, len(static))
 	handled, errs := checkListenerKeys(static)

@@ -11,8 +11,9 @@ import (
 	"kagami/messages"
 )
 
-// check restricts values beyond their type. text describes the valid values for the reference. fn
-// returns the problem with a value, or "".
+// check is a validation rule for a config value, in addition to its type. text describes the valid
+// values in the configuration reference. fn returns what is wrong with a value, or "" if it is
+// valid.
 type check struct {
 	text string
 	fn   func(value string) string

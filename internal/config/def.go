@@ -68,7 +68,7 @@ const (
 	ChangeNever
 )
 
-// String returns the text for the "Dynamic" column of the reference.
+// String returns the text for the "Dynamic" column of the configuration reference.
 func (c Change) String() string {
 	switch c {
 	case ChangeAlways:

@@ -97,8 +97,8 @@ func (s *Set) Candidates(name string, resourceLayers, nodeLayers []Layer) []Cand
 	}
 	written := d.Default
 	if scaled {
-		// Like Kafka, list the default of a key such as log.retention.hours only if the node's
-		// config sets one of the synonyms.
+		// The last synonym has a different unit, as log.retention.hours does. Like Kafka, list its
+		// default only if the node's config sets one of the synonyms.
 		if written = nil; ofNode {
 			written = Broker().defs[last].Default
 		}

@@ -84,8 +84,8 @@ func Group() *Set { return groupSet }
 // milliseconds.
 type GroupTimes struct{ Session, Heartbeat, Assignment int64 }
 
-// GroupValues returns a group's effective settings: its overrides clamped to the node's limits, or
-// else the node's defaults.
+// GroupValues returns a group's effective settings. A setting in own, the group's dynamic configs,
+// is clamped to the node's minimum and maximum. Any other setting has the node's default.
 func GroupValues(own map[string]string, node Values) GroupTimes {
 	v := Values{set: groupSet, values: own}
 	bounded := func(name, fallback, least, most string) int64 {

@@ -40,7 +40,8 @@ func NeverCopied(topicConfig string) bool {
 	return strings.HasPrefix(topicConfig, "mirror.")
 }
 
-// CopyExcluded reports whether config sync skips a topic config, given the mirror's configs.
+// CopyExcluded reports whether a topic config must not be copied from the source, either because of
+// [NeverCopied] or because the mirror's mirror.topic.properties.exclude lists it.
 func CopyExcluded(mirror map[string]string, topicConfig string) bool {
 	return NeverCopied(topicConfig) || slices.Contains(MirrorValues(mirror).List(MirrorTopicPropertiesExclude), topicConfig)
 }

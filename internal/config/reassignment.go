@@ -17,8 +17,8 @@ const (
 	FollowerThrottledReplicas = "follower.replication.throttled.replicas"
 )
 
-// Throttled reports whether the value of a *.throttled.replicas config, which is "*" or a
-// list of partition:node pairs, covers a replica.
+// Throttled reports whether the value of a *.throttled.replicas config, which is "*" or a list of
+// partition:node pairs, includes the replica of partition on node.
 func Throttled(value string, partition int32, node messages.NodeID) bool {
 	value = strings.Trim(value, "[] ")
 	if value == "*" {

@@ -135,7 +135,7 @@ func principalList() check {
 	}}
 }
 
-// ParseSuperUsers splits super.users.
+// ParseSuperUsers splits the semicolon-separated value of super.users into principals.
 func ParseSuperUsers(v string) []string {
 	var out []string
 	for item := range strings.SplitSeq(v, ";") {
@@ -186,7 +186,8 @@ func (l Listener) ForMechanism(mechanism string) Values {
 	return Values{set: brokerSet, values: out}
 }
 
-// Has reports whether key is set with exactly this listener and mechanism prefix.
+// Has reports whether key is set under this listener's prefix, followed by the mechanism if that is
+// not empty. Unlike ForMechanism, it does not fall back to less specific forms of the key.
 func (l Listener) Has(mechanism, key string) bool {
 	prefix := l.prefix
 	if mechanism != "" {

@@ -14,14 +14,16 @@ const (
 	// distinguish them from local overrides. The controller maintains it.
 	MirrorCopiedConfigs = "mirror.copied.configs"
 
-	// MirrorConfigsPending suspends retention and compaction from the start of mirroring
-	// until the source's settings have been copied.
+	// MirrorConfigsPending is set from the start of mirroring until the source's topic configs have
+	// been copied. While it is set, retention and compaction do not run on the topic.
 	MirrorConfigsPending = "mirror.configs.pending"
-	// MirrorStartPrincipal and MirrorStartForced describe the topic's latest start request.
+	// MirrorStartPrincipal and MirrorStartForced record who last started mirroring the topic, and
+	// whether that request used --force.
 	MirrorStartPrincipal = "mirror.start.principal"
 	MirrorStartForced    = "mirror.start.forced"
-	// MirrorLastEpochs preserves the last mirror epochs of the topic's partitions (a
-	// messages.Epochs) when the mirror is deleted or the topic starts mirroring again.
+	// MirrorLastEpochs stores the leader epoch of each partition's last mirrored batch (a
+	// messages.Epochs), so that a failback can use it after the mirror is deleted or the topic
+	// starts mirroring again.
 	MirrorLastEpochs = "mirror.last.epochs"
 
 	MirrorSupportUncleanElection = "mirror.support.unclean.leader.election"

@@ -14,8 +14,9 @@ import (
 	"syscall"
 )
 
-// FaultPoints reports whether fault points are enabled. It is a constant so that the compiler can
-// remove code that only builds their names.
+// FaultPoints reports whether fault points, the places where tests can kill or pause the process,
+// are enabled. It is a constant so that the compiler can remove the code that formats their names
+// when they are disabled.
 const FaultPoints = true
 
 // points returns the process-wide fault point table, configured from the environment.

@@ -22,14 +22,15 @@ import (
 
 const (
 	interval = time.Minute
-	// causesMax limits how many distinct log entries are tracked. Any others are never suppressed.
+	// causesMax limits how many distinct log entries are tracked. Entries beyond the limit are
+	// logged every time.
 	causesMax = 4096
 )
 
 // Core is a [zapcore.Core] that suppresses repeats. It is safe for concurrent use.
 type Core struct {
 	zapcore.Core
-	context []zap.Field // fields added through With, which also count when deciding whether an entry is a repeat
+	context []zap.Field // fields added through With; they are part of the key that identifies repeats
 	table   *causeTable
 }
 
@@ -105,8 +106,8 @@ func (c *Core) Close() {
 	t.causes = nil
 }
 
-// suppressLocked suppresses the entries with the given key for one interval. If there were any, it
-// then logs their count and starts another interval.
+// suppressLocked suppresses the log entries with the given key for one interval. If any entry was
+// suppressed by the end of the interval, it logs their count and starts another interval.
 func (t *causeTable) suppressLocked(key string) {
 	t.causes[key] = &cause{stopTimer: t.clock.AfterFunc(interval, func() {
 		t.mu.Lock()

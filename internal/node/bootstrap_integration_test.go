@@ -139,7 +139,7 @@ func TestJournalGainsReplicaOnNewNode(t *testing.T) {
 			return err
 		})
 	}
-	c.Stop(2) // writes must still succeed, because two of the journal's three replicas remain
+	c.Stop(2) // two of the journal's three replicas remain, so writes must still succeed
 	_, cl, _ = c.Connect(1)
 	nodetest.Produce(t, cl, "t", 10)
 }

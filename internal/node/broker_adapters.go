@@ -79,8 +79,8 @@ func (m brokerMirrors) Describe(_ context.Context, mirror string) ([]broker.Mirr
 			st := r.State()
 			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch, int32(len(r.Log().OpenTransactions())), st.End
 			if row.State.State == messages.StateStopped && st.ReadOnly && h.Status().Desired == messages.DesiredStopped {
-				// Report STOPPING until the replica is writable. A client that saw STOPPED would
-				// produce immediately and get an error that is not retriable.
+				// Report STOPPING until the replica is writable. Otherwise a client could see
+				// STOPPED, produce immediately, and get a read-only error that is not retriable.
 				row.State.State = messages.StateStopping
 			}
 		}
@@ -127,9 +127,9 @@ func (n *Node) describeLogDir() broker.LogDir {
 	return d
 }
 
-// isAdvertised reports whether Metadata responses include a node. An isolated node considers all
-// its peers dead but still lists them. Otherwise its clients could never find the rest of the
-// cluster again.
+// isAdvertised reports whether Metadata responses include the given node. Normally they include
+// only live nodes. If this node is cut off from the majority, it considers its peers dead but lists
+// them anyway, so that its clients can find the rest of the cluster.
 func (n *Node) isAdvertised(id messages.NodeID) bool {
 	if n.members.IsLive(id) || n.journal == nil {
 		return true

@@ -93,8 +93,8 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	return membership.WriteJournalClusterID(persistence.OSFS{}, n.cfg.cluster.StoreDir, n.clusterID)
 }
 
-// openGuard opens the file that records how far this node has read the journal. The guard uses that
-// file to detect lost or damaged JetStream data at startup.
+// openGuard opens n.guard, which records in a file how far this node has read the replication
+// journal. At startup, that position is used to detect lost or damaged JetStream data.
 func (n *Node) openGuard() (err error) {
 	c := n.cfg.cluster
 	n.guard, err = guard.Open(guard.Options{Dir: c.StoreDir, Unsynced: c.External == nil && c.SyncInterval > 0, Clock: n.clock, Logger: n.log.Named("journal")})
@@ -127,8 +127,9 @@ func (n *Node) isUnregistered(id messages.NodeID) bool {
 	return store != nil && slices.Contains(store.Image().UnregisteredNodes(), id)
 }
 
-// reconcileJournalPeers starts a loop that keeps the journal's replicas on current cluster
-// members. The loop acts only while this node is the controller.
+// reconcileJournalPeers starts a loop that moves the replicas of the journal's JetStream streams
+// onto nodes that are currently in the cluster. The loop acts only while this node is the
+// controller.
 func (n *Node) reconcileJournalPeers(ctx context.Context) {
 	n.runInBackground(ctx, func(ctx context.Context) {
 		n.journal.BalanceStreams(ctx, max(2*n.cfg.checkpointInterval, time.Second), n.journalPeersView)
@@ -144,8 +145,9 @@ func (n *Node) expectedClusterID(data string) (string, error) {
 		return "", err
 	}
 	if data != "" && journal != data && n.guard.Recognizes() {
-		// The guard confirms that the two directories belong together, so one of the stored IDs
-		// must be damaged. Use the data directory's ID, which the peers will confirm or reject.
+		// The cluster IDs differ, but the guard recognizes JetStream's files as this node's own, so
+		// one of the stored IDs must be damaged. Use the data directory's ID, which the peers will
+		// confirm or reject.
 		journal = ""
 	}
 	var id, origin string
@@ -224,8 +226,8 @@ func (n *Node) openJournal(ctx context.Context) error {
 	peers := replica.NewPeerClient(n.peers, n.replicaPeers, n.members.IsLive)
 	n.journal, err = replica.NewReplicator(ctx, replica.ReplicatorOptions{
 		Checkpoints: n.checkpoints, Copier: peers, Stager: peers, NoSync: n.cfg.cluster.SyncInterval > 0,
-		// If sending an append directly to the followers (staging) fails, the append goes through
-		// the journal instead. It must therefore also fit the journal's limits.
+		// A large append is normally sent directly to the followers ("staged"). If that fails, it
+		// is sent through the journal instead, so it must also fit the journal's size limits.
 		StageBytesMax:      min(n.natsServer.BatchBytesMax(), int(n.cfg.cluster.JournalBytesMax/2)),
 		CheckpointInterval: n.cfg.checkpointInterval,
 		Options: shard.Options{
@@ -254,9 +256,9 @@ func (n *Node) openJournal(ctx context.Context) error {
 		return err
 	}
 	n.onStop(stop)
-	// Wait until the journal confirms that it still has this node's last writes. Opening a replica
-	// truncates its log to the last checkpoint, and the later records must be replayed from the
-	// journal.
+	// Opening a replica truncates its log to the last checkpoint, and the later records are then
+	// replayed from the journal. So before any replica is opened, wait until the journal confirms
+	// that it still has this node's last writes.
 	defer n.logWhileWaiting(ctx, func() string {
 		return "the journal has not confirmed this node's last writes: start all other nodes, and see docs/how-to/recover-a-cluster.md if they are lost or damaged"
 	})()
@@ -326,9 +328,10 @@ func (n *Node) mayHoldOnlyCopy(ctx context.Context, deadNode messages.NodeID, sh
 	return false
 }
 
-// holdAllRecords reports whether so many replicas are in sync that one of them must hold all
-// committed records. This check works without a leader, which matters because no node can become
-// leader while the journal is full.
+// holdAllRecords reports whether so many replicas are in sync that at least one of them must have
+// all committed records. For a user topic, the in-sync replicas must overlap every majority of the
+// replicas, and no reassignment may be in progress. The check needs no leader, which matters
+// because no node can become leader while the journal is full.
 func holdAllRecords(topic string, p metadata.Partition, inSync func(messages.NodeID) bool) bool {
 	count := 0
 	for _, id := range p.Established() {
@@ -385,7 +388,7 @@ func (n *Node) openReplicatedMetadataLog(ctx context.Context) error {
 	dir := filepath.Join(n.cfg.DataDir, n.metaReplica.TopicPartition().String())
 	if err == nil {
 		n.awaitMetadataRepair(ctx)
-		err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard) // wait again, because the repair may still be copying the log from a peer
+		err = n.journal.WaitCaughtUp(ctx, journal.MetadataShard) // a repair may still be copying the log from a peer, so wait again
 	}
 	if err == nil {
 		err = n.snapshotFetcher(dir)(ctx)
@@ -426,9 +429,9 @@ func (n *Node) snapshotFetcher(dir string) func(ctx context.Context) error {
 // old data.
 var ErrUnregistered = errors.New("this node was unregistered from the cluster and its data directory is stale: move the directory aside to rejoin as a new node")
 
-// rejectStaleData keeps a node that was removed with UnregisterBroker from rejoining with its
-// outdated partition data. A new node is not rejected. It may have partitions before it first
-// registers, because the controller assigns replicas to any node that sends heartbeats.
+// rejectStaleData returns ErrUnregistered if this node was removed with UnregisterBroker and still
+// has partition data, which is outdated. A node that has never registered is not rejected even if
+// it has partitions, because the controller assigns replicas to any node that sends heartbeats.
 func (n *Node) rejectStaleData() error {
 	if n.journal == nil || !n.isUnregistered(n.cfg.NodeID) {
 		return nil
@@ -444,8 +447,8 @@ func (n *Node) rejectStaleData() error {
 // reconcileInterval is how often the controller calls reconcileLeaders.
 const reconcileInterval = 250 * time.Millisecond
 
-// controllerPeers connects the controller to the rest of the cluster. It returns nil in a
-// single-node cluster.
+// controllerPeers returns the callbacks through which the controller reaches the rest of the
+// cluster. It returns nil in a single-node cluster.
 func (n *Node) controllerPeers() *controller.Peers {
 	if n.journal == nil {
 		return nil
@@ -492,7 +495,7 @@ func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
 // waitForController waits until a controller has been elected and has initialized the cluster
 // metadata.
 func (n *Node) waitForController(ctx context.Context) error {
-	n.members.SetSource(func() membership.Heartbeat { // heartbeats now also carry the metadata offset up to which this node has opened its replicas
+	n.members.SetSource(func() membership.Heartbeat { // also report the metadata offset up to which replicas are open
 		opened := n.replicas.Opened()
 		b := n.heartbeat()
 		b.Extension = replica.AppendOpened(b.Extension, opened)

@@ -359,8 +359,8 @@ func replaceDir(t *testing.T, srcDir, dstDir string) {
 	require.NoError(t, os.CopyFS(dstDir, os.DirFS(srcDir)))
 }
 
-// Restoring an old journal directory on one node is harmless. If all nodes restore one, they log
-// the problem and do not start until the newer directories are back.
+// Restoring an old copy of the journal directory on one node is harmless. If every node gets an old
+// copy, the nodes log the problem and do not start until the newer directories are put back.
 func TestRolledBackJournalBlocksStartup(t *testing.T) {
 	t.Parallel()
 	ids := []messages.NodeID{1, 2, 3}

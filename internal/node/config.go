@@ -37,7 +37,7 @@ type Config struct {
 	NodeID      messages.NodeID
 	DataDir     string
 	listeners   []broker.Listener   // Kafka listeners, without the TLS and SASL settings that Start adds later
-	Advertised  []messages.Endpoint // port 0 is replaced with the port that the listener binds to
+	Advertised  []messages.Endpoint // advertised listeners; port 0 is later replaced with the bound port
 	adminAddr   string
 	adminUser   string // user name for the admin server's basic authentication; empty disables it
 	adminSecure adminSecurity
@@ -50,7 +50,7 @@ type Config struct {
 	cluster            *bus.ClusterOptions // settings for connecting to the other nodes; nil in a single-node cluster
 	clusterID          string              // value of cluster.id; empty if the operator did not set it
 	natsReplicas       int                 // replication factor of the journal on an external NATS cluster
-	journalShards      int32               // used only to create a cluster
+	journalShards      int32               // number of journal streams; used only when the cluster is created
 	checkpointInterval time.Duration
 
 	retentionInterval time.Duration

@@ -17,7 +17,8 @@ import (
 	"kagami/test/kafka/pki"
 )
 
-// hosts maps listen hosts to whether they are reachable from the network.
+// hosts maps host names and addresses to whether a listener bound to them is reachable from the
+// network.
 var hosts = map[string]bool{
 	"": true, "0.0.0.0": true, "::": true, "0:0:0:0:0:0:0:0": true, "10.0.0.1": true, "192.168.1.2": true, "fe80::1": true, "2001:db8::1": true, "::ffff:10.0.0.1": true,
 	"node1": true, "node1.example.com": true, "localhost.example.com": true,
@@ -25,8 +26,8 @@ var hosts = map[string]bool{
 }
 
 // An admin or inter-node listener that is reachable from the network must have TLS and
-// authentication. The error names the setting that waives this. Kafka listeners are exempt,
-// because the operator chooses their protocol explicitly.
+// authentication. The error names the setting that waives the requirement. Kafka listeners are
+// exempt, because the operator chooses their protocol explicitly.
 func TestUnprotectedListenersAreRejected(t *testing.T) {
 	keyStore, trustStore := pemStores(t)
 	adminTLS := []string{"kagami.admin.security.protocol=SSL", "kagami.admin.ssl.keystore.type=PEM", "kagami.admin.ssl.keystore.location=" + keyStore}

@@ -17,13 +17,13 @@ const (
 	epochBumpTimeout     = 2 * time.Minute
 )
 
-// bumpEpochsAfterCrash bumps the leader epoch of every writable partition whose log was not closed cleanly.
-// It must run before clients can produce.
+// bumpEpochsAfterCrash bumps the leader epoch of every writable partition whose log was not closed
+// cleanly. It must run before clients can produce.
 //
 // A power failure may have lost records that a destination cluster has already copied. Without a
 // new epoch, different records would get the same offsets and epoch, and the destination could not
-// detect the divergence. (Kafka bumps the epoch whenever a leader starts.) Mirror partitions need
-// no bump, because they fetch the lost records again.
+// detect the divergence. (Kafka bumps the epoch whenever a leader starts.) Partitions that are
+// being mirrored into this cluster need no bump, because they fetch the lost records again.
 func (n *Node) bumpEpochsAfterCrash(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, epochBumpTimeout, messages.ErrTimedOut)
 	defer cancel()

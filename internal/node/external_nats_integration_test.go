@@ -187,7 +187,8 @@ func startNATS(t *testing.T, dir, listen, config string) *server.Server {
 
 func runNATS(t *testing.T, file string) *server.Server {
 	t.Helper()
-	// The Raft election timeout is global to the process, so it must equal the nodes' default.
+	// The Raft election timeout is shared by all NATS servers in the process, so set it to the
+	// value that the Kagami nodes use by default.
 	require.NoError(t, bus.SetElectionTimeout(time.Second))
 	o, err := server.ProcessConfigFile(file)
 	require.NoError(t, err)

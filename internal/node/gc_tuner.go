@@ -22,9 +22,9 @@ const (
 	// after heapIdleAfter without a collection.
 	heapTick      = 250 * time.Millisecond
 	heapIdleAfter = 5 * time.Second
-	// heapTickBusy replaces heapTick while GOGC is raised. GOGC is relative to the live heap, which
-	// a few fetch responses can multiply. The tuner must then lower GOGC quickly, or the heap would
-	// grow by much more than heapHeadroom.
+	// heapTickBusy replaces heapTick while GOGC is raised. GOGC is a percentage of the live heap,
+	// and a few fetch responses can make the live heap several times larger. The tuner must then
+	// lower GOGC quickly, or the heap would grow by much more than heapHeadroom.
 	heapTickBusy = 20 * time.Millisecond
 
 	percentDefault = 100

@@ -62,14 +62,15 @@ func (n *Node) reconcileLeaders(img *metadata.Image) messages.Command {
 }
 
 // assignmentTracker remembers the metadata offset at which replica assignments last changed. A
-// heartbeat sent before its node reached that offset says nothing about the node's new replicas, so
-// it cannot show that they are ready to lead.
+// heartbeat that a node sent before applying that offset says nothing about its new replicas. The
+// node is therefore not given leaderships until it sends a newer heartbeat.
 type assignmentTracker struct {
 	image     *metadata.Image
 	changedAt int64
 }
 
-// staleNodes returns the nodes whose last heartbeat predates the latest assignment change.
+// staleNodes returns the nodes that, according to their last heartbeat, have not yet opened the
+// replicas of the latest assignment change. It first checks img for a new change.
 func (t *assignmentTracker) staleNodes(img *metadata.Image, heartbeats map[messages.NodeID]membership.Heartbeat) []messages.NodeID {
 	if t.image == nil || img != t.image && replicasDiffer(t.image, img) {
 		t.changedAt = img.Offset()
@@ -104,12 +105,13 @@ func replicasDiffer(before, now *metadata.Image) bool {
 	return false
 }
 
-// leaderLagMax is how far a node may trail the journal and still be given leaderships. It spans
-// four heartbeats at the default interval.
+// leaderLagMax is how long a node may lag behind the other nodes in applying the replication
+// journal and still be given leaderships. It equals four heartbeats at the default interval.
 const leaderLagMax = time.Second
 
-// journalProgress detects nodes that lag behind the journal. It keeps the last two samples of each
-// journal shard's highest applied sequence number, as reported by heartbeats.
+// journalProgress detects nodes that lag behind in applying the replication journal. For each of
+// the journal's streams (shards), it keeps the last two samples of the highest sequence number that
+// any node has applied, as reported by heartbeats.
 type journalProgress struct {
 	sampledAt        time.Time // time of the latest sample
 	previous, latest map[int32]uint64

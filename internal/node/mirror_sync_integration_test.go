@@ -107,7 +107,7 @@ func (g *aclGuard) expectAlwaysPresent(acls []messages.ACL, owners []string, in 
 
 // Two mirrors with overlapping rules copy thousands of ACLs to a three-node cluster. First the
 // controller and then a mirror coordinator stops in the middle of a sync. The operator's ACLs, and
-// those that never change on the source, must not disappear at any point.
+// those that never change on the source, must not disappear from the destination at any point.
 func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 	t.Parallel()
 	count := sourceACLCount(t)
@@ -264,8 +264,9 @@ func commitGroups(ctx context.Context, adm *kadm.Client, names []string, partiti
 	return errors.Join(err, res.Error())
 }
 
-// clampedOffset returns the offset expected on the destination. Only partition 0 has records, so
-// the others are clamped to 0.
+// clampedOffset returns the offset that the destination should store when a group commits offset on
+// the source. Mirrored offsets are capped at the log end, which is 0 for every partition except
+// partition 0.
 func clampedOffset(partition int32, offset int64) int64 {
 	if partition == 0 {
 		return offset

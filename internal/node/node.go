@@ -48,7 +48,7 @@ type Node struct {
 	clusterID string
 	formed    membership.BootstrapResult // which node formed the cluster, and whether it had data; zero in a single-node cluster
 
-	guard         *guard.Guard        // detects lost or damaged journal files; nil in a single-node cluster
+	guard         *guard.Guard        // detects lost or damaged JetStream files; nil in a single-node cluster
 	natsServer    *bus.Server         // NATS server through which the nodes communicate; nil in a single-node cluster
 	streams       *stream.Client      // JetStream client that the journal uses; nil in a single-node cluster
 	journal       *replica.Replicator // replicates partition writes to the other nodes; nil in a single-node cluster
@@ -81,7 +81,8 @@ type Node struct {
 	// instead of the store field.
 	startedStore atomic.Pointer[metadata.Store]
 	// lastPlacement summarizes the last cluster state in which no partition leader had to move, so
-	// that reconcileLeaders can skip that state. Nothing else accesses it.
+	// that reconcileLeaders need not examine the same state again. Only reconcileLeaders accesses
+	// it.
 	lastPlacement string
 	// progress tracks which nodes lag behind the journal. Only reconcileLeaders accesses it.
 	progress journalProgress
@@ -93,9 +94,9 @@ type Node struct {
 	closers []func(ctx context.Context) error
 }
 
-// Start starts a node and returns once it serves clients. In a multi-node cluster that requires a
-// quorum. logLevel is exposed to operators, who can change it at run time. On error, Start stops
-// whatever it has started.
+// Start starts a node and returns once it serves clients. In a multi-node cluster, Start therefore
+// blocks until a majority of the nodes is up. logLevel is exposed to operators, who can change it
+// at run time. On error, Start stops whatever it has started.
 func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) (*Node, error) {
 	n := &Node{cfg: s, log: log, level: logLevel, clock: clock.Wall{}, failed: make(chan error, 1)}
 	for _, key := range s.unknown {
@@ -379,8 +380,9 @@ func (n *Node) register(ctx context.Context, self messages.Node) error {
 	}
 }
 
-// statesTimeout bounds how long startup waits for the mirror coordinators to load. Serving without
-// them is safe, because a partition whose state is unknown is read-only.
+// statesTimeout bounds how long startup waits for mirror partitions to load their states from the
+// mirror coordinators. Serving clients before then is safe, because a partition whose state is
+// unknown is read-only.
 const statesTimeout = 15 * time.Second
 
 // serveClients starts serving Kafka clients once the replicas have applied the metadata image and the

@@ -40,16 +40,16 @@ func readProcessLimits() processLimits {
 func (l processLimits) maxCachedFiles() int { return min(4096, l.files/4) }
 
 // diskParallelism returns how many logs may be flushed at once. The same limit applies separately
-// to truncating logs and to sealing them (blocking appends, as in a failover). It depends on the
-// open file limit, because each such operation opens a few extra files.
+// to truncating logs and to closing them to appends during a failover. The limit is derived from
+// the open file limit, because each of these operations opens a few extra files.
 func (l processLimits) diskParallelism() int { return max(1, min(256, l.files/32)) }
 
 // bufferBytes returns the memory budget for each of these: mirror fetches, queued requests, queued
 // responses and the log cleaner's offset map.
 func (l processLimits) bufferBytes() int64 { return max(1<<20, min(256<<20, l.memoryBytes/8)) }
 
-// fetchBytes returns the memory budget for mirror fetches. It holds four responses of the largest
-// configured size, and is at least 128 MiB if bufferBytes allows.
+// fetchBytes returns the memory budget for mirror fetches: four times the largest configured
+// response size or 128 MiB, whichever is larger, but no more than bufferBytes.
 func (l processLimits) fetchBytes(static map[string]string) int64 {
 	v := config.BrokerValues(nil, static)
 	largest := max(v.Int64(config.FetchWindowBytes), v.Int64(config.ReplicaFetchResponseMaxBytes), v.Int64(config.ReplicaFetchMaxBytes))

@@ -44,8 +44,9 @@ func (q queries) Ready(context.Context) error {
 	case q.n.members.Leaving(q.n.cfg.NodeID):
 		return errors.New("this node is shutting down")
 	case q.n.journal != nil && q.n.journal.Isolated(journal.MetadataShard) && 2*len(q.n.members.Live()) <= len(q.n.store.Image().Nodes()):
-		// Losing contact with the journal is not enough to fail the check, because that also
-		// happens to healthy nodes while JetStream elects a stream leader.
+		// This node has lost contact with the journal and also sees no majority of live nodes. Both
+		// conditions are required, because healthy nodes also lose contact with the journal while
+		// JetStream elects a stream leader.
 		return errors.New("this node cannot reach a majority of its cluster")
 	case q.n.guard != nil && !q.n.wasReady.Load() && q.n.guard.CatchingUp():
 		return errors.New("this node is still copying the journal from its peers")
@@ -287,9 +288,9 @@ func mirrorRow(image *metadata.Image, m *metadata.Mirror, parts map[messages.Nod
 	return r
 }
 
-// fillHealth sets a mirror's lag, recovery point (RPO), stalled count and problem from the
-// summaries of all nodes. The lag and the RPO are -1 (unknown) if they would leave out some
-// partitions.
+// fillHealth sets the row's lag, recovery point (RPO), number of stalled partitions and problem
+// text from the nodes' summaries of one mirror. The lag is -1 (unknown) unless every active
+// partition reports a current lag. The RPO is -1 if no node reported on some partition.
 func (r row) fillHealth(topics []*metadata.Topic, parts map[messages.NodeID]*pb.MirrorSummary) {
 	var unreported, active, current, stalled int32
 	for _, t := range topics {

@@ -118,7 +118,8 @@ func (n *Node) requestConfirmation(ctx context.Context, id messages.NodeID, req 
 	return confirmed, nil
 }
 
-// journalPeersView returns the cluster state that decides where the journal's streams belong.
+// journalPeersView returns the cluster state from which the controller chooses the nodes that
+// replicate the journal's JetStream streams.
 func (n *Node) journalPeersView() shard.PeersView {
 	img := n.store.Image()
 	v := shard.PeersView{IsController: img.Controller() == n.cfg.NodeID, Racks: img.Racks(), Live: n.activeNodes(), Removed: img.UnregisteredNodes()}
@@ -131,8 +132,9 @@ func (n *Node) journalPeersView() shard.PeersView {
 }
 
 // awaitJournalPlacement waits until the journal's streams are spread over the racks, so that a new
-// cluster tolerates the loss of a rack as soon as it serves clients. The streams must be moved
-// first, because JetStream creates them before any node's rack is known.
+// cluster tolerates the loss of a rack as soon as it serves clients. The streams are not spread
+// initially, because JetStream creates them before any node's rack is known. After
+// journalPlacementWait, the node logs a warning and starts anyway.
 func (n *Node) awaitJournalPlacement(ctx context.Context) {
 	if n.journal == nil || !n.natsServer.Embedded() {
 		return

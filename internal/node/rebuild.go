@@ -29,9 +29,10 @@ func (n *Node) checkRebuild(context.Context) error {
 	return err
 }
 
-// finishRebuild runs before a rebuilt node serves its first client. It ends orphaned transactions
-// and lowers group offsets to the log end offsets. This is needed because the recovered logs may
-// end at different points in time, so the coordinators' state can disagree with the partitions.
+// finishRebuild runs before a rebuilt node serves its first client. The logs that "kagami cluster
+// rebuild" recovered may end at different points in time, so the coordinators' state can disagree
+// with the partitions. finishRebuild therefore ends open transactions that no coordinator would
+// ever end, and lowers group offsets that are beyond the log end.
 func (n *Node) finishRebuild(ctx context.Context) error {
 	pending, err := rebuild.Pending(n.cfg.DataDir)
 	if !pending {
@@ -68,8 +69,8 @@ func (n *Node) finishRebuild(ctx context.Context) error {
 func (n *Node) endOrphanedTransactions(ctx context.Context, r *replica.Replica) error {
 	tp, open := r.TopicPartition(), r.Log().OpenTransactions()
 	if t := n.store.Image().Topic(tp.Topic); len(open) > 0 && t != nil && t.Desired == messages.DesiredStopped {
-		// Wait until the failed-over partition is writable, which its actor arranges in the
-		// background.
+		// The topic has been failed over. Wait for the partition's actor, which runs in the
+		// background, to make the partition writable.
 		for until := n.clock.Now().Add(statesTimeout); r.State().ReadOnly && n.clock.Now().Before(until) && n.clock.Sleep(ctx, actors.NotReadyDelay) == nil; {
 			open = r.Log().OpenTransactions()
 		}

@@ -66,9 +66,9 @@ func (n *Node) inSyncSnapshotter() func() func(messages.NodeID, messages.Partiti
 	}
 }
 
-// replicaLag decides which nodes are in sync for a journal shard (one stream of the journal). A
-// node is in sync if it has applied everything that the shard contained replica.lag.time.max.ms
-// ago.
+// replicaLag decides which nodes are in sync for a journal shard (one stream of the replication
+// journal). A node is in sync if it has applied all messages that were in the shard
+// replica.lag.time.max.ms ago.
 type replicaLag struct {
 	samples  []lagSample // recent journal end positions, oldest first; used only by the watchLag goroutine
 	required atomic.Pointer[map[int32]uint64]
@@ -84,8 +84,9 @@ type lagSample struct {
 // lagSamples is the number of samples taken per replica.lag.time.max.ms.
 const lagSamples = 8
 
-// addSample samples the current end of each journal shard. To be in sync, a node must then have
-// reached the newest sample that is at least maxLag old.
+// addSample records the highest sequence number that any node has applied in each journal shard. It
+// then sets the position that an in-sync node must have reached to the newest sample that is at
+// least maxLag old. Until such a sample exists, no position is required.
 func (l *replicaLag) addSample(now time.Time, maxLag time.Duration, heartbeats map[messages.NodeID]membership.Heartbeat) {
 	if n := len(l.samples); n == 0 || now.Sub(l.samples[n-1].at) >= maxLag/lagSamples {
 		l.samples = append(l.samples, lagSample{now, journalShardEnds(heartbeats)})
@@ -100,7 +101,8 @@ func (l *replicaLag) addSample(now time.Time, maxLag time.Duration, heartbeats m
 	l.required.Store(&required)
 }
 
-// isInSync reports whether a heartbeat shows that its node is in sync for a journal shard.
+// isInSync reports whether the node that sent heartbeat has applied the given journal shard (one
+// stream of the replication journal) up to the position that addSample requires.
 func (l *replicaLag) isInSync(heartbeat membership.Heartbeat, shard int32) bool {
 	required := l.required.Load()
 	if required == nil || (*required)[shard] == 0 {

@@ -9,7 +9,8 @@ import (
 )
 
 // metadataRepairWait limits how long startup waits for peers to repair the metadata log. The node
-// then tries to start anyway, because a snapshot may cover the damaged records.
+// then tries to start anyway, because the damaged records may be older than its snapshot, in which
+// case they are never read.
 const (
 	metadataRepairWait = 30 * time.Second
 	metadataRepairPoll = 50 * time.Millisecond

@@ -90,7 +90,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 			return nil
 		})
 	}
-	roll("clear", first) // distribute the key with encryption still off, so that every node can decrypt later
+	roll("clear", first) // add the key but keep writing plaintext, until every node has the key
 	require.Contains(t, c.Nodes[1].Store.Image().SecretCounts(), "")
 	roll(first)
 	clean("plaintext secrets disappear", scanner, first)

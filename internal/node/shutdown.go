@@ -32,8 +32,8 @@ func (n *Node) announceReady(context.Context) error {
 }
 
 // handOverLeadership performs a controlled shutdown. The node announces in its heartbeats that it
-// is leaving, and keeps serving until the controller role and its partition leaderships have
-// moved. Clients are thus redirected without waiting for a heartbeat timeout.
+// is leaving. It keeps serving until the controller role and its partition leaderships have moved,
+// for at most handoverTimeout. Clients are thus redirected without waiting for a heartbeat timeout.
 func (n *Node) handOverLeadership(ctx context.Context) error {
 	if n.journal == nil || len(n.activeNodes()) < 2 {
 		return nil

@@ -118,7 +118,8 @@ type relayedPair struct {
 	logs  *observer.ObservedLogs
 }
 
-// newRelayedPair starts both nodes. The source advertises the relay for its listener MIRROR.
+// newRelayedPair starts both nodes. The source's MIRROR listener advertises the address of the TCP
+// proxy, so that the mirror connects through the proxy.
 func newRelayedPair(t *testing.T, source ...string) *relayedPair {
 	t.Helper()
 	w := &relayedPair{relay: newRelay(t)}

@@ -62,8 +62,8 @@ func (n *Node) startTxns(ctx context.Context) error {
 }
 
 // txnProducerIDs hands out producer IDs to transaction coordinators from a block allocated by the
-// controller. The mutex is held during an allocation, so that concurrent callers share the new
-// block.
+// controller. mu is locked while the controller allocates the next block, so that concurrent
+// callers share the new block.
 type txnProducerIDs struct {
 	node      *Node
 	mu        sync.Mutex
@@ -138,8 +138,8 @@ func (t brokerTxns) addLocally(ctx context.Context, req txns.Add) *txns.Added {
 	return &txns.Added{Err: fmt.Errorf("%w: unexpected response %T", messages.ErrInvalidRequest, a)}
 }
 
-// Nodes exchange the bodies of Kafka's AddPartitionsToTxn (with a single transaction) and
-// WriteTxnMarkers requests in these versions.
+// Nodes forward transaction requests to each other as Kafka request bodies: AddPartitionsToTxn
+// (with a single transaction) and WriteTxnMarkers. These are the versions that they use.
 const (
 	addPartitionsVersion = 5
 	markersVersion       = 2

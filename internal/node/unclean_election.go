@@ -80,7 +80,8 @@ func (n *Node) isOutOfSync(id messages.NodeID, key messages.PartitionKey) bool {
 }
 
 // electUnclean elects the live replica with the longest log and returns a description of the lost
-// records. It fails unless every live replica confirms that it lacks committed records.
+// records. The election loses data, so it is refused unless every live replica confirms that it is
+// missing committed records. With dryRun, electUnclean only returns the description.
 func (n *Node) electUnclean(ctx context.Context, by messages.Requester, key messages.PartitionKey, dryRun bool) (string, error) {
 	t := n.store.Image().TopicByID(key.TopicID)
 	if t == nil || t.CreatedAt != key.CreatedAt {

@@ -60,7 +60,8 @@ func newElectionNode(t *testing.T, logEnds map[messages.NodeID]int64) *Node {
 	return n
 }
 
-// A replica that a reassignment has just removed may hold the records that the others lack.
+// A replica that a reassignment has just removed may have records that the other replicas lack, so
+// an unclean election must take its log into account.
 func TestUncleanElectionConsidersFormerReplicas(t *testing.T) {
 	n := newElectionNode(t, map[messages.NodeID]int64{1: 5, 2: 9}) // node 3 is down
 	for _, row := range []struct {

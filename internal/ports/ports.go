@@ -15,9 +15,9 @@ const portMin, portMax = 12000, 32000
 // blockSize is the number of consecutive ports that a process reserves at a time.
 const blockSize = 100
 
-// allocator prevents concurrent processes from choosing a port whose server has not started
-// yet or is restarting. A process reserves a block of TCP ports by keeping the UDP port with
-// the block's first number open until it exits.
+// allocator keeps two processes from choosing the same TCP port, even while no server is listening
+// on it. A process reserves a block of TCP ports by binding the UDP port that has the block's first
+// number, and keeps that socket open until it exits.
 var allocator struct {
 	sync.Mutex
 	next         int // the next port to try is portMin+next

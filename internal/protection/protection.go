@@ -17,9 +17,11 @@ type Level string
 
 // The levels. A reader must treat any other value as AtRisk.
 const (
-	// Protected means that the copy is within its [Limits] and the source has recently confirmed that.
+	// Protected means that the copy's lag and recovery point are within [Limits], according to a
+	// recent response from the source.
 	Protected Level = "protected"
-	// CatchingUp means that mirroring is starting or making progress, but the copy is outside its [Limits].
+	// CatchingUp means that mirroring is starting or making progress, but the copy is further
+	// behind the source than [Limits] allow.
 	CatchingUp Level = "catching up"
 	// AtRisk means that mirroring is not making progress, or that its progress is unknown.
 	AtRisk Level = "at risk"
@@ -34,7 +36,7 @@ func (l Level) String() string { return string(l) }
 // Limits say how far a Protected partition may be behind its source.
 type Limits struct {
 	Lag int64         // in records
-	RPO time.Duration // time since the copy was last known to be complete
+	RPO time.Duration // time since the copy was last known to have all of the source's records
 }
 
 // OffsetsAgeMax is the age of the mirrored group offsets above which a mirror is AtRisk.
@@ -44,8 +46,8 @@ const OffsetsAgeMax = 2 * time.Minute
 type Partition struct {
 	Level  Level
 	Reason string        // why the level is CatchingUp or AtRisk
-	Lag    int64         // records that the copy lacks, or -1 unless the source has recently confirmed the number
-	RPO    time.Duration // time since the copy was last known to be complete, or negative if it never was
+	Lag    int64         // records that the copy lacks, or -1 without a recent response from the source
+	RPO    time.Duration // time since the copy was last caught up; negative if it never was
 }
 
 // Unreported returns the protection of a partition whose leader did not respond.
@@ -53,20 +55,22 @@ func Unreported() Partition {
 	return Partition{Level: AtRisk, Reason: "its leader did not respond", Lag: -1, RPO: -1}
 }
 
-// Summary combines partitions. The zero value is empty. A Summary can be encoded as JSON, and the
-// summaries of several nodes can be combined with [Summary.Merge].
+// Summary aggregates the protection of several partitions. The zero value is empty. A Summary can
+// be encoded as JSON, and the summaries of several nodes can be combined with [Summary.Merge].
 type Summary struct {
 	Partitions, CatchingUp, AtRisk, FailedOver int
-	// KnownLag and KnownRPO are the total lag and the longest RPO of the partitions that have one.
-	// UnknownLags and UnknownRPOs count the other partitions, except those that have failed over.
+	// KnownLag is the total lag of the partitions whose lag is known, and KnownRPO is the longest
+	// known RPO. UnknownLags and UnknownRPOs count the partitions for which that value is unknown.
+	// Partitions that have failed over are left out of all four.
 	KnownLag                 int64
 	KnownRPO                 time.Duration
 	UnknownLags, UnknownRPOs int
-	// Risk and Delay each give one reason for the levels AtRisk and CatchingUp, or are empty.
+	// Risk is the first reason found for the level AtRisk, and Delay the first for CatchingUp. Each
+	// is empty if there is no such reason.
 	Risk, Delay string
 }
 
-// Add includes a partition. name identifies the partition in the reason, e.g. "orders-3".
+// Add adds partition p to the summary. name, such as "orders-3", is prefixed to p's reason.
 func (s *Summary) Add(name fmt.Stringer, p Partition) {
 	s.Partitions++
 	switch p.Level {
@@ -94,7 +98,7 @@ func (s *Summary) Add(name fmt.Stringer, p Partition) {
 	}
 }
 
-// Merge includes the partitions of other.
+// Merge adds the partitions of other to s.
 func (s *Summary) Merge(other Summary) {
 	s.Partitions += other.Partitions
 	s.CatchingUp += other.CatchingUp
@@ -105,9 +109,10 @@ func (s *Summary) Merge(other Summary) {
 	s.Risk, s.Delay = cmp.Or(s.Risk, other.Risk), cmp.Or(s.Delay, other.Delay)
 }
 
-// AddMirror includes the risks that belong to a whole mirror. Call it after adding the partitions.
-// conflicts are the source topics that are not mirrored because a local topic has the same name.
-// offsetsAge is the time since group offsets were last copied, or negative if that is unknown.
+// AddMirror adds the problems that concern a mirror as a whole: topic name conflicts, and group
+// offsets that are old or not yet copied. Call it after adding the partitions. conflicts are the
+// source topics that are not mirrored because a local topic has the same name. offsetsAge is the
+// time since group offsets were last copied, or negative if that is unknown.
 func (s *Summary) AddMirror(conflicts []string, offsetsAge time.Duration) {
 	switch {
 	case s.Risk != "":
@@ -147,8 +152,8 @@ func (s *Summary) Lag() int64 {
 	return s.KnownLag
 }
 
-// RPO returns the time since all partitions were last known to be complete. The result is -1 if
-// that time is unknown for any partition, or if no partition is being mirrored.
+// RPO returns the longest time since any partition was last known to be caught up with the source.
+// The result is -1 if that time is unknown for any partition, or if no partition is being mirrored.
 func (s *Summary) RPO() time.Duration {
 	if s.UnknownRPOs > 0 || s.FailedOver == s.Partitions {
 		return -1

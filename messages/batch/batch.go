@@ -60,8 +60,8 @@ type Header struct {
 // Size returns the size of the batch in bytes, including the header.
 func (h Header) Size() int { return int(h.Length) + Overhead }
 
-// LastOffset returns the offset of the batch's last record, also when compaction
-// removed that record.
+// LastOffset returns the offset of the batch's last record, even if compaction has removed that
+// record.
 func (h Header) LastOffset() int64 { return h.BaseOffset + int64(h.LastOffsetDelta) }
 
 // LastSequence returns the last record's sequence number, which wraps after math.MaxInt32, or -1
@@ -128,8 +128,8 @@ func CheckCRC(b []byte) error {
 	return nil
 }
 
-// SetOffsetAndEpoch writes base offset and partition leader epoch into the
-// batch at the start of b, in place. The CRC covers neither.
+// SetOffsetAndEpoch writes base offset and partition leader epoch into the batch at the start of b,
+// in place. The CRC stays valid, because it does not include these two fields.
 func SetOffsetAndEpoch(b []byte, base int64, epoch int32) {
 	binary.BigEndian.PutUint64(b, uint64(base))
 	binary.BigEndian.PutUint32(b[12:], uint32(epoch))
@@ -145,9 +145,9 @@ func SetLogAppendTime(b []byte, millis int64) {
 	be.PutUint32(b[17:], crc32.Checksum(b[21:size], castagnoli))
 }
 
-// Split divides a sequence of batches into a head of at most bytesMax bytes and the
-// rest. The head holds the first batch even if that is larger. Input that cannot be
-// parsed is returned undivided, for the log to reject.
+// Split divides a sequence of batches into a head of at most bytesMax bytes and the rest. The head
+// always contains the first batch, even if that batch exceeds bytesMax. If a batch header cannot be
+// parsed, all input is returned as the head, and the log rejects it later.
 func Split(batches []byte, bytesMax int) (head, rest []byte) {
 	if len(batches) <= bytesMax {
 		return batches, nil

@@ -70,7 +70,7 @@ func endMarker(kind ControlType, producerID int64, producerEpoch int16, coordina
 }
 
 // MirrorPIDReset builds KIP-1279's control batch that clears a partition's producer state at
-// failover. leaderEpoch is the epoch after the bump. The record value is:
+// failover. leaderEpoch is the new leader epoch that the failover assigned. The record value is:
 //
 //	version int16 = 0 | source cluster ID compact string | tagged fields
 func MirrorPIDReset(leaderEpoch int32, millis int64, sourceClusterID string) []byte {

@@ -7,8 +7,9 @@ import (
 
 var digestTable = crc64.MakeTable(crc64.ECMA)
 
-// Digest returns a hash that identifies a sequence of complete batches. It reads only their
-// headers, which contain the offsets, the leader epoch and the CRC of the records.
+// Digest returns a hash that identifies a sequence of batches. It hashes only their headers, which
+// contain the offsets, the leader epoch and the CRC of the records. It stops at the first truncated
+// or malformed batch.
 func Digest(batches []byte) (digest uint64) {
 	for {
 		_, b, rest, err := Next(batches)

@@ -70,7 +70,7 @@ func TestRecordsGetLogAppendTimeAndWrappedSequences(t *testing.T) {
 	require.Equal(t, "x", string(v))
 }
 
-// compress replaces the records of b as a producer with that codec would.
+// compress returns batch b with its records compressed by pack and its header marked with codec.
 func compress(tb testing.TB, b []byte, codec Codec, pack func([]byte) []byte) []byte {
 	tb.Helper()
 	out := append(append([]byte{}, b[:HeaderSize]...), pack(b[HeaderSize:])...)

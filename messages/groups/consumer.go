@@ -6,8 +6,8 @@ import (
 	"kagami/messages"
 )
 
-// ErrNoSuchGroup accompanies the rejection of a commit to a group that does not exist. The Kafka
-// error code for that depends on the request version.
+// ErrNoSuchGroup is wrapped by the error for an offset commit to a group that does not exist. The
+// broker checks for it because the Kafka error code depends on the request version.
 var ErrNoSuchGroup = errors.New("the group doesn't exist")
 
 // TopicPartitions lists partitions of one topic in ascending order.

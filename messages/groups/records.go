@@ -86,7 +86,8 @@ type Offset struct {
 	ExpireMillis int64
 }
 
-// State is the value of a classic group's record, which describes a completed generation.
+// State is the value of a classic group's record. It describes the group after a completed
+// rebalance.
 type State struct {
 	ProtocolType string
 	Generation   int32

@@ -102,8 +102,8 @@ type LeavingMember struct {
 	Instance string
 }
 
-// Left is the response to Leave. Err fails the entire request; otherwise Members has one result
-// per member.
+// Left is the response to Leave. If Err is set, the entire request failed. Otherwise Members has
+// one result per member.
 type Left struct {
 	Err     error
 	Members []error
@@ -143,8 +143,8 @@ type EndTxn struct{ Marker txns.Marker }
 // one group.
 func (t EndTxn) GroupID() string { return "" }
 
-// Committed is the response to Commit. Err fails the entire request; otherwise Positions has one
-// result per position.
+// Committed is the response to Commit. If Err is set, the entire request failed. Otherwise
+// Positions has one result per offset in the request.
 type Committed struct {
 	Err       error
 	Positions []error

@@ -85,7 +85,8 @@ type ShareStates struct {
 	Set    []ShareSet
 	Forget []ShareKey
 	Get    []ShareKey
-	// Clamp lowers the start offset of every share group on a partition. Its Key.Group is ignored.
+	// Clamp, if set, lowers the start offset of every share group on one partition to at most
+	// Clamp.Start. Clamp.Key.Group is ignored.
 	Clamp *ShareSet
 }
 

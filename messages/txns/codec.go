@@ -12,8 +12,8 @@ import (
 	"kagami/messages"
 )
 
-// Versions of the records of __transaction_state. Values are written in version 1,
-// as Kafka does from transaction.version 1 on.
+// Versions of the records of __transaction_state. Values are written in version 1, as Kafka writes
+// them when transaction.version is at least 1.
 const (
 	keyVersion   = 0
 	valueVersion = 1

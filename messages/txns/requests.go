@@ -41,8 +41,8 @@ type Add struct {
 	Partitions []messages.TopicPartition
 }
 
-// Added is the response to Add. Err fails the entire request. For VerifyOnly, Partitions has one
-// result per partition.
+// Added is the response to Add. If Err is set, the entire request failed. For a VerifyOnly request,
+// Partitions has one result per partition.
 type Added struct {
 	Err        error
 	Partitions []error

@@ -26,8 +26,8 @@ const prealloc = 256
 type reader struct {
 	src []byte
 	err error
-	// nullIsEmpty accepts null for every array and string. Requests are read this way:
-	// KIP-1279 describes "null or empty" for fields that its schemas do not mark nullable.
+	// nullIsEmpty accepts null for every array and string. It is set when decoding requests,
+	// because KIP-1279's text allows null in some fields that its schemas do not mark as nullable.
 	nullIsEmpty bool
 }
 
@@ -170,8 +170,8 @@ func (r *reader) nullableBytes(null, flex bool) []byte {
 	return append([]byte{}, b...)
 }
 
-// arrayLen reads the length of an array whose elements take at least size
-// bytes each; -1 is returned after an error and for an accepted null.
+// arrayLen reads the length of an array whose elements take at least size bytes each. It returns -1
+// after an error, and for a null array if r.nullIsEmpty is set.
 func (r *reader) arrayLen(size int, flex bool) int {
 	return r.nullableArrayLen(size, r.nullIsEmpty, flex)
 }
@@ -303,8 +303,8 @@ func appendString(dst []byte, s string, flex bool) []byte {
 	return kbin.AppendString(dst, s)
 }
 
-// appendNullableString writes nil as null where the version allows it, else as
-// the empty string.
+// appendNullableString appends *s. A nil s is written as null if the null argument is true, and as
+// the empty string otherwise.
 func appendNullableString(dst []byte, s *string, null, flex bool) []byte {
 	switch {
 	case s == nil && !null:

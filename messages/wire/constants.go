@@ -111,7 +111,8 @@ const (
 	RecordTypePartitionState     int16 = 2
 )
 
-// Header keys of __mirror_state records. They make up the audit trail of a transition.
+// Header keys of __mirror_state records. The headers record why a partition changed state and who
+// requested it, for auditing.
 const (
 	HeaderCause      = "cause"
 	HeaderPrincipal  = "principal"

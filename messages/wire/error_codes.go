@@ -21,7 +21,8 @@ type Error struct {
 // Error returns the text alone, as Kafka's tools print it.
 func (e *Error) Error() string { return e.Text }
 
-// Unwrap returns the sentinel of package messages, or kerr's value, or nil.
+// Unwrap returns the error that corresponds to the code: a sentinel from package messages for a
+// KIP-1279 code, a kerr value for a standard code, or nil for an unknown code.
 func (e *Error) Unwrap() error { return e.is }
 
 var mirrorErrors = map[int16]Error{

@@ -10,9 +10,9 @@ import (
 	"kagami/messages/groups"
 )
 
-// Key and value versions in __consumer_offsets. Keys 0 and 1 are offsets, and key 2 is a classic
-// group. Values are written in version 3, which Kafka reads since 2.3. Only an offset with an
-// explicit expiry time needs version 1.
+// Key and value versions in __consumer_offsets. Key versions 0 and 1 denote a committed offset, and
+// version 2 a classic group. Values are written in version 3, which Kafka has read since 2.3. The
+// exception is an offset with an explicit expiry time, which only version 1 can store.
 const (
 	offsetKeyOld       = 0
 	offsetKeyVersion   = 1

@@ -24,7 +24,8 @@ type MetadataRecord interface {
 //	uvarint frame version = 1 | uvarint record type | uvarint record version | body
 const metadataFrame = 1
 
-// AppendMetadataRecord appends a framed record in the version it is set to.
+// AppendMetadataRecord appends rec to dst, preceded by the frame version, the record type and the
+// record version. It encodes rec in the version that rec.GetVersion returns.
 func AppendMetadataRecord(dst []byte, rec MetadataRecord) []byte {
 	dst = kbin.AppendUvarint(dst, metadataFrame)
 	dst = kbin.AppendUvarint(dst, uint32(rec.Key()))
@@ -32,8 +33,9 @@ func AppendMetadataRecord(dst []byte, rec MetadataRecord) []byte {
 	return rec.AppendTo(dst)
 }
 
-// ReadMetadataRecord decodes a framed record. An unknown type wraps
-// [ErrUnknownType], an unknown frame or record version [ErrVersion].
+// ReadMetadataRecord decodes a record that [AppendMetadataRecord] encoded. The error wraps
+// [ErrUnknownType] for an unknown record type, and [ErrVersion] for an unknown frame or record
+// version.
 func ReadMetadataRecord(src []byte) (MetadataRecord, error) {
 	r := reader{src: src}
 	frame, key, version := r.uvarint(), r.uvarint(), r.uvarint()

@@ -36,8 +36,8 @@ func SubscribedTopics(metadata []byte) ([]string, bool) {
 	return topics, r.Ok()
 }
 
-// DecodeSubscription decodes a subscription. It returns only the topics if the later fields are
-// malformed, and false if the topics are.
+// DecodeSubscription decodes a subscription. It returns false if the topic list is malformed. If
+// only the later fields are malformed, it returns just the topics, and true.
 func DecodeSubscription(metadata []byte) (Subscription, bool) {
 	topics, ok := SubscribedTopics(metadata)
 	if !ok {
@@ -54,7 +54,8 @@ func DecodeSubscription(metadata []byte) (Subscription, bool) {
 	return out, true
 }
 
-// EncodeAssignment encodes a consumer's assignment in the version of its subscription.
+// EncodeAssignment encodes a consumer's assignment. version is the version of the consumer's
+// subscription, and is capped at subscriptionMax.
 func EncodeAssignment(version int16, topics []groups.Partitions) []byte {
 	v := kmsg.NewConsumerMemberAssignment()
 	v.Version = max(0, min(version, subscriptionMax))

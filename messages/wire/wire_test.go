@@ -156,7 +156,7 @@ func TestMessagesMatchGoldenBytes(t *testing.T) {
 	}
 }
 
-// Every decoder rejects truncated input, trailing bytes and the next version.
+// Every decoder rejects truncated input, trailing bytes and a version above the newest one.
 func TestDecodersRejectMalformedInput(t *testing.T) {
 	for _, name := range messageNames() {
 		t.Run(name, func(t *testing.T) {
@@ -411,7 +411,8 @@ func TestErrorCodesMapToNamesAndSentinels(t *testing.T) {
 	require.Equal(t, "UNKNOWN_9999", ErrorName(9999))
 }
 
-// FuzzRequest checks that decoders never panic, and that accepted input has a stable re-encoding.
+// FuzzRequest checks that decoders never panic, and that a decoded message encodes to the same
+// bytes again after another round of encoding and decoding.
 func FuzzRequest(f *testing.F) {
 	all := messageNames()
 	for i, name := range all {

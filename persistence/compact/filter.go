@@ -120,8 +120,9 @@ func (p *Pass) Stats() Stats { return p.stats }
 // if it removed none.
 func (p *Pass) PurgedTo() int64 { return p.purged }
 
-// NextDue returns the earliest Unix time in milliseconds at which a record kept by
-// Rule.SupersededMillis becomes removable, or 0 if there is none.
+// NextDue returns the earliest Unix time in milliseconds at which a record that was kept only
+// because it is younger than Rule.SupersededMillis becomes removable. It returns 0 if there is no
+// such record.
 func (p *Pass) NextDue() int64 { return p.nextDue }
 
 // Filter returns b unchanged, a rewritten batch, or nil if the batch is dropped. If lastInSegment

@@ -293,7 +293,8 @@ func TestMirrorStatesAreCompactedAfterAuditRetention(t *testing.T) {
 
 func TestMirrorTombstoneOutlivesStatesWithNewerTimestamps(t *testing.T) {
 	l := &testLog{}
-	l.add(batch.Plain(), batch.Record{Timestamp: 900, Key: mirrorKey(2, "m"), Value: mirrorState("t", 0, 1)}) // written by a node whose clock was ahead
+	// This state's timestamp is later than the tombstone's, as if its node's clock was ahead.
+	l.add(batch.Plain(), batch.Record{Timestamp: 900, Key: mirrorKey(2, "m"), Value: mirrorState("t", 0, 1)})
 	l.add(batch.Plain(), batch.Record{Timestamp: 70, Key: mirrorKey(2, "m")}).add(batch.Plain(), batch.Record{Timestamp: 71, Key: mirrorKey(1, "x"), Value: []byte("x")})
 	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 500})
 	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 600})

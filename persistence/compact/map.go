@@ -81,7 +81,8 @@ func (m *Map) find(h [2]uint64) *slot {
 	}
 }
 
-// grow doubles the table. It grows less if the old and new tables together would exceed the limit.
+// grow doubles the table and reports whether it grew. It grows less if the old and new tables
+// together would exceed the memory limit, and not at all if the gain would be under a quarter.
 func (m *Map) grow() bool {
 	size := min(2*len(m.slots), m.max-len(m.slots))
 	if size < len(m.slots)/8*10 {

@@ -19,8 +19,9 @@ type Rule struct {
 	// SupersededMillis is the minimum age at which a superseded record or an expired tombstone is
 	// removed. 0 means at once, and -1 never.
 	SupersededMillis int64
-	// FromStart builds the offset map from the log start in every pass, to find superseded records
-	// that have become old enough to remove.
+	// FromStart builds the offset map from the log start in every pass, rather than from the first
+	// dirty offset. That finds the superseded records that earlier passes kept because of
+	// SupersededMillis.
 	FromStart bool
 }
 
@@ -32,10 +33,11 @@ func ByKey() Rule {
 // mirrorPartitionState is the key type of partition state records in __mirror_state.
 const mirrorPartitionState = 2
 
-// MirrorState returns the rule for __mirror_state. KIP-1279 keys a partition state by mirror name
-// only, so the identity also includes the topic and partition from the value. A tombstone deletes
-// all states of its mirror. Superseded records are kept as an audit trail for auditMillis, or
-// forever if it is -1.
+// MirrorState returns the compaction rule for __mirror_state. In KIP-1279, the key of a partition
+// state record is only the mirror name. So that different partitions do not supersede each other,
+// the rule extends the key with the topic and partition from the value. A tombstone deletes all
+// states of its mirror. Superseded records are kept as an audit trail for auditMillis, or forever
+// if it is -1.
 func MirrorState(auditMillis int64) Rule {
 	return Rule{Identity: mirrorIdentity, KeepUnidentified: true, SupersededMillis: auditMillis, FromStart: true}
 }

@@ -69,7 +69,7 @@ func (t *transactions) advanceTo(offset int64) {
 	t.aborted = t.aborted[n:]
 }
 
-// onData reports whether the records of a data batch were aborted.
+// onData tracks the transaction that a data batch belongs to, and reports whether it was aborted.
 func (t *transactions) onData(h batch.Header) bool {
 	t.advanceTo(h.LastOffset())
 	if !h.IsTransactional() {
@@ -112,7 +112,8 @@ func (t *transactions) onControl(h batch.Header, b []byte) bool {
 	return false
 }
 
-// endAbortedTxn closes an aborted transaction and reports whether any of its batches was read.
+// endAbortedTxn handles the marker that aborts a producer's transaction, and reports whether the
+// log still had a data batch of that transaction. If so, the transaction stays in the new index.
 func (t *transactions) endAbortedTxn(producer, marker int64) (seen bool) {
 	o := t.ongoing[producer]
 	delete(t.ongoing, producer)

@@ -234,7 +234,8 @@ func compareTimestampLookups(tb testing.TB, want, got persistence.Log) {
 	}
 }
 
-// compareReads compares the common prefix of two reads, because a read may stop at a segment boundary.
+// compareReads does the same read on both logs and compares the results up to the length of the
+// shorter one, because a read may stop early at a segment boundary.
 func compareReads(want, got persistence.Log, off int64, limit int, upTo int64, minOne bool) error {
 	w, _, wantErr := checkedRead(want, off, limit, upTo, minOne)
 	g, _, gotErr := checkedRead(got, off, limit, upTo, minOne)
@@ -262,8 +263,8 @@ func lastBatches(l persistence.Log) []persistence.ProducerEntry {
 	for i := range out {
 		if n := len(out[i].Batches); n > 0 {
 			out[i].Batches = out[i].Batches[n-1:]
-			// A producer snapshot stores the producer's last timestamp, not that of the batch, so
-			// compare that instead.
+			// A producer snapshot stores the producer's last timestamp rather than the batch's timestamp,
+			// so compare the producer's.
 			out[i].Batches[0].Timestamp = out[i].LastTimestamp
 		}
 	}

@@ -108,8 +108,8 @@ func testTopicNames(t *testing.T, h Harness) {
 	require.NoError(t, s.Close())
 }
 
-// testCompressedBatchesAreStoredUnchanged checks that batches are stored unchanged and stay
-// searchable even if they cannot be decompressed.
+// testCompressedBatchesAreStoredUnchanged checks that batches are stored unchanged, and that
+// lookups by timestamp work, even if the batches cannot be decompressed.
 func testCompressedBatchesAreStoredUnchanged(t *testing.T, h Harness) {
 	t.Helper()
 	b := newFixture(t, h, small)
@@ -237,7 +237,8 @@ func testTruncationCounts(t *testing.T, h Harness) {
 			truncation, err := do(b.log)
 			require.NoError(t, err)
 			require.Equal(t, want, truncation, name)
-			if name != "restart" { // the "restart" case moves the log above its end, which PlanTruncation cannot predict
+			// The "restart" case restarts above the log end, which PlanTruncation treats as no change.
+			if name != "restart" {
 				require.Equal(t, want, plan, name)
 			}
 			require.NoError(t, b.log.Close())
@@ -277,8 +278,8 @@ func testClosedLogRejectsCalls(t *testing.T, h Harness) {
 	require.ErrorIs(t, err, persistence.ErrClosed)
 }
 
-// testChunkOutlivesItsRecords checks that an unreleased chunk stays readable after its records are
-// removed or the log is closed.
+// testChunkOutlivesItsRecords checks that the result of a Read (a Chunk) stays readable until it is
+// released, even after its records are removed or the log is closed.
 func testChunkOutlivesItsRecords(t *testing.T, h Harness) {
 	t.Helper()
 	for _, c := range []struct {

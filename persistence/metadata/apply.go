@@ -15,8 +15,8 @@ import (
 const noLeaderChange = -2
 
 // Apply returns the effect of appending records as one batch at offset base, without modifying i.
-// The controller uses it to build on changes that are not committed yet. A record that contradicts
-// the image yields ErrBadRecord.
+// The controller uses it to build on changes that are not committed yet. It returns ErrBadRecord if
+// a record contradicts the metadata, for example by creating a topic that exists.
 func (i *Image) Apply(base int64, records []Record) (Delta, error) {
 	b := newBuilder(i)
 	for n, r := range records {
@@ -27,8 +27,8 @@ func (i *Image) Apply(base int64, records []Record) (Delta, error) {
 	return b.finish(base + int64(len(records)) - 1), nil
 }
 
-// builder derives a new image by copy-on-write. The copied fields track which parts it has already
-// cloned and may therefore modify.
+// builder derives a new Image from an old one by copy-on-write. The fields named copied* track
+// which parts the builder has already cloned and may therefore modify.
 type builder struct {
 	old             *Image
 	img             *Image
@@ -241,9 +241,9 @@ func (b *builder) setTopicConfig(r *wire.ConfigRecord) error {
 // copiedConfigs records the resources whose config maps a builder has cloned.
 type copiedConfigs map[string]bool
 
-// apply applies r to configs, which holds one config map per resource name, and returns the
-// result. It clones each map before changing it for the first time, and drops a resource that has
-// no configs left.
+// apply applies r to configs, which holds one config map per resource name, and returns the result.
+// It clones each map before changing it for the first time, and drops a resource that has no
+// configs left.
 func (c *copiedConfigs) apply(configs map[string]map[string]string, r *wire.ConfigRecord) map[string]map[string]string {
 	if *c == nil {
 		*c, configs = copiedConfigs{}, maps.Collect(maps.All(configs))

@@ -10,8 +10,8 @@ import (
 	"kagami/persistence/faultfs"
 )
 
-// TestImageSurvivesCrashDuringSnapshot crashes at every file system operation of writing snapshots. The
-// reloaded image must always match the log.
+// TestImageSurvivesCrashDuringSnapshot crashes at each file system operation while snapshots are
+// written. After a restart, the store must load the same metadata as before the crash.
 func TestImageSurvivesCrashDuringSnapshot(t *testing.T) {
 	for _, loss := range []faultfs.Loss{faultfs.LoseNothing, faultfs.LoseUnsynced, faultfs.LoseSome} {
 		for crashAt := 1; ; crashAt++ {

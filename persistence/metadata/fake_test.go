@@ -11,7 +11,7 @@ import (
 	"kagami/persistence"
 )
 
-// fakePartition is an in-memory Journal and Source.
+// fakePartition is an in-memory metadata partition. It implements both Journal and Source.
 type fakePartition struct {
 	mu       sync.Mutex
 	bytes    []byte

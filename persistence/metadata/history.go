@@ -20,8 +20,8 @@ type Step struct {
 	Stale bool
 }
 
-// Replay applies one batch of the log in the same way as the store. A control batch or an already
-// applied batch yields a step without records.
+// Replay applies b, one batch of the metadata log, to the image as a [Store] would, without
+// modifying i. For a control batch or an already applied batch, it returns a Step without records.
 func (i *Image) Replay(b []byte) (Step, error) {
 	h, err := batch.ParseHeader(b)
 	if err == nil {

@@ -44,8 +44,9 @@ type Topic struct {
 	Partitions []Partition       // indexed by partition number
 	Configs    map[string]string // topic-level overrides, including mirror.name
 
-	// Mirror and Desired are parsed from the mirror.name config. They are "" and DesiredNone for a
-	// topic that is not mirrored.
+	// Mirror is the mirror that the topic belongs to, and Desired says whether the operator wants the
+	// topic active, paused or stopped. Both are parsed from the mirror.name config. They are "" and
+	// DesiredNone for a topic that is not mirrored.
 	Mirror  string
 	Desired messages.Desired
 }
@@ -58,13 +59,14 @@ type Partition struct {
 	Replicas       []messages.NodeID // preferred leader first
 	ISR            []messages.NodeID
 
-	// Target is the goal of the reassignment in progress, or nil if there is none.
+	// Target lists the replicas that the reassignment in progress will end with. It is nil if there
+	// is no reassignment.
 	Target []messages.NodeID
 	// Adding lists the members of Replicas that cancelling the reassignment would remove.
 	Adding []messages.NodeID
-	// Former lists removed replicas that may hold committed records that the others still lack.
-	// Until the controller removes them from this list, they keep their logs up to date and let
-	// other replicas copy from them.
+	// Former lists removed replicas that may have committed records that the current replicas still
+	// lack. Until the controller takes a node off this list, the node keeps its log up to date and
+	// lets other replicas copy from it.
 	Former []messages.NodeID
 	// Manual is true once an operator has reassigned the partition. The controller then changes its
 	// replicas only to replace unregistered nodes.
@@ -249,8 +251,9 @@ type Delta struct {
 	Controller bool
 	Features   bool
 	ACLs       bool
-	// Secrets is true if a secret was set or removed. Rekeyed is true if a secret's encryption key
-	// changed, so that the files with the secret's older copies must be deleted.
+	// Secrets is true if a secret, such as a password, was set or removed. Rekeyed is true if a
+	// secret is now encrypted with a different key. The store then deletes the files that contain the
+	// secret's older copies.
 	Secrets, Rekeyed bool
 }
 

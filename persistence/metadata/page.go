@@ -137,8 +137,8 @@ func (s *Store) readSegmentFilePage(files []logFile, req PageRequest, upTo int64
 	})
 }
 
-// oldestSnapshot returns the start of the oldest valid snapshot that covers all records below
-// logStart.
+// oldestSnapshot returns a cursor at the start of the oldest valid snapshot that ends at or after
+// logStart, so that the log continues it without a gap.
 func (s *Store) oldestSnapshot(logStart int64) (SnapshotCursor, error) {
 	names, err := listSnapshots(s.opts.FS, s.opts.Dir)
 	if err != nil {

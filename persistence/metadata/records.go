@@ -26,7 +26,7 @@ const (
 	HeaderRequestID = "request-id"
 )
 
-// appendFrame appends the value of a record, in its newest version.
+// appendFrame encodes r, in its newest version, as the value of a log record and appends it to dst.
 func appendFrame(dst []byte, r Record) []byte {
 	r.SetVersion(r.MaxVersion())
 	return wire.AppendMetadataRecord(dst, r)
@@ -55,7 +55,8 @@ func changeHeaders(by messages.Requester, claim int32) []batch.RecordHeader {
 	}, func(h batch.RecordHeader) bool { return len(h.Value) == 0 })
 }
 
-// appendBatch encodes c as one batch. The journal assigns its base offset and leader epoch later.
+// appendBatch encodes c as one batch and appends it to dst. The base offset and leader epoch are
+// assigned later, when the batch is written to the log.
 func appendBatch(dst []byte, c Change, nowMillis int64) ([]byte, error) {
 	if len(c.Records) == 0 {
 		return nil, fmt.Errorf("%w: a change without records", ErrBadRecord)

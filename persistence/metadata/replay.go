@@ -125,8 +125,8 @@ func (s *Store) applyNextChunk(ctx context.Context) (more bool, err error) {
 	return true, nil
 }
 
-// skipToSnapshot loads a peer's snapshot when the log starts after the current image. Subscribers
-// receive all skipped changes as one delta.
+// skipToSnapshot obtains and loads a peer's snapshot when the log no longer has the next records to
+// apply. start is the log start offset. Subscribers receive all skipped changes as one delta.
 func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	old := s.Image()
 	missed := fmt.Errorf("%w: it starts at offset %d, the image is at %d", ErrMissed, start, old.Offset())
@@ -149,7 +149,8 @@ func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	s.mu.Unlock()
 	s.snap.wait()
 	s.snap.last, s.snap.records, s.snap.bytes = img.Offset(), 0, 0
-	s.snap.requestPurge(img.Offset() + 1) // the skipped records may have rotated the encryption key, so delete the files with older secrets
+	// The skipped records may have changed the encryption key, so delete files with older secrets.
+	s.snap.requestPurge(img.Offset() + 1)
 	s.publish(fullDelta(old, img))
 	return nil
 }
@@ -184,7 +185,7 @@ func fullDelta(old, img *Image) Delta {
 func (s *Store) applyBatch(h batch.Header, b []byte) error {
 	old := s.Image()
 	if h.LastOffset() <= old.Offset() {
-		return nil // the snapshot already covers this batch
+		return nil // the image already includes this batch
 	}
 	if h.BaseOffset <= old.Offset() {
 		return fmt.Errorf("%w: image at offset %d ends inside it", ErrBadRecord, old.Offset())
@@ -311,8 +312,8 @@ func (s *Store) fail(err error) {
 }
 
 // recordStaleBatch records that the batch ending at offset came from a fenced controller and was
-// ignored, so that a waiting Append can return ErrStale. The set is cleared when it is full,
-// because no Append removes the entries for other nodes' batches.
+// ignored, so that a waiting Append can return ErrStale. Append removes only the entries for this
+// node's batches, so the set is cleared at 1024 entries to keep it from growing forever.
 func (s *Store) recordStaleBatch(offset int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -152,7 +152,8 @@ func OpenScram(ring *secrets.Ring, u ScramUser, c messages.ScramCredential) (mes
 	return c, nil
 }
 
-// secretRecords calls add for all mirror configs, broker configs and SCRAM credentials.
+// secretRecords calls add with every record of the image that can contain a secret: all mirror
+// configs, broker configs and SCRAM credentials.
 func (i *Image) secretRecords(add func(Record)) {
 	i.emitMirrorAndBrokerRecords(add)
 	for _, u := range i.ScramUsers() {
@@ -201,17 +202,18 @@ func (i *Image) Undecryptable(ring *secrets.Ring) []error {
 	return out
 }
 
-// Re-encrypting all secrets at once could exceed the message size limit between nodes. Reseal
-// therefore stops at resealBytes, counting each record as its secrets plus resealRecordOverhead.
-// Encryption then adds about a third.
+// Re-encrypting all secrets in one batch could exceed the message size limit between nodes. Reseal
+// therefore stops at resealBytes, counting each record as the size of its secrets plus
+// resealRecordOverhead. The encrypted batch is about a third larger than that.
 const (
 	resealBytes          = 4 << 20
 	resealRecordOverhead = 512
 )
 
-// Reseal returns plaintext records for secrets that are not encrypted with the ring's primary key.
-// Pass them to [Seal], append them, and repeat until none are left. It skips secrets that cannot
-// be decrypted, and returns nothing for a nil ring.
+// Reseal helps to re-encrypt the secrets that are not encrypted with the ring's primary key. It
+// returns records that set those secrets in plaintext, up to about resealBytes per call. Pass the
+// records to [Seal], append them, and repeat until Reseal returns none. It skips secrets that
+// cannot be decrypted, and returns nothing for a nil ring.
 func (i *Image) Reseal(ring *secrets.Ring) []Record {
 	if ring == nil {
 		return nil

@@ -37,9 +37,10 @@ func (s *Store) verifyPurge(snapshotEnd int64) error {
 	return nil
 }
 
-// hasOutdatedSecrets reports whether a segment or snapshot contains an outdated secret. A secret is
-// outdated if its encryption key is no longer in use, or if it is plaintext although no current
-// secret is. The result is false if no key is configured and the image has no secrets.
+// hasOutdatedSecrets reports whether a segment or snapshot contains an outdated secret. An
+// encrypted secret is outdated if its key is neither the configured key nor used by a current
+// secret. A plaintext secret is outdated if all current secrets are encrypted. The result is false
+// if no key is configured and there are no current secrets.
 func (s *Store) hasOutdatedSecrets() (bool, error) {
 	keysInUse := s.Image().SecretCounts()
 	if s.opts.SecretsKey != "" {

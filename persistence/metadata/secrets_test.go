@@ -94,7 +94,8 @@ func TestMovedCiphertextCannotBeDecrypted(t *testing.T) {
 	}
 }
 
-// Reseal moves plaintext secrets and those under older keys to the primary key, exactly once.
+// Reseal and Seal together encrypt plaintext secrets, and secrets under older keys, with the
+// primary key. A second Reseal then finds nothing to do.
 func TestResealEncryptsSecretsWithPrimaryKey(t *testing.T) {
 	img := mustApply(t, EmptyImage(), secretRecords()).New
 	require.Equal(t, map[string]int{"": 3}, img.SecretCounts())
@@ -116,8 +117,8 @@ func TestResealEncryptsSecretsWithPrimaryKey(t *testing.T) {
 	require.Empty(t, img.Reseal(secretstest.Ring(t, 3)), "undecryptable secrets are skipped")
 }
 
-// After encryption is enabled, no file may contain the plaintext. An interrupted purge resumes
-// after a restart.
+// After encryption is enabled, the store must delete every file that contains a secret in
+// plaintext. If a crash interrupts that purge, it resumes after the restart.
 func TestOutdatedSecretsArePurged(t *testing.T) {
 	ring, dir := secretstest.Ring(t, 1), t.TempDir()
 	p := newFakePartition()
@@ -152,7 +153,8 @@ func TestOutdatedSecretsArePurged(t *testing.T) {
 const purgedMessage = "purged outdated secrets from this node's metadata log and snapshots"
 
 // The encryption key is rotated while the files with outdated secrets are being purged, and again
-// just as that purge finishes. The last purge must run although no further change triggers it.
+// just as that purge finishes. The store must purge the files once more for the last rotation, even
+// though no later metadata change prompts it.
 func TestKeyRotationDuringPurgeTriggersAnotherPurge(t *testing.T) {
 	rings := []*secrets.Ring{secretstest.Ring(t, 1), secretstest.Ring(t, 2, 1), secretstest.Ring(t, 3, 2)}
 	p := newFakePartition()
@@ -189,8 +191,8 @@ func TestKeyRotationDuringPurgeTriggersAnotherPurge(t *testing.T) {
 	}, 30*time.Second, time.Millisecond)
 }
 
-// The code decrypts only the configs of mirrors, so no other resource may have a dynamic password
-// config.
+// Only mirror configs are decrypted before use. So for every other resource type, it must be
+// impossible to set a sensitive config dynamically.
 func TestOnlyMirrorsHaveSecrets(t *testing.T) {
 	for _, kind := range []messages.ResourceType{messages.ResourceTopic, messages.ResourceBroker, messages.ResourceGroup, messages.ResourceClientMetrics} {
 		set := configSet(kind)

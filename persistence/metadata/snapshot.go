@@ -44,7 +44,7 @@ const (
 
 // snapshotter tracks when the next snapshot is due.
 type snapshotter struct {
-	last    int64 // last log offset that the newest snapshot covers; -1 if there is none
+	last    int64 // last log offset included in the newest snapshot; -1 if there is none
 	records int64 // records and bytes applied since that snapshot
 	bytes   int64
 	epoch   int32         // leader epoch of the last batch
@@ -54,7 +54,7 @@ type snapshotter struct {
 	purge bool
 	// rekeyed is the offset after the latest batch that changed a secret's encryption key. The
 	// snapshot goroutine sets purgedTo to its snapshot's end offset once no file contains outdated
-	// secrets.
+	// secrets. The purge is complete when purgedTo reaches rekeyed.
 	rekeyed  int64
 	purgedTo atomic.Int64
 }
@@ -118,9 +118,9 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 	}()
 }
 
-// writeSnapshot durably writes a snapshot, then deletes the snapshots and segments that are no
-// longer needed. With purge, it keeps only the new snapshot, and rolls the log so that the active
-// segment can be deleted too.
+// writeSnapshot durably writes a snapshot. It then deletes all but the two newest snapshots, and
+// the log below the older of the two. If purge is set, to get rid of outdated secrets, it keeps
+// only the new snapshot, and rolls the log so that the active segment can be deleted too.
 func (s *Store) writeSnapshot(ctx context.Context, img *Image, epoch int32, purge bool) error {
 	name := snapshotName(img.Offset()+1, epoch)
 	path := filepath.Join(s.opts.Dir, name)

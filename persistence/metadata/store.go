@@ -20,7 +20,7 @@ type Journal interface {
 	// AppendInternal appends whole batches, assigns their offsets and leader epoch,
 	// and returns when they are committed and durable.
 	AppendInternal(ctx context.Context, batches []byte) (persistence.AppendInfo, error)
-	// RaiseLogStart drops the log below offset, which snapshots cover.
+	// RaiseLogStart deletes the log below offset, once a snapshot has replaced those records.
 	RaiseLogStart(ctx context.Context, offset int64) error
 	// Roll starts a new segment on this node, so that the previous one can be deleted.
 	Roll(ctx context.Context) error
@@ -63,9 +63,9 @@ type Options struct {
 	// SecretsKey is the id of the key that secrets are encrypted with, "" for none.
 	SecretsKey string
 
-	// Missed is called from the replay goroutine when records that the store has not applied are
-	// no longer in the log (see ErrMissed). It must place a snapshot that covers those records in
-	// Dir. If Missed is nil or fails, replay stops permanently.
+	// Missed is called from the replay goroutine when records that the store has not applied are no
+	// longer in the log (see ErrMissed). It must place a snapshot that includes the effect of those
+	// records in Dir. If Missed is nil or fails, replay stops permanently.
 	Missed func(ctx context.Context) error
 	// Failed is called with the error that permanently stopped replay. It must not block.
 	Failed func(error)
@@ -143,8 +143,8 @@ type subscription struct {
 // Open loads the newest valid snapshot, replays the log up to the high watermark and then follows
 // it until Close. ctx applies only to the initial load.
 //
-// The error wraps persistence.ErrCorrupt if no valid snapshot covers the records below the log
-// start, and ErrUnknownRecord if a newer release wrote the log.
+// The error wraps persistence.ErrCorrupt if records below the log start are in no valid snapshot,
+// and ErrUnknownRecord if a newer release wrote the log.
 func Open(ctx context.Context, opts Options) (*Store, error) {
 	if err := opts.Validate(); err != nil {
 		return nil, err

@@ -74,7 +74,8 @@ func putFile(fsys persistence.FS, path string, content []byte) error {
 	return nil
 }
 
-// SnapshotsReach reports whether the snapshots in dir cover all records below logStart.
+// SnapshotsReach reports whether the newest valid snapshot in dir ends at or after logStart, so
+// that it can replace the records deleted from the log. It is always true if logStart is 0.
 func SnapshotsReach(fsys persistence.FS, dir string, logStart int64) (bool, error) {
 	if logStart == 0 {
 		return true, nil

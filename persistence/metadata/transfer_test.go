@@ -13,8 +13,8 @@ import (
 	"kagami/persistence"
 )
 
-// Without Options.Missed, a gap in the log stops replay and leaves the image unchanged. The store
-// can be reopened with a peer's snapshot.
+// If the log no longer has the next records to apply and Options.Missed is not set, replay stops
+// and leaves the image unchanged. The store can be reopened with a peer's snapshot.
 func TestReplayStopsWhenUnappliedRecordsAreGone(t *testing.T) {
 	from := newFakePartition()
 	dir := t.TempDir()
@@ -62,8 +62,9 @@ func TestReplayStopsWhenUnappliedRecordsAreGone(t *testing.T) {
 	require.Empty(t, failed)
 }
 
-// With Options.Missed, the store bridges a gap with a peer's snapshot. It notifies subscribers
-// once and remembers which offsets it skipped.
+// If the log no longer has the next records to apply, the store continues from the peer's snapshot
+// that Options.Missed provides. It notifies subscribers once and remembers which offsets it
+// skipped.
 func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 	from := newFakePartition()
 	dir, own := t.TempDir(), t.TempDir()

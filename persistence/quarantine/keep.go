@@ -20,7 +20,7 @@ type Request struct {
 	persistence.Info
 	From, To int64
 	Removal  messages.Removal
-	// Lineage identifies the log's history and changes with every truncation. As long as it stays
+	// Lineage is a number that the caller changes whenever the log is truncated. As long as it stays
 	// the same, an offset always refers to the same record.
 	Lineage int64
 	// Scope is a label chosen by the caller. Requests with the same partition, Lineage and Scope
@@ -37,7 +37,8 @@ func (r Request) entryID() string {
 }
 
 // Keep durably adds the requested records to a quarantine entry. It skips offsets that the entry
-// already covers, so it can be repeated after a crash. Errors wrap persistence.ErrStorage.
+// already has, so it can be repeated after a crash. It does nothing if the quarantine is disabled
+// (Limits.RetentionMillis is 0). Errors wrap persistence.ErrStorage.
 func (s *Store) Keep(log persistence.Log, r Request) error {
 	if s.limits.Load().RetentionMillis == 0 {
 		return nil
@@ -117,9 +118,9 @@ func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
 	return s.saveManifest(m)
 }
 
-// growLastSegment extends the entry's last segment by e and returns true if both are adjacent
-// ranges of the same file. This avoids one hard link per step when the log start advances in small
-// steps.
+// growLastSegment extends the last segment of the quarantine entry m by the byte range e, and
+// returns true, if the two are adjacent ranges of the same file. This avoids creating another hard
+// link to the same file each time the log start advances a little.
 func (s *Store) growLastSegment(m *manifest, e persistence.Extent) bool {
 	if len(m.Segments) == 0 {
 		return false

@@ -18,7 +18,8 @@ const policiesFile = "policies.json"
 const clockSkewMillisMax = 60_000
 
 // A retention.ms below purgeRetentionMillis is taken as an attempt to empty the topic, or as a
-// mistake, rather than as the topic's normal retention.
+// mistake, rather than as the topic's normal retention. If a topic has such a value when it is
+// first seen, the records that the source deletes are still quarantined.
 const purgeRetentionMillis = 1000
 
 // estimateMargin inflates the estimated size of the records that are not mirrored yet, which may be
@@ -85,10 +86,10 @@ func estimateSourceBytesFrom(log persistence.Log, from, sourceEnd int64) (int64,
 	return local + int64(estimateMargin*float64(all)/float64(end-start)*float64(sourceEnd-end)), err
 }
 
-// policyHistory holds a topic's current cleanup settings and recently replaced ones that kept more
-// data. Config sync often copies a shortened retention before the source deletes anything. The
-// earlier settings are kept because, judged by the current ones alone, the deletion would look like
-// ordinary retention and would not be quarantined.
+// policyHistory holds a topic's current cleanup settings, and recently replaced settings that
+// retained more data. If someone shortens the retention on the source, config sync often copies the
+// new value before the source deletes anything. By the new value alone, the deletion would look
+// like ordinary retention. The earlier settings reveal it, so that the records are quarantined.
 type policyHistory struct {
 	Key      messages.PartitionKey `json:"key"`
 	Current  Policy                `json:"current"`
@@ -110,9 +111,9 @@ func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy)
 	switch {
 	case !known || h.Key != key:
 		h = policyHistory{Key: key}
-		// The retention may have been lowered to empty the topic just before mirroring started.
-		// Assume that it was unlimited before, so that the records that the source deletes are
-		// quarantined.
+		// The topic is new to the store. A very short retention may have been set to empty the topic
+		// just before mirroring started. Assume that the retention was unlimited before, so that the
+		// records that the source deletes are quarantined.
 		if p.RetentionMillis >= 0 && p.RetentionMillis < purgeRetentionMillis {
 			h.Replaced = []replacedPolicy{{Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: p.Compacts}, s.opts.Clock.Now()}}
 		}

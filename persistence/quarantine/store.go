@@ -128,7 +128,8 @@ func (s *Store) loadEntry(id string) error {
 	case m.Version != formatVersion || m.ID != id:
 		return fmt.Errorf("not a manifest of version %d for this directory", formatVersion)
 	}
-	for len(m.Segments) > 0 { // skip segments that were deleted to free space just before a crash, but that the manifest still lists
+	// Skip leading segments that were deleted for space just before a crash but are still listed.
+	for len(m.Segments) > 0 {
 		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) || !slices.Contains(evictable, m.Reason) {
 			s.entries[id] = m.withTotals()
 			return nil

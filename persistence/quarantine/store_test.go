@@ -36,7 +36,8 @@ type fixture struct {
 
 func (f *fixture) Now() time.Time { return f.now }
 
-// newFixture writes batches of two records, a minute apart.
+// newFixture returns a fixture whose log has the given number of batches. Each batch has two
+// records and is a minute newer than the previous one.
 func newFixture(t *testing.T, batches int) *fixture {
 	t.Helper()
 	g := &fixture{t: t, fs: faultfs.New(), now: time.UnixMilli(100 * hourMillis), free: 1 << 40}

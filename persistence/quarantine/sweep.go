@@ -23,7 +23,8 @@ const (
 // eviction.
 var evictable = []messages.RemovalReason{messages.RemovalSourceDeleted, messages.RemovalSourceGap, messages.RemovalReplicaRepair}
 
-// Drop durably deletes an entry of a topic. It does nothing if there is no such entry.
+// Drop durably deletes the quarantine entry with the given id, if it belongs to topic. It does
+// nothing if there is no such entry. principal names the requester in the log message.
 func (s *Store) Drop(topic, id, principal string) error {
 	return s.deleteWhere("dropped by "+principal, func(m manifest) bool { return m.ID == id && m.Topic == topic })
 }
@@ -78,7 +79,8 @@ func (s *Store) removeDir(id string) error {
 			return err
 		}
 		err := errors.Join(fsys.Rename(dir, dir+deletedSuffix), fsys.SyncDir(s.dir))
-		if errors.Is(err, syscall.ENOSPC) { // eviction must work on a full disk
+		if errors.Is(err, syscall.ENOSPC) {
+			// The disk is too full for the rename, so delete the directory directly.
 			err = fsys.RemoveAll(dir)
 		}
 		if err != nil {

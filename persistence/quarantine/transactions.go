@@ -9,8 +9,8 @@ import (
 	"kagami/persistence"
 )
 
-// transaction covers the transactional batches of a producer in [From, To). For an open
-// transaction, To is the log end at which it was last seen open.
+// transaction identifies the transactional batches that a producer wrote in the offsets [From, To).
+// For an open transaction, To is the log end offset at the last time it was seen to be open.
 type transaction struct {
 	Producer int64 `json:"producerId"` // batch.NoProducer stands for all producers
 	From     int64 `json:"startOffset"`
@@ -49,8 +49,8 @@ func (m *manifest) addTransactions(log persistence.Log, from, to int64) error {
 	return err
 }
 
-// Undecided returns the partitions that need a call of [Store.Resolve], because the source deleted
-// records of a transaction whose outcome the quarantine does not know yet.
+// Undecided returns the partitions for which [Store.Resolve] must be called. These have records
+// that were quarantined, because the source deleted them, while their transaction was still open.
 func (s *Store) Undecided() map[messages.PartitionKey]bool {
 	keys := map[messages.PartitionKey]bool{}
 	for _, m := range s.matchingEntries(manifest.awaitsTxnOutcome) {
@@ -79,7 +79,9 @@ func (s *Store) resolveOpenTransactions(log persistence.Log, id string) error {
 	before := m.Open
 	m.Aborted, m.Open = slices.Clip(m.Aborted), nil
 	for _, t := range before {
-		if t.To < log.LogStart() || t.To >= log.End() { // leave the transaction open: its marker may already be deleted, or nothing was appended since the last check
+		if t.To < log.LogStart() || t.To >= log.End() {
+			// Leave it open: its marker may have been deleted, or the log has not grown since the last
+			// check.
 			m.Open = append(m.Open, t)
 			continue
 		}

@@ -10,8 +10,9 @@ import (
 // foundation lists the packages that any package may import.
 const foundation = "messages internal/clock internal/config internal/invariant internal/protection internal/security internal/suggest"
 
-// mayImport lists what a package may import besides the foundation and its parent packages. A
-// path includes its subpackages. A package without an entry uses that of its nearest parent.
+// mayImport lists what each package may import besides its parent packages and those in the
+// foundation constant. A path includes its subpackages. A package without an entry uses the entry
+// of its nearest parent.
 var mayImport = map[string]string{
 	"messages":    "",
 	"internal":    "",

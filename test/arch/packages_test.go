@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-// listed is the part of `go list -json` that the rules need.
+// listed holds the fields of `go list -json` output that these tests use.
 type listed struct {
 	ImportPath string
 	Dir        string
@@ -97,7 +97,8 @@ func generated(name string, b []byte) bool {
 	return strings.HasPrefix(name, "zz_") || strings.HasSuffix(name, ".pb.go") || strings.Contains(string(b[:min(len(b), 400)]), "Code generated ")
 }
 
-// An actor accesses its state only in Receive, and state machines are single-threaded.
+// Packages under actors and fsm must not use a mutex. They need none, because an actor accesses its
+// state only in Receive and state machines are single-threaded.
 func TestNoMutexInActors(t *testing.T) {
 	for _, p := range packages(t) {
 		if !within(p.path(), "actors fsm") || isTestSupport(p.path()) {

@@ -29,13 +29,14 @@ type NodeLoss struct {
 	CPU      time.Duration // CPU time of the two survivors
 }
 
-// String describes the stages of the recovery.
+// String formats the recovery times for the notes column of the report.
 func (l NodeLoss) String() string {
 	return fmt.Sprintf("led %d; detected %s, assigned %s, serving %s, half fetching %s; CPU %s", l.Led,
 		formatSeconds(l.Detected), formatSeconds(l.Assigned), formatSeconds(l.Serving), formatSeconds(l.Half), formatSeconds(l.CPU))
 }
 
-// recoveryWatcher polls the surviving nodes and records the stages of their recovery.
+// recoveryWatcher polls the surviving nodes after a node was killed, and records the durations in
+// NodeLoss.
 type recoveryWatcher struct {
 	start   time.Time
 	dead    int32
@@ -47,7 +48,8 @@ type recoveryWatcher struct {
 	loss *NodeLoss
 }
 
-// watchInterval is the polling interval. It trades resolution against load on the nodes.
+// watchInterval is the polling interval. A shorter one would give more precise times but put more
+// load on the nodes.
 const watchInterval = 25 * time.Millisecond
 
 // newRecoveryWatcher returns a watcher that waits for the log end offsets in want.

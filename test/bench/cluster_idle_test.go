@@ -132,7 +132,8 @@ func measureIdle(ctx context.Context, t *testing.T, i *ClusterIdle) {
 	profiled()
 }
 
-// awaitSteadyCPU waits until CPU usage levels off after the initial checkpoints and flushes.
+// awaitSteadyCPU waits, for at most 30 seconds, until the nodes' CPU usage stops falling after the
+// initial checkpoints and flushes.
 func awaitSteadyCPU(ctx context.Context, t *testing.T, c *e2e.Cluster) {
 	t.Helper()
 	const samples, tolerance = 10, 0.15 // The tolerance is in CPU cores, summed over all nodes.
@@ -146,7 +147,7 @@ func awaitSteadyCPU(ctx context.Context, t *testing.T, c *e2e.Cluster) {
 	}
 }
 
-// loggedDuration parses the duration field of a log line, or returns 0.
+// loggedDuration parses the "took" field of a log line, or returns 0.
 func loggedDuration(fields string) time.Duration {
 	_, rest, _ := strings.Cut(fields, `"took": "`)
 	text, _, _ := strings.Cut(rest, `"`)
@@ -251,8 +252,8 @@ func (s *idleSource) measureStop(ctx context.Context, t *testing.T, adm *client.
 	i.Stopped = s.awaitPartitions(ctx, t, adm, start, func(p client.DescribedPartition) bool { return p.State == "STOPPED" })
 }
 
-// awaitPartitions polls until ok holds for every partition. To limit the load of polling, it pauses
-// three times as long as each request took.
+// awaitPartitions polls until ok returns true for every partition, and returns the time since
+// start. To limit the load of polling, it pauses three times as long as each request took.
 func (s *idleSource) awaitPartitions(ctx context.Context, t *testing.T, adm *client.Client, start time.Time, ok func(client.DescribedPartition) bool) time.Duration {
 	t.Helper()
 	ctx, cancel := context.WithTimeoutCause(ctx, clusterTimeout, errors.New("timed out waiting for the partitions"))

@@ -23,9 +23,9 @@ const (
 	partitionBytesMax = 1 << 20
 )
 
-// FetchAll reads a topic from a single broker with sequential Fetch requests and no validation. If
-// dir is not empty, it writes each partition to a file there. It returns the total size of the
-// complete batches.
+// FetchAll reads a topic from a single broker with sequential Fetch requests, without validating
+// the batches. If dir is not empty, it writes each partition to a file there. It returns the number
+// of bytes read, not counting partial batches.
 func FetchAll(ctx context.Context, bootstrap, topic, dir string) (int64, error) {
 	side, err := e2e.NewSide("A", bootstrap)
 	if err != nil {
@@ -121,7 +121,8 @@ func (p partitionFiles) close() {
 	}
 }
 
-// completeBatches returns the total size and the last offset of the complete batches in b.
+// completeBatches returns the total size and the last offset of the batches in b, ignoring a
+// partial batch at the end.
 func completeBatches(b []byte) (n, last int64) {
 	const overhead, posLength, posLastDelta, header = 12, 8, 23, 61
 	for len(b) >= header {

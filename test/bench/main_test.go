@@ -173,9 +173,9 @@ func profileCPU(ctx context.Context, node *e2e.Node) ([]byte, error) {
 	return io.ReadAll(resp.Body)
 }
 
-// warmMemoryPages touches free memory and releases it again, so that the page cache gets pages that
-// have been used before. In a virtual machine, the first use of a page causes a page fault on the
-// host, and those faults would dominate the measurement.
+// warmMemoryPages writes to free memory and releases it again, so that the page cache later gets
+// pages that have been used before. In a virtual machine, the first use of a page causes a page
+// fault on the host, and those faults would dominate the measurement.
 func warmMemoryPages(t *testing.T, bytes int64) {
 	t.Helper()
 	free, err := proc.FreeMemory()

@@ -87,7 +87,8 @@ func (b *bench) measureThroughput(sizes []int, megabytes int) {
 	}
 }
 
-// measureFetchOnly measures a bare fetch loop. It discards a first run that warms the page cache.
+// measureFetchOnly measures a loop that fetches the topic and discards the data. It returns the
+// number of bytes fetched. A first, unreported run warms the page cache.
 func (b *bench) measureFetchOnly(topic string, partitions int) int64 {
 	b.t.Helper()
 	b.runFetchProcess(topic, partitions, fetchOnly, "")

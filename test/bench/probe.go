@@ -30,9 +30,10 @@ type ProbeOptions struct {
 	Start     time.Time // time from which the durations in Accepted are measured
 }
 
-// ProbeWritable produces one record to every partition, retrying those that are read-only or have no
-// leader. Between rounds it waits 10 ms plus 25 µs per remaining partition, so that probing does
-// not slow down the node. That pause limits the resolution of the result.
+// ProbeWritable measures when partitions begin to accept writes. It produces one record to every
+// partition, retrying those that are read-only or have no leader. Between rounds it waits 10 ms
+// plus 25 µs per remaining partition, so that probing does not slow down the node. That pause
+// limits the resolution of the result.
 func ProbeWritable(ctx context.Context, o ProbeOptions) (Accepted, error) {
 	const pause, pauseEach = 10 * time.Millisecond, 25 * time.Microsecond
 	cl, err := kgo.NewClient(kgo.SeedBrokers(o.Bootstrap))

@@ -84,7 +84,8 @@ func (b *targets) selected(rows ...string) bool {
 	return slices.ContainsFunc(b.rows, func(row string) bool { return row == "all" || slices.Contains(rows, row) })
 }
 
-// target formats a benchmark's goal and whether result meets it.
+// target returns the text for the report's Target column: a benchmark's goal and whether result
+// meets it.
 type target func(result float64) string
 
 var verdicts = map[bool]string{true: "met", false: "**missed**"}

@@ -91,7 +91,7 @@ func measureThrottle(ctx context.Context, t *testing.T, rate, partitions, window
 	}
 	tick := time.NewTicker(window)
 	defer tick.Stop()
-	<-tick.C // Skip the first window, whose quota is used in one burst.
+	<-tick.C // Skip the first window, in which the node uses its initial allowance in one burst.
 	before, start := copied(), time.Now()
 	for range windows {
 		<-tick.C

@@ -48,8 +48,9 @@ func TestWANLinkUtilization(t *testing.T) {
 	}
 }
 
-// measureWANThroughput returns the throughput in bytes per second, excluding the first tenth of the
-// data.
+// measureWANThroughput mirrors size bytes from a stub source over a simulated link with the given
+// round-trip time and bandwidth. It returns the throughput in bytes per second, excluding the first
+// tenth of the data.
 func measureWANThroughput(ctx context.Context, t *testing.T, dest *system, roundTrip time.Duration, rate int64, partitions int, size int64) float64 {
 	t.Helper()
 	const batchBytes = 64 << 10

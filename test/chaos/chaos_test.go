@@ -129,8 +129,8 @@ func (fix *fixture) checkRestartKeepsStates() {
 	fix.poll(settleWithin, "every partition MIRRORING again", fix.checkAllMirroring)
 }
 
-// failover stops all topics while the source is dead, unreachable or healthy, and then swaps
-// the nodes' roles.
+// failover stops mirroring all topics while the source is dead, unreachable or healthy. It checks
+// the resulting logs, and then makes the destination the new source.
 func (fix *fixture) failover() {
 	fix.t.Helper()
 	names := fix.topicNames("t")
@@ -140,7 +140,7 @@ func (fix *fixture) failover() {
 		})
 	}
 	loss := fix.rng.IntN(3)
-	if loss > 0 { // Write records that the destination never receives.
+	if loss > 0 { // Write records to the source that the destination never receives.
 		fix.setNetworkFault(proxy.BlackHole)
 		for _, name := range names {
 			fix.startSourceProducer(name)
@@ -209,9 +209,10 @@ func (fix *fixture) stopAll(names []string) {
 	fix.tracef("stopped in %s", time.Since(begun).Round(time.Millisecond))
 }
 
-// checkStopped verifies that each log ends with a control batch whose leader epoch exceeds the
-// last mirror epoch, and that the batch before it has exactly the last mirror epoch. It returns
-// the last mirror epochs.
+// checkStopped verifies the destination's logs after a failover. Each must end with a control batch
+// (MIRROR_PID_RESET) in a higher leader epoch than the reported last mirror epoch. The batch before
+// that one must have exactly the last mirror epoch. checkStopped returns the last mirror epochs by
+// topic and partition.
 func (fix *fixture) checkStopped(names []string) map[string]map[int32]int32 {
 	fix.t.Helper()
 	const controlBit = 1 << 5
@@ -268,8 +269,8 @@ func (fix *fixture) checkPrefix(names []string) map[string]map[int32]int64 {
 	return out
 }
 
-// deleteMirror deletes the mirror, which also deletes its last mirror epochs. Without those epochs,
-// the next failback needs --force.
+// deleteMirror deletes the mirror, and with it the stored last mirror epochs, which tell a failback
+// where the logs diverge. The next failback therefore needs --force.
 func (fix *fixture) deleteMirror() {
 	fix.t.Helper()
 	ctx, cancel := fix.requestContext()

@@ -52,8 +52,9 @@ func (fix *fixture) deleteSourceTopic(again bool) {
 	}
 }
 
-// checkDisposableTopics verifies that topics deleted or recreated on the source are FAILED and
-// that the others are mirroring. It then deletes all disposable topics.
+// checkDisposableTopics checks the topics that newDisposableTopic created. Those that were deleted
+// or recreated on the source must be FAILED, and the others must be mirroring. It then deletes all
+// of these topics.
 func (fix *fixture) checkDisposableTopics() {
 	fix.t.Helper()
 	for _, name := range fix.topicNames("v") {

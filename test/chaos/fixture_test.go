@@ -156,8 +156,8 @@ func (c *cluster) usable() bool { return c.up && !c.frozen }
 
 // fixture holds two clusters. nodes[src] is the current source.
 type fixture struct {
-	// force makes start requests use --force. It is set after a failover whose mirror was deleted,
-	// because the failback then finds no last mirror epochs.
+	// force makes start requests use --force. It is set if the mirror was deleted after a failover,
+	// because the failback then cannot tell where the logs diverge.
 	force bool
 
 	t       *testing.T
@@ -259,7 +259,7 @@ func (fix *fixture) randomTopic(prefix string) string {
 	return names[fix.rng.IntN(len(names))]
 }
 
-// newTopic creates a source topic and begins tracking it.
+// newTopic creates a source topic and adds it to fix.topics.
 func (fix *fixture) newTopic(prefix string, partitions int32) error {
 	name := fmt.Sprintf("%s-%d", prefix, fix.created)
 	fix.created++

@@ -308,7 +308,8 @@ func TestNodeSkipsCorruptSnapshots(t *testing.T) {
 	w.shutDown()
 }
 
-// triggerSnapshot writes 10,000 metadata records, enough to trigger a snapshot.
+// triggerSnapshot changes topic configs 10,000 times, which makes the node write a metadata
+// snapshot.
 func (fix *fixture) triggerSnapshot() {
 	fix.t.Helper()
 	keys := []string{

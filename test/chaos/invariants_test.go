@@ -195,8 +195,8 @@ func (fix *fixture) checkStored(c *cluster, prefix string) {
 	}
 }
 
-// checkEpochs verifies that batch epochs on the destination never decrease or exceed the
-// leader epoch.
+// checkEpochs verifies that the epochs of the destination's batches never decrease and never exceed
+// the partition's leader epoch.
 func (fix *fixture) checkEpochs() {
 	fix.t.Helper()
 	ctx, cancel := fix.requestContext()

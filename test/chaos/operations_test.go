@@ -21,9 +21,9 @@ import (
 	"kagami/test/kafka/proxy"
 )
 
-// op is an operation that the test picks at random, in proportion to its weight. Its requests may
-// fail, because a node may be down or unreachable. Invariants are checked only after a series of
-// operations.
+// op is an operation that the test picks at random, in proportion to its weight. The operation's
+// requests may fail, because a node may be down or unreachable. The test therefore checks its
+// invariants only after a series of operations.
 type op struct {
 	name   string
 	weight int
@@ -137,8 +137,8 @@ func (fix *fixture) requestForRandomTopic(what string) {
 	}
 }
 
-// stopRandomTopic stops a random topic, which must become writable regardless of the source's
-// condition.
+// stopRandomTopic fails over a random topic, which must become writable even if the source is down
+// or unreachable.
 func (fix *fixture) stopRandomTopic() {
 	name := fix.randomTopic("t")
 	if name == "" || !fix.dest().usable() {

@@ -19,8 +19,8 @@ import (
 )
 
 // The source loses records that were mirrored but not yet flushed to its disk, and reuses their
-// offsets. The destination must stop fetching and keep its records until a forced recovery, after
-// which it must match the source.
+// offsets. The destination must stop fetching and keep its records until an operator forces a
+// recovery. Its log must then equal the source's.
 func TestSourcePowerLossNeedsForcedRecovery(t *testing.T) {
 	t.Parallel()
 	for name, more := range map[string]int{"fewer records than before": 5, "more records than before": 60} {

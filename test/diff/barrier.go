@@ -26,13 +26,13 @@ var metadataWrites = []kmsg.Key{
 	kmsg.ElectLeaders, kmsg.AlterPartitionAssignments, kmsg.UnregisterBroker, kmsg.FindCoordinator,
 }
 
-// metadataBarrier gives the script read-your-writes consistency on Kafka, whose controller
-// acknowledges a change before the broker has applied it. Kagami needs no barrier: a node
-// applies a change before it responds, and the comparison checks that.
+// metadataBarrier makes a test wait until Kafka's broker has applied earlier metadata changes. That
+// is needed because Kafka's controller acknowledges a change before the broker has applied it.
+// Kagami must apply a change before it responds, so the test does not wait for Kagami.
 type metadataBarrier struct {
 	admin  *side // super user's connection to Kafka, which wait uses to set and read a topic config
 	dirty  bool  // set after a metadata change, until Kafka's broker is known to have applied it
-	marker int64 // last retention.ms value written to the barrier topic to detect that the broker has caught up
+	marker int64 // last value that wait wrote to the retention.ms config of barrierTopic
 }
 
 func newKafkaSide(addr, prefix string) *side {
@@ -59,9 +59,9 @@ func (b *metadataBarrier) beforeStep(key int16) error {
 // coordinators. It sets a topic config to a new marker value and polls until the broker reports
 // that value.
 //
-// wait does this twice, because the broker updates its metadata cache before it passes the same
-// records to its replicas, coordinators and authorizer. The second marker arrives in a later
-// metadata update, so seeing that marker proves that the first update is complete.
+// One marker is not enough, because the broker updates its metadata cache before it passes the same
+// records to its replicas, coordinators and authorizer. So wait sets a second marker. The broker
+// applies that one in a later metadata update, which proves that the first update is complete.
 func (b *metadataBarrier) wait() error {
 	if b == nil {
 		return nil

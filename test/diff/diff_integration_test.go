@@ -29,14 +29,14 @@ const (
 	onlyEnv   = "KAGAMI_DIFF_ONLY" // report only APIs whose name contains this value
 )
 
-// TestResponsesMatchKafka runs the script against Kafka and Kagami and fails on any difference that
-// knownDifferences does not explain.
+// TestResponsesMatchKafka sends all requests of script() to Kafka and to Kagami. It fails if the
+// responses differ in a way that knownDifferences does not list.
 func TestResponsesMatchKafka(t *testing.T) {
 	checkDifferences(t, runSteps(t, startKafkaAndKagami(t), script()), knownDifferences(), true)
 }
 
-// startKafkaAndKagami starts both clusters. In every pair in this package, index 0 is Kafka and index 1 is
-// Kagami.
+// startKafkaAndKagami starts both clusters, unless the environment names running ones, and returns
+// a connection to each. In every pair in this package, index 0 is Kafka and index 1 is Kagami.
 func startKafkaAndKagami(t *testing.T) [2]*side {
 	t.Helper()
 	prefix := "d" + strconv.FormatInt(time.Now().UnixNano(), 36) + "-"
@@ -88,7 +88,8 @@ func supportedVersions(t *testing.T, s *side) map[int16][2]int16 {
 	return out
 }
 
-// versionsOf returns the API versions in which a step is sent.
+// versionsOf returns the API versions in which to send a step's request. supported holds the
+// minimum and maximum version of each API key, for each cluster.
 func versionsOf(st step, supported [2]map[int16][2]int16) []int16 {
 	if st.exactVersion != nil {
 		return []int16{*st.exactVersion}
@@ -113,7 +114,8 @@ func versionsOf(st step, supported [2]map[int16][2]int16) []int16 {
 	return out
 }
 
-// runSteps sends each step in all of its versions and returns the differences.
+// runSteps sends each step's request to both clusters, in every API version that applies, and
+// returns the response fields that differ.
 func runSteps(t *testing.T, sides [2]*side, steps []step) (found []difference) {
 	t.Helper()
 	supported := [2]map[int16][2]int16{supportedVersions(t, sides[0]), supportedVersions(t, sides[1])}
@@ -139,7 +141,8 @@ func stepDifferences(responses [2]flatResponse, st step, version int16) []differ
 	return found
 }
 
-// sendToBoth sends one step to both clusters concurrently and returns the flattened responses.
+// sendToBoth sends one step's request to both clusters concurrently. It returns each response as a
+// map from field paths to normalized values.
 func sendToBoth(sides [2]*side, st step, version int16) (responses [2]flatResponse, _ error) {
 	var outs [2]outcome
 	var g errgroup.Group
@@ -158,8 +161,8 @@ func sendToBoth(sides [2]*side, st step, version int16) (responses [2]flatRespon
 	return responses, nil
 }
 
-// checkDifferences fails the test for differences that table does not explain. With requireAllUsed
-// it also fails for table entries that matched nothing.
+// checkDifferences fails the test if a difference in found is not listed in table. With
+// requireAllUsed it also fails for required table entries that matched no difference.
 func checkDifferences(t *testing.T, found []difference, table []knownDifference, requireAllUsed bool) {
 	t.Helper()
 	used := make([]bool, len(table))
@@ -196,11 +199,11 @@ func checkDifferences(t *testing.T, found []difference, table []knownDifference,
 
 var labels = regexp.MustCompile(`^([A-Za-z]+)\[[^\]]*\]`)
 
-// generalizePath replaces the label of a path's first list element with *, so that the report
-// groups similar differences.
+// generalizePath turns a path such as Topics[x].ErrorCode into Topics[*].ErrorCode, so that the
+// report groups similar differences.
 func generalizePath(path string) string { return labels.ReplaceAllString(path, "$1[*]") }
 
-// joinSteps formats each step name once, with its version range.
+// joinSteps condenses entries of the form "NAME vN" into one "NAME (vFIRST-LAST)" per step name.
 func joinSteps(all []string) string {
 	var names []string
 	span := map[string][2]string{}

@@ -14,8 +14,9 @@ import (
 	"kagami/test/e2e"
 )
 
-// The leader is killed between two batches, so that they have different leader epochs. The
-// requests then use past, current and future epochs.
+// The leader is killed between two batches, so that the batches have different leader epochs. Kafka
+// and Kagami must then respond alike to Fetch, ListOffsets and OffsetForLeaderEpoch requests with
+// past, current and future epochs.
 func TestLeaderEpochResponsesMatchKafka(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
@@ -55,7 +56,8 @@ func epochDifferences() []knownDifference {
 
 const epochNow = "leader epoch"
 
-// epochTopicSteps creates a topic and writes three records in its first leader epoch.
+// epochTopicSteps returns steps that create a topic and write three records in its first leader
+// epoch.
 func epochTopicSteps() []step {
 	return []step{
 		{name: "a topic", once: true, req: func(s *side, _ int16) kmsg.Request {

@@ -21,14 +21,16 @@ import (
 // normalized values.
 type flatResponse map[string]string
 
-// identityFields identify an element of a list. Elements are compared by identity because neither
-// cluster guarantees their order.
+// identityFields are the names of the fields that identify an element of a list in a response.
+// Elements are paired by these fields instead of by index, because neither cluster guarantees their
+// order.
 var identityFields = []string{
 	"ApiKey", "Topic", "TopicName", "TopicID", "Partition", "ResourceType", "ResourceName", "Name", "Key", "NodeID", "BrokerID", "GroupID", "Group", "Dir",
 	"TransactionalID", "ProducerID", "User", "MemberID", "EntityType", "Type",
 }
 
-// flatten converts an outcome to its comparable form, using s to resolve IDs to names.
+// flatten converts the result of a request to a map from field paths to normalized values. It uses
+// s to replace topic and producer IDs with names.
 func flatten(s *side, o outcome) flatResponse {
 	out := flatResponse{}
 	if o.failure != "" {
@@ -116,7 +118,8 @@ func (s *side) flattenList(out flatResponse, path string, v reflect.Value) {
 	}
 }
 
-// elementLabel returns the identity of a list element, or "" if it has none.
+// elementLabel returns a label that identifies a list element, built from its identityFields such
+// as the topic name. It returns "" if the element has none of them.
 func (s *side) elementLabel(v reflect.Value) string {
 	var parts []string
 	for _, name := range identityFields {
@@ -230,7 +233,8 @@ func (s *side) normalizeString(name, x string) string {
 
 var versionSuffix = regexp.MustCompile(`-v\d+\b`)
 
-// baseName strips the run prefix and the version suffix from a name.
+// baseName removes the prefix and the "-vN" suffix that scopedName and versionedName add to make a
+// resource name unique.
 func (s *side) baseName(name string) string {
 	return versionSuffix.ReplaceAllString(strings.ReplaceAll(name, s.prefix, ""), "")
 }
@@ -246,8 +250,8 @@ func normalizePositive(x int64) string {
 	}
 }
 
-// normalizeTime maps timestamps of the past day to "now" and leaves the script's fixed timestamps
-// unchanged.
+// normalizeTime formats a timestamp from the past 24 hours or the next hour as "now", and any other
+// timestamp as a number.
 func normalizeTime(x int64) string {
 	if age := time.Since(time.UnixMilli(x)); age > -time.Hour && age < 24*time.Hour {
 		return "now"
@@ -308,8 +312,8 @@ type difference struct {
 
 const absent = "absent"
 
-// compare returns the fields that differ. A list element present on only one side counts as one
-// difference, not one per field.
+// compare returns the fields that differ between two responses. A list element that only one
+// response has counts as one difference, not one per field.
 func compare(kafka, kagami flatResponse) []difference {
 	var out []difference
 	all := maps.Clone(kafka)

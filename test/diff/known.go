@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// knownDifference describes an intended difference. In its patterns, * matches any text and an
-// empty pattern matches everything.
+// knownDifference describes an intended difference between the responses of Kafka and Kagami. In
+// its patterns, * matches any text and an empty pattern matches everything.
 type knownDifference struct {
 	key  int16
 	step string // pattern for the step name

@@ -17,14 +17,15 @@ import (
 // aclSetsEnv selects the ACL sets to test: "all", or comma-separated name prefixes.
 const aclSetsEnv = "KAGAMI_DIFF_ACLS"
 
-// aclSet is the complete set of ACLs that the test user has in one run of the script.
+// aclSet is the complete set of ACLs that the test user has while all test requests are sent once.
 type aclSet struct {
 	name      string
 	acls      []kmsg.CreateACLsRequestCreation
 	byDefault bool // whether this set is tested when KAGAMI_DIFF_ACLS is not set
 }
 
-// allowAll returns an ACL that allows op on all of the script's resources of one type.
+// allowAll returns a prefixed ACL that allows the test user op on all test resources of one type.
+// replaceACLs fills in the prefix.
 func allowAll(kind messages.ACLResourceType, op messages.ACLOperation) kmsg.CreateACLsRequestCreation {
 	c := kmsg.NewCreateACLsRequestCreation()
 	c.ResourceType, c.ResourcePatternType, c.Operation = kmsg.ACLResourceType(kind), kmsg.ACLResourcePatternTypePrefixed, kmsg.ACLOperation(op)
@@ -69,8 +70,8 @@ func aclSets() []aclSet {
 	)
 }
 
-// TestPartialPermissionsMatchKafka runs the script, in the newest API versions, as a user with
-// limited ACLs. Both clusters must allow, deny and hide the same things.
+// TestPartialPermissionsMatchKafka sends all test requests, in the newest API versions, as a user
+// with limited ACLs. Both clusters must allow, deny and hide the same things.
 func TestPartialPermissionsMatchKafka(t *testing.T) {
 	root, user := startWithAuthorizer(t)
 	only := os.Getenv(aclSetsEnv)
@@ -115,7 +116,8 @@ func newestOnly(steps []step) []step {
 	return steps
 }
 
-// coordinatorSteps waits until the group and transaction coordinators have loaded.
+// coordinatorSteps returns steps that poll until the group and transaction coordinators have
+// loaded.
 func coordinatorSteps() []step {
 	found := func(kind int8) step {
 		return step{name: "a coordinator", req: func(s *side, _ int16) kmsg.Request {

@@ -62,7 +62,8 @@ Kagami differs from Kafka in two main ways:
 // denialCodes are the error codes for failed authorization or authentication.
 var denialCodes = []int16{29, 30, 31, 53, 58, 61, 65, wire.CodeClusterMirrorAuthorizationFailed}
 
-// denials collects, by API key, the denialCodes that each cluster returned.
+// denials collects, by API key, the authorization and authentication errors that each cluster
+// returned.
 type denials map[int16]*denial
 
 type denial struct {
@@ -144,7 +145,8 @@ func mirrorRequests() []kmsg.Request {
 	}
 }
 
-// addMirrorAPIs records Kagami's responses for the APIs that Kafka lacks.
+// addMirrorAPIs sends a request for each API that Kafka lacks to Kagami, and records the
+// authorization errors in the responses.
 func (d denials) addMirrorAPIs(t *testing.T, ours *side) {
 	t.Helper()
 	for _, req := range mirrorRequests() {

@@ -22,7 +22,8 @@ timestamps are normalized, and error messages are compared only for presence.
 | --- | --- | --- | --- | --- | --- |
 `
 
-// renderCompatibilityPage generates the compatibility page. Adjacent entries with the same reason share a row.
+// renderCompatibilityPage generates the Markdown page that lists the intended differences from
+// Kafka. Adjacent entries with the same API, values and reason share a row.
 func renderCompatibilityPage(table []knownDifference) string {
 	var out strings.Builder
 	out.WriteString(compatibilityHeader)

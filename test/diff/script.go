@@ -2,7 +2,8 @@ package diff
 
 import "slices"
 
-// script returns all steps in execution order. Later steps use resources that earlier ones create.
+// script returns all test requests in the order in which they are sent. Later requests use
+// resources that earlier ones create.
 func script() []step {
 	return slices.Concat(
 		versionSteps(),

@@ -450,8 +450,8 @@ func deleteTopicsSteps() []step {
 			return r
 		}}
 	}
-	// made returns the name of the topic that CreateTopics created in version v. CreateTopics is
-	// sent only in v2 and later, so DeleteTopics v1 uses the topic of v2.
+	// made returns the name of the topic that the CreateTopics test created with API version v.
+	// CreateTopics is sent only in v2 and later, so DeleteTopics v1 deletes the topic of v2.
 	made := func(s *side, v int16) string { return s.versionedName("made", max(v, 2)) }
 	plain := func(n string) func(*side, int16) string {
 		return func(s *side, _ int16) string { return s.scopedName(n) }

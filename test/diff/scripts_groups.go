@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// groupTopic is the two-partition topic that the script's groups subscribe to.
+// groupTopic is the two-partition topic that the test's consumer groups subscribe to.
 const groupTopic = "grouped"
 
 func groupSteps() []step {

@@ -9,7 +9,7 @@ import (
 	"kagami/messages/batch"
 )
 
-// txnTopic is the two-partition topic that the script's transactions write to.
+// txnTopic is the two-partition topic that the test's transactions write to.
 const txnTopic = "ledger"
 
 // txnClient holds the API versions that one release of the Java transactional producer uses.
@@ -98,8 +98,8 @@ func (s *side) saveProducer(txn string, id int64, epoch int16) {
 	s.producers[id] = txn
 }
 
-// coordinatorReady reports whether the coordinator has loaded and has completed the previous
-// transaction.
+// coordinatorReady reports whether a response is free of the retriable errors that a coordinator
+// returns while it is loading or still completing the previous transaction.
 func coordinatorReady(resp kmsg.Response) bool {
 	code := int16(0)
 	switch r := resp.(type) {
@@ -163,8 +163,9 @@ func (c txnClient) initProducerStep(name string) step {
 	return st
 }
 
-// shiftedProducer returns a transaction's producer ID and epoch plus the given deltas. Nonzero
-// deltas simulate a request with a wrong epoch or with another producer's ID.
+// shiftedProducer returns the producer ID and epoch of a transactional ID, with ids added to the
+// former and epochs to the latter. Nonzero values simulate a request with another producer's ID or
+// a wrong epoch.
 func shiftedProducer(s *side, txn string, epochs int16, ids int64) (int64, int16) {
 	p := s.producer(txn)
 	return p.id + ids, p.epoch + epochs
@@ -236,7 +237,7 @@ func (c txnClient) initSteps() []step {
 	}
 }
 
-// addPartitions builds the client form of AddPartitionsToTxn.
+// addPartitions builds an AddPartitionsToTxn request as a client sends it (v3 and earlier).
 func addPartitions(txn string, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrAddPartitionsToTxnRequest()
@@ -251,7 +252,8 @@ func addPartitions(txn string, epochs int16, ids int64, topics ...string) func(*
 	}
 }
 
-// verifyPartitions builds the broker form of AddPartitionsToTxn, with VerifyOnly set.
+// verifyPartitions builds an AddPartitionsToTxn request as a broker sends it (v4 and later), with
+// VerifyOnly set.
 func verifyPartitions(txn string, epochs int16, ids int64, topics ...string) func(*side, int16) kmsg.Request {
 	return func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrAddPartitionsToTxnRequest()
@@ -347,8 +349,8 @@ func (c txnClient) produceStep(name, txn string, partition int32, epochs int16, 
 	})
 }
 
-// readCommittedSteps reads the last stable offset, the committed records and the producer state.
-// If settled is true, it first waits until no transaction is open.
+// readCommittedSteps returns steps that read the last stable offset, the committed records and the
+// producer state. If settled is true, the first step polls until no transaction is open.
 func (c txnClient) readCommittedSteps(name string, partition int32, settled bool) []step {
 	ends := step{name: c.name + ": last stable offset " + name, once: true, req: func(s *side, _ int16) kmsg.Request {
 		r := kmsg.NewPtrListOffsetsRequest()
@@ -437,7 +439,7 @@ func (c txnClient) endSteps() []step {
 		return st
 	}
 	// EndTxn v5 bumps the producer epoch, but a client retries with the epoch from before the bump.
-	// The variable before is the difference between that epoch and the current one.
+	// So for that version, the retries below add -1 to the current epoch.
 	before := int16(0)
 	if c.implicitAdd {
 		before = -1
@@ -468,8 +470,8 @@ func (c txnClient) endSteps() []step {
 	}, c.readCommittedSteps("of an aborted transaction", 0, true))
 }
 
-// nextSequence returns the first sequence of the next transaction. With KIP-890 the epoch changes,
-// so the sequence restarts at 0.
+// nextSequence returns the sequence number with which the next transaction starts. That is the
+// given one, or 0 with KIP-890, which bumps the producer epoch after every transaction.
 func (c txnClient) nextSequence(sequence int32) int32 {
 	if c.implicitAdd {
 		return 0

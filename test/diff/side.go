@@ -18,8 +18,8 @@ import (
 // responseTimeout is how long to wait before recording that a cluster did not respond.
 const responseTimeout = 15 * time.Second
 
-// side is a raw protocol connection to one of the two clusters, with the IDs that this cluster has
-// assigned.
+// side is a raw protocol connection to either Kafka or Kagami. It also remembers the topic,
+// producer and member IDs that this cluster has assigned.
 type side struct {
 	name, addr string
 	saslToken  string           // SASL PLAIN token; empty on a listener without SASL

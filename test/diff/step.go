@@ -9,8 +9,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// step is one request of the script. By default it is sent in every version that both clusters
-// support.
+// step is one test request, which goes to both Kafka and Kagami. By default it is sent in every
+// version that both clusters support.
 type step struct {
 	name string
 	// req builds the request for one cluster. The caller sets the version.
@@ -23,17 +23,19 @@ type step struct {
 	save func(s *side, resp kmsg.Response)
 	// until is an optional condition on the response. The request is repeated until the condition
 	// holds, and the step fails after untilTimeout. Use it to wait for asynchronous work such as
-	// transaction markers. metadataBarrier already covers metadata changes.
+	// transaction markers. It is not needed for metadata changes, which the test always waits for.
 	until func(resp kmsg.Response) bool
 	// once restricts the step to the newest API version that both clusters support.
 	once bool
 	// exactVersion, if set, is the only version sent, even if it is unsupported.
 	exactVersion *int16
-	// kafkaSilent marks a request that Kafka never responds to, which shortens the wait.
+	// kafkaSilent marks a request that Kafka never responds to, so that the test waits only a
+	// second for Kafka's response.
 	kafkaSilent bool
 }
 
-// runStep sends one version of a step to this cluster.
+// runStep sends a step's request to this cluster in the given API version, and repeats it until
+// st.until, if set, accepts the response.
 func (s *side) runStep(st step, version int16) (outcome, error) {
 	if err := s.barrier.beforeStep(apiKeyOf(st)); err != nil {
 		return outcome{}, err

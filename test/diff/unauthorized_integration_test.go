@@ -78,8 +78,8 @@ func clusterState(t *testing.T, s *side) string {
 	return out.String()
 }
 
-// TestUnauthorizedRequestsMatchKafka runs the script as a user without ACLs. Kagami must deny the
-// requests as Kafka does, and its state must not change.
+// TestUnauthorizedRequestsMatchKafka sends all test requests as a user without ACLs. Kagami must
+// deny the requests as Kafka does, and its state must not change.
 func TestUnauthorizedRequestsMatchKafka(t *testing.T) {
 	root, nobody := startWithAuthorizer(t)
 	supported := [2]map[int16][2]int16{supportedVersions(t, nobody[0]), supportedVersions(t, nobody[1])}
@@ -104,7 +104,8 @@ func TestUnauthorizedRequestsMatchKafka(t *testing.T) {
 	refused.checkPage(t)
 }
 
-// permissionFixtures creates the topics and records that the restricted user tries to access.
+// permissionFixtures returns steps that create the topics and records that the restricted user
+// tries to access.
 func permissionFixtures() []step { return slices.Concat(topicSteps(), produceSteps()) }
 
 // unauthorizedDifferences returns the known differences that only a user without permissions can

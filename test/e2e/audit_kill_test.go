@@ -35,8 +35,8 @@ type auditedState struct {
 }
 
 // The node is killed at random times while topics are constantly paused, resumed, stopped and
-// started. Afterwards, `kagami audit` must report the live partition states, both when it reads the
-// node's files and when it reads over the Kafka protocol.
+// started. Afterwards, `kagami audit`, which replays __mirror_state, must report the same partition
+// states as the running node. The audit runs both on the node's files and over the Kafka protocol.
 func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 	t.Parallel()
 	n, seed := EnvInt(t, "KAGAMI_KILLS", 5), killSeed(t)

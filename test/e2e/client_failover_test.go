@@ -79,7 +79,7 @@ func (f *clientFailover) runOnSource(t *testing.T) []string {
 	return []string{produce, transact, input, group}
 }
 
-// runTransactions runs the transactional job against one cluster. The job uses a different
+// runTransactions runs the client's transaction test against one cluster. It uses a different
 // consumer group on each cluster, so that it reads its input from the beginning both times.
 func (f *clientFailover) runTransactions(t *testing.T, bootstrap, side string) {
 	t.Helper()

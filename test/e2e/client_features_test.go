@@ -27,7 +27,8 @@ type clientRun struct {
 	prefix string
 }
 
-// jobArgs prepends the common job arguments to pairs.
+// jobArgs returns the key=value arguments for a client test program: the bootstrap address and
+// client name, followed by pairs.
 func (c clientRun) jobArgs(pairs ...string) []string {
 	return append([]string{"bootstrap=" + c.address(), "name=" + c.prefix}, pairs...)
 }
@@ -90,7 +91,8 @@ func (c clientRun) readBack(t *testing.T, topic, isolation string) []seenRecord 
 	return out
 }
 
-// parseAcks parses a job's acknowledgements and returns them keyed by record value.
+// parseAcks parses the "acked" lines that a test producer printed. It returns each record's
+// partition and offset, keyed by record value.
 func parseAcks(t *testing.T, out []string) map[string]seenRecord {
 	t.Helper()
 	all := map[string]seenRecord{}

@@ -150,8 +150,9 @@ func (c clientRun) testGroup(t *testing.T, protocol string) string {
 	return works
 }
 
-// joinAndLeave produces continuously while members a and b join and then leave in that order.
-// It returns their output and the log end offsets, which the group must have committed.
+// joinAndLeave produces continuously while member a joins the group, b joins, a leaves and b
+// leaves. It checks that the group has committed the log end offsets, and returns the members'
+// output and those offsets.
 func (c clientRun) joinAndLeave(t *testing.T, topic, group, protocol string, partitions int) (*membership, map[int32]int64) {
 	t.Helper()
 	quiet, stop := c.startProducer(t, topic, partitions)

@@ -30,11 +30,11 @@ const (
 	featThrottled  = "client quota"
 )
 
-// works is the table entry for a feature that passed.
+// works is the text in the client compatibility table for a feature that passed its test.
 const works = "works"
 
-// matrixClient is a client library that can run the jobs described in
-// test/clients/golang/job.go.
+// matrixClient is a client library that is tested for the compatibility table. It can run the test
+// jobs, such as "produce", that test/clients/golang/job.go describes.
 type matrixClient struct {
 	name, version string
 	codecs        []string
@@ -54,7 +54,8 @@ type clientFeature struct {
 	do   func(*testing.T) string
 }
 
-// clientMatrix is the node that all clients share, behind a proxy that can drop responses.
+// clientMatrix is the fixture of the client compatibility test: one Kagami node that all client
+// libraries use, behind a proxy that can drop responses.
 type clientMatrix struct {
 	node   *Node
 	proxy  *responseDropper
@@ -79,7 +80,8 @@ func newClientMatrix(t *testing.T) *clientMatrix {
 	return m
 }
 
-// address returns the bootstrap address for the clients under test.
+// address returns the bootstrap address for the clients under test: the proxy's if there is a
+// proxy, and otherwise the node's.
 func (m *clientMatrix) address() string {
 	if m.proxy == nil {
 		return m.node.Bootstrap()
@@ -195,7 +197,8 @@ func lines(out string) []string {
 // jobTimeout bounds one client job, which normally takes about a second.
 const jobTimeout = 90 * time.Second
 
-// jobRunner returns a job runner that appends the job name and its arguments to command.
+// jobRunner returns a function that runs command with a job name and the job's arguments appended,
+// and returns the lines that the command printed.
 func jobRunner(command ...string) func(context.Context, *testing.T, string, ...string) []string {
 	return func(ctx context.Context, t *testing.T, job string, args ...string) []string {
 		t.Helper()

@@ -14,7 +14,7 @@ import (
 
 var clientsPage = filepath.Join("..", "..", "docs", "reference", "clients.md")
 
-// clientsHead is the introduction of the generated page.
+// clientsHead is the introduction of docs/reference/clients.md, which TestClientMatrix generates.
 const clientsHead = `# Client compatibility
 
 <!-- Generated. Run: KAGAMI_CLIENTS_WRITE=1 go test -tags integration ./test/e2e -run TestClientMatrix -->
@@ -73,7 +73,7 @@ func (r *clientReport) add(rows []clientRow) {
 	r.rows[rows[0].client+" "+rows[0].version] = rows
 }
 
-// complete reports whether every expected client has results.
+// complete reports whether every client passed to reserveRows has results.
 func (r *clientReport) complete() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

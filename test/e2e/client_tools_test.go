@@ -22,8 +22,8 @@ type toolsRun struct {
 	topic, group string
 }
 
-// toolFeatures returns one feature per tool. Later tools depend on the effects of earlier
-// ones.
+// toolFeatures returns a test for each Kafka command-line tool, or nil if the client is not a Java
+// client. The tests must run in order, because they share topics and groups.
 func (c clientRun) toolFeatures() []clientFeature {
 	if c.c.host == nil {
 		return nil

@@ -36,7 +36,8 @@ type ClusterOptions struct {
 	Alone bool
 	// Direct connects the nodes without proxies, which saves CPU time but rules out [Cluster.Isolate].
 	Direct bool
-	// DefaultTimers sets NodeOptions.DefaultTimers on every node.
+	// DefaultTimers keeps the mirrors' default refresh interval and backoffs, which the harness
+	// otherwise shortens.
 	DefaultTimers bool
 }
 
@@ -44,8 +45,8 @@ type ClusterOptions struct {
 // through proxies, so a test can isolate a node from its peers while clients still reach it.
 type Cluster struct {
 	nodes   map[int]*Node
-	routes  map[int]int  // port of cluster.listen by node id
-	bulk    map[int]int  // port of cluster.replication.listen by node id
+	routes  map[int]int  // port of each node's NATS server (cluster.listen), by node id
+	bulk    map[int]int  // port for record batches (cluster.replication.listen), by node id
 	proxies *PeerNetwork // proxies for the traffic between nodes; nil if the nodes connect directly or run in network namespaces
 	net     *Namespaces  // the nodes' network namespaces; nil if the nodes connect through proxies
 }
@@ -305,5 +306,6 @@ func (c *Cluster) AdminOf(ids ...int) (*client.Client, error) {
 	return client.New(kgo.SeedBrokers(strings.Split(c.BootstrapOf(ids...), ",")...))
 }
 
-// Side connects to the cluster for log comparisons. The caller must close the result.
+// Side returns a client that reads the cluster's logs and offsets, to compare them with another
+// cluster's. The caller must close it.
 func (c *Cluster) Side() (*Side, error) { return NewSide("B", c.Bootstrap()) }

@@ -31,7 +31,8 @@ const (
 	kcatReaders = "cf-kcat"
 )
 
-// startReaders starts both groups on topics of the cluster.
+// startReaders starts a Java and a librdkafka consumer group that read the given topics from the
+// destination cluster.
 func (fix *fixture) startReaders(topics ...string) *mirrorReaders {
 	fix.t.Helper()
 	kafka.RequireJava(fix.t)
@@ -122,8 +123,8 @@ func (r *mirrorReaders) checkCommits() {
 	}
 }
 
-// awaitAllConsumed waits until both groups have consumed exactly the records in the topics,
-// then stops them. The topics must have no offset gaps.
+// awaitAllConsumed waits until the Java and librdkafka groups have each consumed every record in
+// the topics, and then stops the consumers. The topics must have no offset gaps.
 func (r *mirrorReaders) awaitAllConsumed() {
 	r.w.t.Helper()
 	ends := r.w.allEnds(r.topics)

@@ -18,9 +18,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// clusterRounds returns the first round to run, counting from 1, and the number of rounds. Each
-// round injects one fault. Four rounds cover every node role, and twelve cover every combination
-// of role and fault.
+// clusterRounds returns which rounds of TestClusterSurvivesNodeFaultsUnderLoad to run: the first,
+// counting from 1, and how many. Each round injects one fault into one node. Four rounds cover all
+// of clusterRoles, and twelve cover every combination with clusterFaults.
 func clusterRounds(t *testing.T) (first, rounds int) {
 	t.Helper()
 	return EnvInt(t, "KAGAMI_CLUSTER_FIRST", 1), EnvInt(t, "KAGAMI_CLUSTER_ROUNDS", 2)
@@ -32,8 +32,9 @@ var (
 	clusterFaults = []string{"kill -9", "SIGSTOP", "isolation"}
 )
 
-// nodeWithRole returns the node that currently has a role. "leader" is the leader of the
-// topic's partition 0, and "journal" is the node that leads the most journal streams.
+// nodeWithRole returns the id of the node that currently has a role. "leader" is the leader of the
+// topic's partition 0, "coordinator" is the mirror's coordinator, "controller" is the active
+// controller, and "journal" is the node that leads the most JetStream streams.
 func (fix *fixture) nodeWithRole(role, mirror, topic string) int {
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
@@ -85,8 +86,9 @@ func (fix *fixture) findRole(ctx context.Context, role, mirror, topic string) (i
 	}
 }
 
-// surviveFault injects a fault and waits until the remaining nodes mirror all partitions. It
-// then undoes the fault and waits until the node is back in every ISR.
+// surviveFault injects a fault into node id and waits until the remaining nodes mirror all
+// partitions. It then undoes the fault and waits until the node is back in every ISR. mirrored
+// lists the topics that are being mirrored, and written the ones that clients produce to.
 func (fix *fixture) surviveFault(fault string, id int, mirror string, mirrored, written []string) recoveryTimes {
 	fix.t.Helper()
 	began := time.Now()
@@ -106,10 +108,10 @@ func (fix *fixture) surviveFault(fault string, id int, mirror string, mirrored, 
 	return out
 }
 
-// recoveryTimes measures the recovery from a node fault. Three durations start at the fault: led
-// ends when all partitions have a leader, fetching when they all fetch again, and described when
-// they are all reported as MIRRORING. inSync starts when the fault is undone and ends when the node
-// is back in every ISR.
+// recoveryTimes measures the recovery from a node fault. The field led is the time from the fault
+// until all partitions have a leader, fetching until they all fetch again, and described until they
+// are all reported as MIRRORING. The field inSync is the time from the end of the fault until the
+// node is back in every ISR.
 type recoveryTimes struct{ led, fetching, described, inSync time.Duration }
 
 func (t recoveryTimes) String() string {

@@ -52,7 +52,8 @@ func flipByte(pos int) func([]byte) []byte {
 	return func(b []byte) []byte { b[pos] ^= 1; return b }
 }
 
-// partitionDamages returns every kind of damage to a partition directory, keyed by a topic name.
+// partitionDamages returns every kind of damage to a partition directory. Each key describes the
+// damage and serves as the name of the topic that receives it.
 func partitionDamages() map[string]fileDamage {
 	cases := map[string]fileDamage{"segments-directory": {"", 0, journalFaults["deleted"]}}
 	faults := map[string]func([]byte) []byte{
@@ -74,7 +75,8 @@ func partitionDamages() map[string]fileDamage {
 	return cases
 }
 
-// startDamageFixture creates topics with several segments, 100 committed records and 30 aborted ones.
+// startDamageFixture starts a cluster of size nodes and creates the topics. Each topic gets several
+// segments with 100 committed and 30 aborted records, all flushed to disk.
 func startDamageFixture(t *testing.T, size int, scrubInterval string, topics []string) *fixture {
 	t.Helper()
 	nodes := StartCluster(t, ClusterOptions{Nodes: size, Alone: size == 1, Direct: true, Properties: map[string]string{
@@ -131,8 +133,8 @@ func (fix *fixture) awaitFlushed(topics []string) {
 	}
 }
 
-// readIntact reads a topic with read_committed isolation. It returns the error of a failed fetch,
-// and fails the test if records are wrong or missing.
+// readIntact reads a topic that startDamageFixture filled, with read_committed isolation. It
+// returns the error of a failed fetch, and fails the test if records are wrong or missing.
 func (fix *fixture) readIntact(ctx context.Context, topic string) error {
 	fix.t.Helper()
 	detail, err := fix.b.Topic(ctx, topic)
@@ -234,9 +236,9 @@ func TestDamagedLeaderIsRepairedBeforeOtherDisksAreReplaced(t *testing.T) {
 	w.awaitIntact(topics)
 }
 
-// A leader loses its first segment and its state file. From its own files it cannot tell whether
-// the segment was lost or deleted by retention. It must restore the segment from the other replicas
-// instead of advancing the log start offset.
+// A leader loses its first segment and kagami.state, the file that records its log start offset.
+// From its own files it cannot tell whether the segment was lost or deleted by retention. It must
+// restore the segment from the other replicas instead of advancing the log start offset.
 func TestDamagedLeaderWithoutStateFileKeepsItsLogStart(t *testing.T) {
 	t.Parallel()
 	topics := []string{"a", "b", "c"} // Each of the three nodes leads one topic.
@@ -277,7 +279,9 @@ func TestDamageOnAllReplicasIsRepairedWithoutScrub(t *testing.T) {
 	w.awaitIntact([]string{"t"})
 }
 
-// forEachDamageSetting runs a test on one and three nodes, for each state of the damaged node.
+// forEachDamageSetting runs test on clusters of one and of three nodes, once for each of the states
+// ("running", "stopped" or "killed") in which a node's files are damaged. It skips the test unless
+// KAGAMI_DAMAGE_ALL=1.
 func forEachDamageSetting(t *testing.T, states []string, test func(t *testing.T, size int, state string)) {
 	t.Helper()
 	if os.Getenv("KAGAMI_DAMAGE_ALL") != "1" {
@@ -294,7 +298,9 @@ func forEachDamageSetting(t *testing.T, states []string, test func(t *testing.T,
 	}
 }
 
-// Each topic suffers a different kind of damage on node 1.
+// Each topic's files on node 1 are damaged in a different way. Three nodes must repair all of the
+// damage. A single node may return KAFKA_STORAGE_ERROR for a damaged segment, but must never serve
+// wrong records.
 func TestDamageToPartitionFiles(t *testing.T) {
 	forEachDamageSetting(t, []string{"running", "stopped", "killed"}, func(t *testing.T, size int, state string) {
 		t.Helper()
@@ -326,7 +332,8 @@ func TestDamageToPartitionFiles(t *testing.T) {
 	})
 }
 
-// A node either starts and serves the right data, or explains why it does not start.
+// After one of its metadata or checkpoint files is damaged, a node must either start and serve the
+// right data, or refuse to start and log the reason.
 func TestDamageToNodeFiles(t *testing.T) {
 	forEachDamageSetting(t, []string{"stopped", "killed"}, func(t *testing.T, size int, state string) {
 		t.Helper()

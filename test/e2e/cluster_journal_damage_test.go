@@ -71,7 +71,8 @@ func crashWithOutdatedNode(t *testing.T, snapshots bool) *fixture {
 	return w
 }
 
-// produceNumbered writes small batches and requires the records to get the given offsets.
+// produceNumbered writes records to damagedTopic in batches of ten, and requires them to get the
+// offsets [from, to).
 func (fix *fixture) produceNumbered(from, to int) {
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(fix.ctx, recoveryTimeout)
@@ -89,7 +90,8 @@ func (fix *fixture) produceNumbered(from, to int) {
 	}
 }
 
-// damageJournal applies a fault to the files that match any of the space-separated patterns.
+// damageJournal applies a fault to the files in a node's data directory that match any of the
+// space-separated glob patterns.
 func (fix *fixture) damageJournal(id int, patterns string, fault func([]byte) []byte) {
 	fix.t.Helper()
 	var paths []string
@@ -111,7 +113,7 @@ func (fix *fixture) damageJournal(id int, patterns string, fault func([]byte) []
 	}
 }
 
-// launchFor starts nodes that might never become ready, and watches the topic for up to d. The
+// launchFor starts nodes that might never become ready, and polls damagedTopic for up to d. The
 // topic may stay unavailable, but if it becomes available, it must have all 200 records.
 func (fix *fixture) launchFor(d time.Duration, ids ...int) {
 	fix.t.Helper()
@@ -166,9 +168,9 @@ func TestCorruptRaftLogDoesNotElectOutdatedNode(t *testing.T) {
 	require.True(t, w.hasLogged(1, "Raft log is damaged"))
 }
 
-// The journal loses the last 100 records, because its Raft log is damaged on both nodes that had
-// them, and no checkpoint covers them. The outdated node 3 must report the loss instead of serving
-// its shorter log, and node 1 must not truncate its complete log.
+// The journal loses the last 100 records, because its Raft log is damaged on nodes 1 and 2, the
+// only nodes that had them. Node 3, which never had those records, must report the loss instead of
+// serving its shorter log. Node 1, whose partition log still has them, must not truncate it.
 func TestRewoundJournalHaltsOutdatedNode(t *testing.T) {
 	t.Parallel()
 	w := crashWithOutdatedNode(t, false)
@@ -181,9 +183,9 @@ func TestRewoundJournalHaltsOutdatedNode(t *testing.T) {
 	require.False(t, w.hasLogged(1, "log truncated"), "the only complete copies must stay untouched")
 }
 
-// Each case damages one kind of JetStream file on node 1. Node 1 then starts together with the
-// outdated node 3, and the intact node 2 starts later. No record may be lost. Most cases run only
-// under `make damage`.
+// Each case damages one kind of JetStream file on node 1. Node 1 then starts together with node 3,
+// which lacks the last 100 records, and the intact node 2 starts later. No record may be lost. Most
+// cases run only under `make damage`.
 func TestDamageToJetStreamFiles(t *testing.T) {
 	t.Parallel()
 	const stores = "kagami-journal/jetstream/*/*/*/"

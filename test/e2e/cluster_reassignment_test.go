@@ -21,7 +21,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// movedTopic is a writable topic, and mirroredTopic is mirrored from the stub source.
+// movedTopic is a writable topic whose replicas the tests reassign. mirroredTopic is mirrored from
+// the stub source.
 const movedTopic, mirroredTopic = "moved", "mirrored"
 
 // startRacks starts one node for each letter in racks, with that letter as its broker.rack. It then

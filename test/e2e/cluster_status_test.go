@@ -59,8 +59,8 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 		require.ErrorContains(t, err, "503")
 	}
 
-	// The next leader of t-0 never gets a response from the source. When the topic is stopped,
-	// that leader must still record the last known lag.
+	// Kill the leader of t-0. Its successor never gets a response from the source, but must still
+	// record the last known lag when the topic is failed over.
 	require.NoError(t, s.nodes.Node(leader).Kill9())
 	rest := s.nodes.Others(leader)
 	s.awaitLeaders([]string{"t"}, rest...)

@@ -31,8 +31,9 @@ type stubFixture struct {
 	fifos  map[int]string // by node id, the path of a FIFO that blocks log truncation while it exists
 }
 
-// The fixture has two mirrors. A test can make the source return an error when failMirror looks up
-// its last mirror epochs.
+// The names of the fixture's two mirrors. Most tests use scriptMirror. failMirror exists so that a
+// test can make the source fail its DescribeClusterMirrors requests without affecting the other
+// mirror.
 const (
 	scriptMirror = "m"
 	failMirror   = "failing"
@@ -56,7 +57,8 @@ func newStubFixture(t *testing.T) *stubFixture {
 	return s
 }
 
-// withStubSource starts a stub source for nodes. An empty host means 127.0.0.1.
+// withStubSource starts a stub Kafka cluster on host and returns a fixture with that stub as the
+// source and nodes as the destination. An empty host means 127.0.0.1.
 func withStubSource(t *testing.T, nodes *Cluster, host string) *stubFixture {
 	t.Helper()
 	source, err := stub.Start(stub.Options{ClusterID: "the-source", Host: host})
@@ -93,8 +95,8 @@ func (s *stubFixture) createStubMirror(mirror string) {
 	s.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", s.writeMirrorConfig("bootstrap.servers="+s.script.Address()))
 }
 
-// awaitRows polls one node until all partitions of a topic satisfy a condition, and returns
-// them.
+// awaitRows polls the node with id by until ok returns true for the status of every partition of a
+// mirror topic. It returns those statuses.
 func (s *stubFixture) awaitRows(by int, mirror, topic string, ok func(r MirrorRow) bool) []MirrorRow {
 	s.t.Helper()
 	var of []MirrorRow
@@ -119,7 +121,8 @@ func inState(state messages.State) func(r MirrorRow) bool {
 	return func(r MirrorRow) bool { return r.State == state.String() }
 }
 
-// checkStaysIn verifies that a topic's partitions remain in a state for one second.
+// checkStaysIn verifies that the node with id by keeps reporting the given state for all partitions
+// of a topic for one second.
 func (s *stubFixture) checkStaysIn(by int, mirror, topic string, state messages.State) {
 	s.t.Helper()
 	for end := time.Now().Add(time.Second); time.Now().Before(end); {
@@ -149,8 +152,7 @@ func (s *stubFixture) blockNextTruncation(id int) (held, release func()) {
 	return held, func() { require.NoError(s.t, errors.Join(os.Remove(s.fifos[id]), pipe.Close())) }
 }
 
-// awaitMatchesSource waits until every replica of the topics holds exactly the source's
-// batches.
+// awaitMatchesSource waits until every replica of the topics stores exactly the source's batches.
 func (s *stubFixture) awaitMatchesSource(topics ...string) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
@@ -181,7 +183,7 @@ func (s *stubFixture) awaitMatchesSource(topics ...string) {
 	}
 }
 
-// restart starts a node that was killed, and waits until it is in sync.
+// restart starts a node that was killed, and waits until it is back in the ISRs of the topics.
 func (s *stubFixture) restart(id int, topics ...string) {
 	s.t.Helper()
 	require.NoError(s.t, s.nodes.Start(s.ctx, id))

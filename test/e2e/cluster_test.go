@@ -24,7 +24,8 @@ import (
 // on an idle machine.
 const recoveryTimeout = 2 * time.Minute
 
-// newClusterFixture returns a fixture whose destination is a cluster.
+// newClusterFixture returns a fixture that mirrors from the shared Apache Kafka cluster to a new
+// multi-node Kagami cluster.
 func newClusterFixture(t *testing.T, opts ClusterOptions) *fixture {
 	t.Helper()
 	return newClusterFixtureFor(t, sharedKafka(t), StartCluster(t, opts))
@@ -48,8 +49,8 @@ func (fix *fixture) awaitReplicas(want int, topics ...string) {
 	require.NoError(fix.t, fix.nodes.AwaitReplicas(ctx, fix.b, want, topics...))
 }
 
-// awaitLeaders waits until the given nodes lead all partitions of the topics, and returns the
-// leaders by topic and partition.
+// awaitLeaders waits until every partition of the topics is led by one of the nodes in by, and
+// returns the leaders by topic and partition.
 func (fix *fixture) awaitLeaders(topics []string, by ...int) map[string][]int32 {
 	fix.t.Helper()
 	out := map[string][]int32{}
@@ -99,8 +100,8 @@ func (fix *fixture) awaitStateAndLag(mirror, state string, lagMax int64, topics 
 	})
 }
 
-// partitionsOf describes a mirror with a short timeout, because the request may go to a paused
-// node.
+// partitionsOf returns the status of a mirror's partitions. It uses a short timeout, because the
+// request may go to a suspended node.
 func (fix *fixture) partitionsOf(ctx context.Context, mirror string) ([]client.DescribedPartition, error) {
 	ctx, cancel := context.WithTimeout(ctx, 8*time.Second)
 	defer cancel()

@@ -11,7 +11,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// `kagami verify` accepts identical logs and detects diverged ones. `kagami query` lists
+// `kagami verify` succeeds for identical logs and fails for diverged ones. `kagami query` lists
 // partitions, mirrors and actors.
 func TestVerifyDetectsDivergenceAndQueryListsState(t *testing.T) {
 	t.Parallel()

@@ -85,8 +85,8 @@ func TestCompactionMatchesKafka(t *testing.T) {
 	require.Equal(t, ours, again)
 }
 
-// withoutOffsets strips markers and offsets. Kafka writes markers asynchronously, so offsets
-// differ between runs.
+// withoutOffsets returns the keys and values of the data records, without offsets or transaction
+// markers. Offsets cannot be compared, because Kafka writes markers asynchronously.
 func withoutOffsets(all []survivor) []survivor {
 	var out []survivor
 	for _, s := range all {

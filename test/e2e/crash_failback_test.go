@@ -21,8 +21,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// crashPair is two single-node clusters that fail a topic over from A to B and back while one
-// of them crashes.
+// crashPair is two single-node clusters, A and B. A test fails a topic over from A to B and back
+// while one of them crashes.
 type crashPair struct {
 	a, b      *crashNode
 	snapshots []crashSnapshot
@@ -148,7 +148,8 @@ func (n *crashNode) createTopic() (id messages.TopicID, err error) {
 	return id, err
 }
 
-// write produces each value with a producer id derived from its last character.
+// write produces each value as the first record of an idempotent producer, whose producer id is the
+// value's last byte.
 func (n *crashNode) write(values ...string) error {
 	for _, v := range values {
 		if err := n.produce(v, int64(v[len(v)-1]), 0); err != nil {
@@ -193,7 +194,7 @@ func (p *crashPair) stop(name string, n *crashNode) error {
 	return err
 }
 
-// checkLeaderEpochs checks that the destination's leader epoch is not below the source's.
+// checkLeaderEpochs checks that the leader epoch on B, the destination, is not below that on A.
 func (p *crashPair) checkLeaderEpochs() error {
 	return p.b.retry("epochs", func(context.Context) error {
 		a, err := p.a.leaderEpoch()
@@ -211,8 +212,9 @@ func (p *crashPair) checkLeaderEpochs() error {
 // pairLog is the expected final content of both logs.
 var pairLog = []string{"a 1", "a 2", "a 3", "a 4", "MIRROR_PID_RESET", "b 1", "b 2", "b 3", "MIRROR_PID_RESET", "a 5", "a 6"}
 
-// compareWithBaseline compares this run with base, a run without crashes. Last mirror epochs may
-// be higher, because every crash bumps the leader epoch.
+// compareWithBaseline returns an error if this run's logs or reported partition states differ from
+// those of base, a run without crashes. The last mirror epochs may differ within a margin, because
+// every crash bumps the leader epoch.
 func (p *crashPair) compareWithBaseline(base *crashPair) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {

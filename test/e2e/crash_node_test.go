@@ -70,10 +70,12 @@ type ackedRecord struct {
 	offset int64
 }
 
-// crashNodeOptions configures a crashNode. blockAt lists the fault points at which a test can block
-// the node (see package invariant). blockAtAfterRestart, if set, replaces that list after a crash.
-// Set it if a restarting node could block at a blockAt point while it holds a replica's lock,
-// because the node would then never become ready.
+// crashNodeOptions configures a crashNode.
+//
+// blockAt lists the fault points (named places in the server's code, see package invariant) at
+// which a test can block the node. blockAtAfterRestart, if set, replaces that list after a crash.
+// Set it if a restarting node could reach a blockAt point while holding a replica's lock, because
+// the node would then never become ready.
 type crashNodeOptions struct {
 	dir                          string
 	blockAt, blockAtAfterRestart string
@@ -115,7 +117,8 @@ func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 	return n, nil
 }
 
-// setNextEnv sets the environment of the next process.
+// setNextEnv sets the environment variables for the node's next start: n.baseEnv plus the next
+// entry of n.envs.
 func (n *crashNode) setNextEnv() {
 	env := n.baseEnv
 	if len(n.envs) > 0 {
@@ -125,8 +128,8 @@ func (n *crashNode) setNextEnv() {
 	n.baseEnv = n.restartEnv
 }
 
-// restartAfterCrashes runs the node until ctx ends or the node fails for a reason other than an
-// injected crash.
+// restartAfterCrashes starts the node and restarts it after every injected crash. It returns when
+// ctx ends or the node fails for another reason.
 func (n *crashNode) restartAfterCrashes(ctx context.Context) {
 	defer close(n.ended)
 	for {
@@ -206,8 +209,9 @@ func (n *crashNode) retry(what string, f func(ctx context.Context) error, alread
 	}
 }
 
-// whileBlocked calls trigger, waits until the node blocks at a configured fault point, runs f and
-// then releases the node. If the node crashes in the meantime, the new process blocks again.
+// whileBlocked calls trigger, waits until the node blocks at one of the places in its code that
+// crashNodeOptions.blockAt lists, runs f and then releases the node. If the node crashes in the
+// meantime, the new process blocks again.
 func (n *crashNode) whileBlocked(trigger, f func() error) error {
 	if err := syscall.Mkfifo(n.fifo, 0o600); err != nil {
 		return fmt.Errorf("create FIFO: %w", err)
@@ -422,8 +426,8 @@ func (n *crashNode) leaderEpoch() (epoch int32, err error) {
 	return epoch, err
 }
 
-// checkAudit checks that `kagami audit --at` on the node's files matches the live
-// description.
+// checkAudit checks that `kagami audit --at`, which replays __mirror_state from the node's files,
+// reports the same partition states as DescribeClusterMirrors.
 func (n *crashNode) checkAudit() error {
 	type row struct {
 		Topic           string

@@ -125,8 +125,9 @@ func readLog(dirName string) ([]byte, error) {
 	return out, nil
 }
 
-// readMirrorStates lists the records of __mirror_state, with states by name and last mirror epochs
-// as "LME n". It also counts the keys that are not deleted.
+// readMirrorStates returns one string per record of __mirror_state in the data directory: the name
+// of a state, "LME n" for last mirror epoch n, or "tombstone". live is the number of keys whose
+// latest record is not a tombstone.
 func readMirrorStates(data string) (list []string, live int, err error) {
 	log, err := readLog(filepath.Join(data, messages.MirrorStateTopic+"-0"))
 	if err != nil {
@@ -193,8 +194,9 @@ func stateText(r batch.Record) (string, error) {
 	}
 }
 
-// epochRecordsPerStop counts how many last mirror epoch records each stop wrote to __mirror_state.
-// A stop that resumes after a crash must not write its record a second time.
+// epochRecordsPerStop returns, for each failover in the output of readMirrorStates, how many
+// records with a last mirror epoch it wrote. Tests use it to check that a failover that resumes
+// after a crash does not write its record twice.
 func epochRecordsPerStop(states []string) (counts []int) {
 	stopping := false
 	for _, s := range states {
@@ -211,8 +213,9 @@ func epochRecordsPerStop(states []string) (counts []int) {
 	return counts
 }
 
-// compareWithBaseline compares this run's outcome with base, the outcome of a run without crashes.
-// Only the leader epoch may differ, because a crash can add or avoid an epoch bump.
+// compareWithBaseline returns an error if this run's outcome differs from what the scenario expects
+// or from base, the outcome of a run without crashes. The leader epoch may differ within a margin,
+// because a crash can add or avoid an epoch bump.
 func (r *crashRun) compareWithBaseline(s *crashScenario, base crashOutcome) error {
 	var errs []error
 	check := func(ok bool, format string, args ...any) {

@@ -19,7 +19,8 @@ import (
 // crashParallel is the number of concurrent runs. Runs spend most of their time waiting.
 const crashParallel = 6
 
-// crashCase selects the fault point at which the node is killed, and optionally a second one.
+// crashCase selects the fault point (a named place in the server's code) at which the node is
+// killed, and optionally a second one for after the restart.
 type crashCase struct {
 	point string // fault point of the first crash; "name:N" crashes the Nth time the node reaches it
 	then  string // if set, the fault point at which the restarted node crashes again
@@ -75,8 +76,8 @@ type baselineRun struct {
 	points []string
 }
 
-// runBaseline runs a scenario without crashes and returns its outcome and the fault points it
-// passed.
+// runBaseline runs a scenario without crashes. It returns the outcome and the fault points, the
+// places in the code at which a crash can be injected, that the node passed. Results are cached.
 func runBaseline(t *testing.T, s *crashScenario) (end crashOutcome, points []string) {
 	t.Helper()
 	if r, ok := baselineRuns[s.name]; ok {
@@ -116,7 +117,8 @@ func checkCrashCases(t *testing.T, s *crashScenario, base crashOutcome, cases []
 	}
 }
 
-// runCases runs the cases concurrently and returns those that never reached their fault point.
+// runCases calls run concurrently for each crash case and fails the test if run returns an error.
+// It returns the cases in which the node never reached the place where it was to crash.
 func runCases(t *testing.T, cases []crashCase, run func(c crashCase) (crashes int, err error)) (missed []string) {
 	t.Helper()
 	var work sync.WaitGroup
@@ -147,8 +149,9 @@ func runCases(t *testing.T, cases []crashCase, run func(c crashCase) (crashes in
 	return missed
 }
 
-// chooseCases selects crash cases from the fault points that the crash-free run passed. The filter
-// is the value of KAGAMI_CRASHPOINTS. An empty filter selects an evenly spaced sample.
+// chooseCases selects crash cases from the fault points that the crash-free run passed. filter is
+// the value of KAGAMI_CRASHPOINTS: "all", a list of name substrings, or empty for an evenly spaced
+// sample of the given size. Some cases crash twice at the same point during a failover.
 func chooseCases(points []string, sample int, filter string) []crashCase {
 	stops := stopPoints(points)
 	var cases []crashCase
@@ -174,7 +177,8 @@ func chooseCases(points []string, sample int, filter string) []crashCase {
 	return cases
 }
 
-// isPointSelected reports whether KAGAMI_CRASHPOINTS selects a point.
+// isPointSelected reports whether filter is "all" or lists a substring of the fault point's name.
+// The substrings are separated by commas.
 func isPointSelected(point, filter string) bool {
 	return filter == "all" || slices.ContainsFunc(strings.Split(filter, ","), func(part string) bool { return strings.Contains(point, part) })
 }

@@ -26,9 +26,10 @@ type crashScenario struct {
 	audit               bool              // if true, the output of `kagami audit` is compared with the live state after each step
 	run                 func(w *crashRun) error
 
-	// These fields describe the expected outcome. tail lists the local records that follow the
-	// mirrored ones, epochRecords counts the last mirror epoch records of each stop, and
-	// stateSequence lists states that the partition must pass through consecutively.
+	// These fields describe the expected outcome. tail lists the locally written records that
+	// follow the mirrored ones in the log. epochRecords says, for each failover, how often it
+	// stores a last mirror epoch. stateSequence lists states that the partition must pass through
+	// consecutively.
 	tail          []string
 	epochRecords  []int
 	stateSequence []string
@@ -37,13 +38,15 @@ type crashScenario struct {
 	epochSlack int32
 }
 
-// crashRun is one execution of a scenario, with a stub source and a crashNode.
+// crashRun is one execution of a scenario, with a stub Kafka cluster as the source and a node that
+// crashes and restarts as the destination.
 type crashRun struct {
 	*crashNode
 	source  *stub.Cluster
 	id      messages.TopicID
 	outcome crashOutcome
-	// mirroredTo is the source's log end offset at the last stop, where local records begin.
+	// mirroredTo is the source's log end offset at the last failover. On the destination, the
+	// records from this offset on were written locally.
 	mirroredTo int64
 	audit      bool
 }
@@ -117,8 +120,8 @@ func (r *crashRun) awaitCopied() (client.DescribedPartition, error) {
 }
 
 // awaitTruncated waits until the node has caught up and reports the given number of truncated
-// records. gapTo is the expected end of the offset range that was lost to source retention, or -1
-// if there is none. The node may report these two values only some time after it has caught up.
+// records and the given gap end. gapTo is the end of the offset range that the source deleted
+// before it was mirrored, or -1 if there is none.
 func (r *crashRun) awaitTruncated(records, gapTo int64) (client.DescribedPartition, error) {
 	if p, err := r.awaitCopied(); err != nil {
 		return p, err
@@ -148,7 +151,8 @@ func (r *crashRun) mirrorInitialRecords() error {
 // scenario wrote locally. The node must remember the --force across a crash.
 func (r *crashRun) forceStart() error { return r.startTopic(r.id, 1, true) }
 
-// setLastMirrorEpoch makes the source report a last mirror epoch.
+// setLastMirrorEpoch makes the source report that it once mirrored the topic up to the given leader
+// epoch, as it would before a failback.
 func (r *crashRun) setLastMirrorEpoch(lastMirrorEpoch int32) {
 	r.source.Update(func(s *stub.State) {
 		s.Versions = stub.VersionsWithMirrors()
@@ -163,9 +167,10 @@ func (r *crashRun) failover(name string) error {
 	return r.writeAfterStop(name, p, err)
 }
 
-// writeAfterStop writes to both clusters after a stop. The source gets a record that the node must
-// not fetch. The node gets records from two producers: one starts with a nonzero sequence number,
-// and the other starts at zero.
+// writeAfterStop saves p, the partition's status after a failover, and then writes to both
+// clusters. The source gets a record that the node must not fetch. The node gets records from two
+// producers, one of which starts with a nonzero sequence number. If err is not nil, writeAfterStop
+// returns it without writing.
 func (r *crashRun) writeAfterStop(name string, p client.DescribedPartition, err error) error {
 	if err := r.recordSnapshot(name, p, err); err != nil {
 		return err
@@ -180,7 +185,8 @@ func (r *crashRun) writeAfterStop(name string, p client.DescribedPartition, err 
 	return err
 }
 
-// stoppedTail lists the records that a failover and the subsequent writes append.
+// stoppedTail lists the records that the log must end with after crashRun.failover: the failover's
+// control record and the three values that are produced afterwards.
 var stoppedTail = []string{"MIRROR_PID_RESET", "kept 1", "kept 2", "kept other"}
 
 // allowUncleanElections configures the mirror topic to truncate automatically when the source

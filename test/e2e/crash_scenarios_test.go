@@ -53,8 +53,8 @@ var scenarioAudit = crashScenario{
 	name: "audit after each step", audit: true, tail: scenarioLifecycle.tail, epochRecords: scenarioLifecycle.epochRecords, epochSlack: scenarioLifecycle.epochSlack, run: scenarioLifecycle.run,
 }
 
-// failback restarts mirroring from a source that reports last mirror epoch 0 and has new
-// records.
+// failback restarts mirroring after a failover and waits until the node has truncated its local
+// writes. The source has new records and reports that both logs agree up to leader epoch 0.
 func (r *crashRun) failback() error {
 	r.setLastMirrorEpoch(0)
 	r.updateSource(func(p *stub.Partition) { p.Epoch = 1; p.Fill(2) })
@@ -121,8 +121,8 @@ func (r *crashRun) failOverWithOpenTransactions() error {
 	return r.failover("second stop")
 }
 
-// stopAfterFailedEpochLookup fails over a partition that failed to look up the last mirror epoch on the
-// source.
+// stopAfterFailedEpochLookup restarts mirroring while the source fails DescribeClusterMirrors
+// requests, waits until the partition is FAILED, and then fails it over.
 func (r *crashRun) stopAfterFailedEpochLookup() error {
 	const unknownServerError = -1
 	r.source.Update(func(s *stub.State) { s.Mirrors[0][0].ErrorCode = unknownServerError })
@@ -175,9 +175,9 @@ var scenarioFencing = crashScenario{
 			return nil
 		}
 		err := w.whileBlocked(begin, func() error {
-			// If the node crashed just before storing EPOCH_FENCING, the first metadata refresh
-			// after the restart is blocked and the partition becomes FAILED instead. The final
-			// outcome is the same.
+			// The state can also be FAILED. That happens if the node crashed just before storing
+			// EPOCH_FENCING, because the first metadata refresh after the restart is then blocked.
+			// The final outcome is the same.
 			if _, err := w.awaitState("EPOCH_FENCING", "FAILED"); err != nil {
 				return err
 			}

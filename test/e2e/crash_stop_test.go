@@ -19,8 +19,8 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// sampleCases returns crash cases for a sample of the fault points, or for all of them if
-// KAGAMI_CRASHPOINTS is set.
+// sampleCases returns one crash case for each of sample evenly spaced fault points, or for every
+// point if KAGAMI_CRASHPOINTS is set.
 func sampleCases(points []string, sample int) (cases []crashCase) {
 	if os.Getenv("KAGAMI_CRASHPOINTS") == "" {
 		points = sampleEvenly(points, sample)
@@ -43,7 +43,8 @@ func TestStopCompletesAfterCrashAtEachStep(t *testing.T) {
 	checkCrashCases(t, &scenarioLifecycle, base, sampleCases(after, 6))
 }
 
-// A stop from LOG_TRUNCATION keeps the previous last mirror epoch, even if the node crashes.
+// A failover that is requested in LOG_TRUNCATION must not change the last mirror epoch that the
+// previous failover stored, even if the node crashes.
 func TestStopDuringTruncationKeepsEpochAcrossCrash(t *testing.T) {
 	for _, s := range []crashScenario{scenarioEpochLookup, scenarioMidTruncation} {
 		t.Run(s.name, func(t *testing.T) {
@@ -57,9 +58,9 @@ func TestStopDuringTruncationKeepsEpochAcrossCrash(t *testing.T) {
 	}
 }
 
-// Two partitions are stopped for the second time, and the node is killed after it has stored the
-// new last mirror epoch of only one partition. The node must never store the other partition's
-// epoch from the first stop together with an epoch from the second stop.
+// Two partitions are failed over for the second time. Their last mirror epochs share one
+// __mirror_state record, and the node is killed after it has stored the new epoch of only one
+// partition. No record may combine an epoch from the first failover with one from the second.
 func TestCrashDoesNotMixLastMirrorEpochsOfTwoStops(t *testing.T) {
 	ctx, cancel := crashContext(t)
 	defer cancel()

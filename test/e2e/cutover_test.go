@@ -28,8 +28,8 @@ type migratingGroup struct {
 	err       error
 }
 
-// consume consumes from the source until ctx ends. It skips every third commit, so that its
-// position runs ahead of the committed offset.
+// consume consumes from the source until ctx ends. It skips every third commit, so that the group's
+// position runs ahead of its committed offset.
 func (g *migratingGroup) consume(ctx context.Context, bootstrap string) {
 	cl, err := kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(g.name), kgo.ConsumeTopics("cutover"), kgo.DisableAutoCommit(),

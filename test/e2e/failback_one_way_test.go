@@ -12,10 +12,10 @@ import (
 	"kagami/messages"
 )
 
-// A stopped topic can be mirrored from Apache Kafka again, although Kafka reports no last mirror
-// epoch. The start keeps the records that both logs share, and needs --force only if clients wrote
-// to the destination. A start is rejected if the destination has an unrelated topic of the same
-// name.
+// A topic that was failed over can be mirrored from Apache Kafka again, although Kafka cannot
+// report where the two logs diverge (the last mirror epoch). The restart keeps the records that
+// both logs share, and needs --force only if clients wrote to the destination. A start is rejected
+// if the destination has an unrelated topic of the same name.
 func TestRestartedMirrorOfKafkaKeepsCommonPrefix(t *testing.T) {
 	t.Parallel()
 	const line = "the source has no mirror API: mirroring is one-way, failback into it is not available"

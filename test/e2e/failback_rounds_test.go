@@ -50,8 +50,8 @@ type failback struct {
 }
 
 // Two clusters repeatedly fail over to each other and accept conflicting writes each time. After
-// every failback their logs must be identical, and describe and audit must report exactly what was
-// truncated. The initial data includes open transactions from a stub source.
+// every failback their logs must be identical, and both --describe and `kagami audit` must report
+// exactly what was truncated. The initial data includes open transactions from a stub source.
 func TestRepeatedFailbacksConvergeAndReportTruncations(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
@@ -211,7 +211,8 @@ func (f *failback) offsetRanges(c *cluster) map[int32]Ends {
 	return ends
 }
 
-// bumpEpochs bumps all clusters to the same new leader epoch and returns it.
+// bumpEpochs raises the topic's leader epoch to the same new value on all the given clusters, and
+// returns that value.
 func (f *failback) bumpEpochs(cs ...*cluster) int32 {
 	f.t.Helper()
 	highest := int32(0)
@@ -261,8 +262,9 @@ func (f *failback) describeTopic(c *cluster) kadm.TopicDetail {
 	return d
 }
 
-// measureDivergentSuffix returns, for each partition, the extent of the data that cluster c wrote
-// after the logs diverged. At least one of those batches must have the given leader epoch.
+// measureDivergentSuffix returns, for each partition, the record count, size and offset range of
+// what cluster c has written since its log had the end offsets in common. At least one of those
+// batches must have the given leader epoch.
 func (f *failback) measureDivergentSuffix(c *cluster, common map[int32]Ends, epoch int32) map[int32]truncation {
 	f.t.Helper()
 	out := map[int32]truncation{}
@@ -289,7 +291,7 @@ type describeRow struct {
 	truncation
 }
 
-// UnmarshalJSON maps the output's field names to the embedded struct.
+// UnmarshalJSON decodes a row, copying the Cut* fields into the embedded truncation.
 func (r *describeRow) UnmarshalJSON(b []byte) error {
 	var row struct {
 		Partition                            int32
@@ -348,7 +350,8 @@ func (f *failback) newAuditedTruncations(c *cluster) map[int32][]truncation {
 	return out
 }
 
-// checkReportedTruncations compares the truncations that describe and audit report with want.
+// checkReportedTruncations checks that --describe and `kagami audit` on cluster c both report the
+// truncations in want. --describe prints running totals, so before must hold its earlier output.
 func (f *failback) checkReportedTruncations(round int, c *cluster, before map[int32]describeRow, want map[int32]truncation) {
 	f.t.Helper()
 	for p, w := range want {

@@ -16,8 +16,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// After a stop, the first write of each new producer must be stored at its acknowledged offset
-// instead of being treated as a duplicate. This also holds after a crash.
+// After a failover, the first write of each new producer must be stored at its acknowledged offset
+// instead of being treated as a duplicate of a mirrored batch. The same must be true after a crash.
 func TestNewProducersWriteAfterFailover(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, NodeOptions{})
@@ -85,8 +85,8 @@ func TestStopAbortsOpenKafkaTransaction(t *testing.T) {
 	w.readWithConsoleConsumer(w.node.Bootstrap(), topic, 0, committed, len(committedBefore)+1)
 }
 
-// Stopping, producing and shutting down do not wait for the socket timeout of an unresponsive
-// source.
+// A failover, a write after it and a shutdown must all finish without waiting for the socket
+// timeout of an unresponsive source.
 func TestStopDoesNotWaitForSuspendedKafka(t *testing.T) {
 	t.Parallel()
 	const within = 40 * time.Second

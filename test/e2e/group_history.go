@@ -15,9 +15,9 @@ import (
 	"kagami/messages/wire"
 )
 
-// GroupHistory runs a classic group and a KIP-848 group with constantly changing members
-// during faults, and records their commits. Check compares the commits with
-// __consumer_offsets.
+// GroupHistory runs a classic group and a KIP-848 group whose members constantly join and leave,
+// and records their commits. A test injects faults meanwhile, and then calls Check to compare the
+// commits with __consumer_offsets.
 type GroupHistory struct {
 	bootstrap string
 	compacted bool
@@ -200,7 +200,7 @@ func (h *GroupHistory) Check(ctx context.Context, side *Side) error {
 type groupChecker struct {
 	violations          []string
 	offsets             map[groupPart]int64
-	classic, next       map[string]int32 // by group id: the latest generation (classic) and the latest KIP-848 group epoch (next)
+	classic, next       map[string]int32 // latest classic generation and KIP-848 group epoch, by group id
 	owners              map[string]map[string]*groups.Current
 	generations, epochs int
 }

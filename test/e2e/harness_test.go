@@ -11,7 +11,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// Compare accepts a topic compared with itself, and detects different ids, offsets and bytes.
+// Compare succeeds when a topic is compared with itself, and detects differences in topic ids,
+// offsets and batch contents.
 func TestCompareDetectsDifferences(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)

@@ -105,7 +105,8 @@ func (fix *fixture) electUntil(topic string, minEpoch int32, afterElection func(
 	}
 }
 
-// epochEnd sends OffsetForLeaderEpoch to the destination.
+// epochEnd sends OffsetForLeaderEpoch for partition 0 to the destination, and returns the epoch and
+// end offset from the response.
 func (fix *fixture) epochEnd(topic string, epoch int32) (int32, int64) {
 	fix.t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(fix.node.Bootstrap()))

@@ -18,7 +18,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// javaFailover holds the state of a source that is killed while Java clients use it.
+// javaFailover holds the state of TestJavaClientsFailOver, which kills the source while Java
+// clients use it.
 type javaFailover struct {
 	source *kafka.Cluster
 	load   *kafka.Java // JVM with the source's clients: the producers "load" and "idem" and the consumer "reader"
@@ -87,9 +88,10 @@ func (fix *fixture) describePartitions() map[string]client.DescribedPartition {
 	return out
 }
 
-// switchOver stops the mirror while a Java producer is already retrying writes, and resumes a
-// consumer at its source position. It returns the number of acknowledged source records that
-// were lost.
+// switchOver moves clients to the destination. It starts a Java producer, whose writes are rejected
+// at first, and a consumer that resumes at its position on the source. It then stops the mirror,
+// and with restart also crashes the node. It returns the number of records that the source
+// acknowledged but that were not mirrored.
 func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	w.t.Helper()
 	var assign []string

@@ -105,8 +105,8 @@ func (g *javaGroup) assignedPartitions(name string) []string {
 	return out
 }
 
-// awaitAssignment waits until the members have disjoint assignments whose sorted sizes equal
-// want.
+// awaitAssignment waits until no partition is assigned to two of the named members, and their
+// partition counts, in ascending order, equal want.
 func (g *javaGroup) awaitAssignment(want []int, names ...string) {
 	g.t.Helper()
 	g.waitFor("balanced assignment", func() error {

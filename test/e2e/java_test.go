@@ -152,8 +152,9 @@ func (fix *fixture) producedBatches(side *Side, topic string, partition int32, f
 	return out
 }
 
-// pidResetOffset returns the offset of the first control record. In a log without transactions, that
-// is the stop's MIRROR_PID_RESET.
+// pidResetOffset returns the offset of a destination partition's first control record. In a log
+// without transactions, that is the MIRROR_PID_RESET that a failover appends after the last
+// mirrored record.
 func (fix *fixture) pidResetOffset(topic string, partition int32) int64 {
 	fix.t.Helper()
 	for _, b := range fix.producedBatches(fix.b, topic, partition, 0) {

@@ -13,9 +13,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// A Java transaction is open on the source at the failover. It blocks read_committed consumers
-// until the stop aborts it. The consumers never see aborted records, even after a crash. Kafka's
-// tools can then write, read and dump the topic.
+// A Java transaction is open on the source when the topic fails over. The transaction blocks
+// read_committed consumers on the destination until the failover aborts it. Those consumers never
+// see aborted records, even after a crash. Kafka's tools can then write, read and dump the topic.
 func TestFailoverAbortsOpenJavaTransaction(t *testing.T) {
 	t.Parallel()
 	kafka.RequireJava(t)
@@ -97,8 +97,9 @@ func (fix *fixture) awaitPosition(j *kafka.Java, job string, offset int64) {
 	}))
 }
 
-// checkToolsOnStoppedTopic runs Kafka's tools on a stopped topic that holds count committed records and
-// the stop's control records. It leaves the node shut down.
+// checkToolsOnStoppedTopic writes, reads and dumps a failed-over topic with Kafka's tools. The
+// topic must contain count committed records and the failover's control records. The node is shut
+// down afterwards.
 func (fix *fixture) checkToolsOnStoppedTopic(topic string, count int) {
 	fix.t.Helper()
 	at := fix.node.Bootstrap()

@@ -29,7 +29,7 @@ func productDefaults() map[string]string {
 	return out
 }
 
-// destinationRecordCount is the sum of a topic's log end offsets on the destination.
+// destinationRecordCount returns the sum of a topic's log end offsets on the destination.
 func (fix *fixture) destinationRecordCount(ctx context.Context, topic string) (n int64, err error) {
 	ends, err := fix.b.TopicEnds(ctx, topic)
 	for _, e := range ends {
@@ -54,8 +54,8 @@ func (fix *fixture) failOverAndWrite(mirror, topic string, partitions int32) {
 	})
 }
 
-// TestClusterCopiesOneGiB mirrors a backlog into three nodes with default settings. It
-// fails over once in the middle of the copy and once after a complete copy.
+// TestClusterCopiesOneGiB mirrors a 1 GiB backlog into three nodes with default settings. It fails
+// over once in the middle of the copy, and once more after copying the topic again in full.
 func TestClusterCopiesOneGiB(t *testing.T) {
 	const topic, partitions, records = "backlog", 16, 1 << 20
 	kafka.Require(t)

@@ -81,7 +81,7 @@ func batchesFrom(batches []Batch, offset int64) []Batch {
 	return batches[i:]
 }
 
-// CompareReplicas returns an error unless all replicas of a topic hold the same batches, from the
+// CompareReplicas returns an error unless all replicas of a topic store the same batches, from the
 // highest log start offset among them to the leader's log end offset. If want is positive, each
 // partition must also have that many replicas.
 func (c *Cluster) CompareReplicas(ctx context.Context, side *Side, topic string, want int) error {
@@ -141,7 +141,8 @@ func sameBatches(a, b []Batch) error {
 	return nil
 }
 
-// AwaitReplicas waits until the replicas of the topics are equal.
+// AwaitReplicas waits until all replicas of the topics store the same batches. If want is positive,
+// it also waits until each partition has that many replicas.
 func (c *Cluster) AwaitReplicas(ctx context.Context, side *Side, want int, topics ...string) error {
 	for _, topic := range topics {
 		if err := kafka.Poll(ctx, func() error { return c.CompareReplicas(ctx, side, topic, want) }); err != nil {
@@ -197,7 +198,8 @@ func (n *Node) CheckLeadership() (int, error) {
 	return len(owners), err
 }
 
-// CompareMetadata returns an error if the nodes' metadata logs differ where they overlap.
+// CompareMetadata returns an error if the given nodes' metadata logs differ at an offset that both
+// contain.
 func (c *Cluster) CompareMetadata(ids ...int) error {
 	first, err := c.nodes[ids[0]].FileBatches(metadataDir)
 	if err != nil {

@@ -88,7 +88,7 @@ func newFixtureFor(t *testing.T, source *kafka.Cluster, opts NodeOptions) *fixtu
 	return w
 }
 
-// connect creates the clients and starts the test's deadline.
+// connect creates the fixture's clients and its context, which expires after timeout.
 func (fix *fixture) connect(timeout time.Duration) {
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
@@ -199,7 +199,7 @@ func (fix *fixture) createMirror(mirror string, lines ...string) {
 	require.Equal(fix.t, "Created mirror "+mirror, fix.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", file))
 }
 
-// start starts topics and waits until all their partitions are MIRRORING.
+// start starts mirroring topics and waits until all their partitions are MIRRORING.
 func (fix *fixture) start(mirror string, topics ...string) {
 	fix.t.Helper()
 	out := fix.runMirrorsTool("--start", "--mirror", mirror, "--topics", strings.Join(topics, ","))

@@ -100,7 +100,8 @@ func fillCompacted(w *fixture, topic string) {
 	}))
 }
 
-// fillAndDeletePrefix moves the log start offset into the middle of a batch.
+// fillAndDeletePrefix produces 400 records to a source topic and then moves its log start offset
+// into the middle of a batch.
 func fillAndDeletePrefix(w *fixture, topic string) {
 	w.produceToSource(topic, Records{Count: 400})
 	detail, err := w.a.Topic(w.ctx, topic)
@@ -116,8 +117,8 @@ func fillAndDeletePrefix(w *fixture, topic string) {
 	w.t.Fatal("no batch of several records")
 }
 
-// Many kinds of topics are mirrored from Apache Kafka by pattern. The test compares raw bytes, the
-// output of three consumers, kafka-get-offsets and kafka-dump-log.
+// Many kinds of topics are mirrored from Apache Kafka by pattern. The test compares both clusters'
+// raw batches, and what three consumers, kafka-get-offsets and kafka-dump-log print for each.
 func TestMirrorMatchesKafkaForAllTopicKinds(t *testing.T) {
 	t.Parallel()
 	kafka.RequireProgram(t, "kcat")

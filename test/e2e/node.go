@@ -268,5 +268,6 @@ func (n *Node) Query(ctx context.Context, what string) ([]map[string]any, error)
 // Admin returns a client for the KIP-1279 APIs. The caller must close it.
 func (n *Node) Admin() (*client.Client, error) { return client.New(kgo.SeedBrokers(n.Bootstrap())) }
 
-// Side connects to the node for log comparisons. The caller must close the result.
+// Side returns a client that reads the node's logs and offsets, to compare them with another
+// cluster's. The caller must close it.
 func (n *Node) Side() (*Side, error) { return NewSide("B", n.Bootstrap()) }

@@ -13,7 +13,8 @@ import (
 )
 
 // Records, configs and group offsets are mirrored from older Kafka releases, and failover works.
-// These releases lack share groups, Fetch by topic id (up to 3.0) and topic ids (2.1).
+// None of these releases has share groups. Releases up to 3.0 cannot fetch by topic id, and 2.1 has
+// no topic ids at all.
 func TestMirrorFromOldKafkaReleases(t *testing.T) {
 	t.Parallel()
 	rows := []struct {

@@ -31,7 +31,8 @@ type PeerNetwork struct {
 // serverName extracts the node id from a NATS handshake.
 var serverName = regexp.MustCompile(`"server_name":"kagami-(\d+)"`)
 
-// replicationMagic precedes the node id on a connection to the replication port.
+// replicationMagic is the string that a node sends, followed by its id, when it connects to a
+// peer's replication port.
 const replicationMagic = "kagami-peer/1\n"
 
 const handshakeBytesMax = 64 << 10

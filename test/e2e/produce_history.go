@@ -20,9 +20,9 @@ import (
 	"kagami/test/kafka"
 )
 
-// ProduceHistory runs producers and consumers during faults and records what they observe. It uses
-// two idempotent producers, a non-idempotent one, and for each node a pinned producer that writes
-// only to that node. Check compares the observations with the final log.
+// ProduceHistory runs producers and consumers while a test injects faults, and records what they
+// observe. It uses two idempotent producers, a non-idempotent one, and for each node a "pinned"
+// producer that writes only to that node. Check compares the observations with the final log.
 type ProduceHistory struct {
 	cluster    *Cluster
 	topic      string
@@ -39,7 +39,7 @@ type ProduceHistory struct {
 	counts     map[string]int            // acknowledgements by producer kind
 
 	lastAck      map[int32]time.Time // latest acknowledgement to an idempotent producer, by partition
-	longestStall time.Duration       // longest gap between two updates of a partition's lastAck; TakeLongestStall resets it
+	longestStall time.Duration       // longest time between two acks for one partition; TakeLongestStall resets it
 }
 
 type recordPosition struct {
@@ -55,8 +55,8 @@ const (
 	kindPinned     = "pinned"
 )
 
-// historyClient sets short timeouts, because a node suspended by SIGSTOP keeps its connections
-// open without responding.
+// historyClient holds client options with short timeouts. They are needed because a node suspended
+// by SIGSTOP keeps its connections open without responding.
 var historyClient = []kgo.Opt{
 	kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second),
 	kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.RecordRetries(1 << 20),
@@ -66,8 +66,9 @@ var historyClient = []kgo.Opt{
 // historyPause is the interval at which a producer writes to each partition.
 const historyPause = 15 * time.Millisecond
 
-// historyKey returns a large record key for one value in 50, and nil otherwise. Nodes replicate
-// large batches directly and small ones through the journal, so the test exercises both paths.
+// historyKey returns a large record key for one value in 50, and nil otherwise. Nodes send large
+// batches directly to each other and small ones through JetStream, so the test exercises both
+// paths.
 func historyKey(value string) []byte {
 	if crc32.ChecksumIEEE([]byte(value))%50 != 0 {
 		return nil
@@ -311,7 +312,7 @@ func (h *ProduceHistory) Check(ctx context.Context, side *Side) error {
 	return nil
 }
 
-// finalLog reads all values of the topic.
+// finalLog reads the whole topic and returns each record's value by partition and offset.
 func (h *ProduceHistory) finalLog(ctx context.Context, side *Side) (map[recordPosition]string, error) {
 	var ends map[int32]Ends
 	err := kafka.Poll(ctx, func() (err error) {
@@ -347,7 +348,8 @@ func (h *ProduceHistory) finalLog(ctx context.Context, side *Side) (map[recordPo
 	return log, nil
 }
 
-// checkHistory compares acknowledgements and reads with a log.
+// checkHistory compares what producers had acknowledged and what consumers read with the final log.
+// It returns a description of each record that was lost, moved, duplicated or reordered.
 func checkHistory(acked map[string]recordPosition, read, log map[recordPosition]string) []string {
 	var violations []string
 	places := map[string][]recordPosition{}
@@ -378,8 +380,9 @@ func checkHistory(acked map[string]recordPosition, read, log map[recordPosition]
 		i := strings.LastIndex(value, "-")
 		var number int
 		if _, err := fmt.Sscan(value[i+1:], &number); err != nil || kind == kindPinned {
-			// Skip the order check for values without a number, and for pinned producers. A pinned
-			// producer's write can time out and still be stored after its next write.
+			// Skip the order check for values without a number, and for producers that write to one
+			// fixed node. Such a producer's write can time out and still be stored after its next
+			// write.
 			continue
 		}
 		first := slices.MinFunc(at, func(a, b recordPosition) int { return int(a.offset - b.offset) })

@@ -16,7 +16,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// runQuarantineTool runs kagami quarantine and requires an exit code.
+// runQuarantineTool runs `kagami quarantine`, which manages the records that mirroring has removed,
+// and requires the given exit code.
 func (fix *fixture) runQuarantineTool(bootstrap string, code int, args ...string) kafka.Result {
 	fix.t.Helper()
 	res, err := Run(fix.ctx, "kagami", append([]string{"quarantine", "--bootstrap-server", bootstrap}, args...)...)
@@ -37,7 +38,8 @@ func (fix *fixture) awaitLogStart(topic string, offset int64) {
 	}))
 }
 
-// committedContent reads count committed records, without their offsets.
+// committedContent reads at least count records with read_committed isolation. It returns only
+// their keys, values, headers and timestamps.
 func (fix *fixture) committedContent(bootstrap, topic string, count int) (out []kgo.Record) {
 	fix.t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
@@ -93,7 +95,7 @@ func TestOrdinaryRetentionOnTheSourceIsNotQuarantined(t *testing.T) {
 	w.createMirror("m")
 	w.start("m", byTime, bySize)
 	w.produceToSource(byTime, Records{Count: 100})
-	for range 3 { // Produce in steps, so that retention cannot overtake the mirror.
+	for range 3 { // Produce in steps, so that the source deletes no records before they are mirrored.
 		w.produceToSource(bySize, Records{Count: 1500, Size: 1000, Random: true})
 		require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, bySize))
 	}

@@ -131,7 +131,7 @@ func (fix *fixture) checkSame(what string, a, b any) {
 	}
 }
 
-// checkOffsetsAgree checks that kafka-get-offsets prints the same for both clusters.
+// checkOffsetsAgree checks that kafka-get-offsets prints the same offsets for both clusters.
 func (fix *fixture) checkOffsetsAgree(topics string) {
 	fix.t.Helper()
 	for _, at := range []string{"earliest", "latest", "max-timestamp", fmt.Sprint(loadStart.UnixMilli() + 7)} {

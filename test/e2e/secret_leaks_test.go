@@ -46,8 +46,8 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// leakMarker is a mirror name that must appear in every kind of captured output, which proves
-// that the capture works.
+// leakMarker is a mirror name that is not secret. It must appear in every kind of captured output,
+// which proves that the output was captured.
 const leakMarker = "marker-that-must-be-seen"
 
 // leakFixture runs two nodes with every authentication mechanism and captures all their
@@ -63,13 +63,14 @@ type leakFixture struct {
 	tls      *tls.Config
 	sign     func(user string, life time.Duration) string
 	secrets  map[string]string // values that must never appear in output
-	// misplaced holds secrets that a client sent in place of a name or an ordinary value. Only the
-	// error responses to that client may echo them.
+	// misplaced holds secrets that a client sent by mistake as a config name or a non-secret value.
+	// The error responses to that client may echo them, but no other output may.
 	misplaced map[string]string
 }
 
-// newSecret generates and registers a secret. The secret contains characters that URL, HTML and
-// other encodings must escape. It is ASCII only, because properties files are Latin-1.
+// newSecret generates a secret and adds it to those that the test searches the output for. The
+// secret contains characters that URL, HTML and other encodings must escape. It is ASCII only,
+// because properties files are Latin-1.
 func (f *leakFixture) newSecret(name string) string {
 	s := fmt.Sprintf("%s&s3cret/%d+x=~", strings.ReplaceAll(name, " ", "-"), 1000+len(f.secrets))
 	f.secrets[name] = s
@@ -84,7 +85,8 @@ func (f *leakFixture) writeFile(name, text string) string {
 	return f.path(name)
 }
 
-// registerKey registers a PEM private key as a secret, both as raw bytes and line by line.
+// registerKey adds a PEM private key to the secrets that the test searches the output for, both as
+// raw bytes and line by line.
 func (f *leakFixture) registerKey(name string, text []byte) {
 	block, _ := pem.Decode(text)
 	require.NotNil(f.t, block)
@@ -200,7 +202,7 @@ func (f *leakFixture) checkNoLeaks() {
 	require.NotEmpty(f.t, own.ScanDir(f.t, f.dir), "the scanner must find the secrets in the config files")
 }
 
-// authenticate authenticates with valid and invalid credentials for every mechanism.
+// authenticate connects with valid and invalid credentials for every SASL mechanism.
 func (f *leakFixture) authenticate() {
 	f.t.Helper()
 	wrong := f.newSecret("a wrong password")
@@ -475,8 +477,9 @@ func (f *leakFixture) requestAdminPages() {
 	}
 }
 
-// crashAndMisconfigure captures a goroutine dump, startup failures from invalid secret
-// settings, and dumps of the data directory.
+// crashAndMisconfigure makes the destination node print output that could contain secrets: a
+// goroutine dump and startup errors for invalid secret settings. It also runs the tools that dump
+// the node's data directory.
 func (f *leakFixture) crashAndMisconfigure() {
 	f.t.Helper()
 	require.NoError(f.t, f.dst.Restart(f.ctx))

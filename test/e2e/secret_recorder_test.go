@@ -22,7 +22,8 @@ import (
 	"kagami/client"
 )
 
-// recorder captures the output of nodes and tools, grouped by origin.
+// recorder captures the output of nodes and tools, keyed by where it came from, such as "tools" or
+// "responses".
 type recorder struct {
 	t      *testing.T
 	mu     sync.Mutex

@@ -39,8 +39,8 @@ func NewSide(name, bootstrap string) (*Side, error) {
 // Close closes the connections.
 func (s *Side) Close() { s.cl.Close() }
 
-// Batch is a comparable summary of a record batch. Sum covers all bytes, including the base
-// offset and leader epoch.
+// Batch is a summary of a record batch that can be compared with ==. Sum is the hash of all the
+// batch's bytes, including the base offset and leader epoch.
 type Batch struct {
 	Base, Last int64
 	Epoch      int32

@@ -229,8 +229,9 @@ func (fix *fixture) mirroredEndOffset(topic string) int64 {
 	return ends[0].End
 }
 
-// One mirror runs per authentication mechanism. Each in turn gets wrong credentials, reports the
-// cause, and recovers when they are corrected. The other mirrors are unaffected.
+// There is one mirror for each authentication mechanism. Each mirror in turn gets wrong
+// credentials, reports the cause, and recovers when they are corrected. The other mirrors must be
+// unaffected.
 func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 	t.Parallel()
 	kafka.Require(t)
@@ -297,7 +298,7 @@ func TestMirrorAuthenticatesWithEveryMechanism(t *testing.T) {
 		loaded++
 		w.awaitEqual(topicOf("OAUTH"))
 	}
-	// The original SASL sessions have expired by now, so this also tests reauthentication.
+	// The first SASL sessions have expired by now, so this write also tests reauthentication.
 	loadAll()
 	for name := range source.valid {
 		w.awaitEqual(topicOf(name))

@@ -188,8 +188,9 @@ func (pf *permissionsFixture) createDiscoverableTopic() func() error {
 	}
 }
 
-// changeAllExcept changes every kind of synced data on the source except the named kinds. It
-// returns a function that waits until the destination has the changes.
+// changeAllExcept changes every kind of data that a mirror copies (the keys of sourceChanges) on
+// the source, except the named kinds. It returns a function that waits until the destination has
+// the changes.
 func (pf *permissionsFixture) changeAllExcept(except ...string) (awaitSynced func()) {
 	pf.t.Helper()
 	waits := map[string]func() error{}
@@ -206,8 +207,8 @@ func (pf *permissionsFixture) changeAllExcept(except ...string) (awaitSynced fun
 	}
 }
 
-// awaitError waits until a topic's partition is not STOPPED and its error contains want. An
-// empty want requires no error.
+// awaitError waits until a topic's partition is not STOPPED and reports an error that contains
+// want. If want is empty, it waits until the partition reports no error.
 func (pf *permissionsFixture) awaitError(topic, want string) {
 	pf.t.Helper()
 	pf.waitFor(topic+" reports "+want, func() error {
@@ -228,7 +229,8 @@ func (pf *permissionsFixture) awaitError(topic, want string) {
 	})
 }
 
-// syncErrorCount returns the value of a sync error metric.
+// syncErrorCount returns, from the node's metrics, how often it failed to copy one kind of metadata
+// from the source, such as "acl".
 func (pf *permissionsFixture) syncErrorCount(of string) (int64, error) {
 	text, err := pf.node.Get(pf.ctx, "/metrics")
 	if err != nil {
@@ -242,7 +244,8 @@ func (pf *permissionsFixture) syncErrorCount(of string) (int64, error) {
 	return strconv.ParseInt(first, 10, 64)
 }
 
-// awaitSyncError waits until a sync error metric increases.
+// awaitSyncError waits until the node counts another failure to copy one kind of metadata from the
+// source, such as "acl".
 func (pf *permissionsFixture) awaitSyncError(of string) {
 	pf.t.Helper()
 	before, err := pf.syncErrorCount(of)
@@ -275,9 +278,9 @@ func (pf *permissionsFixture) awaitRefreshes() {
 	})
 }
 
-// Revoking one of the mirror user's ACLs on the source interrupts only the corresponding sync and
-// is reported. Nothing is truncated, stopped or deleted, and the sync catches up when the ACL is
-// restored. KAGAMI_SOURCE_PERMISSIONS=old adds Kafka 3.9 and 2.8.
+// Revoking one of the mirror user's ACLs on the source interrupts only the kind of copying that
+// needs that ACL, and the node reports the error. Nothing is truncated, stopped or deleted, and the
+// mirror catches up when the ACL is restored. KAGAMI_SOURCE_PERMISSIONS=old adds Kafka 3.9 and 2.8.
 func TestRevokedSourcePermissionInterruptsOnlyItsSync(t *testing.T) {
 	t.Parallel()
 	versions := []kafka.Version{kafka.V44}
@@ -304,7 +307,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	})
 	w.changeAllExcept()()
 
-	// Without READ, fetching stops and the other syncs continue.
+	// Without READ, fetching stops, but configs, offsets and ACLs are still copied.
 	w.grant(describe)
 	w.revoke(read)
 	others := w.changeAllExcept("data")
@@ -316,8 +319,8 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	w.waitFor("data again", missed)
 	w.awaitError(permissionsTopic, "")
 
-	// Revoke the other permissions one at a time. A group that can be listed but not described
-	// counts as a sync error.
+	// Revoke the other permissions one at a time. Each revocation must increase the matching error
+	// counter. For groups that is because the mirror can still list them, but not describe them.
 	for _, row := range []struct {
 		part, counter string
 		right         aclBinding

@@ -33,8 +33,9 @@ func startKafkaBehindProxy(t *testing.T, s *proxy.Faulty, version kafka.Version,
 }
 
 // The source address is redirected to a different Kafka cluster with the same topic names. Nothing
-// may be copied from it, even after a crash. When the address is restored, each topic returns to
-// its previous state. KAGAMI_OTHER_CLUSTER=old adds Kafka 2.8 and 2.1, which fetch by topic name.
+// may be copied from that cluster, even after a crash. When the address is restored, each topic
+// returns to its previous state. KAGAMI_OTHER_CLUSTER=old adds Kafka 2.8 and 2.1, which fetch by
+// topic name.
 func TestNothingIsCopiedFromWrongKafkaCluster(t *testing.T) {
 	t.Parallel()
 	versions := []kafka.Version{kafka.V44}

@@ -25,8 +25,8 @@ func newCaughtUpFixture(t *testing.T, topic string) *fixture {
 	return w
 }
 
-// The tool moves a topic through its states. Invalid commands return specific errors and change
-// nothing.
+// kafka-cluster-mirrors pauses, resumes and stops a topic. A command that is invalid in the topic's
+// current state returns a specific error and changes nothing.
 func TestCLIPausesResumesAndStopsTopic(t *testing.T) {
 	t.Parallel()
 	const topic = "states"

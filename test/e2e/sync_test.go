@@ -20,7 +20,7 @@ import (
 	"kagami/test/kafka"
 )
 
-// alterTopic sets topic configs on one side; a nil value removes a key.
+// alterTopic sets topic configs on the given cluster. A nil value deletes the config.
 func (fix *fixture) alterTopic(side *Side, topic string, configs map[string]*string) {
 	fix.t.Helper()
 	var changes []kadm.AlterConfig
@@ -57,8 +57,9 @@ func topicOverrides(ctx context.Context, side *Side, topic string) (map[string]s
 	return out, nil
 }
 
-// awaitOverrides waits until the destination's dynamic topic configs equal want, ignoring
-// those copied from the source's broker defaults.
+// awaitOverrides waits until the destination's dynamic topic configs equal want. It ignores cleanup
+// and size limit configs that are not in want, because the mirror also copies the source's broker
+// defaults for those.
 func (fix *fixture) awaitOverrides(topic string, want map[string]string) {
 	fix.t.Helper()
 	fix.eventually(convergeTimeout, func(ctx context.Context) error {
@@ -73,8 +74,8 @@ func (fix *fixture) awaitOverrides(topic string, want map[string]string) {
 	})
 }
 
-// Topic configs follow the source, including deletions. Excluded configs are not copied, local
-// overrides are kept, and paused topics are not synced.
+// Changes to the source's topic configs, including deletions, are copied to the destination.
+// Excluded configs are not copied, local overrides are kept, and paused topics are not synced.
 func TestTopicConfigsFollowKafka(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, NodeOptions{Properties: map[string]string{"mirror.metadata.refresh.interval.ms": "1000"}})
@@ -254,8 +255,8 @@ func (fix *fixture) createStreamsGroup(group, topic string) {
 	require.Equal(fix.t, "streams", listed[group].GroupType)
 }
 
-// Whichever node receives a stop, the destination has the source's latest group offsets before the
-// command returns.
+// Whichever node receives a --stop, the destination has the source's latest group offsets before
+// the command returns.
 func TestClusterSyncsGroupOffsetsAtStopAndRewindsAtRestart(t *testing.T) {
 	t.Parallel()
 	w := newClusterFixture(t, ClusterOptions{})
@@ -295,8 +296,9 @@ func TestClusterSyncsGroupOffsetsAtStopAndRewindsAtRestart(t *testing.T) {
 		require.NotContains(t, got, config.MirrorConfigsPending)
 	}
 
-	// Restarting the mirror truncates the MIRROR_PID_RESET record of the stop. Local groups that
-	// committed past that record must be rewound, or they would skip the next mirrored record.
+	// Restarting the mirror truncates the MIRROR_PID_RESET record that the failover appended. The
+	// node must lower the offsets of local groups that committed past that record, or they would
+	// skip the next mirrored record.
 	w.awaitState("m", "STOPPED", topics[0])
 	var past kadm.Offsets
 	past.AddOffset(topics[0], 0, 21, -1)

@@ -10,7 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 )
 
-// slowRate is in bytes per second. Copying slowRecords at this rate takes about a minute.
+// slowRate is the throttle rate in bytes per second. Copying slowRecords at this rate takes about a
+// minute.
 const slowRate = 100_000
 
 var slowRecords = Records{Count: 6000, Size: 1000}
@@ -35,8 +36,8 @@ func (fix *fixture) setBrokerConfig(key string, value *string) {
 	}
 }
 
-// The replication throttle limits only the topics that opt in, and removing it takes effect
-// immediately.
+// The replication throttle limits only the topics that set mirror.replication.throttled.replicas,
+// and removing the throttle takes effect immediately.
 func TestThrottleLimitsOnlyListedTopics(t *testing.T) {
 	t.Parallel()
 	w := newFixture(t, NodeOptions{})

@@ -26,7 +26,7 @@ type toolCall struct {
 	sorted    bool   // ignore the order of output lines
 }
 
-// toolFiles holds the input files of the calls.
+// toolFiles holds the input files that the commands in toolScript refer to, by file name.
 var toolFiles = map[string]string{
 	"cut.json":    `{"version":1,"partitions":[{"topic":"t","partition":0,"offset":-1},{"topic":"t","partition":1,"offset":-1},{"topic":"t","partition":2,"offset":-1}]}`,
 	"beyond.json": `{"version":1,"partitions":[{"topic":"t","partition":0,"offset":9999}]}`,
@@ -162,7 +162,7 @@ var outputMasks = []struct {
 	{regexp.MustCompile(`^\[[^\]]*\d\d:\d\d:\d\d,\d+\] `), "[TIME] "},
 	{regexp.MustCompile(`correlation id \d+`), "correlation id N"},
 	{regexp.MustCompile(`console-consumer-\d+`), "console-consumer-N"},
-	{regexp.MustCompile(`\[kafka-coordinator-heartbeat-thread[^\]]*\]`), "[main]"}, // Either thread can receive a response.
+	{regexp.MustCompile(`\[kafka-coordinator-heartbeat-thread[^\]]*\]`), "[main]"}, // Either thread may log the same line.
 	{regexp.MustCompile(`adminclient-\d+`), "adminclient-N"},
 	{regexp.MustCompile(`(ProducerId\s.*\n)\d+`), "${1}PID"},
 	// Compare only exception classes, because Kagami words its messages differently.
@@ -170,7 +170,8 @@ var outputMasks = []struct {
 	{regexp.MustCompile(`(Could not upgrade no.such to 1\.|for broker ID 77 failed:).*`), "${1} WORDS"},
 	// Log sizes depend on the timing of producer batching.
 	{regexp.MustCompile(`"size":[1-9]\d*`), `"size":SIZE`},
-	// Ignore the segment deletion delay, which the test harness sets explicitly only on Kafka.
+	// Ignore the segment deletion delay. The test sets it explicitly only on Kafka, so only Kafka
+	// lists it as an override.
 	{regexp.MustCompile(`,?file\.delete\.delay\.ms=60000\n`), "\n"},
 	{regexp.MustCompile(`STATIC_BROKER_CONFIG:log\.segment\.delete\.delay\.ms=60000, `), ""},
 	// Ignore min.insync.replicas, which Kafka sets cluster-wide when it enables eligible leader

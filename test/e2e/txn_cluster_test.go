@@ -126,8 +126,9 @@ func (f *txnFixture) awaitProgress() {
 	})
 }
 
-// surviveTxnFault injects a fault, waits until transactions make progress, and undoes the
-// fault. It returns a note for the test log.
+// surviveTxnFault injects one of txnClusterFaults, waits until transactions make progress, and
+// undoes the fault. n is how often leaders move, or how often the node passes a "die at" point
+// until it crashes. The result is a note for the test log.
 func (f *txnFixture) surviveTxnFault(fault string, n int) string {
 	f.t.Helper()
 	kind, role, _ := strings.Cut(fault, " of the ")
@@ -210,7 +211,8 @@ func (f *txnFixture) nodeWithTxnRole(role string) int {
 	return leader
 }
 
-// restart stops a node cleanly and waits until it is in sync again.
+// restart restarts a node cleanly with the given environment variables, waits until it is back in
+// every ISR, and elects the preferred leaders.
 func (f *txnFixture) restart(id int, env ...string) {
 	f.t.Helper()
 	require.NoError(f.t, f.nodes.Node(id).Stop())
@@ -220,8 +222,9 @@ func (f *txnFixture) restart(id int, env ...string) {
 	f.electPreferredLeaders()
 }
 
-// crashAtFaultPoint makes a node crash the nth time it reaches a fault point, then restarts the
-// node.
+// crashAtFaultPoint makes a node crash the nth time it reaches the named place in its code. It
+// waits until transactions make progress without the node, restarts it, and returns a note for the
+// test log.
 func (f *txnFixture) crashAtFaultPoint(point string, n int) string {
 	f.t.Helper()
 	role := "leader"

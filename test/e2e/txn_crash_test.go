@@ -19,8 +19,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// txnPoints lists the name prefixes of the fault points that a node passes while it serves
-// transactions and consumer groups.
+// txnPoints lists the name prefixes of the fault points (places in the code at which a test can
+// inject a crash) that a node passes while it serves transactions and consumer groups.
 var txnPoints = []string{"transactions.", "groups.", "marker.", "file.internal.", "file.data.", "journal.internal.", "journal.data."}
 
 // A single node crashes at random fault points under transactional and consumer group workloads.
@@ -99,8 +99,9 @@ func awaitTxns(ctx context.Context, t *testing.T, h *TxnHistory, more int) {
 	}))
 }
 
-// readPoints reads a KAGAMI_FAULT_LIST file and returns the relevant fault points and their
-// hit counts.
+// readPoints reads the file in which a node logged each fault point that it passed
+// (KAGAMI_FAULT_LIST). It returns the points whose names have a prefix in txnPoints, and how often
+// the node passed each.
 func readPoints(t *testing.T, list string) (points []string, times map[string]int) {
 	t.Helper()
 	b, err := os.ReadFile(list)

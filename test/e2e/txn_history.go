@@ -15,9 +15,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// TxnHistory runs transactional clients during faults and records what they observe. There are
-// three kinds of client. Transformers run consume-transform-produce loops in a consumer group.
-// Writers commit, abort or abandon multi-partition transactions. Consumers read with
+// TxnHistory runs transactional clients while a test injects faults, and records what they observe.
+// There are three kinds of client. Transformers run consume-transform-produce loops in a consumer
+// group. Writers commit, abort or abandon multi-partition transactions. Consumers read with
 // read_committed. Check compares the observations with the final logs.
 type TxnHistory struct {
 	bootstrap string
@@ -185,8 +185,8 @@ func (h *TxnHistory) recordOutcome(a *txnAttempt, outcome txnOutcome) {
 	a.outcome = outcome
 }
 
-// transform copies the input to the output transactionally and aborts every fifth transaction.
-// It recreates the session after an error.
+// transform copies records from the input topic to the output topic in transactions, and aborts
+// every fifth transaction. It recreates its client after an error.
 func (h *TxnHistory) transform(ctx context.Context, id string) {
 	protocol := []kgo.Opt{kgo.HeartbeatInterval(500 * time.Millisecond), kgo.SessionTimeout(6 * time.Second)}
 	if h.opts.ConsumerProtocol {
@@ -205,7 +205,8 @@ func (h *TxnHistory) transform(ctx context.Context, id string) {
 	}
 }
 
-// transformOnce runs one transaction and reports whether the session is still usable.
+// transformOnce copies one poll's records to the output topic in a transaction. It returns false
+// after an error that requires a new client.
 func (h *TxnHistory) transformOnce(ctx context.Context, s *kgo.GroupTransactSession, id string, commit bool) bool {
 	fetches := s.PollRecords(ctx, 40)
 	if fetches.NumRecords() == 0 {

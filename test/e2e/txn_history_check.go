@@ -19,9 +19,9 @@ import (
 // txnCheckTimeout bounds each wait during Check.
 const txnCheckTimeout = 90 * time.Second
 
-// Check stops the clients and verifies that transactions were atomic, that each input produced
-// exactly one output, that no transaction remains open, and that __transaction_state matches
-// the visible transactions.
+// Check stops the clients and verifies that transactions were atomic, that each input record
+// produced exactly one output record, and that no transaction remains open. It also verifies that
+// __transaction_state has one commit for each transaction that consumers can see.
 func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	h.stopFeed()
 	h.feeders.Wait()
@@ -59,7 +59,8 @@ func (h *TxnHistory) Check(ctx context.Context, side *Side) error {
 	return nil
 }
 
-// awaitInputConsumed waits until the group has committed all of the input.
+// awaitInputConsumed waits until the group's committed offsets have reached the end of the input
+// topic.
 func (h *TxnHistory) awaitInputConsumed(ctx context.Context, side *Side) error {
 	ctx, cancel := context.WithTimeout(ctx, txnCheckTimeout)
 	defer cancel()
@@ -132,7 +133,8 @@ func (h *TxnHistory) readAll(ctx context.Context, side *Side, f func(r *kgo.Reco
 			}
 		}
 	}
-	// Keep control records, because a log can end with a transaction marker.
+	// Receive control records too. A log can end with a transaction marker, and the loop below
+	// waits for the last offset.
 	cl, err := kgo.NewClient(h.clientOptions(append(h.readCommittedOptions(topics...), kgo.KeepControlRecords())...)...)
 	if err != nil {
 		return fmt.Errorf("create consumer: %w", err)
@@ -184,8 +186,8 @@ func checkOutputs(fed map[int32]int64, log map[txnPosition]string) []string {
 	return violations
 }
 
-// checkTxnLog verifies that __transaction_state has no unfinished transaction and, unless it
-// was compacted, exactly one commit per visible transaction.
+// checkTxnLog verifies that __transaction_state has no unfinished transaction. Unless the topic was
+// compacted, it must also have exactly one commit for each transaction whose records are in log.
 func checkTxnLog(attempts map[string]*txnAttempt, log map[txnPosition]string, stored map[string][]txns.State, compacted bool) []string {
 	var violations []string
 	seen := map[string]map[string]bool{}

@@ -59,7 +59,7 @@ func Partitions(ctx context.Context, adm *client.Client, mirror string) ([]clien
 	return all, nil
 }
 
-// AwaitEnds waits until the topics have the same start and end offsets on both sides.
+// AwaitEnds waits until the topics have the same start and end offsets on both clusters.
 func AwaitEnds(ctx context.Context, a, b *Side, topics ...string) error {
 	for _, topic := range topics {
 		err := kafka.Poll(ctx, func() error {
@@ -99,8 +99,8 @@ func AwaitConverged(ctx context.Context, a, b *Side, topics ...string) error {
 	return kafka.Poll(ctx, func() error { return AwaitEqual(ctx, a, b, topics...) })
 }
 
-// AwaitEqual waits until the start and end offsets match, then runs [Compare] once, including
-// topic ids.
+// AwaitEqual waits until the topics have the same start and end offsets on both clusters. It then
+// runs [Compare] once, including topic ids.
 func AwaitEqual(ctx context.Context, a, b *Side, topics ...string) error {
 	if err := AwaitEnds(ctx, a, b, topics...); err != nil {
 		return err

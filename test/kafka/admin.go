@@ -32,8 +32,8 @@ func Poll(ctx context.Context, f func() error) error {
 	}
 }
 
-// metadataMinAge limits how long kadm caches metadata. The default of 5 s would delay every
-// wait for a change.
+// metadataMinAge limits how long the admin client (kadm) caches metadata. With the default of 5 s,
+// tests would take that long to see each change.
 const metadataMinAge = 10 * time.Millisecond
 
 // Client returns a new franz-go client for the cluster. The caller must close it.
@@ -134,8 +134,9 @@ func (c *Cluster) Leader(ctx context.Context, topic string, partition int32) (id
 	return int(p.Leader), p.LeaderEpoch, err
 }
 
-// awaitPartition waits until all running brokers report the same leadership for a
-// partition. Kafka's controller acknowledges a change before the brokers have applied it.
+// awaitPartition waits until all running brokers report the same leader and leader epoch for a
+// partition. The wait is needed because Kafka's controller acknowledges a change before the brokers
+// have applied it.
 func (c *Cluster) awaitPartition(ctx context.Context, topic string, partition int32) (agreed kmsg.MetadataResponseTopicPartition, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

@@ -65,7 +65,7 @@ type Cluster struct {
 	ownDir    bool
 	classPath string
 
-	classList string // if set, broker 1 lists its loaded Java classes in this file, for buildClassArchive
+	classList string // if set, broker 1 lists its loaded Java classes here, to speed up later JVM starts
 	zkPort    int
 	zk        *proc.Process
 

@@ -24,8 +24,8 @@ var (
 	matrixSource []byte
 )
 
-// Matrix is the Java class that implements the client jobs described in
-// test/clients/golang/job.go.
+// Matrix is the name of the Java class that tests Kafka's Java client for the client compatibility
+// table. It implements the jobs described in test/clients/golang/job.go.
 const Matrix = "Matrix"
 
 // Host is a long-lived JVM that runs the command-line tools of one release, which avoids a JVM
@@ -46,8 +46,9 @@ var legacyClasses = map[string]string{
 	Configs:         "kafka.admin.ConfigCommand",
 }
 
-// hostJars splits a release's jars into the host's class path and the tool jars, which the
-// host reloads for every call.
+// hostJars splits a release's jars into two sets. The first is the class path of the long-lived JVM
+// that runs the tools. The second contains the tools themselves, which that JVM reloads for every
+// call.
 func hostJars(ctx context.Context, v Version) (all string, tools []string, err error) {
 	jars, err := ClassPath(ctx, v)
 	if err != nil {
@@ -69,7 +70,7 @@ func hostJars(ctx context.Context, v Version) (all string, tools []string, err e
 	return strings.Join(kept, ":"), tools, nil
 }
 
-// log4jTools logs warnings to standard error, like Kafka's shell scripts.
+// log4jTools is a log4j config that sends warnings to standard error, as Kafka's scripts do.
 const log4jTools = `log4j.rootLogger=WARN, err
 log4j.appender.err=org.apache.log4j.ConsoleAppender
 log4j.appender.err.target=System.err

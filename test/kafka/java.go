@@ -132,8 +132,8 @@ func javaClasses(ctx context.Context) (string, error) {
 	return compileJava(ctx, Latest, map[string][]byte{"Client": clientSource})
 }
 
-// compileJava compiles sources against a release and returns the class directory. Results are
-// cached by content.
+// compileJava compiles Java sources against a Kafka release and returns the class directory. It
+// reuses an earlier result if the sources and jars are unchanged.
 func compileJava(ctx context.Context, v Version, classes map[string][]byte) (string, error) {
 	jars, err := ClassPath(ctx, v)
 	if err != nil {

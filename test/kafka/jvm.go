@@ -38,7 +38,8 @@ func classArchive(classPath string) string {
 // archiveClaimed ensures that only one cluster per process builds the class data sharing archive.
 var archiveClaimed atomic.Bool
 
-// buildClassArchive archives the classes that a broker has recorded in classList.
+// buildClassArchive builds a class data sharing archive, which speeds up later JVM starts. The
+// archive contains the Java classes that a running broker has listed in the file classList.
 func buildClassArchive(ctx context.Context, classPath, classList string) error {
 	list, err := os.ReadFile(classList)
 	if err != nil {

@@ -16,8 +16,8 @@ log4j.appender.out.layout=org.apache.log4j.PatternLayout
 log4j.appender.out.layout.ConversionPattern=%d %p %m (%c)%n
 `
 
-// properties renders a broker's server.properties, tuned for a small footprint and short
-// delays. Old releases ignore unknown keys.
+// properties renders a broker's server.properties, tuned for a small footprint and short delays.
+// The same keys can be given to every release, because old releases ignore unknown keys.
 func (c *Cluster) properties(id int) string {
 	b := c.brokers[id]
 	replicas := fmt.Sprint(min(c.opts.Brokers, 3))

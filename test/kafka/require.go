@@ -16,8 +16,9 @@ const resolveTimeout = 8 * time.Minute
 
 var skipped atomic.Int64
 
-// Require resolves the given releases, or [Latest] by default. If Java or Maven is missing, it
-// skips the test, or fails it if CI=true.
+// Require makes sure that the jars of the given Kafka releases, or of [Latest] by default, are
+// downloaded. If Java, Maven or the jars are unavailable, it skips the test, or fails it if
+// CI=true.
 func Require(tb testing.TB, versions ...Version) {
 	tb.Helper()
 	if len(versions) == 0 {
@@ -34,7 +35,7 @@ func Require(tb testing.TB, versions ...Version) {
 	}
 }
 
-// RequireProgram is like [Require] for an executable in PATH, such as kcat.
+// RequireProgram skips the test if the named executable is not in PATH, or fails it if CI=true.
 func RequireProgram(tb testing.TB, name string) {
 	tb.Helper()
 	if _, err := exec.LookPath(name); err != nil {

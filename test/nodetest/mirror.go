@@ -14,7 +14,8 @@ import (
 	"kagami/messages"
 )
 
-// Pair is a source and a destination node. Mirrors is a client of the destination.
+// Pair is a source node and a destination node, with clients for both. Mirrors is a client for the
+// destination's mirror admin APIs.
 type Pair struct {
 	T         *testing.T
 	Src, Dst  *Node
@@ -23,8 +24,9 @@ type Pair struct {
 	Mirrors   *client.Client
 }
 
-// StartPair starts two nodes and waits until mirror m has copied 30 records each of topic t
-// (two partitions) and of the compacted topic c. The settings apply to the destination.
+// StartPair starts a source and a destination node. It creates the topics "t" (two partitions) and
+// "c" (compacted) with 30 records each, and waits until a mirror named "m" has copied them. The
+// settings apply to the destination.
 func StartPair(t *testing.T, settings ...string) *Pair {
 	t.Helper()
 	// Use reserved ports, because tests restart these nodes on the same address. A parallel test
@@ -79,7 +81,8 @@ func StartTopics(t *testing.T, dst *client.Client, src *Node, mirror string, top
 	require.NoError(t, errors.Join(err, res.Err()))
 }
 
-// StopTopics requests a stop of topics in mirror m. It does not wait until they are writable.
+// StopTopics requests a failover of topics in the mirror named "m". It does not wait until the
+// topics are writable.
 func StopTopics(t *testing.T, dst *client.Client, topics ...string) {
 	t.Helper()
 	res, err := dst.StopMirrorTopics(t.Context(), "m", topics)

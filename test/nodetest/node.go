@@ -104,7 +104,8 @@ func WriteFile(t *testing.T, path, text string) string {
 	return path
 }
 
-// SyncErrors scrapes the node's counter of failed syncs of one kind, such as "acl".
+// SyncErrors returns, from the node's metrics, how often it failed to copy one kind of metadata
+// from a source, such as "acl".
 func (n *Node) SyncErrors(t *testing.T, kind string) (count int) {
 	t.Helper()
 	resp, err := http.Get(n.AdminURL() + "/metrics")

@@ -14,9 +14,9 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// createDivergedTopic gives the node a stopped topic with four mirrored records, a MIRROR_PID_RESET
-// control record and one locally written record. It then switches to a new source that has
-// different records in that topic.
+// createDivergedTopic gives the node a failed-over topic with four mirrored records, a
+// MIRROR_PID_RESET control record and one locally written record. It then recreates the mirror for
+// a new source that has different records in that topic. prepare configures that source.
 func (fix *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string) {
 	fix.t.Helper()
 	fix.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
@@ -43,8 +43,9 @@ func (fix *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string
 
 const oneWay = "the source has no mirror API: mirroring is one-way, failback into it is not available"
 
-// If the source reports no last mirror epoch and its log is unrelated to the local one, a start
-// needs --force to replace the local log.
+// The source's log is unrelated to the local one, and the source does not report where the two
+// diverge (the last mirror epoch). A start must then be rejected unless --force allows it to
+// replace the local log.
 func TestStartWithoutLastMirrorEpochNeedsForce(t *testing.T) {
 	mirror := func(w *fixture, f func(*wire.DescribeClusterMirrorsResponseDescribedMirror)) func(*stub.State) {
 		return func(s *stub.State) {
@@ -101,9 +102,9 @@ func TestStartWithoutLastMirrorEpochNeedsForce(t *testing.T) {
 	}
 }
 
-// After an unclean election, the source lacks records that were mirrored. The partition fails
-// until a forced recovery truncates it to the common prefix, whether the new leader's log is
-// longer, shorter or empty.
+// After an unclean election, the source lacks records that were already mirrored. The partition
+// stays FAILED until --recover --force truncates it to the records that both logs share. The
+// source's new log may be longer than the copy, shorter or empty.
 func TestUncleanSourceElectionNeedsForcedRecovery(t *testing.T) {
 	for _, row := range []struct {
 		name       string

@@ -87,7 +87,8 @@ func (s storedState) String() string {
 	return fmt.Sprintf("%s/%s/%d", s.State, s.Previous, s.Attempt)
 }
 
-// storedStates returns all state records of a partition in order.
+// storedStates returns all __mirror_state records with a state of the given partition, oldest
+// first.
 func (fix *fixture) storedStates(topic string, partition int32) []storedState {
 	fix.t.Helper()
 	var out []storedState
@@ -112,8 +113,8 @@ func (fix *fixture) storedStates(topic string, partition int32) []storedState {
 	return out
 }
 
-// awaitStoredState waits until the latest state record of partition 0 equals want, formatted as
-// state/previous/attempt.
+// awaitStoredState waits until the latest __mirror_state record of the topic's partition 0 equals
+// want, which has the form "state/previous state/retry attempt".
 func (fix *fixture) awaitStoredState(topic, want string) {
 	fix.t.Helper()
 	fix.await(func() error {

@@ -30,8 +30,8 @@ import (
 const (
 	testTimeout = 4 * time.Minute
 	// waitTimeout bounds one wait. It is long enough for a loaded machine. It must stay below the
-	// 60 s socket timeout that the stop tests configure, so that those tests fail if a stop waits
-	// for the source.
+	// 60 s socket timeout that the failover tests configure, so that those tests fail if a failover
+	// waits for the source.
 	waitTimeout = 45 * time.Second
 )
 
@@ -142,7 +142,8 @@ func (fix *fixture) tryCreate(mirror string, configs ...string) error {
 	return fix.adm.CreateClusterMirror(fix.ctx, mirror, all)
 }
 
-// tryStart requests a start with the source's topic metadata and returns any error.
+// tryStart sends StartMirrorTopics with the source's topic ids and partition counts, and returns
+// any error.
 func (fix *fixture) tryStart(topics ...string) error { return fix.requestStart(false, topics) }
 
 // forceStart starts mirroring the topics with --force and fails the test if the request is
@@ -165,7 +166,7 @@ func (fix *fixture) requestStart(force bool, topics []string) error {
 	return errors.Join(err, res.Err())
 }
 
-// start starts topics and waits until all their partitions are MIRRORING.
+// start starts mirroring topics and waits until all their partitions are MIRRORING.
 func (fix *fixture) start(topics ...string) {
 	fix.t.Helper()
 	require.NoError(fix.t, fix.tryStart(topics...))
@@ -194,8 +195,9 @@ func (fix *fixture) pause(topics ...string) {
 	fix.awaitState("PAUSED", topics...)
 }
 
-// recoverFromDivergence waits until partition 0 is FAILED because the source has diverged, checks
-// that its log still ends at endOffset, and forces a recovery.
+// recoverFromDivergence waits until partition 0 is FAILED because the source's log no longer
+// matches the copy. It checks that the copy still ends at endOffset, and then forces a recovery,
+// which truncates the copy.
 func (fix *fixture) recoverFromDivergence(topic string, endOffset int64) {
 	fix.t.Helper()
 	fix.awaitFailed(topic, 0, "diverges from the copy")
@@ -249,7 +251,8 @@ func (fix *fixture) describe(topic string, partition int32) client.DescribedPart
 	return client.DescribedPartition{}
 }
 
-// awaitPartition waits until a partition's description satisfies ok.
+// awaitPartition waits until ok returns true for the partition's entry in DescribeClusterMirrors,
+// and returns that entry.
 func (fix *fixture) awaitPartition(topic string, partition int32, ok func(client.DescribedPartition) bool) client.DescribedPartition {
 	fix.t.Helper()
 	var p client.DescribedPartition
@@ -355,7 +358,8 @@ func (fix *fixture) logBytes(topic string, partition int32) []byte {
 	return out
 }
 
-// tryLogBytes fetches the entire log. It returns an error if the log is truncated during the read.
+// tryLogBytes fetches the partition's entire log from the node. It returns an error if a fetch
+// fails or is empty, which happens if the log is truncated during the read.
 func (fix *fixture) tryLogBytes(topic string, partition int32) ([]byte, error) {
 	fix.t.Helper()
 	var out []byte

@@ -60,8 +60,8 @@ func TestCompactionGapsAreMirrored(t *testing.T) {
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.Lag == 0 && p.DestinationOffset == 14 })
 }
 
-// The destination adopts the source's log start offset even if that offset is below the position
-// at which fetching resumed.
+// When the source's log start offset advances, the destination's must follow, even if the new
+// offset is below the one at which fetching last resumed.
 func TestLogStartFollowsSourceAfterResume(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3382) })
@@ -124,7 +124,7 @@ func TestRecreatedSourceTopicIsNotCopied(t *testing.T) {
 	}
 }
 
-// awaitRefreshes waits for n more complete metadata refreshes.
+// awaitRefreshes waits until the node has refreshed its metadata about the source n more times.
 func (fix *fixture) awaitRefreshes(n int) {
 	fix.t.Helper()
 	count := func() int {
@@ -207,7 +207,8 @@ func TestTwoFastElectionsTruncateToCommonEpoch(t *testing.T) {
 	require.Equal(t, []int64{18, 25}, []int64{p.TruncatedFrom, p.TruncatedTo})
 }
 
-// epochEnd sends OffsetForLeaderEpoch to the node.
+// epochEnd sends OffsetForLeaderEpoch to the node, and returns the epoch and end offset from the
+// response.
 func (fix *fixture) epochEnd(topic string, partition, epoch int32) (int32, int64) {
 	fix.t.Helper()
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()

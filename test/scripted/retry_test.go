@@ -16,8 +16,9 @@ import (
 	"kagami/test/kafka/stub"
 )
 
-// When appends keep failing, the retry delay grows, the retry count survives a crash, and the last
-// failure is permanent until --recover. Other partitions on the same fetcher are unaffected.
+// When appends keep failing, the retry delay grows and the retry count survives a crash. Once the
+// retries are exhausted, the partition stays FAILED until --recover. Other partitions on the same
+// fetcher are unaffected.
 func TestPersistentStorageErrorExhaustsRetries(t *testing.T) {
 	const limit, initial, most = 6, 100 * time.Millisecond, 700 * time.Millisecond
 	w := withFileLimit(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=100", "mirror.failed.retry.max.backoff.ms=700")
@@ -58,7 +59,8 @@ func TestPersistentStorageErrorExhaustsRetries(t *testing.T) {
 		require.GreaterOrEqual(t, wait, least, "a retry never comes early")
 	}
 
-	// The failure is permanent even after its cause is gone.
+	// With its retries exhausted, the partition stays FAILED even after the file size limit is
+	// removed.
 	require.NotContains(t, w.queryPartition(bad, 0), "nextRetry")
 	require.NotZero(t, w.produce(bad, plainBatch("x")).ErrorCode)
 	w.restart()
@@ -119,8 +121,8 @@ func TestStopAndStartAfterPermanentFailure(t *testing.T) {
 	require.Equal(t, []messages.State{messages.StateLogTruncation, messages.StateMirroring}, stateSequence(w.storedStates(topic, 0)[from:]))
 }
 
-// Stopping a FAILED partition cancels the partition's pending retry and stores its last mirror
-// epoch.
+// Failing over a FAILED partition cancels the partition's pending retry and stores its last mirror
+// epoch (the leader epoch of the last mirrored batch).
 func TestStopCancelsPendingRetry(t *testing.T) {
 	w := withFileLimit(t, "mirror.failed.retry.initial.backoff.ms=1000", "mirror.failed.retry.max.backoff.ms=300000")
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
@@ -145,8 +147,9 @@ func TestStopCancelsPendingRetry(t *testing.T) {
 
 func lastState(all []storedState) storedState { return all[len(all)-1] }
 
-// A stop that cannot write an ABORT marker is retried and then fails permanently. --recover
-// resumes it with the last mirror epoch that was stored originally.
+// A failover that cannot write an ABORT marker is retried until its attempts are exhausted.
+// --recover then resumes the failover, which must keep the last mirror epoch that it stored before
+// it failed.
 func TestRecoverResumesFailedStop(t *testing.T) {
 	const limit = 3
 	w := withFileLimit(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=100")
@@ -190,8 +193,8 @@ func TestRecoverResumesFailedStop(t *testing.T) {
 	require.Equal(t, end+3, w.listOffset(topic, 0, latest, 1).Offset, "no transaction is open")
 }
 
-// Writing MIRROR_PID_RESET, the last step of a stop, is retried indefinitely and across restarts
-// without entering FAILED.
+// Writing the MIRROR_PID_RESET control record is the last step of a failover. The node retries that
+// step indefinitely, also across restarts, and never marks the partition FAILED.
 func TestStopRetriesPIDResetIndefinitely(t *testing.T) {
 	w := withFileLimit(t, "mirror.failed.retry.max.attempts=1")
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
@@ -219,8 +222,9 @@ func TestStopRetriesPIDResetIndefinitely(t *testing.T) {
 	w.write(topic, "mine", end+1)
 }
 
-// When the last mirror epoch lookup keeps failing, the partition fails from LOG_TRUNCATION without
-// truncating. Topics that are already MIRRORING are unaffected.
+// When the source keeps failing the request for its last mirror epoch, which says where to
+// truncate, the partition goes from LOG_TRUNCATION to FAILED without truncating. Topics that are
+// already MIRRORING are unaffected.
 func TestFailedEpochLookupTruncatesNothing(t *testing.T) {
 	const limit, unknownServerError = 3, -1
 	w := onDedicatedNode(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=50", "mirror.state.topic.num.partitions=1")
@@ -259,9 +263,10 @@ func TestFailedEpochLookupTruncatesNothing(t *testing.T) {
 	require.Equal(t, int64(2), w.describe(topic, 0).TruncatedRecords, "MIRROR_PID_RESET and the local record")
 }
 
-// While the destination cannot bump its leader epoch, it rejects a source batch with a higher
-// epoch, and the partition alternates between EPOCH_FENCING and FAILED. Once the bump succeeds, the
-// batch is appended exactly once.
+// The source sends a batch whose leader epoch is above the destination's, but fails the Metadata
+// requests that the destination needs to bump its epoch. The partition must not append the batch,
+// and alternates between EPOCH_FENCING and FAILED. Once the bump succeeds, the batch is appended
+// exactly once.
 func TestBlockedEpochBumpDelaysBatch(t *testing.T) {
 	w := onDedicatedNode(t, "mirror.failed.retry.initial.backoff.ms=50", "mirror.state.topic.num.partitions=1", "replica.socket.timeout.ms=1000")
 	topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })

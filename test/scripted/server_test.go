@@ -32,7 +32,8 @@ const (
 	codeUnsupportedCompress int16 = 76
 )
 
-// The leader epoch that clients see never decreases and is never below an epoch in the log.
+// The leader epoch that clients see in Metadata never decreases and is never below the epoch of a
+// batch in the log.
 func TestAdvertisedEpochIsNeverBelowLogEpoch(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
@@ -138,8 +139,8 @@ func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
 	})
 }
 
-// checkReadOnly tries every request that could modify a mirror topic and checks that the topic
-// is protected.
+// checkReadOnly tries every request that could modify a mirror topic's records, partitions or
+// mirror.name config. It checks that none succeeds and that the log still ends at end.
 func (fix *fixture) checkReadOnly(topic string, end int64) {
 	t := fix.t
 	t.Helper()

@@ -282,8 +282,8 @@ func TestOldSourceGetsOnlySupportedRequests(t *testing.T) {
 	require.Zero(t, w.src.Dropped(), "connections closed because of unsupported requests")
 	require.Empty(t, w.src.Seen(23), "OffsetForLeaderEpoch")
 
-	// Without topic ids, the mirror can detect a recreated source topic only by noticing that its
-	// log no longer matches the copy.
+	// Without topic ids, the mirror can detect a recreated source topic only by noticing that the
+	// source's log no longer matches the copy.
 	again := w.createSourceTopic("again", 1, func(tp *stub.Topic) {
 		tp.ID = messages.TopicID{}
 		tp.Partitions[0].Epoch = 2
@@ -348,8 +348,8 @@ func TestSourceThrottleDelaysFetches(t *testing.T) {
 	require.Equal(t, []string{"LOG_TRUNCATION", "MIRRORING"}, w.stateHistory(topic))
 }
 
-// The throttle admits a batch larger than one second's budget and still maintains the average
-// rate.
+// The replication throttle lets through a batch that is larger than one second's worth of bytes,
+// and still keeps the average rate near the limit.
 func TestThrottleAdmitsBatchAboveRate(t *testing.T) {
 	w := onDedicatedNode(t)
 	batch := func(base int64, size int) []byte {

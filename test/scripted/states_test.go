@@ -29,7 +29,8 @@ func (fix *fixture) requireTopicError(want error, res client.TopicResults, err e
 	require.ErrorIs(fix.t, res.Err(), want)
 }
 
-// A topic moves through its states. Invalid commands return specific errors and change nothing.
+// A topic is paused, resumed and stopped. A command that is invalid in the topic's current state
+// returns a specific error and changes nothing.
 func TestPauseResumeAndStopValidateTopicState(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.createSourceTopic("t", 2, func(tp *stub.Topic) { tp.Partitions[0].Fill(10) })
@@ -184,7 +185,8 @@ func (fix *fixture) simulateSourceElections(topic string, n int) {
 	}
 }
 
-// An epoch bump sets the destination's leader epoch to max(source epoch + 10, current epoch) + 1.
+// When the source's leader epoch comes close to the destination's, the destination bumps its own to
+// max(source epoch + 10, current epoch) + 1.
 func TestLeaderEpochStaysAheadOfSource(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
@@ -202,16 +204,16 @@ func TestLeaderEpochStaysAheadOfSource(t *testing.T) {
 		require.Zero(t, p.RetryAttempt, "no FAILED")
 		last = p.LeaderEpoch
 	}
-	// The source's epoch is now 14 and the destination's is 16. A lead of less than 3 triggers a
-	// bump to 14 + 10 + 1 = 25. The result is 26 if both the metadata refresh and the fetcher
-	// request a bump.
+	// The source's epoch is now 14 and the destination's is 16. A difference of less than 3
+	// triggers a bump to 14 + 10 + 1 = 25. The result is 26 if both the metadata refresh and the
+	// fetcher request a bump.
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.LeaderEpoch > 16 })
 	require.Contains(t, []int32{25, 26}, p.LeaderEpoch)
 	require.NotContains(t, w.node.Process().Log(), `"topic": "`+topic+`", "partition": 0, "from": "MIRRORING", "state": "FAILED"`)
 }
 
-// A batch with an epoch above the local leader epoch causes EPOCH_FENCING and is then appended
-// once.
+// A source batch with an epoch above the local leader epoch puts the partition into EPOCH_FENCING.
+// After the local epoch is bumped, the batch is appended exactly once.
 func TestHigherBatchEpochCausesFencing(t *testing.T) {
 	w := onSharedNode(t)
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
@@ -231,7 +233,8 @@ func TestHigherBatchEpochCausesFencing(t *testing.T) {
 	require.Len(t, parseHeaders(t, w.logBytes(topic, 0)), 4)
 }
 
-// Start and stop store their patterns in mirror.topics.include and mirror.topics.exclude.
+// StartMirrorTopics and StopMirrorTopics store their topic patterns in the mirror's configs
+// mirror.topics.include and mirror.topics.exclude.
 func TestStartAndStopStorePatterns(t *testing.T) {
 	w := onSharedNode(t)
 	in := w.createSourceTopic("orders-1", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
@@ -300,7 +303,8 @@ func (fix *fixture) mirrorConfig(key string) string {
 
 const resourceMirror kmsg.ConfigResourceType = 64
 
-// A source outage does not fail a running partition, even if it outlasts all retry delays.
+// A source outage does not make a MIRRORING partition FAILED, even if the outage lasts longer than
+// all retries together.
 func TestSourceOutageKeepsMirroringState(t *testing.T) {
 	w := onDedicatedNode(t, "mirror.failed.retry.max.attempts=2", "mirror.failed.retry.initial.backoff.ms=10")
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
@@ -321,7 +325,8 @@ func TestSourceOutageKeepsMirroringState(t *testing.T) {
 	require.NotContains(t, w.node.Process().Log(), `"state": "FAILED"`)
 }
 
-// stateHistory returns the state transitions of a topic's partitions from the node's log.
+// stateHistory returns the successive states of a topic's partitions, parsed from the node's log
+// output.
 func (fix *fixture) stateHistory(topic string) []string {
 	var out []string
 	for line := range strings.Lines(fix.node.Process().Log()) {
@@ -377,7 +382,8 @@ func (fix *fixture) repairCorruptBatch(topic string) {
 	})
 }
 
-// A partition that failed in LOG_TRUNCATION completes the truncation before it pauses.
+// A partition that is paused after failing in LOG_TRUNCATION first retries and completes the
+// truncation, and only then becomes PAUSED.
 func TestFailedTruncationCompletesBeforePause(t *testing.T) {
 	w := onSharedNode(t)
 	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
@@ -397,7 +403,8 @@ func TestFailedTruncationCompletesBeforePause(t *testing.T) {
 
 const keyDescribeMirrors = 2099
 
-// --recover restores the previous state without truncation and resets the retry count.
+// --recover returns a partition with exhausted retries to MIRRORING without truncating it, and
+// resets the retry count.
 func TestRecoverClearsPermanentFailure(t *testing.T) {
 	w := onDedicatedNode(t, "mirror.failed.retry.max.attempts=3", "mirror.failed.retry.initial.backoff.ms=10")
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3) })
@@ -528,7 +535,7 @@ func TestBootstrapServersCanChange(t *testing.T) {
 	w.awaitEqual(topic)
 }
 
-// Neither a stop nor a shutdown waits for the socket timeout of an unresponsive source.
+// Neither a failover nor a node shutdown waits for the socket timeout of an unresponsive source.
 func TestStopDoesNotWaitForUnresponsiveSource(t *testing.T) {
 	w := onDedicatedNode(t, "replica.socket.timeout.ms=60000")
 	w.src.Update(func(s *stub.State) { s.Versions = stub.VersionsWithMirrors() })
@@ -556,8 +563,8 @@ func TestStopDoesNotWaitForUnresponsiveSource(t *testing.T) {
 	step("shutdown", func() { require.NoError(t, w.node.Stop()) })
 }
 
-// A restart during a source outage exhausts the retries. The first successful metadata refresh
-// resumes mirroring without truncation.
+// A node that restarts during a source outage exhausts its partitions' retries. Once a metadata
+// refresh succeeds again, mirroring resumes automatically and without truncation.
 func TestNodeRestartsDuringSourceOutage(t *testing.T) {
 	const limit = 3
 	w := onDedicatedNode(t, fmt.Sprintf("mirror.failed.retry.max.attempts=%d", limit), "mirror.failed.retry.initial.backoff.ms=10")

@@ -33,7 +33,8 @@ const (
 	connectionsMax = 8
 )
 
-// stopCase is one combination of a partition state and a source fault.
+// stopCase is one failover test: a partition in a particular state, whose source suffers a
+// particular network fault.
 type stopCase struct {
 	*fixture
 	proxy *proxy.Faulty
@@ -41,7 +42,8 @@ type stopCase struct {
 	hang  map[int16]*hangSwitch
 }
 
-// hangSwitch is an interceptor that makes requests hang once it is enabled.
+// hangSwitch intercepts requests to the stub source and, once it is enabled, never responds to
+// them.
 type hangSwitch struct {
 	mu   sync.Mutex
 	on   bool
@@ -98,7 +100,8 @@ func sourceFaults() []sourceFault {
 	}
 }
 
-// stopState describes a state from which the partition is stopped.
+// stopState describes how to put a partition into one of the states from which the test fails it
+// over.
 type stopState struct {
 	name string
 	// state is the partition state in which the fault is injected.
@@ -117,7 +120,7 @@ type stopState struct {
 // statesBeforeStopping returns the states that may directly precede STOPPING.
 func (s stopState) statesBeforeStopping() []string {
 	switch {
-	case s.beforeStop != nil: // beforeStop requests a pause, which may complete before the stop.
+	case s.beforeStop != nil: // In this case the test requests a pause, which may complete before the stop.
 		return []string{"PAUSING", "PAUSED"}
 	case s.state == "STOPPED":
 		return []string{"MIRRORING"}
@@ -162,7 +165,7 @@ func stopStates() []stopState {
 	}
 }
 
-// For every partition state and network fault, a stop completes before the 60 s socket timeout,
+// For every partition state and network fault, a failover completes before the 60 s socket timeout,
 // makes the topic writable and leaks no source connections.
 func TestStopFromEveryStateUnderNetworkFaults(t *testing.T) {
 	t.Parallel()
@@ -278,7 +281,8 @@ func startNodeWithMaxAttempts(t *testing.T, attempts string) *e2e.Node {
 	return e2e.StartNode(t, e2e.NodeOptions{Properties: all})
 }
 
-// stopFromEveryState tests one fault against all states concurrently.
+// stopFromEveryState injects the fault f and fails over one partition from each of stopStates,
+// concurrently. Cases that need an exhausted retry count run on the node nonRetrying.
 func stopFromEveryState(t *testing.T, f sourceFault, retrying, nonRetrying *e2e.Node) {
 	t.Helper()
 	states := stopStates()
@@ -371,8 +375,9 @@ func (c *stopCase) checkStopUnderFault(f sourceFault, s stopState) {
 	})
 }
 
-// stopAndWrite sends concurrent stops, calls check, writes to the topic and deletes the
-// mirror. No source connection may remain.
+// stopAndWrite sends the given number of concurrent stop requests and calls check once the
+// partition is STOPPED. It then writes to the topic, deletes the mirror and waits until the node
+// has no connection to the source.
 func (c *stopCase) stopAndWrite(times int, check func(client.DescribedPartition)) {
 	t := c.t
 	t.Helper()
@@ -413,7 +418,8 @@ func (c *stopCase) stopAndWrite(times int, check func(client.DescribedPartition)
 		stopped.Round(time.Millisecond), queryTime.Round(time.Millisecond), time.Since(begun).Round(time.Millisecond), len(links))
 }
 
-// checkLog verifies that the log holds the mirrored batches followed by MIRROR_PID_RESET.
+// checkLog verifies that the log contains the five mirrored batches and ends with MIRROR_PID_RESET
+// in a higher leader epoch.
 func (c *stopCase) checkLog(s stopState, before, after client.DescribedPartition, end int64) {
 	t := c.t
 	t.Helper()
@@ -456,8 +462,8 @@ func (c *stopCase) checkTools() {
 	require.Contains(c.t, res.Stdout, c.name)
 }
 
-// queryStatus sends the status requests that must not depend on the source, and returns their
-// duration.
+// queryStatus sends describe, list and query requests, which must succeed while the source is
+// unreachable. It returns how long they took.
 func (c *stopCase) queryStatus() time.Duration {
 	c.t.Helper()
 	begun := time.Now()

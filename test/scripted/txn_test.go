@@ -89,8 +89,8 @@ func appendTransactions(p *stub.Partition, open int) {
 	}
 }
 
-// A stop bumps the leader epoch, even if it already exceeds the last mirror epoch. In the new
-// epoch it writes an ABORT for each open transaction and then MIRROR_PID_RESET.
+// A failover bumps the leader epoch, even if that epoch is already above those of all mirrored
+// batches. In the new epoch it writes an ABORT for each open transaction and then MIRROR_PID_RESET.
 func TestStopAbortsTransactionsInNewEpoch(t *testing.T) {
 	for open := range 3 {
 		t.Run(fmt.Sprintf("%d open", open), func(t *testing.T) {
@@ -185,8 +185,8 @@ func TestReadCommittedOnMirrorTopic(t *testing.T) {
 }
 
 // A failback truncates the records that never reached the other cluster, even though their leader
-// epoch exists on both clusters. The node plays the old source A, and the stub plays B after its
-// failover.
+// epoch exists on both clusters. The node plays A, the original source. The stub plays B, the
+// cluster that A's clients failed over to.
 func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 	w := onSharedNode(t)
 	id := messages.NewTopicID()
@@ -226,7 +226,7 @@ func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 	require.Equal(t, int64(3), p.TruncatedRecords, "A's own reset record, and 8 and 9")
 	require.NotZero(t, w.produce(topic, plainBatch("x")).ErrorCode)
 
-	// Repeating the failback truncates only the new stop's control record.
+	// After another failover, a second failback truncates only that failover's control record.
 	w.stop(topic)
 	end := w.endOffset(topic, 0)
 	b.Update(func(s *stub.State) {

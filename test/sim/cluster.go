@@ -16,7 +16,8 @@ const (
 	linkForeign // The bootstrap servers belong to a different cluster.
 )
 
-// lookupMode is the outcome of a cluster's last mirror epoch lookups.
+// lookupMode selects how the source responds when a cluster requests the last mirror epoch, which
+// is the leader epoch of the last batch that the source itself mirrored.
 type lookupMode string
 
 const (
@@ -52,7 +53,7 @@ type cluster struct {
 	hints  bool // If set, this cluster's fetch errors name the current leader (KIP-951).
 
 	follower       follower
-	behind         map[int]bool // The partitions that the follower has not truncated yet.
+	behind         map[int]bool // Partitions that the leader has truncated but the follower has not.
 	uncleanSupport bool
 }
 
@@ -112,8 +113,9 @@ type described struct {
 }
 
 // describeMirror merges the DescribeClusterMirrors responses of all nodes for one partition. A
-// mirror partition without a leader is still listed, with an unknown state. If it were omitted, the
-// other cluster could miss a mirror loop and truncate its original log to zero.
+// mirror partition without a leader is still listed, with an unknown state. Otherwise the other
+// cluster could conclude that this cluster is not mirroring from it, start mirroring in the
+// opposite direction, and truncate its original log to zero.
 func (c *cluster) describeMirror(p int) described {
 	d := described{listed: c.image[p].desired != messages.DesiredNone, lastMirrorEpoch: messages.NoEpoch}
 	for _, n := range c.nodes {
@@ -129,10 +131,12 @@ func (c *cluster) describeMirror(p int) described {
 	return d
 }
 
-// wouldLoop reports whether mirroring from this partition would create a mirror loop.
+// wouldLoop reports whether the described partition is itself a mirror that has not stopped.
+// Mirroring from such a partition would make the two clusters mirror each other.
 func (d described) wouldLoop() bool { return d.listed && d.state != messages.StateStopped }
 
-// writable reports whether the metadata and the stored state allow client writes.
+// writable reports whether clients may write to partition p: either it is not a mirror partition,
+// or the operator has stopped it and its stored state is STOPPED.
 func (c *cluster) writable(p int) bool {
 	d := c.image[p].desired
 	return d == messages.DesiredNone || d == messages.DesiredStopped && c.storedState(p).State == messages.StateStopped

@@ -212,8 +212,9 @@ func (c *cluster) deleteOldestRecords(p int, arg string) bool {
 	return true
 }
 
-// setDesired changes the desired state if the admin API would allow it. A start requires UNKNOWN
-// or STOPPED, and a source that is not itself mirroring the topic.
+// setDesired starts, pauses, resumes or stops mirroring of partition p, as an operator would. It
+// returns false if the admin API would reject the request. For example, a start requires the state
+// UNKNOWN or STOPPED, and a source that is not itself mirroring the topic.
 func (c *cluster) setDesired(p int, arg string) bool {
 	t := &c.image[p]
 	from, stored := t.desired, c.storedState(p).State

@@ -68,8 +68,9 @@ func (cov *coverage) String() string {
 	return b.String()
 }
 
-// requireComplete checks that a run of at least 1000 seeds covered every persisted transition, failbacks
-// in both directions, truncations and gaps.
+// requireComplete fails the test unless the seeds together reached every stored state transition,
+// failbacks in both directions, truncations and an offset gap. It checks nothing if fewer than 1000
+// seeds ran.
 func (cov *coverage) requireComplete(t *testing.T, seeds int) {
 	t.Helper()
 	if seeds < 1000 {

@@ -47,7 +47,8 @@ func (n *node) startFetcher(p int, o fsm.Fetch, fault bool) fsm.Input {
 	return nil
 }
 
-// removeFetcher removes the fetcher, which also discards its pending append.
+// removeFetcher removes the fetcher of partition p. Batches that the fetcher has received but not
+// appended yet are discarded.
 func (n *node) removeFetcher(p int) {
 	if f := n.parts[p].fetcher; f != nil {
 		f.removed = true
@@ -55,7 +56,8 @@ func (n *node) removeFetcher(p int) {
 	}
 }
 
-// sendFetch sends a fetch request and reports whether it could.
+// sendFetch sends a fetch request for partition p. It returns false if the partition has no
+// fetcher, a request is already in flight, or the source is unreachable.
 func (n *node) sendFetch(p int) bool {
 	f := n.parts[p].fetcher
 	if f == nil || f.inFlight || n.c.link != linkUp {
@@ -112,7 +114,8 @@ func (c *cluster) serveFetch(p int, f *fetcher, offset int, lastEpoch int32) fet
 	return got
 }
 
-// findDivergingEpoch checks the fetcher's last epoch against this log (KIP-595).
+// findDivergingEpoch reports whether a fetcher whose log ends at offset, in lastEpoch, has diverged
+// from this log. It also returns the DivergingEpoch values for the response (KIP-595).
 func (r *replica) findDivergingEpoch(lastEpoch int32, offset int) (epoch int32, end int64, differs bool) {
 	if lastEpoch < 0 || len(r.log) == 0 {
 		return -1, -1, false
@@ -231,7 +234,8 @@ func (n *node) truncate(p, offset int) {
 	}
 }
 
-// onFetchError handles OFFSET_OUT_OF_RANGE. Other errors are simply retried.
+// onFetchError handles OFFSET_OUT_OF_RANGE by skipping ahead to the source's log start or
+// truncating to the source's log end. It ignores other errors, so the fetch is retried.
 func (n *node) onFetchError(p int, f *fetcher, got fetchResponse) {
 	rep, src := n.c.replicas[p], n.c.source.replicas[p]
 	if got.reply.Code != codeOffsetOutOfRange || n.c.link != linkUp || got.offset != rep.end() {

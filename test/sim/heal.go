@@ -43,9 +43,9 @@ const (
 	recoverEach = 12
 )
 
-// heal ends all faults and checks liveness. First every stop must finish while the sources are
-// unreachable. Then every partition must reach its desired state and every mirror must match its
-// source.
+// heal ends all faults and checks liveness. First, with the sources unreachable, every partition
+// that was told to stop must reach STOPPED. Then, with the sources reachable, every partition must
+// reach its desired state, and every active mirror must have the same records as its source.
 func (s *simulation) heal() {
 	for _, c := range s.clusters {
 		if c.link == linkUp {
@@ -106,7 +106,9 @@ func (s *simulation) runUntil(done func() bool) bool {
 
 func (s *simulation) stopsDone() bool { return s.describeUnsettled(true) == "" }
 
-// describeUnsettled describes the first partition or action that has not settled, or returns "".
+// describeUnsettled describes the first mirror partition that has not fully reached its desired
+// state, or else the first pending action. It returns "" if there is neither. With stopsOnly, it
+// considers only partitions that were told to stop.
 func (s *simulation) describeUnsettled(stopsOnly bool) string {
 	for _, c := range s.clusters {
 		for p := range simPartitions {

@@ -37,7 +37,7 @@ const (
 
 // audit is the history of one partition that the invariant checks need.
 type audit struct {
-	stopping    bool // A stop has begun and not finished. This stays true while the stop is FAILED.
+	stopping    bool // A failover has begun and not finished. Stays true if it fails and awaits a retry.
 	stopEpoch   int32
 	epochWrites int // How often a last mirror epoch was stored during the current stop.
 	resets      int // The number of MIRROR_PID_RESET batches appended during the current stop.
@@ -122,8 +122,8 @@ func (n *node) mayWrite(p int, stored messages.State) bool {
 	return stored == messages.StateStopped || stored == messages.StateUnknown && n.image[p].desired == messages.DesiredNone
 }
 
-// truncate removes the records from offset on, and checks that the partition's state allows a
-// truncation.
+// truncate removes the records from offset on. It reports a violation if the log is writable or the
+// partition is STOPPED, PAUSED or UNKNOWN.
 func (c *cluster) truncate(p, offset int) fsm.Truncation {
 	rep, a := c.replicas[p], &c.audits[p]
 	if offset >= rep.end() {
@@ -142,7 +142,8 @@ func (c *cluster) truncate(p, offset int) fsm.Truncation {
 	return truncation
 }
 
-// checkAppend verifies that n may append a fetched batch now.
+// checkAppend is called before n appends a fetched batch. It reports a violation if n is not the
+// leader or the partition's stored state forbids such appends.
 func (c *cluster) checkAppend(n *node, p int) {
 	s := c.storedState(p).State
 	switch s {
@@ -155,7 +156,8 @@ func (c *cluster) checkAppend(n *node, p int) {
 	}
 }
 
-// checkLogsMatch verifies that the logs agree if the source reported no divergence.
+// checkLogsMatch verifies that the mirror and its source have the same records below the fetch
+// offset. It checks only fetch responses that report neither an error nor a diverging epoch.
 func (c *cluster) checkLogsMatch(n *node, p int, got fetchResponse) {
 	rep, src := c.replicas[p], c.source.replicas[p]
 	if got.reply.Code != 0 || got.reply.DivergingEpoch >= 0 || !n.holdsClaim(p) || rep.mode != messages.ModeMirroring {
@@ -182,7 +184,8 @@ func (c *cluster) appendPIDReset(p int, b record) {
 	c.replicas[p].append(b)
 }
 
-// checkRecord verifies a __mirror_state record as it is stored.
+// checkRecord verifies that the __mirror_state record r makes a legal change to partition p. before
+// and after are the partition's stored state without and with the record.
 func (c *cluster) checkRecord(p int, r mirrorstate.Record, before, after messages.PartitionState) {
 	isStateRecord := r.Kind == mirrorstate.RecordState && r.Partition == topicOf(p)
 	if before.LastMirrorEpoch != after.LastMirrorEpoch {
@@ -233,9 +236,9 @@ func (c *cluster) checkTransition(p int, before messages.PartitionState, to mess
 	}
 }
 
-// checkStopped verifies the log when STOPPED is stored. If mirroring was restarted and stopped
-// again before the log changed, the log may still end with the control batches of the previous
-// stop.
+// checkStopped runs when STOPPED is stored. It verifies that the log accepts no more mirrored
+// batches, has no open transaction, and ends with a MIRROR_PID_RESET batch in a newer leader epoch.
+// That batch may be from the previous stop, if mirroring was restarted but changed nothing.
 func (c *cluster) checkStopped(p int, before messages.PartitionState) {
 	a, rep := &c.audits[p], c.replicas[p]
 	reset := rep.resetEpoch(rep.modeOffset)

@@ -147,8 +147,8 @@ func jobFailure(work uint32, cause fsm.Cause, text string) (fsm.Input, bool) {
 }
 
 // runAlign carries out fsm.Align, the truncation that precedes mirroring, in two calls. The first
-// call seals the log against appends and looks up the last mirror epoch on the source. The second
-// call truncates the log to the end of that epoch.
+// call blocks appends and asks the source for the last mirror epoch, the last leader epoch that
+// both logs share. The second call truncates the log to the end of that epoch.
 func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool) {
 	rep, src := n.c.replicas[p], n.c.source
 	if !n.holdsClaim(p) {
@@ -159,8 +159,8 @@ func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool
 	}
 	if !j.requested {
 		if rep.mode == messages.ModeSealed {
-			// Leave the sealed mode first. setMode records the current log end only when the mode
-			// changes.
+			// The log is already sealed (closed to appends). Switch the mode and back, because
+			// setMode records the current log end only when the mode changes.
 			rep.setMode(messages.ModeMirroring)
 		}
 		rep.setMode(messages.ModeSealed)
@@ -191,7 +191,8 @@ func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool
 	return fsm.Truncated{Work: o.Work, Truncation: truncation}, false
 }
 
-// runEpochBump requests the epoch bump of EPOCH_FENCING and waits for it.
+// runEpochBump does the work of the EPOCH_FENCING state. It requests a local leader epoch above the
+// source's, and asks to run again until the node leads in that epoch.
 func (n *node) runEpochBump(p int, j *job, o fsm.RaiseEpoch, fault bool) (fsm.Input, bool) {
 	pt := n.parts[p]
 	if !j.requested {
@@ -219,7 +220,8 @@ func (n *node) runEpochBump(p int, j *job, o fsm.RaiseEpoch, fault bool) (fsm.In
 	return fsm.Raised{Work: o.Work, Epoch: pt.epoch, Min: j.minEpoch}, false
 }
 
-// runStopStep runs one step of the stop sequence.
+// runStopStep runs one step of a failover: remove the fetcher, bump the leader epoch, abort open
+// transactions, or append MIRROR_PID_RESET. It returns true if it must be called again.
 func (n *node) runStopStep(p int, j *job, o fsm.RunStep, fault bool) (fsm.Input, bool) {
 	pt, rep := n.parts[p], n.c.replicas[p]
 	if !n.holdsClaim(p) && !(o.Step == fsm.StepBump && j.requested) {

@@ -30,7 +30,7 @@ type node struct {
 // partitionActor stands in for the actor that owns an fsm.Partition.
 type partitionActor struct {
 	core             *fsm.Partition
-	epoch            int32 // The leader epoch in which this node leads the mirror partition, or -1.
+	epoch            int32 // The leader epoch in which this node leads the mirror partition, or -1 if it does not.
 	write            *fsm.Write
 	reading          *fsm.ReadState
 	timer            uint32
@@ -119,7 +119,8 @@ func (n *node) updateLeadership(p int, t topicImage) {
 	n.admitWritesIfStopped(p)
 }
 
-// holdsClaim reports whether this node is the leader that the partition's log accepts writes from.
+// holdsClaim reports whether this node leads partition p and the log agrees, that is, the log
+// records this node and its current leader epoch as the leader.
 func (n *node) holdsClaim(p int) bool {
 	rep := n.c.replicas[p]
 	return n.parts[p].epoch >= 0 && n.parts[p].epoch == rep.claimed && rep.node == n.id
@@ -253,8 +254,9 @@ func (n *node) sendRead(p int, r fsm.ReadState) {
 	}})
 }
 
-// onStateLoaded passes the stored state to the partition, with any truncations that an earlier leader
-// failed to report.
+// onStateLoaded passes the state read from the coordinator to the partition's state machine. If the
+// log counts more truncated records than that state, an earlier leader failed to report a
+// truncation, so the log's counts are passed as well.
 func (n *node) onStateLoaded(p int, state messages.PartitionState, ticket int64) {
 	pt, rep := n.parts[p], n.c.replicas[p]
 	in := fsm.Loaded{State: state, LogEmpty: rep.end() == 0, Ticket: ticket}

@@ -22,7 +22,7 @@ const (
 // String returns the name used in script output.
 func (k kind) String() string { return [...]string{"?", "data", "txn", "commit", "abort", "reset"}[k] }
 
-// record is a batch of one record.
+// record is a record in a simulated log. Every batch has exactly one record.
 type record struct {
 	epoch int32
 	kind  kind
@@ -43,8 +43,8 @@ type replica struct {
 	modeEpoch  int32
 	generation int64
 
-	// truncations holds cumulative counts of the truncated data. As in the real journal, they are
-	// updated atomically with each truncation.
+	// truncations holds the total number of truncated records and the offset range of the latest
+	// truncation. As in production, it is updated atomically with each truncation.
 	truncations fsm.Truncation
 	acked       map[uint32]int // The offsets of acknowledged client records, by record ID.
 	tail        tail
@@ -99,8 +99,8 @@ func (r *replica) claim(epoch int32, node int) bool {
 	return true
 }
 
-// setMode sets which appends the log accepts, and returns the log end offset at which that mode
-// began. Setting the current mode again does not change that offset.
+// setMode sets which appends the log accepts, and returns the log end offset at the time when that
+// mode began. Setting the current mode again does not change that offset.
 func (r *replica) setMode(m messages.Mode) int {
 	if m != r.mode {
 		r.mode, r.modeOffset, r.modeEpoch = m, r.end(), r.claimed
@@ -143,8 +143,8 @@ func (r *replica) dropFrom(offset int) {
 	r.dirty = true
 }
 
-// restartAt empties the log and continues at offset, after source retention has overtaken the
-// mirror.
+// restartAt empties the log and makes offset its new start and end. It is used when the source has
+// deleted records that were not mirrored yet.
 func (r *replica) restartAt(offset int) {
 	r.dropFrom(r.start)
 	r.start, r.modeOffset = offset, offset

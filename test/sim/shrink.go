@@ -29,7 +29,8 @@ func playCommands(commands []string, tracing bool) (*simulation, []string) {
 	return w, done
 }
 
-// violatesInvariant returns a predicate for shrink that tests whether commands violate the given invariant.
+// violatesInvariant returns a predicate that runs a command list and reports whether the run
+// violates the given invariant. It is meant to be passed to shrink.
 func violatesInvariant(invariant string) func(commands []string) (done []string, broke bool) {
 	return func(commands []string) ([]string, bool) {
 		w, done := playCommands(commands, false)

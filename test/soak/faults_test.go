@@ -17,7 +17,8 @@ type fault struct {
 	isolate, pause, kill bool
 }
 
-// faults is shuffled for each round, so that every kind occurs regularly.
+// faults lists the faults of one round. Each round injects all of them in a new random order, so
+// that every kind occurs regularly.
 var faults = []fault{
 	{name: "kill", nodes: 1, kill: true},
 	{name: "kill", nodes: 1, kill: true},

@@ -64,15 +64,16 @@ func (l *ledger) stored(e *entry, offset int64) error {
 	return e.setOffset(offset)
 }
 
-// committing allows w's records to be read. Call it before requesting the commit, because the
-// consumer may see the records before the response arrives.
+// committing registers that the consumer may now see the records of w. Call it before requesting
+// the commit, because the consumer may see the records before the response arrives.
 func (l *ledger) committing(w *write) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	w.allowed = true
 }
 
-// acknowledged registers that a write has succeeded.
+// acknowledged registers that a write has succeeded. It returns an error if the consumer has
+// already skipped one of the write's records.
 func (l *ledger) acknowledged(w *write) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -80,8 +81,9 @@ func (l *ledger) acknowledged(w *write) error {
 	return w.check()
 }
 
-// read registers a consumed record. Earlier unread records of the same producer and partition count
-// as skipped, because they can no longer arrive in order.
+// read registers a consumed record, and returns an error if the record is unexpected, uncommitted
+// or at the wrong offset. Earlier unread records of the same producer and partition count as
+// skipped, because they can no longer arrive in order.
 func (l *ledger) read(from lane, number uint64, offset int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -100,7 +102,8 @@ func (l *ledger) read(from lane, number uint64, offset int64) error {
 	return errors.Join(e.setOffset(offset), e.write.check())
 }
 
-// finish registers that the producers have stopped and the consumer has reached the end of the logs.
+// finish registers that the producers have stopped and the consumer has reached the end of the
+// logs. It returns an error if an acknowledged or partly read write still has unread records.
 func (l *ledger) finish() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

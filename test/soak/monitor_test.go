@@ -22,7 +22,8 @@ const (
 	growthSamplesMin = int(20 * time.Minute / sampleInterval)
 )
 
-// resources lists the metrics that must stay flat. A node that exceeds a limit ends the run at once.
+// resources lists the metrics that must not grow over time. slack is the growth that is tolerated,
+// and a node that exceeds limit ends the run at once.
 var resources = [...]struct {
 	name, metric       string
 	unit, slack, limit float64
@@ -32,7 +33,7 @@ var resources = [...]struct {
 	{"goroutines", "go_goroutines", 1, 50, 100_000},
 }
 
-// usage holds the results of the monitor.
+// usage holds the resource usage that the monitor goroutine has sampled.
 type usage struct {
 	samples  [len(resources)][]float64 // samples of the node that is exempt from kills
 	peaks    [len(resources)]float64   // highest sample of any node
@@ -59,7 +60,8 @@ func (s *soak) monitor() {
 	}
 }
 
-// sampleNodes records the nodes' resource usage and describes it. A node that is down shows zeros.
+// sampleNodes records the nodes' resource usage and returns it as text for the progress line. A
+// node that is down shows zeros.
 func (s *soak) sampleNodes() string {
 	var values [len(resources)][3]float64
 	for at, id := range s.nodes.IDs() {

@@ -36,7 +36,8 @@ func compareLogs(dirs []string, from, to int64) (next, size int64, err error) {
 	return next, size, nil
 }
 
-// logReader reads a partition directory in offset order, and holds one batch at a time.
+// logReader reads the segment files of a partition directory in offset order. Its header and batch
+// fields contain the batch that was read last.
 type logReader struct {
 	dir      string
 	segment  *os.File

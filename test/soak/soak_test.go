@@ -65,7 +65,8 @@ type soak struct {
 	recoveries  []time.Duration
 }
 
-// TestSoak is configured by the variables that the Makefile's soak target sets.
+// TestSoak runs the soak test that the package comment describes. It is configured by the
+// KAGAMI_SOAK_* variables that `make soak` sets.
 func TestSoak(t *testing.T) {
 	s := newSoak(t)
 	s.startClusters()
@@ -155,9 +156,9 @@ func (s *soak) startClusters() {
 }
 
 // startWorkloads creates the topics and the mirror, and starts the clients. To limit disk usage,
-// the local topic gets only a tenth of the data, because the nodes enforce its retention only every
-// five minutes. The mirrored topic shrinks continuously, as it follows the source's log start
-// offset.
+// the topic that is written directly to the nodes gets only a tenth of the data, because the nodes
+// enforce its retention only every five minutes. The mirrored topic needs no such limit, because it
+// continuously follows the source's log start offset.
 func (s *soak) startWorkloads() {
 	rate := float64(s.rateMiB << 20)
 	s.mirrored = &workload{topic: "mirrored", rate: rate * 0.9, retention: 320 << 20, partitions: make([]partition, 8), sourceDir: s.kafka.LogDir(1)}
@@ -177,7 +178,8 @@ func (s *soak) startWorkloads() {
 	}
 }
 
-// addWorkload initializes the remaining fields of w, adds w to the run and creates its topic.
+// addWorkload initializes the remaining fields of w, adds w to the run and creates its topic. It
+// returns the topic's id and partition count.
 func (s *soak) addWorkload(w *workload) client.TopicMetadata {
 	w.soak, w.ledger, w.values = s, newLedger(), make([]byte, 4<<20)
 	rand.NewChaCha8([32]byte{byte(len(s.workloads))}).Read(w.values)
@@ -199,8 +201,9 @@ func (s *soak) addWorkload(w *workload) client.TopicMetadata {
 	return client.TopicMetadata{ID: [16]byte(created.ID), Partitions: count}
 }
 
-// failOver kills the source while a transaction is open, stops the mirror and moves the producers to the
-// nodes. The consumer keeps running. It must get past the open transaction without seeing its records.
+// failOver kills the source while a transaction is open, stops the mirror and moves the producers
+// to the nodes. The consumer keeps running, and must get past the open transaction without seeing
+// that transaction's records.
 func (s *soak) failOver() {
 	w := s.mirrored
 	p := w.newProducer(0, s.kafka.Bootstrap())

@@ -40,12 +40,12 @@ func (s *soak) await(what string, check func(*workload) error) {
 	})
 }
 
-// awaitHealthy waits until every producer has made progress after since, and all replicas are equal and
-// in sync.
+// awaitHealthy waits until the consumer has read a record that each producer created after since,
+// and until all replicas are equal and in sync.
 func (s *soak) awaitHealthy(since time.Time) {
 	s.await("progress", func(w *workload) error {
-		// Advance the comparison first, because bulk producers pause while too much data is
-		// uncompared.
+		// Compare the replicas first, because the large-batch producers pause while too much data
+		// is waiting to be compared.
 		err := w.compareNew()
 		if stalled := w.checkProgress(since, true); stalled != nil {
 			return errors.Join(stalled, err)
@@ -106,9 +106,9 @@ func (w *workload) origin() *e2e.Side {
 	return w.destination
 }
 
-// compareNew compares all copies from the last compared offset up to the consumer's position.
-// Callers retry after a difference, because a lagging replica's files may still hold uncommitted
-// batches that the replica will discard.
+// compareNew compares the files of all replicas, and of the source if there is one, from the last
+// compared offset up to the consumer's position. Callers retry after a difference, because a
+// lagging replica's files may still contain uncommitted batches that the replica will discard.
 func (w *workload) compareNew() (errs error) {
 	for i := range w.partitions {
 		p := &w.partitions[i]
@@ -141,7 +141,8 @@ func (s *soak) awaitEqual() {
 	})
 }
 
-// compareRetained compares the copies of a partition again from its log start offset.
+// compareRetained compares all copies of a partition again, from the log start offset to the last
+// offset that was already compared.
 func (w *workload) compareRetained(partition int) {
 	w.retry("equal replicas from the log start", func() error {
 		ends, err := w.origin().TopicEnds(w.ctx, w.topic)

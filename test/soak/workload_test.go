@@ -27,7 +27,7 @@ const (
 
 // producerKinds describes the producers of each workload. Bulk producers send large batches, which
 // the leader replicates directly to its followers. The other producers send small batches to all
-// partitions, and those batches are replicated through the journal.
+// partitions, and those batches are replicated through JetStream.
 var producerKinds = [...]struct{ transactional, bulk bool }{{true, true}, {true, true}, {false, true}, {true, false}, {false, false}}
 
 // workload is a topic with its producers and its consumer.
@@ -39,7 +39,7 @@ type workload struct {
 	partitions []partition
 	sourceDir  string // the source's log directory while the topic is mirrored
 	ledger     *ledger
-	values     []byte // random bytes of which every record value is a slice
+	values     []byte // random bytes; each record value is a slice of this buffer
 
 	stopping  atomic.Bool
 	producing atomic.Int64 // number of running producers
@@ -55,8 +55,8 @@ type partition struct {
 	newest [len(producerKinds)]atomic.Int64
 }
 
-// value returns the value of a record. The value is derived from the two parts of the record's key,
-// so the consumer can recompute and check it.
+// value returns the value of a producer's record with the given number. Both arguments are stored
+// in the record's key, so the consumer can recompute and check the value.
 func (w *workload) value(producer int, number uint64) []byte {
 	value := w.values[number*(bulkRecordBytes+1)%uint64(len(w.values)-bulkRecordBytes):]
 	if producerKinds[producer].bulk {
@@ -114,8 +114,8 @@ func (w *workload) consume() {
 	}
 }
 
-// checkRecord checks a consumed record. The record's key is the producer's index followed by the
-// number that the ledger assigned to the record.
+// checkRecord checks a consumed record's value and passes the record to the ledger, which tracks
+// acknowledged writes. The key is the producer's index followed by the record's number.
 func (w *workload) checkRecord(r *kgo.Record) error {
 	if len(r.Key) != 9 || int(r.Key[0]) >= len(producerKinds) {
 		return fmt.Errorf("partition %d has the unknown key %x at offset %d", r.Partition, r.Key, r.Offset)
@@ -147,7 +147,8 @@ func (w *workload) checkProgress(since time.Time, bulk bool) error {
 	return nil
 }
 
-// nearRetention reports whether retention could soon delete records that have not been compared.
+// nearRetention reports whether retention could soon delete records whose copies have not been
+// compared with each other yet.
 func (w *workload) nearRetention() bool {
 	for i := range w.partitions {
 		if p := &w.partitions[i]; (p.produced.Load()-p.compared.Load())*bulkRecordBytes > w.retention*3/4 {
@@ -205,7 +206,8 @@ func (p *producer) connect() *kgo.Client {
 // errAbandoned makes a producer restart with an open transaction, as if it had crashed.
 var errAbandoned = errors.New("abandoned the transaction")
 
-// runSession writes with one client. It returns false if the client must be replaced.
+// runSession writes with one client. It returns true when the producer must stop, and false if the
+// client must be replaced after an error.
 func (p *producer) runSession() (stopped bool) {
 	cl := p.connect()
 	defer cl.Close()
@@ -235,7 +237,8 @@ func (p *producer) runSession() (stopped bool) {
 	return true
 }
 
-// awaitTurn waits until the next write is due, and returns false if the producer must stop.
+// awaitTurn waits until the next write is due. A large-batch producer also waits while retention
+// could delete unchecked records. It returns false if the producer must stop.
 func (p *producer) awaitTurn() bool {
 	p.sleep(max(time.Until(p.due), time.Until(p.earliest)))
 	for p.bulk && p.nearRetention() && !p.stopping.Load() && p.sleep(200*time.Millisecond) {
@@ -243,7 +246,7 @@ func (p *producer) awaitTurn() bool {
 	return !p.stopping.Load() && p.ctx.Err() == nil
 }
 
-// transact runs one transaction. It aborts 15% of them and abandons 1%.
+// transact runs one transaction. It aborts 15% of the transactions and leaves 1% open.
 func (p *producer) transact(cl *kgo.Client) error {
 	if err := cl.BeginTransaction(); err != nil {
 		return err

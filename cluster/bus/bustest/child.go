@@ -101,11 +101,12 @@ func (c *Child) Kill() {
 	_ = c.Stdin.Close()
 }
 
-// ChildFunc starts additional components in a child process, on top of its server.
+// ChildFunc starts additional components in a child process, using that process's NATS server.
 type ChildFunc func(*bus.Server, bus.ClusterOptions) (stop func(), err error)
 
-// Main is the TestMain of packages that start NATS servers or call StartChild. It also checks for leaked
-// goroutines. inChild may be nil.
+// Main is the TestMain of packages that start NATS servers or call StartChild. It runs the tests
+// and checks for leaked goroutines. In a process started by StartChild, it instead runs a server
+// and calls inChild, which may be nil.
 func Main(m *testing.M, inChild ChildFunc) {
 	if text := os.Getenv(childEnv); text != "" {
 		os.Exit(runChild(text, inChild))

@@ -21,7 +21,8 @@ import (
 	"kagami/messages"
 )
 
-// Cluster is a group of servers on loopback whose directories survive restarts.
+// Cluster is a group of NATS servers on loopback addresses. Each keeps its directory across
+// restarts.
 type Cluster struct {
 	tb      testing.TB
 	Dir     string
@@ -30,8 +31,8 @@ type Cluster struct {
 	Servers map[messages.NodeID]*bus.Server
 }
 
-// WaitMax bounds every wait. It is generous because CI machines can be slow and elections take
-// seconds.
+// WaitMax is the timeout of Eventually and Context. It is generous because CI machines can be slow
+// and elections take seconds.
 const WaitMax = 90 * time.Second
 
 // FreeAddress returns an unused loopback address.
@@ -42,8 +43,9 @@ func FreeAddress(tb testing.TB) string {
 	return a
 }
 
-// NewCluster configures nodes 1 to n without starting them. It marks the test as parallel, because
-// such tests mostly wait for elections.
+// NewCluster configures nodes 1 to n without starting them. change, if not nil, adjusts each
+// server's options. NewCluster marks the test as parallel, because cluster tests mostly wait for
+// elections.
 func NewCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluster {
 	tb.Helper()
 	if t, ok := tb.(*testing.T); ok {
@@ -63,7 +65,7 @@ func NewCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluster 
 	return c
 }
 
-// StartCluster is like NewCluster but also starts every node.
+// StartCluster configures nodes 1 to n with NewCluster and starts all of them.
 func StartCluster(tb testing.TB, n int, change func(*bus.ServerOptions)) *Cluster {
 	tb.Helper()
 	c := NewCluster(tb, n, change)
@@ -154,7 +156,8 @@ func Serve(tb testing.TB, b *bus.Bus, subject string, h bus.Handler) (stop func(
 	return stop
 }
 
-// electionEnv sets the election timeout of all servers in a test process.
+// electionEnv is the environment variable that sets the election timeout of all servers in a test
+// process.
 const electionEnv = "KAGAMI_TEST_ELECTION_TIMEOUT"
 
 // ElectionTimeout returns the timeout that RunWithShortElections set for this process, or 0.

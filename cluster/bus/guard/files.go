@@ -20,8 +20,9 @@ import (
 )
 
 // This file reads the on-disk formats of nats-server, which has no API that checks a store without
-// truncating it. The tests use files that the linked version has written. Raft logs and streams
-// are both stores: directories of numbered blocks of records. Integers are little-endian.
+// truncating it. The tests check this code against files written by the nats-server version in
+// go.mod. Raft logs and streams are both stores: directories of numbered blocks of records.
+// Integers are little-endian, and the numbers below are sizes in bytes.
 //
 //	record    length 4 | sequence 8 | time 8 | subject length 2 | subject | [header length 4 | headers] | payload | hash 8
 //	snapshot  term 8 | index 8 | peers length 4 | peers | state | hash 8
@@ -172,7 +173,8 @@ func parseRecord(raw []byte, hash func(...[]byte) []byte) (r record, ok bool) {
 }
 
 // corrupt reports whether the block has an invalid record that an interrupted write cannot explain.
-// An interrupted write leaves a record that is too short, or has zeros in place of some sectors.
+// An interrupted write leaves a record that is too short or that has zeros in place of some
+// sectors.
 func (b block) corrupt() bool {
 	raw := nextRecord(b.rest)
 	return raw != nil && raw[len(raw)-1] != 0 && !bytes.Contains(raw, make([]byte, sectorBytes))
@@ -203,9 +205,9 @@ func readSnapshot(dir string) (index uint64, state []byte, err error) {
 	return index, b[min(end, snapshotHeaderBytes+int(le.Uint32(b[16:]))):end], nil
 }
 
-// purgedBelow looks for purge operations in a Raft log record. It returns the first stream sequence
-// that they keep, or 0 if there is no purge. After its header, the record has entries of the form:
-// length 4 | type 1 | operation 1 | data.
+// purgedBelow looks for stream purge operations in a Raft log record. It returns the first stream
+// sequence that the purges keep, or 0 if there is no purge. After its header, the record has
+// entries with these fields and sizes in bytes: length 4 | type 1 | operation 1 | data.
 func purgedBelow(payload []byte) (first uint64) {
 	const headerBytes, purgePrefix = 42, "\x00\x05"
 	for b := payload[min(headerBytes, len(payload)):]; len(b) >= 4 && uint64(le.Uint32(b)) <= uint64(len(b)-4); b = b[4+le.Uint32(b):] {

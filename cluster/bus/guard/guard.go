@@ -7,8 +7,9 @@
 // a damaged log with an empty one before JetStream starts.
 //
 // A log that has lost its end looks just like one whose last write was interrupted. To tell them
-// apart, a [Guard] keeps a progress file outside JetStream's directory. The file is written after
-// the events that it records, so it is never ahead of an intact log and needs no fsync.
+// apart, a [Guard] records each log's commit index in a progress file outside JetStream's
+// directory. The file is written after the events that it records, so it is never ahead of an
+// intact log and needs no fsync.
 package guard
 
 import (
@@ -54,7 +55,7 @@ type groupProgress struct {
 	Size   int    `json:"size"`             // number of members
 	Term   uint64 `json:"term"`
 	Vote   string `json:"vote"`
-	Commit uint64 `json:"commit"` // highest commit index, which Raft never truncates
+	Commit uint64 `json:"commit"` // highest commit index seen; an intact Raft log never ends before it
 }
 
 // progress is the content of the progress file, which is one line: a CRC in hexadecimal, then JSON.
@@ -73,7 +74,9 @@ type Options struct {
 	Logger   *zap.Logger
 }
 
-// Guard owns the progress file. Delivered, LastDelivered and CatchingUp are safe for concurrent use.
+// Guard detects damage to JetStream's files by comparing them with a progress file, in which it
+// records what this server has stored. Delivered, LastDelivered and CatchingUp are safe for
+// concurrent use.
 type Guard struct {
 	opts Options
 	file *os.File
@@ -91,7 +94,8 @@ type Guard struct {
 	progress progress
 }
 
-// Open locks and reads the progress file. It starts with no recorded progress if the file is missing or damaged.
+// Open locks and reads the progress file, which records what JetStream has stored on this node. If
+// the file is missing or damaged, the Guard starts with no recorded progress.
 func Open(o Options) (*Guard, error) {
 	file, err := os.OpenFile(o.Dir+FileSuffix, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -160,7 +164,8 @@ func (g *Guard) Delivered(stream string, at Position) {
 	}
 }
 
-// LastDelivered returns the highest position that this or an earlier process passed to Delivered.
+// LastDelivered returns the position of the latest message of the named stream that this node has
+// received, even if that was before a restart.
 func (g *Guard) LastDelivered(stream string) Position {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -171,14 +176,14 @@ func (g *Guard) LastDelivered(stream string) Position {
 // leader. Such a server cannot be elected, so it does not protect the journal against another
 // failure.
 //
-// Asking the stream's leader would not work: the leader reports a follower as current once the
-// follower's Raft log is complete, even if the follower still lacks the messages that a snapshot in
-// that log covers.
+// CatchingUp uses the local server's state, because the stream leader's view is misleading. The
+// leader reports a follower as current once the follower's Raft log is complete, even if the
+// follower is still fetching the stream messages that precede the log's snapshot.
 func (g *Guard) CatchingUp() bool { return g.catchingUp.Load() }
 
-// Recognizes reports whether JetStream's directory is the one that the progress file describes. One
-// matching Raft group of a stream proves this, because such groups have random names. Call
-// Recognizes before Repair and Start.
+// Recognizes reports whether JetStream's directory is the one that the progress file describes. It
+// is enough that the directory has one of the stream Raft groups listed in the file, because those
+// groups have random names. Call Recognizes before Repair and Start.
 func (g *Guard) Recognizes() bool {
 	for name := range g.progress.Groups {
 		if name != metaGroup && !missing(g.groupDir(name)) {
@@ -211,8 +216,9 @@ func (g *Guard) save(srv *server.Server) {
 	g.saved, g.failing = body, err != nil
 }
 
-// observeGroups updates catchingUp and progress.Groups. No other goroutine uses progress.Groups
-// after Start.
+// observeGroups reads the state of the server's Raft groups into g.catchingUp and
+// g.progress.Groups. It needs no lock, because no other goroutine uses g.progress.Groups after
+// Start.
 func (g *Guard) observeGroups(srv *server.Server) {
 	running, catchingUp := map[string]bool{}, false
 	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {

@@ -86,7 +86,7 @@ func TestRepairTellsDamageFromInterruptedWrites(t *testing.T) {
 		from, pattern string
 		fault         func([]byte) []byte
 		noProgress    bool
-		want          string // the only log message
+		want          string // text of the only expected log message, or "" for none
 	}{
 		"crash":             {from: crashed, pattern: blocks, fault: keep},
 		"shutdown":          {from: stopped, pattern: blocks, fault: keep},

@@ -17,8 +17,9 @@ const DamagedDir = "damaged"
 
 var errDamaged = errors.New("damaged Raft log")
 
-// messageRange is the range of sequences that a stream's files must hold according to the stream's
-// Raft log. Later messages may be missing, because JetStream restores them from that log.
+// messageRange is the range of sequences that a stream's files must contain according to the
+// stream's Raft log. It is harmless if later messages are missing, because JetStream restores them
+// from that log.
 type messageRange struct{ first, last uint64 }
 
 // Repair verifies JetStream's files and moves damaged ones aside, so that JetStream copies their
@@ -42,7 +43,7 @@ func (g *Guard) Repair(self string, servers int) error {
 	}
 	for name, p := range g.progress.Groups {
 		if groupsOfStream[p.Stream] > 1 {
-			p.Stream = "" // one of the stream's groups is stale, so do not check the stream against their logs
+			p.Stream = "" // the stream has several groups, so one is stale; skip checking the stream against any of their logs
 		}
 		p.Size = cmp.Or(p.Size, servers)
 		if err := g.repairGroup(g.groupDir(name), p, self); err != nil {
@@ -83,8 +84,9 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
 	return errors.Join(err, removeDamagedMeta(dir))
 }
 
-// verifyLog checks a Raft group's snapshot and log. It returns errDamaged if an entry up to commit
-// is missing, or if a later entry is damaged in a way that an interrupted write cannot explain.
+// verifyLog checks a Raft group's snapshot and log, and returns the range of messages that the
+// group's stream must contain. It returns errDamaged if an entry up to commit is missing, or if a
+// later entry is damaged in a way that an interrupted write cannot explain.
 func (g *Guard) verifyLog(dir string, commit uint64) (messageRange, error) {
 	needed := messageRange{first: 1}
 	snapshot, state, err := readSnapshot(dir)
@@ -180,7 +182,8 @@ func removeDamagedMeta(dir string) error {
 	return ignoreMissing(os.Remove(filepath.Join(dir, server.JetStreamMetaFile)))
 }
 
-// moveAside keeps a file or directory under DamagedDir, in case no other node has its contents.
+// moveAside moves a file or directory to DamagedDir. It is not deleted, because its contents may
+// exist on no other node.
 func (g *Guard) moveAside(path string) error {
 	if missing(path) {
 		return nil

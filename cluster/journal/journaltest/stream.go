@@ -50,7 +50,8 @@ func (s *Stream) Publish(id string, payload []byte, done func(uint64, error)) {
 	go done(sequence, nil)
 }
 
-// Stall holds back published messages until it is called with false.
+// Stall(true) makes Publish queue messages instead of storing them. Stall(false) stores the queued
+// messages and resumes normal operation.
 func (s *Stream) Stall(on bool) {
 	s.mu.Lock()
 	s.stalled = on
@@ -119,7 +120,8 @@ func (s *Stream) Drop(upTo uint64) {
 	}
 }
 
-// Lose silently discards the next n messages that have an ID.
+// Lose silently discards the next n published messages that have an ID. Heartbeats have none, so
+// they are unaffected.
 func (s *Stream) Lose(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

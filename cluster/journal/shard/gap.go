@@ -8,9 +8,9 @@ import (
 	"kagami/cluster/journal"
 )
 
-// findCoverage runs after this node has missed trimmed messages. In the background, it sets
-// Shard.Covered to the current end of the metadata log. Topics created from that offset on are too
-// new to have had operations in the missed messages.
+// findCoverage determines which topics are unaffected after this node has missed trimmed messages.
+// In the background, it reads the current end of the metadata log and stores it as Shard.Covered.
+// Topics created from that offset on are too new to have had operations in the missed messages.
 func (set *Set) findCoverage(ctx context.Context, s *Shard) {
 	meta := set.shards[journal.MetadataShard]
 	if s == meta {
@@ -29,29 +29,33 @@ func (set *Set) findCoverage(ctx context.Context, s *Shard) {
 	})
 }
 
-// setCoverage stores the metadata offset that findCoverage found, unless the shard has skipped
-// more messages since gapCount was read.
+// setCoverage records that this node has missed no operation of the topics created at or after
+// metadataOffset. gapCount is the value of s.gaps from before that offset was read. If the node has
+// missed more messages since, the offset is outdated and is ignored.
 func (s *Shard) setCoverage(gapCount, metadataOffset int64) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	if s.gaps.Load() == gapCount {
-		// Keep a lower offset from applyMark, which shows more topics to be unaffected.
+		// applyMark may already have stored a lower offset. Keep it, because it shows more topics
+		// to be unaffected.
 		s.covered.Store(min(s.covered.Load(), metadataOffset))
 	}
 }
 
-// applyMark updates Shard.Covered from a journal.Mark, which says which topics are too new to have
-// had operations in the trimmed messages.
+// applyMark handles a delivered journal.Mark, the message that says which topics are too new to
+// have had operations in trimmed messages. It lowers Shard.Covered, the metadata offset from which
+// on topics are unaffected by messages that this node missed.
 func (s *Shard) applyMark(m journal.Mark) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	s.covered.Store(m.Cover(s.covered.Load(), s.gapEnd))
 }
 
-// buildMark builds the journal.Mark to publish before a trim. The mark tells readers which topics
-// are too new to be affected by the trim. ok is false for the metadata shard, and while this node
-// cannot tell which topics have operations in the shard. Call buildMark before TrimView.Sole, so
-// that Sole checks every topic that the trim may affect.
+// buildMark builds the message that is published before a trim to tell readers which topics are too
+// new to be affected by the trim. ok is false for the metadata shard, and while this node cannot
+// tell which topics have operations in the shard. Call buildMark before checking whether a dead
+// node has the only copy of some records (TrimView.Sole), so that the check includes every topic
+// that the trim may affect.
 func (set *Set) buildMark(s *Shard) (m journal.Mark, ok bool) {
 	m.Sequence = s.applied.Load() // read first, so that the metadata image includes the topic of every entry up to this sequence
 	covered := s.covered.Load()
@@ -63,8 +67,8 @@ func (set *Set) buildMark(s *Shard) (m journal.Mark, ok bool) {
 	return m, true
 }
 
-// publishMark publishes the journal.Mark that must precede a trim, and waits until the stream has
-// stored it.
+// publishMark publishes m, which tells readers which topics are too new to be affected by the
+// upcoming trim. It waits until the stream has stored the message.
 func (s *Shard) publishMark(ctx context.Context, m journal.Mark) error {
 	stored := make(chan error, 1)
 	message := m.Message(s.set.author)

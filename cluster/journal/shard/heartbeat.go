@@ -35,10 +35,10 @@ type pendingHeartbeat struct {
 }
 
 // Isolated reports whether this node is cut off from the shard's stream: it has read back none of
-// the heartbeats that it sent in the last IsolatedAfter. An isolated node must not lead the shard's
-// partitions. The method reads the clock, so that a process that resumes from a pause notices
-// immediately. All shards count as isolated while any node reports that the journal has lost
-// messages (see [Set.Rewound]).
+// the heartbeats that it sent within the last Options.IsolatedAfter. An isolated node must not lead
+// the shard's partitions. The method reads the clock, so that a process that resumes from a pause
+// notices its isolation immediately. All shards count as isolated while any node reports that the
+// journal has lost messages (see [Set.Rewound]).
 func (s *Shard) Isolated() bool {
 	if s.link.Load() != linkUp {
 		return true
@@ -85,10 +85,10 @@ func (s *Shard) sendHeartbeat(now time.Time) {
 // leaderPollInterval is the time between heartbeats to a stream that has no leader.
 const leaderPollInterval = 100 * time.Millisecond
 
-// pollLeaderLoop quickly repeats a heartbeat that was refused because the stream had no leader. A
-// refused heartbeat is not stored, so repeating it often is harmless. If nodes waited for the next
-// regular heartbeat, an ordinary JetStream election could take long enough to make them give up
-// their partition leaderships.
+// pollLeaderLoop sends another heartbeat shortly after one was refused because the stream had no
+// leader. A refused heartbeat is not stored, so frequent attempts are harmless. If nodes waited for
+// the next regular heartbeat, an ordinary JetStream election could take long enough to make them
+// give up their partition leaderships.
 func (s *Shard) pollLeaderLoop(ctx context.Context) {
 	for {
 		select {
@@ -137,8 +137,8 @@ func (set *Set) heartbeatLoop(ctx context.Context) {
 	}
 }
 
-// Heartbeat sends the heartbeats that are due and re-evaluates the isolation of every started
-// shard. The Set calls it every HeartbeatInterval.
+// Heartbeat sends the heartbeats that are due, and checks for every started shard whether this node
+// can still reach its stream. The Set calls it every HeartbeatInterval.
 func (set *Set) Heartbeat() {
 	set.checkRewoundNodes()
 	var started []*Shard
@@ -159,8 +159,9 @@ func (set *Set) Heartbeat() {
 	}
 }
 
-// recoveryLoop rechecks isolated shards as soon as a heartbeat returns, so that leadership resumes
-// without waiting for the next interval.
+// recoveryLoop rechecks the shards that this node could not reach as soon as one of its heartbeats
+// is delivered again. The node can then resume leading partitions without waiting for the next
+// interval.
 func (set *Set) recoveryLoop(ctx context.Context) {
 	for {
 		select {
@@ -176,8 +177,9 @@ func (set *Set) recoveryLoop(ctx context.Context) {
 	}
 }
 
-// checkIsolation records whether this node still reaches the shard's stream. If it has just lost
-// contact, pending proposals fail immediately. The Host is notified asynchronously.
+// checkIsolation records whether this node still reaches the shard's stream. If the node has just
+// lost contact, pending proposals fail immediately. notifyLoop later reports any change to
+// Host.IsolationChanged.
 func (set *Set) checkIsolation(s *Shard) {
 	set.isolationMu.Lock()
 	defer set.isolationMu.Unlock()
@@ -224,5 +226,6 @@ func (set *Set) notifyLoop(ctx context.Context) {
 	}
 }
 
-// Isolated returns Shard.Isolated for the given shard.
+// Isolated reports whether this node is cut off from the given shard's stream; see
+// [Shard.Isolated].
 func (set *Set) Isolated(shard int32) bool { return set.shards[shard].Isolated() }

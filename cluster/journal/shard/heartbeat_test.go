@@ -37,8 +37,8 @@ func (s *droppingStream) Resign(context.Context) error {
 	return nil
 }
 
-// isolatedSet returns a Set whose streams drop all messages. alive controls whether a second node
-// appears alive. over optionally wraps each stream.
+// isolatedSet returns a Set for node 1 of three, whose streams drop all messages. alive controls
+// whether node 2 appears alive. over, if not nil, wraps each stream.
 func isolatedSet(t *testing.T, alive *atomic.Bool, over func(int32, *droppingStream) journal.OrderedStream) (*Set, []*droppingStream) {
 	t.Helper()
 	var streams []*droppingStream
@@ -120,7 +120,7 @@ func TestHeartbeatsSlowDownWithoutDeliveries(t *testing.T) {
 	require.EqualValues(t, 5, st.published.Load())
 }
 
-// electingStream has no leader until a given time.
+// electingStream simulates a leader election: it has no leader until the time in its until field.
 type electingStream struct {
 	*journaltest.Stream
 	until time.Time
@@ -152,7 +152,7 @@ func TestElectionDoesNotIsolateNode(t *testing.T) {
 	})
 }
 
-// pendingStream stores heartbeats and reports all other messages as pending.
+// pendingStream stores heartbeats and rejects all other messages with journal.ErrMessagePending.
 type pendingStream struct{ *journaltest.Stream }
 
 func (s pendingStream) Publish(id string, payload []byte, done func(uint64, error)) {
@@ -177,7 +177,8 @@ func TestMessageThatStaysPendingDoesNotBlockLaterOnes(t *testing.T) {
 	})
 }
 
-// A delayed heartbeat proves connectivity only for the time at which it was sent.
+// A heartbeat that is delivered late proves only that the stream was reachable when the heartbeat
+// was sent, so the shard records the send time.
 func TestHeartbeatAgeCountsFromSendTime(t *testing.T) {
 	sh := &Shard{stream: journaltest.NewStream(), log: zap.NewNop(), proposer: journal.NewProposer(journal.Author{Node: 1}, journal.ProposerOptions{})}
 	began := time.Unix(1000, 0)

@@ -16,7 +16,8 @@ import (
 	"kagami/messages"
 )
 
-// PeersView is the cluster state that BalanceStreams needs.
+// PeersView describes the cluster's nodes, for deciding where the replicas of the journal streams
+// should be placed.
 type PeersView struct {
 	IsController bool                       // true if this node is the controller; other nodes do not rebalance
 	Racks        map[messages.NodeID]string // the rack of every registered node
@@ -31,10 +32,10 @@ type streamMove struct {
 	from, to messages.NodeID
 }
 
-// planStreams returns the next changes to the placement of the streams. It first returns all moves
-// that empty cordoned nodes or spread replicas over racks. placed is true if no such move is needed
-// and all streams are healthy. In that case moves has at most one element, which balances the
-// replicas or else the leaders.
+// planStreams returns the next changes to the placement of the streams. Moves that empty cordoned
+// nodes come first, and then moves that spread replicas over racks. placed is true if no move of
+// either kind is needed and all streams are healthy. In that case moves has at most one element,
+// which evens out the number of replicas per node, or else the number of leaders.
 func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []streamMove, placed bool) {
 	var shards []int32
 	var sets []racks.Set
@@ -107,8 +108,10 @@ func (set *Set) BalanceStreams(ctx context.Context, interval time.Duration, view
 	}
 }
 
-// balanceOnce removes the server of a removed node, or else starts the moves of planStreams. It
-// skips a move that only evens out the load unless evenLoad is set.
+// balanceOnce performs one step of stream placement. If a node that was removed from the cluster
+// still has a JetStream server, it removes that server. Otherwise it starts the moves that
+// planStreams returns, but skips a move that only evens out the load unless evenLoad is set. placed
+// is true if all streams are healthy, spread over the racks and off cordoned nodes.
 func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (placed bool, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -137,7 +140,8 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (pl
 }
 
 // Complete reports whether every live node is registered and every registered node is live or
-// cordoned. Streams move only then, so that an outage or an unknown rack does not affect placement.
+// cordoned. Streams are moved only if this is true, so that an outage or an unknown rack does not
+// affect placement.
 func (v PeersView) Complete() bool {
 	registered := slices.Collect(maps.Keys(v.Racks))
 	return len(messages.NodesExcept(v.Live, registered)) == 0 && len(messages.NodesExcept(registered, slices.Concat(v.Live, v.Cordoned))) == 0
@@ -149,7 +153,8 @@ func (set *Set) StreamsPlaced(ctx context.Context, v PeersView) bool {
 	return placed
 }
 
-// streamStates returns the state of each shard's stream, which is zero if it could not be read.
+// streamStates returns the state of each shard's stream. A state that could not be read is the zero
+// value.
 func (set *Set) streamStates(ctx context.Context) map[int32]journal.StreamState {
 	states := map[int32]journal.StreamState{}
 	for i, s := range set.States(ctx) {
@@ -184,8 +189,8 @@ func (set *Set) MaintainServer() {
 	}
 }
 
-// The package finds these optional methods by type assertion. This check makes the build fail if
-// one is renamed, which would otherwise silently disable it.
+// This package finds the optional stream methods in these interfaces by type assertion. This check
+// makes the build fail if a method is renamed, which would otherwise silently disable the feature.
 var _ interface {
 	resigner
 	scalable

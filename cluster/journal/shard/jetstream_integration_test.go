@@ -36,7 +36,7 @@ func TestStreamsRebalanceWhenNodesChange(t *testing.T) {
 		}
 		bustest.Eventually(t, fmt.Sprint("balanced replicas on ", nodes), func() bool {
 			if _, err := set.balanceOnce(bustest.Context(t), v, true); err != nil {
-				t.Log(err) // a new server takes a moment to join
+				t.Log(err) // errors are expected while a new server is still joining
 			}
 			copies, leads = map[messages.NodeID]int{}, map[messages.NodeID]int{}
 			for _, sh := range set.shards {

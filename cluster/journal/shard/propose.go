@@ -38,9 +38,9 @@ func (p *Proposal) Resolve(result any, err error) {
 // messages.ErrTimedOut.
 var ErrUnknownOutcome = fmt.Errorf("%w: the outcome of the operation is unknown", messages.ErrTimedOut)
 
-// Propose publishes an entry and waits until p is resolved, normally by the Applier. It returns
-// messages.ErrNotLeader if the shard is isolated or closed, and ErrUnknownOutcome if ctx is
-// cancelled first.
+// Propose publishes an entry and waits until p.Resolve is called, which the Applier normally does
+// when the entry is delivered. Propose returns messages.ErrNotLeader if the shard is closed or this
+// node cannot reach its stream, and ErrUnknownOutcome if ctx is cancelled first.
 func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any, error) {
 	s.mu.Lock()
 	if s.closed || s.Isolated() {
@@ -62,7 +62,7 @@ func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any,
 	case <-ctx.Done():
 		s.abandonProposal(p)
 		p.Resolve(nil, fmt.Errorf("%s: %w: %w", e.Op.Kind, ErrUnknownOutcome, context.Cause(ctx)))
-		v := <-p.done // a result that arrived first takes precedence
+		v := <-p.done // if Resolve was called before the cancellation, this is that earlier result
 		return v.result, v.err
 	}
 }
@@ -83,7 +83,7 @@ func (s *Shard) wakePublisher() {
 	wake(s.publishWake)
 }
 
-// publishLoop publishes the proposer's messages in order.
+// publishLoop publishes this node's queued proposals to the stream, in order.
 func (s *Shard) publishLoop(ctx context.Context) {
 	for {
 		select {

@@ -10,8 +10,9 @@ import (
 	"kagami/cluster/journal"
 )
 
-// verifyHistory waits until the stream is known to hold the last message that this node received
-// before it restarted, or to have been trimmed past it.
+// verifyHistory checks that the stream still has the last message that this node received before it
+// restarted. It returns once it has found that message or learned that it was trimmed. If the
+// message is lost or different, it reports the stream as rewound and keeps retrying until ctx ends.
 func (s *Shard) verifyHistory(ctx context.Context) {
 	defer close(s.verified)
 	if s.set.opts.Guard == nil {
@@ -47,7 +48,8 @@ func (set *Set) WaitVerified(ctx context.Context) error {
 	return nil
 }
 
-// compareMessage checks that the stream's message at known.Sequence is the one that this node applied.
+// compareMessage checks that payload, the stream's message at known.Sequence, is the message that
+// this node applied. If it is not, the error wraps journal.ErrJournalRewound.
 func (s *Shard) compareMessage(known journal.ShardRecord, payload []byte) error {
 	if known.Compare(known.Sequence, known.Sequence, payload) == journal.StartRewound {
 		return fmt.Errorf("%w: a different message is at sequence %d", journal.ErrJournalRewound, known.Sequence)

@@ -24,9 +24,9 @@ type Applier interface {
 	// Apply delivers the entry at a position (see journal.At). The entry's batches are valid only
 	// during the call. After an error or a restart, entries can be delivered again.
 	//
-	// own is non-nil if this process proposed the entry and is waiting for it. Apply must then
-	// resolve own. Returning an error stalls the whole shard, so Apply should report a refusal or
-	// the failure of one partition through own instead.
+	// own is non-nil if this process proposed the entry and is waiting for it. Apply must then call
+	// own.Resolve. Returning an error stalls the whole shard, so Apply should pass a refusal or the
+	// failure of one partition to own.Resolve instead.
 	Apply(ctx context.Context, position int64, e journal.Entry, own *Proposal) error
 
 	// Skip reports that the messages up to record.Sequence were trimmed before this node read them.
@@ -40,13 +40,14 @@ type Host interface {
 	// LoadRecord returns a shard's checkpointed position, or the zero record. Open calls it
 	// once per shard.
 	LoadRecord(shard int32) journal.ShardRecord
-	// MetadataEnd returns the end offset of the metadata log, if that is open.
+	// MetadataEnd returns the end offset of the metadata log. ok is false if that log is not open
+	// yet.
 	MetadataEnd() (offset int64, ok bool)
 	// ImageOffset returns the metadata log offset up to which this node knows the cluster's
 	// topics. ok is false until topic replication has started.
 	ImageOffset() (offset int64, ok bool)
-	// IsolationChanged reports the shards whose Isolated result may have changed. recovered
-	// is true if at least one of them is not isolated now. The call may be slow.
+	// IsolationChanged reports the shards with which this node may have lost or regained contact.
+	// recovered is true if at least one of them is reachable now. The call is allowed to be slow.
 	IsolationChanged(shards map[int32]bool, recovered bool)
 }
 
@@ -58,7 +59,7 @@ type Options struct {
 	// Streams is the JetStream client, and Replicas is the replication factor of its streams.
 	Streams  *stream.Client
 	Replicas int
-	// OpenStream replaces JetStream with another stream implementation.
+	// OpenStream, if set, opens a shard's stream in place of JetStream.
 	OpenStream func(ctx context.Context, shard int32) (journal.OrderedStream, error)
 	// HeartbeatInterval is the time between heartbeats through each shard. Default 1 s.
 	HeartbeatInterval time.Duration
@@ -131,8 +132,8 @@ type Set struct {
 	isolationMu       sync.Mutex    // serializes checkIsolation
 }
 
-// Open opens or creates the streams. A shard stays idle until Start. Cancelling ctx aborts
-// Open but does not stop the Set afterwards.
+// Open opens or creates the stream of every shard. A shard neither publishes nor delivers until
+// Start is called for it. Cancelling ctx aborts Open but does not stop the Set afterwards.
 func Open(ctx context.Context, host Host, o Options) (*Set, error) {
 	o = o.WithDefaults()
 	run, stop := context.WithCancelCause(context.WithoutCancel(ctx))

@@ -26,7 +26,7 @@ type Shard struct {
 	log      *zap.Logger
 	applier  Applier       // receives the delivered entries; set by Set.Start
 	ready    chan struct{} // closed by Set.Start
-	verified chan struct{} // closed when verifyHistory returns
+	verified chan struct{} // closed once the stream is known not to have lost messages received before a restart
 
 	mu             sync.Mutex
 	proposer       *journal.Proposer
@@ -70,8 +70,9 @@ func (s *Shard) runWhenStarted(ctx context.Context, f func(context.Context)) {
 	}
 }
 
-// deliverLoop delivers the stream's messages until ctx is cancelled. It first rereads the last applied
-// message and compares its fingerprint, to detect a stream that was restored or recreated.
+// deliverLoop delivers the stream's messages until ctx is cancelled. It first rereads the last
+// applied message and checks that it is unchanged, to detect a stream that was restored or
+// recreated.
 func (s *Shard) deliverLoop(ctx context.Context) {
 	if s.covered.Load() == math.MaxInt64 {
 		s.set.findCoverage(ctx, s)
@@ -101,7 +102,7 @@ func (s *Shard) deliverLoop(ctx context.Context) {
 	}
 }
 
-// applyMessage delivers the entries of one message and advances the shard.
+// applyMessage passes the entries of one message to the Applier and records the message as applied.
 func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byte) error {
 	m, err := journal.Parse(payload)
 	if err != nil {
@@ -198,19 +199,22 @@ func (s *Shard) WaitApplied(ctx context.Context, sequence uint64) error {
 // Applied returns the sequence of the last message that this node has applied.
 func (s *Shard) Applied() uint64 { return s.applied.Load() }
 
-// Covered returns a metadata offset. This node has received every operation of the topics created
-// at or after that offset. See journal.StartsEmpty.
+// Covered returns the metadata offset from which on this node has a complete history: it has
+// received every operation of the shard for topics created at or after that offset. New replicas of
+// those topics can start with an empty log instead of copying a peer's.
 func (s *Shard) Covered() int64 { return s.covered.Load() }
 
-// Records returns the position of the last applied message and the last checkpointed one.
+// Records returns two positions in the stream: that of the last message that this node has applied,
+// and that of the last message included in a durable checkpoint.
 func (s *Shard) Records() (applied, checkpointed journal.ShardRecord) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	return s.last, s.checkpointed
 }
 
-// Checkpointed tells the shard that everything up to the given position is durable on this node, so
-// the stream may be trimmed up to there. A position older than the current one is ignored.
+// Checkpointed tells the shard that all operations up to the given position are durable on this
+// node, so the stream may be trimmed up to there. A position older than an earlier call's is
+// ignored.
 func (s *Shard) Checkpointed(record journal.ShardRecord) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
@@ -250,7 +254,8 @@ func (s *Shard) Replay(ctx context.Context, firstSequence, lastSequence uint64, 
 	return err
 }
 
-// CatchUp waits until this node has applied every message that the stream held when it was called.
+// CatchUp waits until this node has applied every message that was in the stream at the time of the
+// call.
 func (s *Shard) CatchUp(ctx context.Context) error {
 	_, last, err := s.stream.Bounds(ctx)
 	if err != nil {

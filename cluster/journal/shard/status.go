@@ -16,11 +16,12 @@ type Status struct {
 	journal.StreamState
 	Err      error  // set if StreamState could not be read
 	Applied  uint64 // last sequence applied on this node
-	Stable   uint64 // first sequence that this node would need after a crash
+	Stable   uint64 // first sequence that this node would have to reread after a crash
 	Isolated bool   // true if this node's heartbeats through the shard are overdue
 }
 
-// statusTimeout bounds the wait for a stream that has no leader.
+// statusTimeout limits how long States waits for a stream, which does not respond if it has no
+// leader.
 const statusTimeout = 2 * time.Second
 
 // States returns the status of every shard, starting with the metadata shard.

@@ -41,7 +41,8 @@ func (set *Set) stepDownWhenIsolated(ctx context.Context) {
 	}
 }
 
-// awaitingStepDown returns the isolated shards for which no step-down was attempted yet.
+// awaitingStepDown returns the shards that this node cannot reach and whose stream leadership it
+// has not yet tried to resign.
 func (set *Set) awaitingStepDown() (out []*Shard) {
 	for _, s := range set.shards {
 		if s.link.Load() == linkIsolated {

@@ -18,12 +18,13 @@ type TrimView struct {
 	IsController bool
 	// Nodes lists all nodes, including this one.
 	Nodes []messages.NodeID
-	// Progress returns the positions in a node's last membership heartbeat and whether the node is
-	// alive. ok is false if it never sent one.
+	// Progress returns a node's positions in the journal shards, from its last membership
+	// heartbeat, and whether the node is alive. ok is false if no heartbeat was received from it.
 	Progress func(node messages.NodeID) (shards []journal.ShardProgress, live, ok bool)
-	// Sole reports whether the node may have the only copy of some committed records: it is
-	// assigned a partition of the shard whose records the live nodes are not known to hold. Sole is
-	// called only for dead nodes, when a stream is too large.
+	// Sole reports whether the node may have the only copy of some committed records. That is the
+	// case if it has a replica of a partition of the shard, and the live nodes are not known to
+	// have all of that partition's records. Sole is called only for dead nodes, when a stream is
+	// too large.
 	Sole func(ctx context.Context, node messages.NodeID, shard int32) bool
 }
 
@@ -64,8 +65,10 @@ func (set *Set) scaleUp(ctx context.Context, v TrimView, id int32, state journal
 	return st.Scale(ctx, set.opts.Replicas)
 }
 
-// Trim purges the messages of one shard that no node needs any more; see journal.Trim. The Set
-// calls it every TrimInterval on the controller.
+// Trim purges the messages of one shard that every node has checkpointed. If the stream is too
+// large, it may also purge messages that a dead node has not; see journal.Trim. Before that, it
+// raises the stream's replication factor if it is below the configured one. The Set calls Trim
+// every TrimInterval on the controller.
 func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -142,14 +145,14 @@ type expandable interface {
 	SetExtraCapacity(ctx context.Context, bytes int64) error
 }
 
-// markExtraBytes is added to a full stream's size limit, so that the stream accepts the
-// journal.Mark that must precede a trim. If other publishers use up the space first, the trim fails
+// markExtraBytes is added to a full stream's size limit, so that the stream accepts the message
+// (journal.Mark) that announces a trim. If other publishers use up the space first, the trim fails
 // and is retried.
 const markExtraBytes = 256 << 10
 
-// publishMarkEvenIfFull publishes the journal.Mark that must precede a trim. If the stream is
-// full, it first raises the size limit and returns the stream, so that the caller can restore the
-// limit.
+// publishMarkEvenIfFull publishes m, which tells readers which topics are too new to be affected by
+// the upcoming trim. If the stream is full, it raises the size limit and tries again. It then
+// returns the stream, so that the caller can restore the limit.
 func (s *Shard) publishMarkEvenIfFull(ctx context.Context, m journal.Mark) (expandable, error) {
 	err := s.publishMark(ctx, m)
 	w, ok := s.stream.(expandable)

@@ -14,7 +14,8 @@ import (
 	"kagami/messages"
 )
 
-// fullStream rejects messages unless it has extra capacity.
+// fullStream simulates a stream at its size limit. It rejects messages unless its limit has been
+// raised.
 type fullStream struct {
 	*journaltest.Stream
 	room   atomic.Int64
@@ -45,9 +46,9 @@ func (f *fullStream) SetExtraCapacity(_ context.Context, bytes int64) error {
 	return nil
 }
 
-// A full stream rejects new messages, including the journal.Mark that precedes a trim. It must
-// still be possible to trim messages that only a dead node needs, unless this node's metadata is
-// stale.
+// A full stream rejects new messages, including the one (journal.Mark) that must announce a trim.
+// Trim must still succeed, and must remove messages that only a dead node has not checkpointed. It
+// keeps those messages if this node's metadata is stale.
 func TestFullStreamCanBeTrimmed(t *testing.T) {
 	streams := map[int32]*fullStream{}
 	set, _ := isolatedSet(t, new(atomic.Bool), func(id int32, m *droppingStream) journal.OrderedStream {

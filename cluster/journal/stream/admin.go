@@ -71,8 +71,8 @@ func (st *Stream) Resign(ctx context.Context) error {
 	return nil
 }
 
-// Scale sets the number of replicas. It returns when the change was accepted;
-// new replicas catch up afterwards.
+// Scale sets the number of the stream's replicas. It returns once JetStream has accepted the
+// change. New replicas catch up afterwards.
 func (st *Stream) Scale(ctx context.Context, replicas int) error {
 	info, err := st.leaderInfo(ctx)
 	if err != nil {

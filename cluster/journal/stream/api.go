@@ -146,8 +146,9 @@ func (st *Stream) leaderInfo(ctx context.Context) (*jetstream.StreamInfo, error)
 	return st.awaitInfo(ctx, isFromLeader)
 }
 
-// quorumInfo is like leaderInfo but also requires recent contact with a quorum. A partitioned or
-// paused leader may not know that it was replaced.
+// quorumInfo requests the stream's info, and retries until the response comes from a leader that
+// was recently in contact with a quorum. That condition excludes a partitioned or paused leader,
+// which may not know that it was replaced.
 func (st *Stream) quorumInfo(ctx context.Context) (*jetstream.StreamInfo, error) {
 	return st.awaitInfo(ctx, func(info *jetstream.StreamInfo) bool {
 		return isFromLeader(info) && hasQuorum(info, st.streams.server.ElectionTimeout())
@@ -195,7 +196,8 @@ func hasQuorum(info *jetstream.StreamInfo, electionTimeout time.Duration) bool {
 	return heard > peers/2
 }
 
-// A stream replica keeps up if it has responded recently and trails by only a few Raft entries.
+// State reports a stream replica as following its leader if it has responded within
+// followingSilenceMax and trails by at most followingLagMax Raft entries.
 const (
 	followingSilenceMax = 2 * time.Second
 	followingLagMax     = 32

@@ -43,8 +43,8 @@ func BenchmarkStreamRoundTrip(b *testing.B) {
 					defer acknowledged.Done()
 					if err != nil {
 						b.Error(err)
-						// Allow the next publish here, because the failed message may never be
-						// delivered.
+						// A delivery normally returns the credit for the next publish. Return it
+						// here, because the failed message may never be delivered.
 						credits <- struct{}{}
 					}
 				})
@@ -66,7 +66,7 @@ func BenchmarkStreamRoundTrip(b *testing.B) {
 			for range tc.inFlight {
 				<-credits
 			}
-			acknowledged.Wait() // delivery can precede the acknowledgement, so some may still be outstanding
+			acknowledged.Wait() // delivery can precede the acknowledgement, so wait for the remaining acknowledgements
 			b.ReportMetric((cpuTime()-cpu).Seconds()/(float64(n*tc.bytes)/1e9), "cpu-s/GB")
 			slices.Sort(took)
 			if tc.inFlight == 1 { // a sample measures one round trip only if messages are sent one at a time

@@ -91,7 +91,8 @@ func TestRequestIsRetriedAfterReconnect(t *testing.T) {
 	require.Equal(t, 2, requests)
 }
 
-// Follow detects that the journal directories were restored from a backup.
+// Follow returns journal.ErrJournalRewound after JetStream's directories were restored from a
+// backup that lacks messages that were already read.
 func TestStreamDetectsRewind(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	ids := []messages.NodeID{1, 2, 3}
@@ -132,7 +133,8 @@ func TestStreamDetectsRewind(t *testing.T) {
 	require.Equal(t, []string{"other"}, ahead.wait(t, 1))
 }
 
-// The stream is scaled from one replica to three.
+// A stream is scaled from one replica to three, and keeps all its messages when its original node
+// stops.
 func TestScaledUpStreamSurvivesLossOfOriginalNode(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)
@@ -223,7 +225,8 @@ func replaceDir(tb testing.TB, src, dst string) {
 	require.NoError(tb, os.CopyFS(dst, os.DirFS(src)))
 }
 
-// No message is lost when one stream leader is killed and the next is suspended past an election.
+// No message is lost when one stream leader is killed and the next is suspended long enough to be
+// replaced in an election.
 func TestStreamSurvivesKills(t *testing.T) {
 	c := bustest.NewCluster(t, 3, nil)
 	srv, second, third := c.Start(1), c.StartChild(2), c.StartChild(3)

@@ -16,7 +16,8 @@ import (
 	"kagami/cluster/journal"
 )
 
-// A catch-up request returns at most catchUpMessages messages and catchUpBytes bytes.
+// A reader that has missed messages fetches at most catchUpMessages messages and catchUpBytes bytes
+// per request.
 const (
 	catchUpMessages = 2048
 	catchUpBytes    = 4 << 20
@@ -121,9 +122,9 @@ func (r *reader) run(ctx context.Context) error {
 	}
 }
 
-// receive returns the next republished message, or nil when it is time to check the stream's
-// bounds. Queued messages are returned first. The stream may have purged them already, so a check
-// would wrongly report them as missed.
+// receive returns the next message from the subscription, or nil when it is time to check the
+// stream's bounds for missed messages. Messages queued in the subscription are returned before any
+// check. The stream may have purged them already, so a check would wrongly report them as missed.
 func (r *reader) receive(ctx context.Context) (*nats.Msg, error) {
 	n, _, err := r.sub.Pending()
 	if err != nil {
@@ -203,8 +204,8 @@ func (r *reader) checkBounds(ctx context.Context) error {
 
 func (r *reader) noteRewind(last uint64) error {
 	if !r.delivered {
-		// Recheck soon: the message was read before this Follow call, so the leader has had time to
-		// catch up.
+		// The missing message was read before this Follow call began, so a briefly lagging leader
+		// has already had time to catch up. Repeat the check soon.
 		r.checkAt = r.streams.opts.Clock.Now().Add(retryWaitMin)
 	}
 	if r.rewinds++; r.rewinds < rewindChecks {
@@ -239,7 +240,7 @@ func (r *reader) catchUp(ctx context.Context, upTo uint64) error {
 			return r.gapError(first)
 		}
 		if emptyReads++; emptyReads >= catchUpTriesMax && last < r.next {
-			r.checkAt = time.Time{} // check immediately whether the stream was rewound
+			r.checkAt = time.Time{} // check immediately whether the stream has lost messages from its end
 			return nil
 		}
 		if emptyReads >= catchUpTries {
@@ -304,9 +305,9 @@ func (r *reader) fetchBatch(ctx context.Context) (nextAvailable uint64, err erro
 	}
 }
 
-// fetchFromLeader reads the next message from the stream's leader. If the sequence is within the
-// stream's bounds but the leader lacks the message, it returns a *journal.GapError that ends at
-// nextAvailable.
+// fetchFromLeader reads the next message from the stream's leader and delivers it. If the sequence
+// is within the stream's bounds but the leader lacks the message, it returns a *journal.GapError
+// for the messages before nextAvailable, the next sequence known to exist.
 func (r *reader) fetchFromLeader(ctx context.Context, nextAvailable uint64) error {
 	var response struct {
 		Message struct {

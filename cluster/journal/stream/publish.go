@@ -34,9 +34,9 @@ const statusNoResponders = "503"
 // Messages are stored in call order unless one is lost. A duplicate id is not stored again and
 // reports the original sequence.
 //
-// After ErrOutcomeUnknown or cluster.ErrClosed the message may be stored, so retry with the same
-// id and payload. After journal.ErrJournalFull, messages.ErrTooLarge or bus.ErrNoResponders it was
-// not stored.
+// After journal.ErrJournalFull, messages.ErrTooLarge or bus.ErrNoResponders, the message was not
+// stored. After cluster.ErrClosed or any other ErrOutcomeUnknown it may have been stored, so retry
+// with the same id and payload.
 func (st *Stream) Publish(id string, payload []byte, done func(sequence uint64, err error)) {
 	s := st.streams
 	done = withStreamName(st, done)

@@ -34,8 +34,8 @@ type ClientOptions struct {
 	PublishTimeout time.Duration
 	// RequestTimeout bounds one attempt of any other request. Default 2 s.
 	RequestTimeout time.Duration
-	// CheckInterval is how long Follow stays idle before it checks for missed messages. Default 2
-	// s.
+	// CheckInterval is how long Follow stays idle before it checks for missed messages. The default
+	// is 2 s.
 	CheckInterval time.Duration
 	// FollowBytesMax limits the messages buffered for one Follow call. Any excess is dropped and
 	// fetched again. Default 24 MiB, and never less than the largest message.
@@ -79,8 +79,8 @@ type Client struct {
 	closing sync.Once
 }
 
-// Connect returns a Client for a clustered server. It runs until Close, even if ctx is cancelled.
-// Close it before the server.
+// Connect returns a Client that uses srv, which must belong to a multi-node cluster. The Client
+// runs until Close, even if ctx is cancelled. Close the Client before the server.
 func Connect(ctx context.Context, srv *bus.Server, o ClientOptions) (*Client, error) {
 	o = o.withDefaults()
 	if !srv.Clustered() {
@@ -108,8 +108,8 @@ func Connect(ctx context.Context, srv *bus.Server, o ClientOptions) (*Client, er
 	return s, nil
 }
 
-// Close fails the publishes in flight with cluster.ErrClosed. Cancel all Follow calls first. It is
-// idempotent.
+// Close disconnects and fails the publishes in flight with cluster.ErrClosed. Cancel all Follow
+// calls first. Close is idempotent.
 func (c *Client) Close() error {
 	c.closing.Do(func() {
 		c.mu.Lock()
@@ -166,8 +166,9 @@ func (c *Client) Open(ctx context.Context, name string, replicas int) (*Stream, 
 	return c.OpenStream(ctx, Options{Name: name, Replicas: replicas})
 }
 
-// OpenStream is like Open with more options. An existing stream gets the client's limits but keeps
-// its replication factor.
+// OpenStream returns the stream named in o and creates it if necessary, retrying like Open. An
+// existing stream gets the client's size limit and duplicate window but keeps its replication
+// factor.
 func (c *Client) OpenStream(ctx context.Context, o Options) (*Stream, error) {
 	st := c.stream(o.Name)
 	info, err := st.info(ctx)
@@ -210,7 +211,7 @@ func (st *Stream) config(o Options) jetstream.StreamConfig {
 	return c
 }
 
-// create creates the stream, or adopts it if another node has just created it.
+// create creates the stream. If another node has just created it, create uses that stream instead.
 func (st *Stream) create(ctx context.Context, o Options) error {
 	var info jetstream.StreamInfo
 	err := st.streams.callAPI(ctx, "STREAM.CREATE."+st.stream, st.config(o), &info)
@@ -302,8 +303,8 @@ func (c *Client) Server() *bus.Server { return c.server }
 // it runs before the cluster ID is known and so cannot open a bus.Bus.
 func (c *Client) Conn() *nats.Conn { return c.read }
 
-// TryMetadata makes one attempt to read the metadata stored with a stream. It returns
-// ErrNoStream if the stream does not exist. See Retriable for other errors.
+// TryMetadata makes one attempt to read the key-value metadata stored with a stream. It returns
+// ErrNoStream if the stream does not exist. Retriable reports whether another error is transient.
 func (c *Client) TryMetadata(ctx context.Context, name string) (map[string]string, error) {
 	var info jetstream.StreamInfo
 	err := c.tryAPI(ctx, "STREAM.INFO."+c.stream(name).stream, nil, &info)
@@ -313,8 +314,9 @@ func (c *Client) TryMetadata(ctx context.Context, name string) (map[string]strin
 	return info.Config.Metadata, err
 }
 
-// TryCreate makes one attempt to create a stream and returns its stored metadata. It can
-// fail with ErrExists or ErrTooFewServers. See Retriable for other errors.
+// TryCreate makes one attempt to create a stream and returns the key-value metadata stored with it.
+// It can fail with ErrExists or ErrTooFewServers. Retriable reports whether another error is
+// transient.
 func (c *Client) TryCreate(ctx context.Context, o Options) (map[string]string, error) {
 	st := c.stream(o.Name)
 	var info jetstream.StreamInfo

@@ -197,7 +197,8 @@ func TestStreamDeliversMessagesOnceAndInOrder(t *testing.T) {
 	require.ErrorIs(t, err, ErrNoStream)
 }
 
-// Follow reports purged messages, even if the stream is now empty.
+// Follow returns a *journal.GapError if its next message was purged, even if the stream is now
+// empty.
 func TestStreamReportsGaps(t *testing.T) {
 	c := bustest.StartCluster(t, 3, nil)
 	s := openTestStreams(t, c.Servers[1], nil)

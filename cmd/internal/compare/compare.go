@@ -38,8 +38,8 @@ type Topic struct {
 	Partitions int32
 }
 
-// Run compares the topics and returns one row per partition, in order. An error
-// means that the comparison could not be made; rows so far are returned with it.
+// Run compares the topics and returns one row per partition, in order. An error means that the
+// comparison could not be finished. The rows produced until then are returned with it.
 func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) ([]Row, error) {
 	names := make([]string, len(topics))
 	for i, t := range topics {

@@ -14,8 +14,8 @@ import (
 const decompressedMax = 1 << 30
 
 // compareRecords compares a partition of a compacted topic record by record. Offsets that both
-// clusters still have must hold equal records, and a read_committed consumer must end up with the
-// same value for every key.
+// clusters still have must contain equal records, and a read_committed consumer must end up with
+// the same value for every key.
 func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 	keys := maphash.MakeSeed()
 	left, right := newRecordIterator(a, keys), newRecordIterator(b, keys)

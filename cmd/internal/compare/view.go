@@ -25,7 +25,7 @@ type committedView struct {
 type write struct {
 	key    uint64
 	offset int64
-	live   bool // false for a tombstone, and for a record without a key, which the cleaner drops
+	live   bool // false for a tombstone or a keyless record, both of which compaction removes
 }
 
 func newCommittedView(seed maphash.Seed) *committedView {

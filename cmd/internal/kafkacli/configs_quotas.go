@@ -17,8 +17,8 @@ import (
 
 const clientEntity = "client-id"
 
-// supportsAPI reports whether the cluster supports an API key. Without this check, kgo would
-// report only that the broker is too old.
+// supportsAPI reports whether the cluster supports an API key. Callers check this first to give a
+// specific error, because kgo would report only that the broker is too old.
 func supportsAPI(ctx context.Context, cl *kgo.Client, key int16) (bool, error) {
 	resp, err := kmsg.NewPtrApiVersionsRequest().RequestWith(ctx, cl)
 	if err != nil {

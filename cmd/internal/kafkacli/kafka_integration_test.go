@@ -132,7 +132,8 @@ func sortEntities(out string) string {
 	return strings.Join(parts, "\n")
 }
 
-// Both dump tools must print the same for every kind of file that an Apache Kafka broker writes.
+// Kagami's kafka-dump-log and Apache Kafka's must print the same output for every kind of file that
+// an Apache Kafka broker writes.
 func TestDumpLogReadsApacheKafkaFiles(t *testing.T) {
 	c := startKafkaWithTransactions(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)

@@ -25,7 +25,8 @@ type MetadataLog struct{ cl kmsg.Requestor }
 func NewMetadataLog(cl kmsg.Requestor) MetadataLog { return MetadataLog{cl} }
 
 // Snapshot returns the batches of the metadata snapshot, and the offset below which the snapshot
-// replaces the log. It returns no batches and offset 0 if the log is still complete.
+// replaces the log. It returns no batches and offset 0 if no part of the log has been replaced by a
+// snapshot.
 func (l MetadataLog) Snapshot(ctx context.Context) (batches []byte, offset int64, err error) {
 	const snapshotGone = 98
 	req := wire.NewPtrReadMetadataLogRequest()

@@ -11,8 +11,8 @@ import (
 	"kagami/messages"
 )
 
-// partitionJSON is one element of the output of --describe --json. The fields after
-// LastMirrorEpoch extend KIP-1279 and are omitted when they do not apply.
+// partitionJSON is one element of the output of --describe --json. The fields after LastMirrorEpoch
+// are Kagami's additions to KIP-1279, and are omitted when they do not apply.
 type partitionJSON struct {
 	Mirror            string        `json:"mirror"`
 	Topic             string        `json:"topic"`

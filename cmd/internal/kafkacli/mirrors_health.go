@@ -10,8 +10,8 @@ import (
 // prints to standard error.
 const notesMax = 20
 
-// printPartitionNotes prints warnings and failover details that have no column in KIP-1279's table. It
-// uses standard error to keep the table unchanged.
+// printPartitionNotes prints warnings and failover details that have no column in KIP-1279's table.
+// It prints to standard error, so that standard output keeps the KIP's format.
 func (t *mirrorsTool) printPartitionNotes(rows []partitionRow) {
 	var warnings, stops []string
 	for _, r := range rows {

@@ -409,7 +409,8 @@ func TestTopicActionsPrintTheMatchingTopics(t *testing.T) {
 	}
 }
 
-// A topic without any partition state can be stopped, because its config names the mirror.
+// --stop must include a topic that has no partition state yet. The tool finds it through the
+// topic's mirror.name config.
 func TestStopIncludesTopicWithoutPartitionState(t *testing.T) {
 	b := newFakeDestination(t)
 	b.serveDescribe(map[string]map[string][]part{"my-mirror": {}})
@@ -464,7 +465,7 @@ func TestStartSelectsSourceTopics(t *testing.T) {
 	require.Equal(t, []string{"later-.*"}, req.IncludePatterns)
 	require.Empty(t, errs)
 
-	// The tool warns if the stored exclude list hides every match.
+	// The tool warns if every matching topic is excluded by the mirror's stored exclude list.
 	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1"), "mirror.topics.exclude": new("__.*,.*")})
 	code, out, errs = b.runMirrors(t, "--start", "--mirror", "my-mirror", "--topics", "orders-u.")
 	require.Zero(t, code, errs)

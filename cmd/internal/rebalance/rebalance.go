@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// movesMax limits the concurrent partition moves. A node's heartbeat can list only a limited
-	// number of out-of-sync replicas individually, and each move adds such a replica.
+	// movesMax limits the concurrent partition moves. Each move adds an out-of-sync replica, and a
+	// node's heartbeat has room to list only a limited number of those.
 	movesMax     = 256
 	pollInterval = time.Second
 	pollTimeout  = 30 * time.Second
@@ -104,7 +104,9 @@ func (r *runner) pollUntilDone(ctx context.Context) error {
 	}
 }
 
-// poll reports progress, and plans and starts more moves once none is in progress.
+// poll reports progress. If no move is in progress, it plans and starts the next moves. done is
+// true once no moves remain and the drained node, if any, has no logs or journal streams left. In
+// that case poll also removes the throttle.
 func (r *runner) poll(ctx context.Context) (done bool, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, pollTimeout, messages.ErrTimedOut)
 	defer cancel()

@@ -21,7 +21,7 @@ type snapshot struct {
 	cordoned   []messages.NodeID
 	partitions []partition
 	logs       map[messages.NodeID]map[messages.TopicPartition]int64 // log sizes in bytes
-	journal    messages.JournalUse                                   // how the replication journal depends on the node being drained
+	journal    messages.JournalUse                                   // how many replication streams depend on the node being drained
 }
 
 type partition struct {

@@ -39,8 +39,8 @@ var (
 	ErrKeys    = errors.New("secrets keys")
 )
 
-// Binding identifies where a value is stored. A sealed value can be opened only with an identical
-// binding, so it cannot be moved to another config or user.
+// Binding identifies where a value is stored. An encrypted value can be decrypted only with an
+// identical binding, so it cannot be moved to another config or user.
 type Binding []string
 
 // encode serializes the binding. Each part is prefixed with its length, so that different bindings
@@ -59,8 +59,8 @@ type key struct {
 	aead cipher.AEAD
 }
 
-// Ring is an immutable list of keys. The first one encrypts, and all of them decrypt. A nil Ring
-// has no keys and passes plaintext through.
+// Ring is an immutable list of keys. The first key encrypts new values, and any key can decrypt the
+// values that it encrypted. A nil Ring has no keys and passes plaintext through.
 type Ring struct {
 	clear bool
 	keys  []key
@@ -175,8 +175,8 @@ func (r *Ring) Seal(value string, at Binding) (string, error) {
 	return prefix + version + k.id + ":" + base64.RawStdEncoding.EncodeToString(sealed), nil
 }
 
-// Open decrypts a sealed value, and returns any other value unchanged. Errors wrap [ErrNoKey] or
-// [ErrCorrupt].
+// Open decrypts a value that [Ring.Seal] encrypted with the same binding, and returns an
+// unencrypted value unchanged. Errors wrap [ErrNoKey] or [ErrCorrupt].
 func (r *Ring) Open(value string, at Binding) (string, error) {
 	if !strings.HasPrefix(value, prefix) {
 		return value, nil

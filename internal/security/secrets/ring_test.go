@@ -24,8 +24,8 @@ func newTestRing(t *testing.T, seeds ...byte) *Ring {
 	return r
 }
 
-// Sealed values can be opened after the keys are reordered, and sealing twice gives different
-// ciphertexts.
+// Encrypted values can be decrypted after the keys are reordered, and encrypting a value twice
+// gives different ciphertexts.
 func TestSealedValuesOpenAfterKeysAreReordered(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	random := func(n int) string {
@@ -86,7 +86,8 @@ func TestOpenRejectsTampering(t *testing.T) {
 	}
 }
 
-// A nil ring and a "clear" ring do not encrypt, but the latter still decrypts.
+// Neither a nil ring nor a ring whose key file starts with the line "clear" encrypts values. The
+// "clear" ring still decrypts them.
 func TestDisabledEncryptionPassesPlaintextThrough(t *testing.T) {
 	r := newTestRing(t, 1)
 	sealed, err := r.Seal("v", nil)

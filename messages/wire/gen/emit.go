@@ -264,7 +264,8 @@ func (e *emitter) emitStructFuncs(name string, fields []*field) {
 	e.emitStructDecoder(name, fields)
 }
 
-// emitVersionGuard wraps code in a version check unless the field exists in all versions.
+// emitVersionGuard calls body to emit the code for field f. If f exists only in some versions of
+// the message, that code is wrapped in a version check. If f exists in none, nothing is emitted.
 func (e *emitter) emitVersionGuard(f *field, body func()) {
 	lo, hi := f.vers.lo, f.vers.hi
 	switch v := e.m.valid; {

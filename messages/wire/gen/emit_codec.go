@@ -52,7 +52,8 @@ func (e *emitter) emitStructEncoder(name string, fields []*field) {
 	e.linef("return dst\n}\n")
 }
 
-// usesVersion reports whether the code of a struct depends on the version.
+// usesVersion reports whether the generated encoder and decoder of a struct with the given fields
+// refer to the message version.
 func (e *emitter) usesVersion(fields []*field) bool {
 	if f := e.flexibleExpr(); f != "true" && f != "false" && (len(fields) > 0 || !e.m.flexible.empty()) {
 		return true
@@ -86,8 +87,8 @@ func notDefaultExpr(f *field) string {
 	}
 }
 
-// nullableExpr returns the Go expression for "null is allowed in this version", ""
-// when it never is.
+// nullableExpr returns the Go expression for "f may be null in this version", or "" if f is never
+// nullable.
 func (e *emitter) nullableExpr(f *field) string {
 	switch {
 	case f.nullable.empty():
@@ -271,7 +272,7 @@ func minPrimitiveSize(t string, flexible bool) int {
 	}
 }
 
-// emitRegistry lists all messages, so that tests and servers can walk them.
+// emitRegistry generates the functions that look up messages by API key, record type or name.
 func emitRegistry(msgs []*message) ([]byte, error) {
 	e := &emitter{m: &message{}}
 	list := func(doc, sig, typ, zero string) {

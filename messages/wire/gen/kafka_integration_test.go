@@ -23,7 +23,7 @@ func TestMetadataSchemasMatchKafka(t *testing.T) {
 	require.NoError(t, err)
 	compared := 0
 	for _, m := range ours {
-		if m.Type != "metadata" || *m.APIKey >= 200 { // types from 200 are specific to Kagami
+		if m.Type != "metadata" || *m.APIKey >= 200 { // record types 200 and above are specific to Kagami
 			continue
 		}
 		k := theirs[*m.APIKey]

@@ -17,8 +17,8 @@ func main() {
 	}
 }
 
-// run writes only files whose content changed and removes generated files that
-// have no schema any more.
+// run regenerates the Go files in dir from dir/schema. It writes only files whose content has
+// changed, and removes generated files that no longer have a schema.
 func run(dir string) error {
 	files, err := generate(filepath.Join(dir, "schema"))
 	if err != nil {

@@ -80,7 +80,8 @@ var transactions = []struct {
 // recordsPerCopy is the number of input records that the "transact" job copies per transaction.
 const recordsPerCopy = 5
 
-// members starts and stops group members on commands from standard input, until it is closed.
+// members reads "join NAME" and "leave NAME" commands from standard input, and starts or stops a
+// group member for each. It returns when the input is closed.
 func members(ctx context.Context, j *job, run func(context.Context, *job, string) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup

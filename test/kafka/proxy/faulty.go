@@ -92,7 +92,7 @@ func (p *Faulty) serve(client net.Conn) {
 		func(dst, src net.Conn) { p.copyWithFaults(dst, src, &stalled, true) })
 }
 
-// waitWhileBlackHole blocks while the fault is BlackHole and returns the current fault.
+// waitWhileBlackHole blocks while the fault is BlackHole and then returns the current fault.
 func (p *Faulty) waitWhileBlackHole() Fault { return p.waitWhile(BlackHole) }
 
 // waitWhile blocks as long as the given fault is active, and returns the fault that is active

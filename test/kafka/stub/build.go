@@ -9,7 +9,7 @@ import (
 
 // Record is a record for [Build]. A nil Key or Value is encoded as null.
 type Record struct {
-	OffsetDelta int32 // offset relative to the batch; if it is zero in all records, Build numbers them consecutively
+	OffsetDelta int32 // offset within the batch; if zero in all records, Build numbers them from 0
 	Key, Value  []byte
 	Headers     []Header
 }

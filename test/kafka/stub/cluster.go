@@ -57,7 +57,8 @@ type Seen struct {
 	At time.Time
 }
 
-// Reply is an interceptor's decision. The zero value passes the request to the next handler.
+// Reply tells the broker what to do with a request that was passed to a [Cluster.Intercept]
+// function. The zero value passes the request to the next handler.
 type Reply struct {
 	Response kmsg.Response
 	Close    bool // close the connection without responding

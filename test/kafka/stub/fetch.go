@@ -268,8 +268,9 @@ func (b *Broker) fetchPartitionLocked(resp *kmsg.FetchResponse, k fetchKey, req 
 	return kp, false
 }
 
-// read returns the batches from offset up to the high watermark. The first batch of a response
-// is returned in full even if it exceeds the size limit (KIP-74).
+// read returns the batches from offset up to the high watermark that fit in room bytes. If first is
+// set, the first batch is returned even if it does not fit (KIP-74). If partialTail is set, the
+// result ends with a fragment of the next batch.
 func (p *Partition) read(offset int64, room int, first, partialTail bool) []byte {
 	out := []byte{}
 	for _, b := range p.Batches {

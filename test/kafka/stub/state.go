@@ -58,7 +58,8 @@ type Partition struct {
 	EndAt int64
 	// HWLag is how far the high watermark is below the log end.
 	HWLag int64
-	// Code is the error code for Fetch. NoHint omits CurrentLeader from the error response.
+	// Code, if nonzero, is the error code that Fetch returns for the partition. NoHint omits the
+	// current leader from Fetch error responses.
 	Code   int16
 	NoHint bool
 }

@@ -13,7 +13,7 @@ import (
 // chunk is the maximum number of bytes delayed as a unit.
 const chunk = 16 << 10
 
-// queued limits the chunks in flight per connection and direction.
+// queued is the maximum number of chunks in flight per connection and direction.
 const queued = 16384
 
 // Link forwards TCP from its address to a target.

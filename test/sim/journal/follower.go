@@ -50,7 +50,7 @@ func (f *Follower) Resume(next uint64) {
 	f.last = max(f.last, next-1)
 }
 
-// Expected returns the sequence that Next is waiting for.
+// Expected returns the sequence number of the message that Next will return.
 func (f *Follower) Expected() uint64 { return f.next }
 
 // SetBounds records the stream's first and last sequence numbers. An empty stream has first =
@@ -60,8 +60,9 @@ func (f *Follower) SetBounds(first, last uint64) {
 	f.rewound = last+1 < f.next
 }
 
-// Rewound reports whether the latest bounds end before messages that were already consumed. Either
-// the report is stale or the stream was restored from an older copy.
+// Rewound reports whether, according to the latest SetBounds call, the stream ends before a message
+// that was already consumed. Either those bounds are stale or the stream was restored from an older
+// copy.
 func (f *Follower) Rewound() bool { return f.rewound }
 
 // NeedCopy reports whether the next message was purged from the stream, so that replicas must be
@@ -130,8 +131,9 @@ func (f *Follower) Next() (sequence uint64, payload []byte, ok bool) {
 	return sequence, payload, true
 }
 
-// MissingRange returns the first inclusive range of missing messages, at most limit long. It returns false
-// if none are missing or they were purged.
+// MissingRange returns the first run of sequence numbers that exist in the stream but are neither
+// consumed nor buffered. The range is inclusive and at most limit long. ok is false if nothing is
+// missing or if the stream has purged the next message.
 func (f *Follower) MissingRange(limit int) (from, to uint64, ok bool) {
 	if f.first > f.next && f.bufferedMessage(f.next) == nil {
 		return 0, 0, false

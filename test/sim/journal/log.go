@@ -7,13 +7,15 @@ import (
 	"slices"
 )
 
-// batch is one append. id identifies its proposal.
+// batch is one appended record batch, with the offsets [base, end). id is the ID of the proposal
+// that appended it.
 type batch struct {
 	base, end int64
 	id        uint64
 }
 
-// modelLog is the partition log of a replica or of the oracle.
+// modelLog is a simulated partition log. Each replica has one, and so does the oracle, the
+// reference model that replicas are compared with.
 type modelLog struct {
 	start, end int64
 	batches    []batch // Never modified in place, because snapshots share it.
@@ -29,6 +31,7 @@ type modelLog struct {
 
 // crash puts the log in the state in which recovery would find it. An uncommitted (staged) batch
 // becomes part of the log, because a segment file does not distinguish it from committed batches.
+// If power is set, unsynced changes may be lost as well.
 func (l *modelLog) crash(power bool, rng *rand.Rand) {
 	if power && l.discarded != (batch{}) {
 		l.truncate(l.discarded.base)

@@ -27,7 +27,7 @@ type imagePart struct {
 	leader   messages.NodeID
 	epoch    int32
 	replicas []messages.NodeID
-	moved    bool // The replicas have changed, so the majority that stored a batch may include former replicas.
+	moved    bool // The replica set has changed since the partition was created.
 }
 
 func (sim *simulation) imageOf(l *modelLog) image {
@@ -84,7 +84,7 @@ func (n *node) applyMetadata() {
 		}
 	}
 	if !n.current {
-		return // Outdated metadata must not remove a replica that has since been reassigned to this node.
+		return // The metadata may be outdated, so do not remove any replica based on it.
 	}
 	for _, r := range slices.Clone(n.list) {
 		if r.key == metaKey {
@@ -101,9 +101,9 @@ func (n *node) removeReplica(r *replica) {
 	if r.pending != nil {
 		n.completeProposal(r.pending, unknown)
 	}
-	// Mark the replica as absent before deleting its log, even if the partition was deleted. After
-	// a crash, the node may have older metadata that still lists the partition, and must not trust
-	// the old checkpoint.
+	// Durably mark the replica as having no data before deleting its log, even if the whole
+	// partition was deleted. After a crash, the node may start with older metadata that still lists
+	// the partition. It must not then find a checkpoint that describes the deleted log.
 	n.disk.checkpoints[r.key] = absentReplica
 	n.maybeCrash()
 	delete(n.disk.logs, r.key)
@@ -111,8 +111,8 @@ func (n *node) removeReplica(r *replica) {
 	n.list = slices.DeleteFunc(n.list, func(o *replica) bool { return o == r })
 }
 
-// reconcile claims the partitions that the metadata tells this node to lead, and adds any
-// partitions from a former single-node cluster to the journal.
+// reconcile proposes a leadership claim for each partition that the metadata tells this node to
+// lead. It also proposes adding to the journal any log left from a former single-node cluster.
 func (n *node) reconcile() {
 	n.applyMetadata()
 	allJournaled := true
@@ -139,7 +139,8 @@ func (n *node) reconcile() {
 	}
 }
 
-// proposeBaseline adds a partition from a former single-node cluster to the journal.
+// proposeBaseline proposes an OpBaseline, which records in the journal the offsets and leader of a
+// log that was written while the cluster had a single node.
 func (n *node) proposeBaseline(r *replica) {
 	if r.pending != nil || n.shards[shardOf(r.key)].stopped {
 		return
@@ -148,8 +149,8 @@ func (n *node) proposeBaseline(r *replica) {
 	n.propose(r, journal.Operation{Kind: journal.OpBaseline, Mode: s.Mode, Epoch: s.Epoch, Node: s.Node, Offset: s.LogStart, End: s.LogEnd}, nil)
 }
 
-// claimMetadata makes the node try to become the controller. A node without metadata does so only
-// if it bootstraps the cluster.
+// claimMetadata makes the node try to become the controller, which is the leader of the metadata
+// log. If that log is empty, only the node that bootstraps the cluster may try.
 func (n *node) claimMetadata() {
 	if !n.running() {
 		return
@@ -225,15 +226,17 @@ func (n *node) pickReplicas(part int) []messages.NodeID {
 	return ids[:most]
 }
 
-// inSync reports whether the node has applied the entire stream and its reported checkpoint is
-// still within the stream.
+// inSync reports whether the node is running and has applied every message of the given journal
+// stream. The oldest message that the node reported it would replay after a crash must also still
+// be in the stream.
 func (n *node) inSync(shard int) bool {
 	return n.w.reports[n.id][shard] >= n.w.streams[shard].first && n.running() && !n.shards[shard].stopped && n.shards[shard].applied.Sequence == n.w.streams[shard].lastSequence()
 }
 
-// reassignReplicas may add or remove one replica. It removes one only if a remaining replica is in
-// sync and has taken over as leader. A follower is not enough: it may still reach an OpBaseline or
-// OpCommit whose data it lacks, and would then need the removed replica to copy from.
+// reassignReplicas returns the replica set of p, possibly with one replica added or removed. It
+// removes one only if a remaining replica is in sync and has taken over as leader. An in-sync
+// follower is not enough: a journal operation still in flight may refer to batches that the
+// follower never received, and only the removed replica may have them.
 func (n *node) reassignReplicas(p imagePart) []messages.NodeID {
 	w := n.w
 	id := messages.NodeID(w.rng.IntN(len(w.nodes)))

@@ -10,15 +10,15 @@ import (
 	"kagami/messages"
 )
 
-// disk is the node state that survives a crash. Everything except the logs is durable as soon as
-// it is written.
+// disk is the node state that survives a crash. Writes to a log are durable only after a sync.
+// Writes to the other fields are durable immediately.
 type disk struct {
 	logs        map[messages.PartitionKey]*modelLog
 	checkpoints map[messages.PartitionKey]checkpoint
 	records     [shards]journal.ShardRecord
 	// highest holds, for each journal shard, the newest message that any partition checkpoint
-	// refers to. It can be ahead of the position in records, because a truncation checkpoints its
-	// partition immediately.
+	// refers to. It can be ahead of the shard-wide checkpoint in the records field, because a
+	// truncation checkpoints its partition immediately.
 	highest [shards]journal.ShardRecord
 }
 
@@ -30,7 +30,8 @@ type checkpoint struct {
 	pendingOffset int64
 }
 
-// absentReplica is the checkpoint of a partition that has operations but no local data.
+// absentReplica is the checkpoint of a partition for which the journal has operations but this node
+// has no data. A replica opened from it must copy a peer's log.
 var absentReplica = checkpoint{state: journal.NewState(), behind: true}
 
 func newDisk() *disk {
@@ -64,9 +65,9 @@ type node struct {
 	incarnation  int
 	up, paused   bool
 	disk, backup *disk
-	unreported   bool // Trimming may purge messages that this node needs, until it reports its progress again.
-	// By shard: messages that the node needed were purged legitimately, so missing them is no
-	// violation.
+	unreported   bool // The disk was restored or messages were skipped since the last progress report.
+	// holeExpected is set for a journal shard if messages that this node had not applied were
+	// purged on purpose. The node may then find them missing without that being a violation.
 	holeExpected [shards]bool
 	author       journal.Author
 	// A network partition can separate the node from its peers, from the journal, or from both.
@@ -86,13 +87,13 @@ type nodeShard struct {
 	follower      *Follower
 	waiting       map[journal.Ticket]*proposal
 	applied       journal.ShardRecord
-	stopped       bool // No messages are applied until resumeShard has run.
+	stopped       bool // Set until resumeShard has compared the checkpoint with the stream.
 	checkpointing bool
 	// skipped lists the partitions whose operations were ignored because the node had no replica.
 	// Each value is the journal position before the first such operation, or 0 if unknown. The map
 	// is not durable until the next checkpoint.
 	skipped       map[messages.PartitionKey]int64
-	skipHeartbeat uint64 // After missed messages, the metadata counts as current once this heartbeat number is read back.
+	skipHeartbeat uint64 // After skipping messages: the first heartbeat whose return proves the metadata is current.
 }
 
 func (n *node) running() bool { return n.up && !n.paused }
@@ -183,7 +184,9 @@ func (n *node) start() {
 	}
 }
 
-// resumeShard checks the node's checkpoint against the stream and decides where to resume.
+// resumeShard starts applying a journal shard's messages after the node's checkpoint. If the stream
+// was trimmed past the checkpoint or restored from an older copy, the node instead skips to the
+// stream's first message and must copy its replicas from peers.
 func (n *node) resumeShard(shard int) {
 	s, sh := n.w.streams[shard], n.shards[shard]
 	if !sh.stopped {
@@ -208,8 +211,9 @@ func (n *node) resumeShard(shard int) {
 	sh.stopped = false
 }
 
-// skipMessages resumes after the given sequence number without applying the messages up to it.
-// Every replica on the journal shard must then be copied from another node.
+// skipMessages continues reading a journal shard after the given sequence number, without applying
+// the messages up to it. Each local replica whose operations travel on that shard must then be
+// copied from another node. rewound means that the stream was restored from an older copy.
 func (n *node) skipMessages(shard int, sequence uint64, rewound bool) {
 	sh := n.shards[shard]
 	n.w.count.holes++
@@ -249,7 +253,8 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) {
 	}
 }
 
-// publish sends all messages that the proposer has ready.
+// publish sends the node's queued proposals to the stream of the given journal shard, as far as the
+// limit on bytes in flight allows.
 func (n *node) publish(shard int) {
 	for {
 		number, payload, ok := n.shards[shard].proposer.Next()
@@ -427,8 +432,9 @@ func (n *node) onHeartbeat(number uint64) {
 	n.applyMetadata()
 	for shard, sh := range n.shards {
 		if sh.applied.Covered == math.MaxInt64 && number >= sh.skipHeartbeat {
-			// Partitions created from this metadata offset on cannot have had operations in the
-			// missed messages, so their replicas may start empty. Persist the offset now, because
+			// The node has missed journal messages, but its metadata is now up to date. Partitions
+			// created after the current end of the metadata log cannot appear in the missed
+			// messages, so their replicas may start empty. Persist that end offset now, because
 			// after a crash it would be recomputed with a higher value.
 			sh.applied.Covered = meta.state.LogEnd
 			n.disk.records[shard].Covered = meta.state.LogEnd
@@ -436,7 +442,8 @@ func (n *node) onHeartbeat(number uint64) {
 	}
 }
 
-// beginCheckpoint flushes logs and writes checkpoints in separate actions, so that other work can
+// beginCheckpoint starts saving how far the node has applied a journal shard. It flushes the logs
+// in one simulation action and writes the checkpoints in another, so that other work can
 // interleave.
 func (n *node) beginCheckpoint(shard int) {
 	sh := n.shards[shard]

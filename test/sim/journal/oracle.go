@@ -46,7 +46,8 @@ func (sim *simulation) oracleOf(key messages.PartitionKey) *oracle {
 	return t
 }
 
-// snapshotAt returns the state that a replica must have at a position.
+// snapshotAt returns the state and log that a replica must have after it has applied the journal up
+// to position.
 func (o *oracle) snapshotAt(position int64) snapshot {
 	i := sort.Search(len(o.positions), func(i int) bool { return o.positions[i] > position })
 	if i == 0 {
@@ -68,7 +69,7 @@ func (o *oracle) apply(w *simulation, position int64, op journal.Operation, auth
 			if len(x.transfer.stored) < x.transfer.quorum {
 				w.fail("%s: batch %d was committed without a majority", o.key, x.id)
 			}
-			op.Kind, op.Batches = journal.OpAppend, encodeProposalID(op.Digest) // Everything that holds for an Append must hold for a Commit.
+			op.Kind, op.Batches = journal.OpAppend, encodeProposalID(op.Digest) // Check and apply a Commit as if it were an Append.
 		}
 		o.checkAccepted(w, x, before, op, author)
 		o.execute(w, x, position, op, next)
@@ -109,8 +110,9 @@ func (o *oracle) execute(w *simulation, x *proposal, position int64, op journal.
 	x.position = position
 }
 
-// checkAccepted verifies that accepting an operation is safe, given the state that its proposer
-// saw.
+// checkAccepted reports a violation if the journal should have rejected op. Examples are a
+// duplicate append, or an append to a log whose end, leader or mode has changed since the append
+// was proposed.
 func (o *oracle) checkAccepted(w *simulation, x *proposal, before journal.State, op journal.Operation, author messages.NodeID) {
 	switch {
 	case op.Kind == journal.OpAppend && (x.end != o.log.end || x.last != o.log.lastBatchID() && x.last != 0 && o.log.lastBatchID() != 0): // An ID of 0 means that the log had no batches.
@@ -144,7 +146,8 @@ func (o *oracle) checkAccepted(w *simulation, x *proposal, before journal.State,
 	}
 }
 
-// checkReplicas compares every changed replica with its oracle.
+// checkReplicas compares each replica that changed since the last call with the reference state
+// (oracle) of its partition.
 func (sim *simulation) checkReplicas() {
 	for _, n := range sim.nodes {
 		for _, r := range n.list {
@@ -165,7 +168,8 @@ func (sim *simulation) compareWithOracle(n *node, r *replica) {
 	got.Sequence = want.state.Sequence
 	sum, start := want.log.sum, want.log.start
 	if r.log.start > start && r.log.start <= sim.oracles[r.key].maxStart && got.LogStart == r.log.start {
-		// The log start was raised before a crash, and that operation is not replayed yet.
+		// The replica raised its log start before a crash and has not replayed that operation yet.
+		// Raise the expected log start too.
 		raised := want.log
 		raised.raiseStart(r.log.start)
 		sum, start = raised.sum, raised.start

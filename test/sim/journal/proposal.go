@@ -34,13 +34,14 @@ type proposal struct {
 	result          result
 	reportedRefused bool
 	accepted        int
-	position        int64 // The journal position at which it was accepted.
+	position        int64 // The journal position at which the operation was accepted.
 }
 
 func (p *proposal) hasResult() bool { return p.result != 0 }
 
-// rewind resets the proposal's bookkeeping after its stream was restored from an older copy that
-// ends at the given sequence.
+// rewind is called when a journal shard is restored from an older copy that ends at sequence to. If
+// the proposal belongs to that shard, rewind resets its count of acceptances, and clears its
+// position if the restored stream ends before it.
 func (p *proposal) rewind(shard int, to uint64) {
 	if shardOf(p.key) == shard {
 		p.accepted = 0
@@ -95,7 +96,8 @@ func (n *node) submit(x *proposal) {
 	}
 }
 
-// completeProposal reports a proposal's result and checks it against the oracle.
+// completeProposal reports result a to the proposer of x. It is a violation to report success for
+// an operation that the journal did not accept, or a refusal for one that it did.
 func (n *node) completeProposal(x *proposal, a result) {
 	if x.hasResult() {
 		n.w.fail("proposal %d got two results", x.id)
@@ -201,8 +203,8 @@ func (n *node) randomLedReplica() *replica {
 	return nil
 }
 
-// proposeAppend proposes an append of the class that fits the replica's mode, or occasionally an
-// internal one.
+// proposeAppend proposes a client, mirrored or internal append, whichever kind the replica's mode
+// accepts. One time in ten it proposes an internal append regardless of the mode.
 func (n *node) proposeAppend(r *replica, then func(result)) {
 	rng, s := n.w.rng, r.state
 	class := map[messages.Mode]messages.Class{
@@ -212,9 +214,9 @@ func (n *node) proposeAppend(r *replica, then func(result)) {
 		class = messages.ClassInternal
 	}
 	op := journal.Operation{Kind: journal.OpAppend, Generation: s.Generation, Class: class, Base: s.LogEnd, End: s.LogEnd + 1 + rng.Int64N(3)}
-	// Send at most one batch directly to the replicas per generation (fencing token) and base
-	// offset. A second batch would replace the first, whose Commit may still arrive, so a retry
-	// goes through the journal instead.
+	// Send at most one batch directly to the replicas for each pair of generation (fencing token)
+	// and base offset. A second batch would overwrite the first, which the journal may still
+	// commit. A retry therefore carries its batch inside the journal operation.
 	if class != messages.ClassInternal && rng.IntN(4) > 0 && (r.lastSent != r.nextSlot() || n.w.fault.stageTwice) {
 		n.proposeStaged(r, op, then)
 	} else {
@@ -222,8 +224,8 @@ func (n *node) proposeAppend(r *replica, then func(result)) {
 	}
 }
 
-// onSuccess returns a proposal callback that schedules the given function if the proposal
-// succeeded and the node is still the leader.
+// onSuccess returns a proposal callback that schedules next if the proposal succeeded and the node
+// is still the leader.
 func (n *node) onSuccess(r *replica, next func()) func(result) {
 	return func(a result) {
 		if a != done || !r.canPropose() || r.pending != nil {

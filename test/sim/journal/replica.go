@@ -98,7 +98,8 @@ func (n *node) isNewPartition(key messages.PartitionKey) bool {
 	return journal.StartsEmpty(key, sh.applied.Covered, known || skipped)
 }
 
-// restore brings the log in line with its checkpoint.
+// restore sets the replica's state from cp. It finishes a truncation that a crash interrupted, and
+// removes the batches above the checkpoint's log end.
 func (r *replica) restore(cp checkpoint) {
 	r.state = cp.state
 	if cp.pending != 0 {
@@ -148,8 +149,9 @@ func (r *replica) fallBehind() {
 	r.status, r.claimed, r.buffer, r.copy = missingOperations, false, nil, nil
 }
 
-// markMissed durably records that the operations up to position were missed. rewound means that the log
-// may contain operations that the stream no longer has.
+// markMissed marks the replica as out of sync, in memory and on disk, because it missed the journal
+// operations up to position. rewound means that the stream was restored from an older copy, so the
+// log may reflect operations that the stream no longer has.
 func (r *replica) markMissed(position int64, rewound bool) {
 	if r.status == awaitingBaseline {
 		return // The journal has no operations for this partition yet.
@@ -162,8 +164,8 @@ func (r *replica) markMissed(position int64, rewound bool) {
 	r.n.disk.checkpoints[r.key] = r.checkpoint()
 }
 
-// apply handles an operation from the stream and returns the result for its proposer. x is nil
-// unless this node is waiting for the operation.
+// apply handles an operation from the stream and returns the result for its proposer. x is the
+// operation's proposal if this node proposed it and is still waiting, and nil otherwise.
 func (r *replica) apply(position int64, op journal.Operation, x *proposal) result {
 	w := r.n.w
 	switch {
@@ -232,9 +234,9 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 			r.bufferedAfter = position
 			return done
 		}
-		// The log from the former single-node cluster is now part of the journal. Checkpoint that
-		// immediately, or a crash after the next append would replay this operation onto a longer
-		// log.
+		// The log from the former single-node cluster is now part of the journal. Write a
+		// checkpoint immediately. Otherwise a crash after the next append would replay this
+		// operation onto a longer log.
 		r.status, r.log.synced = inSync, r.log.end
 		if !w.fault.lateBaseline {
 			r.n.writeCheckpoint(r.key, checkpoint{state: next})
@@ -255,7 +257,8 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 }
 
 // raiseLogStart advances the log start offset. It first writes a checkpoint if offset is above the
-// checkpointed log end. Otherwise a replay would reach Commits whose batches have been deleted.
+// checkpointed log end. Otherwise the replay after a crash would try to commit batches that have
+// already been deleted.
 func (r *replica) raiseLogStart(offset int64) {
 	if offset > r.n.disk.checkpoints[r.key].state.LogEnd && !r.n.w.fault.startAboveCheckpoint {
 		r.flush()
@@ -266,7 +269,8 @@ func (r *replica) raiseLogStart(offset int64) {
 	r.n.maybeCrash()
 }
 
-// adoptLogStart keeps a log start offset that was raised before a crash.
+// adoptLogStart raises the log start offset in r.state to that of the log. The log's can be higher
+// if it was raised before a crash and that operation has not been replayed yet.
 func (r *replica) adoptLogStart() {
 	if r.log.start > r.state.LogStart {
 		r.state.LogStart = r.log.start
@@ -356,8 +360,8 @@ func (n *node) requestNextChunk() {
 	})
 }
 
-// emptyUntil is for a partition of which this node has no replica. It returns the journal position
-// up to which the node knows that the partition had no operations.
+// emptyUntil returns the journal position up to which the node knows that a partition had no
+// operations. ok is false if it knows none. The node must not have a replica of the partition.
 func (n *node) emptyUntil(key messages.PartitionKey) (position int64, ok bool) {
 	sh := n.shards[shardOf(key)]
 	if n.isNewPartition(key) {
@@ -370,10 +374,13 @@ func (n *node) emptyUntil(key messages.PartitionKey) (position int64, ok bool) {
 	return position, position > 0
 }
 
-// serveChunk returns an in-sync replica's state and its next batches, or false if this node has not
-// reached minPosition in the journal. A node without a replica returns an empty state if it knows
-// that the partition had no operations up to minPosition. The replicas can then recover even if all
-// of them missed journal messages.
+// serveChunk handles a peer's request to copy a partition. It returns the local replica's state and
+// up to three batches from offset on. It returns false if the replica is out of sync or this node
+// has not applied the journal up to minPosition.
+//
+// A node without a replica returns an empty state if it knows that the partition had no operations
+// up to minPosition. A new partition can then recover even if all its replicas missed journal
+// messages.
 func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) (chunk, bool) {
 	r, sh := n.replicas[key], n.shards[shardOf(key)]
 	if r == nil && n.current && key.CreatedAt < n.image.end && !n.image.isDeleted(key) && !sh.stopped {
@@ -394,8 +401,8 @@ func (n *node) serveChunk(key messages.PartitionKey, offset, minPosition int64) 
 	return p, true
 }
 
-// applyChunk appends a chunk. After the last one it installs the sender's state and applies the
-// buffered operations.
+// applyChunk appends batches copied from a peer. Once the log is as long as the peer's, the replica
+// adopts the peer's state and applies the operations that it buffered during the copy.
 func (r *replica) applyChunk(p chunk) {
 	c, w := r.copy, r.n.w
 	if !c.begun || p.state.TruncatedAt != c.truncatedAt || r.log.end < p.state.LogStart {

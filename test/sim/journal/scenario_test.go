@@ -67,7 +67,7 @@ func runScenario(seed uint64, f faults, script func(*scenario)) (violation strin
 	return w.violation
 }
 
-// run gives the nodes enough steps to finish what they can.
+// run advances the simulation by 1500 steps, which is enough for pending work to finish.
 func (s *scenario) run() {
 	for range 1500 {
 		s.step()
@@ -113,7 +113,8 @@ func (s *scenario) commitWith(follower *node) *proposal {
 
 func (s *scenario) stopCheckpoints(n *node) { n.shards[s.shard].checkpointing = true }
 
-// restartBehind restarts node b as out of sync, and keeps it from copying a peer's log.
+// restartBehind restarts node b with its replica marked as out of sync, and disconnects b from its
+// peers so that it cannot copy a log and catch up.
 func (s *scenario) restartBehind() {
 	s.b.crash(false)
 	s.b.disk.markSkipped(s.key, 0)
@@ -189,7 +190,7 @@ func reassignDuringCommit(s *scenario) {
 	x := s.commitWith(s.b)
 	s.a.completeProposal(x, unknown)
 	p := s.c.image.parts[0]
-	for range 100 { // Remove as many as the controller allows of the replicas that have the batch.
+	for range 100 { // Remove replicas a and b, which have the batch, if the controller allows it.
 		if left := s.c.reassignReplicas(p); len(left) < len(p.replicas) && slices.Contains(left, s.c.id) {
 			p.replicas = left
 		}
@@ -214,7 +215,7 @@ func crashWhileApplyingBuffer(s *scenario) {
 	s.restartBehind()
 	deliver := s.delayChunk()
 	s.propose(journal.OpAppend, journal.OpTruncate, journal.OpAppend)
-	s.healing = false // Enable the crash points.
+	s.healing = false // Let the node crash at random points.
 	s.catchCrash(deliver)
 	s.healing = true
 	s.propose(journal.OpAppend)

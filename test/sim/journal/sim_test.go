@@ -141,7 +141,8 @@ func (sim *simulation) heal() {
 	}
 }
 
-// describeUnsettled describes the first thing that has not converged, or returns "".
+// describeUnsettled returns "" if every node has applied the whole journal, every replica is in
+// sync and every partition has a leader. Otherwise it describes the first exception.
 func (sim *simulation) describeUnsettled() string {
 	img := sim.imageOf(&sim.oracleOf(metaKey).log)
 	for _, n := range sim.nodes {

@@ -22,11 +22,11 @@ type faults struct {
 	noBase             bool // Append at the log end, ignoring the proposed offset.
 	noCheckpoint       bool // Truncate without writing a checkpoint first.
 	trimTooFar         bool // Purge one message that a node still needs.
-	wrongCopy          bool // Give a copied replica the receiver's journal position, not the sender's.
+	wrongCopy          bool // After copying a peer's log, keep the local journal position instead of the peer's.
 	alwaysNew          bool // Treat every replica without a checkpoint as new.
 	staleCheckpoint    bool // Overwrite newer checkpoints with older ones.
 	oldMetadata        bool // Apply partition operations before the metadata has caught up.
-	dropOldOperations  bool // Do not buffer operations older than the replica's state.
+	dropOldOperations  bool // While out of sync, do not buffer operations that were applied before.
 	completeTooEarly   bool // Checkpoint a copied replica as in sync before its buffered operations are applied.
 	lateBaseline       bool // Skip the checkpoint after a single-node cluster's log is added to the journal.
 	abandonOnlyReplica bool // Purge messages that a partition's only in-sync replica still needs.
@@ -39,14 +39,14 @@ type faults struct {
 	discardUnsynced     bool // Do not sync the removal of an uncommitted batch.
 	noDigest            bool // Match a Commit with a batch by offsets alone.
 	noTail              bool // In recovery, truncate to the checkpoint without saving the removed batches.
-	overwriteTail       bool // Keep only the batches that the latest recovery saved.
-	deleteTailEarly     bool // Delete the batches that recovery saved at the first flush.
+	overwriteTail       bool // Let a crash recovery overwrite the batches that earlier recoveries saved.
+	deleteTailEarly     bool // At the first flush, delete the batches that crash recovery saved.
 	// Delete the batches that recovery saved when a leader or mode change is replayed.
 	generationDeletesTail bool
 	trustBehindTail       bool // Do not truncate an out-of-sync replica to its checkpoint.
-	startAboveCheckpoint  bool // Raise the log start above the checkpoint's log end.
-	abandonHolders        bool // Trim past a dead node as soon as any other replica is in sync.
-	removeHolders         bool // Remove a replica as soon as any other is in sync.
+	startAboveCheckpoint  bool // Raise the log start above the checkpointed log end without a new checkpoint.
+	abandonHolders        bool // Purge messages that a dead node needs as soon as another replica is in sync.
+	removeHolders         bool // Remove a replica as soon as another is in sync, even if that one is not the leader.
 }
 
 // simulation holds all state of one run.
@@ -129,7 +129,8 @@ func (sim *simulation) fail(format string, args ...any) {
 	}
 }
 
-// oneIn returns true with probability 1/n, and never while healing.
+// oneIn returns true with probability 1/n. It always returns false in the final, fault-free phase
+// of a run.
 func (sim *simulation) oneIn(n int) bool { return !sim.healing && sim.rng.IntN(n) == 0 }
 
 func (sim *simulation) schedule(name string, run func()) {
@@ -160,7 +161,8 @@ func (sim *simulation) step() {
 	sim.checkReplicas()
 }
 
-// catchCrash calls run and turns a crashed panic into a node crash.
+// catchCrash calls run. If run panics with a value of type crashed, catchCrash recovers and crashes
+// the node that the value names.
 func (sim *simulation) catchCrash(run func()) {
 	defer func() {
 		switch c := recover().(type) {
@@ -286,7 +288,8 @@ func keyOf(p int, createdAt int64) messages.PartitionKey {
 	return messages.PartitionKey{TopicID: messages.TopicID{byte(p)}, CreatedAt: createdAt}
 }
 
-// decide calls journal.Decide, bypassing the checks that injected faults disable.
+// decide calls journal.Decide, which accepts or rejects op. If a deliberate bug disables one of its
+// checks, decide first alters op so that the check passes.
 func (sim *simulation) decide(s journal.State, position int64, op journal.Operation) (journal.State, journal.Refusal) {
 	if sim.fault.noGeneration {
 		op.Generation = s.Generation

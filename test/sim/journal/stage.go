@@ -8,26 +8,28 @@ import (
 	"kagami/messages"
 )
 
-// slot says where in a partition's history a directly sent batch belongs: the fencing token
-// (generation) and base offset that its Commit must have.
+// slot identifies the place in a partition's log for which the leader sent a batch directly to its
+// followers. It consists of the partition's generation (fencing token) at that time and the batch's
+// base offset.
 type slot struct{ generation, base int64 }
 
 func (r *replica) nextSlot() slot { return slot{r.state.Generation, r.state.LogEnd} }
 
-// transfer is a batch that a leader sends directly to the replicas before it proposes a Commit.
+// transfer is a batch that a leader sends directly to the replicas. Once a majority has stored the
+// batch, the leader proposes a Commit, the journal operation that makes it readable.
 type transfer struct {
 	slot
 	batch        batch
 	quorum       int
-	acknowledged map[messages.NodeID]bool // The replicas that the leader counts.
-	// The replicas that really stored the batch. Only the oracle reads this field.
+	acknowledged map[messages.NodeID]bool // The replicas whose acknowledgement the leader has received.
+	// The replicas that really stored the batch. Only the simulation's checks read this field.
 	stored   map[messages.NodeID]bool
 	finished bool // The leader has proposed a Commit, or has sent the batch through the journal instead.
 }
 
-// promise records what a replica guarantees by acknowledging a directly sent batch: even after a
-// power failure, it has that batch and every batch committed up to the journal position. Only the
-// simulation's checks read promises.
+// promise records what a replica guarantees by acknowledging a directly sent batch. Even after a
+// power failure, the replica must have the batch with this id, and every batch that the journal
+// committed up to position. Only the simulation's checks read promises.
 type promise struct {
 	id       uint64
 	position int64
@@ -95,8 +97,9 @@ func (sim *simulation) releaseDelayed() {
 	}
 }
 
-// receiveTransfer stores and acknowledges a batch from the leader if it continues the follower's
-// log.
+// receiveTransfer stores and acknowledges a batch sent directly by the leader, if the batch's base
+// offset and generation (fencing token) equal the follower's log end and generation. Otherwise the
+// follower either waits for the journal and retries, or drops the batch.
 func (n *node) receiveTransfer(x *proposal) {
 	w, r, t := n.w, n.replicas[x.key], x.transfer
 	if r == nil || r.status != inSync {
@@ -130,7 +133,8 @@ func (n *node) countAcknowledgement(x *proposal, from messages.NodeID) {
 	n.submit(x)
 }
 
-// stage writes a batch after the end of the log and syncs the whole log.
+// stage stores an uncommitted batch after the end of the log and syncs the whole log. The
+// deliberate bug acknowledgeUnsynced skips the sync.
 func (r *replica) stage(t *transfer) {
 	if r.log.staged != t.batch {
 		r.log.staged, r.log.stagedSynced = t.batch, false
@@ -145,7 +149,8 @@ func (r *replica) stage(t *transfer) {
 	r.n.maybeCrash()
 }
 
-// discardStaged durably removes the uncommitted batch after the log end.
+// discardStaged removes the uncommitted batch after the log end. The removal is durable unless the
+// deliberate bug discardUnsynced is enabled, in which case a power failure restores the batch.
 func (r *replica) discardStaged() {
 	if r.n.w.fault.discardUnsynced && r.log.stagedSynced {
 		r.log.discarded = r.log.staged
@@ -153,16 +158,18 @@ func (r *replica) discardStaged() {
 	r.log.staged, r.log.stagedSynced = batch{}, false
 }
 
-// flush syncs the log. It also deletes the batches that recovery had saved, once the log has them
-// again.
+// flush syncs the log. It also deletes the batches that crash recovery set aside (l.tails), once
+// the log has grown back past them. The deliberate bug deleteTailEarly deletes them regardless.
 func (r *replica) flush() {
 	l := r.log
 	l.synced, l.stagedSynced, l.discarded = l.end, l.staged != batch{}, batch{}
 	l.tails = slices.DeleteFunc(l.tails, func(tail []batch) bool { return tail[len(tail)-1].end <= l.end || r.n.w.fault.deleteTailEarly })
 }
 
-// rollBack truncates a recovered log to its checkpoint. It first saves the removed batches, because
-// the journal cannot supply batches that the leader sent directly.
+// rollBack truncates a log after a crash to end, the log end offset in its checkpoint. It first
+// saves the removed batches in l.tails. Replaying the journal needs them, because the journal does
+// not contain batches that the leader sent directly. The deliberate bugs noTail and overwriteTail
+// lose the saved batches.
 func (r *replica) rollBack(end int64) {
 	l, fault := r.log, r.n.w.fault
 	if tail := l.batchesFrom(end, len(l.batches)); len(tail) > 0 && !fault.noTail {
@@ -174,9 +181,9 @@ func (r *replica) rollBack(end int64) {
 	l.truncate(end)
 }
 
-// commit appends the batch that an accepted Commit refers to. The batch is either the one that the
-// leader last sent directly or one that recovery saved. commit returns false if the replica does
-// not have it.
+// commit appends the batch that the Commit operation op identifies by offsets and digest. It looks
+// at the uncommitted batch that the leader last sent and at the batches that crash recovery set
+// aside. It returns false if the replica does not have the batch.
 func (r *replica) commit(position int64, op journal.Operation) bool {
 	w, l := r.n.w, r.log
 	candidates := append([]batch{l.staged}, slices.Concat(l.tails...)...)
@@ -205,8 +212,8 @@ func (r *replica) commit(position int64, op journal.Operation) bool {
 }
 
 // isEstablishedLeader reports whether the node is in sync and has taken over as leader at the
-// partition's current epoch. Only that replica is certain to have all committed batches. Any other
-// replica may still receive a Commit for a batch that it lacks.
+// partition's current epoch. Only such a replica is certain to have all committed batches, because
+// the journal may still commit a batch that a follower never received.
 func (n *node) isEstablishedLeader(p imagePart) bool {
 	r := n.replicas[p.key]
 	return r != nil && r.status != missingOperations && r.state.Node == n.id && r.state.Epoch == p.epoch

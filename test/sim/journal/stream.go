@@ -39,8 +39,8 @@ func (s *stream) purge(keep uint64) {
 	}
 }
 
-// send publishes a message. It may be lost, duplicated or delayed, and its acknowledgement may be
-// lost.
+// send publishes a message from n to a journal stream over an unreliable network. The message may
+// be lost, duplicated or delayed, and its acknowledgement may be lost.
 func (sim *simulation) send(n *node, shard int, number uint64, payload []byte) {
 	id, incarnation := "", n.incarnation
 	if number > 0 {
@@ -87,7 +87,9 @@ func (sim *simulation) send(n *node, shard int, number uint64, payload []byte) {
 	}
 }
 
-// appendToStream stores a message and applies it to the oracles.
+// appendToStream stores a message in a journal stream, applies it to the reference state (the
+// oracles) and delivers it to a random subset of the nodes. It returns the message's sequence
+// number, or false if the stream is down.
 func (sim *simulation) appendToStream(shard int, id string, payload []byte) (uint64, bool) {
 	s := sim.streams[shard]
 	if !s.up {
@@ -125,14 +127,16 @@ func (n *node) deliver(shard int, sequence uint64, payload []byte) {
 	n.schedule("gets a message", func() {
 		sh := n.shards[shard]
 		if sh.stopped || string(n.w.streams[shard].get(sequence)) != string(payload) && n.w.streams[shard].get(sequence) != nil {
-			return // The stream may have been rewound since the message was sent.
+			return // The stream was restored from an older copy, or the node is not reading it.
 		}
 		sh.follower.Deliver(sequence, payload)
 		n.applyMessages(shard)
 	})
 }
 
-// trimStream purges the messages that no node needs according to its progress report.
+// trimStream purges the messages that, according to the nodes' progress reports, no node would
+// replay after a crash. If the stream exceeds limitBytes, it may also purge messages that a dead
+// node has not applied.
 func (sim *simulation) trimStream(shard int) {
 	s := sim.streams[shard]
 	if !s.up {
@@ -182,7 +186,9 @@ func (n *node) isIndispensable(shard int) bool {
 	return n.w.metadataPending()
 }
 
-// canSpare reports whether a partition keeps all its data without the given node's replica.
+// canSpare reports whether every committed batch of p is certain to exist on a node other than n.
+// That is so if the other in-sync replicas overlap every majority of an unchanged replica set, or
+// if one of them is the leader.
 func (sim *simulation) canSpare(p imagePart, n *node) bool {
 	others := sim.otherReplicas(p.key, n)
 	return !p.moved && journal.OverlapsEveryMajority(len(others), len(p.replicas)) ||
@@ -200,7 +206,7 @@ func (sim *simulation) otherReplicas(key messages.PartitionKey, except *node) (n
 	return nodes
 }
 
-// metadataPending reports whether a metadata record is in flight.
+// metadataPending reports whether a recently proposed metadata record has no result yet.
 func (sim *simulation) metadataPending() bool {
 	for i := len(sim.proposals) - 1; i >= 0 && i > len(sim.proposals)-200; i-- {
 		if x := sim.proposals[i]; x.key == metaKey && x.op.Kind == journal.OpAppend && !x.hasResult() {
@@ -223,7 +229,8 @@ func (sim *simulation) isAssigned(key messages.PartitionKey, id messages.NodeID)
 	return false
 }
 
-// alwaysAssigned reports whether every metadata record of the partition includes the node.
+// alwaysAssigned reports whether the node has been one of the partition's replicas ever since the
+// partition was created.
 func (sim *simulation) alwaysAssigned(key messages.PartitionKey, id messages.NodeID) bool {
 	in := false
 	for _, b := range sim.oracleOf(metaKey).log.batches {
@@ -238,8 +245,9 @@ func (sim *simulation) alwaysAssigned(key messages.PartitionKey, id messages.Nod
 	return in
 }
 
-// survivesRewind reports whether the node's disk would still match the stream if the stream lost
-// all messages after the given sequence.
+// survivesRewind reports whether the node could still resume from its checkpoints if the stream
+// lost all messages after sequence number to. That requires that no checkpoint refers to a lost
+// message, and that the messages from which the node would resume have not been purged.
 func (n *node) survivesRewind(shard int, to uint64) bool {
 	s := n.w.streams[shard]
 	for _, r := range []journal.ShardRecord{n.disk.records[shard], n.disk.highest[shard]} {
@@ -250,9 +258,10 @@ func (n *node) survivesRewind(shard int, to uint64) bool {
 	return n.disk.records[shard].Needs() >= s.first
 }
 
-// rewindStream restores a stream from an older copy and crashes all nodes. It does nothing unless
-// every partition has an in-sync replica that would still match the restored stream, because
-// recovery would otherwise need an operator.
+// rewindStream simulates restoring a journal stream from an older copy: it drops the newest
+// messages and crashes all nodes. It does nothing unless every partition has an in-sync replica
+// whose checkpoint predates the dropped messages, because recovery would otherwise need an
+// operator.
 func (sim *simulation) rewindStream(shard int) {
 	s := sim.streams[shard]
 	if s.lastSequence() <= s.first || s.rewound {
@@ -260,7 +269,7 @@ func (sim *simulation) rewindStream(shard int) {
 	}
 	for _, n := range sim.nodes {
 		if max(n.disk.records[shard].Sequence, n.disk.highest[shard].Sequence) < s.first {
-			return // This node's position was trimmed from the stream, so it could not detect the rewind.
+			return // The node's last checkpointed message was purged, so it could not detect the restore.
 		}
 	}
 	to := s.first + sim.rng.Uint64N(s.lastSequence()-s.first)
@@ -289,7 +298,7 @@ func (sim *simulation) rewindStream(shard int) {
 			n.crash(false)
 		}
 		for _, l := range n.disk.logs {
-			l.promises = nil // The promises refer to journal positions that the stream will reuse.
+			l.promises = nil // These guarantees refer to journal positions that the stream will reuse.
 		}
 		n.backup = nil // A backup from before the rewind may contain operations that the stream has lost.
 	}
