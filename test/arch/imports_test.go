@@ -37,9 +37,9 @@ var mayImport = map[string]string{
 	"actors/partition": "actors/coordinator cluster/replica fetch fsm persistence",
 	"actors/mirroring": "actors cluster fetch fsm persistence",
 
-	"internal/node":      "actors admin broker cluster fetch persistence",
-	"cmd":                "cmd/internal client cluster/racks cluster/rebuild fetch internal persistence",
-	"cmd/internal/audit": "cmd/internal client actors/coordinator fsm persistence",
+	"internal/history": "actors/coordinator fsm persistence",
+	"internal/node":    "actors admin broker cluster fetch internal/history persistence",
+	"cmd":              "cmd/internal client cluster/racks cluster/rebuild fetch internal persistence",
 }
 
 // libraryUsers lists the only packages that may import each third-party library.

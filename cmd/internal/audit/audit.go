@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"kagami/internal/clock"
+	"kagami/internal/history"
 	"kagami/messages/batch"
 	"kagami/persistence"
 )
@@ -57,19 +58,19 @@ func Run(ctx context.Context, o Options) error {
 	defer closeFn()
 	p := printer{out: o.Out, asJSON: o.JSON}
 	if o.At != "" {
-		rows, err := h.stateAt(ctx, at)
+		rows, err := h.StateAt(ctx, at)
 		if err != nil {
 			return err
 		}
 		o.printNotes(h.notes())
 		return p.printStates(o.Mirror, at, rows)
 	}
-	err = h.emitUnreadEvents(ctx, p.printEvent)
+	err = h.EmitUnreadEvents(ctx, p.printEvent)
 	if o.Follow && ctx.Err() != nil {
 		return nil
 	}
 	if err == nil {
-		err = h.checkMirrorExists()
+		err = h.CheckMirrorExists()
 	}
 	if err != nil {
 		return err
@@ -98,15 +99,32 @@ func (o Options) validate() (at int64, err error) {
 	if t, err := time.Parse(time.RFC3339, o.At); err == nil {
 		at = t.UnixMilli()
 	} else if at, err = strconv.ParseInt(o.At, 10, 64); err != nil {
-		return 0, UsageError(fmt.Sprintf("--at %s: expected RFC 3339, such as %s, or milliseconds since 1970", o.At, formatTime(o.Clock.Now().UnixMilli())))
+		return 0, UsageError(fmt.Sprintf("--at %s: expected RFC 3339, such as %s, or milliseconds since 1970", o.At, history.FormatTime(o.Clock.Now().UnixMilli())))
 	}
 	if now := o.Clock.Now().UnixMilli(); at > now {
-		return 0, fmt.Errorf("%w: %s is in the future; the current time is %s", ErrNoSuchTime, o.At, formatTime(now))
+		return 0, fmt.Errorf("%w: %s is in the future; the current time is %s", history.ErrNoSuchTime, o.At, history.FormatTime(now))
 	}
 	return at, nil
 }
 
-func (o Options) openHistory(ctx context.Context) (*history, func(), error) {
+// source is a mirror's history with the files that it is read from.
+type source struct {
+	*history.History
+	readers []*segmentReader // empty when reading from a cluster
+}
+
+// notes describes the missing parts of the history, including logs that end in a partial batch.
+func (s *source) notes() []string {
+	notes := s.Notes()
+	for _, r := range s.readers {
+		if r.tailNote != "" {
+			notes = append(notes, r.tailNote)
+		}
+	}
+	return notes
+}
+
+func (o Options) openHistory(ctx context.Context) (*source, func(), error) {
 	if o.Data == "" {
 		return openCluster(ctx, o.Bootstrap, o.CommandConfig, o.Mirror)
 	}
@@ -122,14 +140,14 @@ func (o Options) printNotes(notes []string) {
 }
 
 // printNewEvents prints new events until ctx ends.
-func (o Options) printNewEvents(ctx context.Context, h *history, p printer) error {
+func (o Options) printNewEvents(ctx context.Context, h *source, p printer) error {
 	waiting := false
 	for ctx.Err() == nil {
 		pause := pollInterval
 		if o.Data == "" {
 			pause = 0 // Reading from a cluster needs no pause, because its Fetch requests long-poll.
 		}
-		err := h.emitUnreadEvents(ctx, p.printEvent)
+		err := h.EmitUnreadEvents(ctx, p.printEvent)
 		switch {
 		case ctx.Err() != nil:
 		case err == nil:

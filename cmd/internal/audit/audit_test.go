@@ -15,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"kagami/internal/clock"
+	"kagami/internal/history"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -58,8 +59,8 @@ func TestOutputMatchesGoldenFiles(t *testing.T) {
 	}{
 		{"history.txt", Options{}},
 		{"history.jsonl", Options{JSON: true}},
-		{"created.txt", Options{At: formatTime(startMillis + 4000)}},
-		{"mirroring.txt", Options{At: formatTime(startMillis + 9000)}},
+		{"created.txt", Options{At: history.FormatTime(startMillis + 4000)}},
+		{"mirroring.txt", Options{At: history.FormatTime(startMillis + 9000)}},
 		{"stopped.txt", Options{At: fmt.Sprint(alive - 1)}},
 		{"stopped.jsonl", Options{At: fmt.Sprint(alive - 1), JSON: true}},
 	} {
@@ -83,11 +84,11 @@ func TestUnknownMirrorOrTimeOutsideHistoryFails(t *testing.T) {
 		is   error
 		want string
 	}{
-		{"unknown mirror", Options{Mirror: "x"}, ErrUnknownMirror, "no history found for x (known mirrors: another, m)"},
-		{"unknown mirror at a time", Options{Mirror: "x", At: fmt.Sprint(startMillis)}, ErrUnknownMirror, ""},
-		{"before the mirror", Options{At: formatTime(startMillis)}, ErrNoSuchTime, "begins at 2026-03-01T12:00:01.000Z"},
-		{"after the mirror", Options{At: fmt.Sprint(f.millis)}, ErrNoSuchTime, "did not exist then"},
-		{"future", Options{At: "9999-01-01T00:00:00Z"}, ErrNoSuchTime, "in the future"},
+		{"unknown mirror", Options{Mirror: "x"}, history.ErrUnknownMirror, "no history found for x (known mirrors: another, m)"},
+		{"unknown mirror at a time", Options{Mirror: "x", At: fmt.Sprint(startMillis)}, history.ErrUnknownMirror, ""},
+		{"before the mirror", Options{At: history.FormatTime(startMillis)}, history.ErrNoSuchTime, "begins at 2026-03-01T12:00:01.000Z"},
+		{"after the mirror", Options{At: fmt.Sprint(f.millis)}, history.ErrNoSuchTime, "did not exist then"},
+		{"future", Options{At: "9999-01-01T00:00:00Z"}, history.ErrNoSuchTime, "in the future"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			out, _, err := runAudit(t, f.dir, tc.o)
@@ -108,7 +109,7 @@ func TestOutputIsIndependentOfSegmentBoundaries(t *testing.T) {
 	segs, err := listSegments(filepath.Join(many.dir, stateDir))
 	require.NoError(t, err)
 	require.Greater(t, len(segs), 15)
-	for _, o := range []Options{{}, {JSON: true}, {At: formatTime(startMillis + 9000)}} {
+	for _, o := range []Options{{}, {JSON: true}, {At: history.FormatTime(startMillis + 9000)}} {
 		want, _, err := runAudit(t, one.dir, o)
 		require.NoError(t, err)
 		got, notes, err := runAudit(t, many.dir, o)
@@ -136,14 +137,14 @@ func TestCompactedHistoryIsReportedAsIncomplete(t *testing.T) {
 	f := newTestDataDir(t)
 	f.writeLifecycle()
 	f.next[stateDir] += 3
-	hole := formatTime(f.millis)
+	hole := history.FormatTime(f.millis)
 	f.writeState("m", "t", 0, messages.StateLogTruncation, messages.StateUnknown, 0)
 	out, notes, err := runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
 	require.Contains(t, out, "STOPPED -> LOG_TRUNCATION")
 	require.Equal(t, "Note: states are complete from "+hole+": older records were compacted (mirror.state.audit.retention.ms)\n", notes)
-	_, _, err = runAudit(t, f.dir, Options{At: formatTime(f.millis - 2000)})
-	require.ErrorIs(t, err, ErrNoSuchTime)
+	_, _, err = runAudit(t, f.dir, Options{At: history.FormatTime(f.millis - 2000)})
+	require.ErrorIs(t, err, history.ErrNoSuchTime)
 	require.ErrorContains(t, err, "complete only from "+hole)
 	out, _, err = runAudit(t, f.dir, Options{At: hole})
 	require.NoError(t, err)
@@ -161,7 +162,7 @@ func TestAuditWorksAfterSnapshotReplacesMetadataLog(t *testing.T) {
 	require.Equal(t, 2, strings.Count(out, "\n"))
 	require.Equal(t, "Note: no requests are known: a snapshot replaced the metadata log\n", notes)
 
-	known := formatTime(f.millis)
+	known := history.FormatTime(f.millis)
 	f.writeMetadata(messages.Requester{Principal: "User:eve"}, configRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, "m"))
 	out, notes, err = runAudit(t, f.dir, Options{})
 	require.NoError(t, err)
@@ -171,7 +172,7 @@ func TestAuditWorksAfterSnapshotReplacesMetadataLog(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, out, "PAUSING")
 	_, _, err = runAudit(t, f.dir, Options{At: fmt.Sprint(startMillis)})
-	require.ErrorIs(t, err, ErrNoSuchTime)
+	require.ErrorIs(t, err, history.ErrNoSuchTime)
 	require.ErrorContains(t, err, "begins at "+known)
 	_, _, err = runAudit(t, f.dir, Options{Mirror: "x"})
 	require.ErrorContains(t, err, "no history found for x (known mirrors: m)")

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -14,6 +13,7 @@ import (
 
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/history"
 	"kagami/messages/batch"
 	"kagami/persistence/metadata"
 )
@@ -37,11 +37,11 @@ type liveMetadataLog struct {
 
 // openMetadataLog adds the cluster's metadata log to h. If the caller is not authorized to read
 // it, the audit continues without it and prints a note.
-func openMetadataLog(ctx context.Context, cl *kgo.Client, h *history) error {
+func openMetadataLog(ctx context.Context, cl *kgo.Client, h *source) error {
 	r := &liveMetadataLog{log: kafkacli.NewMetadataLog(cl)}
 	snapshot, offset, err := r.log.Snapshot(ctx)
 	if errors.Is(err, kafkacli.ErrMetadataRefused) {
-		h.metadataErr = err
+		h.MetadataErr = err
 		return nil
 	}
 	if err != nil {
@@ -54,7 +54,7 @@ func openMetadataLog(ctx context.Context, cl *kgo.Client, h *history) error {
 		}
 	}
 	r.next = base.Offset() + 1
-	h.addMetadataLog(base, r.batches)
+	h.AddMetadataLog(base, r.batches)
 	return nil
 }
 
@@ -92,7 +92,7 @@ func (l *liveMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] 
 
 // openCluster connects to a cluster and opens the mirror's history. The caller must call the
 // returned function to disconnect.
-func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (h *history, closeFn func(), err error) {
+func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (h *source, closeFn func(), err error) {
 	cl, err := kafkacli.Connect(bootstrap, commandConfig)
 	if err != nil {
 		return nil, nil, err
@@ -108,12 +108,12 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 		return nil, nil, err
 	}
 	r := &liveStateLog{client: cl, mirror: mirror}
-	h = newHistory(mirror)
-	h.known = known
+	h = &source{History: history.New(mirror)}
+	h.Known = known
 	r.log, err = kafkacli.OpenStateLog(ctx, cl, mirror)
 	switch {
 	case err == nil:
-		h.states.batches = r.batches
+		h.AddStateLog(r.batches)
 	case errors.Is(err, kerr.UnknownTopicOrPartition) && !slices.Contains(known, mirror):
 		err = nil
 	}
@@ -183,11 +183,4 @@ func (l *liveStateLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
 			}
 		}
 	}
-}
-
-func knownMirrorsText(names []string) string {
-	if len(names) == 0 {
-		return "no mirrors exist"
-	}
-	return "known mirrors: " + strings.Join(names, ", ")
 }

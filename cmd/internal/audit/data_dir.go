@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/history"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -135,7 +136,7 @@ func (r *segmentReader) readSegment(s segment, last bool, yield func([]byte, err
 
 // openDataDir opens the metadata log in a data directory and, if __mirror_state exists, the
 // mirror's partition of it.
-func openDataDir(ctx context.Context, data, mirror string) (*history, error) {
+func openDataDir(ctx context.Context, data, mirror string) (*source, error) {
 	meta := &segmentReader{dir: filepath.Join(data, messages.ClusterMetadataTopic+"-0")}
 	start, err := meta.logStartOffset()
 	if err != nil {
@@ -150,8 +151,8 @@ func openDataDir(ctx context.Context, data, mirror string) (*history, error) {
 		return nil, err
 	}
 	meta.next = base.Offset() + 1
-	h := newHistory(mirror)
-	h.addMetadataLog(base, meta.batches)
+	h := &source{History: history.New(mirror)}
+	h.AddMetadataLog(base, meta.batches)
 	h.readers = append(h.readers, meta)
 	if shards > 0 {
 		tp := messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: messages.CoordinatorShard(mirror, shards)}
@@ -159,7 +160,7 @@ func openDataDir(ctx context.Context, data, mirror string) (*history, error) {
 		if _, err := states.logStartOffset(); err != nil {
 			return nil, fmt.Errorf("%s, which holds the states of mirror %s, has no replica in this directory: %w", tp, mirror, err)
 		}
-		h.states.batches = states.batches
+		h.AddStateLog(states.batches)
 		h.readers = append(h.readers, states)
 	}
 	return h, nil

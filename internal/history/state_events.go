@@ -1,4 +1,4 @@
-package audit
+package history
 
 import (
 	"fmt"
@@ -120,7 +120,7 @@ func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 	if now.GapFrom != messages.NoOffset && (now.GapFrom != before.GapFrom || now.GapTo != before.GapTo) {
 		e.Gap = &Gap{From: now.GapFrom, To: now.GapTo}
 		if now.GapAtMillis > 0 {
-			e.Gap.Time = formatTime(now.GapAtMillis)
+			e.Gap.Time = FormatTime(now.GapAtMillis)
 		}
 	}
 	return e

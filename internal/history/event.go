@@ -1,4 +1,4 @@
-package audit
+package history
 
 import (
 	"encoding/json"
@@ -95,7 +95,8 @@ func newEvent(kind Kind, log, mirror string, millis, offset int64) Event {
 	}
 }
 
-func formatTime(millis int64) string { return time.UnixMilli(millis).UTC().Format(timeFormat) }
+// FormatTime formats Unix milliseconds as RFC 3339 in UTC.
+func FormatTime(millis int64) string { return time.UnixMilli(millis).UTC().Format(timeFormat) }
 
 type requesterJSON struct {
 	Principal string `json:"principal,omitempty"`
@@ -131,7 +132,7 @@ type eventJSON struct {
 // MarshalJSON encodes the event for --json, omitting fields that do not apply.
 func (e Event) MarshalJSON() ([]byte, error) {
 	out := eventJSON{
-		Time: formatTime(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From, To: e.To, Cause: e.Cause,
+		Time: FormatTime(e.Millis), Event: e.Kind, Mirror: e.Mirror, Topic: e.Topic, From: e.From, To: e.To, Cause: e.Cause,
 		Attempt: e.Attempt, Truncation: e.Truncation, Gap: e.Gap, Stop: e.Stop, Error: e.Error, Configs: e.Configs, Detail: e.Detail, Log: e.Log, Offset: e.Offset,
 	}
 	if e.Partition >= 0 {

@@ -1,4 +1,4 @@
-package audit
+package history
 
 import (
 	"context"
@@ -23,7 +23,7 @@ var (
 
 // eventReader converts the batches of one log to events. All times are Unix milliseconds.
 type eventReader struct {
-	batches func(ctx context.Context) iter.Seq2[[]byte, error] // yields the log's unread batches; nil if the log is not available
+	batches Batches // yields the log's unread batches; nil if the log is not available
 	apply   func(b []byte) ([]Event, error)
 	next    int64 // offset at which the next batch should begin; a gap reveals compaction
 	base    int64 // first offset that no snapshot has replaced
@@ -87,31 +87,40 @@ func (r *eventReader) replayBatch(b []byte) ([]Event, error) {
 	return r.apply(b)
 }
 
-// history merges the state log and the metadata log of one mirror. It is not safe for concurrent
+// History merges the state log and the metadata log of one mirror. It is not safe for concurrent
 // use.
-type history struct {
-	mirror      string
-	replay      *stateReplay
-	states      *eventReader
-	requests    *metadataReplay  // nil if the metadata log is not readable
-	metadataErr error            // why the metadata log is not readable
-	readers     []*segmentReader // kept to warn about logs that end in a partial batch; empty when reading from a cluster
-	metadata    *eventReader
-	known       []string // mirrors that the running cluster lists
+type History struct {
+	// MetadataErr says why the metadata log is not readable, if AddMetadataLog is not called.
+	MetadataErr error
+	// Known lists mirrors that exist even if neither log mentions them.
+	Known []string
+
+	mirror   string
+	replay   *stateReplay
+	states   *eventReader
+	requests *metadataReplay // nil if the metadata log is not readable
+	metadata *eventReader
 
 	requesters map[string]messages.Requester // sender of each topic's latest start, pause, resume or stop request
 	first      int64                         // time of the first event in Unix ms, or 0
 }
 
-func newHistory(mirror string) *history {
-	h := &history{mirror: mirror, replay: newStateReplay(mirror), metadata: &eventReader{}, requesters: map[string]messages.Requester{}}
+// New returns the history of a mirror. The history is empty until the caller adds the logs.
+func New(mirror string) *History {
+	h := &History{mirror: mirror, replay: newStateReplay(mirror), metadata: &eventReader{}, requesters: map[string]messages.Requester{}}
 	h.states = &eventReader{apply: h.replay.apply, freeze: h.replay.freeze}
 	return h
 }
 
-// addMetadataLog makes the history include the metadata log. base is the metadata snapshot at
+// Batches yields the record batches of a log that earlier calls have not yielded.
+type Batches func(ctx context.Context) iter.Seq2[[]byte, error]
+
+// AddStateLog makes the history include the mirror's partition of __mirror_state.
+func (h *History) AddStateLog(batches Batches) { h.states.batches = batches }
+
+// AddMetadataLog makes the history include the metadata log. base is the metadata snapshot at
 // which the replay starts, and batches must yield the batches after it.
-func (h *history) addMetadataLog(base *metadata.Image, batches func(context.Context) iter.Seq2[[]byte, error]) {
+func (h *History) AddMetadataLog(base *metadata.Image, batches Batches) {
 	h.requests = newMetadataReplay(h.mirror, base)
 	next := base.Offset() + 1
 	h.metadata = &eventReader{batches: batches, apply: h.requests.apply, freeze: h.requests.freeze, next: next, base: next}
@@ -119,7 +128,7 @@ func (h *history) addMetadataLog(base *metadata.Image, batches func(context.Cont
 
 // events yields the unread events of both logs in time order. On equal timestamps, a request
 // precedes the transition that it caused.
-func (h *history) events(ctx context.Context) iter.Seq2[Event, error] {
+func (h *History) events(ctx context.Context) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		nextState, stopStates := iter.Pull2(h.states.events(ctx))
 		defer stopStates()
@@ -149,7 +158,7 @@ func (h *history) events(ctx context.Context) iter.Seq2[Event, error] {
 
 // attachRequester returns the event, with For set if an admin request caused the transition. It
 // must see all events in order, because it remembers each topic's latest requester.
-func (h *history) attachRequester(t orderedEvent) Event {
+func (h *History) attachRequester(t orderedEvent) Event {
 	if h.first == 0 {
 		h.first = t.order
 	}
@@ -163,8 +172,8 @@ func (h *history) attachRequester(t orderedEvent) Event {
 	return e
 }
 
-// emitUnreadEvents passes every event up to the current end of the logs to emit.
-func (h *history) emitUnreadEvents(ctx context.Context, emit func(Event) error) error {
+// EmitUnreadEvents passes every event up to the current end of the logs to emit.
+func (h *History) EmitUnreadEvents(ctx context.Context, emit func(Event) error) error {
 	for e, err := range h.events(ctx) {
 		if err == nil {
 			err = emit(e)
@@ -176,11 +185,11 @@ func (h *history) emitUnreadEvents(ctx context.Context, emit func(Event) error) 
 	return nil
 }
 
-// checkMirrorExists returns ErrUnknownMirror, with a list of the known mirrors, if the mirror was
-// never seen. Call it after emitUnreadEvents.
-func (h *history) checkMirrorExists() error {
+// CheckMirrorExists returns ErrUnknownMirror, with a list of the known mirrors, if the mirror was
+// never seen. Call it after EmitUnreadEvents.
+func (h *History) CheckMirrorExists() error {
 	names := maps.Clone(h.replay.seenMirrors)
-	for _, n := range h.known {
+	for _, n := range h.Known {
 		names[n] = struct{}{}
 	}
 	if h.requests != nil {
@@ -192,23 +201,18 @@ func (h *history) checkMirrorExists() error {
 	return fmt.Errorf("%w: no history found for %s (%s)", ErrUnknownMirror, h.mirror, knownMirrorsText(slices.Sorted(maps.Keys(names))))
 }
 
-// notes describes the parts of the history that are missing. Call it after emitUnreadEvents.
-func (h *history) notes() []string {
+// Notes describes the parts of the history that are missing. Call it after EmitUnreadEvents.
+func (h *History) Notes() []string {
 	var out []string
 	if h.requests == nil {
-		out = append(out, fmt.Sprintf("requests come only from record headers: %v", h.metadataErr))
+		out = append(out, fmt.Sprintf("requests come only from record headers: %v", h.MetadataErr))
 	} else if h.metadata.incomplete() && h.metadata.first == 0 {
 		out = append(out, "no requests are known: a snapshot replaced the metadata log")
 	} else if h.metadata.incomplete() {
-		out = append(out, "requests are known from "+formatTime(h.metadata.completeFrom())+": a snapshot replaced the earlier metadata log")
+		out = append(out, "requests are known from "+FormatTime(h.metadata.completeFrom())+": a snapshot replaced the earlier metadata log")
 	}
 	if h.states.compactedUntil != 0 {
-		out = append(out, "states are complete from "+formatTime(h.states.compactedUntil)+": older records were compacted (mirror.state.audit.retention.ms)")
-	}
-	for _, f := range h.readers {
-		if f.tailNote != "" {
-			out = append(out, f.tailNote)
-		}
+		out = append(out, "states are complete from "+FormatTime(h.states.compactedUntil)+": older records were compacted (mirror.state.audit.retention.ms)")
 	}
 	if n := h.replay.unreadable; n > 0 {
 		out = append(out, fmt.Sprintf("%d records of %s cannot be decoded, the first at %v", n, messages.MirrorStateTopic, h.replay.firstUnreadable))
@@ -230,20 +234,20 @@ type Row struct {
 	Desired messages.Desired // the state that the operator requested for the topic; DesiredNone if unknown
 }
 
-// stateAt reads both logs and returns the partition states at the given time. It fails with
+// StateAt reads both logs and returns the partition states at the given time. It fails with
 // [ErrNoSuchTime] or [ErrUnknownMirror] if they cannot be determined.
-func (h *history) stateAt(ctx context.Context, millis int64) ([]Row, error) {
+func (h *History) StateAt(ctx context.Context, millis int64) ([]Row, error) {
 	freezeAt := max(1, millis) // Avoid 0, which the readers take to mean that no time was requested.
 	h.states.freezeAt, h.metadata.freezeAt = freezeAt, freezeAt
-	if err := h.emitUnreadEvents(ctx, func(Event) error { return nil }); err != nil {
+	if err := h.EmitUnreadEvents(ctx, func(Event) error { return nil }); err != nil {
 		return nil, err
 	}
-	if err := h.checkMirrorExists(); err != nil {
+	if err := h.CheckMirrorExists(); err != nil {
 		return nil, err
 	}
 	if h.states.compactedUntil > millis {
 		return nil, fmt.Errorf("%w: the history is complete only from %s, because older records were compacted (mirror.state.audit.retention.ms)",
-			ErrNoSuchTime, formatTime(h.states.compactedUntil))
+			ErrNoSuchTime, FormatTime(h.states.compactedUntil))
 	}
 	replay := h.replay
 	if replay.frozen != nil {
@@ -256,7 +260,7 @@ func (h *history) stateAt(ctx context.Context, millis int64) ([]Row, error) {
 		return replay.recordedRows(), nil
 	}
 	if h.metadata.incomplete() && h.metadata.completeFrom() > millis {
-		return nil, fmt.Errorf("%w: the metadata log begins at %s, because a snapshot replaced older records", ErrNoSuchTime, formatTime(h.metadata.completeFrom()))
+		return nil, fmt.Errorf("%w: the metadata log begins at %s, because a snapshot replaced older records", ErrNoSuchTime, FormatTime(h.metadata.completeFrom()))
 	}
 	image := h.requests.image
 	if h.requests.frozen != nil {
@@ -271,11 +275,11 @@ func (h *history) stateAt(ctx context.Context, millis int64) ([]Row, error) {
 	return nil, fmt.Errorf("%w: mirror %s did not exist then", ErrNoSuchTime, h.mirror)
 }
 
-func (h *history) beforeHistoryError() error {
+func (h *History) beforeHistoryError() error {
 	if h.first == 0 {
 		return fmt.Errorf("%w: mirror %s has no history yet", ErrNoSuchTime, h.mirror)
 	}
-	return fmt.Errorf("%w: the history of mirror %s begins at %s", ErrNoSuchTime, h.mirror, formatTime(h.first))
+	return fmt.Errorf("%w: the history of mirror %s begins at %s", ErrNoSuchTime, h.mirror, FormatTime(h.first))
 }
 
 // recordedRows returns the partitions that have a state record.
@@ -309,4 +313,11 @@ func (s *stateReplay) partitionRow(tp messages.TopicPartition, created int64, de
 		r.Since = s.since[tp]
 	}
 	return r
+}
+
+func knownMirrorsText(names []string) string {
+	if len(names) == 0 {
+		return "no mirrors exist"
+	}
+	return "known mirrors: " + strings.Join(names, ", ")
 }

@@ -1,0 +1,137 @@
+package history
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"kagami/messages"
+)
+
+// These are minimum column widths. Longer values are printed in full.
+const (
+	subjectWidth = 24
+	summaryWidth = 32
+)
+
+// causeTexts gives clearer wording, for the text output, to some of the transition causes stored
+// in __mirror_state. JSON output keeps the stored values.
+var causeTexts = map[string]string{
+	"cut or gap":                     "truncation or gap",
+	"stop step 2: last mirror epoch": "stop",
+}
+
+// Line formats an event as text, in one of these forms:
+//
+//	TIME  TOPIC-PARTITION  FROM -> TO  attempt=1 cause="..." by=... error="..."
+//	TIME  TOPIC            stop        by=... request=...
+//	TIME  mirror M         configs     bootstrap.servers=... by=...
+func (e Event) Line() string {
+	fields := e.Fields()
+	s := fmt.Sprintf("%s  %-*s  %-*s  %s", FormatTime(e.Millis), subjectWidth, e.Subject(), summaryWidth, e.Summary(), strings.Join(fields, " "))
+	return strings.TrimRight(s, " ")
+}
+
+// Subject names the mirror, topic or partition that the event is about.
+func (e Event) Subject() string {
+	switch {
+	case e.Topic == "":
+		return "mirror " + e.Mirror
+	case e.Partition < 0:
+		return e.Topic
+	}
+	return messages.TopicPartition{Topic: e.Topic, Partition: e.Partition}.String()
+}
+
+// Summary says what happened, in a few words.
+func (e Event) Summary() string {
+	switch e.Kind {
+	case KindTransition:
+		return e.From + " -> " + e.To
+	case KindNote:
+		return e.To + " (unchanged)"
+	case KindLeader:
+		if e.From != "" {
+			return "leader " + e.From + " -> " + e.To
+		}
+		return "leader epoch"
+	case KindLastEpoch:
+		return "last mirror epoch"
+	case KindLastEpochDeleted:
+		return "last mirror epoch dropped"
+	case KindDamaged:
+		return "DAMAGED RECORD"
+	case KindStart, KindPause, KindResume, KindStop:
+		return string(e.Kind) + " requested"
+	case KindTombstone, KindCreated, KindConfigs, KindDeleted, KindLeft, KindTopicDeleted, KindTopicConfigs, KindPartitionsAdded, KindACLsCopied, KindACLsRemoved, KindACLsReleased:
+	}
+	return strings.ReplaceAll(string(e.Kind), "-", " ")
+}
+
+// Fields returns the details of the event, each as name=value.
+func (e Event) Fields() []string {
+	var out []string
+	add := func(name, value string) {
+		if value != "" {
+			out = append(out, name+"="+quoteIfNeeded(value))
+		}
+	}
+	if e.Attempt != 0 {
+		add("attempt", strconv.Itoa(int(e.Attempt)))
+	}
+	if e.LastMirrorEpoch != messages.NoEpoch {
+		add("last-mirror-epoch", strconv.Itoa(int(e.LastMirrorEpoch)))
+	}
+	if e.LeaderEpoch != messages.NoEpoch {
+		add("epoch", strconv.Itoa(int(e.LeaderEpoch)))
+	}
+	if c := e.Truncation; c != nil {
+		add("truncated", fmt.Sprintf("%d records, %d bytes, offsets %d to %d", c.Records, c.Bytes, c.From, c.To))
+		if c.TotalRecords != c.Records {
+			add("truncated-total", fmt.Sprintf("%d records, %d bytes", c.TotalRecords, c.TotalBytes))
+		}
+	}
+	if g := e.Gap; g != nil {
+		add("gap", fmt.Sprintf("offsets %d to %d", g.From, g.To))
+		add("gap-detected", g.Time)
+	}
+	if e.Stop != nil {
+		add("stop", e.Stop.String())
+	}
+	for _, name := range slices.Sorted(maps.Keys(e.Configs)) {
+		out = append(out, name+"="+quoteIfNeeded(e.Configs[name]))
+	}
+	add("detail", e.Detail)
+	add("cause", cmp.Or(causeTexts[e.Cause], e.Cause))
+	out = append(out, requesterFields("", e.By)...)
+	if e.For != nil {
+		out = append(out, requesterFields("for-", *e.For)...)
+	}
+	add("error", e.Error)
+	return out
+}
+
+func requesterFields(prefix string, by messages.Requester) []string {
+	var out []string
+	for _, f := range [][2]string{{"by", by.Principal}, {"client", by.ClientID}, {"host", by.Host}, {"request", by.RequestID}} {
+		name := prefix + f[0]
+		if prefix != "" && f[0] == "by" {
+			name = strings.TrimSuffix(prefix, "-")
+		}
+		if f[1] != "" {
+			out = append(out, name+"="+quoteIfNeeded(f[1]))
+		}
+	}
+	return out
+}
+
+// quoteIfNeeded quotes a value that is empty or contains spaces, quotes or control characters.
+func quoteIfNeeded(s string) string {
+	if s == "" || strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r == '"' || r == 0x7f }) {
+		return strconv.Quote(s)
+	}
+	return s
+}
