@@ -27,12 +27,13 @@ run: build
 	$(BIN)/kagami server
 
 ## demo: mirror, fail over and fail back between two local clusters. SOURCE=kafka uses Apache Kafka
-##       as the source. NODES=3 mirrors into three nodes and kills one of them.
+##       as the source. NODES=3 mirrors into three nodes and kills one of them. LIVE=1 keeps mirroring
+##       with traffic and prints the address of the console.
 demo: build
 ifeq ($(SOURCE),kafka)
-	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) --source-bootstrap={}
+	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live) --source-bootstrap={}
 else
-	$(BIN)/kagami demo --nodes=$(NODES)
+	$(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live)
 endif
 
 ## test: unit, simulation and in-process end-to-end tests

@@ -23,7 +23,7 @@ func TestAuthenticationCannotBeBypassed(t *testing.T) {
 		"GET //healthz", "GET /healthz/../metrics", "GET /healthz%2f..%2fmetrics", "GET /healthz/..%2fmetrics", "GET /./metrics", "GET /healthz/", "GET /%2e/metrics",
 		"GET /healthz;/../metrics", "GET /healthz%00/../metrics", "GET http://x/metrics", "GET http://x/healthz/../metrics", "CONNECT /metrics", "CONNECT /healthz/../metrics",
 		"GET /metrics?/healthz", "GET /metrics#/healthz", "GET /metrics%23/healthz", "GET \\healthz", "GET /healthz\\..\\metrics", "POST /metrics", "HEAD /metrics",
-		"GET /debug/pprof/cmdline", "PUT /loglevel", "GET //metrics", "GET /api/mirrors", "GET /",
+		"GET /debug/pprof/cmdline", "PUT /loglevel", "GET //metrics", "GET /api/mirrors", "GET /", "GET /console/app.js", "GET /api/console/overview",
 	} {
 		nc, err := net.Dial("tcp", s.Addr())
 		require.NoError(t, err)

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"html/template"
 	stdlog "log"
 	"net"
 	"net/http"
@@ -32,9 +31,9 @@ type Queries interface {
 	Ready(ctx context.Context) error
 	// MirrorHealth returns nil when every mirror in the cluster is keeping up with its source.
 	MirrorHealth(ctx context.Context) error
-	// Query runs the query "partitions", "mirrors", "actors", "nodes", "journal" or "groups",
-	// filtered by the URL parameters in args. The result is encoded as JSON. An unknown name
-	// returns an error that wraps messages.ErrInvalidRequest.
+	// Query runs the query "partitions", "mirrors", "actors", "nodes", "journal", "groups" or
+	// "console/VIEW", filtered by the URL parameters in args. The result is encoded as JSON. An
+	// unknown name returns an error that wraps messages.ErrInvalidRequest.
 	Query(ctx context.Context, what string, args url.Values) (any, error)
 }
 
@@ -92,7 +91,7 @@ func Start(cfg Config, q Queries, log *zap.Logger) (*Server, error) {
 	}
 	s := &Server{ln: ln, conns: newConnections(), done: make(chan struct{}), log: log}
 	s.http = &http.Server{
-		Handler:           authenticate(cfg, s.routes(cfg, q)),
+		Handler:           withBrowserHeaders(authenticate(cfg, s.routes(cfg, q))),
 		ReadHeaderTimeout: cfg.HeaderTimeout,
 		ReadTimeout:       readTimeout,
 		WriteTimeout:      writeTimeout,
@@ -145,7 +144,7 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 	mux.HandleFunc("GET /healthz", check(q.Live))
 	mux.HandleFunc("GET /readyz", check(q.Ready))
 	mux.HandleFunc("GET /healthz/mirrors", check(q.MirrorHealth))
-	mux.HandleFunc("GET /api/{what}", func(w http.ResponseWriter, r *http.Request) {
+	mux.HandleFunc("GET /api/{what...}", func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), cfg.QueryTimeout)
 		defer cancel()
 		result, err := q.Query(ctx, r.PathValue("what"), r.URL.Query())
@@ -161,11 +160,8 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 		w.Header().Set("Content-Type", "application/json")
 		s.write(w, append(b, '\n'))
 	})
-	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), cfg.QueryTimeout)
-		defer cancel()
-		s.serveStatusPage(ctx, w, q)
-	})
+	mux.HandleFunc("GET /{$}", serveConsole)
+	mux.HandleFunc("GET /console/{file}", serveConsole)
 	if cfg.Metrics != nil {
 		mux.Handle("GET /metrics", cfg.Metrics)
 	}
@@ -197,40 +193,5 @@ func httpStatusOf(err error) int {
 func (s *Server) write(w http.ResponseWriter, b []byte) {
 	if _, err := w.Write(b); err != nil && s.log.Core().Enabled(zapcore.DebugLevel) {
 		s.log.Debug("could not write admin response", zap.Error(err))
-	}
-}
-
-type statusSection struct {
-	Title string
-	Text  string
-}
-
-var statusTemplate = template.Must(template.New("status").Parse(`<!doctype html>
-<html lang="en"><head><meta charset="utf-8"><title>Kagami</title>
-<style>body{font:14px sans-serif;margin:2em}pre{background:#f4f4f4;padding:1em;overflow:auto}</style></head>
-<body><h1>Kagami</h1>
-<p><a href="/healthz">health</a> <a href="/readyz">readiness</a> <a href="/healthz/mirrors">mirror health</a> <a href="/metrics">metrics</a>
-<a href="/api/partitions">partitions</a> <a href="/api/mirrors">mirrors</a> <a href="/api/actors">actors</a></p>
-{{range .}}<h2>{{.Title}}</h2><pre>{{.Text}}</pre>{{end}}</body></html>
-`))
-
-func (s *Server) serveStatusPage(ctx context.Context, w http.ResponseWriter, q Queries) {
-	var rows []statusSection
-	for _, what := range []string{"mirrors", "partitions"} {
-		row := statusSection{Title: what}
-		result, err := q.Query(ctx, what, url.Values{"limit": {"200"}})
-		if err == nil {
-			var b []byte
-			b, err = json.MarshalIndent(result, "", "  ")
-			row.Text = string(b)
-		}
-		if err != nil {
-			row.Text = err.Error()
-		}
-		rows = append(rows, row)
-	}
-	w.Header().Set("Content-Type", "text/html; charset=utf-8")
-	if err := statusTemplate.Execute(w, rows); err != nil {
-		s.log.Debug("could not write status page", zap.Error(err))
 	}
 }

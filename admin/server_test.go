@@ -33,7 +33,7 @@ func (fakeQueries) Query(_ context.Context, what string, args url.Values) (any, 
 	}
 }
 
-func TestRoutesServeHealthQueriesAndStatusPage(t *testing.T) {
+func TestRoutesServeHealthQueriesAndConsole(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	s, err := Start(Config{Listen: "127.0.0.1:0"}, fakeQueries{readyErr: errors.New("shutting down")}, zap.NewNop())
 	require.NoError(t, err)
@@ -48,7 +48,10 @@ func TestRoutesServeHealthQueriesAndStatusPage(t *testing.T) {
 		{name: "query with argument", path: "/api/mirrors?mirror=m", status: 200, want: `[{"mirror":"m"}]`},
 		{name: "unknown mirror", path: "/api/partitions", status: 404, want: "unknown cluster mirror"},
 		{name: "unknown query", path: "/api/x", status: 400, want: `no query "x"`},
-		{name: "status page escapes", path: "/", status: 200, want: "&lt;script&gt;"},
+		{name: "console", path: "/", status: 200, want: `src="console/app.js"`},
+		{name: "console script", path: "/console/app.js", status: 200, want: "import "},
+		{name: "unknown console file", path: "/console/server.go", status: 404, want: ""},
+		{name: "console view", path: "/api/console/x", status: 400, want: `no query "console/x"`},
 		{name: "pprof is off by default", path: "/debug/pprof/", status: 404, want: ""},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -57,6 +60,7 @@ func TestRoutesServeHealthQueriesAndStatusPage(t *testing.T) {
 			defer resp.Body.Close()
 			b, err := io.ReadAll(resp.Body)
 			require.NoError(t, err)
+			require.Contains(t, resp.Header.Get("Content-Security-Policy"), "default-src 'none'")
 			if resp.StatusCode != tc.status || !strings.Contains(string(b), tc.want) {
 				t.Errorf("got %d %q, want %d with %q", resp.StatusCode, b, tc.status, tc.want)
 			}

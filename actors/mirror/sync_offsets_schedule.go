@@ -265,3 +265,14 @@ func (ms *Manager) OffsetSyncAges() map[string]time.Duration {
 	}
 	return out
 }
+
+// TopicOffsetSyncAge returns the time since the last complete sync of a topic's group offsets, or -1
+// if this node has not synced them.
+func (ms *Manager) TopicOffsetSyncAge(mirror, topic string) time.Duration {
+	if h := ms.findHandle(mirror); h != nil {
+		if f := h.offsets.freshness.Load(); f != nil && !f.topics[topic].IsZero() {
+			return ms.config.Clock.Now().Sub(f.topics[topic])
+		}
+	}
+	return -1
+}

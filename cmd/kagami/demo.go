@@ -12,16 +12,21 @@ import (
 func demoCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "demo", Short: "Demonstrate mirroring, failover and failback on this machine", Args: noArgs,
-		Example: "  kagami demo\n  kagami demo --nodes 3",
+		Example: "  kagami demo\n  kagami demo --nodes 3\n  kagami demo --live",
 	}
 	var o demo.Options
 	fs := cmd.Flags()
 	fs.StringVar(&o.SourceBootstrap, "source-bootstrap", "", "use this Kafka cluster as the source instead of a Kagami node; skips the failback")
 	fs.DurationVar(&o.Phase, "phase", 6*time.Second, "duration of each load phase")
-	fs.IntVar(&o.Rate, "rate", 8000, "1 KiB records to produce per second")
+	fs.IntVar(&o.Rate, "rate", 8000, "1 KiB records to produce per second (1000 with --live)")
 	fs.IntVar(&o.Nodes, "nodes", 1, "number of destination nodes; with 3 or more, one is killed while mirroring")
 	fs.BoolVar(&o.Keep, "keep", false, "keep the demo's data and logs")
+	fs.BoolVar(&o.Live, "live", false, "keep mirroring with traffic until interrupted, and print the console's address")
+	cmd.MarkFlagsMutuallyExclusive("live", "phase")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if o.Live && !fs.Changed("rate") {
+			o.Rate = 1000
+		}
 		if o.Rate < 1 || o.Phase <= 0 {
 			return errors.New("--rate and --phase must be above 0")
 		}

@@ -30,6 +30,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/console"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -72,6 +73,7 @@ type Node struct {
 	txns          *txn.Coordinator
 	cleaner       *cleaner.Cleaner
 	rpc           *bus.ActorRPC
+	console       *console.Console
 	broker        *broker.Server
 	admin         *admin.Server
 	adminExpires  atomic.Pointer[func() time.Time] // expiry of the admin server's certificate
@@ -292,7 +294,7 @@ func (n *Node) startMirroring(ctx context.Context) error {
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.fetchBytes(n.cfg.static)), Random: rand.Float64, Report: n.replicaReporter(), Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	})
 	n.onClose(func(context.Context) error { return n.mirroring.Close() })
-	n.rpc = bus.NewActorRPC(n.bus)
+	n.rpc, n.console = bus.NewActorRPC(n.bus), n.newConsole()
 	n.onStop(n.rpc.Close)
 	return n.rpc.RegisterActorHandler(n.handleQuery)
 }

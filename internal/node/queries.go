@@ -69,6 +69,9 @@ func (q queries) MirrorHealth(ctx context.Context) error {
 
 // Query runs the named query across the whole cluster.
 func (q queries) Query(ctx context.Context, what string, args url.Values) (any, error) {
+	if view, ok := strings.CutPrefix(what, "console/"); ok {
+		return q.n.console.Query(ctx, view, args)
+	}
 	switch what {
 	case "partitions":
 		return q.partitionRows(ctx, args)
@@ -439,6 +442,8 @@ func (n *Node) handleQuery(ctx context.Context, name string, msg []byte) ([]byte
 		if groups := n.startedGroups.Load(); groups != nil {
 			return groups.HandleQuery(ctx, msg)
 		}
+	case actors.ConsoleActor:
+		return n.console.HandleRequest(ctx, msg)
 	case actors.SharesActor:
 		if shares := n.startedShares.Load(); shares != nil {
 			return shares.HandleQuery(ctx, msg)

@@ -37,8 +37,9 @@ var mayImport = map[string]string{
 	"actors/partition": "actors/coordinator cluster/replica fetch fsm persistence",
 	"actors/mirroring": "actors cluster fetch fsm persistence",
 
+	"internal/console": "internal/history persistence/metadata",
 	"internal/history": "actors/coordinator fsm persistence",
-	"internal/node":    "actors admin broker cluster fetch internal/history persistence",
+	"internal/node":    "actors admin broker cluster fetch internal/console persistence",
 	"cmd":              "cmd/internal client cluster/racks cluster/rebuild fetch internal persistence",
 }
 

@@ -41,9 +41,11 @@ type Options struct {
 	Rate            int           // records to produce per second
 	Nodes           int           // size of the destination cluster: 1, or at least 3
 	Keep            bool          // do not delete the nodes' data and log files when the demo ends
+	Live            bool          // keep mirroring under load until ctx ends, instead of failing over
 }
 
-// Run runs the demo. It returns nil only if the copy equals its source byte for byte.
+// Run runs the demo. Unless Live is set, it returns nil only if the copy equals its source byte for
+// byte.
 func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 	dir, err := os.MkdirTemp("", "kagami-demo-")
 	if err != nil {
@@ -63,6 +65,9 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 	steps := []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.failback, d.compareFailback}
 	if d.SourceBootstrap != "" {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.compareMirror, d.failover, d.compareReplicas}
+	}
+	if d.Live {
+		steps = []func(context.Context) error{d.startClusters, d.mirrorUntilInterrupted}
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
@@ -108,7 +113,7 @@ func (d *demo) startClusters(ctx context.Context) error {
 	}
 	d.logf("1. Source A at %s, destination B at %s.", d.sourceAddr(), d.destinationAddrs())
 	for topic, partitions := range map[string]int32{"orders": 3, "payments": 1} {
-		resp, err := d.clientA.admin.CreateTopics(ctx, partitions, 1, nil, topic)
+		resp, err := d.clientA.admin.CreateTopics(ctx, partitions, 1, d.topicConfigs(), topic)
 		if err == nil {
 			err = resp[topic].Err
 		}

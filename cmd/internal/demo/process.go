@@ -57,6 +57,7 @@ func (n *nodeProcess) start(ctx context.Context) error {
 	args := []string{"server"}
 	for _, setting := range append([]string{
 		"log.dirs=" + n.dataDir(), "listeners=PLAINTEXT://" + n.kafka, "kagami.admin.listen=" + n.admin, "mirror.metadata.refresh.interval.ms=2000",
+		"log.retention.check.interval.ms=30000",
 	}, n.settings...) {
 		args = append(args, "--set", setting)
 	}

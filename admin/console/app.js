@@ -1,0 +1,82 @@
+// The entry point: routing and the frame around the views. Every change of the state renders the
+// whole page again, and patch applies the difference.
+
+import {audit} from './audit.js';
+import {h, patch} from './dom.js';
+import * as fmt from './format.js';
+import {groups, nodes, partitions, quarantine, topics} from './lists.js';
+import {overview} from './overview.js';
+import {isStale, link, pollStatus, state} from './state.js';
+import {empty, icon, levelOf, levels, notice} from './widgets.js';
+
+const views = new Map(Object.entries({
+  overview: ['Overview', overview, 'What would be lost if a source failed now'],
+  topics: ['Topics', topics, 'The topics that belong to a mirror'],
+  partitions: ['Partitions', partitions, 'Each mirror partition, as its leader reports it'],
+  groups: ['Groups', groups, 'After a failover, consumers continue from the offsets that were copied last'],
+  nodes: ['Nodes', nodes, 'The members of this cluster'],
+  quarantine: ['Quarantine', quarantine, 'Records that mirroring removed and that you can still restore'],
+  audit: ['Audit', audit, 'Every request and state change, replayed from __mirror_state and the metadata log'],
+}));
+
+// headline sums up the mirrors by the worst level.
+function headline() {
+  const mirrors = state.overview?.mirrors ?? [];
+  if (isStale()) return {label: 'Status unknown', tone: 'bad'};
+  const worst = Object.keys(levels).find(name => mirrors.some(m => m.level === name));
+  if (!worst) return {label: state.overview ? 'No mirrors' : 'Connecting', tone: 'none'};
+  const n = mirrors.filter(m => m.level === worst).length;
+  return {label: `${n < mirrors.length ? `${n} of ${mirrors.length} mirrors` : fmt.count(n, 'mirror')} ${worst}`, tone: levelOf(worst).tone};
+}
+
+function alerts() {
+  const o = state.overview;
+  if (isStale()) {
+    return notice('bad', h('strong', 'This node is not responding. '), `The last request failed: ${state.error || 'no recent response'}. `,
+      o && `The last status arrived at ${fmt.clock(o.timeMs)} UTC. `, 'The console keeps trying.');
+  }
+  return [
+    o?.notReady && notice('bad', h('strong', 'This page may be out of date: '), `${o.notReady}. Open the console of another node.`),
+    o?.unreachable.length > 0 && notice('warn', `No response from node ${o.unreachable.join(', ')}. `, h('a', {href: link('nodes')}, 'Show the nodes')),
+  ];
+}
+
+function content(view) {
+  if (state.overview === null) return null;
+  return isStale() && view !== overview ? h('section.card', empty('No current data', 'This view returns when the node responds again.')) : view();
+}
+
+function render() {
+  const [title, view, subtitle] = views.get(state.view);
+  const o = state.overview;
+  const {label, tone} = headline();
+  document.title = `${label} · Kagami`;
+  patch(document.getElementById('app'), h('div',
+    h('aside',
+      h('a.brand', {href: link('overview')}, h('img', {src: 'console/icon.svg', alt: '', width: 28, height: 28}), 'Kagami'),
+      h('nav', [...views].map(([name, [text]]) => h('a', {href: link(name), 'aria-current': name === state.view && 'page'}, icon(name), text))),
+      o && h('dl', [['Cluster', o.clusterId], ['Bootstrap server', o.bootstrap], ['Version', o.version]].map(([name, value]) => [h('dt', name), h('dd', value)]))),
+    h('main',
+      h('header', h('div', h('h1', title), h('p', subtitle)), h(`a.badge.headline.${tone}`, {href: link('overview'), 'aria-live': 'polite'}, label)),
+      h('div.stack.alerts', {role: 'alert'}, alerts()),
+      h('div.stack', {id: 'view'}, content(view)))));
+}
+
+function route() {
+  const [, view, query] = location.hash.match(/^(?:#\/(\w+)\??(.*))?/);
+  const next = views.has(view) ? view : 'overview';
+  if (next !== state.view) {
+    state.results.clear();
+    scrollTo(0, 0);
+  }
+  state.view = next;
+  state.params = Object.fromEntries(new URLSearchParams(query));
+  render();
+}
+
+addEventListener('hashchange', route);
+addEventListener('redraw', render);
+document.addEventListener('visibilitychange', render);
+setInterval(render, 1000); // lets a status expire, and refreshes the current view
+route();
+pollStatus();

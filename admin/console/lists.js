@@ -1,0 +1,119 @@
+// The views that list topics, partitions, groups, nodes and quarantine entries.
+
+import {h} from './dom.js';
+import * as fmt from './format.js';
+import {offsetsAge} from './overview.js';
+import {link, load, setParams, state} from './state.js';
+import {badge, command, commands, empty, facts, levelOf, levels, loaded, mirrorOptions, notice, paged, searchBox, select, stateName, table} from './widgets.js';
+
+const card = (toolbar, ...content) => h('section.card', h('div.toolbar', toolbar), content);
+const mirrorFilter = () => select('mirror', 'Mirror', [['', 'All mirrors'], ...mirrorOptions()]);
+const status = row => [badge(levelOf(row.level)), row.reason && h('div.reason', row.reason)];
+const nothing = noun => empty(`No ${noun}`, Object.keys(state.params).length > 0 ? 'Nothing matches the search and the filters.' : `This cluster has no ${noun} yet.`);
+
+function topicCommands({mirror, topic, desired}, {failed, force}) {
+  const target = ['--mirror', mirror, '--topics', fmt.topicPattern(topic)];
+  const tool = (...action) => command('kafka-cluster-mirrors', ...target, ...action);
+  if (desired === 'stopped') return commands([['Print the history of the mirror', command('kagami audit', '--mirror', mirror)]]);
+  return commands([
+    failed && !force && ['Retry now', tool('--recover')],
+    force && ['Follow the source and quarantine the difference', tool('--recover', '--force')],
+    desired === 'paused' ? ['Resume this topic', tool('--resume')] : ['Pause this topic', tool('--pause')],
+    ['Fail over this topic', command('kagami failover', ...target)],
+  ]);
+}
+
+export const topics = () => card(
+  [searchBox('Search topics'), mirrorFilter()],
+  paged(load('console/topics', state.params), rows => table([
+    ['Topic', t => h('a', {href: link('partitions', {topic: t.topic})}, t.topic), 'name'],
+    ['Status', status, 'status'],
+    ['Mirror', t => t.mirror],
+    ['Partitions', t => fmt.number(t.partitions), 'num'],
+    ['Lag', t => fmt.number(t.lag), 'num'],
+    ['RPO', t => fmt.duration(t.rpoMs), 'num'],
+    ['Group offsets copied', t => offsetsAge(t.offsetsAgeMs), 'num'],
+  ], rows, {key: t => t.topic, details: t => topicCommands(t, {failed: t.states.FAILED > 0})}), nothing('mirror topics')));
+
+const partitionDetails = p => [
+  facts([
+    ['Desired state', p.desired],
+    p.sinceMs > 0 && ['In this state since', `${fmt.time(p.sinceMs)} UTC`],
+    ['Leader epoch', fmt.number(p.leaderEpoch)],
+    p.lag < 0 && p.lastKnownLag >= 0 && ['Last known lag', fmt.count(p.lastKnownLag, 'record')],
+    p.attempt > 0 && ['Failed attempts', p.attempt],
+    p.nextRetryMs > 0 && ['Next retry', `${fmt.time(p.nextRetryMs)} UTC`],
+    p.truncatedRecords > 0 && ['Truncated', h('a', {href: link('quarantine', {search: p.topic})}, fmt.count(p.truncatedRecords, 'record'))],
+    p.gapTo > p.gapFrom && ['Never copied', `offsets ${fmt.number(p.gapFrom)} to ${fmt.number(p.gapTo - 1)}`],
+  ]),
+  p.error && !p.reason.includes(p.error) && h('p.reason', p.error),
+  p.warning && notice('warn', `Warning: ${p.warning}`),
+  topicCommands(p, {failed: p.state === 'FAILED', force: p.needsForce}),
+];
+
+export const partitions = () => card(
+  [
+    searchBox('Search topics'), mirrorFilter(),
+    select('level', 'Status', [['', 'Any status'], ...Object.entries(levels).filter(([, level]) => !level.summaryOnly).map(([name, {label}]) => [name, label])]),
+    state.params.topic && h('button.chip', {onclick: () => setParams({topic: '', after: ''}), title: 'Show all topics'}, `Topic ${state.params.topic} ×`),
+  ],
+  paged(load('console/partitions', state.params), rows => table([
+    ['Partition', p => [p.topic, h('span.muted', `-${p.partition}`)], 'name'],
+    ['Status', status, 'status'],
+    ['State', p => stateName(p.state)],
+    ['Mirror', p => p.mirror],
+    ['Leader', p => fmt.number(p.leader), 'num'],
+    ['Source offset', p => fmt.number(p.sourceOffset), 'num'],
+    ['Local offset', p => fmt.number(p.endOffset), 'num'],
+    ['Lag', p => fmt.number(p.lag), 'num'],
+    ['RPO', p => fmt.duration(p.rpoMs), 'num'],
+  ], rows, {key: p => `${p.topic}-${p.partition}`, details: partitionDetails}), nothing('mirror partitions')));
+
+export function groups() {
+  const mirrors = state.overview.mirrors.filter(m => m.level !== 'failed over' && m.topics > 0);
+  return [
+    mirrors.length > 0 && h('div.tiles', mirrors.map(m => h('a.card.tile', {href: link('topics', {mirror: m.name})},
+      h('span', `Offsets copied by ${m.name}`), h('strong', offsetsAge(m.offsetsAgeMs))))),
+    card(searchBox('Search groups'), paged(load('console/groups', state.params), rows => table([
+      ['Group', g => g.group, 'name'],
+      ['State', g => stateName(g.state)],
+      ['Offsets', g => (g.members > 0 ? 'In use here, so not copied' : h('span.muted', 'No local members'))],
+      ['Type', g => g.type],
+      ['Members', g => fmt.number(g.members), 'num'],
+      ['Partitions', g => fmt.number(g.offsets), 'num'],
+      ['Coordinator', g => g.node, 'num'],
+    ], rows), nothing('groups'))),
+  ];
+}
+
+export const nodes = () => h('section.card', loaded(load('nodes'), rows => table([
+  ['Node', n => [n.node, n.controller && h('span.tag', 'controller'), n.node === state.overview.node && h('span.tag', 'this node')], 'nowrap'],
+  ['Status', n => badge(!n.live ? {label: 'Down', tone: 'bad'} : n.behind > 0 ? {label: 'Repairing', tone: 'warn'} : {label: 'Up', tone: 'good'})],
+  ['Listeners', n => (n.endpoints ?? []).map(e => h('div', h('code', `${e.Listener}://${e.Host}:${e.Port}`))), 'nowrap'],
+  ['Rack', n => n.rack || fmt.unknown],
+  ['Partitions led', n => fmt.number(n.leaders), 'num'],
+  ['Replicas behind', n => fmt.number(n.behind), 'num'],
+  ['Journal lag', n => fmt.number(n.journalLag), 'num'],
+  ['Heartbeat age', n => n.beatAge.replace(/^-$/, fmt.unknown), 'num'],
+], rows)));
+
+function quarantineDetails(e) {
+  if (e.reason === 'damaged') return h('p', `The manifest is unreadable. The files are in quarantine/${e.id} in the data directory.`);
+  const entry = (action, ...args) => command(`kagami quarantine ${action}`, '--id', e.id, ...args);
+  return [
+    facts([['ID', e.id], ['Requested by', e.principal || 'automatic']]),
+    commands([['Print the records', entry('export')], ['Produce the records to another topic', entry('restore', '--to-topic', `${e.topic}-restored`)], ['Delete the records permanently', entry('drop')]]),
+  ];
+}
+
+export const quarantine = () => card(
+  searchBox('Search topics'),
+  paged(load('console/quarantine', state.params), rows => table([
+    ['Partition', e => (e.topic ? [e.topic, h('span.muted', `-${e.partition}`)] : fmt.unknown), 'name'],
+    ['Reason', e => [stateName(e.reason), h('div.reason', e.detail)], 'status'],
+    ['Removed (UTC)', e => fmt.time(Date.parse(e.time)), 'nowrap'],
+    ['Offsets', e => (e.topic ? `${fmt.number(e.startOffset)}–${fmt.number(e.endOffset - 1)}` : fmt.unknown), 'num'],
+    ['Size', e => fmt.bytes(e.bytes), 'num'],
+    ['Nodes', e => e.nodes.join(', '), 'num'],
+  ], rows, {key: e => e.id, details: quarantineDetails}),
+  state.params.search ? nothing('entries') : empty('The quarantine is empty', 'Records appear here if mirroring has to remove them, for example at a failback.')));

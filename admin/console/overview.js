@@ -1,0 +1,136 @@
+// The overview: one card per mirror, with its verdict, charts and commands.
+
+import {h} from './dom.js';
+import * as fmt from './format.js';
+import {isStale, link, redraw, state} from './state.js';
+import {command, commands, disclosure, facts, icon, levelOf, levels, notice} from './widgets.js';
+
+export function overview() {
+  const {mirrors} = state.overview;
+  if (mirrors.length === 0) return firstSteps();
+  const severity = m => Object.keys(levels).indexOf(m.level);
+  return mirrors.toSorted((a, b) => severity(a) - severity(b)).map(mirrorCard);
+}
+
+const firstSteps = () => h('section.card.welcome',
+  h('img', {src: 'console/icon.svg', alt: '', width: 48, height: 48}),
+  h('h2', 'No mirrors yet'),
+  h('p', 'This cluster does not protect any data yet. A mirror copies the topics of another Kafka cluster with identical offsets.'),
+  commands([
+    ['Restart this node with the address of your source', 'kagami server --mirror-from HOST:9092'],
+    ['Or create a mirror while the node runs', "echo bootstrap.servers=HOST:9092 > dr.properties\n" +
+      command('kafka-cluster-mirrors', '--mirror', 'dr', '--create', '--mirror-config', 'dr.properties') + '\n' +
+      command('kafka-cluster-mirrors', '--mirror', 'dr', '--start', '--topics', '.*')],
+  ]));
+
+function mirrorCard(m) {
+  const {label, tone} = levelOf(m.level);
+  const stale = isStale();
+  const samples = state.history.get(m.name);
+  const key = `commands of ${m.name}`;
+  return h(`section.card.mirror.${tone}`,
+    h('header',
+      h('div.emblem', icon(tone)),
+      h('div.verdict', h('h2', h('span.name', m.name), h(`span.badge.${tone}`, label)),
+        h('p', stale ? 'The status is unknown until this node responds again.' : verdict(m))),
+      h('div.source', h('span', 'Source'), h('code', m.source))),
+    !stale && m.sourceError && m.level !== 'failed over' && h('div.padded', notice('warn', `The last request for the source's metadata failed: ${m.sourceError}`)),
+    !stale && m.level === 'catching up' && progress(m, samples),
+    m.level !== 'failed over' && m.partitions > 0 && h('div.charts',
+      chart('Recovery point (RPO)', samples, 'rpoMs', fmt.duration, 1000),
+      chart('Lag in records', samples, 'lag', fmt.number, 10, fmt.compact),
+      chart('Throughput', samples, 'throughput', fmt.rate, 1000)),
+    !stale && h('div.summary', facts([
+      ['Topics', h('a', {href: link('topics', {mirror: m.name})}, fmt.number(m.topics))],
+      ['Partitions', h('a', {href: link('partitions', {mirror: m.name})}, fmt.number(m.partitions))],
+      m.level !== 'failed over' && ['Group offsets copied', offsetsAge(m.offsetsAgeMs)],
+    ]), breakdown(m)),
+    h('footer', disclosure(key, 'Commands'), h('a', {href: link('audit', {mirror: m.name})}, 'History')),
+    state.expanded.has(key) && h('div.padded.shaded', commands(mirrorCommands(m))));
+}
+
+export const offsetsAge = ms => (ms >= 0 ? `${fmt.duration(ms)} ago` : fmt.unknown);
+
+function verdict(m) {
+  if (m.level === 'failed over') return 'Mirroring has stopped. The topics accept writes on this cluster.';
+  const reason = m.reason ? m.reason.replace(/\.?$/, '. ') : '';
+  if (m.lag >= 0 && m.level !== 'at risk') return `${reason}If the source failed now, you would lose about ${fmt.count(m.lag, 'record')}.`;
+  return m.rpoMs < 0 ? reason : `${reason}The copy was last known to be complete ${fmt.duration(m.rpoMs)} ago.`;
+}
+
+function progress(m, samples) {
+  if (m.lag <= 0) return null;
+  const done = m.records / (m.records + m.lag);
+  // The estimate extrapolates how fast the lag has fallen in the last 30 s.
+  const now = samples.at(-1);
+  const then = samples.find(s => s.lag >= 0 && s.timeMs > now.timeMs - 30000);
+  const left = then.lag > m.lag ? `about ${fmt.duration(Math.max(1000, m.lag * (now.timeMs - then.timeMs) / (then.lag - m.lag)))} left` : then !== now && 'the lag is not falling';
+  return h('div.progress',
+    h('div', h('strong', `${Math.floor(done * 100)}% copied`), h('span', [`${fmt.number(m.records)} of ${fmt.count(m.records + m.lag, 'record')}`, left].filter(Boolean).join(' · '))),
+    h('progress', {value: done, 'aria-label': 'Catch-up progress'}));
+}
+
+// breakdown shows how many partitions have each level.
+function breakdown(m) {
+  const present = Object.entries(levels).filter(([name]) => m.levels[name] > 0);
+  let x = 0;
+  return h('div.breakdown',
+    h('div.legend', present.map(([name, {tone}]) => h(`a.${tone}`, {href: link('partitions', {mirror: m.name, level: name})}, `${fmt.number(m.levels[name])} ${name}`))),
+    present.length > 0 && h('svg', {viewBox: `0 0 ${m.partitions} 1`, preserveAspectRatio: 'none', 'aria-hidden': 'true'},
+      present.map(([name, {tone}]) => h(`rect.${tone}`, {x: (x += m.levels[name]) - m.levels[name], width: m.levels[name], height: 1}))));
+}
+
+function mirrorCommands(m) {
+  const kagami = name => command(`kagami ${name}`, '--mirror', m.name);
+  const tool = action => command('kafka-cluster-mirrors', '--mirror', m.name, action, '--topics', '.*');
+  const mirroring = m.level !== 'failed over';
+  return [
+    ['Show this status', kagami('status')],
+    ['Test the connection and permissions', kagami('check')],
+    m.states.FAILED > 0 && ['Retry the failed partitions', tool('--recover')],
+    m.states.PAUSED > 0 && ['Resume mirroring', tool('--resume')],
+    m.states.MIRRORING > 0 && ['Pause mirroring', tool('--pause')],
+    mirroring && ['Switch over from a healthy source, without loss', kagami('switchover')],
+    mirroring && ['Fail over after losing the source', kagami('failover')],
+    ['Print the history', kagami('audit')],
+  ];
+}
+
+// roundUp returns a round number that is at least n.
+function roundUp(n) {
+  const unit = 10 ** Math.floor(Math.log10(n));
+  return unit * [1, 2, 3, 4, 6, 8, 10].find(step => step * unit >= n);
+}
+
+// chart draws one field of the samples. An unknown value or a missed sample leaves a gap.
+function chart(title, samples, field, format, scaleMin, formatAxis = format) {
+  const [width, height] = [300, 100];
+  const end = samples.at(-1).timeMs + (isStale() ? Date.now() - state.receivedAt : 0);
+  const span = Math.max(60000, end - samples[0].timeMs);
+  const top = roundUp(Math.max(scaleMin, ...samples.map(s => s[field] * 1.1)));
+  const x = s => (width * (1 - (end - s.timeMs) / span)).toFixed(1);
+  const runs = [[]];
+  for (const s of samples) {
+    if (!s.continuous || s[field] < 0) runs.push([]);
+    if (s[field] >= 0) runs.at(-1).push([x(s), (height * (1 - s[field] / top)).toFixed(1)]);
+  }
+  const drawn = runs.filter(run => run.length > 0);
+  const hovered = samples.find(s => s.timeMs === state.hover);
+  const hover = event => {
+    const box = event.currentTarget.getBoundingClientRect();
+    const at = end - span * (box.right - event.clientX) / box.width;
+    state.hover = event.type === 'pointerleave' ? null : (samples.find(s => s.timeMs >= at) ?? samples.at(-1)).timeMs;
+    redraw();
+  };
+  return h(`figure.chart.${field}`,
+    h('figcaption', title, hovered && h('span', `${fmt.clock(hovered.timeMs)} UTC`)),
+    h('strong', hovered || !isStale() ? format((hovered ?? samples.at(-1))[field]) : fmt.unknown),
+    h('div.plot',
+      h('div.axis.y', [top, top / 2].map(v => h('span', formatAxis(v))), h('span', '0')),
+      h('svg', {viewBox: `0 0 ${width} ${height}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title} over time`, onpointermove: hover, onpointerleave: hover},
+        [0, height / 2, height].map(y => h('line.grid', {x1: 0, x2: width, y1: y, y2: y})),
+        h('path.area', {d: drawn.map(run => `M${run[0][0]},${height}L${run.join(' ')}V${height}Z`).join('')}),
+        h('path.line', {d: drawn.map(run => `M${run[0]}L${run.join(' ')}`).join('')}),
+        hovered && h('line.cursor', {x1: x(hovered), x2: x(hovered), y1: 0, y2: height})),
+      h('div.axis.x', h('span', fmt.clock(end - span)), h('span', fmt.clock(end)))));
+}

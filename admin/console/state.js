@@ -1,0 +1,92 @@
+// The state of the page, and the requests that keep it current.
+
+const pollMillis = 2000;
+// A node waits up to 3 s for its peers, so a status request that takes twice as long has failed.
+const statusTimeoutMillis = 6000;
+const viewTimeoutMillis = 15000;
+// A status expires after this time even if no request has failed, for example after the computer slept.
+const expiryMillis = 10000;
+const historyMillis = 10 * 60 * 1000;
+
+export const state = {
+  view: 'overview',
+  params: {}, // the parameters in the URL fragment
+  overview: null, // the latest status of the cluster
+  receivedAt: 0,
+  error: '', // why the latest status request failed
+  history: new Map(), // chart samples by mirror
+  results: new Map(), // {url, data, error} by endpoint, for the current view
+  expanded: new Set(), // keys of the expanded rows and command lists
+  hover: null, // the time under the pointer in a chart
+};
+
+// redraw asks app.js to render the page again.
+export const redraw = () => dispatchEvent(new Event('redraw'));
+
+// isStale reports whether the status may no longer be true.
+export const isStale = () => state.error !== '' || (state.overview !== null && Date.now() - state.receivedAt > expiryMillis);
+
+const query = params => new URLSearchParams(Object.entries(params).filter(([, value]) => value != null && value !== '')).toString();
+
+export const link = (view, params = {}) => `#/${view}?${query(params)}`.replace(/\?$/, '');
+
+// setParams changes parameters of the current view.
+export const setParams = params => location.replace(link(state.view, {...state.params, ...params}));
+
+export function toggle(key) {
+  if (!state.expanded.delete(key)) state.expanded.add(key);
+  redraw();
+}
+
+async function get(url, timeoutMillis) {
+  let response;
+  try {
+    // The base omits any credentials in the page's URL, which fetch rejects.
+    response = await fetch(new URL('api/' + url, location.origin + location.pathname), {signal: AbortSignal.timeout(timeoutMillis)});
+  } catch (err) {
+    throw new Error(err.name === 'TimeoutError' ? `no response within ${timeoutMillis / 1000} s` : 'the connection failed');
+  }
+  if (!response.ok) throw new Error((await response.text()).trim() || `HTTP status ${response.status}`);
+  return response.json();
+}
+
+// load returns {data, error} for an endpoint, and requests the data if it is missing or old. While
+// a request is in flight, the previous result remains. With once, the data is not refreshed.
+export function load(endpoint, params = {}, {once = false} = {}) {
+  const url = `${endpoint}?${query(params)}`;
+  const last = state.results.get(endpoint) ?? {};
+  if (last.url === url && (last.pending || once || Date.now() - last.at < pollMillis)) return last;
+  const result = {...last, url, pending: true};
+  if (Date.now() - last.at > expiryMillis && !once) result.data = null;
+  state.results.set(endpoint, result);
+  get(url, viewTimeoutMillis).then(data => ({data, error: ''}), err => ({data: null, error: err.message})).then(outcome => {
+    Object.assign(result, outcome, {pending: false, at: Date.now()});
+    redraw();
+  });
+  return result;
+}
+
+// pollStatus refreshes the status for as long as the page is open.
+export async function pollStatus() {
+  try {
+    state.overview = await get('console/overview', statusTimeoutMillis);
+    state.receivedAt = Date.now();
+    state.error = '';
+    recordSamples(state.overview);
+  } catch (err) {
+    state.error = err.message;
+  }
+  setTimeout(pollStatus, pollMillis);
+  redraw();
+}
+
+function recordSamples({mirrors, timeMs}) {
+  state.history = new Map(mirrors.map(m => {
+    const samples = (state.history.get(m.name) ?? []).filter(s => s.timeMs > timeMs - historyMillis && s.timeMs < timeMs);
+    const last = samples.at(-1);
+    const continuous = last !== undefined && timeMs - last.timeMs < expiryMillis;
+    // The byte counter falls when a partition changes its leader. That interval has no throughput.
+    const throughput = continuous && last.bytes >= 0 && m.bytes >= last.bytes ? (m.bytes - last.bytes) * 1000 / (timeMs - last.timeMs) : -1;
+    return [m.name, [...samples, {timeMs, continuous, throughput, bytes: m.bytes, lag: m.lag, rpoMs: m.rpoMs}]];
+  }));
+}

@@ -1,0 +1,125 @@
+// Parts that several views share.
+
+import {h} from './dom.js';
+import * as fmt from './format.js';
+import {isStale, redraw, setParams, state, toggle} from './state.js';
+
+const icons = {
+  overview: 'M3 12h4l3-8 4 16 3-8h4',
+  topics: 'M12 3l9 5-9 5-9-5zM3 12.5l9 5 9-5M3 17l9 5 9-5',
+  partitions: 'M4 4h6v6H4zM14 4h6v6h-6zM4 14h6v6H4zM14 14h6v6h-6z',
+  groups: 'M9 4a4 4 0 1 0 0 8 4 4 0 0 0 0-8M2 21c0-8 14-8 14 0M17 5c3 1 3 5 0 6M19 16c2 1 3 3 3 5',
+  nodes: 'M3 4h18v6H3zM3 14h18v6H3zM7 7h.01M7 17h.01',
+  quarantine: 'M3 4h18v5H3zM5 9v11h14V9M10 13h4',
+  audit: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M12 7v5l3 2',
+  good: 'M12 3l8 3v6c0 5-4 8-8 9-4-1-8-4-8-9V6zM9 12l2 2 4-4',
+  warn: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M12 7v5l3 2',
+  bad: 'M12 3l10 18H2zM12 10v4M12 17.5h.01',
+  info: 'M4 8h15l-4-4M20 16H5l4 4',
+  none: 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18M8 12h8',
+  chevron: 'M9 6l6 6-6 6',
+};
+
+export const icon = name => h('svg.icon', {viewBox: '0 0 24 24', 'aria-hidden': 'true'}, h('path', {d: icons[name]}));
+
+// The node decides the level. The page only chooses its label and color. The worst comes first.
+export const levels = {
+  'at risk': {label: 'At risk', tone: 'bad'},
+  'catching up': {label: 'Catching up', tone: 'warn'},
+  'partly failed over': {label: 'Partly failed over', tone: 'info', summaryOnly: true},
+  'protected': {label: 'Protected', tone: 'good'},
+  'failed over': {label: 'Failed over', tone: 'info'},
+};
+export const levelOf = name => (!isStale() && levels[name]) || {label: 'Unknown', tone: 'none'};
+
+export const badge = ({label, tone}) => h(`span.badge.${tone}`, label);
+export const stateName = name => h(`span.state.${name === 'FAILED' ? 'bad' : ''}`, name || fmt.unknown);
+export const notice = (tone, ...text) => h(`div.notice.${tone}`, icon(tone === 'info' ? 'none' : 'bad'), h('div', text));
+export const facts = pairs => h('dl.facts', pairs.filter(Boolean).map(([name, value]) => h('div', h('dt', name), h('dd', value))));
+export const empty = (title, ...text) => h('div.empty', h('h3', title), h('p', text));
+
+// command returns a command line that connects to this cluster.
+export function command(program, ...args) {
+  const {bootstrap, secured} = state.overview;
+  const words = ['--bootstrap-server', bootstrap, ...(secured ? ['--command-config', 'client.properties'] : []), ...args];
+  return `${program} ${words.map(fmt.shellWord).join(' ')}`;
+}
+
+let copied = '';
+
+async function copy(event, line) {
+  getSelection().selectAllChildren(event.currentTarget.previousSibling);
+  try {
+    await navigator.clipboard.writeText(line);
+  } catch {
+    if (!document.execCommand('copy')) return; // the clipboard API needs HTTPS or localhost
+  }
+  copied = line;
+  redraw();
+  setTimeout(() => { copied = ''; }, 1500);
+}
+
+// commands lists [purpose, command line] pairs.
+export const commands = pairs => h('div.commands', pairs.filter(Boolean).map(([purpose, line]) => h('div.command',
+  h('span', purpose),
+  h('div', h('code', line), h('button', {onclick: e => copy(e, line), 'aria-label': `Copy the command: ${purpose}`}, copied === line ? 'Copied' : 'Copy')))));
+
+export const disclosure = (key, label, name) => h('button.disclosure',
+  {onclick: () => toggle(key), 'aria-expanded': state.expanded.has(key) ? 'true' : 'false', 'aria-label': name}, icon('chevron'), label);
+
+// table renders rows. A column is [heading, cell function, class]. If details is set, a row can be
+// expanded, and key must identify it.
+export function table(columns, rows, {key, details, rowClass} = {}) {
+  return h('div.scroll', h('table',
+    h('thead', h('tr', details && h('th.expand', {'aria-label': 'Details'}), columns.map(([heading, , cls = '']) => h(`th.${cls}`, heading)))),
+    h('tbody', rows.map(row => [
+      h(`tr.${rowClass?.(row) ?? ''}`,
+        details && h('td.expand', disclosure(key(row), '', `Details of ${key(row)}`)),
+        columns.map(([, cell, cls = '']) => h(`td.${cls}`, cell(row)))),
+      details && state.expanded.has(key(row)) && h('tr.details', h('td', {colspan: columns.length + 1}, details(row))),
+    ]))));
+}
+
+// previousCursor remembers from which page each page was reached, because cursors only lead forward.
+const previousCursor = new Map();
+
+function pager({rows, start, total, next}, param) {
+  const cursor = state.params[param] ?? '';
+  const forward = () => {
+    previousCursor.set(param + next, cursor);
+    setParams({[param]: next});
+  };
+  return h('div.pager',
+    h('span', rows.length ? `${fmt.number(start + 1)}–${fmt.number(start + rows.length)} of ${fmt.number(total)}` : `0 of ${fmt.number(total)}`),
+    h('button.previous', {disabled: !cursor, onclick: () => setParams({[param]: previousCursor.get(param + cursor)})}, 'Previous'),
+    h('button.next', {disabled: !next, onclick: forward}, 'Next'));
+}
+
+// loaded renders a result of load.
+export function loaded({data, error}, render) {
+  if (error) return h('div.padded', notice('bad', error));
+  return data ? render(data) : h('div.empty', h('p', 'Loading…'));
+}
+
+// paged renders a result of load that is a page. The URL parameter param holds its cursor.
+export const paged = (result, renderRows, whenEmpty, param = 'after') => loaded(result, data => [
+  data.warnings?.length > 0 && h('div.padded', data.warnings.map(text => notice('warn', text))),
+  data.total === 0 ? whenEmpty : [renderRows(data.rows), pager(data, param)],
+]);
+
+let searchTimer;
+
+export const searchBox = (placeholder, param = 'search', cursorParam = 'after') => h('input', {
+  type: 'search', name: param, placeholder, 'aria-label': placeholder, value: state.params[param] ?? '',
+  oninput: ({target: {value}}) => {
+    clearTimeout(searchTimer);
+    searchTimer = setTimeout(() => setParams({[param]: value, [cursorParam]: ''}), 200);
+  },
+});
+
+// select chooses the value of a URL parameter from [value, label] pairs.
+export const select = (param, label, options, onchange = value => setParams({[param]: value, after: ''})) => h('select',
+  {name: param, 'aria-label': label, onchange: e => onchange(e.target.value)},
+  options.map(([value, text]) => h('option', {value, selected: value === (state.params[param] ?? '')}, text)));
+
+export const mirrorOptions = () => state.overview.mirrors.map(m => [m.name, m.name]);

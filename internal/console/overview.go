@@ -1,0 +1,229 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"slices"
+	"strconv"
+	"time"
+
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// Mirror is what only the coordinator of a mirror knows.
+type Mirror struct {
+	Conflicts   []string      // source topics that are not mirrored because a local topic has the same name
+	OffsetsAge  time.Duration // time since group offsets were last copied, or -1
+	SourceError string        // why the latest refresh of the source's metadata failed; empty if it succeeded
+}
+
+// tallyRequest requests one tally for each of the topics, or for each mirror if there are none.
+type tallyRequest struct{ Topics []string }
+
+// tally sums up the partitions of a topic or a mirror.
+type tally struct {
+	Summary        protection.Summary
+	States         map[string]int
+	Records, Bytes int64
+	Mirror
+}
+
+// tallies holds tallies by the name of their topic or mirror.
+type tallies map[string]*tally
+
+func (ts tallies) get(name string) *tally {
+	if ts[name] == nil {
+		ts[name] = &tally{States: map[string]int{}, Mirror: Mirror{OffsetsAge: -1}}
+	}
+	return ts[name]
+}
+
+func (ts tallies) merge(other tallies) {
+	for name, o := range other {
+		t := ts.get(name)
+		t.Summary.Merge(o.Summary)
+		for state, n := range o.States {
+			t.States[state] += n
+		}
+		t.Records, t.Bytes = t.Records+o.Records, t.Bytes+o.Bytes
+		t.Mirror = Mirror{append(t.Conflicts, o.Conflicts...), max(t.OffsetsAge, o.OffsetsAge), cmp.Or(t.SourceError, o.SourceError)}
+	}
+}
+
+// each calls f for the requested topics, with the name of the tally that each belongs to.
+func (r tallyRequest) each(image *metadata.Image, f func(name string, t *metadata.Topic)) {
+	for _, name := range r.Topics {
+		if t := image.Topic(name); t != nil {
+			f(name, t)
+		}
+	}
+	if len(r.Topics) > 0 {
+		return
+	}
+	for _, t := range image.Topics() {
+		if t.Mirror != "" {
+			f(t.Mirror, t)
+		}
+	}
+}
+
+func (s share) tallies(r tallyRequest) tallies {
+	out := tallies{}
+	var tp messages.TopicPartition // reused, because passing it to Add moves it to the heap
+	r.each(s.image, func(name string, topic *metadata.Topic) {
+		t := out.get(name)
+		for i := range topic.Partitions {
+			if !s.covers(topic.Partitions[i].Leader) {
+				continue
+			}
+			tp = messages.TopicPartition{Topic: topic.Name, Partition: int32(i)}
+			p := s.describe(tp)
+			t.Summary.Add(&tp, p.Protection)
+			t.States[p.State]++
+			if p.Protection.Level != protection.FailedOver {
+				t.Records += p.EndOffset - p.StartOffset
+			}
+			t.Bytes += p.Bytes
+		}
+	})
+	return out
+}
+
+func (c *Console) localTallies(ctx context.Context, r tallyRequest) tallies {
+	s := c.localShare()
+	out := s.tallies(r)
+	if len(r.Topics) > 0 {
+		r.each(s.image, func(name string, t *metadata.Topic) {
+			out.get(name).OffsetsAge = c.cfg.Local.TopicOffsetsAge(t.Mirror, name)
+		})
+		return out
+	}
+	for _, m := range s.image.Mirrors() {
+		if coordinated, ok := c.cfg.Local.Mirror(ctx, m.Name); ok {
+			out.get(m.Name).Mirror = coordinated
+		}
+	}
+	return out
+}
+
+// label is a fixed name for [protection.Summary.Add].
+type label string
+
+func (l label) String() string { return string(l) }
+
+// clusterTallies merges the tallies of all nodes, and also returns the nodes that did not respond.
+func (c *Console) clusterTallies(ctx context.Context, image *metadata.Image, r tallyRequest) (tallies, []messages.NodeID) {
+	g := gather[tallies](ctx, c, image, request{Tallies: &r})
+	out := unreportedShare(image, g.nodes).tallies(r)
+	for _, response := range g.responses {
+		out.merge(response)
+	}
+	// While leadership moves, the nodes' images differ, so a partition may be in no node's share.
+	want := map[string]int{}
+	r.each(image, func(name string, t *metadata.Topic) { want[name] += len(t.Partitions) })
+	for name, n := range want {
+		for t := out.get(name); t.Summary.Partitions < n; {
+			t.Summary.Add(label("a partition that is changing its leader"), protection.Unreported())
+		}
+	}
+	return out, g.unreachable
+}
+
+// summaryRow holds the fields that topics and mirrors have in common.
+type summaryRow struct {
+	verdict
+	Partitions       int            `json:"partitions"`
+	States           map[string]int `json:"states"`
+	OffsetsAgeMillis int64          `json:"offsetsAgeMs"`
+}
+
+func (t *tally) row() summaryRow {
+	level, reason := t.Summary.Level()
+	return summaryRow{verdict{level, reason, t.Summary.Lag(), millis(t.Summary.RPO())}, t.Summary.Partitions, t.States, millis(t.OffsetsAge)}
+}
+
+type mirrorRow struct {
+	summaryRow
+	Name        string                   `json:"name"`
+	Source      string                   `json:"source"`
+	SourceError string                   `json:"sourceError"`
+	Topics      int                      `json:"topics"`
+	Levels      map[protection.Level]int `json:"levels"`  // number of partitions by level
+	Records     int64                    `json:"records"` // size of the copy in offsets, without the partitions that have failed over
+	Bytes       int64                    `json:"bytes"`   // counter of mirrored bytes; -1 if it would leave out a partition
+}
+
+type overview struct {
+	TimeMillis  int64             `json:"timeMs"`
+	ClusterID   string            `json:"clusterId"`
+	Node        messages.NodeID   `json:"node"`
+	Version     string            `json:"version"`
+	Bootstrap   string            `json:"bootstrap"` // the address to use in commands
+	Secured     bool              `json:"secured"`   // that address needs TLS or SASL settings
+	NotReady    string            `json:"notReady"`
+	Unreachable []messages.NodeID `json:"unreachable"`
+	Mirrors     []mirrorRow       `json:"mirrors"`
+}
+
+func (c *Console) overview(ctx context.Context) overview {
+	image := c.cfg.Metadata.Image()
+	o := overview{TimeMillis: c.cfg.Clock.Now().UnixMilli(), ClusterID: image.ClusterID(), Node: c.cfg.Node, Version: c.cfg.Version, Mirrors: []mirrorRow{}}
+	if n := image.Node(c.cfg.Node); n != nil && len(n.Endpoints) > 0 {
+		e := n.Endpoints[0]
+		o.Bootstrap, o.Secured = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port))), e.Protocol != "PLAINTEXT"
+	}
+	if err := c.cfg.Ready(ctx); err != nil {
+		o.NotReady = err.Error()
+	}
+	var all tallies
+	all, o.Unreachable = c.clusterTallies(ctx, image, tallyRequest{})
+	for _, m := range image.Mirrors() {
+		t := all.get(m.Name)
+		s := &t.Summary
+		s.AddMirror(slices.Compact(slices.Sorted(slices.Values(t.Conflicts))), t.OffsetsAge)
+		if t.States[""] > 0 {
+			t.Bytes = -1
+		}
+		o.Mirrors = append(o.Mirrors, mirrorRow{
+			summaryRow: t.row(), Name: m.Name, Source: m.Configs[config.BootstrapServers], SourceError: t.SourceError,
+			Topics: len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes,
+			Levels: map[protection.Level]int{
+				protection.AtRisk: s.AtRisk, protection.CatchingUp: s.CatchingUp, protection.FailedOver: s.FailedOver,
+				protection.Protected: s.Partitions - s.AtRisk - s.CatchingUp - s.FailedOver,
+			},
+		})
+	}
+	return o
+}
+
+type topicRow struct {
+	summaryRow
+	Topic   string `json:"topic"`
+	Mirror  string `json:"mirror"`
+	Desired string `json:"desired"`
+}
+
+func (c *Console) topics(ctx context.Context, f filter, after string) (page[topicRow], error) {
+	start, err := parseOffset(after)
+	if err != nil {
+		return page[topicRow]{}, err
+	}
+	image := c.cfg.Metadata.Image()
+	selected := slices.DeleteFunc(slices.Clone(image.Topics()), func(t *metadata.Topic) bool { return !f.selects(t) })
+	var r tallyRequest
+	p := pageAt(selected, start, func(t *metadata.Topic) topicRow {
+		r.Topics = append(r.Topics, t.Name)
+		return topicRow{Topic: t.Name, Mirror: t.Mirror, Desired: t.Desired.String()}
+	})
+	if len(p.Rows) > 0 {
+		all, _ := c.clusterTallies(ctx, image, r)
+		for i := range p.Rows {
+			p.Rows[i].summaryRow = all.get(p.Rows[i].Topic).row()
+		}
+	}
+	return p, nil
+}

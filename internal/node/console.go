@@ -1,0 +1,97 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"kagami/actors"
+	"kagami/cluster/bus"
+	"kagami/internal/console"
+	"kagami/messages"
+)
+
+func (n *Node) newConsole() *console.Console {
+	return console.New(console.Config{
+		Node: n.cfg.NodeID, Version: Version(), Local: consoleLocal{n}, Metadata: n.store, Ready: n.queries().Ready, Clock: n.clock,
+		Send: func(ctx context.Context, node messages.NodeID, request []byte) ([]byte, error) {
+			if node != n.cfg.NodeID && !n.members.IsLive(node) {
+				return nil, errNodeDead
+			}
+			return n.rpc.Request(ctx, node, actors.ConsoleActor, request)
+		},
+	})
+}
+
+// consoleLocal implements console.Local.
+type consoleLocal struct{ n *Node }
+
+func (l consoleLocal) Partitions() func(messages.TopicPartition) (console.Partition, bool) {
+	limits, now := l.n.mirroring.ProtectionLimits(), l.n.clock.Now()
+	return func(tp messages.TopicPartition) (console.Partition, bool) {
+		h := l.n.mirroring.Partitions.Get(tp)
+		r, err := l.n.replicas.Get(tp)
+		if h == nil || err != nil {
+			return console.Partition{}, false
+		}
+		status, health, log := h.Status(), h.Health(now), r.State()
+		p := console.Partition{
+			Protection: health.Protection(limits), Bytes: h.Lag().Snapshot().Bytes,
+			State: status.State.String(), SinceMillis: max(0, status.Since.UnixMilli()), Error: health.Cause, NeedsForce: status.Hold.NeedsOperator(),
+			Attempt: status.RetryAttempt, NextRetryMillis: max(0, status.NextRetry.UnixMilli()), LeaderEpoch: log.LeaderEpoch,
+			StartOffset: log.LogStart, EndOffset: log.End, SourceOffset: health.SourceOffset, LastKnownLag: health.SeenLag,
+			TruncatedRecords: status.TruncatedRecords, GapFrom: status.GapFrom, GapTo: status.GapTo,
+		}
+		if health.CompactionRisk {
+			p.Warning = messages.CompactionRiskWarning
+		}
+		return p, true
+	}
+}
+
+func (l consoleLocal) Mirror(ctx context.Context, name string) (console.Mirror, bool) {
+	if coordinator, _ := coordinatorOf(l.n.store.Image(), name); coordinator != l.n.cfg.NodeID {
+		return console.Mirror{}, false
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, sampleTimeout, messages.ErrTimedOut)
+	defer cancel()
+	status, _ := l.n.mirroring.Mirrors.Status(ctx, name) // the verdict does not depend on this status, which only adds a detail
+	return console.Mirror{Conflicts: l.n.mirroring.Conflicts(name), OffsetsAge: l.n.mirroring.OffsetsAge(name), SourceError: status.LastError}, true
+}
+
+func (l consoleLocal) TopicOffsetsAge(mirror, topic string) time.Duration {
+	return l.n.mirroring.Mirrors.TopicOffsetSyncAge(mirror, topic)
+}
+
+func (l consoleLocal) Groups(ctx context.Context) ([]console.Group, error) {
+	groups := l.n.startedGroups.Load()
+	if groups == nil {
+		return nil, fmt.Errorf("%w: the group coordinator has not started yet", bus.ErrNotReady)
+	}
+	listed, err := groups.List(ctx)
+	out := make([]console.Group, len(listed))
+	for i, g := range listed {
+		out[i] = console.Group{Name: g.Group, Type: g.Type, State: g.State, Members: g.Members, Offsets: g.Offsets, Node: l.n.cfg.NodeID}
+	}
+	return out, err
+}
+
+func (l consoleLocal) Quarantine() []messages.QuarantineEntry { return l.n.quarantine.List() }
+
+func (l consoleLocal) ReadStateLog(partition int32, offset int64) ([]byte, error) {
+	r, err := l.n.replicas.Leading(messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: partition}, messages.TopicID{})
+	if err != nil {
+		return nil, err
+	}
+	log, end := r.Log(), r.State().HighWatermark
+	if offset = max(offset, log.LogStart()); offset >= end {
+		return nil, nil
+	}
+	chunk, err := log.Read(offset, console.ChunkBytes, end, true)
+	if err != nil {
+		return nil, err
+	}
+	defer chunk.Release()
+	batches, err := chunk.ReadAll()
+	return append([]byte(nil), batches...), err // Release may reuse the chunk's buffer
+}

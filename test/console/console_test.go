@@ -1,0 +1,203 @@
+//go:build integration
+
+package console
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os/exec"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/test/nodetest"
+)
+
+func commitOffset(t *testing.T, cl *kgo.Client, group, topic string) {
+	t.Helper()
+	var offsets kadm.Offsets
+	offsets.AddOffset(topic, 0, 7, -1)
+	nodetest.Await(t, "an offset commit", func() error { return kadm.NewClient(cl).CommitAllOffsets(t.Context(), group, offsets) })
+}
+
+func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
+	t.Parallel()
+	src, dst := nodetest.Start(t, t.TempDir()), nodetest.Start(t, t.TempDir(), "kagami.admin.user=ops", "kagami.admin.password=secret-4711")
+	b := openBrowser(t, strings.Replace(dst.AdminURL(), "//", "//ops:secret-4711@", 1))
+	b.awaitText("#view", "No mirrors yet")
+	b.awaitText("#view", "kagami server --mirror-from HOST:9092")
+	b.checkLayouts("no-mirrors")
+
+	_, producer, _ := nodetest.Connect(t, src.Kafka())
+	mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
+	nodetest.CreateTopic(t, producer, "orders", 60, 30, nil)
+	nodetest.CreateTopic(t, producer, "payments.eu", 1, 12, nil)
+	commitOffset(t, producer, "billing", "orders")
+	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Kafka())}))
+	b.awaitText(".mirror.bad", "no topic is mirrored")
+	nodetest.StartTopics(t, mirrors, src, "m", "orders", "payments.eu")
+	b.awaitText(".mirror.good", "61 protected")
+	b.await(".throughput strong", "a throughput above 0", func(text string) bool {
+		nodetest.Produce(t, producer, "orders", 1)
+		return regexp.MustCompile(`^[1-9].*B/s$`).MatchString(text)
+	})
+	b.click("button", "Commands")
+	b.awaitText(".commands", "kagami failover --bootstrap-server "+dst.Kafka()+" --mirror m")
+	b.checkLayouts("healthy")
+
+	b.open("Topics")
+	b.await("tbody tr", "the age of group offsets", regexp.MustCompile(`(?s)^\s*orders\s+Protected\s+m\s+60\s.* ago.*payments`).MatchString)
+	b.checkLayouts("topics")
+	b.open("Partitions")
+	b.awaitText(".pager", "1–50 of 61")
+	b.click("button", "Next")
+	b.awaitText(".pager", "51–61 of 61")
+	b.awaitText("tbody tr:first-child", "orders-50")
+	b.click("button", "Previous")
+	b.awaitText(".pager", "1–50 of 61")
+	b.do(chromedp.SendKeys("input[name=search]", "PAY"))
+	b.awaitText(".pager", "1–1 of 1")
+	b.click("td .disclosure", "")
+	b.awaitText(".details", `--topics 'payments\.eu' --pause`)
+	b.checkLayouts("partitions")
+	b.open("Nodes")
+	b.awaitText("tbody", "PLAINTEXT://"+dst.Kafka())
+	b.checkLayouts("nodes")
+
+	b.open("Overview")
+	nodetest.Stop(t, src)
+	b.awaitText(".mirror.bad", "61 at risk")
+	b.awaitText(".lag strong", "–")
+	require.NotContains(t, strings.ToLower(b.text("body")), "protected")
+	b.checkLayouts("source-lost")
+
+	nodetest.StopTopics(t, mirrors, "orders", "payments.eu")
+	b.awaitText(".mirror.info", "accept writes")
+	b.checkLayouts("failed-over")
+
+	b.open("Audit")
+	b.awaitText(".replay .legend", "61 STOPPED")
+	b.do(chromedp.SendKeys("input[name=search]", "MIRRORING -> STOPPING"))
+	b.awaitText(".events .pager", "1–50 of 61")
+	b.click(".events button", "Next")
+	b.awaitText(".events .pager", "51–61 of 61")
+	evaluate[bool](b, `(location.hash = '#/audit?search=start+requested', true)`)
+	b.click(".events li button", "start requested")
+	b.await(".replay .legend", "states before the stop", func(text string) bool { return strings.Contains(text, "UNKNOWN") && !strings.Contains(text, "STOP") })
+	b.click("button", "Now")
+	b.awaitText(".replay .legend", "61 STOPPED")
+	b.open("Overview")
+	b.open("Audit")
+	b.awaitText(".replay .legend", "61 STOPPED")
+	b.checkLayouts("audit")
+}
+
+func TestConsoleShowsProgressOfThrottledCopy(t *testing.T) {
+	t.Parallel()
+	src, dst := nodetest.Start(t, t.TempDir()), nodetest.Start(t, t.TempDir(), "replica.fetch.max.bytes=1000", "kagami.fetch.window.max.bytes=0")
+	_, producer, _ := nodetest.Connect(t, src.Kafka())
+	mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
+	nodetest.CreateTopic(t, producer, "t", 1, 1000, nil)
+	// At this rate, the copy takes longer than the test may wait.
+	quotas, err := kadm.NewClient(producer).AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{
+		Entity: kadm.ClientQuotaEntity{{Type: "client-id"}}, Ops: []kadm.AlterClientQuotaOp{{Key: "consumer_byte_rate", Value: 500}},
+	}})
+	require.NoError(t, err)
+	require.NoError(t, quotas[0].Err)
+	require.NoError(t, mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Kafka())}))
+	nodetest.StartTopics(t, mirrors, src, "m", "t")
+	b := openBrowser(t, dst.AdminURL())
+	b.awaitText(".mirror.warn .progress", "of 1,000 records")
+	b.checkLayouts("catching-up")
+}
+
+func TestConsoleWithdrawsStatusWhenNodeStopsResponding(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	target, err := url.Parse(p.Dst.AdminURL())
+	require.NoError(t, err)
+	// The proxy also proves that the console works below a path prefix.
+	proxy := http.StripPrefix("/kagami", httputil.NewSingleHostReverseProxy(target))
+	var hang atomic.Bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if hang.Load() {
+			<-r.Context().Done()
+			return
+		}
+		proxy.ServeHTTP(w, r)
+	}))
+	t.Cleanup(server.Close)
+	b := openBrowser(t, server.URL+"/kagami/")
+	requireUnknown := func() {
+		t.Helper()
+		b.awaitText(".alerts", "This node is not responding")
+		require.NotContains(t, strings.ToLower(b.text("body")+b.text("title")), "protected")
+	}
+	b.awaitText(".mirror", "Protected")
+	hang.Store(true)
+	requireUnknown()
+	b.checkLayouts("node-lost")
+	hang.Store(false)
+	b.open("Topics")
+	b.awaitText("tbody", "Protected")
+	nodetest.Stop(t, p.Dst)
+	requireUnknown()
+}
+
+func TestConsoleShowsHostileTextLiterally(t *testing.T) {
+	t.Parallel()
+	const hostile = `<img src=x onerror=window.pwned=1>"'</td><script>window.pwned=1</script>$(id)`
+	p := nodetest.StartPair(t)
+	b := openBrowser(t, p.Dst.AdminURL())
+	requireLiteral := func(selector, scene string) {
+		t.Helper()
+		b.awaitText(selector, hostile)
+		require.False(t, evaluate[bool](b, `'pwned' in window || document.querySelector('main img, main script') !== null`))
+		b.checkLayouts(scene)
+	}
+
+	for _, group := range []string{hostile, "evil\u202egnp.exe", strings.Repeat("long", 100)} {
+		commitOffset(t, p.SrcClient, group, "t")
+	}
+	b.open("Groups")
+	b.awaitText("tbody", `evil\u202egnp.exe`)
+	requireLiteral("tbody", "groups")
+
+	var offsets kadm.Offsets
+	offsets.AddOffset("t", 0, 30, -1)
+	_, err := kadm.NewClient(p.SrcClient).DeleteRecords(t.Context(), offsets)
+	require.NoError(t, err)
+	b.open("Quarantine")
+	b.awaitText("tbody", "source-deleted")
+	b.click("td .disclosure", "")
+	b.awaitText(".details", "kagami quarantine export --bootstrap-server "+p.Dst.Kafka()+" --id ")
+	b.checkLayouts("quarantine")
+
+	// The path of a missing trust store appears in the errors, and the client ID in the audit trail.
+	cl := nodetest.Dial(t, p.Dst.Kafka(), client.MaxVersions(), kgo.ClientID(hostile))
+	result := nodetest.AlterMirror(t, cl, "m", map[string]*string{"security.protocol": new("SSL"), "ssl.truststore.location": new("/" + hostile)})
+	require.Zero(t, result.ErrorCode, "%v", result.ErrorMessage)
+	b.open("Overview")
+	requireLiteral(".mirror.bad", "hostile-overview")
+	b.open("Partitions")
+	requireLiteral("tbody", "hostile-partitions")
+	b.open("Audit")
+	b.awaitText(".events", "<script>window.pwned=1</script>")
+	b.checkLayouts("hostile-audit")
+	evaluate[bool](b, `(location.hash = '#/audit?mirror=' + encodeURIComponent(%q), true)`, hostile)
+	requireLiteral(".events .notice", "hostile-url")
+
+	word := evaluate[string](b, `import('./console/format.js').then(m => m.shellWord(%q))`, hostile)
+	out, err := exec.CommandContext(t.Context(), "sh", "-c", "printf %s "+word).Output()
+	require.NoError(t, err)
+	require.Equal(t, hostile, string(out))
+}
