@@ -22,9 +22,10 @@ build:
 	$(GO) build -ldflags '-X kagami/internal/node.version=$(VERSION)' -o $(BIN)/ ./cmd/kagami
 	@for tool in $(TOOLS); do ln -sf kagami $(BIN)/$$tool && ln -sf kagami $(BIN)/$$tool.sh; done
 
-## run: one node with no configuration: Kafka on :9094, admin on :9644, data in ./data
+## run: one node with no configuration: Kafka on :9094, admin on :9644, data in ./data.
+##      FROM=HOST:9092 mirrors that cluster, and TOPICS=PATTERNS selects its topics.
 run: build
-	$(BIN)/kagami server
+	$(BIN)/kagami server $(if $(FROM),--mirror-from '$(FROM)') $(if $(TOPICS),--topics '$(value TOPICS)')
 
 ## demo: mirror, fail over and fail back between two local clusters. SOURCE=kafka uses Apache Kafka
 ##       as the source. NODES=3 mirrors into three nodes and kills one of them. LIVE=1 keeps mirroring

@@ -219,7 +219,10 @@ func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.Pro
 func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.Topic) error {
 	switch {
 	case !s.allowed(r, OpWrite, KindTopic, t.Name):
-		return messages.ErrTopicNotAuthorized
+		if !s.allowed(r, OpDescribe, KindTopic, t.Name) { // A client that sent a topic ID must not learn the name.
+			return messages.ErrTopicNotAuthorized
+		}
+		return r.denied(OpWrite, KindTopic, t.Name)
 	case req.Acks < acksAll || req.Acks > acksLeader:
 		return kafkaError(kerr.InvalidRequiredAcks, "")
 	case req.Version < produceBatchV2:

@@ -58,12 +58,12 @@ func (s *Server) findCoordinator(ctx context.Context, r *request, req *kmsg.Find
 	switch {
 	case req.CoordinatorType == coordinatorGroup:
 		if !s.allowed(r, OpDescribe, KindGroup, key) {
-			return nil, messages.ErrGroupNotAuthorized
+			return nil, r.denied(OpDescribe, KindGroup, key)
 		}
 		return s.coordinatorForKey(ctx, r, messages.ConsumerOffsetsTopic, config.OffsetsTopicPartitions, key)
 	case req.CoordinatorType == coordinatorTransaction:
 		if !s.allowed(r, OpDescribe, KindTxn, key) {
-			return nil, messages.ErrTxnNotAuthorized
+			return nil, r.denied(OpDescribe, KindTxn, key)
 		}
 		return s.coordinatorForKey(ctx, r, messages.TransactionStateTopic, config.TransactionTopicPartitions, key)
 	case req.CoordinatorType != wire.CoordinatorTypeClusterMirror:
@@ -71,7 +71,7 @@ func (s *Server) findCoordinator(ctx context.Context, r *request, req *kmsg.Find
 	case req.Version < coordinatorMirrorSince:
 		return nil, fmt.Errorf("%w: coordinator type %d needs version %d", messages.ErrInvalidRequest, req.CoordinatorType, coordinatorMirrorSince)
 	case !s.allowedCluster(r, OpClusterAction):
-		return nil, messages.ErrClusterNotAuthorized
+		return nil, r.deniedCluster(OpClusterAction)
 	}
 	if err := messages.CheckMirrorName(key); err != nil {
 		return nil, fmt.Errorf("%w: %w", messages.ErrInvalidRequest, err)

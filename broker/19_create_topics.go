@@ -86,7 +86,7 @@ func (s *Server) validateNewTopic(r *request, t *kmsg.CreateTopicsRequestTopic, 
 	case times > 1:
 		return nt, fmt.Errorf("%w: topic %q is named %d times", messages.ErrInvalidRequest, t.Topic, times)
 	case !s.allowedCluster(r, OpCreate) && !s.allowed(r, OpCreate, KindTopic, t.Topic):
-		return nt, messages.ErrTopicNotAuthorized
+		return nt, r.denied(OpCreate, KindTopic, t.Topic)
 	case t.Topic == messages.ClusterMetadataTopic:
 		return nt, fmt.Errorf("%w: %s cannot be created by clients", messages.ErrInvalidRequest, t.Topic)
 	case messages.IsInternalTopic(t.Topic):

@@ -26,7 +26,7 @@ func (s *Server) createMirror(ctx context.Context, r *request, req *wire.CreateC
 		return err
 	}
 	if !s.allowed(r, OpCreate, KindClusterMirror, req.MirrorName) {
-		return messages.ErrMirrorNotAuthorized
+		return r.denied(OpCreate, KindClusterMirror, req.MirrorName)
 	}
 	if err := messages.CheckMirrorName(req.MirrorName); err != nil {
 		return err

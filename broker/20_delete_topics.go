@@ -104,11 +104,14 @@ func (s *Server) topicToDelete(r *request, img *metadata.Image, wanted *kmsg.Del
 	all := s.allowedCluster(r, OpDelete) // as in Kafka, DELETE on the cluster permits deleting any topic
 	switch {
 	case !all && !s.allowed(r, OpDescribe, KindTopic, name):
-		return nil, messages.ErrTopicNotAuthorized
+		if wanted.Topic == nil { // The client must not learn the name.
+			return nil, messages.ErrTopicNotAuthorized
+		}
+		return nil, r.denied(OpDelete, KindTopic, name)
 	case t == nil:
 		return nil, messages.ErrUnknownTopicOrPartition
 	case !all && !s.allowed(r, OpDelete, KindTopic, name):
-		return nil, messages.ErrTopicNotAuthorized
+		return nil, r.denied(OpDelete, KindTopic, name)
 	case messages.IsInternalTopic(name):
 		return nil, fmt.Errorf("%w: %s is internal", messages.ErrInvalidTopic, name)
 	}

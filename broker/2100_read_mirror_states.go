@@ -50,7 +50,7 @@ func (s *Server) checkInterBrokerAccess(r *request) error {
 		return err
 	}
 	if !s.allowedCluster(r, OpClusterAction) {
-		return messages.ErrClusterNotAuthorized
+		return r.deniedCluster(OpClusterAction)
 	}
 	return nil
 }

@@ -46,7 +46,7 @@ func (s *Server) planStart(ctx context.Context, r *request, req *wire.PlanMirror
 		return nil, err
 	}
 	if !s.allowed(r, OpDescribe, KindClusterMirror, req.MirrorName) {
-		return nil, messages.ErrMirrorNotAuthorized
+		return nil, r.denied(OpDescribe, KindClusterMirror, req.MirrorName)
 	}
 	if s.image().Mirror(req.MirrorName) == nil {
 		return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.MirrorName)

@@ -52,7 +52,7 @@ func (s *Server) handleListQuarantine(_ context.Context, r *request) reply {
 func (s *Server) checkQuarantineAccess(r *request, op Operation, topic string) error {
 	switch {
 	case !s.allowed(r, op, KindTopic, topic):
-		return messages.ErrTopicNotAuthorized
+		return r.denied(op, KindTopic, topic)
 	case s.image().Topic(topic) == nil:
 		return messages.ErrUnknownTopicOrPartition
 	default:

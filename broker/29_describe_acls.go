@@ -59,7 +59,7 @@ func (s *Server) checkACLAccess(r *request, op Operation) error {
 	case s.noAuthorizer:
 		return messages.ErrSecurityDisabled
 	case !s.allowedCluster(r, op):
-		return messages.ErrClusterNotAuthorized
+		return r.deniedCluster(op)
 	default:
 		return nil
 	}

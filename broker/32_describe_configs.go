@@ -60,7 +60,7 @@ func (s *Server) lookUpResourceConfigs(r *request, res *kmsg.DescribeConfigsRequ
 	switch messages.ResourceType(res.ResourceType) {
 	case messages.ResourceTopic:
 		if !s.allowed(r, OpDescribeConfigs, KindTopic, res.ResourceName) {
-			return resourceConfigs{}, messages.ErrTopicNotAuthorized
+			return resourceConfigs{}, r.denied(OpDescribeConfigs, KindTopic, res.ResourceName)
 		}
 		if err := messages.CheckTopicName(res.ResourceName); err != nil {
 			return resourceConfigs{}, err
@@ -72,7 +72,7 @@ func (s *Server) lookUpResourceConfigs(r *request, res *kmsg.DescribeConfigsRequ
 		return resourceConfigs{set: config.Topic(), own: []config.Layer{{Source: config.SourceTopic, Values: t.Configs}}, node: s.brokerConfigLayers(img)}, nil
 	case messages.ResourceBroker:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
-			return resourceConfigs{}, messages.ErrClusterNotAuthorized
+			return resourceConfigs{}, r.deniedCluster(OpDescribeConfigs)
 		}
 		switch res.ResourceName {
 		case "":
@@ -84,7 +84,7 @@ func (s *Server) lookUpResourceConfigs(r *request, res *kmsg.DescribeConfigsRequ
 		}
 	case messages.ResourceClusterMirror:
 		if !s.allowed(r, OpDescribeConfigs, KindClusterMirror, res.ResourceName) {
-			return resourceConfigs{}, messages.ErrMirrorNotAuthorized
+			return resourceConfigs{}, r.denied(OpDescribeConfigs, KindClusterMirror, res.ResourceName)
 		}
 		if err := s.checkMirroringEnabled(); err != nil {
 			return resourceConfigs{}, err
@@ -98,7 +98,7 @@ func (s *Server) lookUpResourceConfigs(r *request, res *kmsg.DescribeConfigsRequ
 		return s.loggerConfigs(r, res.ResourceName)
 	case messages.ResourceGroup:
 		if !s.allowed(r, OpDescribeConfigs, KindGroup, res.ResourceName) {
-			return resourceConfigs{}, messages.ErrGroupNotAuthorized
+			return resourceConfigs{}, r.denied(OpDescribeConfigs, KindGroup, res.ResourceName)
 		}
 		if res.ResourceName == "" {
 			return resourceConfigs{}, fmt.Errorf("%w: empty group name", messages.ErrInvalidRequest)
@@ -106,7 +106,7 @@ func (s *Server) lookUpResourceConfigs(r *request, res *kmsg.DescribeConfigsRequ
 		return resourceConfigs{set: config.Group(), own: []config.Layer{{Source: config.SourceGroup, Values: img.GroupConfigs()[res.ResourceName]}}, node: s.brokerConfigLayers(img)}, nil
 	case messages.ResourceClientMetrics:
 		if !s.allowedCluster(r, OpDescribeConfigs) {
-			return resourceConfigs{}, messages.ErrClusterNotAuthorized
+			return resourceConfigs{}, r.deniedCluster(OpDescribeConfigs)
 		}
 		if res.ResourceName == "" {
 			return resourceConfigs{}, fmt.Errorf("%w: empty client metrics subscription name", messages.ErrInvalidRequest)
@@ -121,7 +121,7 @@ func (s *Server) lookUpResourceConfigs(r *request, res *kmsg.DescribeConfigsRequ
 func (s *Server) loggerConfigs(r *request, name string) (resourceConfigs, error) {
 	switch {
 	case !s.allowedCluster(r, OpDescribeConfigs):
-		return resourceConfigs{}, messages.ErrClusterNotAuthorized
+		return resourceConfigs{}, r.deniedCluster(OpDescribeConfigs)
 	case name != strconv.Itoa(int(s.cfg.NodeID)):
 		return resourceConfigs{}, fmt.Errorf("%w: node %d cannot describe the loggers of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, name)
 	case s.cfg.LogLevel == nil:

@@ -75,7 +75,7 @@ func (s *Server) alterConfigs(ctx context.Context, r *request, cmd messages.Alte
 func (s *Server) alterLogger(r *request, c messages.ResourceChange, validateOnly bool) error {
 	switch {
 	case !s.allowedCluster(r, OpAlterConfigs):
-		return messages.ErrClusterNotAuthorized
+		return r.deniedCluster(OpAlterConfigs)
 	case c.Name != strconv.Itoa(int(s.cfg.NodeID)):
 		return fmt.Errorf("%w: node %d cannot alter the loggers of node %q", messages.ErrInvalidRequest, s.cfg.NodeID, c.Name)
 	}
@@ -104,7 +104,7 @@ func (s *Server) checkAlterConfigs(r *request, c messages.ResourceChange) error 
 	switch c.Type {
 	case messages.ResourceTopic:
 		if !s.allowed(r, OpAlterConfigs, KindTopic, c.Name) {
-			return messages.ErrTopicNotAuthorized
+			return r.denied(OpAlterConfigs, KindTopic, c.Name)
 		}
 		if c.Name == "" {
 			return fmt.Errorf("%w: empty topic name; use broker configs to change topic defaults", messages.ErrInvalidRequest)
@@ -114,11 +114,11 @@ func (s *Server) checkAlterConfigs(r *request, c messages.ResourceChange) error 
 		}
 	case messages.ResourceBroker:
 		if !s.allowedCluster(r, OpAlterConfigs) {
-			return messages.ErrClusterNotAuthorized
+			return r.deniedCluster(OpAlterConfigs)
 		}
 	case messages.ResourceClusterMirror:
 		if !s.allowed(r, OpAlterConfigs, KindClusterMirror, c.Name) {
-			return messages.ErrMirrorNotAuthorized
+			return r.denied(OpAlterConfigs, KindClusterMirror, c.Name)
 		}
 		if err := s.checkMirroringEnabled(); err != nil {
 			return err
@@ -128,11 +128,11 @@ func (s *Server) checkAlterConfigs(r *request, c messages.ResourceChange) error 
 		}
 	case messages.ResourceGroup:
 		if !s.allowed(r, OpAlterConfigs, KindGroup, c.Name) {
-			return messages.ErrGroupNotAuthorized
+			return r.denied(OpAlterConfigs, KindGroup, c.Name)
 		}
 	case messages.ResourceClientMetrics:
 		if !s.allowedCluster(r, OpAlterConfigs) {
-			return messages.ErrClusterNotAuthorized
+			return r.deniedCluster(OpAlterConfigs)
 		}
 	case messages.ResourceBrokerLogger:
 		return fmt.Errorf("%w: use IncrementalAlterConfigs to change log levels", messages.ErrInvalidRequest)

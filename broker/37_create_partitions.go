@@ -34,7 +34,7 @@ func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 		case times[t.Topic] > 1:
 			items[i].Err = fmt.Errorf("%w: topic %q is named %d times", messages.ErrInvalidRequest, t.Topic, times[t.Topic])
 		case !s.allowed(r, OpAlter, KindTopic, t.Topic):
-			items[i].Err = messages.ErrTopicNotAuthorized
+			items[i].Err = r.denied(OpAlter, KindTopic, t.Topic)
 		case img.Topic(t.Topic) == nil:
 			items[i].Err = messages.ErrUnknownTopicOrPartition
 		case messages.IsInternalTopic(t.Topic):

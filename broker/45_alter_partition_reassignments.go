@@ -22,7 +22,7 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 	resp := kmsg.NewPtrAlterPartitionAssignmentsResponse()
 	resp.Version, resp.AllowReplicationFactorChange = req.Version, req.AllowReplicationFactorChange
 	if !s.allowedCluster(r, OpAlter) {
-		err := messages.ErrClusterNotAuthorized
+		err := r.deniedCluster(OpAlter)
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}

@@ -21,7 +21,7 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 	resp := kmsg.NewPtrListPartitionReassignmentsResponse()
 	resp.Version = req.Version
 	if !s.allowedCluster(r, OpDescribe) {
-		err := messages.ErrClusterNotAuthorized
+		err := r.deniedCluster(OpDescribe)
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}

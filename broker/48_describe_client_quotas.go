@@ -21,7 +21,7 @@ func (s *Server) handleDescribeClientQuotas(_ context.Context, r *request) reply
 	resp.Version = req.Version
 	err := checkQuotaFilter(req)
 	if !s.allowedCluster(r, OpDescribeConfigs) {
-		err = messages.ErrClusterNotAuthorized
+		err = r.deniedCluster(OpDescribeConfigs)
 	}
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)

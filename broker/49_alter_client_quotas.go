@@ -24,7 +24,7 @@ func (s *Server) handleAlterClientQuotas(ctx context.Context, r *request) reply 
 	for i, e := range req.Entries {
 		entry, err := parseQuotaEntry(e)
 		if !s.allowedCluster(r, OpAlterConfigs) {
-			err = messages.ErrClusterNotAuthorized
+			err = r.deniedCluster(OpAlterConfigs)
 		}
 		if items[i].Err = err; err == nil {
 			sent = append(sent, i)

@@ -19,7 +19,8 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 	resp := kmsg.NewPtrDescribeUserSCRAMCredentialsResponse()
 	resp.Version = req.Version
 	if !s.allowedCluster(r, OpDescribe) {
-		resp.ErrorCode, resp.ErrorMessage = r.errorCode(messages.ErrClusterNotAuthorized), errorText(messages.ErrClusterNotAuthorized)
+		err := r.deniedCluster(OpDescribe)
+		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		for _, u := range req.Users {
 			rr := kmsg.NewDescribeUserSCRAMCredentialsResponseResult()
 			rr.User, rr.ErrorCode, rr.ErrorMessage = u.Name, resp.ErrorCode, resp.ErrorMessage

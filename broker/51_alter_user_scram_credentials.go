@@ -37,7 +37,7 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 	}
 	switch {
 	case !s.allowedCluster(r, OpAlter):
-		failAll(items, messages.ErrClusterNotAuthorized)
+		failAll(items, r.deniedCluster(OpAlter))
 	case len(sent) > 0:
 		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
 	}

@@ -32,7 +32,7 @@ func (s *Server) handleUpdateFeatures(ctx context.Context, r *request) reply {
 	var err error
 	switch {
 	case !s.allowedCluster(r, OpAlter):
-		err = messages.ErrClusterNotAuthorized
+		err = r.deniedCluster(OpAlter)
 	case len(cmd.Updates) == 0:
 	default:
 		out := s.submitToController(ctx, r, millis(req.TimeoutMillis), cmd)

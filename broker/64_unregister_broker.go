@@ -7,7 +7,6 @@ package broker
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -18,7 +17,7 @@ func (s *Server) handleUnregisterBroker(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.UnregisterBrokerRequest)
 	resp := kmsg.NewPtrUnregisterBrokerResponse()
 	resp.Version = req.Version
-	err := fmt.Errorf("%w: %s", messages.ErrClusterNotAuthorized, r.requester.Principal)
+	err := r.deniedCluster(OpAlter)
 	if s.allowed(r, OpAlter, KindCluster, ClusterResourceName) {
 		err = s.submitToController(ctx, r, 0, messages.UnregisterNode{ID: messages.NodeID(req.BrokerID)}).Err
 	}

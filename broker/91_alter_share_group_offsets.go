@@ -55,7 +55,7 @@ func (s *Server) checkShareGroupAccess(r *request, op Operation, group string) e
 	case group == "":
 		return messages.ErrInvalidGroupID
 	case !s.allowed(r, op, KindGroup, group):
-		return messages.ErrGroupNotAuthorized
+		return r.denied(op, KindGroup, group)
 	}
 	return nil
 }

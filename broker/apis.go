@@ -130,6 +130,7 @@ func adminAndMirrorAPIs() []api {
 		mirrorAPI(wire.KeyListQuarantine, (*Server).handleListQuarantine),
 		mirrorAPI(wire.KeyReadQuarantine, (*Server).handleReadQuarantine),
 		mirrorAPI(wire.KeyDropQuarantine, (*Server).handleDropQuarantine),
+		mirrorAPI(wire.KeyCheckMirrorSource, (*Server).handleCheckMirrorSource),
 	}
 }
 

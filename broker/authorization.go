@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"fmt"
+
 	"go.uber.org/zap"
 
 	"kagami/messages"
@@ -12,6 +14,27 @@ func (s *Server) allowed(r *request, op Operation, kind ResourceKind, name strin
 		r.log.Debug("authorization denied", zap.String("api", r.api.name), zap.String(messages.FieldPrincipal, r.requester.Principal), zap.Stringer("operation", op), zap.Stringer("resource_type", kind), zap.String("resource", name))
 	}
 	return ok
+}
+
+// denied returns the error for a client that lacks a permission. The message names the missing
+// ACL, so the client must already know the resource's name.
+func (r *request) denied(op Operation, kind ResourceKind, name string) error {
+	err, resource := messages.ErrClusterNotAuthorized, "the cluster"
+	switch kind { //nolint:exhaustive // The other kinds have no error message in any response.
+	case KindTopic:
+		err, resource = messages.ErrTopicNotAuthorized, fmt.Sprintf("topic %q", name)
+	case KindGroup:
+		err, resource = messages.ErrGroupNotAuthorized, fmt.Sprintf("group %q", name)
+	case KindTxn:
+		err, resource = messages.ErrTxnNotAuthorized, fmt.Sprintf("transactional ID %q", name)
+	case KindClusterMirror:
+		err, resource = messages.ErrMirrorNotAuthorized, fmt.Sprintf("mirror %q", name)
+	}
+	return fmt.Errorf("%w: %s needs %s on %s", err, r.requester.Principal, op, resource)
+}
+
+func (r *request) deniedCluster(op Operation) error {
+	return r.denied(op, KindCluster, ClusterResourceName)
 }
 
 func (s *Server) allowedCluster(r *request, op Operation) bool {

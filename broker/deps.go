@@ -107,11 +107,13 @@ type Mirrors interface {
 	Recover(ctx context.Context, request messages.RecoverMirrorTopics) []messages.Item
 }
 
-// Planner performs dry runs of StartMirrorTopics.
+// Planner predicts the effects of mirroring without changing anything.
 type Planner interface {
 	// PlanStart reports what starting to mirror would truncate from each partition that matches
 	// the patterns. It omits partitions that another node leads.
 	PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error)
+	// CheckSource tests whether this node, whose data directory is dir, can mirror from a source.
+	CheckSource(ctx context.Context, check messages.SourceCheck, dir LogDir) ([]messages.Finding, error)
 }
 
 // Quarantine is this node's store of the records that mirroring removed from partitions.

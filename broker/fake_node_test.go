@@ -398,6 +398,10 @@ func (fn *fakeNode) Describe(_ context.Context, mirror string) ([]MirrorPartitio
 	return out, nil
 }
 
+func (fn *fakeNode) CheckSource(context.Context, messages.SourceCheck, LogDir) ([]messages.Finding, error) {
+	return []messages.Finding{{Check: "source", Status: messages.CheckOK}}, nil
+}
+
 func (fn *fakeNode) PlanStart(context.Context, messages.StartMirrorTopics) ([]messages.PlannedStart, error) {
 	return fn.planned, fn.planErr
 }

@@ -16,7 +16,7 @@ func callGroupCoordinator[A groups.Response](ctx context.Context, s *Server, r *
 	if s.allowed(r, op, KindGroup, req.GroupID()) {
 		a = s.deps.Groups.Handle(ctx, r.disconnected, req)
 	} else {
-		a = groups.ErrorResponse(req, fmt.Errorf("%w: group %q", messages.ErrGroupNotAuthorized, req.GroupID()))
+		a = groups.ErrorResponse(req, r.denied(op, KindGroup, req.GroupID()))
 	}
 	out, ok := a.(A)
 	if !ok {

@@ -26,11 +26,11 @@ func (s *Server) checkMirrorChange(r *request, mirror string, topics []messages.
 		return err
 	}
 	if !s.allowed(r, OpAlter, KindClusterMirror, mirror) {
-		return messages.ErrMirrorNotAuthorized
+		return r.denied(OpAlter, KindClusterMirror, mirror)
 	}
 	for _, t := range topics {
 		if !s.allowed(r, OpAlterConfigs, KindTopic, t.Name) {
-			return fmt.Errorf("%w: topic %q: ALTER_CONFIGS on it is needed", messages.ErrTopicNotAuthorized, t.Name)
+			return r.denied(OpAlterConfigs, KindTopic, t.Name)
 		}
 	}
 	if s.image().Mirror(mirror) == nil {
@@ -44,7 +44,7 @@ func (s *Server) checkMirrorChange(r *request, mirror string, topics []messages.
 func (s *Server) checkForcePermission(r *request, force bool, topics []messages.MirrorTopic) error {
 	for _, t := range topics {
 		if force && !s.allowed(r, OpDelete, KindTopic, t.Name) {
-			return fmt.Errorf("%w: topic %q: --force needs DELETE on it", messages.ErrTopicNotAuthorized, t.Name)
+			return fmt.Errorf("%w to use --force", r.denied(OpDelete, KindTopic, t.Name))
 		}
 	}
 	return nil

@@ -131,6 +131,8 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 		req.MirrorName, req.Topics = "m", []wire.RecoverMirrorTopicsRequestTopicData{{TopicName: "copy"}}
 	case *wire.DeleteClusterMirrorRequest:
 		req.MirrorName = "m2"
+	case *wire.CheckMirrorSourceRequest:
+		req.MirrorName = "m"
 	case *wire.PlanMirrorStartRequest:
 		req.MirrorName, req.IncludePatterns = "m", []string{".*"}
 	case *wire.ReadMirrorStatesRequest:

@@ -33,7 +33,7 @@ func callTxnCoordinator[A txns.Response](ctx context.Context, s *Server, r *requ
 	if s.allowed(r, op, KindTxn, req.TransactionalID()) {
 		a = s.deps.Transactions.Handle(ctx, req)
 	} else {
-		a = txns.ErrorResponse(req, fmt.Errorf("%w: transactional id %q", messages.ErrTxnNotAuthorized, req.TransactionalID()))
+		a = txns.ErrorResponse(req, r.denied(op, KindTxn, req.TransactionalID()))
 	}
 	out, ok := a.(A)
 	if !ok {

@@ -78,7 +78,9 @@ func (c *Client) request(ctx context.Context, req kmsg.Request, extractError fun
 func (c *Client) retry(ctx context.Context, req kmsg.Request, send func() (kmsg.Response, error), extractError func(kmsg.Response) (int16, *string)) (kmsg.Response, error) {
 	for attempt := 1; ; attempt++ {
 		resp, err := send()
-		if err != nil {
+		if err = ExplainUnsupported(req, err); errors.Is(err, ErrNoMirroring) {
+			return nil, err
+		} else if err != nil {
 			return nil, fmt.Errorf("send %s: %w", wire.KeyName(req.Key()), err)
 		}
 		n, text := extractError(resp)

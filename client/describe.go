@@ -120,6 +120,8 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	var topErr error
 	for _, a := range responses {
 		switch {
+		case errors.Is(a.err, ErrNoMirroring):
+			return nil, a.err
 		case a.err != nil:
 			d.Unreachable = append(d.Unreachable, NodeError{a.broker.NodeID, fmt.Sprintf("%s:%d", a.broker.Host, a.broker.Port), a.err})
 		case a.resp.ErrorCode != 0:
@@ -132,7 +134,7 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 		return nil, topErr
 	}
 	if len(responses) == 0 {
-		return nil, errors.New("describe mirrors: the cluster lists no brokers; retry when it has started")
+		return nil, fmt.Errorf("describe mirrors: %w", errNoBrokers)
 	}
 	if len(d.Unreachable) == len(responses) {
 		return nil, fmt.Errorf("describe mirrors: no node responded: %w", d.Unreachable[0].Err)
@@ -182,6 +184,9 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		m := &resp.Mirrors[i]
 		existing := d.Mirrors[m.MirrorName]
 		err := wire.ErrorForCode(m.ErrorCode, "")
+		if m.ErrorCode == wire.CodeClusterMirrorAuthorizationFailed { // The response has no message for each mirror.
+			err = wire.ErrorForCode(m.ErrorCode, fmt.Sprintf("%v: DESCRIBE on mirror %q is needed", messages.ErrMirrorNotAuthorized, m.MirrorName))
+		}
 		if existing == nil {
 			existing = &DescribedMirror{Name: m.MirrorName, Err: err, AuthorizedOperations: m.AuthorizedOperations, OffsetsAge: -1}
 			d.Mirrors[m.MirrorName] = existing

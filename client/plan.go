@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -47,7 +48,7 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 			defer cancel()
 			req := wire.NewPtrPlanMirrorStartRequest()
 			req.MirrorName, req.IncludePatterns, req.ExcludePatterns, req.Force = mirror, opts.IncludePatterns, opts.ExcludePatterns, opts.Force
-			responses[i].resp, responses[i].err = req.RequestWith(ctx, c.kgo.Broker(int(b.NodeID)))
+			responses[i].resp, responses[i].err = req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(b.NodeID))})
 			if responses[i].err != nil && ctx.Err() != nil {
 				responses[i].err = context.Cause(ctx)
 			}
@@ -58,6 +59,9 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	var refused error // A node's top-level error, which is returned only if no node reports any partition.
 	for i, a := range responses {
 		b := meta.Brokers[i]
+		if errors.Is(a.err, ErrNoMirroring) {
+			return nil, a.err
+		}
 		if a.err != nil {
 			plan.Unreachable = append(plan.Unreachable, NodeError{b.NodeID, fmt.Sprintf("%s:%d", b.Host, b.Port), a.err})
 			continue

@@ -59,9 +59,10 @@ type DamagedEntry struct {
 // caller is authorized to describe.
 func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine, error) {
 	list := func(ctx context.Context, to kmsg.Requestor) (*wire.ListQuarantineResponse, error) {
-		resp, err := (&wire.ListQuarantineRequest{Topic: topic}).RequestWith(ctx, to)
+		req := &wire.ListQuarantineRequest{Topic: topic}
+		resp, err := req.RequestWith(ctx, to)
 		if err != nil {
-			return nil, err
+			return nil, ExplainUnsupported(req, err)
 		}
 		return resp, topLevelError(resp.ErrorCode, resp.ErrorMessage)
 	}
@@ -114,7 +115,8 @@ func (b retryingBroker) Request(ctx context.Context, req kmsg.Request) (kmsg.Res
 	if resp, err := b.broker.Request(ctx, req); err == nil {
 		return resp, nil
 	}
-	return b.broker.Request(ctx, req)
+	resp, err := b.broker.Request(ctx, req)
+	return resp, ExplainUnsupported(req, err)
 }
 
 func (e QuarantineEntry) withCopy(node int32, add messages.QuarantineEntry) QuarantineEntry {

@@ -105,7 +105,7 @@ func rootCommand() *cobra.Command {
 		}
 	}
 	addGroup("Run", serverCommand(), demoCommand())
-	addGroup("Mirror", verifyCommand(), auditCommand(), quarantineCommand())
+	addGroup("Mirror", checkCommand(), verifyCommand(), auditCommand(), quarantineCommand())
 	addGroup("Cluster", queryCommand(), clusterCommand(), secretsCommand())
 	addGroup("Kafka tools (also installed under their own names)", kafkaToolCommands()...)
 	root.AddCommand(versionCommand(), manCommand())

@@ -14,28 +14,48 @@ import (
 	"kagami/internal/clock"
 	"kagami/internal/logdedup"
 	"kagami/internal/node"
+	"kagami/messages"
 	"kagami/persistence"
 )
 
 func serverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "server", Short: "Run a node", Args: noArgs,
-		Example: "  kagami server\n  kagami server --config server.properties --set log.dirs=/var/lib/kagami",
+		Example: "  kagami server\n  kagami server --mirror-from kafka:9092 --topics 'orders.*'\n  kagami server --config server.properties --set log.dirs=/var/lib/kagami",
 	}
 	file := cmd.Flags().String("config", "", "properties `FILE` with the node's settings")
 	overrides := cmd.Flags().StringArray("set", nil, "`KEY=VALUE` that overrides the file; may be repeated")
+	o := addMirrorOptions(cmd, "mirror-from", "`HOST:PORT` of a cluster to mirror; safe to repeat at every start and on every node")
+	fromEnvironment(cmd, "mirror-from", "mirror", "mirror-config", "topics")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := node.LoadConfig(*file, *overrides)
 		if err != nil {
 			return err
 		}
-		return runServer(cmd.Context(), s, cmd.OutOrStdout(), cmd.ErrOrStderr())
+		mirror, err := initialMirror(cmd, o)
+		if err != nil {
+			return err
+		}
+		return runServer(cmd.Context(), s, mirror, cmd.OutOrStdout(), cmd.ErrOrStderr())
 	}
 	return cmd
 }
 
+// initialMirror returns nil if the options name no source.
+func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*node.InitialMirror, error) {
+	configs, err := o.configs()
+	if configs == nil {
+		if err == nil && (cmd.Flags().Changed("topics") || cmd.Flags().Changed("mirror")) {
+			err = errors.New("--topics and --mirror need --mirror-from")
+		}
+		return nil, err
+	}
+	m, err := node.NewInitialMirror(o.name, configs, messages.ParseList(o.topics))
+	return &m, err
+}
+
 // runServer runs a node until ctx is canceled or the node fails.
-func runServer(ctx context.Context, s node.Config, stdout, stderr io.Writer) error {
+func runServer(ctx context.Context, s node.Config, mirror *node.InitialMirror, stdout, stderr io.Writer) error {
 	core, level := newLogCore(s, stderr)
 	deduplicated := logdedup.New(core, clock.Wall{})
 	defer deduplicated.Close()
@@ -54,19 +74,31 @@ func runServer(ctx context.Context, s node.Config, stdout, stderr io.Writer) err
 		printf(stdout, "kagami node %d of cluster %s: %s at %s\n", s.NodeID, n.ClusterID(), ep.Listener, n.Addr(ep.Listener))
 	}
 	printf(stdout, "kagami node %d: admin at %s, data in %s\n", s.NodeID, n.AdminURL(), s.DataDir)
+	if mirror != nil {
+		result, err := n.EnsureMirror(ctx, *mirror)
+		if err == nil {
+			printf(stdout, "kagami node %d: mirror %s %s\n", s.NodeID, mirror.Name, result)
+		} else if ctx.Err() == nil {
+			return errors.Join(fmt.Errorf("mirror %s: %w", mirror.Name, err), closeNode(ctx, n))
+		}
+	}
 	var ended error
 	select {
 	case <-ctx.Done():
 	case ended = <-n.Failed():
 	}
 	log.Info("node is shutting down")
-	closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), node.CloseTimeout)
-	defer cancel()
-	if err := errors.Join(ended, n.Close(closing)); err != nil {
+	if err := errors.Join(ended, closeNode(ctx, n)); err != nil {
 		return fmt.Errorf("stop: %w", err)
 	}
 	log.Info("node has stopped")
 	return nil
+}
+
+func closeNode(ctx context.Context, n *node.Node) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), node.CloseTimeout)
+	defer cancel()
+	return n.Close(ctx)
 }
 
 func newLogCore(s node.Config, w io.Writer) (zapcore.Core, zap.AtomicLevel) {

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"kagami/internal/suggest"
 	"kagami/messages"
 )
 
@@ -224,7 +225,16 @@ func (s *Set) Check(name, value string) error {
 }
 
 func (s *Set) unknownKeyError(name string) error {
-	return fmt.Errorf("%w: unknown %s config %q", messages.ErrInvalidConfig, s.kind, name)
+	err := fmt.Errorf("%w: unknown %s config %q", messages.ErrInvalidConfig, s.kind, name)
+	if closest := s.Closest(name); closest != "" {
+		return fmt.Errorf("%w; did you mean %s?", err, closest)
+	}
+	return err
+}
+
+// Closest returns the key of which name is probably a misspelling, or "".
+func (s *Set) Closest(name string) string {
+	return suggest.Closest(name, slices.DeleteFunc(slices.Clone(s.names), func(key string) bool { return s.defs[key].Internal }))
 }
 
 // Validate checks all configs and reports every error in key order, each wrapping

@@ -26,6 +26,9 @@ const (
 	MirrorSourceClusterID = "mirror.source.cluster.id"
 )
 
+// InitialMirrors is a cluster-wide node config that `kagami server --mirror-from` maintains.
+const InitialMirrors = "kagami.initial.mirrors"
+
 // NeverCopied reports whether a topic config must not be copied from a source,
 // even if mirror.topic.properties.exclude doesn't name it.
 func NeverCopied(topicConfig string) bool {

@@ -8,11 +8,13 @@ import (
 
 	"kagami/actors/coordinator"
 	"kagami/actors/mirroring"
+	"kagami/actors/mirroring/check"
 	"kagami/actors/partition"
 	"kagami/broker"
 	"kagami/cluster/journal"
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -98,10 +100,28 @@ func (m brokerMirrors) State(tp messages.TopicPartition) messages.State {
 	return messages.StateUnknown
 }
 
+// brokerPlanner runs dry runs and source checks for the broker.
+type brokerPlanner struct {
+	*mirroring.Node
+	node *Node
+}
+
+func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceCheck, dir broker.LogDir) ([]messages.Finding, error) {
+	cfg, image := p.node.cfg, p.node.store.Image()
+	self := check.Node{
+		ID: cfg.NodeID, Image: image, Settings: config.BrokerValues(image.BrokerConfig(cfg.NodeID), cfg.static), Secrets: cfg.secrets,
+		FreeBytes: dir.Usable, LogBytes: map[messages.TopicPartition]int64{},
+	}
+	for _, l := range dir.Logs {
+		self.LogBytes[l.TopicPartition] = l.Bytes
+	}
+	return check.Run(ctx, self, request)
+}
+
 func (n *Node) brokerDeps() broker.Deps {
 	m := brokerMirrors{Node: n.mirroring, replicas: n.replicas, states: n.mirroring.States(), clock: n.clock}
 	return broker.Deps{
-		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: m, Planner: m,
+		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: m, Planner: brokerPlanner{n.mirroring, n},
 		History: n.store, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: brokerTxns{Coordinator: n.txns, node: n},
 		Authorizer: n.authorizer(), Quarantine: n.quarantine,
 	}

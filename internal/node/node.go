@@ -102,7 +102,11 @@ type Node struct {
 func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLevel) (*Node, error) {
 	n := &Node{cfg: s, log: log, level: logLevel, clock: clock.Wall{}, failed: make(chan error, 1)}
 	for _, key := range s.unknown {
-		log.Warn("ignoring an unknown config key", zap.String("key", key))
+		hint := zap.Skip()
+		if closest := config.Broker().Closest(key); closest != "" {
+			hint = zap.String("did_you_mean", closest)
+		}
+		log.Warn("ignoring an unknown config key", zap.String("key", key), hint)
 	}
 	n.onStop(startGCTuner(ctx, n.clock))
 	for _, step := range []struct {

@@ -88,6 +88,7 @@ func TestMirrorRequestsRequireACLs(t *testing.T) {
 			return req
 		}(), on(messages.ACLAlterConfigs), forbidden},
 		{"plan", &wire.PlanMirrorStartRequest{MirrorName: "m"}, on(messages.ACLDescribe), forbidden},
+		{"check", &wire.CheckMirrorSourceRequest{MirrorName: "m", ConnectionOnly: true}, on(messages.ACLAlter), forbidden},
 		{"read the metadata log", &wire.ReadMetadataLogRequest{MaxBytes: 1}, []kmsg.CreateACLsRequestCreation{
 			nodetest.Allow("", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribe), nodetest.Allow("", messages.ACLCluster, messages.ACLClusterName, messages.ACLDescribeConfigs),
 		}, clusterForbidden},

@@ -22,6 +22,8 @@ const (
 	KeyListQuarantine  int16 = 2192
 	KeyReadQuarantine  int16 = 2193
 	KeyDropQuarantine  int16 = 2194
+
+	KeyCheckMirrorSource int16 = 2196
 )
 
 // Keys returns this package's API keys in ascending order. All have only version 0.
@@ -31,6 +33,7 @@ func Keys() []int16 {
 		KeyDescribeClusterMirrors, KeyReadMirrorStates, KeyWriteMirrorStates, KeyPauseMirrorTopics,
 		KeyResumeMirrorTopics, KeyDeleteClusterMirror, KeyBumpLeaderEpochs, KeyRecoverMirrorTopics,
 		KeyReadMetadataLog, KeyPlanMirrorStart, KeyListQuarantine, KeyReadQuarantine, KeyDropQuarantine,
+		KeyCheckMirrorSource,
 	}
 }
 
@@ -71,6 +74,8 @@ func KeyName(key int16) string {
 		return "ReadQuarantine"
 	case KeyDropQuarantine:
 		return "DropQuarantine"
+	case KeyCheckMirrorSource:
+		return "CheckMirrorSource"
 	default:
 		return ""
 	}

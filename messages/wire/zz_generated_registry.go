@@ -43,6 +43,8 @@ func RequestForKey(key int16) kmsg.Request {
 		return NewPtrReadQuarantineRequest()
 	case 2194:
 		return NewPtrDropQuarantineRequest()
+	case 2196:
+		return NewPtrCheckMirrorSourceRequest()
 	default:
 		return nil
 	}
@@ -85,6 +87,8 @@ func ResponseForKey(key int16) kmsg.Response {
 		return NewPtrReadQuarantineResponse()
 	case 2194:
 		return NewPtrDropQuarantineResponse()
+	case 2196:
+		return NewPtrCheckMirrorSourceResponse()
 	default:
 		return nil
 	}
@@ -167,6 +171,8 @@ func allMessages() map[string]codec {
 		"ReadQuarantineResponse":                     NewPtrReadQuarantineResponse(),
 		"DropQuarantineRequest":                      NewPtrDropQuarantineRequest(),
 		"DropQuarantineResponse":                     NewPtrDropQuarantineResponse(),
+		"CheckMirrorSourceRequest":                   NewPtrCheckMirrorSourceRequest(),
+		"CheckMirrorSourceResponse":                  NewPtrCheckMirrorSourceResponse(),
 		"ShareGroupMetadataKey":                      NewPtrShareGroupMetadataKey(),
 		"ShareGroupMetadataValue":                    NewPtrShareGroupMetadataValue(),
 		"ShareGroupStatePartitionMetadataKey":        NewPtrShareGroupStatePartitionMetadataKey(),

@@ -33,6 +33,7 @@ Kafka's APIs require the same ACLs in Kagami as in Apache Kafka. Mirrors are a n
 | Force a start or a recovery | The above, and DELETE on each named topic |
 | Delete a mirror | ALTER on the mirror |
 | List or describe mirrors, or dry-run a start | DESCRIBE on the mirror |
+| Check a mirror's source | ALTER on the mirror, or CREATE if the request supplies the source's settings |
 | Read or change a mirror's configs | DESCRIBE_CONFIGS or ALTER_CONFIGS, respectively, on the mirror |
 | List, read or drop quarantined records | DESCRIBE, READ or DELETE, respectively, on the topic |
 | Read the metadata log | DESCRIBE and DESCRIBE_CONFIGS on the cluster |
@@ -142,6 +143,7 @@ func mirrorRequests() []kmsg.Request {
 		&wire.ListQuarantineRequest{Topic: "t"},
 		&wire.ReadQuarantineRequest{Topic: "t"},
 		&wire.DropQuarantineRequest{Topic: "t"},
+		&wire.CheckMirrorSourceRequest{MirrorName: m},
 	}
 }
 

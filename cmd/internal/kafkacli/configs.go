@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/client"
 	"kagami/messages"
 )
 
@@ -108,6 +109,9 @@ func (t *configsTool) run(ctx context.Context) error {
 	default:
 		err = t.alterResource(ctx)
 	}
+	if err != nil && t.entity.resource == messages.ResourceClusterMirror {
+		return ExplainMirrorConfigError(ctx, client.Wrap(cl), err)
+	}
 	return err
 }
 
@@ -184,7 +188,7 @@ var keyValueSeparator = regexp.MustCompile(`\s*=\s*`)
 // configsToAdd returns the configs from --add-config or --add-config-file.
 func (t *configsTool) configsToAdd() (map[string]string, error) {
 	if *t.addConfigFile != "" {
-		return loadProperties(*t.addConfigFile)
+		return LoadProperties(*t.addConfigFile)
 	}
 	out := map[string]string{}
 	for _, item := range splitOutsideBrackets(*t.addConfig) {

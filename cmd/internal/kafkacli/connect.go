@@ -17,8 +17,8 @@ import (
 // toolClientID is the default client.id of the tools.
 const toolClientID = "kagami-admin"
 
-// loadProperties reads a Java properties file. Like Java, it does not expand ${x}.
-func loadProperties(file string) (map[string]string, error) {
+// LoadProperties reads a Java properties file. Like Java, it does not expand ${x}.
+func LoadProperties(file string) (map[string]string, error) {
 	l := properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}
 	p, err := l.LoadFile(file)
 	if err != nil {
@@ -58,7 +58,7 @@ func Connect(bootstrap, commandConfig string) (*kgo.Client, error) {
 	}
 	props := map[string]string{}
 	if commandConfig != "" {
-		given, err := loadProperties(commandConfig)
+		given, err := LoadProperties(commandConfig)
 		if err != nil {
 			return nil, err
 		}

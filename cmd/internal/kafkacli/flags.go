@@ -14,6 +14,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/fetch/auth"
+	"kagami/internal/suggest"
 )
 
 // Streams holds a tool's standard output and standard error.
@@ -79,10 +80,13 @@ func (f *flags) parse(args []string) error {
 			*f.help = true
 			return nil
 		}
-		return &usageError{err.Error(), true}
+		return usagef("%v; see --help", err)
 	}
 	if f.NArg() > 0 {
-		return &usageError{fmt.Sprintf("%s is not an option", f.Arg(0)), true}
+		if f.Lookup(f.Arg(0)) != nil {
+			return usagef("%s is not an option; did you mean --%[1]s?", f.Arg(0))
+		}
+		return usagef("%s is not an option; see --help", f.Arg(0))
 	}
 	return nil
 }
@@ -121,8 +125,9 @@ func (f *flags) resolveOptionName(name string) (string, error) {
 	if f.Lookup(name) != nil {
 		return name, nil
 	}
-	var found []string
+	var all, found []string
 	f.VisitAll(func(fl *pflag.Flag) {
+		all = append(all, fl.Name)
 		if strings.HasPrefix(fl.Name, name) {
 			found = append(found, fl.Name)
 		}
@@ -131,9 +136,12 @@ func (f *flags) resolveOptionName(name string) (string, error) {
 	case 1:
 		return found[0], nil
 	case 0:
-		return "", &usageError{name + " is not a recognized option", true}
+		if closest := suggest.Closest(name, all); closest != "" {
+			return "", usagef("%s is not a recognized option; did you mean --%s?", name, closest)
+		}
+		return "", usagef("%s is not a recognized option; see --help", name)
 	default:
-		return "", &usageError{fmt.Sprintf("%s is ambiguous: %s", name, strings.Join(found, ", ")), true}
+		return "", usagef("%s is ambiguous: %s", name, strings.Join(found, ", "))
 	}
 }
 

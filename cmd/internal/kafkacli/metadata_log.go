@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/client"
 	"kagami/messages/wire"
 )
 
@@ -70,7 +71,7 @@ func (l MetadataLog) requestPage(ctx context.Context, req *wire.ReadMetadataLogR
 	req.MaxBytes = metadataPageBytes
 	resp, err := req.RequestWith(ctx, l.cl)
 	if err != nil {
-		return nil, fmt.Errorf("read metadata log: %w", err)
+		return nil, fmt.Errorf("read metadata log: %w", client.ExplainUnsupported(req, err))
 	}
 	err = responseError(resp.ErrorCode, resp.ErrorMessage)
 	if errors.Is(err, kerr.ClusterAuthorizationFailed) {

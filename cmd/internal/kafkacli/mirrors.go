@@ -139,7 +139,7 @@ func (t *mirrorsTool) validateOptions() (action, error) {
 }
 
 func (t *mirrorsTool) create(ctx context.Context) error {
-	props, err := loadProperties(*t.mirrorConfig)
+	props, err := LoadProperties(*t.mirrorConfig)
 	if err != nil {
 		return err
 	}
@@ -151,7 +151,29 @@ func (t *mirrorsTool) create(ctx context.Context) error {
 		return err
 	}
 	t.outf("Created mirror %s\n", *t.mirror)
+	t.warnIfSourceUnusable(ctx, props)
 	return nil
+}
+
+// createCheckTimeout allows the nodes to try the bootstrap servers and then the brokers.
+const createCheckTimeout = 12 * time.Second
+
+// warnIfSourceUnusable makes the nodes connect to the source. It sends the configs again, because
+// that needs no more permissions than creating the mirror.
+func (t *mirrorsTool) warnIfSourceUnusable(ctx context.Context, configs map[string]string) {
+	ctx, cancel := context.WithTimeout(ctx, createCheckTimeout)
+	defer cancel()
+	findings, err := t.client.CheckMirrorSource(ctx, messages.SourceCheck{Mirror: *t.mirror, Configs: configs, ConnectionOnly: true})
+	if err != nil && !errors.Is(err, client.ErrNoMirroring) { // Other implementations of KIP-1279 lack the API.
+		t.errf("Warning: the source could not be checked: %v\n", err)
+	}
+	findings = slices.DeleteFunc(findings, func(f client.Finding) bool { return f.Status == messages.CheckOK || f.Check == "nodes" })
+	for _, f := range findings {
+		t.errf("Warning: %s. %s\n", OneLine(strings.TrimSuffix(f.Message, ".")), f.Fix)
+	}
+	if len(findings) > 0 {
+		t.errf("Correct the mirror's settings with kafka-configs, and test them with: kagami check --mirror %s\n", *t.mirror)
+	}
 }
 
 func (t *mirrorsTool) delete(ctx context.Context) error {
@@ -328,10 +350,11 @@ func (t *mirrorsTool) list(ctx context.Context) error {
 		return nil
 	}
 	columns := []column{{title: "MIRROR", width: 30}, {title: "TOPICS", width: 10}, {title: "CLUSTER-ID", width: 26}, {title: "BOOTSTRAP-SERVER", width: 50}}
-	printHeader(t.Out, columns)
+	var cells [][]string
 	for _, m := range mirrors {
-		printRow(t.Out, columns, m.Name, fmt.Sprint(m.TopicCount), m.SourceClusterID, m.SourceBootstrap)
+		cells = append(cells, []string{m.Name, fmt.Sprint(m.TopicCount), m.SourceClusterID, m.SourceBootstrap})
 	}
+	printTable(t.Out, columns, cells)
 	return nil
 }
 

@@ -100,14 +100,15 @@ func (t *mirrorsTool) describeTable(rows []partitionRow) {
 	if *t.failed {
 		columns = append(columns, column{title: "RETRY", width: 8}, column{title: "ERROR", overflow: true})
 	}
-	printHeader(t.Out, columns)
+	var cells [][]string
 	for _, r := range rows {
 		values := []string{
 			r.mirror, r.Topic, formatNumber(r.Partition), formatNumber(r.SourceOffset),
-			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt), oneLine(r.failureText()),
+			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt), OneLine(r.failureText()),
 		}
-		printRow(t.Out, columns, values[:len(columns)]...)
+		cells = append(cells, values)
 	}
+	printTable(t.Out, columns, cells)
 }
 
 func describeColumns() []column {
@@ -122,8 +123,8 @@ func describeColumns() []column {
 	}
 }
 
-// oneLine replaces control characters with spaces, so that the text fits in a table row.
-func oneLine(s string) string {
+// OneLine replaces control characters with spaces, so that the text fits in a table row.
+func OneLine(s string) string {
 	out := []rune(s)
 	for i, r := range out {
 		if r < ' ' {

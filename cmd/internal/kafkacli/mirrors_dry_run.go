@@ -30,7 +30,7 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		{title: "OPEN-TRANSACTIONS", width: 18},
 	}
 	open := t.openTransactions(ctx, topics)
-	printHeader(t.Out, columns)
+	var cells [][]string
 	var lost int64
 	var oldest time.Duration
 	unknown, stale := 0, 0
@@ -52,8 +52,9 @@ func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client
 		case p.State != messages.StateStopped.String():
 			unknown++
 		}
-		printRow(t.Out, columns, p.Topic, formatNumber(p.Partition), p.State, formatNumber(lag), formatAge(age), txns)
+		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), p.State, formatNumber(lag), formatAge(age), txns})
 	}
+	printTable(t.Out, columns, cells)
 	t.outf("Would lose %d records, based on source offsets that are up to %s old.\n", lost, formatAge(oldest))
 	if stale > 0 {
 		t.errf("Warning: the lag of %d partition(s) is not current. Records that the source accepted since would be lost too.\n", stale)
@@ -132,7 +133,7 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		{title: "BYTES", width: 14},
 		{title: "REASON", overflow: true},
 	}
-	printHeader(t.Out, columns)
+	var cells [][]string
 	var sum planTotals
 	for _, p := range plan.Partitions {
 		sum.add(p)
@@ -143,8 +144,9 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		case p.Refused:
 			reason = "refused: " + reason
 		}
-		printRow(t.Out, columns, p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo), formatNumber(p.Records), formatNumber(p.Bytes), oneLine(reason))
+		cells = append(cells, []string{p.Topic, formatNumber(p.Partition), formatNumber(p.LogEnd), formatNumber(p.TruncateTo), formatNumber(p.Records), formatNumber(p.Bytes), OneLine(reason)})
 	}
+	printTable(t.Out, columns, cells)
 	t.outf("Would truncate %d records, %d bytes in %d partition(s).\n%s\n", sum.records, sum.bytes, sum.truncated, dryRunEnd)
 	return sum.checkStartable(len(plan.Unreachable))
 }

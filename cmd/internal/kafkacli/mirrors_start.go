@@ -2,8 +2,10 @@ package kafkacli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -42,7 +44,7 @@ func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]str
 		return nil, nil, t.mirrorNotFoundError()
 	}
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, ExplainMirrorConfigError(ctx, t.client, err)
 	}
 	configs = map[string]string{}
 	for _, e := range entries {
@@ -58,6 +60,18 @@ func (t *mirrorsTool) storedConfigs(ctx context.Context) (configs map[string]str
 		return nil, nil, t.mirrorNotFoundError()
 	}
 	return configs, secretKeys, nil
+}
+
+// ExplainMirrorConfigError replaces the error of a config request for a mirror if the cluster lacks
+// KIP-1279. Apache Kafka reports the unknown resource type only as an invalid request.
+func ExplainMirrorConfigError(ctx context.Context, c *client.Client, err error) error {
+	if _, dial := errors.AsType[*net.OpError](err); dial {
+		return err
+	}
+	if _, listErr := c.ListClusterMirrors(ctx); errors.Is(listErr, client.ErrNoMirroring) {
+		return listErr
+	}
+	return err
 }
 
 func (t *mirrorsTool) start(ctx context.Context) error {
@@ -129,7 +143,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 func (t *mirrorsTool) sourceConfigs(stored map[string]string, secretKeys []string) (map[string]string, error) {
 	out := maps.Clone(stored)
 	if *t.mirrorConfig != "" {
-		props, err := loadProperties(*t.mirrorConfig)
+		props, err := LoadProperties(*t.mirrorConfig)
 		if err != nil {
 			return nil, err
 		}

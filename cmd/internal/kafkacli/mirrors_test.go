@@ -190,13 +190,15 @@ func TestMirrorsToolRejectsInvalidArguments(t *testing.T) {
 		"dry-run misplaced":    {[]string{"--list", "--dry-run"}, "--dry-run is only valid with --start and --stop", false},
 		"wait misplaced":       {[]string{"--list", "--wait"}, "--wait is only valid with --start and --stop, without --dry-run", false},
 		"wait for a dry run":   {[]string{"--stop", "--mirror", "m", "--topics", "t", "--dry-run", "--wait"}, "--wait is only valid with --start and --stop, without --dry-run", false},
-		"unknown option":       {[]string{"--colour"}, "colour is not a recognized option", true},
-		"ambiguous":            {[]string{"--re", "--mirror", "m"}, "re is ambiguous: recover, resume", true},
-		"no option":            {[]string{"--list", "what"}, "what is not an option", true},
+		"unknown option":       {[]string{"--colour"}, "colour is not a recognized option; see --help", false},
+		"mistyped option":      {[]string{"--descibe"}, "descibe is not a recognized option; did you mean --describe?", false},
+		"no dashes":            {[]string{"list"}, "list is not an option; did you mean --list?", false},
+		"ambiguous":            {[]string{"--re", "--mirror", "m"}, "re is ambiguous: recover, resume", false},
+		"no option":            {[]string{"--list", "what"}, "what is not an option; see --help", false},
 		"bad pattern":          {[]string{"--pause", "--mirror", "m", "--topics", "("}, "", false},
 		"no file":              {[]string{"--create", "--mirror", "m", "--mirror-config", "/no/such/file"}, "", false},
 		"no command config":    {[]string{"--list", "--command-config", "/no/such/file"}, "", false},
-		"argument is absent":   {[]string{"--list", "--mirror"}, "flag needs an argument: --mirror", true},
+		"argument is absent":   {[]string{"--list", "--mirror"}, "flag needs an argument: --mirror; see --help", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			code, out, errs := b.runMirrors(t, tc.args...)
@@ -286,10 +288,10 @@ func TestListPrintsMirrorsSortedByName(t *testing.T) {
 	}
 	code, out, errs := b.runMirrors(t, "--list")
 	require.Zero(t, code, errs)
-	require.Empty(t, cmp.Diff(`MIRROR                         TOPICS     CLUSTER-ID                 BOOTSTRAP-SERVER
-my-mirror                      2          lBq12jYZRp-9wF3M9MPopg     localhost:9091,localhost:9092
-new-mirror                     1          lBq12jYZRp-9wF3M9MPopg     localhost:9091,localhost:9092
-...with-a-name-of-more-than-30 0          -                          ...91,localhost:9092,localhost:9091,localhost:9092
+	require.Empty(t, cmp.Diff(`MIRROR                                TOPICS     CLUSTER-ID                 BOOTSTRAP-SERVER
+my-mirror                             2          lBq12jYZRp-9wF3M9MPopg     localhost:9091,localhost:9092
+new-mirror                            1          lBq12jYZRp-9wF3M9MPopg     localhost:9091,localhost:9092
+zz-mirror-with-a-name-of-more-than-30 0          -                          localhost:9091,localhost:9092,localhost:9091,localhost:9092
 `, trimLineEnds(out)), "widths")
 }
 
@@ -364,11 +366,11 @@ m                              a                                        1       
 	require.Equal(t, p.ErrorText, rows[0]["error"])
 }
 
-func TestStateColumnIsNeverShortened(t *testing.T) {
+func TestValuesAreNeverShortened(t *testing.T) {
 	b := newFakeDestination(t)
 	b.serveDescribe(map[string]map[string][]part{"m": {"a": {describedPartition(0, 1234567890, -1, 123456789, "LOG_TRUNCATION")}}})
 	_, out, _ := b.runMirrors(t, "--describe")
-	require.Contains(t, out, "1234567890      -                  ...56789 LOG_TRUNCATION\n")
+	require.Contains(t, out, "1234567890      -                  123456789 LOG_TRUNCATION\n")
 }
 
 func TestTopicActionsPrintTheMatchingTopics(t *testing.T) {

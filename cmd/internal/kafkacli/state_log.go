@@ -100,9 +100,10 @@ func PrintStates(w io.Writer, rows []StateRow) {
 	}
 	columns := append(describeColumns(),
 		column{title: "LME", width: 6}, column{title: "SINCE", width: 24}, column{title: "RETRY", width: 8}, column{title: "ERROR", overflow: true})
-	printHeader(w, columns)
+	var cells [][]string
 	for _, r := range rows {
-		printRow(w, columns, r.Mirror, r.Topic, formatNumber(r.Partition), "-", "-", "-", r.State,
-			formatNumber(r.LastMirrorEpoch), r.Since, formatNumber(r.Retry), oneLine(r.Error))
+		cells = append(cells, []string{r.Mirror, r.Topic, formatNumber(r.Partition), "-", "-", "-", r.State,
+			formatNumber(r.LastMirrorEpoch), r.Since, formatNumber(r.Retry), OneLine(r.Error)})
 	}
+	printTable(w, columns, cells)
 }

@@ -1,44 +1,40 @@
 package kafkacli
 
 import (
+	"cmp"
 	"io"
 	"strconv"
 	"strings"
 	"unicode/utf8"
 )
 
-// column describes a table column. Unless overflow is set, a value that is too wide has its
-// beginning replaced with "...".
+// column describes a table column. A value that is too wide widens the whole column, or only its
+// own row if overflow is set.
 type column struct {
 	title    string
 	width    int
 	overflow bool
 }
 
-func (c column) formatCell(v string) string {
-	if v == "" {
-		v = "-"
+// printTable prints a header and the rows. It ignores values beyond the last column.
+func printTable(w io.Writer, columns []column, rows [][]string) {
+	titles, widths := make([]string, len(columns)), make([]int, len(columns))
+	for i, c := range columns {
+		titles[i], widths[i] = c.title, c.width
+		for _, row := range rows {
+			if !c.overflow {
+				widths[i] = max(widths[i], utf8.RuneCountInString(row[i]))
+			}
+		}
 	}
-	if r := []rune(v); len(r) > c.width && !c.overflow {
-		v = "..." + string(r[len(r)-c.width+3:])
-	}
-	return v + strings.Repeat(" ", max(0, c.width-utf8.RuneCountInString(v)))
-}
-
-func printRow(w io.Writer, columns []column, values ...string) {
 	cells := make([]string, len(columns))
-	for i, c := range columns {
-		cells[i] = c.formatCell(values[i])
+	for _, row := range append([][]string{titles}, rows...) {
+		for i, width := range widths {
+			v := cmp.Or(row[i], "-")
+			cells[i] = v + strings.Repeat(" ", max(0, width-utf8.RuneCountInString(v)))
+		}
+		printf(w, "%s\n", strings.Join(cells, " "))
 	}
-	printf(w, "%s\n", strings.Join(cells, " "))
-}
-
-func printHeader(w io.Writer, columns []column) {
-	titles := make([]string, len(columns))
-	for i, c := range columns {
-		titles[i] = c.title
-	}
-	printRow(w, columns, titles...)
 }
 
 // formatNumber formats n for a table cell. It returns "-" for -1, which means unknown.

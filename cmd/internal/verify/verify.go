@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
 
+	"kagami/client"
 	"kagami/cmd/internal/compare"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/fetch"
@@ -58,7 +59,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	defer dst.Close()
 	configs, err := mirrorConfigs(ctx, dst, o.Mirror)
 	if err != nil {
-		return nil, fmt.Errorf("destination %s: %w", o.Bootstrap, err)
+		return nil, fmt.Errorf("destination %s: %w", o.Bootstrap, kafkacli.ExplainMirrorConfigError(ctx, client.Wrap(dst), err))
 	}
 	topics, compacted, err := mirrorTopics(ctx, dst, o.Mirror, o.Topics)
 	if err != nil {

@@ -1,0 +1,157 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// ErrOtherSource is returned by [Node.EnsureMirror] if the mirror exists with a different source.
+var ErrOtherSource = errors.New("the mirror already exists with a different source")
+
+// InitialMirror is a mirror that a node creates when it starts. Create it with NewInitialMirror.
+type InitialMirror struct {
+	Name    string
+	configs map[string]string // without mirror.topics.include
+	topics  []string          // empty selects all topics if the mirror is new
+	source  []string
+}
+
+// NewInitialMirror validates a mirror's name, configs and topic patterns.
+func NewInitialMirror(name string, configs map[string]string, topics []string) (InitialMirror, error) {
+	m := InitialMirror{Name: name, configs: maps.Clone(configs)}
+	m.topics = messages.ParseList(configs[config.MirrorTopicsInclude] + "," + messages.FormatList(topics))
+	delete(m.configs, config.MirrorTopicsInclude)
+	_, err := messages.CompilePatterns(m.topics)
+	if err := errors.Join(err, messages.CheckMirrorName(name), config.Mirror().Validate(m.configs)); err != nil {
+		return m, err
+	}
+	source, err := fetch.ParseConfig(m.configs)
+	m.source = source.Bootstrap
+	return m, err
+}
+
+// EnsureMirror creates the mirror unless it exists or was deleted, and returns a line for the
+// operator. It does not contact the source. Every node may call it at every start.
+//
+// It starts no topic itself, but only stores include patterns. Discovery then creates the topics
+// that are missing here and never touches an existing one, so a failover cannot be undone.
+func (n *Node) EnsureMirror(ctx context.Context, m InitialMirror) (string, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, registerTimeout, messages.ErrTimedOut)
+	defer cancel()
+	for {
+		result, err := n.ensureMirror(ctx, m)
+		// Another node may have created the mirror first, or the controller may have changed.
+		transient := errors.Is(err, messages.ErrMirrorExists) || errors.Is(err, messages.ErrTimedOut) || errors.Is(err, messages.ErrNotController)
+		if !transient || n.clock.Sleep(ctx, registerRetry) != nil {
+			return result, err
+		}
+	}
+}
+
+func (n *Node) ensureMirror(ctx context.Context, m InitialMirror) (result string, err error) {
+	image := n.store.Image()
+	seen := slices.Contains(messages.ParseList(image.BrokerDefaultConfig()[config.InitialMirrors]), m.Name)
+	switch stored := image.Mirror(m.Name); {
+	case image.MirrorVersion() == 0:
+		return "is not started, because the feature mirror.version is 0", nil
+	case stored != nil:
+		result, err = n.updateMirror(ctx, m, stored, seen && len(image.TopicsOfMirror(m.Name)) == 0)
+	case seen:
+		return "is not created again, because it was deleted; use kafka-cluster-mirrors --create, or another --mirror name", nil
+	default:
+		result, err = n.createMirror(ctx, m)
+	}
+	if err != nil || seen {
+		return result, err
+	}
+	return result, n.alterConfigs(ctx, messages.ResourceBroker, "", []messages.ConfigChange{{Name: config.InitialMirrors, Op: messages.ConfigAppend, Value: &m.Name}})
+}
+
+func (n *Node) createMirror(ctx context.Context, m InitialMirror) (string, error) {
+	include := messages.FormatList(m.topics)
+	if include == "" {
+		include = ".*"
+	}
+	cmd := messages.CreateMirror{Name: m.Name, Configs: []messages.ConfigChange{{Name: config.MirrorTopicsInclude, Op: messages.ConfigSet, Value: &include}}}
+	for key, value := range m.configs {
+		cmd.Configs = append(cmd.Configs, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
+	}
+	out := n.controller.Submit(ctx, n.requester("mirror-from"), cmd)
+	return fmt.Sprintf("was created for topics %s of %s", include, messages.FormatList(m.source)), errors.Join(out.Err, itemErrors(out.Items))
+}
+
+// updateMirror adds new topic patterns to an existing mirror. Its other settings stay as they are,
+// because an operator may have changed them since. The exception is an unused mirror that has never
+// reached its source, where a restart corrects a mistyped address or password.
+func (n *Node) updateMirror(ctx context.Context, m InitialMirror, stored *metadata.Mirror, unused bool) (string, error) {
+	current, _ := metadata.OpenConfigs(n.cfg.secrets, messages.ResourceClusterMirror, m.Name, stored.Configs) // Start has checked that all secrets can be decrypted.
+	changes := m.differences(current)
+	source, _ := fetch.ParseConfig(map[string]string{config.BootstrapServers: current[config.BootstrapServers]})
+	switch {
+	case unused && current[config.MirrorSourceClusterID] == "":
+		source.Bootstrap = m.source
+	case !slices.ContainsFunc(m.source, func(address string) bool { return slices.Contains(source.Bootstrap, address) }):
+		return "", fmt.Errorf("%w: %s, not %s. Use that address, choose another name with --mirror, or start without --mirror-from and change %s with kafka-configs",
+			ErrOtherSource, messages.FormatList(source.Bootstrap), messages.FormatList(m.source), config.BootstrapServers)
+	case len(changes) > 0:
+		var keys []string
+		for _, c := range changes {
+			keys = append(keys, c.Name)
+		}
+		n.log.Warn("the mirror keeps its stored settings, which differ from the command line; change them with kafka-configs", zap.String(messages.FieldMirror, m.Name), zap.Strings("keys", keys))
+		changes = nil
+	}
+	// Unlike StartMirrorTopics, a config change does not override the patterns of an earlier stop.
+	patterns := messages.EffectiveTopicPatterns(current)
+	added := slices.DeleteFunc(slices.Clone(m.topics), func(p string) bool {
+		return slices.Contains(patterns.Include, p) || slices.Contains(patterns.Exclude, p)
+	})
+	if len(added) > 0 {
+		changes = append(changes, messages.ConfigChange{Name: config.MirrorTopicsInclude, Op: messages.ConfigAppend, Value: new(messages.FormatList(added))})
+	}
+	result := "exists with source " + messages.FormatList(source.Bootstrap)
+	if include := append(patterns.Include, added...); len(include) > 0 {
+		result += " and topics " + messages.FormatList(include)
+	}
+	stopped := slices.DeleteFunc(slices.Clone(n.store.Image().TopicsOfMirror(m.Name)), func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped })
+	if len(stopped) > 0 {
+		result += fmt.Sprintf("; %d topic(s) were failed over and stay writable", len(stopped))
+	}
+	return result, n.alterConfigs(ctx, messages.ResourceClusterMirror, m.Name, changes)
+}
+
+// differences returns the changes that would give a stored mirror the settings of m.
+func (m InitialMirror) differences(current map[string]string) (changes []messages.ConfigChange) {
+	for _, key := range config.Mirror().Names() {
+		value, given := m.configs[key]
+		old, stored := current[key]
+		switch {
+		case strings.HasPrefix(key, "mirror.") && (!given || key == config.MirrorTopicsExclude && current[config.MirrorTopicsHistory] != ""):
+			// Starts, stops and the cluster itself maintain some of these keys.
+		case given && (!stored || old != value):
+			changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
+		case !given && stored:
+			changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
+		}
+	}
+	return changes
+}
+
+func (n *Node) alterConfigs(ctx context.Context, kind messages.ResourceType, name string, changes []messages.ConfigChange) error {
+	if len(changes) == 0 {
+		return nil
+	}
+	out := n.controller.Submit(ctx, n.requester("mirror-from"), messages.AlterConfigs{Resources: []messages.ResourceChange{{Type: kind, Name: name, Changes: changes}}})
+	return errors.Join(out.Err, itemErrors(out.Items))
+}

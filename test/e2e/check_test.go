@@ -1,0 +1,48 @@
+//go:build integration
+
+package e2e
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/kafka"
+)
+
+// kagami check uses the stored password and finds each ACL that is missing on Apache Kafka.
+func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
+	t.Parallel()
+	w := newPermissionsFixture(t, kafka.V44)
+	var offsets kadm.Offsets
+	offsets.AddOffset(permissionsTopic, 0, 1, -1)
+	w.waitFor("the source's coordinator", func() error { return w.a.Admin.CommitAllOffsets(w.ctx, permissionsGroup, offsets) })
+	awaitOutput := func(want string) (res kafka.Result) {
+		w.waitFor(want, func() (err error) {
+			if res, err = Run(w.ctx, "kagami", "check", "-b", w.bootstrap(), "--mirror", "m", "--topics", permissionsTopic); err == nil && !strings.Contains(res.Stdout, want) {
+				err = errors.New(res.Stdout + res.Stderr)
+			}
+			return err
+		})
+		t.Log(res.Stdout)
+		return res
+	}
+	for _, step := range []struct {
+		problem string
+		fix     aclBinding
+	}{
+		{"no access to topic sr-t", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribe)},
+		{"READ is missing on topic sr-t", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationRead)},
+		{"DESCRIBE_CONFIGS is missing on topic sr-t", mirrorACL(kmsg.ACLResourceTypeTopic, "sr-", kmsg.ACLOperationDescribeConfigs)},
+		{"DESCRIBE is missing on the cluster", mirrorACL(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationDescribe)},
+		{"DESCRIBE is missing on group sr-g", mirrorACL(kmsg.ACLResourceTypeGroup, "*", kmsg.ACLOperationDescribe)},
+	} {
+		require.Equal(t, 1, awaitOutput(step.problem).Code)
+		w.grant(step.fix)
+	}
+	require.Zero(t, awaitOutput("0 warning(s), 0 failed").Code)
+}
