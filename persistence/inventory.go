@@ -226,7 +226,7 @@ func (m *Manager) rememberLog(logDir string) {
 		return
 	}
 	if err := cmp.Or(m.fs.MkdirAll(filepath.Join(m.dir, knownLogsDir)), m.createFile(m.knownLogPath(logDir), nil)); err != nil {
-		m.log.Warn("cannot record that a log exists; the loss of its directory would go unnoticed", zap.Error(err))
+		m.log.Warn("cannot add a log to this node's list of logs; a later loss of the log's directory would not be detected", zap.Error(err))
 	}
 }
 

@@ -103,7 +103,7 @@ func (m *Manager) RunScrub(ctx context.Context, interval time.Duration, bytesPer
 				return
 			}
 			if err != nil && !errors.Is(err, ErrClosed) {
-				m.log.Warn("log did not pass the scrub", zap.Stringer("log", info.TopicPartition), zap.Error(err))
+				m.log.Warn("the periodic integrity check of a log failed", zap.Stringer("log", info.TopicPartition), zap.Error(err))
 			}
 		}
 		m.scrub.passes.Add(1)

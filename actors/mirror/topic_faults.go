@@ -80,7 +80,7 @@ func (r refresher) checkLoops(ctx context.Context, result *refreshResult) {
 	}
 	mirrors, err := r.source.AllMirrors(ctx)
 	if err != nil {
-		r.log.Warn("cannot check whether the source still mirrors topics back; their partitions stay on hold", zap.Error(err))
+		r.log.Warn("cannot check whether a mirror loop has ended; the partitions that failed because of the loop stay FAILED", zap.Error(err))
 	}
 	result.healthy = slices.DeleteFunc(result.healthy, func(topic string) bool {
 		if !slices.Contains(r.loops, topic) {

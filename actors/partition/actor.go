@@ -285,7 +285,7 @@ func (p *partitionActor) logOutput(o fsm.Output) {
 		v := p.core.View()
 		fields := []zap.Field{zap.Stringer("from", o.From), zap.Stringer(messages.FieldState, o.To), zap.String("transition", o.Transition.Name)}
 		if v.Hold != "" {
-			p.log.Error("partition is held", append(fields, zap.String("hold", string(v.Hold)), zap.String("error", v.Error),
+			p.log.Error("mirror partition has failed and is not retried, to protect its records; the error says how to resolve it", append(fields, zap.String("hold", string(v.Hold)), zap.String("error", v.Error),
 				zap.String("resolution", v.Hold.Resolution(p.worker.mirror, p.worker.tp.Topic)))...)
 			return
 		}
@@ -302,7 +302,7 @@ func (p *partitionActor) logOutput(o fsm.Output) {
 	case fsm.Fenced:
 		p.log.Warn("the mirror coordinator rejected a partition state write; this node will reload the state if it is still the leader", zap.String("error", o.Text))
 	case fsm.Mismatch:
-		p.log.Error("the stored last mirror epoch differs from the log, keeping the stored value", zap.Int32("stored_epoch", o.Stored), zap.Int32("log_epoch", o.Computed))
+		p.log.Error("the last mirror epoch in __mirror_state differs from the epoch of the last mirrored batch; keeping the stored epoch", zap.Int32("stored_epoch", o.Stored), zap.Int32("log_epoch", o.Computed))
 	}
 }
 
@@ -340,7 +340,7 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 	s := m.state
 	missing := w.replica.ReconcileTruncations(w.mirror, persistence.Truncation{From: s.TruncatedFrom, To: s.TruncatedTo, Records: s.TruncatedRecords, Bytes: s.TruncatedBytes})
 	if missing.To > missing.From {
-		p.log.Info("found an earlier log truncation that the mirror coordinator has not recorded, reporting it now",
+		p.log.Info("recording an earlier log truncation that is missing from the partition's mirror state",
 			zap.Int64("old_end", missing.To), zap.Int64("new_end", missing.From), zap.Int64("records", missing.Records))
 	}
 	p.handleInput(c, in(missing))
@@ -350,7 +350,7 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 		p.manager.config.Source.Suspect(w.mirror, w.tp.Topic, s.Hold == messages.HoldMirrorLoop)
 	}
 	if from, to, ok := w.replica.GapAtOpen(w.mirror); ok && (s.GapFrom != from || s.GapTo != to) {
-		p.log.Warn("found skipped source offsets that the mirror coordinator has not recorded, reporting them now",
+		p.log.Warn("the source deleted records before they were mirrored; recording that gap in the partition's mirror state",
 			zap.Int64("first_skipped_offset", from), zap.Int64("resumed_at_offset", to))
 		p.handleInput(c, fsm.LossObserved{Gap: fsm.Gap{From: from, To: to, AtMillis: p.manager.config.Clock.Now().UnixMilli()}})
 	}

@@ -317,9 +317,9 @@ func (bt *batcher) sendQueuedBumps(c actor.Context) {
 	bt.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, bumpRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
-		actors.FaultPoint("keeper", "bump", "before")
+		actors.FaultPoint("batcher", "bump", "before")
 		errs, err := bt.bumper.Bump(ctx, bumps)
-		actors.FaultPoint("keeper", "bump", "after")
+		actors.FaultPoint("batcher", "bump", "after")
 		if err == nil && len(errs) != len(bumps) {
 			err = fmt.Errorf("%w: %d of %d", errIncompleteBumpResponse, len(errs), len(bumps))
 		}

@@ -102,7 +102,7 @@ func (p *partitionActor) startProactiveBump(c actor.Context, sourceEpoch int32) 
 			bump = func(ctx context.Context) error { return w.bumpAboveSourceEpoch(ctx, sourceEpoch) }
 		}
 		if err := bump(ctx); err != nil && ctx.Err() == nil {
-			log.Warn("proactive leader epoch bump failed", zap.Error(err))
+			log.Warn("cannot raise the partition's leader epoch ahead of the source's; mirroring continues", zap.Error(err))
 		}
 		root.Send(self, proactiveBumpDone{incarnation: incarnation})
 	})

@@ -124,12 +124,12 @@ func NewManager(ctx context.Context, config Config) *Manager {
 	root := config.System.Root
 	ps.batcher = root.SpawnPrefix(actors.Props(config.Clock, config.Log, func() actor.Actor {
 		k := &batcher{
-			states: config.States, bumper: config.Bumper, clock: config.Clock, log: config.Log.Named("keeper"),
+			states: config.States, bumper: config.Bumper, clock: config.Clock, log: config.Log.Named("state-batcher"),
 			workers: &ps.workers, mirrors: map[string]*mirrorQueue{},
 		}
 		k.ctx, k.cancel = context.WithCancel(ctx)
 		return k
-	}), "keeper")
+	}), "state-batcher")
 	ps.pid = root.SpawnPrefix(actors.Props(config.Clock, config.Log, func() actor.Actor {
 		return &supervisor{manager: ps, ctx: ctx, watches: map[messages.TopicPartition]*partitionWatch{}, children: map[messages.TopicPartition]*Handle{}, stopping: map[messages.TopicPartition]struct{}{}, ids: map[string]messages.TopicPartition{}}
 	}), "partitions")

@@ -304,7 +304,7 @@ func (m *Membership) sendHeartbeat(final bool) {
 	}
 	b.Node, b.Incarnation, b.final = m.self, m.opts.Incarnation, final
 	if len(b.Extension) > extensionBytesMax || len(b.Shards) > shardsMax {
-		m.log.Error("heartbeat is too large; sending it without its payload", zap.Int("extension_bytes", len(b.Extension)), zap.Int("shards", len(b.Shards)))
+		m.log.Error("membership heartbeat is too large; sending it without the details of this node's replicas", zap.Int("extension_bytes", len(b.Extension)), zap.Int("shards", len(b.Shards)))
 		b.Extension, b.Shards = nil, nil
 	}
 	m.mu.Lock()

@@ -20,7 +20,7 @@ func (rep *Replicator) checkpointLoop(ctx context.Context) {
 	for rep.clock.Sleep(ctx, rep.opts.CheckpointInterval) == nil {
 		rep.MaintainServer()
 		if err := rep.Checkpoint(); err != nil && ctx.Err() == nil {
-			rep.log.Error("checkpointing replicas failed, which delays trimming the journal; will retry", zap.Error(err))
+			rep.log.Error("checkpointing replicas failed, so old journal messages cannot be deleted yet; will retry", zap.Error(err))
 		}
 	}
 }

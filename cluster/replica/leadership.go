@@ -229,7 +229,7 @@ func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadat
 	}
 	if makeWritable && r.State().Mode != messages.ModeWritable {
 		if _, err := r.SetMode(ctx, messages.ModeWritable); err != nil {
-			rs.log.Warn("making a partition of a former mirror topic writable failed; will retry", fields(err)...)
+			rs.log.Warn("cannot make a partition writable after its mirror was deleted; will retry", fields(err)...)
 			return false
 		}
 	}

@@ -68,7 +68,7 @@ func (rs *Replicas) removeUnassigned(ctx context.Context, k *reconcileTask) {
 	case !onDisk && !checkpointed, rs.opts.Replicator == nil:
 		return
 	case found.Key.CreatedAt > key.CreatedAt, cp.State.Epoch > k.topic.Partitions[k.p].LeaderEpoch:
-		rs.log.Warn("keeping the log of an unassigned replica because it is newer than the metadata", zap.Stringer("replica", tp))
+		rs.log.Warn("keeping a log that is not assigned to this node, because this node's metadata may be outdated", zap.Stringer("replica", tp))
 		return
 	}
 	rs.log.Info("deleting a replica that has moved to other nodes", zap.Stringer("replica", tp))

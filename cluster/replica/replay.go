@@ -96,7 +96,7 @@ func (o *replicatedOrderer) releasePinIfCopyable(ctx context.Context, peers copi
 	}
 	_, err := peers.Copy(ctx, o.local.key, o.local.log.End(), journal.SequenceOf(at))
 	if err != nil {
-		o.shard.log.Error("replica cannot write to disk and no peer confirmed having its data; the journal shard is not trimmed until the disk recovers or a peer confirms",
+		o.shard.log.Error("replica cannot write to disk; the journal keeps its records, and grows, until the disk recovers or another replica confirms that it has them",
 			zap.Stringer("replica", o.local.key), zap.NamedError("peer_error", err))
 		return
 	}
@@ -184,6 +184,6 @@ func (rep *Replicator) releaseUnopened(ctx context.Context, key messages.Partiti
 		err = rep.abandonUnopened(s, key)
 	}
 	if err != nil && ctx.Err() == nil {
-		rep.log.Error("replica failed to open and could not be marked for repair from a peer; its journal shard is not trimmed meanwhile", zap.Stringer("replica", key), zap.Error(err))
+		rep.log.Error("cannot mark a replica that failed to open for repair; the journal keeps growing until this succeeds, so check the disk", zap.Stringer("replica", key), zap.Error(err))
 	}
 }

@@ -368,7 +368,7 @@ func (q queries) nodeRows() any {
 	for _, id := range q.nodeIDs() {
 		r := row{
 			"node": id, "live": q.n.members.IsLive(id), "controller": image.Controller() == id, "leaders": leaders[id], "coordinators": coordinators[id],
-			"behind": -1, "journalLag": -1, "beatAge": "-",
+			"behind": -1, "journalLag": -1, "heartbeatAge": "-",
 		}
 		rows = append(rows, r)
 		if n := image.Node(id); n != nil {
@@ -383,7 +383,7 @@ func (q queries) nodeRows() any {
 			applied[journal.ShardName(s.Shard)] = s.Applied
 			lag += newest[s.Shard] - s.Applied
 		}
-		r["applied"], r["journalLag"], r["behind"], r["beatAge"] = applied, lag, len(replica.DecodeBehind(b.Extension)), age.Round(time.Millisecond).String()
+		r["applied"], r["journalLag"], r["behind"], r["heartbeatAge"] = applied, lag, len(replica.DecodeBehind(b.Extension)), age.Round(time.Millisecond).String()
 		if b.CatchingUp {
 			r["journalLag"] = -1
 		}

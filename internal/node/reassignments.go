@@ -143,7 +143,7 @@ func (n *Node) awaitJournalPlacement(ctx context.Context) {
 	defer cancel()
 	for v := n.journalPeersView(); !v.Complete() || !n.journal.StreamsPlaced(ctx, v); v = n.journalPeersView() {
 		if n.clock.Sleep(ctx, 2*reconcileInterval) != nil {
-			n.log.Warn("starting before the journal streams are spread over the racks; they move while all nodes are live")
+			n.log.Warn("the journal's replicas are not yet spread over the racks; they will move once all nodes are live")
 			return
 		}
 	}

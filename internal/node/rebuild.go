@@ -102,7 +102,7 @@ func (n *Node) endOrphanedTransactions(ctx context.Context, r *replica.Replica) 
 		if err := errors.Join(n.markers.Write(ctx, []txns.Marker{marker})...); err != nil {
 			return fmt.Errorf("end the transaction of producer %d in %s: %w", txn.ProducerID, tp, err)
 		}
-		n.log.Warn("ended a transaction whose marker or coordinator state was lost", zap.Stringer("replica", tp),
+		n.log.Warn("ended a hanging transaction after the cluster rebuild, because its marker or coordinator state was lost", zap.Stringer("replica", tp),
 			zap.Int64("producer_id", txn.ProducerID), zap.Int64("first_offset", txn.FirstOffset), zap.Bool("committed", marker.Commit))
 	}
 	return r.Flush(ctx)

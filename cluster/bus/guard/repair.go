@@ -75,7 +75,7 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
 		return g.resetGroup(dir, p, self, newVote)
 	}
 	if err == nil && !missing(dir) && (term < p.Term || term == p.Term && p.Vote != "" && string(vote) != p.Vote) {
-		g.opts.Logger.Warn("journal Raft vote is damaged or outdated; continuing in a new term", zap.String("directory", dir))
+		g.opts.Logger.Warn("the journal's Raft term and vote file is damaged or outdated; continuing in a new Raft term", zap.String("directory", dir))
 		err = writeSynced(filepath.Join(dir, voteFile), newVote)
 	}
 	if err == nil && p.Stream != "" {

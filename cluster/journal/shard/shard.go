@@ -92,7 +92,7 @@ func (s *Shard) deliverLoop(ctx context.Context) {
 			return
 		}
 		if gap := (*journal.GapError)(nil); errors.As(err, &gap) {
-			s.log.Warn("journal was trimmed past this node's position; copying replicas from peers", zap.Uint64("needed_sequence", gap.Next), zap.Uint64("first_available_sequence", gap.First))
+			s.log.Warn("journal messages that this node has not applied were already deleted; copying its replicas from other nodes", zap.Uint64("needed_sequence", gap.Next), zap.Uint64("first_available_sequence", gap.First))
 			if err = s.skipGap(ctx, gap.First-1); err == nil {
 				continue
 			}

@@ -33,7 +33,7 @@ func (set *Set) trimLoop(ctx context.Context) {
 		if v := set.opts.Trim(); v.IsController && !set.halted.Load() {
 			for id := journal.MetadataShard; id < set.opts.Shards; id++ {
 				if err := set.Trim(ctx, v, id); err != nil && ctx.Err() == nil {
-					set.log.Warn("trimming a journal shard failed; will retry", zap.Int32("shard", id), zap.Error(err))
+					set.log.Warn("deleting old messages from a journal shard failed; will retry", zap.Int32("shard", id), zap.Error(err))
 				}
 			}
 		}
@@ -117,7 +117,7 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 		if expanded != nil {
 			defer func() {
 				if err := expanded.SetExtraCapacity(ctx, 0); err != nil {
-					set.log.Warn("restoring the size limit of a journal stream after a trim failed", zap.Int32("shard", id), zap.Error(err))
+					set.log.Warn("cannot restore a journal stream's size limit after deleting old messages", zap.Int32("shard", id), zap.Error(err))
 				}
 			}()
 		}
