@@ -229,6 +229,9 @@ func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.
 		return kafkaError(kerr.UnsupportedForMessageFormat, "Produce version 3 or later with record batch magic 2 is required")
 	case messages.IsInternalTopic(t.Name):
 		return kafkaError(kerr.InvalidTopicException, "clients may not write to internal topic "+t.Name)
+	case t.Configs[config.MirrorWriteFence] != "":
+		return fmt.Errorf("%w: topic %s is fenced (%s); delete its config %s to allow writes",
+			messages.ErrReadOnlyTopic, t.Name, t.Configs[config.MirrorWriteFence], config.MirrorWriteFence)
 	default:
 		return nil
 	}

@@ -27,6 +27,9 @@ const StateUnavailable = "-"
 // DescribeOptions configures [Client.DescribeClusterMirrors].
 type DescribeOptions struct {
 	IncludeAuthorizedOperations bool
+	// IncludeStarting also lists the partitions of a single-node cluster that have no state yet,
+	// with the state [StateUnavailable]. A cluster of several nodes always lists them.
+	IncludeStarting bool
 }
 
 // Description is the result of [Client.DescribeClusterMirrors], merged from all nodes. Mirrors is
@@ -96,6 +99,7 @@ type DescribedPartition struct {
 	Stale, Stalled bool
 	CompactionRisk bool                 // The source may have compacted away tombstones or markers before they were mirrored.
 	Stop           *messages.StopRecord // Details of the failover; nil unless the partition is STOPPED.
+	MirroredEnd    int64                // The offset after the last mirrored record; -1 unless the partition is STOPPED.
 
 	Protection protection.Partition // What would be lost if the source failed now.
 }
@@ -139,7 +143,7 @@ func (c *Client) DescribeClusterMirrors(ctx context.Context, names []string, opt
 	if len(d.Unreachable) == len(responses) {
 		return nil, fmt.Errorf("describe mirrors: no node responded: %w", d.Unreachable[0].Err)
 	}
-	if len(meta.Brokers) > 1 || len(d.Unreachable) > 0 || hasLeaderlessPartition(meta) {
+	if opts.IncludeStarting || len(meta.Brokers) > 1 || len(d.Unreachable) > 0 || hasLeaderlessPartition(meta) {
 		if err := d.addUnreportedPartitions(ctx, c, meta, names); err != nil {
 			return nil, err
 		}
@@ -229,7 +233,7 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 		TruncatedRecords: p.CutRecords, TruncatedBytes: p.CutBytes, TruncatedFrom: p.CutFrom, TruncatedTo: p.CutTo,
 		GapFrom: p.GapFrom, GapTo: p.GapTo, OpenTransactions: p.OpenTransactions,
 		LogEnd: p.LogEnd, SeenSourceOffset: p.SeenSourceOffset, SeenSourceAge: durationOrUnknown(p.SeenSourceAgeMs),
-		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk,
+		SeenLag: p.SeenLag, Stale: p.Stale, Stalled: p.Stalled, CompactionRisk: p.CompactionRisk, MirroredEnd: p.MirroredEnd,
 		Protection: protection.Partition{Level: protection.Level(p.Protection), Reason: p.ProtectionReason, Lag: p.Lag, RPO: durationOrUnknown(p.RpoMs)},
 	}
 	if p.LocalWritesFrom >= 0 {
@@ -269,6 +273,13 @@ func (d *Description) addUnreportedPartitions(ctx context.Context, c *Client, me
 	members, err := c.lookUpMemberships(ctx, d.incompleteTopics(meta.Topics))
 	if err != nil {
 		return err
+	}
+	// The lookup needs DESCRIBE_CONFIGS. Without that permission, a reported partition still proves
+	// that its topic belongs to the mirror.
+	for _, m := range d.Mirrors {
+		for _, p := range m.Partitions {
+			members[p.Topic] = Membership{Mirror: m.Name}
+		}
 	}
 	for topic, member := range members {
 		if len(names) > 0 && !slices.Contains(names, member.Mirror) {
@@ -311,7 +322,7 @@ func (m *DescribedMirror) addIfMissing(topic string, partition, leader int32) {
 		Topic: topic, Partition: partition, Node: leader, State: StateUnavailable,
 		SourceOffset: -1, DestinationOffset: -1, Lag: -1, LastMirrorEpoch: -1, LeaderEpoch: -1,
 		TruncatedFrom: -1, TruncatedTo: -1, GapFrom: -1, GapTo: -1, OpenTransactions: -1,
-		LogEnd: -1, SeenSourceOffset: -1, SeenSourceAge: -1, SeenLag: -1, Protection: protection.Unreported(),
+		LogEnd: -1, SeenSourceOffset: -1, SeenSourceAge: -1, SeenLag: -1, MirroredEnd: -1, Protection: protection.Unreported(),
 	})
 }
 

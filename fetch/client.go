@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -55,7 +56,7 @@ func (o clientOptions) logLevel() kgo.LogLevel {
 }
 
 // newClient creates a kgo client that is used only to send raw requests.
-func newClient(o clientOptions) (*kgo.Client, error) {
+func newClient(o clientOptions, more ...kgo.Opt) (*kgo.Client, error) {
 	authOpts, err := o.config.Auth.ClientOptions()
 	if err != nil {
 		return nil, err
@@ -78,15 +79,19 @@ func newClient(o clientOptions) (*kgo.Client, error) {
 		kgo.WithLogger(kzap.New(o.log.WithOptions(zap.AddStacktrace(zapcore.DPanicLevel)), kzap.LevelFn(o.logLevel))),
 		kgo.Dialer(o.dial),
 	}
-	return kgo.NewClient(append(opts, authOpts...)...)
+	return kgo.NewClient(slices.Concat(opts, authOpts, more)...)
 }
+
+// toolMetadataAge is how long a tool's client caches metadata. With kgo's default of 5 s, a tool that
+// polls would overlook new topics and partitions.
+const toolMetadataAge = 50 * time.Millisecond
 
 // NewClient returns a kgo client with the given connection settings, for use by command line
 // tools. The caller must close it.
-func NewClient(c Config, clientID string, log *zap.Logger) (*kgo.Client, error) {
+func NewClient(c Config, clientID string, log *zap.Logger, more ...kgo.Opt) (*kgo.Client, error) {
 	client, err := newClient(clientOptions{
 		config: c, clientID: clientID, seeds: c.Bootstrap, timeout: 30 * time.Second, retries: sourceRetries, log: log,
-	})
+	}, append(more, kgo.MetadataMinAge(toolMetadataAge))...)
 	if err != nil {
 		return nil, fmt.Errorf("open connection to source %s: %w", c, err)
 	}

@@ -212,6 +212,11 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	s.changed[topic] = d
 	value := messages.FormatMirrorName(s.mirror, d)
 	s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
+	// From here on the mirror decides whether the topic is writable. A write fence that remained
+	// from a switchover would block the first write after the next failover.
+	if t := s.plan.img.Topic(topic); t != nil && t.Configs[config.MirrorWriteFence] != "" {
+		s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorWriteFence, nil)
+	}
 }
 
 // stopMatching stops the mirror's topics that match the patterns and whose desired state is one of

@@ -117,8 +117,8 @@ func addConnectionFlags(cmd *cobra.Command) *connection {
 }
 
 // open returns a client, which the caller must close.
-func (c *connection) open() (*kgo.Client, error) {
-	return kafkacli.Connect(c.bootstrap, c.commandConfig)
+func (c *connection) open(options ...kgo.Opt) (*kgo.Client, error) {
+	return kafkacli.Connect(c.bootstrap, c.commandConfig, options...)
 }
 
 func addJSONFlag(cmd *cobra.Command) *bool { return cmd.Flags().Bool("json", false, "print JSON") }

@@ -105,8 +105,8 @@ func rootCommand() *cobra.Command {
 		}
 	}
 	addGroup("Run", serverCommand(), demoCommand())
-	addGroup("Mirror", checkCommand(), verifyCommand(), auditCommand(), quarantineCommand())
-	addGroup("Cluster", queryCommand(), clusterCommand(), secretsCommand())
+	addGroup("Mirror", checkCommand(), statusCommand(), failoverCommand(), switchoverCommand(), verifyCommand(), auditCommand(), quarantineCommand())
+	addGroup("Cluster", topicCommand(), queryCommand(), clusterCommand(), secretsCommand())
 	addGroup("Kafka tools (also installed under their own names)", kafkaToolCommands()...)
 	root.AddCommand(versionCommand(), manCommand())
 	return root

@@ -158,14 +158,9 @@ func (o quarantineOptions) export(ctx context.Context, c *client.Client, entries
 	out.SetEscapeHTML(false)
 	for _, e := range entries {
 		err := c.ExportQuarantine(ctx, e, isolation, func(r *kgo.Record) error {
-			headers := make([]map[string]any, len(r.Headers))
-			for i, h := range r.Headers {
-				headers[i] = map[string]any{"key": h.Key, "value": jsonBytes(h.Value)}
-			}
-			return out.Encode(map[string]any{
-				"entry": e.ID, "topic": r.Topic, "partition": r.Partition, "offset": r.Offset, "timestamp": r.Timestamp.UnixMilli(),
-				"key": jsonBytes(r.Key), "value": jsonBytes(r.Value), "headers": headers,
-			})
+			fields := recordJSON(r)
+			fields["entry"] = e.ID
+			return out.Encode(fields)
 		})
 		if err != nil {
 			return errors.Join(err, w.Flush())

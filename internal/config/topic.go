@@ -26,6 +26,9 @@ const (
 	// starts mirroring again.
 	MirrorLastEpochs = "mirror.last.epochs"
 
+	// MirrorWriteFence makes a topic reject produce requests. Its value names the reason.
+	MirrorWriteFence = "mirror.write.fence"
+
 	MirrorSupportUncleanElection = "mirror.support.unclean.leader.election"
 	MirrorThrottledReplicas      = "mirror.replication.throttled.replicas"
 
@@ -165,6 +168,8 @@ func topicMirrorDefs() []Def {
 			Doc: "If true, a partition whose source has lost records truncates to match it and quarantines them, instead of waiting for an operator. LOG_TRUNCATION then waits for all assigned replicas, not only the ISR. Never copied from the source."},
 		{Name: MirrorConfigsPending, Type: TypeBoolean, Default: new("false"),
 			Doc: "Suspends retention and compaction. It is set from the start of mirroring until the source's topic configs have been copied. If it remains after a failover, set cleanup.policy and the retention limits, then delete it."},
+		{Name: MirrorWriteFence, Type: TypeString,
+			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on the source. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
 		{Name: MirrorStartPrincipal, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Principal of the latest start request."},
 		{Name: MirrorStartForced, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set if the latest start request was forced."},
 		{Name: MirrorLastEpochs, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Last mirror epoch of each partition."},

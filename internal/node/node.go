@@ -419,7 +419,7 @@ func (n *Node) serveClients(ctx context.Context) error {
 			err = nil // Close was called before Serve started
 		}
 		if err != nil && serving.Err() == nil {
-			n.failed <- fmt.Errorf("serve clients: %w", err)
+			n.fail(fmt.Errorf("serve clients: %w", err))
 		}
 		served <- err
 	}()

@@ -352,6 +352,8 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	ProtectionReason string `json:"protectionReason"`
 	// Milliseconds since the copy was last known to be complete; -1 if it never was or has failed over. Tag 2208. Default -1.
 	RpoMs int64 `json:"rpoMs"`
+	// Offset after the last mirrored record, -1 unless STOPPED. Tag 2209. Default -1.
+	MirroredEnd int64 `json:"mirroredEnd"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -391,6 +393,7 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.Protection = ""
 	m.ProtectionReason = ""
 	m.RpoMs = -1
+	m.MirroredEnd = -1
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -507,6 +510,10 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendInt64(t.buf, m.RpoMs)
 		t.end(2208)
 	}
+	if m.MirroredEnd != -1 {
+		t.buf = kbin.AppendInt64(t.buf, m.MirroredEnd)
+		t.end(2209)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -598,6 +605,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2208:
 			m.RpoMs = t.int64()
+			it.done(r)
+		case 2209:
+			m.MirroredEnd = t.int64()
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()

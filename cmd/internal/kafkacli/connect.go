@@ -51,7 +51,7 @@ func parseBootstrapServers(bootstrap string) ([]string, error) {
 
 // Connect returns a client for the cluster at bootstrap. commandConfig is an optional properties
 // file that accepts the same security settings as a mirror. The caller must close the client.
-func Connect(bootstrap, commandConfig string) (*kgo.Client, error) {
+func Connect(bootstrap, commandConfig string, options ...kgo.Opt) (*kgo.Client, error) {
 	list, err := parseBootstrapServers(bootstrap)
 	if err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ func Connect(bootstrap, commandConfig string) (*kgo.Client, error) {
 	if id == "" {
 		id = toolClientID
 	}
-	cl, err := fetch.NewClient(cfg, id, zap.NewNop())
+	cl, err := fetch.NewClient(cfg, id, zap.NewNop(), options...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", cfg, err)
 	}

@@ -7,22 +7,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 	"text/tabwriter"
 
-	"github.com/magiconair/properties"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
-	"go.uber.org/zap"
 
 	"kagami/client"
 	"kagami/cmd/internal/compare"
 	"kagami/cmd/internal/kafkacli"
-	"kagami/fetch"
 	"kagami/messages"
 )
 
@@ -57,7 +51,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 		return nil, err
 	}
 	defer dst.Close()
-	configs, err := mirrorConfigs(ctx, dst, o.Mirror)
+	configs, err := kafkacli.MirrorConfigs(ctx, dst, o.Mirror)
 	if err != nil {
 		return nil, fmt.Errorf("destination %s: %w", o.Bootstrap, kafkacli.ExplainMirrorConfigError(ctx, client.Wrap(dst), err))
 	}
@@ -65,23 +59,9 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	if err != nil {
 		return nil, err
 	}
-	if o.SourceConfig != "" {
-		p, err := (&properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}).LoadFile(o.SourceConfig)
-		if err != nil {
-			return nil, fmt.Errorf("read %s: %w", o.SourceConfig, err)
-		}
-		maps.Copy(configs, p.Map())
-	}
-	cfg, err := fetch.ParseConfig(configs)
-	if err != nil && o.SourceConfig == "" {
-		return nil, fmt.Errorf("settings of mirror %s: %w (the cluster does not reveal passwords: supply them with --source-config)", o.Mirror, err)
-	}
+	src, err := kafkacli.ConnectSource(o.Mirror, configs, o.SourceConfig)
 	if err != nil {
-		return nil, fmt.Errorf("settings of mirror %s: %w", o.Mirror, err)
-	}
-	src, err := fetch.NewClient(cfg, "kagami-verify", zap.NewNop())
-	if err != nil {
-		return nil, fmt.Errorf("connect to the source: %w", err)
+		return nil, err
 	}
 	defer src.Close()
 	if err := addCompactedOnSource(ctx, src, topics, compacted); err != nil {
@@ -162,33 +142,6 @@ func addCompactedOnSource(ctx context.Context, cl *kgo.Client, topics []compare.
 const cleanupPolicy = "cleanup.policy"
 
 var errNoTopics = errors.New("no topics that this user may describe and that match")
-
-// mirrorConfigs returns the mirror's settings, except passwords, which the cluster redacts.
-func mirrorConfigs(ctx context.Context, cl *kgo.Client, mirror string) (map[string]string, error) {
-	req := kmsg.NewPtrDescribeConfigsRequest()
-	res := kmsg.NewDescribeConfigsRequestResource()
-	res.ResourceType, res.ResourceName = kmsg.ConfigResourceType(messages.ResourceClusterMirror), mirror
-	req.Resources = append(req.Resources, res)
-	resp, err := req.RequestWith(ctx, cl)
-	if err != nil {
-		return nil, fmt.Errorf("read settings of mirror %s: %w", mirror, err)
-	}
-	configs := map[string]string{}
-	for _, r := range resp.Resources {
-		if r.ErrorCode != 0 {
-			if r.ErrorMessage != nil && *r.ErrorMessage != "" {
-				return nil, fmt.Errorf("read settings of mirror %s: %s", mirror, *r.ErrorMessage)
-			}
-			return nil, fmt.Errorf("read settings of mirror %s: %w", mirror, kerr.ErrorForCode(r.ErrorCode))
-		}
-		for _, c := range r.Configs {
-			if c.Value != nil && *c.Value != "" {
-				configs[c.Name] = *c.Value
-			}
-		}
-	}
-	return configs, nil
-}
 
 func printTable(w io.Writer, rows []compare.Row) error {
 	tw := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)

@@ -1,0 +1,319 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"kagami/cmd/internal/status"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/groups"
+)
+
+// offsets maps partitions to an offset in each.
+type offsets map[messages.TopicPartition]int64
+
+// sourceState is what a switchover has read from the source about some topics.
+type sourceState struct {
+	topics       []string           // sorted
+	ends, stable offsets            // high watermarks and last stable offsets
+	committed    map[string]offsets // by group; only mirrored groups that have offsets in the topics
+	active       []string           // mirrored groups that have members and use the topics
+	inTxn        []string           // mirrored groups whose offsets are part of an open transaction
+}
+
+// groupsChangedSince returns the groups whose committed offsets differ from those in before.
+func (s sourceState) groupsChangedSince(before sourceState) (changed []string) {
+	for _, group := range slices.Sorted(maps.Keys(s.committed)) {
+		if !maps.Equal(s.committed[group], before.committed[group]) {
+			changed = append(changed, group)
+		}
+	}
+	return changed
+}
+
+// activity tracks when the source last changed.
+type activity struct {
+	last     sourceState
+	since    time.Time            // when last was first seen; zero before the first observation
+	changed  map[string]time.Time // when each kind of change, described in words, was last seen
+	quietFor time.Duration        // how long the source has been unchanged at the latest observation
+}
+
+// observe records the source's state. It returns the changes seen within the last quiet period.
+func (a *activity) observe(state sourceState, now time.Time, quiet time.Duration) (recent []string) {
+	if a.since.IsZero() {
+		a.last, a.since, a.changed = state, now, map[string]time.Time{}
+	}
+	for tp, end := range state.ends {
+		if before, known := a.last.ends[tp]; !known {
+			a.since = now
+		} else if end != before {
+			a.changed["a producer is writing to topic "+tp.Topic], a.since = now, now
+		}
+	}
+	for _, group := range state.groupsChangedSince(a.last) {
+		a.changed["group "+group+" is committing offsets"], a.since = now, now
+	}
+	a.last, a.quietFor = state, now.Sub(a.since)
+	maps.DeleteFunc(a.changed, func(_ string, at time.Time) bool { return now.Sub(at) >= quiet && at.Before(now) })
+	return slices.Sorted(maps.Keys(a.changed))
+}
+
+// findBlockers reads the source and lists everything that a stop would now lose or interrupt. The
+// source's clients come first, because the operator has to stop those.
+func (s *switchover) findBlockers(ctx context.Context, m status.Mirror, watch *activity) (sourceState, []string, error) {
+	state, err := s.readSource(ctx, mirroredTopics(m))
+	if err != nil {
+		return state, nil, err
+	}
+	var blockers []string
+	for _, group := range state.active {
+		blockers = append(blockers, "group "+group+" has members on the source")
+	}
+	blockers = append(blockers, watch.observe(state, s.Clock.Now(), s.quiet)...)
+	for _, group := range state.inTxn {
+		blockers = append(blockers, "an open transaction has offsets of group "+group)
+	}
+	var behind []string
+	mirrored := map[messages.TopicPartition]bool{}
+	for _, p := range m.Details {
+		tp := messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}
+		end, onSource := state.ends[tp]
+		mirrored[tp] = true
+		switch _, wanted := slices.BinarySearch(state.topics, p.Topic); {
+		case !wanted:
+		case state.stable[tp] < end:
+			blockers = append(blockers, fmt.Sprintf("%s has an open transaction from offset %d", tp, state.stable[tp]))
+		case p.State != messages.StateMirroring.String():
+			behind = append(behind, describeState(p))
+		case !onSource:
+			behind = append(behind, fmt.Sprintf("%s does not exist on the source", tp))
+		case p.LogEnd != end:
+			behind = append(behind, fmt.Sprintf("%s has not been copied to its end", tp))
+		}
+	}
+	for tp := range state.ends {
+		if !mirrored[tp] {
+			behind = append(behind, fmt.Sprintf("the new partition %s is not mirrored yet", tp))
+		}
+	}
+	slices.Sort(behind)
+	undiscovered, err := s.findUndiscovered(ctx, m)
+	if blockers = slices.Concat(blockers, behind, undiscovered); err != nil || len(blockers) > 0 {
+		return state, blockers, err
+	}
+	blockers, err = s.compareGroupOffsets(ctx, state)
+	return state, blockers, err
+}
+
+// findUndiscovered describes the selected source topics that the mirror would discover but has not
+// started yet.
+func (s *switchover) findUndiscovered(ctx context.Context, m status.Mirror) (found []string, _ error) {
+	selector, err := messages.EffectiveTopicPatterns(s.configs).Compile()
+	if err != nil {
+		return nil, err
+	}
+	onSource, err := kadm.NewClient(s.src).ListTopics(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("list the source's topics: %w", err)
+	}
+	mirrored := topicNames(m)
+	for _, topic := range onSource.Names() {
+		if _, ok := slices.BinarySearch(mirrored, topic); !ok && selector.Discovers(topic) && s.patterns.Match(topic) {
+			found = append(found, "the new topic "+topic+" is not mirrored yet")
+		}
+	}
+	return found, nil
+}
+
+// compareGroupOffsets describes the groups whose offsets on the destination differ from the source's.
+// Like the offset sync, it clamps the source's offsets to the range of the destination's log.
+func (s *switchover) compareGroupOffsets(ctx context.Context, source sourceState) (differing []string, _ error) {
+	if len(source.committed) == 0 {
+		return nil, nil
+	}
+	dst, names := kadm.NewClient(s.dst.Kgo()), slices.Sorted(maps.Keys(source.committed))
+	starts, err := listOffsets(ctx, dst.ListStartOffsets, source.topics)
+	if err != nil {
+		return nil, fmt.Errorf("read the destination's start offsets: %w", err)
+	}
+	copied, _, err := fetchCommitted(ctx, dst, names, source.topics)
+	if err != nil {
+		return nil, fmt.Errorf("destination: %w", err)
+	}
+	for _, group := range names {
+		for tp, want := range source.committed[group] {
+			clamp := func(offset int64) int64 { return min(max(offset, starts[tp]), source.ends[tp]) }
+			if got, ok := copied[group][tp]; !ok || clamp(got) != clamp(want) {
+				differing = append(differing, fmt.Sprintf("the offsets of group %s have not been copied (if the group already runs here, add it to %s)", group, config.MirrorGroupsExclude))
+				break
+			}
+		}
+	}
+	return differing, nil
+}
+
+// readSource reads the offsets and groups of the sorted topics from the source.
+func (s *switchover) readSource(ctx context.Context, topics []string) (state sourceState, err error) {
+	if state.topics = topics; len(topics) == 0 {
+		return state, nil
+	}
+	src := kadm.NewClient(s.src)
+	// The last stable offsets are read second, so that a write between the two requests does not look
+	// like an open transaction.
+	if state.ends, err = listOffsets(ctx, src.ListEndOffsets, topics); err == nil {
+		state.stable, err = listOffsets(ctx, src.ListCommittedOffsets, topics)
+	}
+	if err != nil {
+		return state, fmt.Errorf("read the source's end offsets: %w", err)
+	}
+	listed, err := s.listMirroredGroups(ctx, src)
+	if err != nil {
+		return state, fmt.Errorf("list the source's groups: %w", err)
+	}
+	var committing []string
+	for _, g := range listed {
+		if g.GroupType != groups.TypeShare {
+			committing = append(committing, g.Group)
+		}
+	}
+	if state.committed, state.inTxn, err = fetchCommitted(kadm.RequireStable(ctx), src, committing, topics); err != nil {
+		return state, fmt.Errorf("source: %w", err)
+	}
+	if state.active, err = findActiveGroups(ctx, src, listed, state); err != nil {
+		return state, fmt.Errorf("describe the source's groups: %w", err)
+	}
+	return state, nil
+}
+
+// listMirroredGroups returns the source's groups whose offsets the mirror copies.
+func (s *switchover) listMirroredGroups(ctx context.Context, src *kadm.Client) ([]kadm.ListedGroup, error) {
+	include, includeErr := messages.CompilePatterns(messages.ParseList(s.configs[config.MirrorGroupsInclude]))
+	exclude, excludeErr := messages.CompilePatterns(messages.ParseList(s.configs[config.MirrorGroupsExclude]))
+	listed, err := src.ListGroups(ctx)
+	if err = cmp.Or(includeErr, excludeErr, err); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(listed.Sorted(), func(g kadm.ListedGroup) bool { return !include.Match(g.Group) || exclude.Match(g.Group) }), nil
+}
+
+// findActiveGroups returns the groups that have members, and that either have committed offsets in
+// the topics of state or are assigned one of those topics.
+func findActiveGroups(ctx context.Context, src *kadm.Client, listed []kadm.ListedGroup, state sourceState) ([]string, error) {
+	byType := map[string][]string{}
+	for _, g := range listed {
+		if g.State != "Empty" && g.State != "Dead" { // before Kafka 2.6 the list has no states, so all groups are described
+			kind := cmp.Or(g.GroupType, groups.TypeClassic)
+			byType[kind] = append(byType[kind], g.Group)
+		}
+	}
+	assigned := map[string][]string{} // for each group that has members, its topics as far as they are known
+	for kind, names := range byType {
+		if err := describeMembers(ctx, src, kind, names, assigned); err != nil {
+			return nil, err
+		}
+	}
+	maps.DeleteFunc(assigned, func(group string, topics []string) bool {
+		return len(state.committed[group]) == 0 && !slices.ContainsFunc(topics, func(topic string) bool { return slices.Contains(state.topics, topic) })
+	})
+	return slices.Sorted(maps.Keys(assigned)), nil
+}
+
+// describeMembers adds each of the named groups that has members to assigned, with its topics.
+func describeMembers(ctx context.Context, src *kadm.Client, kind string, names []string, assigned map[string][]string) error {
+	var errs []error
+	add := func(group string, members int, topics []string, err error) {
+		if members > 0 {
+			assigned[group] = topics
+		}
+		if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
+			errs = append(errs, fmt.Errorf("group %s: %w", group, err))
+		}
+	}
+	switch kind {
+	case groups.TypeClassic:
+		described, err := src.DescribeGroups(ctx, names...)
+		for _, g := range described {
+			add(g.Group, len(g.Members), append(g.JoinTopics(), g.AssignedPartitions().Topics()...), g.Err)
+		}
+		errs = append(errs, err)
+	case groups.TypeConsumer:
+		described, err := src.DescribeConsumerGroups(ctx, names...)
+		for _, g := range described {
+			add(g.Group, len(g.Members), append(g.SubscribedTopics(), g.AssignedPartitions().Topics()...), g.Err)
+		}
+		errs = append(errs, err)
+	case groups.TypeShare:
+		described, err := src.DescribeShareGroups(ctx, names...)
+		for _, g := range described {
+			add(g.GroupID, len(g.Members), g.AssignedPartitions().Topics(), g.Err)
+		}
+		errs = append(errs, err)
+	default: // for a streams group, only the committed offsets tell which topics it uses
+		for _, name := range names {
+			add(name, 1, nil, nil)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// fetchCommitted returns the groups' committed offsets in the sorted topics, without the groups that
+// have none. inTxn lists the groups for which the cluster reports an uncommitted offset.
+func fetchCommitted(ctx context.Context, adm *kadm.Client, names, topics []string) (committed map[string]offsets, inTxn []string, _ error) {
+	committed = map[string]offsets{}
+	fetched := adm.FetchManyOffsets(ctx, names...)
+	for _, group := range names {
+		g, ok := fetched[group]
+		if !ok {
+			return nil, nil, fmt.Errorf("read offsets of group %s: the response lacks the group", group)
+		}
+		for _, o := range g.Fetched.Sorted() {
+			if _, wanted := slices.BinarySearch(topics, o.Topic); !wanted {
+				continue
+			}
+			if g.Err = cmp.Or(g.Err, o.Err); o.Err == nil && o.At >= 0 {
+				if committed[group] == nil {
+					committed[group] = offsets{}
+				}
+				committed[group][messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = o.At
+			}
+		}
+		switch {
+		case errors.Is(g.Err, kerr.UnstableOffsetCommit):
+			inTxn = append(inTxn, group)
+		case g.Err != nil && !errors.Is(g.Err, kerr.GroupIDNotFound):
+			return nil, nil, fmt.Errorf("read offsets of group %s: %w", group, g.Err)
+		}
+	}
+	return committed, inTxn, nil
+}
+
+// listOffsets calls one of kadm's List*Offsets methods. It fails if any partition has an error.
+func listOffsets(ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics []string) (offsets, error) {
+	listed, err := list(ctx, topics...)
+	out := offsets{}
+	listed.Each(func(o kadm.ListedOffset) {
+		if out[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = o.Offset; o.Err != nil && err == nil {
+			err = fmt.Errorf("topic %s: %w", o.Topic, o.Err)
+		}
+	})
+	return out, err
+}
+
+// isPermanent reports whether err is a refusal for lack of permissions, which a retry cannot fix.
+func isPermanent(err error) bool {
+	_, denied := errors.AsType[*kadm.AuthError](err)
+	return denied || slices.ContainsFunc([]error{
+		kerr.TopicAuthorizationFailed, kerr.GroupAuthorizationFailed, kerr.ClusterAuthorizationFailed,
+		messages.ErrTopicNotAuthorized, messages.ErrMirrorNotAuthorized,
+	}, func(target error) bool { return errors.Is(err, target) })
+}

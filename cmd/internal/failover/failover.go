@@ -1,0 +1,251 @@
+// Package failover makes mirror topics writable. [Failover] does so at once and needs no source.
+// [Switchover] first makes sure that the copy is complete.
+//
+// Both keep no state of their own. They read everything from the clusters, so an interrupted run
+// can be repeated.
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"kagami/client"
+	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/status"
+	"kagami/internal/clock"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// pollInterval is the pause between two reads of the clusters' state.
+const pollInterval = 250 * time.Millisecond
+
+// Options configures [Failover] and [Switchover].
+type Options struct {
+	Mirror string   // may be empty if the cluster has exactly one mirror
+	Topics []string // patterns that select the mirror's topics
+	// Timeout limits the wait for the partitions to become writable. In a switchover it also limits,
+	// separately, the wait for the source to become idle.
+	Timeout time.Duration
+	// Confirm is called before anything is changed. An error cancels the operation.
+	Confirm func(question string) error
+	Log     io.Writer // receives the preview and the progress
+	Clock   clock.Clock
+}
+
+// Report describes the topics after they have become writable.
+type Report struct {
+	Mirror string        `json:"mirror"`
+	Topics []TopicReport `json:"topics"`
+	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
+	ReverseMirror string `json:"reverseMirror,omitempty"`
+	// SourceFenced means that the old source rejects writes to the topics.
+	SourceFenced bool `json:"sourceFenced"`
+}
+
+// TopicReport describes one topic that has become writable.
+type TopicReport struct {
+	Name       string `json:"topic"`
+	Partitions int    `json:"partitions"`
+	// Missing is the number of offsets that the source is known to have and the copy lacks. It is -1
+	// if the source never reported the end of some partition.
+	Missing int64 `json:"missing"`
+	// Final means that Missing was measured on the source after the stop. Otherwise MissingAgeMillis
+	// says how long before the stop the source last confirmed Missing, or is -1.
+	Final            bool  `json:"final"`
+	MissingAgeMillis int64 `json:"missingAgeMs"`
+	// OffsetsAgeMillis is the age of the topic's group offsets at the stop. It is -1 if that age is
+	// unknown or an earlier command stopped the topic.
+	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"`
+}
+
+// operation holds what the steps of a failover or switchover share.
+type operation struct {
+	Options
+	dst      *client.Client
+	patterns *messages.Patterns
+	meter    *progress.Meter
+}
+
+// begin resolves the mirror's name and reads its status. It fails if no topic is selected.
+func begin(ctx context.Context, dst *client.Client, o Options) (*operation, status.Mirror, error) {
+	patterns, err := messages.CompilePatterns(o.Topics)
+	if err != nil {
+		return nil, status.Mirror{}, err
+	}
+	mirrors, err := status.Read(ctx, dst, o.Mirror, patterns)
+	if err != nil {
+		return nil, status.Mirror{}, err
+	}
+	m := mirrors[0]
+	if len(mirrors) > 1 {
+		return nil, m, fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), m.Name)
+	}
+	if len(m.Topics) == 0 {
+		return nil, m, fmt.Errorf("mirror %s has no topic that matches %q", m.Name, strings.Join(o.Topics, ","))
+	}
+	o.Mirror = m.Name
+	return &operation{Options: o, dst: dst, patterns: patterns, meter: progress.New(o.Log)}, m, nil
+}
+
+// Failover shows the expected loss, asks for confirmation, stops mirroring and waits until the
+// topics are writable.
+func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, error) {
+	op, m, err := begin(ctx, dst, o)
+	if err != nil {
+		return nil, err
+	}
+	defer op.meter.Clear()
+	if topics := mirroredTopics(m); len(topics) > 0 {
+		if err := m.Print(o.Log); err != nil {
+			return nil, err
+		}
+		op.logf("")
+		if m.Lag >= 0 && m.Status != protection.AtRisk {
+			op.logf("The source responded a moment ago. If it is still up, kagami switchover moves the topics without loss.")
+		}
+		if err := o.Confirm(fmt.Sprintf("Stop mirroring %d topic(s) and make them writable here?", len(topics))); err != nil {
+			return nil, err
+		}
+	}
+	results, err := op.requestStop(ctx, m)
+	if err != nil {
+		return nil, err
+	}
+	if m, err = op.awaitWritable(ctx, m); err != nil {
+		return nil, err
+	}
+	return newReport(m, results), nil
+}
+
+// mirroredTopics returns the topics of m for which no stop has been requested.
+func mirroredTopics(m status.Mirror) (names []string) {
+	for _, t := range m.Topics {
+		if t.Status != protection.FailedOver {
+			names = append(names, t.Name)
+		}
+	}
+	return names
+}
+
+func topicNames(m status.Mirror) (names []string) {
+	for _, t := range m.Topics {
+		names = append(names, t.Name)
+	}
+	return names
+}
+
+func (op *operation) logf(format string, args ...any) {
+	op.meter.Clear()
+	_, _ = fmt.Fprintf(op.Log, format+"\n", args...)
+}
+
+func (op *operation) readStatus(ctx context.Context) (status.Mirror, error) {
+	mirrors, err := status.Read(ctx, op.dst, op.Mirror, op.patterns)
+	if err != nil {
+		return status.Mirror{}, err
+	}
+	return mirrors[0], nil
+}
+
+// requestStop stops the topics of m, and excludes the patterns from topic discovery.
+func (op *operation) requestStop(ctx context.Context, m status.Mirror) (client.TopicResults, error) {
+	results, err := op.dst.StopMirrorTopics(ctx, op.Mirror, topicNames(m), op.Topics...)
+	if err = errors.Join(err, results.Err()); err != nil {
+		return results, fmt.Errorf("stop mirroring: %w", err)
+	}
+	return results, nil
+}
+
+// awaitWritable polls until all selected partitions are STOPPED, and returns their status. before is
+// the status from before the stop.
+func (op *operation) awaitWritable(ctx context.Context, before status.Mirror) (status.Mirror, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, op.Timeout, fmt.Errorf("timed out after %s", op.Timeout))
+	defer cancel()
+	var pending []string
+	for {
+		m, err := op.readStatus(ctx)
+		switch {
+		case err != nil && (ctx.Err() == nil || pending == nil):
+			pending = []string{err.Error()} // a node may be restarting, so keep polling
+		case err == nil:
+			if pending = notWritable(before, m); len(pending) == 0 {
+				op.meter.Clear()
+				return m, nil
+			}
+			op.meter.Show("Waiting until the partitions are writable", int64(len(pending)), "partitions")
+		}
+		if op.Clock.Sleep(ctx, pollInterval) != nil {
+			return m, fmt.Errorf("%w; the stop continues on the cluster, so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))
+		}
+	}
+}
+
+// notWritable describes the partitions that are not STOPPED in now, and the topics of before that
+// now lacks.
+func notWritable(before, now status.Mirror) (pending []string) {
+	for _, p := range now.Details {
+		if p.State != messages.StateStopped.String() {
+			pending = append(pending, describeState(p))
+		}
+	}
+	names := topicNames(now)
+	for _, t := range before.Topics {
+		if _, found := slices.BinarySearch(names, t.Name); !found {
+			pending = append(pending, "no node reports topic "+t.Name)
+		}
+	}
+	return pending
+}
+
+func describeState(p client.DescribedPartition) string {
+	if p.State == client.StateUnavailable {
+		return fmt.Sprintf("%s-%d has no leader that responds", p.Topic, p.Partition)
+	}
+	return strings.TrimSuffix(fmt.Sprintf("%s-%d is %s: %s", p.Topic, p.Partition, p.State, p.ErrorText), ": ")
+}
+
+// bulletList formats the first items as indented lines, each preceded by a line break.
+func bulletList(items []string) string {
+	const shownMax = 20
+	var b strings.Builder
+	for _, item := range items[:min(len(items), shownMax)] {
+		b.WriteString("\n  " + status.OneLine(item))
+	}
+	if len(items) > shownMax {
+		fmt.Fprintf(&b, "\n  and %d more", len(items)-shownMax)
+	}
+	return b.String()
+}
+
+// newReport summarizes the STOPPED partitions of m and the response to the stop request.
+func newReport(m status.Mirror, results client.TopicResults) *Report {
+	offsetsAge := map[string]time.Duration{}
+	for _, r := range results {
+		if r.Offsets != nil && r.Offsets.Age >= 0 {
+			offsetsAge[r.Topic] = r.Offsets.Age
+		}
+	}
+	r := &Report{Mirror: m.Name}
+	for _, p := range m.Details {
+		if len(r.Topics) == 0 || r.Topics[len(r.Topics)-1].Name != p.Topic {
+			t := TopicReport{Name: p.Topic, OffsetsAgeMillis: -1}
+			if age, ok := offsetsAge[p.Topic]; ok {
+				t.OffsetsAgeMillis = age.Milliseconds()
+			}
+			r.Topics = append(r.Topics, t)
+		}
+		t := &r.Topics[len(r.Topics)-1]
+		if t.Partitions++; p.Stop == nil || p.Stop.Lag < 0 || t.Missing < 0 {
+			t.Missing, t.MissingAgeMillis = -1, -1
+		} else {
+			t.Missing, t.MissingAgeMillis = t.Missing+p.Stop.Lag, max(t.MissingAgeMillis, p.Stop.LagAgeMillis)
+		}
+	}
+	return r
+}

@@ -1,0 +1,209 @@
+package failover
+
+// This file has the steps of a switchover that need a Kagami source: the write fence and the
+// reverse mirror.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/client"
+	"kagami/cmd/internal/status"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/messages/wire"
+)
+
+// liftTimeout limits the attempt to lift the fence, which runs even after an interrupt.
+const liftTimeout = 30 * time.Second
+
+// supportsFence reports whether a cluster is Kagami, which is the case if it serves Kagami's own
+// PlanMirrorStart request.
+func supportsFence(ctx context.Context, cl *kgo.Client) (bool, error) {
+	req := kmsg.NewPtrApiVersionsRequest()
+	req.ClientSoftwareName, req.ClientSoftwareVersion = "kagami", "1"
+	versions, err := req.RequestWith(ctx, cl)
+	if err != nil {
+		return false, fmt.Errorf("read the source's API versions: %w", err)
+	}
+	return slices.ContainsFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+		return k.ApiKey == wire.NewPtrPlanMirrorStartRequest().Key()
+	}), nil
+}
+
+// fenceValue is the fence that this switchover sets. It identifies the destination, so that a
+// repeated run recognizes its fence and two destinations cannot both take over a topic.
+func (s *switchover) fenceValue() string { return "switchover to cluster " + s.clusterID }
+
+// readFences returns the write fence of each topic that has one.
+func readFences(ctx context.Context, cl *kgo.Client, topics []string) (map[string]string, error) {
+	described, err := kadm.NewClient(cl).DescribeTopicConfigs(ctx, topics...)
+	if err != nil {
+		return nil, fmt.Errorf("DESCRIBE_CONFIGS on the topics: %w", err)
+	}
+	fences := map[string]string{}
+	for _, topic := range described {
+		if topic.Err != nil {
+			return nil, fmt.Errorf("DESCRIBE_CONFIGS on topic %s: %w", topic.Name, topic.Err)
+		}
+		for _, c := range topic.Configs {
+			if c.Key == config.MirrorWriteFence && c.MaybeValue() != "" {
+				fences[topic.Name] = c.MaybeValue()
+			}
+		}
+	}
+	return fences, nil
+}
+
+// setFence makes the source reject writes to the topics. It skips topics that the source mirrors
+// from this cluster, which are read-only there already.
+func (s *switchover) setFence(ctx context.Context, topics []string) error {
+	// liftFence will need to read the topics' configs on the destination, so check that first.
+	if _, err := readFences(ctx, s.dst.Kgo(), topics); err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	reversed, _, err := s.readReversed(ctx)
+	if err != nil {
+		return err
+	}
+	fences, err := readFences(ctx, s.src, topics)
+	if err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	for topic, value := range fences {
+		if value != s.fenceValue() {
+			return fmt.Errorf("topic %s is already fenced on the source (%s); if that is obsolete, delete its config %s", topic, value, config.MirrorWriteFence)
+		}
+	}
+	topics = slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return reversed[topic] || fences[topic] != "" })
+	if err := s.alterFence(ctx, topics, kadm.AlterConfig{Op: kadm.SetConfig, Name: config.MirrorWriteFence, Value: new(s.fenceValue())}); err != nil {
+		return fmt.Errorf("fence writes on the source: %w", err)
+	}
+	return nil
+}
+
+// liftFence removes this switchover's fence, including one from an earlier run, from the selected
+// topics that are still mirrored. A topic that is writable here stays fenced on the source.
+func (s *switchover) liftFence(ctx context.Context) error {
+	if !s.canFence {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), liftTimeout)
+	defer cancel()
+	members, err := s.dst.MirrorTopics(ctx)
+	var topics []string
+	for topic, m := range members {
+		if m.Mirror == s.Mirror && m.Desired != messages.DesiredStopped && s.patterns.Match(topic) {
+			topics = append(topics, topic)
+		}
+	}
+	var fences map[string]string
+	if len(topics) > 0 {
+		fences, err = readFences(ctx, s.src, topics)
+	}
+	topics = slices.DeleteFunc(topics, func(topic string) bool { return fences[topic] != s.fenceValue() })
+	if err = cmp.Or(err, s.alterFence(ctx, topics, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence})); err != nil {
+		return fmt.Errorf("the source may still be fenced; delete the topic config %s there: %w", config.MirrorWriteFence, err)
+	}
+	if len(topics) > 0 {
+		s.logf("Lifted the write fence from %d topic(s) on the source.", len(topics))
+	}
+	return nil
+}
+
+func (s *switchover) alterFence(ctx context.Context, topics []string, change kadm.AlterConfig) error {
+	if len(topics) == 0 {
+		return nil
+	}
+	responses, err := kadm.NewClient(s.src).AlterTopicConfigs(ctx, []kadm.AlterConfig{change}, topics...)
+	for _, r := range responses {
+		if err == nil && r.Err != nil {
+			err = fmt.Errorf("ALTER_CONFIGS on topic %s: %s", r.Name, cmp.Or(r.ErrMessage, r.Err.Error()))
+		}
+	}
+	return err
+}
+
+// readReversed returns the topics that the source mirrors from this cluster. mirror is the name of
+// the source's mirror of this cluster, or empty if the source has none.
+func (s *switchover) readReversed(ctx context.Context) (topics map[string]bool, mirror string, _ error) {
+	if !s.canFence {
+		return nil, "", nil
+	}
+	src := client.Wrap(s.src)
+	mirrors, err := src.ListClusterMirrors(ctx)
+	if errors.Is(err, messages.ErrUnsupportedVersion) { // mirroring is disabled on the source
+		return nil, "", nil
+	}
+	if err != nil {
+		return nil, "", fmt.Errorf("list the source's mirrors: %w", err)
+	}
+	// A mirror learns its source's cluster ID on first contact. Until then, the name identifies the
+	// mirror that an earlier run created.
+	back := map[string]bool{}
+	for _, m := range mirrors {
+		if m.SourceClusterID == s.clusterID || m.SourceClusterID == "" && m.Name == s.Mirror {
+			back[m.Name], mirror = true, cmp.Or(mirror, m.Name)
+		}
+	}
+	if mirror == "" {
+		return nil, "", nil
+	}
+	members, err := src.MirrorTopics(ctx)
+	topics = map[string]bool{}
+	for topic, m := range members {
+		topics[topic] = back[m.Mirror] && m.Desired != messages.DesiredStopped
+	}
+	return topics, mirror, err
+}
+
+// startReverse makes the source mirror the topics of m from this cluster, and returns the name of
+// that mirror. If the source has no mirror of this cluster, one is created with the given settings.
+func (s *switchover) startReverse(ctx context.Context, m status.Mirror, settings map[string]string) (string, error) {
+	reversed, name, err := s.readReversed(ctx)
+	if err != nil {
+		return "", err
+	}
+	topics := slices.DeleteFunc(topicNames(m), func(topic string) bool { return reversed[topic] })
+	if len(topics) == 0 {
+		return name, nil
+	}
+	here, err := kadm.NewClient(s.dst.Kgo()).Metadata(ctx, topics...)
+	if err != nil {
+		return "", fmt.Errorf("read cluster metadata: %w", err)
+	}
+	src := client.Wrap(s.src)
+	if name == "" {
+		var nodes []string
+		for _, b := range here.Brokers {
+			nodes = append(nodes, net.JoinHostPort(b.Host, fmt.Sprint(b.Port)))
+		}
+		configs := map[string]*string{config.BootstrapServers: new(strings.Join(nodes, ","))}
+		for key, value := range settings {
+			configs[key] = &value
+		}
+		name = s.Mirror
+		if err := src.CreateClusterMirror(ctx, name, configs); err != nil {
+			return "", fmt.Errorf("create mirror %s on the source: %w", name, err)
+		}
+	}
+	start := client.StartOptions{IncludePatterns: s.reversePatterns(), TopicMetadata: map[string]client.TopicMetadata{}}
+	for _, t := range here.Topics {
+		start.TopicMetadata[t.Topic] = client.TopicMetadata{ID: messages.TopicID(t.ID), Partitions: int32(len(t.Partitions))}
+	}
+	results, err := src.StartMirrorTopics(ctx, name, topics, start)
+	if err = errors.Join(err, results.Err()); err != nil {
+		return "", fmt.Errorf("start mirror %s on the source: %w", name, err)
+	}
+	return name, nil
+}

@@ -1,0 +1,293 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/status"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// SwitchoverOptions configures [Switchover].
+type SwitchoverOptions struct {
+	Options
+	SourceConfig string // optional properties file that overrides the mirror's source settings
+	// Quiet is how long the source's end offsets and group offsets must stay unchanged before its
+	// clients count as stopped.
+	Quiet time.Duration
+	// Reverse, if not nil, makes the old source mirror the topics from the destination afterwards. It
+	// holds the settings of that mirror. bootstrap.servers defaults to the destination's nodes.
+	Reverse map[string]string
+}
+
+// switchover is one run of [Switchover].
+type switchover struct {
+	*operation
+	quiet     time.Duration
+	src       *kgo.Client
+	configs   map[string]string // the mirror's settings
+	clusterID string            // of the destination
+	canFence  bool              // the source is a Kagami cluster
+}
+
+// Switchover moves topics to the destination without loss. It fences writes on a Kagami source,
+// waits until the source is idle and the copy is complete, and then stops mirroring. If it gives up
+// before the stop, it lifts the fence and the mirror keeps running.
+//
+// Switchover returns both a report and an error if the topics are writable but a later step failed,
+// such as the check that the source accepted no late write.
+func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*Report, error) {
+	op, m, err := begin(ctx, dst, o.Options)
+	if err != nil {
+		return nil, err
+	}
+	defer op.meter.Clear()
+	s := &switchover{operation: op, quiet: o.Quiet}
+	if s.configs, err = kafkacli.MirrorConfigs(ctx, dst.Kgo(), m.Name); err != nil {
+		return nil, err
+	}
+	if s.src, err = kafkacli.ConnectSource(m.Name, s.configs, o.SourceConfig); err != nil {
+		return nil, err
+	}
+	defer s.src.Close()
+	if err := s.preflight(ctx, m, o.Reverse != nil); err != nil {
+		return nil, err
+	}
+	var idle sourceState
+	if topics := mirroredTopics(m); len(topics) > 0 {
+		if err := o.Confirm(s.question(m, len(topics))); err != nil {
+			return nil, err
+		}
+		if m, idle, err = s.drain(ctx); err != nil {
+			return nil, errors.Join(err, s.liftFence(ctx))
+		}
+	}
+	results, err := s.requestStop(ctx, m)
+	switch {
+	case isPermanent(err):
+		return nil, errors.Join(err, s.liftFence(ctx))
+	case err != nil:
+		return nil, fmt.Errorf("%w; the stop may still take effect, so any write fence on the source remains; repeat the command", err)
+	}
+	if m, err = s.awaitWritable(ctx, m); err != nil {
+		return nil, err
+	}
+	report := newReport(m, results)
+	return report, s.finish(ctx, m, idle, o.Reverse, report)
+}
+
+func (s *switchover) question(m status.Mirror, topics int) string {
+	if s.canFence {
+		return fmt.Sprintf("Block writes to %d topic(s) on %s and move them here?", topics, m.Source)
+	}
+	return fmt.Sprintf("Move %d topic(s) here from %s once their clients have stopped?", topics, m.Source)
+}
+
+// preflight identifies both clusters, and rejects a switchover that waiting cannot complete.
+func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse bool) error {
+	here, err := kadm.NewClient(s.dst.Kgo()).BrokerMetadata(ctx)
+	if err != nil {
+		return fmt.Errorf("read cluster metadata: %w", err)
+	}
+	s.clusterID = here.Cluster
+	there, err := kadm.NewClient(s.src).BrokerMetadata(ctx)
+	if err != nil {
+		return fmt.Errorf("reach the source %s: %w; if the source is lost, use kagami failover", m.Source, err)
+	}
+	if m.SourceClusterID != "" && there.Cluster != m.SourceClusterID {
+		return fmt.Errorf("the source address leads to cluster %s, but mirror %s copies cluster %s", there.Cluster, m.Name, m.SourceClusterID)
+	}
+	if s.canFence, err = supportsFence(ctx, s.src); err != nil {
+		return err
+	}
+	if reverse && !s.canFence {
+		return fmt.Errorf("--reverse needs a Kagami source, and %s is not one", m.Source)
+	}
+	var problems []string
+	for _, topic := range m.Conflicts {
+		problems = append(problems, fmt.Sprintf("topic %s is not mirrored, because a local topic has the same name; leave it out with --topics", topic))
+	}
+	for _, p := range m.Details {
+		if p.State == messages.StatePaused.String() || p.Hold != "" {
+			problems = append(problems, describeState(p)+"; resume or recover it with kafka-cluster-mirrors")
+		}
+	}
+	// If only some topics have failed over, those must not lack records either. If all have, this is
+	// a repeated run, and finish reports the same finding.
+	if len(mirroredTopics(m)) > 0 {
+		missing, err := s.readMissing(ctx, m)
+		if err != nil {
+			return err
+		}
+		for _, topic := range slices.Sorted(maps.Keys(missing)) {
+			problems = append(problems, fmt.Sprintf("topic %s has already failed over and lacks %d record(s); start mirroring it again, or leave it out with --topics", topic, missing[topic]))
+		}
+	}
+	if len(problems) > 0 {
+		return fmt.Errorf("cannot switch over without loss, so nothing was changed:%s", bulletList(problems))
+	}
+	return nil
+}
+
+// drain fences the source if possible, and waits until the source is idle and the copy is complete.
+func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceState, _ error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, s.Timeout, fmt.Errorf("timed out after %s", s.Timeout))
+	defer cancel()
+	var fenced, blockers []string
+	var watch activity
+	for {
+		now, err := s.readStatus(ctx)
+		if err == nil {
+			m = now
+		}
+		// Writes are fenced only once the copy is close, so that producers are not blocked during a long
+		// catch-up. A topic that is discovered later is fenced in a later round.
+		behind := slices.ContainsFunc(m.Topics, func(t status.Topic) bool { return t.Status == protection.CatchingUp || t.Status == protection.AtRisk })
+		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, fenced) {
+			if err := s.setFence(ctx, topics); err != nil {
+				return m, idle, err
+			}
+			fenced, watch = topics, activity{}
+			s.logf("Fenced writes to %d topic(s) on the source.", len(topics))
+		}
+		var found []string
+		if err == nil {
+			idle, found, err = s.findBlockers(ctx, m, &watch)
+		}
+		switch {
+		case err != nil && isPermanent(err):
+			return m, idle, err
+		case err != nil && (ctx.Err() == nil || blockers == nil):
+			blockers = []string{err.Error()}
+		case err == nil && len(found) > 0:
+			blockers = found
+		case err == nil && behind:
+			blockers = []string{m.Reason}
+		case err == nil && watch.quietFor < s.quiet:
+			blockers = []string{fmt.Sprintf("the source has not yet been idle for %s", s.quiet)}
+		case err == nil:
+			s.logf("The source is idle, and all records and group offsets have been copied.")
+			return m, idle, nil
+		}
+		s.showWait(m, blockers)
+		if s.Clock.Sleep(ctx, pollInterval) != nil {
+			return m, idle, fmt.Errorf("%w, and the mirror keeps running. Still waiting for:%s", context.Cause(ctx), bulletList(blockers))
+		}
+	}
+}
+
+func (s *switchover) showWait(m status.Mirror, blockers []string) {
+	if m.Status == protection.CatchingUp && m.Lag > 0 {
+		s.meter.Show("Copying the remaining records", m.Lag, "records")
+	} else {
+		s.meter.Show("Waiting: "+status.OneLine(blockers[0]), -1, "")
+	}
+}
+
+// finish checks that the source did not change around the stop, and then starts the reverse mirror.
+// idle is the source's state before the stop, and is empty if an earlier run stopped the topics.
+func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceState, reverse map[string]string, report *Report) error {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	missing, err := s.readMissing(ctx, m)
+	if err != nil {
+		return fmt.Errorf("the topics are writable, but the check for late writes failed; repeat the command: %w", err)
+	}
+	var late []string
+	for i := range report.Topics {
+		t := &report.Topics[i]
+		if t.Missing, t.Final, t.MissingAgeMillis = missing[t.Name], true, 0; t.Missing > 0 {
+			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that were written to the source too late", t.Name, t.Missing))
+		}
+	}
+	if idle.ends != nil {
+		now, err := s.readSource(ctx, idle.topics)
+		if err != nil {
+			return fmt.Errorf("the topics are writable and lack %d record(s), but the check for late offset commits failed: %w", sum(missing), err)
+		}
+		for _, group := range now.groupsChangedSince(idle) {
+			late = append(late, fmt.Sprintf("group %s committed offsets on the source too late, and will process records again", group))
+		}
+	}
+	if len(late) > 0 {
+		return fmt.Errorf("the topics are writable, but a client is still using the source:%s\n"+
+			"Stop that client. To copy its writes, start the topics again before anything is written here, and repeat the switchover", bulletList(late))
+	}
+	if !s.canFence {
+		return nil
+	}
+	// An earlier failover may have stopped the topics without fencing them.
+	if err := s.setFence(ctx, topicNames(m)); err != nil {
+		return fmt.Errorf("the topics are writable, but the source is not fenced; repeat the command: %w", err)
+	}
+	if report.SourceFenced = true; reverse == nil {
+		return nil
+	}
+	if report.ReverseMirror, err = s.startReverse(ctx, m, reverse); err != nil {
+		return fmt.Errorf("the topics are writable, but the reverse mirror was not started; repeat the command: %w", err)
+	}
+	return nil
+}
+
+func sum(counts map[string]int64) (total int64) {
+	for _, n := range counts {
+		total += n
+	}
+	return total
+}
+
+// readMissing returns, for each topic that has failed over, how many offsets the source has beyond
+// the mirrored ones. It omits topics with none, and topics that the source now mirrors from this
+// cluster, because those grow with the writes made here.
+func (s *switchover) readMissing(ctx context.Context, m status.Mirror) (map[string]int64, error) {
+	mirroredEnds := map[string]map[int32]int64{}
+	for _, p := range m.Details {
+		if p.State != messages.StateStopped.String() {
+			continue
+		}
+		if mirroredEnds[p.Topic] == nil {
+			mirroredEnds[p.Topic] = map[int32]int64{}
+		}
+		mirroredEnds[p.Topic][p.Partition] = max(0, p.MirroredEnd)
+	}
+	reversed, _, err := s.readReversed(ctx)
+	if err != nil {
+		return nil, err
+	}
+	maps.DeleteFunc(mirroredEnds, func(topic string, _ map[int32]int64) bool { return reversed[topic] })
+	missing := map[string]int64{}
+	if len(mirroredEnds) == 0 {
+		return missing, nil
+	}
+	ends, err := listOffsets(ctx, kadm.NewClient(s.src).ListEndOffsets, slices.Collect(maps.Keys(mirroredEnds)))
+	if err != nil {
+		return nil, fmt.Errorf("read the source's end offsets: %w", err)
+	}
+	for tp, end := range ends {
+		if n := end - mirroredEnds[tp.Topic][tp.Partition]; n > 0 {
+			missing[tp.Topic] += n
+		}
+	}
+	return missing, nil
+}
+
+// reversePatterns returns the topic patterns of the reverse mirror. If the whole mirror is switched
+// over, those are the mirror's own patterns, so that the reverse mirror selects no unrelated topic.
+func (s *switchover) reversePatterns() []string {
+	if slices.Equal(s.Topics, []string{".*"}) {
+		return messages.ParseList(cmp.Or(s.configs[config.MirrorTopicsInclude], ".*"))
+	}
+	return s.Topics
+}

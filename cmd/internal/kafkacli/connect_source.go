@@ -1,0 +1,50 @@
+package kafkacli
+
+import (
+	"context"
+	"fmt"
+	"maps"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// MirrorConfigs returns a mirror's settings, except passwords, which the cluster does not reveal.
+func MirrorConfigs(ctx context.Context, cl *kgo.Client, mirror string) (map[string]string, error) {
+	entries, err := describeResource(ctx, cl, messages.ResourceClusterMirror, mirror, false, config.Mirror().Names()...)
+	if err != nil {
+		return nil, fmt.Errorf("read settings of mirror %s: %w", mirror, err)
+	}
+	configs := map[string]string{}
+	for _, e := range entries {
+		if e.Value != nil && (*e.Value != "" || e.Source != kmsg.ConfigSourceDefaultConfig) {
+			configs[e.Name] = *e.Value
+		}
+	}
+	return configs, nil
+}
+
+// ConnectSource returns a client for the source of a mirror with the given settings. sourceConfig
+// is the optional properties file from --source-config, which overrides those settings. The caller
+// must close the client.
+func ConnectSource(mirror string, configs map[string]string, sourceConfig string) (*kgo.Client, error) {
+	configs, hint := maps.Clone(configs), " (the cluster does not reveal passwords: supply them with --source-config)"
+	if sourceConfig != "" {
+		overrides, err := LoadProperties(sourceConfig)
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(configs, overrides)
+		hint = ""
+	}
+	cfg, err := fetch.ParseConfig(configs)
+	if err != nil {
+		return nil, fmt.Errorf("settings of mirror %s: %w%s", mirror, err, hint)
+	}
+	return fetch.NewClient(cfg, toolClientID, zap.NewNop())
+}

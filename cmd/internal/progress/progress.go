@@ -1,0 +1,66 @@
+// Package progress shows what a command is waiting for. On a terminal it draws a bar with the rate
+// and the estimated time left. Elsewhere it prints a line whenever the task changes.
+package progress
+
+import (
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/schollz/progressbar/v3"
+	"golang.org/x/term"
+)
+
+// IsTerminal reports whether w writes to a terminal.
+func IsTerminal(w io.Writer) bool {
+	f, ok := w.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// Meter shows the progress of one task at a time. It is not safe for concurrent use.
+type Meter struct {
+	w          io.Writer
+	terminal   bool
+	task       string
+	bar        *progressbar.ProgressBar
+	done, left int64
+}
+
+// New returns a Meter that writes to w.
+func New(w io.Writer) *Meter { return &Meter{w: w, terminal: IsTerminal(w)} }
+
+// Show reports that left units of a task remain, such as 5000 "records". A decrease since the
+// previous call counts as progress, so the rate is the net rate at which a backlog shrinks. If left
+// is negative, the amount is unknown and a terminal shows a spinner.
+func (m *Meter) Show(task string, left int64, unit string) {
+	if task != m.task {
+		m.Clear()
+		m.task, m.done, m.left = task, 0, left
+		if !m.terminal {
+			_, _ = fmt.Fprintln(m.w, task)
+			return
+		}
+		options := []progressbar.Option{progressbar.OptionSetWriter(m.w), progressbar.OptionSetDescription(task), progressbar.OptionSetWidth(20)}
+		if left >= 0 {
+			options = append(options, progressbar.OptionShowCount(), progressbar.OptionShowIts(), progressbar.OptionSetItsString(unit))
+		}
+		m.bar = progressbar.NewOptions64(left, append(options, progressbar.OptionSetSpinnerChangeInterval(0))...)
+	}
+	if m.bar == nil {
+		return
+	}
+	if left > 0 {
+		m.done, m.left = m.done+max(0, m.left-left), left
+		m.bar.ChangeMax64(m.done + left)
+	}
+	_ = m.bar.Set64(m.done) // fails only if the terminal is gone
+	_ = m.bar.RenderBlank()
+}
+
+// Clear ends the current task and erases its bar.
+func (m *Meter) Clear() {
+	if m.bar != nil {
+		_ = m.bar.Clear()
+	}
+	m.task, m.bar = "", nil
+}

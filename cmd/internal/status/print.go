@@ -1,0 +1,85 @@
+package status
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+	"unicode"
+
+	"kagami/client"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// Print writes the mirror's status in words, followed by a table of its topics.
+func (m Mirror) Print(w io.Writer) error {
+	var b strings.Builder
+	fmt.Fprintf(&b, "Mirror %s of %s is %s", m.Name, m.Source, m.Status)
+	if m.Reason != "" {
+		fmt.Fprintf(&b, ": %s", OneLine(m.Reason))
+	}
+	b.WriteString(".\n")
+	if m.Status != protection.FailedOver && m.Partitions > 0 {
+		fmt.Fprintf(&b, "If the source failed now, you would lose %s.\n", m.Loss())
+		if m.OffsetsAgeMillis >= 0 {
+			fmt.Fprintf(&b, "Group offsets were copied %s ago.\n", seconds(m.OffsetsAgeMillis))
+		}
+	}
+	if i := slices.IndexFunc(m.Details, func(p client.DescribedPartition) bool { return p.CompactionRisk }); i >= 0 {
+		fmt.Fprintf(&b, "Warning: %s: %s.\n", m.Details[i].Topic, messages.CompactionRiskWarning)
+	}
+	if len(m.Topics) > 0 {
+		table := tabwriter.NewWriter(&b, 0, 4, 2, ' ', 0)
+		_, _ = fmt.Fprint(table, "\nTOPIC\tPARTITIONS\tRECORDS-BEHIND\tTIME-BEHIND\tSTATUS\n")
+		for _, t := range m.Topics {
+			lag, status := "-", t.Status.String()
+			if t.Lag >= 0 {
+				lag = fmt.Sprint(t.Lag)
+			}
+			if t.Reason != "" && t.Reason != m.Reason {
+				status += ": " + OneLine(t.Reason)
+			}
+			_, _ = fmt.Fprintf(table, "%s\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, lag, seconds(t.RPOMillis), status)
+		}
+		_ = table.Flush() // a strings.Builder never fails
+	}
+	_, err := io.WriteString(w, b.String())
+	return err
+}
+
+// Loss describes the records that a failover would lose, as the object of "you would lose".
+func (e Exposure) Loss() string {
+	switch {
+	case e.Lag >= 0 && e.RPOMillis >= 0:
+		return fmt.Sprintf("%d known record(s), and at most the writes of the last %s", e.Lag, seconds(e.RPOMillis))
+	case e.Lag >= 0:
+		return fmt.Sprintf("%d record(s) that have not been copied yet", e.Lag)
+	case e.RPOMillis >= 0:
+		return fmt.Sprintf("an unknown number of records (at least %d): at most the writes of the last %s", e.LastKnownLag, seconds(e.RPOMillis))
+	}
+	return fmt.Sprintf("an unknown number of records (at least %d)", e.LastKnownLag)
+}
+
+func seconds(millis int64) string {
+	switch {
+	case millis < 0:
+		return "-"
+	case millis < time.Minute.Milliseconds():
+		return fmt.Sprintf("%.1fs", float64((millis+99)/100)/10) // rounds up, so that a loss is never understated
+	}
+	return (time.Duration((millis+999)/1000) * time.Second).String()
+}
+
+// OneLine replaces control characters with spaces, so that text from another cluster can neither
+// break a table nor send escape sequences to the terminal.
+func OneLine(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
+}

@@ -1,0 +1,137 @@
+// Package status implements "kagami status". [Read] works out what each mirror and topic would lose
+// if its source failed now, and [Mirror.Print] says so in words. It changes nothing.
+package status
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"kagami/client"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// ErrNoMirrors means that the cluster has no mirror that the user may describe.
+var ErrNoMirrors = errors.New("the cluster has no mirror that this user may describe; create one with kagami server --mirror-from or kafka-cluster-mirrors --create")
+
+// Exposure says what a topic or a mirror would lose if its source failed now. Partitions that have
+// failed over do not count.
+type Exposure struct {
+	Status protection.Level `json:"status"`
+	Reason string           `json:"reason,omitempty"` // why the status is "catching up" or "at risk"
+	// Lag is the number of records that the copy lacks, or -1 unless the source has recently
+	// confirmed that number for every partition. LastKnownLag sums the latest figures of any age.
+	Lag          int64 `json:"lag"`
+	LastKnownLag int64 `json:"lastKnownLag"`
+	// RPOMillis is the time since the copy was last known to be complete, or -1 if unknown.
+	RPOMillis  int64 `json:"rpoMs"`
+	Partitions int   `json:"partitions"`
+}
+
+// Topic is the status of one mirror topic.
+type Topic struct {
+	Name string `json:"topic"`
+	Exposure
+}
+
+// Mirror is the status of the selected topics of one mirror.
+type Mirror struct {
+	Name   string `json:"mirror"`
+	Source string `json:"source"` // the source's bootstrap.servers
+	Exposure
+	OffsetsAgeMillis int64    `json:"groupOffsetsAgeMs"` // time since group offsets were last copied, or -1
+	Conflicts        []string `json:"conflicts"`         // source topics that a local topic of the same name keeps from being mirrored
+	Topics           []Topic  `json:"topics"`            // sorted by name
+
+	SourceClusterID string                      `json:"sourceClusterId"`
+	Details         []client.DescribedPartition `json:"-"` // sorted by topic and partition
+}
+
+// Read returns the status of the named mirror, or of all mirrors if name is empty. Only topics that
+// match the patterns count.
+func Read(ctx context.Context, c *client.Client, name string, topics *messages.Patterns) ([]Mirror, error) {
+	listed, err := c.ListClusterMirrors(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	for _, l := range listed {
+		names = append(names, l.Name)
+	}
+	switch {
+	case len(names) == 0:
+		return nil, ErrNoMirrors
+	case name != "" && !slices.Contains(names, name):
+		return nil, fmt.Errorf("no mirror %q that this user may describe; the mirrors are: %s", name, strings.Join(names, ", "))
+	case name != "":
+		names = []string{name}
+	}
+	d, err := c.DescribeClusterMirrors(ctx, names, client.DescribeOptions{IncludeStarting: true})
+	if err != nil {
+		return nil, err
+	}
+	var out []Mirror
+	for _, l := range listed {
+		if m := d.Mirrors[l.Name]; m != nil && m.Err != nil {
+			return nil, fmt.Errorf("describe mirror %s: %w", l.Name, m.Err)
+		} else if m != nil {
+			out = append(out, summarize(l, m, topics))
+		}
+	}
+	if len(out) != len(names) {
+		return nil, errors.New("the response lacks a mirror; repeat the command")
+	}
+	return out, nil
+}
+
+func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *messages.Patterns) Mirror {
+	m := Mirror{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: millis(d.OffsetsAge), Topics: []Topic{}}
+	m.Conflicts = slices.DeleteFunc(append([]string{}, d.Conflicts...), func(topic string) bool { return !topics.Match(topic) })
+	var total protection.Summary
+	var lastKnownLag int64
+	reported := 0
+	for rest := d.Partitions; len(rest) > 0; reported++ {
+		n := 1
+		for n < len(rest) && rest[n].Topic == rest[0].Topic {
+			n++
+		}
+		if partitions := rest[:n]; topics.Match(partitions[0].Topic) {
+			var sum protection.Summary
+			var lag int64
+			for _, p := range partitions {
+				sum.Add(messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}, p.Protection)
+				if p.Protection.Level != protection.FailedOver {
+					lag += max(0, p.SeenLag)
+				}
+			}
+			m.Topics, m.Details = append(m.Topics, Topic{partitions[0].Topic, exposure(sum, lag)}), append(m.Details, partitions...)
+			total.Merge(sum)
+			lastKnownLag += lag
+		}
+		rest = rest[n:]
+	}
+	if missing := int(l.TopicCount) - reported; missing > 0 {
+		total.Merge(protection.Summary{Risk: fmt.Sprintf("no node reported %d topic(s)", missing), UnknownLags: 1, UnknownRPOs: 1})
+	}
+	total.AddMirror(m.Conflicts, d.OffsetsAge)
+	m.Exposure = exposure(total, lastKnownLag)
+	return m
+}
+
+func exposure(s protection.Summary, lastKnownLag int64) Exposure {
+	e := Exposure{Lag: s.Lag(), LastKnownLag: lastKnownLag, RPOMillis: millis(s.RPO()), Partitions: s.Partitions}
+	e.Status, e.Reason = s.Level()
+	return e
+}
+
+// millis converts d to milliseconds. A negative duration means unknown and becomes -1.
+func millis(d time.Duration) int64 {
+	if d < 0 {
+		return -1
+	}
+	return d.Milliseconds()
+}

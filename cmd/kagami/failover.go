@@ -1,0 +1,159 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"kagami/client"
+	"kagami/cmd/internal/failover"
+	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/clock"
+	"kagami/messages"
+)
+
+func failoverCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "failover", Short: "Make mirror topics writable now, even if the source is lost", Args: noArgs,
+		Long: `Show the expected loss, ask for confirmation, stop mirroring and wait until the topics are writable.
+Records that have not been copied are lost. If the source is healthy, use kagami switchover instead.`,
+		Example: "  kagami failover\n  kagami failover --mirror dr --topics 'orders.*' --yes",
+	}
+	addFailoverFlags(cmd, failover.Failover)
+	return cmd
+}
+
+func switchoverCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "switchover", Short: "Move mirror topics here without loss, while the source is healthy", Args: noArgs,
+		Long: `Wait until the source's producers and consumer groups have stopped, no transaction is open, and all records
+and group offsets have been copied. Then make the topics writable, and check that the source took no late write.
+
+A Kagami source is first made to reject writes. On a timeout or an interrupt before the topics are stopped, that
+fence is lifted and the mirror keeps running. The command can be repeated at any point.`,
+		Example: "  kagami switchover\n  kagami switchover --mirror dr --topics 'orders.*' --reverse --yes",
+	}
+	var o failover.SwitchoverOptions
+	fs := cmd.Flags()
+	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` that overrides the mirror's source settings, e.g. to supply passwords")
+	fs.DurationVar(&o.Quiet, "quiet-period", 5*time.Second, "how long the source must be idle before its clients count as stopped")
+	reverse := fs.Bool("reverse", false, "afterwards, make the old source mirror this cluster; the source must be Kagami")
+	reverseConfig := fs.String("reverse-config", "", "properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
+	addFailoverFlags(cmd, func(ctx context.Context, dst *client.Client, common failover.Options) (_ *failover.Report, err error) {
+		switch o.Options = common; {
+		case o.Quiet < 0 || o.Quiet >= o.Timeout:
+			return nil, errors.New("--quiet-period must be between 0 and --timeout")
+		case *reverseConfig != "" && !*reverse:
+			return nil, errors.New("--reverse-config needs --reverse")
+		case *reverseConfig != "":
+			if o.Reverse, err = kafkacli.LoadProperties(*reverseConfig); err != nil {
+				return nil, err
+			}
+		case *reverse && cmd.Flag("command-config").Value.String() != "":
+			return nil, errors.New("--reverse with --command-config needs --reverse-config, which says how the old source authenticates to this cluster")
+		case *reverse:
+			o.Reverse = map[string]string{}
+		}
+		return failover.Switchover(ctx, dst, o)
+	})
+	return cmd
+}
+
+// addFailoverFlags defines the options that failover and switchover share, and makes cmd call run.
+func addFailoverFlags(cmd *cobra.Command, run func(context.Context, *client.Client, failover.Options) (*failover.Report, error)) {
+	o := failover.Options{Clock: clock.Wall{}}
+	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
+	fs.StringVar(&o.Mirror, "mirror", "", "the mirror; required if the cluster has several")
+	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
+	fs.DurationVar(&o.Timeout, "timeout", 5*time.Minute, "how long to wait in each step")
+	o.Confirm = addConfirmation(cmd)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if o.Timeout <= 0 {
+			return errors.New("--timeout must be positive")
+		}
+		cl, err := conn.open()
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		o.Topics, o.Log = messages.ParseList(*topics), cmd.ErrOrStderr()
+		report, err := run(cmd.Context(), client.Wrap(cl), o)
+		switch {
+		case report == nil:
+			return err
+		case *asJSON:
+			return errors.Join(err, printJSON(cmd.OutOrStdout(), report))
+		}
+		return errors.Join(err, printReport(cmd.OutOrStdout(), report))
+	}
+}
+
+// addConfirmation defines --yes. The returned function asks a question on standard error unless
+// --yes was given, and returns nil if the user agrees.
+func addConfirmation(cmd *cobra.Command) func(question string) error {
+	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
+	return func(question string) error {
+		if *yes {
+			return nil
+		}
+		printf(cmd.ErrOrStderr(), "%s [y/N] ", question)
+		answer := make(chan string, 1)
+		go func() { // reading a terminal cannot be canceled, so an interrupt leaves this goroutine behind
+			line, _ := bufio.NewReader(cmd.InOrStdin()).ReadString('\n')
+			answer <- line
+		}()
+		var line string
+		select {
+		case line = <-answer:
+		case <-cmd.Context().Done():
+		}
+		if word := strings.ToLower(strings.TrimSpace(line)); word == "y" || word == "yes" {
+			return nil
+		}
+		if !strings.HasSuffix(line, "\n") {
+			printf(cmd.ErrOrStderr(), "\n")
+		}
+		return errors.New("not confirmed, so nothing was changed; --yes skips the question")
+	}
+}
+
+func printReport(w io.Writer, r *failover.Report) error {
+	age := func(millis int64) string {
+		if millis < 0 {
+			return "-"
+		}
+		return (time.Duration(millis) * time.Millisecond).String()
+	}
+	printf(w, "%d topic(s) of mirror %s are writable on this cluster.\n\n", len(r.Topics), r.Mirror)
+	table := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
+	printf(table, "TOPIC\tPARTITIONS\tGROUP-OFFSETS-AGE\tRECORDS-NOT-COPIED\n")
+	for _, t := range r.Topics {
+		missing := fmt.Sprint(t.Missing)
+		switch {
+		case t.Missing < 0:
+			missing = "unknown"
+		case !t.Final:
+			missing += ", and any written since " + age(t.MissingAgeMillis) + " before the stop"
+		}
+		printf(table, "%s\t%d\t%s\t%s\n", t.Name, t.Partitions, age(t.OffsetsAgeMillis), missing)
+	}
+	if err := table.Flush(); err != nil {
+		return err
+	}
+	switch {
+	case r.ReverseMirror != "":
+		printf(w, "\nThe old source now copies these topics from this cluster, as mirror %s.\n", r.ReverseMirror)
+	case r.SourceFenced:
+		printf(w, "\nThe old source rejects writes to these topics.\n")
+	default:
+		printf(w, "\nKeep clients away from the old source. Records that it accepts from now on are not copied.\n")
+	}
+	return nil
+}

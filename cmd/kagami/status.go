@@ -1,0 +1,131 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"kagami/client"
+	"kagami/cmd/internal/progress"
+	"kagami/cmd/internal/status"
+	"kagami/internal/clock"
+	"kagami/internal/protection"
+	"kagami/messages"
+)
+
+// statusTimeout limits one reading of the status.
+const statusTimeout = 30 * time.Second
+
+func statusCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "status", Short: "Show what would be lost if the source failed now", Args: noArgs,
+		Long: `Show what would be lost if the source failed now, in records and seconds, per mirror and topic.
+The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the status could not be read.`,
+		Example:     "  kagami status\n  kagami status --mirror dr --topics 'orders.*' --watch",
+		Annotations: map[string]string{inconclusiveOnError: ""},
+	}
+	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
+	mirror := fs.String("mirror", "", "show only this mirror")
+	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
+	watch := fs.BoolP("watch", "w", false, "refresh every second until interrupted")
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		patterns, err := messages.CompilePatterns(messages.ParseList(*topics))
+		if err != nil {
+			return err
+		}
+		cl, err := conn.open()
+		if err != nil {
+			return err
+		}
+		defer cl.Close()
+		show := func(ctx context.Context, w io.Writer) ([]status.Mirror, error) {
+			ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+			defer cancel()
+			mirrors, err := status.Read(ctx, client.Wrap(cl), *mirror, patterns)
+			if err != nil {
+				return nil, err
+			}
+			return mirrors, printStatus(w, mirrors, *asJSON)
+		}
+		if *watch {
+			return watchStatus(cmd, *asJSON, show)
+		}
+		return statusResult(show(cmd.Context(), cmd.OutOrStdout()))
+	}
+	return cmd
+}
+
+func printStatus(w io.Writer, mirrors []status.Mirror, asJSON bool) error {
+	if asJSON {
+		return printJSON(w, mirrors)
+	}
+	for i, m := range mirrors {
+		if i > 0 {
+			printf(w, "\n")
+		}
+		if err := m.Print(w); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// statusResult turns a reading of the status into the command's result.
+func statusResult(mirrors []status.Mirror, err error) error {
+	if err == nil && slices.ContainsFunc(mirrors, func(m status.Mirror) bool { return m.Status != protection.Protected }) {
+		return exitError(exitFailed)
+	}
+	return err
+}
+
+// watchStatus calls show every second until the command is interrupted, and returns the result of the
+// last complete reading. On a terminal, each reading replaces the previous one.
+func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.Writer) ([]status.Mirror, error)) error {
+	const clearScreen = "\x1b[H\x1b[2J"
+	ctx, out := cmd.Context(), cmd.OutOrStdout()
+	redraw, meter := progress.IsTerminal(out) && !asJSON, progress.New(out)
+	defer meter.Clear()
+	var result error = exitError(exitInconclusive)
+	for {
+		var page bytes.Buffer
+		if redraw {
+			page.WriteString(clearScreen)
+		}
+		if !asJSON {
+			fmt.Fprintln(&page, time.Now().Format(time.DateTime))
+		}
+		mirrors, err := show(ctx, &page)
+		if ctx.Err() != nil {
+			return result
+		}
+		if _, err := page.WriteTo(out); err != nil {
+			return err
+		}
+		if result = statusResult(mirrors, nil); err != nil {
+			result = exitError(exitInconclusive)
+			printf(cmd.ErrOrStderr(), "The status is unknown: %v\n", err)
+		}
+		var backlog int64
+		for _, m := range mirrors {
+			if m.Status == protection.CatchingUp {
+				backlog += max(0, m.Lag)
+			}
+		}
+		if !asJSON {
+			printf(out, "\n")
+		}
+		if redraw && backlog > 0 {
+			meter.Show("Catching up", backlog, "records")
+		} else {
+			meter.Clear()
+		}
+		if (clock.Wall{}).Sleep(ctx, time.Second) != nil {
+			return result
+		}
+	}
+}

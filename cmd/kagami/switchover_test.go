@@ -1,0 +1,299 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/cmd/internal/status"
+	"kagami/internal/config"
+	"kagami/internal/protection"
+	"kagami/messages"
+	"kagami/test/nodetest"
+)
+
+// tryKagami runs a kagami command line against the site. It returns standard output and standard
+// error in the order in which they were written.
+func (s *site) tryKagami(input, line string) (code int, output string) {
+	var out bytes.Buffer
+	code = runWithInput(s.t.Context(), append(strings.Fields(line), "-b", s.address), strings.NewReader(input), &out, &out)
+	return code, out.String()
+}
+
+// kagami is like tryKagami, but requires an exit code and substrings of the output.
+func (s *site) kagami(wantCode int, input, line string, want ...string) string {
+	s.t.Helper()
+	code, out := s.tryKagami(input, line)
+	require.Equal(s.t, wantCode, code, "%s:\n%s", line, out)
+	for _, w := range want {
+		require.Contains(s.t, out, w)
+	}
+	return out
+}
+
+func (s *site) awaitStatus(wantCode int, want string) {
+	s.t.Helper()
+	nodetest.Await(s.t, "the status says "+want, func() error {
+		if code, out := s.tryKagami("", "status"); code != wantCode || !strings.Contains(out, want) {
+			return errors.New(out)
+		}
+		return nil
+	})
+}
+
+// awaitWritable retries a write to topic "t", because a node learns of a lifted fence asynchronously.
+func (s *site) awaitWritable() {
+	s.t.Helper()
+	nodetest.Await(s.t, "t is writable", func() error {
+		if code, out := s.tryKagami("x\n", "topic produce t"); code != exitOK {
+			return errors.New(out)
+		}
+		return nil
+	})
+}
+
+func (s *site) requireReadOnly() {
+	s.t.Helper()
+	s.kagami(exitFailed, "x\n", "topic produce t", "read-only")
+}
+
+// triggerWriter collects output, and calls f once when the output first contains text.
+type triggerWriter struct {
+	strings.Builder
+	text string
+	f    func()
+}
+
+func (w *triggerWriter) Write(p []byte) (int, error) {
+	n, err := w.Builder.Write(p)
+	if f := w.f; f != nil && strings.Contains(w.String(), w.text) {
+		w.f = nil
+		f()
+	}
+	return n, err
+}
+
+// switchoverUntil runs a switchover, and calls f when the command has printed text. The command does
+// not continue until f returns. f may interrupt the command.
+func (s *site) switchoverUntil(text string, f func(interrupt func()), options ...string) (code int, output string) {
+	ctx, interrupt := context.WithTimeout(s.t.Context(), 2*nodetest.Timeout)
+	defer interrupt()
+	out := &triggerWriter{text: text, f: func() { f(interrupt) }}
+	w := struct{ io.Writer }{out} // hides WriteString, which would bypass Write
+	code = run(ctx, append([]string{"switchover", "--yes", "--quiet-period=300ms", "-b", s.address}, options...), w, w)
+	require.Nil(s.t, out.f, "the command never printed %q:\n%s", text, out)
+	return code, out.String()
+}
+
+const switchover = "switchover --yes --quiet-period 300ms"
+
+func TestStatusSaysWhatWouldBeLost(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	a.kagami(exitInconclusive, "", "status", "has no mirror")
+	b.awaitStatus(exitOK, "is protected.\nIf the source failed now, you would lose 0 known record(s)")
+	var mirrors []status.Mirror
+	require.NoError(t, json.Unmarshal([]byte(b.kagami(exitOK, "", "status --json")), &mirrors))
+	require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions})
+	b.kagami(exitFailed, "", "status --topics other", "no topic is mirrored")
+	b.kagami(exitInconclusive, "", "status --mirror x", "the mirrors are: m")
+
+	b.mustRunTool("--pause --topics t")
+	b.awaitStatus(exitFailed, "at risk: t-0: mirroring is paused")
+	b.mustRunTool("--resume --topics t")
+	b.awaitStatus(exitOK, "is protected")
+	nodetest.Stop(t, a.node)
+	b.awaitStatus(exitFailed, "is at risk")
+}
+
+func TestFailoverAsksAndNeedsNoSource(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	nodetest.Stop(t, a.node)
+	b.kagami(exitFailed, "", switchover, "use kagami failover")
+	b.kagami(exitFailed, "", "failover", "you would lose", "nothing was changed")
+	b.kagami(exitFailed, "no\n", "failover", "nothing was changed")
+	b.kagami(exitFailed, "", "failover --yes --topics typo", `no topic that matches "typo"`)
+	b.requireReadOnly()
+
+	b.kagami(exitOK, "y\n", "failover", "1 topic(s) of mirror m are writable", "0, and any written since")
+	b.produce(1)
+	b.kagami(exitOK, "", "failover --json", `"topic":"t","partitions":2,"missing":0,"final":false`)
+	b.kagami(exitFailed, "", "status", "is failed over")
+}
+
+func TestSwitchoverMovesTopicsBackAndForth(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	for range 3 {
+		a.kagami(exitOK, "", "topic consume t --group g")
+		a.produce(5)
+		b.kagami(exitOK, "", switchover+" --reverse", "Fenced writes", "as mirror m")
+		a.requireReadOnly()
+		require.Equal(t, 5, strings.Count(b.kagami(exitOK, "", "topic consume t --group g"), "\n"), "the group continues where it stopped")
+		b.produce(2)
+		a.awaitCopyOf(b)
+		b.kagami(exitOK, "", switchover+" --reverse", "as mirror m") // repeating it changes nothing
+		a.awaitStatus(exitOK, "is protected")
+		a, b = b, a
+	}
+	require.Equal(t, "[]\n", a.kagami(exitOK, "", "quarantine list --json"))
+	require.Equal(t, "[]\n", b.kagami(exitOK, "", "quarantine list --json"))
+}
+
+func TestSwitchoverKeepsTheOldSourceFenced(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	second := newSite(t)
+	second.createMirrorOf(a)
+	second.mustRunTool("--start --topics t")
+	b.kagami(exitOK, "", switchover, "The old source rejects writes")
+	a.requireReadOnly()
+	b.produce(1)
+	second.kagami(exitFailed, "", switchover, "already fenced on the source (switchover to cluster "+b.node.ClusterID())
+	a.requireReadOnly()
+	second.kagami(exitOK, "", "failover --yes")
+	second.produce(1) // the fence was not mirrored
+}
+
+func TestSwitchoverWaitsForClientsAndLiftsItsFence(t *testing.T) {
+	t.Parallel()
+	join := func(t *testing.T, s *site, options ...kgo.Opt) (leave func()) {
+		t.Helper()
+		cl := nodetest.Dial(t, s.address, append(options, kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"), kgo.DisableAutoCommit())...)
+		nodetest.Await(t, "the member has joined", func() error { return cl.PollFetches(t.Context()).Err() })
+		return cl.Close
+	}
+	for name, tc := range map[string]struct {
+		want  string
+		start func(t *testing.T, a, b *site) (stop func())
+	}{
+		"member without offsets": {"group g has members on the source", func(t *testing.T, a, _ *site) func() { t.Helper(); return join(t, a) }},
+		"KIP-848 member": {"group g has members on the source", func(t *testing.T, a, _ *site) func() {
+			t.Helper()
+			return join(t, a, kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer()))
+		}},
+		"open transaction": {"t-0 has an open transaction from offset 20", func(t *testing.T, a, _ *site) func() {
+			t.Helper()
+			cl, err := kgo.NewClient(kgo.SeedBrokers(a.address), kgo.TransactionalID("x"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			require.NoError(t, err)
+			t.Cleanup(cl.Close)
+			require.NoError(t, cl.BeginTransaction())
+			require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr())
+			return func() { require.NoError(t, cl.EndTransaction(t.Context(), kgo.TryCommit)) }
+		}},
+		"group that runs on the destination": {"offsets of group g have not been copied", func(t *testing.T, a, b *site) func() {
+			t.Helper()
+			leave := join(t, b)
+			a.kagami(exitOK, "", "topic consume t --group g")
+			return leave
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a, b := mirroredSites(t)
+			b.awaitStatus(exitOK, "is protected")
+			stop := tc.start(t, a, b)
+			code, out := b.switchoverUntil(tc.want, func(interrupt func()) { a.requireReadOnly(); interrupt() })
+			require.Equal(t, exitFailed, code)
+			require.Regexp(t, "(?s)Lifted the write fence.*the mirror keeps running.*"+tc.want, out)
+			b.kagami(exitFailed, "", switchover+" --timeout 1s", "timed out after 1s")
+			a.awaitWritable()
+			b.requireReadOnly()
+
+			code, out = b.switchoverUntil(tc.want, func(func()) { stop() })
+			require.Equal(t, exitOK, code, out)
+			b.produce(1)
+		})
+	}
+}
+
+func TestSwitchoverReportsLateWritesAndCommits(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	code, out := b.switchoverUntil("The source is idle", func(func()) {
+		b.mustRunTool("--pause --topics t")
+		b.awaitOutput("--describe", "PAUSED")
+		b.mustRunTool("--stop --topics t --wait")
+		_, err := a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
+		require.NoError(t, err)
+		a.produce(3)
+		a.kagami(exitOK, "", "topic consume t --group g")
+	}, "--reverse")
+	require.Equal(t, exitFailed, code)
+	require.Contains(t, out, "topic t lacks 3 record(s)")
+	require.Contains(t, out, "group g committed offsets on the source too late")
+	a.kagami(exitInconclusive, "", "status", "has no mirror") // a reverse mirror would have truncated the late writes
+
+	nodetest.Stop(t, b.node)
+	b.start()
+	b.kagami(exitFailed, "", switchover, "topic t lacks 3 record(s)")
+	b.mustRunTool("--start --topics t")
+	b.kagami(exitOK, "", switchover)
+	require.Equal(t, 23, strings.Count(b.kagami(exitOK, "", "topic consume t"), "\n"))
+}
+
+func TestSwitchoverIncludesTopicsAndPartitionsNotYetDiscovered(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	b.mustRunTool("--start --topics new.*")
+	b.awaitStatus(exitOK, "is protected")
+	a.kagami(exitOK, "", "topic create new")
+	a.kagami(exitOK, "x\n", "topic produce new")
+	_, err := a.adm.CreatePartitions(t.Context(), 1, "t")
+	require.NoError(t, err)
+	nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsExclude: new("none")}) // triggers a metadata refresh
+	b.kagami(exitOK, "", switchover+" --json", `"topic":"new","partitions":1,"missing":0,"final":true`, `"topic":"t","partitions":3`)
+	b.kagami(exitOK, "", "topic consume new", "0 0 x")
+}
+
+func TestSwitchoverChangesNothingIfItCannotSucceed(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	other := nodetest.WriteFile(t, t.TempDir()+"/source", "bootstrap.servers="+b.address)
+	b.kagami(exitFailed, "", switchover+" --source-config "+other, "but mirror m copies cluster "+a.node.ClusterID())
+	b.kagami(exitFailed, "n\n", "switchover", "nothing was changed")
+	b.mustRunTool("--pause --topics t")
+	b.awaitStatus(exitFailed, "paused")
+	b.awaitOutput("--describe", "PAUSED")
+	b.kagami(exitFailed, "", switchover, "is PAUSED; resume")
+	b.mustRunTool("--resume --topics t")
+	b.awaitStatus(exitOK, "is protected")
+
+	b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationAlter)
+	b.kagami(exitFailed, "", switchover, "Lifted the write fence")
+	a.awaitWritable()
+	a.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationAlterConfigs)
+	b.kagami(exitFailed, "", switchover, "ALTER_CONFIGS on topic t")
+	b.requireReadOnly()
+}
+
+func TestTopicCommands(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	s.kagami(exitOK, "", "topic create orders -c retention.ms=5000000", "Created topic orders.")
+	s.kagami(exitFailed, "", "topic create orders", "exists")
+	s.kagami(exitFailed, "x\n", "topic produce order", "topic order does not exist")
+	s.kagami(exitOK, "k:a\nb\nc", "topic produce orders --key-separator :", "Produced 3 record(s)")
+	require.Equal(t, "0 0 a\n0 1 b\n", s.kagami(exitOK, "", "topic consume orders -g g -n 2"))
+	require.Equal(t, "0 2 c\n", s.kagami(exitOK, "", "topic consume orders -g g"))
+	require.Empty(t, s.kagami(exitOK, "", "topic consume orders -g g"))
+	s.kagami(exitOK, "", "topic consume orders -n 1 --json", `"key":"k"`)
+	s.kagami(exitOK, "", "topic describe orders --json", `"configs":{"retention.ms":"5000000"}`, `"endOffset":3`)
+	require.Regexp(t, `orders +1 +1 +-`, s.kagami(exitOK, "", "topic list"))
+	s.kagami(exitFailed, "", "topic delete orders", "nothing was changed")
+	s.kagami(exitOK, "yes\n", "topic delete orders", "Deleted topic orders.")
+	require.Equal(t, "[]\n", s.kagami(exitOK, "", "topic list --json"))
+	s.kagami(exitOK, "", "topic create t")
+	s.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationWrite)
+	s.kagami(exitFailed, "x\n", "topic produce t", "needs WRITE on topic t")
+}
