@@ -234,12 +234,14 @@ func (p *Partition) addTruncation(c Truncation) {
 	p.unreported = true
 }
 
-// mergeDiagnostics returns the state read from the coordinator, plus any truncations and skipped
-// offsets that the coordinator missed because a leader crashed or a write was rejected.
+// mergeDiagnostics returns the state read from the coordinator (in.State), plus any truncations and
+// gaps (offsets that the source deleted before they were mirrored) that the coordinator missed
+// because a leader crashed or a write was rejected. If it adds any, it marks them as unreported.
 //
-// The totals of truncated records and bytes only grow, so the larger of the local and the
-// coordinator's total is used. The exception is the first read after this node became the leader.
-// Until then the node has counted from zero, so the two totals are added.
+// The totals of truncated records and bytes only grow, so the largest of three values is used: the
+// coordinator's, the replica's (in.Truncations) and this state machine's (p.stored). Until its first
+// read as the leader, the state machine has counted from zero, so that read adds its count to the
+// larger of the other two.
 func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 	s, local := in.State, p.stored
 	if in.Truncations.Records > s.TruncatedRecords || in.Truncations.Bytes > s.TruncatedBytes {

@@ -93,7 +93,7 @@ func (s *txnShard) routeMarkers(c actor.Context, marks []pendingMarker) {
 		s.scheduleRetry(c)
 	}
 	if len(skipped) > 0 {
-		s.Log.Info("skipping transaction markers for deleted or mirrored partitions", zap.Int("partitions", len(skipped)))
+		s.Log.Info("a transaction ended without markers in some partitions, because they were deleted or are now read-only mirror partitions", zap.Int("partitions", len(skipped)))
 		s.completeMarkers(skipped)
 	}
 }

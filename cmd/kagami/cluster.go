@@ -12,7 +12,7 @@ import (
 
 func clusterCommand() *cobra.Command {
 	return parentCommand("cluster", "Maintain or recover a cluster of several nodes",
-		recoverCommand(), rebuildCommand(),
+		waitCommand(), recoverCommand(), rebuildCommand(),
 		movingReplicas(&cobra.Command{
 			Use: "rebalance", Short: "Spread replicas evenly over the racks and nodes", Args: noArgs,
 			Example: "  kagami cluster rebalance --dry-run",

@@ -18,21 +18,25 @@ import (
 	"kagami/messages"
 )
 
-// statusTimeout limits one reading of the status.
-const statusTimeout = 30 * time.Second
+const (
+	statusTimeout = 30 * time.Second       // limits one reading of the status
+	pollInterval  = 500 * time.Millisecond // the pause between two readings of a command that waits
+)
 
 func statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show what would be lost if the source failed now", Args: noArgs,
 		Long: `Show what would be lost if the source failed now, in records and seconds, per mirror and topic.
 The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the status could not be read.`,
-		Example:     "  kagami status\n  kagami status --mirror dr --topics 'orders.*' --watch",
+		Example:     "  kagami status\n  kagami status --mirror dr --topics 'orders.*' --watch\n  kagami status --wait 10m",
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
 	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
 	mirror := fs.String("mirror", "", "show only this mirror")
 	topics := fs.String("topics", ".*", "comma-separated topic names or patterns")
 	watch := fs.BoolP("watch", "w", false, "refresh every second until interrupted")
+	wait := fs.Duration("wait", 0, "wait up to this long for the topics to become protected")
+	cmd.MarkFlagsMutuallyExclusive("watch", "wait")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		patterns, err := messages.CompilePatterns(messages.ParseList(*topics))
 		if err != nil {
@@ -55,6 +59,7 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 		if *watch {
 			return watchStatus(cmd, *asJSON, show)
 		}
+		awaitProtected(cmd, *wait, show)
 		return statusResult(show(cmd.Context(), cmd.OutOrStdout()))
 	}
 	return cmd
@@ -81,6 +86,38 @@ func statusResult(mirrors []status.Mirror, err error) error {
 		return exitError(exitFailed)
 	}
 	return err
+}
+
+// awaitProtected calls show until all mirrors are protected or the timeout has passed. It also
+// retries errors, because the node may still be starting.
+func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]status.Mirror, error)) {
+	ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
+	defer cancel()
+	meter := progress.New(cmd.ErrOrStderr())
+	defer meter.Clear()
+	for ctx.Err() == nil {
+		mirrors, err := show(ctx, io.Discard)
+		if statusResult(mirrors, err) == nil {
+			return
+		}
+		showBacklog(meter, mirrors)
+		_ = clock.Wall{}.Sleep(ctx, pollInterval) // the loop condition handles the timeout
+	}
+}
+
+// showBacklog shows how many records the mirrors that are catching up still have to copy.
+func showBacklog(meter *progress.Meter, mirrors []status.Mirror) {
+	var backlog int64
+	for _, m := range mirrors {
+		if m.Status == protection.CatchingUp {
+			backlog += m.LastKnownLag
+		}
+	}
+	if backlog > 0 {
+		meter.Show("Catching up", backlog, "records")
+	} else {
+		meter.Clear()
+	}
 }
 
 // watchStatus calls show every second until the command is interrupted, and returns the result of the
@@ -110,19 +147,11 @@ func watchStatus(cmd *cobra.Command, asJSON bool, show func(context.Context, io.
 			result = exitError(exitInconclusive)
 			printf(cmd.ErrOrStderr(), "The status is unknown: %v\n", err)
 		}
-		var backlog int64
-		for _, m := range mirrors {
-			if m.Status == protection.CatchingUp {
-				backlog += max(0, m.Lag)
-			}
-		}
 		if !asJSON {
 			printf(out, "\n")
 		}
-		if redraw && backlog > 0 {
-			meter.Show("Catching up", backlog, "records")
-		} else {
-			meter.Clear()
+		if redraw {
+			showBacklog(meter, mirrors)
 		}
 		if (clock.Wall{}).Sleep(ctx, time.Second) != nil {
 			return result
