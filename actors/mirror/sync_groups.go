@@ -182,7 +182,7 @@ func (s *syncer) queryLogRanges(ctx context.Context, topics []string, errs *grou
 		errs.add(err)
 		for _, r := range res.GetPartitionRanges().GetRanges() {
 			tp := messages.TopicPartition{Topic: r.GetTopic(), Partition: r.GetPartition()}
-			out[tp] = logRange{start: r.GetLogStart(), end: r.GetLogEnd(), startEpoch: r.GetStartEpoch(), endEpoch: r.GetEndEpoch()}
+			out[tp] = logRange{start: r.GetLogStart(), end: r.GetLogEnd(), startEpoch: r.GetStartEpoch(), endEpoch: r.GetEndEpoch(), behind: r.GetBehind()}
 		}
 	}
 	return out

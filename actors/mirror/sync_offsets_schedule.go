@@ -57,6 +57,9 @@ type offsetSync struct {
 type offsetFreshness struct {
 	mirror time.Time            // when the last successful sync started; initially, when this node became the coordinator
 	topics map[string]time.Time // for each topic, when the last successful sync that skipped none of its partitions started
+	// current has the topics whose offsets the last successful sync copied in full, rather than
+	// skipping them or copying them while a partition was still catching up.
+	current map[string]bool
 }
 
 // run syncs group offsets periodically and on request until ctx ends.
@@ -156,18 +159,23 @@ func offsetSyncPause(groups int, offsets int64, took time.Duration) time.Duratio
 type offsetRound struct {
 	offsets atomic.Int64 // number of offsets read from the source
 	skipped sync.Map     // names of topics with a partition whose local offset range was unavailable
+	// behind has the names of topics with a partition that was still catching up, so that its offsets
+	// may have been lowered to a local log end far below the source's.
+	behind sync.Map
 }
 
 func (r *offsetRound) recordSkippedTopics(committed iter.Seq[messages.TopicPartition], ranges map[messages.TopicPartition]logRange) {
 	for tp := range committed {
-		if _, ok := ranges[tp]; !ok {
+		if local, ok := ranges[tp]; !ok {
 			r.skipped.Store(tp.Topic, nil)
+		} else if local.behind {
+			r.behind.Store(tp.Topic, nil)
 		}
 	}
 }
 
 func (o *offsetSync) recordSuccessfulSync(began time.Time, topics []*metadata.Topic, round *offsetRound) {
-	next := &offsetFreshness{mirror: began, topics: map[string]time.Time{}}
+	next := &offsetFreshness{mirror: began, topics: map[string]time.Time{}, current: map[string]bool{}}
 	if last := o.freshness.Load(); last != nil {
 		image := o.host.Image()
 		for name, at := range last.topics {
@@ -178,7 +186,8 @@ func (o *offsetSync) recordSuccessfulSync(began time.Time, topics []*metadata.To
 	}
 	for _, t := range topics {
 		if _, skipped := round.skipped.Load(t.Name); !skipped {
-			next.topics[t.Name] = began
+			_, behind := round.behind.Load(t.Name)
+			next.topics[t.Name], next.current[t.Name] = began, !behind
 		}
 	}
 	o.freshness.Store(next)
@@ -275,4 +284,17 @@ func (ms *Manager) TopicOffsetSyncAge(mirror, topic string) time.Duration {
 		}
 	}
 	return -1
+}
+
+// OffsetsCurrent reports whether the last successful group offset sync copied the offsets of every
+// active topic of a mirror, after that topic had caught up with the source.
+func (ms *Manager) OffsetsCurrent(mirror string) bool {
+	h := ms.findHandle(mirror)
+	if h == nil {
+		return false
+	}
+	f := h.offsets.freshness.Load()
+	return f != nil && !slices.ContainsFunc(ms.config.Host.Image().TopicsOfMirror(mirror), func(t *metadata.Topic) bool {
+		return t.Desired == messages.DesiredActive && !f.current[t.Name]
+	})
 }

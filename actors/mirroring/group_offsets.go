@@ -11,6 +11,7 @@ import (
 	"kagami/actors"
 	"kagami/actors/partition"
 	"kagami/cluster/bus"
+	"kagami/internal/protection"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 )
@@ -54,7 +55,7 @@ func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, end
 // leads. The offset sync limits the group offsets that it copies to these ranges. Partitions that
 // may still be truncated are omitted, because a copied offset could end up beyond the new log end.
 func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
-	out := &pb.PartitionRanges{}
+	out, now, limits := &pb.PartitionRanges{}, n.config.Clock.Now(), n.ProtectionLimits()
 	image := n.config.Store.Image()
 	for _, name := range q.GetTopics() {
 		t := image.Topic(name)
@@ -71,10 +72,11 @@ func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 			if err != nil {
 				continue
 			}
+			behind := h.Health(now).Protection(limits).Level != protection.Protected // read before the log end, which only grows
 			log := r.Log()
 			start, endOffset := log.LogStart(), log.End()
 			out.Ranges = append(out.Ranges, &pb.PartitionRange{
-				Topic: name, Partition: int32(i), LogStart: start, LogEnd: endOffset,
+				Topic: name, Partition: int32(i), LogStart: start, LogEnd: endOffset, Behind: behind,
 				StartEpoch: log.EpochForOffset(start), EndEpoch: log.EpochForOffset(endOffset),
 			})
 		}

@@ -40,8 +40,10 @@ func (n *Node) ProtectionLimits() protection.Limits {
 
 // OffsetsAge returns the time since a mirror's group offsets were last copied. The result is -1
 // unless this node coordinates the mirror and the mirror has a topic that is not stopped.
+// It is also -1 until a sync has followed the catch-up of every topic, because earlier syncs lower the
+// offsets to the end of an incomplete log. An age above [protection.OffsetsAgeMax] is always reported.
 func (n *Node) OffsetsAge(mirror string) time.Duration {
-	if age, ok := n.Mirrors.OffsetSyncAges()[mirror]; ok {
+	if age, ok := n.Mirrors.OffsetSyncAges()[mirror]; ok && (age > protection.OffsetsAgeMax || n.Mirrors.OffsetsCurrent(mirror)) {
 		return age
 	}
 	return -1

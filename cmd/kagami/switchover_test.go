@@ -115,6 +115,20 @@ func TestStatusSaysWhatWouldBeLost(t *testing.T) {
 	b.awaitStatus(exitFailed, "is at risk")
 }
 
+// The first offset sync usually runs before the records have arrived, and lowers the offsets to 0.
+func TestProtectedIncludesGroupOffsets(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	nodetest.CreateTopic(t, a.cl, "t", 1, 20, nil)
+	a.kagami(exitOK, "", "topic consume t --group g --count 19")
+	b.createMirrorOf(a)
+	b.mustRunTool("--start --topics t")
+	b.awaitStatus(exitOK, "is protected")
+	nodetest.Stop(t, a.node)
+	b.kagami(exitOK, "", "failover --yes")
+	require.Equal(t, 1, strings.Count(b.kagami(exitOK, "", "topic consume t --group g"), "\n"))
+}
+
 func TestFailoverAsksAndNeedsNoSource(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)

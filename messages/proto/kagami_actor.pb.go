@@ -1128,13 +1128,15 @@ func (x *PartitionRanges) GetRanges() []*PartitionRange {
 
 // PartitionRange is a log's offset range, with the leader epochs at both ends (-1 if unknown).
 type PartitionRange struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Partition     int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
-	LogStart      int64                  `protobuf:"varint,3,opt,name=log_start,json=logStart,proto3" json:"log_start,omitempty"`
-	LogEnd        int64                  `protobuf:"varint,4,opt,name=log_end,json=logEnd,proto3" json:"log_end,omitempty"`
-	StartEpoch    int32                  `protobuf:"varint,5,opt,name=start_epoch,json=startEpoch,proto3" json:"start_epoch,omitempty"`
-	EndEpoch      int32                  `protobuf:"varint,6,opt,name=end_epoch,json=endEpoch,proto3" json:"end_epoch,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Topic      string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partition  int32                  `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	LogStart   int64                  `protobuf:"varint,3,opt,name=log_start,json=logStart,proto3" json:"log_start,omitempty"`
+	LogEnd     int64                  `protobuf:"varint,4,opt,name=log_end,json=logEnd,proto3" json:"log_end,omitempty"`
+	StartEpoch int32                  `protobuf:"varint,5,opt,name=start_epoch,json=startEpoch,proto3" json:"start_epoch,omitempty"`
+	EndEpoch   int32                  `protobuf:"varint,6,opt,name=end_epoch,json=endEpoch,proto3" json:"end_epoch,omitempty"`
+	// Set unless the partition is close enough to its source to count as protected.
+	Behind        bool `protobuf:"varint,7,opt,name=behind,proto3" json:"behind,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1209,6 +1211,13 @@ func (x *PartitionRange) GetEndEpoch() int32 {
 		return x.EndEpoch
 	}
 	return 0
+}
+
+func (x *PartitionRange) GetBehind() bool {
+	if x != nil {
+		return x.Behind
+	}
+	return false
 }
 
 // GroupOffsetsQuery requests committed offsets. It is sent to the "groups" actor of the groups'
@@ -3276,7 +3285,7 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12\x16\n" +
 	"\x06topics\x18\x02 \x03(\tR\x06topics\"J\n" +
 	"\x0fPartitionRanges\x127\n" +
-	"\x06ranges\x18\x01 \x03(\v2\x1f.kagami.actor.v1.PartitionRangeR\x06ranges\"\xb8\x01\n" +
+	"\x06ranges\x18\x01 \x03(\v2\x1f.kagami.actor.v1.PartitionRangeR\x06ranges\"\xd0\x01\n" +
 	"\x0ePartitionRange\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\x05R\tpartition\x12\x1b\n" +
@@ -3284,7 +3293,8 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\alog_end\x18\x04 \x01(\x03R\x06logEnd\x12\x1f\n" +
 	"\vstart_epoch\x18\x05 \x01(\x05R\n" +
 	"startEpoch\x12\x1b\n" +
-	"\tend_epoch\x18\x06 \x01(\x05R\bendEpoch\"C\n" +
+	"\tend_epoch\x18\x06 \x01(\x05R\bendEpoch\x12\x16\n" +
+	"\x06behind\x18\a \x01(\bR\x06behind\"C\n" +
 	"\x11GroupOffsetsQuery\x12\x16\n" +
 	"\x06groups\x18\x01 \x03(\tR\x06groups\x12\x16\n" +
 	"\x06topics\x18\x02 \x03(\tR\x06topics\"I\n" +

@@ -142,7 +142,7 @@ func TestTutorialRunsAsWritten(t *testing.T) {
 func mirrorOrders(beforeMirroring string) []step {
 	return []step{{commands: beforeMirroring + `
 		seq 100 | kagami topic produce orders -b a:9092
-		kagami topic consume orders -b a:9092 --group orders-app --count 40
+		kagami topic consume orders -b a:9092 --group orders-app --count 40 > /dev/null
 		echo bootstrap.servers=a:9092 > dr.properties
 		kafka-cluster-mirrors --bootstrap-server b:9094 --create --mirror dr --mirror-config dr.properties
 		kafka-cluster-mirrors --bootstrap-server b:9094 --start --mirror dr --topics 'orders.*'
@@ -183,7 +183,7 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 			"lose-a":    func([]string) (string, error) { return "", a.Kill9() },
 			"restore-a": func([]string) (string, error) { return "", a.Start(fix.ctx) },
 			"kafka-consumer-groups.sh": func(args []string) (string, error) {
-				res, err := JavaTool(fix.ctx, "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand", args...)
+				res, err := JavaTool(fix.ctx, kafka.ConsumerGroups, args...)
 				return res.Stdout, err
 			},
 		},

@@ -58,9 +58,9 @@ func (e Exposure) Loss() string {
 	case e.Lag >= 0:
 		return fmt.Sprintf("%d record(s) that have not been copied yet", e.Lag)
 	case e.RPOMillis >= 0:
-		return fmt.Sprintf("an unknown number of records (at least %d): at most the writes of the last %s", e.LastKnownLag, seconds(e.RPOMillis))
+		return fmt.Sprintf("an unknown number of records (%d at the last check), and at most the writes of the last %s", e.LastKnownLag, seconds(e.RPOMillis))
 	}
-	return fmt.Sprintf("an unknown number of records (at least %d)", e.LastKnownLag)
+	return "an unknown number of records, because part of the copy is incomplete or did not report"
 }
 
 func seconds(millis int64) string {
