@@ -46,7 +46,7 @@ func (c *Client) CheckMirrorSource(ctx context.Context, check messages.SourceChe
 	wg.Wait()
 	first := slices.Index(errs, nil)
 	if first < 0 {
-		return nil, cmp.Or(append(errs, errNoBrokers)...)
+		return nil, cmp.Or(cmp.Or(errs...), errNoBrokers)
 	}
 	var findings []Finding
 	for _, node := range responses[first].Nodes { // Metadata omits the nodes that are down.

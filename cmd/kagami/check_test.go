@@ -132,6 +132,7 @@ func TestCheckFindsConflictsAndLoops(t *testing.T) {
 	nodetest.CreateTopic(t, a.cl, "both", 1, 0, nil)
 	nodetest.CreateTopic(t, b.cl, "both", 1, 0, nil)
 	b.mustRunTool("--stop --topics t --wait")
+	require.Equal(t, "warning topics: nothing is mirrored after the failover of topic t\n", runCheck(t, b.node, "--mirror", "m"))
 	problems := runCheck(t, b.node, "--mirror", "m", "--topics", ".*")
 	require.Regexp(t, `failed conflicts: .* topic both\n`, problems)
 	require.Regexp(t, `warning conflicts: .* topic t\n`, problems)

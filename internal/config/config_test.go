@@ -272,3 +272,11 @@ func TestGroupValuesAreClampedToNodeLimits(t *testing.T) {
 		})
 	}
 }
+
+func TestMistypedNodeSettingsGetASuggestion(t *testing.T) {
+	for typed, want := range map[string]string{"log.dir": "log.dirs", "KAGAMI_LOG_DIR": "KAGAMI_LOG_DIRS", "zookeeper.connect": ""} {
+		if got := ClosestNodeSetting(typed); got != want {
+			t.Errorf("%s: got %q, want %q", typed, got, want)
+		}
+	}
+}

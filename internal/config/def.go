@@ -226,14 +226,14 @@ func (s *Set) Check(name, value string) error {
 
 func (s *Set) unknownKeyError(name string) error {
 	err := fmt.Errorf("%w: unknown %s config %q", messages.ErrInvalidConfig, s.kind, name)
-	if closest := s.Closest(name); closest != "" {
+	if closest := s.closest(name); closest != "" {
 		return fmt.Errorf("%w; did you mean %s?", err, closest)
 	}
 	return err
 }
 
-// Closest returns the key of which name is probably a misspelling, or "".
-func (s *Set) Closest(name string) string {
+// closest returns the key of which name is probably a misspelling, or "".
+func (s *Set) closest(name string) string {
 	return suggest.Closest(name, slices.DeleteFunc(slices.Clone(s.names), func(key string) bool { return s.defs[key].Internal }))
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/internal/suggest"
 	"kagami/messages"
 )
 
@@ -22,6 +23,15 @@ var otherVariable = regexp.MustCompile(`^KAGAMI_(SECRETS_KEY|BOOTSTRAP_SERVER|CO
 // Variable returns the name of the environment variable that sets a node config.
 func Variable(key string) string {
 	return variablePrefix + strings.ToUpper(strings.NewReplacer(".", "_", "-", "_").Replace(strings.TrimPrefix(key, "kagami.")))
+}
+
+// ClosestNodeSetting returns the node config or environment variable of which name is probably a
+// misspelling, or "".
+func ClosestNodeSetting(name string) string {
+	if strings.HasPrefix(name, variablePrefix) {
+		return suggest.Closest(name, slices.Collect(maps.Keys(keysByVariable(""))))
+	}
+	return brokerSet.closest(name)
 }
 
 // FromEnvironment returns the node configs that environ, a list of NAME=value, sets. It also returns

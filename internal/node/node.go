@@ -103,7 +103,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 	n := &Node{cfg: s, log: log, level: logLevel, clock: clock.Wall{}, failed: make(chan error, 1)}
 	for _, key := range s.unknown {
 		hint := zap.Skip()
-		if closest := config.Broker().Closest(key); closest != "" {
+		if closest := config.ClosestNodeSetting(key); closest != "" {
 			hint = zap.String("did_you_mean", closest)
 		}
 		log.Warn("ignoring an unknown config key", zap.String("key", key), hint)

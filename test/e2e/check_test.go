@@ -28,7 +28,6 @@ func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 			}
 			return err
 		})
-		t.Log(res.Stdout)
 		return res
 	}
 	for _, step := range []struct {

@@ -20,6 +20,7 @@ import (
 type selection struct {
 	messages.TopicSelector
 	mirrored []string // topics that the mirror copies, whether or not its patterns select them
+	stopped  []string // topics of the mirror that were failed over
 }
 
 func (c *checker) topicSelector() (s selection, err error) {
@@ -30,7 +31,9 @@ func (c *checker) topicSelector() (s selection, err error) {
 	}
 	members := c.node.Image.TopicsOfMirror(c.request.Mirror)
 	for _, t := range members {
-		if t.Desired != messages.DesiredStopped {
+		if t.Desired == messages.DesiredStopped {
+			s.stopped = append(s.stopped, t.Name)
+		} else {
 			s.mirrored = append(s.mirrored, t.Name)
 		}
 	}
@@ -71,6 +74,8 @@ func (c *checker) checkTopics(ctx context.Context, s selection) map[string]fetch
 	}
 	if len(topics) > 0 {
 		c.ok("topics", "selected "+list("topic", slices.Collect(maps.Keys(topics))))
+	} else if len(unlisted) == 0 && len(s.stopped) > 0 {
+		c.warn("topics", "nothing is mirrored after the failover of "+list("topic", s.stopped), "To test these topics before mirroring them again, name them with --topics.")
 	} else if len(unlisted) == 0 {
 		c.warn("topics", fmt.Sprintf("no source topic is selected by %q", messages.FormatList(s.Include.Items())),
 			"A pattern must match the whole name, and the source hides topics without an ACL. "+c.grant("Read --operation DescribeConfigs", "topic", []string{"*"}))
