@@ -104,6 +104,7 @@ func TestStatusSaysWhatWouldBeLost(t *testing.T) {
 	var mirrors []status.Mirror
 	require.NoError(t, json.Unmarshal([]byte(b.kagami(exitOK, "", "status --json")), &mirrors))
 	require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions})
+	b.kagami(exitOK, "", "verify --mirror m --json", `"topic":"t","partition":0,"sourceStart":0,"sourceEnd":20`)
 	b.kagami(exitFailed, "", "status --topics other", "no topic is mirrored")
 	b.kagami(exitInconclusive, "", "status --mirror x", "the mirrors are: m")
 

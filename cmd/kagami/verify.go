@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/verify"
 )
 
@@ -19,7 +20,7 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 		Annotations: map[string]string{inconclusiveOnError: ""},
 	}
 	var o verify.Options
-	conn, fs := addConnectionFlags(cmd), cmd.Flags()
+	conn, asJSON, fs := addConnectionFlags(cmd), addJSONFlag(cmd), cmd.Flags()
 	fs.StringVar(&o.Mirror, "mirror", "", "mirror to verify (required)")
 	fs.StringVar(&o.SourceConfig, "source-config", "", "properties `FILE` that overrides the mirror's source settings, e.g. to supply passwords")
 	fs.StringVar(&o.Topics, "topics", ".*", "comma-separated topic names or patterns")
@@ -29,7 +30,10 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 		if o.Mirror == "" {
 			return errors.New("--mirror must be specified")
 		}
-		o.Bootstrap, o.CommandConfig = conn.bootstrap, conn.commandConfig
+		o.Bootstrap, o.CommandConfig, o.JSON = conn.bootstrap, conn.commandConfig, *asJSON
+		if progress.IsTerminal(cmd.ErrOrStderr()) {
+			o.Meter = progress.New(cmd.ErrOrStderr())
+		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), *timeout)
 		defer cancel()
 		err := verify.Run(ctx, o, cmd.OutOrStdout())

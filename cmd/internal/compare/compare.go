@@ -13,19 +13,21 @@ type Options struct {
 	Deep bool
 	// Compacted reports whether a topic is compacted on either cluster. It may be nil.
 	Compacted func(topic string) bool
+	// Progress, if not nil, receives the number of partitions left before each one is compared.
+	Progress func(left int64)
 }
 
 // Row is the result for one partition. Partition is -1 for a difference in the topic itself.
 type Row struct {
-	Topic       string
-	Partition   int32
-	SourceStart int64
-	SourceEnd   int64
-	DestStart   int64
-	DestEnd     int64
-	Batches     int64  // number of equal batches, or of equal records in a compacted topic
-	Compacted   int64  // records that compaction has removed on only one side
-	Difference  string // describes the first difference; empty if there is none
+	Topic       string `json:"topic"`
+	Partition   int32  `json:"partition"`
+	SourceStart int64  `json:"sourceStart"`
+	SourceEnd   int64  `json:"sourceEnd"`
+	DestStart   int64  `json:"destinationStart"`
+	DestEnd     int64  `json:"destinationEnd"`
+	Batches     int64  `json:"compared"`   // number of equal batches, or of equal records in a compacted topic
+	Compacted   int64  `json:"compacted"`  // records that compaction has removed on only one side
+	Difference  string `json:"difference"` // describes the first difference; empty if there is none
 }
 
 // Equal reports whether the destination has all of the source's records for this partition,
@@ -42,8 +44,9 @@ type Topic struct {
 // comparison could not be finished. The rows produced until then are returned with it.
 func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) ([]Row, error) {
 	names := make([]string, len(topics))
+	var left int64
 	for i, t := range topics {
-		names[i] = t.Name
+		names[i], left = t.Name, left+int64(t.Partitions)
 	}
 	for _, s := range []*Side{source, dest} {
 		if err := s.loadMetadata(ctx, names); err != nil {
@@ -69,6 +72,10 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: fmt.Sprintf("%d partitions on the source, %d on the destination", len(src.leaders), len(dst.leaders))})
 		}
 		for p := range int32(min(len(src.leaders), len(dst.leaders))) {
+			if opts.Progress != nil {
+				opts.Progress(left)
+				left--
+			}
 			row, err := comparePartition(ctx, source, dest, t.Name, p, opts)
 			rows = append(rows, row)
 			if err != nil {

@@ -4,6 +4,7 @@ package verify
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -17,6 +18,7 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/compare"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/cmd/internal/progress"
 	"kagami/messages"
 )
 
@@ -26,17 +28,21 @@ var ErrDifferent = errors.New("source and destination differ")
 // Options selects what Run compares.
 type Options struct {
 	Mirror        string
-	Bootstrap     string // bootstrap servers of the destination cluster
-	CommandConfig string // optional property file for the destination client
-	SourceConfig  string // optional property file that overrides the mirror's settings
-	Topics        string // comma-separated names or patterns
-	Deep          bool   // compare every byte instead of headers and checksums
+	Bootstrap     string          // bootstrap servers of the destination cluster
+	CommandConfig string          // optional property file for the destination client
+	SourceConfig  string          // optional property file that overrides the mirror's settings
+	Topics        string          // comma-separated names or patterns
+	Deep          bool            // compare every byte instead of headers and checksums
+	JSON          bool            // print the rows as a JSON array instead of a table
+	Meter         *progress.Meter // if not nil, shows the progress
 }
 
 // Run compares a mirror's topics with their source and prints a row per partition.
 func Run(ctx context.Context, o Options, out io.Writer) error {
 	rows, err := verify(ctx, o)
-	if len(rows) > 0 {
+	if len(rows) > 0 && o.JSON {
+		err = errors.Join(err, json.NewEncoder(out).Encode(rows))
+	} else if len(rows) > 0 {
 		err = errors.Join(err, printTable(out, rows))
 	}
 	if err == nil && slices.ContainsFunc(rows, func(r compare.Row) bool { return !r.Equal() }) {
@@ -67,10 +73,12 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 	if err := addCompactedOnSource(ctx, src, topics, compacted); err != nil {
 		return nil, fmt.Errorf("source %s: %w", configs["bootstrap.servers"], err)
 	}
-	return compare.Run(ctx,
-		&compare.Side{Name: "source", Client: src},
-		&compare.Side{Name: "destination", Client: dst},
-		topics, compare.Options{Deep: o.Deep, Compacted: func(t string) bool { return compacted[t] }})
+	opts := compare.Options{Deep: o.Deep, Compacted: func(t string) bool { return compacted[t] }}
+	if o.Meter != nil {
+		opts.Progress = func(left int64) { o.Meter.Show("Comparing", left, "partitions") }
+		defer o.Meter.Clear()
+	}
+	return compare.Run(ctx, &compare.Side{Name: "source", Client: src}, &compare.Side{Name: "destination", Client: dst}, topics, opts)
 }
 
 // mirrorTopics returns the mirror's topics that match patterns, and the set of compacted topics.
