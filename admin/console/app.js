@@ -32,12 +32,12 @@ function headline() {
 function alerts() {
   const o = state.overview;
   if (isStale()) {
-    return notice('bad', h('strong', 'This node is not responding. '), `The last request failed: ${state.error || 'no recent response'}. `,
+    return notice('bad', state.error ? [h('strong', 'This node is not responding: '), `${state.error}. `] : h('strong', 'The status has expired. '),
       o && `The last status arrived at ${fmt.clock(o.timeMs)} UTC. `, 'The console keeps trying.');
   }
   return [
     o?.notReady && notice('bad', h('strong', 'This page may be out of date: '), `${o.notReady}. Open the console of another node.`),
-    o?.unreachable.length > 0 && notice('warn', `No response from node ${o.unreachable.join(', ')}. `, h('a', {href: link('nodes')}, 'Show the nodes')),
+    o?.unreachable.length > 0 && notice('bad', `No response from node ${o.unreachable.join(', ')}. `, h('a', {href: link('nodes')}, 'Show the nodes')),
   ];
 }
 

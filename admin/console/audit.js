@@ -13,7 +13,7 @@ const choose = ms => setParams({at: fmt.iso(ms), statesAfter: ''});
 export function audit() {
   const {search, after, statesSearch, statesAfter, mirror = state.overview.mirrors[0]?.name} = state.params;
   if (!mirror) return h('section.card', empty('No mirrors yet', 'The history begins when you create a mirror.'));
-  const events = load('console/events', {mirror, search, after}, once);
+  const events = load('console/events', {mirror, search: search?.replaceAll('→', '->'), after}, once);
   const at = state.params.at ?? (events.data && fmt.iso(events.data.toMs));
   const atMs = Date.parse(at);
   const states = at ? load('console/replay', {mirror, at, search: statesSearch, after: statesAfter}, once) : events;
@@ -38,11 +38,11 @@ export function audit() {
         h('div.toolbar', h('h2', `States at ${fmt.time(atMs)} UTC`), searchBox('Search topics', 'statesSearch', 'statesAfter')),
         states.data && h('div.legend.padded', Object.entries(states.data.states).map(([name, n]) => h('span', `${fmt.number(n)} `, stateName(name)))),
         paged(states, rows => table([
-          ['Partition', p => [p.topic, h('span.muted', `-${p.partition}`), p.error && h('div.reason', p.error)], 'name'],
+          ['Partition', p => [p.topic, h('span.muted', `-${p.partition}`)], 'name'],
           ['State', p => stateName(p.state)],
           ['Since (UTC)', p => fmt.time(p.sinceMs), 'nowrap'],
           ['Epoch', p => fmt.number(p.leaderEpoch), 'num'],
-        ], rows), empty('No partitions', 'The mirror had no matching topics at that moment.'), 'statesAfter'),
+        ], rows, {note: p => p.error}), empty('No partitions', 'The mirror had no matching topics at that moment.'), 'statesAfter'),
         at && h('div.padded.shaded', commands([['Print these states', command('kagami audit', '--mirror', mirror, '--at', at)]])))),
   ];
 }

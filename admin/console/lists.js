@@ -8,7 +8,7 @@ import {badge, command, commands, empty, facts, levelOf, levels, loaded, mirrorO
 
 const card = (toolbar, ...content) => h('section.card', h('div.toolbar', toolbar), content);
 const mirrorFilter = () => select('mirror', 'Mirror', [['', 'All mirrors'], ...mirrorOptions()]);
-const status = row => [badge(levelOf(row.level)), row.reason && h('div.reason', row.reason)];
+const status = row => badge(levelOf(row.level));
 const nothing = noun => empty(`No ${noun}`, Object.keys(state.params).length > 0 ? 'Nothing matches the search and the filters.' : `This cluster has no ${noun} yet.`);
 
 function topicCommands({mirror, topic, desired}, {failed, force}) {
@@ -27,13 +27,13 @@ export const topics = () => card(
   [searchBox('Search topics'), mirrorFilter()],
   paged(load('console/topics', state.params), rows => table([
     ['Topic', t => h('a', {href: link('partitions', {topic: t.topic})}, t.topic), 'name'],
-    ['Status', status, 'status'],
+    ['Status', status],
     ['Mirror', t => t.mirror],
     ['Partitions', t => fmt.number(t.partitions), 'num'],
     ['Lag', t => fmt.number(t.lag), 'num'],
     ['RPO', t => fmt.duration(t.rpoMs), 'num'],
     ['Group offsets copied', t => offsetsAge(t.offsetsAgeMs), 'num'],
-  ], rows, {key: t => t.topic, details: t => topicCommands(t, {failed: t.states.FAILED > 0})}), nothing('mirror topics')));
+  ], rows, {key: t => t.topic, note: t => t.reason, details: t => topicCommands(t, {failed: t.states.FAILED > 0})}), nothing('mirror topics')));
 
 const partitionDetails = p => [
   facts([
@@ -59,7 +59,7 @@ export const partitions = () => card(
   ],
   paged(load('console/partitions', state.params), rows => table([
     ['Partition', p => [p.topic, h('span.muted', `-${p.partition}`)], 'name'],
-    ['Status', status, 'status'],
+    ['Status', status],
     ['State', p => stateName(p.state)],
     ['Mirror', p => p.mirror],
     ['Leader', p => fmt.number(p.leader), 'num'],
@@ -67,22 +67,21 @@ export const partitions = () => card(
     ['Local offset', p => fmt.number(p.endOffset), 'num'],
     ['Lag', p => fmt.number(p.lag), 'num'],
     ['RPO', p => fmt.duration(p.rpoMs), 'num'],
-  ], rows, {key: p => `${p.topic}-${p.partition}`, details: partitionDetails}), nothing('mirror partitions')));
+  ], rows, {key: p => `${p.topic}-${p.partition}`, note: p => p.reason, details: partitionDetails}), nothing('mirror partitions')));
 
 export function groups() {
   const mirrors = state.overview.mirrors.filter(m => m.level !== 'failed over' && m.topics > 0);
   return [
     mirrors.length > 0 && h('div.tiles', mirrors.map(m => h('a.card.tile', {href: link('topics', {mirror: m.name})},
-      h('span', `Offsets copied by ${m.name}`), h('strong', offsetsAge(m.offsetsAgeMs))))),
+      h('span', `Mirror ${m.name} copied offsets`), h('strong', offsetsAge(m.offsetsAgeMs))))),
     card(searchBox('Search groups'), paged(load('console/groups', state.params), rows => table([
       ['Group', g => g.group, 'name'],
       ['State', g => stateName(g.state)],
-      ['Offsets', g => (g.members > 0 ? 'In use here, so not copied' : h('span.muted', 'No local members'))],
       ['Type', g => g.type],
       ['Members', g => fmt.number(g.members), 'num'],
-      ['Partitions', g => fmt.number(g.offsets), 'num'],
+      ['Committed partitions', g => fmt.number(g.offsets), 'num'],
       ['Coordinator', g => g.node, 'num'],
-    ], rows), nothing('groups'))),
+    ], rows, {note: g => g.members > 0 && mirrors.length > 0 && 'The group has members on this cluster, so no mirror overwrites its offsets.'}), nothing('groups'))),
   ];
 }
 
@@ -102,7 +101,7 @@ function quarantineDetails(e) {
   const entry = (action, ...args) => command(`kagami quarantine ${action}`, '--id', e.id, ...args);
   return [
     facts([['ID', e.id], ['Requested by', e.principal || 'automatic']]),
-    commands([['Print the records', entry('export')], ['Produce the records to another topic', entry('restore', '--to-topic', `${e.topic}-restored`)], ['Delete the records permanently', entry('drop')]]),
+    commands([['Print the records', entry('export')], ['Produce the records to another topic, which must exist', entry('restore', '--to-topic', `${e.topic}-restored`)], ['Delete the records permanently', entry('drop')]]),
   ];
 }
 
@@ -110,10 +109,10 @@ export const quarantine = () => card(
   searchBox('Search topics'),
   paged(load('console/quarantine', state.params), rows => table([
     ['Partition', e => (e.topic ? [e.topic, h('span.muted', `-${e.partition}`)] : fmt.unknown), 'name'],
-    ['Reason', e => [stateName(e.reason), h('div.reason', e.detail)], 'status'],
+    ['Reason', e => stateName(e.reason)],
     ['Removed (UTC)', e => fmt.time(Date.parse(e.time)), 'nowrap'],
     ['Offsets', e => (e.topic ? `${fmt.number(e.startOffset)}–${fmt.number(e.endOffset - 1)}` : fmt.unknown), 'num'],
     ['Size', e => fmt.bytes(e.bytes), 'num'],
     ['Nodes', e => e.nodes.join(', '), 'num'],
-  ], rows, {key: e => e.id, details: quarantineDetails}),
+  ], rows, {key: e => e.id, note: e => e.detail, details: quarantineDetails}),
   state.params.search ? nothing('entries') : empty('The quarantine is empty', 'Records appear here if mirroring has to remove them, for example at a failback.')));

@@ -34,7 +34,7 @@ function mirrorCard(m) {
       h('div.verdict', h('h2', h('span.name', m.name), h(`span.badge.${tone}`, label)),
         h('p', stale ? 'The status is unknown until this node responds again.' : verdict(m))),
       h('div.source', h('span', 'Source'), h('code', m.source))),
-    !stale && m.sourceError && m.level !== 'failed over' && h('div.padded', notice('warn', `The last request for the source's metadata failed: ${m.sourceError}`)),
+    !stale && explanations(m),
     !stale && m.level === 'catching up' && progress(m, samples),
     m.level !== 'failed over' && m.partitions > 0 && h('div.charts',
       chart('Recovery point (RPO)', samples, 'rpoMs', fmt.duration, 1000),
@@ -51,11 +51,27 @@ function mirrorCard(m) {
 
 export const offsetsAge = ms => (ms >= 0 ? `${fmt.duration(ms)} ago` : fmt.unknown);
 
+// verdict says what a failure of the source would cost.
 function verdict(m) {
-  if (m.level === 'failed over') return 'Mirroring has stopped. The topics accept writes on this cluster.';
-  const reason = m.reason ? m.reason.replace(/\.?$/, '. ') : '';
-  if (m.lag >= 0 && m.level !== 'at risk') return `${reason}If the source failed now, you would lose about ${fmt.count(m.lag, 'record')}.`;
-  return m.rpoMs < 0 ? reason : `${reason}The copy was last known to be complete ${fmt.duration(m.rpoMs)} ago.`;
+  if (m.level === 'failed over') {
+    const stopping = m.partitions - (m.states.STOPPED ?? 0);
+    return stopping > 0 ? `The failover is in progress: ${fmt.count(stopping, 'partition')} left.` : 'Mirroring has stopped. The topics accept writes on this cluster.';
+  }
+  if (m.partitions === 0) return 'This mirror protects no data yet.';
+  const known = m.lag >= 0 && m.level !== 'at risk';
+  if (m.rpoMs < 0) return known ? `If the source failed now, you would lose about ${fmt.count(m.lag, 'record')}.` : 'How much you would lose is unknown.';
+  if (!known) return `The copy was last known to be complete ${fmt.duration(m.rpoMs)} ago. Later writes to the source may be missing.`;
+  return `If the source failed now, you would lose at most the last ${fmt.duration(m.rpoMs)} of writes.`;
+}
+
+function explanations(m) {
+  // The reason of a partition that is at risk usually repeats the error of the source.
+  const sourceError = m.level !== 'failed over' && m.levels['at risk'] === 0 && m.sourceError;
+  const notices = [
+    m.reason && notice(levelOf(m.level).tone, m.reason),
+    sourceError && notice('warn', `The last request for the source's metadata failed: ${sourceError}`),
+  ].filter(Boolean);
+  return notices.length > 0 && h('div.padded', notices);
 }
 
 function progress(m, samples) {
@@ -83,10 +99,11 @@ function breakdown(m) {
 function mirrorCommands(m) {
   const kagami = name => command(`kagami ${name}`, '--mirror', m.name);
   const tool = action => command('kafka-cluster-mirrors', '--mirror', m.name, action, '--topics', '.*');
-  const mirroring = m.level !== 'failed over';
+  const mirroring = m.level !== 'failed over' && m.partitions > 0;
   return [
     ['Show this status', kagami('status')],
     ['Test the connection and permissions', kagami('check')],
+    m.partitions === 0 && ['Mirror all topics', tool('--start')],
     m.states.FAILED > 0 && ['Retry the failed partitions', tool('--recover')],
     m.states.PAUSED > 0 && ['Resume mirroring', tool('--resume')],
     m.states.MIRRORING > 0 && ['Pause mirroring', tool('--pause')],
@@ -106,7 +123,7 @@ function roundUp(n) {
 function chart(title, samples, field, format, scaleMin, formatAxis = format) {
   const [width, height] = [300, 100];
   const end = samples.at(-1).timeMs + (isStale() ? Date.now() - state.receivedAt : 0);
-  const span = Math.max(60000, end - samples[0].timeMs);
+  const span = Math.max(10000, end - samples[0].timeMs);
   const top = roundUp(Math.max(scaleMin, ...samples.map(s => s[field] * 1.1)));
   const x = s => (width * (1 - (end - s.timeMs) / span)).toFixed(1);
   const runs = [[]];
@@ -115,6 +132,7 @@ function chart(title, samples, field, format, scaleMin, formatAxis = format) {
     if (s[field] >= 0) runs.at(-1).push([x(s), (height * (1 - s[field] / top)).toFixed(1)]);
   }
   const drawn = runs.filter(run => run.length > 0);
+  const latest = !isStale() && drawn.length > 0 && samples.at(-1)[field] >= 0 && drawn.at(-1).at(-1);
   const hovered = samples.find(s => s.timeMs === state.hover);
   const hover = event => {
     const box = event.currentTarget.getBoundingClientRect();
@@ -131,6 +149,7 @@ function chart(title, samples, field, format, scaleMin, formatAxis = format) {
         [0, height / 2, height].map(y => h('line.grid', {x1: 0, x2: width, y1: y, y2: y})),
         h('path.area', {d: drawn.map(run => `M${run[0][0]},${height}L${run.join(' ')}V${height}Z`).join('')}),
         h('path.line', {d: drawn.map(run => `M${run[0]}L${run.join(' ')}`).join('')}),
+        latest && h('path.line.dot', {d: `M${latest}L${latest}`}),
         hovered && h('line.cursor', {x1: x(hovered), x2: x(hovered), y1: 0, y2: height})),
       h('div.axis.x', h('span', fmt.clock(end - span)), h('span', fmt.clock(end)))));
 }

@@ -51,16 +51,17 @@ async function get(url, timeoutMillis) {
 }
 
 // load returns {data, error} for an endpoint, and requests the data if it is missing or old. While
-// a request is in flight, the previous result remains. With once, the data is not refreshed.
+// a request is in flight, the previous result remains, marked as superseded if its parameters
+// differ. With once, the data is not refreshed.
 export function load(endpoint, params = {}, {once = false} = {}) {
   const url = `${endpoint}?${query(params)}`;
   const last = state.results.get(endpoint) ?? {};
   if (last.url === url && (last.pending || once || Date.now() - last.at < pollMillis)) return last;
-  const result = {...last, url, pending: true};
+  const result = {...last, url, pending: true, superseded: last.url !== url};
   if (Date.now() - last.at > expiryMillis && !once) result.data = null;
   state.results.set(endpoint, result);
   get(url, viewTimeoutMillis).then(data => ({data, error: ''}), err => ({data: null, error: err.message})).then(outcome => {
-    Object.assign(result, outcome, {pending: false, at: Date.now()});
+    Object.assign(result, outcome, {pending: false, superseded: false, at: Date.now()});
     redraw();
   });
   return result;

@@ -34,7 +34,7 @@ export const levelOf = name => (!isStale() && levels[name]) || {label: 'Unknown'
 
 export const badge = ({label, tone}) => h(`span.badge.${tone}`, label);
 export const stateName = name => h(`span.state.${name === 'FAILED' ? 'bad' : ''}`, name || fmt.unknown);
-export const notice = (tone, ...text) => h(`div.notice.${tone}`, icon(tone === 'info' ? 'none' : 'bad'), h('div', text));
+export const notice = (tone, ...text) => h(`div.notice.${tone}`, icon(tone), h('div', text));
 export const facts = pairs => h('dl.facts', pairs.filter(Boolean).map(([name, value]) => h('div', h('dt', name), h('dd', value))));
 export const empty = (title, ...text) => h('div.empty', h('h3', title), h('p', text));
 
@@ -62,20 +62,21 @@ async function copy(event, line) {
 // commands lists [purpose, command line] pairs.
 export const commands = pairs => h('div.commands', pairs.filter(Boolean).map(([purpose, line]) => h('div.command',
   h('span', purpose),
-  h('div', h('code', line), h('button', {onclick: e => copy(e, line), 'aria-label': `Copy the command: ${purpose}`}, copied === line ? 'Copied' : 'Copy')))));
+  h('div', h('code', line.split(/(\s)/).map((part, i) => (i % 2 ? part : h('span', part)))), h('button', {onclick: e => copy(e, line), 'aria-label': `Copy the command: ${purpose}`}, copied === line ? 'Copied' : 'Copy')))));
 
 export const disclosure = (key, label, name) => h('button.disclosure',
   {onclick: () => toggle(key), 'aria-expanded': state.expanded.has(key) ? 'true' : 'false', 'aria-label': name}, icon('chevron'), label);
 
-// table renders rows. A column is [heading, cell function, class]. If details is set, a row can be
-// expanded, and key must identify it.
-export function table(columns, rows, {key, details, rowClass} = {}) {
+// table renders rows. A column is [heading, cell function, class]. note returns text to show below
+// a row. If details is set, a row can be expanded, and key must identify it.
+export function table(columns, rows, {key, details, note} = {}) {
   return h('div.scroll', h('table',
     h('thead', h('tr', details && h('th.expand', {'aria-label': 'Details'}), columns.map(([heading, , cls = '']) => h(`th.${cls}`, heading)))),
     h('tbody', rows.map(row => [
-      h(`tr.${rowClass?.(row) ?? ''}`,
+      h(note?.(row) ? 'tr.noted' : 'tr',
         details && h('td.expand', disclosure(key(row), '', `Details of ${key(row)}`)),
         columns.map(([, cell, cls = '']) => h(`td.${cls}`, cell(row)))),
+      note?.(row) && h('tr.note', details && h('td'), h('td', {colspan: columns.length}, h('div.reason', note(row)))),
       details && state.expanded.has(key(row)) && h('tr.details', h('td', {colspan: columns.length + 1}, details(row))),
     ]))));
 }
@@ -96,9 +97,9 @@ function pager({rows, start, total, next}, param) {
 }
 
 // loaded renders a result of load.
-export function loaded({data, error}, render) {
+export function loaded({data, error, superseded}, render) {
   if (error) return h('div.padded', notice('bad', error));
-  return data ? render(data) : h('div.empty', h('p', 'Loading…'));
+  return data ? h('div', {'aria-busy': superseded && 'true'}, render(data)) : h('div.empty', h('p', 'Loading…'));
 }
 
 // paged renders a result of load that is a page. The URL parameter param holds its cursor.

@@ -235,7 +235,7 @@ func brokerClusterDefs() []Def {
 
 func brokerKagamiDefs() []Def {
 	return []Def{
-		{Name: AdminListen, Type: TypeString, Default: new("localhost:9644"), Change: ChangeRestart, Doc: "Address of the admin HTTP server, which serves health checks, metrics and the status page."},
+		{Name: AdminListen, Type: TypeString, Default: new("localhost:9644"), Change: ChangeRestart, Doc: "Address of the admin HTTP server, which serves health checks, metrics and the web console."},
 		{Name: "kagami.log.level", Type: TypeString, Default: new("info"), Change: ChangeRestart, check: oneOf("debug", "info", "warn", "error"), Doc: "Minimum level of the messages that the node logs."},
 		{Name: "kagami.log.format", Type: TypeString, Default: new("console"), Change: ChangeRestart, check: oneOf("console", "json"), Doc: "Format of the node's log messages."},
 		{Name: "kagami.pprof.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Whether the admin HTTP server exposes Go's pprof profiler."},
