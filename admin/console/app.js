@@ -43,7 +43,14 @@ function alerts() {
 
 function content(view) {
   if (state.overview === null) return null;
-  return isStale() && view !== overview ? h('section.card', empty('No current data', 'This view returns when the node responds again.')) : view();
+  if (isStale() && view !== overview) return h('section.card', empty('No current data', 'This view returns when the node responds again.'));
+  try {
+    return view();
+  } catch (err) {
+    // Without this, the page would freeze with its last status.
+    console.error(err);
+    return notice('bad', `This view cannot be shown: ${err.message}. Reload the page if the node was upgraded.`);
+  }
 }
 
 function render() {

@@ -93,7 +93,7 @@ export const nodes = () => h('section.card', loaded(load('nodes'), rows => table
   ['Partitions led', n => fmt.number(n.leaders), 'num'],
   ['Replicas behind', n => fmt.number(n.behind), 'num'],
   ['Journal lag', n => fmt.number(n.journalLag), 'num'],
-  ['Heartbeat age', n => n.beatAge.replace(/^-$/, fmt.unknown), 'num'],
+  ['Heartbeat age', n => n.heartbeatAge.replace(/^-$/, fmt.unknown), 'num'],
 ], rows)));
 
 function quarantineDetails(e) {

@@ -27,7 +27,7 @@ type tallyRequest struct{ Topics []string }
 // tally sums up the partitions of a topic or a mirror.
 type tally struct {
 	Summary        protection.Summary
-	States         map[string]int
+	States         map[string]int // number of partitions by state; an unreported partition has the state ""
 	Records, Bytes int64
 	Mirror
 }
@@ -128,6 +128,7 @@ func (c *Console) clusterTallies(ctx context.Context, image *metadata.Image, r t
 	for name, n := range want {
 		for t := out.get(name); t.Summary.Partitions < n; {
 			t.Summary.Add(label("a partition that is changing its leader"), protection.Unreported())
+			t.States[""]++
 		}
 	}
 	return out, g.unreachable

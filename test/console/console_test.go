@@ -95,6 +95,11 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.await(".replay .legend", "states before the stop", func(text string) bool { return strings.Contains(text, "UNKNOWN") && !strings.Contains(text, "STOP") })
 	b.click("button", "Now")
 	b.awaitText(".replay .legend", "61 STOPPED")
+	b.do(chromedp.Click(".timeline input"))
+	b.await(".replay code", "the moment that was clicked", func(text string) bool {
+		at := evaluate[string](b, `new URLSearchParams(location.hash).get('at') ?? 'none'`)
+		return strings.HasSuffix(text, "--mirror m --at "+at)
+	})
 	b.open("Overview")
 	b.open("Audit")
 	b.awaitText(".replay .legend", "61 STOPPED")

@@ -3,12 +3,21 @@
 package e2e
 
 import (
+	"bufio"
 	"context"
+	"errors"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/test/kafka"
+	"kagami/test/nodetest"
 )
 
 // `kagami verify` succeeds for identical logs and fails for diverged ones. `kagami query` lists
@@ -64,4 +73,34 @@ func TestDemoBinarySucceeds(t *testing.T) {
 		require.NoError(t, err)
 		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 	})
+}
+
+func TestLiveDemoMirrorsUntilInterrupted(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
+	defer cancel()
+	path, err := Program("kagami")
+	require.NoError(t, err)
+	cmd := exec.CommandContext(ctx, path, "demo", "--live")
+	cmd.Env, cmd.Stderr = append(os.Environ(), "TMPDIR="+t.TempDir()), t.Output()
+	stdout, err := cmd.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	console, found := "", false
+	for lines := bufio.NewScanner(stdout); !found && lines.Scan(); {
+		_, console, found = strings.Cut(lines.Text(), "Console: ")
+	}
+	require.True(t, found, "the demo printed no address")
+	nodetest.AwaitFor(t, testTimeout, "a protected mirror with records", func() error {
+		resp, err := http.Get(console + "api/console/overview")
+		require.NoError(t, err)
+		defer resp.Body.Close()
+		body, err := io.ReadAll(resp.Body)
+		if err == nil && !regexp.MustCompile(`"level":"protected".*"records":[1-9]`).Match(body) {
+			err = errors.New(string(body))
+		}
+		return err
+	})
+	require.NoError(t, cmd.Process.Signal(os.Interrupt))
+	require.NoError(t, cmd.Wait())
 }
