@@ -4,7 +4,11 @@ import (
 	"cmp"
 	"embed"
 	"net/http"
+	"time"
 )
+
+// consoleTimeout bounds a query of the console. It allows for the audit replay of a large mirror.
+const consoleTimeout = time.Minute
 
 // consoleFiles holds the web console, which browsers load as it is. It gets its data from /api.
 //

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/http/pprof"
 	"net/url"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -145,7 +146,11 @@ func (s *Server) routes(cfg Config, q Queries) *http.ServeMux {
 	mux.HandleFunc("GET /readyz", check(q.Ready))
 	mux.HandleFunc("GET /healthz/mirrors", check(q.MirrorHealth))
 	mux.HandleFunc("GET /api/{what...}", func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), cfg.QueryTimeout)
+		timeout := cfg.QueryTimeout
+		if strings.HasPrefix(r.PathValue("what"), "console/") {
+			timeout = consoleTimeout
+		}
+		ctx, cancel := context.WithTimeout(r.Context(), timeout)
 		defer cancel()
 		result, err := q.Query(ctx, r.PathValue("what"), r.URL.Query())
 		if err != nil {

@@ -6,7 +6,7 @@ import {h, patch} from './dom.js';
 import * as fmt from './format.js';
 import {groups, nodes, partitions, quarantine, topics} from './lists.js';
 import {overview} from './overview.js';
-import {isStale, link, pollStatus, state} from './state.js';
+import {clearResults, isStale, link, pollStatus, state} from './state.js';
 import {empty, icon, levelOf, levels, notice} from './widgets.js';
 
 const views = new Map(Object.entries({
@@ -73,7 +73,7 @@ function route() {
   const [, view, query] = location.hash.match(/^(?:#\/(\w+)\??(.*))?/);
   const next = views.has(view) ? view : 'overview';
   if (next !== state.view) {
-    state.results.clear();
+    clearResults();
     scrollTo(0, 0);
   }
   state.view = next;

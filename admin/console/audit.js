@@ -2,7 +2,7 @@
 
 import {h} from './dom.js';
 import * as fmt from './format.js';
-import {link, load, redraw, setParams, state} from './state.js';
+import {clearResults, link, load, redraw, setParams, state} from './state.js';
 import {command, commands, empty, mirrorOptions, paged, searchBox, select, stateName, table} from './widgets.js';
 
 // Each request replays the logs from their start, so this view refreshes only on demand.
@@ -19,7 +19,7 @@ export function audit() {
   const states = at ? load('console/replay', {mirror, at, search: statesSearch, after: statesAfter}, once) : events;
   const options = mirrorOptions().some(([name]) => name === mirror) ? mirrorOptions() : [[mirror, mirror], ...mirrorOptions()];
   const showLatest = () => {
-    state.results.clear();
+    clearResults();
     setParams({at: '', after: ''});
     redraw();
   };

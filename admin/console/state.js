@@ -1,9 +1,9 @@
 // The state of the page, and the requests that keep it current.
 
 const pollMillis = 2000;
-// A node waits up to 3 s for its peers, so a status request that takes twice as long has failed.
-const statusTimeoutMillis = 6000;
-const viewTimeoutMillis = 15000;
+// A node waits up to 3 s for its peers, so a request that takes twice as long has failed.
+const requestTimeoutMillis = 6000;
+const replayTimeoutMillis = 65000; // longer than the limit of the node, which then explains itself
 // A status expires after this time even if no request has failed, for example after the computer slept.
 const expiryMillis = 10000;
 const historyMillis = 10 * 60 * 1000;
@@ -38,11 +38,12 @@ export function toggle(key) {
   redraw();
 }
 
-async function get(url, timeoutMillis) {
+async function get(url, timeoutMillis, ...signals) {
   let response;
   try {
     // The base omits any credentials in the page's URL, which fetch rejects.
-    response = await fetch(new URL('api/' + url, location.origin + location.pathname), {signal: AbortSignal.timeout(timeoutMillis)});
+    response = await fetch(new URL('api/' + url, location.origin + location.pathname),
+      {signal: AbortSignal.any([AbortSignal.timeout(timeoutMillis), ...signals])});
   } catch (err) {
     throw new Error(err.name === 'TimeoutError' ? `no response within ${timeoutMillis / 1000} s` : 'the connection failed');
   }
@@ -57,20 +58,28 @@ export function load(endpoint, params = {}, {once = false} = {}) {
   const url = `${endpoint}?${query(params)}`;
   const last = state.results.get(endpoint) ?? {};
   if (last.url === url && (last.pending || once || Date.now() - last.at < pollMillis)) return last;
-  const result = {...last, url, pending: true, superseded: last.url !== url};
+  last.request?.abort();
+  const result = {...last, url, request: new AbortController(), pending: true, superseded: last.url !== url};
   if (Date.now() - last.at > expiryMillis && !once) result.data = null;
   state.results.set(endpoint, result);
-  get(url, viewTimeoutMillis).then(data => ({data, error: ''}), err => ({data: null, error: err.message})).then(outcome => {
+  const response = get(url, once ? replayTimeoutMillis : requestTimeoutMillis, result.request.signal);
+  response.then(data => ({data, error: ''}), err => ({data: null, error: err.message})).then(outcome => {
     Object.assign(result, outcome, {pending: false, superseded: false, at: Date.now()});
     redraw();
   });
   return result;
 }
 
+// clearResults forgets all results and cancels their requests.
+export function clearResults() {
+  for (const result of state.results.values()) result.request.abort();
+  state.results.clear();
+}
+
 // pollStatus refreshes the status for as long as the page is open.
 export async function pollStatus() {
   try {
-    state.overview = await get('console/overview', statusTimeoutMillis);
+    state.overview = await get('console/overview', requestTimeoutMillis);
     state.receivedAt = Date.now();
     state.error = '';
     recordSamples(state.overview);

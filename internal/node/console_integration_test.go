@@ -67,3 +67,17 @@ func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 	awaitConsole(t, survivor, "overview", fmt.Sprintf(`"unreachable":\[%d\]`, coordinator))
 	awaitConsole(t, survivor, "events?mirror=m", `^read __mirror_state-\d from its leader`)
 }
+
+func TestConsoleReplaysFromMetadataSnapshot(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	// Encrypting a stored secret makes the node replace its metadata log with a snapshot.
+	nodetest.SetSCRAM(t, p.DstClient, "alice", "alice-4711")
+	nodetest.Stop(t, p.Dst)
+	n := nodetest.Start(t, p.Dst.Config.DataDir, "kagami.secrets.key.file="+keyFile(t, newSecretsKey(t)))
+	awaitConsole(t, n, "events?mirror=m", `a snapshot replaced`)
+	mirrors, _, _ := nodetest.Connect(t, n.Kafka())
+	nodetest.StopTopics(t, mirrors, "t")
+	awaitConsole(t, n, "events?mirror=m&search=finish-stop", `"total":2`)
+	awaitConsole(t, n, "replay?mirror=m&at="+time.Now().UTC().Format(time.RFC3339Nano), `"states":{"MIRRORING":1,"STOPPED":2}`)
+}
