@@ -19,6 +19,7 @@ const (
 	Latest = V44
 
 	mirrorMaker Version = "mirrormaker"
+	streams     Version = "streams"
 )
 
 // Versions returns the releases that compatibility tests cover, newest first.

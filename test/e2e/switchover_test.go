@@ -1,0 +1,213 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/test/kafka"
+	"kagami/test/kafka/proc"
+)
+
+// wordPartitions is the partition count of the topics that a wordProducer writes to.
+const wordPartitions = 3
+
+// wordProducer writes words to a topic and counts those that were acknowledged.
+type wordProducer struct {
+	fix    *fixture
+	topic  string
+	counts map[string]int64
+}
+
+// produce writes ten different words to every partition.
+func (p *wordProducer) produce(cl *kgo.Client, prefix string) error {
+	var records []*kgo.Record
+	for i := range 10 * wordPartitions {
+		word := fmt.Sprint(prefix, i/wordPartitions)
+		records = append(records, &kgo.Record{Topic: p.topic, Partition: int32(i % wordPartitions), Key: fmt.Append(nil, i), Value: []byte(word)})
+		p.counts[word]++
+	}
+	return cl.ProduceSync(p.fix.ctx, records...).FirstErr()
+}
+
+// start keeps producing to the source until stop is called.
+func (p *wordProducer) start() (stop func()) {
+	cl := p.fix.dial(p.fix.source.Bootstrap())
+	stopping, result := make(chan struct{}), make(chan error, 1)
+	go func() {
+		var err error
+		for pace := time.Tick(50 * time.Millisecond); err == nil; {
+			select {
+			case <-pace:
+				err = p.produce(cl, "word-")
+			case <-stopping:
+				result <- nil
+				return
+			}
+		}
+		result <- err
+	}()
+	stop = sync.OnceFunc(func() { close(stopping); require.NoError(p.fix.t, <-result) })
+	p.fix.t.Cleanup(stop)
+	return stop
+}
+
+func (fix *fixture) dial(bootstrap string, opts ...kgo.Opt) *kgo.Client {
+	fix.t.Helper()
+	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
+	require.NoError(fix.t, err)
+	fix.t.Cleanup(cl.Close)
+	return cl
+}
+
+// startSwitchover runs kagami switchover in the background.
+func (fix *fixture) startSwitchover(args ...string) *proc.Process {
+	fix.t.Helper()
+	path, err := Program("kagami")
+	require.NoError(fix.t, err)
+	args = append([]string{"switchover", "--yes", "-b", fix.bootstrap()}, args...)
+	p, err := proc.Start(proc.Spec{Name: "switchover", Path: path, Args: args, Log: filepath.Join(fix.t.TempDir(), "output")})
+	require.NoError(fix.t, err)
+	fix.t.Cleanup(func() { require.NoError(fix.t, p.Kill()) })
+	return p
+}
+
+// awaitBlocker waits until a running switchover says that it is waiting for something.
+func (fix *fixture) awaitBlocker(switchover *proc.Process, blocker string) {
+	fix.t.Helper()
+	fix.waitFor(blocker, func() error {
+		require.True(fix.t, switchover.Running(), "the switchover did not wait:\n%s", switchover.Log())
+		if out := switchover.Log(); !strings.Contains(out, "Waiting: "+blocker) {
+			return errors.New(out)
+		}
+		return nil
+	})
+}
+
+func (fix *fixture) awaitSwitchover(switchover *proc.Process) {
+	fix.t.Helper()
+	select {
+	case <-switchover.Done():
+	case <-fix.ctx.Done():
+		fix.t.Fatalf("the switchover did not end:\n%s", switchover.Log())
+	}
+	require.NoError(fix.t, switchover.Err(), switchover.Log())
+	fix.t.Log(switchover.Log())
+}
+
+// awaitCounts reads the committed output of the word count until ten words with the prefix have
+// reached a count, and returns the latest count of every word.
+func (fix *fixture) awaitCounts(bootstrap, topic, prefix string, count int64) map[string]int64 {
+	fix.t.Helper()
+	cl := fix.dial(bootstrap, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxWait(100*time.Millisecond))
+	defer cl.Close()
+	ctx, cancel := context.WithTimeout(fix.ctx, convergeTimeout)
+	defer cancel()
+	counts, reached := map[string]int64{}, map[string]bool{}
+	for len(reached) < 10 {
+		fetches := cl.PollFetches(ctx)
+		require.NoError(fix.t, fetches.Err(), "counts so far: %v", counts)
+		for _, r := range fetches.Records() {
+			word := string(r.Key)
+			if counts[word] = int64(binary.BigEndian.Uint64(r.Value)); strings.HasPrefix(word, prefix) && counts[word] >= count {
+				reached[word] = true
+			}
+		}
+	}
+	return counts
+}
+
+// The application is killed instead of closed, so it usually leaves an open transaction in its
+// repartition topic, changelog, output and group offsets.
+func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
+	t.Parallel()
+	const app, input, output = "wordcount", "wordcount-input", "wordcount-output"
+	w := newFixture(t, NodeOptions{Properties: settings("mirror.metadata.refresh.interval.ms=1000")})
+	w.createTopic(input, wordPartitions, 1)
+	w.createTopic(output, wordPartitions, 1)
+	w.createMirror("m")
+	w.runMirrorsTool("--start", "--mirror", "m", "--topics", app+"-.*") // the internal topics are discovered later
+	startApp := func(bootstrap string) *proc.Process {
+		return kafka.WordCount(t, "bootstrap.servers="+bootstrap, "application.id="+app, "processing.guarantee=exactly_once_v2",
+			"session.timeout.ms=6000", "heartbeat.interval.ms=1000", "repartition.purge.interval.ms=500")
+	}
+	producer := &wordProducer{fix: w, topic: input, counts: map[string]int64{}}
+	onKafka, stopProducer := startApp(w.source.Bootstrap()), producer.start()
+	w.awaitCounts(w.source.Bootstrap(), output, "word-", 100)
+
+	switchover := w.startSwitchover()
+	w.awaitBlocker(switchover, "group "+app+" has members on the source")
+	require.NoError(t, onKafka.Kill())
+	w.awaitBlocker(switchover, "a producer is writing to topic "+input)
+	stopProducer()
+	w.awaitSwitchover(switchover)
+	require.Contains(t, switchover.Log(), "4 topic(s) of mirror m are writable")
+	committed, err := w.b.Admin.FetchOffsets(w.ctx, app)
+	require.NoError(t, err)
+	require.Less(t, committed[input][0].At, w.pidResetOffset(input, 0), "some input must be unprocessed")
+
+	startApp(w.bootstrap())
+	cl := w.dial(w.bootstrap())
+	require.NoError(t, producer.produce(cl, "word-"))
+	// These words follow all others on every path through the topology, so the other counts are final
+	// once these have been counted.
+	require.NoError(t, producer.produce(cl, "last-"))
+	require.Equal(t, producer.counts, w.awaitCounts(w.bootstrap(), output, "last-", wordPartitions))
+}
+
+func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
+	t.Parallel()
+	const topic, group = "switched", "switched-group"
+	w := newFixture(t, NodeOptions{})
+	w.createTopic(topic, wordPartitions, 1)
+	w.createMirror("m")
+	w.start("m", topic)
+	fail := func(args ...string) string {
+		res, err := Run(w.ctx, "kagami", append([]string{"switchover", "--yes", "-b", w.bootstrap()}, args...)...)
+		require.NoError(t, err)
+		require.Equal(t, 1, res.Code, "%s%s", res.Stdout, res.Stderr)
+		return res.Stderr
+	}
+	require.Contains(t, fail("--reverse"), "--reverse needs a Kagami source")
+
+	stopProducer := (&wordProducer{fix: w, topic: topic, counts: map[string]int64{}}).start()
+	w.waitFor("a timeout that names the topic", func() error { // on a busy machine, the timeout can precede the second read of the source
+		out := fail("--timeout=2s", "--quiet-period=1999ms")
+		if !strings.Contains(out, "the mirror keeps running. Still waiting for:\n  a producer is writing to topic "+topic) {
+			return errors.New(out)
+		}
+		return nil
+	})
+	stopProducer()
+	w.produceToSource(topic, Records{Count: 10})
+	w.awaitEqual(topic) // neither attempt has stopped the mirror
+
+	member := w.dial(w.source.Bootstrap(), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
+		kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer()))
+	require.NoError(t, member.PollFetches(w.ctx).Err())
+	listed, err := w.a.Admin.ListGroups(w.ctx)
+	require.NoError(t, err)
+	require.Equal(t, "consumer", listed[group].GroupType, "the member must use the KIP-848 protocol")
+	switchover := w.startSwitchover("--quiet-period=500ms")
+	w.awaitBlocker(switchover, "group "+group+" has members on the source")
+	require.NoError(t, member.CommitUncommittedOffsets(w.ctx))
+	member.Close()
+	w.awaitSwitchover(switchover)
+	want, err := w.a.Admin.FetchOffsets(w.ctx, group)
+	require.NoError(t, err)
+	got, err := w.b.Admin.FetchOffsets(w.ctx, group)
+	require.NoError(t, err)
+	require.NotEmpty(t, want)
+	require.Equal(t, want.KOffsets(), got.KOffsets())
+}
