@@ -312,3 +312,101 @@ func TestTopicCommands(t *testing.T) {
 	s.denyOperation(messages.ACLTopic, "t", kmsg.ACLOperationWrite)
 	s.kagami(exitFailed, "x\n", "topic produce t", "needs WRITE on topic t")
 }
+
+func TestRepeatedSwitchoverStillReportsLateCommits(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	a.kagami(exitOK, "", "topic consume t --group g -n 5")
+	b.kagami(exitOK, "", switchover)
+	b.kagami(exitOK, "", "topic consume t --group g -n 5")
+	b.kagami(exitOK, "", switchover) // the group is further here
+	a.kagami(exitOK, "", "topic consume t --group g")
+	b.kagami(exitFailed, "", switchover, "group g committed offsets on the source too late")
+}
+
+func TestSwitchoverReportsTopicsCreatedTooLate(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	b.mustRunTool("--start --topics new.*")
+	code, out := b.switchoverUntil("The source is idle", func(func()) {
+		b.mustRunTool("--stop --topics .* --wait")
+		nodetest.CreateTopic(t, a.cl, "new", 1, 1, nil)
+	})
+	require.Equal(t, exitFailed, code, out)
+	require.Contains(t, out, "topic new was created on the source too late")
+}
+
+func TestSwitchoverWaitsForShareGroupOffsets(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	// A consumer group of the same name keeps the share group from being copied.
+	nodetest.Await(t, "the group has committed", func() error {
+		return b.adm.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 1}}.Offsets())
+	})
+	nodetest.Await(t, "the share group has a start offset", func() error {
+		altered, err := a.adm.AlterShareGroupOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 7}}.Offsets())
+		return errors.Join(err, altered.Error())
+	})
+	code, out := b.switchoverUntil("the offsets of group g have not been copied", func(func()) {
+		deleted, err := b.adm.DeleteGroup(t.Context(), "g")
+		require.NoError(t, errors.Join(err, deleted.Err))
+	})
+	require.Equal(t, exitOK, code, out)
+	described, err := b.adm.DescribeShareGroupOffsets(t.Context(), "g")
+	require.NoError(t, err)
+	require.EqualValues(t, 7, described["g"].Offsets["t"][0].StartOffset)
+}
+
+func TestSwitchoverAfterFailoverAsksBeforeItFences(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	b.kagami(exitOK, "", "failover --yes")
+	b.kagami(exitFailed, "n\n", "switchover", "Block writes to 1 topic(s)", "nothing was changed")
+	code, out := b.switchoverUntil("Fenced writes", func(func()) { // a write that beats the fence
+		_, err := a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
+		require.NoError(t, err)
+		a.awaitWritable()
+	}, "--reverse")
+	require.Equal(t, exitFailed, code, out)
+	require.Contains(t, out, "topic t lacks 1 record(s)")
+	a.kagami(exitInconclusive, "", "status", "has no mirror")
+}
+
+func TestTopicsThatMovedAwayAreNotReportedWritable(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	b.kagami(exitOK, "", switchover+" --reverse")
+	a.kagami(exitOK, "", switchover)
+	want := "topic t is fenced here (switchover to cluster " + a.node.ClusterID()
+	b.kagami(exitFailed, "", switchover, want, "nothing was changed")
+	b.kagami(exitFailed, "", "failover --yes", want)
+	b.requireReadOnly()
+	a.produce(1)
+}
+
+func TestSwitchoverLiftsItsFenceIfTheDestinationFails(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	code, out := b.switchoverUntil("Fenced writes", func(interrupt func()) { nodetest.Stop(t, b.node); interrupt() })
+	require.Equal(t, exitFailed, code)
+	require.Contains(t, out, "Lifted the write fence")
+	a.awaitWritable()
+}
+
+func TestSwitchoverWarnsAboutHiddenGroups(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	a.denyOperation(messages.ACLGroup, "*", kmsg.ACLOperationDescribe)
+	b.kagami(exitFailed, "n\n", "switchover", "does not grant DESCRIBE on all groups")
+}
+
+// A Kafka Streams repartition topic is often empty but does not start at offset 0.
+func TestSwitchoverMovesTopicsWhoseRecordsWereAllDeleted(t *testing.T) {
+	t.Parallel()
+	a, b := newSite(t), newSite(t)
+	nodetest.CreateTopic(t, a.cl, "t", 2, 20, nil)
+	a.deleteRecordsBelow(20)
+	b.createMirrorOf(a)
+	b.mustRunTool("--start --topics t")
+	b.kagami(exitOK, "", switchover+" --timeout 30s")
+}

@@ -133,7 +133,7 @@ func (fix *fixture) awaitCounts(bootstrap, topic, prefix string, count int64) ma
 func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 	t.Parallel()
 	const app, input, output = "wordcount", "wordcount-input", "wordcount-output"
-	w := newFixture(t, NodeOptions{Properties: settings("mirror.metadata.refresh.interval.ms=1000")})
+	w := newFixture(t, NodeOptions{})
 	w.createTopic(input, wordPartitions, 1)
 	w.createTopic(output, wordPartitions, 1)
 	w.createMirror("m")

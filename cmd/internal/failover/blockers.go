@@ -24,6 +24,8 @@ type offsets map[messages.TopicPartition]int64
 // sourceState is what a switchover has read from the source about some topics.
 type sourceState struct {
 	topics       []string           // sorted
+	readAt       time.Time          // when the first request was sent
+	groups       []kadm.ListedGroup // the mirrored groups
 	ends, stable offsets            // high watermarks and last stable offsets
 	committed    map[string]offsets // by group; only mirrored groups that have offsets in the topics
 	active       []string           // mirrored groups that have members and use the topics
@@ -63,7 +65,8 @@ func (a *activity) observe(state sourceState, now time.Time, quiet time.Duration
 	for _, group := range state.groupsChangedSince(a.last) {
 		a.changed["group "+group+" is committing offsets"], a.since = now, now
 	}
-	a.last, a.quietFor = state, now.Sub(a.since)
+	// The end offsets are read first, so the rest of a slow read proves nothing about them.
+	a.last, a.quietFor = state, max(0, state.readAt.Sub(a.since))
 	maps.DeleteFunc(a.changed, func(_ string, at time.Time) bool { return now.Sub(at) >= quiet && at.Before(now) })
 	return slices.Sorted(maps.Keys(a.changed))
 }
@@ -106,16 +109,22 @@ func (s *switchover) findBlockers(ctx context.Context, m status.Mirror, watch *a
 			behind = append(behind, fmt.Sprintf("the new partition %s is not mirrored yet", tp))
 		}
 	}
-	slices.Sort(behind)
 	undiscovered, err := s.findUndiscovered(ctx, m)
-	if blockers = slices.Concat(blockers, behind, undiscovered); err != nil || len(blockers) > 0 {
+	for _, topic := range undiscovered {
+		behind = append(behind, "the new topic "+topic+" is not mirrored yet")
+	}
+	slices.Sort(behind)
+	if blockers = append(blockers, behind...); err != nil || len(blockers) > 0 {
 		return state, blockers, err
 	}
-	blockers, err = s.compareGroupOffsets(ctx, state)
+	differing, err := s.compareGroupOffsets(ctx, state, func(source, copied int64) bool { return copied == source })
+	for _, group := range differing {
+		blockers = append(blockers, fmt.Sprintf("the offsets of group %s have not been copied (if the group already runs here, add it to %s)", group, config.MirrorGroupsExclude))
+	}
 	return state, blockers, err
 }
 
-// findUndiscovered describes the selected source topics that the mirror would discover but has not
+// findUndiscovered returns the selected source topics that the mirror would discover but has not
 // started yet.
 func (s *switchover) findUndiscovered(ctx context.Context, m status.Mirror) (found []string, _ error) {
 	selector, err := messages.EffectiveTopicPatterns(s.configs).Compile()
@@ -129,32 +138,34 @@ func (s *switchover) findUndiscovered(ctx context.Context, m status.Mirror) (fou
 	mirrored := topicNames(m)
 	for _, topic := range onSource.Names() {
 		if _, ok := slices.BinarySearch(mirrored, topic); !ok && selector.Discovers(topic) && s.patterns.Match(topic) {
-			found = append(found, "the new topic "+topic+" is not mirrored yet")
+			found = append(found, topic)
 		}
 	}
 	return found, nil
 }
 
-// compareGroupOffsets describes the groups whose offsets on the destination differ from the source's.
-// Like the offset sync, it clamps the source's offsets to the range of the destination's log.
-func (s *switchover) compareGroupOffsets(ctx context.Context, source sourceState) (differing []string, _ error) {
+// compareGroupOffsets returns the groups that have an offset on the source whose counterpart on the
+// destination is missing or not acceptable. Like the offset sync, it clamps offsets to the range of
+// the destination's log.
+func (s *switchover) compareGroupOffsets(ctx context.Context, source sourceState, acceptable func(source, copied int64) bool) (differing []string, _ error) {
 	if len(source.committed) == 0 {
 		return nil, nil
 	}
-	dst, names := kadm.NewClient(s.dst.Kgo()), slices.Sorted(maps.Keys(source.committed))
+	dst := kadm.NewClient(s.dst.Kgo())
 	starts, err := listOffsets(ctx, dst.ListStartOffsets, source.topics)
 	if err != nil {
 		return nil, fmt.Errorf("read the destination's start offsets: %w", err)
 	}
-	copied, _, err := fetchCommitted(ctx, dst, names, source.topics)
+	committing := slices.DeleteFunc(slices.Clone(source.groups), func(g kadm.ListedGroup) bool { return source.committed[g.Group] == nil })
+	copied, _, err := fetchCommitted(ctx, dst, committing, source.topics)
 	if err != nil {
 		return nil, fmt.Errorf("destination: %w", err)
 	}
-	for _, group := range names {
-		for tp, want := range source.committed[group] {
+	for _, g := range committing {
+		for tp, want := range source.committed[g.Group] {
 			clamp := func(offset int64) int64 { return min(max(offset, starts[tp]), source.ends[tp]) }
-			if got, ok := copied[group][tp]; !ok || clamp(got) != clamp(want) {
-				differing = append(differing, fmt.Sprintf("the offsets of group %s have not been copied (if the group already runs here, add it to %s)", group, config.MirrorGroupsExclude))
+			if got, ok := copied[g.Group][tp]; !ok || !acceptable(clamp(want), clamp(got)) {
+				differing = append(differing, g.Group)
 				break
 			}
 		}
@@ -164,7 +175,7 @@ func (s *switchover) compareGroupOffsets(ctx context.Context, source sourceState
 
 // readSource reads the offsets and groups of the sorted topics from the source.
 func (s *switchover) readSource(ctx context.Context, topics []string) (state sourceState, err error) {
-	if state.topics = topics; len(topics) == 0 {
+	if state.topics, state.readAt = topics, s.Clock.Now(); len(topics) == 0 {
 		return state, nil
 	}
 	src := kadm.NewClient(s.src)
@@ -176,20 +187,13 @@ func (s *switchover) readSource(ctx context.Context, topics []string) (state sou
 	if err != nil {
 		return state, fmt.Errorf("read the source's end offsets: %w", err)
 	}
-	listed, err := s.listMirroredGroups(ctx, src)
-	if err != nil {
+	if state.groups, err = s.listMirroredGroups(ctx, src); err != nil {
 		return state, fmt.Errorf("list the source's groups: %w", err)
 	}
-	var committing []string
-	for _, g := range listed {
-		if g.GroupType != groups.TypeShare {
-			committing = append(committing, g.Group)
-		}
-	}
-	if state.committed, state.inTxn, err = fetchCommitted(kadm.RequireStable(ctx), src, committing, topics); err != nil {
+	if state.committed, state.inTxn, err = fetchCommitted(kadm.RequireStable(ctx), src, state.groups, topics); err != nil {
 		return state, fmt.Errorf("source: %w", err)
 	}
-	if state.active, err = findActiveGroups(ctx, src, listed, state); err != nil {
+	if state.active, err = findActiveGroups(ctx, src, state); err != nil {
 		return state, fmt.Errorf("describe the source's groups: %w", err)
 	}
 	return state, nil
@@ -208,9 +212,9 @@ func (s *switchover) listMirroredGroups(ctx context.Context, src *kadm.Client) (
 
 // findActiveGroups returns the groups that have members, and that either have committed offsets in
 // the topics of state or are assigned one of those topics.
-func findActiveGroups(ctx context.Context, src *kadm.Client, listed []kadm.ListedGroup, state sourceState) ([]string, error) {
+func findActiveGroups(ctx context.Context, src *kadm.Client, state sourceState) ([]string, error) {
 	byType := map[string][]string{}
-	for _, g := range listed {
+	for _, g := range state.groups {
 		if g.State != "Empty" && g.State != "Dead" { // before Kafka 2.6 the list has no states, so all groups are described
 			kind := cmp.Or(g.GroupType, groups.TypeClassic)
 			byType[kind] = append(byType[kind], g.Group)
@@ -267,11 +271,16 @@ func describeMembers(ctx context.Context, src *kadm.Client, kind string, names [
 }
 
 // fetchCommitted returns the groups' committed offsets in the sorted topics, without the groups that
-// have none. inTxn lists the groups for which the cluster reports an uncommitted offset.
-func fetchCommitted(ctx context.Context, adm *kadm.Client, names, topics []string) (committed map[string]offsets, inTxn []string, _ error) {
+// have none. For a share group, those are its start offsets. inTxn lists the groups for which the
+// cluster reports an uncommitted offset.
+func fetchCommitted(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup, topics []string) (committed map[string]offsets, inTxn []string, _ error) {
+	fetched, err := fetchOffsets(ctx, adm, listed)
+	if err != nil {
+		return nil, nil, err
+	}
 	committed = map[string]offsets{}
-	fetched := adm.FetchManyOffsets(ctx, names...)
-	for _, group := range names {
+	for _, l := range listed {
+		group := l.Group
 		g, ok := fetched[group]
 		if !ok {
 			return nil, nil, fmt.Errorf("read offsets of group %s: the response lacks the group", group)
@@ -295,6 +304,34 @@ func fetchCommitted(ctx context.Context, adm *kadm.Client, names, topics []strin
 		}
 	}
 	return committed, inTxn, nil
+}
+
+// fetchOffsets reads the offsets of groups of all types.
+func fetchOffsets(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGroup) (kadm.FetchOffsetsResponses, error) {
+	var ordinary, share []string
+	for _, g := range listed {
+		if g.GroupType == groups.TypeShare {
+			share = append(share, g.Group)
+		} else {
+			ordinary = append(ordinary, g.Group)
+		}
+	}
+	fetched := adm.FetchManyOffsets(ctx, ordinary...)
+	if len(share) == 0 { // kadm treats an empty list as all groups
+		return fetched, nil
+	}
+	described, err := adm.DescribeShareGroupOffsets(ctx, share...)
+	if err != nil {
+		return nil, fmt.Errorf("read offsets of share groups: %w", err)
+	}
+	for _, g := range described {
+		var starts kadm.OffsetResponses
+		g.Offsets.Each(func(o kadm.ShareOffset) {
+			starts.Add(kadm.OffsetResponse{Offset: kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.StartOffset}, Err: o.Err})
+		})
+		fetched[g.Group] = kadm.FetchOffsetsResponse{Group: g.Group, Fetched: starts, Err: g.Err}
+	}
+	return fetched, nil
 }
 
 // listOffsets calls one of kadm's List*Offsets methods. It fails if any partition has an error.

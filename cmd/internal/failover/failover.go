@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/status"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -117,10 +119,37 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if err != nil {
 		return nil, err
 	}
-	if m, err = op.awaitWritable(ctx, m); err != nil {
+	after, err := op.awaitWritable(ctx, m)
+	if err != nil {
 		return nil, err
 	}
-	return newReport(m, results), nil
+	// This check comes last, so that it cannot hold up the other topics.
+	if fenced, _ := op.findMovedAway(ctx, m); len(fenced) > 0 {
+		return nil, fmt.Errorf("mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
+	}
+	return newReport(after, results), nil
+}
+
+// findMovedAway describes the topics of m that have failed over, but reject writes because a later
+// switchover moved them to another cluster.
+func (op *operation) findMovedAway(ctx context.Context, m status.Mirror) (found []string, _ error) {
+	var stopped []string
+	for _, t := range m.Topics {
+		if t.Status == protection.FailedOver {
+			stopped = append(stopped, t.Name)
+		}
+	}
+	if len(stopped) == 0 {
+		return nil, nil
+	}
+	fences, err := readFences(ctx, op.dst.Kgo(), stopped)
+	if err != nil {
+		return nil, fmt.Errorf("destination: %w", err)
+	}
+	for _, topic := range slices.Sorted(maps.Keys(fences)) {
+		found = append(found, fmt.Sprintf("topic %s is fenced here (%s); start mirroring it again, or delete its config %s if that cluster is lost", topic, fences[topic], config.MirrorWriteFence))
+	}
+	return found, nil
 }
 
 // mirroredTopics returns the topics of m for which no stop has been requested.

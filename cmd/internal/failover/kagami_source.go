@@ -66,30 +66,33 @@ func readFences(ctx context.Context, cl *kgo.Client, topics []string) (map[strin
 }
 
 // setFence makes the source reject writes to the topics. It skips topics that the source mirrors
-// from this cluster, which are read-only there already.
-func (s *switchover) setFence(ctx context.Context, topics []string) error {
+// from this cluster, which are read-only there already. It returns the number of new fences.
+func (s *switchover) setFence(ctx context.Context, topics []string) (added int, _ error) {
 	// liftFence will need to read the topics' configs on the destination, so check that first.
 	if _, err := readFences(ctx, s.dst.Kgo(), topics); err != nil {
-		return fmt.Errorf("destination: %w", err)
+		return 0, fmt.Errorf("destination: %w", err)
 	}
 	reversed, _, err := s.readReversed(ctx)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	fences, err := readFences(ctx, s.src, topics)
 	if err != nil {
-		return fmt.Errorf("source: %w", err)
+		return 0, fmt.Errorf("source: %w", err)
 	}
 	for topic, value := range fences {
 		if value != s.fenceValue() {
-			return fmt.Errorf("topic %s is already fenced on the source (%s); if that is obsolete, delete its config %s", topic, value, config.MirrorWriteFence)
+			return 0, fmt.Errorf("topic %s is already fenced on the source (%s); if that is obsolete, delete its config %s", topic, value, config.MirrorWriteFence)
 		}
 	}
 	topics = slices.DeleteFunc(slices.Clone(topics), func(topic string) bool { return reversed[topic] || fences[topic] != "" })
 	if err := s.alterFence(ctx, topics, kadm.AlterConfig{Op: kadm.SetConfig, Name: config.MirrorWriteFence, Value: new(s.fenceValue())}); err != nil {
-		return fmt.Errorf("fence writes on the source: %w", err)
+		return 0, fmt.Errorf("fence writes on the source: %w", err)
 	}
-	return nil
+	if len(topics) > 0 {
+		s.logf("Fenced writes to %d topic(s) on the source.", len(topics))
+	}
+	return len(topics), nil
 }
 
 // liftFence removes this switchover's fence, including one from an earlier run, from the selected
@@ -100,18 +103,29 @@ func (s *switchover) liftFence(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), liftTimeout)
 	defer cancel()
-	members, err := s.dst.MirrorTopics(ctx)
+	lookupCtx, cancelLookup := context.WithTimeout(ctx, liftTimeout/3)
+	defer cancelLookup()
+	members, lookupErr := s.dst.MirrorTopics(lookupCtx)
 	var topics []string
+	if lookupErr != nil {
+		// The destination is unreachable, so the source is the only cluster that can take writes. This run
+		// has stopped none of the topics that it fenced.
+		topics, members = slices.Clone(s.fenced), nil
+	}
 	for topic, m := range members {
 		if m.Mirror == s.Mirror && m.Desired != messages.DesiredStopped && s.patterns.Match(topic) {
 			topics = append(topics, topic)
 		}
 	}
 	var fences map[string]string
+	var err error
 	if len(topics) > 0 {
 		fences, err = readFences(ctx, s.src, topics)
 	}
 	topics = slices.DeleteFunc(topics, func(topic string) bool { return fences[topic] != s.fenceValue() })
+	if s.fenced == nil { // a fence from an earlier run cannot be found without the destination
+		err = cmp.Or(err, lookupErr)
+	}
 	if err = cmp.Or(err, s.alterFence(ctx, topics, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence})); err != nil {
 		return fmt.Errorf("the source may still be fenced; delete the topic config %s there: %w", config.MirrorWriteFence, err)
 	}

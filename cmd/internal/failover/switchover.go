@@ -40,6 +40,7 @@ type switchover struct {
 	configs   map[string]string // the mirror's settings
 	clusterID string            // of the destination
 	canFence  bool              // the source is a Kagami cluster
+	fenced    []string          // the topics that this run has tried to fence before the stop
 }
 
 // Switchover moves topics to the destination without loss. It fences writes on a Kagami source,
@@ -65,11 +66,13 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	if err := s.preflight(ctx, m, o.Reverse != nil); err != nil {
 		return nil, err
 	}
-	var idle sourceState
-	if topics := mirroredTopics(m); len(topics) > 0 {
-		if err := o.Confirm(s.question(m, len(topics))); err != nil {
+	if question := s.question(m); question != "" {
+		if err := o.Confirm(question); err != nil {
 			return nil, err
 		}
+	}
+	var idle sourceState
+	if len(mirroredTopics(m)) > 0 {
 		if m, idle, err = s.drain(ctx); err != nil {
 			return nil, errors.Join(err, s.liftFence(ctx))
 		}
@@ -77,6 +80,7 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	results, err := s.requestStop(ctx, m)
 	switch {
 	case isPermanent(err):
+		s.fenced = nil // some topics may have been stopped, and only the destination knows which
 		return nil, errors.Join(err, s.liftFence(ctx))
 	case err != nil:
 		return nil, fmt.Errorf("%w; the stop may still take effect, so any write fence on the source remains; repeat the command", err)
@@ -88,11 +92,16 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	return report, s.finish(ctx, m, idle, o.Reverse, report)
 }
 
-func (s *switchover) question(m status.Mirror, topics int) string {
+// question returns what the operator has to confirm, or "" if the switchover only checks the result
+// of an earlier run. A Kagami source is fenced even for topics that have already failed over.
+func (s *switchover) question(m status.Mirror) string {
 	if s.canFence {
-		return fmt.Sprintf("Block writes to %d topic(s) on %s and move them here?", topics, m.Source)
+		return fmt.Sprintf("Block writes to %d topic(s) on %s and move them here?", len(m.Topics), m.Source)
 	}
-	return fmt.Sprintf("Move %d topic(s) here from %s once their clients have stopped?", topics, m.Source)
+	if topics := mirroredTopics(m); len(topics) > 0 {
+		return fmt.Sprintf("Move %d topic(s) here from %s once their clients have stopped?", len(topics), m.Source)
+	}
+	return ""
 }
 
 // preflight identifies both clusters, and rejects a switchover that waiting cannot complete.
@@ -115,7 +124,10 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 	if reverse && !s.canFence {
 		return fmt.Errorf("--reverse needs a Kagami source, and %s is not one", m.Source)
 	}
-	var problems []string
+	problems, err := s.findMovedAway(ctx, m)
+	if err != nil {
+		return err
+	}
 	for _, topic := range m.Conflicts {
 		problems = append(problems, fmt.Sprintf("topic %s is not mirrored, because a local topic has the same name; leave it out with --topics", topic))
 	}
@@ -138,6 +150,10 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 	if len(problems) > 0 {
 		return fmt.Errorf("cannot switch over without loss, so nothing was changed:%s", bulletList(problems))
 	}
+	// The source omits from its list the groups that the user may not describe.
+	if _, err := kadm.NewClient(s.src).FetchOffsets(ctx, "kagami-permission-probe"); isPermanent(err) {
+		s.logf("Warning: the source does not grant DESCRIBE on all groups. A group without it is neither waited for nor copied.")
+	}
 	return nil
 }
 
@@ -145,7 +161,7 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceState, _ error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, s.Timeout, fmt.Errorf("timed out after %s", s.Timeout))
 	defer cancel()
-	var fenced, blockers []string
+	var blockers []string
 	var watch activity
 	for {
 		now, err := s.readStatus(ctx)
@@ -155,12 +171,11 @@ func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceSta
 		// Writes are fenced only once the copy is close, so that producers are not blocked during a long
 		// catch-up. A topic that is discovered later is fenced in a later round.
 		behind := slices.ContainsFunc(m.Topics, func(t status.Topic) bool { return t.Status == protection.CatchingUp || t.Status == protection.AtRisk })
-		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, fenced) {
-			if err := s.setFence(ctx, topics); err != nil {
+		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, s.fenced) {
+			s.fenced, watch = topics, activity{}
+			if _, err := s.setFence(ctx, topics); err != nil {
 				return m, idle, err
 			}
-			fenced, watch = topics, activity{}
-			s.logf("Fenced writes to %d topic(s) on the source.", len(topics))
 		}
 		var found []string
 		if err == nil {
@@ -201,6 +216,34 @@ func (s *switchover) showWait(m status.Mirror, blockers []string) {
 func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceState, reverse map[string]string, report *Report) error {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
+	if err := s.checkNothingLost(ctx, m, idle, report); err != nil || !s.canFence {
+		return err
+	}
+	// An earlier failover may have stopped the topics without fencing them. The check comes first so
+	// that a source that is still in use stays writable, and is repeated for writes that beat the fence.
+	added, err := s.setFence(ctx, topicNames(m))
+	if err != nil {
+		return fmt.Errorf("the topics are writable, but the source is not fenced; repeat the command: %w", err)
+	}
+	if report.SourceFenced = true; added > 0 {
+		if err := s.checkNothingLost(ctx, m, idle, report); err != nil {
+			return err
+		}
+	}
+	if reverse == nil {
+		return nil
+	}
+	if report.ReverseMirror, err = s.startReverse(ctx, m, reverse); err != nil {
+		return fmt.Errorf("the topics are writable, but the reverse mirror was not started; repeat the command: %w", err)
+	}
+	return nil
+}
+
+// checkNothingLost fails if the source has records, topics or group offsets that the stopped copy
+// lacks. It stores the number of missing records in report.
+func (s *switchover) checkNothingLost(ctx context.Context, m status.Mirror, idle sourceState, report *Report) error {
+	// The pause lets a new fence reach all of the source's nodes, and outlasts the client's metadata cache.
+	_ = s.Clock.Sleep(ctx, pollInterval) // if ctx has ended, the next request fails
 	missing, err := s.readMissing(ctx, m)
 	if err != nil {
 		return fmt.Errorf("the topics are writable, but the check for late writes failed; repeat the command: %w", err)
@@ -212,40 +255,40 @@ func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceSta
 			late = append(late, fmt.Sprintf("topic %s lacks %d record(s) that were written to the source too late", t.Name, t.Missing))
 		}
 	}
-	if idle.ends != nil {
-		now, err := s.readSource(ctx, idle.topics)
-		if err != nil {
-			return fmt.Errorf("the topics are writable and lack %d record(s), but the check for late offset commits failed: %w", sum(missing), err)
-		}
-		for _, group := range now.groupsChangedSince(idle) {
-			late = append(late, fmt.Sprintf("group %s committed offsets on the source too late, and will process records again", group))
-		}
+	undiscovered, topicsErr := s.findUndiscovered(ctx, m)
+	for _, topic := range undiscovered {
+		late = append(late, fmt.Sprintf("topic %s was created on the source too late, and has not been copied", topic))
+	}
+	groups, groupsErr := s.findLateCommits(ctx, m, idle)
+	for _, group := range groups {
+		late = append(late, fmt.Sprintf("group %s committed offsets on the source too late, and will process records again", group))
 	}
 	if len(late) > 0 {
 		return fmt.Errorf("the topics are writable, but a client is still using the source:%s\n"+
 			"Stop that client. To copy its writes, start the topics again before anything is written here, and repeat the switchover", bulletList(late))
 	}
-	if !s.canFence {
-		return nil
-	}
-	// An earlier failover may have stopped the topics without fencing them.
-	if err := s.setFence(ctx, topicNames(m)); err != nil {
-		return fmt.Errorf("the topics are writable, but the source is not fenced; repeat the command: %w", err)
-	}
-	if report.SourceFenced = true; reverse == nil {
-		return nil
-	}
-	if report.ReverseMirror, err = s.startReverse(ctx, m, reverse); err != nil {
-		return fmt.Errorf("the topics are writable, but the reverse mirror was not started; repeat the command: %w", err)
+	if err := cmp.Or(topicsErr, groupsErr); err != nil {
+		return fmt.Errorf("the topics are writable, but the check for late topics and offset commits failed; repeat the command: %w", err)
 	}
 	return nil
 }
 
-func sum(counts map[string]int64) (total int64) {
-	for _, n := range counts {
-		total += n
+// findLateCommits returns the groups that have committed offsets on the source since it was idle. If
+// an earlier run stopped the topics, it returns the groups that are further on the source than here.
+func (s *switchover) findLateCommits(ctx context.Context, m status.Mirror, idle sourceState) ([]string, error) {
+	if idle.ends != nil {
+		now, err := s.readSource(ctx, idle.topics)
+		return slices.Compact(slices.Sorted(slices.Values(append(now.groupsChangedSince(idle), now.inTxn...)))), err
 	}
-	return total
+	reversed, _, err := s.readReversed(ctx)
+	if err != nil {
+		return nil, err
+	}
+	now, err := s.readSource(ctx, slices.DeleteFunc(topicNames(m), func(topic string) bool { return reversed[topic] }))
+	if err != nil {
+		return nil, err
+	}
+	return s.compareGroupOffsets(ctx, now, func(source, copied int64) bool { return copied >= source })
 }
 
 // readMissing returns, for each topic that has failed over, how many offsets the source has beyond
