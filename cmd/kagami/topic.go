@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -18,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
+	"kagami/internal/clock"
 	"kagami/messages"
 )
 
@@ -119,12 +121,34 @@ func topicCreateCommand(conn *connection) *cobra.Command {
 			configs[key] = &value
 		}
 		created, err := kadm.NewClient(cl).CreateTopic(cmd.Context(), *partitions, *replicas, configs, args[0])
+		if *partitions == -1 && errors.Is(err, kerr.InvalidPartitions) || *replicas == -1 && errors.Is(err, kerr.InvalidReplicationFactor) {
+			created.ErrMessage += " Give both --partitions and --replicas; Kafka before 2.4 has no defaults for them."
+		}
 		if err != nil {
 			return topicError(args[0], "CREATE", err, created.ErrMessage)
 		}
+		awaitTopic(cmd.Context(), cl, args[0])
 		return printDone(cmd.OutOrStdout(), *asJSON, "Created", args[0])
 	})
 	return cmd
+}
+
+// awaitTopic waits up to ten seconds until every broker knows a new topic, so that the next command
+// finds the topic. Kafka acknowledges CreateTopics before its brokers have applied the change.
+func awaitTopic(ctx context.Context, cl *kgo.Client, topic string) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
+	for _, broker := range cl.DiscoveredBrokers() {
+		for {
+			resp, err := req.RequestWith(ctx, broker)
+			known := err == nil && len(resp.Topics) == 1 && !kerr.IsRetriable(kerr.ErrorForCode(resp.Topics[0].ErrorCode))
+			if err != nil || known || (clock.Wall{}).Sleep(ctx, 50*time.Millisecond) != nil {
+				break
+			}
+		}
+	}
 }
 
 func topicDeleteCommand(conn *connection) *cobra.Command {

@@ -170,7 +170,10 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 	t.Parallel()
 	const topic, group = "switched", "switched-group"
 	w := newFixture(t, NodeOptions{})
-	w.createTopic(topic, wordPartitions, 1)
+	created, err := Run(w.ctx, "kagami", "topic", "create", topic, "-p", fmt.Sprint(wordPartitions), "-b", w.source.Bootstrap())
+	require.NoError(t, err)
+	require.Zero(t, created.Code, created.Stderr)
+	w.awaitSourceTopic(topic, wordPartitions)
 	w.createMirror("m")
 	w.start("m", topic)
 	fail := func(args ...string) string {
