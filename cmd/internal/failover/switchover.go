@@ -143,6 +143,9 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 		if err != nil {
 			return err
 		}
+		for _, topic := range mirroredTopics(m) { // a topic that was just started again may still be STOPPED
+			delete(missing, topic)
+		}
 		for _, topic := range slices.Sorted(maps.Keys(missing)) {
 			problems = append(problems, fmt.Sprintf("topic %s has already failed over and lacks %d record(s); start mirroring it again, or leave it out with --topics", topic, missing[topic]))
 		}
