@@ -15,6 +15,7 @@ import (
 	"kagami/cluster/replica"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -48,6 +49,7 @@ func (i brokerImages) WaitFor(ctx context.Context, offset int64) error {
 type brokerMirrors struct {
 	*mirroring.Node
 	replicas *replica.Replicas
+	store    *metadata.Store
 	states   coordinator.Client
 	clock    clock.Clock
 }
@@ -63,7 +65,7 @@ func (m brokerMirrors) WriteMirrorStates(ctx context.Context, mirror string, bod
 // Describe lists the partitions of a mirror that this node leads.
 func (m brokerMirrors) Describe(_ context.Context, mirror string) ([]broker.MirrorPartition, error) {
 	var out []broker.MirrorPartition
-	limits := m.ProtectionLimits()
+	limits, image := m.ProtectionLimits(), m.store.Image()
 	m.Partitions.Range(func(h *partition.Handle) bool {
 		if h.Mirror != mirror {
 			return true
@@ -75,6 +77,10 @@ func (m brokerMirrors) Describe(_ context.Context, mirror string) ([]broker.Mirr
 			LeaderEpoch: messages.NoEpoch, OpenTransactions: -1, State: h.Status().PartitionState,
 			LogEnd: messages.NoOffset, SeenSourceOffset: health.SeenOffset, SeenSourceAge: health.SeenAge, SeenLag: health.SeenLag,
 			CompactionRisk: health.CompactionRisk, Protection: health.Protection(limits),
+		}
+		if t := image.Topic(row.Topic); t != nil && t.Desired == messages.DesiredActive && row.Protection.Level == protection.FailedOver {
+			// The topic has been started again, and the partition's actor has not been notified yet.
+			row.Protection.Level, row.Protection.Reason = protection.CatchingUp, "mirroring is starting"
 		}
 		row.State.Error = cmp.Or(health.Cause, row.State.Error)
 		if r, err := m.replicas.Get(h.TopicPartition); err == nil {
@@ -119,7 +125,7 @@ func (p brokerPlanner) CheckSource(ctx context.Context, request messages.SourceC
 }
 
 func (n *Node) brokerDeps() broker.Deps {
-	m := brokerMirrors{Node: n.mirroring, replicas: n.replicas, states: n.mirroring.States(), clock: n.clock}
+	m := brokerMirrors{Node: n.mirroring, replicas: n.replicas, store: n.store, states: n.mirroring.States(), clock: n.clock}
 	return broker.Deps{
 		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: m, Planner: brokerPlanner{n.mirroring, n},
 		History: n.store, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: brokerTxns{Coordinator: n.txns, node: n},
