@@ -268,6 +268,18 @@ func TestOffsetsOfManyGroupsAreFetchedInFewRequests(t *testing.T) {
 	require.Zero(t, n.Mirrors.SyncErrors(mirror.SyncGroups))
 }
 
+func TestGroupNamesThatAreNotUTF8AreSynced(t *testing.T) {
+	t.Parallel()
+	src, at := stubSource(t, 1, 1), actortest.TP("t", 0)
+	commitOnSource(src, "bad\xff", at, 2)
+	commitOnSource(src, "good", at, 3)
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	n.awaitPosition("good", at, 3)
+	n.awaitPosition("bad\xff", at, 2)
+}
+
 func TestFinalOffsetSyncReportsWhichTopicsWereSynced(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)

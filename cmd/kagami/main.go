@@ -68,7 +68,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 }
 
 func runWithInput(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	root := rootCommand()
+	root := rootCommand()                     //nolint:contextcheck // cobra passes ctx to the commands
 	root.SetArgs(append([]string{}, args...)) // cobra would replace nil with os.Args
 	root.SetIn(stdin)
 	root.SetOut(stdout)
@@ -136,7 +136,7 @@ func manCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "man DIR", Short: "Write the man pages to a directory", Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := os.MkdirAll(args[0], 0o755); err != nil { //nolint:gosec // man pages are public
+			if err := os.MkdirAll(args[0], 0o755); err != nil {
 				return err
 			}
 			return doc.GenManTree(cmd.Root(), &doc.GenManHeader{Section: "1", Source: "kagami " + node.Version()}, args[0])
