@@ -50,7 +50,7 @@ func (s *Stream) Publish(id string, payload []byte, done func(uint64, error)) {
 	go done(sequence, nil)
 }
 
-// Stall(true) makes Publish queue messages instead of storing them. Stall(false) stores the queued
+// Stall with true makes Publish queue messages instead of storing them. With false it stores the queued
 // messages and resumes normal operation.
 func (s *Stream) Stall(on bool) {
 	s.mu.Lock()
