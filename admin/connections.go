@@ -103,11 +103,11 @@ func newErrorLog(log *zap.Logger) errorLog {
 
 // Write logs one line.
 func (l errorLog) Write(line []byte) (int, error) {
-	text := zap.ByteString("text", bytes.TrimSpace(line))
+	text := zap.ByteString("error", bytes.TrimSpace(line))
 	if bytes.HasSuffix(bytes.TrimSpace(line), []byte(": EOF")) { // probably a TCP health check or port scan, which deserves no warning
 		l.log.Debug("admin connection closed by the client", text)
 		return len(line), nil
 	}
-	l.log.Warn("admin connection failed", text)
+	l.log.Warn("a connection to the admin HTTP server failed", text)
 	return len(line), nil
 }

@@ -79,7 +79,7 @@ func TestStalledAndInvalidConnectionsAreClosed(t *testing.T) {
 	require.NoError(t, err)
 	awaitClosed(t, nc)
 	requireLive(t, s, c)
-	require.NotEmpty(t, logs.FilterMessage("admin connection failed").All())
+	require.NotEmpty(t, logs.FilterMessage("a connection to the admin HTTP server failed").All())
 	for _, e := range logs.All() {
 		require.NotContains(t, e.ContextMap()["text"], "s3cret")
 	}

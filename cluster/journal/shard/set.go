@@ -61,7 +61,8 @@ type Options struct {
 	Replicas int
 	// OpenStream, if set, opens a shard's stream in place of JetStream.
 	OpenStream func(ctx context.Context, shard int32) (journal.OrderedStream, error)
-	// HeartbeatInterval is the time between heartbeats through each shard. Default 1 s.
+	// HeartbeatInterval is how often this node writes a heartbeat to each shard's stream. Reading it
+	// back proves that the node can still reach the journal. Default 1 s.
 	HeartbeatInterval time.Duration
 	// IsolatedAfter is how long this node may go without reading its heartbeats back from a shard
 	// before it stops leading the shard's partitions. Default 3 s.

@@ -14,10 +14,12 @@ import (
 type Status struct {
 	Name string // the shard number, or "meta"
 	journal.StreamState
-	Err      error  // set if StreamState could not be read
-	Applied  uint64 // last sequence applied on this node
-	Stable   uint64 // first sequence that this node would have to reread after a crash
-	Isolated bool   // true if this node's heartbeats through the shard are overdue
+	Err     error  // set if StreamState could not be read
+	Applied uint64 // last sequence applied on this node
+	Stable  uint64 // first sequence that this node would have to reread after a crash
+	// Isolated is true if this node has not recently read back one of the heartbeats that it writes
+	// to the shard's stream. The node then leads none of the shard's partitions.
+	Isolated bool
 }
 
 // statusTimeout limits how long States waits for a stream, which does not respond if it has no

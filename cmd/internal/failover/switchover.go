@@ -223,7 +223,7 @@ func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceSta
 		return err
 	}
 	// An earlier failover may have stopped the topics without fencing them. The check comes first so
-	// that a source that is still in use stays writable, and is repeated for writes that beat the fence.
+	// that a source that is still in use stays writable, and is repeated for writes made just before the fence.
 	added, err := s.setFence(ctx, topicNames(m))
 	if err != nil {
 		return fmt.Errorf("the topics are writable, but the source is not fenced; repeat the command: %w", err)
