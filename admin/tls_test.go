@@ -81,7 +81,7 @@ func TestStalledAndInvalidConnectionsAreClosed(t *testing.T) {
 	requireLive(t, s, c)
 	require.NotEmpty(t, logs.FilterMessage("a connection to the admin HTTP server failed").All())
 	for _, e := range logs.All() {
-		require.NotContains(t, e.ContextMap()["text"], "s3cret")
+		require.NotContains(t, e.ContextMap()["error"], "s3cret")
 	}
 }
 
