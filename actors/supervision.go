@@ -92,7 +92,8 @@ var errStopping = errors.New("the actor is stopping")
 // delivering messages while an actor waits for its children to stop. If such a message made the
 // actor spawn a child, that child would never be stopped and would block the node's shutdown.
 func dropWhileStopping() actor.ReceiverMiddleware {
-	stopping := false // per actor, because Props calls dropWhileStopping once for each actor
+	// Each actor has its own flag, because Props calls dropWhileStopping once for each actor.
+	stopping := false
 	return func(next actor.ReceiverFunc) actor.ReceiverFunc {
 		return func(c actor.ReceiverContext, env *actor.MessageEnvelope) {
 			switch env.Message.(type) {

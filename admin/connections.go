@@ -104,7 +104,8 @@ func newErrorLog(log *zap.Logger) errorLog {
 // Write logs one line.
 func (l errorLog) Write(line []byte) (int, error) {
 	text := zap.ByteString("error", bytes.TrimSpace(line))
-	if bytes.HasSuffix(bytes.TrimSpace(line), []byte(": EOF")) { // probably a TCP health check or port scan, which deserves no warning
+	// An EOF is probably a TCP health check or a port scan, so it is not logged as a warning.
+	if bytes.HasSuffix(bytes.TrimSpace(line), []byte(": EOF")) {
 		l.log.Debug("admin connection closed by the client", text)
 		return len(line), nil
 	}

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// consoleTimeout bounds a query of the console. It allows for the audit replay of a large mirror.
+// consoleTimeout limits one API request from the web console. It is long enough to replay the
+// history of a large mirror for the audit view.
 const consoleTimeout = time.Minute
 
 // consoleFiles holds the web console, which browsers load as it is. It gets its data from /api.

@@ -18,19 +18,23 @@ import (
 type Sample struct {
 	OffsetSyncAges map[string]time.Duration // time since group offsets were last synced, for each mirror that this node coordinates
 
-	States                     map[messages.State]int // partitions by state
-	RefreshErrors              int64                  // failed refreshes of source metadata
-	ConfigErrors               int64                  // failed syncs of topic configs
-	GroupErrors                int64                  // failed syncs of consumer group offsets
-	ShareErrors                int64                  // failed syncs of share group offsets
-	ACLErrors                  int64                  // failed syncs of ACLs
-	Partitions                 []PartitionSample      // partitions in state MIRRORING
-	Fetchers                   int
-	Health                     []HealthSample
-	Workers                    []WorkerSample
-	Relayed                    map[messages.NodeID]bool // by peer; true if its replication port is unreachable
-	StagedBytes, FallbackBytes int64                    // large appends that were sent to followers directly, and through the journal
-	DeadFetchers               int64                    // fetchers that could not be started
+	States        map[messages.State]int // partitions by state
+	RefreshErrors int64                  // failed refreshes of source metadata
+	ConfigErrors  int64                  // failed syncs of topic configs
+	GroupErrors   int64                  // failed syncs of consumer group offsets
+	ShareErrors   int64                  // failed syncs of share group offsets
+	ACLErrors     int64                  // failed syncs of ACLs
+	Partitions    []PartitionSample      // partitions in state MIRRORING
+	Fetchers      int
+	Health        []HealthSample
+	Workers       []WorkerSample
+	// Relayed is keyed by the ID of a peer node. The value is true if that node's replication port
+	// is unreachable.
+	Relayed map[messages.NodeID]bool
+	// StagedBytes counts the bytes of large appends that were sent directly to the followers.
+	// FallbackBytes counts those that had to go through the replication journal instead.
+	StagedBytes, FallbackBytes int64
+	DeadFetchers               int64 // fetchers that could not be started
 	Traffic                    TrafficSample
 	Auth                       []AuthSample
 	Certificates               []CertificateSample

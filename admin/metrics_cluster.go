@@ -4,8 +4,8 @@ import "github.com/prometheus/client_golang/prometheus"
 
 // ClusterSample describes the whole cluster as this node sees it, and this node's disk.
 type ClusterSample struct {
-	Offline, UnderReplicated int            // partitions of all topics
-	MirrorPartitions         map[string]int // by mirror
+	Offline, UnderReplicated int            // numbers of offline and under-replicated partitions, over all topics
+	MirrorPartitions         map[string]int // number of partitions, by mirror name
 	DiskBytes, DiskFreeBytes int64          // negative if unknown
 }
 

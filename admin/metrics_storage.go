@@ -81,7 +81,8 @@ func cleanerMetrics() []metric {
 	}
 }
 
-// ScrubSample counts the verification, damage and repair of this node's segments.
+// ScrubSample holds the counts of the scrub, the background check of this node's log segments:
+// bytes verified, passes completed, damaged segments found and repaired, and logs still damaged.
 type ScrubSample struct{ Bytes, Passes, Found, Repaired, DamagedLogs int64 }
 
 func scrubMetrics() []metric {

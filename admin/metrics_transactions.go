@@ -4,14 +4,14 @@ import "github.com/prometheus/client_golang/prometheus"
 
 // TxnSample describes the transaction coordinators on this node.
 type TxnSample struct {
-	States map[string]int // transactional IDs by state; nil while a coordinator is loading
+	States map[string]int // number of transactional IDs by state; nil while a coordinator is loading
 	Counts TxnCounts
 }
 
 // TxnCounts holds totals since startup, except for Pending, which is a current value.
 type TxnCounts struct {
 	TimedOut                         int64 // transactions aborted by their timeout
-	Pending                          int64 // markers not yet written, one per partition
+	Pending                          int64 // transaction markers not yet written, counted once per partition
 	Loads, LoadMillis, LoadMillisMax int64 // count, total time and longest time of loading __transaction_state partitions
 }
 

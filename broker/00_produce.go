@@ -219,7 +219,9 @@ func (s *Server) producePartition(ctx context.Context, r *request, req *kmsg.Pro
 func (s *Server) checkProduce(r *request, req *kmsg.ProduceRequest, t *metadata.Topic) error {
 	switch {
 	case !s.allowed(r, OpWrite, KindTopic, t.Name):
-		if !s.allowed(r, OpDescribe, KindTopic, t.Name) { // A client that sent a topic ID must not learn the name.
+		// Leave the topic's name out of the error, because a client that sent only the topic ID is
+		// not authorized to learn the name.
+		if !s.allowed(r, OpDescribe, KindTopic, t.Name) {
 			return messages.ErrTopicNotAuthorized
 		}
 		return r.denied(OpWrite, KindTopic, t.Name)

@@ -59,8 +59,8 @@ type fetchTarget struct {
 	lso       int64
 	logStart  int64
 	diverging *persistence.EpochEntry // set if the client's log has diverged; StartOffset is the offset to truncate to
-	leader    *metadata.Partition     // leader hint to send with an error
-	committed bool                    // true for read_committed; the aborted list is then never encoded as null
+	leader    *metadata.Partition     // the partition's current leader, sent to the client along with an error
+	committed bool                    // true for read_committed, whose list of aborted transactions is never encoded as null
 	aborted   []persistence.AbortedTxn
 	chunk     persistence.Chunk
 }
@@ -150,7 +150,8 @@ func (f *pendingFetch) run(ctx context.Context) {
 	stop := f.s.clock.AfterFunc(wait, func() { close(expired) })
 	defer stop()
 	for {
-		// Check before sleeping, to catch appends between the first read and Watch.
+		// Check again before sleeping, to catch appends that arrived after the first read but
+		// before the partitions were being watched.
 		if f.anyPartitionChanged() && f.readAllPartitions() {
 			return
 		}

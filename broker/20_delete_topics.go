@@ -104,7 +104,8 @@ func (s *Server) topicToDelete(r *request, img *metadata.Image, wanted *kmsg.Del
 	all := s.allowedCluster(r, OpDelete) // as in Kafka, DELETE on the cluster permits deleting any topic
 	switch {
 	case !all && !s.allowed(r, OpDescribe, KindTopic, name):
-		if wanted.Topic == nil { // The client must not learn the name.
+		// The client sent only a topic ID, and is not authorized to learn the topic's name.
+		if wanted.Topic == nil {
 			return nil, messages.ErrTopicNotAuthorized
 		}
 		return nil, r.denied(OpDelete, KindTopic, name)

@@ -146,7 +146,9 @@ func (r resourceConfigs) describe(req *kmsg.DescribeConfigsRequest, names []stri
 		all := r.set.Candidates(name, r.own, r.node)
 		unset := all[0].Source == config.SourceDefault
 		if unset && (r.setOnly || def.Change == config.ChangeNever) {
-			continue // omit an unset config, such as mirror.name on an unmirrored topic
+			// Omit the config instead of listing its default. For example, a topic that is not
+			// mirrored lists no mirror.name.
+			continue
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
 		c.Name, c.Value, c.Source = name, redactIfSensitive(def, all[0].Value), kmsg.ConfigSource(all[0].Source)

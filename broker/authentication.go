@@ -165,8 +165,8 @@ func (c *conn) preAuthHooks(ctx context.Context, deadline time.Time) frameHooks 
 	stall := &stallDetector{c: c, budget: c.s.preAuthBudget}
 	return frameHooks{
 		beforeHeaderRead: func(bool) {},
-		// Enforce the authentication deadline in this hook, because readBody retries socket reads
-		// that time out until the hook returns an error.
+		// Return an error once the authentication deadline has passed. A socket deadline is not
+		// enough, because readBody retries timed-out reads until this hook returns an error.
 		beforeBodyRead: func(got int, held int64) error {
 			if !c.s.clock.Now().Before(deadline) {
 				return os.ErrDeadlineExceeded

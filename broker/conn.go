@@ -181,8 +181,8 @@ func (c *conn) resetReadDeadline(midFrame bool) {
 type stallDetector struct {
 	c        *conn
 	budget   *memoryBudget
-	since    time.Time // start of the current interval
-	got      int       // bytes received before the current interval
+	since    time.Time // start of the current measurement interval (stallInterval)
+	got      int       // bytes of the request body received before that interval
 	progress time.Time // end of the last interval in which data arrived
 }
 

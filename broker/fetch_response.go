@@ -15,7 +15,9 @@ type fetchReply struct {
 	throttle  int32          // milliseconds
 	targets   []*fetchTarget // partitions included in the response
 	nodes     []hintNode
-	all       []*fetchTarget // all partitions that were read, even if not in targets; release frees their files
+	// all lists every partition that was read, including those left out of the response. The
+	// release method uses it to close their segment files.
+	all []*fetchTarget
 }
 
 // hintNode is the address of a partition's current leader, sent so that the client can reconnect

@@ -251,8 +251,8 @@ func (s *fetchSession) nextEpochLocked() {
 func (s *fetchSession) putLocked(t *fetchTarget) {
 	e := s.parts[t.key]
 	if e == nil {
-		// No real offset is -2, so the offsets will appear changed and the next response will
-		// include the partition.
+		// Initialize the offsets last sent to the client to the impossible value -2. The real
+		// offsets then count as changed, so the next response includes the partition.
 		e = s.order.PushBack(&sessionPartition{key: t.key, sentHW: -2, sentStart: -2})
 		s.parts[t.key] = e
 	}

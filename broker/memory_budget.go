@@ -64,7 +64,8 @@ func (b *memoryBudget) acquire(ctx context.Context, n int) (taken int64, err err
 // reservation, even on error.
 func (b *memoryBudget) resize(ctx context.Context, reservedBytes int64, n int) (int64, error) {
 	if b.sem != nil && reservedBytes+int64(n) > b.limit {
-		// The old and new reservations together exceed the limit, so acquire only the difference.
+		// Acquiring all n bytes before releasing the old reservation would exceed the limit and
+		// never succeed. Keep the old reservation and acquire only the difference.
 		more, err := b.acquire(ctx, int(min(int64(n), b.limit)-reservedBytes))
 		return reservedBytes + more, err
 	}

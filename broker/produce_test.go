@@ -328,7 +328,8 @@ func TestProduceWaitsForMirrorStateDuringLeaderChange(t *testing.T) {
 	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = false })
 	got := c.receive(req, correlation).(*kmsg.ProduceResponse)
 	require.Zero(t, got.Topics[0].Partitions[0].ErrorCode)
-	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopped // STOPPED but read-only simulates this node losing leadership
+	// A partition that is STOPPED but still read-only is one whose leadership this node is losing.
+	w.states[messages.TopicPartition{Topic: "t"}] = messages.StateStopped
 	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = true })
 	require.Equal(t, int16(7), produceOne(t, c, shortTimeout).ErrorCode)
 	p.updateState(func(s *persistence.ReplicaState) { s.ReadOnly = false })

@@ -18,8 +18,8 @@ import (
 
 // First Produce versions that support each part of KIP-890.
 const (
-	produceAbortable = 11 // clients understand the TRANSACTION_ABORTABLE error
-	produceJoins     = 12 // partitions are added to the transaction implicitly
+	produceAbortable = 11 // first Produce version whose clients understand TRANSACTION_ABORTABLE
+	produceJoins     = 12 // first Produce version that adds partitions to the transaction implicitly
 )
 
 // txnProduce holds a verification guard (KIP-890) or an error for each transactional batch of a

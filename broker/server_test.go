@@ -149,8 +149,8 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 				_, err = io.Copy(io.Discard, client)
 				require.NoError(t, err)
 				<-done
-				// The idle deadline is not reset when a long poll returns, so the connection may
-				// close less than a full idle timeout after the response.
+				// Allow the connection to close up to half an idle timeout early, because the
+				// server does not restart the idle timer when a long poll returns.
 				require.GreaterOrEqual(t, time.Since(start), row.want-min(idle, row.want)/2)
 				require.LessOrEqual(t, time.Since(start), row.want+stallInterval)
 				require.NoError(t, client.Close())

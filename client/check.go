@@ -49,7 +49,9 @@ func (c *Client) CheckMirrorSource(ctx context.Context, check messages.SourceChe
 		return nil, cmp.Or(cmp.Or(errs...), errNoBrokers)
 	}
 	var findings []Finding
-	for _, node := range responses[first].Nodes { // Metadata omits the nodes that are down.
+	// Iterate over the node IDs in the check's response, which unlike a Metadata response includes
+	// the nodes that are down.
+	for _, node := range responses[first].Nodes {
 		missing := messages.Finding{Check: "nodes", Status: messages.CheckFailed, Message: "the node is down", Fix: "Check the node's log, and try again when the node serves clients."}
 		switch i := slices.Index(nodes, node); {
 		case i < 0:

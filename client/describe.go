@@ -188,7 +188,9 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		m := &resp.Mirrors[i]
 		existing := d.Mirrors[m.MirrorName]
 		err := wire.ErrorForCode(m.ErrorCode, "")
-		if m.ErrorCode == wire.CodeClusterMirrorAuthorizationFailed { // The response has no message for each mirror.
+		// The response carries only an error code per mirror, so add a message that names the
+		// missing permission.
+		if m.ErrorCode == wire.CodeClusterMirrorAuthorizationFailed {
 			err = wire.ErrorForCode(m.ErrorCode, fmt.Sprintf("%v: DESCRIBE on mirror %q is needed", messages.ErrMirrorNotAuthorized, m.MirrorName))
 		}
 		if existing == nil {

@@ -20,7 +20,8 @@ var errNoBrokers = errors.New("the cluster lists no brokers; retry when it has s
 func ExplainUnsupported(req kmsg.Request, err error) error {
 	name := wire.KeyName(req.Key())
 	switch {
-	case name == "" || err == nil || !strings.Contains(err.Error(), "broker is too old"): // kgo does not export this error.
+	// Match the error by its text, because kgo does not export it.
+	case name == "" || err == nil || !strings.Contains(err.Error(), "broker is too old"):
 		return err
 	case req.Key() >= wire.KeyReadMetadataLog:
 		return fmt.Errorf("%w, or is not a Kagami version that has %s: connect to the Kagami cluster that holds the copy", ErrNoMirroring, name)

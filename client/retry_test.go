@@ -29,7 +29,7 @@ func TestRetryAfterLostResponseSucceeds(t *testing.T) {
 		name string
 		key  int16
 		code int16
-		now  map[string]string // The mirror.name of each topic.
+		now  map[string]string // Each topic's mirror.name config, as the fake cluster reports it.
 		lost int               // The number of responses to drop.
 		do   func(context.Context, *Client) (TopicResults, error)
 		want []string // The accepted topics.

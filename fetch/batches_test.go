@@ -151,7 +151,9 @@ func TestBatchAboveTheResponseLimitFailsOnlyItsPartition(t *testing.T) {
 		for _, p := range topic.Partitions {
 			p.Fill(5)
 		}
-		s.OversizedAboveBytes = 2 << 20 // above the partition fetch size, so the batch is sent alone
+		// This size exceeds the fetch size limit of a partition, so the source returns the oversized
+		// batch only when it is the first batch of a response.
+		s.OversizedAboveBytes = 2 << 20
 		topic.Partitions[1].PutRaw(5, 5, 0, make([]byte, s.OversizedAboveBytes))
 	})
 	w, sinks := newWorker(t, c.Address(), nil), []*memSink{newMemSink(), newMemSink(), newMemSink()}

@@ -62,7 +62,8 @@ func newClient(o clientOptions, more ...kgo.Opt) (*kgo.Client, error) {
 		return nil, err
 	}
 	versions := kversion.Stable()
-	wire.RaiseMaxVersions(versions) // kgo rejects API keys that it does not know.
+	// kgo rejects API keys that it does not know, so register the mirroring APIs.
+	wire.RaiseMaxVersions(versions)
 	lowest := &kversion.Versions{}
 	lowest.SetMaxKeyVersion(1, fetchVersionMin)
 	opts := []kgo.Opt{

@@ -9,7 +9,8 @@ import (
 	"kagami/messages/batch"
 )
 
-// compareBytes is how much of each log one step of the prefix search reads.
+// compareBytes is how many bytes are read from the local log and from the source's log in each step
+// of the search for the offset at which they diverge.
 const compareBytes = 256 << 10
 
 // Prefix describes the records that the local log and the source's log share.
@@ -65,7 +66,9 @@ func commonPrefix(ctx context.Context, source sourceLog, local LocalLog, limit i
 	switch {
 	case err != nil:
 		return Prefix{}, err
-	case diverged: // Batches differ despite equal epochs, so trust only the batches that matched.
+	case diverged:
+		// Some batches differ although their leader epochs agree. Ignore the epochs, and end the common
+		// prefix after the last batch that was found to be equal.
 		p.End = found.equalEnd
 	case byEpochs && candidate > max(p.SourceEnd, state.LogStart):
 		return Prefix{}, fmt.Errorf("compare %s at offset %d: %w", source.tp, candidate-1, errNotReadable)
@@ -90,7 +93,8 @@ func prefixEndByEpochs(ctx context.Context, source sourceLog, local LocalLog, st
 		if err != nil {
 			return endOffset, err
 		}
-		if sourceEnd < 0 { // The source has not reached this epoch.
+		if sourceEnd < 0 {
+			// The source has not reached this epoch. Continue with the local log's previous epoch.
 			sourceEpoch, sourceEnd = epoch-1, endOffset
 		}
 		_, localEnd, ok := local.EpochEndOffset(sourceEpoch)

@@ -21,9 +21,10 @@ import (
 
 const (
 	deleteRetentionKey = "delete.retention.ms"
-	// deleteRetentionDefault is Kafka's default, for a source that does not reveal the setting.
+	// deleteRetentionDefault is Kafka's default for delete.retention.ms. It is assumed if the source
+	// topic's value cannot be read.
 	deleteRetentionDefault = 24 * time.Hour
-	// deleteRetentionTTL is how long the source's setting is cached.
+	// deleteRetentionTTL is how long the source topic's delete.retention.ms is cached.
 	deleteRetentionTTL = 30 * time.Second
 )
 
@@ -36,7 +37,9 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 		return
 	}
 	now := w.clock.Now()
-	if local.LogStart == local.End { // The local log is empty, so missed tombstones and markers do no harm.
+	if local.LogStart == local.End {
+		// The local log is empty, so it has no record that a missed tombstone or transaction marker
+		// would apply to. Record that a new copy starts now.
 		p.lag.Update(now, func(s *messages.Progress) { s.CopyStartedAt, s.CompactionRiskAt = queued.sent.UnixMilli(), 0 })
 		w.appendBatches(ctx, p, queued, d)
 		return
@@ -54,17 +57,18 @@ func (w *Worker) appendUnlessCompacted(ctx context.Context, p *partition, local 
 	case !missed:
 		w.appendBatches(ctx, p, queued, d)
 	case initial:
-		// The partition is being copied for the first time. Only warn, because a new copy would take
-		// just as long and run the same risk.
+		// Tombstones may have been missed while the partition is being copied for the first time. Only
+		// warn, because starting over would take just as long and run the same risk.
 		if p.lag.Snapshot().Progress.CompactionRiskAt == 0 {
 			p.lag.Update(now, func(s *messages.Progress) { s.CompactionRiskAt = now.UnixMilli() })
 			w.log.Warn(messages.CompactionRiskWarning, p.logField(), zap.Int64("delete_retention_ms", p.deleteRetentionMillis))
 		}
 		w.appendBatches(ctx, p, queued, d)
 	case len(intact) > 0:
-		// Append the batches that precede the compacted range now. The next response then starts at
-		// that range, so the log is emptied with no append before it. This matters if emptying the log
-		// needs an operator's approval: --force expires at the first successful append.
+		// The local log must be emptied, but the response starts with batches that were not compacted.
+		// Append only those now, and empty the log when the next response arrives. The order matters if
+		// an operator must approve emptying the log with --force: the approval expires at the first
+		// successful append, so no append may come between it and the emptying.
 		d.Scan, d.Fail = Scan(p.tp, intact, local.End, frameBytesMax), nil
 		w.appendBatches(ctx, p, queued, d)
 		p.resumeAtLogEnd()
@@ -95,10 +99,10 @@ func (p *partition) lastCaughtUpAt(now time.Time, local LocalState, fetched []by
 	if since = max(s.CompleteAt, s.CopyStartedAt); since > 0 {
 		return since, s.CopyStartedAt > 0, nil
 	}
-	// No progress is recorded, as at the start of a failback. The logs were last equal at the
-	// failover. The source wrote control batches at that time, when it stopped mirroring, so use the
-	// timestamp of the first fetched batch if it is one of them. Otherwise use the timestamp of the
-	// last local batch as an estimate.
+	// No time is recorded, as at the start of a failback. The two logs were last equal at the
+	// failover, when the current source stopped mirroring and wrote control batches. So if the first
+	// fetched batch is such a control batch, use its timestamp. Otherwise estimate the time from the
+	// last local batch.
 	h, _, _ := peekHeader(fetched, frameBytesMax)
 	if !h.IsControl() || (h.IsTransactional() && h.BaseOffset > local.End) {
 		last, err := p.sink.ReadBatches(local.End-1, 1)

@@ -74,11 +74,13 @@ const (
 
 // Decision describes how to handle a partition's response. The caller carries it out.
 type Decision struct {
-	Verdict  Verdict
-	Offset   int64 // upper bound of the truncation offset, for VerdictTruncate
-	Reason   string
-	Scan     Scanned
-	Near     bool  // true if the local leader epoch needs a bump: a batch's epoch is too close to it
+	Verdict Verdict
+	Offset  int64 // upper bound of the truncation offset, for VerdictTruncate
+	Reason  string
+	Scan    Scanned
+	// Near is true if a batch's leader epoch is almost as high as the local leader epoch. The local
+	// epoch should then be bumped, because batches with a higher epoch are rejected.
+	Near     bool
 	Fail     error // if set, the partition fails after the append
 	LogStart int64 // log start to set after the append, or NoOffset
 	// Restart is NoOffset, or tells the caller to empty the local log before the append and to make
@@ -131,7 +133,8 @@ func Decide(v View, r PartitionResponse, ends EpochEnds) Decision {
 		}
 		d.Restart, d.LogStart = s.Below, start
 	}
-	if r.LogStart > v.Local.LogStart { // The caller caps d.LogStart at the local high watermark.
+	// Adopt the source's log start offset. The caller caps it at the local high watermark.
+	if r.LogStart > v.Local.LogStart {
 		d.LogStart = r.LogStart
 	}
 	return d
@@ -148,7 +151,8 @@ func decideOnErrorCode(v View, r PartitionResponse) Decision {
 	case r.Leader.ID == v.SourceBroker && r.Leader.Epoch > v.SourceEpoch:
 		d.Verdict = VerdictNewEpoch
 	case r.Leader.ID == v.SourceBroker:
-		// The broker names itself as leader with no newer epoch, so an election is in progress.
+		// The broker returned a leadership error, yet names itself as the leader with no newer epoch.
+		// An election is in progress, so handle the response like any other error code.
 		d.Verdict = VerdictCode
 	default:
 		d.Verdict = VerdictMoved

@@ -118,7 +118,9 @@ func (w *Worker) handleMissingLastBatch(ctx context.Context, p *partition, local
 	case len(queued.response.Batches) > 0:
 		queued.offset--
 		w.handlePartialBatch(p, queued, Scanned{Partial: partial})
-	default: // No batch came: other partitions filled the response, or the source compacted the batch away.
+	default:
+		// The response has no batch to compare with the last local batch: other partitions filled the
+		// response, or the source compacted that batch away. Only update the lag.
 		p.lag.observeProcessed(queued.fetchTiming, queued.response.HighWatermark, local.End)
 	}
 }
@@ -145,7 +147,8 @@ func (w *Worker) epochsAgree(ctx context.Context, p *partition, local LocalState
 // and truncates the local log to it. symptom tells the operator how the divergence was noticed. The
 // topic id is checked first, because a recreated topic also looks like a diverged log.
 func (w *Worker) resolveDivergence(ctx context.Context, p *partition, local LocalState, limit int64, symptom string) {
-	// Block appends in case this attempt fails, or new records would hide the divergence.
+	// Block appends until the logs have been compared again. Otherwise, if the truncation below
+	// fails, new records would be appended after the diverged ones and hide the divergence.
 	p.requireComparison()
 	if !w.confirmTopic(ctx, p) {
 		return
@@ -157,7 +160,9 @@ func (w *Worker) resolveDivergence(ctx context.Context, p *partition, local Loca
 		w.retryLater(ctx, p, err)
 		return
 	}
-	if prefix.End <= local.LogStart && local.LatestEpoch >= 0 { // No local record is kept, so restart from the source's log start.
+	if prefix.End <= local.LogStart && local.LatestEpoch >= 0 {
+		// The logs have no record in common. Truncate at least down to the source's log start offset,
+		// so that all of the source's records are copied.
 		prefix.End = min(prefix.End, prefix.SourceStart)
 	}
 	if prefix.End < local.End {

@@ -14,7 +14,8 @@ const (
 	actionBackoff errorAction = iota + 1
 	// actionRefresh backs off and requests a refresh of the source's metadata.
 	actionRefresh
-	// actionOutOfRange checks whether the source deleted or lost records.
+	// actionOutOfRange checks whether the source deleted records that were not mirrored yet, or lost
+	// records that were.
 	actionOutOfRange
 	// actionLeader switches to the source leader that the response names.
 	actionLeader
@@ -55,7 +56,8 @@ type errorPolicy struct {
 	Name   string
 	Action errorAction
 	Level  zapcore.Level
-	// CheckID is set if the error can mean that the topic was recreated.
+	// CheckID is set if the error can mean that the topic was recreated on the source, so the worker
+	// should check whether the topic id has changed.
 	CheckID bool
 	Why     string
 }

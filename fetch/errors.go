@@ -26,7 +26,8 @@ var (
 	// ErrMirrorLoop means that the topic is itself a mirror topic on the source, or that the
 	// source is this cluster. It is not retried.
 	ErrMirrorLoop = errors.New("mirror loop")
-	// ErrLoopUnknown means that missing ACLs or a disabled feature hide the source's mirrors.
+	// ErrLoopUnknown means that a mirror loop cannot be ruled out: missing ACLs or a disabled feature
+	// hide which topics the source cluster itself mirrors.
 	ErrLoopUnknown = errors.New("the source does not disclose whether it mirrors the topic")
 	// ErrMirrorMoving means that the source cluster mirrors the partition itself, but no source
 	// broker reports the partition's state, typically during a leader change. Without that state, it

@@ -24,7 +24,8 @@ const (
 	busyWait  = 50 * time.Millisecond
 	// throttlePollInterval is how often an exhausted throttle is checked again.
 	throttlePollInterval = 200 * time.Millisecond
-	// reserveMin is the minimum number of bytes that a request reserves in the Budget.
+	// reserveMin is the minimum number of bytes that a request reserves for its response in the
+	// Budget, the node's memory limit for fetched data.
 	reserveMin = 64 << 10
 )
 
@@ -38,11 +39,13 @@ type fetchPlan struct {
 	names      map[messages.TopicID]string
 	partitions []*partition // partitions[i] belongs to entries[i]
 	serial     uint64       // incremented when entries differ from those of the previous request
-	busy       bool         // a partition was left out because of pending appends
-	retryAt    time.Time    // earliest end of a partition's backoff, or zero
-	throttled  bool
-	sent       time.Time
-	pipelined  bool // the request uses no fetch session and may overlap another one
+	// busy is set if a partition was left out of the request because its earlier responses are still
+	// waiting to be appended.
+	busy      bool
+	retryAt   time.Time // earliest end of a partition's backoff, or zero
+	throttled bool
+	sent      time.Time
+	pipelined bool // the request uses no fetch session and may overlap another one
 }
 
 type plannedPartition struct {
@@ -64,8 +67,8 @@ func (w *Worker) run(ctx context.Context) {
 		}
 		select {
 		case <-w.wake:
-			// Drop a pending wakeup: the plan below sees the latest state, and the next wait must not end
-			// early.
+			// Discard a pending wakeup. This iteration sees the latest state anyway, and the stale wakeup
+			// would end the next wait early.
 		default:
 		}
 		if w.appendersSaturated() {
@@ -225,7 +228,7 @@ type fetchCall struct {
 	plan     fetchPlan
 	req      *kmsg.FetchRequest
 	limit    int32 // requested maximum size of the response
-	reserved int64 // bytes reserved in the Budget
+	reserved int64 // bytes reserved for the response in the node's memory budget
 
 	resp    kmsg.Response
 	err     error
@@ -292,7 +295,8 @@ func (w *Worker) finishFetch(ctx context.Context, call *fetchCall) {
 // on the worker and remain in MIRRORING.
 func (w *Worker) handleConnectionError(plan fetchPlan, err *ConnectionError) {
 	now := w.clock.Now()
-	// Send a full request next: it is unknown whether the source advanced the session epoch.
+	// Send a full fetch request next instead of an incremental one, because it is unknown whether the
+	// source advanced the fetch session's epoch.
 	w.session.restart(true)
 	w.failedRequests++
 	w.window.scale = 1 // Return to the configured fetch size, in case a large response caused a timeout.
@@ -360,7 +364,9 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 			}
 		}
 	}
-	for i, p := range plan.partitions { // Handle the partitions that an incremental response omits as unchanged.
+	// Update the lag of the requested partitions that the response does not list. An incremental
+	// response omits a partition that has not changed, and a throttled one may omit any.
+	for i, p := range plan.partitions {
 		switch _, listed := inResponse[plan.entries[i].tp]; {
 		case listed:
 		case e.throttled:

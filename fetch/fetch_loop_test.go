@@ -65,7 +65,8 @@ func TestReusedFetchPlanDoesNotHidePartitionChanges(t *testing.T) {
 	p := w.partitions[tp]
 	p.backoff(w.clock.Now().Add(time.Hour))
 	require.Equal(t, 1, forgotten(w.idleRound()))
-	// Selecting partitions for a request that is never sent does not affect the fetch session.
+	// Plan a request that includes the partition, but do not send it. The fetch session must be
+	// unaffected, so the next request neither adds nor removes a partition.
 	p.backoff(time.Time{})
 	w.planFetch(w.clock.Now())
 	p.backoff(w.clock.Now().Add(time.Hour))

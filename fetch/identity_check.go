@@ -32,7 +32,9 @@ func (w *Worker) verifyClusterID(ctx context.Context) error {
 		return err
 	}
 	w.checkedDials = dials
-	if w.otherCluster { // The previous check found another cluster, which may have sent this fetch response. Discard it.
+	if w.otherCluster {
+		// The address leads to the source again, but the previous check found another cluster there.
+		// That cluster may have sent the current fetch response, so return an error to discard it.
 		w.otherCluster = false
 		return ErrOtherCluster
 	}

@@ -78,7 +78,8 @@ func TestWorkerMirrorsApacheKafkaReleases(t *testing.T) {
 			require.False(t, m.Supported)
 
 			checkRealGroups(t, c, src)
-			// An empty log starts mirroring now that the source's log start lies inside a batch.
+			// The source's log start offset now lies inside a batch. Mirroring into an empty log must
+			// still work.
 			late := newMemSink()
 			require.NoError(t, w.Add(t.Context(), fetch.Assignment{TopicPartition: tp("t", 0), TopicID: topic.ID, LeaderEpoch: topic.Partitions[0].Leader.Epoch, Sink: late, Notify: late.notify}))
 			late.waitEnd(t, ends["t"][0].Offset)
@@ -247,7 +248,8 @@ func TestWorkerDetectsRecreatedApacheKafkaTopic(t *testing.T) {
 				for _, e := range s.events {
 					switch e := e.(type) {
 					case fetch.LeaderUnknown:
-						// Also acceptable: the metadata refresh that this event triggers would find the new id.
+						// This event is also acceptable. It makes the mirror refresh the source's metadata,
+						// which would reveal the new topic id.
 						return true
 					case fetch.Failed:
 						require.ErrorIs(t, e.Err, fetch.ErrTopicRecreated)

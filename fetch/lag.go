@@ -8,7 +8,8 @@ import (
 	"kagami/messages"
 )
 
-// StaleAfter is how long the source's last response about a partition counts as current.
+// StaleAfter is how long a partition's lag is trusted after the source last responded about that
+// partition.
 const StaleAfter = 15 * time.Second
 
 // longPollMax caps replica.fetch.wait.max.ms, so that even an idle partition gets a response well
@@ -160,7 +161,8 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 		return
 	}
 	p, sent := &l.state.Progress, e.sent.UnixMilli()
-	// Do not overwrite a higher offset from a newer response that is still queued.
+	// Record the source's high watermark, unless a newer response, which is still waiting to be
+	// appended, has already reported a higher one.
 	if received := e.received.UnixMilli(); received > p.SeenAt || sourceHW >= p.SourceOffset {
 		p.SourceOffset, p.SeenAt = sourceHW, received
 	}
@@ -178,7 +180,8 @@ func (l *Lag) observeLocked(e fetchTiming, sourceHW int64) {
 		p.CompleteAt, l.samples = l.samples[0].at, l.samples[1:]
 	}
 	if p.CompleteAt >= max(p.CopyStartedAt, sent-StaleAfter.Milliseconds()) {
-		// The mirror was caught up moments ago, so the initial copy is done even if some lag remains.
+		// Within the last StaleAfter, the source had no records beyond those that are now copied. Treat
+		// the initial copy as finished, even if some lag remains.
 		p.CopyStartedAt = 0
 	}
 	if n := len(l.samples); n == 0 || sent-l.samples[n-1].at > (sent-l.samples[0].at)/sampleSpacing {

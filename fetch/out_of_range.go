@@ -35,7 +35,9 @@ func (w *Worker) handleOutOfRange(ctx context.Context, p *partition, v View, que
 		if w.confirmTopic(ctx, p) {
 			w.skipDeletedOffsets(ctx, p, v, start)
 		}
-	case offset == start && queued.refetchLast: // The source has deleted the last mirrored batch, so it cannot be compared.
+	case offset == start && queued.refetchLast:
+		// The request asked for the last local batch again, to compare it with the source's. The source
+		// has deleted that batch, so skip the comparison and continue at the log end.
 		p.markCompared(queued)
 		p.resumeAtLogEnd()
 	default:

@@ -21,7 +21,9 @@ func isOversized(err error) bool {
 // returns ordinary data must be searched too.
 func (w *Worker) failOversizedPartitions(ctx context.Context, r fetchPlan) {
 	if _, err := w.fetchOneBatch(ctx, nil, r.byID); err != nil {
-		return // Even an empty fetch fails, so the peer may not be a Kafka broker.
+		// Even a fetch without partitions fails, so no batch is to blame and no partition is failed.
+		// The address may not belong to a Kafka broker.
+		return
 	}
 	var search func(entries []fetchEntry)
 	search = func(entries []fetchEntry) {

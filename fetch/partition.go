@@ -15,7 +15,8 @@ import (
 type partitionState int8
 
 const (
-	// stateFetching means that the next fetch offset is known, even if appends are pending.
+	// stateFetching means that the partition can be fetched: its next fetch offset is known, even if
+	// earlier responses are still waiting to be appended.
 	stateFetching partitionState = iota + 1
 	// stateSuspended means that a queued response, such as an error, must be processed before the
 	// next fetch offset is known. resumeAtLogEnd ends this state.
@@ -81,18 +82,25 @@ type partition struct {
 
 // queuedResponse is one partition's part of a Fetch response, waiting to be appended to the log.
 type queuedResponse struct {
-	offset      int64 // the local log end offset at which the new batches belong
-	response    PartitionResponse
-	version     int16
-	refetchLast bool   // the request also asked for the last local batch, to compare it
-	comparison  uint64 // partition.comparisonsRequested when the response arrived
-	fail        error  // if set, the partition fails with this error
-	mergeable   bool   // the batches may be merged with those of an adjacent response; see isMergeable
-	next        int64  // the fetch offset that follows this response
+	offset   int64 // the local log end offset at which the new batches belong
+	response PartitionResponse
+	version  int16
+	// refetchLast is set if the request started one offset before the local log end. Comparing the
+	// returned batch with the last local batch reveals whether the logs have diverged.
+	refetchLast bool
+	// comparison is the value of partition.comparisonsRequested when the response arrived. It tells
+	// whether another divergence check was requested after that.
+	comparison uint64
+	fail       error // if set, the partition fails with this error
+	// mergeable is set if this response may be combined with an adjacent queued one into a single
+	// append (see isMergeable).
+	mergeable bool
+	next      int64 // the fetch offset that follows this response
 	fetchTiming
 }
 
-// mergeBytesMax is the size below which a partition's queued responses are merged.
+// mergeBytesMax is the size below which a partition's queued responses are combined into one
+// append.
 const mergeBytesMax = 256 << 10
 
 // isMergeable reports whether b is shorter than mergeBytesMax and consists of complete batches of
@@ -238,7 +246,8 @@ func (p *partition) finishResponse(queued queuedResponse) {
 	defer p.mu.Unlock()
 	p.pending -= len(queued.response.Batches)
 	if p.state == stateRemoved {
-		// The goroutine that processed the response may have updated the lag after remove reset it.
+		// The partition was removed while its response was being processed. Removal resets the lag, but
+		// the processing may have updated it afterwards, so reset it again.
 		p.lag.reset()
 	}
 	close(p.running)
@@ -326,7 +335,8 @@ func (p *partition) nextFetchEntry(now time.Time, credit int, quotaExceeded bool
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	size := p.maxSize
-	// Scale up only unthrottled partitions: large responses would exceed the quota.
+	// On a high-latency link, window multiplies the fetch size. Throttled partitions keep the
+	// configured size, because large responses would exceed their quota.
 	if window.scale > 1 && !p.throttled {
 		size = window.size(size)
 		credit = max(credit, int(size)+1)

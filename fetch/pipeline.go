@@ -45,8 +45,8 @@ func (w *Worker) fetchPipelined(ctx context.Context) (sent bool) {
 		}
 		call := <-done
 		if call == first {
-			// The first request overlapped no other, so its long wait is expected. Do not raise the fetch
-			// size for it.
+			// A long wait for a response normally raises the fetch size. The first request overlapped no
+			// other, so its long wait is expected. Report a wait of zero for it.
 			call.wait, first = 0, nil
 		}
 		w.finishPipelinedCall(ctx, call)
@@ -66,7 +66,9 @@ func (w *Worker) nextPipelinedCall() *fetchCall {
 		return nil
 	}
 	call := w.newFetchCall(plan)
-	if !w.cfg.Budget.tryReserve(call.reserved) { // Do not wait: the other request holds memory that only this loop releases.
+	// Give up instead of waiting if the memory budget is exhausted. The request that is already in
+	// flight has reserved memory that only this goroutine releases, so waiting could deadlock.
+	if !w.cfg.Budget.tryReserve(call.reserved) {
 		return nil
 	}
 	new(session).fillRequest(call.req, plan.entries, plan.byID, 0)

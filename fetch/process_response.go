@@ -35,7 +35,9 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 		}
 		queued.response.Batches = rest
 		if _, size, err := peekHeader(rest, frameBytesMax); err == nil && size <= 0 {
-			queued.response.Batches = nil // Only the first batch of a response is guaranteed to be complete.
+			// No complete batch follows the one that was just compared. That is normal, because a broker
+			// may cut off any batch but the first. Treat the rest of the response as empty.
+			queued.response.Batches = nil
 		}
 		defer p.resumeAtLogEnd()
 	}
@@ -76,9 +78,9 @@ func (w *Worker) processResponse(ctx context.Context, p *partition, queued queue
 // lag.
 func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedResponse, d Decision) {
 	changesLog := d.Scan.Batches > 0 || d.Restart >= 0 || d.LogStart > p.sink.State().LogStart
-	// A response without topic ids may belong to a recreated topic, so check the topic id first.
-	// topicVerified is set before that check rather than after it, so that a reconnect during the
-	// check leaves the flag cleared.
+	// A response without topic ids may belong to a recreated topic, so confirm the topic id before
+	// changing the log. A reconnect clears topicVerified. The flag is set before the confirmation
+	// rather than after it, so that a reconnect in between forces another confirmation.
 	if changesLog && queued.version <= fetchVersionByName && !p.topicVerified.Swap(true) && !w.confirmTopic(ctx, p) {
 		p.topicVerified.Store(false)
 		return
@@ -120,7 +122,9 @@ func (w *Worker) appendBatches(ctx context.Context, p *partition, queued queuedR
 		return
 	}
 	if d.Restart >= 0 {
-		p.resumeAtLogEnd() // Fetching was suspended because the first batch began below the fetch offset.
+		// The local log was emptied and restarted at the base offset of the first batch. Fetching was
+		// suspended until then, so resume it at the new log end.
+		p.resumeAtLogEnd()
 	}
 	p.lag.observeProcessed(queued.fetchTiming, queued.response.HighWatermark, end)
 	p.errorCount, p.refreshSent = 0, false
@@ -217,7 +221,9 @@ func (w *Worker) handleErrorCode(ctx context.Context, p *partition, v View, queu
 	p.lag.recordError(now, err)
 	p.errorCount++
 	if policy.Action != actionOutOfRange {
-		p.requireComparison() // The source may have lost records by the time the error clears.
+		// The source may have lost records by the time the error clears, so compare the last local
+		// batch with the source's before appending again.
+		p.requireComparison()
 	}
 	level := policy.Level
 	if p.errorCount > 1 && level > zapcore.DebugLevel {

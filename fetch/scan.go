@@ -102,7 +102,7 @@ func peekHeader(b []byte, batchBytesMax int) (batch.Header, int, error) {
 		return batch.Header{}, 0, nil
 	}
 	size := int64(int32(binary.BigEndian.Uint32(b[8:]))) + batch.Overhead
-	// Message sets of magic 0 and 1 have the magic byte at the same place.
+	// Reject the old message formats (magic 0 and 1). The magic is byte 16 in every format.
 	if len(b) > 16 && b[16] < 2 && size >= batch.Overhead {
 		return batch.Header{BaseOffset: int64(binary.BigEndian.Uint64(b))}, 0,
 			fmt.Errorf("message format magic %d is not supported, only magic 2 can be mirrored", b[16])

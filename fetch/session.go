@@ -14,7 +14,7 @@ type fetchEntry struct {
 	id       messages.TopicID
 	position position
 
-	throttled   bool // subject to the throttle and not known to be caught up
+	throttled   bool // the replication throttle applies, and the partition is not known to be caught up
 	refetchLast bool // fetch from one offset before the log end, to compare the last local batch
 }
 
@@ -43,7 +43,8 @@ type session struct {
 	// removed holds the partitions that were removed during this session. Adding one again starts
 	// a new session, so that data for its old position cannot be mistaken for new data.
 	removed map[messages.TopicPartition]struct{}
-	// wanted holds the partitions of the last request. It is kept to reuse its memory.
+	// wanted is the set of partitions in the last request. It is a field only so that the next
+	// request can reuse the map's memory.
 	wanted map[messages.TopicPartition]struct{}
 }
 

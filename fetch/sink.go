@@ -80,7 +80,7 @@ type Assignment struct {
 	TopicID     messages.TopicID
 	LeaderEpoch int32 // leader epoch on the source, or NoEpoch if not reported
 	Sink        Sink
-	// Lag, if set, is kept up to date while the partition is on the worker.
+	// Lag, if set, is updated by the worker for as long as it fetches the partition.
 	Lag *Lag
 	// Notify receives the partition's events, one at a time and from any goroutine. It must not
 	// block or call the worker, which may still be processing a response.

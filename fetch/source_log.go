@@ -13,7 +13,8 @@ import (
 	"kagami/messages"
 )
 
-// readWaitMillis gives a source with tiered storage time to load a batch.
+// readWaitMillis is the maximum wait of a Fetch that reads batches for a comparison of the logs. It
+// gives a source with tiered storage time to load a batch.
 const readWaitMillis = 500
 
 // errNotReadable means that the source cannot serve an offset yet, so the logs must be compared

@@ -21,8 +21,9 @@ func TestLoopCheckCoversPartitionsThatNoBrokerReports(t *testing.T) {
 		value  string // mirror.name of the topic on the source
 		code   int16  // error code of DescribeConfigs
 		listed []int32
-		want   []int32 // expected epoch of the last batch that the source mirrored, by partition
-		loop   error
+		// want has, for each partition, the expected last mirror epoch that the source reports, or -1.
+		want []int32
+		loop error
 	}{
 		"both partitions listed":         {mirrored, code, []int32{0, 1}, []int32{5, 5}, nil},
 		"one leader is moving":           {mirrored, code, []int32{0}, []int32{5}, fetch.ErrMirrorMoving},
@@ -112,12 +113,13 @@ func TestLastMirrorEpochsAreMergedFromAllBrokers(t *testing.T) {
 	require.ErrorIs(t, m.CheckLoop("u"), fetch.ErrMirrorLoop)
 	require.False(t, fetch.Retriable(m.CheckLoop("u")))
 
-	// An unreachable broker must not be mistaken for one without mirror partitions.
+	// With one broker down, AllMirrors must fail instead of returning an incomplete list.
 	c.Broker(1).Down()
 	_, err = s.AllMirrors(t.Context())
 	require.True(t, fetch.IsConnection(err), "%v", err)
 
-	// One reachable broker is enough to show that the cluster lacks the API.
+	// The reachable broker now lacks the mirroring API. That is enough to conclude that the cluster
+	// does not support mirroring, although broker 1 is still down.
 	c.Update(func(st *stub.State) { st.Versions = stub.NewestVersions() })
 	m, err = newSource(t, c.Address()).AllMirrors(t.Context())
 	require.NoError(t, err)

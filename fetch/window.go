@@ -36,7 +36,7 @@ func (w *window) size(base int32) int32 {
 
 // windowSample describes one response.
 type windowSample struct {
-	bounded bool          // the fetch size limited the response
+	bounded bool          // a higher fetch size limit would probably have returned more data
 	wait    time.Duration // time to first byte
 	elapsed time.Duration // duration of the entire request
 	bytes   int64         // size of the response's batches

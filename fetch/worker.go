@@ -31,16 +31,22 @@ type Worker struct {
 	done   sync.WaitGroup
 
 	// Only the fetch loop accesses these fields.
-	session         session
-	order           []*partition // partitions in the order of the Fetch request, rotated so that none starves
-	backoffUntil    time.Time    // end of a backoff or of the source's throttle time
-	failedRequests  int          // consecutive requests without a response
-	sessionErrors   int
-	lastBytes       int64
-	latency         *latencyMeter
-	checkedDials    int64 // connections opened as of the last successful cluster id check
-	otherCluster    bool  // set if the last cluster id check found a cluster other than the source
-	seenDials       int64 // connections opened as of the last response; a higher count reveals a reconnect
+	session session
+	// order lists the partitions as they appear in a Fetch request. It is rotated, because the first
+	// partitions can fill a response and starve the others.
+	order          []*partition
+	backoffUntil   time.Time // end of a backoff or of the source's throttle time
+	failedRequests int       // consecutive requests without a response
+	sessionErrors  int
+	lastBytes      int64
+	latency        *latencyMeter
+	// checkedDials is how many connections had been opened when the broker's cluster id was last
+	// verified. A higher count triggers a new check.
+	checkedDials int64
+	otherCluster bool // set if the last cluster id check found a cluster other than the source
+	// seenDials is how many connections had been opened when the last response arrived. A higher
+	// count reveals a reconnect.
+	seenDials       int64
 	stats           *workerStats
 	window          window
 	lastPlan        fetchPlan
@@ -49,11 +55,11 @@ type Worker struct {
 
 	mu                sync.Mutex
 	partitions        map[messages.TopicPartition]*partition
-	changed           bool // a partition was added or removed since the last refreshOrder
+	changed           bool // a partition was added or removed, so the order field is out of date
 	removedPartitions []messages.TopicPartition
-	ready             []*partition // partitions that are waiting for an appender
+	ready             []*partition // partitions with responses that wait for a goroutine to append them
 	appenders         int
-	appending         int // approximate number of bytes that the appenders are processing
+	appending         int // approximate number of bytes that are being appended now
 	closed            bool
 }
 
@@ -249,8 +255,8 @@ func (w *Worker) appendLoop(ctx context.Context) {
 		w.mu.Lock()
 		w.appending -= bytes
 		if more {
-			// Let other partitions go first: a Fetch response is freed only when all its partitions are
-			// appended.
+			// The partition has more queued responses. Put it at the back of the queue, because the
+			// memory of a Fetch response is freed only when all partitions in it have been appended.
 			w.ready = append(w.ready, p)
 		}
 		w.mu.Unlock()

@@ -77,8 +77,8 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 	if c.Budget == nil {
 		c.Budget = NewBudget(1 << 62)
 	}
-	// Cap the fetch sizes, so that a response stays well below frameBytesMax and leaves most of
-	// the shared memory budget to other workers.
+	// Cap the fetch sizes, so that a response stays well below the largest size that the client
+	// accepts (frameBytesMax) and leaves most of the shared memory budget to other workers.
 	sizeLimit := int32(min(frameBytesMax/2, max(c.Budget.limit/4, 1<<20)))
 	c.MaxBytes, c.PartitionMaxBytes, c.WindowMaxBytes = min(c.MaxBytes, sizeLimit), min(c.PartitionMaxBytes, sizeLimit), min(c.WindowMaxBytes, sizeLimit)
 	if c.AppendBytesMax == 0 {

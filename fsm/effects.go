@@ -71,7 +71,8 @@ func (p *Partition) emitEffects(list []Effect, env Env) {
 		case GiveUp:
 			p.giveUp()
 		case DropState:
-			// The coordinator writes the tombstones, so the leader has nothing to do.
+			// The mirror coordinator deletes the stored state itself, so the partition leader does
+			// nothing.
 		}
 	}
 }

@@ -17,7 +17,7 @@ const (
 	EventFetcherGone                    // The fetcher was removed and can no longer append.
 	EventStopDone                       // The stop sequence finished.
 	EventError                          // An operation such as a truncation, fetch or epoch bump failed.
-	EventRetry                          // The retry timer fired, or the attempts were just reset.
+	EventRetry                          // The retry timer fired, or a recovery has just reset the retry attempts.
 	EventRecover                        // An operator ran --recover, or the failure's cause is gone.
 	EventSourceChanged                  // The source cluster or topic is not the expected one.
 	EventMirrorDeleted                  // The mirror was deleted.
@@ -123,7 +123,7 @@ const (
 	PersistState     Persist = iota + 1 // A MirrorPartitionState record of the target state.
 	PersistNothing                      // No record, because the state does not change.
 	PersistReset                        // A FAILED record with the retry attempt reset to 0.
-	PersistTombstone                    // Tombstones, which the coordinator writes itself.
+	PersistTombstone                    // Tombstones that delete the state; the mirror coordinator writes them.
 )
 
 // String returns a short lowercase name.

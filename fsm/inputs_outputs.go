@@ -30,8 +30,11 @@ type (
 	// Loaded carries the partition state that ReadState requested from the mirror coordinator.
 	Loaded struct {
 		State    messages.PartitionState
-		LogEmpty bool  // The log end offset is 0.
-		Ticket   int64 // Identifies the coordinator instance; sent back with every later write.
+		LogEmpty bool // The log end offset is 0.
+		// Ticket changes whenever the coordinator reloads its log. It is sent back with every
+		// write, so that the coordinator can reject writes that are based on a read before the
+		// reload.
+		Ticket int64
 		// Truncations holds the truncation totals that the replica stores with its log. They
 		// exceed the totals in State if a leader crashed before it reported a truncation to the
 		// coordinator.

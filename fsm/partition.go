@@ -40,18 +40,22 @@ type Partition struct {
 
 	logEmpty    bool
 	writeNumber int64 // The sequence number of the latest request to the mirror coordinator.
-	ticket      int64 // Identifies the coordinator instance that served the last read.
-	pending     *pendingWrite
-	deferred    []Input
-	unreported  bool // A truncation or skipped offset range has not been sent to the coordinator yet.
+	// ticket comes from the last read of the stored state and is sent with every write. The
+	// coordinator rejects the write if it has reloaded its log since that read.
+	ticket     int64
+	pending    *pendingWrite
+	deferred   []Input
+	unreported bool // A truncation or skipped offset range has not been sent to the coordinator yet.
 
 	work  uint32
 	timer uint32
 	retry retryState
 
-	cause        Cause
-	stopFailed   bool  // The partition went from STOPPING to FAILED under the current leader.
-	stopFailures int16 // Failed stop attempts, counted here because the coordinator omits those of a stop from LOG_TRUNCATION.
+	cause      Cause
+	stopFailed bool // The partition went from STOPPING to FAILED under the current leader.
+	// stopFailures counts the failed attempts to stop. The coordinator's count is not enough,
+	// because it omits the failures of a stop that began in LOG_TRUNCATION.
+	stopFailures int16
 
 	truncated    bool // The leader has truncated its log and is waiting for the other replicas.
 	batchEpoch   int32
@@ -203,13 +207,14 @@ func (p *Partition) onLead(in Lead, env Env) {
 		// Derive the write sequence numbers from the clock. A write from before a restart may still be
 		// in flight with the same leader epoch, and new writes must have higher numbers.
 		p.writeNumber = max(p.writeNumber+1, in.NowMillis<<16)
-		// Block client writes first. If this node skipped the metadata update that made the topic a
-		// mirror topic, the partition still accepts them.
+		// Block client writes first. The partition may still accept them if this node never saw the
+		// metadata update that made the topic a mirror topic.
 		p.emit(ClosePartition{})
 		p.emit(ReadState{Epoch: p.epoch, Number: p.writeNumber})
 		return
 	}
-	p.epoch = max(p.epoch, in.Epoch) // An epoch bump does not interrupt running work.
+	// This node was already the leader, and only the epoch was bumped, so running work continues.
+	p.epoch = max(p.epoch, in.Epoch)
 	p.setDesired(in.Desired, env)
 }
 
@@ -253,7 +258,9 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 		p.cause = CauseHeld
 	case in.State.State != messages.StateFailed:
 		p.cause = 0
-	case p.cause != CauseConnection: // If the cause is a source outage, keep it, so that the partition recovers after the outage.
+	case p.cause != CauseConnection:
+		// The stored state does not say why the partition failed. A cause of CauseConnection is
+		// kept, so that the partition still recovers when the source is reachable again.
 		p.cause = CauseUnknown
 	}
 	p.pursueDesiredState(ReasonRead, env)
@@ -427,7 +434,9 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 		}
 	case messages.StateStopping:
 		if p.stored.Previous == messages.StateUnknown {
-			p.stored.LastMirrorEpoch = messages.NoEpoch // Like the coordinator, forget the old epoch when a new stop begins.
+			// A new stop begins. The coordinator deletes the previous stop's last mirror epoch at
+			// this point, so delete it from the cached state too.
+			p.stored.LastMirrorEpoch = messages.NoEpoch
 		}
 		if change.From != messages.StateFailed || change.Event == EventStopped {
 			p.stopFailures = 0

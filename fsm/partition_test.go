@@ -305,7 +305,9 @@ func TestStopResumesAfterCrashAtEachStep(t *testing.T) {
 			log := fsm.Sealed{LastEpoch: 7, ResetEpoch: messages.NoEpoch}
 			steps := []func(){
 				func() {},
-				func() { r.deferWrites = true; log.Work = r.currentWork(); r.sendInput(log); r.deferWrites = false }, // The write of the last mirror epoch stays pending until the next step.
+				// This step requests the write of the last mirror epoch. The next step completes
+				// that write.
+				func() { r.deferWrites = true; log.Work = r.currentWork(); r.sendInput(log); r.deferWrites = false },
 				func() {
 					if len(r.deferred) > 0 {
 						r.storeWrite(r.deferred[0])

@@ -44,8 +44,8 @@ func (p RetryPolicy) Permanent(attempt int16) bool {
 // epoch is therefore bumped before the source's epoch reaches it, and by more than one, so that an
 // election on the source rarely interrupts fetching.
 const (
-	BumpThreshold int32 = 3  // Bump when a batch's epoch is this close to the local epoch.
-	BumpIncrement int32 = 10 // Bump this far beyond the source's epoch.
+	BumpThreshold int32 = 3  // Bump the local leader epoch when a fetched batch's epoch is this close to it.
+	BumpIncrement int32 = 10 // A bump raises the local leader epoch this far beyond the source's.
 )
 
 // BumpTarget returns the minLeaderEpoch to request for a source epoch. It fails if the new epoch
@@ -89,10 +89,12 @@ type Cause int8
 // The failure causes. CauseUnknown means that the FAILED state was read from the coordinator, which
 // does not store the cause.
 const (
-	CauseUnknown    Cause = iota + 1
-	CauseInternal         // A general error, retried according to the RetryPolicy.
-	CauseConnection       // The source was unreachable. Even with no attempts left, the partition recovers when the source is back.
-	CauseHeld             // A problem that retries cannot fix; PartitionState.Hold says which.
+	CauseUnknown  Cause = iota + 1
+	CauseInternal       // A general error, retried according to the RetryPolicy.
+	// CauseConnection means that the source was unreachable. The partition recovers when the source
+	// is reachable again, even if it has no retry attempts left.
+	CauseConnection
+	CauseHeld // A problem that retries cannot fix; PartitionState.Hold says which.
 )
 
 // String returns a short lowercase name.

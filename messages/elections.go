@@ -47,18 +47,18 @@ type PartitionVersion struct {
 
 // These tagged fields extend Kafka's APIs for the commands "kagami cluster rebalance" and "drain".
 const (
-	// TagAutomaticReassignment in an AlterPartitionReassignments request sets
-	// [ReassignPartitions.Automatic]. It has no content.
+	// TagAutomaticReassignment is an empty tagged field of an AlterPartitionReassignments request.
+	// Its presence sets [ReassignPartitions.Automatic].
 	TagAutomaticReassignment = 2300
-	// TagJournalUse in a DescribeLogDirs request has no content. The response then carries a
-	// [JournalUse] as JSON under the same tag.
+	// TagJournalUse is an empty tagged field of a DescribeLogDirs request. It asks the node to
+	// return a [JournalUse] as JSON, in a tagged field with the same number.
 	TagJournalUse = 2301
 )
 
 // JournalUse tells whether a node can be removed without harming the JetStream streams through
 // which partitions are replicated. It is zero unless the cluster runs embedded NATS servers.
 type JournalUse struct {
-	Streams  int // streams not known to be fully replicated without this node
+	Streams  int // number of journal streams that may still need this node's replica
 	NodesMin int // fewest nodes that the cluster can have: the streams' replication factor
 }
 

@@ -3,8 +3,9 @@ package messages
 // SourceCheck asks a node whether it can mirror from a source.
 type SourceCheck struct {
 	Mirror string
-	// Configs are tested instead of the mirror's stored configs, and the mirror need not exist. They
-	// are never combined with stored configs, which would send stored passwords to another address.
+	// Configs, if set, are tested instead of the mirror's stored configs, and the mirror need not
+	// exist. The two sets are never merged, because a caller could then have the stored passwords
+	// sent to an address of its choice.
 	Configs map[string]string
 	// Topics holds the patterns of the topics to test. If it is empty, the mirror's topics and
 	// patterns apply, or all topics if the mirror has neither.
@@ -16,7 +17,8 @@ type SourceCheck struct {
 // CheckStatus is the result of one check.
 type CheckStatus string
 
-// A warning means that mirroring works, but may not do all that the operator expects.
+// These are the values of CheckStatus. CheckWarning means that mirroring works, but may not do all
+// that the operator expects.
 const (
 	CheckOK      CheckStatus = "ok"
 	CheckWarning CheckStatus = "warning"
@@ -28,5 +30,5 @@ type Finding struct {
 	Check   string      `json:"check"` // what was tested, such as "tls" or "disk"
 	Status  CheckStatus `json:"status"`
 	Message string      `json:"message"`
-	Fix     string      `json:"fix,omitempty"` // empty if Status is CheckOK
+	Fix     string      `json:"fix,omitempty"` // advice on how to solve the problem; empty if Status is CheckOK
 }

@@ -144,7 +144,7 @@ type PartitionState struct {
 	GapTo            int64
 	GapAtMillis      int64 // when the gap was detected, in Unix milliseconds
 
-	Progress Progress // the mirrored and source offsets at the time this state was written
+	Progress Progress // how far the copy and the source had advanced when this state was written
 
 	// LeaderEpoch and WriteNumber identify the last write of this state that the coordinator
 	// accepted. The coordinator uses them to reject writes from former leaders and to recognize

@@ -45,10 +45,10 @@ func (l *segmentLog) Append(batches []byte, opts AppendOptions) (AppendInfo, err
 	if err := l.unstageLocked(); err != nil {
 		return AppendInfo{}, err
 	}
-	// Indexes store 32-bit relative offsets, so a batch that is 2^31 or more offsets above the
-	// previous one needs a new, synced segment. The append is split at such a batch, and is then not
-	// atomic. Rejecting the append is not an option, because a mirror must be able to copy any source
-	// log.
+	// A segment's indexes store 32-bit relative offsets. A batch that is 2^31 or more offsets above
+	// the previous batch therefore needs a new segment. Split the append at such a batch, although
+	// the append is then not atomic. Rejecting it is not an option, because a mirror must be able to
+	// copy any source log.
 	all := l.headers
 	from, n := 0, 0
 	for i, h := range all {
@@ -176,7 +176,8 @@ func (l *segmentLog) planSegmentWrites(hs []batch.Header, total int, cfg Config)
 		roll = roll || (size > 0 && firstTS >= 0 && h.MaxTimestamp-firstTS > cfg.SegmentMillis)
 		if h.LastOffset()-runs[len(runs)-1].seg.base > math.MaxInt32 {
 			if h.LastOffset()-end > math.MaxInt32 {
-				// the relative offset would overflow even in a new segment
+				// The batch is so far above the log end that its 32-bit relative offset would overflow even
+				// in a new segment that starts at the log end. Start a segment after the gap instead.
 				return l.rollOverOffsetGap(hs, total, cfg)
 			}
 			roll = true

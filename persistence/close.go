@@ -45,7 +45,9 @@ func (l *segmentLog) closeLocked() ([]byte, error) {
 		}
 	}
 	if l.staged != nil {
-		return nil, nil // no manifest entry: it cannot describe the uncommitted batches after the log end
+		// The segment files hold uncommitted batches after the log end. Return no entry for the
+		// manifest, the list of cleanly closed logs, so that the next open runs crash recovery.
+		return nil, nil
 	}
 	return l.encodeManifestEntry()
 }

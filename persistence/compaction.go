@@ -62,7 +62,9 @@ type compactionPlan struct {
 	truncations uint64
 	result      Compaction
 	due         bool
-	earliest    int64 // timestamp of the first dirty batch; noTimestamp without max.compaction.lag.ms
+	// earliest is the timestamp of the first batch that has not been compacted yet. It is noTimestamp
+	// if max.compaction.lag.ms is not set.
+	earliest int64
 }
 
 func (l *segmentLog) Compact(ctx context.Context, p CompactionPolicy) (Compaction, error) {

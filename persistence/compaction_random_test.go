@@ -80,7 +80,8 @@ func (h *compactHistory) step(kind int) (err error) {
 			h.removed += c.Stats.Records - c.Stats.RecordsKept
 		}
 		h.cleaned = max(h.cleaned, c.CleanedTo)
-		if err != nil { // a failed compaction may have cleaned any part of the log
+		if err != nil {
+			// A failed compaction may have compacted any part of the log, so assume all of it.
 			h.cleaned = h.end()
 		}
 	case 3:

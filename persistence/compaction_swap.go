@@ -74,7 +74,9 @@ func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int
 	if gone {
 		return errSegmentsChanged
 	}
-	if purged > l.state.purgedTo { // persist purgedTo first, before the removed tombstones disappear from disk
+	if purged > l.state.purgedTo {
+		// This compaction removed tombstones or transaction markers below the offset purged. Persist
+		// that offset before the segments are replaced, so that a crash cannot lose it.
 		l.state.purgedTo = purged
 		if err := l.trySaveState(true); err != nil {
 			return err
@@ -95,7 +97,8 @@ func (l *segmentLog) swapSegments(truncations uint64, w *cleanWriter, purged int
 	w.file = nil
 	l.publishCompacted(at, g, fresh)
 	if err := l.installCompacted(g, fresh, swapped); err != nil {
-		// Keep the new segment's file open: under its temporary name, readers could not reopen it.
+		// Return without releasing the new segment's file, so that it stays open. It may still have its
+		// temporary name, in which case readers could not reopen it.
 		return l.markFailed(err)
 	}
 	l.m.cache.release(fresh.log, false)

@@ -182,7 +182,8 @@ func TestCompactionDoesNotDisturbReadsAndAppends(t *testing.T) {
 	go func() {
 		failed <- func() error {
 			for i := 0; ; i++ {
-				if i%20 == 0 { // limit the appends per compaction, so that each compaction ends
+				if i%20 == 0 {
+					// Append only 20 batches per Compact call below, so that each compaction can finish.
 					select {
 					case <-more:
 					case <-ctx.Done():
@@ -278,7 +279,9 @@ func TestRecoveryCompletesFailedSegmentSwap(t *testing.T) {
 			_, l, err := openCompactionTestLog(t, fsys)
 			require.NoError(t, err)
 			fillKeyed(t, l, 60, 3, 10)
-			if kind == "remove" { // the second compaction merges small segments, which removes files
+			if kind == "remove" {
+				// Only a second compaction removes files, when it merges the segments that the first one
+				// shrank. So run the first one now.
 				_, err := l.Compact(t.Context(), forcedCompactionPolicy(l))
 				require.NoError(t, err)
 				fillKeyed(t, l, 20, 3, 10)

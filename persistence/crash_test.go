@@ -23,7 +23,7 @@ var crashTP = messages.TopicPartition{Topic: "t", Partition: 0}
 // expectedLog lists every batch appended since the last RestartAt, and the expected log start
 // offset.
 type expectedLog struct {
-	base    int64 // offset of the last RestartAt
+	base    int64 // offset at which the log was last emptied and restarted (RestartAt)
 	start   int64
 	batches [][]byte
 }
@@ -189,7 +189,9 @@ func (h *history) check(got persistence.Log, loss faultfs.Loss) {
 		}
 		model := l.model(h.t, got.End(), got.LogStart())
 		if model.LogStart() != got.LogStart() {
-			h.lost = true // the log start survived but unsynced batches below it did not, so the log is empty
+			// The crash kept the raised log start offset but lost the unsynced batches below it. The
+			// recovered log is therefore empty, and there is nothing to compare.
+			h.lost = true
 			return
 		}
 		logtest.Compare(h.t, model, got)

@@ -109,10 +109,14 @@ func damagesOf(name string, b []byte) map[string][]byte {
 	if strings.HasSuffix(name, ".log") {
 		second := len(logtest.Split(b)[0])
 		out["truncated between batches"], out["one byte short"] = b[:second], b[:len(b)-1]
-		flips = append(flips, 7, second+7, second+11, second+15, second+26) // bytes of the base offset, length, epoch and last offset delta
+		// Also corrupt header fields that the CRC does not protect or that determine offsets: the first
+		// batch's base offset, and the second batch's base offset, length, leader epoch and last offset
+		// delta.
+		flips = append(flips, 7, second+7, second+11, second+15, second+26)
 	}
 	if os.Getenv("KAGAMI_DAMAGE_ALL") != "" {
-		// 170 bytes span at least two batches, or two entries of kagami.segments.
+		// Corrupt each of the first 170 bytes. They span at least two batches of a segment, or two
+		// entries of the file that lists the segments (kagami.segments).
 		for pos := range min(len(b), 170) {
 			flips = append(flips, pos)
 		}

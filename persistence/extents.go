@@ -33,8 +33,9 @@ func (l *segmentLog) WithExtents(from, to int64, use func([]Extent) error) error
 		}
 		e := Extent{Path: s.log.path(), Size: s.size, From: from, To: min(to, next)}
 		if e.From > s.base || e.To < next {
-			// If the segment is corrupt, ignore the error and return the entire file as the extent.
-			// Otherwise the caller could not save a copy of the records before removing them.
+			// The range includes only a part of this segment, so narrow the extent to that part. If the
+			// segment is corrupt, keep the entire file as the extent instead of failing, so that the
+			// caller can still save a copy of the records before it removes them.
 			if err := l.narrowExtent(s, &e); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, errBadIndex) {
 				return err
 			}

@@ -46,7 +46,7 @@ func fileScope(name string) string {
 	case strings.Contains(logDir, "-"):
 		return "data"
 	default:
-		return "node" // direct children of the data directory
+		return "node" // the file is directly in the data directory and belongs to no partition
 	}
 }
 

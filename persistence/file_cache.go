@@ -15,7 +15,7 @@ import (
 type fileCache struct {
 	fs    FS
 	max   int
-	group *groupSync // nil if syncfs is unavailable
+	group *groupSync // syncs many files with one syncfs call; nil if syncfs is unavailable
 
 	mu   sync.Mutex
 	open int
@@ -39,7 +39,7 @@ type cachedFile struct {
 	dropped   bool  // set when the log no longer needs the file, so that the last release closes it
 	syncErr   error // error from syncing or closing on eviction; returned by every later acquire
 	readers   int   // number of Log.Read results (Chunks) that still refer to the file
-	readEnd   int64 // the highest byte position that those readers need
+	readEnd   int64 // the highest byte position that those Read results refer to
 	prev      *cachedFile
 	nextIdle  *cachedFile
 }

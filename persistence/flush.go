@@ -59,7 +59,8 @@ func (l *segmentLog) syncLocked() error {
 	dirDirty, pending := l.dirDirty, active.size > 0 && l.end.Load() > l.recoveryPoint.Load()
 	staged, rolled := l.staged != nil, n > 1 && !l.segs[n-2].synced
 	l.mu.RUnlock()
-	// Metadata files or an older segment also need a sync, so do a full flush.
+	// Syncing the active segment is not enough if the log's directory, its metadata files or an older
+	// segment have unsynced changes. Do a full flush in that case.
 	if !l.identitySynced || dirDirty || l.startUnsynced || rolled {
 		if err := l.flushLocked(flushAll, nil); err != nil || !staged {
 			return err
@@ -142,7 +143,9 @@ func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) er
 			return l.failUnlessRetriable(err)
 		}
 	}
-	if l.startUnsynced { // persist the new log start first, because the leader epoch file omits the epochs below it
+	if l.startUnsynced {
+		// Persist the new log start offset before writing the leader epoch file, which omits the epochs
+		// below that offset.
 		if err := l.trySaveState(true); err != nil {
 			return err
 		}
@@ -154,7 +157,8 @@ func (l *segmentLog) flushLocked(kind flushKind, checkpoint *indexCheckpoint) er
 		return err
 	}
 	l.mu.Lock()
-	if l.version != version { // a concurrent truncation has already set the recovery point
+	if l.version != version {
+		// A concurrent truncation has already set the recovery point, so do not overwrite it.
 		l.mu.Unlock()
 		return nil
 	}

@@ -25,7 +25,9 @@ type groupFS struct {
 const directSyncsMax = 16
 
 type groupSync struct {
-	root   *os.File // the data directory; opened early, because syncfs reports only errors that occur after the open
+	// root is the data directory. It is opened once at startup, because syncfs reports only write
+	// errors that occurred after its file descriptor was opened.
+	root   *os.File
 	syncfs func(*os.File) error
 	sameFS func(name string) bool // reports whether a file is on the same file system as root
 
@@ -44,7 +46,8 @@ type groupSync struct {
 
 // newGroupFS returns nil if syncfs does not report errors on this system or dir cannot be opened.
 func newGroupFS(dir string) *groupFS {
-	if invariant.FaultPoints || !canSyncAll() { // fault injection needs each individual fsync
+	if invariant.FaultPoints || !canSyncAll() {
+		// A build with fault injection intercepts individual fsync calls, which syncfs would bypass.
 		return nil
 	}
 	root, err := os.Open(dir)
@@ -89,7 +92,9 @@ func (f groupFile) Sync() error { return f.g.sync(f.name, f.File.Sync) }
 // sync makes a file durable, either by calling fsync or by waiting for a shared syncfs.
 func (g *groupSync) sync(name string, fsync func() error) error {
 	g.mu.Lock()
-	if g.broken || g.directSyncs < directSyncsMax && !g.running { // while a syncfs runs, new callers queue for the next one instead of calling fsync
+	// Call fsync directly if syncfs has failed before, or if few fsync calls and no syncfs call are
+	// in flight. Otherwise wait for the next syncfs call.
+	if g.broken || g.directSyncs < directSyncsMax && !g.running {
 		g.directSyncs++
 		g.mu.Unlock()
 		err := fsync()

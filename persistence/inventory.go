@@ -34,7 +34,9 @@ const (
 // digest summarizes the content of a segment. Its fields are sums over the batches, so that a
 // truncation can subtract the removed batches without reading the remaining ones.
 type digest struct {
-	known   bool  // false if no digest was stored on disk and the batch headers have not been scanned yet
+	// known is false while the other fields are unset: no digest was stored on disk, and the batch
+	// headers have not been scanned yet.
+	known   bool
 	offsets int64 // number of offsets that the batches span, excluding gaps between them
 	headers int64 // sum of the hashes of the batch headers
 	aborted int64 // sum of the hashes of the transaction index entries
@@ -197,7 +199,8 @@ func (l *segmentLog) recordAfterTruncation(p truncationPoint) (segmentRecord, er
 	if err != nil || p.pos == 0 {
 		return r, err
 	}
-	// Ignore the error: a corrupt index fails a later checksum test and is rebuilt then.
+	// Ignore the error. If the transaction index is corrupt, a later checksum comparison detects that
+	// and the index is rebuilt.
 	txns, _ := v.readAbortedTxns()
 	removed := digest{aborted: hashAborted(slices.DeleteFunc(txns, func(t AbortedTxn) bool { return t.LastOffset < p.end })...)}
 	err = l.scan(v.seg, p.pos, v.size, false, func(h batch.Header, _ int64, _ *scanner) error {

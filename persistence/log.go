@@ -165,7 +165,8 @@ type Log interface {
 	Renew() error
 	// SetConfig changes segment and flush settings from the next batch on.
 	SetConfig(Config)
-	// Close flushes the log, writes an index checkpoint and closes the files. It is idempotent.
+	// Close flushes the log with its indexes and producer state, and closes the files. It is
+	// idempotent.
 	Close() error
 }
 
@@ -183,7 +184,7 @@ type AppendInfo struct {
 	MaxTimestamp int64 // largest batch timestamp appended, ms
 	Bytes        int
 	Batches      int
-	MaxEpoch     int32 // highest partition leader epoch seen
+	MaxEpoch     int32 // highest leader epoch among the appended batches
 }
 
 // Chunk is the result of [Log.Read]: either a range of a segment file or bytes in memory. If Len

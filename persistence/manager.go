@@ -90,7 +90,9 @@ type Manager struct {
 	created uint64 // number of logs created so far
 
 	dirSyncMu sync.Mutex
-	synced    uint64 // value of created at the last sync of the data directory; guarded by dirSyncMu
+	// synced is how many logs had been created when the data directory was last synced. It is guarded
+	// by dirSyncMu.
+	synced uint64
 
 	dirtyMu   sync.Mutex
 	dirtyLogs []*segmentLog // logs that await the next background flush; guarded by dirtyMu
@@ -205,7 +207,9 @@ func (m *Manager) readManifest(dirs map[string]bool) error {
 	for _, encoded := range decodeManifest(b) {
 		e, err := decodeManifestLog(encoded)
 		if err != nil {
-			continue // a log without a valid manifest entry goes through crash recovery
+			// Skip the invalid entry. Its log is then treated as not closed cleanly and goes through
+			// crash recovery.
+			continue
 		}
 		if e.topic == topic {
 			e.topic = topic // share one string among the partitions of a topic

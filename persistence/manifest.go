@@ -26,21 +26,25 @@ const (
 // manifestLog summarizes one cleanly closed log, so that it can be reopened without reading its
 // files.
 type manifestLog struct {
-	topic         string
-	partition     int32
-	dirName       string // name of the log's directory; empty if it is the usual "topic-partition"
-	topicID       messages.TopicID
-	createdAt     int64
-	sequence      uint64 // sequence number of the latest write to the log's state file
+	topic     string
+	partition int32
+	dirName   string // name of the log's directory; empty if it is the usual "topic-partition"
+	topicID   messages.TopicID
+	createdAt int64
+	// sequence numbers the latest write to the log's state file, which stores offsets such as the log
+	// start offset and the recovery point.
+	sequence      uint64
 	start, end    int64
 	hasProducers  bool
 	epochs        []EpochEntry
 	segs          []manifestSegment
 	firstTS       int64 // max timestamp of the active segment's first batch
 	lastIndexedTS int64 // timestamp of the active segment's last time index entry
-	cleanedTo     int64 // this and the next two fields record compaction progress, as in logState
-	purgedTo      int64
-	cleaningTo    int64
+	// cleanedTo, purgedTo and cleaningTo record how far compaction has progressed. See the fields of
+	// the same names in logState.
+	cleanedTo  int64
+	purgedTo   int64
+	cleaningTo int64
 }
 
 type manifestSegment struct {

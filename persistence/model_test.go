@@ -20,11 +20,13 @@ type modelLog struct {
 	Log        // nil, so that a method that is not modelled panics
 	cfg        Config
 	start, end int64
-	batches    []modelBatch // includes batches below start, from which producer state is rebuilt
-	segBases   []int64      // base offsets of the segments that the real log would have
-	epochs     epochCache
-	prod       producerState
-	aborted    []AbortedTxn
+	// batches includes those below the log start offset, because they are needed to rebuild the
+	// producer state.
+	batches  []modelBatch
+	segBases []int64 // base offsets of the segments that the real log would have
+	epochs   epochCache
+	prod     producerState
+	aborted  []AbortedTxn
 }
 
 func (l *modelLog) Append(b []byte, opts AppendOptions) (AppendInfo, error) {

@@ -126,7 +126,10 @@ func (s *producerState) applyPIDReset(h batch.Header) []AbortedTxn {
 	var aborted []AbortedTxn
 	for i, t := range s.open {
 		stable := h.LastOffset() + 1
-		if i+1 < len(s.open) { // cap the last stable offset at the next open transaction, or findAbortedTxns would stop early and miss it
+		if i+1 < len(s.open) {
+			// Cap the entry's last stable offset at the start of the next open transaction. A search of
+			// the transaction index (findAbortedTxns) stops based on that offset, and would otherwise
+			// miss the next transaction.
 			stable = s.open[i+1].FirstOffset
 		}
 		aborted = append(aborted, AbortedTxn{

@@ -96,7 +96,8 @@ func (l *segmentLog) readSegment(v segView, offset int64, maxBytes int, upTo int
 	}
 	endPos, next := pos+int64(first.Size()), first.LastOffset()+1
 	if limit := min(pos+int64(maxBytes), v.size); limit > endPos {
-		// If later batches are damaged, the first one is still served.
+		// Add the following batches to the read, up to maxBytes. If they are damaged, return only the
+		// first batch instead of failing.
 		if p, n, err := v.extendRead(f, endPos, next, limit, upTo); err == nil {
 			endPos, next = p, n
 		} else if !isDamage(err) && !v.seg.damaged.Load() {
@@ -126,8 +127,8 @@ func (v segView) extendRead(f File, endPos, nextOffset, maxPos, offsetLimit int6
 		return 0, 0, err
 	}
 	from := endPos
-	// Start at the second-to-last index entry within the limits: the last one's batch may end beyond
-	// maxPos.
+	// n index entries lie within the limits. Start scanning at the second-to-last of them, because
+	// the batch of the last one may end beyond maxPos.
 	if n >= 2 {
 		e, err := v.readOffsetEntry(f, n-2)
 		if err != nil {
@@ -159,8 +160,9 @@ func (l *segmentLog) attachChunkData(v segView, c Chunk) (Chunk, error) {
 		return Chunk{}, storageError("open", v.log.path(), err)
 	}
 	release := func() { l.m.cache.releaseChunk(v.log) }
-	// Fall back to a copy when too many files are open. A chunk keeps its file open until it is
-	// sent, and one Fetch can cover more partitions than the file descriptor limit.
+	// Return the file itself, for sendfile, unless too many files are open. In that case the batches
+	// are copied into memory below. A returned file stays open until it has been sent, and one Fetch
+	// can include more partitions than the file descriptor limit allows.
 	if of := f.OS(); of != nil && l.m.cache.openFiles() <= l.m.opts.OpenFilesMax {
 		c.File = of
 		return NewChunk(c, release), nil
@@ -204,7 +206,9 @@ func (l *segmentLog) rebuildIndexes(s *segment) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	if !l.hasSegment(s) {
-		return nil // the segment was removed, and a new one may be using its file name
+		// The segment was removed. Do not rebuild its index, because a new segment may be using the
+		// same file name.
+		return nil
 	}
 	if err := l.verifyBeforeRebuild(s); err != nil {
 		return err

@@ -69,7 +69,9 @@ func (l *segmentLog) loadFromManifest() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.segs, l.producers, l.epochs = segs, prod, epochCache{entries: e.epochs}
-	l.state, l.identitySynced = e.state(l.info.Key), e.end > 0 // an empty log may be unsynced, because Close does not sync a log that was never written to
+	// Assume that the directory and metadata files are durable (identitySynced) only if the log end
+	// is above 0. Close does not sync a log that was never written to.
+	l.state, l.identitySynced = e.state(l.info.Key), e.end > 0
 	l.state.active = active
 	l.savedRecoveryPoint, l.savedSize = l.state.recoveryPoint, l.size.Load()
 	l.checkpointPos = segs[len(segs)-1].size
@@ -80,14 +82,14 @@ func (l *segmentLog) loadFromManifest() error {
 type recovery struct {
 	l        *segmentLog
 	bases    []int64
-	records  map[int64]segmentRecord // the expected size and digest of each flushed segment (the inventory), by base offset
+	records  map[int64]segmentRecord // stored size and checksums of each flushed segment, by base offset
 	state    logState
-	hasState bool // a valid state file was found
+	hasState bool // an intact state file, with the log start and recovery point, was found
 	// epochsChanged means that the epoch checkpoint file must be rewritten.
 	epochsChanged bool
 	storedEpochs  []EpochEntry // entries of the epoch checkpoint file, oldest first
 	dirDirty      bool         // files were created or removed, so the directory needs a sync
-	truncateTo    int64        // target of an interrupted truncation; MaxInt64 if there is none
+	truncateTo    int64        // offset of a truncation that a crash interrupted, or MaxInt64 if none
 	// renew is set if Log.Renew started this recovery after a disk failure. Recovery then also
 	// rewrites the batches above the recovery point, and truncates the log to endMax, the log end
 	// offset at the time of the failure.
@@ -276,7 +278,9 @@ func (r *recovery) readDir() error {
 	if st.truncateTo >= 0 {
 		r.truncateTo = st.truncateTo
 	}
-	if r.renew { // Renew: drop any batches above the old log end, which belong to a failed append
+	if r.renew {
+		// The log is being reopened after a disk failure. Drop any batches above its previous end
+		// offset, because they belong to an append that failed.
 		r.truncateTo = min(r.truncateTo, r.endMax)
 	}
 	return nil
@@ -383,8 +387,8 @@ func (r *recovery) loadEpochs(replayOffset int64) error {
 	}
 	r.storedEpochs = entries
 	c := epochCache{entries: slices.Clone(entries)}
-	// Keep the epoch that contains the log start. That epoch's batches may be deleted, so replay
-	// cannot restore it.
+	// Keep the stored entry of the epoch that contains the log start offset. That epoch's batches may
+	// have been deleted, so scanning the segments could not restore the entry.
 	c.truncateStart(l.start.Load())
 	c.truncateEnd(max(replayOffset, l.start.Load()+1))
 	if err == nil {

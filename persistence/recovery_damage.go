@@ -56,7 +56,8 @@ func (r *recovery) addMissingSegments() (err error) {
 	}
 	all, start := slices.Concat(r.bases, missing), r.state.logStart
 	if len(all) > 0 && slices.Min(all) > start && slices.Min(all) <= r.state.recoveryPoint {
-		missing = append(missing, start) // the first segment is lost, and the inventory does not list it
+		// No known segment contains the log start offset, so the first segment has been lost.
+		missing = append(missing, start)
 	}
 	for _, base := range missing {
 		if err := r.l.m.createFile(filepath.Join(r.l.dir, segmentName(base, logSuffix)), nil); err != nil {
@@ -81,7 +82,9 @@ func (r *recovery) inferState() error {
 	if epochs, _ := decodeEpochs(epochFile, b); len(epochs) > 0 {
 		st.logStart = min(first, epochs[0].StartOffset)
 	} else if l.config().Replicated {
-		st.logStart = 0 // the start is unknown; assuming 0 at worst copies the log from a peer needlessly
+		// The log start offset is unknown, so assume 0. At worst, the log then appears to lack its
+		// first records and is needlessly copied from another replica.
+		st.logStart = 0
 	}
 	flushed, err := readInventory(l.m.fs, l.dir, *st)
 	for _, rec := range flushed {
@@ -119,7 +122,7 @@ func (r *recovery) resumeDigest(s *segment) {
 func (r *recovery) flushedViews(offset int64) (views []segView, err error) {
 	l := r.l
 	b, _ := l.m.fs.ReadFile(filepath.Join(l.dir, epochFile))
-	// Ignore the error: without the epochs, the segment checksums still reveal damage.
+	// Ignore errors in the leader epoch file. The segment checksums reveal damage even without it.
 	epochs, _ := decodeEpochs(epochFile, b)
 	for _, s := range l.segs[segmentIndexFor(l.segs, offset):] {
 		if err := l.statIndexes(s); err != nil {
@@ -160,15 +163,17 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 		if v.seg.size < v.size {
 			err = v.corrupt(v.seg.size, -1, fmt.Sprintf("the file is missing or shorter than %d bytes", v.size))
 		}
-		v.seg.irregularEpochs.Store(false) // forget mismatches with the epoch checkpoint file, which may itself be wrong
+		// Reset the flag that says that this segment's leader epochs differ from the epoch checkpoint
+		// file. During recovery, that file may itself be wrong.
+		v.seg.irregularEpochs.Store(false)
 		switch {
 		case err == nil:
 			_ = l.reportDamage(v.seg, v.version, found)
 		case !isDamage(err):
 			return false, err
 		case l.cfg.Replicated && l.End() == 0 && !r.renew:
-			// End is 0 if the log is still being opened, so no caller has seen the offsets that are
-			// removed.
+			// Truncate the damaged batches, so that they are copied again from another replica. This is
+			// safe only while the log is being opened (End is still 0), when no caller has seen them.
 			l.m.scrub.found.Add(1)
 			l.logger().Error("the end of the log is damaged; it will be copied from another replica", zap.Error(err))
 			return true, r.truncateAtDamage(v)
@@ -256,7 +261,10 @@ func (r *recovery) salvage(v segView) error {
 			write(batch.Filler(fresh.next, end-1, v.epochs.forOffset(fresh.next), noTimestamp))
 		}
 	}
-	next, trusted := v.base, v.dense() || !v.digest.known || l.verifyHeaders(v) == nil // if trusted is false, any base offset may be wrong, so no batch is kept
+	// trusted says whether the base offsets, which the CRC does not cover, can be relied on. It is
+	// false if the segment has offset gaps and its batch headers fail verification. No flushed batch
+	// is kept in that case.
+	next, trusted := v.base, v.dense() || !v.digest.known || l.verifyHeaders(v) == nil
 	err = l.scanFile(v.log, 0, v.size, false, func(h batch.Header, pos int64, sc *scanner) error {
 		b, err := sc.readBatch(pos, h.Size())
 		if !trusted || v.checkOffsets(h, boundary{next: next}) != nil {

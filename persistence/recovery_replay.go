@@ -138,9 +138,9 @@ func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 	end := startPos.next
 	for i := first; i < len(l.segs); i++ {
 		s := l.segs[i]
-		// Above the recovery point, each segment starts where the previous one ends (see
-		// planSegmentWrites). Missing offsets between two segments therefore mean that the crash
-		// lost data.
+		// Above the recovery point, each segment is created to start where the previous one ends.
+		// Missing offsets between two segments therefore mean that the crash lost data, so drop the
+		// segments after the gap.
 		if i > first && s.base > end && s.base > r.state.recoveryPoint {
 			return r.dropSegmentsFrom(i, "a segment is missing before this one")
 		}
@@ -361,7 +361,9 @@ func (r *recovery) finish(from int64) error {
 	rp := min(max(r.state.recoveryPoint, start), end)
 	l.recoveryPoint.Store(rp)
 	l.epochs.truncateStart(start)
-	l.dirDirty = true // a segment's directory entry may be visible but not yet durable
+	// Make the next flush sync the directory. After a process crash, a segment file may exist
+	// although its directory entry is not durable yet.
+	l.dirDirty = true
 	l.updateTotals()
 	l.mu.Unlock()
 	snaps, err := l.listSnapshotOffsets()

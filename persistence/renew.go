@@ -30,7 +30,9 @@ func (l *segmentLog) Renew() error {
 	defer l.writeMu.Unlock()
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	if l.checkOpen() != nil || l.unfinished != nil { // a truncation that ran out of disk space is completed by calling it again, not by Renew
+	// Do nothing if the log is closed, or if a truncation ran out of disk space. The caller completes
+	// such a truncation by repeating it.
+	if l.checkOpen() != nil || l.unfinished != nil {
 		return nil
 	}
 	if err := l.renewLocked(); err != nil {
@@ -57,11 +59,13 @@ func (l *segmentLog) renewLocked() error {
 		}
 	}
 	fresh := &segmentLog{m: l.m, dir: l.dir, info: l.info, cfg: l.config()}
-	fresh.dirty.Store(true) // markDirty skips dirty logs, so this keeps the temporary log out of the background flush
+	// fresh is a temporary log and must stay out of the background flush. Marking it as already
+	// queued for that flush keeps it from ever being added to the queue.
+	fresh.dirty.Store(true)
 	r := &recovery{l: fresh, truncateTo: math.MaxInt64, renew: true, endMax: before}
 	for _, s := range old {
 		for _, cf := range s.files() {
-			l.m.cache.drop(cf) // files stay open for current readers
+			l.m.cache.drop(cf) // a file that is being read stays open until its readers finish
 		}
 	}
 	if err := r.run(); err != nil {

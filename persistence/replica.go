@@ -35,7 +35,9 @@ type ClientAppend struct {
 // TxnGuard detects that a transaction ended between its verification and the append of its first
 // batch, like Kafka's VerificationGuard (KIP-890). The replica owns it.
 type TxnGuard struct {
-	Epoch          int16
-	LowestSequence int32 // lowest sequence among the batches that await verification
+	Epoch int16
+	// LowestSequence is the lowest sequence number among the producer's batches that are waiting for
+	// the transaction coordinator to verify the transaction.
+	LowestSequence int32
 	Version        txns.Version
 }

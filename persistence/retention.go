@@ -192,13 +192,16 @@ func (l *segmentLog) raiseLogStartLocked(offset int64) (int, error) {
 			return 0, l.failUnlessRetriable(err)
 		}
 	}
-	// Write the state file first, so that a full disk leaves the log unchanged.
+	// Persist the new log start offset before changing anything else, so that a full disk leaves the
+	// log unchanged.
 	if err := l.trySaveLogStart(offset, n > 0); err != nil {
 		return 0, err
 	}
 	l.mu.Lock()
 	if n > 0 {
-		l.version++ // a read of a deleted segment must retry instead of reporting a disk error
+		// Changing the version makes a concurrent read of a deleted segment retry instead of reporting
+		// a disk error.
+		l.version++
 	}
 	gone := l.segs[:n]
 	l.segs = slices.Clone(l.segs[n:])

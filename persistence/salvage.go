@@ -22,9 +22,11 @@ type OfflineLog struct {
 	Dir      string
 	LogStart int64
 	Flushed  int64 // the recovery point: the log was synced to disk at least up to this offset
-	HasState bool  // the state file is intact; if not, LogStart is only the first surviving segment's base offset
+	// HasState is true if the file that stores the log start offset and the recovery point is intact.
+	// Otherwise LogStart is the base offset of the first surviving segment.
+	HasState bool
 
-	limit     int64 // target of an interrupted truncation, or MaxInt64
+	limit     int64 // offset of a truncation that a crash interrupted, or MaxInt64 if none
 	segments  []offlineSegment
 	tails     []FileInfo // files with saved copies of the log's last batches (see Tails), newest first
 	inventory map[int64]segmentRecord
@@ -69,7 +71,9 @@ func ListOfflineLogs(dir string) ([]*OfflineLog, error) {
 }
 
 func (l *OfflineLog) listFiles() error {
-	entries, err := os.ReadDir(l.Dir) // sorted, so a .swap file precedes the segments that it replaces
+	// The entries are sorted by name, so a compacted segment that was not yet renamed into place (a
+	// .swap file) precedes the segments that it replaces.
+	entries, err := os.ReadDir(l.Dir)
 	var replacedTo int64
 	for _, e := range entries {
 		if base, next, ok := parseSwapName(e.Name()); ok {
@@ -98,7 +102,9 @@ func (l *OfflineLog) readOffsets() error {
 		l.LogStart, l.limit = state.logStart, state.truncateTo
 	default:
 		l.LogStart, l.Flushed = state.logStart, state.recoveryPoint
-		l.inventory, _ = readInventory(OSFS{}, l.Dir, state) // ignore the error: the batches are usable without the inventory
+		// Ignore the error. The inventory only lists the segments' sizes and checksums, and the batches
+		// can be read without it.
+		l.inventory, _ = readInventory(OSFS{}, l.Dir, state)
 	}
 	return err
 }
@@ -113,7 +119,9 @@ func (l *OfflineLog) Scan(from int64, visit func(batch.Header, []byte) bool) err
 	for i := 0; i < len(l.tails) && !s.stopped; i++ {
 		before := s.end
 		if s.readTail(l.tails[i].Name); s.end > before {
-			i = -1 // start over: a file that was skipped earlier may have the batches that follow the new end
+			// This file extended the scanned range. Start over with the first file, because a file that
+			// was skipped earlier may have the batches that come next.
+			i = -1
 		}
 	}
 	if err == nil && !s.stopped && s.end < l.Flushed {
@@ -184,7 +192,8 @@ func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
 		return nil
 	})
 	if want.digest.known && have.offsets == want.digest.offsets && have.headers != want.digest.headers {
-		b, _ := os.ReadFile(filepath.Join(s.log.Dir, epochFile)) // ignore the error: without the file, only the CRCs are checked
+		// Ignore errors. Without the leader epoch file, batches are checked only by their CRCs.
+		b, _ := os.ReadFile(filepath.Join(s.log.Dir, epochFile))
 		epochs.entries, _ = decodeEpochs(epochFile, b)
 	}
 	return epochs

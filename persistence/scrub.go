@@ -19,7 +19,8 @@ const (
 	// scrubStartDelay postpones the first pass of the scrub (the background verification of all
 	// logs), so that it does not compete with node startup.
 	scrubStartDelay = 5 * time.Second
-	// scrubStepBytes is how much the scrub reads between two pauses.
+	// scrubStepBytes is how many bytes the scrub, the background check of all segments for damage,
+	// reads between two pauses.
 	scrubStepBytes = 256 << 10
 	// scrubLogBytes is counted for each log in addition to the bytes read, so that the rate limit
 	// also slows the scrub of many small logs.
@@ -166,7 +167,8 @@ func (l *segmentLog) scrubSegment(s *segment, pace func(int) error) error {
 		err := l.restoreUnlinked(s)
 		v, viewErr := l.view(s)
 		if err = cmp.Or(err, viewErr); err == nil {
-			// A separate handle keeps the scrub from filling the file cache.
+			// Read through a separate file handle that is closed after use, so that this background check
+			// does not evict other files from the cache of open files.
 			v.log = &cachedFile{dir: l.dir, base: s.base, suffix: logSuffix, dropped: true}
 			err = l.verifySegment(v, pace)
 		}
@@ -205,7 +207,9 @@ func (l *segmentLog) restoreUnlinked(s *segment) error {
 	if err != nil {
 		return storageError("stat", old.path(), err)
 	}
-	l.identitySynced, l.creationNumber = false, 0 // make the next flush sync the directory, which may have been deleted too
+	// Make the next flush sync the log's directory, which may have been deleted along with the
+	// segment file.
+	l.identitySynced, l.creationNumber = false, 0
 	l.markInventoryStale()
 	return cmp.Or(l.copyPrefix(s, size), l.syncDir())
 }

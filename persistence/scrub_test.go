@@ -37,7 +37,9 @@ func (c *scrubClock) Sleep(ctx context.Context, d time.Duration) error {
 	case c.started:
 		c.pauses = append(c.pauses, d)
 	}
-	c.started = true // the first call is scrubStartDelay, which is not a pause of the rate limit
+	// The first call is the delay before the scrub starts, so only later calls are recorded as pauses
+	// of the rate limit.
+	c.started = true
 	return nil
 }
 

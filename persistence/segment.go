@@ -29,17 +29,21 @@ type segment struct {
 
 	tsKnown     bool  // false until maxTS and maxTSOffset have been determined
 	maxTS       int64 // largest batch timestamp, noTimestamp if none
-	maxTSOffset int64 // last offset of the first batch with maxTS
+	maxTSOffset int64 // last offset of the first batch that has the timestamp maxTS
 	firstTS     int64 // largest timestamp of the first batch
 
 	off, time, txn *indexFile
 	sinceIndex     int   // bytes since the last offset index entry
 	lastIndexedTS  int64 // timestamp of the last time index entry
 
-	digest          digest
-	damaged         atomic.Bool // set from the detection of damage until its repair
-	headersVerified atomic.Bool // the batch headers had the expected checksum when they were last scanned
-	irregularEpochs atomic.Bool // the batches are intact, although their epochs disagree with the epoch cache
+	digest  digest
+	damaged atomic.Bool // set from the detection of damage until its repair
+	// headersVerified is set if the last scan of the batch headers produced the checksum that is
+	// stored for the segment.
+	headersVerified atomic.Bool
+	// irregularEpochs is set if the batches' leader epochs disagree with the log's leader epoch cache
+	// although the batches are intact. The disagreement is then not treated as damage.
+	irregularEpochs atomic.Bool
 
 	synced bool // set once the segment has been rolled and synced with its indexes; guarded by flushMu
 }
@@ -232,8 +236,8 @@ func (v segView) findBatch(f File, offset int64) (batch.Header, int64, error) {
 		h, at, err := sc.next(false)
 		switch {
 		case !v.dense() || at == pos && pos > 0:
-			// Skip the offset check: the segment may have gaps, or this batch was checked against the
-			// index.
+			// Do not check that this batch starts where the previous one ended. Either the segment may
+			// have offset gaps, or this is the batch that the index lookup has already validated.
 		case err == nil:
 			err = v.checkOffsets(h, boundary{pos: at, next: next})
 		case errors.Is(err, io.EOF) && next < v.next:

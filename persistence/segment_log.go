@@ -41,27 +41,35 @@ type segmentLog struct {
 	startUnsynced      bool  // the log start offset in the state file is not synced yet
 	savedSize          int64 // log size when the state file was last written
 	flushDeferred      bool  // the last background flush failed with a retriable error
-	checkpointPos      int64 // byte position in the active segment up to which indexes and producer state were last persisted
-	identitySynced     bool  // the log's directory, partition.metadata and state file are durable
+	// checkpointPos is the byte position in the active segment up to which the indexes and the
+	// producer state were last persisted.
+	checkpointPos int64
+	// identitySynced is set once the log's directory, its partition.metadata file and its state file
+	// have been synced to disk.
+	identitySynced bool
 	// unfinished is a truncation that ran out of disk space. While it is set, l.failure is set
 	// too, so the log rejects writes.
 	unfinished     *pendingTruncation
 	creationNumber uint64 // position in the order in which the manager created logs; 0 for a reopened log
 
-	mu            sync.RWMutex
-	cfg           Config
-	segs          []*segment     // copy-on-write; never empty once loaded
-	staged        []segmentWrite // where the written but uncommitted batches are (see Stager); changed under both writeMu and mu
-	tails         *Tails
-	epochs        epochCache
-	epochsDirty   bool
-	dirDirty      bool // files were created or removed since the last directory sync
-	producers     producerState
-	version       uint64 // incremented when batches are removed, so that concurrent reads retry
-	truncations   uint64 // counts truncations, so that a concurrent compaction can detect one
-	failure       error
-	closed        bool
-	manifestEntry []byte // the summary saved when the log was closed cleanly; nil once the log has been loaded
+	mu   sync.RWMutex
+	cfg  Config
+	segs []*segment // copy-on-write; never empty once loaded
+	// staged locates the batches that are written after the log end but not yet committed (see
+	// Stager). Changing it requires both writeMu and mu.
+	staged      []segmentWrite
+	tails       *Tails
+	epochs      epochCache
+	epochsDirty bool
+	dirDirty    bool // files were created or removed since the last directory sync
+	producers   producerState
+	version     uint64 // incremented when batches are removed, so that concurrent reads retry
+	truncations uint64 // counts truncations, so that a concurrent compaction can detect one
+	failure     error
+	closed      bool
+	// manifestEntry is the summary of segments and offsets that was saved when the log was last
+	// closed cleanly. The log is loaded from it on first use, after which it is nil.
+	manifestEntry []byte
 
 	loaded        atomic.Bool
 	dirty         atomic.Bool // set while the log is queued for the background flush

@@ -109,7 +109,9 @@ func (f *hookFS) OpenFile(name string, create bool) (File, error) {
 func TestReadOfConcurrentlyDeletedSegmentIsOutOfRange(t *testing.T) {
 	fsys := &hookFS{}
 	m := openTestManager(t, t.TempDir(), fsys)
-	m.cache.max = 1 // with only one file cached, the read below must reopen its segment, which runs the hook
+	// Cache only one open file, so that the Read below must reopen its segment. Opening the file runs
+	// beforeOpen, which deletes that segment.
+	m.cache.max = 1
 	l, err := m.Create(t.Context(), Info{TopicPartition: testTP}, Config{SegmentBytes: 100})
 	require.NoError(t, err)
 	appendNext(t, l.(*segmentLog), 3)

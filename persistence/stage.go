@@ -18,7 +18,8 @@ type Stager interface {
 	Stage(batches []byte) error
 	// Unstage durably discards the staged batches, if there are any.
 	Unstage() error
-	// Tails returns the store for batches that must survive a truncation of the log.
+	// Tails returns the store in which a replica saves the log's last batches before it truncates
+	// them during crash recovery, so that it can restore the committed ones.
 	Tails() *Tails
 }
 
@@ -33,7 +34,8 @@ func (l *segmentLog) Stage(batches []byte) error {
 	}
 	info, err := l.parseAppend(batches, AppendOptions{})
 	if err == nil && (info.Batches == 0 || info.End-l.End() > math.MaxInt32) {
-		// Also reject a gap of 2^31 offsets: it needs a new segment that Unstage could not remove.
+		// Reject an empty input, and batches that end 2^31 or more offsets above the log end. Such a
+		// gap requires a new segment that could not be removed if the batches were discarded.
 		err = ErrOffsetOutOfRange
 	}
 	if err != nil {

@@ -29,17 +29,19 @@ import (
 // fields that announce an operation, such as truncateTo and restartAt. They are synced before the
 // operation begins, so that recovery can complete it.
 type logState struct {
-	sequence        uint64
-	key             messages.PartitionKey
-	logStart        int64
-	recoveryPoint   int64
-	indexCheckpoint int64         // indexes, epochs and a producer snapshot are durable up to here
-	truncateTo      int64         // target of a Truncate in progress, or NoOffset
-	restartAt       int64         // target of a RestartAt in progress, or NoOffset
+	sequence      uint64
+	key           messages.PartitionKey
+	logStart      int64
+	recoveryPoint int64
+	// indexCheckpoint is the offset up to which the indexes, the leader epochs and a producer
+	// snapshot are durable.
+	indexCheckpoint int64
+	truncateTo      int64         // offset of an unfinished Truncate call, or NoOffset
+	restartAt       int64         // offset of an unfinished RestartAt call, or NoOffset
 	cleanedTo       int64         // first dirty offset for compaction
 	purgedTo        int64         // compaction may have removed tombstones and transaction markers below this offset
 	cleaningTo      int64         // end offset of an unfinished compaction pass, which may already have replaced segments; 0 if none
-	active          segmentRecord // the flushed part of the active segment
+	active          segmentRecord // base offset, size and checksums of the active segment's flushed part
 }
 
 const (

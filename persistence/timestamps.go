@@ -114,7 +114,8 @@ func (l *segmentLog) firstRecord(v segView, f File, startPos, logStart int64, wa
 	}
 	for next := v.base; ; {
 		h, at, err := sc.next(true)
-		// Check offsets, except for a first batch that was already checked against the index.
+		// Check the batch's offsets against the previous batch. If the scan started in the middle of
+		// the segment, skip its first batch, which the index lookup has already validated.
 		if err == nil && (at > startPos || at == 0) {
 			err = v.checkOffsets(h, boundary{pos: at, next: next})
 		}

@@ -66,7 +66,8 @@ type truncationPoint struct {
 }
 
 func (l *segmentLog) truncateLocked(offset int64) (Truncation, error) {
-	// The remaining batches must be durable before the epoch checkpoint that refers to them.
+	// Flush first. The truncation rewrites the leader epoch checkpoint file, which must not refer to
+	// batches that a crash could still lose.
 	if err := l.flushLocked(flushAll, nil); err != nil {
 		return Truncation{}, err
 	}

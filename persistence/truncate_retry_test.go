@@ -132,7 +132,8 @@ func (f *truncationFixture) runWithWriteLimit(t *testing.T, c removalCase, write
 		require.NoError(t, err, "after %d writes", writes)
 	}
 	f.limitWrites(-1)
-	// Skip a retry after a reopen: recovery may have done the removal, so the retry reports less.
+	// Do not compare the result if the operation was retried after reopening the log. Recovery may
+	// have completed the removal, in which case the retry reports fewer removed records.
 	if !reopen || !failed {
 		require.Equal(t, want, result, "after %d writes", writes)
 	}

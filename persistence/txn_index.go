@@ -67,7 +67,8 @@ func (l *segmentLog) findAbortedTxns(segs []*segment, from, to int64) ([]Aborted
 func (v segView) readAbortedTxns() ([]AbortedTxn, error) {
 	b, err := v.txn.read(0, v.txn.entryCount())
 	if err != nil {
-		// The caller then rebuilds the index, which reports the error if the disk has really failed.
+		// Report any read error as a bad index. The caller then rebuilds the index, and the rebuild
+		// fails if the disk is really broken.
 		return nil, errBadIndex
 	}
 	out := make([]AbortedTxn, 0, v.txn.entryCount())
@@ -95,7 +96,9 @@ func (l *segmentLog) rebuildTxnIndex(s *segment) error {
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
 	if !l.hasSegment(s) {
-		return nil // the segment was removed, and a new one may be using its file name
+		// The segment was removed. Do not rebuild its index, because a new segment may be using the
+		// same file name.
+		return nil
 	}
 	if err := l.verifyBeforeRebuild(s); err != nil {
 		return err

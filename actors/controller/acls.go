@@ -65,7 +65,9 @@ func (p *plan) applyACLSync(c messages.FollowACLs) error {
 		switch {
 		case existing == nil && !ch.Gone:
 			p.addRecords(metadata.ACLRecord(metadata.StoredACL{ACL: ch.ACL, ID: p.env.newID(), Mirrors: []string{c.Mirror}}))
-		case existing == nil || len(existing.Mirrors) == 0 || owned != ch.Gone: // nothing to do: the ACL is up to date, or an operator created it
+		case existing == nil || len(existing.Mirrors) == 0 || owned != ch.Gone:
+			// Nothing changes. Either the mirror's addition or removal has already been made, or
+			// the ACL lists no mirrors, which means that an operator created it.
 		case !ch.Gone:
 			p.setACLOwners(existing, append(slices.Clone(existing.Mirrors), c.Mirror))
 		case len(existing.Mirrors) == 1:

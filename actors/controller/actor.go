@@ -49,8 +49,10 @@ type (
 
 // appendJob is one append to the metadata log.
 type appendJob struct {
-	number  uint64
-	claim   int32 // if not 0, first become the metadata log's leader in this controller epoch
+	number uint64
+	// claim is 0 or a controller epoch. If it is set, this node first becomes the metadata log's
+	// leader in that epoch.
+	claim   int32
 	changes []metadata.Change
 }
 
@@ -199,7 +201,9 @@ func (a *controllerActor) onAppended(m appendResult) {
 	if m.err != nil {
 		a.state = stateStandby
 		a.failInFlight(m.err)
-		a.processPending() // on a multi-node cluster, rejects queued commands so that callers retry elsewhere
+		// This node is no longer the controller. In a multi-node cluster, processPending therefore
+		// rejects the queued commands, and their callers retry on another node.
+		a.processPending()
 		if claiming && errors.Is(m.err, messages.ErrFencedLeaderEpoch) {
 			a.fencedEpoch = a.epoch
 		}
@@ -238,7 +242,9 @@ func (a *controllerActor) failInFlight(err error) {
 	case errors.Is(err, metadata.ErrStale):
 		err = fmt.Errorf("%w: another node has claimed the metadata log", messages.ErrNotController)
 	case errors.Is(err, messages.ErrTimedOut), errors.Is(err, metadata.ErrMissed):
-		err = fmt.Errorf("%w: %s", messages.ErrTimedOut, err.Error()) // do not wrap err: clients would take its ErrNotLeader to refer to their own topic
+		// Include only err's text. If err were wrapped, a client could get ErrNotLeader and assume
+		// that it refers to the client's topic instead of the metadata log.
+		err = fmt.Errorf("%w: %s", messages.ErrTimedOut, err.Error())
 	case errors.Is(err, messages.ErrNotLeader): // the append was rejected, so a retry is safe
 		err = fmt.Errorf("%w: %w", messages.ErrNotController, err)
 	default:

@@ -94,7 +94,9 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 		return err
 	}
 	if cmd.Internal && len(r.undecryptable) > 0 {
-		maps.Copy(updated, r.undecryptable) // an internal change, such as storing the source's cluster id, must not drop these secrets
+		// Keep the secrets that this node cannot decrypt. A change that Kagami makes itself, such
+		// as storing the source's cluster id, must not delete them.
+		maps.Copy(updated, r.undecryptable)
 	} else if err := r.validateValues(updated); err != nil {
 		return err
 	}
@@ -105,7 +107,9 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	}
 	if c.Type == messages.ResourceClusterMirror && !cmd.Internal {
 		clearSourceIDIfConnectionChanged(r.old, updated)
-		if _, ok := updated[config.MirrorTopicsHistory]; ok { // mirror.topics.history lists earlier start and stop patterns; drop those that were removed
+		// mirror.topics.history lists the patterns of earlier start and stop requests. Drop the
+		// patterns that this change has removed from the mirror's include and exclude lists.
+		if _, ok := updated[config.MirrorTopicsHistory]; ok {
 			updated[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(updated).History)
 		}
 	}

@@ -105,7 +105,8 @@ func TestInternalConfigChangesTrackCopiedKeysAndSourceID(t *testing.T) {
 		c.Internal = true
 		return w.run(c)
 	}
-	// The topic records which configs were copied from the source.
+	// The topic lists the configs that were copied from the source, which are those set by internal
+	// commands. flush.ms is set by a user, so it is not listed.
 	w.mustRun(alter(messages.ResourceTopic, "t", set("flush.ms", "1")...))
 	requireItemErrors(t, internal(messages.ResourceTopic, "t", set("retention.ms", "5", "cleanup.policy", "compact")...), nil)
 	if got := w.topicConfig("t", config.MirrorCopiedConfigs); got != "cleanup.policy,retention.ms" {

@@ -111,10 +111,11 @@ func (o Options) Validate() error {
 // the actor appends one atomic batch of metadata records per command. It is safe for concurrent
 // use.
 type Controller struct {
-	opts    Options
-	root    *actor.RootContext
-	pid     *actor.PID
-	credits chan struct{} // semaphore with one slot per command in progress
+	opts Options
+	root *actor.RootContext
+	pid  *actor.PID
+	// credits is a semaphore that limits the commands in progress to CommandsMax.
+	credits chan struct{}
 	closing atomic.Bool
 	closed  chan struct{} // closed when Close has finished
 	claimed chan struct{} // closed when this node first becomes the active controller

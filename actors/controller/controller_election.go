@@ -45,7 +45,9 @@ func (a *controllerActor) onElectionTick() {
 	case stateClaiming:
 	case stateAppending:
 		if deposed() {
-			a.rejectPending() // the append in flight is expected to fail, so reject queued commands without waiting for it
+			// This node has lost the controller role, so its append in flight is expected to fail.
+			// Reject the queued commands without waiting for that failure.
+			a.rejectPending()
 		}
 	case stateActive:
 		if !deposed() {

@@ -32,7 +32,9 @@ type sharedLog struct {
 }
 
 type sharedEntry struct {
-	records []metadata.Record // nil if a deposed controller wrote the entry, so that nodes ignore it
+	// records is nil if the writer had already been replaced as controller. Nodes ignore such an
+	// entry.
+	records []metadata.Record
 }
 
 func newSharedLog() *sharedLog {
@@ -172,7 +174,9 @@ type controllers struct {
 
 func startControllers(t *testing.T, first messages.NodeID, ids ...messages.NodeID) *controllers {
 	t.Helper()
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // runs last, so that protoactor's dead letter timer can expire
+	// This cleanup runs last. It advances the fake clock, so that the timer goroutine that
+	// protoactor starts for an undeliverable message exits before the test ends.
+	t.Cleanup(func() { time.Sleep(time.Minute) })
 	cs := &controllers{t: t, log: newSharedLog(), views: map[messages.NodeID]*sharedView{}, nodes: map[messages.NodeID]*Controller{}, candidate: first}
 	for _, id := range ids {
 		v := cs.log.view(id)

@@ -110,9 +110,11 @@ type plan struct {
 	items   []messages.Item
 	err     error
 
-	newTopics     map[string]struct{}           // names of the topics that this command creates
-	newIDs        map[messages.TopicID]struct{} // ids of the topics that this command creates
-	collisionKeys map[string]string             // topic names by collisionKey; built on first use
+	newTopics map[string]struct{}           // names of the topics that this command creates
+	newIDs    map[messages.TopicID]struct{} // ids of the topics that this command creates
+	// collisionKeys maps each topic name with '.' replaced by '_' to the real name, to find names
+	// that would collide in metrics. It is built on first use.
+	collisionKeys map[string]string
 	broker        *config.Values
 	nodes         *racks.Layout // built on first use
 	loads         *leaderLoads  // leader counts per node, including partitions that this command creates; built on first use

@@ -19,7 +19,8 @@ import (
 type leaderLoads struct {
 	class map[string]map[messages.NodeID]int
 	topic map[messages.TopicID]map[messages.NodeID]int
-	total map[string]int // number of partitions in each loadClass
+	// total counts the partitions of each loadClass: one internal topic, or all user topics.
+	total map[string]int
 }
 
 // loadClass returns the name of the group of topics over which the given topic's leaders are

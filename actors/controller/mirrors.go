@@ -128,7 +128,9 @@ func (p *plan) storeStartOptions(topic string, c messages.StartMirrorTopics) {
 		forced = "true"
 	}
 	p.updateTopicConfig(topic, config.MirrorStartForced, forced)
-	if p.img.Topic(topic) != nil { // the principal is logged with a truncation, which only an existing topic can need
+	// Store who requested the start, so that a log truncation can be attributed to that user. A new
+	// topic has nothing to truncate, so it needs no principal.
+	if p.img.Topic(topic) != nil {
 		p.updateTopicConfig(topic, config.MirrorStartPrincipal, c.Principal)
 	}
 	p.storeLastMirrorEpochs(topic, c.LastEpochs)
@@ -212,8 +214,9 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	s.changed[topic] = d
 	value := messages.FormatMirrorName(s.mirror, d)
 	s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorName, &value)
-	// From here on the mirror decides whether the topic is writable. A write fence that remained
-	// from a switchover would block the first write after the next failover.
+	// A switchover sets mirror.write.fence to make a topic reject produce requests. Remove that
+	// config, because a mirror topic is read-only anyway, and the config would keep the topic
+	// read-only after the next failover.
 	if t := s.plan.img.Topic(topic); t != nil && t.Configs[config.MirrorWriteFence] != "" {
 		s.plan.setConfig(messages.ResourceTopic, topic, config.MirrorWriteFence, nil)
 	}

@@ -43,7 +43,9 @@ func (p *plan) unregisterNode(c messages.UnregisterNode) error {
 	r := wire.NewPtrUnregisterNodeRecord()
 	r.NodeID = int32(c.ID)
 	p.addRecords(r)
-	if p.img.Cordoned(c.ID) { // clear the cordon, because a new node may reuse the ID
+	// A cordoned node gets no new replicas. Clear that setting, because a new node may reuse the
+	// ID.
+	if p.img.Cordoned(c.ID) {
 		p.setConfig(messages.ResourceBroker, fmt.Sprint(int32(c.ID)), config.CordonedLogDirs, nil)
 	}
 	return nil

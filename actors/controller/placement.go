@@ -15,14 +15,16 @@ import (
 // placement holds the state of one PlaceLeaders command: the health of the nodes and how many more
 // changes the command may make.
 type placement struct {
-	layout         racks.Layout
-	live           map[messages.NodeID]bool
-	behind         map[messages.NodeID]map[messages.PartitionKey]bool
-	lagging        map[messages.NodeID]bool
-	registered     map[messages.NodeID]bool // nodes that are registered in the metadata; nil means all
-	loads          *leaderLoads             // leader counts per node; nil if rebalancing is not possible (see canRebalance)
-	rebalancesLeft int                      // how many more leaderships may move away from healthy leaders
-	changesLeft    int                      // how many more partitions this command may change
+	layout     racks.Layout
+	live       map[messages.NodeID]bool
+	behind     map[messages.NodeID]map[messages.PartitionKey]bool
+	lagging    map[messages.NodeID]bool
+	registered map[messages.NodeID]bool // nodes that are registered in the metadata; nil means all
+	loads      *leaderLoads             // leader counts per node; nil if rebalancing is not possible (see canRebalance)
+	// rebalancesLeft is how many more partitions this command may take from healthy leaders in
+	// order to balance the load.
+	rebalancesLeft int
+	changesLeft    int // how many more partitions this command may change
 }
 
 // PlacementDue reports whether cmd would move any partition leader or replica. The node id and

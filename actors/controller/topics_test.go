@@ -189,7 +189,9 @@ func TestBumpRaisesLeaderEpochAboveMinimum(t *testing.T) {
 	if out.Items[2].Name != "" || out.Items[0].Name != "t" {
 		t.Fatalf("names %+v", out.Items)
 	}
-	w.mustRun(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(0, 5), bump(0, 5)}}) // a bump increments the epoch even if it already exceeds the minimum
+	// Each bump increments the leader epoch, even though the epoch already exceeds the requested
+	// minimum of 5.
+	w.mustRun(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(0, 5), bump(0, 5)}})
 	parts := w.img.Topic("t").Partitions
 	if parts[0].LeaderEpoch != 13 || parts[0].PartitionEpoch != 3 || parts[1].LeaderEpoch != 1 || parts[2].LeaderEpoch != math.MaxInt32 || parts[0].Leader != 1 {
 		t.Fatalf("%+v", parts)

@@ -88,8 +88,10 @@ type Read struct {
 
 // ReadResult is the stored state of one partition.
 type ReadResult struct {
-	State  messages.PartitionState
-	Ticket int64 // changes whenever the coordinator reloads its log; pass it in later writes
+	State messages.PartitionState
+	// Ticket changes whenever the coordinator reloads its log. The reader sends it with later
+	// writes, so that the coordinator can reject writes that are based on a read before the reload.
+	Ticket int64
 }
 
 // ReadStates sends one ReadMirrorStates request. It returns the states of the partitions that could

@@ -17,7 +17,9 @@ import (
 // Additional headers of __mirror_state records. They carry what a replay needs beyond the keys and
 // values, whose format KIP-1279 fixes.
 const (
-	headerWriter   = "writer"        // "epoch=N number=N" of the last accepted write, used for fencing
+	// headerWriter has the leader epoch and sequence number of the last accepted write, as "epoch=N
+	// number=N". The coordinator rejects writes that are older.
+	headerWriter   = "writer"
 	headerHold     = "hold"          // why automatic retries are suspended; see messages.Hold
 	headerCreated  = "topic-created" // offset in the metadata log at which the topic was created
 	headerProgress = "progress"      // how far the partition has been mirrored, and when; see formatProgress

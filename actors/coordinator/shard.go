@@ -86,7 +86,9 @@ func (s *shardActor) Receive(c actor.Context) {
 }
 
 func (s *shardActor) replay(ctx context.Context, end int64) (*mirrorstate.Shard, error) {
-	core := mirrorstate.NewShard(s.clock.Now().UnixNano()) // the time is a unique id (ticket); writes that follow a read before this replay are rejected
+	// The current time serves as a unique id (ticket) of this replay. Reads return the ticket and
+	// writes send it back, so a write that is based on a read before this replay is rejected.
+	core := mirrorstate.NewShard(s.clock.Now().UnixNano())
 	return core, s.ReplayRecords(ctx, end, func(rec batch.Record) error {
 		r, err := DecodeStateRecord(rec)
 		if err != nil {

@@ -147,12 +147,14 @@ type mirrorActor struct {
 	baseLog      *zap.Logger // logger without the mirror's name, for package fetch, which adds the name itself
 	workers      *sync.WaitGroup
 
-	ctx         context.Context //nolint:containedctx // canceled when the actor stops
-	cancel      context.CancelFunc
-	configs     map[string]string // mirror configs with which the current source connection was created
-	connection  int64             // id of the current source connection; results from earlier connections are dropped
-	sequence    *atomic.Int64     // source of unique ids; survives actor restarts
-	connCtx     context.Context   //nolint:containedctx // canceled when the mirror reconnects
+	ctx        context.Context //nolint:containedctx // canceled when the actor stops
+	cancel     context.CancelFunc
+	configs    map[string]string // mirror configs with which the current source connection was created
+	connection int64             // id of the current source connection; results from earlier connections are dropped
+	// sequence generates ids for connections, fetchers and requests. It outlives the actor, so ids
+	// stay unique across actor restarts.
+	sequence    *atomic.Int64
+	connCtx     context.Context //nolint:containedctx // canceled when the mirror reconnects
 	cancelConn  context.CancelFunc
 	source      *fetch.Source
 	syncSource  *fetch.Source // separate connection, so that slow config and ACL requests do not delay refreshes
@@ -161,8 +163,10 @@ type mirrorActor struct {
 	connErr     error // error from creating the source clients, or nil
 
 	refreshState taskState
-	cycle        int64        // sequence number of the most recently started metadata refresh
-	refreshWait  []*actor.PID // callers waiting for the running refresh; refreshNext waits for the following one
+	cycle        int64 // sequence number of the most recently started metadata refresh
+	// refreshWait has the callers that wait for the running metadata refresh. refreshNext has those
+	// that wait for the refresh after it.
+	refreshWait  []*actor.PID
 	refreshNext  []*actor.PID
 	lastRefresh  time.Time
 	lastError    error
@@ -172,11 +176,13 @@ type mirrorActor struct {
 	stopTimer    func() bool
 	lookupWait   []*actor.PID
 	lookupNext   []*actor.PID
-	oneWay       bool // the source does not support KIP-1279, and that has been logged
-	syncState    taskState
-	syncBegun    time.Time // when the latest config and ACL sync started
-	syncCycle    int64     // number of the metadata refresh that started the running config and ACL sync
-	logged       *logOnce  // suppresses repeated sync warnings
+	// oneWay is set once the actor has logged that the source does not support KIP-1279, so that
+	// the message is not repeated.
+	oneWay    bool
+	syncState taskState
+	syncBegun time.Time // when the latest config and ACL sync started
+	syncCycle int64     // number of the metadata refresh that started the running config and ACL sync
+	logged    *logOnce  // suppresses repeated sync warnings
 
 	fetchers      map[fetcher.Key]*fetcherChild // running fetchers, to which partitions can be assigned
 	children      map[int64]*fetcherChild       // all fetchers by id, including those that are stopping
@@ -192,7 +198,8 @@ func (m *mirrorActor) Receive(c actor.Context) {
 		m.syncState.request()
 		m.connect()
 		m.refresh(c, "start")
-		// If this is a restart, the old fetchers are gone, so tell the partitions to request new ones.
+		// If this actor has just been restarted, its old fetchers are gone. Tell the partition
+		// actors to request fetching again.
 		m.listener.Reconnect(m.name)
 	case *actor.Stopping, *actor.Restarting:
 		m.close(c)

@@ -26,8 +26,10 @@ var errSuperseded = errors.New("superseded by a newer request for the partition"
 type waitingFetch struct {
 	req     fetchRequest
 	replyTo *actor.PID
-	cycle   int64 // number of the last metadata refresh that the request waits for before it fails
-	since   time.Time
+	// cycle is the sequence number of the first metadata refresh that starts after the request. The
+	// request fails if the source leader is still unknown after that refresh.
+	cycle int64
+	since time.Time
 }
 
 // waitExpired is the timer message for waiting fetch requests.
@@ -103,7 +105,9 @@ func (m *mirrorActor) expireWaiting(c actor.Context) {
 	m.stopWaitTimer = nil
 	now := m.clock.Now()
 	for tp, h := range m.waiting {
-		if now.Sub(h.since) < fetchWaitMax/2 { // all requests share one timer, so the deadline is approximate
+		// All waiting requests share one timer, so the deadline is approximate: when the timer
+		// fires, a request expires if it has waited for at least half of fetchWaitMax.
+		if now.Sub(h.since) < fetchWaitMax/2 {
 			continue
 		}
 		if w, ok := m.resolveTarget(h.req, h.replyTo); ok && m.checkCanFetch() == nil {
@@ -187,8 +191,9 @@ func (m *mirrorActor) rebalanceFetchers(c actor.Context) {
 			continue
 		}
 		w := fetchTarget{req: p.target.req, leader: p.target.leader, id: p.target.id}
-		// Switch to the leader in the source's metadata, unless its epoch is lower than the one in use.
-		// Accept a lower epoch only if it persists (see epochRegressed).
+		// Switch to the leader that the source's metadata names. If that leader's epoch is lower
+		// than the one in use, the metadata may be stale, so switch only after the source has
+		// reported a lower epoch for a whole refresh interval.
 		if l, id, known := view.Leader(tp); known && (l.Epoch >= w.leader.Epoch || m.epochRegressed(p, view.At)) {
 			w.leader, w.id, p.regressedSince = l, id, time.Time{}
 		}

@@ -75,7 +75,9 @@ func (m *mirrorActor) assignToFetcher(c actor.Context, w fetchTarget) {
 		p.next = &w
 		return
 	}
-	child := m.fetcherFor(c, tp, w.leader) // if the broker's address changed, this stops the old fetcher and may change p.state
+	// If the source broker's address has changed, fetcherFor stops the old fetcher. That can change
+	// p.state, so the switch below checks for stateRemoving again.
+	child := m.fetcherFor(c, tp, w.leader)
 	switch {
 	case p == nil:
 		p = &assignment{child: child}
@@ -243,7 +245,9 @@ func (m *mirrorActor) retireFetcher(c actor.Context, child *fetcherChild, reassi
 		}
 		w := p.target
 		if reassign {
-			p.target.replyTo, p.next = nil, &w // the caller keeps waiting, now for the new fetcher
+			// Move the request to p.next without replying. The caller gets its reply once the
+			// partition has been added to a new fetcher.
+			p.target.replyTo, p.next = nil, &w
 		} else {
 			m.reply(c, w.replyTo, errSuperseded)
 			p.target.replyTo = nil

@@ -151,9 +151,9 @@ func (r refresher) checkClusterID(ctx context.Context, mi *metadata.Mirror, id, 
 	if wrongCluster := checkSourceIdentity(r.mirror, known, id, own); wrongCluster != nil || id == "" || known == id {
 		return wrongCluster, nil
 	}
-	// The operator may be changing the connection settings at the same time. The Expect field makes
-	// the controller reject the write in that case, so the old source's id is not stored for the new
-	// source.
+	// The operator may be pointing the mirror at another source at the same time. Expect makes the
+	// controller reject this write if the connection settings have changed, so that the old
+	// source's cluster id is not stored for the new source.
 	out := r.host.Submit(ctx, r.who, messages.AlterConfigs{Internal: true, Expect: r.connection, Resources: []messages.ResourceChange{{
 		Type: messages.ResourceClusterMirror, Name: r.mirror,
 		Changes: []messages.ConfigChange{{Name: config.MirrorSourceClusterID, Op: messages.ConfigSet, Value: &id}},

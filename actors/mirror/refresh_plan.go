@@ -51,9 +51,11 @@ type refreshPlan struct {
 	excluded   []messages.MirrorTopic // active topics that match an exclude pattern
 	discovered []messages.MirrorTopic
 	faults     []topicFault
-	healthy    []string // topics that still exist on the source with the same id and at least as many partitions as here
-	bumps      []messages.EpochBump
-	conflicts  []string // source topics skipped because a local topic has the same name
+	// healthy lists the topics that still exist on the source, with the same topic id and at least
+	// as many partitions as the local topic.
+	healthy   []string
+	bumps     []messages.EpochBump
+	conflicts []string // source topics skipped because a local topic has the same name
 }
 
 // planRefresh compares source and local metadata. Every node detects deleted and recreated topics.

@@ -134,12 +134,14 @@ func (m *mirrorActor) minSyncInterval() time.Duration {
 // syncer holds the inputs of a single sync run.
 type syncer struct {
 	refresher
-	listed       []fetch.SourceGroup // cached list of the source's groups
-	round        *offsetRound        // statistics of the running group offset sync; nil when syncing configs or ACLs
-	peers        Peers
-	wall         clock.Clock
-	view         *SourceView
-	healthy      map[string]struct{} // topics that the latest metadata refresh found intact on the source; only these are synced
+	listed []fetch.SourceGroup // cached list of the source's groups
+	round  *offsetRound        // statistics of the running group offset sync; nil when syncing configs or ACLs
+	peers  Peers
+	wall   clock.Clock
+	view   *SourceView
+	// healthy has the topics that the latest metadata refresh found on the source, neither deleted
+	// nor recreated. Only these topics are synced.
+	healthy      map[string]struct{}
 	logged       *logOnce
 	countFailure func(SyncTask)
 

@@ -161,10 +161,9 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
 		delete(now, key)
 	}
-	// Clear the flag that marks the topic as awaiting its first config sync, unless the source's
-	// retention and compaction settings are still unknown. They are also unknown if the source
-	// topic is itself a mirror topic with this flag, because such a topic reports only broker
-	// defaults.
+	// Clear the flag that marks the topic as awaiting its first config sync, but only if the
+	// source's retention and compaction settings are known. They are not known if the source topic
+	// is itself a mirror topic that has this flag, because it then reports only broker defaults.
 	if configsPending(t.Configs) && cleanupKnown && !configsPending(read.Overrides) {
 		changes = append(changes, messages.ConfigChange{Name: config.MirrorConfigsPending, Op: messages.ConfigDelete})
 	}

@@ -55,8 +55,12 @@ type offsetSync struct {
 
 // offsetFreshness records when group offsets were last synced without errors. It is immutable.
 type offsetFreshness struct {
-	mirror time.Time            // when the last successful sync started; initially, when this node became the coordinator
-	topics map[string]time.Time // for each topic, when the last successful sync that skipped none of its partitions started
+	// mirror is the start time of the mirror's last successful offset sync. Before the first sync,
+	// it is the time at which this node became the mirror's coordinator.
+	mirror time.Time
+	// topics has, for each topic, the start time of the last successful offset sync that included
+	// all of the topic's partitions.
+	topics map[string]time.Time
 	// current has the topics whose offsets the last successful sync copied in full, rather than
 	// skipping them or copying them while a partition was still catching up.
 	current map[string]bool

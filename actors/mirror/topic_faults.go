@@ -14,8 +14,10 @@ import (
 // suspect tracks a topic that the source may have deleted or recreated, or may itself be mirroring
 // (a mirror loop). The topic is tracked until a metadata refresh confirms or refutes the suspicion.
 type suspect struct {
-	clearableFrom int64 // number of the first metadata refresh that is recent enough to declare the topic healthy
-	loop          bool  // if set, refreshes also check whether the source is itself mirroring the topic
+	// clearableFrom is the sequence number of the first metadata refresh that may declare the topic
+	// healthy. Earlier refreshes may have read the source's metadata before the problem arose.
+	clearableFrom int64
+	loop          bool // if set, refreshes also check whether the source is itself mirroring the topic
 }
 
 // recordSuspectedFault notes that a topic may have been recreated on the source, or that the source
@@ -51,7 +53,9 @@ func (m *mirrorActor) reportFaults(r refreshResult) map[string]struct{} {
 	for _, f := range r.faults {
 		m.listener.TopicFault(m.name, f.topic, f.hold, f.text)
 		if s := m.suspects[f.topic]; !s.loop {
-			delete(m.suspects, f.topic) // no need to track the topic, because every refresh checks for deletion and recreation
+			// The suspicion is confirmed, so forget it. Every refresh checks for deleted and
+			// recreated topics anyway. Only the check for a mirror loop needs the entry.
+			delete(m.suspects, f.topic)
 		}
 	}
 	healthy := make(map[string]struct{}, len(r.healthy))

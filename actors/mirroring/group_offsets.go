@@ -72,7 +72,10 @@ func (n *Node) partitionRanges(q *pb.PartitionRangesQuery) *pb.PartitionRanges {
 			if err != nil {
 				continue
 			}
-			behind := h.Health(now).Protection(limits).Level != protection.Protected // read before the log end, which only grows
+			// Check whether the partition lags before reading its log end offset. In the opposite
+			// order, the partition could catch up in between, and an outdated end offset would be
+			// reported as current.
+			behind := h.Health(now).Protection(limits).Level != protection.Protected
 			log := r.Log()
 			start, endOffset := log.LogStart(), log.End()
 			out.Ranges = append(out.Ranges, &pb.PartitionRange{

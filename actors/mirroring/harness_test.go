@@ -39,7 +39,7 @@ import (
 func TestMain(m *testing.M) {
 	// These tests mostly wait for timers, so run more of them at once than there are cores.
 	_ = flag.Set("test.parallel", "6")
-	// protoactor keeps a goroutine alive for a second after each dead letter.
+	// Ignore the goroutine that protoactor keeps for a second after each undeliverable message.
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/asynkron/protoactor-go/actor.NewDeadLetter.NewThrottle.func4.1"))
 }
 

@@ -24,8 +24,10 @@ type MirrorHealth struct {
 	// SourceUp means that the source has recently reported the offsets of at least one of the
 	// partitions.
 	SourceUp bool
-	RPO      time.Duration // longest time since any partition was last known to be caught up (recovery point objective)
-	Stalled  int32
+	// RPO (recovery point objective) is the time since a partition was last known to be caught up
+	// with the source. It is the maximum over the partitions.
+	RPO     time.Duration
+	Stalled int32
 	// Problem describes one unhealthy partition, preferring a stalled partition. It is empty if all
 	// partitions are healthy.
 	Problem string

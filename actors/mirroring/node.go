@@ -234,7 +234,9 @@ func (n *Node) Conflicts(mirrorName string) []string {
 	}
 	return slices.DeleteFunc(slices.Clone(view.Conflicts), func(name string) bool {
 		t := image.Topic(name)
-		return t == nil || t.Mirror == mirrorName // since the last refresh, the local topic was deleted or joined the mirror
+		// Drop conflicts that were resolved after the last metadata refresh: the local topic was
+		// deleted, or it is now part of this mirror.
+		return t == nil || t.Mirror == mirrorName
 	})
 }
 
@@ -248,7 +250,9 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 		image := n.config.Store.Image()
 		t := image.Topic(tp.Topic)
 		if t == nil {
-			return fsm.Convergence{Assigned: 2, MinInSync: 2} // the topic was deleted, so report counts that never let mirroring start
+			// The topic was deleted. Report that none of two required replicas has truncated, so
+			// that the partition keeps waiting and does not start mirroring.
+			return fsm.Convergence{Assigned: 2, MinInSync: 2}
 		}
 		part, ok := t.Partition(tp.Partition)
 		r, err := n.config.Replicas.Get(tp)
@@ -257,7 +261,9 @@ func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, wai
 		}
 		broker := config.BrokerMap(image.BrokerConfig(n.config.Node), n.config.Static)
 		values := config.TopicValues(t.Configs, broker)
-		position := r.State().Generation // the truncation's position in the stream that replicates the partition
+		// The generation is the position of the leader's truncation in the journal. A replica has
+		// truncated once it has applied the journal up to that position.
+		position := r.State().Generation
 		return partition.ConvergenceView{
 			LagMax:   time.Duration(config.BrokerValues(broker, nil).Int64(config.ReplicaLagMax)) * time.Millisecond,
 			Replicas: part.Established(), MinInSync: values.Int(config.MinInsyncReplicas), Unclean: values.Bool(config.MirrorSupportUncleanElection), Waited: waited,

@@ -113,7 +113,9 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			check.Err = fmt.Errorf("%w: %w", messages.ErrInvalidRequest, loop)
 			continue
 		}
-		if t == nil { // new topic: copy the source's last mirror epochs, because lower ones here would indicate a failback
+		// The topic does not exist here yet. Give it the source's last mirror epochs as its own.
+		// Otherwise the source's higher epochs would later be mistaken for the sign of a failback.
+		if t == nil {
 			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax))
 			continue
 		}

@@ -253,7 +253,8 @@ func TestFirstFetchWaitsForTheSourcesConfigs(t *testing.T) {
 	src.Update(func(s *stub.State) { s.NewTopic("u", messages.TopicID{9}, 1).Partitions[0].Fill(5) })
 	n := startNode(t, t.TempDir())
 	n.createMirror(src)
-	for _, topic := range []string{"t", "u"} { // "u" needs a second config sync immediately after the one for "t"
+	// Starting "u" requires another config sync immediately after the sync for "t".
+	for _, topic := range []string{"t", "u"} {
 		n.startTopics(src, topic)
 		require.NotContains(t, n.store.Image().Topic(topic).Configs, config.MirrorConfigsPending, topic)
 	}

@@ -57,8 +57,12 @@ type (
 	jobResult struct {
 		incarnation, number int64
 		in                  fsm.Input
-		opened              uint32                 // if the job made the log writable, the id of that request (job.openWork); otherwise 0
-		finished            persistence.Truncation // any earlier truncation that failed on a full disk and has since completed
+		// opened is 0 unless the job made the log writable. It is then the id of the state
+		// machine's request to allow client writes.
+		opened uint32
+		// finished describes an earlier truncation that failed on a full disk and that the replica
+		// has since completed. It is the zero value if there is none.
+		finished persistence.Truncation
 	}
 	proactiveBumpDone struct{ incarnation int64 }
 	// recoverRequest retries a FAILED partition. The buffered reply channel receives whether the
@@ -113,7 +117,9 @@ type partitionActor struct {
 type job struct {
 	mustFinish bool // if set, the job still runs when the state machine cancels its work
 	openWork   uint32
-	readNumber int64 // if not 0, the coordinator read that led to this job; a newer read makes the job's result stale
+	// readNumber, if not 0, identifies the read of the partition's stored state that led to this
+	// job. The job's result is dropped if a newer read has been started since.
+	readNumber int64
 	run        func(ctx context.Context) fsm.Input
 
 	output fsm.Output // the state machine output that this job carries out, if any

@@ -29,9 +29,11 @@ const (
 	backoffMin            = 100 * time.Millisecond
 	backoffMax            = 5 * time.Second
 	backoffMaxWhileMoving = 200 * time.Millisecond
-	stateRequestTimeout   = 10 * time.Second // must exceed the time that the mirror coordinator allows for an append
-	bumpRequestTimeout    = 15 * time.Second
-	bumpLinger            = 5 * time.Millisecond
+	// stateRequestTimeout limits one request to the mirror coordinator. It must exceed the
+	// coordinator's own timeout for an append to __mirror_state.
+	stateRequestTimeout = 10 * time.Second
+	bumpRequestTimeout  = 15 * time.Second
+	bumpLinger          = 5 * time.Millisecond
 )
 
 // Messages to the batcher.

@@ -75,9 +75,11 @@ type Handle struct {
 	Mirror         string
 	Key            messages.PartitionKey
 
-	pid      *actor.PID
-	replica  Replica
-	term     uint64 // the replica's LeadershipVersion when the actor started
+	pid     *actor.PID
+	replica Replica
+	// term is the number of times that this node had gained or lost the partition's leadership when
+	// the actor started. The actor is stopped when that number changes.
+	term     uint64
 	assigned atomic.Pointer[assignment]
 	status   atomic.Pointer[Status]
 	lag      *fetch.Lag

@@ -117,7 +117,8 @@ func (m *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTab
 // newer.
 func (w worker) restoreProgress(stored messages.PartitionState) {
 	w.lag.Restore(stored.Progress)
-	if stored.State != messages.StateStopped { // a STOPPED partition's stored progress is final, so the table is not consulted
+	// For a STOPPED partition, the coordinator's value is final, so this node's table is ignored.
+	if stored.State != messages.StateStopped {
 		w.lag.Restore((*w.manager.progress.Load())[w.key])
 	}
 }
@@ -151,9 +152,12 @@ func (w worker) reconcileProgress(endOffset int64) {
 	s := w.lag.Snapshot()
 	known := s.Progress
 	switch {
-	case s.Lag >= 0: // a running fetcher keeps the progress up to date
+	case s.Lag >= 0:
+		// The lag is known, so a fetcher is running, and it updates the progress itself.
 		return
-	case known.StoppedAt != 0 && endOffset >= known.LocalWritesFrom: // nothing was mirrored since the last stop
+	case known.StoppedAt != 0 && endOffset >= known.LocalWritesFrom:
+		// The partition was stopped, and the log still has every record that was mirrored before
+		// the stop. Later records were written by clients and do not change the progress.
 		return
 	case known.StoppedAt == 0 && endOffset == known.End:
 		return

@@ -192,7 +192,8 @@ func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
 	c.partitions.Apply(d.New, d.Topics)
 	wait.await("all stopped", func() bool { return c.countInState(messages.StateStopped) == many })
 	t.Logf("stop: %d requests, %d appends, %d bumps", c.requests.Load(), c.log.Appends()-appends, c.bumps.Load())
-	// Without batching there would be 20,000 writes and 5,000 bumps.
+	// Without batching, stopping all partitions would take 20,000 coordinator requests and 5,000
+	// epoch bump requests.
 	require.Less(t, c.requests.Load(), int64(many/2))
 	require.Less(t, c.bumps.Load(), int64(many/10))
 	last := actortest.TP("t", many-1)

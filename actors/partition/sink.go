@@ -22,7 +22,9 @@ import (
 // records may be removed.
 type replicaSink struct {
 	worker
-	grant *removalGrant // the operator's start or recover request that is being executed, or nil
+	// grant describes the operator's start or recover request that is being executed, which may
+	// permit the removal of records. It is nil if there is no such request.
+	grant *removalGrant
 	// generation is the replica's fencing token as of the last State call. The replica changes its
 	// token when the log is truncated, is closed to appends or gets a new leader. Every append
 	// carries this field, so that batches fetched before such a change are rejected. RestartAt

@@ -166,7 +166,9 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	switch {
 	case h != nil && (!led || h.Key != want.key || h.Mirror != want.mirror || h.term != term || h.replica != replica):
 		if h.Key == want.key {
-			h.assigned.Store(&want) // the stopping actor must learn if the topic has left the mirror, or it would block client writes
+			// Give the actor the new metadata before stopping it. If the topic has left the mirror,
+			// the actor must know that, or it would leave the partition rejecting client writes.
+			h.assigned.Store(&want)
 		}
 		s.stop(c, h)
 	case h != nil:

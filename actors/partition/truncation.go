@@ -33,7 +33,9 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 		err = mirrors.CheckLoop(t.Name)
 	}
 	if errors.Is(err, fetch.ErrMirrorLoop) {
-		source.Suspect(w.mirror, t.Name, true) // have metadata refreshes check when the source stops mirroring this topic
+		// The source is itself mirroring this topic. Have later metadata refreshes check whether it
+		// has stopped doing so.
+		source.Suspect(w.mirror, t.Name, true)
 	}
 	if err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
 		return failureInput(work, "describe the source's mirrors", err)

@@ -71,9 +71,9 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		plan.offset = min(plan.offset, epochEndOffset(log, max(lastMirrorEpoch, own)))
 	}
 	if plan.offset <= log.LogStart() {
-		// The truncation removes every local record, so choose where the empty log restarts: at or
-		// before the source's log start offset. A later offset would skip source records that could
-		// not be compared, because local retention has deleted those offsets.
+		// The truncation removes every local record, so plan.offset is where fetching restarts.
+		// Restart no later than the source's log start offset. Otherwise the copy would lack source
+		// records that local retention has already deleted.
 		plan.offset = min(plan.offset, prefix.SourceStart)
 	}
 	if plan.logTail, err = scanTail(w.replica, plan.offset); err != nil {
@@ -107,9 +107,11 @@ func epochEndOffset(log persistence.Log, epoch int32) int64 {
 
 // logTail summarizes the batches from an offset to the log end.
 type logTail struct {
-	records, bytes  int64 // totals for all batches, including control batches
-	dataRecords     int64
-	onlyStopMarkers bool // the range has no data and no COMMIT marker, only markers such as those that a failover writes
+	records, bytes int64 // totals for all batches, including control batches
+	dataRecords    int64
+	// onlyStopMarkers is set if the range has neither data records nor COMMIT markers. It can have
+	// other control records, such as the ABORT markers that a failover writes.
+	onlyStopMarkers bool
 }
 
 func scanTail(replica Replica, offset int64) (logTail, error) {

@@ -139,7 +139,9 @@ func (l *Lifecycle[Core]) Next(c actor.Context) any {
 		m(l.Core, l.CheckAvailable())
 	case Prune:
 		if l.CheckAvailable() != nil {
-			return nil // safe to drop, because the coordinator also prunes its state after every replay of the log
+			// The coordinator is not serving requests, so drop the Prune message. Nothing is lost,
+			// because the state is also pruned after every replay of the log.
+			return nil
 		}
 	}
 	return message

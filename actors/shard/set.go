@@ -32,8 +32,10 @@ type Replica interface {
 type Config struct {
 	Topic string // internal topic in which the coordinator stores its state, such as __consumer_offsets
 	Name  string // prefix of the actor names, and name of the logger
-	Kind  string // what the shards store, such as "groups"; used in errors and fault points
-	Node  messages.NodeID
+	// Kind names what the coordinator stores, such as "groups". It appears in error messages and in
+	// the names of the points at which tests inject faults.
+	Kind string
+	Node messages.NodeID
 	// Replica returns the local replica of a partition of Topic, or an error if it is not open.
 	Replica func(tp messages.TopicPartition) (Replica, error)
 	// NewActor creates the actor of one shard.

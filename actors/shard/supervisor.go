@@ -62,7 +62,9 @@ func (s *supervisor) Receive(c actor.Context) {
 		}
 		clear(s.assigned)
 		for _, ref := range *s.set.running.Swap(&map[int32]*Ref{}) {
-			ref.cancel() // only the context needs canceling, because protoactor stops child actors itself
+			// Cancel the child actor's context. The child itself needs no Stop, because protoactor
+			// stops children together with their parent.
+			ref.cancel()
 		}
 	}
 }

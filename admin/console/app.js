@@ -19,7 +19,8 @@ const views = new Map(Object.entries({
   audit: ['Audit', audit, 'Every request and state change, replayed from __mirror_state and the metadata log'],
 }));
 
-// headline sums up the mirrors by the worst level.
+// headline returns the label and color for the page header. They reflect the mirror with the worst
+// protection level.
 function headline() {
   const mirrors = state.overview?.mirrors ?? [];
   if (isStale()) return {label: 'Status unknown', tone: 'bad'};
@@ -47,7 +48,8 @@ function content(view) {
   try {
     return view();
   } catch (err) {
-    // Without this, the page would freeze with its last status.
+    // Show the error in place of the view. An uncaught error would leave the page frozen on an
+    // outdated status.
     console.error(err);
     return notice('bad', `This view cannot be shown: ${err.message}. Reload the page if the node was upgraded.`);
   }
@@ -84,6 +86,8 @@ function route() {
 addEventListener('hashchange', route);
 addEventListener('redraw', render);
 document.addEventListener('visibilitychange', render);
-setInterval(render, 1000); // lets a status expire, and refreshes the current view
+// Render every second, so that an outdated status is marked as unknown and the current view reloads
+// its data.
+setInterval(render, 1000);
 route();
 pollStatus();

@@ -5,7 +5,8 @@ import * as fmt from './format.js';
 import {clearResults, link, load, redraw, setParams, state} from './state.js';
 import {command, commands, empty, mirrorOptions, paged, searchBox, select, stateName, table} from './widgets.js';
 
-// Each request replays the logs from their start, so this view refreshes only on demand.
+// The node replays the mirror's whole history for each audit request, so this view loads its data
+// once and refreshes only on demand.
 const once = {once: true};
 
 const choose = ms => setParams({at: fmt.iso(ms), statesAfter: ''});
@@ -50,7 +51,7 @@ export function audit() {
 // timeline draws the number of events per interval, above a slider that chooses the moment.
 function timeline({buckets, fromMs, toMs}, atMs) {
   const most = Math.max(1, ...buckets.map(b => b.events));
-  // The square root keeps a single event visible beside a burst.
+  // Bar heights use a square-root scale, so that a single event stays visible beside a burst.
   const bar = (selector, i, n) => {
     const height = Math.max(0.08, Math.sqrt(n / most));
     return n > 0 && h(selector, {x: i + 0.1, width: 0.8, y: 1 - height, height});

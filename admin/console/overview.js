@@ -1,4 +1,4 @@
-// The overview: one card per mirror, with its verdict, charts and commands.
+// The overview page: one card per mirror, with its protection status, charts and commands.
 
 import {h} from './dom.js';
 import * as fmt from './format.js';
@@ -51,7 +51,8 @@ function mirrorCard(m) {
 
 export const offsetsAge = ms => (ms >= 0 ? `${fmt.duration(ms)} ago` : fmt.unknown);
 
-// verdict says what a failure of the source would cost.
+// verdict describes what mirror m would lose if its source failed now, or the progress of its
+// failover.
 function verdict(m) {
   if (m.level === 'failed over') {
     const stopping = m.partitions - (m.states.STOPPED ?? 0);
@@ -65,7 +66,8 @@ function verdict(m) {
 }
 
 function explanations(m) {
-  // The reason of a partition that is at risk usually repeats the error of the source.
+  // Show the source's error only if no partition is at risk. Otherwise m.reason, which is shown
+  // too, usually contains the same error.
   const sourceError = m.level !== 'failed over' && m.levels['at risk'] === 0 && m.sourceError;
   const notices = [
     m.reason && notice(levelOf(m.level).tone, m.reason),
@@ -77,7 +79,7 @@ function explanations(m) {
 function progress(m, samples) {
   if (m.lag <= 0) return null;
   const done = m.records / (m.records + m.lag);
-  // The estimate extrapolates how fast the lag has fallen in the last 30 s.
+  // Estimate the time left to catch up from how fast the lag has fallen in the last 30 s.
   const now = samples.at(-1);
   const then = samples.find(s => s.lag >= 0 && s.timeMs > now.timeMs - 30000);
   const left = then.lag > m.lag ? `about ${fmt.duration(Math.max(1000, m.lag * (now.timeMs - then.timeMs) / (then.lag - m.lag)))} left` : then !== now && 'the lag is not falling';
@@ -86,7 +88,7 @@ function progress(m, samples) {
     h('progress', {value: done, 'aria-label': 'Catch-up progress'}));
 }
 
-// breakdown shows how many partitions have each level.
+// breakdown shows how many of the mirror's partitions have each protection level.
 function breakdown(m) {
   const present = Object.entries(levels).filter(([name]) => m.levels[name] > 0);
   let x = 0;

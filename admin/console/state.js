@@ -1,9 +1,11 @@
 // The state of the page, and the requests that keep it current.
 
 const pollMillis = 2000;
-// A node waits up to 3 s for its peers, so a request that takes twice as long has failed.
+// A node waits up to 3 s for the other nodes before it responds, so give up after twice that time.
 const requestTimeoutMillis = 6000;
-const replayTimeoutMillis = 65000; // longer than the limit of the node, which then explains itself
+// An audit replay times out on the node after 60 s. Wait longer than that, so that the page can
+// show the node's error message.
+const replayTimeoutMillis = 65000;
 // A status expires after this time even if no request has failed, for example after the computer slept.
 const expiryMillis = 10000;
 const historyMillis = 10 * 60 * 1000;
@@ -23,7 +25,8 @@ export const state = {
 // redraw asks app.js to render the page again.
 export const redraw = () => dispatchEvent(new Event('redraw'));
 
-// isStale reports whether the status may no longer be true.
+// isStale reports whether the displayed status is outdated: the latest request for it failed, or
+// the latest response is older than expiryMillis.
 export const isStale = () => state.error !== '' || (state.overview !== null && Date.now() - state.receivedAt > expiryMillis);
 
 const query = params => new URLSearchParams(Object.entries(params).filter(([, value]) => value != null && value !== '')).toString();
@@ -41,7 +44,8 @@ export function toggle(key) {
 async function get(url, timeoutMillis, ...signals) {
   let response;
   try {
-    // The base omits any credentials in the page's URL, which fetch rejects.
+    // fetch rejects a URL that contains user:password, so build the base URL from the page's origin
+    // and path only.
     response = await fetch(new URL('api/' + url, location.origin + location.pathname),
       {signal: AbortSignal.any([AbortSignal.timeout(timeoutMillis), ...signals])});
   } catch (err) {
@@ -95,7 +99,8 @@ function recordSamples({mirrors, timeMs}) {
     const samples = (state.history.get(m.name) ?? []).filter(s => s.timeMs > timeMs - historyMillis && s.timeMs < timeMs);
     const last = samples.at(-1);
     const continuous = last !== undefined && timeMs - last.timeMs < expiryMillis;
-    // The byte counter falls when a partition changes its leader. That interval has no throughput.
+    // The count of mirrored bytes drops when a partition changes its leader. The throughput of such
+    // an interval is unknown.
     const throughput = continuous && last.bytes >= 0 && m.bytes >= last.bytes ? (m.bytes - last.bytes) * 1000 / (timeMs - last.timeMs) : -1;
     return [m.name, [...samples, {timeMs, continuous, throughput, bytes: m.bytes, lag: m.lag, rpoMs: m.rpoMs}]];
   }));

@@ -22,7 +22,8 @@ const icons = {
 
 export const icon = name => h('svg.icon', {viewBox: '0 0 24 24', 'aria-hidden': 'true'}, h('path', {d: icons[name]}));
 
-// The node decides the level. The page only chooses its label and color. The worst comes first.
+// levels maps each protection level that the node reports to a label and a color, worst level
+// first.
 export const levels = {
   'at risk': {label: 'At risk', tone: 'bad'},
   'catching up': {label: 'Catching up', tone: 'warn'},
@@ -52,14 +53,15 @@ async function copy(event, line) {
   try {
     await navigator.clipboard.writeText(line);
   } catch {
-    if (!document.execCommand('copy')) return; // the clipboard API needs HTTPS or localhost
+    // The clipboard API needs HTTPS or localhost, so fall back to copying the selected text.
+    if (!document.execCommand('copy')) return;
   }
   copied = line;
   redraw();
   setTimeout(() => { copied = ''; }, 1500);
 }
 
-// commands lists [purpose, command line] pairs.
+// commands renders [purpose, command line] pairs, each with a button that copies the command.
 export const commands = pairs => h('div.commands', pairs.filter(Boolean).map(([purpose, line]) => h('div.command',
   h('span', purpose),
   h('div', h('code', line.split(/(\s)/).map((part, i) => (i % 2 ? part : h('span', part)))), h('button', {onclick: e => copy(e, line), 'aria-label': `Copy the command: ${purpose}`}, copied === line ? 'Copied' : 'Copy')))));
@@ -81,7 +83,8 @@ export function table(columns, rows, {key, details, note} = {}) {
     ]))));
 }
 
-// previousCursor remembers from which page each page was reached, because cursors only lead forward.
+// previousCursor maps a page's cursor to the cursor of the page before it. Paging backward needs
+// this map, because the API returns only the next page's cursor.
 const previousCursor = new Map();
 
 function pager({rows, start, total, next}, param) {
@@ -96,13 +99,14 @@ function pager({rows, start, total, next}, param) {
     h('button.next', {disabled: !next, onclick: forward}, 'Next'));
 }
 
-// loaded renders a result of load.
+// loaded renders a result of load(): its error, a loading message, or render(data).
 export function loaded({data, error, superseded}, render) {
   if (error) return h('div.padded', notice('bad', error));
   return data ? h('div', {'aria-busy': superseded && 'true'}, render(data)) : h('div.empty', h('p', 'Loading…'));
 }
 
-// paged renders a result of load that is a page. The URL parameter param holds its cursor.
+// paged renders a result of load() that contains one page of rows, followed by the paging controls.
+// param names the URL parameter that stores the page's cursor.
 export const paged = (result, renderRows, whenEmpty, param = 'after') => loaded(result, data => [
   data.warnings?.length > 0 && h('div.padded', data.warnings.map(text => notice('warn', text))),
   data.total === 0 ? whenEmpty : [renderRows(data.rows), pager(data, param)],
@@ -118,7 +122,8 @@ export const searchBox = (placeholder, param = 'search', cursorParam = 'after') 
   },
 });
 
-// select chooses the value of a URL parameter from [value, label] pairs.
+// select renders a drop-down list that sets the URL parameter param. options are [value, label]
+// pairs.
 export const select = (param, label, options, onchange = value => setParams({[param]: value, after: ''})) => h('select',
   {name: param, 'aria-label': label, onchange: e => onchange(e.target.value)},
   options.map(([value, text]) => h('option', {value, selected: value === (state.params[param] ?? '')}, text)));

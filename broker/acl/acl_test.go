@@ -90,7 +90,7 @@ func TestAllowedAppliesDenyPrecedenceAndImpliedOperations(t *testing.T) {
 		op      messages.ACLOperation
 		kind    messages.ACLResourceType
 		on      string
-		none    bool // allow.everyone.if.no.acl.found
+		none    bool // value of allow.everyone.if.no.acl.found
 		want    bool
 	}{
 		"nothing":                                {op: read, kind: topic, on: "t"},

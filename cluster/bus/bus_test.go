@@ -27,7 +27,8 @@ func TestBusRequestReturnsResponsesAndErrors(t *testing.T) {
 	bustest.Serve(t, b, b.MirrorWrite(7, 4), func(context.Context, []byte) []byte { return make([]byte, 2<<20) })
 	bustest.Serve(t, b, b.ControllerBump(1), func(context.Context, []byte) []byte { panic("boom") })
 	bustest.Serve(t, b, "slow", func(ctx context.Context, _ []byte) []byte {
-		<-ctx.Done() // the requester's deadline reaches the handler
+		// The context ends at the requester's deadline, which is sent along with the request.
+		<-ctx.Done()
 		<-release
 		return nil
 	})

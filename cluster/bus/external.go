@@ -153,7 +153,8 @@ func (e External) dialExternal(options []nats.Option) (*nats.Conn, error) {
 		return conn, nil
 	}
 	refusal := e.collectConnectErrors(options)
-	if refusal == nil { // a server has become available in the meantime
+	if refusal == nil {
+		// A server accepted one of the diagnostic connections, so try to connect again.
 		if conn, err = nats.Connect(urls, options...); err == nil {
 			return conn, nil
 		}
@@ -194,7 +195,8 @@ func diagnoseServer(url string, options []nats.Option) error {
 		return nil
 	}
 	if errors.Is(err, nats.ErrNoServers) {
-		err = cmp.Or(dial.err, err) // ErrNoServers hides the dial error
+		// Report the underlying dial error, because ErrNoServers does not say what went wrong.
+		err = cmp.Or(dial.err, err)
 	}
 	if hint := connectHint(err); hint != "" {
 		return fmt.Errorf("%w (%s)", err, hint)

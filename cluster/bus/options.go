@@ -185,7 +185,9 @@ func checkAddress(bad func(string, ...any), what, address string, zeroPort bool)
 func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
-		return true // the address is unset or malformed, and checkAddress reports the latter
+		// Treat an unset or malformed address as loopback. checkAddress reports a malformed address
+		// separately.
+		return true
 	}
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip != nil && ip.IsLoopback()

@@ -52,7 +52,9 @@ func (o ClusterOptions) replicationNetwork(self messages.NodeID, local string, e
 		bound, reachable = local, []string{local}
 	}
 	n := ReplicationNetwork{Listen: cmp.Or(o.ReplicationListen, net.JoinHostPort(hostOf(bound), "0")), AllowClear: o.AllowClear}
-	if hostOf(n.Listen) != hostOf(bound) { // replication has a network interface of its own
+	if hostOf(n.Listen) != hostOf(bound) {
+		// The replication listener binds a different host address than NATS does, so prefer to
+		// advertise that address to peers.
 		reachable = append([]string{n.Listen}, reachable...)
 	}
 	n.Advertise = cmp.Or(o.ReplicationAdvertise, net.JoinHostPort(firstSpecificHost(reachable), "0"))

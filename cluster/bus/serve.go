@@ -77,7 +77,8 @@ func (s *service) drain() {
 		}
 		if err := end(); err != nil {
 			s.bus.log.Warn("draining a bus subscription failed", zap.String("subject", s.subject), zap.Error(err))
-			s.end() // the connection is already closed
+			// The connection is already closed, so signal that no more messages will arrive.
+			s.end()
 		}
 	})
 }

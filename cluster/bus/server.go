@@ -84,7 +84,7 @@ type Server struct {
 	opts         ServerOptions
 	nats         *server.Server // nil with an external cluster
 	external     []nats.Option  // connection options for the external cluster
-	system       nkeys.KeyPair  // key of the system account's user; nil in a single-node cluster
+	system       nkeys.KeyPair  // authenticates to the NATS system account; nil on a single node
 	stoppedSince time.Time      // when JetStream was first seen stopped
 }
 

@@ -33,7 +33,9 @@ func (l natsLogger) Tracef(format string, v ...any) { l.write(zap.DebugLevel, fo
 
 func (l natsLogger) Fatalf(format string, v ...any) {
 	if strings.HasPrefix(format, "Error listening on port") {
-		l.write(zap.DebugLevel, format, v) // expected, because the client port is deliberately invalid; see natsNoPort
+		// This error is expected. The embedded server is given an invalid client port on purpose,
+		// so that it accepts no clients over the network.
+		l.write(zap.DebugLevel, format, v)
 		return
 	}
 	l.write(zap.ErrorLevel, format, v)

@@ -101,8 +101,8 @@ func TestServerRejectsUnauthenticatedPeers(t *testing.T) {
 				_, err := both.Request(bustest.Context(t), "right", nil)
 				return err == nil
 			})
-			// Node 3's connections are not checked, because it can list some that are about to be
-			// rejected.
+			// Do not check the connections of node 3, the misconfigured node. Its server can
+			// briefly list connections that the other nodes are about to reject.
 			require.Equal(t, []messages.NodeID{2}, c.Servers[1].Connected())
 			require.Equal(t, []messages.NodeID{1}, c.Servers[2].Connected())
 			_, err := outsider.Request(bustest.Context(t), "right", nil)

@@ -9,8 +9,11 @@ import "kagami/messages"
 // Without the mark, a topic created after the trim while all its replicas were down would never
 // start, because each replica would wait to copy another.
 type Mark struct {
-	Sequence uint64 // the mark describes the stream's messages up to this sequence
-	Below    int64  // a metadata offset; topics created at or after it have no operations in those messages
+	// Sequence is the last stream message that the mark describes.
+	Sequence uint64
+	// Below is an offset in the metadata log. Topics created at or after it have no operations in
+	// the messages up to Sequence.
+	Below int64
 }
 
 // markKey is a reserved key that no partition uses.

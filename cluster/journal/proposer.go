@@ -65,7 +65,7 @@ type Proposer struct {
 	author Author
 	opts   ProposerOptions
 
-	tickets    Ticket // last ticket issued
+	tickets    Ticket // the last ticket issued; a ticket identifies one proposed entry
 	heartbeats uint64
 
 	// waiting[waitingHead:] holds the unsent entries, oldest first.
@@ -74,26 +74,33 @@ type Proposer struct {
 	live        int // number of waiting entries that Abandon has not cancelled
 	liveBytes   int
 
-	// sent holds undelivered messages. Message n is at index sentHead+n-firstSent. A completed
-	// message stays in the slice until all older ones are complete.
+	// sent tracks the messages that were published but not yet read back from the stream. Message n
+	// is at index sentHead+n-firstSent. A message that needs no more tracking stays in the slice
+	// until all older messages can be removed too.
 	sent            []sentMessage
 	sentHead        int
 	firstSent       uint64 // number of the message at sentHead
 	unacked         int    // bytes of the messages that are in flight or lost
 	unackedMessages int
-	starved         int // size of the next message if the node-wide in-flight limit blocks it, otherwise 0
-	unapplied       int // number of undelivered messages
-	lost            numberHeap
-	where           map[Ticket]uint64 // maps the ticket of each sent, still awaited entry to its message's number
-	skippedTo       uint64            // sequence of the last trimmed message that this node had to skip
+	// starved is the size of the next message if that message has to wait because the node has too
+	// many bytes in flight. Otherwise it is 0.
+	starved   int
+	unapplied int // number of sent messages not yet read back from the stream
+	lost      numberHeap
+	// where maps the ticket of a sent entry to the number of the message that contains the entry.
+	// It has only the entries whose result a caller still waits for.
+	where     map[Ticket]uint64
+	skippedTo uint64 // sequence of the last trimmed message that this node had to skip
 
 	taken   map[messages.PartitionKey]struct{} // partitions in the message being built
 	scratch Message
 }
 
 type waitingEntry struct {
-	entry  Entry
-	ticket Ticket // kept after Abandon, because the queue is binary-searched by ticket
+	entry Entry
+	// ticket identifies the entry. It stays set after the entry is cancelled, because lookups
+	// binary-search the queue by ticket.
+	ticket Ticket
 	live   bool
 }
 

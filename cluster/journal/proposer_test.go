@@ -241,7 +241,9 @@ func TestProposerIgnoresMessagesItDidNotSend(t *testing.T) {
 // delivered.
 func TestProposerMemoryIsBounded(t *testing.T) {
 	p := NewProposer(testAuthor(1), ProposerOptions{UnappliedMax: 50})
-	first := p.Add(appendEntry(0, 1)) // this unsent entry keeps the later, abandoned ones from being dropped off the front of the queue
+	// The queue frees cancelled entries cheaply only at its front. Keep one live entry there, so
+	// that the cancelled entries below pile up behind it.
+	first := p.Add(appendEntry(0, 1))
 	for i := range 10_000 {
 		p.Abandon(p.Add(appendEntry(int32(i), 1)))
 	}

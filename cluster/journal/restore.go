@@ -12,7 +12,9 @@ import (
 type ShardRecord struct {
 	Sequence    uint64 // stream sequence of the last checkpointed message; 0 if there is none
 	Fingerprint uint64 // hash of the header of the message at Sequence; 0 if the node never received it
-	Covered     int64  // metadata offset; the node has missed no operation of topics created at or after it
+	// Covered is an offset in the metadata log. This node has missed no operation of the topics
+	// that were created at or after that offset.
+	Covered int64
 }
 
 // Fingerprint hashes a message's header, which includes its author, number and checksum.

@@ -29,8 +29,8 @@ const (
 	// Baseline, plus Reason and Base. Base is the position up to which the proposing node had
 	// applied the journal.
 	OpUncleanElection
-	// opMark carries a Mark, which announces that the stream is about to be trimmed. Decide refuses
-	// it, because it does not belong to a partition.
+	// opMark is the kind of an entry that announces that old messages are about to be trimmed from
+	// the stream. Such an entry belongs to no partition, so Decide refuses it.
 	opMark OpKind = 64
 )
 
@@ -232,9 +232,10 @@ func stateAfter(s State, seq int64, op Operation) State {
 		s.TruncatedAt = seq
 	case OpMode:
 		if op.Mode != s.Mode {
-			// Switching to the current mode again leaves ModeOffset unchanged. This matters when a
-			// failover is retried: it may have appended control records since it first sealed the
-			// partition, and the last mirror epoch must come from the records before those.
+			// Only a real mode change updates ModeOffset. A retried failover seals the partition a
+			// second time, possibly after it has appended control records. ModeOffset must stay
+			// before those records, because the last mirror epoch is read from the records below
+			// it.
 			s.Mode, s.ModeOffset = op.Mode, s.LogEnd
 		}
 	case OpBaseline, OpUncleanElection:

@@ -66,7 +66,9 @@ func (m *model) step() {
 		m.propose(a)
 	case len(a.sent) > 0:
 		m.deliver(a.sent[0])
-		if m.rnd.IntN(8) > 0 { // otherwise the acknowledgement is lost and the operation is resent
+		// Usually the operation is now finished. One time in eight, simulate a lost acknowledgement
+		// by leaving it queued, so that it is delivered again.
+		if m.rnd.IntN(8) > 0 {
 			a.sent = a.sent[1:]
 		}
 	}

@@ -43,10 +43,13 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 	// reports its replicas as in sync, so a dead node may have the only copy of some records
 	// without being marked Sole. In that case, keep the messages of all dead nodes.
 	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool { return n.Live && 0 < n.Needs && n.Needs < first })
-	known := 0 // number of dead nodes given up on that had reported a position; at most one per call
+	// known counts the abandoned dead nodes that had reported a position. The loop abandons at most
+	// one such node.
+	known := 0
 	for _, n := range nodes {
 		switch {
-		case 0 < n.Needs && n.Needs < first && !n.Sole: // the messages that this node needs are already gone
+		case 0 < n.Needs && n.Needs < first && !n.Sole:
+			// The messages that this node needs are already trimmed, so it does not limit the trim.
 			continue
 		case !n.Live && !n.Sole && size > limit && known == 0 && !unnoticedGap:
 			abandoned = append(abandoned, n.Node)
@@ -57,7 +60,9 @@ func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, aband
 			return max(first, n.Needs), abandoned
 		}
 	}
-	return first, nil // trim nothing, because no node would be left with the trimmed data
+	// Every node was skipped or abandoned. Trim nothing, because the stream may be the only place
+	// that still has the data.
+	return first, nil
 }
 
 // OverlapsEveryMajority reports whether n out of the given number of replicas always include a

@@ -27,10 +27,12 @@ import (
 type nodeStatus struct {
 	Version    int             `json:"version"`
 	Node       messages.NodeID `json:"node"`
-	Process    string          `json:"process"`        // random ID of the process
-	Stored     string          `json:"stored"`         // cluster ID in the data directory, if any
-	Configured string          `json:"configured"`     // cluster ID in the configuration, if any
-	Removed    bool            `json:"gone,omitempty"` // in probe responses: the requester was removed from the cluster
+	Process    string          `json:"process"`    // random ID of the process
+	Stored     string          `json:"stored"`     // cluster ID in the data directory, if any
+	Configured string          `json:"configured"` // cluster ID in the configuration, if any
+	// Removed is set in a response to tell the requesting node that it was removed from the
+	// cluster.
+	Removed bool `json:"gone,omitempty"`
 }
 
 const statusVersion = 1

@@ -111,7 +111,9 @@ func TestLivenessFollowsHeartbeats(t *testing.T) {
 		{"another process uses the local node ID", []step{
 			{0, testHeartbeat(1, 1, 1), none, heartbeatOutcome{}}, // this heartbeat is from the local process, so it is no duplicate
 			{0, testHeartbeat(1, 9, 1), none, heartbeatOutcome{}},
-			{2 * time.Second, testHeartbeat(1, 9, 2), none, heartbeatOutcome{}}, // the other process's first heartbeat is now too old to count
+			// Node 1's ID is reported as taken only after two recent heartbeats from the other
+			// process. The first heartbeat has expired by now, so this one counts as the first.
+			{2 * time.Second, testHeartbeat(1, 9, 2), none, heartbeatOutcome{}},
 			{0, duplicateFinal, none, heartbeatOutcome{}},
 			{0, testHeartbeat(1, 9, 4), none, taken},
 		}},

@@ -142,7 +142,8 @@ func (m *Membership) Close() error {
 			err = nil
 		}
 		m.sendHeartbeat(true)
-		if !m.opts.Bus.ServerResponds() { // the final heartbeat cannot be delivered
+		if !m.opts.Bus.ServerResponds() {
+			// The NATS server is unreachable, so do not wait for the final heartbeat to be flushed.
 			return
 		}
 		if flushErr := m.opts.Bus.Conn().Flush(); err == nil && !errors.Is(flushErr, nats.ErrConnectionClosed) {
@@ -310,7 +311,9 @@ func (m *Membership) sendHeartbeat(final bool) {
 	m.mu.Lock()
 	if own := m.table.nodes[m.self]; own != nil && own.heartbeat.final {
 		m.mu.Unlock()
-		return // another heartbeat would make this node appear alive again
+		// This node has already announced its shutdown. Another heartbeat would make it appear
+		// alive again.
+		return
 	}
 	m.number++
 	b.Number, b.Starting, b.Leaving = m.number, m.starting, m.leaving || final

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// probeInterval is the time between connection attempts to a peer whose port is unreachable or
-	// has had a request time out.
+	// probeInterval is the time between connection attempts to a peer, after its port was found
+	// unreachable or a request to it has timed out.
 	probeInterval = time.Second
 	// dialPatience is how long requests wait for the first direct connection before they are sent
 	// over NATS instead.
@@ -34,9 +34,9 @@ type link struct {
 	lanes [servicesEnd]lane
 
 	// Transport.mu guards the remaining fields.
-	direct  *endpoint // nil unless the peer's port is known to be reachable
+	direct  *endpoint // the peer's address and credentials; nil unless its port is known to be reachable
 	idle    []*conn   // unused connections to the endpoint in direct, the most recently used last
-	relayed bool      // the peer responds on the bus, but its port is unreachable
+	relayed bool      // the peer's port is unreachable, so requests go through NATS instead
 	suspect bool      // a direct request got no response in time
 	probe   *probe    // the running attempt to discover and dial the peer's port, or nil
 }

@@ -63,11 +63,14 @@ func (t *Transport) send(ctx context.Context, l *link, call request) (response, 
 			return r, nil
 		}
 		if ctx.Err() != nil || t.timeLeft(ctx) <= 0 {
-			<-ctx.Done() // the server can close the connection at the deadline before ctx reports it
+			// The peer can close the connection at the deadline slightly before ctx expires here.
+			// Wait for ctx, so that the caller also sees it as expired.
+			<-ctx.Done()
 			t.suspect(l)
 			return response{}, messages.ErrTimedOut
 		}
-		t.forget(l, to) // the peer may have restarted with another port and other tokens
+		// Discard the cached address and credentials, which change if the peer restarts.
+		t.forget(l, to)
 		if retried {
 			return response{}, err
 		}
@@ -105,7 +108,9 @@ func (t *Transport) relay(ctx context.Context, l *link, call request) (response,
 	size := relayPrefixSize + len(call.header) + len(call.body)
 	weight := int64(min(size, relayedBytesMax))
 	if call.service == Copy {
-		weight = relayedBytesMax / 2 // the bulk data is in the response, whose size is not known yet
+		// A Copy request is small but its response is large and of unknown size. Reserve half of
+		// the limit on bytes in flight for it.
+		weight = relayedBytesMax / 2
 	}
 	inFlight := l.lanes[call.service].relayedBytes
 	if err := inFlight.Acquire(ctx, weight); err != nil {

@@ -65,8 +65,8 @@ const (
 	handshakeTimeout = 3 * time.Second
 	// requestTimeout applies to requests whose context has no earlier deadline.
 	requestTimeout = 30 * time.Second
-	// idleTimeout is how long a requester keeps an unused connection open. The server waits twice
-	// as long.
+	// idleTimeout is how long the requesting node keeps an unused connection open. The serving node
+	// closes it after twice that time.
 	idleTimeout = time.Minute
 )
 

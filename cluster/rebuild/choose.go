@@ -25,16 +25,20 @@ type logCopy struct {
 	node       messages.NodeID
 	log        *persistence.OfflineLog // nil if no copy survives
 	checkpoint replica.Checkpoint      // zero if the checkpoint is lost
-	outdated   bool                    // the partition was truncated after this copy's checkpoint
-	knownEpoch int32                   // the latest leader epoch found in the metadata or in any checkpoint
-	limit      int64                   // batches from this offset on are ignored
+	// outdated is true if the partition was truncated after this copy's checkpoint. The copy may
+	// then contain records that the truncation removed.
+	outdated   bool
+	knownEpoch int32 // the latest leader epoch found in the metadata or in any checkpoint
+	limit      int64 // batches from this offset on are ignored
 
-	jumps    map[int64]jump // batches with a suspicious offset or epoch, keyed by the previous batch's end offset
-	lastFrom int64          // the end offset of the batch that precedes the last one
+	// jumps holds the batches whose offset or leader epoch does not continue from the previous
+	// batch, which may indicate corruption. The key is the previous batch's end offset.
+	jumps    map[int64]jump
+	lastFrom int64 // the end offset of the batch that precedes the last one
 
 	start, end, bytes int64
 	last              batch.Header // zero if the copy is empty
-	damage            error        // why the copy ends early, if it does
+	damage            error        // the error that stopped the scan before the end of the log, or nil
 
 	snapshot, image *metadata.Image // for the metadata log: the metadata as of the start and end offsets
 }
@@ -52,7 +56,9 @@ type choice struct {
 	head        *logCopy // supplies records between deletedTo and the start of best; usually nil
 	headReaches int64    // the offset up to which head's records can be used
 
-	doubt string // why an offset or epoch of best may be corrupt
+	// doubt explains why an offset or leader epoch in best may be corrupt. It is shown to the
+	// operator, and is empty if nothing is suspicious.
+	doubt string
 }
 
 // choose verifies all surviving copies of a partition and selects the best one. It removes each
@@ -115,7 +121,9 @@ func (c *choice) chooseHead(copies []*logCopy) {
 	var most int64
 	for _, o := range copies {
 		end := o.end
-		if c.best.contradicts(o) { // o's batches after its checkpoint were never committed, so ignore them
+		if c.best.contradicts(o) {
+			// The best copy has different batches at the same offsets, so o's batches after its
+			// checkpoint were never committed. Ignore them.
 			end = min(end, o.checkpoint.State.LogEnd)
 		}
 		if offsets := min(end, c.best.start) - max(o.start, c.deletedTo); offsets > most {
@@ -151,7 +159,9 @@ func belongsTo(have, want messages.PartitionKey, checkpointed bool) bool {
 // the first batch that check rejects.
 func (c *logCopy) verify(check func([]byte) error) {
 	limit := c.limit
-	if cp := c.checkpoint; cp.Pending != 0 { // a crash interrupted a truncation
+	if cp := c.checkpoint; cp.Pending != 0 {
+		// A crash interrupted a truncation of this copy. Ignore the records that the truncation
+		// would have removed.
 		if limit = min(limit, cp.PendingOffset); cp.Pending == journal.OpRestartAt || cp.PendingOffset < c.start {
 			c.start = cp.PendingOffset
 		}

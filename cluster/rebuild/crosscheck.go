@@ -19,14 +19,16 @@ type jump struct {
 	batch.Header
 	previousEpoch int32
 	gap           bool // the batch starts above the previous batch's end
-	wildEpoch     bool // the epoch is too far above all known epochs
+	wildEpoch     bool // the leader epoch exceeds all known epochs by more than epochLagMax
 }
 
 // noteJump records batch h in c.jumps if it is unflushed and its offset or epoch does not continue
 // from the previous batch, which may indicate corruption. Call it before h becomes c.last.
 func (c *logCopy) noteJump(h batch.Header) {
 	if j, ok := c.jumps[c.lastFrom]; ok && !j.gap && j.previousEpoch <= j.LeaderEpoch && j.LeaderEpoch <= h.LeaderEpoch {
-		delete(c.jumps, c.lastFrom) // the previous batch's epoch lies between those of its neighbors, so it is plausible
+		// The previous batch was suspicious only because its leader epoch changed. That epoch lies
+		// between those of the batches around it, so it is plausible after all.
+		delete(c.jumps, c.lastFrom)
 	}
 	c.lastFrom = c.end
 	j := jump{Header: h, previousEpoch: c.last.LeaderEpoch, gap: h.BaseOffset > c.end}
@@ -40,7 +42,7 @@ func (c *logCopy) noteJump(h batch.Header) {
 // before it ends at the same offset.
 type twin struct {
 	batch.Header
-	certain bool // the batch's offset and epoch are not suspicious in the other copy
+	certain bool // true if the other copy shows no sign that this batch's offset or epoch is corrupt
 }
 
 // twins looks up each of c's batches with a suspicious offset or epoch (c.jumps) in the other

@@ -117,7 +117,9 @@ func (p *Plan) writeLogs(ctx context.Context, logs *persistence.Manager, by mess
 	img := p.image()
 	var records []metadata.Record
 	var checkpoints []replica.Checkpoint
-	if next := img.NextProducerID(); next > 0 { // if no producer ID was ever issued, the controller picks a random range
+	// Skip past the producer IDs that the lost nodes may have issued. If the metadata shows that
+	// none was ever issued, no record is needed: the controller then starts at a random ID.
+	if next := img.NextProducerID(); next > 0 {
 		r := wire.NewPtrProducerIdsRecord()
 		r.BrokerID, r.NextProducerID = int32(p.Node), next+producerIDsSkipped
 		records = append(records, r)
@@ -195,7 +197,8 @@ func (c choice) copyTo(ctx context.Context, logs *persistence.Manager, cfg persi
 	if err != nil {
 		return nil, err
 	}
-	// Records that another replica had already deleted must not reappear.
+	// Raise the log start to the highest one known, so that records that another replica had
+	// already deleted do not reappear.
 	if c.Key.TopicID != replica.MetadataTopicID {
 		err = log.RaiseLogStart(min(max(c.start(), c.newest.State.LogStart), log.End()))
 	}

@@ -71,10 +71,10 @@ type directOrderer struct {
 	scope             string          // prefix for the names of the points at which tests can crash the node
 	state             journal.State
 	durable           journal.State // the state in the checkpoint file
-	failed            error         // set while an accepted truncation is incomplete
+	failed            error         // the error of a truncation that failed partway and must be retried, or nil
 	retry             func() error  // completes the failed truncation; nil if there is none
 	pendingCheckpoint Checkpoint    // the checkpoint that marks the failed truncation as pending
-	// retried sums up the truncations that failed at first and were completed later.
+	// retried sums up the truncations that failed at first and were completed by a retry.
 	retried persistence.Truncation
 	// replicated is true in a multi-node cluster, where the journal redelivers operations after a
 	// crash. Most operations then need no immediate checkpoint, and the offsets in state come only
@@ -212,8 +212,8 @@ func (d *directOrderer) raiseLogStart(next journal.State, op journal.Operation) 
 		err = d.checkpoints.Put(true, d.checkpoint(next))
 	case next.LogStart > d.durable.LogEnd:
 		// The new log start is beyond the checkpointed log end, so checkpoint the current end
-		// first. Otherwise crash recovery would replay Commit operations whose batches have been
-		// deleted from the log.
+		// first. Crash recovery replays the journal from the checkpoint and reads the batches of
+		// large appends from the log, so it would otherwise need batches that are deleted here.
 		err = d.checkpointLogEnd()
 	default:
 		err = d.checkpoints.Sync()
@@ -245,7 +245,8 @@ func (d *directOrderer) applyTruncation(next journal.State, op journal.Operation
 	pending := d.checkpoint(next)
 	pending.Pending, pending.PendingOffset, pending.Truncations = op.Kind, op.Offset, before.plus(d.planTruncation(op))
 	if d.replicated {
-		// Recovery resumes after this operation, so the records that it keeps must be on disk.
+		// Flush the records that the truncation keeps. After a crash, the journal is replayed only
+		// from this operation on, so it would not restore them.
 		if err := d.log.Flush(); err != nil {
 			return persistence.Truncation{}, fmt.Errorf("flush before truncation: %w", err)
 		}

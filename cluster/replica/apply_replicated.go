@@ -39,7 +39,8 @@ const (
 	// inSync replicas apply each operation on delivery. Only an in-sync replica can lead or serve
 	// its log to peers.
 	inSync syncStatus = iota
-	// buffering replicas have every unapplied operation in memory.
+	// buffering replicas cannot apply operations at present, for example after a disk error. They
+	// keep every unapplied operation in memory.
 	buffering
 	// missingOperations replicas lack operations that are neither applied nor buffered.
 	missingOperations
@@ -88,7 +89,7 @@ type replicatedOrderer struct {
 	local   directOrderer
 	origin  stateOrigin
 	closed  bool
-	created bool          // the partition was created while this process ran
+	created bool          // true if the partition was created since this process started
 	staged  *stagedAppend // batches written after the log end that are not committed yet, or nil
 
 	inFlight     *shard.Proposal // the one operation in flight, or nil
@@ -101,13 +102,15 @@ type replicatedOrderer struct {
 	bufferAfter int64      // the buffer has every operation after this journal position
 	overflowed  bool       // the buffer has dropped operations at least once
 	journalEnd  int64      // end offset of the latest delivered append, whether or not it was applied
-	copy        copyOrigin // the peer whose log is being copied during a repair
-	intactPeer  copier     // the peer whose log is to replace this damaged one, or nil
+	copy        copyOrigin // the peer whose log a repair is copying
+	intactPeer  copier     // reads the peer whose log will replace the damaged local log, or nil
 	replaceLog  bool       // the log must be emptied before the next chunk from a peer is appended
 
-	pin          pinState
-	replayFrom   uint64 // first journal sequence that a repair must reread; unused while pin is unpinned
-	pinnedRounds int    // number of periodic checkpoints for which this replica has blocked journal trimming
+	pin pinState
+	// replayFrom is the first journal sequence that a repair must reread. It is unused if pin is
+	// unpinned, because the journal may then have been trimmed.
+	replayFrom   uint64
+	pinnedRounds int // number of periodic checkpoints for which this replica has blocked journal trimming
 }
 
 type bufferedOperation struct {
@@ -287,7 +290,9 @@ func (o *replicatedOrderer) apply(position int64, op journal.Operation, awaited 
 	done, err := o.applyLocked(position, op)
 	var lost *shard.Proposal
 	if !awaited && o.inFlight != nil && o.inFlightKind != journal.OpClaim && done.State.Generation == position && !o.closed {
-		lost = o.inFlight // op changed the partition's fencing token, so the local proposal will be refused
+		// Another operation has changed the partition's fencing token, so the journal will refuse
+		// this node's proposal in flight. Fail that proposal now.
+		lost = o.inFlight
 	}
 	o.mu.Unlock()
 	if lost != nil {
@@ -306,7 +311,9 @@ func (o *replicatedOrderer) applyLocked(position int64, op journal.Operation) (A
 	switch {
 	case o.closed:
 		return Applied{}, fmt.Errorf("%w: %w", cluster.ErrClosed, messages.ErrNotLeader)
-	case o.status != inSync: // buffer even already applied operations, because a repair may adopt an older state from a peer
+	case o.status != inSync:
+		// Buffer the operation even if it was already applied. A repair may replace the local state
+		// with an older one from a peer, and then needs the operation again.
 		o.bufferLocked(position, op)
 		return Applied{}, errBehind
 	case position <= o.local.state.Sequence:
@@ -318,7 +325,8 @@ func (o *replicatedOrderer) applyLocked(position int64, op journal.Operation) (A
 		o.bufferLocked(position, op)
 	}
 	if err == nil && o.local.state.Sequence < position {
-		// op was not applied here, because this replica must first copy a peer's log.
+		// Nothing failed, but op was not applied: this replica can get its effect only by copying a
+		// peer's log. The result of op is therefore unknown on this node.
 		err = shard.ErrUnknownOutcome
 	}
 	return done, err
@@ -343,7 +351,8 @@ func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 			return Applied{State: o.local.state}, o.local.failed
 		}
 		if o.markDirtyLocked(); position <= o.local.state.Sequence {
-			return Applied{State: o.local.state}, nil // op was the truncation that has just been retried
+			// The retry has completed op itself, which was the truncation that failed earlier.
+			return Applied{State: o.local.state}, nil
 		}
 	}
 	found, err := o.resolveCommitLocked(&op)
@@ -365,14 +374,15 @@ func (o *replicatedOrderer) executeLocked(position int64, op journal.Operation) 
 	o.markDirtyLocked()
 	o.discardObsoleteLocked()
 	if done.Truncation.From != done.Truncation.To {
-		// Recovery never replays operations from before a truncation, so the batches that were
-		// saved for such a replay are no longer needed.
+		// Crash recovery keeps batches from the end of the log in separate files (tails), in case
+		// the journal replays their appends. No operation from before a truncation is ever
+		// replayed, so delete those files.
 		o.deleteTailsLocked(math.MaxInt64)
 	}
 	if op.Kind == journal.OpBaseline && err == nil {
 		if o.origin = originJournal; o.local.log.End() != op.End {
-			// The operation announces a log from when the cluster had one node. It carries no
-			// records, so this replica must copy them from a peer.
+			// A Baseline announces the log that a partition had when the cluster was a single node.
+			// It carries no records, so this replica must copy them from a peer.
 			o.status, o.pin, o.buffer, o.bufferBytes, o.bufferAfter = missingOperations, unpinned, nil, 0, position
 			o.shard.replicator.scheduleRepair(o)
 		}
@@ -433,7 +443,9 @@ func (o *replicatedOrderer) applyBufferLocked() {
 		}
 		if _, err := o.executeLocked(k.position, k.op); o.status == inSync {
 			continue
-		} else if err == nil { // this operation can only be completed by copying a peer's log
+		} else if err == nil {
+			// This operation can only be completed by copying a peer's log. Keep the later
+			// operations buffered until then.
 			o.buffer, o.bufferBytes = buffered[i+1:], bufferSize(buffered[i+1:])
 		} else {
 			o.status = before

@@ -34,20 +34,24 @@ type Checkpoints struct {
 	path string
 	log  *zap.Logger
 
-	mu         sync.Mutex
-	file       persistence.File
-	size       int64
-	compactAt  int64
-	untaken    map[messages.PartitionKey]Checkpoint // checkpoints read from the file at startup that Take has not returned yet
-	written    uint64                               // number of completed writes
-	synced     uint64                               // number of writes that an fsync has made durable
-	syncing    bool
-	syncDone   chan struct{} // closed when the running fsync completes
-	failed     error
-	failedPuts []byteRange // file ranges of the writes whose fsync failed; Renew discards them
-	replaced   bool        // a failed rewrite may have replaced the file at path
-	closed     bool
-	deletions  []byte // deletion records that have not been written yet
+	mu        sync.Mutex
+	file      persistence.File
+	size      int64
+	compactAt int64
+	untaken   map[messages.PartitionKey]Checkpoint // checkpoints read from the file at startup that Take has not returned yet
+	written   uint64                               // number of completed writes
+	synced    uint64                               // number of writes that an fsync has made durable
+	syncing   bool
+	syncDone  chan struct{} // closed when the running fsync completes
+	failed    error
+	// failedPuts lists the file ranges of writes whose fsync failed. Renew leaves them out when it
+	// rewrites the file.
+	failedPuts []byteRange
+	// replaced is set if a rewrite failed at a point where the new file may already have been
+	// renamed over the old one.
+	replaced  bool
+	closed    bool
+	deletions []byte // deletion records that have not been written yet
 }
 
 type byteRange struct{ from, to int64 }
@@ -171,7 +175,9 @@ func (c *Checkpoints) Rewrite(f func(*Checkpoint) bool) error {
 		return err
 	}
 	for key, cp := range changed {
-		if _, ok := c.untaken[key]; ok { // the lock was released during the fsync, so the entry may be gone
+		// Update only entries that still exist. The lock was released during the fsync, so Take may
+		// have removed some.
+		if _, ok := c.untaken[key]; ok {
 			c.untaken[key] = cp
 		}
 	}
@@ -345,9 +351,9 @@ var errNotReplaced = errors.New("the existing file is unchanged")
 // rewriteLocked atomically replaces the file with one that contains only the checkpoints in live.
 func (c *Checkpoints) rewriteLocked(live map[messages.PartitionKey]Checkpoint) error {
 	b := checkpointHeader()
-	// Write the node's journal positions after the partition checkpoints. Readers ignore positions
-	// that follow a corrupt record. If a partition's checkpoint is corrupted, the node therefore
-	// does not resume the journal after the operations that the lost checkpoint included.
+	// Write the partition checkpoints first and the node's journal positions last. Loading ignores
+	// the positions that follow a corrupt record. A node that loses a partition's checkpoint thus
+	// also loses its positions, and cannot skip operations that the partition needs again.
 	for _, positions := range []bool{false, true} {
 		for _, cp := range live {
 			if isShardKey(cp.Key) == positions {

@@ -166,7 +166,10 @@ func replayCheckpoints(b []byte) (live map[messages.PartitionKey]Checkpoint, rec
 		return nil, 0, 0, err
 	}
 	b = b[checkpointHeaderSize:]
-	tail := 0 // consecutive corrupt records; at the end of the file they are only a torn write
+	// tail counts the corrupt records since the last valid one. If a valid record follows them, one
+	// of them may have marked a truncation as complete, so pending truncations are dropped. At the
+	// end of the file, they are only an interrupted write.
+	tail := 0
 	for ; len(b) >= size; b = b[size:] {
 		records++
 		kind, c, ok := parseCheckpointRecord(b[:size])

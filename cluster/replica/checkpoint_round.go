@@ -195,8 +195,8 @@ func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) 
 		o.syncFailedLocked(err)
 		return true, nil
 	}
-	// If the flush failed, the replica was already out of sync; the other case returned above. The
-	// error can be ignored, because the log will be copied from a peer.
+	// A flush error that reaches this point belongs to a replica that was already out of sync.
+	// Ignore it, because that replica's log will be copied from a peer.
 	if err = o.local.checkpoints.Put(false, cp); err == nil && !cp.Behind {
 		o.local.durable = cp.State
 		o.deleteTailsLocked(cp.State.LogEnd)

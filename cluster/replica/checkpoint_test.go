@@ -98,7 +98,9 @@ func TestCorruptCheckpointCancelsPendingTruncation(t *testing.T) {
 	path := filepath.Join(dataDir, CheckpointFileName)
 	b, err := os.ReadFile(path)
 	require.NoError(t, err)
-	b[checkpointHeaderSize+checkpointRecordSize+50] ^= 1 // corrupt the next record; a reader cannot tell whether it marked the truncation as complete
+	// Corrupt the record after the pending truncation. For all that a reader knows, that record
+	// marked the truncation as complete.
+	b[checkpointHeaderSize+checkpointRecordSize+50] ^= 1
 	require.NoError(t, os.WriteFile(path, b, 0o600))
 	c = openCheckpoints(t, dataDir)
 	got, ok := c.Take(pending.Key)

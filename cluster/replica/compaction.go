@@ -125,7 +125,8 @@ func (r *Replica) cleanupSuspended() bool {
 // performing it.
 func (r *Replica) SuspendCleanup() (resume func()) {
 	r.suspensions.Add(1)
-	r.notifyWatchers() // cancels a running compaction
+	// A running compaction watches the replica, so this makes it notice the suspension and stop.
+	r.notifyWatchers()
 	return func() { r.suspensions.Add(-1) }
 }
 

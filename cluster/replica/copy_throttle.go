@@ -78,7 +78,8 @@ func (rep *Replicator) paceCopy(key messages.PartitionKey, bytes int) error {
 	switch p, _ := t.Partition(key.Partition); {
 	case !p.Moving(), p.Leader == self, slices.Contains(p.Established(), self):
 		return nil
-	case !slices.Contains(p.Target, self): // this replica is about to be deleted
+	case !slices.Contains(p.Target, self):
+		// The reassignment is about to delete this replica, so put off copying its log.
 		return postponedError{copyDelayMax}
 	}
 	if delay := rep.throttle.charge(rep.clock.Now(), copyRates(img, t, key.Partition, self), bytes); delay > 0 {

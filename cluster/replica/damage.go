@@ -139,7 +139,9 @@ func (o *replicatedOrderer) readWholeLog(ctx context.Context, peer copier) error
 		if err := eachBatch(p.batches, func(h batch.Header, b []byte) error {
 			next = h.LastOffset() + 1
 			return batch.CheckCRC(b)
-		}); err != nil && len(p.batches) > 0 { // a request below the peer's log start returns no batches
+		}); err != nil && len(p.batches) > 0 {
+			// Only a non-empty response can be corrupt. A request below the peer's log
+			// start legitimately returns no batches.
 			return err
 		}
 		if end = min(end, p.state.LogEnd); next <= offset && offset < end {

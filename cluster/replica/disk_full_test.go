@@ -134,7 +134,9 @@ func TestTruncationCompletesAfterDiskFull(t *testing.T) {
 				require.ErrorIs(t, failed, syscall.ENOSPC, "%s, %d writes", name, writes)
 				_, err := g.r.SetMode(ctx, messages.ModeSealed) // any later operation first completes the failed truncation
 				require.NoError(t, err, "%s, %d writes", name, writes)
-				if got = g.r.TakeRetriedTruncations(); got == (persistence.Truncation{}) { // the truncation had not started
+				if got = g.r.TakeRetriedTruncations(); got == (persistence.Truncation{}) {
+					// No truncation was retried, so the disk filled up before the truncation began.
+					// Run it again.
 					got, err = do(g.r)
 					require.NoError(t, err)
 				} else {

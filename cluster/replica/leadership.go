@@ -132,8 +132,8 @@ func (rs *Replicas) claimTopics(ctx context.Context, img *metadata.Image, topics
 		return
 	}
 	rs.claimLater(retry)
-	// If a replica became ready during the failed attempt, retry now. The notification that
-	// normally triggers a retry may have come before the topic was added to the retry set.
+	// A replica that becomes ready triggers a retry only if its topic is already in the retry set.
+	// If one became ready during the failed attempt, that trigger was missed, so retry now.
 	for i, c := range todo {
 		if again[i] && unready[i] && c.r.order.ready() {
 			rs.claimNow(c.r.key.TopicID)
@@ -203,7 +203,8 @@ func (rs *Replicas) claimNowLocked(topics map[string]struct{}) {
 // and no mirroring code runs for that topic any more to reopen it.
 func (rs *Replicas) claimPartition(ctx context.Context, r *Replica, want metadata.Partition, makeWritable bool) bool {
 	if !r.order.connected() {
-		return false // the journal is unreachable, which has already been logged
+		// The journal is unreachable. Fail silently, because the outage is logged elsewhere.
+		return false
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, rs.opts.ClaimTimeout, messages.ErrTimedOut)
 	defer cancel()

@@ -134,10 +134,11 @@ func (o *replicatedOrderer) quarantineBeforeRepairLocked(peer journal.State, end
 		r.Removal = messages.Removal{Reason: messages.RemovalReplicaRepair, Detail: "the whole log of a replica that was copied again after a truncation"}
 	case d.state.Mode != messages.ModeWritable || peer.Mode != messages.ModeWritable:
 		current, policies := d.quarantine.Policies(d.tp.Topic)
-		// Use the topic's current retention settings to find unexpired records only if they have no
-		// size limit. Evaluating a size limit needs the source's log end, which only the leader
-		// knows, so records deleted by size would look unexpired here. If unexpired records really
-		// were removed, the replicas that stayed in sync have quarantined them.
+		// The records that any of the policies would retain are quarantined below. Add the topic's
+		// current retention policy only if it has no size limit. A size limit depends on the
+		// source's log end, which only the leader knows, so this replica would quarantine records
+		// that expired normally. Omitting the policy is safe, because the replicas that stayed in
+		// sync have quarantined any unexpired records.
 		if current.RetentionBytes < 0 {
 			policies = append(policies, current)
 		}
@@ -219,10 +220,10 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 		if t == nil || t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused {
 			continue
 		}
-		// A topic that existed before mirroring started keeps its local retention settings until
-		// the source's are copied. Report those local settings to the quarantine too. If a failback
-		// then copies a shorter retention from the source, the records that expire as a result are
-		// quarantined.
+		// Tell the quarantine the topic's retention settings, so that it can keep records that
+		// expire only because the source has a shorter retention. While the source's settings are
+		// not copied yet (pending), do so only for a topic that existed before mirroring started,
+		// as in a failback. Such a topic still has local settings of its own.
 		if s := rs.settings(t, node); !s.pending || t.Configs[config.MirrorStartPrincipal] != "" {
 			p := quarantine.Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: s.compacts}
 			if s.deletes {

@@ -175,7 +175,9 @@ func (rs *Replicas) publishTopics(next map[string]*topicReplicas, tasks []*recon
 	for _, k := range tasks {
 		if r := k.next.replicas[k.p]; k.fresh && r != nil {
 			g := gateFor(r, rs.latest.Topic(k.topic.Name))
-			r.forceGate(g.close) // safe under the lock, because the replica has no watchers yet
+			// forceGate blocks client writes if the latest metadata requires it. Calling it under
+			// rs.mu is safe, because a newly opened replica has no watcher callbacks to run.
+			r.forceGate(g.close)
 			if g.admit {
 				r.SetAdmit(true)
 			}

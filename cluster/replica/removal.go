@@ -122,6 +122,7 @@ func (o *replicatedOrderer) cleanedTooFarLocked(position int64, op journal.Opera
 		return false
 	}
 	depends, err := o.local.log.CleanerDependsOn(op.Offset)
-	// Ignore a read error: the truncation will hit the same disk failure and be retried.
+	// If the log is unreadable, return false. The truncation then runs into the same disk error and
+	// is retried.
 	return depends && err == nil
 }

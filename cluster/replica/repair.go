@@ -116,7 +116,9 @@ func (rep *Replicator) finishRepair(job *repairJob, err error) {
 		rep.mu.Unlock()
 		switch {
 		case gone:
-		case job.replica.isBehind(): // the replica fell behind again, and scheduleRepair ignored that while this job existed
+		case job.replica.isBehind():
+			// The replica fell behind again while this job was finishing. No second job could be
+			// queued at that time, so queue one now.
 			rep.scheduleRepair(job.replica)
 		case data != nil:
 			data.claimNow(job.replica.local.key.TopicID)
@@ -190,7 +192,8 @@ func (o *replicatedOrderer) repair(ctx context.Context, peers copier) error {
 			return err
 		}
 		if postponed != nil && next == o.local.log.End() {
-			// Pause only if the next chunk starts at the log end, where the copy will resume.
+			// The copy throttle demands a pause. A resumed copy always starts at the local log end,
+			// so pause only when that is the next offset to fetch.
 			return postponed
 		}
 		at = next
@@ -276,7 +279,9 @@ func (o *replicatedOrderer) applyChunk(p copyChunk, fetchOffset int64) (done boo
 	}
 	state, ok := journal.Install(p.state, p.position, o.bufferAfter)
 	if !ok {
-		return false, log.End(), nil // the operations that follow the peer's state are not all buffered, so ask for a newer state
+		// The peer's state is too old: some operations after it are not in the local buffer. Have
+		// the caller ask the peer again for a newer state.
+		return false, log.End(), nil
 	}
 	state.LogStart = max(state.LogStart, min(log.LogStart(), state.LogEnd))
 	o.local.state, o.local.truncations, o.cause = state, p.truncations, nil
@@ -300,8 +305,9 @@ func (o *replicatedOrderer) beginCopyLocked(p copyChunk) error {
 	if err := o.quarantineBeforeRepairLocked(p.state, o.local.log.End()); err != nil {
 		return err
 	}
-	// Set the emptied log's journal position to that of the peer's last truncation. The peer has
-	// not truncated since, so journal.Extends treats this log as a prefix of the peer's.
+	// Give the emptied log the journal position of the peer's last truncation. Later checks then
+	// see that this log has missed no truncation, so they continue the copy instead of emptying the
+	// log again.
 	begun := o.local.state
 	begun.Sequence, begun.LogStart, begun.LogEnd = max(p.state.TruncatedAt, 1), start, start
 	cp := o.local.checkpoint(begun)

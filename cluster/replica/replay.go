@@ -39,7 +39,9 @@ func (o *replicatedOrderer) replayStream(ctx context.Context) (bool, error) {
 	switch {
 	case errors.As(err, &gap):
 		o.pin, err = unpinned, nil
-	case o.pin == unpinned: // replaying is not sufficient after all, so the caller must copy a peer's log
+	case o.pin == unpinned:
+		// The replica no longer keeps the journal from being trimmed, so it cannot recover by a
+		// replay. Return no error, which makes the caller copy a peer's log.
 		err = nil
 	case err != nil:
 		err = fmt.Errorf("replay %s: %w", o.local.key, err)

@@ -46,8 +46,10 @@ type Replica struct {
 	closed     atomic.Bool
 	leadership atomic.Uint64 // counts gains and losses of leadership, so it is odd while leading; written under pubMu
 
-	gate     atomic.Uint32
-	retained atomic.Int64 // log end at open or at the last retention check
+	gate atomic.Uint32
+	// retained is the log end offset at the last retention check, or when the replica was opened. A
+	// log that has not grown since is checked less often.
+	retained atomic.Int64
 	// sourceStart is the last known log start offset of the source partition, or 0 if unknown. It
 	// is reset by every leadership claim, truncation and mode change.
 	sourceStart atomic.Int64
@@ -225,7 +227,9 @@ func (r *Replica) proposeAndNotify(ctx context.Context, op journal.Operation) (A
 	op.Generation = r.order.State().Generation
 	done, err := r.proposeLocked(ctx, op)
 	if now := r.order.State().Generation; errors.Is(err, messages.ErrNotLeader) && now != op.Generation && r.hasRetriedLocked() {
-		op.Generation = now // an earlier failed truncation has just completed and changed the fencing token, so retry
+		// An earlier, failed truncation was completed just before op and changed the fencing token,
+		// so op was refused. Retry with the new token.
+		op.Generation = now
 		done, err = r.proposeLocked(ctx, op)
 	}
 	r.mu.Unlock()
@@ -420,7 +424,9 @@ func (r *Replica) closeLog() (cp Checkpoint, dirty bool, err error) {
 	}
 	if err := r.log.Close(); err != nil {
 		if s, ok := r.order.(*replicatedOrderer); ok {
-			s.shard.pinnedAtClose.Store(true) // keep the old journal position, so that the next start replays unflushed records
+			// The log may have unflushed records. Keep this node's stored journal position from
+			// advancing, so that the next start replays them from the journal.
+			s.shard.pinnedAtClose.Store(true)
 		}
 		return Checkpoint{}, false, fmt.Errorf("close %s: %w", r.tp, err)
 	}

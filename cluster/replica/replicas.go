@@ -90,7 +90,9 @@ type Replicas struct {
 	mu     sync.RWMutex
 	byName map[string]*topicReplicas
 	byID   map[messages.TopicID]*topicReplicas
-	latest *metadata.Image // newest metadata received; it decides which topics reject client writes, even before it is reconciled
+	// latest is the newest metadata image received. It determines which topics reject client
+	// writes, even before replicas have been opened or deleted to match it.
+	latest *metadata.Image
 
 	work          sync.Mutex // guards the fields below
 	todo          map[string]struct{}
@@ -100,17 +102,21 @@ type Replicas struct {
 	wake          chan struct{}
 	wanted        map[messages.TopicID]struct{} // topics that a journal shard is waiting for; they are opened first
 	opened        int64                         // metadata offset up to which replicas have been opened
-	done          int64                         // metadata offset up to which leadership claims have also been attempted
-	progressed    chan struct{}                 // closed and replaced whenever reconciliation makes progress
-	claims        claimWork                     // leadership changes that reconcileLoop has queued for claimLoop
-	subs          []*subscriber
-	closed        bool
+	// done is the metadata offset up to which replicas have been opened and this node has tried to
+	// take over the leaderships assigned to it.
+	done       int64
+	progressed chan struct{} // closed and replaced whenever reconciliation makes progress
+	claims     claimWork     // leadership changes that reconcileLoop has queued for claimLoop
+	subs       []*subscriber
+	closed     bool
 
 	stop          context.CancelCauseFunc
 	running       sync.WaitGroup
 	shardsStarted bool            // set once journal delivery to topic replicas has begun; used only by reconcileLoop
 	previous      *metadata.Image // last reconciled image; used only by reconcileLoop
-	straysChecked bool            // set once deleteStrayLogs has run; used only by reconcileLoop
+	// straysChecked is set once the startup check for logs that are not in the metadata has run.
+	// Only reconcileLoop uses it.
+	straysChecked bool
 
 	diskMu sync.Mutex
 	disk   map[messages.TopicPartition]persistence.Info // logs found at startup that are not yet opened or deleted

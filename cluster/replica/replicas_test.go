@@ -276,7 +276,9 @@ func TestReplicasKeepLogsThatTheMetadataLost(t *testing.T) {
 	w.img = before // simulate restoring the metadata from a backup
 	w.start()
 	require.Len(t, w.store.Infos(), 2)
-	w.apply(topicRecords("x", 3, 1)...) // advances the metadata offset
+	// Create another topic first, so that the new topic b is created at a later metadata offset
+	// than the old one.
+	w.apply(topicRecords("x", 3, 1)...)
 	w.apply(topicRecords("b", 4, 1)...)
 	require.Equal(t, w.img.Topic("b").Key(0), w.store.infos[messages.TopicPartition{Topic: "b"}].Key, "the new topic b replaces the old log")
 }
@@ -402,8 +404,8 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		require.Equal(t, int64(3), w.get("old", 0).State().LogStart)
 		require.Zero(t, w.get("kept", 0).State().LogStart)
 
-		// A log that has been idle since startup still expires within idleRounds retention
-		// intervals.
+		// Logs without new appends are checked for retention only once every idleRounds intervals.
+		// Verify that such a log still expires within that time after a restart.
 		_, err := w.get("old", 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
 		require.NoError(t, err)
 		w.stop()

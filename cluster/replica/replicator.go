@@ -56,11 +56,13 @@ type Replicator struct {
 	stop        context.CancelCauseFunc
 	running     sync.WaitGroup
 	throttle    copyThrottle
-	unclean     atomic.Bool // a replica's final checkpoint could not be written
+	unclean     atomic.Bool // set if a replica's checkpoint could not be written when it was closed
 
 	stagedBytes, fallbackBytes atomic.Int64
 
-	yielding sync.Map // its keys are the damaged replicas that should not lead during their repair
+	// yielding is the set of partitions whose local log is damaged. This node should give up their
+	// leadership so that it can repair them.
+	yielding sync.Map
 
 	mu         sync.Mutex
 	meta       *Replica

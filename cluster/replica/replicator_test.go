@@ -31,9 +31,11 @@ type testCluster struct {
 	t             *testing.T
 	streams       map[int32]*journaltest.Stream
 	nodes         map[messages.NodeID]*clusterNode
-	awaitMetadata bool        // nodes catch up with the metadata at startup, as in production
-	noTimers      bool        // disables periodic journal heartbeats and timed retries of leadership claims
-	stageBytesMin int         // size from which appends go directly to followers, without an fsync; 0 for the default
+	awaitMetadata bool // nodes catch up with the metadata at startup, as in production
+	noTimers      bool // disables periodic journal heartbeats and timed retries of leadership claims
+	// stageBytesMin is the size from which appends are sent directly to followers; 0 selects the
+	// default. Setting it also disables the fsync of those appends.
+	stageBytesMin int
 	noCopies      atomic.Bool // makes copies of topic replicas fail
 
 	unsynced     *atomic.Pointer[string] // if set, fsync fails for paths that contain the stored string

@@ -151,8 +151,9 @@ func (o *replicatedOrderer) resolveCommitLocked(op *journal.Operation) (found bo
 		op.Batches = o.staged.commit.Batches
 		return true, nil
 	}
-	// The batches are not waiting at the log end, but recovery may have saved them to a separate
-	// file. They must then be written to the log again, as in an ordinary append.
+	// The batches of this Commit are not staged (stored after the log end). Crash recovery may have
+	// moved them to a separate file, so look for them there. They must then be written to the log
+	// again, so treat the operation as an ordinary append.
 	op.Kind = journal.OpAppend
 	op.Batches, err = o.local.log.Tails().Find(op.Base, int(op.Size), op.Digest)
 	return op.Batches != nil, err

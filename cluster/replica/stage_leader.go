@@ -24,7 +24,8 @@ const (
 	stageTimeout = 2 * time.Second
 	// stageBackoff is how long the leader sends nothing to a follower that has timed out.
 	stageBackoff = 10 * time.Second
-	// journalCopies is the number of servers that have stored a journal message when it is delivered.
+	// journalCopies is the number of JetStream servers that are sure to have stored a journal
+	// message by the time it is delivered: a majority of three.
 	journalCopies = 2
 )
 
@@ -60,8 +61,9 @@ func (r *Replica) replicateLocked(ctx context.Context, op journal.Operation, min
 		if inlineSuffices {
 			return r.proposeLocked(ctx, op)
 		}
-		// The journal stores too few copies to satisfy minReplicas, so the batches must be sent
-		// directly again. Repeat the leadership claim to fence the earlier attempt, and have the
+		// This is a retry of an append whose first attempt may still commit. Sending it through the
+		// journal would store fewer than minReplicas copies. Instead, claim leadership again, which
+		// changes the fencing token and so invalidates the first attempt. The error makes the
 		// caller retry.
 		if _, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: o.State().Epoch, Node: r.node}); err != nil {
 			return Applied{}, err
@@ -145,7 +147,8 @@ func (o *replicatedOrderer) stageOnQuorum(ctx context.Context, commit journal.Op
 		}
 	}
 	if holders < needed {
-		// Too few replicas responded, so the next append must try the slow followers again.
+		// Too few replicas stored the batches. Stop skipping the followers that timed out, so that
+		// the next append tries all of them.
 		o.history.skipUntil = nil
 		return errors.Join(fmt.Errorf("%d of the required %d replicas stored the batches", holders, needed), errors.Join(errs...))
 	}

@@ -395,7 +395,9 @@ func (tor *torture) checkAllLogBytes() {
 	for _, n := range tor.nodes {
 		run := n.run.Load()
 		run.forEachReplica(func(r *Replica) {
-			if !r.order.(*replicatedOrderer).isBehind() { // a replica that is no longer assigned to the node may never catch up
+			// Skip out-of-sync replicas. One that is no longer assigned to the node may never catch
+			// up.
+			if !r.order.(*replicatedOrderer).isBehind() {
 				tor.checkLogBytes(n, r)
 			}
 		})

@@ -158,7 +158,9 @@ func (tor *torture) leaderEstablished(key messages.PartitionKey, p metadata.Part
 	shard := tor.shardOf(key)
 	st := tor.shared[shard]
 	st.mu.Lock()
-	gap := run.journal.shards[shard].Applied()+1 < st.first // unread messages were trimmed, although the node may not know yet
+	// gap is true if the stream has trimmed messages that the node has not read. The node itself
+	// may not have noticed yet.
+	gap := run.journal.shards[shard].Applied()+1 < st.first
 	st.mu.Unlock()
 	if gap {
 		return false
@@ -223,7 +225,9 @@ func (tor *torture) append(ctx context.Context, r *Replica, s persistence.Replic
 	rs := make([]batch.Record, 1+tor.intn(4))
 	for i := range rs {
 		rs[i].Value = fmt.Appendf(nil, "%d %0*d", tor.intn(1<<30), tor.intn(200), i)
-		rs[i].Timestamp = tor.clock.began.AddDate(0, 0, int(s.End)).UnixMilli() // rolls a segment about every seven offsets
+		// Advance the timestamp by one day per offset, so that the log rolls a segment about every
+		// seven offsets.
+		rs[i].Timestamp = tor.clock.began.AddDate(0, 0, int(s.End)).UnixMilli()
 	}
 	b := batch.Append(nil, batch.Plain(), rs...)
 	var err error
@@ -295,7 +299,9 @@ func (tor *torture) rewindStream() {
 	for _, n := range tor.nodes {
 		last = min(last, n.run.Load().journal.shards[id].Applied())
 	}
-	keep := last - 1 - uint64(tor.intn(20)) // every node has applied messages after this one
+	// The stream will be cut back to keep. Choose it so that every node has already applied some of
+	// the messages that are lost.
+	keep := last - 1 - uint64(tor.intn(20))
 	if last < 22 || keep < first {
 		return
 	}

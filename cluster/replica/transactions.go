@@ -66,7 +66,9 @@ func (r *Replica) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
 	delete(g.users, guard)
 	e, ok := r.log.Producer(id)
 	if g.byID[id] == guard && ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == guard.Epoch {
-		delete(g.byID, id) // the transaction is now open in the log, so its guard is no longer needed
+		// The guard protects a transaction only until its first batch is in the log. That has
+		// happened, so drop the guard.
+		delete(g.byID, id)
 	}
 	g.evictLocked()
 }

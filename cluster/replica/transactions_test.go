@@ -87,7 +87,9 @@ func TestLaterBatchCannotOvertakeRejectedBatch(t *testing.T) {
 		_, err := r.AppendClient(t.Context(), idempotentBatch(me, sequence, batch.AttrTransactional, 1), opts)
 		return err
 	}
-	r.ReleaseTxn(me.ID, r.GuardTxn(me, txns.V0, 0)) // leaves the guard of a rejected batch, as when the coordinator is unavailable
+	// Begin verifying a transactional batch and give up without appending it, as happens when the
+	// coordinator is unavailable. The producer's verification guard stays behind.
+	r.ReleaseTxn(me.ID, r.GuardTxn(me, txns.V0, 0))
 	require.ErrorIs(t, write(1), persistence.ErrOutOfOrderSequence)
 	require.NoError(t, write(0))
 	require.NoError(t, write(1))

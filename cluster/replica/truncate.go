@@ -48,7 +48,9 @@ func (c TruncationCount) plus(truncation persistence.Truncation) TruncationCount
 		c.From, c.To = truncation.From, truncation.To
 		return c
 	case c.From > c.To && truncation.Records == 0:
-		return c // an empty log was only moved back to a batch boundary, so keep the skipped range
+		// c records offsets that RestartAt skipped, and this truncation only moved the empty log
+		// back to a batch boundary. Keep the skipped range, so that it can still be reported.
+		return c
 	}
 	truncation.Records += c.Records
 	truncation.Bytes += c.Bytes

@@ -107,7 +107,9 @@ func (rep *Replicator) ElectUnclean(ctx context.Context, key messages.PartitionK
 		Kind: journal.OpUncleanElection, Epoch: e.Epoch, Node: rep.opts.Node, Mode: s.Mode, Base: s.Sequence, Offset: s.LogStart, End: s.LogEnd,
 		Reason: encodeRemoval(messages.Removal{Reason: messages.RemovalUncleanElection, Principal: e.Principal, Detail: fmt.Sprint("leader epoch ", e.Epoch)}),
 	}})
-	if !errors.Is(err, errBehind) { // errBehind means that the operation was delivered and buffered
+	// This replica is out of sync, so it buffers the delivered operation and reports errBehind.
+	// That is the expected result here.
+	if !errors.Is(err, errBehind) {
 		return err
 	}
 	if err := o.adoptElection(e); err != nil {

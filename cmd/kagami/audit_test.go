@@ -192,7 +192,8 @@ func TestAuditMatchesLiveState(t *testing.T) {
 	requireAuditMatchesLiveState(t, p, adm, "MIRRORING", "MIRRORING", "MIRRORING")
 	addr := p.Src.Kafka()
 	nodetest.Stop(t, p.Src)
-	other := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+addr) // another cluster at the source's address makes the partitions fail
+	// Start a different cluster at the source's address, which makes the mirror's partitions fail.
+	other := nodetest.Start(t, t.TempDir(), "listeners=PLAINTEXT://"+addr)
 	requireAuditMatchesLiveState(t, p, adm, "FAILED", "FAILED", "FAILED")
 	nodetest.Stop(t, other)
 	nodetest.StopTopics(t, adm, "t")

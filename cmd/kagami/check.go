@@ -18,7 +18,8 @@ import (
 // mirrorOptions holds the options that describe a mirror and its source.
 type mirrorOptions struct{ name, source, configFile, topics string }
 
-// addMirrorOptions defines the options. sourceFlag is the name of the one for the source's address.
+// addMirrorOptions defines the flags that describe a mirror. sourceFlag and sourceUsage are the
+// name and help text of the flag for the source's address.
 func addMirrorOptions(cmd *cobra.Command, sourceFlag, sourceUsage string) *mirrorOptions {
 	o, fs := &mirrorOptions{}, cmd.Flags()
 	fs.StringVar(&o.source, sourceFlag, "", sourceUsage)
@@ -93,7 +94,8 @@ Otherwise they test the settings of an existing mirror. The exit code is 1 if a 
 	return cmd
 }
 
-// printFindings names the nodes of a finding unless all nodes reported it.
+// printFindings prints the results of the source check. A finding that only some nodes reported is
+// printed with the IDs of those nodes.
 func printFindings(w io.Writer, findings []client.Finding) {
 	nodes, counts := map[int32]bool{}, map[messages.CheckStatus]int{}
 	for _, f := range findings {

@@ -169,7 +169,7 @@ func TestCommandsSayThatAClusterLacksMirroring(t *testing.T) {
 	}
 }
 
-// serve runs kagami server for a site until the returned function is called.
+// serve runs "kagami server" for this test cluster until the returned function is called.
 func (s *site) serve(args ...string) (stop func()) {
 	s.t.Helper()
 	args = append([]string{"server"}, args...)
@@ -218,8 +218,10 @@ func TestMirrorFromNeverUndoesAFailover(t *testing.T) {
 		nodetest.Await(t, "a write", func() error { return b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}).FirstErr() })
 	}
 
-	b.serve("--mirror-from", nodetest.FreeAddr(t), "--topics", "t")() // The node serves although its source is down.
-	stop := b.serve("--mirror-from", a.address, "--topics", "t")      // The mistyped address is replaced.
+	// The node must start even with a wrong source address, at which nothing listens.
+	b.serve("--mirror-from", nodetest.FreeAddr(t), "--topics", "t")()
+	// A restart with the correct address replaces the wrong one in the mirror's settings.
+	stop := b.serve("--mirror-from", a.address, "--topics", "t")
 	awaitDesired(t, b.mirrors, "t", messages.DesiredActive)
 	nodetest.Await(t, "the copy", func() error { _, err := b.runKagami("verify", "--mirror", "dr"); return err })
 	members, err := b.mirrors.MirrorTopics(t.Context())

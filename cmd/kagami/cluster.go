@@ -23,7 +23,8 @@ func clusterCommand() *cobra.Command {
 		}))
 }
 
-// movingReplicas completes a command that moves replicas. An argument names a node to drain.
+// movingReplicas adds the flags and the run function that "cluster rebalance" and "cluster drain"
+// share, and returns cmd. A positional argument, if present, is the ID of the node to drain.
 func movingReplicas(cmd *cobra.Command) *cobra.Command {
 	o := rebalance.Options{Drain: messages.NoNode}
 	conn, fs := addConnectionFlags(cmd), cmd.Flags()

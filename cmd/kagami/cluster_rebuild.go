@@ -49,7 +49,8 @@ func rebuildCommand() *cobra.Command {
 		if u, err := user.Current(); err == nil {
 			by.Principal = "OSUser:" + u.Username
 		}
-		by.Host, _ = os.Hostname() // the audit record is useful even without a host
+		// Ignore an error, because the host name is an optional detail of the audit record.
+		by.Host, _ = os.Hostname()
 		if err := plan.Write(cmd.Context(), *to, by, time.Now()); err != nil {
 			return err
 		}

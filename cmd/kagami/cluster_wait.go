@@ -51,7 +51,8 @@ func waitCommand() *cobra.Command {
 	return cmd
 }
 
-// checkNodes returns the number of nodes, or an error that names one that has not caught up.
+// checkNodes returns the number of nodes if all of them are live and caught up. Otherwise it
+// returns an error that says what is not ready.
 func checkNodes(ctx context.Context, c *adminClient) (int, error) {
 	if _, err := c.get(ctx, "/readyz"); err != nil {
 		return 0, err
@@ -61,9 +62,11 @@ func checkNodes(ctx context.Context, c *adminClient) (int, error) {
 		return 0, err
 	}
 	var nodes []struct {
-		Node               int32
-		Live               bool
-		Behind, JournalLag int64 // -1 if unknown
+		Node int32
+		Live bool
+		// Behind counts the node's out-of-sync replicas, and JournalLag is how far the node trails
+		// the replication journal. Each is -1 if unknown.
+		Behind, JournalLag int64
 	}
 	if err := json.Unmarshal(body, &nodes); err != nil || len(nodes) == 0 {
 		return 0, errors.Join(errors.New("the response lists no nodes"), err)

@@ -166,7 +166,9 @@ func TestStartReconnectsAfterSourceRestart(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
 	b.mustRunTool("--stop --topics t --wait")
-	b.mustRunTool("--start --topics t --dry-run") // the dry run leaves an idle connection, which the source's restart breaks
+	// The dry run leaves the destination with an idle connection to the source. The source's
+	// restart then breaks that connection.
+	b.mustRunTool("--start --topics t --dry-run")
 	nodetest.Stop(t, a.node)
 	a.start()
 	a.produce(1)
@@ -216,7 +218,8 @@ func TestFailbackSucceedsWhenSourceLogStartsInsideBatch(t *testing.T) {
 	a, b := mirroredSites(t)
 	b.mustRunTool("--stop --topics t --wait")
 	a.produce(2)
-	require.NoError(t, b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "t"}).FirstErr()) // write one batch with offsets 21 and 22, so that the log can start inside it
+	// Write one batch with offsets 21 and 22, so that the log start offset can fall inside a batch.
+	require.NoError(t, b.cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t"}, &kgo.Record{Topic: "t"}).FirstErr())
 	b.deleteRecordsBelow(22)
 	a.createMirrorOf(b)
 	a.mustRunTool("--start --topics t")

@@ -39,7 +39,8 @@ func parentCommand(name, short string, children ...*cobra.Command) *cobra.Comman
 	return parent
 }
 
-// unknownName returns a one-line error that suggests the most similar name, or else the help.
+// unknownName returns a one-line error for an unknown command or option. The error suggests the
+// most similar known name or, if none is similar, points to the help.
 func unknownName(cmd *cobra.Command, kind, name string, known []string) error {
 	closest := suggest.Closest(name, known)
 	for _, k := range known {

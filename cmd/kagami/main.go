@@ -36,7 +36,8 @@ type exitError int
 
 func (e exitError) Error() string { return fmt.Sprint("exit code ", int(e)) }
 
-// inconclusiveOnError is the annotation of commands whose errors exit with exitInconclusive.
+// inconclusiveOnError is a cobra annotation. If a command that has it returns an error, the exit
+// code is exitInconclusive instead of exitFailed.
 const inconclusiveOnError = "inconclusive-on-error"
 
 // kafkaTools are the tools that KIP-1279 defines or extends. They parse their own options.
@@ -68,8 +69,9 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 }
 
 func runWithInput(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	root := rootCommand()                     //nolint:contextcheck // cobra passes ctx to the commands
-	root.SetArgs(append([]string{}, args...)) // cobra would replace nil with os.Args
+	root := rootCommand() //nolint:contextcheck // cobra passes ctx to the commands
+	// Pass a non-nil slice, because cobra uses os.Args if the arguments are nil.
+	root.SetArgs(append([]string{}, args...))
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)

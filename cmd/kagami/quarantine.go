@@ -75,7 +75,8 @@ func runQuarantine(ctx context.Context, c *client.Client, o quarantineOptions, s
 	for _, d := range q.Damaged {
 		printf(stderr, "Warning: node %d has a damaged entry that may hold records of any topic: inspect %s in its data directory and delete it by hand\n", d.Node, d.Dir)
 	}
-	// A restore that succeeded must not fail here, because repeating it duplicates the records.
+	// Damaged entries make only list and drop fail. A successful restore must not report failure,
+	// because the user might run it again and duplicate the records.
 	if err = o.run(ctx, c, q, stdout, stderr); err == nil && len(q.Damaged) > 0 && (o.action == "list" || o.action == "drop") {
 		return errors.New("damaged entries remain on disk")
 	}

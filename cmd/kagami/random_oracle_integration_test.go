@@ -49,9 +49,11 @@ type siteTopic struct {
 
 // topicModel is the state that the test expects a topic to have. Deleting the topic resets it.
 type topicModel struct {
-	role        topicRole
-	paused      bool
-	stoppedAt   int  // randomRun.serial at the last stop; the cluster that stopped later has the higher value
+	role   topicRole
+	paused bool
+	// stoppedAt is the value of the counter randomRun.serial when mirroring of this topic was last
+	// stopped. Comparing it between the clusters shows which one failed over more recently.
+	stoppedAt   int
 	mayExpire   bool // records may expire, because the mirror may have copied retention.ms=1 from the source
 	quarantined []loggedRecord
 	partitions  [randomPartitions]partitionModel

@@ -41,7 +41,8 @@ func serverCommand() *cobra.Command {
 	return cmd
 }
 
-// initialMirror returns nil if the options name no source.
+// initialMirror returns the mirror that the node should create at startup, or nil if the command
+// line names no source.
 func initialMirror(cmd *cobra.Command, o *mirrorOptions) (*node.InitialMirror, error) {
 	configs, err := o.configs()
 	if configs == nil {

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	statusTimeout = 30 * time.Second       // limits one reading of the status
-	pollInterval  = 500 * time.Millisecond // the pause between two readings of a command that waits
+	statusTimeout = 30 * time.Second       // timeout for fetching the status once
+	pollInterval  = 500 * time.Millisecond // pause between the polls of a command that waits
 )
 
 func statusCommand() *cobra.Command {
@@ -80,7 +80,8 @@ func printStatus(w io.Writer, mirrors []status.Mirror, asJSON bool) error {
 	return nil
 }
 
-// statusResult turns a reading of the status into the command's result.
+// statusResult returns err if it is not nil. Otherwise it returns exit code 1 if any mirror is not
+// protected, and nil if all are.
 func statusResult(mirrors []status.Mirror, err error) error {
 	if err == nil && slices.ContainsFunc(mirrors, func(m status.Mirror) bool { return m.Status != protection.Protected }) {
 		return exitError(exitFailed)

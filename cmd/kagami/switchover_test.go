@@ -50,7 +50,8 @@ func (s *site) awaitStatus(wantCode int, want string) {
 	})
 }
 
-// awaitWritable retries a write to topic "t", because a node learns of a lifted fence asynchronously.
+// awaitWritable retries a write to topic "t" until it succeeds. After a switchover unblocks writes
+// on the source, the source's nodes apply that config change asynchronously.
 func (s *site) awaitWritable() {
 	s.t.Helper()
 	nodetest.Await(s.t, "t is writable", func() error {
@@ -88,7 +89,8 @@ func (s *site) switchoverUntil(text string, f func(interrupt func()), options ..
 	ctx, interrupt := context.WithTimeout(s.t.Context(), 2*nodetest.Timeout)
 	defer interrupt()
 	out := &triggerWriter{text: text, f: func() { f(interrupt) }}
-	w := struct{ io.Writer }{out} // hides WriteString, which would bypass Write
+	// Expose only Write. The embedded builder's WriteString would skip the check for text.
+	w := struct{ io.Writer }{out}
 	code = run(ctx, append([]string{"switchover", "--yes", "--quiet-period=300ms", "-b", s.address}, options...), w, w)
 	require.Nil(s.t, out.f, "the command never printed %q:\n%s", text, out)
 	return code, out.String()
@@ -116,7 +118,8 @@ func TestStatusSaysWhatWouldBeLost(t *testing.T) {
 	b.awaitStatus(exitFailed, "is at risk")
 }
 
-// The first offset sync usually runs before the records have arrived, and lowers the offsets to 0.
+// A mirror must not be reported as protected before its group offsets are correct. The first offset
+// sync usually runs while the copy is still empty, and so clamps the copied offsets to 0.
 func TestProtectedIncludesGroupOffsets(t *testing.T) {
 	t.Parallel()
 	a, b := newSite(t), newSite(t)
@@ -177,7 +180,8 @@ func TestSwitchoverKeepsTheOldSourceFenced(t *testing.T) {
 	second.kagami(exitFailed, "", switchover, "already fenced on the source (switchover to cluster "+b.node.ClusterID())
 	a.requireReadOnly()
 	second.kagami(exitOK, "", "failover --yes")
-	second.produce(1) // the fence was not mirrored
+	// The write succeeds, because the source's mirror.write.fence config was not copied here.
+	second.produce(1)
 }
 
 func TestSwitchoverWaitsForClientsAndLiftsItsFence(t *testing.T) {
@@ -247,7 +251,8 @@ func TestSwitchoverReportsLateWritesAndCommits(t *testing.T) {
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, out, "topic t lacks 3 record(s)")
 	require.Contains(t, out, "group g committed offsets on the source too late")
-	a.kagami(exitInconclusive, "", "status", "has no mirror") // a reverse mirror would have truncated the late writes
+	// No reverse mirror may have been created, because it would truncate the late writes.
+	a.kagami(exitInconclusive, "", "status", "has no mirror")
 
 	nodetest.Stop(t, b.node)
 	b.start()
@@ -319,7 +324,8 @@ func TestRepeatedSwitchoverStillReportsLateCommits(t *testing.T) {
 	a.kagami(exitOK, "", "topic consume t --group g -n 5")
 	b.kagami(exitOK, "", switchover)
 	b.kagami(exitOK, "", "topic consume t --group g -n 5")
-	b.kagami(exitOK, "", switchover) // the group is further here
+	// The group's offset is now higher on the destination than on the source, which is no loss.
+	b.kagami(exitOK, "", switchover)
 	a.kagami(exitOK, "", "topic consume t --group g")
 	b.kagami(exitFailed, "", switchover, "group g committed offsets on the source too late")
 }
@@ -339,7 +345,8 @@ func TestSwitchoverReportsTopicsCreatedTooLate(t *testing.T) {
 func TestSwitchoverWaitsForShareGroupOffsets(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
-	// A consumer group of the same name keeps the share group from being copied.
+	// Create a consumer group "g" on the destination. It prevents the source's share group "g" from
+	// being copied.
 	nodetest.Await(t, "the group has committed", func() error {
 		return b.adm.CommitAllOffsets(t.Context(), "g", kadm.OffsetsList{{Topic: "t", At: 1}}.Offsets())
 	})
@@ -362,7 +369,9 @@ func TestSwitchoverAfterFailoverAsksBeforeItFences(t *testing.T) {
 	a, b := mirroredSites(t)
 	b.kagami(exitOK, "", "failover --yes")
 	b.kagami(exitFailed, "n\n", "switchover", "Block writes to 1 topic(s)", "nothing was changed")
-	code, out := b.switchoverUntil("Fenced writes", func(func()) { // a write that beats the fence
+	// Simulate a write that reaches the source just before writes are blocked: remove the write
+	// fence again and produce one record.
+	code, out := b.switchoverUntil("Fenced writes", func(func()) {
 		_, err := a.adm.AlterTopicConfigs(t.Context(), []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}}, "t")
 		require.NoError(t, err)
 		a.awaitWritable()
@@ -400,7 +409,8 @@ func TestSwitchoverWarnsAboutHiddenGroups(t *testing.T) {
 	b.kagami(exitFailed, "n\n", "switchover", "does not grant DESCRIBE on all groups")
 }
 
-// A Kafka Streams repartition topic is often empty but does not start at offset 0.
+// A switchover must handle a topic that is empty but whose log starts above offset 0, as is common
+// for Kafka Streams repartition topics.
 func TestSwitchoverMovesTopicsWhoseRecordsWereAllDeleted(t *testing.T) {
 	t.Parallel()
 	a, b := newSite(t), newSite(t)

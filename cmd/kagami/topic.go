@@ -191,7 +191,7 @@ type partitionDescription struct {
 	Leader    int32   `json:"leader"`
 	Replicas  []int32 `json:"replicas"`
 	ISR       []int32 `json:"isr"`
-	Start     int64   `json:"startOffset"` // -1 if the partition is unavailable, as is End
+	Start     int64   `json:"startOffset"` // Start and End are -1 if the partition is unavailable
 	End       int64   `json:"endOffset"`
 }
 
@@ -238,7 +238,8 @@ func describeTopic(ctx context.Context, cl *kgo.Client, topic string) (topicDesc
 	if err != nil {
 		return d, topicError(topic, "DESCRIBE_CONFIGS", err, "")
 	}
-	// An unavailable partition makes these calls fail in part. Its offsets are shown as -1.
+	// Ignore the errors. These calls return partial results if a partition is unavailable, and that
+	// partition's offsets are shown as -1.
 	starts, _ := adm.ListStartOffsets(ctx, topic)
 	ends, _ := adm.ListEndOffsets(ctx, topic)
 	offset := func(listed kadm.ListedOffsets, partition int32) int64 {

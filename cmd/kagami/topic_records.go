@@ -126,7 +126,8 @@ group's offsets. The command ends at the current end of the topic, unless --foll
 		if c.limit < 0 {
 			return errors.New("--count must not be negative")
 		}
-		// Control records are fetched so that a partition that ends with one is seen to end.
+		// Keep control records, although they are not printed. If a partition's last record is a
+		// control record, the consumer could otherwise not tell that it has reached the end.
 		cl, err := conn.open(kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords(), kgo.FetchMaxWait(time.Second))
 		if err != nil {
 			return err
@@ -185,8 +186,8 @@ func (c consumer) run(ctx context.Context, cl *kgo.Client) error {
 	return err
 }
 
-// findRange returns the offset at which to start in each partition, and the last stable offset of
-// each partition that has records beyond its start.
+// findRange returns the offset at which to start reading each partition. ends has the last stable
+// offset of each partition that has records left to read.
 func (c consumer) findRange(ctx context.Context, cl *kgo.Client) (starts map[int32]kgo.Offset, ends map[int32]int64, _ error) {
 	if _, err := lookUpTopic(ctx, cl, c.topic); err != nil {
 		return nil, nil, err

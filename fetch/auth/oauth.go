@@ -40,7 +40,9 @@ type tokenSource struct {
 	http        *http.Client
 	clock       clock.Clock
 
-	lock        chan struct{} // a cancellable lock for the fields below; receive to acquire it
+	// lock guards the fields below. It is a channel, so that waiting for it can be cancelled. Receive
+	// from it to lock, and send to it to unlock.
+	lock        chan struct{}
 	cached      *oauth2.Token
 	renewAt     time.Time
 	requestedAt time.Time
@@ -162,7 +164,9 @@ func (t *tokenSource) currentToken(ctx context.Context) (oauth.Auth, error) {
 	next, err := t.credentials.Token(context.WithValue(ctx, oauth2.HTTPClient, t.http))
 	now = t.clock.Now()
 	if err != nil {
-		if t.lastErr = t.redactError(err); ctx.Err() == nil { // One caller's cancellation must not fail the others.
+		// Callers that are waiting for the lock give up when t.failed increases. So do not count a
+		// failure that was caused by the cancellation of this caller's context.
+		if t.lastErr = t.redactError(err); ctx.Err() == nil {
 			t.failed.Add(1)
 		}
 	}
@@ -173,7 +177,8 @@ func (t *tokenSource) currentToken(ctx context.Context) (oauth.Auth, error) {
 		t.cached, t.renewAt = next, now.Add(next.Expiry.Sub(now)*tokenRefreshTenths/10)
 	case t.cached == nil || !now.Before(t.cached.Expiry):
 		return oauth.Auth{}, t.lastErr
-	default: // Keep using the unexpired token, because the endpoint may recover in time.
+	default:
+		// The refresh failed, but the cached token has not expired. Keep using it and retry later.
 		t.renewAt = now.Add(tokenRetryInterval)
 	}
 	return oauth.Auth{Token: t.cached.AccessToken, Extensions: t.extensions}, nil

@@ -21,7 +21,7 @@ type tlsSettings struct {
 // StoreError means that a key store or trust store cannot be loaded. It never includes the store's
 // contents.
 type StoreError struct {
-	Key string // the config key that refers to the store
+	Key string // the config key that names the key store or trust store
 	Err error  // the cause, whose message includes the store's file name
 }
 

@@ -181,7 +181,9 @@ func (s assignmentSpec) assignUniformHeterogeneous() [][]partition {
 		}
 		out[to] = append(out[to], p)
 	}
-	for moved := true; moved; { // The loop ends because every move improves the balance.
+	// Move partitions between members until no move is possible. Every move improves the balance,
+	// so the loop terminates.
+	for moved := true; moved; {
 		moved = false
 		for _, topic := range s.sortedTopics() {
 			for s.moveOnePartition(out, topic, subscribers[topic]) {

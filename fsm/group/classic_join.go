@@ -144,7 +144,8 @@ func (c *Core) joinKnownMember(now int64, g *group, t Ticket, r groups.Join) {
 		c.awaitJoin(now, g, m, t, r)
 		c.maybeCompleteJoin(now, g)
 	case g.state == CompletingRebalance && same, g.state == Stable && same && m.id != g.leader:
-		// The member probably missed the response, so repeat it without a rebalance.
+		// The member sent the same JoinGroup again, probably because it missed the response. Repeat
+		// the response without a rebalance.
 		c.renewSession(now, m)
 		c.reply(t, g.joinResponse(m))
 	case g.state == CompletingRebalance, g.state == Stable:

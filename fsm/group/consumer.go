@@ -84,21 +84,23 @@ func topicPartitions(sorted []partition) []groups.TopicPartitions {
 // consumer holds the membership and assignments of a consumer-protocol group (KIP-848). Everything
 // except topicsVersion and the members' deadlines is persisted.
 type consumer struct {
-	epoch         int32 // The group epoch, bumped when members, subscriptions or topics change.
-	hash          int64 // A hash of the subscribed topics' metadata at the last group epoch bump.
-	targetEpoch   int32 // The group epoch of the target assignment.
-	targetAt      int64 // When the target assignment was computed, in Unix milliseconds, or 0.
-	members       map[string]*consumerMember
-	statics       map[string]string // Maps instance IDs to member IDs.
-	targets       map[string][]partition
-	owners        map[partition]string // The ID of the member that has each partition, kept until that member has revoked it.
-	regexes       map[string]groups.Regex
-	topicsVersion int64 // The Topics.Version at the last check for changes to the subscribed topics, or -1.
+	epoch       int32 // The group epoch, bumped when members, subscriptions or topics change.
+	hash        int64 // A hash of the subscribed topics' metadata at the last group epoch bump.
+	targetEpoch int32 // The group epoch of the target assignment.
+	targetAt    int64 // When the target assignment was computed, in Unix milliseconds, or 0.
+	members     map[string]*consumerMember
+	statics     map[string]string // Maps instance IDs to member IDs.
+	targets     map[string][]partition
+	owners      map[partition]string // The ID of the member that has each partition, kept until that member has revoked it.
+	regexes     map[string]groups.Regex
+	// topicsVersion is the version of the cluster's topic metadata (Topics.Version) at the last
+	// check for changes to the subscribed topics, or -1 if there was no check yet.
+	topicsVersion int64
 }
 
 func newConsumer() *consumer {
 	return &consumer{
-		epoch:   1, // As in Kafka, the first member gets epoch 2.
+		epoch:   1, // As in Kafka, a new group has epoch 1, and the first join bumps it to 2.
 		members: map[string]*consumerMember{}, statics: map[string]string{}, targets: map[string][]partition{},
 		owners: map[partition]string{}, regexes: map[string]groups.Regex{}, topicsVersion: -1,
 	}

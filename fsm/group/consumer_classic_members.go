@@ -163,7 +163,10 @@ func (c *Core) topicsChanged(con *consumer) bool {
 	if c.topicsHash(con) != con.hash {
 		return true
 	}
-	if len(con.regexes) == 0 { // With regex subscriptions, keep the old version so that refreshRegexes still sees the change.
+	// Remember that this version of the topic metadata has been checked, unless the group has regex
+	// subscriptions. A new topic may match a regex, and refreshRegexes looks for new topics only
+	// while the two versions differ.
+	if len(con.regexes) == 0 {
 		con.topicsVersion = c.topics.Version()
 	}
 	return false

@@ -47,7 +47,9 @@ func (c *Core) removeMembers(now int64, g *group, gone ...*consumerMember) {
 	}
 	c.dropUnusedRegexes(g)
 	c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.topicsHash(con)}})
-	if len(con.members) == 0 { // Advance the target epoch here, because no member is left whose heartbeat would.
+	// A member's heartbeat normally brings the target assignment's epoch up to the group epoch. No
+	// member is left, so do that here.
+	if len(con.members) == 0 {
 		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now}})
 	}
 }

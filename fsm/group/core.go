@@ -94,8 +94,9 @@ type Core struct {
 	wake        int64 // When the next session or rebalance timeout is due, in Unix milliseconds, or noWake.
 	seq         int64 // Counts joins, to order members deterministically.
 
-	txns   map[int64]map[string]struct{} // The groups with pending offsets, by producer ID.
-	ending map[int64]int                 // Nonzero for each producer ID whose transaction marker is being written.
+	// txns has, for each producer ID, the IDs of the groups with offsets in its open transaction.
+	txns   map[int64]map[string]struct{}
+	ending map[int64]int // Nonzero for each producer ID whose transaction marker is being written.
 }
 
 // write tracks a Write in flight and what to do when it is stored.

@@ -63,9 +63,11 @@ type group struct {
 	txns         map[int64]map[offsetKey]groups.Offset // Pending transactional offsets, by producer ID.
 	stored       bool                                  // Set if __consumer_offsets has a classic metadata record for this group.
 
-	joinBy             int64 // When PreparingRebalance stops waiting for members to rejoin.
-	delay              initialDelay
-	delayLeft          int64 // How much longer the initial delay may be extended.
+	joinBy int64 // When PreparingRebalance stops waiting for members to rejoin.
+	delay  initialDelay
+	// delayLeft is how many more milliseconds the wait before a new group's first rebalance
+	// (group.initial.rebalance.delay.ms) may be extended.
+	delayLeft          int64
 	syncBy             int64 // The deadline for SyncGroup requests, or 0.
 	assigning          bool  // The leader's assignment is being written.
 	writesInFlight     int
@@ -76,7 +78,9 @@ type group struct {
 	share         *share          // The share group state, or nil for other group types.
 	consumer      *consumer       // The KIP-848 membership and assignments, or nil for other group types.
 	queuedRecords []groups.Record // Records that are applied in memory but not yet part of a Write.
-	lastFlush     int64           // The ID of the latest Write made from queuedRecords. Responses wait until that Write is durable.
+	// lastFlush is the ID of the latest Write that was made from queuedRecords. The group's
+	// responses are delayed until that Write is durable.
+	lastFlush int64
 }
 
 // initialDelay is the state of the wait that lets more members join before an empty

@@ -115,7 +115,9 @@ func (c *Core) clampOffsets(now int64, t Ticket, r groups.Clamp) {
 			}
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(c.inFlight)) { // Include the commits in flight, which will be applied before this write.
+	// Also consider the offset commits that are still being written, because they will take effect
+	// before this write does.
+	for _, id := range slices.Sorted(maps.Keys(c.inFlight)) {
 		for _, rec := range c.inFlight[id].records {
 			if rec.Kind == groups.KindOffset && at == (offsetKey{rec.Topic, rec.Partition}) {
 				note(rec.Group, rec.Offset, c.inFlight[id].txn != nil)

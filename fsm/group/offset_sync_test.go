@@ -98,7 +98,7 @@ func TestOffsetSyncNeverOverwritesConcurrentCommits(t *testing.T) {
 	for seed := range uint64(200) {
 		w := newFixture(t)
 		rng := rand.New(rand.NewPCG(seed, 9))
-		var observed []int64 // Offsets that the mirror has read.
+		var observed []int64 // The committed offsets that the simulated offset sync has read so far.
 		var member *groups.Joined
 		for range 120 {
 			w.deferWrites = rng.IntN(3) > 0

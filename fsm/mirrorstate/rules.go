@@ -33,11 +33,12 @@ func nextState(cur messages.PartitionState, w fsm.Write) (next messages.Partitio
 		return cur, false, false, nil
 	}
 	next = applyDiagnostics(cur, w.Diagnostics)
-	// Changed diagnostics normally produce a state record. In STOPPING they do not, and the leader
-	// sends them again with its next write. There are two reasons. First, a second STOPPING record
-	// would remove the last mirror epoch. Second, the write that stores that epoch would need two
-	// records. If the coordinator crashed after the first record, it would ignore the retried write
-	// as a duplicate and never store the epoch.
+	// Changed diagnostics (truncated or skipped offsets) normally produce a state record. In
+	// STOPPING they do not, and the leader sends them again with its next write. There are two
+	// reasons. First, applying a second STOPPING record would remove the stored last mirror epoch.
+	// Second, the write that stores that epoch would need two records, one for the diagnostics and
+	// one for the epoch. After a crash between the two, the coordinator would ignore the retried
+	// write as a duplicate and never store the epoch.
 	newDiagnostics := next != cur && cur.State != messages.StateStopping
 	switch {
 	case w.State == messages.StateUnknown && w.LastMirrorEpoch == messages.NoEpoch && cur.State == messages.StateFailed:
@@ -130,8 +131,9 @@ func enterState(next, cur messages.PartitionState, to messages.State) (messages.
 		switch {
 		case cur.State == messages.StateFailed:
 		case cur.State == messages.StateStopping && cur.Previous == messages.StateLogTruncation:
-			// Keep LOG_TRUNCATION as the previous state, so that the retried stop stores no new
-			// last mirror epoch.
+			// A stop that interrupted LOG_TRUNCATION has failed. Keep LOG_TRUNCATION as the
+			// previous state. It tells the retried stop that nothing was mirrored, so that the stop
+			// stores no new last mirror epoch.
 		default:
 			next.Previous = cur.State
 		}

@@ -104,7 +104,9 @@ type Shard struct {
 type fence struct {
 	epoch                  int32
 	readNumber, writeFloor int64
-	created                int64 // The topic's creation offset in the metadata log. The fence does not apply to a recreated topic.
+	// created is the topic's creation offset in the metadata log. If the topic is recreated, the
+	// offset differs, and this fence is ignored.
+	created int64
 }
 
 // NewShard returns an empty shard. ticket must differ for each coordinator instance. A ticket of 0
@@ -136,11 +138,15 @@ func (s *Shard) Read(mirror string, tp messages.TopicPartition, created int64, e
 	ok = ok && !topicWasRecreated(f.created, created)
 	switch {
 	case epoch == messages.NoEpoch || ok && epoch < f.epoch || epoch < out.LeaderEpoch:
-		return out // The reader is not the current partition leader, so no writes are fenced.
+		// The reader is not the current partition leader, so its read must not cause the leader's
+		// writes to be rejected.
+		return out
 	case ok && epoch == f.epoch && number == f.readNumber:
-		// This is a retry of the latest read, whose fence is already in place.
+		// This read is a retry of the latest one, which has already fenced older writes.
 	default:
-		known := out.WriteNumber // Start from the last stored write, because sequence numbers continue across leaders.
+		// Find the highest write sequence number that is known to be in use. The numbers continue
+		// across leaders, so start from that of the last stored write.
+		known := out.WriteNumber
 		if ok {
 			known = max(known, f.writeFloor)
 		}

@@ -81,10 +81,14 @@ type txn struct {
 	id     string
 	stored bool
 	txns.State
-	lastEpoch int16                                // The producer epoch before the last bump, accepted in a retried InitProducerId (KIP-360). Not persisted.
+	// lastEpoch is the producer epoch before the last bump. A retried InitProducerId may still use
+	// it (KIP-360). It is not persisted.
+	lastEpoch int16
 	pending   bool                                 // A state change of this transactional ID is being written to the log.
 	unmarked  map[messages.TopicPartition]struct{} // The partitions that still need the marker.
-	marking   int64                                // The latest Marking.Number. Results of earlier marker requests are ignored.
+	// marking numbers the latest request to write this transaction's markers. Results of earlier
+	// requests are ignored.
+	marking int64
 }
 
 // busy reports whether a state record or the markers of this transactional ID are still being
@@ -99,8 +103,10 @@ type write struct {
 // idWaiter is an operation that is waiting for a new producer ID.
 type idWaiter struct {
 	ticket Ticket
-	req    txns.Request // The request to retry, or nil if the operation is the abort of a timed-out transaction.
-	txn    string
+	// req is the request to retry once a producer ID is available. It is nil if the waiting
+	// operation is the abort of a timed-out transaction.
+	req txns.Request
+	txn string
 }
 
 const noWake = int64(math.MaxInt64)

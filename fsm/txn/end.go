@@ -98,7 +98,9 @@ func (t *txn) invalidStateError(r txns.End) error {
 func (c *Core) abortAndFence(now int64, t *txn, w idWaiter) bool {
 	fence := t.State
 	if !t.Version.Bumps() && fence.Epoch < 1<<15-1 {
-		fence.Epoch++ // Only older versions bump here. With transaction.version 2, prepareEndFrom does it.
+		// Bump the epoch to fence the producer. With transaction.version 2, prepareEndFrom bumps it
+		// instead.
+		fence.Epoch++
 	}
 	return c.prepareEndFrom(now, t, fence, false, t.Version, w, nil)
 }
@@ -126,7 +128,8 @@ func (c *Core) prepareEndFrom(now int64, t *txn, next txns.State, commit bool, v
 	case v.Bumps() && next.Epoch < 1<<15-1:
 		next.Epoch, last = next.Epoch+1, next.Epoch
 	case next.Epoch != t.Epoch:
-		last = t.Epoch // abortAndFence has already bumped the epoch.
+		// The caller, abortAndFence, has already bumped next.Epoch, so only remember the old epoch.
+		last = t.Epoch
 	}
 	next.Status = txns.PrepareAbort
 	if commit {

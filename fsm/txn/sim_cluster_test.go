@@ -169,7 +169,9 @@ func (s *simCluster) deliverLateMarker() {
 	for _, tp := range m.Marker.Partitions {
 		s.tracef("late marker of %s %v to %d: commit %v", m.Txn, m.Marker.Producer, tp.Partition, m.Marker.Commit)
 		ok := s.parts[tp.Partition].applyMarker(m.Marker)
-		if ok && m.Marker.CoordinatorEpoch == s.epoch { // The response is lost unless the current coordinator sent the marker.
+		// Deliver the response only if the current coordinator sent the marker. A former
+		// coordinator is no longer there to receive it.
+		if ok && m.Marker.CoordinatorEpoch == s.epoch {
 			s.applyEffects(s.core.Marked(s.now, m.Txn, m.Number, tp))
 		}
 	}

@@ -161,7 +161,8 @@ func (s *sim) restartIfFatal(p *producer, err error) {
 	if !errors.Is(err, messages.ErrConcurrentTransactions) && !errors.Is(err, messages.ErrCoordinatorNotAvailable) {
 		p.ready, p.txn, p.ending = false, 0, false
 		p.p = txns.None()
-		if p.fenced { // The restarted producer is a new instance.
+		// A restarted producer counts as a new instance, which has not been fenced.
+		if p.fenced {
 			p.fenced = false
 		}
 	}

@@ -162,7 +162,9 @@ func brokerTopicDefs() []Def {
 		}
 		b := Def{Name: d.Synonyms[0].Name, Type: d.Type, Default: d.Default, check: d.check, Doc: "Default for the topic config " + name + "."}
 		if len(d.Synonyms) > 1 {
-			b.Default = nil // a coarser config, such as log.retention.hours, provides the default
+			// This config has no default of its own. It falls back to a config with a coarser unit,
+			// as log.retention.ms falls back to log.retention.hours.
+			b.Default = nil
 		}
 		out = append(out, b)
 	}

@@ -37,9 +37,9 @@ func ClosestNodeSetting(name string) string {
 // FromEnvironment returns the node configs that environ, a list of NAME=value, sets. It also returns
 // the sorted names of the KAGAMI_ variables that it does not recognize.
 //
-// An underscore can stand for a dot, a hyphen or itself, so variables are compared with the known
-// keys instead of being converted. listeners, the node's effective value of that config, determines
-// which per-listener keys exist.
+// An underscore in a variable's name can stand for a dot, a hyphen or an underscore, so a name
+// cannot be converted back to a key. Instead, each known key is converted to a name and compared.
+// listeners is the node's "listeners" config, which determines the known per-listener keys.
 func FromEnvironment(environ []string, listeners string) (values map[string]string, unknown []string, err error) {
 	variables := map[string]string{}
 	for _, entry := range environ {
@@ -58,9 +58,12 @@ func FromEnvironment(environ []string, listeners string) (values map[string]stri
 		case len(matches) > 1:
 			errs = append(errs, fmt.Errorf("%w: %s can mean %s: rename a listener, or use the properties file", messages.ErrInvalidConfig, name, strings.Join(matches, " or ")))
 		case isAuthPlugin(dotted):
-			values[dotted] = variables[name] // ValidateFile rejects this key
+			// Authentication plugins are not supported. Keep the key, so that ValidateFile reports
+			// it as an error.
+			values[dotted] = variables[name]
 		case strings.HasPrefix(dotted, listenerPrefix):
-			// Ignoring the variable could leave a listener without its authentication settings.
+			// Fail instead of ignoring the variable, because a listener could otherwise start
+			// without its intended authentication settings.
 			errs = append(errs, fmt.Errorf("%w: %s is not a setting of any listener in %s: correct the name or unset the variable", messages.ErrInvalidConfig, name, listeners))
 		default:
 			unknown = append(unknown, name)
@@ -69,7 +72,8 @@ func FromEnvironment(environ []string, listeners string) (values map[string]stri
 	return values, unknown, errors.Join(errs...)
 }
 
-// keysByVariable indexes every key that a node with these listeners accepts.
+// keysByVariable maps the name of each environment variable to the node configs that it can stand
+// for. The result includes the per-listener configs of the given listeners.
 func keysByVariable(listeners string) map[string][]string {
 	scopes := []string{""}
 	for _, item := range messages.ParseList(listeners) {

@@ -34,8 +34,9 @@ const InitialMirrors = "kagami.initial.mirrors"
 func NeverCopied(topicConfig string) bool {
 	switch topicConfig {
 	case MinInsyncReplicas, MessageTimestampBefore, MessageTimestampAfter:
-		// The source's values could make the first write after a failover fail: this cluster may
-		// have fewer replicas, and producers resend records with old timestamps after an outage.
+		// Copying the source's values could make the first write after a failover fail: this
+		// cluster may have fewer replicas, and producers resend records with old timestamps after
+		// an outage.
 		return true
 	case LeaderThrottledReplicas, FollowerThrottledReplicas:
 		return true // the values contain broker IDs of the source cluster

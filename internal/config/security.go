@@ -127,7 +127,9 @@ func principalList() check {
 			if kind, name, ok := strings.Cut(p, ":"); !ok || kind == "" || name == "" {
 				return fmt.Sprintf("has %q, want User:name", p)
 			}
-			if strings.Contains(p, ",User:") { // detect users separated by commas, but allow commas within a distinguished name
+			// Detect a list of users that is separated by commas. Other commas are allowed, because
+			// a distinguished name contains them.
+			if strings.Contains(p, ",User:") {
 				return fmt.Sprintf("has %q: separate users by semicolons", p)
 			}
 		}
@@ -148,7 +150,7 @@ func ParseSuperUsers(v string) []string {
 
 // Listener reads the settings of one listener.
 type Listener struct {
-	prefix string // prefix of this listener's overrides
+	prefix string // key prefix of the configs that apply only to this listener
 	values map[string]string
 }
 

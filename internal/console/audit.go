@@ -19,7 +19,7 @@ import (
 const (
 	// ChunkBytes is the size of one read from a log.
 	ChunkBytes = 512 << 10
-	// timelineBuckets is the number of bars in the timeline.
+	// timelineBuckets is the number of bars in the audit view's chart of events over time.
 	timelineBuckets = 120
 )
 
@@ -146,15 +146,16 @@ type eventPage struct {
 	ToMillis   int64                   `json:"toMs"`
 }
 
-// events returns a page of a mirror's events, newest first. The cursor is the number of older
-// events that remain, so that new events do not shift the pages.
+// events returns a page of a mirror's events, newest first. The cursor, after, is the number of
+// older events that earlier pages have not shown. Counting from the oldest event keeps the pages
+// stable when new events arrive.
 func (c *Console) events(ctx context.Context, f filter, after string) (out eventPage, err error) {
 	end, err := parseOffset(after)
 	if err != nil {
 		return out, err
 	}
 	var times, failures []int64
-	var recent []history.Event // the latest events before the cursor
+	var recent []history.Event // the events of the requested page, oldest first
 	err = c.withHistory(ctx, f.Mirror, func(h *history.History) error {
 		err := h.EmitUnreadEvents(ctx, func(e history.Event) error {
 			if out.FromMillis == 0 || e.Millis < out.FromMillis {
@@ -220,8 +221,8 @@ type replayPage struct {
 	States map[string]int `json:"states"` // number of partitions by state, on all pages
 }
 
-// clockSkewMax is how far in the future a replayed time may be. An event may carry the timestamp
-// of a node whose clock is ahead.
+// clockSkewMax is how far in the future the time requested for a replay may be. Future times are
+// allowed because an event may have been written by a node whose clock is ahead.
 const clockSkewMax = time.Minute
 
 // replay returns a page of the partition states at a time in RFC 3339 format.

@@ -34,8 +34,8 @@ const (
 
 // Local reports what only this node knows.
 type Local interface {
-	// Partitions returns a function that describes a mirror partition. That function returns false
-	// if this node does not run the partition.
+	// Partitions returns a function that looks up the status of a mirror partition. That function
+	// returns false if the partition has no actor on this node.
 	Partitions() func(messages.TopicPartition) (Partition, bool)
 	// Mirror describes a mirror, and returns false unless this node coordinates the mirror.
 	Mirror(ctx context.Context, name string) (Mirror, bool)
@@ -65,7 +65,7 @@ type Config struct {
 	Metadata Metadata
 	// Send passes a request to [Console.HandleRequest] on a node, which may be this one.
 	Send func(ctx context.Context, node messages.NodeID, request []byte) ([]byte, error)
-	// Ready returns an error if this node is cut off from its cluster or is shutting down.
+	// Ready returns an error if this node cannot reach its cluster or is shutting down.
 	Ready func(context.Context) error
 	Clock clock.Clock
 }
@@ -185,7 +185,7 @@ func gather[Response any](ctx context.Context, c *Console, image *metadata.Image
 // filter selects rows. An empty field selects all.
 type filter struct {
 	Mirror, Topic string
-	Search        string // a part of the name, in lower case
+	Search        string // lower-case text that a row's name must contain
 }
 
 func (f filter) matches(name string) bool {
@@ -201,7 +201,7 @@ type page[Row any] struct {
 	Rows     []Row    `json:"rows"`
 	Start    int      `json:"start"` // number of rows on earlier pages
 	Total    int      `json:"total"`
-	Next     string   `json:"next"` // the parameter "after" of the next page; empty on the last page
+	Next     string   `json:"next"` // cursor to pass as the URL parameter "after" for the next page; empty on the last page
 	Warnings []string `json:"warnings,omitempty"`
 }
 

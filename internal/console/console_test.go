@@ -189,7 +189,8 @@ func TestInvalidParametersAreRejected(t *testing.T) {
 	}
 }
 
-// BenchmarkViews measures the work of three nodes together, without the lookups of real partitions.
+// BenchmarkViews measures the combined cost of computing a view on three nodes. The nodes are
+// fakes, so the cost of looking up real partitions is not included.
 func BenchmarkViews(b *testing.B) {
 	for _, topics := range []int{1000, 100_000} {
 		c, _ := newCluster(newImage(b, topics, 100_000/topics, 1))

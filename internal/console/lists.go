@@ -46,7 +46,8 @@ func (c *Console) groups(ctx context.Context, f filter, after string) page[Group
 	return p
 }
 
-// quarantineRow is the most complete copy of an entry, with the nodes that have a copy.
+// quarantineRow describes one quarantine entry. Several nodes may store a copy of the entry. The
+// row shows the most complete copy and lists all of those nodes.
 type quarantineRow struct {
 	messages.QuarantineEntry
 	Nodes []messages.NodeID `json:"nodes"`
@@ -62,7 +63,9 @@ func (c *Console) quarantine(ctx context.Context, f filter, after string) (page[
 	rows := map[[2]string]quarantineRow{}
 	for i, entries := range g.responses {
 		for _, e := range entries {
-			key := [2]string{e.ID, e.Topic} // a damaged copy has no topic, and gets its own row
+			// Merge the nodes' copies of an entry by ID and topic. A damaged copy has an empty
+			// topic, so it gets a row of its own.
+			key := [2]string{e.ID, e.Topic}
 			row := rows[key]
 			if row.Nodes == nil || e.Bytes > row.Bytes {
 				row.QuarantineEntry = e

@@ -14,20 +14,21 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// Mirror is what only the coordinator of a mirror knows.
+// Mirror holds the details of a mirror that are known only on the node that coordinates it.
 type Mirror struct {
 	Conflicts   []string      // source topics that are not mirrored because a local topic has the same name
 	OffsetsAge  time.Duration // time since group offsets were last copied, or -1
 	SourceError string        // why the latest refresh of the source's metadata failed; empty if it succeeded
 }
 
-// tallyRequest requests one tally for each of the topics, or for each mirror if there are none.
+// tallyRequest asks a node for a summary (tally) of the partitions that it leads. The node returns
+// one tally per topic in Topics or, if Topics is empty, one per mirror.
 type tallyRequest struct{ Topics []string }
 
 // tally sums up the partitions of a topic or a mirror.
 type tally struct {
 	Summary        protection.Summary
-	States         map[string]int // number of partitions by state; an unreported partition has the state ""
+	States         map[string]int // number of partitions by state; the key "" counts those that no node reported
 	Records, Bytes int64
 	Mirror
 }
@@ -54,7 +55,8 @@ func (ts tallies) merge(other tallies) {
 	}
 }
 
-// each calls f for the requested topics, with the name of the tally that each belongs to.
+// each calls f for each topic in r.Topics, with the topic's name. If r.Topics is empty, it calls f
+// for every mirror topic, with the name of the topic's mirror.
 func (r tallyRequest) each(image *metadata.Image, f func(name string, t *metadata.Topic)) {
 	for _, name := range r.Topics {
 		if t := image.Topic(name); t != nil {
@@ -73,7 +75,9 @@ func (r tallyRequest) each(image *metadata.Image, f func(name string, t *metadat
 
 func (s share) tallies(r tallyRequest) tallies {
 	out := tallies{}
-	var tp messages.TopicPartition // reused, because passing it to Add moves it to the heap
+	// Declare tp outside the loop. Summary.Add makes it escape to the heap, which would otherwise
+	// cost one allocation per partition.
+	var tp messages.TopicPartition
 	r.each(s.image, func(name string, topic *metadata.Topic) {
 		t := out.get(name)
 		for i := range topic.Partitions {
@@ -110,7 +114,8 @@ func (c *Console) localTallies(ctx context.Context, r tallyRequest) tallies {
 	return out
 }
 
-// label is a fixed name for [protection.Summary.Add].
+// label turns a string into the fmt.Stringer that [protection.Summary.Add] takes as a partition
+// name.
 type label string
 
 func (l label) String() string { return string(l) }
@@ -122,7 +127,8 @@ func (c *Console) clusterTallies(ctx context.Context, image *metadata.Image, r t
 	for _, response := range g.responses {
 		out.merge(response)
 	}
-	// While leadership moves, the nodes' images differ, so a partition may be in no node's share.
+	// During a leader change the nodes' metadata differs, so no node may have reported a partition.
+	// Compare with the expected partition counts, and add the missing partitions as unreported.
 	want := map[string]int{}
 	r.each(image, func(name string, t *metadata.Topic) { want[name] += len(t.Partitions) })
 	for name, n := range want {
@@ -153,9 +159,11 @@ type mirrorRow struct {
 	Source      string                   `json:"source"`
 	SourceError string                   `json:"sourceError"`
 	Topics      int                      `json:"topics"`
-	Levels      map[protection.Level]int `json:"levels"`  // number of partitions by level
-	Records     int64                    `json:"records"` // size of the copy in offsets, without the partitions that have failed over
-	Bytes       int64                    `json:"bytes"`   // counter of mirrored bytes; -1 if it would leave out a partition
+	Levels      map[protection.Level]int `json:"levels"` // number of partitions by protection level
+	// Records is the sum of end offset minus start offset over the partitions that have not failed
+	// over.
+	Records int64 `json:"records"`
+	Bytes   int64 `json:"bytes"` // total bytes mirrored; -1 if any partition did not report
 }
 
 type overview struct {
@@ -163,8 +171,8 @@ type overview struct {
 	ClusterID   string            `json:"clusterId"`
 	Node        messages.NodeID   `json:"node"`
 	Version     string            `json:"version"`
-	Bootstrap   string            `json:"bootstrap"` // the address to use in commands
-	Secured     bool              `json:"secured"`   // that address needs TLS or SASL settings
+	Bootstrap   string            `json:"bootstrap"` // bootstrap address for the command lines that the console suggests
+	Secured     bool              `json:"secured"`   // true if clients need TLS or SASL settings to connect to Bootstrap
 	NotReady    string            `json:"notReady"`
 	Unreachable []messages.NodeID `json:"unreachable"`
 	Mirrors     []mirrorRow       `json:"mirrors"`

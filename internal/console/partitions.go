@@ -17,7 +17,7 @@ import (
 // Times are Unix milliseconds, or 0 for none.
 type Partition struct {
 	Protection protection.Partition `json:"-"`
-	Bytes      int64                `json:"-"` // mirrored since this node became the leader
+	Bytes      int64                `json:"-"` // bytes mirrored since this node became the leader
 
 	State            string `json:"state"`
 	SinceMillis      int64  `json:"sinceMs"`
@@ -40,7 +40,7 @@ func unreportedPartition() Partition {
 	return Partition{Protection: protection.Unreported(), LeaderEpoch: -1, StartOffset: -1, EndOffset: -1, SourceOffset: -1, LastKnownLag: -1}
 }
 
-// verdict is the protection of a partition, topic or mirror.
+// verdict is the protection level of a partition, topic or mirror, with the reason for that level.
 type verdict struct {
 	Level     protection.Level `json:"level"`
 	Reason    string           `json:"reason"`
@@ -58,8 +58,9 @@ type partitionRow struct {
 	Partition
 }
 
-// share is the part of the mirror partitions that one report covers. Each node reports the
-// partitions that it leads, and the querying node adds those whose leader did not respond.
+// share is a subset of the mirror partitions, selected by their leader. Each node reports on the
+// partitions that it leads. The node that runs the query also reports on the partitions whose
+// leader did not respond.
 type share struct {
 	image  *metadata.Image
 	covers func(leader messages.NodeID) bool
@@ -70,7 +71,7 @@ func (c *Console) localShare() share {
 	return share{c.cfg.Metadata.Image(), func(leader messages.NodeID) bool { return leader == c.cfg.Node }, c.cfg.Local.Partitions()}
 }
 
-// unreportedShare covers the partitions that none of the responding nodes leads.
+// unreportedShare selects the partitions whose leader is not among the nodes that responded.
 func unreportedShare(image *metadata.Image, responded []messages.NodeID) share {
 	return share{
 		image, func(leader messages.NodeID) bool { return !slices.Contains(responded, leader) },
@@ -88,7 +89,7 @@ func (s share) describe(tp messages.TopicPartition) Partition {
 // partitionRequest requests the page of partitions that follows After.
 type partitionRequest struct {
 	Filter filter
-	Level  protection.Level // empty selects all
+	Level  protection.Level // protection level to filter by; empty selects all
 	After  messages.TopicPartition
 }
 

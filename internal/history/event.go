@@ -14,7 +14,7 @@ type Kind string
 // rest from the metadata log.
 const (
 	KindTransition       Kind = "transition"     // a partition changed state, or failed again
-	KindNote             Kind = "note"           // a partition kept its state but recorded new details, such as a truncation
+	KindNote             Kind = "note"           // a partition's state is unchanged, but new details such as a truncation were recorded
 	KindLastEpoch        Kind = "last-epoch"     // a failover recorded the last leader epoch mirrored from the source
 	KindLastEpochDeleted Kind = "no-last-epoch"  // the last mirror epoch was deleted with its topic
 	KindTombstone        Kind = "forgotten"      // a tombstone deleted the mirror's states or epochs

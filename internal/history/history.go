@@ -25,11 +25,13 @@ var (
 type eventReader struct {
 	batches Batches // yields the log's unread batches; nil if the log is not available
 	apply   func(b []byte) ([]Event, error)
-	next    int64 // offset at which the next batch should begin; a gap reveals compaction
-	base    int64 // first offset that no snapshot has replaced
+	next    int64 // expected base offset of the next batch; a higher one means that compaction removed records
+	base    int64 // offset at which the log begins; a snapshot has replaced all earlier records
 
-	freezeAt int64  // time whose state the user requested with --at, or 0 for the latest state
-	freeze   func() // saves the state replayed so far as the result of --at, once a batch is newer than freezeAt
+	freezeAt int64 // time whose state the user requested with --at, or 0 for the latest state
+	// freeze saves the state replayed so far as the result of --at. It is called before the first
+	// batch that is newer than freezeAt is applied.
+	freeze func()
 
 	order          int64 // highest timestamp so far; keeps events ordered if a clock went back
 	first          int64 // timestamp of the first batch, or 0
@@ -90,7 +92,8 @@ func (r *eventReader) replayBatch(b []byte) ([]Event, error) {
 // History merges the state log and the metadata log of one mirror. It is not safe for concurrent
 // use.
 type History struct {
-	// MetadataErr says why the metadata log is not readable, if AddMetadataLog is not called.
+	// MetadataErr explains why the metadata log is unavailable. A caller sets it instead of calling
+	// AddMetadataLog.
 	MetadataErr error
 	// Known lists mirrors that exist even if neither log mentions them.
 	Known []string

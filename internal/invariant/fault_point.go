@@ -28,11 +28,13 @@ var points = sync.OnceValue(func() *pointTable {
 })
 
 type pointTable struct {
-	killPoint  string   // fault point that kills the process, if any
-	killVisit  int      // which visit of killPoint kills the process, counting from 1
-	visitsFile string   // file that records every visit, if any
-	hold       []string // fault points ("name" or "name:n") at which execution pauses until the test closes fifo
-	fifo       string   // named pipe that a test opens and closes to resume a paused fault point
+	killPoint  string // fault point that kills the process, if any
+	killVisit  int    // which visit of killPoint kills the process, counting from 1
+	visitsFile string // file that records every visit, if any
+	// hold lists the fault points, as "name" or "name:n", at which execution pauses until the test
+	// closes the named pipe in the field fifo.
+	hold []string
+	fifo string // named pipe that a test opens and closes to resume a paused fault point
 
 	mu      sync.Mutex
 	reached map[string]int

@@ -13,7 +13,9 @@ func TestFaultPointKillsOnlyOnConfiguredVisit(t *testing.T) {
 	list := filepath.Join(t.TempDir(), "list")
 	for _, row := range []struct {
 		name, point string
-		want        []bool // whether each of the visits a, b, a, a kills the process
+		// want says, for each of four visits to the fault points a, b, a and a, whether that visit
+		// kills the process.
+		want []bool
 	}{
 		{"none", "", []bool{false, false, false, false}},
 		{"first", "a", []bool{true, false, false, false}},

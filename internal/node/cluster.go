@@ -48,8 +48,8 @@ func (n *Node) joinCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Mark the data directory with the current format version now. openDataDir would do that too,
-	// but JetStream writes to the directory before then.
+	// Write the current on-disk format version to the data directory now, before JetStream writes
+	// any files there. openDataDir does the same, but runs too late for that.
 	if err := persistence.UpgradeFormat(persistence.OSFS{}, n.cfg.DataDir, n.cfg.NodeID); err != nil {
 		return err
 	}
@@ -145,9 +145,10 @@ func (n *Node) expectedClusterID(data string) (string, error) {
 		return "", err
 	}
 	if data != "" && journal != data && n.guard.Recognizes() {
-		// The cluster IDs differ, but the guard recognizes JetStream's files as this node's own, so
-		// one of the stored IDs must be damaged. Use the data directory's ID, which the peers will
-		// confirm or reject.
+		// The data directory and the journal directory have different cluster IDs, although
+		// JetStream's files are known to belong to this node. One of the two stored IDs must
+		// therefore be damaged. Use the data directory's ID. The other nodes reject this node if
+		// that ID is wrong.
 		journal = ""
 	}
 	var id, origin string
@@ -314,7 +315,9 @@ func (n *Node) mayHoldOnlyCopy(ctx context.Context, deadNode messages.NodeID, sh
 			case journal.ShardOf(key, n.formed.Shards) != shard, !slices.Contains(p.Holders(), deadNode), holdAllRecords(t.Name, p, inSync):
 			case !inSync(p.Leader):
 				return true
-			default: // ask the leader to confirm that it has all committed records
+			default:
+				// The leader's heartbeat says that it is in sync. Ask it to confirm that it has all
+				// committed records.
 				checks[p.Leader] = append(checks[p.Leader], n.journal.NewSyncCheck(key, p.LeaderEpoch))
 			}
 		}
@@ -495,7 +498,9 @@ func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
 // waitForController waits until a controller has been elected and has initialized the cluster
 // metadata.
 func (n *Node) waitForController(ctx context.Context) error {
-	n.members.SetSource(func() membership.Heartbeat { // also report the metadata offset up to which replicas are open
+	// From now on, heartbeats also carry the metadata offset up to which this node has opened its
+	// replicas.
+	n.members.SetSource(func() membership.Heartbeat {
 		opened := n.replicas.Opened()
 		b := n.heartbeat()
 		b.Extension = replica.AppendOpened(b.Extension, opened)

@@ -256,7 +256,9 @@ func TestRunningNodeRecoversFromSnapshot(t *testing.T) {
 		}
 		return nil
 	})
-	require.NoError(t, n.MetadataReplica.RaiseLogStart(t.Context(), start)) // drop records that the slow node has not applied, so that it needs a snapshot
+	// Delete metadata records that the slow node has not applied yet, so that it has to load a
+	// snapshot.
+	require.NoError(t, n.MetadataReplica.RaiseLogStart(t.Context(), start))
 	release()
 	nodetest.Await(t, "the slow node's image catches up", func() error {
 		if img := n.Store.Image(); img.Offset() < c.Nodes[1].Store.Image().Offset() {
@@ -333,8 +335,9 @@ func TestUnregisterReassignsReplicas(t *testing.T) {
 		})
 	}
 
-	// Node 4 must be rejected with its old directory, before it contacts the journal. Removing
-	// meta.properties must not change that, because the journal directory is stale too.
+	// Node 4 must be rejected when it starts with its old data directory. It must still be rejected
+	// after meta.properties is removed, because its journal directory is also left over from
+	// before.
 	err := c.TryStart(4)
 	require.ErrorIs(t, err, node.ErrUnregistered)
 	require.ErrorIs(t, err, membership.ErrNodeRemoved)

@@ -55,7 +55,9 @@ func (l consoleLocal) Mirror(ctx context.Context, name string) (console.Mirror, 
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, sampleTimeout, messages.ErrTimedOut)
 	defer cancel()
-	status, _ := l.n.mirroring.Mirrors.Status(ctx, name) // the verdict does not depend on this status, which only adds a detail
+	// Ignore an error. The status supplies only the text of the source's last error, which does not
+	// affect the protection level.
+	status, _ := l.n.mirroring.Mirrors.Status(ctx, name)
 	return console.Mirror{Conflicts: l.n.mirroring.Conflicts(name), OffsetsAge: l.n.mirroring.OffsetsAge(name), SourceError: status.LastError}, true
 }
 
@@ -93,5 +95,6 @@ func (l consoleLocal) ReadStateLog(partition int32, offset int64) ([]byte, error
 	}
 	defer chunk.Release()
 	batches, err := chunk.ReadAll()
-	return append([]byte(nil), batches...), err // Release may reuse the chunk's buffer
+	// Return a copy, because releasing the chunk allows its buffer to be reused.
+	return append([]byte(nil), batches...), err
 }

@@ -35,7 +35,8 @@ func awaitConsole(t *testing.T, n *nodetest.Node, view, pattern string) {
 
 func TestConsoleShowsTheWholeClusterFromAnyNode(t *testing.T) {
 	t.Parallel()
-	// The single replica of __mirror_state forces two nodes to read the audit trail remotely.
+	// __mirror_state has a single replica, so two of the three nodes must read the mirror's history
+	// from another node.
 	c, src := startMirroringCluster(t, 6, "mirror.state.topic.replication.factor=1")
 	mirroring := time.Now().UTC().Format(time.RFC3339Nano)
 	_, _, source := nodetest.Connect(t, src.Kafka())

@@ -22,8 +22,8 @@ var ErrOtherSource = errors.New("the mirror already exists with a different sour
 // InitialMirror is a mirror that a node creates when it starts. Create it with NewInitialMirror.
 type InitialMirror struct {
 	Name    string
-	configs map[string]string // without mirror.topics.include
-	topics  []string          // empty selects all topics if the mirror is new
+	configs map[string]string // the mirror's configs, except mirror.topics.include
+	topics  []string          // topic patterns; if there are none, a newly created mirror includes all topics
 	source  []string
 }
 
@@ -44,14 +44,16 @@ func NewInitialMirror(name string, configs map[string]string, topics []string) (
 // EnsureMirror creates the mirror unless it exists or was deleted, and returns a line for the
 // operator. It does not contact the source. Every node may call it at every start.
 //
-// It starts no topic itself, but only stores include patterns. Discovery then creates the topics
-// that are missing here and never touches an existing one, so a failover cannot be undone.
+// EnsureMirror only stores the mirror's include patterns. The mirror's periodic topic discovery
+// then starts the matching topics that do not exist locally. Discovery skips existing topics, so a
+// restart cannot undo a failover.
 func (n *Node) EnsureMirror(ctx context.Context, m InitialMirror) (string, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, registerTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for {
 		result, err := n.ensureMirror(ctx, m)
-		// Another node may have created the mirror first, or the controller may have changed.
+		// Retry if another node created the mirror first, the request timed out, or the controller
+		// changed.
 		transient := errors.Is(err, messages.ErrMirrorExists) || errors.Is(err, messages.ErrTimedOut) || errors.Is(err, messages.ErrNotController)
 		if !transient || n.clock.Sleep(ctx, registerRetry) != nil {
 			return result, err
@@ -91,9 +93,10 @@ func (n *Node) createMirror(ctx context.Context, m InitialMirror) (string, error
 	return fmt.Sprintf("was created for topics %s of %s", include, messages.FormatList(m.source)), errors.Join(out.Err, itemErrors(out.Items))
 }
 
-// updateMirror adds new topic patterns to an existing mirror. Its other settings stay as they are,
-// because an operator may have changed them since. The exception is an unused mirror that has never
-// reached its source, where a restart corrects a mistyped address or password.
+// updateMirror adds new topic patterns to an existing mirror. It keeps the other stored settings,
+// because an operator may have changed them. As an exception, it replaces the settings if the
+// mirror has no topics (unused) and has never reached its source. A restart can then correct a
+// mistyped address or password.
 func (n *Node) updateMirror(ctx context.Context, m InitialMirror, stored *metadata.Mirror, unused bool) (string, error) {
 	current, _ := metadata.OpenConfigs(n.cfg.secrets, messages.ResourceClusterMirror, m.Name, stored.Configs) // Start has checked that all secrets can be decrypted.
 	changes := m.differences(current)
@@ -112,7 +115,8 @@ func (n *Node) updateMirror(ctx context.Context, m InitialMirror, stored *metada
 		n.log.Warn("the mirror keeps its stored settings, which differ from the command line; change them with kafka-configs", zap.String(messages.FieldMirror, m.Name), zap.Strings("keys", keys))
 		changes = nil
 	}
-	// Unlike StartMirrorTopics, a config change does not override the patterns of an earlier stop.
+	// Add the new patterns through a config change, because StartMirrorTopics would override the
+	// exclusions left by an earlier stop. Skip patterns that are already included or excluded.
 	patterns := messages.EffectiveTopicPatterns(current)
 	added := slices.DeleteFunc(slices.Clone(m.topics), func(p string) bool {
 		return slices.Contains(patterns.Include, p) || slices.Contains(patterns.Exclude, p)
@@ -138,7 +142,8 @@ func (m InitialMirror) differences(current map[string]string) (changes []message
 		old, stored := current[key]
 		switch {
 		case strings.HasPrefix(key, "mirror.") && (!given || key == config.MirrorTopicsExclude && current[config.MirrorTopicsHistory] != ""):
-			// Starts, stops and the cluster itself maintain some of these keys.
+			// Leave this key unchanged. Start and stop requests and the controller write some
+			// mirror.* keys, and the command line must not undo those changes.
 		case given && (!stored || old != value):
 			changes = append(changes, messages.ConfigChange{Name: key, Op: messages.ConfigSet, Value: &value})
 		case !given && stored:

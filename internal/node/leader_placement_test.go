@@ -28,11 +28,15 @@ func TestNodesStartingOrBehindJournalCountAsLagging(t *testing.T) {
 	}{
 		{0, heartbeat(10, 10), heartbeat(10, 10), nil},
 		{0, heartbeat(10, 10), heartbeat(10, 4), []messages.NodeID{2}},
-		{900 * time.Millisecond, heartbeat(90, 90), heartbeat(10, 10), nil},                      // node 2 only needs to have reached (10, 10), the journal position at 0 s
-		{1000 * time.Millisecond, heartbeat(100, 100), heartbeat(50, 50), nil},                   // (100, 100) is sampled now, but node 2 has another second to reach it
-		{2100 * time.Millisecond, heartbeat(200, 200), heartbeat(50, 150), []messages.NodeID{2}}, // node 2 lags, because it has not reached (100, 100), the position at 1 s
+		// Node 2 is not lagging: it has reached (10, 10), where node 1 was at 0 s.
+		{900 * time.Millisecond, heartbeat(90, 90), heartbeat(10, 10), nil},
+		// Node 2 is not lagging yet: it has one second to reach node 1's current (100, 100).
+		{1000 * time.Millisecond, heartbeat(100, 100), heartbeat(50, 50), nil},
+		// Node 2 is lagging: it has not reached (100, 100), where node 1 was at 1 s.
+		{2100 * time.Millisecond, heartbeat(200, 200), heartbeat(50, 150), []messages.NodeID{2}},
 		{2200 * time.Millisecond, heartbeat(200, 200), heartbeat(199, 199), nil},
-		{2300 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{}, []messages.NodeID{2}}, // a node that reports no journal position counts as lagging
+		// A node that reports no progress in the journal counts as lagging.
+		{2300 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{}, []messages.NodeID{2}},
 		{2400 * time.Millisecond, heartbeat(200, 200), membership.Heartbeat{Starting: true, Shards: heartbeat(200, 200).Shards}, []messages.NodeID{2}},
 	} {
 		if got := e.laggingNodes(at.Add(step.after), map[messages.NodeID]membership.Heartbeat{1: step.one, 2: step.two}); !slices.Equal(got, step.want) {

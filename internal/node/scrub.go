@@ -28,7 +28,8 @@ func (n *Node) startScrub(ctx context.Context) {
 // damaged, it waits up to metadataRepairWait for a repair from the peers.
 func (n *Node) awaitMetadataRepair(ctx context.Context) {
 	tp := n.metaReplica.TopicPartition()
-	_ = n.manager.Scrub(tp, func(int) error { return ctx.Err() }) // the scrub logs the damage that it finds
+	// Ignore the error, because Scrub logs any damage that it finds.
+	_ = n.manager.Scrub(tp, func(int) error { return ctx.Err() })
 	for range metadataRepairWait / metadataRepairPoll {
 		if !slices.Contains(n.manager.Damaged(), tp) || n.clock.Sleep(ctx, metadataRepairPoll) != nil {
 			return

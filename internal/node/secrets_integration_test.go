@@ -90,7 +90,9 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 			return nil
 		})
 	}
-	roll("clear", first) // add the key but keep writing plaintext, until every node has the key
+	// Restart each node with a key file that begins with "clear". The nodes can then decrypt with
+	// the first key, but still write plaintext, because not every node has that key yet.
+	roll("clear", first)
 	require.Contains(t, c.Nodes[1].Store.Image().SecretCounts(), "")
 	roll(first)
 	clean("plaintext secrets disappear", scanner, first)

@@ -5,8 +5,9 @@ import "runtime/debug"
 // version is set with the linker's -X flag by a release build.
 var version string
 
-// Version returns the version of the running program. Other than in a release, that is the version
-// that the go command derives from git: a tag, or a pseudo-version with the commit's time and hash.
+// Version returns the version of the running program. A release build sets it at link time. Other
+// builds use the version that the go command derives from git: a tag, or a pseudo-version with the
+// commit's time and hash.
 func Version() string {
 	if version != "" {
 		return version

@@ -65,8 +65,8 @@ type Summary struct {
 	KnownLag                 int64
 	KnownRPO                 time.Duration
 	UnknownLags, UnknownRPOs int
-	// Risk is the first reason found for the level AtRisk, and Delay the first for CatchingUp. Each
-	// is empty if there is no such reason.
+	// Risk is the first recorded reason for being AtRisk, and Delay is the first recorded reason
+	// for being CatchingUp. Each is empty if no such reason was recorded.
 	Risk, Delay string
 }
 

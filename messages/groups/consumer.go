@@ -118,7 +118,7 @@ type Target struct{ Partitions []TopicPartitions }
 // Current is the value of a ConsumerGroupCurrentMemberAssignment record.
 type Current struct {
 	Epoch    int32
-	Previous int32 // previous epoch, in case the member missed the last response
+	Previous int32 // the member's previous epoch, still accepted in case the member missed the last response
 	State    MemberStage
 	Assigned []TopicPartitions
 	Revoking []TopicPartitions // partitions that the member must revoke

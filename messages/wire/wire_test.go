@@ -179,7 +179,9 @@ func TestDecodersRejectMalformedInput(t *testing.T) {
 
 			if s, ok := got.(interface{ SetVersion(int16) }); ok {
 				s.SetVersion(newest + 1)
-				next := got.AppendTo(nil) // encode again, because coordinator records store their version in the bytes
+				// Encode with the unsupported version. A coordinator record stores its version in
+				// its bytes, so decoding those bytes must fail.
+				next := got.AppendTo(nil)
 				if _, isValue := got.(interface{ IsFlexible() bool }); isValue {
 					require.ErrorIs(t, got.ReadFrom(next), ErrVersion)
 				}

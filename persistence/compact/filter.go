@@ -30,10 +30,14 @@ type Options struct {
 type Pass struct {
 	o    Options
 	keys *Map
-	txns *transactions // replaced by StartFiltering, because filtering reads the batches again
+	// txns tracks transactions while the batches are read in order. StartFiltering replaces it,
+	// because filtering reads the batches again.
+	txns *transactions
 
-	kept    []Aborted
-	parents map[string]struct{} // the parent keys (see Rule.Identity) of the records retained so far
+	kept []Aborted
+	// parents has the group keys of the records retained so far. A group key lets one later record
+	// supersede several records with different keys (see Rule.Identity).
+	parents map[string]struct{}
 	nextDue int64
 	purged  int64
 	stats   Stats

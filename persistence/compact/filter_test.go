@@ -126,7 +126,9 @@ func TestTombstoneIsKeptUntilDeleteHorizon(t *testing.T) {
 	p = l.runPass(t, Options{NowMillis: 1100, DeleteRetentionMillis: 100})
 	require.Equal(t, "0-1 1:b=1 | 2-3 until 1100 3:c=1 | 4-4 4:end=1", l.formatBatches(t))
 	require.Equal(t, int64(3), p.PurgedTo())
-	for _, b := range l.batches { // the delete horizon must not change record timestamps
+	// Compaction stored the time at which tombstones expire (the delete horizon) in a batch header.
+	// That must not have changed the timestamp of any record.
+	for _, b := range l.batches {
 		for r := range batch.Records(b) {
 			require.Equal(t, int64(5), r.Timestamp)
 		}
@@ -293,7 +295,8 @@ func TestMirrorStatesAreCompactedAfterAuditRetention(t *testing.T) {
 
 func TestMirrorTombstoneOutlivesStatesWithNewerTimestamps(t *testing.T) {
 	l := &testLog{}
-	// This state's timestamp is later than the tombstone's, as if its node's clock was ahead.
+	// The partition state record has a later timestamp than the tombstone that follows it, as if the
+	// clock of the node that wrote the state were ahead.
 	l.add(batch.Plain(), batch.Record{Timestamp: 900, Key: mirrorKey(2, "m"), Value: mirrorState("t", 0, 1)})
 	l.add(batch.Plain(), batch.Record{Timestamp: 70, Key: mirrorKey(2, "m")}).add(batch.Plain(), batch.Record{Timestamp: 71, Key: mirrorKey(1, "x"), Value: []byte("x")})
 	l.runPass(t, Options{Rule: MirrorState(100), NowMillis: 500})

@@ -25,7 +25,9 @@ type transactions struct {
 	aborted   []Aborted             // aborted transactions that start after the current batch, ordered by first offset
 	ongoing   map[int64]*ongoing    // aborted transactions that have begun but whose marker has not been read yet, by producer ID
 	committed map[int64]struct{}    // producers that have a non-aborted batch awaiting its marker
-	keep      func(Aborted)         // receives the entries for the new transaction index
+	// keep is called for each aborted transaction that must stay in the compacted segment's
+	// transaction index.
+	keep func(Aborted)
 }
 
 type ongoing struct {

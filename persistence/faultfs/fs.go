@@ -464,8 +464,8 @@ func (f *file) Sync() error {
 		}
 		return err
 	}
-	// Replay the writes instead of copying data, which may include writes that a failed sync
-	// dropped.
+	// Apply the pending writes to the durable content. Copying f.n.data instead would be wrong,
+	// because it may include writes that an earlier failed sync dropped.
 	f.n.durable = append([]byte(nil), f.n.durable...)
 	for _, w := range f.n.writes {
 		f.n.durable = w.apply(f.n.durable)

@@ -263,8 +263,8 @@ func lastBatches(l persistence.Log) []persistence.ProducerEntry {
 	for i := range out {
 		if n := len(out[i].Batches); n > 0 {
 			out[i].Batches = out[i].Batches[n-1:]
-			// A producer snapshot stores the producer's last timestamp rather than the batch's timestamp,
-			// so compare the producer's.
+			// A producer snapshot does not store the batch's timestamp, only the producer's last
+			// timestamp. Use the latter, so that the result is the same before and after a reload.
 			out[i].Batches[0].Timestamp = out[i].LastTimestamp
 		}
 	}

@@ -237,7 +237,8 @@ func testTruncationCounts(t *testing.T, h Harness) {
 			truncation, err := do(b.log)
 			require.NoError(t, err)
 			require.Equal(t, want, truncation, name)
-			// The "restart" case restarts above the log end, which PlanTruncation treats as no change.
+			// Check that PlanTruncation predicted the result. Skip the "restart" case: its offset is
+			// above the log end, so PlanTruncation predicts that nothing is removed.
 			if name != "restart" {
 				require.Equal(t, want, plan, name)
 			}

@@ -11,7 +11,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// noLeaderChange in PartitionChangeRecord.Leader keeps the leader, as in KRaft.
+// noLeaderChange is the value of PartitionChangeRecord.Leader that leaves the partition's leader
+// unchanged, as in KRaft.
 const noLeaderChange = -2
 
 // Apply returns the effect of appending records as one batch at offset base, without modifying i.
@@ -373,7 +374,7 @@ func (b *builder) finish(offset int64) Delta {
 				if m := b.copiedMirrors[name]; len(m.Configs) > 0 {
 					return m
 				}
-				return nil // a mirror exists only while it has configs
+				return nil // the mirror's last config was deleted, which deletes the mirror
 			})
 	}
 	b.delta.New = b.img

@@ -62,7 +62,8 @@ type Partition struct {
 	// Target lists the replicas that the reassignment in progress will end with. It is nil if there
 	// is no reassignment.
 	Target []messages.NodeID
-	// Adding lists the members of Replicas that cancelling the reassignment would remove.
+	// Adding lists the replicas that the current reassignment added. Cancelling the reassignment
+	// removes them.
 	Adding []messages.NodeID
 	// Former lists removed replicas that may have committed records that the current replicas still
 	// lack. Until the controller takes a node off this list, the node keeps its log up to date and

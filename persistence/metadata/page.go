@@ -56,8 +56,8 @@ func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	if err != nil {
 		return Page{}, err
 	}
-	// The first segment file may still hold records below the log start. Pages include them, so
-	// that an audit over the network sees the same history as one that reads the files directly.
+	// The first segment file may still hold records below the log start offset. Serve those too, so
+	// that `kagami audit` sees the same history over the network as when it reads the files.
 	page := Page{LogStart: log.LogStart(), End: s.opts.Source.State().HighWatermark, Snapshot: SnapshotCursor{Offset: messages.NoOffset}}
 	kept := page.LogStart
 	if len(files) > 0 {

@@ -17,7 +17,8 @@ import (
 // carry the author's controller epoch and identify the requester.
 type Record = wire.MetadataRecord
 
-// Header keys of the first record of a batch.
+// These record header keys are set on the first record of a metadata batch. They identify the
+// controller that wrote the change (HeaderClaim) and the request that caused it.
 const (
 	HeaderClaim     = "claim"
 	HeaderPrincipal = "principal"

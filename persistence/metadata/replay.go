@@ -149,7 +149,8 @@ func (s *Store) skipToSnapshot(ctx context.Context, start int64) error {
 	s.mu.Unlock()
 	s.snap.wait()
 	s.snap.last, s.snap.records, s.snap.bytes = img.Offset(), 0, 0
-	// The skipped records may have changed the encryption key, so delete files with older secrets.
+	// The records that the snapshot replaced may have changed the key that encrypts secrets. So
+	// schedule the deletion of old segments and snapshots, which may hold secrets under an old key.
 	s.snap.requestPurge(img.Offset() + 1)
 	s.publish(fullDelta(old, img))
 	return nil
@@ -266,7 +267,8 @@ func (s *Store) publish(d Delta) {
 	s.mu.Unlock()
 	for _, sub := range subs {
 		switch {
-		case !sub.initialized: // a new subscriber receives the complete metadata, which already includes this change
+		case !sub.initialized:
+			// Send a new subscriber the complete metadata, which already includes this change.
 			sub.sendInitial(d.New)
 		case !sub.canceled.Load():
 			sub.f(d)

@@ -31,7 +31,9 @@ func (s *Store) verifyPurge(snapshotEnd int64) error {
 	}
 	s.snap.purgedTo.Store(snapshotEnd)
 	if s.opts.SecretsKey != "" && s.Image().SecretCounts()[""] > 0 {
-		return nil // do not log completion yet, because the controller has more plaintext secrets to encrypt
+		// Some current secrets are still in plaintext. Do not log that the purge is complete until the
+		// controller has encrypted them.
+		return nil
 	}
 	s.log.Info("purged outdated secrets from this node's metadata log and snapshots", zap.Any("secrets", s.Image().SecretCounts()))
 	return nil
@@ -44,7 +46,9 @@ func (s *Store) verifyPurge(snapshotEnd int64) error {
 func (s *Store) hasOutdatedSecrets() (bool, error) {
 	keysInUse := s.Image().SecretCounts()
 	if s.opts.SecretsKey != "" {
-		keysInUse[s.opts.SecretsKey]++ // the configured key is never outdated, even if no current secret uses it
+		// Count the configured encryption key as in use even if no current secret uses it, so that
+		// secrets under that key are not reported as outdated.
+		keysInUse[s.opts.SecretsKey]++
 	}
 	if len(keysInUse) == 0 {
 		return false, nil

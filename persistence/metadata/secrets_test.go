@@ -141,7 +141,7 @@ func TestOutdatedSecretsArePurged(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, old)
 
-	// Simulate a crash before the older snapshot was deleted.
+	// Write an older snapshot with plaintext secrets, as if a crash had prevented its deletion.
 	clear := mustApply(t, EmptyImage(), secretRecords()).New
 	require.NoError(t, writeSnapshotFile(s.opts.FS, dir+"/"+snapshotName(clear.Offset()+1, 1), clear, 1, 1))
 	require.NoError(t, s.Close())

@@ -82,7 +82,9 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 		select {
 		case <-s.snap.running:
 		default:
-			return // a snapshot is being written; this check runs again when that write succeeds
+			// A snapshot is already being written. This function is called again when that write
+			// succeeds.
+			return
 		}
 	}
 	if end := s.snap.purgedTo.Swap(0); end > 0 && end >= s.snap.rekeyed && s.snap.purge {
@@ -150,7 +152,9 @@ func (s *Store) writeSnapshot(ctx context.Context, img *Image, epoch int32, purg
 	for _, n := range names[keep:] {
 		errs = append(errs, s.opts.FS.Remove(filepath.Join(s.opts.Dir, n)))
 	}
-	if purge { // purged secrets must not reappear after a power loss
+	if purge {
+		// The files were deleted because they contain outdated secrets. Sync the directory, so that
+		// they do not reappear after a power loss.
 		errs = append(errs, s.opts.FS.SyncDir(s.opts.Dir))
 	}
 	return errors.Join(errs...)

@@ -60,7 +60,7 @@ type Options struct {
 	SnapshotRecords int64
 	SnapshotBytes   int64
 
-	// SecretsKey is the id of the key that secrets are encrypted with, "" for none.
+	// SecretsKey is the id of the key that encrypts secrets. It is empty if they are not encrypted.
 	SecretsKey string
 
 	// Missed is called from the replay goroutine when records that the store has not applied are no
@@ -122,7 +122,7 @@ type Store struct {
 	unwatch func()
 
 	mu      sync.Mutex
-	applied int64           // offset of the newest image that every subscriber has seen
+	applied int64           // metadata log offset up to which every subscriber has been notified
 	failed  error           // the error that stopped replay, if any
 	changed chan struct{}   // closed and replaced to wake WaitFor whenever s.applied or s.failed changes
 	subs    []*subscription // in order of subscription

@@ -43,7 +43,9 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	if s.limits.Load().RetentionMillis == 0 {
 		return nil
 	}
-	for s.damaged[r.entryID()] { // if the entry is damaged, change the ID to start a new entry instead of overwriting it
+	// If a damaged quarantine entry already has this ID, do not overwrite it. Changing r.Scope
+	// changes the ID, so the records go into a new entry.
+	for s.damaged[r.entryID()] {
 		r.Scope += "+"
 	}
 	id := r.entryID()
@@ -61,7 +63,9 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	switch {
 	case r.From < r.To:
 		err = s.extendEntry(&m, log, r)
-	case existed: // the records are already quarantined, but a crash may have left the directory unsynced
+	case existed:
+		// The records are already quarantined. Sync the directory anyway, because a crash may have left
+		// it unsynced.
 		err = s.opts.FS.SyncDir(dir)
 	}
 	switch {
@@ -83,13 +87,15 @@ func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
 		if err := s.makeDir(dir); err != nil {
 			return err
 		}
-		// Write a manifest without segments first, so that Open can tell an interrupted Keep from a
-		// lost manifest.
+		// Write the entry's manifest, the file that lists its segments, before adding any segment.
+		// After a crash, Open can then tell an unfinished entry from one that has lost its manifest.
 		if err := s.writeJSON(filepath.Join(dir, manifestFile), m); err != nil {
 			return err
 		}
 	}
-	if err := log.Flush(); err != nil { // a hard link does not make the segment's unsynced writes durable
+	// The log's segments may be hard-linked into the quarantine. Flush them first, because a link
+	// does not make unsynced writes durable.
+	if err := log.Flush(); err != nil {
 		return err
 	}
 	if err := m.addTransactions(log, r.From, r.To); err != nil {

@@ -44,8 +44,8 @@ func (p Policy) keepsMoreThan(o Policy) bool {
 // the local log end while the mirror lags.
 func (p Policy) FirstKept(log persistence.Log, newLogStart, sourceEnd int64, now time.Time) (int64, error) {
 	if p.RetentionBytes >= 0 {
-		// If the source still has at least retention.bytes, retention by size explains the whole
-		// deletion, so no record needs to be kept.
+		// If the source's remaining log is still at least retention.bytes large, size-based retention
+		// explains the whole deletion. No record then needs to be quarantined.
 		left, err := estimateSourceBytesFrom(log, newLogStart, sourceEnd)
 		if err != nil || left >= p.RetentionBytes {
 			return newLogStart, err
@@ -59,7 +59,8 @@ func (p Policy) FirstKept(log persistence.Log, newLogStart, sourceEnd int64, now
 	if found || err != nil {
 		return min(first.Offset, newLogStart), err
 	}
-	if newest, found, err := log.MaxTimestamp(); !found || newest.Timestamp < 0 { // without timestamps, no record can be shown to have expired, so keep them all
+	if newest, found, err := log.MaxTimestamp(); !found || newest.Timestamp < 0 {
+		// Without timestamps, no record can be shown to have expired, so quarantine them all.
 		return log.LogStart(), err
 	}
 	return newLogStart, nil
@@ -111,9 +112,9 @@ func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy)
 	switch {
 	case !known || h.Key != key:
 		h = policyHistory{Key: key}
-		// The topic is new to the store. A very short retention may have been set to empty the topic
-		// just before mirroring started. Assume that the retention was unlimited before, so that the
-		// records that the source deletes are quarantined.
+		// No earlier retention settings are known for this topic. A very short retention may have been
+		// set just before mirroring started, to empty the topic. Assume that the retention was
+		// unlimited until now, so that the records that the source deletes are quarantined.
 		if p.RetentionMillis >= 0 && p.RetentionMillis < purgeRetentionMillis {
 			h.Replaced = []replacedPolicy{{Policy{RetentionMillis: -1, RetentionBytes: -1, Compacts: p.Compacts}, s.opts.Clock.Now()}}
 		}

@@ -39,7 +39,7 @@ type Options struct {
 
 // Limits defines how long and how much data a Store keeps.
 type Limits struct {
-	// RetentionMillis is the lifetime of an entry. Zero disables the quarantine.
+	// RetentionMillis is how long quarantined records are kept. Zero disables the quarantine.
 	RetentionMillis int64
 	// DeletedBytesMax limits the total size of the records that are quarantined because the source
 	// deleted them. -1 means no limit.
@@ -49,17 +49,21 @@ type Limits struct {
 // Store keeps the records that mirroring removed from this node's logs. It is safe for concurrent
 // use.
 type Store struct {
-	opts    Options
-	dir     string
-	damaged map[string]bool // IDs of the entries without a usable manifest; constant after Open
+	opts Options
+	dir  string
+	// damaged has the IDs of the quarantine entries whose manifest (the file that lists their
+	// segments) is missing or invalid. It does not change after Open.
+	damaged map[string]bool
 	limits  atomic.Pointer[Limits]
 	// stripes are locks, selected by a hash of the entry ID, that serialize the file operations on
 	// an entry. Lock a stripe before mu.
 	stripes [64]sync.Mutex
 	saving  sync.Mutex // serializes SavePolicies
 
-	mu            sync.Mutex
-	entries       map[string]manifest // keyed by entry ID; a manifest's slices are never modified in place, so copies can be read without mu
+	mu sync.Mutex
+	// entries maps the ID of each quarantine entry to its description. The slices in a description
+	// are never modified in place, so a copy can be read without holding mu.
+	entries       map[string]manifest
 	evicted       map[messages.RemovalReason]int64
 	policies      map[string]policyHistory
 	policiesDirty bool
@@ -128,7 +132,8 @@ func (s *Store) loadEntry(id string) error {
 	case m.Version != formatVersion || m.ID != id:
 		return fmt.Errorf("not a manifest of version %d for this directory", formatVersion)
 	}
-	// Skip leading segments that were deleted for space just before a crash but are still listed.
+	// The oldest segments may have been deleted to free disk space just before a crash, without an
+	// update of the list in m. Drop them from the list.
 	for len(m.Segments) > 0 {
 		if _, err := s.opts.FS.Stat(s.segmentPath(id, m.Segments[0])); !errors.Is(err, fs.ErrNotExist) || !slices.Contains(evictable, m.Reason) {
 			s.entries[id] = m.withTotals()

@@ -35,7 +35,9 @@ func (m *manifest) isCommittedData(h batch.Header) bool {
 func (m *manifest) addTransactions(log persistence.Log, from, to int64) error {
 	m.Aborted, m.Open = slices.Clip(m.Aborted), slices.Clip(m.Open)
 	aborted, err := log.AbortedTxns(from, to)
-	if errors.Is(err, persistence.ErrCorrupt) { // the outcomes are unknown, so treat every transaction in the range as aborted
+	if errors.Is(err, persistence.ErrCorrupt) {
+		// The transaction index is corrupt, so it is unknown which transactions were aborted. Treat
+		// every transaction in the range as aborted.
 		m.Aborted, err = append(m.Aborted, transaction{batch.NoProducer, from, to}), nil
 	}
 	for _, t := range aborted {
@@ -80,8 +82,8 @@ func (s *Store) resolveOpenTransactions(log persistence.Log, id string) error {
 	m.Aborted, m.Open = slices.Clip(m.Aborted), nil
 	for _, t := range before {
 		if t.To < log.LogStart() || t.To >= log.End() {
-			// Leave it open: its marker may have been deleted, or the log has not grown since the last
-			// check.
+			// The transaction's outcome cannot be determined, so keep it listed as open. Either its
+			// marker may have been deleted from the log, or the log has not grown since the last check.
 			m.Open = append(m.Open, t)
 			continue
 		}

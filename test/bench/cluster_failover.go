@@ -23,7 +23,7 @@ type NodeLoss struct {
 
 	Detected time.Duration // time until a surviving node declares the killed node dead
 	Assigned time.Duration // time until all surviving nodes report a live leader for every partition
-	Serving  time.Duration // time until every partition leader serves requests
+	Serving  time.Duration // time until every partition has a leader that serves requests
 	Fetching time.Duration // time until every partition has mirrored a new record
 	Half     time.Duration // time until half of the killed node's partitions have mirrored a new record
 	CPU      time.Duration // CPU time of the two survivors

@@ -59,7 +59,9 @@ func FetchAll(ctx context.Context, bootstrap, topic, dir string) (int64, error) 
 		req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes, req.SessionEpoch = -1, 500, 1, responseBytesMax, -1
 		t := kmsg.NewFetchRequestTopic()
 		t.Topic, t.TopicID = topic, detail.ID
-		for p, offset := range next { // Random map order keeps any partition from starving.
+		// Map iteration puts the partitions in a random order in each request, so the response size
+		// limit does not always cut off the same ones.
+		for p, offset := range next {
 			part := kmsg.NewFetchRequestTopicPartition()
 			part.Partition, part.FetchOffset, part.PartitionMaxBytes, part.CurrentLeaderEpoch = p, offset, partitionBytesMax, -1
 			t.Partitions = append(t.Partitions, part)

@@ -112,7 +112,9 @@ func ProduceBulk(ctx context.Context, bootstrap, topic string, bytes int64) erro
 		return err
 	}
 	defer cl.Close()
-	const values = 4099 // This number is prime, so a value does not repeat within a batch.
+	// values is the number of distinct record values. It is prime, so that no value repeats within
+	// a batch.
+	const values = 4099
 	random := make([]byte, values*recordBytes)
 	rand.Read(random)
 	written := kgo.AbortingFirstErrPromise(cl)

@@ -304,7 +304,9 @@ func (b *targets) appendToRead(t *testing.T, source, dest *system, topic string)
 		rand.Read(value)
 		for i := range count {
 			time.Sleep(time.Until(start.Add(time.Duration(i) * time.Millisecond)))
-			producer.Produce(ctx, &kgo.Record{Value: value}, nil) // If this fails, the consumer times out.
+			// Ignore produce errors. A lost record makes the consumer time out, which fails the
+			// test.
+			producer.Produce(ctx, &kgo.Record{Value: value}, nil)
 		}
 	})
 	var ages []float64

@@ -91,7 +91,8 @@ func measureThrottle(ctx context.Context, t *testing.T, rate, partitions, window
 	}
 	tick := time.NewTicker(window)
 	defer tick.Stop()
-	<-tick.C // Skip the first window, in which the node uses its initial allowance in one burst.
+	// Do not measure the first window, because the throttle allows a burst when copying starts.
+	<-tick.C
 	before, start := copied(), time.Now()
 	for range windows {
 		<-tick.C

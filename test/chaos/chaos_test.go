@@ -193,7 +193,9 @@ func (fix *fixture) stopAll(names []string) {
 	begun := time.Now()
 	if crash {
 		go func() { _ = stop(ctx) }()
-		for range 1 + fix.rng.IntN(4) { // Further crashes interrupt the stop again after it has resumed.
+		// Kill the destination up to four times, so that the stop can be interrupted again after a
+		// restart has resumed it.
+		for range 1 + fix.rng.IntN(4) {
 			fix.runFor(0, 60)
 			fix.kill(fix.dest())
 			fix.ensureRunning(fix.dest())

@@ -51,7 +51,8 @@ func TestMirroringSurvivesSlowConsumersAndMalformedRequests(t *testing.T) {
 	require.NoError(t, e2e.AwaitEqual(t.Context(), a.side, b.side, "t-0"))
 	close(stop)
 	all.Wait()
-	w.recoverAndCheckInvariants() // This also checks for leaked files and goroutines.
+	// The invariants also include a check for leaked files and goroutines.
+	w.recoverAndCheckInvariants()
 	after, err := b.node.Process().Memory()
 	require.NoError(t, err)
 	w.tracef("before %+v, memory %d MB, afterwards %d MB", before, peak>>20, after>>20)

@@ -305,7 +305,7 @@ func openFiles(pid int, data string) (int, error) {
 	for _, f := range files {
 		to, err := os.Readlink(filepath.Join(dir, f.Name()))
 		if err != nil {
-			continue // The descriptor has just been closed.
+			continue // The node closed the file descriptor after the directory was listed.
 		}
 		if !strings.HasPrefix(to, data+"/") || strings.HasSuffix(to, " (deleted)") {
 			n++

@@ -286,7 +286,8 @@ func (fix *fixture) checkReadOnly() {
 		if m.Desired == messages.DesiredStopped {
 			continue
 		}
-		// The topic exists, so POLICY_VIOLATION is the only valid error.
+		// The topic is still being mirrored, so the destination must reject every write with
+		// POLICY_VIOLATION.
 		for _, acks := range []int16{-1, 1} {
 			if err := fix.produceOnce(fix.dest(), name, acks); !errors.Is(err, kerr.PolicyViolation) {
 				fix.t.Fatalf("produce to %s (%s), acks %d: %v", name, m.Desired, acks, err)

@@ -21,7 +21,7 @@ type recordPosition struct {
 // topic tracks a topic's background producer and its acknowledged records.
 type topic struct {
 	name       string
-	generation int // counts producer restarts, to keep values unique
+	generation int // number of producer restarts; it keeps record values unique across restarts
 
 	mu    sync.Mutex
 	acked map[string]recordPosition

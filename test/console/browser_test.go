@@ -21,7 +21,8 @@ import (
 	"kagami/test/nodetest"
 )
 
-// waitTimeout covers the 15 s after which a silent source counts as lost, on a busy machine.
+// waitTimeout limits each wait for the page to change. The console needs 15 s to report an
+// unresponsive source as lost, and a busy machine needs much longer.
 const waitTimeout = 90 * time.Second
 
 // browser is one Chromium tab.
@@ -36,7 +37,7 @@ func openBrowser(t *testing.T, url string) *browser {
 	kafka.RequireProgram(t, "chromium")
 	path, err := exec.LookPath("chromium")
 	require.NoError(t, err)
-	// chromedp adds --no-sandbox if the test runs as root, and only then.
+	// The options omit --no-sandbox, because chromedp adds that flag itself when run as root.
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.DisableGPU,
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true))
 	ctx, cancelTimeout := context.WithTimeout(context.Background(), 10*time.Minute)
@@ -49,7 +50,8 @@ func openBrowser(t *testing.T, url string) *browser {
 	messages := chromedp.Console(ctx)
 	reader.Go(func() {
 		for m, err := range messages {
-			// Failed API requests are part of the scenes, and the page reports them itself.
+			// Fail the test on errors in the browser's console. Ignore failed API requests, because
+			// some tests cause them on purpose.
 			if err == nil && !strings.Contains(m.URL, "/api/") && (m.Type == chromedp.ConsoleError || m.Type == chromedp.ConsoleException) {
 				t.Errorf("browser console: %s (%s:%d)", m.Text, m.URL, m.Line+1)
 			}
@@ -77,7 +79,8 @@ func (b *browser) text(selector string) string {
 	return evaluate[string](b, `[...document.querySelectorAll(%q)].map(e => e.innerText).join('\n')`, selector)
 }
 
-// await waits until the text of the selected elements matches a condition.
+// await waits until ok accepts the text of the elements that match a CSS selector. what describes
+// the expected text in the failure message.
 func (b *browser) await(selector, what string, ok func(text string) bool) {
 	b.t.Helper()
 	nodetest.AwaitFor(b.t, waitTimeout, what+" in "+selector, func() error {
@@ -93,7 +96,8 @@ func (b *browser) awaitText(selector, want string) {
 	b.await(selector, want, func(text string) bool { return strings.Contains(text, want) })
 }
 
-// click clicks the first selected element that contains the text, once there is one.
+// click waits until an element matches the CSS selector and contains text, and clicks the first
+// such element.
 func (b *browser) click(selector, text string) {
 	b.t.Helper()
 	nodetest.AwaitFor(b.t, waitTimeout, "a click on "+text+" in "+selector, func() error {
@@ -104,14 +108,16 @@ func (b *browser) click(selector, text string) {
 	})
 }
 
-// open navigates to a view through the menu.
+// open clicks the named view in the console's menu and waits for the view's heading.
 func (b *browser) open(view string) {
 	b.t.Helper()
 	b.click("nav a", view)
 	b.awaitText("h1", view)
 }
 
-// checkLayouts requires that the page never scrolls sideways, and saves screenshots if requested.
+// checkLayouts shows the current page in a narrow, a dark and a light layout, and fails the test if
+// the page is wider than the window. If KAGAMI_SCREENSHOTS names a directory, it saves a screenshot
+// of each layout there, with scene as the start of the file name.
 func (b *browser) checkLayouts(scene string) {
 	b.t.Helper()
 	for _, layout := range []struct {

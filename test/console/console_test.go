@@ -112,7 +112,8 @@ func TestConsoleShowsProgressOfThrottledCopy(t *testing.T) {
 	_, producer, _ := nodetest.Connect(t, src.Kafka())
 	mirrors, _, _ := nodetest.Connect(t, dst.Kafka())
 	nodetest.CreateTopic(t, producer, "t", 1, 1000, nil)
-	// At this rate, the copy takes longer than the test may wait.
+	// Limit fetches from the source to 500 bytes per second, so that the copy is still in progress
+	// when the test looks at the page.
 	quotas, err := kadm.NewClient(producer).AlterClientQuotas(t.Context(), []kadm.AlterClientQuotaEntry{{
 		Entity: kadm.ClientQuotaEntity{{Type: "client-id"}}, Ops: []kadm.AlterClientQuotaOp{{Key: "consumer_byte_rate", Value: 500}},
 	}})
@@ -130,7 +131,8 @@ func TestConsoleWithdrawsStatusWhenNodeStopsResponding(t *testing.T) {
 	p := nodetest.StartPair(t)
 	target, err := url.Parse(p.Dst.AdminURL())
 	require.NoError(t, err)
-	// The proxy also proves that the console works below a path prefix.
+	// Serve the console through a proxy that the test can make hang. The proxy adds the path prefix
+	// /kagami, which also tests that the console works under a prefix.
 	proxy := http.StripPrefix("/kagami", httputil.NewSingleHostReverseProxy(target))
 	var hang atomic.Bool
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -187,7 +189,8 @@ func TestConsoleShowsHostileTextLiterally(t *testing.T) {
 	b.awaitText(".details", "kagami quarantine export --bootstrap-server "+p.Dst.Kafka()+" --id ")
 	b.checkLayouts("quarantine")
 
-	// The path of a missing trust store appears in the errors, and the client ID in the audit trail.
+	// Get the hostile HTML onto more pages. As the path of a missing trust store, it appears in the
+	// mirror's error messages. As the client ID of the request, it appears in the audit trail.
 	cl := nodetest.Dial(t, p.Dst.Kafka(), client.MaxVersions(), kgo.ClientID(hostile))
 	result := nodetest.AlterMirror(t, cl, "m", map[string]*string{"security.protocol": new("SSL"), "ssl.truststore.location": new("/" + hostile)})
 	require.Zero(t, result.ErrorCode, "%v", result.ErrorMessage)

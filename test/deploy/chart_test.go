@@ -51,7 +51,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// helm runs the command in the HELM variable, which `make test-deploy` sets.
+// helm runs Helm with the given arguments. The environment variable HELM, which `make test-deploy`
+// sets, overrides the command that starts Helm.
 func helm(t *testing.T, args ...string) (string, error) {
 	t.Helper()
 	command := append(strings.Fields(cmp.Or(os.Getenv("HELM"), "helm")), args...)
@@ -79,8 +80,9 @@ func TestChartPassesLintAndRejectsBadValues(t *testing.T) {
 	}
 }
 
-// The test starts the pods of a new StatefulSet as local processes, replaces each as a rolling
-// update does, and reads back the records that it wrote in between.
+// The test runs the pods of the chart's StatefulSet as local processes and restarts them one at a
+// time, as a rolling update does. It writes a record while each pod is down, and reads all records
+// back at the end.
 func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 	for name, values := range map[string]string{"tls": withTLS, "plaintext": withoutTLS} {
 		t.Run(name, func(t *testing.T) {
@@ -88,8 +90,9 @@ func TestChartFormsClusterAndSurvivesRollingUpdate(t *testing.T) {
 			pods := r.createPods(t)
 			require.Len(t, pods, 3)
 
-			// A single pod passes no probe. The other pods must start and resolve its name anyway, and
-			// the liveness probe must not restart it.
+			// The first pod cannot become ready until its peers run. The chart must therefore start
+			// all pods in parallel, publish the DNS names of pods that are not ready, and have a
+			// long startup probe, so that Kubernetes does not restart the waiting pod.
 			pods[0].start(t)
 			nodetest.AwaitFor(t, podTimeout, "the first pod waits for its peers", func() error { return dial(r.addresses[pods[0].host+":7094"]) })
 			require.Error(t, pods[0].probe(r.container.ReadinessProbe))
@@ -194,11 +197,12 @@ type httpGet struct{ Path, Port, Scheme string }
 
 // release is the rendered chart, and the Secrets that an operator would create.
 type release struct {
-	objects   map[string]object // by kind/name
+	objects   map[string]object // Kubernetes objects, keyed by "Kind/name"
 	set       object
 	container container
 	clientTLS *tls.Config
-	addresses map[string]string // local address by a pod's DNS name and port
+	// addresses maps a pod's "DNS name:port" to the loopback address that replaces it in the test.
+	addresses map[string]string
 }
 
 func render(t *testing.T, values ...string) *release {
@@ -226,8 +230,8 @@ func render(t *testing.T, values ...string) *release {
 	return r
 }
 
-// pod is a process that runs with the arguments, environment and volumes of the rendered container.
-// Only mount paths and network addresses are translated.
+// pod is a local process that runs with the arguments, environment and volumes of the chart's
+// container. The test changes only mount paths and network addresses, to local ones.
 type pod struct {
 	*release
 	name, host, root string
@@ -243,7 +247,8 @@ func (r *release) createPods(t *testing.T) (pods []*pod) {
 		for _, port := range r.container.Ports {
 			r.addresses[fmt.Sprintf("%s:%d", p.host, port.Number)] = nodetest.FreeAddr(t)
 		}
-		// A node checks more on addresses other than loopback, so validate the untranslated ones too.
+		// The pods run on loopback addresses, for which a node's config validation is less strict.
+		// So also validate the config with the addresses that it would have in Kubernetes.
 		t.Run("settings of "+p.name, func(t *testing.T) {
 			args, env := p.mount(t, func(s string) string { return s })
 			for _, entry := range env {
@@ -261,7 +266,9 @@ func (r *release) createPods(t *testing.T) (pods []*pod) {
 	return pods
 }
 
-// mount writes the pod's volumes, and returns its arguments and environment.
+// mount writes the files of the pod's volumes under p.root, and returns the container's arguments
+// and environment. It rewrites mount paths to be under p.root, and applies translateAddresses to
+// the config files, arguments and environment.
 func (p *pod) mount(t *testing.T, translateAddresses func(string) string) (args, env []string) {
 	t.Helper()
 	var replacements []string
@@ -278,7 +285,8 @@ func (p *pod) mount(t *testing.T, translateAddresses func(string) string) (args,
 		}
 		for name, text := range p.objects["Secret/"+v.Secret.Name].Data {
 			file := nodetest.WriteFile(t, filepath.Join(mounts[v.Name], name), text)
-			require.NoError(t, os.Chmod(file, 0o640)) // fsGroup makes Secrets readable by the group
+			// Make the file group-readable, as a Secret's files are in a pod that sets fsGroup.
+			require.NoError(t, os.Chmod(file, 0o640))
 		}
 	}
 	for _, from := range p.container.EnvFrom {

@@ -1,3 +1,4 @@
-// Package deploy tests the files under deploy/ with real nodes. The alert rules and the dashboard
-// need Prometheus and are in the integration tier. The chart needs Helm: run `make test-deploy`.
+// Package deploy tests the files under deploy/ with real nodes. The tests of the alert rules and
+// the dashboard need Prometheus and the build tag "integration". The tests of the Helm chart need
+// Helm: run `make test-deploy`.
 package deploy

@@ -73,7 +73,9 @@ func dashboardQueries(t *testing.T) (queries []string) {
 		if v.Type == "query" {
 			m := labelValues.FindStringSubmatch(v.Query)
 			require.NotNil(t, m, v.Query)
-			// The result is empty unless a series has the label.
+			// label_values is a Grafana function, so translate it to PromQL. "unless vector(1)"
+			// drops the group of series that lack the label, so the query returns data only if some
+			// series has the label.
 			queries = append(queries, fmt.Sprintf("count by (%s) (%s) unless vector(1)", m[2], m[1]))
 		}
 	}

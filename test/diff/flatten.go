@@ -218,7 +218,9 @@ func (s *side) normalizeString(name, x string) string {
 		return "a message"
 	case "MemberID":
 		if len(x) == len("m1") {
-			return fmt.Sprintf("%q", x) // the script chose this member ID, so it must be equal on both clusters
+			// The test chose this short member ID itself. Unlike a generated ID, it must be equal
+			// on both clusters, so compare it literally.
+			return fmt.Sprintf("%q", x)
 		}
 	}
 	switch name {

@@ -14,7 +14,7 @@ type knownDifference struct {
 	path string // pattern for the field path
 	// kafka and kagami are patterns for the value that each cluster returns.
 	kafka, kagami string
-	// optional marks a difference that does not occur in every run.
+	// optional marks a difference that occurs only in some runs.
 	optional bool
 	reason   string
 }

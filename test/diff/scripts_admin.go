@@ -451,7 +451,7 @@ func deleteTopicsSteps() []step {
 		}}
 	}
 	// made returns the name of the topic that the CreateTopics test created with API version v.
-	// CreateTopics is sent only in v2 and later, so DeleteTopics v1 deletes the topic of v2.
+	// That test starts at v2, so for lower versions made returns the name of the v2 topic.
 	made := func(s *side, v int16) string { return s.versionedName("made", max(v, 2)) }
 	plain := func(n string) func(*side, int16) string {
 		return func(s *side, _ int16) string { return s.scopedName(n) }

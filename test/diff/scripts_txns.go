@@ -438,8 +438,8 @@ func (c txnClient) endSteps() []step {
 		}
 		return st
 	}
-	// EndTxn v5 bumps the producer epoch, but a client retries with the epoch from before the bump.
-	// So for that version, the retries below add -1 to the current epoch.
+	// before is added to the current producer epoch when EndTxn is retried. It is -1 for a client
+	// that uses EndTxn v5, because v5 bumps the epoch but a retry still carries the old epoch.
 	before := int16(0)
 	if c.implicitAdd {
 		before = -1

@@ -172,7 +172,9 @@ func TestACLsFollowKafkaSource(t *testing.T) {
 	}
 	reads := func(name, topic string) error {
 		u := user(name)
-		detail, err := u.Topic(w.ctx, topic) // Every user may describe the topic.
+		// This metadata lookup needs only DESCRIBE, which every user has. The fetch then tests
+		// READ.
+		detail, err := u.Topic(w.ctx, topic)
 		if err == nil {
 			_, err = u.fetch(w.ctx, detail, 0, detail.Partitions[0].Leader, 0)
 		}

@@ -65,7 +65,8 @@ func TestAuditMatchesStateAfterCrashes(t *testing.T) {
 	_, err = adm.StartMirrorTopics(ctx, "m", topics, opts)
 	require.NoError(t, err)
 
-	// Errors are expected, because many random commands are invalid in the current state.
+	// Send random pause, resume, stop and start commands for each topic. Ignore their errors,
+	// because many commands are invalid in the topic's current state.
 	loading, stop := context.WithCancel(ctx)
 	var load sync.WaitGroup
 	for i, topic := range topics {

@@ -14,7 +14,8 @@ import (
 	"kagami/test/kafka"
 )
 
-// kagami check uses the stored password and finds each ACL that is missing on Apache Kafka.
+// `kagami check` connects to an Apache Kafka source with the credentials that are stored in the
+// mirror's config, and reports each ACL that the mirror's user lacks there.
 func TestCheckFindsMissingACLsOnKafka(t *testing.T) {
 	t.Parallel()
 	w := newPermissionsFixture(t, kafka.V44)

@@ -38,12 +38,12 @@ const works = "works"
 type matrixClient struct {
 	name, version string
 	codecs        []string
-	lacks         map[string]string // reason for each feature that the library lacks
+	lacks         map[string]string // for each feature that the library lacks, the reason
 	job           func(ctx context.Context, t *testing.T, job string, args ...string) []string
 	members       func(t *testing.T, args ...string) *membership
 	host          *kafka.Host // JVM that runs the Kafka tools of the client's release; nil for non-Java clients
 	retriedKeys   []int16     // transactional API keys that the client retries after a lost response
-	retryNote     string      // note for the table about requests that the client does not retry
+	retryNote     string      // compatibility table's note on requests that the client does not retry
 	throttled     bool        // whether the client reports its throttle time
 }
 
@@ -132,13 +132,16 @@ func TestClientMatrix(t *testing.T) {
 func (m *clientMatrix) testClientFamily(t *testing.T, newClients func(*testing.T, string) []matrixClient) {
 	t.Helper()
 	var made []matrixClient
-	dir := t.TempDir() // The directory must outlive the setup subtest.
+	// Create the directory here, because the clients still use it after the setup subtest ends.
+	dir := t.TempDir()
 	t.Run("setup", func(t *testing.T) {
 		m.mu.Lock()
 		was := m.complete
 		m.complete = false
 		m.mu.Unlock()
-		made = newClients(t, dir) // If the toolchain is missing, this call skips the subtest and m.complete stays false.
+		// If the clients' toolchain is not installed, newClients skips this subtest and does not
+		// return. m.complete then stays false, which records that some clients were not tested.
+		made = newClients(t, dir)
 		m.mu.Lock()
 		m.complete = was
 		m.mu.Unlock()
@@ -181,7 +184,9 @@ func (m *clientMatrix) testClient(ctx context.Context, t *testing.T, c matrixCli
 		} else if !t.Run(f.name, func(t *testing.T) { result = f.do(t) }) {
 			return
 		}
-		if result == "" { // The -run flag excluded this feature, so the client's rows are incomplete.
+		// An empty result means that the -run flag excluded this feature's subtest. Stop here,
+		// because the client's results are incomplete.
+		if result == "" {
 			return
 		}
 		rows = append(rows, clientRow{c.name, c.version, f.name, result})

@@ -16,7 +16,8 @@ const quotaRate = 50_000
 // testQuota checks that a quota limits the client's throughput and shows up in its metrics.
 func (c clientRun) testQuota(t *testing.T) string {
 	t.Helper()
-	const count, size = 25, 10_000 // about five seconds of data at the quota
+	// The quota lets these 25 records of 10,000 bytes through in about five seconds.
+	const count, size = 25, 10_000
 	topic, name := c.prefix+"-throttled", c.prefix+"-slow"
 	c.createTopic(c.ctx, t, topic, 1)
 	res, err := c.side.Admin.AlterClientQuotas(c.ctx, []kadm.AlterClientQuotaEntry{{

@@ -24,7 +24,7 @@ import (
 // fileDamage applies a fault to one of the files that match a pattern.
 type fileDamage struct {
 	pattern string
-	which   int // 0 for the first file, 1 for the middle one, 2 for the last
+	which   int // which matching file to damage: 0 for the first, 1 for the middle, 2 for the last
 	fault   func([]byte) []byte
 }
 
@@ -360,7 +360,7 @@ func TestDamageToNodeFiles(t *testing.T) {
 					require.False(t, size == 3 && strings.HasPrefix(pattern, "__"), "peers repair logs: %v", err)
 				}
 				if err != nil || size == 1 {
-					_ = n.Kill9() // the process may have exited
+					_ = n.Kill9() // Ignore the error, because the process may already have exited.
 					require.NoError(t, errors.Join(os.RemoveAll(n.DataDir()), os.CopyFS(n.DataDir(), os.DirFS(backup)), n.Start(w.ctx)))
 				}
 				if w.awaitCleanScrub(1); size == 3 {

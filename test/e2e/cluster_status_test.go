@@ -59,8 +59,8 @@ func TestClusterReportsUnknownLagWhenSourceHangs(t *testing.T) {
 		require.ErrorContains(t, err, "503")
 	}
 
-	// Kill the leader of t-0. Its successor never gets a response from the source, but must still
-	// record the last known lag when the topic is failed over.
+	// Kill the leader of t-0. The new leader never gets a response from the source, but it must
+	// still record the last known lag when the topic is failed over.
 	require.NoError(t, s.nodes.Node(leader).Kill9())
 	rest := s.nodes.Others(leader)
 	s.awaitLeaders([]string{"t"}, rest...)

@@ -51,7 +51,7 @@ type crashNode struct {
 	node *Node
 	adm  *client.Client
 	cl   *kgo.Client
-	fifo string // path of the FIFO on which whileBlocked makes the node wait
+	fifo string // path of a FIFO; whileBlocked uses it to pause the node at a fault point
 
 	baseEnv    []string   // environment variables for the node's next start
 	restartEnv []string   // replaces baseEnv once the node has started for the first time

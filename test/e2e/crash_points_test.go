@@ -48,7 +48,7 @@ func (c crashCase) envs() [][]string {
 func TestCrashAtFaultPointDoesNotChangeOutcome(t *testing.T) {
 	for _, row := range []struct {
 		crashScenario
-		sample int // default number of cases, a third of which crash twice
+		sample int // default number of crash cases to run; a third of them crash the node twice
 	}{
 		{scenarioLifecycle, 18},
 		{scenarioFencing, 6},

@@ -21,7 +21,7 @@ import (
 type crashScenario struct {
 	name                string
 	props               map[string]string // node properties
-	blockAt             string            // fault points at which the scenario can block the node
+	blockAt             string            // fault points (named places in the server's code) at which to pause the node
 	blockAtAfterRestart string            // if set, replaces blockAt after a crash
 	audit               bool              // if true, the output of `kagami audit` is compared with the live state after each step
 	run                 func(w *crashRun) error

@@ -20,8 +20,8 @@ var scenarioLifecycle = crashScenario{
 	name:         "life",
 	tail:         append([]string{"ABORT of 5", "ABORT of 6"}, append(stoppedTail, "MIRROR_PID_RESET", "kept last")...),
 	epochRecords: []int{1, 1, 0},
-	// The fetcher and the metadata refresh may both request an epoch bump, which adds one more
-	// epoch.
+	// The final leader epoch may be one higher or lower than in another run, because the fetcher
+	// and the metadata refresh sometimes both request an epoch bump.
 	epochSlack: 1,
 	run: func(w *crashRun) error {
 		err := w.runSteps(
@@ -159,8 +159,9 @@ func (r *crashRun) deleteMirror() error {
 var scenarioFencing = crashScenario{
 	name: "stop out of EPOCH_FENCING", blockAt: "partition.RaiseEpoch.begun,mirror.bump.before",
 	tail: stoppedTail, epochRecords: []int{1}, stateSequence: []string{"MIRRORING", "EPOCH_FENCING", "STOPPING", "LME 0", "STOPPED"},
-	// The scenario raises the source's leader epoch to 30. Depending on timing, a metadata refresh
-	// may or may not bump the destination's epoch past 30 before the stop.
+	// The final leader epoch may vary by 30 between runs. The scenario raises the source's epoch to
+	// 30, and it depends on timing whether the destination bumps its own epoch past 30 before the
+	// stop.
 	epochSlack: 30,
 	run: func(w *crashRun) error {
 		if err := w.mirrorInitialRecords(); err != nil {
@@ -175,9 +176,9 @@ var scenarioFencing = crashScenario{
 			return nil
 		}
 		err := w.whileBlocked(begin, func() error {
-			// The state can also be FAILED. That happens if the node crashed just before storing
-			// EPOCH_FENCING, because the first metadata refresh after the restart is then blocked.
-			// The final outcome is the same.
+			// Accept FAILED too, because the final outcome is the same. If the node crashed just
+			// before storing EPOCH_FENCING, the test's block hits the first metadata refresh after
+			// the restart instead, and the partition fails.
 			if _, err := w.awaitState("EPOCH_FENCING", "FAILED"); err != nil {
 				return err
 			}

@@ -158,7 +158,7 @@ func TestNodeSurvivesSecondCrashDuringRecovery(t *testing.T) {
 		require.NoError(t, w.compareWithBaseline(s, base))
 		b, err := os.ReadFile(list)
 		if errors.Is(err, os.ErrNotExist) {
-			continue // This run did not reach the first fault point.
+			continue // Skip this case, because the run never reached the place of the first crash.
 		}
 		require.NoError(t, err)
 		then := strings.Fields(string(b))

@@ -154,7 +154,7 @@ func TestGroupsResumeAfterSourceDies(t *testing.T) {
 	dead()
 	running.Wait()
 	t.Log("stopped the groups on the source")
-	_ = load.Stop() // Unacknowledged writes fail because the source is dead.
+	_ = load.Stop() // Ignore the error. The last writes fail, because the source is dead.
 	w.stop("m", "cutover")
 	topicEnds, err := w.b.TopicEnds(w.ctx, "cutover")
 	require.NoError(t, err)

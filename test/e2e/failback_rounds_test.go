@@ -112,7 +112,9 @@ func (f *failback) seedTopic(c *cluster) {
 	id := messages.NewTopicID()
 	origin.Update(func(s *stub.State) {
 		for n, p := range s.NewTopic(roundsTopic, id, roundsPartitions).Partitions {
-			for pid := range int64(3) { // The last transaction stays open.
+			// Write three transactions: the first is committed, the second aborted and the third
+			// left open.
+			for pid := range int64(3) {
 				f.written++
 				value := fmt.Sprintf("record %d", f.written)
 				f.expectKept([]string{value})

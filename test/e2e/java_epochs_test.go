@@ -187,8 +187,9 @@ func TestJavaConsumersAcceptLeaderEpochs(t *testing.T) {
 		}
 		return nil
 	}))
-	// The "control" consumer must not have read anything. Check that before killing the node,
-	// because the consumer then rebootstraps and forgets its impossibly high epoch.
+	// The "control" consumer started with leader epoch 1000, so it must reject the node's metadata
+	// as stale and read nothing. Check that before killing the node, because the consumer forgets
+	// that epoch when it reconnects through its bootstrap servers.
 	require.Empty(t, j.Events("control", "record"))
 	// Kill the node, and raise the source's leader epoch while the node is down.
 	require.NoError(t, w.node.Kill9())

@@ -100,7 +100,8 @@ func (fix *fixture) checkConsumerStable(j *kafka.Java, job string, partitions, m
 	require.LessOrEqual(fix.t, len(lines), metadataRefreshesMax, "job %s refreshes its metadata in a loop", job)
 	require.Empty(fix.t, j.ClientLog(job, staleEpochLog))
 	lines = j.ClientLog(job, offsetResetLog)
-	require.LessOrEqual(fix.t, len(lines), partitions+maxResets, "job %s: %v", job, lines) // The consumer also logs one offset reset per partition at startup.
+	// Besides maxResets, allow the one offset reset per partition that a consumer logs at startup.
+	require.LessOrEqual(fix.t, len(lines), partitions+maxResets, "job %s: %v", job, lines)
 }
 
 // producedBatch holds the batch header fields that matter for producer state.

@@ -48,7 +48,8 @@ func TestFailoverAbortsOpenJavaTransaction(t *testing.T) {
 	w.awaitConsumed(readers, "all", mirrored-1)
 	for _, name := range stable {
 		w.requireRecords(name, want, w.awaitConsumed(readers, name, 4))
-		w.awaitPosition(readers, name, 12) // The open transaction starts at offset 12.
+		// A read_committed consumer stops at offset 12, where the open transaction starts.
+		w.awaitPosition(readers, name, 12)
 		w.requireRecords(name, want, w.awaitConsumed(readers, name, 4))
 	}
 

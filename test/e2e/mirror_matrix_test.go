@@ -64,7 +64,7 @@ func topicKinds() []topicKind {
 func fillTransactions(w *fixture, topic string) {
 	end, err := ProduceTransactions(w.ctx, w.source.Bootstrap(), topic, 6, true)
 	require.NoError(w.t, err)
-	w.t.Cleanup(end) // The last transaction stays open during the test.
+	w.t.Cleanup(end) // end aborts the last transaction, which stays open until the test is over.
 }
 
 // fillCompacted writes repeated keys and waits until compaction has left offset gaps. It then

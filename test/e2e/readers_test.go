@@ -232,7 +232,7 @@ func (fix *fixture) checkIndexesAndSnapshots(dirName string) {
 			}
 		}
 		if len(files) == 0 {
-			continue // Small segments need no index.
+			continue // Skip the check, because all segments are too small to need index entries.
 		}
 		list := strings.Join(files, ",")
 		res, err := JavaTool(fix.ctx, kafka.DumpLog, "--index-sanity-check", "--files", list)

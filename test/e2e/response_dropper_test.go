@@ -22,7 +22,7 @@ type responseDropper struct {
 	*proxy.Server
 
 	mu    sync.Mutex
-	armed map[requestKind]int // responses still to be dropped
+	armed map[requestKind]int // number of responses still to be dropped, by kind of request
 	lost  map[requestKind]int
 }
 

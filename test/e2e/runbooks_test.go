@@ -22,7 +22,8 @@ import (
 	"kagami/test/kafka/proc"
 )
 
-// step is one sh block of a documentation page, and the text block that follows it, if any.
+// step is an "sh" code block of a documentation page. output is the "text" code block that follows
+// it, if any, which shows what the commands print.
 type step struct{ commands, output string }
 
 // readSteps returns the steps of a page under docs/. If headings are given, it returns only the steps
@@ -54,21 +55,25 @@ func readSteps(t *testing.T, page string, headings ...string) (steps []step) {
 
 // shell runs documented commands.
 type shell struct {
-	replace []string // pairs of documented and actual text, such as addresses
+	// replace holds pairs of old and new strings that are replaced in the commands and in their
+	// expected output, such as a documented address and the test's address.
+	replace []string
 	env     []string
-	// programs stand in for commands that the test machine lacks. They receive the arguments.
+	// programs maps the names of commands that the test machine lacks to Go functions that run in
+	// their place.
 	programs map[string]func(args []string) (output string, _ error)
 }
 
 var (
-	// expectedFailure matches a documented command that is meant to fail.
+	// expectedFailure matches a documented command that ends with the comment "# exits with 1".
 	expectedFailure = regexp.MustCompile(`(?m)^(.*\S) +# exits with 1$`)
 	// volatile matches the durations, IDs and times that differ between runs.
 	volatile = regexp.MustCompile(`\b(\d+m)?[\d.]+m?s\b|\b[0-9a-f]{16}\b|\b\d{4}-\d\d-\d\dT[\d:]+Z`)
 )
 
-// run executes the steps in one bash process, which answers "y" to every question. It requires that
-// each command succeeds, and that each step prints its documented lines in order.
+// run executes the steps in one bash process, with "y" as each step's input to confirm a prompt.
+// Every command must succeed, unless it is marked "# exits with 1". Each step must print its
+// documented output lines in order.
 func (s shell) run(fix *fixture, steps []step) {
 	t, dir, actual := fix.t, fix.t.TempDir(), strings.NewReplacer(s.replace...)
 	t.Helper()
@@ -86,7 +91,8 @@ func (s shell) run(fix *fixture, steps []step) {
 	cmd.Env = append(append(os.Environ(), "TMPDIR="+dir, "PATH="+filepath.Dir(tool)+":"+os.Getenv("PATH")), s.env...)
 	require.NoError(t, cmd.Start())
 	failure := cmd.Wait()
-	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // ends servers that the steps started in the background
+	// Kill the process group, to end the servers that the steps started in the background.
+	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL)
 	normalize := func(text string) string {
 		return strings.Join(strings.Fields(volatile.ReplaceAllString(text, "_")), " ")
 	}
@@ -105,7 +111,8 @@ func (s shell) run(fix *fixture, steps []step) {
 	require.NoError(t, failure)
 }
 
-// defineFunctions returns bash functions that call s.programs through an HTTP server.
+// defineFunctions returns a bash script that defines one function for each entry of s.programs. The
+// bash function calls the Go function through an HTTP server in the test process.
 func (s shell) defineFunctions(t *testing.T) (script string) {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -137,8 +144,9 @@ func TestTutorialRunsAsWritten(t *testing.T) {
 	}.run(&fixture{t: t, ctx: ctx}, readSteps(t, "tutorial.md"))
 }
 
-// mirrorOrders returns the commands that create a topic with records and a group offset on A, and
-// mirror it to B.
+// mirrorOrders returns a step that writes 100 records to the topic "orders" on cluster A, consumes
+// 40 of them in the group "orders-app", and mirrors the topic to cluster B. The step runs the
+// commands in beforeMirroring first.
 func mirrorOrders(beforeMirroring string) []step {
 	return []step{{commands: beforeMirroring + `
 		seq 100 | kagami topic produce orders -b a:9092
@@ -150,7 +158,8 @@ func mirrorOrders(beforeMirroring string) []step {
 	}}
 }
 
-// groupContinues returns a step that checks that the group from mirrorOrders has 60 records left on B.
+// groupContinues returns a step that checks that the group "orders-app" resumes on cluster B where
+// mirrorOrders left it on cluster A: with 60 of the 100 records unread.
 func groupContinues() step {
 	return step{`echo "$(kagami topic consume orders -b b:9094 --group orders-app | wc -l) records left."`, "60 records left."}
 }
@@ -190,7 +199,8 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 	}.run(fix, steps)
 }
 
-// The package manager and systemd are replaced by restarting the node with the same binary.
+// The test runs the commands in docs/how-to/upgrade.md. It skips the package installation, and
+// replaces `systemctl restart` with a restart of the node's process, so the binary stays the same.
 func TestRollingUpgradeRunbookRunsAsWritten(t *testing.T) {
 	t.Parallel()
 	a := StartNode(t, NodeOptions{})

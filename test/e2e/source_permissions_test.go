@@ -64,7 +64,8 @@ func newPermissionsFixture(t *testing.T, version kafka.Version) *permissionsFixt
 	w.createTopic(permissionsTopic, 1, 1)
 	w.createTopic("sr-gone", 1, 1)
 	w.produceToSource("sr-gone", Records{Count: 10})
-	w.produceToSource(permissionsTopic, Records{Count: 200}) // Enough records to keep all committed offsets in range.
+	// Write enough records that every offset that the test commits later lies within the log.
+	w.produceToSource(permissionsTopic, Records{Count: 200})
 	w.createMirror("m", "bootstrap.servers="+address, "security.protocol=SASL_PLAINTEXT", "mirror.topics.include=sr-.*",
 		`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required username="mirror" password="mirror-4711";`)
 	return w
@@ -319,8 +320,9 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	w.waitFor("data again", missed)
 	w.awaitError(permissionsTopic, "")
 
-	// Revoke the other permissions one at a time. Each revocation must increase the matching error
-	// counter. For groups that is because the mirror can still list them, but not describe them.
+	// Revoke the other permissions one at a time. Each revocation must increase the sync error
+	// counter named in its row. The group rows cause errors because the mirror can still list the
+	// groups but can no longer read their offsets.
 	for _, row := range []struct {
 		part, counter string
 		right         aclBinding

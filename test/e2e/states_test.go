@@ -33,7 +33,7 @@ func TestCLIPausesResumesAndStopsTopic(t *testing.T) {
 	w := newCaughtUpFixture(t, topic)
 	only := []string{topic}
 
-	// Resuming an active topic fails.
+	// Resuming a topic that is not paused fails.
 	res, err := w.adm.ResumeMirrorTopics(w.ctx, "m", only)
 	require.NoError(t, err)
 	require.ErrorIs(t, res.Err(), messages.ErrNotPaused)

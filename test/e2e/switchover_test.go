@@ -23,7 +23,8 @@ import (
 // wordPartitions is the partition count of the topics that a wordProducer writes to.
 const wordPartitions = 3
 
-// wordProducer writes words to a topic and counts those that were acknowledged.
+// wordProducer writes words to a topic. counts holds the number of acknowledged writes of each
+// word.
 type wordProducer struct {
 	fix    *fixture
 	topic  string
@@ -83,7 +84,8 @@ func (fix *fixture) startSwitchover(args ...string) *proc.Process {
 	return p
 }
 
-// awaitBlocker waits until a running switchover says that it is waiting for something.
+// awaitBlocker waits until the running `kagami switchover` process prints "Waiting: " followed by
+// blocker. It fails the test if the process exits first.
 func (fix *fixture) awaitBlocker(switchover *proc.Process, blocker string) {
 	fix.t.Helper()
 	fix.waitFor(blocker, func() error {
@@ -106,8 +108,9 @@ func (fix *fixture) awaitSwitchover(switchover *proc.Process) {
 	fix.t.Log(switchover.Log())
 }
 
-// awaitCounts reads the committed output of the word count until ten words with the prefix have
-// reached a count, and returns the latest count of every word.
+// awaitCounts reads the word count application's output topic with read_committed, until ten words
+// that start with prefix have each been counted at least count times. It returns the latest count
+// of every word.
 func (fix *fixture) awaitCounts(bootstrap, topic, prefix string, count int64) map[string]int64 {
 	fix.t.Helper()
 	cl := fix.dial(bootstrap, kgo.ConsumeTopics(topic), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxWait(100*time.Millisecond))
@@ -128,8 +131,9 @@ func (fix *fixture) awaitCounts(bootstrap, topic, prefix string, count int64) ma
 	return counts
 }
 
-// The application is killed instead of closed, so it usually leaves an open transaction in its
-// repartition topic, changelog, output and group offsets.
+// A Kafka Streams application that moves from Kafka to Kagami in a switchover counts every word
+// exactly once. The test kills the application on Kafka, which usually leaves a transaction open on
+// its repartition topic, changelog, output topic and group offsets.
 func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 	t.Parallel()
 	const app, input, output = "wordcount", "wordcount-input", "wordcount-output"
@@ -137,7 +141,9 @@ func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 	w.createTopic(input, wordPartitions, 1)
 	w.createTopic(output, wordPartitions, 1)
 	w.createMirror("m")
-	w.runMirrorsTool("--start", "--mirror", "m", "--topics", app+"-.*") // the internal topics are discovered later
+	// The pattern also matches the application's repartition and changelog topics. They do not
+	// exist yet, so the mirror must discover them later.
+	w.runMirrorsTool("--start", "--mirror", "m", "--topics", app+"-.*")
 	startApp := func(bootstrap string) *proc.Process {
 		return kafka.WordCount(t, "bootstrap.servers="+bootstrap, "application.id="+app, "processing.guarantee=exactly_once_v2",
 			"session.timeout.ms=6000", "heartbeat.interval.ms=1000", "repartition.purge.interval.ms=500")
@@ -160,8 +166,8 @@ func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 	startApp(w.bootstrap())
 	cl := w.dial(w.bootstrap())
 	require.NoError(t, producer.produce(cl, "word-"))
-	// These words follow all others on every path through the topology, so the other counts are final
-	// once these have been counted.
+	// Write the "last-" words to every partition after all other words. Records are processed in
+	// order, so all other counts are final once the "last-" words have been counted.
 	require.NoError(t, producer.produce(cl, "last-"))
 	require.Equal(t, producer.counts, w.awaitCounts(w.bootstrap(), output, "last-", wordPartitions))
 }
@@ -185,7 +191,10 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 	require.Contains(t, fail("--reverse"), "--reverse needs a Kagami source")
 
 	stopProducer := (&wordProducer{fix: w, topic: topic, counts: map[string]int64{}}).start()
-	w.waitFor("a timeout that names the topic", func() error { // on a busy machine, the timeout can precede the second read of the source
+	// Retry until the switchover's timeout error names the topic. The switchover must read the
+	// source's end offsets twice to notice the producer, and on a busy machine it can time out
+	// before the second read.
+	w.waitFor("a timeout that names the topic", func() error {
 		out := fail("--timeout=2s", "--quiet-period=1999ms")
 		if !strings.Contains(out, "the mirror keeps running. Still waiting for:\n  a producer is writing to topic "+topic) {
 			return errors.New(out)
@@ -194,7 +203,8 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 	})
 	stopProducer()
 	w.produceToSource(topic, Records{Count: 10})
-	w.awaitEqual(topic) // neither attempt has stopped the mirror
+	// The new records must still be mirrored, because a failed switchover does not stop the mirror.
+	w.awaitEqual(topic)
 
 	member := w.dial(w.source.Bootstrap(), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
 		kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer()))

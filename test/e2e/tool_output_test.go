@@ -162,7 +162,9 @@ var outputMasks = []struct {
 	{regexp.MustCompile(`^\[[^\]]*\d\d:\d\d:\d\d,\d+\] `), "[TIME] "},
 	{regexp.MustCompile(`correlation id \d+`), "correlation id N"},
 	{regexp.MustCompile(`console-consumer-\d+`), "console-consumer-N"},
-	{regexp.MustCompile(`\[kafka-coordinator-heartbeat-thread[^\]]*\]`), "[main]"}, // Either thread may log the same line.
+	// The consumer logs some lines from either its heartbeat thread or its main thread, so treat
+	// both thread names as equal.
+	{regexp.MustCompile(`\[kafka-coordinator-heartbeat-thread[^\]]*\]`), "[main]"},
 	{regexp.MustCompile(`adminclient-\d+`), "adminclient-N"},
 	{regexp.MustCompile(`(ProducerId\s.*\n)\d+`), "${1}PID"},
 	// Compare only exception classes, because Kagami words its messages differently.

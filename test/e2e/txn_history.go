@@ -65,7 +65,7 @@ type txnPosition struct {
 type txnOutcome int
 
 const (
-	txnUnknown   txnOutcome = iota // EndTxn did not return successfully
+	txnUnknown   txnOutcome = iota // the outcome is unknown, because EndTxn did not return successfully
 	txnCommitted                   // the commit was acknowledged
 	txnAborted                     // the client aborted or abandoned the transaction
 )

@@ -65,7 +65,9 @@ type Cluster struct {
 	ownDir    bool
 	classPath string
 
-	classList string // if set, broker 1 lists its loaded Java classes here, to speed up later JVM starts
+	// classList, if set, is the file in which broker 1's JVM lists the classes that it loads. The
+	// list is used to build a class archive, which speeds up later JVM starts.
+	classList string
 	zkPort    int
 	zk        *proc.Process
 

@@ -66,7 +66,9 @@ func TestCompactionKeepsEveryPartitionState(t *testing.T) {
 	w.mirrorAndAwait(topic)
 	w.stop(topic)
 	w.await(func() error {
-		if times, _ := w.stateRecords(); len(times) > 2*partitions { // Before compaction, each partition has four state records.
+		// Each partition has four state records before compaction. Wait until at most two per
+		// partition are left.
+		if times, _ := w.stateRecords(); len(times) > 2*partitions {
 			return fmt.Errorf("%d records are left", len(times))
 		}
 		return nil

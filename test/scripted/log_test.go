@@ -67,7 +67,7 @@ func TestLogStartFollowsSourceAfterResume(t *testing.T) {
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(3382) })
 	w.mirrorAndAwait(topic)
 	w.pause(topic)
-	w.resume(topic) // Resuming creates a new fetcher.
+	w.resume(topic) // The new fetcher starts at offset 3382, above the log start that is set next.
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Trim(1000) })
 	w.await(func() error {
 		if s := w.logStart(topic, 0); s != 1000 {

@@ -189,7 +189,8 @@ func TestRecoverResumesFailedStop(t *testing.T) {
 	w.requireOK(w.adm.RecoverMirrorTopics(w.ctx, w.mirror, []string{topic}))
 	w.awaitStoredState(topic, "STOPPED/UNKNOWN/0")
 	require.Equal(t, int32(3), w.describe(topic, 0).LastMirrorEpoch)
-	w.write(topic, "mine", end+2) // The record follows ABORT and MIRROR_PID_RESET.
+	// The stop appended an ABORT marker and MIRROR_PID_RESET, so the new record gets offset end+2.
+	w.write(topic, "mine", end+2)
 	require.Equal(t, end+3, w.listOffset(topic, 0, latest, 1).Offset, "no transaction is open")
 }
 

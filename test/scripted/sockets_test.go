@@ -96,7 +96,7 @@ func socketInodes(pid int) (map[string]bool, error) {
 	for _, f := range files {
 		to, err := os.Readlink(filepath.Join(dir, f.Name()))
 		if err != nil {
-			continue // The descriptor has just been closed.
+			continue // The node closed the file descriptor after the directory was listed.
 		}
 		if inode, ok := strings.CutPrefix(to, "socket:["); ok {
 			out[strings.TrimSuffix(inode, "]")] = true

@@ -243,7 +243,7 @@ func TestSourceFetchSessionRecovers(t *testing.T) {
 	require.NotContains(t, positions, int64(20), "the old position")
 
 	moves := len(w.stateHistory(topic)) + len(w.stateHistory(two))
-	w.src.Broker(0).DropSessions() // This causes FETCH_SESSION_ID_NOT_FOUND.
+	w.src.Broker(0).DropSessions() // The node's next fetch gets FETCH_SESSION_ID_NOT_FOUND.
 	w.updateSource(topic, 0, func(p *stub.Partition) { p.Fill(1) })
 	w.awaitEqual(topic)
 	var once sync.Once

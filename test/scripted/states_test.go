@@ -204,9 +204,9 @@ func TestLeaderEpochStaysAheadOfSource(t *testing.T) {
 		require.Zero(t, p.RetryAttempt, "no FAILED")
 		last = p.LeaderEpoch
 	}
-	// The source's epoch is now 14 and the destination's is 16. A difference of less than 3
-	// triggers a bump to 14 + 10 + 1 = 25. The result is 26 if both the metadata refresh and the
-	// fetcher request a bump.
+	// The source's leader epoch is now 14 and the destination's is 16. When the destination is less
+	// than 3 ahead, it bumps its epoch to 11 above the source's, which is 25. The result is 26 if
+	// both the metadata refresh and the fetcher request a bump.
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.LeaderEpoch > 16 })
 	require.Contains(t, []int32{25, 26}, p.LeaderEpoch)
 	require.NotContains(t, w.node.Process().Log(), `"topic": "`+topic+`", "partition": 0, "from": "MIRRORING", "state": "FAILED"`)
@@ -225,7 +225,7 @@ func TestHigherBatchEpochCausesFencing(t *testing.T) {
 	})
 	w.awaitEqual(topic)
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" })
-	// The new leader epoch is max(source epoch 40 + 10, current epoch 11) + 1 = 51. Each
+	// A bump sets the leader epoch to 11 above the source's epoch of 40, which is 51. Each
 	// concurrent metadata refresh can raise it by one more.
 	require.GreaterOrEqual(t, p.LeaderEpoch, int32(51))
 	require.LessOrEqual(t, p.LeaderEpoch, int32(54))
@@ -264,7 +264,7 @@ func TestStartAndStopStorePatterns(t *testing.T) {
 	require.Equal(t, pre+".*,.*", list("include"))
 	require.Equal(t, "__.*,"+out, list("exclude"))
 	w.awaitState("MIRRORING", in)
-	w.stop(in) // Leave no active topic on the shared node.
+	w.stop(in) // Stop mirroring, because other tests share this node.
 }
 
 func (fix *fixture) localTopics() []string {

@@ -120,7 +120,9 @@ type stopState struct {
 // statesBeforeStopping returns the states that may directly precede STOPPING.
 func (s stopState) statesBeforeStopping() []string {
 	switch {
-	case s.beforeStop != nil: // In this case the test requests a pause, which may complete before the stop.
+	// Only the test of PAUSING sets beforeStop. It requests a pause, which may complete before the
+	// stop.
+	case s.beforeStop != nil:
 		return []string{"PAUSING", "PAUSED"}
 	case s.state == "STOPPED":
 		return []string{"MIRRORING"}

@@ -190,7 +190,8 @@ func TestReadCommittedOnMirrorTopic(t *testing.T) {
 func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 	w := onSharedNode(t)
 	id := messages.NewTopicID()
-	// Give the node offsets 0 to 9 in epoch 3.
+	// The node plays the original cluster of a failback. Fill its log with offsets 0 to 9 in leader
+	// epoch 3 by mirroring them from a stub.
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) {
 		tp.ID = id
 		tp.Partitions[0].Epoch = 3
@@ -201,7 +202,8 @@ func TestFailbackTruncatesUnmirroredTail(t *testing.T) {
 	require.Equal(t, int64(11), w.endOffset(topic, 0))
 	require.NoError(t, w.adm.DeleteClusterMirror(w.ctx, w.mirror))
 
-	// B has offsets 0 to 7, MIRROR_PID_RESET at 8, and two new records.
+	// The stub b plays the cluster that took over in a failover. It mirrored only offsets 0 to 7,
+	// and then appended MIRROR_PID_RESET at offset 8 and two records of its own.
 	b := startSource(t, stub.Options{ClusterID: "B-of-" + w.mirror})
 	tp0 := messages.TopicPartition{Topic: topic}
 	b.Update(func(s *stub.State) {

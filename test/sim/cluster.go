@@ -13,7 +13,7 @@ type link int8
 const (
 	linkUp link = iota + 1
 	linkDown
-	linkForeign // The bootstrap servers belong to a different cluster.
+	linkForeign // The source's address leads to a different cluster than the expected one.
 )
 
 // lookupMode selects how the source responds when a cluster requests the last mirror epoch, which
@@ -45,7 +45,7 @@ type cluster struct {
 	nodes    []*node
 	coord    coordinator
 	log      []mirrorstate.Record // The records of __mirror_state.
-	replayed *mirrorstate.Shard   // The expected coordinator state, built by replaying log.
+	replayed *mirrorstate.Shard   // The expected coordinator state, built by replaying the log field.
 	audits   []audit
 
 	link   link
@@ -107,7 +107,7 @@ func (c *cluster) appendStateRecord(r mirrorstate.Record) {
 // described is a partition's entry in a DescribeClusterMirrors response.
 type described struct {
 	listed          bool // The topic belongs to a mirror on this cluster.
-	known           bool // A leader reported the partition.
+	known           bool // Some node leads the partition and has reported its state.
 	state           messages.State
 	lastMirrorEpoch int32
 }

@@ -26,8 +26,8 @@ type generator struct {
 // commandKind is a kind of external command that the generator can draw.
 type commandKind struct {
 	weight int
-	always bool // Every seed uses this kind of command.
-	storm  bool // Seeds that simulate frequent faults use this kind of command more often.
+	always bool // Every run uses this kind of command, whatever its random seed.
+	storm  bool // Runs that simulate frequent faults use this kind of command more often.
 	make   func(g *generator) string
 }
 

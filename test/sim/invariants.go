@@ -37,7 +37,9 @@ const (
 
 // audit is the history of one partition that the invariant checks need.
 type audit struct {
-	stopping    bool // A failover has begun and not finished. Stays true if it fails and awaits a retry.
+	// stopping is true from the start of a failover until it completes, including while a failed
+	// attempt awaits its retry.
+	stopping    bool
 	stopEpoch   int32
 	epochWrites int // How often a last mirror epoch was stored during the current stop.
 	resets      int // The number of MIRROR_PID_RESET batches appended during the current stop.

@@ -53,7 +53,7 @@ func (n *node) runJob(p int, j *job, fault bool) {
 		term := n.parts[p].term
 		n.scheduleLocal(j.name+":done", func(bool) {
 			if n.parts[p].term != term {
-				in = nil // The leadership that started the job has ended.
+				in = nil // Drop the job's result, because the leadership that started the job has ended.
 			}
 			n.finishJob(p, in)
 		})
@@ -159,8 +159,9 @@ func (n *node) runAlign(p int, j *job, o fsm.Align, fault bool) (fsm.Input, bool
 	}
 	if !j.requested {
 		if rep.mode == messages.ModeSealed {
-			// The log is already sealed (closed to appends). Switch the mode and back, because
-			// setMode records the current log end only when the mode changes.
+			// Sealing (closing the log to appends) must record the current log end, but setMode
+			// does so only when the mode changes. The log is already sealed, so switch to another
+			// mode first.
 			rep.setMode(messages.ModeMirroring)
 		}
 		rep.setMode(messages.ModeSealed)

@@ -54,7 +54,7 @@ type replica struct {
 // tail holds the records that an unclean election lost. Another replica may still have them.
 type tail struct {
 	offset int
-	below  uint32 // The ID of the last record before the lost ones.
+	below  uint32 // The ID of the record just before the first lost one.
 	log    []record
 }
 

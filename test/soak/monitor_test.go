@@ -35,7 +35,7 @@ var resources = [...]struct {
 
 // usage holds the resource usage that the monitor goroutine has sampled.
 type usage struct {
-	samples  [len(resources)][]float64 // samples of the node that is exempt from kills
+	samples  [len(resources)][]float64 // samples of the one node that the test does not kill
 	peaks    [len(resources)]float64   // highest sample of any node
 	diskPeak int64
 }

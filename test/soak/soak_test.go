@@ -59,7 +59,7 @@ type soak struct {
 
 	// Only the test's goroutine uses the remaining fields.
 	random      *rand.Rand
-	round       []int // indexes of the faults that remain in this round
+	round       []int // indexes into faults that are still to be injected; reshuffled when empty
 	history     []string
 	faultCounts map[string]int
 	recoveries  []time.Duration

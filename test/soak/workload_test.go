@@ -181,7 +181,7 @@ type producer struct {
 	bootstrap           string
 	random              *rand.Rand
 	due                 time.Time // when the next write is due at the configured rate
-	earliest            time.Time // when the next write may start while the producer is catching up
+	earliest            time.Time // earliest start of the next write; limits the rate of a producer that is late
 }
 
 func (w *workload) newProducer(index int, bootstrap string) *producer {

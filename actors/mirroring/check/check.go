@@ -22,7 +22,8 @@ import (
 const (
 	// probeTimeout limits the connection test of one address.
 	probeTimeout = 5 * time.Second
-	// totalTimeout is shorter than the 30 s that clients wait for a response.
+	// totalTimeout limits all checks together. It is shorter than the 30 s that clients wait for a
+	// response, so that they receive the findings.
 	totalTimeout = 25 * time.Second
 	namesShown   = 5
 )
@@ -49,8 +50,9 @@ type checker struct {
 	findings []messages.Finding
 }
 
-// Run returns the findings in the order of the checks. It returns an error only if the request is
-// invalid. A check is omitted if an earlier failure prevents it.
+// Run tests the source and returns the findings in the order in which the checks ran. A check is
+// skipped if it depends on an earlier one that failed. Run returns an error only if the request is
+// invalid, for example if it names an unknown mirror.
 func Run(ctx context.Context, node Node, request messages.SourceCheck) ([]messages.Finding, error) {
 	ctx, cancel := context.WithTimeout(ctx, totalTimeout)
 	defer cancel()
@@ -110,12 +112,14 @@ func (c *checker) fail(check, message, fix string) {
 	c.findings = append(c.findings, messages.Finding{Check: check, Status: messages.CheckFailed, Message: message, Fix: fix})
 }
 
-// incomplete records a check that could not finish. That is a failure, because nothing was proven.
+// incomplete records that a check could not finish. It reports a failure rather than a warning,
+// because the source may have the problem that the check looks for.
 func (c *checker) incomplete(check string, err error) {
 	c.fail(check, "the check did not finish: "+err.Error(), "Check that all source brokers are reachable and healthy, and try again.")
 }
 
-// list formats a count and the first few names, such as "2 topics (a, b)".
+// list formats a count and the first few names, such as "2 topics (a, b)". A single name is
+// formatted as "topic a".
 func list(noun string, names []string) string {
 	shown := slices.Sorted(slices.Values(names))
 	if len(shown) > namesShown {

@@ -21,8 +21,9 @@ const (
 	fixProtocol      = "Check that the port is a Kafka listener, and that security.protocol (now %s) matches the listener."
 )
 
-// probe is the result of connecting to one address. If the connection failed, err is set and check
-// names the step that failed.
+// probe is the result of connecting to one address. If the connection failed, err is set, check
+// names the step that failed ("connection", "tls" or "credentials"), and fix is advice for the
+// operator.
 type probe struct {
 	cluster fetch.Cluster
 	err     error
@@ -30,8 +31,8 @@ type probe struct {
 	fix     string
 }
 
-// checkConnections tests the bootstrap addresses and then every advertised broker. It stores the
-// brokers that responded.
+// checkConnections connects to the bootstrap addresses and then to every broker that the source
+// advertises. It stores the brokers that responded in c.brokers.
 func (c *checker) checkConnections(ctx context.Context) {
 	seeds := c.probeAll(ctx, c.conn.Bootstrap, "Check "+config.BootstrapServers+", that the source is running, and that DNS and firewalls let the node reach it.")
 	first := slices.IndexFunc(seeds, func(p probe) bool { return p.err == nil })
@@ -77,7 +78,9 @@ func (c *checker) checkConnections(ctx context.Context) {
 	}
 }
 
-// checkIdentity reports whether the cluster can be the mirror's source.
+// checkIdentity records a finding and reports whether the cluster can be the mirror's source. The
+// cluster must have brokers and must not be this cluster. If the mirror has stored a source cluster
+// ID, the cluster must not report a different one.
 func (c *checker) checkIdentity(cluster fetch.Cluster) bool {
 	known := c.configs[config.MirrorSourceClusterID]
 	switch {
@@ -106,8 +109,9 @@ func (c *checker) probeAll(ctx context.Context, addresses []string, fixUnreachab
 	return probes
 }
 
-// probe dials first and sends a request afterwards, to tell network and TLS errors from
-// authentication errors. It leaves the fix empty if the address is unreachable.
+// probe tests one address. It first only opens a connection and then sends a request, so that it
+// can distinguish network and TLS errors from authentication errors. If the address is unreachable
+// and there is no specific advice, the result's fix is empty, and the caller fills it in.
 func (c *checker) probe(ctx context.Context, address string) probe {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -118,7 +122,9 @@ func (c *checker) probe(ctx context.Context, address string) probe {
 		if ctx.Err() != nil {
 			err = fmt.Errorf("no response within %s", probeTimeout)
 		} else if op, ok := errors.AsType[*net.OpError](err); ok {
-			err = op.Err // The full text has the local port, so the nodes' findings could not be merged.
+			// Drop the addresses from the error. They include the local port, which differs on each
+			// node and would prevent identical findings of several nodes from being merged.
+			err = op.Err
 		}
 		return probe{check: check, err: err, fix: fix}
 	}

@@ -14,10 +14,12 @@ import (
 	"kagami/messages"
 )
 
-// unknownGroup is a name that only a wildcard ACL is expected to cover.
+// unknownGroup is a made-up group name. If the source lets the mirror describe this group, the
+// mirror is assumed to have a wildcard ACL, which also applies to groups created later.
 const unknownGroup = "__kagami_check"
 
-// grant returns the command that gives the mirror's user a permission on the source.
+// grant returns advice with the kafka-acls command that allows the mirror's user an operation on
+// the named source resources. With more than namesShown names, the command uses "*" instead.
 func (c *checker) grant(operation, resourceType string, names []string) string {
 	user := c.conn.Auth.User
 	if c.conn.Auth.Protocol == "PLAINTEXT" {

@@ -19,7 +19,7 @@ import (
 // selection describes the source topics to test.
 type selection struct {
 	messages.TopicSelector
-	mirrored []string // topics that the mirror copies, whether or not its patterns select them
+	mirrored []string // topics that are already in the mirror and not stopped; tested even if no pattern selects them
 	stopped  []string // topics of the mirror that were failed over
 }
 
@@ -44,7 +44,8 @@ func (c *checker) topicSelector() (s selection, err error) {
 	return s, err
 }
 
-// checkTopics returns the selected source topics by name.
+// checkTopics returns the source topics that s selects, by name. It records a warning if there are
+// none, and a failure for each explicitly named topic that is missing or inaccessible.
 func (c *checker) checkTopics(ctx context.Context, s selection) map[string]fetch.SourceTopic {
 	all, err := c.source.Topics(ctx, nil)
 	if err != nil {
@@ -57,7 +58,9 @@ func (c *checker) checkTopics(ctx context.Context, s selection) map[string]fetch
 			topics[name] = t
 		}
 	}
-	// The source omits the topics that the user may not describe, unless a request names them.
+	// The source's topic list omits topics that the mirror's user may not describe. Collect the
+	// expected topics that are not listed. checkUnlisted requests them by name, which shows whether
+	// they are missing or access is denied.
 	unlisted := []string{}
 	for _, name := range s.mirrored {
 		if t, listed := all.Topics[name]; listed {
@@ -130,7 +133,8 @@ func (c *checker) checkConflicts(topics map[string]fetch.SourceTopic) {
 	}
 }
 
-// checkLoops reports nothing for a source that has no mirror APIs.
+// checkLoops records a failure if the source is itself mirroring any of the topics, and a warning
+// if the source does not disclose that. It records nothing if the source has no mirror APIs.
 func (c *checker) checkLoops(ctx context.Context, topics map[string]fetch.SourceTopic) {
 	mirrors, err := c.source.AllMirrors(ctx)
 	if err != nil {
@@ -160,7 +164,8 @@ func (c *checker) checkLoops(ctx context.Context, topics map[string]fetch.Source
 	}
 }
 
-// diskUseWarning is the share of the free space above which a copy leaves little room to grow.
+// diskUseWarning is the fraction of the free disk space that the data to be copied may take before
+// the disk check warns.
 const diskUseWarning = 0.8
 
 func (c *checker) checkDisk(ctx context.Context, topics map[string]fetch.SourceTopic) {

@@ -41,9 +41,9 @@ const (
 	hashBytes           = 8
 	sectorBytes         = 512
 
-	hasHeadersBit = 1 << 31 // in a record's length
-	erasedBit     = 1 << 63 // in a record's sequence: the record is a placeholder without content
-	tombstoneBit  = 1 << 62 // in a record's sequence: the record with this sequence was removed
+	hasHeadersBit = 1 << 31 // set in a record's length field if the record has headers
+	erasedBit     = 1 << 63 // set in the sequence field of a placeholder record without content
+	tombstoneBit  = 1 << 62 // set in the sequence field to mark that sequence as removed
 )
 
 var le = binary.LittleEndian
@@ -160,8 +160,8 @@ func parseRecord(raw []byte, hash func(...[]byte) []byte) (r record, ok bool) {
 	}
 	subject, body := body[:subjectBytes], body[subjectBytes:]
 	if le.Uint32(raw)&hasHeadersBit != 0 {
-		// The hash does not cover the headers' length field, so check that field against the empty
-		// line that ends the headers.
+		// The record's hash is computed without the 4-byte length of the headers. Detect a corrupt
+		// length by checking that it points just past the empty line that ends the headers.
 		if len(body) < 4 || int(le.Uint32(body)) != bytes.Index(body[4:], []byte("\r\n\r\n"))+4 {
 			return r, false
 		}

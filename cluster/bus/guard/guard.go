@@ -80,14 +80,15 @@ type Options struct {
 type Guard struct {
 	opts Options
 	file *os.File
-	// mayHaveLostWrites is set if fsync was disabled and the machine has rebooted since. All nodes may
-	// then lack the end of their logs, a risk that the operator accepted by disabling fsync.
+	// mayHaveLostWrites is set if the previous run had fsync disabled and the machine has rebooted
+	// since. The recorded progress is then discarded, so that missing writes are not reported as
+	// damage. The operator accepted that loss by disabling fsync.
 	mayHaveLostWrites bool
 	wake              chan struct{}
 	stop              context.CancelFunc
 	work              sync.WaitGroup
-	saved             []byte // last content written
-	failing           bool   // the last write failed
+	saved             []byte // content last written to the progress file
+	failing           bool   // true if the last write of the progress file failed
 	catchingUp        atomic.Bool
 
 	mu       sync.Mutex
@@ -235,7 +236,9 @@ func (g *Guard) observeGroups(srv *server.Server) {
 	g.catchingUp.Store(catchingUp || !running[metaGroup])
 	for name := range g.progress.Groups {
 		if running[metaGroup] && !running[name] && missing(g.groupDir(name)) {
-			delete(g.progress.Groups, name) // the stream has moved to other servers
+			// This server no longer runs the Raft group and has none of its files. The group's
+			// stream has moved to other servers, so forget the group.
+			delete(g.progress.Groups, name)
 		}
 	}
 }

@@ -131,7 +131,8 @@ func damage(t *testing.T, pattern string, fault func([]byte) []byte) {
 	paths, _ := filepath.Glob(pattern)
 	require.NotEmpty(t, paths)
 	for _, path := range paths {
-		content, _ := os.ReadFile(path) // this fails for a directory, which the test only deletes
+		// Ignore the error: path may be a directory, which the test only deletes.
+		content, _ := os.ReadFile(path)
 		require.NoError(t, os.RemoveAll(path))
 		if content = fault(content); content != nil {
 			require.NoError(t, os.WriteFile(path, content, 0o600))

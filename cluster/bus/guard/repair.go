@@ -43,7 +43,9 @@ func (g *Guard) Repair(self string, servers int) error {
 	}
 	for name, p := range g.progress.Groups {
 		if groupsOfStream[p.Stream] > 1 {
-			p.Stream = "" // the stream has several groups, so one is stale; skip checking the stream against any of their logs
+			// Several Raft groups name this stream, and it is unknown which one is current.
+			// Clearing the name makes repairGroup leave the stream's files alone.
+			p.Stream = ""
 		}
 		p.Size = cmp.Or(p.Size, servers)
 		if err := g.repairGroup(g.groupDir(name), p, self); err != nil {
@@ -55,7 +57,9 @@ func (g *Guard) Repair(self string, servers int) error {
 
 func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
 	if files, _ := os.ReadDir(dir); len(files) == 1 && files[0].Name() == voteFile && p.Stream != "" {
-		return nil // the group was reset earlier and has not run since
+		// Only the vote file exists. An earlier repair has reset this Raft group and JetStream has
+		// not run it since, so there is nothing to verify.
+		return nil
 	}
 	vote, err := os.ReadFile(filepath.Join(dir, voteFile))
 	if ignoreMissing(err) != nil {
@@ -65,8 +69,9 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) error {
 	if len(vote) >= 8 {
 		term, vote = le.Uint64(vote), vote[8:]
 	}
-	// newVote replaces a vote that may be lost. It is a vote for this server in a new term, so the
-	// server can neither vote twice in an earlier term nor follow a deposed leader.
+	// newVote is written to the Raft vote file if the stored vote may have been lost. It is a vote
+	// for this server in a new term, so the server can neither vote twice in an earlier term nor
+	// follow a deposed leader.
 	newVote := append(le.AppendUint64(nil, max(term, p.Term)+1), self...)
 	needed, err := g.verifyLog(dir, p.Commit)
 	if errors.Is(err, errDamaged) {
@@ -95,7 +100,9 @@ func (g *Guard) verifyLog(dir string, commit uint64) (messageRange, error) {
 	}
 	if s, err := server.DecodeStreamState(state); err == nil {
 		needed = messageRange{max(s.FirstSeq, 1), s.LastSeq}
-	} else if s := (server.StreamState{}); json.Unmarshal(state, &s) == nil { // JetStream writes JSON until it knows its peers' versions
+	} else if s := (server.StreamState{}); json.Unmarshal(state, &s) == nil {
+		// The snapshot is JSON. JetStream uses that format until it knows that its peers support
+		// the binary one.
 		needed = messageRange{max(s.FirstSeq, 1), s.LastSeq}
 	}
 	last := snapshot

@@ -36,8 +36,8 @@ func (s *Shard) setCoverage(gapCount, metadataOffset int64) {
 	s.recordMu.Lock()
 	defer s.recordMu.Unlock()
 	if s.gaps.Load() == gapCount {
-		// applyMark may already have stored a lower offset. Keep it, because it shows more topics
-		// to be unaffected.
+		// Never raise the stored offset. A lower one, learned from a trim announcement in the
+		// stream, is also correct and shows that more topics have missed no operations.
 		s.covered.Store(min(s.covered.Load(), metadataOffset))
 	}
 }
@@ -57,7 +57,9 @@ func (s *Shard) applyMark(m journal.Mark) {
 // node has the only copy of some records (TrimView.Sole), so that the check includes every topic
 // that the trim may affect.
 func (set *Set) buildMark(s *Shard) (m journal.Mark, ok bool) {
-	m.Sequence = s.applied.Load() // read first, so that the metadata image includes the topic of every entry up to this sequence
+	// Read the sequence before the metadata offset. The metadata then includes every topic that has
+	// an entry up to this sequence.
+	m.Sequence = s.applied.Load()
 	covered := s.covered.Load()
 	image, ok := set.host.ImageOffset()
 	if !ok || covered == math.MaxInt64 || s.id == journal.MetadataShard {

@@ -15,9 +15,14 @@ import (
 // These values of Shard.link say whether this node could reach the shard's stream at the last
 // check.
 const (
-	linkUp          int32 = iota // this node's heartbeats return in time
-	linkIsolated                 // heartbeats are overdue, so this node leads no partition of the shard
-	linkSteppedDown              // isolated, and the local server was asked to resign as the stream's leader
+	// linkUp means that the heartbeats that this node writes to the stream are read back in time.
+	linkUp int32 = iota
+	// linkIsolated means that those heartbeats are overdue, so this node leads no partition of the
+	// shard.
+	linkIsolated
+	// linkSteppedDown is like linkIsolated, but the local NATS server has also been asked to resign
+	// as the stream's leader.
+	linkSteppedDown
 )
 
 // pendingHeartbeatsMax limits the undelivered heartbeats tracked per shard. Older heartbeats are
@@ -149,7 +154,9 @@ func (set *Set) Heartbeat() {
 		}
 	}
 	set.mu.Unlock()
-	for _, s := range started { // send all heartbeats first, so that handling an isolated shard delays none
+	// Send all heartbeats before checking any shard for isolation, so that handling an isolated
+	// shard cannot delay the heartbeats of the others.
+	for _, s := range started {
 		if now := set.clock.Now(); s.heartbeatDue(now) {
 			s.sendHeartbeat(now)
 		}

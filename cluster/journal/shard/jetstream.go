@@ -48,7 +48,9 @@ func planStreams(v PeersView, streams map[int32]journal.StreamState) (moves []st
 	}
 	plan := racks.NewPlan(racks.Layout{Racks: v.Racks, Eligible: messages.NodesExcept(v.Live, v.Cordoned)}, sets...)
 	planned := func() (out []streamMove) {
-		for i, s := range plan.Sets { // JetStream replaces one replica of a stream per request
+		// Return at most one move per stream, because a JetStream request can replace only one
+		// replica.
+		for i, s := range plan.Sets {
 			if from := messages.NodesExcept(sets[i].Replicas, s.Replicas); len(from) > 0 {
 				out = append(out, streamMove{shards[i], from[0], s.Replicas[slices.Index(sets[i].Replicas, from[0])]})
 			}
@@ -116,8 +118,8 @@ func (set *Set) balanceOnce(ctx context.Context, v PeersView, evenLoad bool) (pl
 	ctx, cancel := context.WithTimeoutCause(ctx, trimTimeout, messages.ErrTimedOut)
 	defer cancel()
 	server := set.opts.Streams.Server()
-	// Do not remove a server that is connected: its node may be rejoining and not have sent a
-	// heartbeat yet.
+	// Find the NATS servers of nodes that were removed from the cluster. Skip any that is
+	// connected, because its node may be rejoining and not have sent a heartbeat yet.
 	gone, err := server.JournalServers(messages.NodesExcept(v.Removed, slices.Concat(v.Live, server.Connected())))
 	if err != nil {
 		return false, err

@@ -62,7 +62,9 @@ func (s *Shard) Propose(ctx context.Context, p *Proposal, e journal.Entry) (any,
 	case <-ctx.Done():
 		s.abandonProposal(p)
 		p.Resolve(nil, fmt.Errorf("%s: %w: %w", e.Op.Kind, ErrUnknownOutcome, context.Cause(ctx)))
-		v := <-p.done // if Resolve was called before the cancellation, this is that earlier result
+		// Only the first Resolve takes effect. If the real result arrived just before the
+		// cancellation, that result is returned here.
+		v := <-p.done
 		return v.result, v.err
 	}
 }
@@ -75,7 +77,9 @@ func (s *Shard) abandonProposal(p *Proposal) {
 	if s.waiting[p.ticket] == p {
 		delete(s.waiting, p.ticket)
 		s.proposer.Abandon(p.ticket)
-		s.wakePublisher() // if the entry was in a lost message, dropping that message makes room for others
+		// Cancelling the entry may have dropped a message that was waiting to be resent. That frees
+		// in-flight capacity, so let the publisher send more.
+		s.wakePublisher()
 	}
 }
 
@@ -116,7 +120,9 @@ func (s *Shard) publishLoop(ctx context.Context) {
 // message of the given size. A size of zero cancels the wake-up.
 func (s *Shard) awaitWindow(bytes int) {
 	s.awaitingWindow.Store(bytes > 0)
-	if bytes > 0 && s.set.window.Fits(bytes) { // capacity may have been freed just before awaitingWindow was set
+	// Check again, because capacity that was freed just before the flag was set has triggered no
+	// wake-up.
+	if bytes > 0 && s.set.window.Fits(bytes) {
 		s.wakePublisher()
 	}
 }

@@ -126,11 +126,13 @@ type Set struct {
 	started map[int32]bool
 	closed  bool
 
-	heartbeatReturned chan struct{} // signals that a heartbeat of an isolated shard has returned
+	heartbeatReturned chan struct{} // signals that an isolated shard has read back its own heartbeat
 	notifyWake        chan struct{} // signals that a call of Host.IsolationChanged is due
 	stepDownWake      chan struct{} // signals that a shard has become isolated
-	halted            atomic.Bool   // set while a live node reports that a stream has lost messages
-	isolationMu       sync.Mutex    // serializes checkIsolation
+	// halted is set while a live node reports that a stream has lost messages. This node then leads
+	// no partitions.
+	halted      atomic.Bool
+	isolationMu sync.Mutex // serializes checkIsolation
 }
 
 // Open opens or creates the stream of every shard. A shard neither publishes nor delivers until

@@ -20,13 +20,15 @@ import (
 // Shard is this node's connection to one stream. One goroutine publishes proposals and another
 // delivers messages to the Applier. It is safe for concurrent use.
 type Shard struct {
-	set      *Set
-	id       int32
-	stream   journal.OrderedStream
-	log      *zap.Logger
-	applier  Applier       // receives the delivered entries; set by Set.Start
-	ready    chan struct{} // closed by Set.Start
-	verified chan struct{} // closed once the stream is known not to have lost messages received before a restart
+	set     *Set
+	id      int32
+	stream  journal.OrderedStream
+	log     *zap.Logger
+	applier Applier       // receives the delivered entries; set by Set.Start
+	ready   chan struct{} // closed by Set.Start
+	// verified is closed once this node has checked that the stream still has the messages that the
+	// node received before it restarted.
+	verified chan struct{}
 
 	mu             sync.Mutex
 	proposer       *journal.Proposer
@@ -41,14 +43,16 @@ type Shard struct {
 	awaitingWindow atomic.Bool               // set while the node-wide limit on bytes in flight blocks publishing
 	sending        uint64                    // number of the message that is about to be published, or 0
 
-	applied     atomic.Uint64 // sequence of the last message applied
-	advanced    atomic.Pointer[chan struct{}]
-	startedAt   atomic.Int64 // when the shard was started, in Unix nanoseconds
-	heartbeatAt atomic.Int64 // send time of the last heartbeat that returned, in Unix nanoseconds
+	applied   atomic.Uint64 // sequence of the last message applied
+	advanced  atomic.Pointer[chan struct{}]
+	startedAt atomic.Int64 // when the shard was started, in Unix nanoseconds
+	// heartbeatAt is when this node sent the latest heartbeat that it has read back from the
+	// stream, in Unix nanoseconds.
+	heartbeatAt atomic.Int64
 	link        atomic.Int32 // whether this node reaches the stream: linkUp, linkIsolated or linkSteppedDown
-	// lapsed records that Isolated returned true since the last checkIsolation. Replicas may have
-	// stopped leading as a result. The next check must therefore notify the Host, so that they can
-	// lead again, even if the isolation is already over.
+	// lapsed is set when Isolated reports that this node is cut off from the stream, which may make
+	// replicas stop leading. The next checkIsolation then notifies the Host even if contact is
+	// already restored, so that those replicas can lead again.
 	lapsed    atomic.Bool
 	notifyDue atomic.Bool
 	rewound   atomic.Bool // the stream lacks a message that this node has applied

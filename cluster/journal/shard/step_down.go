@@ -76,7 +76,7 @@ func (set *Set) stepDown(ctx context.Context, shards []*Shard) {
 		all.Go(func() {
 			if err := st.Resign(ctx); err == nil {
 				set.log.Info("node is isolated; stepped down as leader of a journal stream", zap.Int32("shard", s.id))
-			} // an error normally means that this node was not the leader
+			} // ignore errors, which normally mean that this node did not lead the stream
 		})
 	}
 	all.Wait()

@@ -94,8 +94,9 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 				}
 			}
 		}
-		// If the metadata is stale, assume that a dead node has the only replica of some
-		// partition, so that its messages are kept.
+		// Sole keeps the trim from removing messages that a dead node still needs. Set it if the
+		// node may have the only copy of some records, or if this node's metadata is too stale
+		// (old) to tell.
 		p.Sole = !p.Live && tooLarge && (old || v.Sole(ctx, node, id))
 		nodes = append(nodes, p)
 	}
@@ -109,8 +110,9 @@ func (set *Set) Trim(ctx context.Context, v TrimView, id int32) error {
 	}
 	if id != journal.MetadataShard {
 		if !marks || mark.Sequence < keep-1 {
-			// Postpone the trim until this node can tell which topics the trimmed messages may
-			// belong to.
+			// Before a trim, this node must publish a mark: a message that tells readers which
+			// topics are too new to be affected. No mark for all the messages to be trimmed is
+			// available yet, so postpone the trim.
 			return nil
 		}
 		expanded, err := set.shards[id].publishMarkEvenIfFull(ctx, mark)

@@ -43,8 +43,9 @@ func BenchmarkStreamRoundTrip(b *testing.B) {
 					defer acknowledged.Done()
 					if err != nil {
 						b.Error(err)
-						// A delivery normally returns the credit for the next publish. Return it
-						// here, because the failed message may never be delivered.
+						// Each publish takes a credit, which the reader returns when it receives
+						// the message. A failed message may never be received, so return its credit
+						// here.
 						credits <- struct{}{}
 					}
 				})

@@ -359,8 +359,8 @@ func TestFullStreamAcceptsExtraCapacity(t *testing.T) {
 	st, err := s.Open(bustest.Context(t), "wide", 1)
 	require.NoError(t, err)
 	fill := func() (err error) {
-		// This context limits the retries below, which are needed because a new or updated stream
-		// can briefly lack a leader.
+		// A new or updated stream can briefly lack a leader, so the loop retries publishes whose
+		// outcome is unknown. This context limits how long it retries.
 		ctx := bustest.Context(t)
 		for err == nil || errors.Is(err, ErrOutcomeUnknown) && ctx.Err() == nil {
 			err = publishAll(st, fmt.Sprint(time.Now().UnixNano(), strings.Repeat("x", 1000)))[0].err

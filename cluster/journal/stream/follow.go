@@ -94,7 +94,9 @@ func (r *reader) run(ctx context.Context) error {
 		m, err := r.receive(ctx)
 		switch {
 		case errors.Is(err, nats.ErrSlowConsumer):
-			r.dropped = true // the messages still queued remain valid
+			// The subscription's buffer overflowed. Keep reading the queued messages; the dropped
+			// ones are fetched from the stream later.
+			r.dropped = true
 			continue
 		case err != nil:
 			return err
@@ -106,14 +108,18 @@ func (r *reader) run(ctx context.Context) error {
 		}
 		sequence, ok := r.parseSequence(m)
 		if !ok || sequence < r.next {
-			continue // already delivered by a catch-up, or sent late by a former leader
+			// Skip a message that has no sequence or was already delivered. Duplicates occur after
+			// missed messages were fetched directly, or if a former stream leader sends late.
+			continue
 		}
 		if sequence > r.next {
 			if err := r.catchUp(ctx, sequence-1); err != nil {
 				return err
 			}
 			if sequence != r.next {
-				continue // the catch-up either included this message or stopped short of it
+				// Skip m. Either catchUp has already delivered it, or earlier messages are still
+				// missing and m will be fetched with them later.
+				continue
 			}
 		}
 		if err := r.deliver(sequence, m.Data); err != nil {
@@ -204,8 +210,9 @@ func (r *reader) checkBounds(ctx context.Context) error {
 
 func (r *reader) noteRewind(last uint64) error {
 	if !r.delivered {
-		// The missing message was read before this Follow call began, so a briefly lagging leader
-		// has already had time to catch up. Repeat the check soon.
+		// The stream ends before a message that was read before this Follow call began. A stream
+		// leader that merely lagged would have caught up by now, so do not wait the usual interval
+		// before the next check.
 		r.checkAt = r.streams.opts.Clock.Now().Add(retryWaitMin)
 	}
 	if r.rewinds++; r.rewinds < rewindChecks {

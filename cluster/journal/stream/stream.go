@@ -93,7 +93,9 @@ func Connect(ctx context.Context, srv *bus.Server, o ClientOptions) (*Client, er
 	if err != nil {
 		return nil, fmt.Errorf("open journal streams: %w", err)
 	}
-	if s.read, err = srv.Connect("journal-read", zap.NewNop()); err != nil { // log nothing, because Follow recovers from slow consumer errors
+	// This connection gets no logger. It would log slow consumer errors, which are harmless because
+	// Follow fetches the dropped messages again.
+	if s.read, err = srv.Connect("journal-read", zap.NewNop()); err != nil {
 		s.send.Close()
 		return nil, fmt.Errorf("open journal streams: %w", err)
 	}

@@ -134,7 +134,7 @@ func (o Options) openHistory(ctx context.Context) (*source, func(), error) {
 
 func (o Options) printNotes(notes []string) {
 	for _, n := range notes {
-		// Notes are advisory, so a write error does not fail the audit.
+		// Ignore a write error, because the notes are only advisory.
 		_, _ = fmt.Fprintf(o.Err, "Note: %s\n", n)
 	}
 }

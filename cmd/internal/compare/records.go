@@ -63,8 +63,10 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 
 // recordIterator iterates over the records in a reader's batches.
 type recordIterator struct {
-	r           *reader
-	startOffset int64 // records below this offset are skipped, since the first batch may begin earlier
+	r *reader
+	// startOffset is the first offset to return. The first batch may begin below it, and those
+	// earlier records are skipped.
+	startOffset int64
 	view        *committedView
 	queue       []batch.Record
 	head        batch.Header

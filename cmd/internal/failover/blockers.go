@@ -18,17 +18,17 @@ import (
 	"kagami/messages/groups"
 )
 
-// offsets maps partitions to an offset in each.
+// offsets holds one offset per partition.
 type offsets map[messages.TopicPartition]int64
 
 // sourceState is what a switchover has read from the source about some topics.
 type sourceState struct {
 	topics       []string           // sorted
 	readAt       time.Time          // when the first request was sent
-	groups       []kadm.ListedGroup // the mirrored groups
+	groups       []kadm.ListedGroup // the source's groups whose offsets the mirror copies
 	ends, stable offsets            // high watermarks and last stable offsets
 	committed    map[string]offsets // by group; only mirrored groups that have offsets in the topics
-	active       []string           // mirrored groups that have members and use the topics
+	active       []string           // mirrored groups that have members and consume any of the topics
 	inTxn        []string           // mirrored groups whose offsets are part of an open transaction
 }
 
@@ -44,13 +44,16 @@ func (s sourceState) groupsChangedSince(before sourceState) (changed []string) {
 
 // activity tracks when the source last changed.
 type activity struct {
-	last     sourceState
-	since    time.Time            // when last was first seen; zero before the first observation
-	changed  map[string]time.Time // when each kind of change, described in words, was last seen
-	quietFor time.Duration        // how long the source has been unchanged at the latest observation
+	last  sourceState
+	since time.Time // when the source was last seen to change; zero before the first observation
+	// changed maps the description of a change, such as "group g is committing offsets", to the
+	// time at which that change was last seen.
+	changed  map[string]time.Time
+	quietFor time.Duration // how long the source has been unchanged at the latest observation
 }
 
-// observe records the source's state. It returns the changes seen within the last quiet period.
+// observe records the source's state. It returns descriptions of the changes that were seen now or
+// less than quiet ago.
 func (a *activity) observe(state sourceState, now time.Time, quiet time.Duration) (recent []string) {
 	if a.since.IsZero() {
 		a.last, a.since, a.changed = state, now, map[string]time.Time{}
@@ -65,14 +68,16 @@ func (a *activity) observe(state sourceState, now time.Time, quiet time.Duration
 	for _, group := range state.groupsChangedSince(a.last) {
 		a.changed["group "+group+" is committing offsets"], a.since = now, now
 	}
-	// The end offsets are read first, so the rest of a slow read proves nothing about them.
+	// Measure the idle time only up to the start of the read. The end offsets are read first, so
+	// they may have changed unnoticed during the rest of a slow read.
 	a.last, a.quietFor = state, max(0, state.readAt.Sub(a.since))
 	maps.DeleteFunc(a.changed, func(_ string, at time.Time) bool { return now.Sub(at) >= quiet && at.Before(now) })
 	return slices.Sorted(maps.Keys(a.changed))
 }
 
-// findBlockers reads the source and lists everything that a stop would now lose or interrupt. The
-// source's clients come first, because the operator has to stop those.
+// findBlockers reads the source's state and describes everything that stopping the mirror now would
+// lose or interrupt. Active producers and consumers are listed first, because the operator has to
+// stop them.
 func (s *switchover) findBlockers(ctx context.Context, m status.Mirror, watch *activity) (sourceState, []string, error) {
 	state, err := s.readSource(ctx, mirroredTopics(m))
 	if err != nil {
@@ -124,8 +129,8 @@ func (s *switchover) findBlockers(ctx context.Context, m status.Mirror, watch *a
 	return state, blockers, err
 }
 
-// findUndiscovered returns the selected source topics that the mirror would discover but has not
-// started yet.
+// findUndiscovered returns the source topics that match both the mirror's and the switchover's
+// topic patterns, but that the mirror has not started to copy yet.
 func (s *switchover) findUndiscovered(ctx context.Context, m status.Mirror) (found []string, _ error) {
 	selector, err := messages.EffectiveTopicPatterns(s.configs).Compile()
 	if err != nil {
@@ -144,9 +149,9 @@ func (s *switchover) findUndiscovered(ctx context.Context, m status.Mirror) (fou
 	return found, nil
 }
 
-// compareGroupOffsets returns the groups that have an offset on the source whose counterpart on the
-// destination is missing or not acceptable. Like the offset sync, it clamps offsets to the range of
-// the destination's log.
+// compareGroupOffsets returns the groups for which the destination lacks one of the source's
+// committed offsets, or has an offset for which acceptable returns false. Both offsets are first
+// clamped between the destination's log start and the source's high watermark.
 func (s *switchover) compareGroupOffsets(ctx context.Context, source sourceState, acceptable func(source, copied int64) bool) (differing []string, _ error) {
 	if len(source.committed) == 0 {
 		return nil, nil
@@ -179,8 +184,8 @@ func (s *switchover) readSource(ctx context.Context, topics []string) (state sou
 		return state, nil
 	}
 	src := kadm.NewClient(s.src)
-	// The last stable offsets are read second, so that a write between the two requests does not look
-	// like an open transaction.
+	// Read the last stable offsets after the high watermarks. In the opposite order, a write
+	// between the two requests would look like an open transaction.
 	if state.ends, err = listOffsets(ctx, src.ListEndOffsets, topics); err == nil {
 		state.stable, err = listOffsets(ctx, src.ListCommittedOffsets, topics)
 	}
@@ -215,12 +220,16 @@ func (s *switchover) listMirroredGroups(ctx context.Context, src *kadm.Client) (
 func findActiveGroups(ctx context.Context, src *kadm.Client, state sourceState) ([]string, error) {
 	byType := map[string][]string{}
 	for _, g := range state.groups {
-		if g.State != "Empty" && g.State != "Dead" { // before Kafka 2.6 the list has no states, so all groups are described
+		// Skip groups that are known to have no members. Before Kafka 2.6, ListGroups reports no
+		// state, so no group is skipped.
+		if g.State != "Empty" && g.State != "Dead" {
 			kind := cmp.Or(g.GroupType, groups.TypeClassic)
 			byType[kind] = append(byType[kind], g.Group)
 		}
 	}
-	assigned := map[string][]string{} // for each group that has members, its topics as far as they are known
+	// assigned has an entry for each group with members. The value lists the topics that the group
+	// is known to consume.
+	assigned := map[string][]string{}
 	for kind, names := range byType {
 		if err := describeMembers(ctx, src, kind, names, assigned); err != nil {
 			return nil, err
@@ -262,7 +271,9 @@ func describeMembers(ctx context.Context, src *kadm.Client, kind string, names [
 			add(g.GroupID, len(g.Members), g.AssignedPartitions().Topics(), g.Err)
 		}
 		errs = append(errs, err)
-	default: // for a streams group, only the committed offsets tell which topics it uses
+	default:
+		// Assigned topics are not read for other group types, such as streams groups. The caller
+		// infers their topics from their committed offsets.
 		for _, name := range names {
 			add(name, 1, nil, nil)
 		}
@@ -317,7 +328,8 @@ func fetchOffsets(ctx context.Context, adm *kadm.Client, listed []kadm.ListedGro
 		}
 	}
 	fetched := adm.FetchManyOffsets(ctx, ordinary...)
-	if len(share) == 0 { // kadm treats an empty list as all groups
+	// Return early, because kadm would treat an empty list of share groups as all groups.
+	if len(share) == 0 {
 		return fetched, nil
 	}
 	described, err := adm.DescribeShareGroupOffsets(ctx, share...)

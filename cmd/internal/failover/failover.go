@@ -46,7 +46,7 @@ type Report struct {
 	Topics []TopicReport `json:"topics"`
 	// ReverseMirror names the mirror that now copies the topics back to the old source, if any.
 	ReverseMirror string `json:"reverseMirror,omitempty"`
-	// SourceFenced means that the old source rejects writes to the topics.
+	// SourceFenced means that the old source cluster now rejects writes to the topics.
 	SourceFenced bool `json:"sourceFenced"`
 }
 
@@ -57,12 +57,13 @@ type TopicReport struct {
 	// Missing is the number of offsets that the source is known to have and the copy lacks. It is -1
 	// if the source never reported the end of some partition.
 	Missing int64 `json:"missing"`
-	// Final means that Missing was measured on the source after the stop. Otherwise MissingAgeMillis
-	// says how long before the stop the source last confirmed Missing, or is -1.
+	// Final is true if Missing was measured on the source after mirroring stopped. Otherwise
+	// Missing is the last known lag, and MissingAgeMillis is the age of that figure at the stop, or
+	// -1 if unknown.
 	Final            bool  `json:"final"`
 	MissingAgeMillis int64 `json:"missingAgeMs"`
-	// OffsetsAgeMillis is the age of the topic's group offsets at the stop. It is -1 if that age is
-	// unknown or an earlier command stopped the topic.
+	// OffsetsAgeMillis is how long before the stop the topic's group offsets were last copied. It
+	// is -1 if that is unknown or an earlier command stopped the topic.
 	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"`
 }
 
@@ -123,7 +124,8 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if err != nil {
 		return nil, err
 	}
-	// This check comes last, so that it cannot hold up the other topics.
+	// Report topics that stay read-only because a switchover has moved them to another cluster.
+	// This is checked after the stop, so that such a topic cannot delay the failover of the others.
 	if fenced, _ := op.findMovedAway(ctx, m); len(fenced) > 0 {
 		return nil, fmt.Errorf("mirroring has stopped, but not all topics are writable:%s", bulletList(fenced))
 	}
@@ -182,7 +184,8 @@ func (op *operation) readStatus(ctx context.Context) (status.Mirror, error) {
 	return mirrors[0], nil
 }
 
-// requestStop stops the topics of m, and excludes the patterns from topic discovery.
+// requestStop asks the destination to stop mirroring the topics of m. The request includes
+// op.Topics, so that new source topics that match those patterns are not mirrored either.
 func (op *operation) requestStop(ctx context.Context, m status.Mirror) (client.TopicResults, error) {
 	results, err := op.dst.StopMirrorTopics(ctx, op.Mirror, topicNames(m), op.Topics...)
 	if err = errors.Join(err, results.Err()); err != nil {
@@ -215,8 +218,8 @@ func (op *operation) awaitWritable(ctx context.Context, before status.Mirror) (s
 	}
 }
 
-// notWritable describes the partitions that are not STOPPED in now, and the topics of before that
-// now lacks.
+// notWritable describes each partition that is not STOPPED in the current status (now), and each
+// topic that was in the earlier status (before) but is missing from the current one.
 func notWritable(before, now status.Mirror) (pending []string) {
 	for _, p := range now.Details {
 		if p.State != messages.StateStopped.String() {
@@ -239,7 +242,7 @@ func describeState(p client.DescribedPartition) string {
 	return strings.TrimSuffix(fmt.Sprintf("%s-%d is %s: %s", p.Topic, p.Partition, p.State, p.ErrorText), ": ")
 }
 
-// bulletList formats the first items as indented lines, each preceded by a line break.
+// bulletList formats up to 20 items as indented lines, each preceded by a line break.
 func bulletList(items []string) string {
 	const shownMax = 20
 	var b strings.Builder

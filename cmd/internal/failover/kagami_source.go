@@ -1,7 +1,8 @@
 package failover
 
-// This file has the steps of a switchover that need a Kagami source: the write fence and the
-// reverse mirror.
+// This file has the steps of a switchover that work only if the source is a Kagami cluster. One is
+// the write fence, a topic config that makes the source reject writes. The other is the reverse
+// mirror, with which the old source copies the topics from the destination.
 
 import (
 	"cmp"
@@ -24,7 +25,8 @@ import (
 	"kagami/messages/wire"
 )
 
-// liftTimeout limits the attempt to lift the fence, which runs even after an interrupt.
+// liftTimeout limits the attempt to remove the source's write fence when a switchover gives up.
+// That attempt is made even if the user has interrupted the command.
 const liftTimeout = 30 * time.Second
 
 // supportsFence reports whether a cluster is Kagami, which is the case if it serves Kagami's own
@@ -41,11 +43,12 @@ func supportsFence(ctx context.Context, cl *kgo.Client) (bool, error) {
 	}), nil
 }
 
-// fenceValue is the fence that this switchover sets. It identifies the destination, so that a
-// repeated run recognizes its fence and two destinations cannot both take over a topic.
+// fenceValue returns the value that this switchover gives to the source's mirror.write.fence topic
+// config. The value names the destination cluster, so that a repeated run recognizes its own fence
+// and two destinations cannot both take over a topic.
 func (s *switchover) fenceValue() string { return "switchover to cluster " + s.clusterID }
 
-// readFences returns the write fence of each topic that has one.
+// readFences returns the value of the mirror.write.fence config for each topic that has it set.
 func readFences(ctx context.Context, cl *kgo.Client, topics []string) (map[string]string, error) {
 	described, err := kadm.NewClient(cl).DescribeTopicConfigs(ctx, topics...)
 	if err != nil {
@@ -68,7 +71,8 @@ func readFences(ctx context.Context, cl *kgo.Client, topics []string) (map[strin
 // setFence makes the source reject writes to the topics. It skips topics that the source mirrors
 // from this cluster, which are read-only there already. It returns the number of new fences.
 func (s *switchover) setFence(ctx context.Context, topics []string) (added int, _ error) {
-	// liftFence will need to read the topics' configs on the destination, so check that first.
+	// Check first that the topics' configs are readable on the destination. If the switchover gives
+	// up, liftFence must read them in order to remove the fence.
 	if _, err := readFences(ctx, s.dst.Kgo(), topics); err != nil {
 		return 0, fmt.Errorf("destination: %w", err)
 	}
@@ -95,8 +99,9 @@ func (s *switchover) setFence(ctx context.Context, topics []string) (added int, 
 	return len(topics), nil
 }
 
-// liftFence removes this switchover's fence, including one from an earlier run, from the selected
-// topics that are still mirrored. A topic that is writable here stays fenced on the source.
+// liftFence makes the source accept writes again for the selected topics that are still mirrored.
+// It removes only fences that a switchover to this destination has set, in this run or an earlier
+// one. A topic that is already writable on the destination stays fenced on the source.
 func (s *switchover) liftFence(ctx context.Context) error {
 	if !s.canFence {
 		return nil
@@ -108,8 +113,9 @@ func (s *switchover) liftFence(ctx context.Context) error {
 	members, lookupErr := s.dst.MirrorTopics(lookupCtx)
 	var topics []string
 	if lookupErr != nil {
-		// The destination is unreachable, so the source is the only cluster that can take writes. This run
-		// has stopped none of the topics that it fenced.
+		// The destination is unreachable, so only the source can accept writes. Unfence the topics
+		// that this run fenced. That is safe, because this run has not stopped mirroring any of
+		// them.
 		topics, members = slices.Clone(s.fenced), nil
 	}
 	for topic, m := range members {
@@ -123,7 +129,9 @@ func (s *switchover) liftFence(ctx context.Context) error {
 		fences, err = readFences(ctx, s.src, topics)
 	}
 	topics = slices.DeleteFunc(topics, func(topic string) bool { return fences[topic] != s.fenceValue() })
-	if s.fenced == nil { // a fence from an earlier run cannot be found without the destination
+	// Without a list of the topics that this run fenced, only the destination can tell which topics
+	// to unfence. A failed lookup there is then an error.
+	if s.fenced == nil {
 		err = cmp.Or(err, lookupErr)
 	}
 	if err = cmp.Or(err, s.alterFence(ctx, topics, kadm.AlterConfig{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence})); err != nil {
@@ -162,8 +170,8 @@ func (s *switchover) readReversed(ctx context.Context) (topics map[string]bool, 
 	if err != nil {
 		return nil, "", fmt.Errorf("list the source's mirrors: %w", err)
 	}
-	// A mirror learns its source's cluster ID on first contact. Until then, the name identifies the
-	// mirror that an earlier run created.
+	// Find the source's mirrors of this cluster by cluster ID. A mirror that has not connected yet
+	// has no cluster ID. Match that one by name, because an earlier run gave it our mirror's name.
 	back := map[string]bool{}
 	for _, m := range mirrors {
 		if m.SourceClusterID == s.clusterID || m.SourceClusterID == "" && m.Name == s.Mirror {

@@ -39,8 +39,8 @@ type switchover struct {
 	src       *kgo.Client
 	configs   map[string]string // the mirror's settings
 	clusterID string            // of the destination
-	canFence  bool              // the source is a Kagami cluster
-	fenced    []string          // the topics that this run has tried to fence before the stop
+	canFence  bool              // true if the source is a Kagami cluster, which can be told to reject writes
+	fenced    []string          // topics for which this run has tried to block writes on the source before the stop
 }
 
 // Switchover moves topics to the destination without loss. It fences writes on a Kagami source,
@@ -80,7 +80,9 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	results, err := s.requestStop(ctx, m)
 	switch {
 	case isPermanent(err):
-		s.fenced = nil // some topics may have been stopped, and only the destination knows which
+		// The request may have stopped some topics, which must stay fenced on the source. Clear the
+		// list, so that liftFence relies only on what the destination reports.
+		s.fenced = nil
 		return nil, errors.Join(err, s.liftFence(ctx))
 	case err != nil:
 		return nil, fmt.Errorf("%w; the stop may still take effect, so any write fence on the source remains; repeat the command", err)
@@ -92,8 +94,9 @@ func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*
 	return report, s.finish(ctx, m, idle, o.Reverse, report)
 }
 
-// question returns what the operator has to confirm, or "" if the switchover only checks the result
-// of an earlier run. A Kagami source is fenced even for topics that have already failed over.
+// question returns the confirmation prompt, or "" if the switchover will change nothing. With a
+// Kagami source there is always a prompt, because writes to the source are blocked even for topics
+// that have already failed over.
 func (s *switchover) question(m status.Mirror) string {
 	if s.canFence {
 		return fmt.Sprintf("Block writes to %d topic(s) on %s and move them here?", len(m.Topics), m.Source)
@@ -104,7 +107,8 @@ func (s *switchover) question(m status.Mirror) string {
 	return ""
 }
 
-// preflight identifies both clusters, and rejects a switchover that waiting cannot complete.
+// preflight identifies both clusters. It returns an error for problems that waiting cannot solve,
+// such as a paused partition.
 func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse bool) error {
 	here, err := kadm.NewClient(s.dst.Kgo()).BrokerMetadata(ctx)
 	if err != nil {
@@ -136,14 +140,17 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 			problems = append(problems, describeState(p)+"; resume or recover it with kafka-cluster-mirrors")
 		}
 	}
-	// If only some topics have failed over, those must not lack records either. If all have, this is
-	// a repeated run, and finish reports the same finding.
+	// If some topics have already failed over, refuse to continue if they lack any of the source's
+	// records. Skip this check if all topics have failed over, because the finish method then
+	// reports the missing records.
 	if len(mirroredTopics(m)) > 0 {
 		missing, err := s.readMissing(ctx, m)
 		if err != nil {
 			return err
 		}
-		for _, topic := range mirroredTopics(m) { // a topic that was just started again may still be STOPPED
+		// Ignore topics that are being mirrored. They can appear in missing if mirroring was just
+		// restarted and their partitions are still STOPPED.
+		for _, topic := range mirroredTopics(m) {
 			delete(missing, topic)
 		}
 		for _, topic := range slices.Sorted(maps.Keys(missing)) {
@@ -153,14 +160,16 @@ func (s *switchover) preflight(ctx context.Context, m status.Mirror, reverse boo
 	if len(problems) > 0 {
 		return fmt.Errorf("cannot switch over without loss, so nothing was changed:%s", bulletList(problems))
 	}
-	// The source omits from its list the groups that the user may not describe.
+	// ListGroups silently omits the groups that the user may not describe. Request the offsets of a
+	// made-up group to find out whether the user may describe all groups.
 	if _, err := kadm.NewClient(s.src).FetchOffsets(ctx, "kagami-permission-probe"); isPermanent(err) {
 		s.logf("Warning: the source does not grant DESCRIBE on all groups. A group without it is neither waited for nor copied.")
 	}
 	return nil
 }
 
-// drain fences the source if possible, and waits until the source is idle and the copy is complete.
+// drain waits until the source is idle and the destination has all of its records and group
+// offsets. If the source is a Kagami cluster, drain also makes it reject writes to the topics.
 func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceState, _ error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, s.Timeout, fmt.Errorf("timed out after %s", s.Timeout))
 	defer cancel()
@@ -171,8 +180,9 @@ func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceSta
 		if err == nil {
 			m = now
 		}
-		// Writes are fenced only once the copy is close, so that producers are not blocked during a long
-		// catch-up. A topic that is discovered later is fenced in a later round.
+		// Block writes on the source only once the copy has nearly caught up, so that producers are
+		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that
+		// one too.
 		behind := slices.ContainsFunc(m.Topics, func(t status.Topic) bool { return t.Status == protection.CatchingUp || t.Status == protection.AtRisk })
 		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, s.fenced) {
 			s.fenced, watch = topics, activity{}
@@ -222,8 +232,9 @@ func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceSta
 	if err := s.checkNothingLost(ctx, m, idle, report); err != nil || !s.canFence {
 		return err
 	}
-	// An earlier failover may have stopped the topics without fencing them. The check comes first so
-	// that a source that is still in use stays writable, and is repeated for writes made just before the fence.
+	// Block writes on the source, in case an earlier failover stopped the topics without doing so.
+	// This follows the check above, so that a source that is still in use stays writable. If a
+	// fence is added, check again for writes that arrived just before it.
 	added, err := s.setFence(ctx, topicNames(m))
 	if err != nil {
 		return fmt.Errorf("the topics are writable, but the source is not fenced; repeat the command: %w", err)
@@ -245,7 +256,8 @@ func (s *switchover) finish(ctx context.Context, m status.Mirror, idle sourceSta
 // checkNothingLost fails if the source has records, topics or group offsets that the stopped copy
 // lacks. It stores the number of missing records in report.
 func (s *switchover) checkNothingLost(ctx context.Context, m status.Mirror, idle sourceState, report *Report) error {
-	// The pause lets a new fence reach all of the source's nodes, and outlasts the client's metadata cache.
+	// Pause so that all of the source's nodes learn of a new write fence, and so that the client's
+	// cached metadata expires.
 	_ = s.Clock.Sleep(ctx, pollInterval) // if ctx has ended, the next request fails
 	missing, err := s.readMissing(ctx, m)
 	if err != nil {
@@ -276,8 +288,9 @@ func (s *switchover) checkNothingLost(ctx context.Context, m status.Mirror, idle
 	return nil
 }
 
-// findLateCommits returns the groups that have committed offsets on the source since it was idle. If
-// an earlier run stopped the topics, it returns the groups that are further on the source than here.
+// findLateCommits returns the groups that have committed offsets on the source since the state idle
+// was read. If an earlier run stopped the topics, idle is empty. The result is then the groups
+// whose offsets on the destination are missing or lower than on the source.
 func (s *switchover) findLateCommits(ctx context.Context, m status.Mirror, idle sourceState) ([]string, error) {
 	if idle.ends != nil {
 		now, err := s.readSource(ctx, idle.topics)

@@ -124,7 +124,8 @@ func (t *dumpTool) expandFiles() ([]string, error) {
 	var out []string
 	for _, name := range messages.ParseList(*t.files) {
 		info, err := os.Stat(name)
-		if err != nil || !info.IsDir() { // dumpFile reports a missing file later.
+		// Keep a path that cannot be read, so that dumpFile reports the error later.
+		if err != nil || !info.IsDir() {
 			out = append(out, name)
 			continue
 		}

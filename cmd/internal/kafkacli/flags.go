@@ -189,7 +189,8 @@ func (f *flags) reportError(err error, s Streams) int {
 	if text := err.Error(); text != "" {
 		s.errln(text)
 	}
-	var connErr *fetch.ConnectionError // A ConnectionError's message already includes the advice.
+	// Add no hint to a ConnectionError, because its message already includes one.
+	var connErr *fetch.ConnectionError
 	if advice := auth.Advice(err); advice != "" && !errors.As(err, &connErr) {
 		s.errln("(" + advice + ")")
 	}

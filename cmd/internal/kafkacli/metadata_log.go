@@ -34,7 +34,8 @@ func (l MetadataLog) Snapshot(ctx context.Context) (batches []byte, offset int64
 	for tries := 0; ; {
 		resp, err := l.requestPage(ctx, req)
 		if e, ok := errors.AsType[*wire.Error](err); ok && e.Code == snapshotGone && tries < 3 {
-			tries++ // A newer snapshot replaced this one, so start over.
+			// A newer snapshot has replaced the one being read, so start over.
+			tries++
 			req, batches = wire.NewPtrReadMetadataLogRequest(), nil
 			continue
 		}

@@ -155,16 +155,19 @@ func (t *mirrorsTool) create(ctx context.Context) error {
 	return nil
 }
 
-// createCheckTimeout allows the nodes to try the bootstrap servers and then the brokers.
+// createCheckTimeout limits the connection test that follows --create. It gives the nodes time to
+// try the source's bootstrap servers and then its brokers.
 const createCheckTimeout = 12 * time.Second
 
-// warnIfSourceUnusable makes the nodes connect to the source. It sends the configs again, because
-// that needs no more permissions than creating the mirror.
+// warnIfSourceUnusable asks the nodes to connect to the new mirror's source, and prints a warning
+// for each problem. The request includes the configs, because testing supplied configs needs only
+// CREATE on the mirror, whereas testing the stored ones needs ALTER.
 func (t *mirrorsTool) warnIfSourceUnusable(ctx context.Context, configs map[string]string) {
 	ctx, cancel := context.WithTimeout(ctx, createCheckTimeout)
 	defer cancel()
 	findings, err := t.client.CheckMirrorSource(ctx, messages.SourceCheck{Mirror: *t.mirror, Configs: configs, ConnectionOnly: true})
-	if err != nil && !errors.Is(err, client.ErrNoMirroring) { // Other implementations of KIP-1279 lack the API.
+	// Do not warn if the cluster lacks CheckMirrorSource, which only Kagami implements.
+	if err != nil && !errors.Is(err, client.ErrNoMirroring) {
 		t.errf("Warning: the source could not be checked: %v\n", err)
 	}
 	findings = slices.DeleteFunc(findings, func(f client.Finding) bool { return f.Status == messages.CheckOK || f.Check == "nodes" })

@@ -51,7 +51,8 @@ func (d *fakeDestination) servePlan(resp wire.PlanMirrorStartResponse) {
 
 func TestDryRunStartPrintsPlannedTruncations(t *testing.T) {
 	b := newFakeDestination(t)
-	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1"), "sasl.jaas.config": nil}) // The password is hidden (nil), but a dry run must work without it.
+	// The cluster hides the password (nil), and a dry run must work without it.
+	b.serveConfigs(map[string]*string{"bootstrap.servers": new("a:1"), "sasl.jaas.config": nil})
 	type planned = wire.PlanMirrorStartResponsePlannedPartition
 	topics := []wire.PlanMirrorStartResponsePlannedTopic{
 		{TopicName: "old", Partitions: []planned{

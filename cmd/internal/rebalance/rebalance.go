@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// movesMax limits the concurrent partition moves. Each move adds an out-of-sync replica, and a
-	// node's heartbeat has room to list only a limited number of those.
+	// movesMax limits the concurrent partition moves. Each move adds an out-of-sync replica. Nodes
+	// list their out-of-sync replicas in their heartbeats, which have a size limit.
 	movesMax     = 256
 	pollInterval = time.Second
 	pollTimeout  = 30 * time.Second

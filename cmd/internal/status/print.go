@@ -50,7 +50,8 @@ func (m Mirror) Print(w io.Writer) error {
 	return err
 }
 
-// Loss describes the records that a failover would lose, as the object of "you would lose".
+// Loss describes the records that a failover would lose. The text completes a sentence that begins
+// with "you would lose".
 func (e Exposure) Loss() string {
 	switch {
 	case e.Lag >= 0 && e.RPOMillis >= 0:

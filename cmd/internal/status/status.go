@@ -18,13 +18,14 @@ import (
 // ErrNoMirrors means that the cluster has no mirror that the user may describe.
 var ErrNoMirrors = errors.New("the cluster has no mirror that this user may describe; create one with kagami server --mirror-from or kafka-cluster-mirrors --create")
 
-// Exposure says what a topic or a mirror would lose if its source failed now. Partitions that have
-// failed over do not count.
+// Exposure says what a topic or a mirror would lose if its source failed now. The lag and the RPO
+// leave out partitions that have already failed over.
 type Exposure struct {
 	Status protection.Level `json:"status"`
 	Reason string           `json:"reason,omitempty"` // why the status is "catching up" or "at risk"
-	// Lag is the number of records that the copy lacks, or -1 unless the source has recently
-	// confirmed that number for every partition. LastKnownLag sums the latest figures of any age.
+	// Lag is the number of records that the copy lacks. It is -1 unless the source has recently
+	// confirmed the lag of every partition. LastKnownLag is the sum of each partition's most recent
+	// lag, however old that figure is.
 	Lag          int64 `json:"lag"`
 	LastKnownLag int64 `json:"lastKnownLag"`
 	// RPOMillis is the time since the copy was last known to be complete, or -1 if unknown.
@@ -43,16 +44,18 @@ type Mirror struct {
 	Name   string `json:"mirror"`
 	Source string `json:"source"` // the source's bootstrap.servers
 	Exposure
-	OffsetsAgeMillis int64    `json:"groupOffsetsAgeMs"` // time since group offsets were last copied, or -1
-	Conflicts        []string `json:"conflicts"`         // source topics that a local topic of the same name keeps from being mirrored
-	Topics           []Topic  `json:"topics"`            // sorted by name
+	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"` // time since group offsets were last copied, or -1
+	// Conflicts lists the source topics that are not mirrored because a local topic has the same
+	// name.
+	Conflicts []string `json:"conflicts"`
+	Topics    []Topic  `json:"topics"` // sorted by name
 
 	SourceClusterID string                      `json:"sourceClusterId"`
 	Details         []client.DescribedPartition `json:"-"` // sorted by topic and partition
 }
 
-// Read returns the status of the named mirror, or of all mirrors if name is empty. Only topics that
-// match the patterns count.
+// Read returns the status of the named mirror, or of all mirrors if name is empty. The status
+// includes only the topics that match the patterns in topics.
 func Read(ctx context.Context, c *client.Client, name string, topics *messages.Patterns) ([]Mirror, error) {
 	listed, err := c.ListClusterMirrors(ctx)
 	if err != nil {

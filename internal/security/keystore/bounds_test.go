@@ -67,7 +67,8 @@ func TestExcessiveIterationsAreRejected(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, checkIterations(b, 0))
 		for _, der := range [][]byte{b, trust} {
-			many := bytes.ReplaceAll(der, []byte{2, 3, 1, 0xe2, 0x41}, []byte{2, 3, 0x7f, 0xff, 0xff}) // change the DER-encoded iteration count from 123,457 to about 8 million
+			// Change the DER-encoded iteration count from 123,457 to about 8 million.
+			many := bytes.ReplaceAll(der, []byte{2, 3, 1, 0xe2, 0x41}, []byte{2, 3, 0x7f, 0xff, 0xff})
 			require.NotEqual(t, der, many, name)
 			_, err = Store{Type: "PKCS12", Password: "storepass"}.decodeKey(many)
 			require.ErrorIs(t, err, ErrIterations, name)

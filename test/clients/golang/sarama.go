@@ -111,7 +111,7 @@ func saramaTransact(_ context.Context, j *job) error {
 		return errNotFenced
 	}
 	j.emit("fenced", err)
-	_ = p.Close() // Close would report the fencing error again.
+	_ = p.Close() // Ignore the error, which would only repeat that the producer is fenced.
 	return nil
 }
 
@@ -183,7 +183,9 @@ func (h saramaHandler) ConsumeClaim(s sarama.ConsumerGroupSession, claim sarama.
 			if !ok {
 				return nil
 			}
-			h.job.emit("record", h.name, m.Partition, m.Offset, string(m.Value)) // Print before committing, to keep the output in offset order.
+			// Print the record before committing its offset. After the commit, another member could
+			// take over the partition and print later records first.
+			h.job.emit("record", h.name, m.Partition, m.Offset, string(m.Value))
 			s.MarkMessage(m, "")
 			s.Commit()
 		case <-s.Context().Done():

@@ -44,7 +44,9 @@ func segmentioMember(ctx context.Context, j *job, name string) error {
 		case err != nil:
 			return errors.Join(fmt.Errorf("fetch: %w", err), r.Close())
 		}
-		j.emit("record", name, m.Partition, m.Offset, string(m.Value)) // Print before committing, to keep the output in offset order.
+		// Print the record before committing its offset. After the commit, another member could
+		// take over the partition and print later records first.
+		j.emit("record", name, m.Partition, m.Offset, string(m.Value))
 		if err := r.CommitMessages(context.WithoutCancel(ctx), m); err != nil {
 			return errors.Join(fmt.Errorf("commit: %w", err), r.Close())
 		}

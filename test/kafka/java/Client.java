@@ -86,7 +86,7 @@ public final class Client {
             try {
                 OUT.write(line.append('\n').toString().getBytes(StandardCharsets.UTF_8));
             } catch (IOException e) {
-                Runtime.getRuntime().halt(2); // Standard output is closed.
+                Runtime.getRuntime().halt(2); // Exit, because the test no longer reads standard output.
             }
         }
 
@@ -238,7 +238,7 @@ public final class Client {
                     case "abort" -> producer.abortTransaction();
                     default -> {
                         job.event("open", i);
-                        Thread.sleep(Long.MAX_VALUE); // Closing the producer would abort the transaction.
+                        Thread.sleep(Long.MAX_VALUE); // Keep the transaction open. Closing the producer would abort it.
                     }
                 }
                 job.event(end, i);
@@ -339,7 +339,8 @@ public final class Client {
                 job.event("position", p.partition(), now);
             }
         } catch (TimeoutException e) {
-            // The position is unavailable during leader epoch validation.
+            // Ignore the timeout. The position is unavailable while the consumer validates its
+            // leader epoch.
         }
     }
 }

@@ -41,11 +41,11 @@ type Range struct{ Min, Max int16 }
 // Topic is a topic in the stub.
 type Topic struct {
 	Name       string
-	ID         messages.TopicID // zero simulates a broker without topic ids
+	ID         messages.TopicID // the zero ID simulates a broker without topic ids
 	Internal   bool
 	Configs    map[string]string // topic-level overrides
 	Partitions []*Partition
-	Code       int16 // error code for Metadata and DescribeConfigs
+	Code       int16 // error code that Metadata and DescribeConfigs return for the topic
 }
 
 // Partition is a partition's leadership and log.

@@ -18,11 +18,13 @@ type FollowerOptions struct {
 type Follower struct {
 	opts FollowerOptions
 	next uint64 // The sequence number of the next message to consume.
-	// first and last are the known bounds of the stream.
+	// first and last are the stream's lowest and highest sequence numbers, as far as they are
+	// known.
 	first, last uint64
 	rewound     bool
 
-	// ring holds sequence s at index s % len(ring), for next <= s < top.
+	// ring buffers messages. The message with sequence number s is at index s % len(ring), for next
+	// <= s < top.
 	ring     [][]byte
 	top      uint64 // One past the highest buffered sequence. It equals next if the buffer is empty.
 	buffered int

@@ -53,10 +53,10 @@ func TestFollowerReportsMissingMessages(t *testing.T) {
 	f.Deliver(6, payloadOf(6, 8))
 	require.Equal(t, []uint64{6, 7, 8}, drain(t, f))
 	requireMissingRange(t, f, 100, 9, 9)
-	f.SetBounds(1, 30) // The stream has undelivered messages.
+	f.SetBounds(1, 30) // Tell the follower that the stream has messages up to 30.
 	f.Deliver(9, payloadOf(9, 8))
 	require.Equal(t, []uint64{9, 10}, drain(t, f))
-	requireMissingRange(t, f, 100, 11, 20) // The range is limited by the buffer size.
+	requireMissingRange(t, f, 100, 11, 20) // The range ends at 20, because only 10 messages fit in the buffer.
 	f.Deliver(21, payloadOf(21, 8))
 	buffered, size := f.Buffered()
 	require.Zero(t, buffered+size, "a message beyond the buffer must be dropped")
@@ -101,7 +101,9 @@ func TestFollowerEvictsHighestSequenceFirst(t *testing.T) {
 	buffered, size := f.Buffered()
 	require.Equal(t, []int{3, 900}, []int{buffered, size})
 	requireMissingRange(t, f, 100, 1, 2)
-	f.Deliver(8, payloadOf(8, 300)) // The buffer is full, and no higher message can be evicted.
+	// Message 8 is dropped, because the buffer is full and only a message with a higher sequence
+	// number could be evicted for it.
+	f.Deliver(8, payloadOf(8, 300))
 	f.Deliver(1, payloadOf(1, 5000))
 	require.Equal(t, []uint64{1}, drain(t, f))
 	requireMissingRange(t, f, 100, 2, 9)

@@ -18,8 +18,8 @@ type batch struct {
 // reference model that replicas are compared with.
 type modelLog struct {
 	start, end int64
-	batches    []batch // Never modified in place, because snapshots share it.
-	sum        uint64  // A checksum of batches.
+	batches    []batch // Its elements are never overwritten, because snapshots of the log share them.
+	sum        uint64  // A checksum of the batches field.
 	synced     int64   // The offset up to which the log survives a power failure.
 
 	staged       batch // The uncommitted batch that is stored after the log end, or the zero value.

@@ -265,7 +265,7 @@ func (n *node) hasCompleteReplica(key messages.PartitionKey) bool {
 		return !n.shards[shardOf(key)].stopped && r.status == inSync && (r.state.Generation > 0 || !began)
 	}
 	if n.current && n.up {
-		return false // The partition is not assigned to this node.
+		return false // The node has current metadata and no replica, so it is not assigned the partition.
 	}
 	cp, ok := n.disk.checkpoints[key]
 	return ok && !cp.behind && !cp.direct && cp.state.Generation > 0

@@ -24,8 +24,8 @@ type disk struct {
 
 type checkpoint struct {
 	state         journal.State
-	behind        bool // The replica has missed operations.
-	direct        bool // A single-node cluster wrote the checkpoint.
+	behind        bool // The replica has missed operations and must copy a peer's log.
+	direct        bool // The checkpoint was written while the cluster had one node and no journal streams.
 	pending       journal.OpKind
 	pendingOffset int64
 }
@@ -65,7 +65,9 @@ type node struct {
 	incarnation  int
 	up, paused   bool
 	disk, backup *disk
-	unreported   bool // The disk was restored or messages were skipped since the last progress report.
+	// unreported is set if the node's last report of its journal progress is outdated, because its
+	// disk was restored from a backup or it skipped purged messages.
+	unreported bool
 	// holeExpected is set for a journal shard if messages that this node had not applied were
 	// purged on purpose. The node may then find them missing without that being a violation.
 	holeExpected [shards]bool
@@ -83,17 +85,22 @@ type node struct {
 
 // nodeShard is a node's in-memory state for one journal shard.
 type nodeShard struct {
-	proposer      *journal.Proposer
-	follower      *Follower
-	waiting       map[journal.Ticket]*proposal
-	applied       journal.ShardRecord
-	stopped       bool // Set until resumeShard has compared the checkpoint with the stream.
+	proposer *journal.Proposer
+	follower *Follower
+	waiting  map[journal.Ticket]*proposal
+	applied  journal.ShardRecord
+	// stopped keeps the node from reading this journal shard. It is set until resumeShard has
+	// compared the node's checkpoint with the shard's stream.
+	stopped       bool
 	checkpointing bool
 	// skipped lists the partitions whose operations were ignored because the node had no replica.
 	// Each value is the journal position before the first such operation, or 0 if unknown. The map
 	// is not durable until the next checkpoint.
-	skipped       map[messages.PartitionKey]int64
-	skipHeartbeat uint64 // After skipping messages: the first heartbeat whose return proves the metadata is current.
+	skipped map[messages.PartitionKey]int64
+	// skipHeartbeat is the number of the first heartbeat that the node sends after it has skipped
+	// missing journal messages. Once the node reads that heartbeat back from the metadata stream,
+	// it knows of every partition that the skipped messages could have changed.
+	skipHeartbeat uint64
 }
 
 func (n *node) running() bool { return n.up && !n.paused }
@@ -227,7 +234,9 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) {
 			r.markMissed(journal.At(sequence+1, 0)-1, rewound)
 		}
 	}
-	for key, cp := range n.disk.checkpoints { // Replicas that are not open yet have missed these messages too.
+	// Also mark the replicas that exist only on disk as behind, because they have missed the
+	// skipped messages too.
+	for key, cp := range n.disk.checkpoints {
 		if shardOf(key) == shard && n.replicas[key] == nil {
 			cp.behind, cp.pending = true, 0
 			if rewound {
@@ -246,7 +255,8 @@ func (n *node) skipMessages(shard int, sequence uint64, rewound bool) {
 	sh.skipHeartbeat = n.heartbeat + 1
 	sh.follower.Resume(sequence + 1)
 	n.completeProposals(shard, sh.proposer.Skipped(sequence), unknown)
-	for _, r := range n.list { // The outcome of pending proposals can no longer be determined.
+	// The skipped messages may have included pending proposals, so their outcome is unknown.
+	for _, r := range n.list {
 		if shardOf(r.key) == shard && r.pending != nil {
 			n.completeProposal(r.pending, unknown)
 		}
@@ -427,7 +437,9 @@ func (n *node) onHeartbeat(number uint64) {
 		return
 	}
 	if !n.current {
-		n.current, n.image.end = true, 0 // Make applyMetadata run again, now that it may remove replicas.
+		// The metadata is now up to date, so applyMetadata may remove replicas. Reset image.end, so
+		// that applyMetadata runs even if there are no new records.
+		n.current, n.image.end = true, 0
 	}
 	n.applyMetadata()
 	for shard, sh := range n.shards {
@@ -467,8 +479,8 @@ func (n *node) beginCheckpoint(shard int) {
 			sh.checkpointing = false
 			for i, r := range taken {
 				if n.replicas[r.key] != r || cps[i].behind && r.status != missingOperations {
-					// A newer checkpoint was written meanwhile, when the replica was removed or
-					// finished copying.
+					// Skip this outdated checkpoint. Since the flush, the replica was removed or
+					// finished copying a peer's log, and both write a newer checkpoint.
 					continue
 				}
 				if r.status == missingOperations {
@@ -480,7 +492,9 @@ func (n *node) beginCheckpoint(shard int) {
 				n.maybeCrash()
 			}
 			for key, emptyUntil := range skipped {
-				if n.replicas[key] == nil { // An open replica writes its checkpoint itself.
+				// Record on disk that the node ignored operations of this partition. If the node
+				// has opened a replica since then, the replica's own checkpoint is used instead.
+				if n.replicas[key] == nil {
 					n.disk.markSkipped(key, emptyUntil)
 				}
 			}

@@ -23,7 +23,7 @@ type oracle struct {
 	generation int64
 	owners     map[int32]messages.NodeID
 	appended   map[uint64]int64 // The positions of accepted appends, by proposal ID.
-	commits    []int64          // The positions of accepted Commits.
+	commits    []int64          // The journal positions of accepted Commits (appends of directly sent batches).
 	maxStart   int64
 }
 
@@ -69,7 +69,9 @@ func (o *oracle) apply(w *simulation, position int64, op journal.Operation, auth
 			if len(x.transfer.stored) < x.transfer.quorum {
 				w.fail("%s: batch %d was committed without a majority", o.key, x.id)
 			}
-			op.Kind, op.Batches = journal.OpAppend, encodeProposalID(op.Digest) // Check and apply a Commit as if it were an Append.
+			// A Commit appends a batch that was sent directly to the replicas. The reference log
+			// has no such step, so treat the Commit as an ordinary Append.
+			op.Kind, op.Batches = journal.OpAppend, encodeProposalID(op.Digest)
 		}
 		o.checkAccepted(w, x, before, op, author)
 		o.execute(w, x, position, op, next)
@@ -115,7 +117,9 @@ func (o *oracle) execute(w *simulation, x *proposal, position int64, op journal.
 // was proposed.
 func (o *oracle) checkAccepted(w *simulation, x *proposal, before journal.State, op journal.Operation, author messages.NodeID) {
 	switch {
-	case op.Kind == journal.OpAppend && (x.end != o.log.end || x.last != o.log.lastBatchID() && x.last != 0 && o.log.lastBatchID() != 0): // An ID of 0 means that the log had no batches.
+	// An append must land on the log that its proposer saw: the same end offset and the same last
+	// batch. The batch IDs are not compared if either is 0, which means that the log was empty.
+	case op.Kind == journal.OpAppend && (x.end != o.log.end || x.last != o.log.lastBatchID() && x.last != 0 && o.log.lastBatchID() != 0):
 		w.fail("%s: append of node %d built on a log that ended at %d with %d, and landed at %d behind %d", o.key, author, x.end, x.last, o.log.end, o.log.lastBatchID())
 	case x.reportedRefused:
 		w.fail("%s: %s of node %d took effect after it was reported as refused", o.key, op.Kind, author)

@@ -28,7 +28,7 @@ type proposal struct {
 	last       uint64
 	mode       messages.Mode
 	baseline   *modelLog
-	transfer   *transfer // Set only if the batch was sent directly to the replicas.
+	transfer   *transfer // Set only if the batch was sent directly to the replicas, bypassing the journal.
 	then       func(result)
 
 	result          result

@@ -17,7 +17,8 @@ type replicaStatus int8
 const (
 	// inSync means that the replica applies operations as they arrive.
 	inSync replicaStatus = iota + 1
-	// awaitingBaseline means that the data is from a single-node cluster and not yet in the journal.
+	// awaitingBaseline means that the log was written by a single-node cluster, and that the
+	// journal operation that adopts this log (the baseline) has not been applied yet.
 	awaitingBaseline
 	// missingOperations means that the replica is behind. It buffers new operations until it has
 	// copied a peer's log.
@@ -35,23 +36,23 @@ type replica struct {
 	state   journal.State
 	status  replicaStatus
 	log     *modelLog // The node's disk points to the same log, so it survives a crash.
-	claimed bool      // This process has claimed the leadership.
+	claimed bool      // Since it last started, this node has recorded itself in the journal as the leader.
 	dirty   bool
 	pending *proposal
 
 	stagedFor slot // The generation and base offset for which the uncommitted batch in log.staged was stored.
-	// The generation and base offset of the last batch that this process sent directly to
-	// followers.
+	// lastSent is the generation (fencing token) and base offset of the last batch that this node
+	// has sent directly to its followers since it started.
 	lastSent slot
 
 	buffer        []bufferedOperation
-	bufferedAfter int64 // The buffer holds every operation after this position.
+	bufferedAfter int64 // The buffer has all of the partition's operations after this journal position.
 	copy          *copySession
 	// replaying is set while the buffered operations are applied after a copy. A crash during that
 	// time must leave the replica marked as behind.
 	replaying bool
 
-	changed bool // The replica must be compared with the oracle again.
+	changed bool // The replica has changed since it was last compared with the reference model.
 }
 
 type bufferedOperation struct {
@@ -114,7 +115,9 @@ func (r *replica) restore(cp checkpoint) {
 		return
 	}
 	if r.log.end != cp.state.LogEnd {
-		if r.n.w.fault != (faults{}) { // A deliberate bug is enabled. Continue, so that the check meant for that bug detects it.
+		// This mismatch is normally a violation. If the test has enabled a deliberate bug, mark the
+		// replica as behind instead, so that the run reaches the violation that the test expects.
+		if r.n.w.fault != (faults{}) {
 			r.fallBehind()
 			return
 		}
@@ -200,7 +203,9 @@ func (r *replica) execute(position int64, op journal.Operation) result {
 	w := r.n.w
 	state := r.state
 	if r.status == awaitingBaseline {
-		state = journal.NewState() // To the journal, the partition is still empty.
+		// The log comes from a single-node cluster and the journal does not know it yet, so judge
+		// the operation against an empty partition.
+		state = journal.NewState()
 	}
 	next, verdict := w.decide(state, position, op)
 	r.dirty, r.changed = true, true
@@ -300,7 +305,9 @@ func (r *replica) applyTruncation(next journal.State, op journal.Operation) {
 	n.maybeCrash()
 	n.writeCheckpoint(r.key, checkpoint{state: next, behind: behind})
 	n.maybeCrash()
-	if r.replaying && w.oneIn(4) { // This path is rare, so crash here more often.
+	// Crashes while buffered operations are being replayed would otherwise be rare, so inject extra
+	// ones.
+	if r.replaying && w.oneIn(4) {
 		panic(crashed{node: n})
 	}
 }
@@ -432,12 +439,16 @@ func (r *replica) applyChunk(p chunk) {
 		return
 	}
 	if r.log.end > p.state.LogEnd {
-		r.copy = nil // This chunk is stale: more has already been copied.
+		// Abandon this copy attempt, because the local log is already longer than the peer's log
+		// was when it sent this chunk.
+		r.copy = nil
 		return
 	}
 	state, ok := journal.Install(p.state, p.position, r.bufferedAfter)
 	if !ok {
-		r.copy = nil // Retry with a node that is further ahead.
+		// The peer's state is too old to continue with the buffered operations. Abandon this copy
+		// attempt, so that a later one can use a peer that is further ahead.
+		r.copy = nil
 		return
 	}
 	if w.fault.wrongCopy {
@@ -450,7 +461,9 @@ func (r *replica) applyChunk(p chunk) {
 	w.tracef("node %d has copied %s from node %d: %+v", r.n.id, r.key, c.from.id, state)
 	buffered := r.buffer
 	r.state, r.status, r.buffer, r.copy, r.dirty, r.changed = state, inSync, nil, nil, true, true
-	r.adoptLogStart() // An earlier chunk may have had a higher log start.
+	// An earlier chunk of the copy may have raised the log's start offset above the one in the
+	// peer's state, so update the state from the log.
+	r.adoptLogStart()
 	// The buffer is lost in a crash, and the restarted node may resume the stream after the
 	// buffered operations. The replica therefore stays marked as out of sync on disk until those
 	// operations are applied and flushed.

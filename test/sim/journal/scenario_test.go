@@ -27,7 +27,7 @@ func TestRulesHoldInRareSchedules(t *testing.T) {
 		name   string
 		script func(*scenario)
 		fault  faults
-		shows  string // A fragment of the expected violation.
+		shows  string // A substring of the violation that the deliberate bug must cause.
 	}{
 		{"late acknowledgement", lateAcknowledgement, faults{acknowledgeByOffset: true}, "without a majority"},
 		{"power failure after a discard", powerFailureAfterDiscard, faults{discardUnsynced: true}, "\n not "},
@@ -53,7 +53,9 @@ func TestRulesHoldInRareSchedules(t *testing.T) {
 func runScenario(seed uint64, f faults, script func(*scenario)) (violation string) {
 	w := newSimulation(seed, f, false)
 	if w.grown {
-		return "" // The scripts need an empty cluster.
+		// Skip seeds whose cluster starts as a single node with data, because the scripts need an
+		// empty cluster.
+		return ""
 	}
 	w.healing = true
 	s := &scenario{simulation: w, a: w.nodes[1], b: w.nodes[2], c: w.nodes[0], key: keyOf(0, 0), shard: shardOf(keyOf(0, 0))}

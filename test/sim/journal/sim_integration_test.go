@@ -19,7 +19,7 @@ func TestJournalSimulationDetectsInjectedBugs(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		fault faults
-		shows string // A fragment of the expected violation.
+		shows string // A substring of the violation that the deliberate bug must cause.
 	}{
 		{"no generation", faults{noGeneration: true}, "took effect after it was reported"},
 		{"no base", faults{noBase: true}, "built on a log that"},

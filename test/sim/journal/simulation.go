@@ -18,12 +18,12 @@ const (
 // faults selects deliberate bugs, each of which the simulation must be able to detect.
 type faults struct {
 	noGeneration       bool // Accept operations proposed before a leader change, mode change or truncation.
-	noTruncationBase   bool // Accept a truncation despite later appends.
+	noTruncationBase   bool // Accept a truncation even if records were appended after it was proposed.
 	noBase             bool // Append at the log end, ignoring the proposed offset.
 	noCheckpoint       bool // Truncate without writing a checkpoint first.
 	trimTooFar         bool // Purge one message that a node still needs.
 	wrongCopy          bool // After copying a peer's log, keep the local journal position instead of the peer's.
-	alwaysNew          bool // Treat every replica without a checkpoint as new.
+	alwaysNew          bool // Treat every replica without a checkpoint as a new, empty partition.
 	staleCheckpoint    bool // Overwrite newer checkpoints with older ones.
 	oldMetadata        bool // Apply partition operations before the metadata has caught up.
 	dropOldOperations  bool // While out of sync, do not buffer operations that were applied before.
@@ -37,13 +37,13 @@ type faults struct {
 	acknowledgeByOffset bool
 	acknowledgeUnsynced bool // Acknowledge a directly sent batch without syncing the log.
 	discardUnsynced     bool // Do not sync the removal of an uncommitted batch.
-	noDigest            bool // Match a Commit with a batch by offsets alone.
+	noDigest            bool // Commit any stored batch with the right offsets, without checking its digest.
 	noTail              bool // In recovery, truncate to the checkpoint without saving the removed batches.
 	overwriteTail       bool // Let a crash recovery overwrite the batches that earlier recoveries saved.
 	deleteTailEarly     bool // At the first flush, delete the batches that crash recovery saved.
 	// Delete the batches that recovery saved when a leader or mode change is replayed.
 	generationDeletesTail bool
-	trustBehindTail       bool // Do not truncate an out-of-sync replica to its checkpoint.
+	trustBehindTail       bool // At startup, do not truncate an out-of-sync replica's log to its checkpoint.
 	startAboveCheckpoint  bool // Raise the log start above the checkpointed log end without a new checkpoint.
 	abandonHolders        bool // Purge messages that a dead node needs as soon as another replica is in sync.
 	removeHolders         bool // Remove a replica as soon as another is in sync, even if that one is not the leader.
@@ -60,11 +60,13 @@ type simulation struct {
 	records   map[uint64]record       // Metadata records by batch ID.
 	proposals []*proposal
 	actions   []action
-	delayed   []func()         // Messages that the network holds back for a long time.
-	reports   [][shards]uint64 // By node and journal shard, the oldest sequence number still needed.
-	healing   bool             // Set in the final phase, in which no more random faults occur.
-	grown     bool             // The cluster started as a single node.
-	busy      bool             // Partitions start with three replicas, and appends are more frequent.
+	delayed   []func() // Messages that the network holds back for a long time.
+	// reports holds the oldest sequence number that each node has reported it still needs, indexed
+	// by node and journal shard.
+	reports   [][shards]uint64
+	healing   bool // Set in the final phase, in which no more random faults occur.
+	grown     bool // The cluster started as a single node.
+	busy      bool // Partitions start with three replicas, and appends are more frequent.
 	tracing   bool
 	trace     []string
 	violation string
@@ -192,7 +194,8 @@ func (sim *simulation) randomEvent() {
 	case p < 380:
 		n.tick()
 	case p < 680:
-		for i := range sim.nodes { // Use the first node that leads a partition.
+		// Starting at node n, try each node until one leads a partition and proposes an operation.
+		for i := range sim.nodes {
 			if sim.nodes[(int(n.id)+i)%len(sim.nodes)].proposeRandom() {
 				break
 			}

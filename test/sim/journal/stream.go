@@ -127,7 +127,9 @@ func (n *node) deliver(shard int, sequence uint64, payload []byte) {
 	n.schedule("gets a message", func() {
 		sh := n.shards[shard]
 		if sh.stopped || string(n.w.streams[shard].get(sequence)) != string(payload) && n.w.streams[shard].get(sequence) != nil {
-			return // The stream was restored from an older copy, or the node is not reading it.
+			// Drop the message if the node is not reading the stream, or if the stream was restored
+			// from an older copy and now has a different message with this sequence number.
+			return
 		}
 		sh.follower.Deliver(sequence, payload)
 		n.applyMessages(shard)
@@ -269,7 +271,9 @@ func (sim *simulation) rewindStream(shard int) {
 	}
 	for _, n := range sim.nodes {
 		if max(n.disk.records[shard].Sequence, n.disk.highest[shard].Sequence) < s.first {
-			return // The node's last checkpointed message was purged, so it could not detect the restore.
+			// Do not rewind. A node detects a rewind by looking up its last checkpointed message in
+			// the stream, and this node's message has been purged.
+			return
 		}
 	}
 	to := s.first + sim.rng.Uint64N(s.lastSequence()-s.first)
@@ -298,7 +302,9 @@ func (sim *simulation) rewindStream(shard int) {
 			n.crash(false)
 		}
 		for _, l := range n.disk.logs {
-			l.promises = nil // These guarantees refer to journal positions that the stream will reuse.
+			// Forget which batches the log has promised to keep. The promises refer to journal
+			// positions, which the rewound stream will reuse for other operations.
+			l.promises = nil
 		}
 		n.backup = nil // A backup from before the rewind may contain operations that the stream has lost.
 	}
