@@ -2,7 +2,9 @@ package partition
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"net"
 	"time"
 
 	"kagami/fetch"
@@ -45,6 +47,7 @@ type Health struct {
 	desired     messages.Desired
 	wasComplete bool // the partition has caught up with the source at least once
 	fetchFailed bool // the latest fetch failed
+	unreachable bool // the latest fetch failed because no connection to the source could be opened
 }
 
 // fetchErrorGrace is how long fetches may fail before a partition is at risk. It covers an
@@ -65,7 +68,7 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.Level, p.RPO = protection.FailedOver, -1
 	case h.desired == messages.DesiredPaused:
 		p.Reason = "mirroring is paused"
-	case h.Stalled, h.Stale, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):
+	case h.Stalled, h.Stale, h.unreachable, h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace):
 		p.Reason = h.Cause
 	case h.Lag < 0:
 		p.Level, p.Reason = protection.CatchingUp, "mirroring is starting"
@@ -113,7 +116,8 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	h.Stalled = st.Desired == messages.DesiredActive && min(now.Sub(st.DesiredSince), now.Sub(lag.AdvancedAt)) >= stalledAfter
 	switch {
 	case h.fetchFailed:
-		h.Cause = lag.LastError.Err.Error()
+		op, ok := errors.AsType[*net.OpError](lag.LastError.Err)
+		h.Cause, h.unreachable = lag.LastError.Err.Error(), ok && op.Op == "dial"
 	case h.Stale:
 		h.Cause = cmp.Or(lag.Delay, "the source has not responded")
 	case h.Stalled && mirroring:

@@ -2,6 +2,7 @@ package partition
 
 import (
 	"errors"
+	"net"
 	"testing"
 	"time"
 
@@ -35,6 +36,7 @@ func TestHealthDetectsStaleAndStalledPartitions(t *testing.T) {
 		{"killed source", messages.StateMirroring, messages.DesiredActive, 100 * s, 100 * s, time.Hour, 10, errors.New("refused"), -1, true, true, "refused", protection.AtRisk},
 		{"source leader change", messages.StateMirroring, messages.DesiredActive, 2 * s, 2 * s, time.Hour, 10, errors.New("moved"), 0, false, false, "moved", protection.Protected},
 		{"source just died", messages.StateMirroring, messages.DesiredActive, 6 * s, 6 * s, time.Hour, 10, errors.New("refused"), 0, false, false, "refused", protection.AtRisk},
+		{"source refuses connections", messages.StateMirroring, messages.DesiredActive, s, s, time.Hour, 10, &net.OpError{Op: "dial", Err: errors.New("refused")}, 0, false, false, "dial: refused", protection.AtRisk},
 		{"large lag", messages.StateMirroring, messages.DesiredActive, s, s, time.Hour, 111, nil, 101, false, false, "", protection.CatchingUp},
 		{"no progress", messages.StateMirroring, messages.DesiredActive, s, 60 * s, time.Hour, 15, nil, 5, false, true, "the source responds but sends no records", protection.AtRisk},
 		{"just resumed", messages.StateMirroring, messages.DesiredActive, s, time.Hour, s, 15, nil, 5, false, false, "", protection.CatchingUp},

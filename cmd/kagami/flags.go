@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"strings"
 
@@ -120,6 +121,18 @@ func addConnectionFlags(cmd *cobra.Command) *connection {
 // open returns a client, which the caller must close.
 func (c *connection) open(options ...kgo.Opt) (*kgo.Client, error) {
 	return kafkacli.Connect(c.bootstrap, c.commandConfig, options...)
+}
+
+// bootstrapHint returns advice to append to err if err is a failure to connect to the port in
+// --bootstrap-server. Otherwise it returns "".
+func bootstrapHint(cmd *cobra.Command, err error) string {
+	bootstrap := cmd.Flag("bootstrap-server")
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" && bootstrap != nil {
+		if addr, ok := op.Addr.(*net.TCPAddr); ok && strings.Contains(bootstrap.Value.String(), fmt.Sprint(":", addr.Port)) {
+			return fmt.Sprintf("; is a node running at %s? Select the cluster with --bootstrap-server", bootstrap.Value)
+		}
+	}
+	return ""
 }
 
 func addJSONFlag(cmd *cobra.Command) *bool { return cmd.Flags().Bool("json", false, "print JSON") }

@@ -30,6 +30,8 @@ func TestConnectionComesFromFlagOrEnvironment(t *testing.T) {
 	require.Contains(t, errs, "from-environment: must be host:port")
 	_, _, errs = runKagami(t, "quarantine", "list", "-b", "from-flag")
 	require.Contains(t, errs, "from-flag: must be host:port")
+	_, _, errs = runKagami(t, "status", "-b", "127.0.0.1:1")
+	require.Contains(t, errs, "is a node running at 127.0.0.1:1?")
 }
 
 func TestEveryCommandHasAnExampleAndAManPage(t *testing.T) {

@@ -82,7 +82,7 @@ func runWithInput(ctx context.Context, args []string, stdin io.Reader, stdout, s
 	if code, ok := errors.AsType[exitError](err); ok {
 		return int(code)
 	}
-	printf(stderr, "%s: %v\n", cmd.CommandPath(), err)
+	printf(stderr, "%s: %v%s\n", cmd.CommandPath(), err, bootstrapHint(cmd, err))
 	if _, ok := cmd.Annotations[inconclusiveOnError]; ok {
 		return exitInconclusive
 	}

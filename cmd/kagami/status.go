@@ -60,7 +60,11 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 			return watchStatus(cmd, *asJSON, show)
 		}
 		awaitProtected(cmd, *wait, show)
-		return statusResult(show(cmd.Context(), cmd.OutOrStdout()))
+		mirrors, err := show(cmd.Context(), cmd.OutOrStdout())
+		if i := slices.IndexFunc(mirrors, func(m status.Mirror) bool { return m.Status == protection.AtRisk }); i >= 0 && !*asJSON {
+			printf(cmd.ErrOrStderr(), "\nTo test the source and its permissions: kagami check -b %s --mirror %s\n", conn.bootstrap, mirrors[i].Name)
+		}
+		return statusResult(mirrors, err)
 	}
 	return cmd
 }

@@ -175,7 +175,7 @@ func TestSwitchoverKeepsTheOldSourceFenced(t *testing.T) {
 	second.createMirrorOf(a)
 	second.mustRunTool("--start --topics t")
 	b.kagami(exitOK, "", switchover, "The old source rejects writes")
-	a.requireReadOnly()
+	a.kagami(exitFailed, "x\n", "topic produce t", "it is fenced (switchover to cluster")
 	b.produce(1)
 	second.kagami(exitFailed, "", switchover, "already fenced on the source (switchover to cluster "+b.node.ClusterID())
 	a.requireReadOnly()

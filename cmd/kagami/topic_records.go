@@ -44,7 +44,7 @@ func produceCommand(conn *connection) *cobra.Command {
 		n, err := produceLines(ctx, cl, cmd.InOrStdin(), []byte(*separator))
 		switch {
 		case errors.Is(err, kerr.PolicyViolation):
-			return fmt.Errorf("topic %s is read-only: it is being mirrored (see kagami status) or has the config %s; %d record(s) were produced", topic, config.MirrorWriteFence, n)
+			return fmt.Errorf("topic %s is read-only: %s; %d record(s) were produced", topic, explainReadOnly(ctx, cl, topic), n)
 		case err != nil:
 			return fmt.Errorf("%w; %d record(s) were produced", topicError(topic, "WRITE", err, ""), n)
 		case *asJSON:
@@ -54,6 +54,18 @@ func produceCommand(conn *connection) *cobra.Command {
 		return nil
 	}
 	return cmd
+}
+
+// explainReadOnly says why a topic rejects writes, because kgo drops the server's error message.
+func explainReadOnly(ctx context.Context, cl *kgo.Client, topic string) string {
+	d, err := describeTopic(ctx, cl, topic)
+	switch fence := d.Configs[config.MirrorWriteFence]; {
+	case err != nil:
+		return "it is being mirrored, or a switchover has moved it to another cluster"
+	case fence != "":
+		return fmt.Sprintf("it is fenced (%s); to write here again, delete its config %s with kafka-configs", fence, config.MirrorWriteFence)
+	}
+	return "it is being mirrored until a failover or switchover"
 }
 
 // produceLines produces the lines of in until the input ends, a record fails or ctx is canceled. It

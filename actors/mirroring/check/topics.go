@@ -81,7 +81,7 @@ func (c *checker) checkTopics(ctx context.Context, s selection) map[string]fetch
 		c.warn("topics", "nothing is mirrored after the failover of "+list("topic", s.stopped), "To test these topics before mirroring them again, name them with --topics.")
 	} else if len(unlisted) == 0 {
 		c.warn("topics", fmt.Sprintf("no source topic is selected by %q", messages.FormatList(s.Include.Items())),
-			"A pattern must match the whole name, and the source hides topics without an ACL. "+c.grant("Read --operation DescribeConfigs", "topic", []string{"*"}))
+			"Check the spelling: a pattern must match the whole name. A source with ACLs also hides topics from this user. In that case: "+c.grant("Read --operation DescribeConfigs", "topic", []string{"*"}))
 	}
 	c.checkUnlisted(ctx, unlisted)
 	return topics

@@ -100,7 +100,7 @@ func TestRepairTellsDamageFromInterruptedWrites(t *testing.T) {
 		"deleted group":     {crashed, group, remove, false, reset},
 		"deleted snapshot":  {stopped, group + "snapshots/*", remove, true, reset},
 		"flipped snapshot":  {stopped, group + "snapshots/*", flipEnd, true, reset},
-		"zeroed vote":       {crashed, group + "tav.idx", zero, false, "vote is damaged"},
+		"zeroed vote":       {crashed, group + "tav.idx", zero, false, "vote file is damaged"},
 		"flipped stream":    {crashed, blocks, flipMessage, true, incomplete},
 		"deleted stream":    {stopped, blocks, remove, true, incomplete},
 		"flipped progress":  {crashed, "j-progress", flipEnd, false, "progress file is damaged"},

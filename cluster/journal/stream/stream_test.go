@@ -166,7 +166,14 @@ func TestStreamDeliversMessagesOnceAndInOrder(t *testing.T) {
 	leader := messages.NodeID(2)
 	first, err := streams[1].OpenStream(bustest.Context(t), Options{Name: "0", Replicas: 3, Leader: &leader})
 	require.NoError(t, err)
-	bustest.Eventually(t, "preferred leader", func() bool { got, err := first.Leader(t.Context()); return err == nil && got == leader })
+	// A leadership transfer can lose its election to the third server, so repeat it until it works.
+	bustest.Eventually(t, "preferred leader", func() bool {
+		got, err := first.Leader(t.Context())
+		if err == nil && got != leader {
+			_ = first.StepDown(t.Context(), leader)
+		}
+		return err == nil && got == leader
+	})
 
 	early := startReader(t, first, 1, false)
 	publishWithRetry(t, first, numberedMessages(1, 1)...) // publishes fail until the new leader's subscription has propagated

@@ -3,6 +3,7 @@ package demo
 import (
 	"context"
 	"fmt"
+	"os"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -39,7 +40,7 @@ func (d *demo) mirrorUntilInterrupted(ctx context.Context) error {
 	if d.a != nil {
 		d.logf("   To lose the source: kill -9 %d", d.a.cmd.Process.Pid)
 	}
-	d.logf("   To fail over:       kagami failover --bootstrap-server %s --mirror %s", d.destinationAddrs(), mirrorName)
+	d.logf("   To fail over:       %s failover --bootstrap-server %s --mirror %s", os.Args[0], d.destinationAddrs(), mirrorName)
 	d.logf("   Press Ctrl-C to stop the demo.")
 	for ctx.Err() == nil {
 		consumer.PollFetches(ctx) // errors are expected once the user kills the source
