@@ -42,7 +42,7 @@ func (s *Server) topicConfig(t *metadata.Topic, name string) string {
 func (s *Server) topicConfigInt(t *metadata.Topic, name string) int {
 	n, err := strconv.Atoi(strings.TrimSpace(s.topicConfig(t, name)))
 	if err != nil {
-		s.log.Error("topic config is not a valid integer", zap.String(messages.FieldTopic, t.Name), zap.String("config", name))
+		s.log.Error("topic config is not a valid integer; set it again with kafka-configs", zap.String(messages.FieldTopic, t.Name), zap.String("config", name))
 	}
 	return n
 }
@@ -56,7 +56,7 @@ func (s *Server) brokerConfig(name string) string {
 func (s *Server) brokerConfigDuration(name string) time.Duration {
 	n, err := strconv.ParseInt(strings.TrimSpace(s.brokerConfig(name)), 10, 64)
 	if err != nil {
-		s.log.Error("broker config is not a valid integer", zap.String("config", name))
+		s.log.Error("broker config is not a valid integer; set it again with kafka-configs", zap.String("config", name))
 	}
 	return time.Duration(n) * time.Millisecond
 }

@@ -391,10 +391,9 @@ func (r *recovery) finish(from int64) error {
 	l.state.truncateTo, l.state.restartAt = messages.NoOffset, messages.NoOffset
 	l.state.cleanedTo, l.state.purgedTo = min(l.state.cleanedTo, end), min(l.state.purgedTo, end)
 	l.checkpointPos = 0
-	// The state file holds two copies of the state, which are written alternately. The newer copy
-	// may be unsynced, while the older one may still mark a completed truncation as in progress.
-	// Make the first flush sync the state file, so that recovery after a power loss cannot repeat
-	// that truncation.
+	// Setting this flag makes the first flush sync the state file. That file holds two copies of the
+	// state. If the newer copy were lost in a power failure, recovery would read the older one, which
+	// may mark a completed truncation as in progress, and would repeat that truncation.
 	l.startUnsynced = true
 	if r.hasState && from == end && rp == end && !r.dirDirty && r.state.truncateTo < 0 && !r.epochsChanged {
 		// Recovery replayed no batches and changed no files, so the state file is still correct.

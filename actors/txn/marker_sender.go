@@ -203,7 +203,7 @@ func (s *txnShard) scheduleRetry(c actor.Context) {
 	q.retryScheduled = true
 	q.backoff = min(max(2*q.backoff, markerBackoffMin), markerBackoffMax)
 	if q.backoff == markerBackoffMax {
-		s.Log.Warn("cannot write transaction markers, retrying", zap.Int("partitions", len(q.retries)), zap.Stringer("partition", q.retries[0].partition))
+		s.Log.Warn("cannot write transaction markers, retrying", zap.Int("partition_count", len(q.retries)), zap.Stringer("first_partition", q.retries[0].partition))
 	}
 	s.After(c, q.backoff, retryMarkers{})
 }

@@ -326,7 +326,7 @@ func (rs *Replicas) deleteStaleLog(ctx context.Context, want persistence.Info) e
 		return nil
 	}
 	if rs.belongsToOtherTopic(have.Key, want.Key) {
-		rs.log.Warn("deleting the log of an earlier topic with the same name", zap.Stringer("log", tp), zap.Stringer("old", have.Key), zap.Stringer("new", want.Key))
+		rs.log.Warn("deleting the log of an earlier topic with the same name", zap.Stringer("log", tp), zap.Stringer("deleted_replica", have.Key), zap.Stringer("current_replica", want.Key))
 		if err := rs.opts.Logs.Delete(ctx, tp); err != nil {
 			return fmt.Errorf("delete stale log: %w", err)
 		}

@@ -150,7 +150,9 @@ func permissiveFacts(tr fsm.Transition, previous messages.State) fsm.Facts {
 	case "retry-pause":
 		f.Desired = messages.DesiredPaused
 	case "stop-after-failure":
-		f.Previous = messages.StateMirroring // The coordinator allows FAILED to STOPPING whatever the previous state was.
+		// The state machine's guard for this transition rejects a partition that failed while stopping.
+		// The coordinator has no such guard, so choose a previous state that passes it.
+		f.Previous = messages.StateMirroring
 	}
 	return f
 }

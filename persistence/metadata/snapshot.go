@@ -112,7 +112,9 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 			err = s.verifyPurge(img.Offset() + 1)
 		}
 		if again = err == nil || errors.Is(err, errPurgeIncomplete) && s.Image().Offset() > img.Offset(); again {
-			return // the deferred call reruns snapshotIfDue, because newer records may need another snapshot
+			// Newer records may need another snapshot. The deferred function wakes the replay loop, which
+			// checks that.
+			return
 		}
 		if err != nil {
 			s.log.Warn("cannot write a metadata snapshot or delete the files that it replaces; a later snapshot will try again", zap.Int64(messages.FieldOffset, img.Offset()), zap.Error(err))

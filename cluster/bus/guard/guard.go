@@ -113,7 +113,7 @@ func Open(o Options) (*Guard, error) {
 	line, _, _ := bytes.Cut(content, []byte("\n")) // the rest of the file may be left over from an older, longer line
 	_, body, _ := bytes.Cut(line, []byte(" "))
 	if len(content) > 0 && (!bytes.HasPrefix(content, encodeLine(body)) || json.Unmarshal(body, &p) != nil) {
-		o.Logger.Warn("journal progress file is damaged; rewriting it", zap.String("file", file.Name()))
+		o.Logger.Warn("journal progress file is damaged; rewriting it, which needs no action because the file holds no records", zap.String("file", file.Name()))
 	}
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // if the boot ID is unreadable, every start counts as a reboot
 	g := &Guard{opts: o, file: file, wake: make(chan struct{}, 1), stop: func() {}}
