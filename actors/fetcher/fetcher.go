@@ -166,7 +166,7 @@ func (f *fetcher) close(c actor.Context) {
 	f.workers.Go(func() {
 		if w != nil {
 			if err := w.Close(); err != nil {
-				f.log.Warn("cannot close fetcher", zap.Error(err))
+				f.log.Warn("cannot close a stopped fetcher cleanly; mirroring is not affected", zap.Error(err))
 			}
 		}
 		root.Send(parent, Stopped{ID: id})

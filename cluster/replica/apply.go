@@ -113,13 +113,13 @@ func openDirect(o Options) (*directOrderer, error) {
 		if err != nil {
 			return nil, fmt.Errorf("repeat %s of %s at %d: %w", cp.Pending, key, cp.PendingOffset, err)
 		}
-		logger.Info("completed a truncation that a crash had interrupted", zap.Stringer("key", key), zap.Stringer("op", cp.Pending),
+		logger.Info("completed a truncation that a crash had interrupted", zap.Stringer("replica", key), zap.Stringer("op", cp.Pending),
 			zap.Int64(messages.FieldOffset, cp.PendingOffset), zap.Int64("records", truncation.Records))
 		d.adoptLogBounds()
 		return d, d.persist(true)
 	}
 	if end := log.End(); end < cp.State.LogEnd {
-		logger.Warn("log ends before its checkpoint; unsynced records were lost", zap.Stringer("key", key),
+		logger.Warn("log ends before its checkpoint; unsynced records were lost", zap.Stringer("replica", key),
 			zap.Int64("log_end", end), zap.Int64("checkpoint_end", cp.State.LogEnd))
 	}
 	if start := min(cp.State.LogStart, log.End()); log.LogStart() < start {

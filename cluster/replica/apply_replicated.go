@@ -201,7 +201,7 @@ func (o *replicatedOrderer) restore(cp Checkpoint, logger *zap.Logger) error {
 		return nil
 	}
 	if log.End() != cp.State.LogEnd {
-		logger.Warn("log end does not match its checkpoint; copying the log from a peer", zap.Stringer("key", key),
+		logger.Warn("log end does not match its checkpoint; copying the log from a peer", zap.Stringer("replica", key),
 			zap.Int64("log_end", log.End()), zap.Int64("checkpoint_end", cp.State.LogEnd))
 		o.status, o.pin = missingOperations, unpinned
 		return nil

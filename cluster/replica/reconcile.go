@@ -435,10 +435,10 @@ func (rs *Replicas) deleteStrayLogs(ctx context.Context, img *metadata.Image) {
 			continue
 		}
 		if info.Key.CreatedAt > img.Offset() {
-			rs.log.Error("found a log whose topic was created after this node's latest metadata; keeping the log because the metadata may be outdated", zap.Stringer("log", tp), zap.Stringer("key", info.Key))
+			rs.log.Error("found a log whose topic was created after this node's latest metadata; keeping the log because the metadata may be outdated", zap.Stringer("log", tp), zap.Stringer("replica", info.Key))
 			continue
 		}
-		rs.log.Info("deleting the log of a deleted topic", zap.Stringer("log", tp), zap.Stringer("key", info.Key))
+		rs.log.Info("deleting the log of a deleted topic", zap.Stringer("log", tp), zap.Stringer("replica", info.Key))
 		if err := rs.opts.Logs.Delete(ctx, tp); err != nil {
 			rs.log.Error("deleting the log of a deleted topic failed", zap.Stringer("log", tp), zap.Error(err))
 			continue

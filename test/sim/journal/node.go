@@ -38,8 +38,10 @@ func newDisk() *disk {
 	return &disk{logs: make(map[messages.PartitionKey]*modelLog), checkpoints: make(map[messages.PartitionKey]checkpoint)}
 }
 
-// markSkipped records that the node skipped operations of a partition for which it had no open
-// replica. emptyUntil is the journal position up to which the partition had no operations.
+// markSkipped marks a partition as out of sync, so that the node must copy its log from a peer. It is
+// called when the node has no open replica to apply the partition's operations to. emptyUntil is the
+// journal position just before the partition's first operation, and is used only if the partition
+// has no checkpoint yet.
 func (d *disk) markSkipped(key messages.PartitionKey, emptyUntil int64) {
 	cp, known := d.checkpoints[key]
 	if !known {
