@@ -52,7 +52,7 @@ func (s *Server) handleDescribeClusterMirrors(ctx context.Context, r *request) r
 			}
 			m.SourceClusterID = img.Mirror(name).Configs[config.MirrorSourceClusterID]
 			m.Conflicts = slices.DeleteFunc(s.deps.Mirrors.Conflicts(name), func(topic string) bool { return !s.allowed(r, OpDescribe, KindTopic, topic) })
-			m.OffsetsAgeMs = millisOrUnknown(s.deps.Mirrors.OffsetsAge(name))
+			m.OffsetsAgeMs, m.DiscoveryProblem = millisOrUnknown(s.deps.Mirrors.OffsetsAge(name)), s.deps.Mirrors.DiscoveryProblem(name)
 			m.Topics, err = s.describeMirror(ctx, name)
 		}
 		m.ErrorCode = r.errorCode(err)

@@ -93,6 +93,8 @@ type Mirrors interface {
 	// Conflicts lists source topics that match the mirror's patterns but are not mirrored, because
 	// a local topic has the same name.
 	Conflicts(mirror string) []string
+	// DiscoveryProblem says why other selected source topics may not be mirrored, or returns "".
+	DiscoveryProblem(mirror string) string
 	// OffsetsAge returns the time since the mirror's group offsets were last copied, or -1 if this
 	// node does not copy them.
 	OffsetsAge(mirror string) time.Duration

@@ -55,6 +55,8 @@ type DescribedMirror struct {
 	// Conflicts are source topics that match the mirror's patterns but are not mirrored,
 	// because a local topic has the same name.
 	Conflicts []string
+	// DiscoveryProblem says why other selected source topics may not be mirrored, or is empty.
+	DiscoveryProblem string
 	// OffsetsAge is the time since group offsets were last copied. It is -1 if that is unknown or
 	// all topics are stopped.
 	OffsetsAge time.Duration
@@ -201,6 +203,7 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 			existing.Err, existing.AuthorizedOperations = nil, m.AuthorizedOperations
 		}
 		existing.OffsetsAge = max(existing.OffsetsAge, durationOrUnknown(m.OffsetsAgeMs))
+		existing.DiscoveryProblem = cmp.Or(existing.DiscoveryProblem, m.DiscoveryProblem)
 		existing.Conflicts = slices.Compact(slices.Sorted(slices.Values(append(existing.Conflicts, m.Conflicts...))))
 		for _, t := range m.Topics {
 			for j := range t.Partitions {

@@ -75,7 +75,7 @@ const (
 // Decision describes how to handle a partition's response. The caller carries it out.
 type Decision struct {
 	Verdict Verdict
-	Offset  int64 // upper bound of the truncation offset, for VerdictTruncate
+	Offset  int64 // for VerdictTruncate: the log is truncated to this offset, or lower if its batches differ earlier
 	Reason  string
 	Scan    Scanned
 	// Near is true if a batch's leader epoch is almost as high as the local leader epoch. The local

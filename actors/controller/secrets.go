@@ -43,7 +43,7 @@ func (a *controllerActor) queueReencryption() {
 	if due == 0 {
 		return
 	}
-	a.log.Info("re-encrypting secrets in the metadata log", zap.Int("records", due), zap.String("key", ring.Primary()), zap.Bool("plaintext", ring.Primary() == ""))
+	a.log.Info("rewriting secrets in the metadata log to match the current key file", zap.Int("records", due), zap.String("new_key_id", ring.Primary()), zap.Bool("stored_unencrypted", ring.Primary() == ""))
 	a.pending = append([]*submission{{
 		cmd: messages.ResealSecrets{}, who: messages.Requester{Principal: fmt.Sprintf("User:node-%d", a.c.opts.Node), RequestID: "secrets"},
 		reply: make(chan messages.Outcome, 1), // never read: if the command fails, the next controller election queues it again

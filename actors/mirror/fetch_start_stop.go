@@ -32,7 +32,8 @@ type waitingFetch struct {
 	since time.Time
 }
 
-// waitExpired is the timer message for waiting fetch requests.
+// waitExpired is a timer message. It makes the actor handle the queued requests to start fetching a
+// partition that have waited too long for the source's leader or the topic's configs.
 type waitExpired struct{}
 
 // startFetching assigns a partition to the fetcher for its source leader. If the leader is unknown

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -82,6 +83,12 @@ func (r refresher) run(ctx context.Context) refreshResult {
 			zap.Int("count", len(plan.conflicts)), zap.Strings("topics", plan.conflicts[:min(len(plan.conflicts), cycleNamesShown)]))
 	}
 	r.executePlan(ctx, plan)
+	after := r.host.Image()
+	if slices.ContainsFunc(plan.discovered, func(t messages.MirrorTopic) bool { return after.Topic(t.Name) == nil }) {
+		view.DiscoveryProblem = "selected source topics could not be started; see kagami check and the node's log"
+	} else if in.coordinator && in.discovering && in.listed == nil {
+		view.DiscoveryProblem = "the source's topics could not be listed, so new topics are not mirrored"
+	}
 	result := refreshResult{view: view, faults: plan.faults, healthy: plan.healthy}
 	r.checkLoops(ctx, &result)
 	return result

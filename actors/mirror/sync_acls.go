@@ -19,10 +19,9 @@ import (
 const (
 	// aclChunkSize is the maximum number of ACL changes per command.
 	aclChunkSize = 5_000
-	// syncACLUnit is used to split ACL changes into controller commands of limited size. Every
-	// syncACLUnit bytes of an ACL's name, principal and host count as one record towards the limit
-	// per command. The value keeps a command within the bus's maximum message size even if every
-	// character is escaped.
+	// syncACLUnit is the number of bytes of an ACL's name, principal and host that count as one unit
+	// of cost when ACL changes are split into controller commands. The value keeps a command of the
+	// maximum cost within the bus's message size limit, even if every character is escaped.
 	syncACLUnit = 20
 	// syncACLsShown is the maximum number of ACLs in a log line.
 	syncACLsShown = 20

@@ -240,6 +240,15 @@ func (n *Node) Conflicts(mirrorName string) []string {
 	})
 }
 
+// DiscoveryProblem says why source topics that a mirror selects may not be mirrored, apart from name
+// conflicts. It returns "" if there is no problem or this node is not the mirror's coordinator.
+func (n *Node) DiscoveryProblem(mirrorName string) string {
+	if view := n.Mirrors.View(mirrorName); view != nil {
+		return view.DiscoveryProblem
+	}
+	return ""
+}
+
 // newTruncatedReplicaCounter returns the function that reports how many replicas have applied the
 // leader's truncation. It returns nil in a single-node cluster.
 func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, waited time.Duration) fsm.Convergence {

@@ -186,6 +186,6 @@ func (rep *Replicator) releaseUnopened(ctx context.Context, key messages.Partiti
 		err = rep.abandonUnopened(s, key)
 	}
 	if err != nil && ctx.Err() == nil {
-		rep.log.Error("cannot mark a replica that failed to open for repair; the journal keeps growing until this succeeds, so check the disk", zap.Stringer("replica", key), zap.Error(err))
+		rep.log.Error("a replica failed to open, and scheduling its repair failed too; the journal keeps growing until this succeeds, so check the disk", zap.Stringer("replica", key), zap.Error(err))
 	}
 }

@@ -107,6 +107,7 @@ func TestStatusSaysWhatWouldBeLost(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(b.kagami(exitOK, "", "status --json")), &mirrors))
 	require.Equal(t, []any{protection.Protected, int64(0), 2}, []any{mirrors[0].Topics[0].Status, mirrors[0].Lag, mirrors[0].Partitions})
 	b.kagami(exitOK, "", "verify --mirror m --json", `"topic":"t","partition":0,"sourceStart":0,"sourceEnd":20`)
+	b.kagami(exitFailed, "", "status --topics t,other", `no mirrored topic matches "other"`)
 	b.kagami(exitFailed, "", "status --topics other", "no topic is mirrored")
 	b.kagami(exitInconclusive, "", "status --mirror x", "the mirrors are: m")
 
@@ -140,7 +141,7 @@ func TestFailoverAsksAndNeedsNoSource(t *testing.T) {
 	b.kagami(exitFailed, "", switchover, "use kagami failover")
 	b.kagami(exitFailed, "", "failover", "you would lose", "nothing was changed")
 	b.kagami(exitFailed, "no\n", "failover", "nothing was changed")
-	b.kagami(exitFailed, "", "failover --yes --topics typo", `no topic that matches "typo"`)
+	b.kagami(exitFailed, "", "failover --yes --topics t,typo", `no topic that matches "typo"`)
 	b.requireReadOnly()
 
 	b.kagami(exitOK, "y\n", "failover", "1 topic(s) of mirror m are writable", "0, and any written since")
@@ -166,6 +167,38 @@ func TestSwitchoverMovesTopicsBackAndForth(t *testing.T) {
 	}
 	require.Equal(t, "[]\n", a.kagami(exitOK, "", "quarantine list --json"))
 	require.Equal(t, "[]\n", b.kagami(exitOK, "", "quarantine list --json"))
+}
+
+func TestReverseMirrorTakesCorrectedSettingsAndOnlyTheMovedTopics(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t.*")})
+	b.kagami(exitOK, "", "topic create the-private-one")
+	settings := nodetest.WriteFile(t, t.TempDir()+"/reverse", "bootstrap.servers=127.0.0.1:1")
+	b.kagami(exitFailed, "", switchover+" --reverse --reverse-config "+settings, "the reverse mirror was not started")
+	nodetest.WriteFile(t, settings, "bootstrap.servers="+b.address)
+	b.kagami(exitOK, "", switchover+" --reverse --reverse-config "+settings, "unrelated topic the-private-one")
+	a.awaitStatus(exitOK, "is protected")
+	require.Empty(t, a.node.Store.Image().Mirror("m").Configs[config.MirrorTopicsInclude])
+}
+
+func TestStatusIsAtRiskWhileDiscoverySkipsASelectedTopic(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	// The source mirrors the topic itself, and chained copies are refused.
+	origin := newSite(t)
+	nodetest.CreateTopic(t, origin.cl, "chained", 1, 1, nil)
+	a.createMirrorOf(origin)
+	a.mustRunTool("--start --topics chained --wait")
+	nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorTopicsInclude: new("t,chained")})
+	b.awaitStatus(exitFailed, "selected source topics could not be started")
+}
+
+func TestCheckOfAnExistingMirrorNeedsDescribe(t *testing.T) {
+	t.Parallel()
+	a, b := mirroredSites(t)
+	b.denyOperation(messages.ACLClusterMirror, "m", kmsg.ACLOperationDescribe)
+	b.kagami(exitFailed, "", "check --mirror m --source "+a.address, "DESCRIBE")
 }
 
 func TestSwitchoverKeepsTheOldSourceFenced(t *testing.T) {

@@ -405,7 +405,7 @@ func TestRolledBackJournalBlocksStartup(t *testing.T) {
 	nodetest.AwaitFor(t, nodetest.ClusterTimeout, "all nodes log the journal mismatch", func() error {
 		logged := map[any]bool{}
 		for _, e := range c.Logs.All() {
-			if strings.Contains(e.Message, "journal shard was rewound") && strings.Contains(e.Message, "restore the newer journal directory") {
+			if strings.Contains(e.Message, "journal shard was rewound") && strings.Contains(e.Message, "restored from a backup, undo that") {
 				logged[e.ContextMap()["test_node"]] = true
 			}
 		}

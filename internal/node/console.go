@@ -58,7 +58,10 @@ func (l consoleLocal) Mirror(ctx context.Context, name string) (console.Mirror, 
 	// Ignore an error. The status supplies only the text of the source's last error, which does not
 	// affect the protection level.
 	status, _ := l.n.mirroring.Mirrors.Status(ctx, name)
-	return console.Mirror{Conflicts: l.n.mirroring.Conflicts(name), OffsetsAge: l.n.mirroring.OffsetsAge(name), SourceError: status.LastError}, true
+	return console.Mirror{
+		Conflicts: l.n.mirroring.Conflicts(name), DiscoveryProblem: l.n.mirroring.DiscoveryProblem(name),
+		OffsetsAge: l.n.mirroring.OffsetsAge(name), SourceError: status.LastError,
+	}, true
 }
 
 func (l consoleLocal) TopicOffsetsAge(mirror, topic string) time.Duration {

@@ -41,7 +41,7 @@ func TestSummaryReportsTheWorstPartition(t *testing.T) {
 				one.Add(messages.TopicPartition{Topic: "t", Partition: int32(i)}, p)
 				sum.Merge(one)
 			}
-			sum.AddMirror(tc.conflicts, tc.offsetsAge)
+			sum.AddMirror(tc.conflicts, "", tc.offsetsAge)
 			level, reason := sum.Level()
 			require.Equal(t, []any{tc.want, tc.wantReason, tc.wantLag, tc.wantRPO}, []any{level, reason, sum.Lag(), sum.RPO()})
 		})

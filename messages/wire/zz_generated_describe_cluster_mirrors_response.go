@@ -141,6 +141,8 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	Conflicts []string `json:"conflicts"`
 	// Milliseconds since group offsets were last copied; -1 unless the responding node coordinates the mirror. Tag 2122. Default -1.
 	OffsetsAgeMs int64 `json:"offsetsAgeMs"`
+	// Why selected source topics may not be mirrored; empty if discovery succeeded. Tag 2123.
+	DiscoveryProblem string `json:"discoveryProblem"`
 	// Topics of the mirror.
 	Topics []DescribeClusterMirrorsResponseTopicPartitions `json:"topics"`
 
@@ -156,6 +158,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) Default() {
 	m.SourceClusterID = ""
 	m.Conflicts = nil
 	m.OffsetsAgeMs = -1
+	m.DiscoveryProblem = ""
 	m.Topics = nil
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -191,6 +194,10 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) append(dst []byte, v int
 	if m.OffsetsAgeMs != -1 {
 		t.buf = kbin.AppendInt64(t.buf, m.OffsetsAgeMs)
 		t.end(2122)
+	}
+	if m.DiscoveryProblem != "" {
+		t.buf = appendString(t.buf, m.DiscoveryProblem, true)
+		t.end(2123)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -229,6 +236,9 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 			it.done(r)
 		case 2122:
 			m.OffsetsAgeMs = t.int64()
+			it.done(r)
+		case 2123:
+			m.DiscoveryProblem = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -76,8 +76,9 @@ type baselineRun struct {
 	points []string
 }
 
-// runBaseline runs a scenario without crashes. It returns the outcome and the fault points, the
-// places in the code at which a crash can be injected, that the node passed. Results are cached.
+// runBaseline runs a scenario without crashes. It returns the outcome, and the fault points that the
+// node passed. A fault point is a place in the code at which a crash can be injected. Results are
+// cached.
 func runBaseline(t *testing.T, s *crashScenario) (end crashOutcome, points []string) {
 	t.Helper()
 	if r, ok := baselineRuns[s.name]; ok {

@@ -89,8 +89,8 @@ func begin(ctx context.Context, dst *client.Client, o Options) (*operation, stat
 	if len(mirrors) > 1 {
 		return nil, m, fmt.Errorf("the cluster has %d mirrors, such as %s; choose one with --mirror", len(mirrors), m.Name)
 	}
-	if len(m.Topics) == 0 {
-		return nil, m, fmt.Errorf("mirror %s has no topic that matches %q", m.Name, strings.Join(o.Topics, ","))
+	if unused := status.UnusedPattern(mirrors, patterns); unused != "" || len(m.Topics) == 0 {
+		return nil, m, fmt.Errorf("mirror %s has no topic that matches %q, so nothing was changed", m.Name, unused)
 	}
 	o.Mirror = m.Name
 	return &operation{Options: o, dst: dst, patterns: patterns, meter: progress.New(o.Log)}, m, nil

@@ -200,11 +200,16 @@ func (s *switchover) startReverse(ctx context.Context, m status.Mirror, settings
 	if len(topics) == 0 {
 		return name, nil
 	}
-	here, err := kadm.NewClient(s.dst.Kgo()).Metadata(ctx, topics...)
+	here, err := kadm.NewClient(s.dst.Kgo()).Metadata(ctx)
 	if err != nil {
 		return "", fmt.Errorf("read cluster metadata: %w", err)
 	}
 	src := client.Wrap(s.src)
+	if len(settings) > 0 {
+		if name, err = discardUnusable(ctx, src, name); err != nil {
+			return "", err
+		}
+	}
 	if name == "" {
 		var nodes []string
 		for _, b := range here.Brokers {
@@ -219,7 +224,10 @@ func (s *switchover) startReverse(ctx context.Context, m status.Mirror, settings
 			return "", fmt.Errorf("create mirror %s on the source: %w", name, err)
 		}
 	}
-	start := client.StartOptions{IncludePatterns: s.reversePatterns(), TopicMetadata: map[string]client.TopicMetadata{}}
+	start, err := s.reverseSelection(topicNames(m), here.Topics)
+	if err != nil {
+		return "", err
+	}
 	for _, t := range here.Topics {
 		start.TopicMetadata[t.Topic] = client.TopicMetadata{ID: messages.TopicID(t.ID), Partitions: int32(len(t.Partitions))}
 	}
@@ -228,4 +236,43 @@ func (s *switchover) startReverse(ctx context.Context, m status.Mirror, settings
 		return "", fmt.Errorf("start mirror %s on the source: %w", name, err)
 	}
 	return name, nil
+}
+
+// discardUnusable deletes the named mirror if it has no topics and has never reached its source, so
+// that a repeated run can create it with corrected settings. It returns name, or "" after a deletion.
+func discardUnusable(ctx context.Context, src *client.Client, name string) (string, error) {
+	mirrors, err := src.ListClusterMirrors(ctx)
+	if err == nil && slices.ContainsFunc(mirrors, func(m client.ListedMirror) bool {
+		return m.Name == name && m.SourceClusterID == "" && m.TopicCount == 0
+	}) {
+		name, err = "", src.DeleteClusterMirror(ctx, name)
+	}
+	if err != nil {
+		return "", fmt.Errorf("replace the reverse mirror on the source: %w", err)
+	}
+	return name, nil
+}
+
+// reverseSelection returns the patterns with which the reverse mirror discovers topics that are created
+// later: those of --topics or, if the whole mirror has moved, the mirror's own. It returns no patterns
+// if they would also select one of the local topics that has not moved.
+func (s *switchover) reverseSelection(moved []string, local kadm.TopicDetails) (client.StartOptions, error) {
+	start := client.StartOptions{IncludePatterns: s.Topics, TopicMetadata: map[string]client.TopicMetadata{}}
+	stored := messages.EffectiveTopicPatterns(s.configs)
+	if slices.Equal(s.Topics, []string{".*"}) && len(stored.Include) > 0 {
+		start.IncludePatterns = stored.Include
+	}
+	selector, err := stored.StartSelector(start.IncludePatterns, nil)
+	if err != nil {
+		return start, err
+	}
+	start.ExcludePatterns = selector.Exclude.Items()
+	for _, topic := range local.Names() {
+		if selector.Discovers(topic) && !slices.Contains(moved, topic) {
+			s.logf("The reverse mirror will not discover new topics, because its patterns would also select the unrelated topic %s.", topic)
+			start.IncludePatterns, start.ExcludePatterns = nil, nil
+			break
+		}
+	}
+	return start, nil
 }

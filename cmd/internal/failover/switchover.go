@@ -15,7 +15,6 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/status"
-	"kagami/internal/config"
 	"kagami/internal/protection"
 	"kagami/messages"
 )
@@ -340,13 +339,4 @@ func (s *switchover) readMissing(ctx context.Context, m status.Mirror) (map[stri
 		}
 	}
 	return missing, nil
-}
-
-// reversePatterns returns the topic patterns of the reverse mirror. If the whole mirror is switched
-// over, those are the mirror's own patterns, so that the reverse mirror selects no unrelated topic.
-func (s *switchover) reversePatterns() []string {
-	if slices.Equal(s.Topics, []string{".*"}) {
-		return messages.ParseList(cmp.Or(s.configs[config.MirrorTopicsInclude], ".*"))
-	}
-	return s.Topics
 }

@@ -88,7 +88,28 @@ func Read(ctx context.Context, c *client.Client, name string, topics *messages.P
 	if len(out) != len(names) {
 		return nil, errors.New("the response lacks a mirror; repeat the command")
 	}
+	if pattern := UnusedPattern(out, topics); pattern != "" {
+		for i := range out {
+			if m := &out[i]; m.Status != protection.AtRisk {
+				m.Status, m.Reason = protection.AtRisk, fmt.Sprintf("no mirrored topic matches %q", pattern)
+			}
+		}
+	}
 	return out, nil
+}
+
+// UnusedPattern returns one of the patterns that matches no topic of the mirrors, or "" if each
+// pattern matches a topic. Such a pattern is a typo, or names a topic that is not mirrored.
+func UnusedPattern(mirrors []Mirror, topics *messages.Patterns) string {
+	for _, item := range topics.Items() {
+		one, _ := messages.CompilePatterns([]string{item}) // compiled before, as part of topics
+		if !slices.ContainsFunc(mirrors, func(m Mirror) bool {
+			return slices.ContainsFunc(m.Topics, func(t Topic) bool { return one.Match(t.Name) })
+		}) {
+			return item
+		}
+	}
+	return ""
 }
 
 func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *messages.Patterns) Mirror {
@@ -120,7 +141,7 @@ func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *message
 	if missing := int(l.TopicCount) - reported; missing > 0 {
 		total.Merge(protection.Summary{Risk: fmt.Sprintf("no node reported %d topic(s)", missing), UnknownLags: 1, UnknownRPOs: 1})
 	}
-	total.AddMirror(m.Conflicts, d.OffsetsAge)
+	total.AddMirror(m.Conflicts, d.DiscoveryProblem, d.OffsetsAge)
 	m.Exposure = exposure(total, lastKnownLag)
 	return m
 }
