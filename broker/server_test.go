@@ -149,8 +149,8 @@ func TestIdleConnectionIsClosed(t *testing.T) {
 				_, err = io.Copy(io.Discard, client)
 				require.NoError(t, err)
 				<-done
-				// Allow the connection to close up to half an idle timeout early, because the
-				// server does not restart the idle timer when a long poll returns.
+				// The lower bound has a margin of half a timeout. Only the long poll needs one, because the
+				// server does not restart the idle timer when the poll returns.
 				require.GreaterOrEqual(t, time.Since(start), row.want-min(idle, row.want)/2)
 				require.LessOrEqual(t, time.Since(start), row.want+stallInterval)
 				require.NoError(t, client.Close())

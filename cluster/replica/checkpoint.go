@@ -82,7 +82,7 @@ func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Che
 		return nil, fmt.Errorf("read checkpoint file %s: %w", c.path, err)
 	}
 	if damaged > 0 {
-		c.log.Warn("skipped damaged checkpoint records", zap.String("file", c.path), zap.Int("damaged", damaged), zap.Int("records", records))
+		c.log.Warn("ignoring damaged records in the checkpoint file, which is rewritten without them", zap.String("file", c.path), zap.Int("damaged_records", damaged), zap.Int("records", records))
 	}
 	c.untaken = live
 	if size, _ := checkCheckpointHeader(b); size != checkpointRecordSize || damaged > 0 || records > 2*len(live)+64 {

@@ -28,7 +28,7 @@ func (o *replicatedOrderer) recoverLog() error {
 		return nil
 	}
 	o.shard.log.Warn("log lost unsynced records in a disk failure; restoring them from the journal or a peer", zap.Stringer("replica", o.local.key),
-		zap.Int64("log_end", end), zap.Int64("expected_end", o.local.state.LogEnd), zap.Bool("replayable", o.pin != unpinned))
+		zap.Int64("log_end", end), zap.Int64("expected_end", o.local.state.LogEnd), zap.Bool("still_in_journal", o.pin != unpinned))
 	if o.pin == unpinned || back.LogEnd > end || back.Sequence > o.local.state.Sequence {
 		o.status, o.pin = missingOperations, unpinned
 		return nil

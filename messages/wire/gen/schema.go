@@ -60,7 +60,7 @@ type field struct {
 	elem                  string // primitive or Go struct name of the field, or of its elements
 	isStruct              bool
 	vers, nullable, tagVs versions
-	def                   string // Go literal of the default; for arrays "" or "nil"
+	def                   string // Go literal of the default value, or the empty string for an array that is empty by default
 }
 
 // versions is an inclusive range of message versions. It is empty if lo > hi.
