@@ -103,8 +103,10 @@ type replicatedOrderer struct {
 	overflowed  bool       // the buffer has dropped operations at least once
 	journalEnd  int64      // end offset of the latest delivered append, whether or not it was applied
 	copy        copyOrigin // the peer whose log a repair is copying
-	intactPeer  copier     // reads the peer whose log will replace the damaged local log, or nil
-	replaceLog  bool       // the log must be emptied before the next chunk from a peer is appended
+	// intactPeer, if not nil, is the peer from which the next copy of the entire log must be made. It is
+	// set when damage cannot be repaired in place and that peer's log was found to be intact.
+	intactPeer copier
+	replaceLog bool // the log must be emptied before the next chunk from a peer is appended
 
 	pin pinState
 	// replayFrom is the first journal sequence that a repair must reread. It is unused if pin is

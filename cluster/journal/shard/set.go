@@ -55,7 +55,7 @@ type Host interface {
 type Options struct {
 	Node        messages.NodeID
 	Incarnation messages.TopicID // random ID of this process
-	Shards      int32            // number of data shards; equal on all nodes and never changed
+	Shards      int32            // number of shards, not counting the metadata shard; equal on all nodes and never changed
 	// Streams is the JetStream client, and Replicas is the replication factor of its streams.
 	Streams  *stream.Client
 	Replicas int
