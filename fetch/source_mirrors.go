@@ -119,9 +119,9 @@ func (s *Source) AllMirrors(ctx context.Context) (Mirrors, error) {
 // unlistedChunk is the maximum number of topics in one DescribeConfigs request.
 const unlistedChunk = 2000
 
-// findUnlistedTopics reads mirror.name for the topics that have partitions missing from m. It must
-// run after DescribeClusterMirrors, so that it sees topics that have since joined or left a
-// mirror.
+// findUnlistedTopics returns the source topics whose config mirror.name names a mirror, although m
+// lacks some of their partitions. That happens during a leader change, or if ACLs hide the mirror.
+// Call it after m has been read, so that a topic that joined a mirror in between is not missed.
 func (s *Source) findUnlistedTopics(ctx context.Context, m Mirrors) (map[string]UnlistedTopic, error) {
 	listed := make(map[messages.TopicPartition]struct{})
 	for _, sm := range m.Mirrors {

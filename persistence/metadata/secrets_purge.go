@@ -35,7 +35,7 @@ func (s *Store) verifyPurge(snapshotEnd int64) error {
 		// controller has encrypted them.
 		return nil
 	}
-	s.log.Info("purged outdated secrets from this node's metadata log and snapshots", zap.Any("secrets", s.Image().SecretCounts()))
+	s.log.Info("purged outdated secrets from this node's metadata log and snapshots", zap.Any("remaining_secrets_by_key_id", s.Image().SecretCounts()))
 	return nil
 }
 
