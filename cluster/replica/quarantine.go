@@ -236,8 +236,11 @@ func (rs *Replicas) updateQuarantine(img *metadata.Image, topics map[string]stru
 		t := img.TopicByID(key.TopicID)
 		return key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt)
 	})
-	if err = errors.Join(err, rs.quarantine.SavePolicies()); err != nil {
-		rs.log.Warn("applying topic deletions and retention settings to the quarantine failed", zap.Error(err))
+	if err != nil {
+		rs.log.Warn("cannot remove the quarantined records of a deleted topic; they stay on disk for now", zap.Error(err))
+	}
+	if err := rs.quarantine.SavePolicies(); err != nil {
+		rs.log.Warn("cannot save the history of the topics' retention settings, from which the quarantine decides which removed records to keep", zap.Error(err))
 	}
 }
 

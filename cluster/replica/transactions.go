@@ -73,7 +73,8 @@ func (r *Replica) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
 	g.evictLocked()
 }
 
-// evictLocked drops unused guards in excess of txnGuardsRefusedMax.
+// evictLocked limits the guards that no request is using to txnGuardsRefusedMax. Those guards were
+// kept after a batch was rejected, so that later batches cannot overtake its retry.
 func (g *txnGuards) evictLocked() {
 	for id, guard := range g.byID {
 		if len(g.byID)-len(g.users) <= txnGuardsRefusedMax {
