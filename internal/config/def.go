@@ -232,7 +232,7 @@ func (s *Set) unknownKeyError(name string) error {
 	return err
 }
 
-// closest returns the key of which name is probably a misspelling, or "".
+// closest returns the known key that is most similar to name, or "" if none is similar.
 func (s *Set) closest(name string) string {
 	return suggest.Closest(name, slices.DeleteFunc(slices.Clone(s.names), func(key string) bool { return s.defs[key].Internal }))
 }

@@ -23,7 +23,7 @@ import (
 	"kagami/test/e2e"
 )
 
-// newFixtureFor returns a fixture with destination b and source a, which may be the same node.
+// newFixtureFor returns a fixture with destination b and source a, which may be the same cluster.
 func newFixtureFor(t *testing.T, b, a *cluster) *fixture {
 	t.Helper()
 	w := newEmptyFixture(t, 1)

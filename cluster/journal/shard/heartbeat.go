@@ -196,7 +196,7 @@ func (set *Set) checkIsolation(s *Shard) {
 	if changed {
 		if !isolated {
 			s.link.Store(linkUp)
-			s.log.Warn("journal shard is reachable again; this node can lead its partitions", zap.Duration("last_heartbeat_age", silent))
+			s.log.Warn("journal shard is reachable again; this node can lead the shard's partitions", zap.Duration("last_heartbeat_age", silent))
 		} else {
 			s.link.Store(linkIsolated)
 			if !set.halted.Load() {
