@@ -47,8 +47,9 @@ type ServerHooks[Core, Req, Resp, Write any] struct {
 	Replay func(ctx context.Context, endOffset int64) (*Core, error)
 	// Reject builds the error response to a request.
 	Reject func(Req, error) Resp
-	// Encode turns the first n queued writes, at least one, into batches with the given timestamp.
-	// effect names the append in the fault points that crash tests use.
+	// Encode turns writes from the front of the queue into batches with the given timestamp. It chooses
+	// how many to take, at least one, and returns that number as n. The result effect is a label for
+	// the append, by which crash tests select where to kill the process.
 	Encode func(queue []Write, millis int64) (n int, batches []byte, effect string)
 	// ExpireInterval, if set, returns the time between two [Expire] events.
 	ExpireInterval func() time.Duration

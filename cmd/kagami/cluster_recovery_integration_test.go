@@ -138,7 +138,7 @@ func TestUncleanElectionContinuesWithTheLongestSurvivingLog(t *testing.T) {
 
 	addr := c.Nodes[2].Kafka()
 	_, _, adm = c.Connect(2)
-	for range 2 { // a dry run changes nothing
+	for range 2 { // without --execute the command changes nothing, so both runs print the same
 		nodetest.Await(t, "both partitions are reported as unavailable", func() error {
 			topics, err := adm.ListTopics(t.Context(), "t", "u")
 			for _, topic := range topics {

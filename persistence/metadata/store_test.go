@@ -130,7 +130,7 @@ func TestStoreImagesNeverChange(t *testing.T) {
 
 func TestStoreSetsAndDeletesGroupConfigs(t *testing.T) {
 	s := openStore(t, newFakePartition(), nil)
-	var observed []bool // Delta.Groups of each delta that adds or removes a group
+	var observed []bool // for each delta that sets or removes a group's configs, whether it flagged that change
 	cancel := s.Subscribe(func(d Delta) {
 		if len(d.Old.GroupConfigs()) != len(d.New.GroupConfigs()) {
 			observed = append(observed, d.Groups)
