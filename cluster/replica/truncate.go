@@ -36,10 +36,10 @@ type TruncationCount struct {
 	persistence.Truncation
 }
 
-// plus returns the totals with one more truncation added. A truncation that leaves the log end
-// unchanged is ignored. A RestartAt that moves the log forward adds nothing to Records and Bytes.
-// The offsets that it skipped are kept in From and To until the next truncation, so that they can
-// still be reported after a crash.
+// plus returns the totals with one more change of the log end added. The change moves the log end
+// from truncation.To to truncation.From. It is ignored if the log was empty or its end is unchanged.
+// A move forward skips offsets rather than removing records. In that case only the range is stored,
+// so that it can still be reported after a crash.
 func (c TruncationCount) plus(truncation persistence.Truncation) TruncationCount {
 	switch {
 	case truncation.To == truncation.From, truncation.To == 0:

@@ -73,7 +73,7 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	case err != nil || len(m.Segments) == 0:
 		err = errors.Join(err, s.removeDir(id))
 	default:
-		s.logger(m).Warn("quarantined records that are about to be removed from the log; see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
+		s.logger(m).Warn("saved records in the quarantine before removing them from the log; see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
 	}
 	if err != nil {
 		return fmt.Errorf("quarantine offsets %d to %d of %s: %w: %w", r.From, r.To, r.TopicPartition, persistence.ErrStorage, err)
