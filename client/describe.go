@@ -253,7 +253,8 @@ func toDescribedPartition(node int32, topic string, p *wire.DescribeClusterMirro
 	return out
 }
 
-// durationOrUnknown converts milliseconds to a duration, keeping -1 for unknown.
+// durationOrUnknown converts milliseconds to a duration. A negative value means unknown and becomes
+// time.Duration(-1).
 func durationOrUnknown(millis int64) time.Duration {
 	return max(-1, time.Duration(millis)*time.Millisecond)
 }

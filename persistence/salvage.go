@@ -199,9 +199,9 @@ func (s *offlineScan) expectedEpochs(seg offlineSegment) (epochs epochCache) {
 	return epochs
 }
 
-// readTail continues the scan with a file of batches that were saved before a truncation (see
-// [Tails]). It uses the file only if the file starts at the scan's end offset or contains the last
-// scanned batch.
+// readTail continues the scan with a tail file. That file holds batches that crash recovery removed
+// from the log temporarily, and that may have been committed (see [Tails]). The file is used only if
+// it contains the last scanned batch, or starts at the scan's end offset without an older leader epoch.
 func (s *offlineScan) readTail(name string) {
 	joined := false
 	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error { // ignore the error: the batches before any damage are still usable

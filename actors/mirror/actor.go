@@ -176,8 +176,8 @@ type mirrorActor struct {
 	stopTimer    func() bool
 	lookupWait   []*actor.PID
 	lookupNext   []*actor.PID
-	// oneWay is set once the actor has logged that the source does not support KIP-1279, so that
-	// the message is not repeated.
+	// oneWay is true while the source is known not to support KIP-1279. The actor logs only the change
+	// to true.
 	oneWay    bool
 	syncState taskState
 	syncBegun time.Time // when the latest config and ACL sync started

@@ -139,7 +139,7 @@ func (s *Store) loadEntry(id string) error {
 			s.entries[id] = m.withTotals()
 			return nil
 		}
-		s.logger(m).Warn("the oldest segment of a quarantine entry is missing; treating it as deleted to free space")
+		s.logger(m).Warn("the oldest segment of a quarantine entry is missing; assuming that it was evicted just before a crash")
 		s.evicted[m.Reason] += m.Segments[0].Size
 		m.Segments = m.Segments[1:]
 	}
