@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -59,8 +60,7 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 		if *watch {
 			return watchStatus(cmd, *asJSON, show)
 		}
-		awaitProtected(cmd, *wait, show)
-		mirrors, err := show(cmd.Context(), cmd.OutOrStdout())
+		mirrors, err := awaitProtected(cmd, *wait, show)
 		if i := slices.IndexFunc(mirrors, func(m status.Mirror) bool { return m.Status == protection.AtRisk }); i >= 0 && !*asJSON {
 			printf(cmd.ErrOrStderr(), "\nTo test the source and its permissions: kagami check -b %s --mirror %s\n", conn.bootstrap, mirrors[i].Name)
 		}
@@ -93,20 +93,21 @@ func statusResult(mirrors []status.Mirror, err error) error {
 	return err
 }
 
-// awaitProtected calls show until all mirrors are protected or the timeout has passed. It also
-// retries errors, because the node may still be starting.
-func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]status.Mirror, error)) {
-	ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
-	defer cancel()
-	meter := progress.New(cmd.ErrOrStderr())
-	defer meter.Clear()
-	for ctx.Err() == nil {
-		mirrors, err := show(ctx, io.Discard)
-		if statusResult(mirrors, err) == nil {
-			return
+// awaitProtected calls show until all mirrors are protected or the timeout has passed, and prints only
+// the last reading. It also retries errors, because the node may still be starting.
+func awaitProtected(cmd *cobra.Command, timeout time.Duration, show func(context.Context, io.Writer) ([]status.Mirror, error)) ([]status.Mirror, error) {
+	ctx, deadline, meter := cmd.Context(), time.Now().Add(timeout), progress.New(cmd.ErrOrStderr())
+	for {
+		var page bytes.Buffer
+		mirrors, err := show(ctx, &page)
+		if statusResult(mirrors, err) != nil && time.Now().Before(deadline) {
+			if showBacklog(meter, mirrors); (clock.Wall{}).Sleep(ctx, pollInterval) == nil {
+				continue
+			}
 		}
-		showBacklog(meter, mirrors)
-		_ = clock.Wall{}.Sleep(ctx, pollInterval) // the loop condition handles the timeout
+		meter.Clear()
+		_, writeErr := page.WriteTo(cmd.OutOrStdout())
+		return mirrors, cmp.Or(err, writeErr)
 	}
 }
 

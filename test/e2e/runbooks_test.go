@@ -151,7 +151,7 @@ func mirrorOrders(beforeMirroring string) []step {
 	return []step{{commands: beforeMirroring + `
 		seq 100 | kagami topic produce orders -b a:9092
 		kagami topic consume orders -b a:9092 --group orders-app --count 40 > /dev/null
-		echo bootstrap.servers=a:9092 > dr.properties
+		printf 'bootstrap.servers=a:9092\nmirror.groups.include=orders.*\n' > dr.properties
 		kafka-cluster-mirrors --bootstrap-server b:9094 --create --mirror dr --mirror-config dr.properties
 		kafka-cluster-mirrors --bootstrap-server b:9094 --start --mirror dr --topics 'orders.*'
 		kagami status -b b:9094 --wait 3m`,
@@ -210,7 +210,7 @@ func TestRollingUpgradeRunbookRunsAsWritten(t *testing.T) {
 	for _, id := range fix.nodes.IDs() {
 		steps = append(steps, step{commands: fmt.Sprintf("NODE=%d; export KAGAMI_ADMIN=%s; seq 10 | kagami topic produce orders -b a:9092", id, fix.nodes.Node(id).AdminAddr())}, runbook[0])
 	}
-	steps = append(append(steps, runbook[1:]...), step{"kagami topic consume orders -b b:9094 --count 130 > /dev/null; kagami verify -b b:9094 --mirror dr --deep", "equal"})
+	steps = append(append(steps, runbook[1:]...), step{"until kagami verify -b b:9094 --mirror dr --deep; do sleep 0.2; done", "equal"})
 	shell{
 		replace: []string{"a:9092", a.Bootstrap(), "b:9094", fix.bootstrap(), "sudo dpkg -i", ":", "sudo systemctl restart kagami", "restart $NODE"},
 		programs: map[string]func([]string) (string, error){"restart": func(args []string) (string, error) {

@@ -186,7 +186,7 @@ func (s *switchover) drain(ctx context.Context) (m status.Mirror, idle sourceSta
 		if topics := mirroredTopics(m); err == nil && s.canFence && !behind && !slices.Equal(topics, s.fenced) {
 			s.fenced, watch = topics, activity{}
 			if _, err := s.setFence(ctx, topics); err != nil {
-				return m, idle, err
+				return m, idle, errors.Join(context.Cause(ctx), err)
 			}
 		}
 		var found []string
