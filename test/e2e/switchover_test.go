@@ -140,7 +140,7 @@ func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 	w := newFixture(t, NodeOptions{})
 	w.createTopic(input, wordPartitions, 1)
 	w.createTopic(output, wordPartitions, 1)
-	w.createMirror("m")
+	w.createMirror("m", "mirror.groups.include="+app)
 	// The pattern also matches the application's repartition and changelog topics. They do not
 	// exist yet, so the mirror must discover them later.
 	w.runMirrorsTool("--start", "--mirror", "m", "--topics", app+"-.*")
@@ -180,7 +180,7 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, created.Code, created.Stderr)
 	w.awaitSourceTopic(topic, wordPartitions)
-	w.createMirror("m")
+	w.createMirror("m", "mirror.groups.include="+group)
 	w.start("m", topic)
 	fail := func(args ...string) string {
 		res, err := Run(w.ctx, "kagami", append([]string{"switchover", "--yes", "-b", w.bootstrap()}, args...)...)
@@ -208,7 +208,7 @@ func TestSwitchoverFromKafkaWaitsForItsClients(t *testing.T) {
 
 	member := w.dial(w.source.Bootstrap(), kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic), kgo.DisableAutoCommit(),
 		kgo.ServerSideBalancer(), kgo.Balancers(kgo.CooperativeStickyBalancer()))
-	require.NoError(t, member.PollFetches(w.ctx).Err())
+	w.waitFor("the member to join", func() error { return member.PollFetches(w.ctx).Err() })
 	listed, err := w.a.Admin.ListGroups(w.ctx)
 	require.NoError(t, err)
 	require.Equal(t, "consumer", listed[group].GroupType, "the member must use the KIP-848 protocol")
