@@ -44,50 +44,9 @@ type resource struct {
 }
 
 func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfigs) error {
-	r := resource{change: c}
-	switch c.Type {
-	case messages.ResourceTopic:
-		t := p.img.Topic(c.Name)
-		if t == nil {
-			return fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, c.Name)
-		}
-		if cmd.Internal && t.Desired != messages.DesiredActive {
-			return fmt.Errorf("%w: topic %s is not active in a mirror", messages.ErrInvalidMirrorStates, t.Name)
-		}
-		r.set, r.old = config.Topic(), t.Configs
-	case messages.ResourceBroker:
-		old, err := p.brokerConfigs(c.Name)
-		if err != nil {
-			return err
-		}
-		r.set, r.old = config.Broker(), old
-	case messages.ResourceClientMetrics:
-		if c.Name == "" {
-			return fmt.Errorf("%w: a client metrics subscription needs a name", messages.ErrInvalidRequest)
-		}
-		r.set, r.old = config.ClientMetrics(), p.img.ClientMetrics()[c.Name]
-	case messages.ResourceClusterMirror:
-		if err := p.checkMirroringEnabled(); err != nil {
-			return err
-		}
-		m := p.img.Mirror(c.Name)
-		if m == nil {
-			return fmt.Errorf("%w: %q", messages.ErrUnknownMirror, c.Name)
-		}
-		if err := checkConnectionUnchanged(m, cmd.Expect); err != nil {
-			return err
-		}
-		r.set = config.Mirror()
-		r.decrypt(p.env.secrets, m.Configs)
-	case messages.ResourceGroup:
-		if c.Name == "" {
-			return fmt.Errorf("%w: a group name is required; defaults for all groups are broker configs", messages.ErrInvalidRequest)
-		}
-		r.set, r.old = config.Group(), p.img.GroupConfigs()[c.Name]
-	case messages.ResourceBrokerLogger:
-		return fmt.Errorf("%w: log levels must be set on the node itself", messages.ErrInvalidRequest)
-	default:
-		return fmt.Errorf("%w: unsupported config resource type %d", messages.ErrInvalidRequest, c.Type)
+	r, err := p.findResource(c, cmd)
+	if err != nil {
+		return err
 	}
 	updated, err := r.applyChanges(cmd)
 	if err != nil {
@@ -118,6 +77,56 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 	}
 	p.addConfigRecords(c.Type, c.Name, r.valuesBeforeChange(), updated)
 	return nil
+}
+
+// findResource returns the resource that c changes, with its current configs and their definitions.
+func (p *plan) findResource(c messages.ResourceChange, cmd messages.AlterConfigs) (resource, error) {
+	r := resource{change: c}
+	switch c.Type {
+	case messages.ResourceTopic:
+		t := p.img.Topic(c.Name)
+		if t == nil {
+			return r, fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, c.Name)
+		}
+		if cmd.Internal && t.Desired != messages.DesiredActive {
+			return r, fmt.Errorf("%w: topic %s is not active in a mirror", messages.ErrInvalidMirrorStates, t.Name)
+		}
+		r.set, r.old = config.Topic(), t.Configs
+	case messages.ResourceBroker:
+		old, err := p.brokerConfigs(c.Name)
+		if err != nil {
+			return r, err
+		}
+		r.set, r.old = config.Broker(), old
+	case messages.ResourceClientMetrics:
+		if c.Name == "" {
+			return r, fmt.Errorf("%w: a client metrics subscription needs a name", messages.ErrInvalidRequest)
+		}
+		r.set, r.old = config.ClientMetrics(), p.img.ClientMetrics()[c.Name]
+	case messages.ResourceClusterMirror:
+		if err := p.checkMirroringEnabled(); err != nil {
+			return r, err
+		}
+		m := p.img.Mirror(c.Name)
+		if m == nil {
+			return r, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, c.Name)
+		}
+		if err := checkConnectionUnchanged(m, cmd.Expect); err != nil {
+			return r, err
+		}
+		r.set = config.Mirror()
+		r.decrypt(p.env.secrets, m.Configs)
+	case messages.ResourceGroup:
+		if c.Name == "" {
+			return r, fmt.Errorf("%w: a group name is required; defaults for all groups are broker configs", messages.ErrInvalidRequest)
+		}
+		r.set, r.old = config.Group(), p.img.GroupConfigs()[c.Name]
+	case messages.ResourceBrokerLogger:
+		return r, fmt.Errorf("%w: log levels must be set on the node itself", messages.ErrInvalidRequest)
+	default:
+		return r, fmt.Errorf("%w: unsupported config resource type %d", messages.ErrInvalidRequest, c.Type)
+	}
+	return r, nil
 }
 
 // valuesBeforeChange returns the resource's configs as they were before the change. Secrets are
