@@ -391,8 +391,14 @@ func (tor *torture) checkShardRecords(n *tortureNode, loss faultfs.Loss) {
 	if err != nil {
 		return
 	}
+	img := tor.image()
 	for key, cp := range live {
 		if isShardKey(key) || cp.Behind || !cp.Replicated {
+			continue
+		}
+		// A node stops checkpointing a deleted topic at once, and removes the checkpoint only after the
+		// log. A crash in between leaves an old checkpoint, which is never used again.
+		if t := img.TopicByID(key.TopicID); key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt) {
 			continue
 		}
 		record := shardRecord(live[shardKey(tor.shardOf(key))])
