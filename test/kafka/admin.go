@@ -36,9 +36,45 @@ func Poll(ctx context.Context, f func() error) error {
 // tests would take that long to see each change.
 const metadataMinAge = 10 * time.Millisecond
 
-// Client returns a new franz-go client for the cluster. The caller must close it.
+// Client returns a new franz-go client for the cluster. The caller must close it. On a secure
+// cluster, the client authenticates as the super user.
 func (c *Cluster) Client(opts ...kgo.Opt) (*kgo.Client, error) {
-	return kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(c.Seeds()...), kgo.MetadataMinAge(metadataMinAge)}, opts...)...)
+	all := []kgo.Opt{kgo.SeedBrokers(c.Seeds()...), kgo.MetadataMinAge(metadataMinAge)}
+	if s := c.Security(); s != nil {
+		all = append(all, s.ClientOptions(s.Broker)...)
+	}
+	return kgo.NewClient(append(all, opts...)...)
+}
+
+// ActiveController waits until a running node leads the KRaft quorum, and returns its id.
+func (c *Cluster) ActiveController(ctx context.Context) (id int, err error) {
+	cl, err := c.Client(kgo.SeedBrokers(c.Controllers()...))
+	if err != nil {
+		return 0, err
+	}
+	defer cl.Close()
+	req := kmsg.NewPtrDescribeQuorumRequest()
+	req.Topics = []kmsg.DescribeQuorumRequestTopic{{Topic: "__cluster_metadata", Partitions: []kmsg.DescribeQuorumRequestTopicPartition{{}}}}
+	err = Poll(ctx, func() error {
+		var errs []error
+		for _, controller := range cl.SeedBrokers() {
+			resp, err := req.RequestWith(ctx, controller)
+			if err == nil {
+				err = kerr.ErrorForCode(resp.ErrorCode)
+			}
+			if err == nil {
+				// Only the leader responds without an error.
+				p := resp.Topics[0].Partitions[0]
+				id, err = int(p.LeaderID), kerr.ErrorForCode(p.ErrorCode)
+			}
+			if err == nil {
+				return nil
+			}
+			errs = append(errs, err)
+		}
+		return errors.Join(errs...)
+	})
+	return id, err
 }
 
 // awaitReady waits until each of the given brokers reports a controller and at least minBrokers
@@ -49,7 +85,7 @@ func (c *Cluster) awaitReady(ctx context.Context, ids []int, minBrokers int) err
 			if p := c.Process(id); !p.Running() {
 				return nil // Stop polling. The check after Poll reports that the broker has exited.
 			}
-			return probeBroker(ctx, c.Addr(id), minBrokers)
+			return c.probeBroker(ctx, c.Addr(id), minBrokers)
 		})
 		if err != nil {
 			return fmt.Errorf("wait for broker %d: %w", id, err)
@@ -61,8 +97,8 @@ func (c *Cluster) awaitReady(ctx context.Context, ids []int, minBrokers int) err
 	return nil
 }
 
-func probeBroker(ctx context.Context, addr string, want int) error {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RequestRetries(0), kgo.DialTimeout(time.Second))
+func (c *Cluster) probeBroker(ctx context.Context, addr string, want int) error {
+	cl, err := c.Client(kgo.SeedBrokers(addr), kgo.RequestRetries(0), kgo.DialTimeout(5*time.Second))
 	if err != nil {
 		return err
 	}
@@ -143,7 +179,7 @@ func (c *Cluster) awaitPartition(ctx context.Context, topic string, partition in
 	err = Poll(ctx, func() error {
 		running := slices.DeleteFunc(c.IDs(), func(id int) bool { return !c.Process(id).Running() })
 		for i, id := range running {
-			p, err := partitionMetadata(ctx, c.Addr(id), topic, partition)
+			p, err := c.partitionMetadata(ctx, c.Addr(id), topic, partition)
 			if err != nil {
 				return fmt.Errorf("look up %s-%d on broker %d: %w", topic, partition, id, err)
 			}
@@ -157,8 +193,8 @@ func (c *Cluster) awaitPartition(ctx context.Context, topic string, partition in
 	return agreed, err
 }
 
-func partitionMetadata(ctx context.Context, addr, topic string, partition int32) (none kmsg.MetadataResponseTopicPartition, err error) {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr))
+func (c *Cluster) partitionMetadata(ctx context.Context, addr, topic string, partition int32) (none kmsg.MetadataResponseTopicPartition, err error) {
+	cl, err := c.Client(kgo.SeedBrokers(addr))
 	if err != nil {
 		return none, err
 	}

@@ -21,6 +21,8 @@ const (
 	startTimeout = 4 * time.Minute
 	// stopGrace is how long a broker may take to shut down before it is killed.
 	stopGrace = time.Minute
+	// clientConfig is the file with which tools connect to a secure cluster.
+	clientConfig = "client.properties"
 )
 
 // Options configures a cluster. The zero value selects a single broker of release [Latest].
@@ -39,6 +41,13 @@ type Options struct {
 	JVMFlags         []string // extra options for the java command
 	HeapMB           int      // maximum heap per broker; defaults to 384
 	Dir              string   // existing directory for data and logs; defaults to a temporary one
+	// Secure makes every listener use SASL_SSL with PLAIN and enables ACLs. It requires KRaft and
+	// [Start]. See [Cluster.Security].
+	Secure bool
+	// Stopped formats the storage but starts no broker. See [Cluster.Command].
+	Stopped bool
+
+	security *Security
 }
 
 func (o Options) withDefaults() Options {
@@ -89,6 +98,9 @@ func Start(tb testing.TB, opts Options) *Cluster {
 	Require(tb, opts.withDefaults().Version)
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
+	if opts.Secure {
+		opts.security = newSecurity(tb)
+	}
 	c, err := New(ctx, opts)
 	if err != nil {
 		tb.Fatalf("start Kafka: %v", err)
@@ -108,6 +120,9 @@ func Start(tb testing.TB, opts Options) *Cluster {
 // [Cluster.Close].
 func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 	opts = opts.withDefaults()
+	if opts.Secure && (opts.security == nil || opts.Version.usesZooKeeper()) {
+		return nil, errors.New("a secure cluster requires kafka.Start and a KRaft release")
+	}
 	c := &Cluster{opts: opts, dir: opts.Dir, brokers: map[int]*broker{}}
 	if c.classPath, err = ClassPath(ctx, opts.Version); err != nil {
 		return nil, err
@@ -123,9 +138,6 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 			err = errors.Join(fmt.Errorf("%w\n%s", err, c.LogTail(30)), c.Close())
 		}
 	}()
-	if opts.Version == Latest && !isFile(classArchive(c.classPath)) && !archiveClaimed.Swap(true) {
-		c.classList = c.path("classes.list")
-	}
 	if err := c.writeConfigs(); err != nil {
 		return nil, err
 	}
@@ -135,6 +147,12 @@ func New(ctx context.Context, opts Options) (_ *Cluster, err error) {
 		}
 	} else if err := c.formatStorage(ctx); err != nil {
 		return nil, err
+	}
+	if opts.Stopped {
+		return c, nil
+	}
+	if opts.Version == Latest && !isFile(classArchive(c.classPath)) && !archiveClaimed.Swap(true) {
+		c.classList = c.path("classes.list")
 	}
 	for _, id := range c.IDs() {
 		if err := c.launchBroker(id); err != nil {
@@ -170,8 +188,13 @@ func (c *Cluster) writeConfigs() error {
 	if err := os.WriteFile(c.path("log4j.properties"), []byte(log4jProperties), 0o644); err != nil {
 		return fmt.Errorf("write log settings: %w", err)
 	}
+	if s := c.Security(); s != nil {
+		if err := os.WriteFile(c.path(clientConfig), renderProperties(s.ClientProperties(s.Broker)), 0o600); err != nil {
+			return fmt.Errorf("write client settings: %w", err)
+		}
+	}
 	for _, id := range c.IDs() {
-		if err := os.WriteFile(c.path(fmt.Sprintf("broker-%d.properties", id)), []byte(c.properties(id)), 0o644); err != nil {
+		if err := os.WriteFile(c.brokerConfig(id), c.properties(id), 0o644); err != nil {
 			return fmt.Errorf("write settings of broker %d: %w", id, err)
 		}
 	}
@@ -180,17 +203,32 @@ func (c *Cluster) writeConfigs() error {
 
 func (c *Cluster) path(name string) string { return filepath.Join(c.dir, name) }
 
-func (c *Cluster) startJVM(name, class string, heapMB int, args ...string) (*proc.Process, error) {
-	all := jvmFlags(c.classPath, c.opts.JVMFlags...)
-	if name == "broker-1" && c.classList != "" {
-		all = append(all, "-XX:DumpLoadedClassList="+c.classList)
-	}
-	all = append(all,
+func (c *Cluster) brokerConfig(id int) string { return c.path(fmt.Sprintf("broker-%d.properties", id)) }
+
+func (c *Cluster) javaArgs(class string, heapMB int, args ...string) []string {
+	all := append(jvmFlags(c.classPath, c.opts.JVMFlags...),
 		fmt.Sprintf("-Xmx%dm", heapMB), "-Xms64m", "-Djava.awt.headless=true", "-Dorg.slf4j.simpleLogger.defaultLogLevel=info", "-Dorg.slf4j.simpleLogger.showDateTime=true",
 		"-Dlog4j.configuration=file:"+c.path("log4j.properties"), "-Dzookeeper.admin.enableServer=false",
 		"-cp", c.classPath, class,
 	)
-	return proc.Start(proc.Spec{Name: name, Path: "java", Args: append(all, args...), Log: c.path(name + ".log")})
+	return append(all, args...)
+}
+
+func (c *Cluster) startJVM(name, class string, heapMB int, args ...string) (*proc.Process, error) {
+	all := c.javaArgs(class, heapMB, args...)
+	if name == "broker-1" && c.classList != "" {
+		all = slices.Insert(all, 0, "-XX:DumpLoadedClassList="+c.classList)
+	}
+	return proc.Start(proc.Spec{Name: name, Path: "java", Args: all, Log: c.path(name + ".log")})
+}
+
+// Command returns a shell command that runs a broker in the foreground.
+func (c *Cluster) Command(id int) string {
+	command := "java"
+	for _, arg := range c.javaArgs("kafka.Kafka", c.opts.HeapMB, c.brokerConfig(id)) {
+		command += " '" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+	}
+	return command
 }
 
 func (c *Cluster) startZooKeeper() (err error) {
@@ -204,7 +242,7 @@ func (c *Cluster) formatStorage(ctx context.Context) error {
 	for _, id := range c.IDs() {
 		const heapMB = 128
 		p, err := c.startJVM(fmt.Sprintf("format-%d", id), "kafka.tools.StorageTool", heapMB,
-			"format", "-t", c.opts.ClusterID, "-c", c.path(fmt.Sprintf("broker-%d.properties", id)))
+			"format", "-t", c.opts.ClusterID, "-c", c.brokerConfig(id))
 		if err != nil {
 			return err
 		}
@@ -221,7 +259,7 @@ func (c *Cluster) formatStorage(ctx context.Context) error {
 }
 
 func (c *Cluster) launchBroker(id int) error {
-	p, err := c.startJVM(fmt.Sprintf("broker-%d", id), "kafka.Kafka", c.opts.HeapMB, c.path(fmt.Sprintf("broker-%d.properties", id)))
+	p, err := c.startJVM(fmt.Sprintf("broker-%d", id), "kafka.Kafka", c.opts.HeapMB, c.brokerConfig(id))
 	if err != nil {
 		return err
 	}
@@ -250,6 +288,25 @@ func (c *Cluster) Seeds() []string {
 		seeds = append(seeds, c.Addr(id))
 	}
 	return seeds
+}
+
+// Controllers returns the addresses of all controller listeners, in the order of their node ids.
+func (c *Cluster) Controllers() []string {
+	var addrs []string
+	for _, id := range c.IDs() {
+		if port := c.brokers[id].controllerPort; port != 0 {
+			addrs = append(addrs, proc.Addr(port))
+		}
+	}
+	return addrs
+}
+
+// InterBrokerListener returns the name of the listener that both clients and brokers use.
+func (c *Cluster) InterBrokerListener() string {
+	if c.opts.Secure {
+		return "SASL_SSL"
+	}
+	return "PLAINTEXT"
 }
 
 // LogDir returns a broker's log.dirs.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -137,6 +138,34 @@ func TestKafkaLeaderMovesOnElectionAndBrokerKill(t *testing.T) {
 	require.NoError(t, c.Restart(ctx, 2))
 	require.NoError(t, c.ElectLeader(ctx, "t", 0, 2))
 	roundTrip(ctx, t, c, "t")
+}
+
+func TestSecureKafkaChecksUsersAndReplacesItsController(t *testing.T) {
+	t.Parallel()
+	for _, v := range []Version{V44, V39} {
+		t.Run(string(v), func(t *testing.T) {
+			ctx := contextWithDeadline(t)
+			c := Start(t, Options{Version: v, Brokers: 3, Secure: true})
+			_, err := c.Tool(ctx, Topics, "--create", "--topic", "t", "--replication-factor", "3")
+			require.NoError(t, err)
+			roundTrip(ctx, t, c, "t")
+			_, _, err = c.Leader(ctx, "t", 0)
+			require.NoError(t, err)
+
+			other, err := kgo.NewClient(append(c.Security().ClientOptions(c.Security().Other), kgo.SeedBrokers(c.Seeds()...))...)
+			require.NoError(t, err)
+			defer other.Close()
+			require.ErrorIs(t, other.ProduceSync(ctx, &kgo.Record{Topic: "t"}).FirstErr(), kerr.TopicAuthorizationFailed)
+
+			first, err := c.ActiveController(ctx)
+			require.NoError(t, err)
+			require.Contains(t, c.IDs(), first)
+			require.NoError(t, c.Kill(first))
+			second, err := c.ActiveController(ctx)
+			require.NoError(t, err)
+			require.NotEqual(t, first, second)
+		})
+	}
 }
 
 func TestMirrorMakerCopies(t *testing.T) {

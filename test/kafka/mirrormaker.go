@@ -6,8 +6,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 
 	"kagami/test/kafka/proc"
@@ -35,7 +33,7 @@ func MirrorMaker(tb testing.TB, opts MirrorMakerOptions) *proc.Process {
 	}
 	dir := tb.TempDir()
 	file := filepath.Join(dir, "mm2.properties")
-	if err := os.WriteFile(file, []byte(opts.properties()), 0o644); err != nil {
+	if err := os.WriteFile(file, opts.properties(), 0o644); err != nil {
 		tb.Fatalf("write settings of MirrorMaker: %v", err)
 	}
 	heap := opts.HeapMB
@@ -61,7 +59,7 @@ func MirrorMaker(tb testing.TB, opts MirrorMakerOptions) *proc.Process {
 	return p
 }
 
-func (o MirrorMakerOptions) properties() string {
+func (o MirrorMakerOptions) properties() []byte {
 	all := map[string]string{
 		"clusters":            "A,B",
 		"A.bootstrap.servers": o.Source,
@@ -88,9 +86,5 @@ func (o MirrorMakerOptions) properties() string {
 		"scheduled.rebalance.max.delay.ms":      "0",
 	}
 	maps.Copy(all, o.Properties)
-	var out strings.Builder
-	for _, k := range slices.Sorted(maps.Keys(all)) {
-		fmt.Fprintf(&out, "%s=%s\n", k, all[k])
-	}
-	return out.String()
+	return renderProperties(all)
 }

@@ -18,7 +18,7 @@ log4j.appender.out.layout.ConversionPattern=%d %p %m (%c)%n
 
 // properties renders a broker's server.properties, tuned for a small footprint and short delays.
 // The same keys can be given to every release, because old releases ignore unknown keys.
-func (c *Cluster) properties(id int) string {
+func (c *Cluster) properties(id int) []byte {
 	b := c.brokers[id]
 	replicas := fmt.Sprint(min(c.opts.Brokers, 3))
 	all := map[string]string{
@@ -56,6 +56,9 @@ func (c *Cluster) properties(id int) string {
 	} else {
 		maps.Copy(all, c.kraftProperties(b))
 	}
+	if s := c.Security(); s != nil {
+		s.addBrokerProperties(all)
+	}
 	for _, l := range c.opts.Listeners {
 		all["listeners"] += "," + l
 	}
@@ -66,11 +69,14 @@ func (c *Cluster) properties(id int) string {
 	if c.opts.BrokerProperties != nil {
 		maps.Copy(all, c.opts.BrokerProperties(id))
 	}
-	var out strings.Builder
+	return renderProperties(all)
+}
+
+func renderProperties(all map[string]string) (out []byte) {
 	for _, k := range slices.Sorted(maps.Keys(all)) {
-		fmt.Fprintf(&out, "%s=%s\n", k, all[k])
+		out = fmt.Appendf(out, "%s=%s\n", k, all[k])
 	}
-	return out.String()
+	return out
 }
 
 // advertisedListeners builds advertised.listeners, which must not include the controller listener.
@@ -98,11 +104,11 @@ func (c *Cluster) kraftProperties(b *broker) map[string]string {
 	p := map[string]string{
 		"node.id":                        fmt.Sprint(b.id),
 		"process.roles":                  "broker",
-		"listeners":                      "PLAINTEXT://" + proc.Addr(b.port),
+		"listeners":                      c.InterBrokerListener() + "://" + proc.Addr(b.port),
 		"controller.listener.names":      "CONTROLLER",
 		"controller.quorum.voters":       strings.Join(voters, ","),
 		"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL",
-		"inter.broker.listener.name":     "PLAINTEXT",
+		"inter.broker.listener.name":     c.InterBrokerListener(),
 		"broker.session.timeout.ms":      "6000",
 		"broker.heartbeat.interval.ms":   "500",
 	}

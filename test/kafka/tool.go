@@ -97,7 +97,12 @@ func tail(s string) string {
 	return s[max(0, len(s)-most):]
 }
 
-// Tool runs a tool with --bootstrap-server set to this cluster.
+// Tool runs a tool with --bootstrap-server set to this cluster. On a secure cluster, the tool
+// authenticates as the super user.
 func (c *Cluster) Tool(ctx context.Context, class string, args ...string) (Result, error) {
-	return Tool(ctx, class, append([]string{"--bootstrap-server", c.Bootstrap()}, args...)...)
+	connection := []string{"--bootstrap-server", c.Bootstrap()}
+	if c.opts.Secure {
+		connection = append(connection, "--command-config", c.path(clientConfig))
+	}
+	return Tool(ctx, class, append(connection, args...)...)
 }

@@ -2,8 +2,13 @@
 //
 //	go run ./test/kafka/with [-version 3.9.2] [-brokers 1] COMMAND ARGS...
 //
-// It replaces each {} in the arguments with the bootstrap servers and exits with the command's
-// exit code. It requires Java 17 and Maven.
+// It replaces these placeholders in the arguments:
+//
+//	{}             the bootstrap servers
+//	{controllers}  the addresses of the controller listeners
+//	{broker}       a shell command that runs the only broker, which COMMAND must then start itself
+//
+// It exits with the command's exit code, and requires Java 17 and Maven.
 package main
 
 import (
@@ -37,8 +42,13 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		fmt.Fprintln(stderr, "usage: with [-version V] [-brokers N] COMMAND ARGS..., {} = bootstrap servers")
 		return 1
 	}
-	fmt.Fprintf(stderr, "starting Apache Kafka %s (the first run downloads its jars) ...\n", *version)
-	c, err := kafka.New(ctx, kafka.Options{Version: kafka.Version(*version), Brokers: *brokers})
+	stopped := strings.Contains(strings.Join(fs.Args(), " "), "{broker}")
+	if stopped && *brokers != 1 {
+		fmt.Fprintln(stderr, "{broker} requires -brokers 1")
+		return 1
+	}
+	fmt.Fprintf(stderr, "preparing Apache Kafka %s (the first run downloads its jars) ...\n", *version)
+	c, err := kafka.New(ctx, kafka.Options{Version: kafka.Version(*version), Brokers: *brokers, Stopped: stopped})
 	if err != nil {
 		fmt.Fprintln(stderr, "start Kafka:", err)
 		return 1
@@ -48,10 +58,10 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 			fmt.Fprintln(stderr, "stop Kafka:", err)
 		}
 	}()
-	fmt.Fprintf(stderr, "Apache Kafka %s is up at %s\n", *version, c.Bootstrap())
+	placeholders := strings.NewReplacer("{}", c.Bootstrap(), "{controllers}", strings.Join(c.Controllers(), ","), "{broker}", c.Command(1))
 	var full []string
 	for _, a := range fs.Args() {
-		full = append(full, strings.ReplaceAll(a, "{}", c.Bootstrap()))
+		full = append(full, placeholders.Replace(a))
 	}
 	cmd := exec.CommandContext(ctx, full[0], full[1:]...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
