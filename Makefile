@@ -32,7 +32,8 @@ run: build
 ##       with traffic and prints the address of the console.
 demo: build
 ifeq ($(SOURCE),kafka)
-	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live) --source-bootstrap={}
+	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live) \
+		--source-bootstrap={} --source-controllers={controllers} --source-command={broker}
 else
 	$(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live)
 endif

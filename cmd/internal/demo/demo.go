@@ -36,12 +36,14 @@ type demo struct {
 
 // Options configures Run.
 type Options struct {
-	SourceBootstrap string        // existing source cluster; if empty, the demo starts one
-	Phase           time.Duration // duration of each load phase
-	Rate            int           // records to produce per second
-	Nodes           int           // size of the destination cluster: 1, or at least 3
-	Keep            bool          // do not delete the nodes' data and log files when the demo ends
-	Live            bool          // keep mirroring under load until ctx ends, instead of failing over
+	SourceBootstrap   string        // Kafka source cluster; if empty, the demo starts a Kagami node
+	SourceCommand     string        // shell command that runs the Kafka source; if empty, that source is already running
+	SourceControllers string        // controller listeners of the source that SourceCommand runs
+	Phase             time.Duration // duration of each load phase
+	Rate              int           // records to produce per second
+	Nodes             int           // size of the destination cluster: 1, or at least 3
+	Keep              bool          // do not delete the nodes' data and log files when the demo ends
+	Live              bool          // keep mirroring under load until ctx ends, instead of failing over
 }
 
 // Run runs the demo. Unless Live is set, it returns nil only if the copy equals its source byte for
@@ -62,8 +64,10 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 			_, _ = fmt.Fprintf(stderr, "remove %s: %v\n", dir, err)
 		}
 	}()
-	steps := []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.failback, d.compareFailback}
-	if d.SourceBootstrap != "" {
+	steps := []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.restartSource, d.failback, d.compareFailback}
+	if d.SourceCommand != "" {
+		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.restartSource}
+	} else if d.SourceBootstrap != "" {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.compareMirror, d.failover, d.compareReplicas}
 	}
 	if d.Live {
@@ -94,9 +98,12 @@ func (d *demo) shutdown() {
 
 func (d *demo) startClusters(ctx context.Context) error {
 	var err error
-	if d.SourceBootstrap == "" {
+	if d.SourceBootstrap == "" || d.SourceCommand != "" {
 		if d.a, err = newNodeProcess("A", d.dir); err != nil {
 			return err
+		}
+		if d.SourceCommand != "" {
+			d.a.kafka, d.a.command = d.SourceBootstrap, d.SourceCommand
 		}
 		if err = d.a.start(ctx); err != nil {
 			return err
@@ -241,20 +248,35 @@ func (d *demo) failover(ctx context.Context) error {
 	return nil
 }
 
-// failback restarts the original source A and makes it mirror B, which took over at the failover.
-func (d *demo) failback(ctx context.Context) error {
+// restartSource restarts the original source A with its data.
+func (d *demo) restartSource(ctx context.Context) error {
 	if err := d.a.start(ctx); err != nil {
 		return err
 	}
-	before, err := d.clientA.sumEndOffsets(ctx, d.topics)
-	if err != nil {
+	var before int64
+	// Kafka elects the partitions' leaders shortly after it begins to serve requests.
+	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+		var err error
+		before, err = d.clientA.sumEndOffsets(ctx, d.topics)
+		return err == nil, fmt.Sprint(err), nil
+	}); err != nil {
 		return fmt.Errorf("list end offsets on A: %w", err)
 	}
 	target, err := d.clientB.sumEndOffsets(ctx, d.topics)
 	if err != nil {
 		return fmt.Errorf("list end offsets on B: %w", err)
 	}
-	d.logf("5. Restarted A with %d records; B has %d. Failing back: A now mirrors B.", before, target)
+	d.logf("5. Restarted A with %d records; B has %d.", before, target)
+	return nil
+}
+
+// failback makes the original source A mirror B, which took over at the failover.
+func (d *demo) failback(ctx context.Context) error {
+	target, err := d.clientB.sumEndOffsets(ctx, d.topics)
+	if err != nil {
+		return fmt.Errorf("list end offsets on B: %w", err)
+	}
+	d.logf("   Failing back: A now mirrors B.")
 	began := time.Now()
 	if err := createAndStartMirror(ctx, d.clientA, d.clientB, d.destinationAddrs(), d.topics); err != nil {
 		return err

@@ -12,19 +12,23 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"kagami/internal/config"
 	"kagami/internal/ports"
 )
 
 var errNodeExited = errors.New("the process exited")
 
-// nodeProcess is a node that runs as a child process of the current executable.
+// nodeProcess is a Kagami node or a Kafka broker that runs as a child process.
 type nodeProcess struct {
 	name     string
 	dir      string
 	kafka    string // host:port of the node's Kafka listener
 	admin    string
 	settings []string // additional node configs, each as key=value
+	command  string   // shell command that runs a Kafka broker; empty for a Kagami node
 	cmd      *exec.Cmd
 	exited   chan error
 }
@@ -62,6 +66,9 @@ func (n *nodeProcess) start(ctx context.Context) error {
 		args = append(args, "--set", setting)
 	}
 	n.cmd = exec.Command(self, args...)
+	if n.command != "" {
+		n.cmd = exec.Command("sh", "-c", "exec "+n.command)
+	}
 	// Inherited settings, such as KAGAMI_CLUSTER_PEERS, could connect the demo to a real cluster.
 	n.cmd.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool {
 		settings, _, err := config.FromEnvironment([]string{entry}, "")
@@ -78,18 +85,11 @@ func (n *nodeProcess) start(ctx context.Context) error {
 }
 
 func (n *nodeProcess) waitUntilHealthy(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, 30*time.Second, fmt.Errorf("node %s isn't up after 30 s, see %s", n.name, filepath.Join(n.dir, "node.log")))
+	ctx, cancel := context.WithTimeoutCause(ctx, 2*time.Minute, fmt.Errorf("node %s isn't up after 2 minutes, see %s", n.name, filepath.Join(n.dir, "node.log")))
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	probe, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.admin+"/healthz", nil)
-	if err != nil {
-		return err
-	}
-	for {
-		if resp, err := http.DefaultClient.Do(probe); err == nil && resp.Body.Close() == nil && resp.StatusCode == http.StatusOK {
-			return nil
-		}
+	for !n.healthy(ctx) {
 		select {
 		case err := <-n.exited:
 			n.exited <- err
@@ -99,6 +99,25 @@ func (n *nodeProcess) waitUntilHealthy(ctx context.Context) error {
 		case <-tick.C:
 		}
 	}
+	return nil
+}
+
+func (n *nodeProcess) healthy(ctx context.Context) bool {
+	if n.command != "" {
+		cl, err := kgo.NewClient(kgo.SeedBrokers(n.kafka), kgo.RequestRetries(0))
+		if err != nil {
+			return false
+		}
+		defer cl.Close()
+		meta, err := kadm.NewClient(cl).BrokerMetadata(ctx)
+		return err == nil && len(meta.Brokers) > 0
+	}
+	probe, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.admin+"/healthz", nil)
+	if err != nil {
+		return false
+	}
+	resp, err := http.DefaultClient.Do(probe)
+	return err == nil && resp.Body.Close() == nil && resp.StatusCode == http.StatusOK
 }
 
 // kill sends SIGKILL and waits for the process to exit.
