@@ -37,13 +37,16 @@ func (rep *Replicator) Checkpoint() error {
 		s.dirtyMu.Lock()
 		at, stable := s.Records()
 		dirty := s.dirty
-		s.dirty = make(map[*replicatedOrderer]struct{})
+		s.dirty, s.rolledBack = make(map[*replicatedOrderer]struct{}), false
+		// Read both sets under one lock. A replica that opens moves from unopened to dirty, so a
+		// later check of unopened could miss the replica in both.
+		unopened := len(s.unopened) > 0
 		s.dirtyMu.Unlock()
 		if at.Sequence == stable.Sequence {
 			s.restoreDirty(dirty)
 			continue
 		}
-		if keepPosition, err := s.flushAndCheckpoint(dirty); err != nil || keepPosition || len(s.unopenedKeys()) > 0 {
+		if keepPosition, err := s.flushAndCheckpoint(dirty); err != nil || keepPosition || unopened {
 			errs = append(errs, err)
 			continue
 		}
@@ -64,9 +67,29 @@ func (rep *Replicator) Checkpoint() error {
 		return errors.Join(append(errs, err)...)
 	}
 	for id, at := range records {
-		rep.shards[id].Checkpointed(at)
+		rep.shards[id].allowTrim(at)
 	}
 	return errors.Join(errs...)
+}
+
+// allowTrim lets the journal be trimmed up to a position that Checkpoint has stored, unless a
+// replica has meanwhile scheduled a replay from the previous position.
+func (s *shardReplicas) allowTrim(at journal.ShardRecord) {
+	s.dirtyMu.Lock()
+	defer s.dirtyMu.Unlock()
+	if !s.rolledBack {
+		s.Checkpointed(at)
+	}
+}
+
+// replayStartAfterRollback returns the first journal sequence to replay for a pinned replica that
+// was rolled back to its checkpoint. A running Checkpoint may have flushed the replica before the
+// disk failed, so replayStartAfterRollback keeps that call from allowing a trim.
+func (s *shardReplicas) replayStartAfterRollback() uint64 {
+	s.dirtyMu.Lock()
+	defer s.dirtyMu.Unlock()
+	s.rolledBack = true
+	return s.firstNeededSequence()
 }
 
 // Finish stores this node's final journal positions after the replicas have been closed. If any

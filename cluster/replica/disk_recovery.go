@@ -42,7 +42,7 @@ func (o *replicatedOrderer) recoverLog() error {
 		return err
 	}
 	o.local.state = back
-	o.replayFrom = o.shard.firstNeededSequence()
+	o.replayFrom = o.shard.replayStartAfterRollback()
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -81,6 +82,32 @@ func (n *clusterNode) advanceAndCheckpoint() {
 	require.NoError(n.s.t, n.journal.Checkpoint())
 }
 
+// pauseCheckpoint starts a periodic checkpoint and pauses it after it has collected the changed
+// replicas of a journal shard. finish resumes the checkpoint and waits for it.
+func (n *clusterNode) pauseCheckpoint(s *shardReplicas) (finish func()) {
+	t := n.s.t
+	t.Helper()
+	_, checkpointed := s.Records()
+	require.NoError(t, s.WaitApplied(t.Context(), max(s.Applied(), checkpointed.Sequence)+2))
+	blocker := &replicatedOrderer{closed: true, local: directOrderer{log: n.meta.Log()}}
+	blocker.mu.Lock()
+	s.markDirty(blocker)
+	result := make(chan error)
+	go func() { result <- n.journal.Checkpoint() }()
+	finish = sync.OnceFunc(func() {
+		blocker.mu.Unlock()
+		require.NoError(t, <-result)
+	})
+	t.Cleanup(finish)
+	require.Eventually(t, func() bool {
+		s.dirtyMu.Lock()
+		defer s.dirtyMu.Unlock()
+		_, waiting := s.dirty[blocker]
+		return !waiting
+	}, 20*time.Second, time.Millisecond)
+	return finish
+}
+
 func (n *clusterNode) awaitLeader(topic string) {
 	n.s.t.Helper()
 	require.Eventually(n.s.t, func() bool {
@@ -128,6 +155,72 @@ func TestUnopenedSoleReplicaBlocksJournalTrim(t *testing.T) {
 	n.start()
 	n.awaitLeader("t")
 	require.EqualValues(t, 4, n.get("t").State().End)
+}
+
+// A replica that failed to open can open while a periodic checkpoint is running. That checkpoint
+// does not include the replica, so it must not advance the node's journal position.
+func TestReplicaThatOpensDuringCheckpointKeepsJournalPosition(t *testing.T) {
+	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1)
+	n := s.nodes[1]
+	s.createTopic("t", 7, 1)
+	n.awaitLeader("t")
+	n.append("t", "checkpointed")
+	n.advanceAndCheckpoint()
+	n.append("t", "acknowledged")
+	want, shard := n.logBytes("t"), n.journal.shardOf(n.get("t").Key())
+	acknowledged := shard.Applied() + 1
+
+	n.kill()
+	n.broken.unopened.Store(new("t"))
+	n.start()
+	shard = n.journal.shards[shard.id]
+	require.NoError(t, shard.WaitApplied(t.Context(), acknowledged))
+	finish := n.pauseCheckpoint(shard)
+	n.broken.unsynced.Store(new("t")) // keeps the repair from writing a checkpoint
+	n.broken.unopened.Store(nil)
+	n.replicas.retryUnopened()
+	require.Eventually(t, func() bool { return len(shard.unopenedKeys()) == 0 }, 20*time.Second, time.Millisecond)
+	finish()
+
+	n.kill()
+	n.broken.unsynced.Store(nil)
+	n.start()
+	n.awaitLeader("t")
+	require.Equal(t, want, n.logBytes("t"))
+}
+
+// A replica can lose records and roll back after a running periodic checkpoint has flushed it. The
+// journal must retain the messages from which the replica's replay starts.
+func TestRollbackDuringCheckpointBlocksJournalTrim(t *testing.T) {
+	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1)
+	n := s.nodes[1]
+	s.createTopic("t", 7, 1)
+	n.awaitLeader("t")
+	n.append("t", "checkpointed")
+	o := n.get("t").order.(*replicatedOrderer)
+	finish := n.pauseCheckpoint(o.shard)
+	require.Eventually(t, func() bool {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		return o.local.durable.LogEnd == 1
+	}, 20*time.Second, time.Millisecond)
+	n.append("t", "lost by the disk")
+	want := n.logBytes("t")
+
+	n.journal.mu.Lock()
+	n.journal.repairs[o] = &repairJob{replica: o} // keeps the repair workers away from the replica
+	n.journal.mu.Unlock()
+	o.mu.Lock()
+	o.syncFailedLocked(errBrokenDisk)
+	o.mu.Unlock()
+	_, err := o.local.log.Truncate(1)
+	require.NoError(t, err)
+	require.NoError(t, o.recoverLog())
+	finish()
+
+	s.streams[o.shard.id].Drop(o.shard.firstNeededSequence() - 1)
+	require.NoError(t, o.repair(t.Context(), n))
+	require.Equal(t, want, n.logBytes("t"))
 }
 
 // A replica that fails to open stops blocking journal trimming if a peer has its data, and later

@@ -42,6 +42,8 @@ type shardReplicas struct {
 	dirtyMu  sync.Mutex
 	dirty    map[*replicatedOrderer]struct{}    // replicas that changed since the last periodic checkpoint
 	unopened map[messages.PartitionKey]struct{} // replicas that failed to open and block trimming of the journal
+	// rolledBack is set if a replica was rolled back since the latest periodic checkpoint began.
+	rolledBack bool
 }
 
 // Apply implements shard.Applier.
