@@ -414,7 +414,7 @@ func (o *replicatedOrderer) bufferLocked(position int64, op journal.Operation) {
 // whether the replica is now in sync. False without an error means that operations are missing.
 func (o *replicatedOrderer) tryApplyBuffer() (bool, error) {
 	o.mu.Lock()
-	tried := o.status == buffering
+	tried := o.status == buffering && !o.closed
 	if tried {
 		o.applyBufferLocked()
 	}

@@ -61,9 +61,9 @@ func (rs *Replicas) removeUnassigned(ctx context.Context, k *reconcileTask) {
 	found, onDisk := rs.disk[tp]
 	rs.diskMu.Unlock()
 	cp, checkpointed := rs.opts.Checkpoints.peek(key)
-	switch r := k.next.replicas[k.p]; {
+	r := k.next.replicas[k.p]
+	switch {
 	case r != nil:
-		r.rejectChanges()
 		k.next.replicas[k.p] = nil
 	case !onDisk && !checkpointed, rs.opts.Replicator == nil:
 		return
@@ -74,7 +74,10 @@ func (rs *Replicas) removeUnassigned(ctx context.Context, k *reconcileTask) {
 	rs.log.Info("deleting a replica that has moved to other nodes", zap.Stringer("replica", tp))
 	// Delete the checkpoint before the log. If the node crashes in between and later gets the
 	// replica back, the leftover log has no checkpoint and so is not trusted.
-	err := errors.Join(rs.opts.Checkpoints.Delete(key), rs.opts.Checkpoints.Sync())
+	err := errors.Join(rs.closeAndDeleteCheckpoint(key, r), rs.opts.Checkpoints.Sync())
+	if shard := rs.shardOf(key); shard != nil {
+		shard.unpin(key) // safe after an error too: a failed deletion is written before the next journal position
+	}
 	if err == nil {
 		err = rs.opts.Logs.Delete(ctx, tp)
 	}
@@ -83,4 +86,20 @@ func (rs *Replicas) removeUnassigned(ctx context.Context, k *reconcileTask) {
 		return
 	}
 	rs.forgetOnDisk(tp)
+}
+
+// closeAndDeleteCheckpoint deletes a partition's checkpoint and closes r, which is nil if the replica
+// is not open. A closed replica skips operations while this node's journal position advances, so
+// both steps happen under one lock. Otherwise a crash could leave a checkpoint that lacks those
+// operations but is not marked as out of sync.
+func (rs *Replicas) closeAndDeleteCheckpoint(key messages.PartitionKey, r *Replica) error {
+	if r != nil {
+		defer r.rejectChanges()
+		if o, ok := r.order.(*replicatedOrderer); ok {
+			o.mu.Lock()
+			defer o.mu.Unlock()
+			o.closed = true
+		}
+	}
+	return rs.opts.Checkpoints.Delete(key)
 }

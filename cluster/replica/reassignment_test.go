@@ -3,14 +3,18 @@ package replica
 import (
 	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/cluster/journal"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
+	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
 
@@ -54,6 +58,90 @@ func TestFormerReplicaServesCopiesUntilReleased(t *testing.T) {
 
 	assign(metadata.Partition{Leader: 2, LeaderEpoch: 1, Replicas: nodes{2, 1}, Adding: nodes{1}, Target: nodes{1}})
 	s.awaitEqual(2, "t")
+}
+
+// A node closes a replica that has moved away, advances its journal position, and crashes before
+// it has finished the removal. If the replica is assigned to the node again, the node must not
+// trust the old checkpoint.
+func TestReplicaReturnsAfterCrashDuringRemoval(t *testing.T) {
+	type nodes = []messages.NodeID
+	s := (&testCluster{t: t, awaitMetadata: true}).startNodes(1, 2)
+	leader, n := s.nodes[1], s.nodes[2]
+	s.createTopic("t", 7, 1, 2)
+	leader.append("t", "a")
+	s.awaitEqual(1, "t")
+	n.advanceAndCheckpoint()
+
+	r, closed, crashed := n.get("t"), make(chan struct{}), make(chan struct{})
+	resume := sync.OnceFunc(func() { close(crashed) })
+	defer resume()
+	var paused atomic.Bool
+	r.Watch(func() { // pauses the removal when it has closed the replica
+		if r.closed.Load() && paused.CompareAndSwap(false, true) {
+			close(closed)
+			<-crashed
+		}
+	})
+	moved := metadata.PartitionRecord(r.key.TopicID, 0, metadata.Partition{Leader: 1, Replicas: nodes{1}})
+	_, err := leader.store.Append(t.Context(), []metadata.Record{moved}, messages.Requester{Principal: "User:test"})
+	require.NoError(t, err)
+	<-closed
+	leader.append("t", "b")
+	require.NoError(t, n.journal.Shard(n.journal.shardOf(r.key).id).CatchUp(t.Context()))
+	n.advanceAndCheckpoint()
+	dir := n.copyDirectory()
+	resume()
+	n.stop()
+
+	leader.writeMetadata(metadata.PartitionRecord(r.key.TopicID, 0, metadata.Partition{Leader: 1, Replicas: nodes{1, 2}}))
+	n.dir = dir
+	n.start()
+	s.awaitEqual(1, "t")
+}
+
+// A repair that is still running must not write the checkpoint of a removed replica again.
+func TestRepairDoesNotCheckpointRemovedReplica(t *testing.T) {
+	for name, status := range map[string]syncStatus{"buffered operations": buffering, "no state": missingOperations} {
+		t.Run(name, func(t *testing.T) {
+			s := newTestCluster(t, 1)
+			s.createTopic("t", 7, 1)
+			n := s.nodes[1]
+			n.awaitLeader("t")
+			r := n.get("t")
+			require.NoError(t, n.replicas.closeAndDeleteCheckpoint(r.key, r))
+			o := r.order.(*replicatedOrderer)
+			o.mu.Lock()
+			o.status, o.local.state = status, journal.NewState()
+			o.mu.Unlock()
+
+			require.Error(t, o.repair(t.Context(), n))
+			stored, err := ReadCheckpoints(persistence.OSFS{}, n.dir)
+			require.NoError(t, err)
+			require.NotContains(t, stored, r.key)
+		})
+	}
+}
+
+// A replica that failed to open must stop blocking journal trimming when it moves to another node,
+// even if the checkpoint file is not writable at that time.
+func TestMovedUnopenedReplicaAllowsJournalTrim(t *testing.T) {
+	unsynced := new(atomic.Pointer[string])
+	s := (&testCluster{t: t, awaitMetadata: true, checkpointFS: failingFS{unsynced: unsynced}}).startNodes(1, 2)
+	n := s.nodes[1]
+	s.createTopic("t", 7, 1)
+	n.stop()
+	n.broken.unopened.Store(new("t"))
+	n.start()
+	shard := n.journal.shardOf(n.store.Image().Topic("t").Key(0))
+	require.Eventually(t, func() bool { return len(shard.unopenedKeys()) == 1 }, 20*time.Second, time.Millisecond)
+	before := n.firstNeededSequence(7)
+
+	unsynced.Store(&n.dir)
+	s.nodes[2].writeMetadata(metadata.PartitionRecord(messages.TopicID{7}, 0, metadata.Partition{Leader: 2, LeaderEpoch: 1, Replicas: []messages.NodeID{2}}))
+	unsynced.Store(nil)
+	require.NoError(t, n.checkpoints.Renew())
+	n.advanceAndCheckpoint()
+	require.Greater(t, n.firstNeededSequence(7), before)
 }
 
 // Each case sets one throttle config to 1 MiB/s and checks how long node 2 takes to copy 10 MiB for

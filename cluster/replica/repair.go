@@ -218,7 +218,7 @@ func (o *replicatedOrderer) hasNoStateLocked() bool {
 func (o *replicatedOrderer) startEmpty(sole bool) bool {
 	startsEmpty := journal.StartsEmpty(o.local.key, o.shard.Covered(), false)
 	o.mu.Lock()
-	ok := o.hasNoStateLocked() && !o.overflowed && o.local.log.End() == 0 && (startsEmpty || sole && o.created)
+	ok := o.hasNoStateLocked() && !o.closed && !o.overflowed && o.local.log.End() == 0 && (startsEmpty || sole && o.created)
 	if ok {
 		o.applyBufferLocked()
 		o.markDirtyLocked()

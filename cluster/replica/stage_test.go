@@ -26,15 +26,21 @@ func largeBatch(s string) []byte {
 // kill simulates a crash. It copies the node's directory while the node runs, stops the node, and
 // makes the copy its directory.
 func (n *clusterNode) kill() {
+	n.s.t.Helper()
+	dir := n.copyDirectory()
+	n.stop()
+	n.dir = dir
+}
+
+// copyDirectory returns a copy of the running node's directory, as a crash would leave it.
+func (n *clusterNode) copyDirectory() (dir string) {
 	t := n.s.t
 	t.Helper()
-	var dir string
 	require.Eventually(t, func() bool { // retry, because the copy fails if a background flush renames a file meanwhile
 		dir = t.TempDir()
 		return os.CopyFS(dir, os.DirFS(n.dir)) == nil
 	}, 20*time.Second, time.Millisecond)
-	n.stop()
-	n.dir = dir
+	return dir
 }
 
 func (n *clusterNode) awaitEnd(topic string, end int64) {
