@@ -58,6 +58,7 @@ type tortureNode struct {
 	fs             *faultfs.FS
 	crashCountdown atomic.Int64 // disk operations until the crash; negative for never
 	dead           atomic.Bool
+	crashing       atomic.Int32 // number of running calls of crash
 	diskFull       atomic.Int32 // number of upcoming writes that fail with ENOSPC
 	needsRestart   bool         // a disk fault may have left a log unusable
 	run            atomic.Pointer[tortureRun]
@@ -240,6 +241,10 @@ func (n *tortureNode) start() bool {
 	if n.run.Load() != nil {
 		return true
 	}
+	// Another node's Copy may still be crashing this node, and will then replace its disk.
+	for n.crashing.Load() > 0 {
+		time.Sleep(time.Millisecond)
+	}
 	x, log := n.x, n.x.tortureLog(n.id)
 	ctx, cancel := x.withTimeout(x.t.Context(), 10*time.Minute)
 	defer cancel()
@@ -363,6 +368,8 @@ func (n *tortureNode) crashIn(effects int) {
 
 // crash kills the node, sometimes with a power failure.
 func (n *tortureNode) crash() {
+	n.crashing.Add(1)
+	defer n.crashing.Add(-1)
 	n.x.image()
 	run := n.run.Swap(nil)
 	if run == nil {
