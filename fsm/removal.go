@@ -41,7 +41,7 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 		truncate = RemoveLog
 	}
 	switch reason {
-	case messages.RemovalFailback, messages.RemovalStopMarkers:
+	case messages.RemovalFailback, messages.RemovalStopMarkers, messages.RemovalHandback:
 		return truncate, ""
 	case messages.RemovalSourceGap:
 		return RemoveRecords, ""
@@ -64,7 +64,7 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 		if f.Force {
 			return truncate, ""
 		}
-	case messages.QuarantineDamaged: // This reason only labels quarantine entries. It never causes a removal.
+	case messages.QuarantineDamaged, messages.RemovalTargetTail: // These reasons only label quarantine entries.
 	}
 	return KeepRecords, messages.HoldLocalRecords
 }

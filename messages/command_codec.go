@@ -38,6 +38,8 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"DeleteACLs":           decodeCommand[DeleteACLs],
 		"FollowACLs":           decodeCommand[FollowACLs],
 		"AlterScram":           decodeCommand[AlterScram],
+		"StartHandback":        decodeCommand[StartHandback],
+		"ChangeHandback":       decodeCommand[ChangeHandback],
 	}
 }
 

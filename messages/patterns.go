@@ -164,6 +164,11 @@ func (t TopicPatterns) Stop(patterns []string) TopicPatterns {
 	return out.withPrunedHistory()
 }
 
+// Stopped returns the exclude patterns that stop requests added.
+func (t TopicPatterns) Stopped() []string {
+	return slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool { return !slices.Contains(t.History, "-"+p) })
+}
+
 // configuredExcludes returns the exclude patterns other than those added by stop requests.
 func (t TopicPatterns) configuredExcludes() []string {
 	return slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool { return slices.Contains(t.History, "-"+p) })

@@ -31,6 +31,12 @@ const (
 	// RemovalRecopy removes the whole log so that it is copied again. It applies when the log must
 	// be truncated to an offset inside a range that has already been compacted.
 	RemovalRecopy RemovalReason = "recopy"
+	// RemovalHandback removes the records that a finished handback has copied to the source. They are
+	// mirrored again, with the leader epoch and producer IDs that they have there.
+	RemovalHandback RemovalReason = "handback"
+	// RemovalTargetTail labels the records that a handback removed from its target. They never were
+	// in a local log.
+	RemovalTargetTail RemovalReason = "target-tail"
 )
 
 // RemovalReplicaRepair labels records that one replica discarded when it was repaired from a peer.

@@ -39,6 +39,17 @@ func rejectCommand(err error) decision { return decision{outcome: messages.Outco
 // implement it. It is deterministic for a given environment and has no side effects.
 func decide(img *metadata.Image, cmd messages.Command, env environment) decision {
 	p := &plan{img: img, env: env}
+	p.run(cmd)
+	if len(p.records) > CommandRecordsMax {
+		p.fail(fmt.Errorf("%w: the request makes %d changes at once, at most %d are possible: split it", messages.ErrInvalidRequest, len(p.records), CommandRecordsMax))
+	}
+	if p.err != nil {
+		return rejectCommand(p.err)
+	}
+	return decision{records: p.records, outcome: messages.Outcome{Items: p.items}}
+}
+
+func (p *plan) run(cmd messages.Command) {
 	switch c := cmd.(type) {
 	case messages.CreateTopics:
 		p.createTopics(c)
@@ -88,18 +99,15 @@ func decide(img *metadata.Image, cmd messages.Command, env environment) decision
 		p.runIfMirroringEnabled(func() error { return p.applyACLSync(c) })
 	case messages.AlterScram:
 		p.alterScram(c)
+	case messages.StartHandback:
+		p.runIfMirroringEnabled(func() error { return p.startHandback(c) })
+	case messages.ChangeHandback:
+		p.fail(p.changeHandback(c))
 	case messages.ResealSecrets:
-		p.addRecords(img.Reseal(env.secrets)...)
+		p.addRecords(p.img.Reseal(p.env.secrets)...)
 	default:
-		return rejectCommand(invariant.Violated("controller got command %T", cmd))
+		p.fail(invariant.Violated("controller got command %T", cmd))
 	}
-	if len(p.records) > CommandRecordsMax {
-		p.fail(fmt.Errorf("%w: the request makes %d changes at once, at most %d are possible: split it", messages.ErrInvalidRequest, len(p.records), CommandRecordsMax))
-	}
-	if p.err != nil {
-		return rejectCommand(p.err)
-	}
-	return decision{records: p.records, outcome: messages.Outcome{Items: p.items}}
 }
 
 // plan accumulates the records and per-item results of one command.

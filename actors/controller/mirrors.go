@@ -59,6 +59,9 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 	if err != nil {
 		return err
 	}
+	if err := p.checkNoHandback(c.Name); err != nil {
+		return err
+	}
 	topics := p.img.TopicsOfMirror(c.Name)
 	for _, t := range topics {
 		if t.Desired != messages.DesiredStopped {
@@ -73,6 +76,9 @@ func (p *plan) deleteMirror(c messages.DeleteMirror) error {
 		}
 	}
 	p.releaseACLs(c.Name)
+	if p.img.Handback(c.Name) != nil {
+		p.addRecords(metadata.RemoveHandbackRecord(c.Name))
+	}
 	for _, key := range slices.Sorted(maps.Keys(m.Configs)) {
 		p.setConfig(messages.ResourceClusterMirror, c.Name, key, nil)
 	}
@@ -255,7 +261,7 @@ func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
 	case source.NumPartitions > 0 && len(t.Partitions) > int(source.NumPartitions):
 		return fmt.Errorf("%w: topic %s has %d partitions here and %d on the source", messages.ErrInvalidRequest, t.Name, len(t.Partitions), source.NumPartitions)
 	}
-	return nil
+	return checkNotInHandback(t)
 }
 
 // startTopic makes one topic active in the mirror, creating the topic if it does not exist.

@@ -228,6 +228,8 @@ func (p *plan) deleteTopics(c messages.DeleteTopics) {
 			item.Err = missing
 		case messages.IsInternalTopic(t.Name):
 			item.TopicID, item.Err = t.ID, fmt.Errorf("%w: internal topic %s cannot be deleted", messages.ErrInvalidRequest, t.Name)
+		case checkNotInHandback(t) != nil:
+			item.TopicID, item.Err = t.ID, checkNotInHandback(t)
 		default:
 			removed[t.ID] = true
 			item.Name, item.TopicID = t.Name, t.ID
@@ -284,6 +286,9 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 		return fmt.Errorf("%w: topic %s already has %d partitions, so %d is not an increase", messages.ErrInvalidPartitions, t.Name, len(t.Partitions), want.Count)
 	case want.Count > partitionsMax:
 		return fmt.Errorf("%w: %d, at most %d", messages.ErrInvalidPartitions, want.Count, partitionsMax)
+	}
+	if err := checkNotInHandback(t); err != nil {
+		return err
 	}
 	first := int32(len(t.Partitions))
 	factor := len(t.Partitions[0].Intended())

@@ -43,6 +43,11 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	facts := StartFacts{Force: grant.force, Unknown: LoopCheckFailure(err, grant.force)}
 	facts.Own = messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
+	if h := image.Handback(w.mirror); h != nil && t.Configs[config.MirrorStartForced] == config.StartedByHandback {
+		if p, ok := h.Partitions[w.tp]; ok && h.Phase == messages.HandbackFinished {
+			facts.HandedBackFrom = &p.CopyFrom
+		}
+	}
 	plan, err := w.planTruncation(ctx, facts)
 	if err == nil && plan.dataRecords > 0 {
 		_, err = source.SourceEpoch(ctx, w.mirror, w.tp) // before removing data, verify that the source topic has the same topic id

@@ -23,6 +23,9 @@ type StartFacts struct {
 	// Unknown is set if it could not be checked whether the source is itself mirroring the topic (a
 	// mirror loop), and gives the reason. Only partitions with an empty log may then start.
 	Unknown string
+	// HandedBackFrom is set if a handback has just copied the partition to the source, starting at
+	// this offset. The source has those records with another leader epoch and other producer IDs.
+	HandedBackFrom *int64 `json:",omitempty"`
 }
 
 // LoopCheckFailure interprets err, the result of checking whether the source is itself mirroring a
@@ -59,6 +62,9 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	if failback && lastMirrorEpoch != messages.NoEpoch {
 		limit = epochEndOffset(log, lastMirrorEpoch)
 	}
+	if facts.HandedBackFrom != nil {
+		limit = min(limit, *facts.HandedBackFrom)
+	}
 	prefix, err := w.manager.config.Source.CommonPrefix(ctx, w.mirror, w.tp, w.newSink(nil), limit)
 	if err != nil {
 		return truncationPlan{}, err
@@ -84,6 +90,8 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	switch {
 	case plan.onlyStopMarkers:
 		plan.why = messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "no data record is removed"}
+	case facts.HandedBackFrom != nil:
+		plan.why = messages.Removal{Reason: messages.RemovalHandback, Detail: "the records were handed back to the source and are mirrored from there"}
 	case failback:
 		plan.why = messages.Removal{Reason: messages.RemovalFailback, Detail: fmt.Sprintf("failback with last mirror epoch %d: %s", lastMirrorEpoch, lacks)}
 	case own == messages.NoEpoch:

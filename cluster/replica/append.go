@@ -29,6 +29,24 @@ func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persist
 	return info, err
 }
 
+// ConfirmFence returns nil once no further producer's record can reach the log. That requires this
+// node to be the leader and the topic to have the config mirror.write.fence. It waits for the append
+// in progress and invalidates earlier ones that timed out but may still be in the journal.
+func (r *Replica) ConfirmFence(ctx context.Context) error {
+	defer r.notifyWatchers()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := r.order.State()
+	if err := r.checkLeader(s); err != nil {
+		return err
+	}
+	if !r.fenced.Load() {
+		return fmt.Errorf("%s is not fenced: %w", r.tp, messages.ErrInvalidRequest)
+	}
+	_, err := r.proposeLocked(ctx, journal.Operation{Kind: journal.OpClaim, Epoch: s.Epoch, Node: r.node})
+	return err
+}
+
 // retryAtLogEndLocked retries an append with new offsets if the log end has moved. That happens
 // when an earlier append timed out but the journal still delivered it.
 func (r *Replica) retryAtLogEndLocked(try func() (persistence.AppendInfo, error)) (info persistence.AppendInfo, err error) {
@@ -54,6 +72,9 @@ func (r *Replica) appendClientLocked(ctx context.Context, batches []byte, opts p
 	}
 	if r.gate.Load() != gateAdmit || s.Mode != messages.ModeWritable {
 		return persistence.AppendInfo{}, fmt.Errorf("append to %s, which is read-only (%s): %w", r.tp, s.Mode, messages.ErrReadOnlyTopic)
+	}
+	if r.fenced.Load() {
+		return persistence.AppendInfo{}, fmt.Errorf("append to %s, which is fenced: %w", r.tp, messages.ErrReadOnlyTopic)
 	}
 	if err := r.checkEpochMonotonic(s); err != nil {
 		return persistence.AppendInfo{}, err

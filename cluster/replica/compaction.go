@@ -62,7 +62,7 @@ func (s *topicSettings) setCompaction(topic string, v config.Values, node map[st
 // until f returns false.
 func (rs *Replicas) Compacted(f func(*Replica, CompactionSettings) bool) {
 	for _, t := range rs.allTopics() {
-		if !t.settings.compacts || t.settings.pending {
+		if !t.settings.compacts || t.settings.pending || t.settings.handback {
 			continue
 		}
 		for _, r := range t.replicas {
@@ -85,10 +85,10 @@ func (r *Replica) Compact(ctx context.Context, p persistence.CompactionPolicy) (
 	}
 	p.HighWatermark = r.end.Load()
 	p.Durable = r.quarantineUncompacted
+	if !r.InSync() {
+		return persistence.Compaction{}, nil
+	}
 	if s, ok := r.order.(*replicatedOrderer); ok {
-		if !s.canCompact() {
-			return persistence.Compaction{}, nil
-		}
 		p.Durable = func(offset int64) error {
 			return errors.Join(s.checkpointThrough(offset), r.quarantineUncompacted(offset))
 		}
@@ -130,7 +130,13 @@ func (r *Replica) SuspendCleanup() (resume func()) {
 	return func() { r.suspensions.Add(-1) }
 }
 
-func (o *replicatedOrderer) canCompact() bool {
+// InSync reports whether the log holds only committed records and lacks none below its end. The
+// replica need not be the leader.
+func (r *Replica) InSync() bool {
+	o, replicated := r.order.(*replicatedOrderer)
+	if !replicated {
+		return true
+	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.status == inSync && o.origin != originSingleNode && !o.closed && o.local.failed == nil

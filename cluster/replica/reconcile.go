@@ -174,13 +174,9 @@ func (rs *Replicas) publishTopics(next map[string]*topicReplicas, tasks []*recon
 	defer rs.mu.Unlock()
 	for _, k := range tasks {
 		if r := k.next.replicas[k.p]; k.fresh && r != nil {
-			g := gateFor(r, rs.latest.Topic(k.topic.Name))
-			// forceGate blocks client writes if the latest metadata requires it. Calling it under
-			// rs.mu is safe, because a newly opened replica has no watcher callbacks to run.
-			r.forceGate(g.close)
-			if g.admit {
-				r.SetAdmit(true)
-			}
+			// Block client writes if the latest metadata requires it. Doing so under rs.mu is safe,
+			// because a newly opened replica has no watcher callbacks to run.
+			gateFor(r, rs.latest.Topic(k.topic.Name)).apply()
 		}
 	}
 	for name, n := range next {

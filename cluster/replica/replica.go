@@ -47,6 +47,9 @@ type Replica struct {
 	leadership atomic.Uint64 // counts gains and losses of leadership, so it is odd while leading; written under pubMu
 
 	gate atomic.Uint32
+	// fenced is set while the topic has the config mirror.write.fence. The replica then rejects
+	// producers' records but still accepts transaction markers.
+	fenced atomic.Bool
 	// retained is the log end offset at the last retention check, or when the replica was opened. A
 	// log that has not grown since is checked less often.
 	retained atomic.Int64

@@ -12,6 +12,7 @@ import (
 
 	"kagami/cluster"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -285,10 +286,7 @@ func (rs *Replicas) allTopics() []*topicReplicas {
 // client writes as soon as it returns.
 func (rs *Replicas) Apply(d metadata.Delta) {
 	for _, g := range rs.gateChanges(d.New, d.Topics) {
-		g.r.forceGate(g.close)
-		if g.admit {
-			g.r.SetAdmit(true)
-		}
+		g.apply()
 	}
 	rs.work.Lock()
 	defer rs.work.Unlock()
@@ -315,6 +313,15 @@ func (rs *Replicas) wakeLocked() {
 type gateChange struct {
 	r            *Replica
 	close, admit bool
+	fence        bool // see Replica.fenced
+}
+
+func (g gateChange) apply() {
+	g.r.forceGate(g.close)
+	g.r.fenced.Store(g.fence)
+	if g.admit {
+		g.r.SetAdmit(true)
+	}
 }
 
 func (rs *Replicas) gateChanges(img *metadata.Image, topics map[string]struct{}) []gateChange {
@@ -346,6 +353,7 @@ func gateFor(r *Replica, t *metadata.Topic) gateChange {
 		r:     r,
 		close: t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused,
 		admit: t.Desired == messages.DesiredNone,
+		fence: t.Configs[config.MirrorWriteFence] != "",
 	}
 }
 

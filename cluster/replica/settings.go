@@ -18,10 +18,11 @@ type topicSettings struct {
 	compacts        bool  // true if cleanup.policy includes "compact"
 	compaction      CompactionSettings
 	pending         bool // the source's settings are not copied yet, so retention and compaction are suspended
+	handback        bool // the topic is being copied to another cluster, which also suspends them
 }
 
 func (s topicSettings) hasRetentionLimit() bool {
-	return !s.pending && s.deletes && (s.retentionMillis >= 0 || s.retentionBytes >= 0)
+	return !s.pending && !s.handback && s.deletes && (s.retentionMillis >= 0 || s.retentionBytes >= 0)
 }
 
 // mayExpire reports whether retention could delete anything from a log of this size.
@@ -48,6 +49,7 @@ func settingsOf(t *metadata.Topic, node map[string]string, flushAlways bool) top
 		deletes:         slices.Contains(v.List(config.CleanupPolicy), "delete"),
 		retentionMillis: v.Int64(config.RetentionMs),
 		pending:         v.Bool(config.MirrorConfigsPending),
+		handback:        t.Configs[config.MirrorHandback] != "",
 		retentionBytes:  v.Int64(config.RetentionBytes),
 	}
 	s.setCompaction(t.Name, v, node)

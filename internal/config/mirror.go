@@ -24,6 +24,8 @@ const (
 	// mirror can reject a different cluster at the same address. The controller clears it when a
 	// connection setting changes.
 	MirrorSourceClusterID = "mirror.source.cluster.id"
+	// MirrorHandbackConfig holds the settings of a running handback, including its credentials.
+	MirrorHandbackConfig = "mirror.handback.config"
 )
 
 // InitialMirrors is a cluster-wide node config that `kagami server --mirror-from` maintains.
@@ -64,7 +66,7 @@ func ControlsCleanup(topicConfig string) bool {
 func ReconnectNeeded(key string) bool {
 	switch key {
 	case MirrorTopicsInclude, MirrorTopicsExclude, MirrorGroupsInclude, MirrorGroupsExclude, MirrorACLInclude, MirrorSourceClusterID,
-		MirrorLogStartFollow, MirrorGroupsSyncInterval, MirrorTopicsHistory:
+		MirrorLogStartFollow, MirrorGroupsSyncInterval, MirrorTopicsHistory, MirrorHandbackConfig:
 		return false
 	}
 	return true
@@ -155,6 +157,7 @@ func mirrorFilterDefs() []Def {
 			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas, message.timestamp.before.max.ms, message.timestamp.after.max.ms and mirror.* configs are never copied."},
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
+		{Name: MirrorHandbackConfig, Type: TypePassword, Change: ChangeNever, Internal: true, Doc: "Settings of the running handback."},
 		{Name: MirrorSourceClusterID, Type: TypeString, Change: ChangeNever,
 			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. It is cleared when a connection setting changes."},
 	}

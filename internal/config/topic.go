@@ -21,6 +21,10 @@ const (
 	// whether that request used --force.
 	MirrorStartPrincipal = "mirror.start.principal"
 	MirrorStartForced    = "mirror.start.forced"
+	// StartedByHandback is the value of MirrorStartForced if a finished handback started the topic.
+	StartedByHandback = "handback"
+	// MirrorHandback names the mirror whose running handback includes the topic.
+	MirrorHandback = "mirror.handback"
 	// MirrorLastEpochs stores the leader epoch of each partition's last mirrored batch (a
 	// messages.Epochs), so that a failback can use it after the mirror is deleted or the topic
 	// starts mirroring again.
@@ -172,6 +176,7 @@ func topicMirrorDefs() []Def {
 			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on the source. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
 		{Name: MirrorStartPrincipal, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Principal of the latest start request."},
 		{Name: MirrorStartForced, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set if the latest start request was forced."},
+		{Name: MirrorHandback, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Mirror whose running handback includes the topic."},
 		{Name: MirrorLastEpochs, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Last mirror epoch of each partition."},
 		{Name: MirrorCopiedConfigs, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Keys of this topic that were copied from the source."},

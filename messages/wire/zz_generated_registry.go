@@ -109,6 +109,8 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrControllerClaimRecord()
 	case 12:
 		return NewPtrFeatureLevelRecord()
+	case 204:
+		return NewPtrHandbackRecord()
 	case 5:
 		return NewPtrPartitionChangeRecord()
 	case 3:
@@ -197,6 +199,7 @@ func allMessages() map[string]codec {
 		"ConfigRecord":                               NewPtrConfigRecord(),
 		"ControllerClaimRecord":                      NewPtrControllerClaimRecord(),
 		"FeatureLevelRecord":                         NewPtrFeatureLevelRecord(),
+		"HandbackRecord":                             NewPtrHandbackRecord(),
 		"PartitionChangeRecord":                      NewPtrPartitionChangeRecord(),
 		"PartitionRecord":                            NewPtrPartitionRecord(),
 		"ProducerIdsRecord":                          NewPtrProducerIdsRecord(),
@@ -231,6 +234,8 @@ func metadataRecordName(key int16) string {
 		return "ControllerClaimRecord"
 	case 12:
 		return "FeatureLevelRecord"
+	case 204:
+		return "HandbackRecord"
 	case 5:
 		return "PartitionChangeRecord"
 	case 3:

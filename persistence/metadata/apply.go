@@ -91,6 +91,8 @@ func (b *builder) apply(offset int64, r Record) error {
 		b.setScram(r)
 	case *wire.RemoveUserScramCredentialRecord:
 		return b.removeScram(r)
+	case *wire.HandbackRecord:
+		return b.setHandback(r)
 	case *wire.ProducerIdsRecord:
 		b.img.nextProducerID = r.NextProducerID
 	case *wire.ClusterRecord:

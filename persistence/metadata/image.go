@@ -25,6 +25,7 @@ type Image struct {
 	byID         map[messages.TopicID]*Topic
 	sorted       []*Topic // all topics, sorted by name
 	mirrors      []*Mirror
+	handbacks    map[string]*Handback // by mirror name
 
 	// brokers holds the dynamic broker configs by decimal node ID. The key "" holds the
 	// cluster-wide defaults.
@@ -252,6 +253,8 @@ type Delta struct {
 	Controller bool
 	Features   bool
 	ACLs       bool
+	// Handbacks is true if a handback or one of its partitions changed.
+	Handbacks bool
 	// Secrets is true if a secret, such as a password, was set or removed. Rekeyed is true if a
 	// secret is now encrypted with a different key. The store then deletes the files that contain the
 	// secret's older copies.

@@ -55,6 +55,7 @@ func (i *Image) emitRecords(add func(Record)) {
 		}
 	}
 	i.emitSecurityRecords(add)
+	i.emitHandbackRecords(add)
 }
 
 func (i *Image) emitMirrorAndBrokerRecords(add func(Record)) {

@@ -1,0 +1,182 @@
+package controller
+
+import (
+	"fmt"
+	"slices"
+
+	"kagami/fsm/handback"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// startHandback stores a new handback and marks its topics with the config mirror.handback.
+func (p *plan) startHandback(c messages.StartHandback) error {
+	h := c.Handback
+	if _, err := p.findMirror(h.Mirror); err != nil {
+		return err
+	}
+	if err := p.checkNoHandback(h.Mirror); err != nil {
+		return err
+	}
+	for _, planned := range h.Topics {
+		t := p.img.Topic(planned.Name)
+		if t == nil || len(t.Partitions) != int(planned.Partitions) {
+			return fmt.Errorf("%w: topic %s has changed since the handback was planned; start it again", messages.ErrInvalidRequest, planned.Name)
+		}
+		if err := CheckHandbackTopic(t); err != nil {
+			return err
+		}
+		p.updateTopicConfig(t.Name, config.MirrorHandback, h.Mirror)
+	}
+	h.Phase = messages.HandbackPreparing
+	p.setConfig(messages.ResourceClusterMirror, h.Mirror, config.MirrorHandbackConfig, &c.Config)
+	p.addRecords(metadata.HandbackRecord(handback.Start, h))
+	for _, part := range c.Partitions {
+		part.State = messages.PartitionPlanned
+		p.addRecords(metadata.HandbackPartitionRecord(h.Mirror, handback.Start, part))
+	}
+	return nil
+}
+
+// CheckHandbackTopic returns an error unless t is a writable topic that a new handback may include.
+func CheckHandbackTopic(t *metadata.Topic) error {
+	switch {
+	case t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused:
+		return fmt.Errorf("%w: topic %s is still being mirrored; fail over first, or leave it out with --topics", messages.ErrInvalidRequest, t.Name)
+	case t.Configs[config.MirrorWriteFence] != "":
+		return fmt.Errorf("%w: topic %s has moved to another cluster (%s); leave it out with --topics, or delete its config %s",
+			messages.ErrInvalidRequest, t.Name, t.Configs[config.MirrorWriteFence], config.MirrorWriteFence)
+	}
+	return checkNotInHandback(t)
+}
+
+// checkNotInHandback returns an error if t is being handed back. Deleting, growing or mirroring the
+// topic would then leave the target with a wrong copy.
+func checkNotInHandback(t *metadata.Topic) error {
+	if mirror := t.Configs[config.MirrorHandback]; mirror != "" {
+		return fmt.Errorf("%w: topic %s is part of the handback of mirror %s; finish or abort that first", messages.ErrInvalidRequest, t.Name, mirror)
+	}
+	return nil
+}
+
+func (p *plan) checkNoHandback(mirror string) error {
+	if h := p.img.Handback(mirror); h != nil && !h.Phase.Ended() {
+		return fmt.Errorf("%w: mirror %s has a handback in phase %s; finish or abort that first", messages.ErrInvalidRequest, mirror, h.Phase)
+	}
+	return nil
+}
+
+// changeHandback updates a running handback.
+func (p *plan) changeHandback(c messages.ChangeHandback) error {
+	stored := p.img.Handback(c.Mirror)
+	if stored == nil || stored.ID != c.ID || stored.Phase.Ended() {
+		return fmt.Errorf("%w: mirror %s has no running handback with ID %s", messages.ErrResourceNotFound, c.Mirror, c.ID)
+	}
+	for _, change := range c.Partitions {
+		var err error
+		if now := stored.Partitions[change.To.TopicPartition()].State; now != change.From {
+			err = fmt.Errorf("%w: the partition is %s, not %s", messages.ErrInvalidRequest, now, change.From)
+		} else {
+			p.addRecords(metadata.HandbackPartitionRecord(c.Mirror, change.Event, change.To))
+		}
+		p.addResult(change.To.TopicPartition().String(), err)
+	}
+	if c.Event == "" && c.Topics == nil && c.ThrottleBytes == nil {
+		return nil
+	}
+	h := stored.Handback
+	h.Notes = slices.Concat(h.Notes, c.Notes)
+	if c.Topics != nil {
+		h.Topics = c.Topics
+	}
+	if c.ThrottleBytes != nil {
+		h.ThrottleBytes = *c.ThrottleBytes
+	}
+	if c.Event != "" {
+		var err error
+		if h.Phase, err = handback.NewJob(h.Phase).Propose(c.Event); err != nil {
+			return fmt.Errorf("%w: handback of mirror %s: %w", messages.ErrInvalidRequest, c.Mirror, err)
+		}
+		h.Released = h.Released || h.Phase == messages.HandbackReleasing
+		h.Abandoned = c.Event == handback.Abandon
+		if err := p.enterHandbackPhase(h, c); err != nil {
+			return err
+		}
+	}
+	p.addRecords(metadata.HandbackRecord(c.Event, h))
+	return nil
+}
+
+// enterHandbackPhase makes the changes to this cluster's topics that the new phase of h requires.
+// They are committed together with the phase, so that the two clusters are never both writable, and
+// so that an abort makes the topics writable again even if the target is unreachable.
+func (p *plan) enterHandbackPhase(h messages.Handback, c messages.ChangeHandback) error {
+	fence := "handback to cluster " + h.TargetClusterID
+	aborts := c.Event == handback.Abort || c.Event == handback.Abandon
+	for _, t := range h.Topics {
+		switch {
+		case c.Event == handback.Fence:
+			p.updateTopicConfig(t.Name, config.MirrorWriteFence, fence)
+		case aborts && !h.Released && p.img.Topic(t.Name).Configs[config.MirrorWriteFence] == fence:
+			p.updateTopicConfig(t.Name, config.MirrorWriteFence, "")
+		}
+		if h.Phase.Ended() {
+			p.updateTopicConfig(t.Name, config.MirrorHandback, "")
+		}
+	}
+	if h.Phase.Ended() {
+		p.setConfig(messages.ResourceClusterMirror, h.Mirror, config.MirrorHandbackConfig, nil)
+	}
+	if h.Phase == messages.HandbackFinished {
+		return p.mirrorBack(h, c.LastEpochs)
+	}
+	return nil
+}
+
+// mirrorBack starts mirroring the topics of a finished handback from its target.
+func (p *plan) mirrorBack(h messages.Handback, lastEpochs map[string]messages.Epochs) error {
+	m, err := p.findMirror(h.Mirror)
+	if err != nil {
+		return err
+	}
+	patterns := messages.EffectiveTopicPatterns(m.Configs)
+	selector, err := patterns.Compile()
+	if err != nil {
+		return err
+	}
+	desired := desiredStates{plan: p, mirror: h.Mirror}
+	var names []string
+	for _, t := range h.Topics {
+		// The mirror would stop an excluded topic at once, which would make it writable on both clusters.
+		if !t.MirrorBack || selector.Exclude.Match(t.Name) {
+			continue
+		}
+		names = append(names, t.Name)
+		p.updateTopicConfig(t.Name, config.MirrorConfigsPending, "true")
+		p.updateTopicConfig(t.Name, config.MirrorStartForced, config.StartedByHandback)
+		p.updateTopicConfig(t.Name, config.MirrorStartPrincipal, h.Principal)
+		p.storeLastMirrorEpochs(t.Name, lastEpochs)
+		desired.set(t.Name, messages.DesiredActive)
+	}
+	include := p.patternsToResume(h.Mirror, patterns, names)
+	_, err = p.editPatterns(m, patterns.Start(include, nil), include)
+	return err
+}
+
+// patternsToResume returns the include patterns that make the mirror discover new source topics
+// again after the named topics have been handed back. It returns none if another topic of the mirror
+// stays stopped.
+func (p *plan) patternsToResume(mirror string, patterns messages.TopicPatterns, names []string) []string {
+	staysStopped := func(t *metadata.Topic) bool {
+		return t.Desired == messages.DesiredStopped && !slices.Contains(names, t.Name)
+	}
+	switch {
+	case len(names) == 0 || slices.ContainsFunc(p.img.TopicsOfMirror(mirror), staysStopped):
+		return nil
+	case len(patterns.Include) > 0:
+		return patterns.Include
+	default:
+		return patterns.Stopped() // the failover moved all include patterns to the exclude list
+	}
+}

@@ -1,0 +1,287 @@
+package messages
+
+import "fmt"
+
+// A handback copies topics from this cluster into an unmodified Apache Kafka cluster, the target,
+// with unchanged offsets. Kagami registers there as a temporary broker, the guest, and leads the
+// partitions until the target's own brokers, the hosts, have replicated them. See
+// docs/design/handback.md.
+//
+// The types in this file are stored in the metadata log and sent to clients as JSON.
+
+// HandbackPhase is the state of a whole handback.
+type HandbackPhase string
+
+// The phases of a handback, in the order of a successful run.
+const (
+	// HandbackPreparing creates and locks the target's topics and assigns them to the guest.
+	HandbackPreparing HandbackPhase = "PREPARING"
+	// HandbackCopying keeps the target up to date while applications write to this cluster.
+	HandbackCopying HandbackPhase = "COPYING"
+	// HandbackVerifying compares the copy with this cluster, after a request to finish.
+	HandbackVerifying HandbackPhase = "VERIFYING"
+	// HandbackDraining rejects writes on both clusters while the last records and the group offsets
+	// are copied.
+	HandbackDraining HandbackPhase = "DRAINING"
+	// HandbackReleasing restores the target's settings, which makes its topics writable.
+	HandbackReleasing HandbackPhase = "RELEASING"
+	HandbackFinished  HandbackPhase = "FINISHED"
+	// HandbackAborting returns the partitions to the hosts without completing the copy.
+	HandbackAborting HandbackPhase = "ABORTING"
+	HandbackAborted  HandbackPhase = "ABORTED"
+)
+
+// Ended reports whether no work is left in this phase.
+func (p HandbackPhase) Ended() bool { return p == HandbackFinished || p == HandbackAborted }
+
+// HandbackState is the state of one partition in a handback. It names the work in progress.
+type HandbackState string
+
+// The states of a partition, in the order of a successful run.
+const (
+	// PartitionPlanned waits until the target's topics are locked.
+	PartitionPlanned HandbackState = "PLANNED"
+	// PartitionSavingTail copies the records that only the target has into the quarantine.
+	PartitionSavingTail HandbackState = "SAVING_TAIL"
+	// PartitionJoining makes the guest the leader and the only member of the ISR.
+	PartitionJoining HandbackState = "JOINING"
+	// PartitionCopying lets the hosts truncate their logs and fetch from the guest.
+	PartitionCopying HandbackState = "COPYING"
+	// PartitionDraining waits until the hosts have reached the final offset, and verifies the copy.
+	PartitionDraining HandbackState = "DRAINING"
+	// PartitionHandingOver restores the assignment and adds the hosts to the ISR.
+	PartitionHandingOver HandbackState = "HANDING_OVER"
+	PartitionHandedOver  HandbackState = "HANDED_OVER"
+	// PartitionFailed cannot continue. The handback must be aborted.
+	PartitionFailed HandbackState = "FAILED"
+	// PartitionAborting returns the partition to the hosts with the records that they have.
+	PartitionAborting HandbackState = "ABORTING"
+	PartitionAborted  HandbackState = "ABORTED"
+)
+
+// Ended reports whether the partition no longer needs the guest.
+func (s HandbackState) Ended() bool { return s == PartitionHandedOver || s == PartitionAborted }
+
+// HandbackEvent names a transition of a handback or of one of its partitions. Package fsm/handback
+// defines the events.
+type HandbackEvent string
+
+// Handback is the stored state of a mirror's latest handback, without its partitions. It contains
+// no secrets.
+type Handback struct {
+	Mirror    string        `json:"mirror"`
+	ID        string        `json:"id"`
+	Phase     HandbackPhase `json:"phase"` // empty in a plan
+	Principal string        `json:"principal"`
+
+	Target          string   `json:"target"` // bootstrap servers
+	TargetClusterID string   `json:"targetClusterId"`
+	Controllers     []string `json:"controllers"` // host:port of the target's controller listeners
+	Guest           Guest    `json:"guest"`
+
+	ThrottleBytes int64           `json:"throttleBytes"` // bytes per second to all hosts together; 0 means unlimited
+	CopyACLs      bool            `json:"copyAcls"`
+	Topics        []HandbackTopic `json:"topics"` // sorted by name
+
+	// Released is set once the target may accept writes. From then on the topics stay fenced on this
+	// cluster, even after an abort.
+	Released bool `json:"released"`
+	// Abandoned is set if a forced abort ended the handback without cleaning up the target.
+	Abandoned bool `json:"abandoned"`
+	// Notes lists what the operator should know about the result.
+	Notes []string `json:"notes"`
+}
+
+// Guest describes the temporary broker that Kagami registers with the target.
+type Guest struct {
+	BrokerID  int32  `json:"brokerId"`
+	Rack      string `json:"rack"`      // the rack of one of the hosts, or empty
+	Listener  string `json:"listener"`  // name of the target's inter-broker listener
+	Protocol  string `json:"protocol"`  // its security protocol, such as SASL_SSL
+	Mechanism string `json:"mechanism"` // its SASL mechanism, or empty
+}
+
+// HandbackTopic holds what a handback must remember about one topic of the target.
+type HandbackTopic struct {
+	Name       string  `json:"name"`
+	Partitions int32   `json:"partitions"`
+	TargetID   TopicID `json:"targetId"` // zero until the target has the topic
+	// Create is set if a handback creates the topic, with ReplicationFactor and Configs.
+	Create            bool              `json:"create"`
+	ReplicationFactor int16             `json:"replicationFactor"`
+	Configs           map[string]string `json:"configs,omitempty"`
+	// Restore holds the original values of the configs in [HandbackLock]. A nil value means that
+	// the topic had no override.
+	Restore      map[string]*string `json:"restore"`
+	MinISR       int                `json:"minIsr"`       // the effective min.insync.replicas, before the lock
+	SegmentBytes int                `json:"segmentBytes"` // the effective segment.bytes
+	Compacted    bool               `json:"compacted"`    // on either cluster
+	// MirrorBack is set if this cluster mirrors the topic from the target afterwards. That requires
+	// the target to be the mirror's source and the topic to have the same ID on both clusters.
+	MirrorBack bool `json:"mirrorBack"`
+}
+
+// HandbackWriteLock is the topic config that [HandbackLock] sets to 0 to reject all writes.
+// Replication ignores it.
+const HandbackWriteLock = "max.message.bytes"
+
+// HandbackLock returns the configs that a target's topic has during a handback. Besides rejecting
+// writes, they keep the controller from electing a host that has only part of the copy, either
+// uncleanly or as an eligible leader replica (KIP-966).
+func HandbackLock() map[string]string {
+	return map[string]string{HandbackWriteLock: "0", "min.insync.replicas": "1", "unclean.leader.election.enable": "false"}
+}
+
+// HandbackPartition is the stored state of one partition in a handback.
+type HandbackPartition struct {
+	Topic     string        `json:"topic"`
+	Partition int32         `json:"partition"`
+	State     HandbackState `json:"state"`    // empty in a plan
+	Replicas  []int32       `json:"replicas"` // the original assignment; nil until the target has the partition
+	Divergence
+
+	// Epoch is the leader epoch in every batch that the guest serves. It is NoEpoch until the hosts
+	// may truncate.
+	Epoch int32 `json:"epoch"`
+	// Reader is the node whose replica serves the offsets from which compaction may have removed
+	// tombstones. Replicas compact independently, so that range must not be mixed from several.
+	Reader NodeID `json:"reader"`
+	// End is the log end offset of the target after the handback. It is NoOffset until writes are
+	// fenced or an abort has ended.
+	End   int64  `json:"end"`
+	Error string `json:"error,omitempty"` // why the partition failed
+}
+
+// Divergence says how a partition's log on the target differs from the local one.
+type Divergence struct {
+	TargetStart int64 `json:"targetStart"` // the target's log start offset before the handback
+	TargetEnd   int64 `json:"targetEnd"`   // the target's log end offset before the handback
+	// SaveFrom is the start of the target's records that this cluster lacks. The offsets from there
+	// to TargetEnd are quarantined.
+	SaveFrom int64 `json:"saveFrom"`
+	// CopyFrom is the offset to which the target is truncated and from which it receives the local
+	// records. It is 0 if the whole log is copied.
+	CopyFrom int64 `json:"copyFrom"`
+	// RemapFrom is the first offset whose producer ID the target did not issue. From there on, the
+	// guest moves producer IDs to a range that Kafka never allocates.
+	RemapFrom int64 `json:"remapFrom"`
+}
+
+// TopicPartition returns the topic name and partition number.
+func (p HandbackPartition) TopicPartition() TopicPartition {
+	return TopicPartition{Topic: p.Topic, Partition: p.Partition}
+}
+
+// Touched reports whether the hosts may have changed their logs.
+func (p HandbackPartition) Touched() bool { return p.Epoch != NoEpoch }
+
+// Holds describes the records that the target has after the handback has ended.
+func (p HandbackPartition) Holds() string {
+	switch {
+	case !p.Touched():
+		return "its original records, unchanged"
+	case p.End == NoOffset:
+		return fmt.Sprintf("an unknown part of the copy from offset %d", p.CopyFrom)
+	case p.CopyFrom == 0:
+		return fmt.Sprintf("Kagami's records below offset %d", p.End)
+	case p.End <= p.CopyFrom:
+		return fmt.Sprintf("its original records below offset %d", p.End)
+	default:
+		return fmt.Sprintf("its original records below offset %d, then Kagami's below offset %d", p.CopyFrom, p.End)
+	}
+}
+
+// HandbackAction selects what a [HandbackRequest] does.
+type HandbackAction string
+
+// The actions of `kagami handback`. Start, finish and abort return as soon as the request is stored.
+const (
+	HandbackPlan   HandbackAction = "plan"
+	HandbackStart  HandbackAction = "start"
+	HandbackStatus HandbackAction = "status"
+	HandbackFinish HandbackAction = "finish"
+	HandbackAbort  HandbackAction = "abort"
+	// HandbackThrottle changes the throttle of a running handback.
+	HandbackThrottle HandbackAction = "throttle"
+)
+
+// HandbackRequest is an operator's request. Config contains secrets and must not be logged.
+type HandbackRequest struct {
+	Action HandbackAction `json:"action"`
+	Mirror string         `json:"mirror"`
+
+	// Topics holds regular expressions that select local topics. If it is empty, the mirror's topics
+	// are selected. This field and the next five apply to plan and start.
+	Topics []string `json:"topics,omitempty"`
+	// Config holds the settings for reaching the target and for the guest's listener, which
+	// docs/how-to/hand-back.md lists.
+	Config            map[string]string `json:"config,omitempty"`
+	ThrottleBytes     int64             `json:"throttleBytes,omitempty"`     // per second; 0 means unlimited
+	ReplicationFactor int16             `json:"replicationFactor,omitempty"` // of new topics; 0 chooses one
+	CopyACLs          bool              `json:"copyAcls,omitempty"`
+	AcceptRisks       bool              `json:"acceptRisks,omitempty"` // start although the plan lists risks
+
+	// Force makes an abort end the handback at once, without cleaning up the target.
+	Force bool `json:"force,omitempty"`
+}
+
+// HandbackReport is the response to every [HandbackRequest].
+type HandbackReport struct {
+	Handback
+	Partitions []HandbackProgress `json:"partitions"` // sorted by topic and partition
+	// Refusals are reasons why the handback cannot start. Risks prevent a start unless they are
+	// accepted. Only plan and start set them. A start that they prevent leaves Phase empty.
+	Refusals []string `json:"refusals,omitempty"`
+	Risks    []string `json:"risks,omitempty"`
+	// Node runs the guest, which listens on GuestAddress. Node is NoNode if no node does.
+	Node         NodeID `json:"node"`
+	GuestAddress string `json:"guestAddress,omitempty"`
+	// Problem says what a running handback is waiting for, apart from its partitions. It is empty if
+	// nothing is wrong.
+	Problem string `json:"problem,omitempty"`
+}
+
+// HandbackProgress is a partition's stored state with its current offsets.
+type HandbackProgress struct {
+	HandbackPartition
+	LocalStart int64 `json:"localStart"` // this cluster's log start offset, or NoOffset if unknown
+	LocalEnd   int64 `json:"localEnd"`   // this cluster's log end offset, or NoOffset if unknown
+	// Copied is the offset that all hosts have reached. It is NoOffset unless every host is
+	// fetching the copy.
+	Copied int64 `json:"copied"`
+	// Waiting says what the partition is waiting for, or is empty.
+	Waiting string `json:"waiting,omitempty"`
+}
+
+// StartHandback stores a new handback in phase PREPARING. It replaces the mirror's previous
+// handback, which must have ended.
+type StartHandback struct {
+	Handback   Handback
+	Partitions []HandbackPartition
+	Config     string // the settings for reaching the target; stored like a password
+}
+
+// ChangeHandback updates the running handback with the given ID. All fields but Mirror and ID are
+// optional.
+type ChangeHandback struct {
+	Mirror, ID    string
+	Event         HandbackEvent   // changes the phase
+	Topics        []HandbackTopic // replaces the stored topics
+	ThrottleBytes *int64
+	Notes         []string // added to the stored notes
+	// Partitions are stored independently of each other. The outcome has one item for each.
+	Partitions []HandbackChange
+	// LastEpochs is [StartMirrorTopics.LastEpochs] for the topics that are mirrored again when
+	// Event finishes the handback.
+	LastEpochs map[string]Epochs
+}
+
+// HandbackChange replaces a partition's stored state with To, provided that its state is still From.
+type HandbackChange struct {
+	From  HandbackState
+	Event HandbackEvent
+	To    HandbackPartition
+}
+
+func (StartHandback) command()  {}
+func (ChangeHandback) command() {}
