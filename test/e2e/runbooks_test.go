@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -17,6 +18,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
@@ -42,11 +44,13 @@ func readSteps(t *testing.T, page string, headings ...string) (steps []step) {
 		section, _, _ = strings.Cut(section, "\n## ")
 		text += section
 	}
-	for _, block := range regexp.MustCompile("(?s)```(sh|text)\n(.*?)```").FindAllStringSubmatch(text, -1) {
-		if block[1] == "sh" {
-			steps = append(steps, step{commands: block[2]})
+	for _, block := range regexp.MustCompile("(?s)( *)```(sh|text)(\n.*?)```").FindAllStringSubmatch(text, -1) {
+		// Remove the indentation of a list item, as Markdown does. Here-documents depend on that.
+		code := strings.ReplaceAll(block[3], "\n"+block[1], "\n")[1:]
+		if block[2] == "sh" {
+			steps = append(steps, step{commands: code})
 		} else {
-			steps[len(steps)-1].output = block[2]
+			steps[len(steps)-1].output = code
 		}
 	}
 	require.NotEmpty(t, steps)
@@ -189,14 +193,85 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 	shell{
 		replace: []string{"a:9092", a.Bootstrap(), "b:9094", fix.bootstrap()},
 		programs: map[string]func([]string) (string, error){
-			"lose-a":    func([]string) (string, error) { return "", a.Kill9() },
-			"restore-a": func([]string) (string, error) { return "", a.Start(fix.ctx) },
-			"kafka-consumer-groups.sh": func(args []string) (string, error) {
-				res, err := JavaTool(fix.ctx, kafka.ConsumerGroups, args...)
-				return res.Stdout, err
-			},
+			"lose-a":                   func([]string) (string, error) { return "", a.Kill9() },
+			"restore-a":                func([]string) (string, error) { return "", a.Start(fix.ctx) },
+			"kafka-consumer-groups.sh": fix.consumerGroupsTool,
 		},
 	}.run(fix, steps)
+}
+
+func (fix *fixture) consumerGroupsTool(args []string) (string, error) {
+	res, err := JavaTool(fix.ctx, kafka.ConsumerGroups, args...)
+	return res.Stdout, err
+}
+
+// The records' values are numbers: 1 to 100 are mirrored before the failover, 101 to 105 remain on A,
+// and 201 to 400 are written on B. The group orders-app stops with lag, and orders-audit without.
+func TestMirrorMakerFailbackRunbookRunsAsWritten(t *testing.T) {
+	t.Parallel()
+	const page = "how-to/failback-with-mirrormaker.md"
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
+	fix.createTopic("orders", 3, 1)
+	steps := append(mirrorOrders(""), step{commands: `
+		function connect-mirror-maker.sh { exec java -XX:TieredStopAtLevel=1 $MIRRORMAKER "$@"; }
+		numbers() { cut -d ' ' -f 3 "$@" | sort -n; }
+		until kagami verify -b b:9094 --mirror dr; do sleep 0.2; done
+		kagami failover -b b:9094 --mirror dr
+		seq 101 105 | kagami topic produce orders -b a:9092
+		abort-transaction
+		seq 201 300 | sed 's/.*/&:&/' | kagami topic produce orders -b b:9094 --key-separator :
+		kagami topic consume orders -b b:9094 --group orders-audit > /dev/null`,
+	})
+	steps = append(steps, readSteps(t, page, "Prepare A", "Copy the records")...)
+	steps = append(steps, step{`
+		echo "Saved:" $(grep -o '"value":"[0-9]*"' unmirrored.jsonl | tr -dc '0-9\n' | sort -n) .
+		kagami topic consume orders -b b:9094 --group orders-app --count 120 > /dev/null
+		seq 301 400 | sed 's/.*/&:&/' | kagami topic produce orders -b b:9094 --key-separator :
+		kagami topic consume orders -b b:9094 --group orders-audit > /dev/null`, "Saved: 101 102 103 104 105 .",
+	})
+	move := readSteps(t, page, "Move the applications")
+	move[0].output = "A has all 300 records of B, and 0 more."
+	steps = append(steps, move[0], step{commands: `
+		lags() { kafka-consumer-groups.sh --bootstrap-server a:9092 --describe --group orders-audit | awk '$2 == "orders" { printf $6 }'; }
+		until [ "$(lags)" = 000 ]; do sleep 0.5; done`,
+	})
+	steps = append(append(steps, move[1:]...), step{`
+		kagami topic consume orders -b a:9092 | sort -s -k 1,1 > on-a
+		kagami topic consume orders -b b:9094 | sort -s -k 1,1 > on-b
+		diff <(numbers on-a) <(seq 100; seq 201 400)
+		diff <(cut -d ' ' -f 1,3 on-a) <(cut -d ' ' -f 1,3 on-b)
+		echo "$(grep -cvxFf on-a on-b) offsets differ."
+		kagami topic consume orders -b a:9092 --group orders-app > read-on-a
+		kagami topic consume orders -b b:9094 --group orders-app > unread-on-b
+		echo "orders-app skips $(grep -cvxFf <(numbers read-on-a) <(numbers unread-on-b)) of $(wc -l < unread-on-b) records. It reads $(wc -l < read-on-a)."
+		echo new | kagami topic produce orders -b a:9092
+		echo "orders-audit reads:" $(kagami topic consume orders -b a:9092 --group orders-audit | numbers) .`,
+		"200 offsets differ.\norders-app skips 0 of 140 records.\norders-audit reads: new .",
+	})
+	steps = append(steps, readSteps(t, page, "Protect A again")...)
+	steps = append(steps, step{"until kagami verify -b b:9094 --mirror dr --deep; do sleep 0.2; done", "equal"})
+	shell{
+		replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap(), "replication.factor = 3", "replication.factor = 1"},
+		env:     []string{"MIRRORMAKER=" + strings.Join(kafka.MirrorMakerArgs(t, 512), " ")},
+		programs: map[string]func([]string) (string, error){
+			"kafka-consumer-groups.sh": fix.consumerGroupsTool,
+			"abort-transaction":        func([]string) (string, error) { return "", fix.abortTransaction("orders", 60) },
+		},
+	}.run(fix, steps)
+}
+
+// abortTransaction writes records to cluster B in a transaction, and aborts the transaction.
+func (fix *fixture) abortTransaction(topic string, records int) error {
+	cl, err := kgo.NewClient(kgo.SeedBrokers(fix.bootstrap()), kgo.TransactionalID("aborted"), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	var batch []*kgo.Record
+	for range records {
+		batch = append(batch, &kgo.Record{Topic: topic, Value: []byte("aborted")})
+	}
+	return errors.Join(cl.BeginTransaction(), cl.ProduceSync(fix.ctx, batch...).FirstErr(), cl.EndTransaction(fix.ctx, kgo.TryAbort))
 }
 
 // The test runs the commands in docs/how-to/upgrade.md. It skips the package installation, and

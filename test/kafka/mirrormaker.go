@@ -1,7 +1,6 @@
 package kafka
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"os"
@@ -20,17 +19,24 @@ type MirrorMakerOptions struct {
 	HeapMB              int               // maximum JVM heap in MiB; defaults to 512
 }
 
+// MirrorMakerArgs returns the arguments with which java acts as connect-mirror-maker.sh.
+func MirrorMakerArgs(tb testing.TB, heapMB int) []string {
+	tb.Helper()
+	Require(tb, mirrorMaker)
+	cp, err := ClassPath(tb.Context(), mirrorMaker)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return []string{
+		fmt.Sprintf("-Xmx%dm", heapMB), "-XX:+UseSerialGC", "-Xshare:auto", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+		"-cp", cp, "org.apache.kafka.connect.mirror.MirrorMaker",
+	}
+}
+
 // MirrorMaker runs MirrorMaker 2 in dedicated mode with IdentityReplicationPolicy for the
 // duration of a test. It does not wait for replication to begin.
 func MirrorMaker(tb testing.TB, opts MirrorMakerOptions) *proc.Process {
 	tb.Helper()
-	Require(tb, mirrorMaker)
-	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
-	defer cancel()
-	cp, err := ClassPath(ctx, mirrorMaker)
-	if err != nil {
-		tb.Fatal(err)
-	}
 	dir := tb.TempDir()
 	file := filepath.Join(dir, "mm2.properties")
 	if err := os.WriteFile(file, opts.properties(), 0o644); err != nil {
@@ -42,8 +48,7 @@ func MirrorMaker(tb testing.TB, opts MirrorMakerOptions) *proc.Process {
 	}
 	p, err := proc.Start(proc.Spec{
 		Name: "mirrormaker", Path: "java", Log: filepath.Join(dir, "mirrormaker.log"),
-		Args: []string{fmt.Sprintf("-Xmx%dm", heap), "-XX:+UseSerialGC", "-Xshare:auto", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-			"-cp", cp, "org.apache.kafka.connect.mirror.MirrorMaker", file},
+		Args: append(MirrorMakerArgs(tb, heap), file),
 	})
 	if err != nil {
 		tb.Fatal(err)
