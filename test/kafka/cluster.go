@@ -224,11 +224,11 @@ func (c *Cluster) startJVM(name, class string, heapMB int, args ...string) (*pro
 
 // Command returns a shell command that runs a broker in the foreground.
 func (c *Cluster) Command(id int) string {
-	command := "java"
+	words := []string{"java"}
 	for _, arg := range c.javaArgs("kafka.Kafka", c.opts.HeapMB, c.brokerConfig(id)) {
-		command += " '" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+		words = append(words, "'"+strings.ReplaceAll(arg, "'", `'\''`)+"'")
 	}
-	return command
+	return strings.Join(words, " ")
 }
 
 func (c *Cluster) startZooKeeper() (err error) {
