@@ -131,6 +131,7 @@ func adminAndMirrorAPIs() []api {
 		mirrorAPI(wire.KeyReadQuarantine, (*Server).handleReadQuarantine),
 		mirrorAPI(wire.KeyDropQuarantine, (*Server).handleDropQuarantine),
 		mirrorAPI(wire.KeyCheckMirrorSource, (*Server).handleCheckMirrorSource),
+		mirrorAPI(wire.KeyHandback, (*Server).handleHandback),
 	}
 }
 

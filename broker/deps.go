@@ -24,6 +24,7 @@ type Deps struct {
 	Controller   Controller
 	Mirrors      Mirrors
 	Planner      Planner
+	Handbacks    Handbacks
 	History      History
 	Quarantine   Quarantine
 	Bus          Bus
@@ -116,6 +117,12 @@ type Planner interface {
 	PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([]messages.PlannedStart, error)
 	// CheckSource tests whether this node, whose data directory is dir, can mirror from a source.
 	CheckSource(ctx context.Context, check messages.SourceCheck, dir LogDir) ([]messages.Finding, error)
+}
+
+// Handbacks runs handbacks into Apache Kafka.
+type Handbacks interface {
+	// Handle carries out an operator's request, on any node. The caller checks the ACLs.
+	Handle(ctx context.Context, who messages.Requester, req messages.HandbackRequest) (messages.HandbackReport, error)
 }
 
 // Quarantine is this node's store of the records that mirroring removed from partitions.

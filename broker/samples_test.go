@@ -133,6 +133,8 @@ func sampleMirrorRequest(key int16) kmsg.Request {
 		req.MirrorName = "m2"
 	case *wire.CheckMirrorSourceRequest:
 		req.MirrorName = "m"
+	case *wire.HandbackRequest:
+		req.Request = []byte(`{"action":"plan","mirror":"m"}`)
 	case *wire.PlanMirrorStartRequest:
 		req.MirrorName, req.IncludePatterns = "m", []string{".*"}
 	case *wire.ReadMirrorStatesRequest:

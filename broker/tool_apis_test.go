@@ -1,7 +1,9 @@
 package broker
 
 import (
+	"context"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -110,5 +112,40 @@ func TestDamagedQuarantineEntryNeedsDescribeOnTheNamedTopicOrTheCluster(t *testi
 	w.deny = func(_ messages.Requester, _ Operation, on Resource) bool { return on != Resource{KindTopic, "t"} }
 	for topic, want := range map[string]int{"t": 2, "": 1, "other": 0} {
 		require.Len(t, w.dial().call(&wire.ListQuarantineRequest{Topic: topic}).(*wire.ListQuarantineResponse).Entries, want, topic)
+	}
+}
+
+// fakeHandbacks returns a report that echoes the request.
+type fakeHandbacks struct{}
+
+func (fakeHandbacks) Handle(_ context.Context, who messages.Requester, req messages.HandbackRequest) (r messages.HandbackReport, _ error) {
+	r.Mirror, r.Principal = req.Mirror, who.Principal
+	return r, nil
+}
+
+func TestHandbackChecksClusterACLsAndRejectsMalformedRequests(t *testing.T) {
+	const status = `{"action":"status","mirror":"m"}`
+	forbidden, invalid := kerr.ClusterAuthorizationFailed.Code, kerr.InvalidRequest.Code
+	for name, tc := range map[string]struct {
+		payload string
+		denied  Operation
+		want    int16
+	}{
+		"status without ALTER":    {status, OpAlter, 0},
+		"status without DESCRIBE": {status, OpDescribe, forbidden},
+		"plan with ALTER":         {`{"action":"plan","mirror":"m"}`, OpRead, 0},
+		"plan without ALTER":      {`{"action":"plan","mirror":"m"}`, OpAlter, forbidden},
+		"second action":           {`{"action":"status","Action":"abort"}`, OpAlter, forbidden},
+		"unknown field":           {`{"action":"abort","dryRun":true}`, OpRead, invalid},
+		"trailing data":           {status + "}", OpRead, invalid},
+		"too large":               {status + strings.Repeat(" ", handbackRequestBytesMax), OpRead, invalid},
+	} {
+		w := newFakeNode(t)
+		w.deny = func(_ messages.Requester, op Operation, on Resource) bool {
+			return op == tc.denied && on.Kind == KindCluster
+		}
+		resp := w.dial().call(&wire.HandbackRequest{Request: []byte(tc.payload)}).(*wire.HandbackResponse)
+		require.Equal(t, tc.want, resp.ErrorCode, name)
+		require.Equal(t, tc.want == 0, strings.Contains(string(resp.Report), `"mirror":"m","id":"","phase":"","principal":"User:ANONYMOUS"`), name)
 	}
 }

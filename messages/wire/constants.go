@@ -24,6 +24,7 @@ const (
 	KeyDropQuarantine  int16 = 2194
 
 	KeyCheckMirrorSource int16 = 2196
+	KeyHandback          int16 = 2197
 )
 
 // Keys returns this package's API keys in ascending order. All have only version 0.
@@ -33,7 +34,7 @@ func Keys() []int16 {
 		KeyDescribeClusterMirrors, KeyReadMirrorStates, KeyWriteMirrorStates, KeyPauseMirrorTopics,
 		KeyResumeMirrorTopics, KeyDeleteClusterMirror, KeyBumpLeaderEpochs, KeyRecoverMirrorTopics,
 		KeyReadMetadataLog, KeyPlanMirrorStart, KeyListQuarantine, KeyReadQuarantine, KeyDropQuarantine,
-		KeyCheckMirrorSource,
+		KeyCheckMirrorSource, KeyHandback,
 	}
 }
 
@@ -76,6 +77,8 @@ func KeyName(key int16) string {
 		return "DropQuarantine"
 	case KeyCheckMirrorSource:
 		return "CheckMirrorSource"
+	case KeyHandback:
+		return "Handback"
 	default:
 		return ""
 	}

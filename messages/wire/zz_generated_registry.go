@@ -45,6 +45,8 @@ func RequestForKey(key int16) kmsg.Request {
 		return NewPtrDropQuarantineRequest()
 	case 2196:
 		return NewPtrCheckMirrorSourceRequest()
+	case 2197:
+		return NewPtrHandbackRequest()
 	default:
 		return nil
 	}
@@ -89,6 +91,8 @@ func ResponseForKey(key int16) kmsg.Response {
 		return NewPtrDropQuarantineResponse()
 	case 2196:
 		return NewPtrCheckMirrorSourceResponse()
+	case 2197:
+		return NewPtrHandbackResponse()
 	default:
 		return nil
 	}
@@ -175,6 +179,8 @@ func allMessages() map[string]codec {
 		"DropQuarantineResponse":                     NewPtrDropQuarantineResponse(),
 		"CheckMirrorSourceRequest":                   NewPtrCheckMirrorSourceRequest(),
 		"CheckMirrorSourceResponse":                  NewPtrCheckMirrorSourceResponse(),
+		"HandbackRequest":                            NewPtrHandbackRequest(),
+		"HandbackResponse":                           NewPtrHandbackResponse(),
 		"ShareGroupMetadataKey":                      NewPtrShareGroupMetadataKey(),
 		"ShareGroupMetadataValue":                    NewPtrShareGroupMetadataValue(),
 		"ShareGroupStatePartitionMetadataKey":        NewPtrShareGroupStatePartitionMetadataKey(),

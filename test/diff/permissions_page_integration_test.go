@@ -144,6 +144,7 @@ func mirrorRequests() []kmsg.Request {
 		&wire.ReadQuarantineRequest{Topic: "t"},
 		&wire.DropQuarantineRequest{Topic: "t"},
 		&wire.CheckMirrorSourceRequest{MirrorName: m},
+		&wire.HandbackRequest{Request: []byte(`{"action":"status","mirror":"m"}`)},
 	}
 }
 
