@@ -1,0 +1,221 @@
+// Package handback implements "kagami handback". The handback itself runs on the cluster. This
+// package sends the operator's requests, waits for their effect and describes the result. It keeps
+// no state, so an interrupted command can be repeated.
+package handback
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"kagami/internal/clock"
+	"kagami/messages"
+)
+
+// Cluster is the Kagami cluster that runs the handback. *client.Client implements it.
+type Cluster interface {
+	Handback(ctx context.Context, request messages.HandbackRequest) (messages.HandbackReport, error)
+}
+
+// Command holds what all subcommands share. Its methods return the report to print, if there is
+// one, even together with an error.
+type Command struct {
+	Cluster Cluster
+	Mirror  string
+	Timeout time.Duration // limits each wait
+	// Confirm is called before anything is changed. An error cancels the command.
+	Confirm func(question string) error
+	Log     io.Writer // receives previews and progress
+	Clock   clock.Clock
+}
+
+// Report is the result of a subcommand.
+type Report struct {
+	messages.HandbackReport
+	// PausedMillis is an upper bound on how long both clusters rejected writes. Only a finish that
+	// has observed the whole pause sets it.
+	PausedMillis *int64 `json:"writesPausedMs,omitempty"`
+}
+
+// StartOptions configures [Command.Start].
+type StartOptions struct {
+	Request     messages.HandbackRequest // without Action and Mirror
+	SetThrottle bool                     // apply Request.ThrottleBytes if the handback is already running
+	NoWait      bool
+}
+
+func (c Command) logf(format string, args ...any) { _, _ = fmt.Fprintf(c.Log, format+"\n", args...) }
+
+func (c Command) send(ctx context.Context, action messages.HandbackAction, request messages.HandbackRequest) (*Report, error) {
+	request.Action, request.Mirror = action, c.Mirror
+	report, err := c.Cluster.Handback(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	return &Report{HandbackReport: report}, nil
+}
+
+// Plan reports what a handback would do, and fails if the handback could not start.
+func (c Command) Plan(ctx context.Context, request messages.HandbackRequest) (*Report, error) {
+	c.logf("Inspecting the target...")
+	plan, err := c.send(ctx, messages.HandbackPlan, request)
+	if err != nil {
+		return nil, err
+	}
+	return plan, plan.checkPlan(true)
+}
+
+func (r *Report) checkPlan(acceptRisks bool) error {
+	switch {
+	case len(r.Refusals) > 0:
+		return errors.New("the handback cannot start, and nothing was changed; resolve the refusals in the plan")
+	case len(r.Risks) > 0 && !acceptRisks:
+		return errors.New("the plan lists risks, so nothing was changed; to start anyway, add --accept-risks")
+	}
+	return nil
+}
+
+// Status reports the mirror's latest handback. It fails unless that has finished or is running
+// without a problem.
+func (c Command) Status(ctx context.Context) (*Report, error) {
+	r, err := c.send(ctx, messages.HandbackStatus, messages.HandbackRequest{})
+	if err != nil || r.Phase == messages.HandbackFinished {
+		return r, err
+	}
+	if err = r.checkViable(); err == nil && r.Problem != "" {
+		err = errors.New("the handback has a problem")
+	}
+	return r, err
+}
+
+// checkViable returns an error if the handback can no longer finish.
+func (r *Report) checkViable() error {
+	if r.aborted() {
+		return fmt.Errorf("the handback is %s", r.Phase)
+	}
+	if failed := r.failed(); len(failed) > 0 {
+		return fmt.Errorf("%d partition(s) failed, so the handback cannot finish; run kagami handback abort", len(failed))
+	}
+	return nil
+}
+
+// Start shows the plan, asks for confirmation, starts the handback and waits until the target has
+// caught up. If the handback is already running, Start changes its throttle or resumes the wait.
+func (c Command) Start(ctx context.Context, o StartOptions) (*Report, error) {
+	r, err := c.send(ctx, messages.HandbackStatus, messages.HandbackRequest{})
+	switch {
+	case errors.Is(err, kerr.ResourceNotFound), err == nil && r.Phase.Ended():
+		if r, err = c.startNew(ctx, o.Request); err != nil {
+			return r, err
+		}
+	case err != nil:
+		return nil, err
+	case o.SetThrottle:
+		c.logf("The handback is already running. Only its throttle is changed.")
+		return c.send(ctx, messages.HandbackThrottle, messages.HandbackRequest{ThrottleBytes: o.Request.ThrottleBytes})
+	default:
+		c.logf("The handback is already running, with the options that started it.")
+	}
+	if o.NoWait {
+		return r, r.checkViable()
+	}
+	if r, err = c.await(ctx, r, c.caughtUp()); err == nil && r.Phase == messages.HandbackCopying {
+		c.logf("The target has caught up, and keeps following. To move the applications, run: kagami handback finish\n")
+	}
+	return r, err
+}
+
+func (c Command) startNew(ctx context.Context, request messages.HandbackRequest) (*Report, error) {
+	plan, err := c.Plan(ctx, request)
+	if err == nil {
+		err = plan.checkPlan(request.AcceptRisks)
+	}
+	if err != nil {
+		return plan, err
+	}
+	c.logf("%s", plan)
+	if err := c.Confirm(fmt.Sprintf("Lock %d topic(s) on %s and replace their records as shown?", len(plan.Topics), plan.Target)); err != nil {
+		return nil, err
+	}
+	r, err := c.send(ctx, messages.HandbackStart, request)
+	switch {
+	case err != nil && isTransient(err):
+		return nil, fmt.Errorf("%w; the handback may have started, so repeat the command", err)
+	case err != nil:
+		return nil, err
+	case r.Phase == "":
+		return r, errors.Join(errors.New("the target has changed since the first plan"), r.checkPlan(request.AcceptRisks))
+	}
+	return r, nil
+}
+
+// Finish asks for confirmation, moves the topics to the target and waits until they are writable
+// there.
+func (c Command) Finish(ctx context.Context) (*Report, error) {
+	r, err := c.send(ctx, messages.HandbackStatus, messages.HandbackRequest{})
+	if err != nil {
+		return nil, err
+	}
+	if err := r.checkViable(); err != nil {
+		return r, err
+	}
+	if r.Phase == messages.HandbackPreparing || r.Phase == messages.HandbackCopying {
+		c.logf("%s", r)
+		if err := c.Confirm(fmt.Sprintf("Reject writes to %d topic(s) on Kagami and make them writable on %s?", len(r.Topics), r.Target)); err != nil {
+			return nil, err
+		}
+	}
+	var lastWritable time.Time
+	r, err = c.await(ctx, r, func(r *Report, readAt time.Time) (*messages.HandbackRequest, error) {
+		if r.beforePause() {
+			lastWritable = readAt
+		}
+		switch err := r.checkViable(); {
+		case err != nil || r.Phase == messages.HandbackFinished:
+			return nil, err
+		case r.Phase == messages.HandbackCopying:
+			return &messages.HandbackRequest{Action: messages.HandbackFinish}, nil
+		}
+		return statusRequest(), nil
+	})
+	if err == nil && !lastWritable.IsZero() {
+		r.PausedMillis = new(c.Clock.Now().Sub(lastWritable).Milliseconds())
+	}
+	return r, err
+}
+
+// Abort asks for confirmation, aborts the handback and waits until it has ended. With force, the
+// handback ends at once and the target is not cleaned up.
+func (c Command) Abort(ctx context.Context, force bool) (*Report, error) {
+	r, err := c.send(ctx, messages.HandbackStatus, messages.HandbackRequest{})
+	if err != nil {
+		return nil, err
+	}
+	question := "Abort the handback? Topics with a partial copy stay locked on the target."
+	if force {
+		question = "End the handback without cleaning up the target? Its partitions may stay offline until you repair them."
+	}
+	if !r.Phase.Ended() && (force || !r.aborted()) {
+		c.logf("%s", r)
+		if err := c.Confirm(question); err != nil {
+			return nil, err
+		}
+	}
+	return c.await(ctx, r, func(r *Report, _ time.Time) (*messages.HandbackRequest, error) {
+		var next *messages.HandbackRequest
+		switch {
+		case r.Phase == messages.HandbackFinished:
+			return nil, errors.New("the handback has finished and cannot be aborted")
+		case r.Phase == messages.HandbackAborted:
+		case force || !r.aborted():
+			next = &messages.HandbackRequest{Action: messages.HandbackAbort, Force: force}
+		default:
+			next = statusRequest()
+		}
+		return next, nil
+	})
+}

@@ -1,0 +1,346 @@
+package handback
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"kagami/cmd/internal/status"
+	"kagami/messages"
+)
+
+// rowsMax limits the length of a table that is only a summary.
+const rowsMax = 20
+
+// offsets is a range of offsets that excludes its end.
+type offsets struct{ from, to int64 }
+
+func (o offsets) size() int64 { return max(0, o.to-o.from) }
+
+func (o offsets) String() string {
+	switch {
+	case o.to == messages.NoOffset:
+		return "unknown"
+	case o.size() == 0:
+		return "-"
+	}
+	return fmt.Sprintf("%d-%d (%d)", o.from, o.to-1, o.size())
+}
+
+// copyRange returns the local offsets at or above from.
+func copyRange(p messages.HandbackProgress, from int64) offsets {
+	return offsets{max(from, p.LocalStart), p.LocalEnd}
+}
+
+func savedRange(p messages.HandbackProgress) offsets {
+	return offsets{max(p.SaveFrom, p.TargetStart), p.TargetEnd}
+}
+
+// page builds the text of a report. It removes control characters, because much of the text comes
+// from the target.
+type page struct{ strings.Builder }
+
+func (b *page) linef(format string, args ...any) {
+	b.WriteString(status.OneLine(fmt.Sprintf(format, args...)) + "\n")
+}
+
+// paragraphf is linef after an empty line.
+func (b *page) paragraphf(format string, args ...any) {
+	b.WriteString("\n")
+	b.linef(format, args...)
+}
+
+// list writes a title and all items, unless there are none.
+func (b *page) list(title string, items []string) {
+	if len(items) > 0 {
+		b.paragraphf("%s:", title)
+	}
+	for _, item := range items {
+		b.linef("  %s", item)
+	}
+}
+
+// table writes up to limit rows, unless there are none. header is separated by spaces.
+func (b *page) table(header string, rows [][]any, limit int) {
+	if len(rows) == 0 {
+		return
+	}
+	w := tabwriter.NewWriter(b, 0, 4, 2, ' ', 0)
+	_, _ = fmt.Fprintf(w, "\n%s\n", strings.ReplaceAll(header, " ", "\t"))
+	for _, row := range rows[:min(len(rows), limit)] {
+		var cells []string
+		for _, cell := range row {
+			cells = append(cells, status.OneLine(fmt.Sprint(cell)))
+		}
+		_, _ = fmt.Fprintln(w, strings.Join(cells, "\t"))
+	}
+	_ = w.Flush() // a strings.Builder never fails
+	if len(rows) > limit {
+		b.linef("and %d more; --json lists all", len(rows)-limit)
+	}
+}
+
+// String describes a plan, or a handback in any phase.
+func (r *Report) String() string {
+	var b page
+	if r.Phase == "" {
+		r.writePlan(&b)
+	} else {
+		r.writeStatus(&b)
+	}
+	b.list("Notes", r.Notes)
+	b.list("Risks, which start accepts only with --accept-risks", r.Risks)
+	b.list("Refusals, which prevent the handback", r.Refusals)
+	return b.String()
+}
+
+func (r *Report) writeTarget(b *page) {
+	if r.TargetClusterID != "" {
+		b.linef("Target:   %s (cluster %s)", r.Target, r.TargetClusterID)
+	}
+	if r.Phase.Ended() || r.Guest.Listener == "" {
+		return
+	}
+	guest := fmt.Sprintf("broker %d on listener %s (%s)", r.Guest.BrokerID, r.Guest.Listener, strings.TrimSpace(r.Guest.Protocol+" "+r.Guest.Mechanism))
+	if r.GuestAddress != "" {
+		guest += " at " + r.GuestAddress
+	}
+	if r.Node != messages.NoNode {
+		guest += fmt.Sprintf(", run by node %d", r.Node)
+	}
+	b.linef("Guest:    %s", guest)
+	if r.ThrottleBytes > 0 {
+		b.linef("Throttle: %s/s", humanize.IBytes(uint64(r.ThrottleBytes)))
+	} else {
+		b.linef("Throttle: none")
+	}
+}
+
+func (r *Report) writePlan(b *page) {
+	b.linef("Plan for the handback of mirror %s: %d topic(s), %d partition(s).", r.Mirror, len(r.Topics), len(r.Partitions))
+	r.writeTarget(b)
+	if len(r.Partitions) == 0 {
+		return
+	}
+	var rows [][]any
+	var truncated, saved, copied int64
+	for _, p := range r.partitionsBy(func(p messages.HandbackProgress) bool { return savedRange(p).size() > 0 }) {
+		truncate, save, send := offsets{max(p.CopyFrom, p.TargetStart), p.TargetEnd}, savedRange(p), copyRange(p, p.CopyFrom)
+		truncated, saved, copied = truncated+truncate.size(), saved+save.size(), copied+send.size()
+		rows = append(rows, []any{p.TopicPartition(), truncate, save, send})
+	}
+	b.table("PARTITION TRUNCATED-ON-TARGET QUARANTINED COPIED", rows, rowsMax)
+	b.paragraphf("In total, %d offset(s) are truncated on the target and %d are copied to it.", truncated, copied)
+	if saved > 0 {
+		b.linef("Only the target has %d of the truncated offsets. Kagami first saves those records in its quarantine.", saved)
+	}
+	var created, locked [][]any
+	for _, t := range r.Topics {
+		if t.Create {
+			created = append(created, []any{t.Name, t.Partitions, t.ReplicationFactor, cmp.Or(formatConfigs(t.Configs), "-")})
+		} else {
+			locked = append(locked, []any{t.Name, originalConfigs(t)})
+		}
+	}
+	b.table("TOPIC-TO-CREATE PARTITIONS REPLICAS CONFIGS", created, rowsMax)
+	b.list("Until the handback ends", []string{
+		"The target's topics reject writes. They have the configs " + formatConfigs(messages.HandbackLock()) + ".",
+		fmt.Sprintf("Broker %d is added to their assignments and leads their partitions.", r.Guest.BrokerID),
+		"Retention and compaction of these topics pause on Kagami, so their disk usage grows.",
+	})
+	b.table("TOPIC CONFIGS-TO-RESTORE", locked, rowsMax)
+	b.paragraphf("Afterwards, %s", r.mirrorBack())
+	if r.CopyACLs {
+		b.linef("ACLs are copied to the target.")
+	}
+}
+
+func (r *Report) writeStatus(b *page) {
+	b.linef("%s", r.Summary())
+	b.linef("%s", r.writable())
+	r.writeTarget(b)
+	switch {
+	case r.Phase == messages.HandbackAborted:
+		r.writeAborted(b)
+	case r.Phase == messages.HandbackFinished:
+		r.writeFinished(b)
+	default:
+		r.writeProgress(b)
+	}
+	if slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.Touched() && savedRange(p).size() > 0 }) {
+		b.paragraphf("Records that only the target had were saved. To see them, run: kagami quarantine list")
+	}
+}
+
+// Summary describes a handback in one line.
+func (r *Report) Summary() string {
+	text := fmt.Sprintf("The handback of mirror %s is %s", r.Mirror, r.Phase)
+	switch failed := r.failed(); {
+	case r.Phase.Ended():
+	case len(failed) > 0 && !r.aborted():
+		text += fmt.Sprintf(", but %d partition(s) have failed", len(failed))
+	case r.Problem != "":
+		text += ", but has a problem: " + strings.TrimSuffix(status.OneLine(r.Problem), ".")
+	default:
+		text += ": " + activity(r.Phase)
+	}
+	return text + "."
+}
+
+func activity(phase messages.HandbackPhase) string {
+	return map[messages.HandbackPhase]string{
+		messages.HandbackPreparing: "locking the target's topics",
+		messages.HandbackCopying:   "copying records to the target",
+		messages.HandbackVerifying: "comparing the copy with Kagami's records",
+		messages.HandbackDraining:  "copying the last records and the group offsets",
+		messages.HandbackReleasing: "unlocking the target's topics",
+		messages.HandbackAborting:  "returning the partitions to the target's brokers",
+	}[phase]
+}
+
+// writable says which cluster accepts writes to the topics.
+func (r *Report) writable() string {
+	switch {
+	case r.Released && r.Phase.Ended() && !r.Abandoned:
+		return "The topics are writable on the target. Kagami rejects writes to them."
+	case r.Released:
+		return "Kagami rejects writes to the topics. Writes are paused until the topics are unlocked on the target."
+	case r.Phase == messages.HandbackDraining:
+		return "Writes are paused on both clusters."
+	}
+	return "The topics are writable on Kagami."
+}
+
+func (r *Report) writeProgress(b *page) {
+	if r.Problem != "" && len(r.failed()) > 0 {
+		b.linef("Problem:  %s", r.Problem)
+	}
+	var rows [][]any
+	for _, p := range r.partitionsBy(hasFailed, func(p messages.HandbackProgress) bool { return p.Waiting != "" }) {
+		var copied, behind any = "-", "-"
+		if p.Copied != messages.NoOffset {
+			if copied = p.Copied; p.LocalEnd != messages.NoOffset {
+				behind = copyRange(p, p.Copied).size()
+			}
+		}
+		rows = append(rows, []any{p.TopicPartition(), p.State, copied, behind, cmp.Or(p.Error, p.Waiting, "-")})
+	}
+	b.table("PARTITION STATE COPIED-TO BEHIND DETAIL", rows, rowsMax)
+}
+
+func (r *Report) writeFinished(b *page) {
+	var rows [][]any
+	for _, p := range r.Partitions {
+		rows = append(rows, []any{p.TopicPartition(), p.Holds()})
+	}
+	b.table("PARTITION TARGET-HOLDS", rows, rowsMax)
+	if r.PausedMillis != nil {
+		b.paragraphf("Writes were paused for at most %s.", time.Duration(*r.PausedMillis)*time.Millisecond)
+	}
+	b.paragraphf("Point producers and consumers at %s. From now on, %s", r.Target, r.mirrorBack())
+}
+
+// writeAborted lists every partition and topic that needs attention, however many there are.
+func (r *Report) writeAborted(b *page) {
+	var holds, assignments, configs [][]any
+	touched, changed := 0, map[string]bool{}
+	for _, p := range r.partitionsBy(messages.HandbackProgress.Touched) {
+		holds = append(holds, []any{p.TopicPartition(), p.Holds()})
+		if p.Touched() {
+			touched, changed[p.Topic] = touched+1, true
+		}
+		if p.Replicas != nil {
+			assignments = append(assignments, []any{p.TopicPartition(), strings.ReplaceAll(fmt.Sprint(p.Replicas), " ", ",")})
+		}
+	}
+	b.table("PARTITION TARGET-HOLDS", holds, max(touched, rowsMax))
+	for _, t := range r.Topics {
+		if r.Abandoned || !r.Released && (changed[t.Name] || t.Create) {
+			configs = append(configs, []any{t.Name, originalConfigs(t)})
+		}
+	}
+	switch {
+	case r.Abandoned:
+		b.paragraphf("The target was not cleaned up. Broker %d may still be registered and assigned, and topics may be locked or offline.", r.Guest.BrokerID)
+		b.linef("Follow docs/how-to/hand-back.md#clean-up-without-kagami with the values below.")
+		b.table("PARTITION ORIGINAL-REPLICAS", assignments, len(assignments))
+		b.table("TOPIC ORIGINAL-CONFIGS", configs, len(configs))
+	case len(configs) > 0:
+		b.paragraphf("These topics remain locked on the target (%s=0), because their copy may be incomplete.", messages.HandbackWriteLock)
+		b.linef("A new handback completes them. Restore their configs yourself only if you accept what they hold.")
+		b.table("LOCKED-TOPIC ORIGINAL-CONFIGS", configs, len(configs))
+	default:
+		b.paragraphf("The target's topics have their original configs and assignments.")
+	}
+}
+
+// mirrorBack says which topics Kagami mirrors after the handback.
+func (r *Report) mirrorBack() string {
+	var skipped []string
+	for _, t := range r.Topics {
+		if !t.MirrorBack {
+			skipped = append(skipped, t.Name)
+		}
+	}
+	switch {
+	case len(skipped) == len(r.Topics):
+		return "Kagami keeps the topics read-only and does not mirror them from the target."
+	case len(skipped) == 0:
+		return "Kagami mirrors the topics from the target."
+	case len(skipped) > rowsMax:
+		skipped = append(skipped[:rowsMax], fmt.Sprintf("and %d more", len(skipped)-rowsMax))
+	}
+	return "Kagami mirrors the topics from the target, except " + strings.Join(skipped, ", ") + "."
+}
+
+func formatConfigs(configs map[string]string) string {
+	var items []string
+	for _, key := range slices.Sorted(maps.Keys(configs)) {
+		items = append(items, key+"="+configs[key])
+	}
+	return strings.Join(items, ", ")
+}
+
+// originalConfigs formats the values that the lock replaces.
+func originalConfigs(t messages.HandbackTopic) string {
+	configs := messages.HandbackLock()
+	for key := range configs {
+		configs[key] = *cmp.Or(t.Restore[key], new("(unset)"))
+	}
+	return formatConfigs(configs)
+}
+
+// partitionsBy returns the partitions, beginning with those that match the first condition, then
+// those that match the next one. A shortened table then shows the partitions that matter.
+func (r *Report) partitionsBy(conditions ...func(messages.HandbackProgress) bool) []messages.HandbackProgress {
+	rank := func(p messages.HandbackProgress) int {
+		for i, matches := range conditions {
+			if matches(p) {
+				return i
+			}
+		}
+		return len(conditions)
+	}
+	return slices.SortedStableFunc(slices.Values(r.Partitions), func(a, b messages.HandbackProgress) int { return rank(a) - rank(b) })
+}
+
+func hasFailed(p messages.HandbackProgress) bool { return p.State == messages.PartitionFailed }
+
+func (r *Report) failed() []messages.HandbackProgress {
+	return slices.DeleteFunc(slices.Clone(r.Partitions), func(p messages.HandbackProgress) bool { return !hasFailed(p) })
+}
+
+func (r *Report) aborted() bool {
+	return r.Phase == messages.HandbackAborting || r.Phase == messages.HandbackAborted
+}
+
+// beforePause reports whether the handback has not yet fenced writes on Kagami.
+func (r *Report) beforePause() bool {
+	return r.Phase == messages.HandbackPreparing || r.Phase == messages.HandbackCopying || r.Phase == messages.HandbackVerifying
+}
