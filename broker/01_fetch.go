@@ -99,6 +99,12 @@ type pendingFetch struct {
 }
 
 func (s *Server) handleFetch(ctx context.Context, r *request) reply {
+	return s.serveFetch(r, func(f *pendingFetch) { f.run(ctx) })
+}
+
+// serveFetch resolves the request's fetch session, lets read fill in the partitions and builds the
+// response.
+func (s *Server) serveFetch(r *request, read func(*pendingFetch)) reply {
 	req := r.body.(*kmsg.FetchRequest)
 	p, err := s.sessions.planFetch(req, r.requester.Principal)
 	if err != nil {
@@ -117,7 +123,7 @@ func (s *Server) handleFetch(ctx context.Context, r *request) reply {
 			out.release()
 		}
 	}()
-	f.run(ctx)
+	read(f)
 	out.targets = p.selectResponsePartitions()
 	s.traffic.recordFetch(out)
 	if req.Version >= fetchLeaderHints {

@@ -31,6 +31,13 @@ const (
 )
 
 func (s *Server) handleListOffsets(_ context.Context, r *request) reply {
+	return serveListOffsets(r, func(topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error) {
+		return s.listOffset(r, r.body.(*kmsg.ListOffsetsRequest), topic, p)
+	})
+}
+
+// serveListOffsets builds the response from the results of lookUp for each partition.
+func serveListOffsets(r *request, lookUp func(topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error)) reply {
 	req := r.body.(*kmsg.ListOffsetsRequest)
 	resp := kmsg.NewPtrListOffsetsResponse()
 	resp.Version = req.Version
@@ -55,7 +62,7 @@ func (s *Server) handleListOffsets(_ context.Context, r *request) reply {
 			var found persistence.TimestampOffset
 			err := fmt.Errorf("%w: %s is named %d times", messages.ErrInvalidRequest, tp, times[tp])
 			if times[tp] == 1 {
-				found, err = s.listOffset(r, req, t.Topic, p)
+				found, err = lookUp(t.Topic, p)
 			}
 			times[tp] = 0
 			if err != nil {

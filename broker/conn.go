@@ -114,7 +114,7 @@ func (c *conn) run(ctx context.Context) {
 // or exit.
 func (c *conn) logClose(err error) {
 	switch {
-	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameTruncated), errors.Is(err, net.ErrClosed), errors.Is(err, ErrServerClosed):
+	case err == nil, errors.Is(err, io.EOF) && !errors.Is(err, errFrameTruncated), errors.Is(err, net.ErrClosed), errors.Is(err, ErrServerClosed), errors.Is(err, errOtherBroker):
 		c.log.Debug("connection closed")
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		c.log.Debug("closed client connection after a read or write timeout", zap.Error(err))

@@ -22,6 +22,7 @@ type Server struct {
 	cfg          Config
 	deps         Deps
 	noAuthorizer bool
+	guest        *guest // nil unless NewGuest created the server
 	clock        clock.Clock
 	log          *zap.Logger
 
@@ -75,10 +76,18 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 	if deps.Partitions == nil || deps.Images == nil || deps.Controller == nil || deps.Mirrors == nil || deps.Planner == nil || deps.History == nil || deps.Quarantine == nil || deps.Bus == nil || deps.Groups == nil || deps.Shares == nil {
 		return nil, fmt.Errorf("build broker: %w", errMissingDependency)
 	}
+	s := newServer(cfg, deps, clk, log)
+	s.noAuthorizer = unguarded
+	for _, a := range apis() {
+		s.byKey[a.key] = &a
+	}
+	return s, nil
+}
+
+func newServer(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) *Server {
 	cfg = cfg.withDefaults()
-	s := &Server{
+	return &Server{
 		cfg:             cfg,
-		noAuthorizer:    unguarded,
 		deps:            deps,
 		clock:           clk,
 		log:             log.Named("broker"),
@@ -100,10 +109,6 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 		perIP:           map[string]int{},
 		unauthenticated: list.New(),
 	}
-	for _, a := range apis() {
-		s.byKey[a.key] = &a
-	}
-	return s, nil
 }
 
 // Listen binds all listeners. If one fails, it closes the others.

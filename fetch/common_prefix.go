@@ -167,7 +167,7 @@ func compareBatches(ours, theirs []byte, limit int64) comparison {
 			continue
 		case a == b:
 			c.equalEnd = a.LastOffset() + 1
-		case a.LastOffset() >= b.BaseOffset && !sameBeforeCompaction(a, b):
+		case a.LastOffset() >= b.BaseOffset && !SameBeforeCompaction(a, b):
 			c.differsAt = a.BaseOffset
 			return c
 		}
@@ -175,9 +175,9 @@ func compareBatches(ours, theirs []byte, limit int64) comparison {
 	}
 }
 
-// sameBeforeCompaction reports whether compaction can explain why two headers differ.
+// SameBeforeCompaction reports whether compaction can explain why two headers differ.
 // The log cleaner preserves a batch's offset range, leader epoch and producer fields.
-func sameBeforeCompaction(a, b batch.Header) bool {
+func SameBeforeCompaction(a, b batch.Header) bool {
 	return (wasRewrittenByCleaner(a) || wasRewrittenByCleaner(b)) &&
 		a.BaseOffset == b.BaseOffset && a.LastOffsetDelta == b.LastOffsetDelta && a.LeaderEpoch == b.LeaderEpoch &&
 		a.ProducerID == b.ProducerID && a.ProducerEpoch == b.ProducerEpoch && a.BaseSequence == b.BaseSequence

@@ -81,7 +81,8 @@ type Handback struct {
 
 	ThrottleBytes int64           `json:"throttleBytes"` // bytes per second to all hosts together; 0 means unlimited
 	CopyACLs      bool            `json:"copyAcls"`
-	Topics        []HandbackTopic `json:"topics"` // sorted by name
+	ShareGroups   bool            `json:"shareGroups"` // the target supports share groups
+	Topics        []HandbackTopic `json:"topics"`      // sorted by name
 
 	// Released is set once the target may accept writes. From then on the topics stay fenced on this
 	// cluster, even after an abort.
@@ -110,6 +111,9 @@ type HandbackTopic struct {
 	Create            bool              `json:"create"`
 	ReplicationFactor int16             `json:"replicationFactor"`
 	Configs           map[string]string `json:"configs,omitempty"`
+	// Incomplete is set if the topic must stay locked after an abort even if nothing was copied. It is
+	// new, or an earlier handback left it locked.
+	Incomplete bool `json:"incomplete"`
 	// Restore holds the original values of the configs in [HandbackLock]. A nil value means that
 	// the topic had no override.
 	Restore      map[string]*string `json:"restore"`
@@ -285,3 +289,29 @@ type HandbackChange struct {
 
 func (StartHandback) command()  {}
 func (ChangeHandback) command() {}
+
+// FollowerFetch is one partition of a Fetch request that a host sends to the guest.
+type FollowerFetch struct {
+	Broker      int32
+	BrokerEpoch int64
+	TopicID     TopicID // on the target
+	Partition   int32
+	LeaderEpoch int32 // the partition's current leader epoch, as the host knows it
+	Offset      int64 // the host's log end offset
+	LastEpoch   int32 // the latest leader epoch in the host's log, or NoEpoch
+	// MaxBytes limits the batches. If AtLeastOne is set, the first batch may exceed it.
+	MaxBytes   int
+	AtLeastOne bool
+}
+
+// FollowerRead is the guest's response to a [FollowerFetch].
+type FollowerRead struct {
+	LogStart, HighWatermark int64
+	// Truncate tells the host to truncate its log to TruncateTo, the end of DivergingEpoch.
+	Truncate       bool
+	DivergingEpoch int32
+	TruncateTo     int64
+	Batches        []byte
+	// Release, if not nil, must be called once Batches is no longer needed.
+	Release func()
+}

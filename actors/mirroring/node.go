@@ -106,8 +106,8 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 		},
 	})
 	listener.Manager = n.Partitions
-	n.recoverCall().serve()
-	n.planCall().serve()
+	n.serve(n.recoverCall())
+	n.serve(n.planCall())
 	n.cancels = append(n.cancels,
 		n.trackProgress(ctx),
 		cfg.Replicas.Subscribe(func(a replica.AppliedImage) {

@@ -20,7 +20,7 @@ func TestRecoverIsSentToPartitionLeaders(t *testing.T) {
 	n.startTopics(src, "t")
 	requested := messages.RecoverMirrorTopics{Force: true, By: messages.Requester{Principal: "User:op"}, Mirror: "m", Topics: []string{"t", "nope"}}
 
-	_, err := n.recoverCall().runOnNode(t.Context(), 2, requested)
+	_, err := n.recoverCall().On(t.Context(), 2, requested)
 	require.ErrorIs(t, err, bus.ErrNoResponders)
 	var got messages.RecoverMirrorTopics
 	reply := `{"Response":{"t":3}}`
@@ -32,15 +32,15 @@ func TestRecoverIsSentToPartitionLeaders(t *testing.T) {
 	})
 	require.NoError(t, err)
 	defer stop()
-	counts, err := n.recoverCall().runOnNode(t.Context(), 2, requested)
+	counts, err := n.recoverCall().On(t.Context(), 2, requested)
 	require.NoError(t, err)
 	require.Equal(t, map[string]int{"t": 3}, counts)
 	require.Empty(t, cmp.Diff(requested, got))
 	reply = `{"Response":[3]}`
-	_, err = n.recoverCall().runOnNode(t.Context(), 2, requested)
+	_, err = n.recoverCall().On(t.Context(), 2, requested)
 	require.ErrorContains(t, err, "unmarshal")
 	reply = `{"Error":"disk"}`
-	_, err = n.recoverCall().runOnNode(t.Context(), 2, requested)
+	_, err = n.recoverCall().On(t.Context(), 2, requested)
 	require.ErrorContains(t, err, "disk")
 
 	// Now send this node a recover request as another node would. No partition is FAILED, so none

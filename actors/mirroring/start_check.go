@@ -36,7 +36,7 @@ const (
 func (n *Node) CheckStart(ctx context.Context, cmd messages.StartMirrorTopics) []messages.StartCheck {
 	image := n.config.Store.Image()
 	request, checks := n.prepareStart(ctx, image, cmd)
-	responses, failures := n.planCall().runOnLeaders(ctx, image, slices.Collect(maps.Keys(request.Topics)), request)
+	responses, failures := runOnLeaders(ctx, n.planCall(), image, slices.Collect(maps.Keys(request.Topics)), request)
 	rows := map[string][]messages.PlannedStart{}
 	for _, row := range slices.Concat(responses...) {
 		rows[row.Topic] = append(rows[row.Topic], row)
@@ -119,7 +119,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 			check.LastEpochs = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), source.Name, min(max(0, int(source.NumPartitions)), controller.CommandRecordsMax))
 			continue
 		}
-		if check.LastEpochs, check.Err = n.localLastMirrorEpochs(ctx, t); check.Err == nil {
+		if check.LastEpochs, check.Err = n.LastMirrorEpochs(ctx, t); check.Err == nil {
 			facts := partition.StartFacts{Force: cmd.Force, Unknown: partition.LoopCheckFailure(loop, cmd.Force)}
 			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
 			request.Topics[t.Name] = facts
@@ -128,7 +128,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 	return request, checks
 }
 
-// localLastMirrorEpochs returns this cluster's last mirror epoch for each partition of a topic,
+// LastMirrorEpochs returns this cluster's last mirror epoch for each partition of a topic,
 // including epochs from earlier mirrors. It fails unless every partition is STOPPED or has no
 // state.
 //
@@ -136,7 +136,7 @@ func (n *Node) prepareStart(ctx context.Context, image *metadata.Image, cmd mess
 // that the latest failover made writable. A partition that was stopped before it caught up has a
 // misleadingly low last mirror epoch. Each result is therefore at least the leader epoch in which
 // the partition became writable, minus one.
-func (n *Node) localLastMirrorEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
+func (n *Node) LastMirrorEpochs(ctx context.Context, t *metadata.Topic) (messages.Epochs, error) {
 	earlier := messages.ParseEpochs(t.Configs[config.MirrorLastEpochs])
 	if t.Mirror == "" {
 		return earlier, nil
@@ -169,15 +169,15 @@ func (n *Node) CheckDelete(ctx context.Context, mirrorName string) (map[string]m
 	epochs := map[string]messages.Epochs{}
 	for _, t := range n.config.Store.Image().TopicsOfMirror(mirrorName) {
 		var err error
-		if epochs[t.Name], err = n.localLastMirrorEpochs(ctx, t); err != nil {
+		if epochs[t.Name], err = n.LastMirrorEpochs(ctx, t); err != nil {
 			return nil, err
 		}
 	}
 	return epochs, nil
 }
 
-func (n *Node) planCall() nodeCall[planRequest, []messages.PlannedStart] {
-	return nodeCall[planRequest, []messages.PlannedStart]{node: n, subject: n.config.Bus.NodePlanStart, run: n.planLocalPartitions}
+func (n *Node) planCall() actors.NodeCall[planRequest, []messages.PlannedStart] {
+	return actors.NodeCall[planRequest, []messages.PlannedStart]{Bus: n.config.Bus, Self: n.config.Node, Subject: n.config.Bus.NodePlanStart, Run: n.planLocalPartitions}
 }
 
 // planLocalPartitions determines what a start would truncate from each requested partition that

@@ -63,6 +63,11 @@ func (s Subjects) NodePlanStart(node messages.NodeID) string {
 	return fmt.Sprintf("%snode.%d.plan", s.prefix, node)
 }
 
+// NodeHandback returns the subject on which the given node serves one kind of request of a handback.
+func (s Subjects) NodeHandback(node messages.NodeID, kind string) string {
+	return fmt.Sprintf("%snode.%d.handback.%s", s.prefix, node, kind)
+}
+
 // NodeRecover returns the subject for forwarding a RecoverMirrorTopics request to the given node,
 // which recovers the failed partitions that it leads.
 func (s Subjects) NodeRecover(node messages.NodeID) string {

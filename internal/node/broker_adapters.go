@@ -129,7 +129,7 @@ func (n *Node) brokerDeps() broker.Deps {
 	return broker.Deps{
 		Partitions: brokerPartitions{n.replicas}, Images: brokerImages{n.store, n.replicas}, Controller: n.controller, Mirrors: m, Planner: brokerPlanner{n.mirroring, n},
 		History: n.store, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: brokerTxns{Coordinator: n.txns, node: n},
-		Authorizer: n.authorizer(), Quarantine: n.quarantine,
+		Authorizer: n.authorizer(), Quarantine: n.quarantine, Handbacks: n.handbacks,
 	}
 }
 

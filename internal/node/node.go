@@ -16,6 +16,7 @@ import (
 	"kagami/actors/cleaner"
 	"kagami/actors/controller"
 	"kagami/actors/group"
+	"kagami/actors/handback"
 	"kagami/actors/mirroring"
 	"kagami/actors/share"
 	"kagami/actors/txn"
@@ -72,6 +73,7 @@ type Node struct {
 	markers       *txn.MarkerWriter
 	txns          *txn.Coordinator
 	cleaner       *cleaner.Cleaner
+	handbacks     *handback.Service
 	rpc           *bus.ActorRPC
 	console       *console.Console
 	broker        *broker.Server
@@ -127,6 +129,7 @@ func Start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		{"start transaction coordinators", n.startTxns},
 		{"serve elections", n.serveElections},
 		{"start cleaner", n.startCleaner},
+		{"start handbacks", n.startHandbacks},
 		{"bind listeners", n.listenAndRegister},
 		{"watch secrets", n.watchSecrets},
 		{"serve clients", n.serveClients},

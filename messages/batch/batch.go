@@ -145,6 +145,14 @@ func SetLogAppendTime(b []byte, millis int64) {
 	be.PutUint32(b[17:], crc32.Checksum(b[21:size], castagnoli))
 }
 
+// SetProducerID sets the producer ID of the batch at the start of b, and updates its CRC.
+func SetProducerID(b []byte, id int64) {
+	be := binary.BigEndian
+	be.PutUint64(b[43:], uint64(id))
+	size := int(int32(be.Uint32(b[8:]))) + Overhead
+	be.PutUint32(b[17:], crc32.Checksum(b[21:size], castagnoli))
+}
+
 // Split divides a sequence of batches into a head of at most bytesMax bytes and the rest. The head
 // always contains the first batch, even if that batch exceeds bytesMax. If a batch header cannot be
 // parsed, all input is returned as the head, and the log rejects it later.

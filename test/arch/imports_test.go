@@ -35,6 +35,7 @@ var mayImport = map[string]string{
 	"actors":           "actors/shard cluster fetch fsm persistence",
 	"actors/mirror":    "actors/fetcher cluster/bus fetch fsm persistence/metadata",
 	"actors/partition": "actors/coordinator cluster/replica fetch fsm persistence",
+	"actors/handback":  "actors/controller cluster fetch fsm persistence",
 	"actors/mirroring": "actors cluster fetch fsm persistence",
 
 	"internal/console": "internal/history persistence/metadata",

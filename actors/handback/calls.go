@@ -1,0 +1,207 @@
+package handback
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+
+	"kagami/actors"
+	"kagami/cluster/replica"
+	"kagami/fetch/target"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// parallelPartitions limits the partitions of one request that a node works on at once.
+const parallelPartitions = 32
+
+// calls holds the requests that nodes send each other for a handback.
+type calls struct {
+	status    actors.NodeCall[string, messages.HandbackReport]
+	offsets   leaderCall[partitionRequest, localOffsets]
+	inspect   leaderCall[inspectRequest, inspection]
+	settle    leaderCall[settleRequest, settled]
+	saveTail  actors.NodeCall[tailRequest, struct{}]
+	groups    actors.NodeCall[afterMetadata[[]string], []groupOffsets]
+	abortTxns actors.NodeCall[afterMetadata[[]int64], struct{}]
+}
+
+func newCall[In, Out any](s *Service, kind string, run func(context.Context, In) (Out, error)) actors.NodeCall[In, Out] {
+	subject := func(node messages.NodeID) string { return s.Bus.NodeHandback(node, kind) }
+	return actors.NodeCall[In, Out]{Bus: s.Bus, Self: s.Node, Subject: subject, Run: run}
+}
+
+func (s *Service) serveCalls() error {
+	if err := os.RemoveAll(s.TempDir); err != nil {
+		return err
+	}
+	s.calls = calls{
+		status:    newCall(s, "status", s.localStatus),
+		offsets:   newLeaderCall(s, "offsets", readOffsets),
+		inspect:   newLeaderCall(s, "inspect", inspect),
+		settle:    newLeaderCall(s, "settle", settle),
+		saveTail:  newCall(s, "tail", s.saveTail),
+		groups:    newCall(s, "groups", whenApplied(s, s.localGroups)),
+		abortTxns: newCall(s, "abort", whenApplied(s, s.abortTransactions)),
+	}
+	c := s.calls
+	serveReads := func() (func(), error) { return s.Bus.Serve(s.Bus.NodeHandback(s.Node, "read"), s.serveRead) }
+	for _, serve := range []func() (func(), error){c.status.Serve, c.offsets.Serve, c.inspect.Serve, c.settle.Serve, c.saveTail.Serve, c.groups.Serve, c.abortTxns.Serve, serveReads} {
+		stop, err := serve()
+		if err != nil {
+			return err
+		}
+		s.closers = append(s.closers, stop)
+	}
+	return nil
+}
+
+// afterMetadata is a request that a node runs once it has applied the metadata log up to Offset.
+type afterMetadata[T any] struct {
+	Offset  int64
+	Request T
+}
+
+func whenApplied[In, Out any](s *Service, run func(context.Context, In) (Out, error)) func(context.Context, afterMetadata[In]) (Out, error) {
+	return func(ctx context.Context, r afterMetadata[In]) (out Out, _ error) {
+		if err := s.Replicas.WaitApplied(ctx, r.Offset); err != nil {
+			return out, err
+		}
+		return run(ctx, r.Request)
+	}
+}
+
+var errNodeDown = errors.New("the node is down")
+
+// callNode runs a call on a node, and gives up if that node goes down.
+func callNode[In, Out any](ctx context.Context, s *Service, call actors.NodeCall[In, Out], node messages.NodeID, in In) (Out, error) {
+	out, err := actors.RequestWhile(ctx, s.Clock, func() bool { return node == s.Node || s.IsLive(node) }, errNodeDown, func(ctx context.Context) (Out, error) {
+		return call.On(ctx, node, in)
+	})
+	if err != nil {
+		err = fmt.Errorf("node %d: %w", node, err)
+	}
+	return out, err
+}
+
+// onCoordinators runs a call on the nodes that lead the partitions of an internal topic. It fails if a
+// leader changes meanwhile, because the responses could then omit that partition's state.
+func onCoordinators[In, Out any](ctx context.Context, s *Service, call actors.NodeCall[afterMetadata[In], Out], topic string, in In) ([]Out, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, messages.ErrTimedOut)
+	defer cancel()
+	partitions := func(image *metadata.Image) []metadata.Partition {
+		if t := image.Topic(topic); t != nil {
+			return t.Partitions
+		}
+		return nil
+	}
+	image := s.Store.Image()
+	out := map[messages.NodeID]Out{}
+	for _, p := range partitions(image) {
+		if _, asked := out[p.Leader]; asked {
+			continue
+		}
+		var err error
+		if out[p.Leader], err = callNode(ctx, s, call, p.Leader, afterMetadata[In]{Offset: image.Offset(), Request: in}); err != nil {
+			return nil, err
+		}
+	}
+	if !slices.EqualFunc(partitions(image), partitions(s.Store.Image()), func(a, b metadata.Partition) bool { return a.LeaderEpoch == b.LeaderEpoch }) {
+		return nil, messages.ErrNotCoordinator
+	}
+	return slices.Collect(maps.Values(out)), nil
+}
+
+// partitionRequest names the partition of one item of a leaderCall.
+type partitionRequest struct{ messages.TopicPartition }
+
+func (r partitionRequest) partition() messages.TopicPartition { return r.TopicPartition }
+
+type partitioned interface {
+	partition() messages.TopicPartition
+}
+
+// leaderCall is a request about partitions to the node that leads them.
+type leaderCall[In partitioned, Out any] = actors.NodeCall[afterMetadata[leaderRequest[In]], []leaderReply[Out]]
+
+type leaderRequest[In any] struct {
+	Client map[string]string // the client configs for the target, if the request needs a connection
+	Items  []In
+}
+
+type leaderReply[Out any] struct {
+	Value Out
+	Error string
+}
+
+func newLeaderCall[In partitioned, Out any](s *Service, kind string, run func(context.Context, *replica.Replica, *target.Cluster, In) (Out, error)) leaderCall[In, Out] {
+	return newCall(s, kind, whenApplied(s, func(ctx context.Context, req leaderRequest[In]) (_ []leaderReply[Out], err error) {
+		var cluster *target.Cluster
+		if req.Client != nil {
+			if cluster, err = target.NewCluster(req.Client, s.Log); err != nil {
+				return nil, err
+			}
+			defer cluster.Close()
+		}
+		replies := make([]leaderReply[Out], len(req.Items))
+		actors.Parallel(len(req.Items), parallelPartitions, func(i int) {
+			r, err := s.Replicas.Leading(req.Items[i].partition(), messages.TopicID{})
+			if err == nil {
+				replies[i].Value, err = run(ctx, r, cluster, req.Items[i])
+			}
+			if err != nil {
+				replies[i].Error = err.Error()
+			}
+		})
+		return replies, nil
+	}))
+}
+
+func leaderOf(image *metadata.Image, tp messages.TopicPartition) messages.NodeID {
+	t := image.Topic(tp.Topic)
+	if t == nil {
+		return messages.NoNode
+	}
+	p, _ := t.Partition(tp.Partition)
+	return p.Leader
+}
+
+// onLeaders sends each item to the leader of its partition, and returns the results in order.
+func onLeaders[In partitioned, Out any](ctx context.Context, s *Service, call leaderCall[In, Out], client map[string]string, items []In) []result[Out] {
+	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, messages.ErrTimedOut)
+	defer cancel()
+	image := s.Store.Image()
+	byLeader := map[messages.NodeID][]int{}
+	for i, item := range items {
+		leader := leaderOf(image, item.partition())
+		byLeader[leader] = append(byLeader[leader], i)
+	}
+	results := make([]result[Out], len(items))
+	var nodes sync.WaitGroup
+	for leader, indexes := range byLeader {
+		req := afterMetadata[leaderRequest[In]]{Offset: image.Offset(), Request: leaderRequest[In]{Client: client}}
+		for _, i := range indexes {
+			req.Request.Items = append(req.Request.Items, items[i])
+		}
+		nodes.Go(func() {
+			replies, err := callNode(ctx, s, call, leader, req)
+			for n, i := range indexes {
+				switch {
+				case err != nil || n >= len(replies):
+					results[i].err = cmp.Or(err, messages.ErrTimedOut)
+				case replies[n].Error != "":
+					results[i].err = errors.New(replies[n].Error)
+				default:
+					results[i].value = replies[n].Value
+				}
+			}
+		})
+	}
+	nodes.Wait()
+	return results
+}

@@ -1,0 +1,131 @@
+package handback
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/fetch/target"
+	"kagami/messages"
+)
+
+const (
+	heartbeatInterval = 250 * time.Millisecond
+	// heartbeatTimeout must be well below the target's broker.session.timeout.ms, 9 s by default.
+	heartbeatTimeout = 2 * time.Second
+)
+
+// session is the guest while it listens and is registered with the target.
+type session struct {
+	address      string
+	registration atomic.Pointer[target.Registration] // nil while the guest is not registered
+	// unfenced is set once the guest may join ISRs. Until then the controller can assign it replicas.
+	unfenced atomic.Bool
+	problem  atomic.Pointer[string]
+	cancel   context.CancelFunc
+	done     chan struct{}
+}
+
+// registration returns the guest's registration. If it has none, the epoch is -1, which the target
+// rejects.
+func (r *run) registration() target.Registration {
+	if s := r.session.Load(); s != nil {
+		if reg := s.registration.Load(); reg != nil {
+			return *reg
+		}
+	}
+	return target.Registration{BrokerID: r.guest.BrokerID, Epoch: -1}
+}
+
+// guestIsLive reports whether the target's metadata shows this process as an unfenced broker.
+func (r *run) guestIsLive() bool {
+	b := r.view.Brokers()[r.guest.BrokerID]
+	return b.Live() && b.Registration == r.registration()
+}
+
+// startSession opens the guest's listener and registers the guest, unless that has been done. The
+// session lasts until stopSession or the end of ctx.
+func (r *run) startSession(ctx context.Context) error {
+	if r.session.Load() != nil {
+		return nil
+	}
+	applicant := target.Applicant{Guest: r.guest, ClusterID: r.stored.TargetClusterID, Incarnation: messages.NewTopicID()}
+	if err := applicant.Directory.UnmarshalText([]byte(r.id)); err != nil {
+		return err
+	}
+	listener, err := r.Listen(ctx, r.guest, r.settings.Listener, r.logs)
+	if err != nil {
+		return fmt.Errorf("open the guest's listener: %w", err)
+	}
+	applicant.Host, applicant.Port = listener.Host, listener.Port
+	s := &session{address: net.JoinHostPort(listener.Host, strconv.Itoa(int(listener.Port))), done: make(chan struct{})}
+	ctx, s.cancel = context.WithCancel(ctx)
+	r.session.Store(s)
+	r.workers.Go(func() {
+		defer close(s.done)
+		defer listener.Close()
+		for ctx.Err() == nil {
+			setText(&s.problem, r.keepAlive(ctx, s, applicant))
+			_ = r.Clock.Sleep(ctx, heartbeatInterval) // the loop condition checks ctx
+		}
+		// Ask to be fenced, so that the target need not wait for the session timeout. If the request
+		// fails, the timeout has the same effect.
+		_ = r.heartbeat(context.WithoutCancel(ctx), s, applicant, true)
+	})
+	return nil
+}
+
+func (r *run) stopSession() {
+	if s := r.session.Load(); s != nil {
+		s.cancel()
+		<-s.done
+		r.session.Store(nil)
+	}
+}
+
+// keepAlive registers the guest if necessary and sends one heartbeat.
+func (r *run) keepAlive(ctx context.Context, s *session, a target.Applicant) error {
+	if s.registration.Load() == nil {
+		a.PreviousEpoch = -1
+		if previous, ok := r.view.Brokers()[a.BrokerID]; ok {
+			a.PreviousEpoch = previous.Epoch // the guest's logs are this cluster's, so a restart loses nothing
+		}
+		// Do not abandon the request when ctx ends. It could then register the guest after its removal.
+		bounded, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), heartbeatTimeout, messages.ErrTimedOut)
+		defer cancel()
+		registration, err := r.controller.Register(bounded, a)
+		if err != nil {
+			return fmt.Errorf("register the guest, which can take until its previous session has expired: %w", err)
+		}
+		s.registration.Store(&registration)
+		r.log.Info("registered the guest broker with the target", zap.Int32("guest_broker_id", a.BrokerID), zap.String("address", s.address))
+	}
+	err := r.heartbeat(ctx, s, a, !s.unfenced.Load())
+	if errors.Is(err, target.ErrNotRegistered) {
+		s.registration.Store(nil)
+	}
+	return err
+}
+
+func (r *run) heartbeat(ctx context.Context, s *session, a target.Applicant, fenced bool) error {
+	registration := s.registration.Load()
+	if registration == nil {
+		return nil
+	}
+	h := target.Heartbeat{Registration: *registration, Fenced: fenced}
+	h.MetadataOffset, _ = r.view.Status()
+	if s.unfenced.Load() {
+		// The guest is cordoned by the same heartbeat that unfences it, so the controller never places
+		// a new topic on it.
+		h.Cordon = a.Directory
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, heartbeatTimeout, messages.ErrTimedOut)
+	defer cancel()
+	return r.controller.Heartbeat(ctx, h)
+}

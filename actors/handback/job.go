@@ -1,0 +1,365 @@
+package handback
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"kagami/actors"
+	"kagami/fetch/target"
+	"kagami/fsm/handback"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// verifiedWithin is how recently each partition must have been complete and verified for writes to be
+// fenced. It bounds what is left to copy while they are.
+const verifiedWithin = 3 * time.Second
+
+// stepJob does the next piece of work of the handback's phase. If it returns an error, that says what
+// the handback is waiting for.
+func (r *run) stepJob(ctx context.Context, startSession func() error) error {
+	h := r.handback()
+	if h.Phase.Ended() {
+		return errPending
+	}
+	if err := r.checkView(); err != nil {
+		return err
+	}
+	if anyPartition(h, func(p messages.HandbackPartition) bool { return !p.State.Ended() }) {
+		return r.supportPartitions(ctx, h, startSession)
+	}
+	if err := r.removeGuest(ctx, h); err != nil {
+		return err
+	}
+	switch h.Phase { //nolint:exhaustive // the partitions end only in these phases
+	case messages.HandbackDraining:
+		return r.release(ctx, h)
+	case messages.HandbackReleasing:
+		return r.finish(ctx, h)
+	default:
+		return r.finishAbort(ctx, h)
+	}
+}
+
+func anyPartition(h *metadata.Handback, match func(messages.HandbackPartition) bool) bool {
+	for _, p := range h.Partitions {
+		if match(p) {
+			return true
+		}
+	}
+	return false
+}
+
+// advance stores a change of the phase.
+func (r *run) advance(ctx context.Context, c messages.ChangeHandback) error {
+	actors.FaultPoint("handback", string(c.Event), "before")
+	if err := r.change(ctx, c).Err; err != nil {
+		return err
+	}
+	actors.FaultPoint("handback", string(c.Event), "after")
+	return nil
+}
+
+// supportPartitions keeps the guest running and the topics locked while the partition actors work. It
+// ends the phases that wait for all partitions.
+func (r *run) supportPartitions(ctx context.Context, h *metadata.Handback, startSession func() error) error {
+	// An abort needs the guest only for the partitions that no host leads.
+	if h.Phase != messages.HandbackAborting || anyPartition(h, func(p messages.HandbackPartition) bool {
+		now, ok := r.view.Partition(p.TopicPartition())
+		return ok && (now.Leader < 0 || now.Leader == r.guest.BrokerID) && slices.Contains(now.Replicas, r.guest.BrokerID)
+	}) {
+		if err := startSession(); err != nil {
+			return err
+		}
+		r.session.Load().unfenced.Store(h.Phase != messages.HandbackPreparing)
+	}
+	if err := r.lockTopics(ctx, h); err != nil {
+		return err
+	}
+	switch h.Phase { //nolint:exhaustive // in the other phases only the partition actors have work
+	case messages.HandbackPreparing:
+		return r.prepare(ctx, h)
+	case messages.HandbackVerifying:
+		return r.fence(ctx, h)
+	default:
+		return errPending
+	}
+}
+
+func isLocked(t target.Topic) bool { return maps.Equal(t.Configs, messages.HandbackLock()) }
+
+// lockTopics sets the lock configs on the target's topics. It also sets them again if someone, such
+// as a tool that manages topics, has changed them.
+func (r *run) lockTopics(ctx context.Context, h *metadata.Handback) error {
+	lock := map[string]*string{}
+	for key, value := range messages.HandbackLock() {
+		lock[key] = &value
+	}
+	changes := map[string]map[string]*string{}
+	for _, t := range h.Topics {
+		if now, ok := r.view.Topic(t.Name); ok && now.ID == t.TargetID && !isLocked(now) {
+			changes[t.Name] = lock
+		}
+	}
+	return r.controller.SetConfigs(ctx, changes, false)
+}
+
+// prepare creates the missing topics and partitions, stores their assignments, and then adds the
+// guest to every partition. The guest is still fenced, because a cordoned broker cannot be assigned.
+func (r *run) prepare(ctx context.Context, h *metadata.Handback) error {
+	if err := r.createTopics(ctx, h); err != nil {
+		return err
+	}
+	var assignments []target.Assignment
+	var created []messages.HandbackChange
+	for tp, p := range h.Partitions {
+		switch now, _ := r.view.Partition(tp); {
+		case p.Replicas == nil:
+			p.Replicas = now.Replicas
+			created = append(created, messages.HandbackChange{From: p.State, To: p})
+		case slices.Equal(now.Replicas, p.Replicas):
+			assignments = append(assignments, target.Assignment{TopicPartition: tp, Replicas: slices.Concat([]int32{r.guest.BrokerID}, p.Replicas)})
+		case !slices.Contains(now.Replicas, r.guest.BrokerID):
+			return fmt.Errorf("%s was reassigned on the target; abort the handback and start a new one", tp)
+		}
+	}
+	switch {
+	case len(created) > 0:
+		return actors.OutcomeError(r.change(ctx, messages.ChangeHandback{Partitions: created}))
+	case len(assignments) == 0:
+		return r.advance(ctx, messages.ChangeHandback{Event: handback.Prepared})
+	case r.registration().Epoch < 0:
+		return errPending
+	}
+	for chunk := range slices.Chunk(assignments, batchMax) {
+		if err := cmp.Or(r.controller.Reassign(ctx, chunk)...); err != nil {
+			return err
+		}
+	}
+	return errPending
+}
+
+// createTopics returns nil once the target has all partitions and the IDs of its topics are stored.
+func (r *run) createTopics(ctx context.Context, h *metadata.Handback) error {
+	topics, adopted, pending := slices.Clone(h.Topics), false, false
+	var missing []messages.HandbackTopic
+	for i, t := range topics {
+		switch now, exists := r.view.Topic(t.Name); {
+		case !exists && t.TargetID.IsZero():
+			missing = append(missing, t)
+		case t.TargetID.IsZero() && isLocked(now): // an earlier step created it
+			topics[i].TargetID, adopted = now.ID, true
+		case now.ID != t.TargetID:
+			return fmt.Errorf("someone else has created or deleted topic %s on the target; abort the handback", t.Name)
+		case now.Partitions < t.Partitions:
+			if err := r.controller.CreatePartitions(ctx, t.Name, t.Partitions, false); err != nil {
+				return err
+			}
+			pending = true
+		}
+	}
+	if len(missing) > 0 {
+		errs, err := r.controller.CreateTopics(ctx, missing[:min(len(missing), 100)], false)
+		return cmp.Or(err, cmp.Or(slices.Collect(maps.Values(errs))...), errPending)
+	}
+	if adopted {
+		return cmp.Or(r.change(ctx, messages.ChangeHandback{Topics: topics}).Err, errPending)
+	}
+	if pending {
+		return errPending
+	}
+	return nil
+}
+
+// fence makes this cluster reject writes, once little is left to do.
+func (r *run) fence(ctx context.Context, h *metadata.Handback) error {
+	if err := firstFailure(h); err != nil {
+		return err
+	}
+	// Find out now whether the group offsets can be copied, while waiting costs nothing.
+	if _, _, err := r.planGroups(ctx, h); err != nil {
+		return err
+	}
+	recent := r.Clock.Now().Add(-verifiedWithin).UnixNano()
+	if anyPartition(h, func(p messages.HandbackPartition) bool {
+		return r.parts[p.TopicPartition()].verifiedAt.Load() < recent
+	}) {
+		return errPending
+	}
+	return r.advance(ctx, messages.ChangeHandback{Event: handback.Fence})
+}
+
+// removeGuest unregisters the guest, which no partition needs any more.
+func (r *run) removeGuest(ctx context.Context, h *metadata.Handback) error {
+	r.stopSession()
+	if h.Phase == messages.HandbackAborting {
+		// A request that the abort interrupted may have changed the target after its partitions ended.
+		for since := r.Clock.Now(); !r.view.CurrentAt(since); {
+			if err := cmp.Or(r.checkView(), r.Clock.Sleep(ctx, delayMin)); err != nil {
+				return err
+			}
+		}
+	}
+	for tp, p := range h.Partitions {
+		now, _ := r.view.Partition(tp)
+		if a, needed := r.assignmentWithoutGuest(p, now); needed {
+			return cmp.Or(r.reassign.do(ctx, a), errPending)
+		}
+	}
+	if _, registered := r.view.Brokers()[r.guest.BrokerID]; registered {
+		return cmp.Or(r.controller.Unregister(ctx, r.guest.BrokerID), errPending)
+	}
+	return nil
+}
+
+// targetOffsets returns the offsets of the given partitions on the target.
+func (r *run) targetOffsets(ctx context.Context, partitions []messages.HandbackPartition) (map[messages.TopicPartition]target.Offsets, error) {
+	var leaders []target.Replica
+	for _, p := range partitions {
+		now, ok := r.view.Partition(p.TopicPartition())
+		if !ok || now.Leader < 0 {
+			return nil, fmt.Errorf("%s has no leader on the target", p.TopicPartition())
+		}
+		leaders = append(leaders, now.LeaderReplica())
+	}
+	return r.cluster.Offsets(ctx, leaders)
+}
+
+// release checks that both clusters have the same records and copies the group offsets. It then
+// passes the point after which the topics belong to the target.
+func (r *run) release(ctx context.Context, h *metadata.Handback) error {
+	partitions := h.SortedPartitions()
+	offsets, err := r.targetOffsets(ctx, partitions)
+	if err != nil {
+		return err
+	}
+	requests := make([]settleRequest, len(partitions))
+	for i, p := range partitions {
+		if o := offsets[p.TopicPartition()]; o.End != p.End || o.Stable != p.End {
+			return fmt.Errorf("%s ends at offset %d on the target and is stable up to %d, but both should be %d", p.TopicPartition(), o.End, o.Stable, p.End)
+		}
+		requests[i] = settleRequest{partitionRequest: partitionRequest{p.TopicPartition()}, End: p.End}
+	}
+	for _, res := range onLeaders(ctx, r.Service, r.calls.settle, nil, requests) {
+		if res.err != nil {
+			return res.err
+		}
+	}
+	notes, err := r.copyGroups(ctx, h)
+	if err != nil {
+		return err
+	}
+	return r.advance(ctx, messages.ChangeHandback{Event: handback.Release, Notes: notes})
+}
+
+// restoreConfigs undoes the lock on the target's topics. If staysLocked is true for a topic, the
+// topic continues to reject writes. It returns the topics that are writable again.
+func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, staysLocked func(messages.HandbackTopic) bool) (unlocked []string, _ error) {
+	changes := map[string]map[string]*string{}
+	for _, t := range h.Topics {
+		now, ok := r.view.Topic(t.Name)
+		if !ok || now.ID != t.TargetID {
+			continue
+		}
+		if changes[t.Name] = maps.Clone(t.Restore); staysLocked(t) {
+			changes[t.Name][messages.HandbackWriteLock] = new("0")
+		} else {
+			unlocked = append(unlocked, t.Name)
+		}
+	}
+	if err := r.controller.SetConfigs(ctx, changes, false); err != nil || len(unlocked) == 0 {
+		return nil, err
+	}
+	for id, b := range r.view.Brokers() {
+		if !b.Live() {
+			continue
+		}
+		if err := r.cluster.CheckUnlocked(ctx, id, unlocked); err != nil {
+			return nil, err
+		}
+	}
+	return unlocked, nil
+}
+
+// finish makes the target's topics writable and starts mirroring them.
+func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
+	if _, err := r.restoreConfigs(ctx, h, func(messages.HandbackTopic) bool { return false }); err != nil {
+		return err
+	}
+	image := r.Store.Image()
+	// Copy the ACLs last. They may deny the handback's own user what the steps above need.
+	if acls := kafkaACLs(image); h.CopyACLs {
+		for chunk := range slices.Chunk(acls, batchMax) {
+			if err := r.controller.CreateACLs(ctx, chunk); err != nil {
+				return fmt.Errorf("the target is writable, but its ACLs are incomplete: %w", err)
+			}
+		}
+	}
+	change := messages.ChangeHandback{Event: handback.Restored, Notes: r.leftovers(h), LastEpochs: map[string]messages.Epochs{}}
+	for _, t := range h.Topics {
+		if t.MirrorBack {
+			var err error
+			if change.LastEpochs[t.Name], err = r.LastMirrorEpochs(ctx, image.Topic(t.Name)); err != nil {
+				return err
+			}
+		}
+	}
+	return r.advance(ctx, change)
+}
+
+// kafkaACLs returns this cluster's ACLs, except those on a resource type that Kafka lacks.
+func kafkaACLs(image *metadata.Image) (acls []messages.ACL) {
+	for _, a := range image.ACLs() {
+		if a.Type != messages.ACLClusterMirror {
+			acls = append(acls, a.ACL)
+		}
+	}
+	return acls
+}
+
+// finishAbort records what the target holds and restores its settings. Unless the handback had
+// already released them, topics whose records have changed stay locked.
+func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
+	changed := map[string]bool{}
+	var unknown []messages.HandbackPartition
+	for _, p := range h.Partitions {
+		changed[p.Topic] = changed[p.Topic] || p.Touched()
+		if now, _ := r.view.Partition(p.TopicPartition()); p.Touched() && p.End == messages.NoOffset && now.TopicID == h.Topic(p.Topic).TargetID {
+			unknown = append(unknown, p)
+		}
+	}
+	offsets, err := r.targetOffsets(ctx, unknown)
+	if err != nil {
+		return err
+	}
+	if _, err := r.restoreConfigs(ctx, h, func(t messages.HandbackTopic) bool { return !h.Released && (changed[t.Name] || t.Incomplete) }); err != nil {
+		return err
+	}
+	change := messages.ChangeHandback{Event: handback.Restored, Notes: r.leftovers(h)}
+	for _, p := range unknown {
+		p.End = offsets[p.TopicPartition()].End
+		change.Partitions = append(change.Partitions, messages.HandbackChange{From: p.State, To: p})
+	}
+	return r.advance(ctx, change)
+}
+
+// leftovers describes what still refers to the guest on the target.
+func (r *run) leftovers(h *metadata.Handback) (notes []string) {
+	var open []string
+	for _, p := range h.SortedPartitions() {
+		if now, _ := r.view.Partition(p.TopicPartition()); slices.Contains(now.Replicas, r.guest.BrokerID) {
+			open = append(open, p.TopicPartition().String())
+		}
+	}
+	if len(open) > 0 {
+		notes = append(notes, fmt.Sprintf("the target removes broker %d from the replicas of %s by itself once their other replicas are in sync", r.guest.BrokerID, shortList(open)))
+	}
+	if strays := r.view.Strays(); len(strays) > 0 {
+		notes = append(notes, describeStrays(strays, r.guest.BrokerID))
+	}
+	return notes
+}

@@ -1,0 +1,279 @@
+package handback
+
+// This file has the work that needs a local replica or coordinator, and so may run on another node
+// than the handback.
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"kagami/cluster/replica"
+	"kagami/fetch"
+	"kagami/fetch/target"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/messages/txns"
+	"kagami/persistence"
+)
+
+// localOffsets holds a partition's log start offset and log end offset on this cluster.
+type localOffsets struct{ Start, End int64 }
+
+func readOffsets(_ context.Context, r *replica.Replica, _ *target.Cluster, _ partitionRequest) (localOffsets, error) {
+	state := r.State()
+	return localOffsets{Start: state.LogStart, End: state.End}, nil
+}
+
+// inspectRequest asks how a partition differs from the one on the target.
+type inspectRequest struct {
+	partitionRequest
+	Target    target.Offsets
+	Compacted bool
+}
+
+type inspection struct {
+	localOffsets
+	messages.Divergence
+	Related bool // both logs have an identical batch
+}
+
+func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, req inspectRequest) (inspection, error) {
+	state, theirs := r.State(), req.Target
+	if state.ReadOnly {
+		return inspection{}, errors.New("the partition is not writable on this cluster yet; wait for the failover to complete")
+	}
+	found := inspection{
+		localOffsets: localOffsets{Start: state.LogStart, End: state.End},
+		Divergence:   messages.Divergence{TargetStart: theirs.Start, TargetEnd: theirs.End, SaveFrom: theirs.Start},
+	}
+	if theirs.Start == theirs.End {
+		return found, nil
+	}
+	failovers, err := findFailovers(r.Log())
+	if err != nil {
+		return found, err
+	}
+	// Do not look beyond the last failover. An aborted handback may have left batches there that look
+	// equal, next to others with remapped producer IDs.
+	limit := theirs.End
+	if len(failovers) > 0 {
+		limit = min(limit, failovers[len(failovers)-1].start)
+	}
+	prefix, err := cluster.CommonPrefix(ctx, req.TopicPartition, localLog{r.Log(), r}, limit)
+	if err != nil || !prefix.Proven {
+		return found, err
+	}
+	found.Related = true
+	next := slices.IndexFunc(failovers, func(f failover) bool { return f.reset >= prefix.End })
+	switch {
+	case !req.Compacted && next >= 0:
+		found.SaveFrom, found.CopyFrom, found.RemapFrom = prefix.End, prefix.End, failovers[next].reset
+	case theirs.Start >= state.LogStart:
+		// A compacted log is replaced as a whole. The target's cleaner may have removed a record because
+		// of a newer one in the tail, and this cluster's cleaner may have removed a tombstone.
+		found.SaveFrom = prefix.End
+	}
+	return found, nil
+}
+
+// failover locates the markers that a failover wrote at the start of a leader epoch.
+type failover struct {
+	start int64 // the first ABORT marker, or reset if there is none
+	reset int64 // the MIRROR_PID_RESET marker
+}
+
+// findFailovers returns the failovers in a log, oldest first.
+func findFailovers(log persistence.Log) (found []failover, _ error) {
+	for _, epoch := range log.Epochs() {
+		for offset := max(epoch.StartOffset, log.LogStart()); offset < log.End(); {
+			b, err := localLog{Log: log}.ReadBatches(offset, 1)
+			if err != nil {
+				return nil, err
+			}
+			h, err := batch.ParseHeader(b)
+			if err != nil || !h.IsControl() || h.LeaderEpoch != epoch.Epoch {
+				break
+			}
+			if control, err := batch.ParseControl(b); err == nil && control.Type == batch.ControlMirrorPIDReset {
+				found = append(found, failover{start: epoch.StartOffset, reset: h.BaseOffset})
+				break
+			}
+			offset = h.LastOffset() + 1
+		}
+	}
+	return found, nil
+}
+
+// localLog implements [fetch.LocalLog].
+type localLog struct {
+	persistence.Log
+	replica *replica.Replica
+}
+
+// State returns the offsets of the log.
+func (l localLog) State() fetch.LocalState {
+	s := l.replica.State()
+	return fetch.LocalState{LogStart: s.LogStart, HighWatermark: s.End, End: s.End, LeaderEpoch: s.LeaderEpoch, LatestEpoch: l.LatestEpoch()}
+}
+
+// ReadBatches returns at least one batch, unless offset is the log end.
+func (l localLog) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
+	chunk, err := l.Read(offset, maxBytes, l.End(), true)
+	if err != nil {
+		return nil, err
+	}
+	defer chunk.Release()
+	return chunk.ReadAll()
+}
+
+// settleRequest asks for the state of a fenced partition. If End is not NoOffset, the request fails
+// if the log has records from that offset on.
+type settleRequest struct {
+	partitionRequest
+	End int64
+}
+
+type settled struct {
+	End           int64
+	OpenProducers []int64 // producers with an open transaction
+}
+
+func settle(ctx context.Context, r *replica.Replica, _ *target.Cluster, req settleRequest) (settled, error) {
+	if err := r.ConfirmFence(ctx); err != nil {
+		return settled{}, err
+	}
+	// Read the transactions before the log end. If none is open, the end then includes their markers.
+	var state settled
+	for _, open := range r.Log().OpenTransactions() {
+		state.OpenProducers = append(state.OpenProducers, open.ProducerID)
+	}
+	state.End = r.Log().End()
+	if req.End > state.End {
+		return state, fmt.Errorf("%s has lost records on this cluster since it was copied; abort the handback", req.TopicPartition)
+	}
+	// Markers may follow the end. They belong to transactions whose records the fence rejected.
+	for offset := req.End; offset >= 0 && offset < state.End; {
+		b, err := localLog{Log: r.Log()}.ReadBatches(offset, 1)
+		h, invalid := batch.ParseHeader(b)
+		if err = cmp.Or(err, invalid); err != nil {
+			return state, err
+		}
+		if !h.IsControl() {
+			return state, fmt.Errorf("%s accepted records on this cluster after its write fence was removed; abort the handback", req.TopicPartition)
+		}
+		offset = h.LastOffset() + 1
+	}
+	return state, nil
+}
+
+// abortTransactions aborts the open transactions of the given producers that this node coordinates.
+// It fences each producer as a new instance of its application would. The coordinator then aborts the
+// transaction in all of its partitions, including those outside the handback.
+func (s *Service) abortTransactions(ctx context.Context, producers []int64) (struct{}, error) {
+	listed, err := s.Transactions.List(ctx)
+	for _, t := range listed {
+		if t.Status == txns.Ongoing && slices.Contains(producers, t.ProducerID) {
+			// The response is CONCURRENT_TRANSACTIONS until the markers are written. The caller checks the log.
+			s.Transactions.Handle(ctx, txns.Init{Txn: txns.Txn(t.ID), TimeoutMillis: 1000, Producer: txns.None()})
+		}
+	}
+	return struct{}{}, err
+}
+
+// readRequest asks for the batches of a partition from Offset up to End.
+type readRequest struct {
+	messages.TopicPartition
+	Offset, End int64
+	MaxBytes    int
+	AtLeastOne  bool
+	Reader      messages.NodeID // see [messages.HandbackPartition.Reader]
+}
+
+// readBytesMax limits one read, so that its result fits into a bus message.
+const readBytesMax = 4 << 20
+
+// readBuffers holds *[]byte values. Batches are read into memory, because their headers change.
+var readBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// readerOf chooses the node that reads a partition: this one if it has a replica, or else the leader.
+func (s *Service) readerOf(tp messages.TopicPartition) messages.NodeID {
+	if r, err := s.Replicas.Get(tp); err == nil && r.InSync() {
+		return s.Node
+	}
+	return leaderOf(s.Store.Image(), tp)
+}
+
+// readLocal reads from this node's replica, which need not be the leader.
+func (s *Service) readLocal(req readRequest) (_ []byte, release func(), _ error) {
+	r, err := s.Replicas.Get(req.TopicPartition)
+	if err != nil {
+		return nil, nil, err
+	}
+	end := min(req.End, r.State().End)
+	switch {
+	case !r.InSync() || req.Offset >= end:
+		return nil, nil, fmt.Errorf("the replica on node %d is behind", s.Node)
+	case req.Reader != s.Node && req.Offset < r.Log().PurgedTo():
+		return nil, nil, fmt.Errorf("the compacted part of the log must be read from node %d; if that node is gone, abort the handback and start a new one", req.Reader)
+	}
+	chunk, err := r.Log().Read(req.Offset, min(req.MaxBytes, readBytesMax), end, req.AtLeastOne)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer chunk.Release()
+	buf := readBuffers.Get().(*[]byte)
+	*buf = slices.Grow((*buf)[:0], chunk.Len)[:chunk.Len]
+	if chunk.File == nil {
+		copy(*buf, chunk.Bytes)
+	} else if _, err := chunk.File.ReadAt(*buf, chunk.Pos); err != nil {
+		return nil, nil, err
+	}
+	return *buf, func() { readBuffers.Put(buf) }, nil
+}
+
+// A response to a read from another node ends with one of these bytes. The batches or the text of
+// the error precede it.
+const (
+	readSucceeded byte = iota
+	readFailed
+)
+
+func (s *Service) serveRead(_ context.Context, payload []byte) []byte {
+	var req readRequest
+	if err := json.Unmarshal(payload, &req); err != nil {
+		return append([]byte(err.Error()), readFailed)
+	}
+	batches, _, err := s.readLocal(req) // the bus keeps the buffer, so it is not released
+	if err != nil {
+		return append([]byte(err.Error()), readFailed)
+	}
+	return append(batches, readSucceeded)
+}
+
+// readAnywhere reads from this node's replica if possible, and otherwise from another node's.
+func (s *Service) readAnywhere(ctx context.Context, req readRequest) (_ []byte, release func(), _ error) {
+	batches, release, err := s.readLocal(req)
+	if err == nil || errors.Is(err, persistence.ErrOffsetOutOfRange) {
+		return batches, release, err
+	}
+	payload, _ := json.Marshal(req) // it has only numbers and a string
+	for _, node := range slices.Compact([]messages.NodeID{leaderOf(s.Store.Image(), req.TopicPartition), req.Reader}) {
+		if node == s.Node || !s.IsLive(node) {
+			continue
+		}
+		var reply []byte
+		if reply, err = s.Bus.Request(ctx, s.Bus.NodeHandback(node, "read"), payload); len(reply) == 0 {
+			err = cmp.Or(err, messages.ErrTimedOut)
+		} else if body := reply[:len(reply)-1]; reply[len(body)] == readSucceeded {
+			return body, func() {}, nil
+		} else {
+			err = errors.New(string(body))
+		}
+	}
+	return nil, nil, err
+}

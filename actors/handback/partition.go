@@ -1,0 +1,289 @@
+package handback
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"kagami/fetch/target"
+	"kagami/fsm/handback"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// commitGrace is how long an open transaction may take to commit once writes are fenced.
+const commitGrace = time.Second
+
+// failure is an error that repeating a step cannot resolve.
+type failure struct{ error }
+
+func failf(format string, args ...any) error { return failure{fmt.Errorf(format, args...)} }
+
+// partitionStep is one attempt at the work of a partition's state.
+type partitionStep struct {
+	*run
+	h     *metadata.Handback
+	topic messages.HandbackTopic
+	p     *messages.HandbackPartition // the step may update it before it returns an event
+	now   target.Partition            // the partition on the target
+}
+
+// stepPartition does the work of p's state. It returns the event that ends the state, or an error
+// that says what the partition is waiting for.
+func (r *run) stepPartition(ctx context.Context, h *metadata.Handback, p *messages.HandbackPartition) (messages.HandbackEvent, error) {
+	switch {
+	case h.Phase == messages.HandbackAborting && p.State != messages.PartitionAborting && p.State != messages.PartitionHandingOver:
+		p.End = messages.NoOffset
+		return handback.Abort, nil
+	case h.Phase == messages.HandbackPreparing, p.State == messages.PartitionFailed, r.checkView() != nil:
+		return "", errPending // the job actor reports why
+	}
+	s := partitionStep{run: r, h: h, topic: h.Topic(p.Topic), p: p}
+	s.now, _ = r.view.Partition(p.TopicPartition())
+	event, err := s.step(ctx)
+	if _, failed := errors.AsType[failure](err); failed && p.State != messages.PartitionHandingOver && p.State != messages.PartitionAborting {
+		p.Error = err.Error()
+		return handback.Fail, nil
+	}
+	return event, err
+}
+
+func (s partitionStep) step(ctx context.Context) (messages.HandbackEvent, error) {
+	if s.now.TopicID.IsZero() || s.now.TopicID != s.topic.TargetID {
+		if s.h.Phase == messages.HandbackAborting {
+			return handback.Returned, nil // the target has nothing to clean up
+		}
+		return "", failf("the topic was deleted on the target")
+	}
+	switch s.p.State { //nolint:exhaustive // the other states have no work
+	case messages.PartitionPlanned:
+		return handback.Prepared, nil
+	case messages.PartitionSavingTail:
+		return handback.TailSaved, s.saveTail(ctx)
+	case messages.PartitionJoining:
+		err := s.join(ctx)
+		if errors.Is(err, target.ErrLogEndMoved) {
+			return handback.TargetMoved, nil
+		}
+		return handback.Joined, err
+	case messages.PartitionCopying:
+		return handback.Fence, s.copy(ctx)
+	case messages.PartitionDraining:
+		return handback.Verified, s.verifyTo(ctx, s.p.End, true)
+	case messages.PartitionHandingOver, messages.PartitionAborting:
+		return handback.Returned, s.giveBack(ctx)
+	default:
+		return "", errPending
+	}
+}
+
+func (s partitionStep) guestLeads() bool { return s.now.Leader == s.guest.BrokerID }
+
+func (s partitionStep) hostLeads() bool { return s.now.Leader >= 0 && !s.guestLeads() }
+
+// checkLocked returns an error unless the target's topic has the configs of [messages.HandbackLock].
+func (s partitionStep) checkLocked() error {
+	if t, _ := s.view.Topic(s.p.Topic); !isLocked(t) {
+		return errPending // the job actor sets them
+	}
+	return nil
+}
+
+// checkHostsInSync returns an error unless all hosts are in the ISR. Their logs are then known to
+// agree below the high watermark, so one divergence point holds for all of them.
+func (s partitionStep) checkHostsInSync() error {
+	for _, host := range s.p.Replicas {
+		if !slices.Contains(s.now.ISR, host) {
+			return fmt.Errorf("broker %d is not in the ISR", host)
+		}
+	}
+	return nil
+}
+
+// saveTail finds where the locked partition differs from the local one, and quarantines the records
+// that only the target has.
+func (s partitionStep) saveTail(ctx context.Context) error {
+	if err := cmp.Or(s.checkLocked(), s.checkHostsInSync()); err != nil {
+		return err
+	}
+	if !s.hostLeads() {
+		return failf("the guest became the leader before the target's records were saved")
+	}
+	tp, leader := s.p.TopicPartition(), s.now.LeaderReplica()
+	all, err := s.cluster.Offsets(ctx, []target.Replica{leader})
+	if err != nil {
+		return err
+	}
+	found, err := s.inspect.call(ctx, inspectRequest{partitionRequest: partitionRequest{tp}, Target: all[tp], Compacted: s.topic.Compacted})
+	if err != nil {
+		return err
+	}
+	if s.p.Divergence = found.Divergence; found.SaveFrom >= found.TargetEnd {
+		return nil
+	}
+	release, err := acquire(ctx, s.tailSlots)
+	if err != nil {
+		return err
+	}
+	defer release()
+	return s.saveTailOnReplicas(ctx, tailRequest{Client: s.settings.Brokers, Leader: leader, Divergence: found.Divergence, Mirror: s.mirror, Handback: s.id, Principal: s.h.Principal, Cluster: s.h.TargetClusterID})
+}
+
+// join makes the guest a follower, then the leader, and then the only member of the ISR. Each call
+// makes one of these changes. join returns nil when all are made, and from then on no host can be
+// elected.
+func (s partitionStep) join(ctx context.Context) error {
+	if err := s.checkLocked(); err != nil {
+		return err
+	}
+	switch {
+	case len(s.now.Replicas) == 0 || s.now.Replicas[0] != s.guest.BrokerID:
+		return failf("the partition was reassigned on the target")
+	case !s.guestIsLive():
+		return errPending
+	case s.guestLeads():
+		return s.isolate(ctx)
+	case !s.hostLeads():
+		return errors.New("the partition has no leader on the target")
+	}
+	if err := s.checkHostsInSync(); err != nil {
+		return err
+	}
+	// Fetch even if the guest is in the ISR already. The fetch also checks that no record has arrived
+	// since the tail was saved, as one may while a broker has not yet applied the lock.
+	err := s.follow.do(ctx, target.LogEnd{Replica: s.now.LeaderReplica(), Offset: s.p.TargetEnd})
+	if err == nil && slices.Contains(s.now.ISR, s.guest.BrokerID) {
+		err = s.elect.do(ctx, s.p.TopicPartition())
+	}
+	return cmp.Or(err, errPending)
+}
+
+// isolate removes the hosts from the ISR, once they have shown that they can reach the guest.
+func (s partitionStep) isolate(ctx context.Context) error {
+	hosts, err := s.positions(*s.p, s.now)
+	if err != nil {
+		return err
+	}
+	for _, at := range hosts {
+		if at.offset > s.p.TargetEnd {
+			return failf("broker %d accepted records after the topic was locked", at.BrokerID)
+		}
+	}
+	switch {
+	case len(s.now.ISR) > 1 && len(hosts) < len(s.p.Replicas):
+		return fmt.Errorf("only %d of the brokers %v are running", len(hosts), s.p.Replicas)
+	case len(s.now.ISR) > 1:
+		return cmp.Or(s.alterISR.do(ctx, target.ISRChange{Current: s.now}), errPending)
+	case slices.ContainsFunc(s.now.Eligible, func(id int32) bool { return id != s.guest.BrokerID }):
+		return failf("the target lists brokers %v as eligible leaders, so they could be elected with part of the copy", s.now.Eligible)
+	}
+	s.p.Epoch, s.p.Reader = s.now.LeaderEpoch, s.readerOf(s.p.TopicPartition())
+	return nil
+}
+
+// copy watches the hosts while they fetch. Once writes are fenced, it ends the open transactions and
+// sets the final offset.
+func (s partitionStep) copy(ctx context.Context) error {
+	switch {
+	case s.h.Phase == messages.HandbackDraining:
+		return s.settleEnd(ctx)
+	case s.h.Phase == messages.HandbackVerifying:
+		part, began := s.parts[s.p.TopicPartition()], s.Clock.Now()
+		local := part.local.Load()
+		if local == nil {
+			return errPending
+		}
+		if err := s.verifyTo(ctx, local.End, false); err != nil {
+			return err
+		}
+		part.verifiedAt.Store(began.UnixNano())
+		return errPending
+	default:
+		_, err := s.checkHosts()
+		return cmp.Or(err, errPending)
+	}
+}
+
+// checkHosts returns the positions of the live hosts. It fails if they are too few to take over.
+func (s partitionStep) checkHosts() ([]position, error) {
+	if s.hostLeads() {
+		return nil, failf("broker %d was elected leader before the copy was complete", s.now.Leader)
+	}
+	if !s.guestIsLive() {
+		return nil, errPending
+	}
+	hosts, err := s.positions(*s.p, s.now)
+	required := max(1, min(s.topic.MinISR, len(s.p.Replicas)))
+	if s.h.Phase == messages.HandbackAborting {
+		required = 1
+	}
+	if err == nil && len(hosts) < required {
+		err = fmt.Errorf("only %d of the brokers %v are running, and %d are required", len(hosts), s.p.Replicas, required)
+	}
+	return hosts, err
+}
+
+// settleEnd sets the final offset of a fenced partition, after ending its open transactions.
+func (s partitionStep) settleEnd(ctx context.Context) error {
+	for deadline := s.Clock.Now().Add(commitGrace); ; {
+		state, err := s.settle.call(ctx, settleRequest{partitionRequest: partitionRequest{s.p.TopicPartition()}, End: messages.NoOffset})
+		switch {
+		case err != nil:
+			return err
+		case len(state.OpenProducers) == 0:
+			s.p.End = state.End
+			return nil
+		case s.Clock.Now().After(deadline.Add(commitGrace)):
+			return fmt.Errorf("the transactions of producers %v are still open on this cluster", state.OpenProducers)
+		case s.Clock.Now().After(deadline):
+			err = s.abort.do(ctx, state.OpenProducers)
+		}
+		if err = cmp.Or(err, s.Clock.Sleep(ctx, delayMaxFenced)); err != nil {
+			return err
+		}
+	}
+}
+
+// giveBack restores the assignment and adds to the ISR the hosts that have the longest copy. The
+// controller then elects one of them. It returns nil once the hosts no longer depend on the guest.
+func (s partitionStep) giveBack(ctx context.Context) error {
+	if a, needed := s.assignmentWithoutGuest(*s.p, s.now); needed {
+		return cmp.Or(s.reassign.do(ctx, a), errPending)
+	}
+	if slices.ContainsFunc(s.now.ISR, func(id int32) bool { return id != s.guest.BrokerID }) || !slices.Contains(s.now.Replicas, s.guest.BrokerID) {
+		return nil
+	}
+	hosts, err := s.checkHosts()
+	if err != nil {
+		return err
+	}
+	end := s.p.End
+	if s.p.State == messages.PartitionAborting {
+		if slices.ContainsFunc(hosts, func(at position) bool { return !at.final || s.p.Touched() && !at.onCopy }) {
+			return errPending
+		}
+		end = slices.MaxFunc(hosts, compareOffsets).offset
+	}
+	change := target.ISRChange{Current: s.now}
+	for _, at := range hosts {
+		if at.offset == end && at.onCopy == s.p.Touched() {
+			change.Followers = append(change.Followers, at.Registration)
+		} else if s.p.State == messages.PartitionHandingOver {
+			return fmt.Errorf("broker %d is at offset %d of %d", at.BrokerID, at.offset, end)
+		}
+	}
+	return cmp.Or(s.alterISR.do(ctx, change), errPending)
+}
+
+// assignmentWithoutGuest returns the request that removes the guest from a partition's replicas.
+// needed is false if the guest is not a replica or is being removed already.
+func (r *run) assignmentWithoutGuest(p messages.HandbackPartition, now target.Partition) (a target.Assignment, needed bool) {
+	a.TopicPartition = p.TopicPartition()
+	if !slices.Contains(now.Adding, r.guest.BrokerID) { // otherwise cancel, or the controller would keep waiting for the guest
+		a.Replicas = p.Replicas
+	}
+	return a, slices.Contains(now.Replicas, r.guest.BrokerID) && !slices.Contains(now.Removing, r.guest.BrokerID)
+}

@@ -1,0 +1,239 @@
+package handback
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"kagami/fetch/target"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// quietPeriod is how long a plan watches the target for writes.
+	quietPeriod = 3 * time.Second
+	// guestIDBase keeps the guest's broker ID clear of those that operators assign.
+	guestIDBase = 1_000_000
+	// findingsMax limits each list of findings in a plan.
+	findingsMax = 50
+)
+
+// planner works out what a handback would do. It changes nothing on either cluster.
+type planner struct {
+	*Service
+	req      messages.HandbackRequest
+	image    *metadata.Image
+	given    map[string]string // the operator's settings, and those that the plan derives
+	settings target.Settings
+	report   messages.HandbackReport
+
+	cluster     *target.Cluster
+	controller  *target.Controller
+	view        *target.Metadata
+	description target.Description
+	hosts       []target.Broker // the live brokers, ordered by ID
+}
+
+func addFinding(list *[]string, format string, args []any) {
+	switch {
+	case len(*list) < findingsMax:
+		*list = append(*list, fmt.Sprintf(format, args...))
+	case len(*list) == findingsMax:
+		*list = append(*list, "further findings are not shown")
+	}
+}
+
+func (p *planner) refuse(format string, args ...any) { addFinding(&p.report.Refusals, format, args) }
+func (p *planner) risk(format string, args ...any)   { addFinding(&p.report.Risks, format, args) }
+func (p *planner) note(format string, args ...any)   { addFinding(&p.report.Notes, format, args) }
+
+// plan returns the plan for a request, and the settings to store if it is started. Problems with the
+// target are reported as refusals in the plan.
+func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ messages.HandbackReport, settings map[string]string, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, planTimeout, messages.ErrTimedOut)
+	defer cancel()
+	p := &planner{Service: s, req: req, image: s.Store.Image(), given: maps.Collect(maps.All(req.Config))}
+	if h := p.image.Handback(req.Mirror); h != nil && !h.Phase.Ended() {
+		return p.report, nil, fmt.Errorf("%w: mirror %s already has a handback in phase %s; see kagami handback status", messages.ErrInvalidRequest, req.Mirror, h.Phase)
+	}
+	topics, err := p.selectTopics()
+	if err != nil {
+		return p.report, nil, err
+	}
+	if p.settings, err = s.settings(req.Mirror, p.given); err != nil {
+		return p.report, nil, err
+	}
+	if p.cluster, err = target.NewCluster(p.settings.Brokers, s.Log); err != nil {
+		return p.report, nil, err
+	}
+	defer p.cluster.Close()
+	p.report = messages.HandbackReport{Node: messages.NoNode, Handback: messages.Handback{
+		Mirror: req.Mirror, Target: p.cluster.Address, ThrottleBytes: req.ThrottleBytes, CopyACLs: req.CopyACLs,
+	}}
+	if err = p.connect(ctx, topics); p.controller != nil {
+		defer p.controller.Close()
+	}
+	if err == nil {
+		p.planGuest(ctx)
+		err = p.planTopics(ctx, topics)
+	}
+	if err == nil {
+		err = p.checkGroups(ctx)
+	}
+	if err != nil {
+		p.refuse("%s", strings.ReplaceAll(err.Error(), "\n", "; "))
+	}
+	return p.report, p.given, nil
+}
+
+// selectTopics returns the local topics that the request selects, sorted by name.
+func (p *planner) selectTopics() (selected []*metadata.Topic, _ error) {
+	patterns, err := messages.CompilePatterns(p.req.Topics)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range p.image.Topics() {
+		if !messages.IsInternalTopic(t.Name) && (patterns.Match(t.Name) || len(p.req.Topics) == 0 && t.Mirror == p.req.Mirror) {
+			selected = append(selected, t)
+		}
+	}
+	if len(selected) == 0 {
+		return nil, fmt.Errorf("%w: no topic is selected; --topics takes regular expressions, and defaults to the topics of mirror %s", messages.ErrInvalidRequest, p.req.Mirror)
+	}
+	return selected, nil
+}
+
+// connect checks the target's version and permissions, and reads its metadata log.
+func (p *planner) connect(ctx context.Context, topics []*metadata.Topic) (err error) {
+	const alternative = "see docs/how-to/failback-with-mirrormaker.md for a way back that changes offsets"
+	p.description, err = p.cluster.Describe(ctx)
+	d := p.description
+	switch {
+	case errors.Is(err, target.ErrNotKRaft):
+		return fmt.Errorf("%w, so no broker can join it. A cluster in ZooKeeper mode must be migrated first; otherwise %s", err, alternative)
+	case err != nil:
+		return fmt.Errorf("cannot describe the target %s: %w", p.cluster.Address, err)
+	case d.MetadataVersion < target.Version37:
+		return fmt.Errorf("the target's metadata.version is older than 3.7; upgrade it, or %s", alternative)
+	case !d.ClusterAction:
+		return fmt.Errorf("the user lacks CLUSTER_ACTION on the target, which a broker needs; give other credentials with --target-config, or %s", alternative)
+	}
+	if len(p.settings.Controllers) > 0 {
+		d.Controllers = p.settings.Controllers
+	}
+	if key := target.ControllerPrefix + "security.protocol"; p.given[key] == "" {
+		p.given[key], p.settings.Controller["security.protocol"] = d.ControllerProtocol, d.ControllerProtocol
+	}
+	p.report.TargetClusterID, p.report.Controllers, p.report.Guest = d.ClusterID, d.Controllers, d.Guest
+	if p.controller, err = target.NewController(d.Controllers, p.settings.Controller); err != nil {
+		return err
+	}
+	var names []string
+	for _, t := range topics {
+		names = append(names, t.Name)
+	}
+	p.view = target.NewMetadata(p.controller, p.Clock, names, -1)
+	if err := p.view.CatchUp(ctx); err != nil {
+		return fmt.Errorf("cannot read the metadata log from the controllers %s; set %s and other controller.* settings with --target-config: %w",
+			strings.Join(d.Controllers, ","), target.ControllerServers, err)
+	}
+	if id, err := p.controller.ClusterID(ctx); err != nil || id != d.ClusterID {
+		return cmp.Or(err, fmt.Errorf("the controllers belong to cluster %s, but the brokers to cluster %s", id, d.ClusterID))
+	}
+	brokers := p.view.Brokers()
+	for _, id := range slices.Sorted(maps.Keys(brokers)) {
+		if brokers[id].Live() {
+			p.hosts = append(p.hosts, brokers[id])
+		}
+	}
+	if len(p.hosts) == 0 {
+		return errors.New("the target has no running broker")
+	}
+	return nil
+}
+
+// planGuest chooses the guest's identity, tries its listener, and lists how the guest could disturb
+// the target.
+func (p *planner) planGuest(ctx context.Context) {
+	guest, brokers := &p.report.Guest, p.view.Brokers()
+	// With a rack of its own, the guest would get replicas of new topics even while it is fenced.
+	guest.Rack, guest.BrokerID = p.hosts[0].Rack, p.settings.BrokerID
+	if guest.BrokerID < 0 {
+		guest.BrokerID = guestIDBase + int32(crc32.ChecksumIEEE([]byte(p.image.ClusterID()+p.req.Mirror))%guestIDBase)
+	}
+	if _, taken := brokers[guest.BrokerID]; taken {
+		p.refuse("broker %d is already registered with the target; unregister it if an earlier handback left it there, or set %s", guest.BrokerID, target.GuestBrokerID)
+	}
+	if listener, err := p.Listen(ctx, *guest, p.settings.Listener, newLogs(nil)); err != nil {
+		p.refuse("the guest cannot listen like the target's inter-broker listener %s (%s): %s", guest.Listener, strings.TrimSpace(guest.Protocol+" "+guest.Mechanism), err)
+	} else if listener.Close(); isLoopback(listener.Host) && !slices.ContainsFunc(p.hosts[0].Hosts, isLoopback) {
+		p.refuse("the target's brokers cannot reach the guest at %s; set %s to a listener of this cluster that advertises another host", listener.Host, target.GuestListener)
+	}
+	version := p.description.MetadataVersion
+	if version < target.Version43 {
+		p.risk("before metadata.version 4.3 the guest cannot be cordoned, so the target may assign it partitions of topics that are created during the handback; create no topics or partitions meanwhile")
+	}
+	if version < target.Version39 || version > target.Version44 {
+		p.risk("handback has been tested with metadata.version 3.9 and 4.4, and the target's is outside that range")
+	}
+	if guest.Protocol != "PLAINTEXT" && len(p.hosts[0].Hosts) == 1 {
+		p.risk("the target's clients use its inter-broker listener, so they see the guest; requests that go to every broker, such as listing groups, fail for clients that the guest cannot authenticate")
+	}
+	if guest.Protocol == "PLAINTEXT" && p.nodeSettings().String(config.AuthorizerClass) != "" {
+		p.risk("the target's brokers do not authenticate to each other, so anyone who can reach the guest's port can read these topics regardless of this cluster's ACLs")
+	}
+}
+
+func (p *planner) nodeSettings() config.Values { return config.BrokerValues(p.NodeConfigs(), nil) }
+
+func isLoopback(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
+
+// checkGroups checks that the group offsets and ACLs can be copied.
+func (p *planner) checkGroups(ctx context.Context) error {
+	partitions := map[messages.TopicPartition]messages.HandbackPartition{}
+	for _, part := range p.report.Partitions {
+		partitions[part.TopicPartition()] = part.HandbackPartition
+	}
+	local, err := p.allLocalGroups(ctx, topicNames(p.report.Topics))
+	if err != nil {
+		return err
+	}
+	theirs, err := targetGroups(ctx, p.cluster, partitions)
+	if err != nil {
+		return err
+	}
+	p.report.ShareGroups = p.description.ShareGroups
+	commits := mergeGroups(local, theirs, partitions)
+	for _, g := range commits {
+		allowed, err := p.cluster.MayCommit(ctx, p.hosts[0].BrokerID, g.Name)
+		switch existing, exists := theirs[g.Name]; {
+		case err != nil:
+			return err
+		case g.Share && !p.report.ShareGroups:
+			p.note("the offsets of share group %s are not copied, because share groups are not enabled on the target", g.Name)
+		case !allowed:
+			p.refuse("the user lacks READ on group %s of the target, so its offsets cannot be copied", g.Name)
+		case exists && existing.Share != g.Share:
+			p.refuse("group %s is a share group on only one of the clusters; delete it on one of them", g.Name)
+		}
+	}
+	if active := activeNames(commits); len(active) > 0 {
+		p.risk("these groups have members on the target, which will see their partitions truncated; finish waits until they have stopped: %s", shortList(active))
+	}
+	if p.req.CopyACLs {
+		if _, err := p.cluster.ACLs(ctx); err != nil {
+			p.refuse("ACLs cannot be copied to the target: %s", strings.ReplaceAll(err.Error(), "source", "target"))
+		}
+		p.note("%d ACL(s) will be added to the target when the handback finishes", len(kafkaACLs(p.image)))
+	}
+	return nil
+}

@@ -1,0 +1,259 @@
+package handback
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"kagami/actors/controller"
+	"kagami/fetch"
+	"kagami/fetch/target"
+	"kagami/internal/config"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+// planTopics adds the topics and their partitions to the plan.
+func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) error {
+	var existing, leftOut []string
+	for _, t := range topics {
+		if _, ok := p.view.Topic(t.Name); ok {
+			existing = append(existing, t.Name)
+		}
+	}
+	configs, err := p.cluster.TopicConfigs(ctx, existing)
+	if err != nil {
+		return fmt.Errorf("read the target's topic configs: %w", err)
+	}
+	restore := map[string]map[string]*string{}
+	for _, t := range topics {
+		if err := controller.CheckHandbackTopic(t); err != nil {
+			p.refuse("%s", strings.TrimPrefix(err.Error(), messages.ErrInvalidRequest.Error()+": "))
+			continue
+		}
+		planned := messages.HandbackTopic{Name: t.Name, Partitions: int32(len(t.Partitions)), Compacted: isCompacted(p.localConfig(t).String(config.CleanupPolicy))}
+		if theirs, ok := configs[t.Name]; !ok {
+			err = p.planNewTopic(ctx, t, &planned)
+		} else if err = cmp.Or(theirs.Err, p.planExistingTopic(ctx, t, theirs, &planned)); err == nil {
+			restore[t.Name] = planned.Restore
+		}
+		if err != nil {
+			p.refuse("topic %s: %s", t.Name, err)
+			continue
+		}
+		p.report.Topics = append(p.report.Topics, planned)
+	}
+	for _, t := range p.image.Topics() {
+		if t.Mirror == "" && !messages.IsInternalTopic(t.Name) && !slices.Contains(topics, t) {
+			leftOut = append(leftOut, t.Name)
+		}
+	}
+	if len(leftOut) > 0 {
+		p.note("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", shortList(leftOut))
+	}
+	if err := p.controller.SetConfigs(ctx, restore, true); err != nil {
+		return err
+	}
+	return p.planPartitions(ctx)
+}
+
+func isCompacted(cleanupPolicy string) bool {
+	return slices.Contains(messages.ParseList(cleanupPolicy), "compact")
+}
+
+func (p *planner) localConfig(t *metadata.Topic) config.Values {
+	return config.TopicValues(t.Configs, p.NodeConfigs())
+}
+
+// previous returns what the mirror's previous handback stored about a topic of the target, provided
+// that the handback was aborted and had the same target.
+func (p *planner) previous(name string, id messages.TopicID) messages.HandbackTopic {
+	h := p.image.Handback(p.req.Mirror)
+	if h == nil || h.Phase != messages.HandbackAborted || h.Released || h.TargetClusterID != p.report.TargetClusterID {
+		return messages.HandbackTopic{}
+	}
+	if t := h.Topic(name); t.TargetID == id || t.TargetID.IsZero() { // the abort may have preceded storing the ID of a new topic
+		return t
+	}
+	return messages.HandbackTopic{}
+}
+
+// planExistingTopic plans a topic that the target has. It returns an error if that topic is unsuitable.
+func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, configs fetch.TopicConfigs, planned *messages.HandbackTopic) error {
+	theirs, _ := p.view.Topic(t.Name)
+	effective := func(key string) string { return cmp.Or(configs.Overrides[key], configs.Defaults[key]) }
+	planned.TargetID, planned.Compacted = theirs.ID, planned.Compacted || isCompacted(effective(config.CleanupPolicy))
+	planned.MinISR, _ = strconv.Atoi(effective(config.MinInsyncReplicas))
+	planned.SegmentBytes, _ = strconv.Atoi(effective(config.SegmentBytes))
+	planned.Restore = map[string]*string{}
+	previous := p.previous(t.Name, theirs.ID)
+	planned.Incomplete = theirs.Configs[messages.HandbackWriteLock] == "0"
+	for key, lockValue := range messages.HandbackLock() {
+		value, set := theirs.Configs[key]
+		switch original, known := previous.Restore[key]; {
+		case known && planned.Incomplete && value == lockValue:
+			planned.Restore[key] = original
+		case planned.Incomplete && key == messages.HandbackWriteLock: // never restore the lock itself
+			planned.Restore[key] = new(strconv.Itoa(p.localConfig(t).Int(key)))
+		case set:
+			planned.Restore[key] = &value
+		default:
+			planned.Restore[key] = nil
+		}
+	}
+	if planned.Incomplete {
+		planned.Create, planned.MinISR = previous.Create, max(planned.MinISR, previous.MinISR)
+	}
+	mirror := p.image.Mirror(p.req.Mirror)
+	selector, err := messages.EffectiveTopicPatterns(mirror.Configs).Compile()
+	isSource := mirror.Configs[config.MirrorSourceClusterID] == p.report.TargetClusterID || p.given[config.BootstrapServers] == ""
+	planned.MirrorBack = err == nil && isSource && theirs.ID == t.ID && (t.Mirror == p.req.Mirror || t.Mirror == "") && !selector.Exclude.Match(t.Name)
+	for _, key := range []string{config.CleanupPolicy, config.RetentionMs, config.RetentionBytes} {
+		if ours := p.localConfig(t).String(key); ours != effective(key) {
+			p.note("topic %s keeps the target's %s=%s, although it is %s here", t.Name, key, effective(key), ours)
+		}
+	}
+	switch {
+	case effective("remote.storage.enable") == "true":
+		return fmt.Errorf("it uses tiered storage on the target, whose remote segments cannot be truncated")
+	case theirs.Partitions > planned.Partitions:
+		return fmt.Errorf("it has %d partitions on the target and %d here; add the missing ones here first", theirs.Partitions, planned.Partitions)
+	case theirs.Partitions < planned.Partitions:
+		p.note("topic %s grows from %d to %d partitions on the target, which an abort cannot undo", t.Name, theirs.Partitions, planned.Partitions)
+		return p.controller.CreatePartitions(ctx, t.Name, planned.Partitions, true)
+	}
+	return nil
+}
+
+// planNewTopic plans a topic that the handback creates, with the local topic's configs.
+func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *messages.HandbackTopic) error {
+	const usualReplicas = 3
+	planned.Create, planned.Incomplete, planned.Configs, planned.Restore = true, true, map[string]string{}, map[string]*string{}
+	planned.ReplicationFactor = cmp.Or(p.req.ReplicationFactor, int16(max(p.description.ReplicationFactor, min(usualReplicas, len(p.hosts)))))
+	planned.MinISR = int(planned.ReplicationFactor)
+	local := p.localConfig(t)
+	for key, value := range t.Configs {
+		if !config.NeverCopied(key) && !strings.HasPrefix(key, "remote.") {
+			planned.Configs[key] = value
+		}
+	}
+	// The target's defaults could delete or reject records that this cluster's defaults allow.
+	for _, key := range []string{config.CleanupPolicy, config.RetentionMs, config.RetentionBytes, config.MaxMessageBytes, config.SegmentBytes} {
+		planned.Configs[key] = local.String(key)
+	}
+	if minISR, set := t.Configs[config.MinInsyncReplicas]; set && local.Int(config.MinInsyncReplicas) <= int(planned.ReplicationFactor) {
+		planned.Configs[config.MinInsyncReplicas] = minISR
+	}
+	const segmentBytesMin = 1 << 20 // since Kafka 4.0
+	planned.SegmentBytes = max(local.Int(config.SegmentBytes), segmentBytesMin)
+	planned.Configs[config.SegmentBytes] = strconv.Itoa(planned.SegmentBytes)
+	for key := range messages.HandbackLock() {
+		if planned.Restore[key] = nil; planned.Configs[key] != "" {
+			planned.Restore[key] = new(planned.Configs[key])
+		}
+	}
+	for {
+		errs, err := p.controller.CreateTopics(ctx, []messages.HandbackTopic{*planned}, true)
+		if err = cmp.Or(err, errs[t.Name]); err == nil {
+			return nil
+		}
+		_, unknown, _ := strings.Cut(err.Error(), "Unknown topic config name: ") // Kafka has no other way to list its topic configs
+		if _, ok := planned.Configs[unknown]; !ok {
+			return err
+		}
+		delete(planned.Configs, unknown)
+		p.note("topic %s is created without %s, which the target does not support", t.Name, unknown)
+	}
+}
+
+// planPartitions compares each partition with the target's and checks that the target's is idle.
+func (p *planner) planPartitions(ctx context.Context) error {
+	quietUntil := p.Clock.Now().Add(quietPeriod)
+	var leaders []target.Replica
+	var requests []inspectRequest
+	for _, t := range p.report.Topics {
+		for n := range t.Partitions {
+			part := messages.HandbackPartition{Topic: t.Name, Partition: n, Epoch: messages.NoEpoch, Reader: messages.NoNode, End: messages.NoOffset}
+			if now, exists := p.view.Partition(part.TopicPartition()); exists {
+				if now.Leader < 0 || len(now.ISR) < len(now.Replicas) || len(now.Adding)+len(now.Removing) > 0 {
+					p.refuse("%s is not healthy on the target: its replicas are %v and its ISR is %v; all replicas must be in sync, with no reassignment in progress", now.TopicPartition, now.Replicas, now.ISR)
+					continue
+				}
+				part.Replicas, leaders = now.Replicas, append(leaders, now.LeaderReplica())
+			}
+			p.report.Partitions = append(p.report.Partitions, messages.HandbackProgress{HandbackPartition: part, Copied: messages.NoOffset})
+			requests = append(requests, inspectRequest{partitionRequest: partitionRequest{part.TopicPartition()}, Compacted: t.Compacted})
+		}
+	}
+	before, err := p.cluster.Offsets(ctx, leaders)
+	if err != nil {
+		return err
+	}
+	for i := range requests {
+		requests[i].Target = before[requests[i].TopicPartition]
+	}
+	related := map[string]bool{}
+	for i, res := range onLeaders(ctx, p.Service, p.calls.inspect, p.settings.Brokers, requests) {
+		part := &p.report.Partitions[i]
+		if res.err != nil {
+			p.refuse("%s cannot be compared with the target: %s", part.TopicPartition(), res.err)
+		}
+		part.Divergence, part.LocalStart, part.LocalEnd = res.value.Divergence, res.value.Start, res.value.End
+		related[part.Topic] = related[part.Topic] || res.value.Related
+	}
+	p.checkRelated(related)
+	if len(leaders) == 0 {
+		return nil
+	}
+	if err := p.Clock.Sleep(ctx, quietUntil.Sub(p.Clock.Now())); err != nil {
+		return err
+	}
+	after, err := p.cluster.Offsets(ctx, leaders)
+	if err == nil {
+		p.checkIdle(before, after)
+	}
+	return err
+}
+
+// checkRelated refuses topics that have only their name in common with the local ones. related tells
+// for which topics an identical batch was found.
+func (p *planner) checkRelated(related map[string]bool) {
+	var unmirrored []string
+	for _, t := range p.report.Topics {
+		if local := p.image.Topic(t.Name); t.TargetID != local.ID && !t.Create && !related[t.Name] {
+			p.refuse("topic %s on the target is unrelated to the one here: it has another ID and no batch in common; delete it there, or leave it out with --topics", t.Name)
+		}
+		if !t.MirrorBack {
+			unmirrored = append(unmirrored, t.Name)
+		}
+	}
+	if len(unmirrored) > 0 {
+		p.note("these topics will not be mirrored from the target afterwards, and stay here read-only: %s", shortList(unmirrored))
+	}
+	hasTail := func(part messages.HandbackProgress) bool { return part.SaveFrom < part.TargetEnd }
+	if p.nodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Partitions, hasTail) {
+		p.risk("the quarantine is disabled (%s=0), so the records that only the target has will be lost", config.QuarantineRetentionMs)
+	}
+}
+
+func (p *planner) checkIdle(before, after map[messages.TopicPartition]target.Offsets) {
+	h := metadata.Handback{Handback: p.report.Handback}
+	written, open := map[string]bool{}, map[string]bool{}
+	for tp, o := range after {
+		if o.End != before[tp].End {
+			written[tp.Topic] = true
+		} else if o.Stable < o.End && !h.Topic(tp.Topic).Incomplete { // a partial copy can end inside a transaction
+			open[tp.Topic] = true
+		}
+	}
+	if len(written) > 0 {
+		p.refuse("producers are writing to these topics on the target; stop them first: %s", shortList(slices.Sorted(maps.Keys(written))))
+	}
+	if len(open) > 0 {
+		p.refuse("these topics have open transactions on the target; wait until they time out, or end them with kafka-transactions.sh: %s", shortList(slices.Sorted(maps.Keys(open))))
+	}
+}

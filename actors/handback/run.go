@@ -1,0 +1,283 @@
+package handback
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/asynkron/protoactor-go/actor"
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/fetch/target"
+	"kagami/messages"
+	"kagami/persistence/metadata"
+)
+
+const (
+	// pollInterval is how often a run reads the local partitions' offsets. It bounds how far the
+	// hosts trail the applications.
+	pollInterval = 100 * time.Millisecond
+	// parallelReads limits the partitions that are verified at once, and parallelTails those whose
+	// tails are saved at once.
+	parallelReads, parallelTails = 8, 4
+)
+
+// run holds what the actors, workers and listener of one handback share on the controller's node.
+// Its fields do not change after startRun, except where noted.
+type run struct {
+	*Service
+	mirror, id string
+	guest      messages.Guest
+	log        *zap.Logger
+	parts      map[messages.TopicPartition]*progress
+	stored     *metadata.Handback // the state at the start of the run
+
+	settings   target.Settings
+	cluster    *target.Cluster
+	controller *target.Controller
+	view       *target.Metadata
+	started    time.Time
+	logs       *Logs
+
+	store    batcher[messages.HandbackChange, struct{}]
+	inspect  batcher[inspectRequest, inspection]
+	settle   batcher[settleRequest, settled]
+	follow   batcher[target.LogEnd, struct{}]
+	elect    batcher[messages.TopicPartition, struct{}]
+	reassign batcher[target.Assignment, struct{}]
+	alterISR batcher[target.ISRChange, struct{}]
+	abort    batcher[[]int64, struct{}]
+
+	readSlots, tailSlots chan struct{}
+
+	session atomic.Pointer[session] // nil while the guest is not running
+	problem atomic.Pointer[string]  // the last error of the job's step
+
+	job     *actor.PID
+	phase   messages.HandbackPhase // the last phase that the actors were told; only the supervisor accesses it
+	cancel  context.CancelFunc
+	workers sync.WaitGroup
+}
+
+// progress is the state of a partition that is not persisted.
+type progress struct {
+	local   atomic.Pointer[localOffsets] // nil until the leader has reported them
+	hosts   sync.Map                     // a position by broker ID
+	waiting atomic.Pointer[string]       // the last error of the partition's step
+	readErr atomic.Pointer[string]       // why the last read for a host failed
+	// verified is the offset below which the copy has been compared. verifiedAt is the time, in Unix
+	// nanoseconds, at which that offset was last known to be the local log end.
+	verified, verifiedAt atomic.Int64
+}
+
+func text(p *atomic.Pointer[string]) string {
+	if s := p.Load(); s != nil {
+		return *s
+	}
+	return ""
+}
+
+func setText(p *atomic.Pointer[string], err error) {
+	if err == nil {
+		p.Store(nil)
+	} else {
+		p.Store(new(err.Error()))
+	}
+}
+
+// startRun continues a handback on this node. If its settings are unusable, the run only reports
+// that problem.
+func (s *Service) startRun(ctx context.Context, h *metadata.Handback) *run {
+	r := &run{
+		Service: s, mirror: h.Mirror, id: h.ID, guest: h.Guest, stored: h, phase: h.Phase, started: s.Clock.Now(),
+		log: s.Log.With(zap.String(messages.FieldMirror, h.Mirror)), parts: map[messages.TopicPartition]*progress{},
+		readSlots: make(chan struct{}, parallelReads), tailSlots: make(chan struct{}, parallelTails),
+	}
+	r.logs = newLogs(r)
+	for tp := range h.Partitions {
+		r.parts[tp] = &progress{}
+	}
+	ctx, r.cancel = context.WithCancel(ctx)
+	if err := r.connect(); err != nil {
+		r.log.Error("cannot continue the handback", zap.Error(err))
+		setText(&r.problem, err)
+		return r
+	}
+	r.log.Info("running the handback on this node", zap.String("phase", string(h.Phase)), zap.String("target", h.Target), zap.Int32("guest_broker_id", h.Guest.BrokerID))
+	r.startBatchers(ctx)
+	r.workers.Go(func() { r.view.Follow(ctx, r.logs.notify) })
+	r.workers.Go(func() { r.pollLocal(ctx) })
+	r.job = s.System.Root.SpawnPrefix(actors.Props(s.Clock, r.log, func() actor.Actor { return newJobActor(ctx, r) }), "handback")
+	return r
+}
+
+func (r *run) connect() (err error) {
+	if r.settings, err = r.Service.settings(r.mirror, nil); err != nil {
+		return err
+	}
+	if r.controller, err = target.NewController(r.stored.Controllers, r.settings.Controller); err != nil {
+		return err
+	}
+	r.cluster, err = target.NewCluster(r.settings.Brokers, r.log)
+	r.view = target.NewMetadata(r.controller, r.Clock, topicNames(r.stored.Topics), r.guest.BrokerID)
+	return err
+}
+
+func topicNames(topics []messages.HandbackTopic) []string {
+	names := make([]string, len(topics))
+	for i, t := range topics {
+		names[i] = t.Name
+	}
+	return names
+}
+
+func (r *run) startBatchers(ctx context.Context) {
+	r.store = startErrorBatcher(ctx, r, func(ctx context.Context, changes []messages.HandbackChange) []error {
+		out := r.change(ctx, messages.ChangeHandback{Partitions: changes})
+		errs := slices.Repeat([]error{out.Err}, len(changes))
+		for i, item := range out.Items {
+			errs[i] = cmp.Or(out.Err, item.Err)
+		}
+		return errs
+	})
+	r.inspect = startBatcher(ctx, r, func(ctx context.Context, in []inspectRequest) []result[inspection] {
+		return onLeaders(ctx, r.Service, r.calls.inspect, r.settings.Brokers, in)
+	})
+	r.settle = startBatcher(ctx, r, func(ctx context.Context, in []settleRequest) []result[settled] {
+		return onLeaders(ctx, r.Service, r.calls.settle, nil, in)
+	})
+	r.abort = startErrorBatcher(ctx, r, func(ctx context.Context, producers [][]int64) []error {
+		_, err := onCoordinators(ctx, r.Service, r.calls.abortTxns, messages.TransactionStateTopic, slices.Concat(producers...))
+		return slices.Repeat([]error{err}, len(producers))
+	})
+	r.follow = startErrorBatcher(ctx, r, func(ctx context.Context, ends []target.LogEnd) []error {
+		return r.cluster.Follow(ctx, r.registration(), ends)
+	})
+	r.alterISR = startErrorBatcher(ctx, r, func(ctx context.Context, changes []target.ISRChange) []error {
+		return r.controller.AlterISR(ctx, r.registration(), changes)
+	})
+	r.elect = startErrorBatcher(ctx, r, r.controller.ElectPreferred)
+	r.reassign = startErrorBatcher(ctx, r, r.controller.Reassign)
+}
+
+// stop ends the run and waits for its actors and workers.
+func (r *run) stop() {
+	r.cancel()
+	if r.job == nil {
+		return
+	}
+	_ = r.System.Root.StopFuture(r.job).Wait() // the actors never block
+	r.workers.Wait()
+	r.controller.Close()
+	r.cluster.Close()
+}
+
+// notePhase tells the actors if the handback's phase has changed.
+func (r *run) notePhase(phase messages.HandbackPhase) {
+	if phase != r.phase && r.job != nil {
+		r.phase = phase
+		r.System.Root.Send(r.job, phaseChanged{})
+	}
+}
+
+// handback returns the stored state. If the handback has been replaced since, it returns one that has
+// ended, so that no step has anything left to do.
+func (r *run) handback() *metadata.Handback {
+	if h := r.Store.Image().Handback(r.mirror); h != nil && h.ID == r.id {
+		return h
+	}
+	ended := *r.stored
+	ended.Phase = messages.HandbackAborted
+	return &ended
+}
+
+func (r *run) change(ctx context.Context, c messages.ChangeHandback) messages.Outcome {
+	c.Mirror, c.ID = r.mirror, r.id
+	return r.submit(ctx, messages.Requester{Principal: fmt.Sprintf("User:node-%d", r.Node), ClientID: "kagami", RequestID: "handback"}, c)
+}
+
+// errNoView means that the run has not yet read the target's metadata log to its end.
+var errNoView = errors.New("reading the target's metadata log")
+
+func (r *run) checkView() error {
+	if _, err := r.view.Status(); err != nil {
+		return fmt.Errorf("cannot reach the target's active controller: %w", err)
+	}
+	if !r.view.CurrentAt(r.started) {
+		return errNoView
+	}
+	return nil
+}
+
+// pollLocal keeps the local offsets of all partitions up to date.
+func (r *run) pollLocal(ctx context.Context) {
+	tps := slices.Collect(maps.Keys(r.parts))
+	requests := make([]partitionRequest, len(tps))
+	for i, tp := range tps {
+		requests[i] = partitionRequest{tp}
+	}
+	for ctx.Err() == nil {
+		bounded, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
+		for i, res := range onLeaders(bounded, r.Service, r.calls.offsets, nil, requests) {
+			if res.err == nil {
+				r.parts[tps[i]].local.Store(&res.value)
+			}
+		}
+		cancel()
+		r.logs.notify()
+		_ = r.Clock.Sleep(ctx, pollInterval) // the loop condition checks ctx
+	}
+}
+
+// addProgress adds what only this run knows to a report of the stored state.
+func (r *run) addProgress(report *messages.HandbackReport) {
+	report.Node, report.Problem = r.Node, text(&r.problem)
+	if r.job == nil {
+		return
+	}
+	if s := r.session.Load(); s != nil {
+		report.GuestAddress, report.Problem = s.address, cmp.Or(report.Problem, text(&s.problem))
+	}
+	if strays := r.view.Strays(); len(strays) > 0 {
+		report.Problem = cmp.Or(report.Problem, describeStrays(strays, r.guest.BrokerID))
+	}
+	for i := range report.Partitions {
+		p := &report.Partitions[i]
+		part := r.parts[p.TopicPartition()]
+		if local := part.local.Load(); local != nil {
+			p.LocalStart, p.LocalEnd = local.Start, local.End
+		}
+		p.Copied, p.Waiting = r.copied(p.HandbackPartition), cmp.Or(text(&part.readErr), text(&part.waiting))
+	}
+}
+
+func describeStrays(partitions []string, guest int32) string {
+	return fmt.Sprintf("the target has assigned partitions of other topics to the guest, broker %d, which does not serve them; reassign them: %s", guest, shortList(partitions))
+}
+
+// shortList joins the first few names.
+func shortList(names []string) string {
+	const shown = 5
+	if len(names) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	}
+	return strings.Join(names, ", ")
+}
+
+// acquire takes a slot of a semaphore.
+func acquire(ctx context.Context, slots chan struct{}) (release func(), _ error) {
+	select {
+	case slots <- struct{}{}:
+		return func() { <-slots }, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}

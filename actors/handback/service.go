@@ -1,0 +1,355 @@
+package handback
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"kagami/actors"
+	"kagami/cluster/bus"
+	"kagami/cluster/replica"
+	"kagami/fetch/target"
+	"kagami/fsm/handback"
+	"kagami/internal/clock"
+	"kagami/internal/config"
+	"kagami/internal/security/secrets"
+	"kagami/messages"
+	"kagami/messages/groups"
+	"kagami/messages/txns"
+	"kagami/persistence/metadata"
+	"kagami/persistence/quarantine"
+)
+
+const (
+	// superviseInterval is how often a node with an unfinished handback checks whether it is the
+	// controller.
+	superviseInterval = 200 * time.Millisecond
+	planTimeout       = 2 * time.Minute
+	// callTimeout limits a request to this cluster's controller or to another node.
+	callTimeout   = 15 * time.Second
+	statusTimeout = 3 * time.Second
+)
+
+// Config holds a Service's interfaces to the rest of the node. All fields but Secrets are required.
+type Config struct {
+	Node     messages.NodeID
+	System   *actors.System
+	Bus      *bus.Bus
+	Store    *metadata.Store
+	Replicas *replica.Replicas
+	Secrets  *secrets.Ring
+	// IsController reports whether this node is the controller and can reach a majority.
+	IsController func() bool
+	Submit       func(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome
+	IsLive       func(messages.NodeID) bool
+	// LastMirrorEpochs returns this cluster's last mirror epochs of a stopped topic.
+	LastMirrorEpochs func(context.Context, *metadata.Topic) (messages.Epochs, error)
+	// NodeConfigs returns this node's static and dynamic settings.
+	NodeConfigs func() map[string]string
+
+	Quarantine *quarantine.Store
+	// TempDir holds a target's tail until it is quarantined. It must be on the quarantine's file
+	// system. The service deletes its contents at startup.
+	TempDir string
+
+	Groups       Groups
+	Shares       Shares
+	Transactions Transactions
+	// Listen starts the guest's Kafka server.
+	Listen func(context.Context, messages.Guest, target.ListenerSettings, *Logs) (Listener, error)
+
+	Clock clock.Clock
+	Log   *zap.Logger
+}
+
+// Groups is this node's group coordinator.
+type Groups interface {
+	List(context.Context) ([]groups.Listed, error)
+	Handle(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Response
+}
+
+// Shares is this node's share coordinator.
+type Shares interface {
+	DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error)
+}
+
+// Transactions is this node's transaction coordinator.
+type Transactions interface {
+	List(context.Context) ([]txns.Listed, error)
+	Handle(context.Context, txns.Request) txns.Response
+}
+
+// Listener is the running Kafka server of a guest.
+type Listener struct {
+	Host  string // advertised to the target
+	Port  int32
+	Close func()
+}
+
+// Service handles handback requests and runs handbacks. It is safe for concurrent use.
+type Service struct {
+	Config
+	calls calls
+	// runs holds the handbacks that this node runs, by mirror name. Only supervise replaces the map.
+	runs    atomic.Pointer[map[string]*run]
+	wake    chan struct{}
+	closers []func()
+}
+
+// New starts a service, which runs until Close even if ctx is cancelled.
+func New(ctx context.Context, c Config) (*Service, error) {
+	c.Log = c.Log.Named("handback")
+	s := &Service{Config: c, wake: make(chan struct{}, 1)}
+	s.runs.Store(&map[string]*run{})
+	if err := s.serveCalls(); err != nil {
+		s.Close()
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var supervisor sync.WaitGroup
+	supervisor.Go(func() { s.supervise(ctx) })
+	s.closers = append(s.closers, cancel, supervisor.Wait, c.Store.Subscribe(func(d metadata.Delta) {
+		if d.Handbacks || d.Old.Offset() < 0 {
+			s.wakeSupervisor()
+		}
+	}))
+	s.wakeSupervisor()
+	return s, nil
+}
+
+// Close stops the handbacks on this node. They continue on the next controller.
+func (s *Service) Close() {
+	for _, stop := range s.closers {
+		stop()
+	}
+	s.closers = nil
+}
+
+func (s *Service) wakeSupervisor() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+// supervise runs the unfinished handbacks while this node is the controller.
+func (s *Service) supervise(ctx context.Context) {
+	stopTimer := func() bool { return false }
+	for ctx.Err() == nil {
+		select {
+		case <-s.wake:
+		case <-ctx.Done():
+		}
+		stopTimer()
+		wanted := map[string]*metadata.Handback{}
+		for _, h := range s.Store.Image().Handbacks() {
+			if !h.Phase.Ended() {
+				wanted[h.Mirror] = h
+			}
+		}
+		if len(wanted) > 0 && ctx.Err() == nil {
+			stopTimer = s.Clock.AfterFunc(superviseInterval, s.wakeSupervisor)
+		}
+		if ctx.Err() != nil || !s.IsController() {
+			clear(wanted)
+		}
+		s.reconcileRuns(ctx, wanted)
+	}
+	s.reconcileRuns(ctx, nil)
+}
+
+func (s *Service) reconcileRuns(ctx context.Context, wanted map[string]*metadata.Handback) {
+	runs := map[string]*run{}
+	for mirror, r := range *s.runs.Load() {
+		if h := wanted[mirror]; h != nil && h.ID == r.id {
+			runs[mirror] = r
+			r.notePhase(h.Phase)
+		} else {
+			r.stop()
+		}
+	}
+	for mirror, h := range wanted {
+		if runs[mirror] == nil {
+			runs[mirror] = s.startRun(ctx, h)
+		}
+	}
+	s.runs.Store(&runs)
+}
+
+// Handle carries out an operator's request. Start, finish and abort return once the request is
+// stored, and the work continues in the background. Errors wrap messages.ErrUnknownMirror,
+// ErrResourceNotFound if the mirror has no handback, ErrInvalidRequest or ErrInvalidConfig.
+func (s *Service) Handle(ctx context.Context, who messages.Requester, req messages.HandbackRequest) (messages.HandbackReport, error) {
+	image := s.Store.Image()
+	if image.Mirror(req.Mirror) == nil {
+		return messages.HandbackReport{}, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
+	}
+	if req.ThrottleBytes < 0 || req.ReplicationFactor < 0 {
+		return messages.HandbackReport{}, fmt.Errorf("%w: the throttle and the replication factor must not be negative", messages.ErrInvalidRequest)
+	}
+	if req.Action == messages.HandbackPlan || req.Action == messages.HandbackStart {
+		return s.planAndStart(ctx, who, req)
+	}
+	h := image.Handback(req.Mirror)
+	if h == nil {
+		return messages.HandbackReport{}, fmt.Errorf("%w: mirror %s has no handback; see kagami handback plan", messages.ErrResourceNotFound, req.Mirror)
+	}
+	change, err := requestedChange(h, req)
+	if err == nil && change != nil {
+		change.Mirror, change.ID = h.Mirror, h.ID
+		err = s.submit(ctx, who, *change).Err
+	}
+	if err != nil {
+		return messages.HandbackReport{}, err
+	}
+	return s.status(ctx, req.Mirror)
+}
+
+// requestedChange returns the command that carries out a request, or nil if nothing has to change.
+func requestedChange(h *metadata.Handback, req messages.HandbackRequest) (*messages.ChangeHandback, error) {
+	refuse := func(format string, args ...any) (*messages.ChangeHandback, error) {
+		return nil, fmt.Errorf("%w: %s", messages.ErrInvalidRequest, fmt.Sprintf(format, args...))
+	}
+	aborted := h.Phase == messages.HandbackAborting || h.Phase == messages.HandbackAborted
+	finish, abort := req.Action == messages.HandbackFinish, req.Action == messages.HandbackAbort
+	switch {
+	case req.Action == messages.HandbackThrottle:
+		return &messages.ChangeHandback{ThrottleBytes: &req.ThrottleBytes}, nil
+	case finish && aborted:
+		return refuse("the handback was aborted; start a new one")
+	case finish && h.Phase == messages.HandbackPreparing:
+		return refuse("the handback is still preparing the target; see kagami handback status")
+	case finish && h.Phase == messages.HandbackCopying:
+		if err := firstFailure(h); err != nil {
+			return refuse("%s", err)
+		}
+		return &messages.ChangeHandback{Event: handback.Finish}, nil
+	case abort && h.Phase == messages.HandbackFinished:
+		return refuse("the handback has finished and the target is writable; to move the topics here again, use kagami switchover")
+	case abort && req.Force && !h.Phase.Ended():
+		return &messages.ChangeHandback{Event: handback.Abandon}, nil
+	case abort && !aborted:
+		return &messages.ChangeHandback{Event: handback.Abort}, nil
+	case finish, abort, req.Action == messages.HandbackStatus:
+		return nil, nil
+	default:
+		return refuse("unknown handback action %q", req.Action)
+	}
+}
+
+// firstFailure returns an error if a partition has failed.
+func firstFailure(h *metadata.Handback) error {
+	var first error
+	for tp, p := range h.Partitions {
+		if p.State != messages.PartitionFailed {
+			continue
+		}
+		if err := fmt.Errorf("partition %s has failed: %s; abort the handback and start a new one", tp, p.Error); first == nil || err.Error() < first.Error() {
+			first = err
+		}
+	}
+	return first
+}
+
+// submit sends a command to the controller and waits until this node has applied it.
+func (s *Service) submit(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
+	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, messages.ErrTimedOut)
+	defer cancel()
+	out := s.Submit(ctx, who, cmd)
+	if out.Err == nil && out.Offset > 0 {
+		out.Err = s.Store.WaitFor(ctx, out.Offset)
+	}
+	return out
+}
+
+func (s *Service) planAndStart(ctx context.Context, who messages.Requester, req messages.HandbackRequest) (messages.HandbackReport, error) {
+	report, settings, err := s.plan(ctx, req)
+	if err != nil || req.Action == messages.HandbackPlan || len(report.Refusals) > 0 || len(report.Risks) > 0 && !req.AcceptRisks {
+		return report, err
+	}
+	encoded, err := json.Marshal(settings)
+	if err != nil {
+		return report, err
+	}
+	cmd := messages.StartHandback{Handback: report.Handback, Config: string(encoded)}
+	cmd.Handback.ID, cmd.Handback.Principal, cmd.Handback.Notes = messages.NewTopicID().String(), who.Principal, nil
+	for _, p := range report.Partitions {
+		cmd.Partitions = append(cmd.Partitions, p.HandbackPartition)
+	}
+	if err := s.submit(ctx, who, cmd).Err; err != nil {
+		return messages.HandbackReport{}, err
+	}
+	return s.status(ctx, req.Mirror)
+}
+
+// settings combines the settings that an operator gave with the configs of a mirror.
+func (s *Service) settings(mirror string, given map[string]string) (target.Settings, error) {
+	configs, err := s.mirrorConfigs(mirror)
+	if err != nil {
+		return target.Settings{}, err
+	}
+	if stored := configs[config.MirrorHandbackConfig]; given == nil && json.Unmarshal([]byte(stored), &given) != nil {
+		return target.Settings{}, fmt.Errorf("%w: the stored settings of the handback are unreadable; abort it with --force", messages.ErrInvalidConfig)
+	}
+	return target.ParseSettings(given, configs)
+}
+
+func (s *Service) mirrorConfigs(mirror string) (map[string]string, error) {
+	m := s.Store.Image().Mirror(mirror)
+	if m == nil {
+		return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, mirror)
+	}
+	return metadata.OpenConfigs(s.Secrets, messages.ResourceClusterMirror, mirror, m.Configs)
+}
+
+// status reports on a handback. Only the controller's node knows the progress of a running one.
+func (s *Service) status(ctx context.Context, mirror string) (messages.HandbackReport, error) {
+	image := s.Store.Image()
+	h := image.Handback(mirror)
+	if h == nil || h.Phase.Ended() {
+		return s.localStatus(ctx, mirror)
+	}
+	bounded, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
+	defer cancel()
+	report, err := s.calls.status.On(bounded, image.Controller(), mirror)
+	if err != nil {
+		report = storedReport(h)
+		report.Problem = fmt.Sprintf("node %d, which runs the handback, does not respond: %s", image.Controller(), err)
+	}
+	return report, nil
+}
+
+func (s *Service) localStatus(_ context.Context, mirror string) (messages.HandbackReport, error) {
+	h := s.Store.Image().Handback(mirror)
+	if h == nil {
+		return messages.HandbackReport{}, fmt.Errorf("%w: mirror %s has no handback", messages.ErrResourceNotFound, mirror)
+	}
+	report := storedReport(h)
+	switch r := (*s.runs.Load())[mirror]; {
+	case h.Phase.Ended():
+	case r == nil || r.id != h.ID:
+		report.Problem = "the handback is starting on the controller's node"
+	default:
+		r.addProgress(&report)
+	}
+	if err := firstFailure(h); err != nil && !h.Phase.Ended() && h.Phase != messages.HandbackAborting {
+		report.Problem = cmp.Or(report.Problem, err.Error())
+	}
+	return report, nil
+}
+
+func storedReport(h *metadata.Handback) messages.HandbackReport {
+	report := messages.HandbackReport{Handback: h.Handback, Node: messages.NoNode}
+	for _, p := range h.SortedPartitions() {
+		report.Partitions = append(report.Partitions, messages.HandbackProgress{
+			HandbackPartition: p, LocalStart: messages.NoOffset, LocalEnd: messages.NoOffset, Copied: messages.NoOffset,
+		})
+	}
+	return report
+}

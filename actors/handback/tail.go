@@ -1,0 +1,128 @@
+package handback
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"kagami/actors"
+	"kagami/fetch/target"
+	"kagami/messages"
+	"kagami/messages/batch"
+	"kagami/persistence"
+	"kagami/persistence/quarantine"
+)
+
+const (
+	tailFetchBytes = 4 << 20
+	// tailTimeout is long, because a tail can be a whole log.
+	tailTimeout = 24 * time.Hour
+)
+
+// tailRequest asks a node to quarantine the records of a partition that only the target has.
+type tailRequest struct {
+	Client map[string]string // the client configs for the target
+	Leader target.Replica
+	messages.Divergence
+	Mirror, Handback, Principal, Cluster string
+}
+
+// saveTailOnReplicas has every live node with a replica of the partition save the tail. A majority of
+// the replicas must be among them.
+func (r *run) saveTailOnReplicas(ctx context.Context, req tailRequest) error {
+	t := r.Store.Image().Topic(req.Leader.Topic)
+	if t == nil {
+		return messages.ErrUnknownTopicOrPartition
+	}
+	replicas := t.Partitions[req.Leader.Partition].Replicas
+	var nodes []messages.NodeID
+	for _, node := range replicas {
+		if node == r.Node || r.IsLive(node) {
+			nodes = append(nodes, node)
+		}
+	}
+	if 2*len(nodes) <= len(replicas) {
+		return fmt.Errorf("only nodes %v of %v are available to quarantine the target's records", nodes, replicas)
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, tailTimeout, messages.ErrTimedOut)
+	defer cancel()
+	errs := make([]error, len(nodes))
+	actors.Parallel(len(nodes), len(nodes), func(i int) { _, errs[i] = callNode(ctx, r.Service, r.calls.saveTail, nodes[i], req) })
+	if err := cmp.Or(errs...); err != nil {
+		return fmt.Errorf("quarantine the target's records: %w", err)
+	}
+	return nil
+}
+
+// saveTail copies the tail into a temporary log and quarantines that log's segments.
+func (s *Service) saveTail(ctx context.Context, req tailRequest) (_ struct{}, err error) {
+	tp := req.Leader.TopicPartition
+	t := s.Store.Image().Topic(tp.Topic)
+	if t == nil {
+		return struct{}{}, messages.ErrUnknownTopicOrPartition
+	}
+	if err := os.MkdirAll(s.TempDir, 0o750); err != nil {
+		return struct{}{}, err
+	}
+	dir, err := os.MkdirTemp(s.TempDir, "")
+	if err != nil {
+		return struct{}{}, err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	logs, err := persistence.Open(ctx, dir, persistence.Options{Clock: s.Clock, FlushInterval: -1})
+	if err != nil {
+		return struct{}{}, err
+	}
+	defer func() { err = errors.Join(err, logs.Close()) }()
+	info := persistence.Info{TopicPartition: tp, Key: t.Key(tp.Partition)}
+	log, err := logs.Create(ctx, info, persistence.Config{})
+	if err != nil {
+		return struct{}{}, err
+	}
+	if err := s.fetchTail(ctx, req, log); err != nil {
+		return struct{}{}, err
+	}
+	return struct{}{}, s.Quarantine.Keep(log, quarantine.Request{
+		Info: info, From: req.SaveFrom, To: req.TargetEnd, Scope: fmt.Sprint("handback ", req.Handback, " ", req.SaveFrom, " ", req.TargetEnd),
+		Removal: messages.Removal{
+			Reason: messages.RemovalTargetTail, Principal: req.Principal,
+			Detail: fmt.Sprintf("cluster %s had these records and this cluster did not, when the topic was handed back", req.Cluster),
+		},
+	})
+}
+
+func (s *Service) fetchTail(ctx context.Context, req tailRequest, log persistence.Log) error {
+	cluster, err := target.NewCluster(req.Client, s.Log)
+	if err != nil {
+		return err
+	}
+	defer cluster.Close()
+	for offset := req.SaveFrom; offset < req.TargetEnd; offset = log.End() {
+		if h := s.Store.Image().Handback(req.Mirror); h != nil && h.ID == req.Handback && (h.Phase == messages.HandbackAborting || h.Phase.Ended()) {
+			return errors.New("the handback was aborted")
+		}
+		fetched, err := cluster.Read(ctx, req.Leader, offset, tailFetchBytes)
+		if err != nil {
+			return err
+		}
+		first, _, rest, err := batch.Next(fetched)
+		if err != nil {
+			return fmt.Errorf("the target returned no batch at offset %d: %w", offset, err)
+		}
+		for _, _, after, err := batch.Next(rest); err == nil; _, _, after, err = batch.Next(rest) {
+			rest = after // what remains is the incomplete last batch
+		}
+		if offset == req.SaveFrom {
+			if _, err := log.RestartAt(first.BaseOffset); err != nil {
+				return err
+			}
+		}
+		if _, err := log.Append(fetched[:len(fetched)-len(rest)], persistence.AppendOptions{CheckCRC: true}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

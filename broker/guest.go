@@ -1,0 +1,221 @@
+package broker
+
+// This file has the server of a handback's guest, the temporary broker that Kagami runs inside an
+// Apache Kafka cluster. See docs/design/handback.md.
+//
+// The cluster's brokers send only Fetch and ListOffsets, in the newest versions that their metadata
+// version allows. The cluster's clients also reach the guest if they use the inter-broker listener.
+// The guest must not give them an error that they treat as fatal. It responds to requests that go to
+// every broker, and otherwise closes the connection, so that the client tries another broker.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/zap"
+
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/persistence"
+	"kagami/persistence/metadata"
+)
+
+// GuestLogs holds the partitions that a guest leads. It must be safe for concurrent use.
+type GuestLogs interface {
+	// Read serves one partition of a follower's fetch. If it fails with an error other than
+	// persistence.ErrOffsetOutOfRange, the server tries again until the request's wait time ends.
+	Read(ctx context.Context, f messages.FollowerFetch) (messages.FollowerRead, error)
+	// Offsets returns the log start offset, the log end offset and the leader epoch of the copy.
+	Offsets(tp messages.TopicPartition) (start, end int64, epoch int32, err error)
+	// Changed returns a channel that is closed when Read may give a different result.
+	Changed() <-chan struct{}
+}
+
+// guest is the state that only a guest's server has.
+type guest struct {
+	logs    GuestLogs
+	brokers []string // the principals that may read
+}
+
+var errOtherBroker = errors.New("the request is for another broker")
+
+// NewGuest returns a server that lets the given principals replicate logs. It serves nothing of this
+// cluster.
+func NewGuest(l Listener, logs GuestLogs, brokers []string, clk clock.Clock, log *zap.Logger) (*Server, error) {
+	cfg := Config{Listeners: []Listener{l}, RequestBytesMax: 8 << 20, ConnectionsMax: 2000}
+	if err := cfg.Validate(); err != nil {
+		return nil, fmt.Errorf("check the guest's listener: %w", err)
+	}
+	s := newServer(cfg, Deps{Images: noImages{metadata.EmptyImage()}}, clk, log)
+	s.guest = &guest{logs: logs, brokers: brokers}
+	for _, a := range apis() {
+		a.handle = guestHandler(a)
+		s.byKey[a.key] = &a
+	}
+	return s, nil
+}
+
+// noImages hides this cluster's metadata, such as its quotas, from a guest's server.
+type noImages struct{ empty *metadata.Image }
+
+func (n noImages) Image() *metadata.Image             { return n.empty }
+func (noImages) WaitFor(context.Context, int64) error { return nil }
+
+func guestHandler(a api) func(*Server, context.Context, *request) reply {
+	switch a.key {
+	case keyFetch:
+		return (*Server).handleGuestFetch
+	case kmsg.ListOffsets.Int16():
+		return (*Server).handleGuestListOffsets
+	case keySASLHandshake, keySASLAuthenticate:
+		return func(s *Server, ctx context.Context, r *request) reply {
+			rep := a.handle(s, ctx, r)
+			if rep.closeAfter != nil { // a Java client never recovers from an authentication error
+				return reply{drop: rep.closeAfter}
+			}
+			return rep
+		}
+	default:
+		return (*Server).handleGuestClient
+	}
+}
+
+// handleGuestClient serves the requests of the target's clients.
+func (*Server) handleGuestClient(_ context.Context, r *request) reply {
+	resp, notController := r.body.ResponseKind(), kerr.NotController.Code
+	switch req := r.body.(type) {
+	case *kmsg.ApiVersionsRequest:
+		resp.(*kmsg.ApiVersionsResponse).ApiKeys = guestAPIVersions()
+		return respond(resp)
+	case *kmsg.ListGroupsRequest, *kmsg.ListTransactionsRequest, *kmsg.DescribeLogDirsRequest:
+		return respond(resp)
+	case *kmsg.DescribeConfigsRequest:
+		out := resp.(*kmsg.DescribeConfigsResponse)
+		for _, res := range req.Resources {
+			if res.ResourceType != kmsg.ConfigResourceTypeBroker || res.ResourceName == "" {
+				return reply{drop: errOtherBroker}
+			}
+			out.Resources = append(out.Resources, kmsg.DescribeConfigsResponseResource{ResourceType: res.ResourceType, ResourceName: res.ResourceName})
+		}
+		return respond(resp)
+	// A KRaft cluster names a random broker as its controller, and that may be the guest.
+	// NOT_CONTROLLER makes the client ask for another one.
+	case *kmsg.CreateTopicsRequest:
+		out := resp.(*kmsg.CreateTopicsResponse)
+		for _, t := range req.Topics {
+			out.Topics = append(out.Topics, kmsg.CreateTopicsResponseTopic{Topic: t.Topic, ErrorCode: notController})
+		}
+	case *kmsg.CreatePartitionsRequest:
+		out := resp.(*kmsg.CreatePartitionsResponse)
+		for _, t := range req.Topics {
+			out.Topics = append(out.Topics, kmsg.CreatePartitionsResponseTopic{Topic: t.Topic, ErrorCode: notController})
+		}
+	case *kmsg.DeleteTopicsRequest:
+		out := resp.(*kmsg.DeleteTopicsResponse)
+		for _, name := range req.TopicNames {
+			out.Topics = append(out.Topics, kmsg.DeleteTopicsResponseTopic{Topic: &name, ErrorCode: notController})
+		}
+		for _, t := range req.Topics {
+			out.Topics = append(out.Topics, kmsg.DeleteTopicsResponseTopic{Topic: t.Topic, TopicID: t.TopicID, ErrorCode: notController})
+		}
+	case *kmsg.AlterPartitionAssignmentsRequest:
+		resp.(*kmsg.AlterPartitionAssignmentsResponse).ErrorCode = notController
+	case *kmsg.ListPartitionReassignmentsRequest:
+		resp.(*kmsg.ListPartitionReassignmentsResponse).ErrorCode = notController
+	default:
+		return reply{drop: errOtherBroker}
+	}
+	return reply{resp: resp, closeAfter: errOtherBroker}
+}
+
+// guestAPIVersions claims every API of Kafka, because a client fails at once if the broker that it
+// has chosen lacks one. Client telemetry is left out, since clients use it only if it is offered.
+func guestAPIVersions() []kmsg.ApiVersionsResponseApiKey {
+	var out []kmsg.ApiVersionsResponseApiKey
+	served := apis()
+	for key := range int16(kmsg.MaxKey + 1) {
+		req := kmsg.RequestForKey(key)
+		if at := slices.IndexFunc(served, func(a api) bool { return a.key == key }); at >= 0 {
+			out = append(out, apiVersionsEntry(served[at]))
+		} else if req != nil && key != kmsg.GetTelemetrySubscriptions.Int16() && key != kmsg.PushTelemetry.Int16() {
+			out = append(out, kmsg.ApiVersionsResponseApiKey{ApiKey: key, MaxVersion: req.MaxVersion()})
+		}
+	}
+	return out
+}
+
+// checkBroker returns an error unless r comes from one of the target's brokers. replicaID is the
+// broker ID in the request, which is negative for a consumer.
+func (s *Server) checkBroker(r *request, replicaID int32) error {
+	if replicaID < 0 {
+		return messages.ErrNotLeader
+	}
+	if !slices.Contains(s.guest.brokers, r.requester.Principal) {
+		s.connLog.warn("rejected a follower whose principal is not in guest.principals", r.conn.clientLogField(), zap.String(messages.FieldPrincipal, r.requester.Principal))
+		return messages.ErrTopicNotAuthorized
+	}
+	return nil
+}
+
+func (s *Server) handleGuestFetch(ctx context.Context, r *request) reply {
+	return s.serveFetch(r, func(f *pendingFetch) {
+		denied := s.checkBroker(r, f.req.ReplicaState.ID)
+		expired := make(chan struct{})
+		defer s.clock.AfterFunc(min(millis(f.req.MaxWaitMillis), s.cfg.FetchWaitMax), func() { close(expired) })()
+		for {
+			changed := s.guest.logs.Changed()
+			if f.readGuestPartitions(ctx, denied) || !f.waitForChange(ctx, changed, expired) {
+				return
+			}
+		}
+	})
+}
+
+// readGuestPartitions rereads every partition and reports whether the response is ready to send.
+// NOT_LEADER_OR_FOLLOWER does not make it ready. The guest usually learns of its leadership within
+// the wait time, whereas a follower that gets the error backs off for a second.
+func (f *pendingFetch) readGuestPartitions(ctx context.Context, denied error) (due bool) {
+	total := 0
+	for _, t := range f.targets {
+		if t.reset(); denied != nil {
+			t.fail(f.r, denied)
+			continue
+		}
+		read, err := f.s.guest.logs.Read(ctx, messages.FollowerFetch{
+			Broker: f.req.ReplicaState.ID, BrokerEpoch: f.req.ReplicaState.Epoch, TopicID: t.key.id, Partition: t.key.partition,
+			LeaderEpoch: t.currentEpoch, Offset: t.offset, LastEpoch: t.lastEpoch, MaxBytes: min(f.maxBytes-total, int(t.maxBytes)), AtLeastOne: total == 0,
+		})
+		switch {
+		case errors.Is(err, persistence.ErrOffsetOutOfRange):
+			t.fail(f.r, err)
+			due = true
+		case err != nil:
+			t.fail(f.r, messages.ErrNotLeader)
+		case read.Truncate:
+			t.diverging, due = &persistence.EpochEntry{Epoch: read.DivergingEpoch, StartOffset: read.TruncateTo}, true
+		default:
+			t.hw, t.lso, t.logStart = read.HighWatermark, read.HighWatermark, read.LogStart
+			t.chunk = persistence.NewChunk(persistence.Chunk{Bytes: read.Batches, Len: len(read.Batches)}, read.Release)
+			total += t.chunk.Len
+		}
+	}
+	return due || total > 0
+}
+
+func (s *Server) handleGuestListOffsets(_ context.Context, r *request) reply {
+	denied := s.checkBroker(r, r.body.(*kmsg.ListOffsetsRequest).ReplicaID)
+	return serveListOffsets(r, func(topic string, p *kmsg.ListOffsetsRequestTopicPartition) (persistence.TimestampOffset, error) {
+		if denied != nil {
+			return noOffset, denied
+		}
+		offset, end, epoch, err := s.guest.logs.Offsets(messages.TopicPartition{Topic: topic, Partition: p.Partition})
+		if p.Timestamp == offsetLatest {
+			offset = end
+		}
+		return persistence.TimestampOffset{Offset: offset, Timestamp: -1, Epoch: epoch}, err
+	})
+}

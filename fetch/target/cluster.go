@@ -1,0 +1,383 @@
+package target
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/messages"
+)
+
+const (
+	clientID       = "kagami-handback"
+	requestTimeout = 30 * time.Second
+)
+
+// Levels of Kafka's metadata.version feature.
+const (
+	Version37 int16 = 19 // the first with which the controller listener serves admin requests (KIP-919)
+	Version39 int16 = 21
+	Version43 int16 = 30 // the first with cordoned log directories (KIP-1066)
+	Version44 int16 = 33
+)
+
+// ErrNotKRaft means that a cluster has no KRaft controller with which a broker could register.
+var ErrNotKRaft = errors.New("the target is not an Apache Kafka cluster in KRaft mode")
+
+var errNotInResponse = errors.New("the response has no result")
+
+// Cluster is a client of the target's brokers. It is safe for concurrent use.
+type Cluster struct {
+	*fetch.Source
+	client *kgo.Client
+	// Address lists the bootstrap servers.
+	Address string
+}
+
+// NewCluster returns a client with the given Kafka client configs. It does not connect until the
+// first request. The caller must close it.
+func NewCluster(configs map[string]string, log *zap.Logger) (*Cluster, error) {
+	cfg, err := fetch.ParseConfig(configs)
+	if err != nil {
+		return nil, err
+	}
+	source, err := fetch.NewSource(fetch.SourceConfig{Source: cfg, Mirror: "handback", Log: log})
+	if err != nil {
+		return nil, err
+	}
+	client, err := fetch.NewClient(cfg, clientID, zap.NewNop())
+	if err != nil {
+		return nil, errors.Join(err, source.Close())
+	}
+	return &Cluster{Source: source, client: client, Address: strings.Join(cfg.Bootstrap, ",")}, nil
+}
+
+// Close closes all connections.
+func (c *Cluster) Close() {
+	c.client.Close()
+	_ = c.Source.Close()
+}
+
+// request sends req and returns its response, which must have type Response.
+func request[Response kmsg.Response](ctx context.Context, to kmsg.Requestor, req kmsg.Request) (Response, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, requestTimeout, messages.ErrTimedOut)
+	defer cancel()
+	raw, err := to.Request(ctx, req)
+	resp, _ := raw.(Response)
+	if err != nil {
+		return resp, fmt.Errorf("%s: %w", kmsg.NameForKey(req.Key()), err)
+	}
+	return resp, nil
+}
+
+// codeError returns nil if code is 0, and otherwise an error that says what the code refers to.
+func codeError(what string, code int16, text *string) error {
+	if code == 0 {
+		return nil
+	}
+	if text != nil && *text != "" {
+		return fmt.Errorf("%s: %s: %s", what, kerr.TypedErrorForCode(code).Message, *text)
+	}
+	return fmt.Errorf("%s: %w", what, kerr.ErrorForCode(code))
+}
+
+func (c *Cluster) broker(id int32) *kgo.Broker { return c.client.Broker(int(id)) }
+
+// Description is what a broker reports about its cluster.
+type Description struct {
+	ClusterID       string
+	MetadataVersion int16 // the finalized level of metadata.version
+	ShareGroups     bool
+	// Guest holds the inter-broker listener's name, protocol and mechanism.
+	Guest messages.Guest
+	// Controllers lists the controller listeners, and ControllerProtocol is their security protocol.
+	Controllers        []string
+	ControllerProtocol string
+	ReplicationFactor  int // default.replication.factor
+	// ClusterAction is true if the user may send the requests of a broker.
+	ClusterAction bool
+}
+
+// Describe reads the cluster's ID, version and listeners from one broker. It returns [ErrNotKRaft]
+// for a cluster in ZooKeeper mode.
+func (c *Cluster) Describe(ctx context.Context) (Description, error) {
+	cluster, err := c.Topics(ctx, []string{})
+	if err != nil {
+		return Description{}, err
+	}
+	if len(cluster.Brokers) == 0 {
+		return Description{}, errors.New("the target reports no broker")
+	}
+	id := int32(slices.MinFunc(cluster.Brokers, func(a, b fetch.Broker) int { return cmp.Compare(a.ID, b.ID) }).ID)
+	configs, err := c.configs(ctx, id, kmsg.ConfigResourceTypeBroker, []string{strconv.Itoa(int(id))})
+	if err != nil {
+		return Description{}, err
+	}
+	d, err := parseBrokerConfigs(configs[0])
+	if err != nil {
+		return d, err
+	}
+	versions, err := apiVersions(ctx, c.broker(id))
+	if err != nil {
+		return d, err
+	}
+	for _, f := range versions.FinalizedFeatures {
+		switch f.Name {
+		case "metadata.version":
+			d.MetadataVersion = f.MaxVersionLevel
+		case "share.version":
+			d.ShareGroups = f.MaxVersionLevel > 0
+		}
+	}
+	req := kmsg.NewPtrDescribeClusterRequest()
+	req.IncludeClusterAuthorizedOperations = true
+	resp, err := request[*kmsg.DescribeClusterResponse](ctx, c.broker(id), req)
+	if err != nil {
+		return d, err
+	}
+	d.ClusterID, d.ClusterAction = cluster.ID, resp.ClusterAuthorizedOperations&(1<<kmsg.ACLOperationClusterAction) != 0
+	return d, codeError("DescribeCluster", resp.ErrorCode, resp.ErrorMessage)
+}
+
+func apiVersions(ctx context.Context, to kmsg.Requestor) (*kmsg.ApiVersionsResponse, error) {
+	req := kmsg.NewPtrApiVersionsRequest()
+	req.ClientSoftwareName, req.ClientSoftwareVersion = "kagami", "1"
+	resp, err := request[*kmsg.ApiVersionsResponse](ctx, to, req)
+	if err != nil {
+		return nil, err
+	}
+	return resp, codeError("ApiVersions", resp.ErrorCode, nil)
+}
+
+func parseBrokerConfigs(configs map[string]string) (d Description, _ error) {
+	controllerListeners := messages.ParseList(configs["controller.listener.names"])
+	if configs["process.roles"] == "" || len(controllerListeners) == 0 {
+		return d, ErrNotKRaft
+	}
+	protocolOf := func(listener string) string {
+		for _, entry := range messages.ParseList(configs["listener.security.protocol.map"]) {
+			if name, protocol, _ := strings.Cut(entry, ":"); strings.EqualFold(name, listener) {
+				return strings.ToUpper(protocol)
+			}
+		}
+		return "PLAINTEXT" // Kafka's default for a controller listener that is not in the map
+	}
+	d.Guest.Listener = strings.ToUpper(cmp.Or(configs["inter.broker.listener.name"], configs["security.inter.broker.protocol"]))
+	d.Guest.Protocol, d.ControllerProtocol = protocolOf(d.Guest.Listener), protocolOf(controllerListeners[0])
+	if strings.HasPrefix(d.Guest.Protocol, "SASL") {
+		d.Guest.Mechanism = configs["sasl.mechanism.inter.broker.protocol"]
+	}
+	for _, voter := range messages.ParseList(cmp.Or(configs["controller.quorum.voters"], configs["controller.quorum.bootstrap.servers"])) {
+		d.Controllers = append(d.Controllers, voter[strings.Index(voter, "@")+1:])
+	}
+	d.ReplicationFactor, _ = strconv.Atoi(configs["default.replication.factor"]) // 0 if the broker does not report it
+	return d, nil
+}
+
+// configs returns the effective configs of resources as one broker sees them, in the order of names.
+func (c *Cluster) configs(ctx context.Context, broker int32, kind kmsg.ConfigResourceType, names []string) ([]map[string]string, error) {
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	for _, name := range names {
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kind, ResourceName: name})
+	}
+	resp, err := request[*kmsg.DescribeConfigsResponse](ctx, c.broker(broker), req)
+	if err != nil {
+		return nil, err
+	}
+	byName := map[string]map[string]string{}
+	for _, r := range resp.Resources {
+		if err := codeError(fmt.Sprintf("DescribeConfigs of %s %s", strings.ToLower(kind.String()), r.ResourceName), r.ErrorCode, r.ErrorMessage); err != nil {
+			return nil, err
+		}
+		byName[r.ResourceName] = map[string]string{}
+		for _, config := range r.Configs {
+			if config.Value != nil {
+				byName[r.ResourceName][config.Name] = *config.Value
+			}
+		}
+	}
+	out := make([]map[string]string, len(names))
+	for i, name := range names {
+		out[i] = byName[name]
+	}
+	return out, nil
+}
+
+// CheckUnlocked returns an error while a broker still rejects writes to one of the topics.
+func (c *Cluster) CheckUnlocked(ctx context.Context, broker int32, topics []string) error {
+	configs, err := c.configs(ctx, broker, kmsg.ConfigResourceTypeTopic, topics)
+	for i := range configs {
+		if configs[i][messages.HandbackWriteLock] == "0" {
+			return fmt.Errorf("broker %d has not yet unlocked topic %s", broker, topics[i])
+		}
+	}
+	return err
+}
+
+// Replica identifies a partition's replica on one broker.
+type Replica struct {
+	messages.TopicPartition
+	TopicID messages.TopicID
+	Broker  int32
+}
+
+// byBroker calls send once per broker, with the indexes of that broker's replicas.
+func byBroker(replicas []Replica, send func(broker int32, indexes []int)) {
+	groups := map[int32][]int{}
+	for i, r := range replicas {
+		groups[r.Broker] = append(groups[r.Broker], i)
+	}
+	for broker, indexes := range groups {
+		send(broker, indexes)
+	}
+}
+
+// Offsets describes a partition's log.
+type Offsets struct {
+	Start, End int64 // the log start offset and the high watermark
+	Stable     int64 // the last stable offset, which is below End while a transaction is open
+}
+
+// Offsets returns the offsets of partitions. Each replica must be the leader.
+func (c *Cluster) Offsets(ctx context.Context, leaders []Replica) (map[messages.TopicPartition]Offsets, error) {
+	const consumer, readCommitted = -1, 1
+	starts, startErr := c.listOffsets(ctx, leaders, consumer, earliest, 0)
+	ends, endErr := c.listOffsets(ctx, leaders, consumer, latest, 0)
+	stable, stableErr := c.listOffsets(ctx, leaders, consumer, latest, readCommitted)
+	out := map[messages.TopicPartition]Offsets{}
+	for tp, end := range ends {
+		out[tp] = Offsets{Start: starts[tp], End: end, Stable: stable[tp]}
+	}
+	return out, cmp.Or(startErr, endErr, stableErr)
+}
+
+// LogStart returns the log start offset of a replica, which may be a follower.
+func (c *Cluster) LogStart(ctx context.Context, r Replica) (int64, error) {
+	const debugger = -2 // the only replica ID to which a follower responds
+	starts, err := c.listOffsets(ctx, []Replica{r}, debugger, earliest, 0)
+	return starts[r.TopicPartition], err
+}
+
+// Special timestamps of ListOffsets.
+const earliest, latest = -2, -1
+
+func (c *Cluster) listOffsets(ctx context.Context, replicas []Replica, as int32, timestamp int64, isolation int8) (map[messages.TopicPartition]int64, error) {
+	out := map[messages.TopicPartition]int64{}
+	var firstErr error
+	byBroker(replicas, func(broker int32, indexes []int) {
+		req := kmsg.NewPtrListOffsetsRequest()
+		req.ReplicaID, req.IsolationLevel = as, isolation
+		for _, i := range indexes {
+			p := kmsg.NewListOffsetsRequestTopicPartition()
+			p.Partition, p.Timestamp = replicas[i].Partition, timestamp
+			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: replicas[i].Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}})
+		}
+		resp, err := request[*kmsg.ListOffsetsResponse](ctx, c.broker(broker), req)
+		if firstErr = cmp.Or(firstErr, err); err != nil {
+			return
+		}
+		for _, t := range resp.Topics {
+			for _, p := range t.Partitions {
+				tp := messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}
+				out[tp], firstErr = p.Offset, cmp.Or(firstErr, codeError("ListOffsets of "+tp.String(), p.ErrorCode, nil))
+			}
+		}
+	})
+	if firstErr == nil && len(out) != len(replicas) {
+		firstErr = fmt.Errorf("ListOffsets: %w", errNotInResponse)
+	}
+	return out, firstErr
+}
+
+// ErrOutOfRange means that a log does not contain the offset of a fetch.
+var ErrOutOfRange error = kerr.OffsetOutOfRange
+
+// Read returns committed batches of a replica, which may be a follower (KIP-392), starting with the
+// one that contains offset. The last batch may be incomplete.
+func (c *Cluster) Read(ctx context.Context, r Replica, offset int64, maxBytes int32) ([]byte, error) {
+	req := kmsg.NewPtrFetchRequest()
+	req.Topics = []kmsg.FetchRequestTopic{fetchTopic(r, offset, maxBytes)}
+	results, err := c.fetch(ctx, r.Broker, req)
+	if err != nil {
+		return nil, err
+	}
+	p, ok := results[partitionKey{r.TopicID, r.Partition}]
+	if !ok {
+		return nil, fmt.Errorf("fetch %s: %w", r.TopicPartition, errNotInResponse)
+	}
+	return p.RecordBatches, codeError(fmt.Sprintf("Fetch of %s from broker %d", r.TopicPartition, r.Broker), p.ErrorCode, nil)
+}
+
+// LogEnd is a leader replica and the offset at which its log is expected to end.
+type LogEnd struct {
+	Replica
+	Offset int64
+}
+
+// ErrLogEndMoved means that a leader's log does not end at the expected offset.
+var ErrLogEndMoved = errors.New("the log end offset has changed")
+
+// Follow fetches from leaders at their log ends, as the follower with the given registration. Each
+// leader then adds that follower to the ISR. Follow returns one error per partition.
+func (c *Cluster) Follow(ctx context.Context, as Registration, ends []LogEnd) []error {
+	errs, replicas := make([]error, len(ends)), make([]Replica, len(ends))
+	for i, e := range ends {
+		replicas[i] = e.Replica
+	}
+	byBroker(replicas, func(broker int32, indexes []int) {
+		req := kmsg.NewPtrFetchRequest()
+		req.ReplicaState.ID, req.ReplicaState.Epoch = as.BrokerID, as.Epoch
+		for _, i := range indexes {
+			req.Topics = append(req.Topics, fetchTopic(ends[i].Replica, ends[i].Offset, 1<<10))
+		}
+		results, err := c.fetch(ctx, broker, req)
+		for _, i := range indexes {
+			p, ok := results[partitionKey{ends[i].TopicID, ends[i].Partition}]
+			switch {
+			case !ok:
+				errs[i] = cmp.Or(err, errNotInResponse)
+			case p.ErrorCode == kerr.OffsetOutOfRange.Code, len(p.RecordBatches) > 0, p.HighWatermark > ends[i].Offset:
+				errs[i] = ErrLogEndMoved
+			default:
+				errs[i] = codeError(fmt.Sprintf("Fetch as a follower of broker %d", broker), p.ErrorCode, nil)
+			}
+		}
+	})
+	return errs
+}
+
+type partitionKey struct {
+	topic     messages.TopicID
+	partition int32
+}
+
+func fetchTopic(r Replica, offset int64, maxBytes int32) kmsg.FetchRequestTopic {
+	p := kmsg.NewFetchRequestTopicPartition()
+	p.Partition, p.FetchOffset, p.PartitionMaxBytes = r.Partition, offset, maxBytes
+	return kmsg.FetchRequestTopic{Topic: r.Topic, TopicID: r.TopicID, Partitions: []kmsg.FetchRequestTopicPartition{p}}
+}
+
+func (c *Cluster) fetch(ctx context.Context, broker int32, req *kmsg.FetchRequest) (map[partitionKey]kmsg.FetchResponseTopicPartition, error) {
+	resp, err := request[*kmsg.FetchResponse](ctx, c.broker(broker), req)
+	if err != nil {
+		return nil, err
+	}
+	out := map[partitionKey]kmsg.FetchResponseTopicPartition{}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			out[partitionKey{t.TopicID, p.Partition}] = p
+		}
+	}
+	return out, codeError("Fetch", resp.ErrorCode, nil)
+}

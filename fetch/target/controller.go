@@ -1,0 +1,267 @@
+package target
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"go.uber.org/zap"
+
+	"kagami/fetch"
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// Controller is a client of the target's controller listeners. It sends each request to the
+// controller that [Metadata] last found to be active. It is safe for concurrent use.
+type Controller struct {
+	config fetch.Config
+
+	mu        sync.Mutex
+	addresses []string
+	active    int // index into addresses
+	clients   map[connection]*kgo.Client
+}
+
+// connection identifies a client. Heartbeats have their own, because Kafka processes the requests of
+// a connection one at a time.
+type connection struct {
+	address    string
+	heartbeats bool
+}
+
+// NewController returns a client of the given controller listeners. It does not connect until the
+// first request. The caller must close it.
+func NewController(addresses []string, configs map[string]string) (*Controller, error) {
+	configs = maps.Clone(configs)
+	configs[config.BootstrapServers] = strings.Join(addresses, ",")
+	cfg, err := fetch.ParseConfig(configs)
+	if err != nil {
+		return nil, fmt.Errorf("settings of the controller listener: %w", err)
+	}
+	return &Controller{config: cfg, addresses: cfg.Bootstrap, clients: map[connection]*kgo.Client{}}, nil
+}
+
+// Close closes all connections. No request may be in progress.
+func (c *Controller) Close() {
+	for _, client := range c.clients {
+		client.Close()
+	}
+}
+
+// Request sends req to the active controller. It implements [kmsg.Requestor].
+func (c *Controller) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	client, address, err := c.clientFor(req)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := client.SeedBrokers()[0].Request(ctx, req)
+	if err != nil {
+		return nil, fmt.Errorf("controller %s: %w", address, err)
+	}
+	return resp, nil
+}
+
+func (c *Controller) clientFor(req kmsg.Request) (_ *kgo.Client, address string, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	key := connection{address: c.addresses[c.active], heartbeats: req.Key() == kmsg.BrokerHeartbeat.Int16()}
+	client := c.clients[key]
+	if client == nil {
+		if client, err = fetch.NewClient(fetch.Config{Bootstrap: []string{key.address}, Auth: c.config.Auth}, clientID, zap.NewNop()); err != nil {
+			return nil, "", err
+		}
+		c.clients[key] = client
+	}
+	return client, key.address, nil
+}
+
+// tryNext directs later requests to the next controller, and returns the number of controllers.
+// hint is the address of the active controller according to another one, or "". It is added to the
+// list, because the bootstrap servers of a dynamic quorum need not include every voter.
+func (c *Controller) tryNext(hint string) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if hint != "" && !slices.Contains(c.addresses, hint) {
+		c.addresses = append(c.addresses, hint)
+	}
+	c.active = (c.active + 1) % len(c.addresses)
+	return len(c.addresses)
+}
+
+// ClusterID returns the ID of the controller's cluster. It requires ALTER on the cluster.
+func (c *Controller) ClusterID(ctx context.Context) (string, error) {
+	const controllerEndpoints = 2
+	req := kmsg.NewPtrDescribeClusterRequest()
+	req.EndpointType = controllerEndpoints
+	resp, err := request[*kmsg.DescribeClusterResponse](ctx, c, req)
+	if err != nil {
+		return "", err
+	}
+	return resp.ClusterID, codeError("DescribeCluster, which requires ALTER on the cluster", resp.ErrorCode, resp.ErrorMessage)
+}
+
+// CreateTopics creates topics, with their Configs and the lock configs, and returns the errors by
+// topic name. With validateOnly it changes nothing.
+func (c *Controller) CreateTopics(ctx context.Context, topics []messages.HandbackTopic, validateOnly bool) (map[string]error, error) {
+	req := kmsg.NewPtrCreateTopicsRequest()
+	req.ValidateOnly = validateOnly
+	for _, t := range topics {
+		configs := maps.Collect(maps.All(t.Configs))
+		maps.Copy(configs, messages.HandbackLock())
+		create := kmsg.CreateTopicsRequestTopic{Topic: t.Name, NumPartitions: t.Partitions, ReplicationFactor: t.ReplicationFactor}
+		for key, value := range configs {
+			create.Configs = append(create.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: key, Value: &value})
+		}
+		req.Topics = append(req.Topics, create)
+	}
+	resp, err := request[*kmsg.CreateTopicsResponse](ctx, c, req)
+	if err != nil {
+		return nil, err
+	}
+	errs := map[string]error{}
+	for _, t := range resp.Topics {
+		if t.ErrorCode != 0 {
+			errs[t.Topic] = codeError("CreateTopics of "+t.Topic, t.ErrorCode, t.ErrorMessage)
+		}
+	}
+	return errs, nil
+}
+
+// CreatePartitions raises the partition count of a topic. With validateOnly it changes nothing.
+func (c *Controller) CreatePartitions(ctx context.Context, topic string, count int32, validateOnly bool) error {
+	req := kmsg.NewPtrCreatePartitionsRequest()
+	req.ValidateOnly, req.Topics = validateOnly, []kmsg.CreatePartitionsRequestTopic{{Topic: topic, Count: count}}
+	resp, err := request[*kmsg.CreatePartitionsResponse](ctx, c, req)
+	if err != nil {
+		return err
+	}
+	for _, t := range resp.Topics {
+		err = cmp.Or(err, codeError("CreatePartitions of "+topic, t.ErrorCode, t.ErrorMessage))
+	}
+	return err
+}
+
+// SetConfigs changes topic configs, given by topic and key. A nil value deletes the override. With
+// validateOnly it changes nothing.
+func (c *Controller) SetConfigs(ctx context.Context, configs map[string]map[string]*string, validateOnly bool) error {
+	if len(configs) == 0 {
+		return nil
+	}
+	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
+	req.ValidateOnly = validateOnly
+	for topic, values := range configs {
+		r := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic}
+		for key, value := range values {
+			change := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Op: kmsg.IncrementalAlterConfigOpSet, Value: value}
+			if value == nil {
+				change.Op = kmsg.IncrementalAlterConfigOpDelete
+			}
+			r.Configs = append(r.Configs, change)
+		}
+		req.Resources = append(req.Resources, r)
+	}
+	resp, err := request[*kmsg.IncrementalAlterConfigsResponse](ctx, c, req)
+	if err != nil {
+		return err
+	}
+	for _, r := range resp.Resources {
+		err = cmp.Or(err, codeError("IncrementalAlterConfigs of topic "+r.ResourceName, r.ErrorCode, r.ErrorMessage))
+	}
+	return err
+}
+
+// CreateACLs adds ACLs. One that exists already is not an error.
+func (c *Controller) CreateACLs(ctx context.Context, acls []messages.ACL) error {
+	req := kmsg.NewPtrCreateACLsRequest()
+	for _, a := range acls {
+		req.Creations = append(req.Creations, kmsg.CreateACLsRequestCreation{
+			ResourceType: kmsg.ACLResourceType(a.Type), ResourceName: a.Name, ResourcePatternType: kmsg.ACLResourcePatternType(a.Pattern),
+			Principal: a.Principal, Host: a.Host, Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.Permission),
+		})
+	}
+	resp, err := request[*kmsg.CreateACLsResponse](ctx, c, req)
+	if err != nil {
+		return err
+	}
+	for _, r := range resp.Results {
+		err = cmp.Or(err, codeError("CreateAcls", r.ErrorCode, r.ErrorMessage))
+	}
+	return err
+}
+
+// Assignment is the requested list of replicas of a partition. Nil cancels a reassignment.
+type Assignment struct {
+	messages.TopicPartition
+	Replicas []int32
+}
+
+// Reassign starts or cancels reassignments and returns one error per partition.
+func (c *Controller) Reassign(ctx context.Context, assignments []Assignment) []error {
+	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
+	req.AllowReplicationFactorChange = true
+	tps := make([]messages.TopicPartition, len(assignments))
+	for i, a := range assignments {
+		tps[i] = a.TopicPartition
+		req.Topics = append(req.Topics, kmsg.AlterPartitionAssignmentsRequestTopic{
+			Topic: a.Topic, Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Partition: a.Partition, Replicas: a.Replicas}},
+		})
+	}
+	resp, err := request[*kmsg.AlterPartitionAssignmentsResponse](ctx, c, req)
+	if err != nil {
+		return inOrder(tps, nil, err)
+	}
+	results := map[messages.TopicPartition]error{}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			results[messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = codeError("AlterPartitionReassignments", p.ErrorCode, p.ErrorMessage)
+		}
+	}
+	return inOrder(tps, results, codeError("AlterPartitionReassignments", resp.ErrorCode, resp.ErrorMessage))
+}
+
+// ElectPreferred makes the first replica of each partition its leader, and returns one error per
+// partition.
+func (c *Controller) ElectPreferred(ctx context.Context, tps []messages.TopicPartition) []error {
+	byTopic := map[string][]int32{}
+	for _, tp := range tps {
+		byTopic[tp.Topic] = append(byTopic[tp.Topic], tp.Partition)
+	}
+	req := kmsg.NewPtrElectLeadersRequest()
+	for topic, partitions := range byTopic {
+		req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: topic, Partitions: partitions})
+	}
+	resp, err := request[*kmsg.ElectLeadersResponse](ctx, c, req)
+	if err != nil {
+		return inOrder(tps, nil, err)
+	}
+	results := map[messages.TopicPartition]error{}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			if p.ErrorCode == kerr.ElectionNotNeeded.Code {
+				p.ErrorCode = 0
+			}
+			results[messages.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = codeError("ElectLeaders", p.ErrorCode, p.ErrorMessage)
+		}
+	}
+	return inOrder(tps, results, codeError("ElectLeaders", resp.ErrorCode, nil))
+}
+
+// inOrder lists the results for the given keys. If the whole request failed, each gets requestErr.
+func inOrder[K comparable](keys []K, results map[K]error, requestErr error) []error {
+	out := make([]error, len(keys))
+	for i, key := range keys {
+		err, ok := results[key]
+		if out[i] = cmp.Or(requestErr, err); !ok && requestErr == nil {
+			out[i] = errNotInResponse
+		}
+	}
+	return out
+}

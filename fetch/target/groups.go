@@ -1,0 +1,90 @@
+package target
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
+)
+
+// GroupOffset is a consumer group's committed offset, or a share group's start offset, in one
+// partition.
+type GroupOffset struct {
+	messages.TopicPartition
+	TopicID  messages.TopicID // on the target
+	Offset   int64
+	Metadata string
+}
+
+// Commit stores the offsets of a consumer group that has no members. It stores no leader epoch,
+// because a Java consumer whose committed epoch is above the partition's receives no records.
+func (c *Cluster) Commit(ctx context.Context, group string, offsets []GroupOffset) error {
+	resp, err := request[*kmsg.OffsetCommitResponse](ctx, c.client, commitRequest(group, offsets))
+	if err != nil {
+		return err
+	}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			err = cmp.Or(err, codeError("OffsetCommit of group "+group, p.ErrorCode, nil))
+		}
+	}
+	return err
+}
+
+func commitRequest(group string, offsets []GroupOffset) *kmsg.OffsetCommitRequest {
+	req := kmsg.NewPtrOffsetCommitRequest()
+	req.Group = group
+	for _, o := range offsets {
+		p := kmsg.NewOffsetCommitRequestTopicPartition()
+		p.Partition, p.Offset, p.Metadata = o.Partition, o.Offset, &o.Metadata
+		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != o.Topic {
+			req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: o.Topic, TopicID: o.TopicID})
+		}
+		t := &req.Topics[len(req.Topics)-1]
+		t.Partitions = append(t.Partitions, p)
+	}
+	return req
+}
+
+// MayCommit reports whether the user has READ on a group. It commits to a topic that does not exist,
+// which changes nothing. Any broker can respond, because brokers check the group's ACLs first.
+func (c *Cluster) MayCommit(ctx context.Context, broker int32, group string) (bool, error) {
+	id := messages.NewTopicID()
+	probe := GroupOffset{TopicPartition: messages.TopicPartition{Topic: id.String()}, TopicID: id}
+	resp, err := request[*kmsg.OffsetCommitResponse](ctx, c.broker(broker), commitRequest(group, []GroupOffset{probe}))
+	if err != nil {
+		return false, err
+	}
+	if len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
+		return false, errNotInResponse
+	}
+	return resp.Topics[0].Partitions[0].ErrorCode != kerr.GroupAuthorizationFailed.Code, nil
+}
+
+// SetShareOffsets stores the start offsets of a share group that has no members.
+func (c *Cluster) SetShareOffsets(ctx context.Context, group string, offsets []GroupOffset) error {
+	req := kmsg.NewPtrAlterShareGroupOffsetsRequest()
+	req.GroupID = group
+	for _, o := range offsets {
+		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != o.Topic {
+			req.Topics = append(req.Topics, kmsg.AlterShareGroupOffsetsRequestTopic{Topic: o.Topic})
+		}
+		t := &req.Topics[len(req.Topics)-1]
+		t.Partitions = append(t.Partitions, kmsg.AlterShareGroupOffsetsRequestTopicPartition{Partition: o.Partition, StartOffset: o.Offset})
+	}
+	resp, err := request[*kmsg.AlterShareGroupOffsetsResponse](ctx, c.client, req)
+	if err != nil {
+		return err
+	}
+	what := "AlterShareGroupOffsets of group " + group
+	err = codeError(what, resp.ErrorCode, resp.ErrorMessage)
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			err = cmp.Or(err, codeError(what, p.ErrorCode, p.ErrorMessage))
+		}
+	}
+	return err
+}

@@ -1,0 +1,246 @@
+package target
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/internal/clock"
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+const (
+	metadataFetchBytes = 4 << 20
+	metadataWaitMillis = 500
+	// metadataTimeout is how long an unresponsive controller delays the search for the active one. It
+	// must be well below broker.session.timeout.ms, which is 9 s by default.
+	metadataTimeout = 3 * time.Second
+	// commitWait is the delay before fetching again records that were not committed yet.
+	commitWait = 5 * time.Millisecond
+	retryWait  = 100 * time.Millisecond
+)
+
+// Metadata follows the target's metadata log as an observer (KIP-595), and keeps the brokers and
+// the state of selected topics. Only the log has the partition epochs that ISR changes require.
+//
+// One goroutine at a time may call CatchUp or Follow. The other methods are safe for concurrent use.
+type Metadata struct {
+	controller *Controller
+	clock      clock.Clock
+
+	next        int64 // the offset to fetch
+	lastEpoch   int32 // the leader epoch of the batch before next
+	leaderEpoch int32 // the quorum's current epoch
+
+	mu      sync.RWMutex
+	image   *image
+	offset  int64     // the last applied offset, or -1
+	current time.Time // the image includes all changes that were committed before this time
+	err     error     // why the last fetch failed
+}
+
+// NewMetadata returns a Metadata that keeps the partitions and configs of the named topics. It also
+// notes the partitions of other topics that are assigned to the broker guest.
+func NewMetadata(c *Controller, clk clock.Clock, topics []string, guest int32) *Metadata {
+	return &Metadata{controller: c, clock: clk, image: newImage(topics, guest), offset: -1}
+}
+
+// CatchUp reads the log up to its current end. It tries every controller a few times before it gives
+// up.
+func (m *Metadata) CatchUp(ctx context.Context) error {
+	const rounds = 3
+	var errs []error
+	for began := m.clock.Now(); !m.CurrentAt(began); {
+		hint, err := m.poll(ctx, 0)
+		if err == nil {
+			continue
+		}
+		errs = append(errs, err)
+		if n := m.controller.tryNext(hint); len(errs) >= rounds*n || m.clock.Sleep(ctx, retryWait) != nil {
+			return errors.Join(errs[max(0, len(errs)-n):]...)
+		}
+	}
+	return nil
+}
+
+// Follow applies the log until ctx ends. It calls changed after applying records.
+func (m *Metadata) Follow(ctx context.Context, changed func()) {
+	for ctx.Err() == nil {
+		before := m.next
+		hint, err := m.poll(ctx, metadataWaitMillis)
+		m.mu.Lock()
+		m.err = err
+		m.mu.Unlock()
+		if m.next != before {
+			changed()
+		}
+		if err != nil {
+			m.controller.tryNext(hint)
+			_ = m.clock.Sleep(ctx, retryWait) // the loop condition checks ctx
+		}
+	}
+}
+
+// poll fetches once and applies the committed batches. If the controller is not the active one, poll
+// returns an error and possibly the address of the active controller.
+func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ error) {
+	topic := fetchTopic(Replica{TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic}, TopicID: messages.TopicID{15: 1}}, m.next, metadataFetchBytes)
+	topic.Partitions[0].CurrentLeaderEpoch, topic.Partitions[0].LastFetchedEpoch = m.leaderEpoch, m.lastEpoch
+	req := kmsg.NewPtrFetchRequest()
+	req.MaxWaitMillis, req.MaxBytes, req.Topics = waitMillis, metadataFetchBytes, []kmsg.FetchRequestTopic{topic}
+	sent := m.clock.Now()
+	bounded, cancel := context.WithTimeoutCause(ctx, metadataTimeout, messages.ErrTimedOut)
+	defer cancel()
+	resp, err := request[*kmsg.FetchResponse](bounded, m.controller, req)
+	if err != nil {
+		return "", err
+	}
+	if resp.ErrorCode != 0 || len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
+		return "", cmp.Or(codeError("Fetch of the metadata log, which requires CLUSTER_ACTION", resp.ErrorCode, nil), errNotInResponse)
+	}
+	p := resp.Topics[0].Partitions[0]
+	switch {
+	case p.CurrentLeader.LeaderEpoch > m.leaderEpoch:
+		m.leaderEpoch = p.CurrentLeader.LeaderEpoch
+		return "", nil
+	case p.ErrorCode != 0:
+		for _, b := range resp.Brokers {
+			hint = net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
+		}
+		return hint, codeError("Fetch of the metadata log", p.ErrorCode, nil)
+	case p.SnapshotID.EndOffset >= 0:
+		return "", m.loadSnapshot(ctx, p.SnapshotID.EndOffset, p.SnapshotID.Epoch)
+	case p.DivergingEpoch.EndOffset >= 0:
+		return "", fmt.Errorf("the metadata log has lost committed records above offset %d", p.DivergingEpoch.EndOffset)
+	}
+	before := m.next
+	if err := m.applyCommitted(p.RecordBatches, p.HighWatermark, sent); err != nil || m.next != before || len(p.RecordBatches) == 0 {
+		return "", err
+	}
+	return "", m.clock.Sleep(ctx, commitWait)
+}
+
+// applyCommitted applies the batches below the high watermark. The controller also returns later
+// ones, which an election may still remove.
+func (m *Metadata) applyCommitted(batches []byte, highWatermark int64, sent time.Time) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for {
+		h, first, rest, err := batch.Next(batches)
+		if err != nil || h.LastOffset() >= highWatermark {
+			break
+		}
+		if err := m.image.applyBatch(h, first); err != nil {
+			return err
+		}
+		batches, m.offset, m.next, m.lastEpoch = rest, h.LastOffset(), h.LastOffset()+1, h.LeaderEpoch
+	}
+	if highWatermark > 0 && m.next >= highWatermark {
+		m.current = sent
+	}
+	return nil
+}
+
+// loadSnapshot replaces the image with a snapshot (KIP-630).
+func (m *Metadata) loadSnapshot(ctx context.Context, end int64, epoch int32) error {
+	loaded := newImage(slices.Collect(maps.Keys(m.image.wanted)), m.image.guest)
+	part := kmsg.NewFetchSnapshotRequestTopicPartition()
+	part.CurrentLeaderEpoch, part.SnapshotID.EndOffset, part.SnapshotID.Epoch = m.leaderEpoch, end, epoch
+	var pending []byte
+	for size := int64(1); part.Position < size; {
+		req := kmsg.NewPtrFetchSnapshotRequest()
+		req.MaxBytes = metadataFetchBytes
+		req.Topics = []kmsg.FetchSnapshotRequestTopic{{Topic: messages.ClusterMetadataTopic, Partitions: []kmsg.FetchSnapshotRequestTopicPartition{part}}}
+		resp, err := request[*kmsg.FetchSnapshotResponse](ctx, m.controller, req)
+		if err != nil {
+			return err
+		}
+		if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
+			return cmp.Or(codeError("FetchSnapshot", resp.ErrorCode, nil), errNotInResponse)
+		}
+		p := resp.Topics[0].Partitions[0]
+		if p.ErrorCode != 0 || len(p.Bytes) == 0 {
+			return cmp.Or(codeError("FetchSnapshot", p.ErrorCode, nil), errNotInResponse)
+		}
+		size, part.Position, pending = p.Size, part.Position+int64(len(p.Bytes)), append(pending, p.Bytes...)
+		for h, first, rest, err := batch.Next(pending); err == nil; h, first, rest, err = batch.Next(pending) {
+			if err := loaded.applyBatch(h, first); err != nil {
+				return err
+			}
+			pending = rest
+		}
+	}
+	if len(pending) > 0 {
+		return fmt.Errorf("read the metadata snapshot: %w", batch.ErrCorrupt)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.image, m.offset, m.next, m.lastEpoch = loaded, end-1, end, epoch
+	return nil
+}
+
+// CurrentAt reports whether all changes that were committed before t have been applied.
+func (m *Metadata) CurrentAt(t time.Time) bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return !m.current.Before(t)
+}
+
+// Status returns the last applied offset, and the error of the last attempt to read further.
+func (m *Metadata) Status() (offset int64, _ error) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.offset, m.err
+}
+
+// Brokers returns the registered brokers by ID. The caller must not modify the map.
+func (m *Metadata) Brokers() map[int32]Broker {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.image.brokers
+}
+
+// Topic returns a selected topic. ok is false if it does not exist.
+func (m *Metadata) Topic(name string) (_ Topic, ok bool) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	t, ok := m.image.topics[name]
+	return t, ok
+}
+
+// TopicName returns the name of a topic, or "" if the ID is unknown.
+func (m *Metadata) TopicName(id messages.TopicID) string {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.image.names[id]
+}
+
+// Partition returns a partition of a selected topic. ok is false if it does not exist.
+func (m *Metadata) Partition(tp messages.TopicPartition) (_ Partition, ok bool) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	p, ok := m.image.partitions[partitionKey{m.image.topics[tp.Topic].ID, tp.Partition}]
+	return p, ok
+}
+
+// Strays returns the partitions of other topics that have the guest as a replica, sorted by name.
+func (m *Metadata) Strays() []string {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	var out []string
+	for key := range m.image.strays {
+		out = append(out, messages.TopicPartition{Topic: m.image.names[key.topic], Partition: key.partition}.String())
+	}
+	slices.Sort(out)
+	return out
+}

@@ -1,0 +1,142 @@
+package target
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/messages"
+)
+
+// Registration identifies one incarnation of a broker. The controller rejects the requests of
+// earlier incarnations.
+type Registration struct {
+	BrokerID int32
+	Epoch    int64
+}
+
+// Applicant is a broker that wants to register.
+type Applicant struct {
+	messages.Guest
+	ClusterID   string
+	Host        string
+	Port        int32
+	Incarnation messages.TopicID // random for each process
+	// Directory is the ID of the broker's only log directory. It must stay the same across restarts,
+	// or the controller considers the broker's replicas offline.
+	Directory messages.TopicID
+	// PreviousEpoch is the broker epoch of the previous incarnation, or -1. It tells the controller
+	// that the broker has lost no records (KIP-966).
+	PreviousEpoch int64
+}
+
+// Register registers a broker, which starts out fenced. It fails until the session of an earlier
+// incarnation has expired.
+func (c *Controller) Register(ctx context.Context, a Applicant) (Registration, error) {
+	versions, err := apiVersions(ctx, c)
+	if err != nil {
+		return Registration{}, err
+	}
+	req := kmsg.NewPtrBrokerRegistrationRequest()
+	req.BrokerID, req.ClusterID, req.IncarnationID, req.PreviousBrokerEpoch = a.BrokerID, a.ClusterID, a.Incarnation, a.PreviousEpoch
+	req.LogDirs = [][16]byte{a.Directory}
+	protocolID := slices.Index([]string{"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"}, a.Protocol)
+	req.Listeners = []kmsg.BrokerRegistrationRequestListener{{Name: a.Listener, Host: a.Host, Port: uint16(a.Port), SecurityProtocol: int16(protocolID)}}
+	if a.Rack != "" {
+		req.Rack = &a.Rack
+	}
+	// Claim the controller's own feature ranges, so that the guest never blocks a feature upgrade.
+	for _, f := range versions.SupportedFeatures {
+		req.Features = append(req.Features, kmsg.BrokerRegistrationRequestFeature{Name: f.Name, MinSupportedVersion: f.MinVersion, MaxSupportedVersion: f.MaxVersion})
+	}
+	resp, err := request[*kmsg.BrokerRegistrationResponse](ctx, c, req)
+	if err != nil {
+		return Registration{}, err
+	}
+	return Registration{BrokerID: a.BrokerID, Epoch: resp.BrokerEpoch}, codeError("BrokerRegistration", resp.ErrorCode, nil)
+}
+
+// Heartbeat is a broker's periodic report to the controller.
+type Heartbeat struct {
+	Registration
+	// MetadataOffset is the last offset of the metadata log that the broker has applied. Another
+	// broker's controlled shutdown waits until this offset has passed its leadership changes.
+	MetadataOffset int64
+	Fenced         bool
+	// Cordon, if not zero, is the broker's log directory. The controller then assigns no further
+	// replicas to the broker (KIP-1066). Controllers before Kafka 4.3 ignore it.
+	Cordon messages.TopicID
+}
+
+// ErrNotRegistered means that the controller no longer accepts a [Registration].
+var ErrNotRegistered = errors.New("the guest's registration was removed or replaced")
+
+// Heartbeat keeps a registration alive.
+func (c *Controller) Heartbeat(ctx context.Context, h Heartbeat) error {
+	req := kmsg.NewPtrBrokerHeartbeatRequest()
+	req.BrokerID, req.BrokerEpoch, req.CurrentMetadataOffset, req.WantFence = h.BrokerID, h.Epoch, h.MetadataOffset, h.Fenced
+	req.CordonedLogDirs = [][16]byte{} // null would mean "not known yet", which keeps a broker from being assigned
+	if !h.Cordon.IsZero() {
+		req.CordonedLogDirs = [][16]byte{h.Cordon}
+	}
+	resp, err := request[*kmsg.BrokerHeartbeatResponse](ctx, c, req)
+	switch {
+	case err != nil:
+		return err
+	case resp.ErrorCode == kerr.StaleBrokerEpoch.Code, resp.ErrorCode == kerr.BrokerIDNotRegistered.Code:
+		return ErrNotRegistered
+	default:
+		return codeError("BrokerHeartbeat", resp.ErrorCode, nil)
+	}
+}
+
+// Unregister removes a broker's registration, if there is one. The controller elects new leaders for
+// the broker's partitions.
+func (c *Controller) Unregister(ctx context.Context, broker int32) error {
+	req := kmsg.NewPtrUnregisterBrokerRequest()
+	req.BrokerID = broker
+	resp, err := request[*kmsg.UnregisterBrokerResponse](ctx, c, req)
+	if err != nil || resp.ErrorCode == kerr.BrokerIDNotRegistered.Code {
+		return err
+	}
+	return codeError("UnregisterBroker", resp.ErrorCode, resp.ErrorMessage)
+}
+
+// ISRChange replaces a partition's ISR, provided that the partition has not changed since Current.
+type ISRChange struct {
+	Current   Partition
+	Followers []Registration // the new ISR, besides the leader
+}
+
+// AlterISR changes the ISRs of partitions that leader leads, and returns one error per partition.
+func (c *Controller) AlterISR(ctx context.Context, leader Registration, changes []ISRChange) []error {
+	req := kmsg.NewPtrAlterPartitionRequest()
+	req.BrokerID, req.BrokerEpoch = leader.BrokerID, leader.Epoch
+	keys := make([]partitionKey, len(changes))
+	for i, change := range changes {
+		now := change.Current
+		keys[i] = partitionKey{now.TopicID, now.Partition}
+		p := kmsg.AlterPartitionRequestTopicPartition{Partition: now.Partition, LeaderEpoch: now.LeaderEpoch, PartitionEpoch: now.PartitionEpoch}
+		for _, member := range append([]Registration{leader}, change.Followers...) {
+			p.NewEpochISR = append(p.NewEpochISR, kmsg.AlterPartitionRequestTopicPartitionNewEpochISR{BrokerID: member.BrokerID, BrokerEpoch: member.Epoch})
+		}
+		req.Topics = append(req.Topics, kmsg.AlterPartitionRequestTopic{TopicID: now.TopicID, Partitions: []kmsg.AlterPartitionRequestTopicPartition{p}})
+	}
+	resp, err := request[*kmsg.AlterPartitionResponse](ctx, c, req)
+	if err != nil {
+		return inOrder(keys, nil, err)
+	}
+	results := map[partitionKey]error{}
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			if p.ErrorCode == kerr.NewLeaderElected.Code { // the change completed a reassignment that removes the leader
+				p.ErrorCode = 0
+			}
+			results[partitionKey{t.TopidID, p.Partition}] = codeError("AlterPartition", p.ErrorCode, nil)
+		}
+	}
+	return inOrder(keys, results, codeError("AlterPartition", resp.ErrorCode, nil))
+}

@@ -1,0 +1,98 @@
+package target
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+// Keys of a handback's settings, besides Kafka's client configs.
+const (
+	// ControllerPrefix marks client configs that apply only to the controller listener.
+	ControllerPrefix = "controller."
+	// ControllerServers lists the controller listeners. By default they are read from a broker.
+	ControllerServers = ControllerPrefix + config.BootstrapServers
+	// GuestPrefix marks the ssl.* and sasl.* configs of the guest's listener.
+	GuestPrefix     = "guest."
+	GuestBrokerID   = GuestPrefix + "broker.id"
+	GuestListener   = GuestPrefix + "listener"
+	GuestPort       = GuestPrefix + "port"
+	GuestPrincipals = GuestPrefix + "principals"
+)
+
+// Settings are the parsed settings of a handback. They contain secrets and must not be logged.
+type Settings struct {
+	// Brokers and Controller hold Kafka client configs for the two kinds of listener.
+	Brokers, Controller map[string]string
+	// Controllers lists the addresses from [ControllerServers], if it is set.
+	Controllers []string
+	BrokerID    int32 // the guest's broker ID, or -1 to choose one
+	Listener    ListenerSettings
+}
+
+// ListenerSettings configures the listener on which the guest serves the target's brokers.
+type ListenerSettings struct {
+	// HostOf names the node's listener whose bound and advertised hosts the guest uses. If it is
+	// empty, the first listener applies.
+	HostOf     string
+	Port       int               // 0 selects a free port
+	Principals []string          // the principals of the target's brokers
+	Security   map[string]string // ssl.* and sasl.* broker configs
+}
+
+// ParseSettings combines the settings that an operator gave with the mirror's configs. The mirror's
+// credentials are used only if the settings name no address, so that they are never sent anywhere
+// but to the mirror's source. Errors wrap [messages.ErrInvalidConfig].
+func ParseSettings(given, mirror map[string]string) (Settings, error) {
+	s := Settings{
+		Brokers: map[string]string{config.BootstrapServers: mirror[config.BootstrapServers]}, BrokerID: -1,
+		Controllers: messages.ParseList(given[ControllerServers]), Listener: ListenerSettings{Security: map[string]string{}},
+	}
+	if given[config.BootstrapServers] == "" && len(s.Controllers) == 0 {
+		maps.Copy(s.Brokers, mirror)
+		delete(s.Brokers, config.MirrorHandbackConfig)
+	}
+	overrides := map[string]string{}
+	for _, key := range slices.Sorted(maps.Keys(given)) {
+		if name, ok := strings.CutPrefix(key, ControllerPrefix); ok {
+			overrides[name] = given[key]
+		} else if !strings.HasPrefix(key, GuestPrefix) {
+			s.Brokers[key] = given[key]
+		} else if err := s.setGuest(key, given[key]); err != nil {
+			return Settings{}, fmt.Errorf("%w: %s %w", messages.ErrInvalidConfig, key, err)
+		}
+	}
+	s.Controller = maps.Clone(s.Brokers)
+	maps.Copy(s.Controller, overrides)
+	return s, nil
+}
+
+func (s *Settings) setGuest(key, value string) error {
+	name := strings.TrimPrefix(key, GuestPrefix)
+	switch {
+	case key == GuestBrokerID:
+		id, err := strconv.ParseUint(value, 10, 31)
+		if s.BrokerID = int32(id); err != nil {
+			return fmt.Errorf("must be a broker ID, not %q", value)
+		}
+	case key == GuestPort:
+		port, err := strconv.ParseUint(value, 10, 16)
+		if s.Listener.Port = int(port); err != nil {
+			return fmt.Errorf("must be between 0 and 65535, not %q", value)
+		}
+	case key == GuestListener:
+		s.Listener.HostOf = strings.ToUpper(value)
+	case key == GuestPrincipals:
+		s.Listener.Principals = config.ParseSuperUsers(value)
+	case strings.HasPrefix(name, "ssl."), strings.HasPrefix(name, "sasl."):
+		s.Listener.Security[name] = value
+	default:
+		return fmt.Errorf("is not a setting; use %s, %s, %s, %s, guest.ssl.* or guest.sasl.*", GuestBrokerID, GuestListener, GuestPort, GuestPrincipals)
+	}
+	return nil
+}

@@ -1,0 +1,45 @@
+package handback
+
+import (
+	"math"
+
+	"kagami/messages"
+	"kagami/messages/batch"
+)
+
+// foreignProducer is set in the producer IDs that the target did not issue. Kafka counts IDs up from
+// 0 and never gets this far. Without the bit, a new producer of the target could get an ID that the
+// log already has, and its first batches would be acknowledged as duplicates and dropped.
+const foreignProducer = 1 << 62
+
+// Rewrite turns local batches, in place, into those that the target stores for partition p. From
+// p.CopyFrom on, they get the guest's leader epoch. From p.RemapFrom on, they also get a producer ID
+// that the target never issues. No batch is decompressed.
+//
+// It returns a prefix of batches that spans fewer than 2^31 offsets, because a Kafka follower cannot
+// append more at once. The error wraps batch.ErrCorrupt.
+func Rewrite(p messages.HandbackPartition, batches []byte) ([]byte, error) {
+	first := messages.NoOffset
+	for rest := batches; len(rest) > 0; {
+		h, b, after, err := batch.Next(rest)
+		switch {
+		case err != nil:
+			return nil, err
+		case first == messages.NoOffset:
+			first = h.BaseOffset
+		case h.LastOffset()-first >= math.MaxInt32:
+			return batches[:len(batches)-len(rest)], nil
+		}
+		if h.BaseOffset >= p.CopyFrom {
+			batch.SetOffsetAndEpoch(b, h.BaseOffset, p.Epoch)
+		}
+		if h.BaseOffset >= p.RemapFrom && h.ProducerID >= 0 && h.ProducerID < foreignProducer {
+			if err := batch.CheckCRC(b); err != nil { // the new CRC would hide the damage
+				return nil, err
+			}
+			batch.SetProducerID(b, h.ProducerID|foreignProducer)
+		}
+		rest = after
+	}
+	return batches, nil
+}

@@ -1,0 +1,94 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+
+	"go.uber.org/zap"
+
+	"kagami/actors/handback"
+	"kagami/broker"
+	"kagami/fetch/target"
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+func (n *Node) startHandbacks(ctx context.Context) (err error) {
+	n.handbacks, err = handback.New(ctx, handback.Config{
+		Node: n.cfg.NodeID, System: n.system, Bus: n.bus, Store: n.store, Replicas: n.replicas, Secrets: n.cfg.secrets,
+		IsController: func() bool { return n.store.Image().Controller() == n.cfg.NodeID && n.metaReplica.Leads() },
+		Submit:       n.controller.Submit, IsLive: n.members.IsLive, LastMirrorEpochs: n.mirroring.LastMirrorEpochs,
+		NodeConfigs: func() map[string]string {
+			return config.BrokerMap(n.store.Image().BrokerConfig(n.cfg.NodeID), n.cfg.static)
+		},
+		Quarantine: n.quarantine, TempDir: filepath.Join(n.cfg.DataDir, "handback.tmp"),
+		Groups: n.groups, Shares: n.shares, Transactions: n.txns, Listen: n.listenAsGuest, Clock: n.clock, Log: n.log,
+	})
+	if err == nil {
+		n.onStop(n.handbacks.Close)
+	}
+	return err
+}
+
+// listenAsGuest starts the server through which the brokers of a handback's target fetch.
+func (n *Node) listenAsGuest(ctx context.Context, guest messages.Guest, settings target.ListenerSettings, logs *handback.Logs) (handback.Listener, error) {
+	at := slices.IndexFunc(n.cfg.listeners, func(l broker.Listener) bool { return settings.HostOf == "" || l.Name == settings.HostOf })
+	if at < 0 {
+		return handback.Listener{}, fmt.Errorf("%s: node %d has no listener %s", target.GuestListener, n.cfg.NodeID, settings.HostOf)
+	}
+	host, _, _ := net.SplitHostPort(n.cfg.listeners[at].Address) // parseListeners built the address
+	l := broker.Listener{Name: "GUEST", Protocol: guest.Protocol, Address: net.JoinHostPort(host, strconv.Itoa(settings.Port))}
+	principals := settings.Principals
+	if guest.Protocol == broker.ProtocolPlaintext {
+		principals = []string{"User:ANONYMOUS"}
+	}
+	if len(principals) == 0 {
+		return handback.Listener{}, fmt.Errorf("set %s to the principals of the target's brokers, such as User:kafka", target.GuestPrincipals)
+	}
+	log := n.log.Named("guest")
+	security := listenerSecurity{static: guestConfigs(n.cfg.static, guest, settings), image: n.store.Image, now: n.clock.Now, secrets: n.cfg.secrets, log: log}
+	if err := security.configure(&l); err != nil {
+		return handback.Listener{}, fmt.Errorf("check the %sssl.* and %[1]ssasl.* settings: %w", target.GuestPrefix, err)
+	}
+	server, err := broker.NewGuest(l, logs, principals, n.clock, log)
+	if err == nil {
+		err = server.Listen(ctx)
+	}
+	if err != nil {
+		return handback.Listener{}, err
+	}
+	port, err := portOf(server.Addr(l.Name))
+	ctx, cancel := context.WithCancel(ctx)
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		if err := server.Serve(ctx); err != nil && ctx.Err() == nil {
+			log.Error("the guest's listener failed", zap.Error(err))
+		}
+	})
+	return handback.Listener{Host: n.cfg.Advertised[at].Host, Port: port, Close: func() {
+		cancel()
+		_ = server.Close(ctx) // with a cancelled context it drops the connections, which is intended
+		serving.Wait()
+	}}, err
+}
+
+// guestConfigs returns the node's settings with those of the guest's listener added. The node's
+// unprefixed ssl.* and sasl.* settings thus serve as defaults.
+func guestConfigs(static map[string]string, guest messages.Guest, settings target.ListenerSettings) map[string]string {
+	const prefix = "listener.name.guest."
+	out := maps.Collect(maps.All(static))
+	for key, value := range settings.Security {
+		out[prefix+key] = value
+	}
+	out[prefix+config.SASLMechanisms] = guest.Mechanism
+	if guest.Protocol == broker.ProtocolSSL {
+		out[prefix+config.SSLClientAuth] = "required"
+	}
+	return out
+}
