@@ -2,6 +2,7 @@
 
 import {h} from './dom.js';
 import * as fmt from './format.js';
+import {handbackSection, isRunning} from './handback.js';
 import {isStale, link, redraw, state} from './state.js';
 import {command, commands, disclosure, facts, icon, levelOf, levels, notice} from './widgets.js';
 
@@ -45,6 +46,7 @@ function mirrorCard(m) {
       ['Partitions', h('a', {href: link('partitions', {mirror: m.name})}, fmt.number(m.partitions))],
       m.level !== 'failed over' && ['Group offsets copied', offsetsAge(m.offsetsAgeMs)],
     ]), breakdown(m)),
+    !stale && m.handback && handbackSection(m),
     h('footer', disclosure(key, 'Commands'), h('a', {href: link('audit', {mirror: m.name})}, 'History')),
     state.expanded.has(key) && h('div.padded.shaded', commands(mirrorCommands(m))));
 }
@@ -56,6 +58,7 @@ export const offsetsAge = ms => (ms >= 0 ? `${fmt.duration(ms)} ago` : fmt.unkno
 function verdict(m) {
   if (m.level === 'failed over') {
     const stopping = m.partitions - (m.states.STOPPED ?? 0);
+    if (stopping === 0 && (isRunning(m.handback) || m.handback?.released)) return 'Mirroring has stopped.';
     return stopping > 0 ? `The failover is in progress: ${fmt.count(stopping, 'partition')} left.` : 'Mirroring has stopped. The topics accept writes on this cluster.';
   }
   if (m.partitions === 0) return 'This mirror protects no data yet.';
@@ -111,6 +114,7 @@ function mirrorCommands(m) {
     m.states.MIRRORING > 0 && ['Pause mirroring', tool('--pause')],
     mirroring && ['Switch over from a healthy source, without loss', kagami('switchover')],
     mirroring && ['Fail over after losing the source', kagami('failover')],
+    m.handback && ['Show the handback', kagami('handback status')],
     ['Print the history', kagami('audit')],
   ];
 }

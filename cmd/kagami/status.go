@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"kagami/client"
+	"kagami/cmd/internal/handback"
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/status"
 	"kagami/internal/clock"
@@ -20,8 +21,9 @@ import (
 )
 
 const (
-	statusTimeout = 30 * time.Second       // timeout for fetching the status once
-	pollInterval  = 500 * time.Millisecond // pause between the polls of a command that waits
+	statusTimeout         = 30 * time.Second       // timeout for fetching the status once
+	handbackStatusTimeout = 5 * time.Second        // the part of statusTimeout that handbacks may use
+	pollInterval          = 500 * time.Millisecond // pause between the polls of a command that waits
 )
 
 func statusCommand() *cobra.Command {
@@ -55,6 +57,7 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 			if err != nil {
 				return nil, err
 			}
+			addHandbacks(ctx, client.Wrap(cl), mirrors)
 			return mirrors, printStatus(w, mirrors, *asJSON)
 		}
 		if *watch {
@@ -67,6 +70,18 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 		return statusResult(mirrors, err)
 	}
 	return cmd
+}
+
+// addHandbacks mentions the running handbacks in mirrors. It ignores errors, because the user may
+// lack DESCRIBE on the cluster.
+func addHandbacks(ctx context.Context, c *client.Client, mirrors []status.Mirror) {
+	ctx, cancel := context.WithTimeout(ctx, handbackStatusTimeout)
+	defer cancel()
+	for i, m := range mirrors {
+		if r, err := c.Handback(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: m.Name}); err == nil && !r.Phase.Ended() {
+			mirrors[i].Handback = (&handback.Report{HandbackReport: r}).Summary()
+		}
+	}
 }
 
 func printStatus(w io.Writer, mirrors []status.Mirror, asJSON bool) error {

@@ -130,7 +130,8 @@ func toEventRow(e history.Event) eventRow {
 }
 
 func isFailure(e history.Event) bool {
-	return e.Kind == history.KindDamaged || e.Kind == history.KindTransition && e.To == messages.StateFailed.String()
+	return e.Kind == history.KindDamaged || e.Kind == history.KindTransition && e.To == messages.StateFailed.String() ||
+		e.Kind == history.KindHandback && e.To == string(messages.PartitionFailed)
 }
 
 type bucket struct {

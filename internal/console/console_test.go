@@ -27,6 +27,7 @@ type fakeNode struct {
 	down       bool
 	groups     []Group
 	quarantine []messages.QuarantineEntry
+	handback   messages.HandbackReport
 }
 
 func (n *fakeNode) Image() *metadata.Image                       { return n.image }

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"kagami/internal/config"
@@ -166,6 +167,8 @@ type mirrorRow struct {
 	// over.
 	Records int64 `json:"records"`
 	Bytes   int64 `json:"bytes"` // total bytes mirrored; -1 if any partition did not report
+
+	Handback *handbackRow `json:"handback,omitempty"`
 }
 
 type overview struct {
@@ -208,6 +211,11 @@ func (c *Console) overview(ctx context.Context) overview {
 			},
 		})
 	}
+	var wg sync.WaitGroup
+	for i, m := range o.Mirrors {
+		wg.Go(func() { o.Mirrors[i].Handback = c.handback(ctx, image.Handback(m.Name)) })
+	}
+	wg.Wait()
 	return o
 }
 

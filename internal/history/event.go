@@ -34,6 +34,7 @@ const (
 	KindACLsCopied       Kind = "acls-copied"    // ACLs were copied from the source
 	KindACLsRemoved      Kind = "acls-removed"   // copied ACLs were removed
 	KindACLsReleased     Kind = "acls-left"      // copied ACLs remain, but this mirror no longer manages them
+	KindHandback         Kind = "handback"       // a handback or one of its partitions changed
 )
 
 // These are the values of Event.Log.

@@ -53,6 +53,11 @@ func (e Event) Summary() string {
 		return e.From + " -> " + e.To
 	case KindNote:
 		return e.To + " (unchanged)"
+	case KindHandback:
+		if e.From == "" || e.From == e.To {
+			return "handback " + e.To
+		}
+		return "handback " + e.From + " -> " + e.To
 	case KindLeader:
 		if e.From != "" {
 			return "leader " + e.From + " -> " + e.To

@@ -69,6 +69,7 @@ func (r *metadataReplay) apply(b []byte) ([]Event, error) {
 		out = append(out, e)
 	}
 	out = append(out, r.aclEvents(step, template)...)
+	out = append(out, r.handbackEvents(step, template)...)
 	for _, name := range slices.Sorted(maps.Keys(step.Delta.Topics)) {
 		out = append(out, r.topicEvents(step, name, template)...)
 	}
@@ -93,7 +94,8 @@ func (r *metadataReplay) mirrorEvent(step metadata.Step, e Event) (Event, bool) 
 		e.Kind = KindConfigs
 	}
 	e.Configs = changedConfigs(step.Records, messages.ResourceClusterMirror, r.mirror, config.Mirror())
-	return e, true
+	// A handback stores its settings in an internal config, and has its own events.
+	return e, len(e.Configs) > 0 || !step.Delta.Handbacks
 }
 
 func changedConfigs(records []metadata.Record, kind messages.ResourceType, name string, set *config.Set) map[string]string {
@@ -137,7 +139,9 @@ func (r *metadataReplay) topicEvents(step metadata.Step, name string, template E
 		if before == nil {
 			e.Detail = fmt.Sprintf("topic created, id %s, partitions: %d", now.ID, len(now.Partitions))
 		}
-		if kind == KindStart && now.Configs[config.MirrorStartForced] != "" {
+		if forced := now.Configs[config.MirrorStartForced]; kind == KindStart && forced == config.StartedByHandback {
+			e.Detail = "after a handback"
+		} else if kind == KindStart && forced != "" {
 			e.Detail = strings.TrimSpace("--force " + e.Detail)
 		}
 		out = append(out, e)

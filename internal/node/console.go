@@ -83,6 +83,10 @@ func (l consoleLocal) Groups(ctx context.Context) ([]console.Group, error) {
 
 func (l consoleLocal) Quarantine() []messages.QuarantineEntry { return l.n.quarantine.List() }
 
+func (l consoleLocal) Handback(ctx context.Context, mirror string) (messages.HandbackReport, error) {
+	return l.n.handbacks.Handle(ctx, messages.Requester{}, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: mirror})
+}
+
 func (l consoleLocal) ReadStateLog(partition int32, offset int64) ([]byte, error) {
 	r, err := l.n.replicas.Leading(messages.TopicPartition{Topic: messages.MirrorStateTopic, Partition: partition}, messages.TopicID{})
 	if err != nil {

@@ -126,6 +126,19 @@ func TestConsoleShowsProgressOfThrottledCopy(t *testing.T) {
 	b.checkLayouts("catching-up")
 }
 
+func TestConsoleShowsStuckHandback(t *testing.T) {
+	t.Parallel()
+	p := nodetest.StartPair(t)
+	p.StoreStuckHandback("secret")
+	b := openBrowser(t, p.Dst.AdminURL())
+	b.awaitText(".handback .badge.bad", "PREPARING")
+	b.click(".handback button", "Partitions")
+	b.awaitText(".handback tbody", "PLANNED")
+	b.checkLayouts("handback")
+	b.open("Audit")
+	b.awaitText(".events", "handback PREPARING")
+}
+
 func TestConsoleWithdrawsStatusWhenNodeStopsResponding(t *testing.T) {
 	t.Parallel()
 	p := nodetest.StartPair(t)

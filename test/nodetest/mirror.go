@@ -64,6 +64,31 @@ func (p *Pair) RestartDestination() {
 	p.Mirrors, p.DstClient, _ = Connect(p.T, p.Dst.Kafka())
 }
 
+// StoreStuckHandback fails over topic "t" and stores a handback of that topic, whose target is
+// unreachable. The handback's settings contain password.
+func (p *Pair) StoreStuckHandback(password string) {
+	p.T.Helper()
+	StopTopics(p.T, p.Mirrors, "t")
+	const target = "127.0.0.1:1"
+	cmd := messages.StartHandback{
+		Handback: messages.Handback{
+			Mirror: "m", ID: "1", Target: target, TargetClusterID: "target", Controllers: []string{target},
+			Guest:  messages.Guest{BrokerID: 1000, Listener: "PLAINTEXT", Protocol: "PLAINTEXT"},
+			Topics: []messages.HandbackTopic{{Name: "t", Partitions: 2}},
+		},
+		Config: fmt.Sprintf(`{"bootstrap.servers":%q,"ssl.key.password":%q}`, target, password),
+	}
+	for i := range int32(2) {
+		cmd.Partitions = append(cmd.Partitions, messages.HandbackPartition{Topic: "t", Partition: i, Replicas: []int32{1, 2}, Epoch: messages.NoEpoch, End: messages.NoOffset})
+	}
+	out := p.Dst.Controller.Submit(p.T.Context(), messages.Requester{Principal: "User:ops"}, cmd)
+	require.NoError(p.T, out.Err)
+	Await(p.T, "the handback is stored", func() error {
+		_, err := p.Mirrors.Handback(p.T.Context(), messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: "m"})
+		return err
+	})
+}
+
 // WriteDestination tries to produce one record to the destination.
 func (p *Pair) WriteDestination(topic string) error {
 	return p.DstClient.ProduceSync(p.T.Context(), &kgo.Record{Topic: topic, Key: []byte("k")}).FirstErr()

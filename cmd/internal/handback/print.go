@@ -208,7 +208,7 @@ func activity(phase messages.HandbackPhase) string {
 func (r *Report) writable() string {
 	switch {
 	case r.Released && r.Phase.Ended() && !r.Abandoned:
-		return "The topics are writable on the target. Kagami rejects writes to them."
+		return "The handback made the topics writable on the target and read-only on Kagami." // a later failover may have reversed that
 	case r.Released:
 		return "Kagami rejects writes to the topics. Writes are paused until the topics are unlocked on the target."
 	case r.Phase == messages.HandbackDraining:

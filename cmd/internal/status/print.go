@@ -22,6 +22,9 @@ func (m Mirror) Print(w io.Writer) error {
 		fmt.Fprintf(&b, ": %s", OneLine(m.Reason))
 	}
 	b.WriteString(".\n")
+	if m.Handback != "" {
+		b.WriteString(m.Handback + "\n")
+	}
 	if m.Status != protection.FailedOver && m.Partitions > 0 {
 		fmt.Fprintf(&b, "If the source failed now, you would lose %s.\n", m.Loss())
 		if m.OffsetsAgeMillis >= 0 {

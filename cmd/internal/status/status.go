@@ -50,6 +50,9 @@ type Mirror struct {
 	Conflicts []string `json:"conflicts"`
 	Topics    []Topic  `json:"topics"` // sorted by name
 
+	// Handback describes a running handback in one sentence. [Read] leaves it empty.
+	Handback string `json:"handback,omitempty"`
+
 	SourceClusterID string                      `json:"sourceClusterId"`
 	Details         []client.DescribedPartition `json:"-"` // sorted by topic and partition
 }
