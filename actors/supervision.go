@@ -10,6 +10,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 	"go.uber.org/zap/exp/zapslog"
+	"go.uber.org/zap/zapcore"
 
 	"kagami/internal/clock"
 )
@@ -20,9 +21,14 @@ type System = actor.ActorSystem
 // NewSystem creates an actor system that logs to log. The caller must shut it down. Dead letters
 // are not logged, because timers and responses routinely outlive their actors.
 func NewSystem(log *zap.Logger) *System {
+	core := log.Named("protoactor").Core()
+	// protoactor logs dead letters, including their contents, at the info level.
+	if quiet, err := zapcore.NewIncreaseLevelCore(core, zap.WarnLevel); err == nil {
+		core = quiet
+	}
 	return actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
-		return slog.New(zapslog.NewHandler(log.Named("protoactor").Core()))
-	}), actor.WithDeadLetterRequestLogging(false))
+		return slog.New(zapslog.NewHandler(core))
+	}))
 }
 
 // Backoff for restarting an actor after a panic. It replaces protoactor's default strategy, which

@@ -347,6 +347,23 @@ func TestWriteGateClosesWithMetadata(t *testing.T) {
 	require.False(t, w.get("a", 0).State().ReadOnly)
 }
 
+func TestWriteFenceRejectsRecordsAlsoAfterARestart(t *testing.T) {
+	w := newReplicasFixture(t)
+	w.apply(topicRecords("a", 1, 1)...)
+	require.ErrorIs(t, w.get("a", 0).ConfirmFence(t.Context()), messages.ErrInvalidRequest)
+	w.apply(topicConfig("a", "mirror.write.fence", "handback"))
+	for range 2 {
+		require.NoError(t, w.get("a", 0).ConfirmFence(t.Context()))
+		_, err := w.get("a", 0).AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+		require.ErrorIs(t, err, messages.ErrReadOnlyTopic)
+		w.stop()
+		w.start()
+	}
+	w.apply(metadata.ConfigRecord(messages.ResourceTopic, "a", "mirror.write.fence", nil))
+	_, err := w.get("a", 0).AppendClient(t.Context(), records(0, 1, 0), anyEpoch)
+	require.NoError(t, err)
+}
+
 func TestSubscribersReceiveAppliedImages(t *testing.T) {
 	w := newReplicasFixture(t)
 	w.apply(topicRecords("a", 1, 1)...)
@@ -395,7 +412,8 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		w.start()
 		w.apply(topicRecords("old", 1, 1, "retention.bytes", "10")...)
 		w.apply(topicRecords("kept", 2, 1, "cleanup.policy", "compact", "retention.bytes", "10")...)
-		for _, name := range []string{"old", "kept"} {
+		w.apply(topicRecords("handback", 3, 1, "retention.bytes", "10", "mirror.handback", "m")...)
+		for _, name := range []string{"old", "kept", "handback"} {
 			_, err := w.get(name, 0).AppendClient(t.Context(), records(0, 3, 0), anyEpoch)
 			require.NoError(t, err)
 		}
@@ -403,6 +421,7 @@ func TestPeriodicRetentionRespectsCleanupPolicy(t *testing.T) {
 		synctest.Wait()
 		require.Equal(t, int64(3), w.get("old", 0).State().LogStart)
 		require.Zero(t, w.get("kept", 0).State().LogStart)
+		require.Zero(t, w.get("handback", 0).State().LogStart)
 
 		// Logs without new appends are checked for retention only once every idleRounds intervals.
 		// Verify that such a log still expires within that time after a restart.

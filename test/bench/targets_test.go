@@ -25,7 +25,7 @@ import (
 
 const (
 	targetPartitions = 16
-	targetRows       = "produce,nosync,backlog,mirrormaker,latency,kill,wan"
+	targetRows       = "produce,nosync,backlog,mirrormaker,latency,kill,wan,handback"
 	allRows          = targetRows + ",small"
 	backlogTopic     = "backlog"
 )
@@ -42,10 +42,10 @@ type targets struct {
 // TestTargets measures three nodes and prints each figure next to its target. Apache Kafka and
 // MirrorMaker 2 run under the same load, one system at a time. A missed target does not fail the test.
 //
-//	KAGAMI_BENCH_ROWS             what to measure (produce,nosync,backlog,mirrormaker,latency,kill,wan);
+//	KAGAMI_BENCH_ROWS             what to measure (produce,nosync,backlog,mirrormaker,latency,kill,wan,handback);
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
-//	KAGAMI_BENCH_MB               MiB per produce run and over the simulated link (1024)
+//	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024)
 //	KAGAMI_BENCH_RUNS             produce runs after the warm-up, of which the median is reported (3)
 //	KAGAMI_BENCH_BACKLOG_MB       MiB in the backlog (5120)
 //	KAGAMI_BENCH_SECONDS          duration of the latency measurement (10)
@@ -70,6 +70,9 @@ func TestTargets(t *testing.T) {
 	}
 	if b.selected("kill") {
 		t.Run("kill", b.measureKills)
+	}
+	if b.withKafka && b.selected("handback") {
+		t.Run("handback", b.compareHandback)
 	}
 	if b.selected("wan") {
 		t.Run("wan", func(t *testing.T) {

@@ -200,6 +200,64 @@ func TestFailoverAndFailbackRunbooksRunAsWritten(t *testing.T) {
 	}.run(fix, steps)
 }
 
+// failOverOrders returns steps that mirror the topic "orders" and fail over. Afterwards cluster A gets
+// the records 101 to 105, and cluster B gets 201 to 300. The group "orders-app" reads 100 more on B.
+func failOverOrders() []step {
+	return append(mirrorOrders(""), step{commands: `
+		until kagami verify -b b:9094 --mirror dr; do sleep 0.2; done
+		kagami failover -b b:9094 --mirror dr
+		seq 101 105 | kagami topic produce orders -b a:9092
+		seq 201 300 | kagami topic produce orders -b b:9094
+		kagami topic consume orders -b b:9094 --group orders-app --count 100 > /dev/null
+		kagami topic consume orders -b b:9094 | sort > on-b`,
+	})
+}
+
+func TestHandbackRunbookRunsAsWritten(t *testing.T) {
+	t.Parallel()
+	const page = "how-to/hand-back.md"
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
+	fix.createTopic("orders", 3, 1)
+	steps := append(failOverOrders(), step{commands: "kagami handback start -b b:9094"})
+	steps = append(steps, readSteps(t, page, "Abort")...)
+	steps = append(steps, readSteps(t, page, "Hand back")...)
+	steps = append(steps, step{`
+		diff on-b <(kagami topic consume orders -b a:9092 | sort)
+		echo "$(kagami topic consume orders -b a:9092 --group orders-app | wc -l) records left."
+		echo new | kagami topic produce orders -b a:9092`, "60 records left.\nProduced 1 record(s)",
+	})
+	shell{replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap()}}.run(fix, steps)
+}
+
+func TestHandbackCleanupRunbookRunsAsWritten(t *testing.T) {
+	t.Parallel()
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
+	fix.createTopic("orders", 1, 1)
+	steps := append(failOverOrders(), step{commands: `
+		echo guest.broker.id=1062046 > target.properties
+		kagami handback start -b b:9094 --target-config target.properties
+		lose-b`,
+	})
+	steps = append(steps, readSteps(t, "how-to/hand-back.md", "Clean up without Kagami")...)
+	steps = append(steps, step{`
+		diff on-b <(kagami topic consume orders -b a:9092 | sort)
+		until echo new | kagami topic produce orders -b a:9092; do sleep 0.2; done
+		kafka-topics.sh --bootstrap-server a:9092 --describe --topic orders`, "Leader: 1 Replicas: 1 Isr: 1",
+	})
+	programs := map[string]func([]string) (string, error){"lose-b": func([]string) (string, error) { return "", fix.node.Kill9() }}
+	for name, class := range map[string]string{
+		"kafka-cluster.sh": kafka.ClusterTool, "kafka-leader-election.sh": kafka.LeaderElection, "kafka-reassign-partitions.sh": kafka.ReassignPartitions,
+		"kafka-configs.sh": kafka.Configs, "kafka-topics.sh": kafka.Topics,
+	} {
+		programs[name] = func(args []string) (string, error) {
+			res, err := JavaTool(fix.ctx, class, args...)
+			return res.Stdout, err
+		}
+	}
+	file := filepath.Join(t.TempDir(), "assignment") // the tools run in another directory than the shell
+	shell{replace: []string{"a:9092", fix.source.Bootstrap(), "b:9094", fix.bootstrap(), "original.json", file}, programs: programs}.run(fix, steps)
+}
+
 func (fix *fixture) consumerGroupsTool(args []string) (string, error) {
 	res, err := JavaTool(fix.ctx, kafka.ConsumerGroups, args...)
 	return res.Stdout, err

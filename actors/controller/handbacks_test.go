@@ -1,0 +1,111 @@
+package controller
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/fsm/handback"
+	"kagami/internal/config"
+	"kagami/messages"
+)
+
+func startOfHandback(topics ...string) messages.StartHandback {
+	start := messages.StartHandback{Handback: messages.Handback{Mirror: "m", ID: "1"}, Config: "{}"}
+	for _, name := range topics {
+		start.Handback.Topics = append(start.Handback.Topics, messages.HandbackTopic{Name: name, Partitions: 1, MirrorBack: name == "a"})
+		start.Partitions = append(start.Partitions, messages.HandbackPartition{Topic: name})
+	}
+	return start
+}
+
+// failedOver returns a fixture whose mirror m has the stopped topics a and b.
+func failedOver(t *testing.T) *fixture {
+	t.Helper()
+	f := newFixture(t)
+	f.createMirror("m")
+	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a", "b"), Include: []string{".*"}})
+	require.ErrorIs(t, f.run(startOfHandback("a")).Err, messages.ErrInvalidRequest, "the topic is still mirrored")
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
+	return f
+}
+
+func (f *fixture) raise(events ...messages.HandbackEvent) {
+	f.t.Helper()
+	for _, event := range events {
+		f.mustRun(messages.ChangeHandback{Mirror: "m", ID: "1", Event: event})
+	}
+}
+
+func TestHandbackNeverLeavesBothClustersWritable(t *testing.T) {
+	toFence := []messages.HandbackEvent{handback.Prepared, handback.Finish, handback.Fence}
+	for _, tc := range []struct {
+		name       string
+		after      []messages.HandbackEvent
+		wantFenced bool
+	}{
+		{"draining", nil, true},
+		{"abort before the release", []messages.HandbackEvent{handback.Abort}, false},
+		{"forced abort before the release", []messages.HandbackEvent{handback.Abandon}, false},
+		{"abort after the release", []messages.HandbackEvent{handback.Release, handback.Abort, handback.Restored}, true},
+		{"forced abort after the release", []messages.HandbackEvent{handback.Release, handback.Abandon}, true},
+		{"finished without a mirror", []messages.HandbackEvent{handback.Release, handback.Restored}, true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			f := failedOver(t)
+			f.mustRun(startOfHandback("b"))
+			f.raise(toFence...)
+			f.raise(tc.after...)
+			require.Equal(t, tc.wantFenced, f.img.Topic("b").Configs[config.MirrorWriteFence] != "")
+			if !tc.wantFenced {
+				require.Error(t, f.run(messages.ChangeHandback{Mirror: "m", ID: "1", Event: handback.Release}).Err, "a late release must not unlock the target")
+			}
+		})
+	}
+}
+
+func TestFinishedHandbackMirrorsAgainAndForgetsItsCredentials(t *testing.T) {
+	for _, onlyTopic := range []bool{true, false} {
+		f := failedOver(t)
+		if onlyTopic {
+			f.mustRun(messages.DeleteTopics{Names: []string{"b"}})
+		}
+		f.mustRun(startOfHandback("a"))
+		f.raise(handback.Prepared, handback.Finish, handback.Fence, handback.Release, handback.Restored)
+		require.Equal(t, messages.DesiredActive, f.img.Topic("a").Desired)
+		require.NotContains(t, f.img.Topic("a").Configs, config.MirrorHandback)
+		require.NotContains(t, f.img.Mirror("m").Configs, config.MirrorHandbackConfig)
+		selector, err := messages.EffectiveTopicPatterns(f.img.Mirror("m").Configs).Compile()
+		require.NoError(t, err)
+		require.Equal(t, onlyTopic, selector.Discovers("new"), "discovery resumes only if no topic stays failed over")
+	}
+}
+
+func TestTopicsOfARunningHandbackCannotBeChanged(t *testing.T) {
+	f := failedOver(t)
+	f.mustRun(startOfHandback("a"))
+	requireItemErrors(t, f.run(messages.DeleteTopics{Names: []string{"a"}}), messages.ErrInvalidRequest)
+	requireItemErrors(t, f.run(messages.CreatePartitions{Topics: []messages.PartitionCount{{Topic: "a", Count: 2}}}), messages.ErrInvalidRequest)
+	requireItemErrors(t, f.run(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a"), Force: true}), messages.ErrInvalidRequest)
+	require.ErrorIs(t, f.run(messages.DeleteMirror{Name: "m"}).Err, messages.ErrInvalidRequest)
+	require.ErrorIs(t, f.run(startOfHandback("b")).Err, messages.ErrInvalidRequest)
+
+	f.raise(handback.Abandon)
+	f.mustRun(messages.DeleteTopics{Names: []string{"a"}})
+	f.mustRun(messages.DeleteMirror{Name: "m"})
+	require.Nil(t, f.img.Handback("m"))
+}
+
+func TestStalePartitionChangeOfAHandbackIsRejected(t *testing.T) {
+	f := failedOver(t)
+	f.mustRun(startOfHandback("a", "b"))
+	before := f.img
+	requireItemErrors(t, f.run(messages.ChangeHandback{Mirror: "m", ID: "1", Partitions: []messages.HandbackChange{
+		{From: messages.PartitionPlanned, To: messages.HandbackPartition{Topic: "a", State: messages.PartitionSavingTail}},
+		{From: messages.PartitionJoining, To: messages.HandbackPartition{Topic: "b", State: messages.PartitionCopying}},
+	}}), nil, messages.ErrInvalidRequest)
+	stored := f.img.Handback("m").SortedPartitions()
+	require.Equal(t, []any{messages.PartitionSavingTail, messages.PartitionPlanned}, []any{stored[0].State, stored[1].State})
+	require.Equal(t, messages.PartitionPlanned, before.Handback("m").SortedPartitions()[0].State, "an earlier image must not change")
+	require.ErrorIs(t, f.run(messages.ChangeHandback{Mirror: "m", ID: "earlier", Event: handback.Abort}).Err, messages.ErrResourceNotFound)
+}

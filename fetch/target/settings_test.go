@@ -1,0 +1,36 @@
+package target
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
+)
+
+func TestMirrorCredentialsAreSentOnlyToTheSource(t *testing.T) {
+	mirror := map[string]string{"bootstrap.servers": "source:9092", "sasl.jaas.config": "secret"}
+	for key, wantInherited := range map[string]bool{GuestListener: true, "bootstrap.servers": false, ControllerServers: false} {
+		s, err := ParseSettings(map[string]string{key: "elsewhere:9092"}, mirror)
+		require.NoError(t, err)
+		require.Equal(t, wantInherited, s.Brokers["sasl.jaas.config"] != "", key)
+		require.Equal(t, wantInherited, s.Controller["sasl.jaas.config"] != "", key)
+	}
+}
+
+func TestPrefixesSelectTheListener(t *testing.T) {
+	s, err := ParseSettings(map[string]string{
+		"security.protocol": "SASL_SSL", "controller.security.protocol": "SSL", "guest.ssl.keystore.type": "PEM", GuestPrincipals: "User:a;User:b", GuestPort: "9095",
+	}, nil)
+	require.NoError(t, err)
+	require.Equal(t, []string{"SASL_SSL", "SSL"}, []string{s.Brokers["security.protocol"], s.Controller["security.protocol"]})
+	require.Equal(t, ListenerSettings{Port: 9095, Principals: []string{"User:a", "User:b"}, Security: map[string]string{"ssl.keystore.type": "PEM"}}, s.Listener)
+}
+
+func TestInvalidGuestSettingsAreNamed(t *testing.T) {
+	for key, value := range map[string]string{GuestPort: "70000", GuestBrokerID: "-1", "guest.prot": "1"} {
+		_, err := ParseSettings(map[string]string{key: value}, nil)
+		require.ErrorIs(t, err, messages.ErrInvalidConfig)
+		require.ErrorContains(t, err, key)
+	}
+}

@@ -1,0 +1,121 @@
+//go:build bench
+
+package bench
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/messages"
+	"kagami/test/e2e"
+	"kagami/test/kafka"
+)
+
+const handbackPartitions = 100
+
+// compareHandback alternates between a handback from three nodes into three Kafka brokers and a
+// reassignment among those brokers. Both create two new replicas of the same amount of data.
+func (b *targets) compareHandback(t *testing.T) {
+	target, kagami := startKafka(t, 3), startKagami(t, 3, nil)
+	adm, err := kagami.nodes[0].Admin()
+	require.NoError(t, err)
+	defer adm.Close()
+	require.NoError(t, adm.CreateClusterMirror(b.ctx, "m", map[string]*string{"bootstrap.servers": &target.bootstrap}))
+	var reassigned, handedBack []float64
+	var longestPause time.Duration
+	for run := range 1 + e2e.EnvInt(t, "KAGAMI_BENCH_RUNS", 3) {
+		reference := b.measureReassignment(t, target, fmt.Sprint("reassigned-", run))
+		took, pause := b.measureHandback(t, kagami, target, adm, fmt.Sprint("handed-back-", run))
+		if longestPause = max(longestPause, pause); run > 0 { // the first run warms up the JVMs
+			reassigned, handedBack = append(reassigned, float64(b.bytes)/1e6/reference.Seconds()), append(handedBack, float64(b.bytes)/1e6/took.Seconds())
+		}
+	}
+	median := func(name string, rates []float64) float64 {
+		slices.Sort(rates)
+		b.add(name+", MB/s", rates[len(rates)/2], noTarget, fmt.Sprintf("range %.0f to %.0f", rates[0], rates[len(rates)-1]))
+		return rates[len(rates)/2]
+	}
+	b.add("Handback relative to a reassignment", median("Handback", handedBack)/median("Kafka reassignment", reassigned), atLeast(0.7), "")
+	b.add("Longest write pause of a handback, s", longestPause.Seconds(), atMost(10), fmt.Sprint(handbackPartitions, " partitions"))
+}
+
+func (b *targets) fillTopic(t *testing.T, s *system, topic string, replicas int16) {
+	t.Helper()
+	_, err := s.side.Admin.CreateTopic(b.ctx, handbackPartitions, replicas, nil, topic)
+	require.NoError(t, err)
+	s.awaitRecords(b.ctx, t, topic, 0)
+	require.NoError(t, ProduceBulk(b.ctx, s.bootstrap, topic, b.bytes))
+}
+
+// measureReassignment returns how long Kafka takes to grow a topic from one replica to three.
+func (b *targets) measureReassignment(t *testing.T, target *system, topic string) time.Duration {
+	b.fillTopic(t, target, topic, 1)
+	var assignment kadm.AlterPartitionAssignmentsReq
+	partitions := kadm.TopicsSet{}
+	for p := range int32(handbackPartitions) {
+		assignment.Assign(topic, p, []int32{1, 2, 3})
+		partitions.Add(topic, p)
+	}
+	start := time.Now()
+	results, err := target.side.Admin.AlterPartitionAssignments(b.ctx, assignment)
+	require.NoError(t, cmp.Or(err, results.Error()))
+	require.NoError(t, kafka.Poll(b.ctx, func() error {
+		moving, err := target.side.Admin.ListPartitionReassignments(b.ctx, partitions)
+		if err == nil && len(moving[topic]) > 0 {
+			err = fmt.Errorf("%d partitions are still moving", len(moving[topic]))
+		}
+		return err
+	}))
+	took := time.Since(start)
+	_, err = target.side.Admin.DeleteTopic(b.ctx, topic)
+	require.NoError(t, err)
+	return took
+}
+
+// measureHandback returns the time from the stored start of a handback until the target has caught
+// up. It also returns the time from the last acknowledged write on Kagami to the end of the handback.
+func (b *targets) measureHandback(t *testing.T, kagami, target *system, adm *client.Client, topic string) (copied, paused time.Duration) {
+	b.fillTopic(t, kagami, topic, 3)
+	await := func(done func(messages.HandbackReport) bool) {
+		require.NoError(t, kafka.Poll(b.ctx, func() error {
+			report, err := adm.Handback(b.ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: "m"})
+			if err == nil && !done(report) {
+				err = fmt.Errorf("the handback is %s: %s", report.Phase, report.Problem)
+			}
+			return err
+		}))
+	}
+	plan, err := adm.Handback(b.ctx, messages.HandbackRequest{Action: messages.HandbackStart, Mirror: "m", Topics: []string{topic}, ReplicationFactor: 2})
+	require.NoError(t, err)
+	require.Empty(t, slices.Concat(plan.Refusals, plan.Risks))
+	start := time.Now()
+	await(func(r messages.HandbackReport) bool {
+		return !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.LocalEnd < 0 || p.Copied < p.LocalEnd })
+	})
+	copied = time.Since(start)
+
+	producer, err := kgo.NewClient(kgo.SeedBrokers(kagami.bootstrap), kgo.DefaultProduceTopic(topic), kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+	require.NoError(t, err)
+	defer producer.Close()
+	_, err = adm.Handback(b.ctx, messages.HandbackRequest{Action: messages.HandbackFinish, Mirror: "m"})
+	require.NoError(t, err)
+	lastWrite := time.Now()
+	for producer.ProduceSync(b.ctx, kgo.StringRecord("value")).FirstErr() == nil {
+		lastWrite = time.Now()
+	}
+	await(func(r messages.HandbackReport) bool { return r.Phase == messages.HandbackFinished })
+	paused = time.Since(lastWrite)
+	for _, s := range []*system{kagami, target} {
+		_, err = s.side.Admin.DeleteTopic(b.ctx, topic)
+		require.NoError(t, err)
+	}
+	return copied, paused
+}
