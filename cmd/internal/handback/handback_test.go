@@ -86,10 +86,10 @@ func withProblem(r *response) { r.Problem = "the controller is unreachable" }
 
 func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 	start := func(o StartOptions) func(Command, context.Context) (*Report, error) {
-		return func(c Command, ctx context.Context) (*Report, error) { return c.Start(ctx, o) } //nolint:revive // matches a method expression
+		return func(c Command, ctx context.Context) (*Report, error) { return c.Start(ctx, o) }
 	}
 	abort := func(force bool) func(Command, context.Context) (*Report, error) {
-		return func(c Command, ctx context.Context) (*Report, error) { return c.Abort(ctx, force) } //nolint:revive // matches a method expression
+		return func(c Command, ctx context.Context) (*Report, error) { return c.Abort(ctx, force) }
 	}
 	none, down, plan := failure(kerr.ResourceNotFound), response{err: io.EOF}, inPhase("")
 	risky, refused := inPhase("", func(r *response) { r.Risks = []string{"r"} }), inPhase("", func(r *response) { r.Refusals = []string{"r"} })

@@ -47,12 +47,12 @@ func savedRange(p messages.HandbackProgress) offsets {
 type page struct{ strings.Builder }
 
 func (b *page) linef(format string, args ...any) {
-	b.WriteString(status.OneLine(fmt.Sprintf(format, args...)) + "\n")
+	_, _ = fmt.Fprintln(b, status.OneLine(fmt.Sprintf(format, args...)))
 }
 
 // paragraphf is linef after an empty line.
 func (b *page) paragraphf(format string, args ...any) {
-	b.WriteString("\n")
+	b.linef("")
 	b.linef(format, args...)
 }
 
@@ -165,10 +165,10 @@ func (r *Report) writeStatus(b *page) {
 	b.linef("%s", r.Summary())
 	b.linef("%s", r.writable())
 	r.writeTarget(b)
-	switch {
-	case r.Phase == messages.HandbackAborted:
+	switch r.Phase { //nolint:exhaustive // All other phases are running.
+	case messages.HandbackAborted:
 		r.writeAborted(b)
-	case r.Phase == messages.HandbackFinished:
+	case messages.HandbackFinished:
 		r.writeFinished(b)
 	default:
 		r.writeProgress(b)
