@@ -98,13 +98,21 @@ func (fix *fixture) connect(timeout time.Duration) {
 	fix.t.Cleanup(adm.Close)
 	fix.ctx, fix.adm, fix.b = ctx, adm, connectSide(fix.t, "B", fix.bootstrap())
 	if fix.source != nil {
-		fix.a = connectSide(fix.t, "A", fix.source.Bootstrap())
+		fix.a = connectSide(fix.t, "A", fix.source.Bootstrap(), fix.sourceOptions()...)
 	}
 }
 
-func connectSide(t *testing.T, name, bootstrap string) *Side {
+// sourceOptions returns opts and the options with which a client connects to the source.
+func (fix *fixture) sourceOptions(opts ...kgo.Opt) []kgo.Opt {
+	if s := fix.source.Security(); s != nil {
+		return append(s.ClientOptions(s.Broker), opts...)
+	}
+	return opts
+}
+
+func connectSide(t *testing.T, name, bootstrap string, opts ...kgo.Opt) *Side {
 	t.Helper()
-	s, err := NewSide(name, bootstrap)
+	s, err := NewSide(name, bootstrap, opts...)
 	require.NoError(t, err)
 	t.Cleanup(s.Close)
 	return s
@@ -157,7 +165,7 @@ func (fix *fixture) awaitSourceTopic(name string, partitions int32) {
 // produceToSource produces records to a source topic.
 func (fix *fixture) produceToSource(topic string, records Records) {
 	fix.t.Helper()
-	require.NoError(fix.t, Produce(fix.ctx, fix.source.Bootstrap(), topic, records))
+	require.NoError(fix.t, Produce(fix.ctx, fix.source.Bootstrap(), topic, records, fix.sourceOptions()...))
 }
 
 // tryMirrorsTool runs kafka-cluster-mirrors against the destination.
@@ -192,17 +200,37 @@ func (fix *fixture) writeMirrorConfig(lines ...string) string {
 	return file
 }
 
+func propertyLines(properties map[string]string) (lines []string) {
+	for key, value := range properties {
+		lines = append(lines, key+"="+value)
+	}
+	return lines
+}
+
+// sourceProperties returns the key=value configs with which a mirror connects to the source.
+func (fix *fixture) sourceProperties() []string {
+	lines := []string{"bootstrap.servers=" + fix.source.Bootstrap()}
+	if s := fix.source.Security(); s != nil {
+		lines = append(lines, propertyLines(s.ClientProperties(s.Broker))...)
+	}
+	return lines
+}
+
 // createMirror creates a mirror of the source with additional key=value configs.
 func (fix *fixture) createMirror(mirror string, lines ...string) {
 	fix.t.Helper()
-	file := fix.writeMirrorConfig(append([]string{"bootstrap.servers=" + fix.source.Bootstrap()}, lines...)...)
+	file := fix.writeMirrorConfig(append(fix.sourceProperties(), lines...)...)
 	require.Equal(fix.t, "Created mirror "+mirror, fix.runMirrorsTool("--create", "--mirror", mirror, "--mirror-config", file))
 }
 
 // start starts mirroring topics and waits until all their partitions are MIRRORING.
 func (fix *fixture) start(mirror string, topics ...string) {
 	fix.t.Helper()
-	out := fix.runMirrorsTool("--start", "--mirror", mirror, "--topics", strings.Join(topics, ","))
+	args := []string{"--start", "--mirror", mirror, "--topics", strings.Join(topics, ",")}
+	if fix.source != nil && fix.source.Security() != nil { // The tool needs the source's secrets.
+		args = append(args, "--mirror-config", fix.writeMirrorConfig(fix.sourceProperties()...))
+	}
+	out := fix.runMirrorsTool(args...)
 	require.Contains(fix.t, out, fmt.Sprintf("Started %d mirror topic(s) in mirror %s: [", len(topics), mirror))
 	fix.awaitState(mirror, "MIRRORING", topics...)
 }

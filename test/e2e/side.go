@@ -26,10 +26,10 @@ type Side struct {
 }
 
 // NewSide connects to a cluster. The caller must close the result.
-func NewSide(name, bootstrap string) (*Side, error) {
+func NewSide(name, bootstrap string, opts ...kgo.Opt) (*Side, error) {
 	// Shorten kadm's metadata cache from its default of 5 s, so that tests see changes promptly.
 	const metadataMinAge = 10 * time.Millisecond
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.MetadataMinAge(metadataMinAge))
+	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.MetadataMinAge(metadataMinAge))...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", name, err)
 	}
@@ -161,8 +161,17 @@ func (s *Side) Batches(ctx context.Context, topic kadm.TopicDetail, partition in
 }
 
 func (s *Side) fetch(ctx context.Context, topic kadm.TopicDetail, partition, leader int32, offset int64) ([]byte, error) {
+	resp, err := s.fetchIsolated(ctx, topic, partition, leader, offset, 0)
+	if err != nil {
+		return nil, err
+	}
+	return resp.RecordBatches, nil
+}
+
+func (s *Side) fetchIsolated(ctx context.Context, topic kadm.TopicDetail, partition, leader int32, offset int64, isolation int8) (*kmsg.FetchResponseTopicPartition, error) {
 	const most = 8 << 20
 	req := kmsg.NewPtrFetchRequest()
+	req.IsolationLevel = isolation
 	req.ReplicaID, req.MaxWaitMillis, req.MinBytes, req.MaxBytes = -1, 1000, 1, most
 	req.SessionEpoch = -1 // Do not create a fetch session.
 	t := kmsg.NewFetchRequestTopic()
@@ -186,7 +195,7 @@ func (s *Side) fetch(ctx context.Context, topic kadm.TopicDetail, partition, lea
 	if err != nil {
 		return nil, fmt.Errorf("%s: fetch %s-%d at %d: %w", s.Name, topic.Topic, partition, offset, err)
 	}
-	return resp.Topics[0].Partitions[0].RecordBatches, nil
+	return &resp.Topics[0].Partitions[0], nil
 }
 
 // Compare returns the first difference between two copies of a topic as an error. It compares
