@@ -3,7 +3,7 @@ package broker
 // This file has the server of a handback's guest, the temporary broker that Kagami runs inside an
 // Apache Kafka cluster. See docs/design/handback.md.
 //
-// The cluster's brokers send only Fetch and ListOffsets, in the newest versions that their metadata
+// The cluster's brokers send only Fetch, ListOffsets and WriteTxnMarkers, in the newest versions that their metadata
 // version allows. The cluster's clients also reach the guest if they use the inter-broker listener.
 // The guest must not give them an error that they treat as fatal. It responds to requests that go to
 // every broker, and otherwise closes the connection, so that the client tries another broker.
@@ -71,6 +71,8 @@ func guestHandler(a api) func(*Server, context.Context, *request) reply {
 		return (*Server).handleGuestFetch
 	case kmsg.ListOffsets.Int16():
 		return (*Server).handleGuestListOffsets
+	case kmsg.WriteTxnMarkers.Int16():
+		return (*Server).handleGuestTxnMarkers
 	case keySASLHandshake, keySASLAuthenticate:
 		return func(s *Server, ctx context.Context, r *request) reply {
 			rep := a.handle(s, ctx, r)
@@ -204,6 +206,32 @@ func (f *pendingFetch) readGuestPartitions(ctx context.Context, denied error) (d
 		}
 	}
 	return due || total > 0
+}
+
+// handleGuestTxnMarkers acknowledges markers without writing them. A producer on the target can add a
+// locked partition to its transaction, but cannot write records to it. If the guest refused, the
+// coordinator would send the marker to the next leader, whose lock would stall the transaction.
+func (s *Server) handleGuestTxnMarkers(_ context.Context, r *request) reply {
+	if err := s.checkBroker(r, 0); err != nil {
+		return reply{drop: err}
+	}
+	resp := r.body.ResponseKind().(*kmsg.WriteTxnMarkersResponse)
+	for _, m := range r.body.(*kmsg.WriteTxnMarkersRequest).Markers {
+		marker := kmsg.WriteTxnMarkersResponseMarker{ProducerID: m.ProducerID}
+		for _, t := range m.Topics {
+			topic := kmsg.WriteTxnMarkersResponseMarkerTopic{Topic: t.Topic}
+			for _, p := range t.Partitions {
+				result := kmsg.WriteTxnMarkersResponseMarkerTopicPartition{Partition: p}
+				if _, _, _, err := s.guest.logs.Offsets(messages.TopicPartition{Topic: t.Topic, Partition: p}); err != nil {
+					result.ErrorCode = kerr.NotLeaderForPartition.Code
+				}
+				topic.Partitions = append(topic.Partitions, result)
+			}
+			marker.Topics = append(marker.Topics, topic)
+		}
+		resp.Markers = append(resp.Markers, marker)
+	}
+	return respond(resp)
 }
 
 func (s *Server) handleGuestListOffsets(_ context.Context, r *request) reply {

@@ -73,7 +73,7 @@ func TestGuestRespondsToOrDisconnectsEveryRequest(t *testing.T) {
 		}
 	}
 	require.ElementsMatch(t, []string{
-		"Fetch", "ListOffsets", "ApiVersions", "SaslHandshake", "SaslAuthenticate",
+		"Fetch", "ListOffsets", "WriteTxnMarkers", "ApiVersions", "SaslHandshake", "SaslAuthenticate",
 		"ListGroups", "ListTransactions", "DescribeLogDirs", "DescribeConfigs",
 		"CreateTopics", "DeleteTopics", "CreatePartitions", "AlterPartitionReassignments", "ListPartitionReassignments",
 	}, responded)

@@ -87,6 +87,8 @@ type Handback struct {
 	// Released is set once the target may accept writes. From then on the topics stay fenced on this
 	// cluster, even after an abort.
 	Released bool `json:"released"`
+	// Unlocked is set once the target's topics have their original configs again after the release.
+	Unlocked bool `json:"unlocked"`
 	// Abandoned is set if a forced abort ended the handback without cleaning up the target.
 	Abandoned bool `json:"abandoned"`
 	// Notes lists what the operator should know about the result.
@@ -143,6 +145,8 @@ type HandbackPartition struct {
 	State     HandbackState `json:"state"`    // empty in a plan
 	Replicas  []int32       `json:"replicas"` // the original assignment; nil until the target has the partition
 	Divergence
+	// Partial is set if an earlier handback had left the target with part of a copy.
+	Partial bool `json:"partial,omitempty"`
 
 	// Epoch is the leader epoch in every batch that the guest serves. It is NoEpoch until the hosts
 	// may truncate.
@@ -182,6 +186,10 @@ func (p HandbackPartition) Touched() bool { return p.Epoch != NoEpoch }
 // Holds describes the records that the target has after the handback has ended.
 func (p HandbackPartition) Holds() string {
 	switch {
+	case !p.Touched() && p.Partial:
+		return fmt.Sprintf("what an earlier handback left, below offset %d", p.TargetEnd)
+	case !p.Touched() && p.TargetEnd == 0:
+		return "no records"
 	case !p.Touched():
 		return "its original records, unchanged"
 	case p.End == NoOffset:
@@ -272,6 +280,7 @@ type ChangeHandback struct {
 	Event         HandbackEvent   // changes the phase
 	Topics        []HandbackTopic // replaces the stored topics
 	ThrottleBytes *int64
+	Unlocked      bool     // sets [Handback.Unlocked]
 	Notes         []string // added to the stored notes
 	// Partitions are stored independently of each other. The outcome has one item for each.
 	Partitions []HandbackChange

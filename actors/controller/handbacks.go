@@ -82,11 +82,11 @@ func (p *plan) changeHandback(c messages.ChangeHandback) error {
 		}
 		p.addResult(change.To.TopicPartition().String(), err)
 	}
-	if c.Event == "" && c.Topics == nil && c.ThrottleBytes == nil {
+	if c.Event == "" && c.Topics == nil && c.ThrottleBytes == nil && !c.Unlocked {
 		return nil
 	}
 	h := stored.Handback
-	h.Notes = slices.Concat(h.Notes, c.Notes)
+	h.Notes, h.Unlocked = slices.Concat(h.Notes, c.Notes), h.Unlocked || c.Unlocked
 	if c.Topics != nil {
 		h.Topics = c.Topics
 	}

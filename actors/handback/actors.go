@@ -138,7 +138,7 @@ func (a *jobActor) Receive(c actor.Context) {
 	case stepDone:
 		err := reportable(m.err)
 		setText(&a.problem, err)
-		if now := a.Clock.Now(); err != nil && !errors.Is(err, errNoView) && now.Sub(a.warnedAt) > 30*time.Second {
+		if now := a.Clock.Now(); err != nil && now.Sub(a.warnedAt) > 30*time.Second {
 			a.warnedAt = now
 			a.log.Warn("handback cannot proceed yet; retrying", zap.Error(err))
 		}

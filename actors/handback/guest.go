@@ -19,6 +19,9 @@ const (
 	heartbeatInterval = 250 * time.Millisecond
 	// heartbeatTimeout must be well below the target's broker.session.timeout.ms, 9 s by default.
 	heartbeatTimeout = 2 * time.Second
+	// viewAgeMax is how far the guest may trail the target's metadata log before it asks to be fenced.
+	// An unfenced broker that trails holds up the controlled shutdown of all others.
+	viewAgeMax = 10 * time.Second
 )
 
 // session is the guest while it listens and is registered with the target.
@@ -27,9 +30,11 @@ type session struct {
 	registration atomic.Pointer[target.Registration] // nil while the guest is not registered
 	// unfenced is set once the guest may join ISRs. Until then the controller can assign it replicas.
 	unfenced atomic.Bool
-	problem  atomic.Pointer[string]
-	cancel   context.CancelFunc
-	done     chan struct{}
+	// offlineAt is the last time, in Unix nanoseconds, at which the hosts could not have fetched.
+	offlineAt atomic.Int64
+	problem   atomic.Pointer[string]
+	cancel    context.CancelFunc
+	done      chan struct{}
 }
 
 // registration returns the guest's registration. If it has none, the epoch is -1, which the target
@@ -65,6 +70,7 @@ func (r *run) startSession(ctx context.Context) error {
 	}
 	applicant.Host, applicant.Port = listener.Host, listener.Port
 	s := &session{address: net.JoinHostPort(listener.Host, strconv.Itoa(int(listener.Port))), done: make(chan struct{})}
+	s.offlineAt.Store(r.Clock.Now().UnixNano())
 	ctx, s.cancel = context.WithCancel(ctx)
 	r.session.Store(s)
 	r.workers.Go(func() {
@@ -106,7 +112,11 @@ func (r *run) keepAlive(ctx context.Context, s *session, a target.Applicant) err
 		s.registration.Store(&registration)
 		r.log.Info("registered the guest broker with the target", zap.Int32("guest_broker_id", a.BrokerID), zap.String("address", s.address))
 	}
-	err := r.heartbeat(ctx, s, a, !s.unfenced.Load())
+	fenced := !s.unfenced.Load() || !r.view.CurrentAt(r.Clock.Now().Add(-viewAgeMax))
+	if fenced || !r.guestIsLive() {
+		s.offlineAt.Store(r.Clock.Now().UnixNano())
+	}
+	err := r.heartbeat(ctx, s, a, fenced)
 	if errors.Is(err, target.ErrNotRegistered) {
 		s.registration.Store(nil)
 	}

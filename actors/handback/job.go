@@ -3,6 +3,7 @@ package handback
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -26,11 +27,17 @@ func (r *run) stepJob(ctx context.Context, startSession func() error) error {
 	if h.Phase.Ended() {
 		return errPending
 	}
+	if h.Unlocked {
+		return r.finish(ctx, h)
+	}
 	if err := r.checkView(); err != nil {
 		return err
 	}
 	if anyPartition(h, func(p messages.HandbackPartition) bool { return !p.State.Ended() }) {
 		return r.supportPartitions(ctx, h, startSession)
+	}
+	if err := r.giveBackAgain(ctx, h, startSession); err != nil {
+		return err
 	}
 	if err := r.removeGuest(ctx, h); err != nil {
 		return err
@@ -39,7 +46,7 @@ func (r *run) stepJob(ctx context.Context, startSession func() error) error {
 	case messages.HandbackDraining:
 		return r.release(ctx, h)
 	case messages.HandbackReleasing:
-		return r.finish(ctx, h)
+		return r.unlock(ctx, h)
 	default:
 		return r.finishAbort(ctx, h)
 	}
@@ -193,6 +200,25 @@ func (r *run) fence(ctx context.Context, h *metadata.Handback) error {
 	return r.advance(ctx, messages.ChangeHandback{Event: handback.Fence})
 }
 
+// giveBackAgain returns nil once no partition depends on the guest. A partition that has ended can do so
+// again: the guest leads until its reassignment completes, and the hosts in the ISR may fail meanwhile.
+func (r *run) giveBackAgain(ctx context.Context, h *metadata.Handback, startSession func() error) (err error) {
+	for tp, p := range h.Partitions {
+		now, _ := r.view.Partition(tp)
+		if !r.dependsOnGuest(now) {
+			continue
+		}
+		if err := startSession(); err != nil {
+			return err
+		}
+		r.session.Load().unfenced.Store(true)
+		if stepErr := (partitionStep{run: r, h: h, topic: h.Topic(p.Topic), p: &p, now: now}).giveBack(ctx); stepErr != nil {
+			err = fmt.Errorf("return %s to the target's brokers: %w", tp, stepErr)
+		}
+	}
+	return err
+}
+
 // removeGuest unregisters the guest, which no partition needs any more.
 func (r *run) removeGuest(ctx context.Context, h *metadata.Handback) error {
 	r.stopSession()
@@ -256,10 +282,11 @@ func (r *run) release(ctx context.Context, h *metadata.Handback) error {
 	return r.advance(ctx, messages.ChangeHandback{Event: handback.Release, Notes: notes})
 }
 
-// restoreConfigs undoes the lock on the target's topics. If staysLocked is true for a topic, the
-// topic continues to reject writes. It returns the topics that are writable again.
-func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, staysLocked func(messages.HandbackTopic) bool) (unlocked []string, _ error) {
+// restoreConfigs undoes the lock on the target's topics, and waits until their brokers have applied
+// that. If staysLocked is true for a topic, the topic continues to reject writes.
+func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, staysLocked func(messages.HandbackTopic) bool) error {
 	changes := map[string]map[string]*string{}
+	var unlocked []string
 	for _, t := range h.Topics {
 		now, ok := r.view.Topic(t.Name)
 		if !ok || now.ID != t.TargetID {
@@ -272,40 +299,51 @@ func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, staysLoc
 		}
 	}
 	if err := r.controller.SetConfigs(ctx, changes, false); err != nil || len(unlocked) == 0 {
-		return nil, err
+		return err
 	}
 	for id, b := range r.view.Brokers() {
-		if !b.Live() {
+		if !b.Live() || !anyPartition(h, func(p messages.HandbackPartition) bool { return slices.Contains(p.Replicas, id) }) {
 			continue
 		}
 		if err := r.cluster.CheckUnlocked(ctx, id, unlocked); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return unlocked, nil
+	return nil
 }
 
-// finish makes the target's topics writable and starts mirroring them.
-func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
-	if _, err := r.restoreConfigs(ctx, h, func(messages.HandbackTopic) bool { return false }); err != nil {
+// unlock makes the target's topics writable.
+func (r *run) unlock(ctx context.Context, h *metadata.Handback) error {
+	if err := r.restoreConfigs(ctx, h, func(messages.HandbackTopic) bool { return false }); err != nil {
 		return err
 	}
-	image := r.Store.Image()
-	// Copy the ACLs last. They may deny the handback's own user what the steps above need.
-	if acls := kafkaACLs(image); h.CopyACLs {
-		for chunk := range slices.Chunk(acls, batchMax) {
-			if err := r.controller.CreateACLs(ctx, chunk); err != nil {
-				return fmt.Errorf("the target is writable, but its ACLs are incomplete: %w", err)
-			}
-		}
+	return r.change(ctx, messages.ChangeHandback{Unlocked: true, Notes: r.leftovers(ctx, h)}).Err
+}
+
+// finish copies the ACLs and starts mirroring from the unlocked target, unless the handback is being
+// aborted. The ACLs come last, because they may deny the handback's own user further access.
+func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
+	change := messages.ChangeHandback{Event: handback.Restored, LastEpochs: map[string]messages.Epochs{}}
+	if h.Phase == messages.HandbackAborting {
+		return r.advance(ctx, change)
 	}
-	change := messages.ChangeHandback{Event: handback.Restored, Notes: r.leftovers(h), LastEpochs: map[string]messages.Epochs{}}
+	image := r.Store.Image()
 	for _, t := range h.Topics {
 		if t.MirrorBack {
 			var err error
 			if change.LastEpochs[t.Name], err = r.LastMirrorEpochs(ctx, image.Topic(t.Name)); err != nil {
 				return err
 			}
+		}
+	}
+	if !h.CopyACLs {
+		return r.advance(ctx, change)
+	}
+	for chunk := range slices.Chunk(kafkaACLs(image), batchMax) {
+		if err := r.controller.CreateACLs(ctx, chunk); errors.Is(err, target.ErrDenied) {
+			change.Notes = []string{"the target's ACLs may be incomplete, because it no longer lets the handback's user create any"}
+		} else if err != nil {
+			return fmt.Errorf("the target is writable, but its ACLs are incomplete: %w", err)
 		}
 	}
 	return r.advance(ctx, change)
@@ -336,10 +374,10 @@ func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
 	if err != nil {
 		return err
 	}
-	if _, err := r.restoreConfigs(ctx, h, func(t messages.HandbackTopic) bool { return !h.Released && (changed[t.Name] || t.Incomplete) }); err != nil {
+	if err := r.restoreConfigs(ctx, h, func(t messages.HandbackTopic) bool { return !h.Released && (changed[t.Name] || t.Incomplete) }); err != nil {
 		return err
 	}
-	change := messages.ChangeHandback{Event: handback.Restored, Notes: r.leftovers(h)}
+	change := messages.ChangeHandback{Event: handback.Restored, Notes: r.leftovers(ctx, h)}
 	for _, p := range unknown {
 		p.End = offsets[p.TopicPartition()].End
 		change.Partitions = append(change.Partitions, messages.HandbackChange{From: p.State, To: p})
@@ -347,8 +385,14 @@ func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
 	return r.advance(ctx, change)
 }
 
-// leftovers describes what still refers to the guest on the target.
-func (r *run) leftovers(h *metadata.Handback) (notes []string) {
+// leftovers describes the traces of the handback that remain on the target.
+func (r *run) leftovers(ctx context.Context, h *metadata.Handback) (notes []string) {
+	ctx, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
+	defer cancel()
+	// The result is only advice, so an error must not hold up the handback.
+	if ids, _ := r.cluster.Transactions(ctx, topicNames(h.Topics), target.PrepareAbort, target.PrepareCommit); len(ids) > 0 {
+		notes = append(notes, "the lock may have rejected the markers of these transactional IDs on the target; if they stay in PrepareAbort or PrepareCommit, restart their coordinators: "+shortList(ids))
+	}
 	var open []string
 	for _, p := range h.SortedPartitions() {
 		if now, _ := r.view.Partition(p.TopicPartition()); slices.Contains(now.Replicas, r.guest.BrokerID) {

@@ -117,6 +117,9 @@ func (s partitionStep) saveTail(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if o := all[tp]; o.Stable < o.End && !s.topic.Incomplete {
+		return failf("a transaction is open on the target")
+	}
 	found, err := s.inspect.call(ctx, inspectRequest{partitionRequest: partitionRequest{tp}, Target: all[tp], Compacted: s.topic.Compacted})
 	if err != nil {
 		return err
@@ -163,18 +166,18 @@ func (s partitionStep) join(ctx context.Context) error {
 
 // isolate removes the hosts from the ISR, once they have shown that they can reach the guest.
 func (s partitionStep) isolate(ctx context.Context) error {
-	hosts, err := s.positions(*s.p, s.now)
+	hosts, err := s.hostsOf(*s.p, s.now)
 	if err != nil {
 		return err
 	}
-	for _, at := range hosts {
+	for _, at := range hosts.fetching {
 		if at.offset > s.p.TargetEnd {
 			return failf("broker %d accepted records after the topic was locked", at.BrokerID)
 		}
 	}
 	switch {
-	case len(s.now.ISR) > 1 && len(hosts) < len(s.p.Replicas):
-		return fmt.Errorf("only %d of the brokers %v are running", len(hosts), s.p.Replicas)
+	case len(s.now.ISR) > 1 && hosts.absent != nil:
+		return hosts.absent
 	case len(s.now.ISR) > 1:
 		return cmp.Or(s.alterISR.do(ctx, target.ISRChange{Current: s.now}), errPending)
 	case slices.ContainsFunc(s.now.Eligible, func(id int32) bool { return id != s.guest.BrokerID }):
@@ -202,26 +205,26 @@ func (s partitionStep) copy(ctx context.Context) error {
 		part.verifiedAt.Store(began.UnixNano())
 		return errPending
 	default:
-		_, err := s.checkHosts()
-		return cmp.Or(err, errPending)
+		hosts, err := s.checkHosts()
+		return cmp.Or(err, hosts.absent, errPending)
 	}
 }
 
-// checkHosts returns the positions of the live hosts. It fails if they are too few to take over.
-func (s partitionStep) checkHosts() ([]position, error) {
+// checkHosts returns the state of the hosts. It fails if too few are fetching to take over.
+func (s partitionStep) checkHosts() (hostStates, error) {
 	if s.hostLeads() {
-		return nil, failf("broker %d was elected leader before the copy was complete", s.now.Leader)
+		return hostStates{}, failf("broker %d was elected leader before the copy was complete", s.now.Leader)
 	}
 	if !s.guestIsLive() {
-		return nil, errPending
+		return hostStates{}, errPending
 	}
-	hosts, err := s.positions(*s.p, s.now)
+	hosts, err := s.hostsOf(*s.p, s.now)
 	required := max(1, min(s.topic.MinISR, len(s.p.Replicas)))
 	if s.h.Phase == messages.HandbackAborting {
 		required = 1
 	}
-	if err == nil && len(hosts) < required {
-		err = fmt.Errorf("only %d of the brokers %v are running, and %d are required", len(hosts), s.p.Replicas, required)
+	if err == nil && len(hosts.fetching) < required {
+		err = fmt.Errorf("%d of the brokers %v must have the copy, but %w", required, s.p.Replicas, hosts.absent)
 	}
 	return hosts, err
 }
@@ -253,29 +256,43 @@ func (s partitionStep) giveBack(ctx context.Context) error {
 	if a, needed := s.assignmentWithoutGuest(*s.p, s.now); needed {
 		return cmp.Or(s.reassign.do(ctx, a), errPending)
 	}
-	if slices.ContainsFunc(s.now.ISR, func(id int32) bool { return id != s.guest.BrokerID }) || !slices.Contains(s.now.Replicas, s.guest.BrokerID) {
+	if !s.dependsOnGuest(s.now) {
 		return nil
 	}
-	hosts, err := s.checkHosts()
+	states, err := s.checkHosts()
 	if err != nil {
 		return err
 	}
-	end := s.p.End
-	if s.p.State == messages.PartitionAborting {
+	hosts, end := states.fetching, s.p.End
+	complete := s.p.State == messages.PartitionHandingOver || s.p.State == messages.PartitionHandedOver
+	if !complete {
 		if slices.ContainsFunc(hosts, func(at position) bool { return !at.final || s.p.Touched() && !at.onCopy }) {
 			return errPending
 		}
-		end = slices.MaxFunc(hosts, compareOffsets).offset
+		// The other hosts will truncate to the new leader's log, so it must have all original records.
+		original := s.p.TargetEnd
+		if s.p.Touched() {
+			original = s.p.CopyFrom
+		}
+		if end = slices.MaxFunc(hosts, compareOffsets).offset; end < original {
+			return fmt.Errorf("no running broker has the original records up to offset %d", original)
+		}
 	}
 	change := target.ISRChange{Current: s.now}
 	for _, at := range hosts {
 		if at.offset == end && at.onCopy == s.p.Touched() {
 			change.Followers = append(change.Followers, at.Registration)
-		} else if s.p.State == messages.PartitionHandingOver {
+		} else if complete {
 			return fmt.Errorf("broker %d is at offset %d of %d", at.BrokerID, at.offset, end)
 		}
 	}
 	return cmp.Or(s.alterISR.do(ctx, change), errPending)
+}
+
+// dependsOnGuest reports whether the guest is a partition's only possible leader.
+func (r *run) dependsOnGuest(now target.Partition) bool {
+	isHost := func(id int32) bool { return id != r.guest.BrokerID }
+	return slices.Contains(now.Replicas, r.guest.BrokerID) && !slices.ContainsFunc(slices.Concat(now.ISR, now.Eligible, now.LastKnown), isHost)
 }
 
 // assignmentWithoutGuest returns the request that removes the guest from a partition's replicas.

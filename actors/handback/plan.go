@@ -87,10 +87,10 @@ func (s *Service) plan(ctx context.Context, req messages.HandbackRequest) (_ mes
 		err = p.planTopics(ctx, topics)
 	}
 	if err == nil {
-		err = p.checkGroups(ctx)
+		err = cmp.Or(p.checkTransactions(ctx), p.checkGroups(ctx))
 	}
 	if err != nil {
-		p.refuse("%s", strings.ReplaceAll(err.Error(), "\n", "; "))
+		p.refuse("%s", describe(err))
 	}
 	return p.report, p.given, nil
 }
@@ -131,6 +131,9 @@ func (p *planner) connect(ctx context.Context, topics []*metadata.Topic) (err er
 		d.Controllers = p.settings.Controllers
 	}
 	if key := target.ControllerPrefix + "security.protocol"; p.given[key] == "" {
+		if d.ControllerProtocol == "SASL_PLAINTEXT" && p.settings.Brokers["security.protocol"] != d.ControllerProtocol {
+			return fmt.Errorf("the controller listener would receive the credentials without TLS; set %s=%s with --target-config to allow that", key, d.ControllerProtocol)
+		}
 		p.given[key], p.settings.Controller["security.protocol"] = d.ControllerProtocol, d.ControllerProtocol
 	}
 	p.report.TargetClusterID, p.report.Controllers, p.report.Guest = d.ClusterID, d.Controllers, d.Guest
@@ -197,6 +200,16 @@ func (p *planner) nodeSettings() config.Values { return config.BrokerValues(p.No
 
 func isLoopback(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
 
+// checkTransactions refuses transactions that include the topics, even without records there. The lock
+// would reject their markers, and Kafka's coordinator does not retry after that error.
+func (p *planner) checkTransactions(ctx context.Context) error {
+	ids, err := p.cluster.Transactions(ctx, topicNames(p.report.Topics), target.Ongoing, target.PrepareAbort, target.PrepareCommit)
+	if len(ids) > 0 {
+		p.refuse("these transactional IDs have open transactions in the topics on the target; stop their producers and wait until the transactions have ended: %s", shortList(ids))
+	}
+	return err
+}
+
 // checkGroups checks that the group offsets and ACLs can be copied.
 func (p *planner) checkGroups(ctx context.Context) error {
 	partitions := map[messages.TopicPartition]messages.HandbackPartition{}
@@ -231,7 +244,7 @@ func (p *planner) checkGroups(ctx context.Context) error {
 	}
 	if p.req.CopyACLs {
 		if _, err := p.cluster.ACLs(ctx); err != nil {
-			p.refuse("ACLs cannot be copied to the target: %s", strings.ReplaceAll(err.Error(), "source", "target"))
+			p.refuse("ACLs cannot be copied to the target: %s", describe(err))
 		}
 		p.note("%d ACL(s) will be added to the target when the handback finishes", len(kafkaACLs(p.image)))
 	}

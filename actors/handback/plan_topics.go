@@ -55,10 +55,36 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 	if len(leftOut) > 0 {
 		p.note("these topics belong to no mirror and stay on this cluster unless --topics selects them: %s", shortList(leftOut))
 	}
+	p.checkLeftLocked(topics)
 	if err := p.controller.SetConfigs(ctx, restore, true); err != nil {
 		return err
 	}
 	return p.planPartitions(ctx)
+}
+
+// checkLeftLocked reports the topics that an aborted handback has left locked. A new handback replaces
+// the record of their original configs.
+func (p *planner) checkLeftLocked(selected []*metadata.Topic) {
+	h := p.image.Handback(p.req.Mirror)
+	if h == nil || h.Phase != messages.HandbackAborted || h.Released {
+		return
+	}
+	var covered, forgotten []string
+	for _, t := range h.Topics {
+		switch {
+		case !h.Abandoned && !t.Incomplete && !anyPartition(h, func(part messages.HandbackPartition) bool { return part.Topic == t.Name && part.Touched() }):
+		case h.TargetClusterID == p.report.TargetClusterID && slices.Contains(selected, p.image.Topic(t.Name)):
+			covered = append(covered, t.Name)
+		default:
+			forgotten = append(forgotten, t.Name)
+		}
+	}
+	if len(covered) > 0 {
+		p.note("the records that the aborted handback copied to these topics are quarantined and copied again: %s", shortList(covered))
+	}
+	if len(forgotten) > 0 {
+		p.risk("the aborted handback may have left these topics locked on %s, and this one does not include them; first save their original configs from kagami handback status: %s", h.Target, shortList(forgotten))
+	}
 }
 
 func isCompacted(cleanupPolicy string) bool {
@@ -179,6 +205,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 		for n := range t.Partitions {
 			part := messages.HandbackPartition{Topic: t.Name, Partition: n, Epoch: messages.NoEpoch, Reader: messages.NoNode, End: messages.NoOffset}
 			if now, exists := p.view.Partition(part.TopicPartition()); exists {
+				part.Partial = t.Incomplete
 				if now.Leader < 0 || len(now.ISR) < len(now.Replicas) || len(now.Adding)+len(now.Removing) > 0 {
 					p.refuse("%s is not healthy on the target: its replicas are %v and its ISR is %v; all replicas must be in sync, with no reassignment in progress", now.TopicPartition, now.Replicas, now.ISR)
 					continue
@@ -232,7 +259,7 @@ func (p *planner) checkRelated(related map[string]bool) {
 		}
 	}
 	if len(unmirrored) > 0 {
-		p.note("these topics will not be mirrored from the target afterwards, and stay here read-only: %s", shortList(unmirrored))
+		p.note("these topics will not be mirrored from the target afterwards and stay here read-only; a mirror of the target reports them as conflicts until you delete them here: %s", shortList(unmirrored))
 	}
 	hasTail := func(part messages.HandbackProgress) bool { return part.SaveFrom < part.TargetEnd }
 	if p.nodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Partitions, hasTail) {

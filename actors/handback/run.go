@@ -85,11 +85,17 @@ func text(p *atomic.Pointer[string]) string {
 	return ""
 }
 
+// describe returns an error's text for the operator. Package fetch calls every cluster that it reads
+// the source.
+func describe(err error) string {
+	return strings.NewReplacer("the source", "the target", " source broker", " broker", "\n", "; ").Replace(err.Error())
+}
+
 func setText(p *atomic.Pointer[string], err error) {
 	if err == nil {
 		p.Store(nil)
 	} else {
-		p.Store(new(err.Error()))
+		p.Store(new(describe(err)))
 	}
 }
 
@@ -204,17 +210,19 @@ func (r *run) change(ctx context.Context, c messages.ChangeHandback) messages.Ou
 	return r.submit(ctx, messages.Requester{Principal: fmt.Sprintf("User:node-%d", r.Node), ClientID: "kagami", RequestID: "handback"}, c)
 }
 
-// errNoView means that the run has not yet read the target's metadata log to its end.
-var errNoView = errors.New("reading the target's metadata log")
-
+// checkView returns an error unless the run has read the target's metadata log and is following it.
 func (r *run) checkView() error {
 	if _, err := r.view.Status(); err != nil {
 		return fmt.Errorf("cannot reach the target's active controller: %w", err)
 	}
-	if !r.view.CurrentAt(r.started) {
-		return errNoView
+	switch {
+	case r.view.CurrentAt(r.started):
+		return nil
+	case r.Clock.Now().Sub(r.started) < viewAgeMax:
+		return errPending
+	default:
+		return errors.New("still reading the target's metadata log")
 	}
-	return nil
 }
 
 // pollLocal keeps the local offsets of all partitions up to date.

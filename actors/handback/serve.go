@@ -16,11 +16,18 @@ import (
 	"kagami/persistence/metadata"
 )
 
+// silenceMax is how long a running host may go without fetching a partition, for example after a disk
+// failure, before it counts as down. It equals the default of replica.lag.time.max.ms.
+const silenceMax = 30 * time.Second
+
 // position is what a host's latest Fetch request has revealed.
 type position struct {
 	target.Registration
 	leaderEpoch int32
 	offset      int64
+	seen        time.Time
+	// lostPrefix is true if the host has lost records that the other hosts keep and this cluster lacks.
+	lostPrefix bool
 	// onCopy is true if the host's log is a prefix of the copy.
 	onCopy bool
 	// final is true if the guest has stopped serving records, so that offset will not grow.
@@ -76,7 +83,7 @@ func (l *Logs) Read(ctx context.Context, f messages.FollowerFetch) (messages.Fol
 	}
 	at := position{
 		Registration: target.Registration{BrokerID: f.Broker, Epoch: f.BrokerEpoch}, leaderEpoch: f.LeaderEpoch, offset: f.Offset,
-		final: p.State == messages.PartitionAborting,
+		seen: r.Clock.Now(), final: p.State == messages.PartitionAborting || p.State == messages.PartitionAborted,
 	}
 	idle := messages.FollowerRead{HighWatermark: f.Offset} // changes nothing on the host
 	if !p.Touched() {
@@ -89,12 +96,12 @@ func (l *Logs) Read(ctx context.Context, f messages.FollowerFetch) (messages.Fol
 		return idle, err
 	}
 	epoch, mustTruncate := handback.MustTruncate(p, handback.Position{Offset: f.Offset, LastEpoch: f.LastEpoch}, start)
-	at.onCopy = !mustTruncate
+	at.onCopy, at.lostPrefix = !mustTruncate, f.Offset < start && p.TargetStart < start && start < p.CopyFrom
 	part.hosts.Store(f.Broker, at)
 	switch {
 	case mustTruncate:
 		return messages.FollowerRead{Truncate: true, DivergingEpoch: epoch, TruncateTo: p.CopyFrom}, nil
-	case at.final || p.State == messages.PartitionFailed:
+	case at.final || at.lostPrefix || p.State == messages.PartitionFailed:
 		return idle, nil
 	case f.Offset < start:
 		return idle, persistence.ErrOffsetOutOfRange // the host restarts its log at the local log start
@@ -160,27 +167,40 @@ func (r *run) readCopy(ctx context.Context, p messages.HandbackPartition, req re
 	return batches, release, nil
 }
 
-// positions returns the positions of the hosts that are alive. It fails if one of them has not
-// fetched from the guest in the current leader epoch.
-func (r *run) positions(p messages.HandbackPartition, now target.Partition) ([]position, error) {
-	var out []position
-	brokers := r.view.Brokers()
-	for _, host := range p.Replicas {
-		if !brokers[host].Live() {
-			continue
-		}
-		stored, _ := r.parts[p.TopicPartition()].hosts.Load(host)
-		at, ok := stored.(position)
-		if !ok || at.Registration != brokers[host].Registration || at.leaderEpoch != now.LeaderEpoch {
-			address := ""
-			if s := r.session.Load(); s != nil {
-				address = " at " + s.address
-			}
-			return nil, fmt.Errorf("broker %d has not yet fetched from the guest%s; if this lasts, see the logs of that broker and of node %d", host, address, r.Node)
-		}
-		out = append(out, at)
+// hostStates describes the hosts of a partition that the guest leads.
+type hostStates struct {
+	// fetching holds the hosts that are fetching from the guest.
+	fetching []position
+	// absent describes a host that cannot take part, or is nil. Such a host catches up from the next
+	// leader.
+	absent error
+}
+
+// hostsOf returns the state of a partition's hosts. It fails while a host may still be about to fetch.
+func (r *run) hostsOf(p messages.HandbackPartition, now target.Partition) (hosts hostStates, _ error) {
+	s, brokers := r.session.Load(), r.view.Brokers()
+	if s == nil {
+		return hosts, errPending
 	}
-	return out, nil
+	silentSince := r.Clock.Now().Add(-silenceMax)
+	for _, host := range p.Replicas {
+		stored, _ := r.parts[p.TopicPartition()].hosts.Load(host)
+		at, _ := stored.(position)
+		heard := at.seen.After(silentSince)
+		switch {
+		case !brokers[host].Live():
+			hosts.absent = fmt.Errorf("broker %d is down", host)
+		case heard && at.Registration == brokers[host].Registration && at.leaderEpoch == now.LeaderEpoch && at.lostPrefix:
+			hosts.absent = fmt.Errorf("broker %d has lost old records that only the other brokers have", host)
+		case heard && at.Registration == brokers[host].Registration && at.leaderEpoch == now.LeaderEpoch:
+			hosts.fetching = append(hosts.fetching, at)
+		case heard || s.offlineAt.Load() > silentSince.UnixNano():
+			return hosts, fmt.Errorf("broker %d has not yet fetched from the guest at %s", host, s.address)
+		default:
+			hosts.absent = fmt.Errorf("broker %d does not fetch from the guest at %s; see the logs of that broker and of node %d", host, s.address, r.Node)
+		}
+	}
+	return hosts, nil
 }
 
 // copied returns the offset that all live hosts have reached, or NoOffset if that is unknown.
@@ -189,7 +209,8 @@ func (r *run) copied(p messages.HandbackPartition) int64 {
 		return p.End
 	}
 	now, _ := r.view.Partition(p.TopicPartition())
-	hosts, err := r.positions(p, now)
+	states, err := r.hostsOf(p, now)
+	hosts := states.fetching
 	if err != nil || len(hosts) == 0 || now.Leader != r.guest.BrokerID || slices.ContainsFunc(hosts, func(at position) bool { return !at.onCopy }) {
 		return messages.NoOffset
 	}

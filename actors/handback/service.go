@@ -325,18 +325,25 @@ func (s *Service) status(ctx context.Context, mirror string) (messages.HandbackR
 	return report, nil
 }
 
-func (s *Service) localStatus(_ context.Context, mirror string) (messages.HandbackReport, error) {
+func (s *Service) localStatus(ctx context.Context, mirror string) (messages.HandbackReport, error) {
 	h := s.Store.Image().Handback(mirror)
 	if h == nil {
 		return messages.HandbackReport{}, fmt.Errorf("%w: mirror %s has no handback", messages.ErrResourceNotFound, mirror)
 	}
 	report := storedReport(h)
-	switch r := (*s.runs.Load())[mirror]; {
-	case h.Phase.Ended():
-	case r == nil || r.id != h.ID:
-		report.Problem = "the handback is starting on the controller's node"
-	default:
-		r.addProgress(&report)
+	for deadline := s.Clock.Now().Add(time.Second); !h.Phase.Ended(); {
+		if r := (*s.runs.Load())[mirror]; r != nil && r.id == h.ID {
+			r.addProgress(&report)
+			break
+		}
+		if now := s.Store.Image().Handback(mirror); now == nil || now.ID != h.ID || now.Phase.Ended() {
+			return s.localStatus(ctx, mirror)
+		}
+		// The run of a new handback starts within moments.
+		if s.Clock.Now().After(deadline) || s.Clock.Sleep(ctx, delayMin) != nil {
+			report.Problem = "no node is running the handback, because this cluster is changing its controller"
+			break
+		}
 	}
 	if err := firstFailure(h); err != nil && !h.Phase.Ended() && h.Phase != messages.HandbackAborting {
 		report.Problem = cmp.Or(report.Problem, err.Error())

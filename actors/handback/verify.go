@@ -46,7 +46,7 @@ func (s partitionStep) awaitHosts(ctx context.Context, end int64, final bool) ([
 		if err != nil {
 			return nil, err
 		}
-		for _, at := range hosts {
+		for _, at := range hosts.fetching {
 			switch {
 			case at.onCopy && at.offset > end && final:
 				return nil, failf("broker %d has records up to offset %d, but this cluster's log ends at %d", at.BrokerID, at.offset, end)
@@ -55,7 +55,7 @@ func (s partitionStep) awaitHosts(ctx context.Context, end int64, final bool) ([
 			}
 		}
 		if err == nil || s.Clock.Now().After(deadline) || s.Clock.Sleep(ctx, delayMin) != nil {
-			return hosts, err
+			return hosts.fetching, err
 		}
 	}
 }

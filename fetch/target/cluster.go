@@ -87,10 +87,19 @@ func codeError(what string, code int16, text *string) error {
 		return nil
 	}
 	if text != nil && *text != "" {
-		return fmt.Errorf("%s: %s: %s", what, kerr.TypedErrorForCode(code).Message, *text)
+		return fmt.Errorf("%s: %w", what, explainedError{kerr.TypedErrorForCode(code), *text})
 	}
 	return fmt.Errorf("%s: %w", what, kerr.ErrorForCode(code))
 }
+
+// explainedError is an error code with the server's message in place of the generic description.
+type explainedError struct {
+	code *kerr.Error
+	text string
+}
+
+func (e explainedError) Error() string { return e.code.Message + ": " + e.text }
+func (e explainedError) Unwrap() error { return e.code }
 
 func (c *Cluster) broker(id int32) *kgo.Broker { return c.client.Broker(int(id)) }
 

@@ -178,6 +178,9 @@ func (c *Controller) SetConfigs(ctx context.Context, configs map[string]map[stri
 	return err
 }
 
+// ErrDenied means that the user lacks an ACL on the cluster.
+var ErrDenied error = kerr.ClusterAuthorizationFailed
+
 // CreateACLs adds ACLs. One that exists already is not an error.
 func (c *Controller) CreateACLs(ctx context.Context, acls []messages.ACL) error {
 	req := kmsg.NewPtrCreateACLsRequest()

@@ -3,6 +3,7 @@ package target
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -87,4 +88,38 @@ func (c *Cluster) SetShareOffsets(ctx context.Context, group string, offsets []G
 		}
 	}
 	return err
+}
+
+// States of a transaction that has not completed.
+const Ongoing, PrepareAbort, PrepareCommit = "Ongoing", "PrepareAbort", "PrepareCommit"
+
+// Transactions returns the sorted IDs of the transactions that are in one of the states and include one
+// of the topics. It omits those that the user may not describe.
+func (c *Cluster) Transactions(ctx context.Context, topics []string, states ...string) (ids []string, _ error) {
+	list := kmsg.NewPtrListTransactionsRequest()
+	list.StateFilters = states
+	listed, err := request[*kmsg.ListTransactionsResponse](ctx, c.client, list)
+	if err != nil {
+		return nil, err
+	}
+	if len(listed.TransactionStates) == 0 {
+		return nil, codeError("ListTransactions", listed.ErrorCode, nil)
+	}
+	describe := kmsg.NewPtrDescribeTransactionsRequest()
+	for _, t := range listed.TransactionStates {
+		describe.TransactionalIDs = append(describe.TransactionalIDs, t.TransactionalID)
+	}
+	described, err := request[*kmsg.DescribeTransactionsResponse](ctx, c.client, describe)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range described.TransactionStates {
+		if slices.Contains(states, t.State) && slices.ContainsFunc(t.Topics, func(in kmsg.DescribeTransactionsResponseTransactionStateTopic) bool {
+			return len(in.Partitions) > 0 && slices.Contains(topics, in.Topic)
+		}) {
+			ids = append(ids, t.TransactionalID)
+		}
+	}
+	slices.Sort(ids)
+	return ids, nil
 }

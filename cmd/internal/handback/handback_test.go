@@ -191,7 +191,7 @@ func TestReportsDescribeTheTarget(t *testing.T) {
 		{inPhase(messages.HandbackAborted), []string{"writable on Kagami", "t-0 its original records below offset 100, then Kagami's below offset 150", "remain locked", restore}, "clean-up"},
 		{inPhase(messages.HandbackAborted, manyPartitions), []string{"t-29 its original"}, "more;"},
 		{inPhase(messages.HandbackAborted, untouched), []string{"unchanged"}, "locked"},
-		{inPhase(messages.HandbackAborted, untouched, func(r *response) { r.Topics[0].Create = true }), []string{"remain locked"}, "clean-up"},
+		{inPhase(messages.HandbackAborted, untouched, func(r *response) { r.Topics[0].Incomplete = true }), []string{"remain locked"}, "clean-up"},
 		{inPhase(messages.HandbackAborted, func(r *response) { r.Released = true }), []string{"writable on the target"}, "locked"},
 		{inPhase(messages.HandbackAborted, untouched, func(r *response) { r.Abandoned = true }), []string{"Broker 1000", "#clean-up-without-kagami", "t-0 [2,1]", restore}, "have their original"},
 	} {

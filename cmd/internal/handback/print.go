@@ -261,7 +261,7 @@ func (r *Report) writeAborted(b *page) {
 	}
 	b.table("PARTITION TARGET-HOLDS", holds, max(touched, rowsMax))
 	for _, t := range r.Topics {
-		if r.Abandoned || !r.Released && (changed[t.Name] || t.Create) {
+		if r.Abandoned || !r.Released && (changed[t.Name] || t.Incomplete) {
 			configs = append(configs, []any{t.Name, originalConfigs(t)})
 		}
 	}
