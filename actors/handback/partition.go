@@ -190,10 +190,10 @@ func (s partitionStep) isolate(ctx context.Context) error {
 // copy watches the hosts while they fetch. Once writes are fenced, it ends the open transactions and
 // sets the final offset.
 func (s partitionStep) copy(ctx context.Context) error {
-	switch {
-	case s.h.Phase == messages.HandbackDraining:
+	switch s.h.Phase { //nolint:exhaustive // the default case covers the phase COPYING, the only other one with this state
+	case messages.HandbackDraining:
 		return s.settleEnd(ctx)
-	case s.h.Phase == messages.HandbackVerifying:
+	case messages.HandbackVerifying:
 		part, began := s.parts[s.p.TopicPartition()], s.Clock.Now()
 		local := part.local.Load()
 		if local == nil {

@@ -88,7 +88,7 @@ func text(p *atomic.Pointer[string]) string {
 // describe returns an error's text for the operator. Package fetch calls every cluster that it reads
 // the source.
 func describe(err error) string {
-	return strings.NewReplacer("the source", "the target", " source broker", " broker", "\n", "; ").Replace(err.Error())
+	return strings.NewReplacer("the source", "the target", " source broker", " broker", " to source ", " to ", "\n", "; ").Replace(err.Error())
 }
 
 func setText(p *atomic.Pointer[string], err error) {

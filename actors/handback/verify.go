@@ -108,7 +108,7 @@ func compareBatches(ours, theirs []byte, compacted bool) (next int64, _ error) {
 		b, theirBatch, theirRest, theirErr := batch.Next(theirs)
 		switch {
 		case ourErr != nil || theirErr != nil:
-			return next, nil
+			return next, nil //nolint:nilerr // a sequence ends with an incomplete batch or with none
 		case bytes.Equal(ourBatch, theirBatch), compacted && fetch.SameBeforeCompaction(a, b):
 			next, ours, theirs = a.LastOffset()+1, ourRest, theirRest
 		case compacted && a.LastOffset() < b.BaseOffset:

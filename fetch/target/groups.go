@@ -91,7 +91,11 @@ func (c *Cluster) SetShareOffsets(ctx context.Context, group string, offsets []G
 }
 
 // States of a transaction that has not completed.
-const Ongoing, PrepareAbort, PrepareCommit = "Ongoing", "PrepareAbort", "PrepareCommit"
+const (
+	Ongoing       = "Ongoing"
+	PrepareAbort  = "PrepareAbort"
+	PrepareCommit = "PrepareCommit"
+)
 
 // Transactions returns the sorted IDs of the transactions that are in one of the states and include one
 // of the topics. It omits those that the user may not describe.
