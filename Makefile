@@ -33,7 +33,7 @@ run: build
 demo: build
 ifeq ($(SOURCE),kafka)
 	$(GO) run ./test/kafka/with $(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live) \
-		--source-bootstrap={} --source-controllers={controllers} --source-command={broker}
+		--source-bootstrap={} --source-command={broker}
 else
 	$(BIN)/kagami demo --nodes=$(NODES) $(if $(LIVE),--live)
 endif

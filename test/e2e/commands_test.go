@@ -75,11 +75,11 @@ func TestDemoBinarySucceeds(t *testing.T) {
 	})
 	t.Run("kafka as a child process", func(t *testing.T) {
 		a := kafka.Start(t, kafka.Options{Stopped: true})
-		res, err := Run(ctx, "kagami", "demo", "--phase", "2s", "--source-bootstrap", a.Bootstrap(), "--source-controllers", a.Controllers()[0], "--source-command", a.Command(1))
+		res, err := Run(ctx, "kagami", "demo", "--phase", "2s", "--source-bootstrap", a.Bootstrap(), "--source-command", a.Command(1))
 		require.NoError(t, err)
 		require.Zero(t, res.Code, "%s%s", res.Stdout, res.Stderr)
 		require.Contains(t, res.Stdout, "3. Killed A")
-		require.Contains(t, res.Stdout, "5. Restarted A")
+		require.Contains(t, res.Stdout, "8. A accepted a write")
 	})
 }
 

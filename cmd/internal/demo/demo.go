@@ -36,14 +36,13 @@ type demo struct {
 
 // Options configures Run.
 type Options struct {
-	SourceBootstrap   string        // Kafka source cluster; if empty, the demo starts a Kagami node
-	SourceCommand     string        // shell command that runs the Kafka source; if empty, that source is already running
-	SourceControllers string        // controller listeners of the source that SourceCommand runs
-	Phase             time.Duration // duration of each load phase
-	Rate              int           // records to produce per second
-	Nodes             int           // size of the destination cluster: 1, or at least 3
-	Keep              bool          // do not delete the nodes' data and log files when the demo ends
-	Live              bool          // keep mirroring under load until ctx ends, instead of failing over
+	SourceBootstrap string        // Kafka source cluster; if empty, the demo starts a Kagami node
+	SourceCommand   string        // shell command that runs the Kafka source; if empty, that source is already running
+	Phase           time.Duration // duration of each load phase
+	Rate            int           // records to produce per second
+	Nodes           int           // size of the destination cluster: 1, or at least 3
+	Keep            bool          // do not delete the nodes' data and log files when the demo ends
+	Live            bool          // keep mirroring under load until ctx ends, instead of failing over
 }
 
 // Run runs the demo. Unless Live is set, it returns nil only if the copy equals its source byte for
@@ -66,7 +65,7 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 	}()
 	steps := []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.restartSource, d.failback, d.compareFailback}
 	if d.SourceCommand != "" {
-		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.restartSource}
+		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.failover, d.compareReplicas, d.restartSource, d.handBack}
 	} else if d.SourceBootstrap != "" {
 		steps = []func(context.Context) error{d.startClusters, d.mirrorUnderLoad, d.compareMirror, d.failover, d.compareReplicas}
 	}

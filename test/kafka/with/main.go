@@ -4,9 +4,8 @@
 //
 // It replaces these placeholders in the arguments:
 //
-//	{}             the bootstrap servers
-//	{controllers}  the addresses of the controller listeners
-//	{broker}       a shell command that runs the only broker, which COMMAND must then start itself
+//	{}        the bootstrap servers
+//	{broker}  a shell command that runs the only broker, which COMMAND must then start itself
 //
 // It exits with the command's exit code, and requires Java 17 and Maven.
 package main
@@ -58,7 +57,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 			fmt.Fprintln(stderr, "stop Kafka:", err)
 		}
 	}()
-	placeholders := strings.NewReplacer("{}", c.Bootstrap(), "{controllers}", strings.Join(c.Controllers(), ","), "{broker}", c.Command(1))
+	placeholders := strings.NewReplacer("{}", c.Bootstrap(), "{broker}", c.Command(1))
 	var full []string
 	for _, a := range fs.Args() {
 		full = append(full, placeholders.Replace(a))

@@ -23,7 +23,7 @@ func TestRunCommandWithKafka(t *testing.T) {
 		{name: "no command", code: 1, stderr: "usage"},
 		{name: "unknown release", args: []string{"-version", "0.8", "true"}, code: 1, stderr: "find Kafka 0.8"},
 		{name: "bootstrap", args: []string{"echo", "at {}"}, stdout: "at 127.0.0.1:"},
-		{name: "broker command", args: []string{"echo", "{controllers} {broker}"}, stdout: " java '-XX:"},
+		{name: "broker command", args: []string{"echo", "{broker}"}, stdout: "java '-XX:"},
 		{name: "exit code", args: []string{"sh", "-c", "exit 7", "{broker}"}, code: 7},
 	}
 	for _, row := range rows {

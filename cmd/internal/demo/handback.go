@@ -1,0 +1,162 @@
+package demo
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/cmd/internal/handback"
+	"kagami/internal/clock"
+	"kagami/messages"
+)
+
+const (
+	groupName  = "billing"
+	groupTopic = "payments" // it has one partition
+	lateWrite  = "late write"
+	// handbackTimeout limits the whole round trip.
+	handbackTimeout = 5 * time.Minute
+)
+
+// handBack moves the topics and a consumer group from B back to the Apache Kafka broker A.
+func (d *demo) handBack(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, handbackTimeout, messages.ErrTimedOut)
+	defer cancel()
+	late, err := produceOne(ctx, d.sourceAddr(), groupTopic, lateWrite)
+	if err != nil {
+		return fmt.Errorf("write to A after its restart: %w", err)
+	}
+	d.logf("   A producer that missed the failover wrote to A at offset %d of %s-0. B does not have that record.", late, groupTopic)
+	next, err := d.consumeOnDestination(ctx)
+	if err != nil {
+		return fmt.Errorf("consume on B: %w", err)
+	}
+	d.logf("   Group %s has consumed %s-0 on B, and committed offset %d.", groupName, groupTopic, next.Offset)
+	if err := d.runHandback(ctx); err != nil {
+		return fmt.Errorf("hand back: %w", err)
+	}
+	if err := d.checkQuarantined(ctx, late); err != nil {
+		return fmt.Errorf("read the quarantine on B: %w", err)
+	}
+	if err := d.checkGroupContinues(ctx, next); err != nil {
+		return fmt.Errorf("consume on A: %w", err)
+	}
+	offset, err := produceOne(ctx, d.sourceAddr(), groupTopic, "first write after the handback")
+	if err != nil {
+		return fmt.Errorf("first write on A: %w", err)
+	}
+	d.logf("8. A accepted a write at offset %d, and B mirrors A again.", offset)
+	if err := d.compareMirror(ctx); err != nil {
+		return err
+	}
+	return d.checkReadOnly(ctx)
+}
+
+func joinGroup(bootstrap string) (*kgo.Client, error) {
+	return kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.ConsumerGroup(groupName), kgo.ConsumeTopics(groupTopic), kgo.DisableAutoCommit())
+}
+
+// consumeOnDestination lets the group process all but the last record on B, and returns that record.
+func (d *demo) consumeOnDestination(ctx context.Context) (*kgo.Record, error) {
+	end, err := d.clientB.sumEndOffsets(ctx, []string{groupTopic})
+	if err != nil {
+		return nil, err
+	}
+	cl, err := joinGroup(d.destinationAddrs())
+	if err != nil {
+		return nil, err
+	}
+	defer cl.Close()
+	var processed []*kgo.Record
+	for {
+		fetches := cl.PollFetches(ctx)
+		if err := fetches.Err(); err != nil {
+			return nil, err
+		}
+		for _, r := range fetches.Records() {
+			if r.Offset == end-1 {
+				return r, cl.CommitRecords(ctx, processed...)
+			}
+			processed = append(processed[:0], r)
+		}
+	}
+}
+
+// runHandback does what `kagami handback start` and `kagami handback finish` do.
+func (d *demo) runHandback(ctx context.Context) error {
+	c := handback.Command{
+		Cluster: d.clientB.mirrors, Mirror: mirrorName, Timeout: handbackTimeout, Confirm: func(string) error { return nil }, Log: io.Discard, Clock: clock.Wall{},
+	}
+	d.logf("6. kagami handback start: B joins A as a temporary broker and leads the partitions.")
+	r, err := c.Start(ctx, handback.StartOptions{})
+	if err == nil {
+		for _, p := range r.Partitions {
+			d.logf("   %-10s  A truncated %d record(s) at offset %d, and copied %d from B.", p.TopicPartition(), p.TargetEnd-p.CopyFrom, p.CopyFrom, p.Copied-p.CopyFrom)
+		}
+		r, err = c.Finish(ctx)
+	}
+	if err != nil {
+		if r != nil {
+			d.logf("%s", r)
+		}
+		return err
+	}
+	d.logf("7. kagami handback finish: A leads the partitions again. Writes were paused for at most %d ms.", *r.PausedMillis)
+	return nil
+}
+
+// checkQuarantined verifies that B has saved the late write, which A had stored at offset.
+func (d *demo) checkQuarantined(ctx context.Context, offset int64) error {
+	q, err := d.clientB.mirrors.ListQuarantine(ctx, groupTopic)
+	if err != nil {
+		return err
+	}
+	var saved []*kgo.Record
+	for _, e := range q.Entries {
+		if e.Reason != messages.RemovalTargetTail {
+			continue
+		}
+		if err := d.clientB.mirrors.ExportQuarantine(ctx, e, client.ReadCommitted, func(r *kgo.Record) error {
+			saved = append(saved, r)
+			return nil
+		}); err != nil {
+			return err
+		}
+	}
+	if !slices.ContainsFunc(saved, func(r *kgo.Record) bool { return r.Offset == offset && string(r.Value) == lateWrite }) {
+		return fmt.Errorf("the late write at offset %d is missing", offset)
+	}
+	d.logf("   B's quarantine holds the %d record(s) of %s-0 that only A had, including the late write.", len(saved), groupTopic)
+	return nil
+}
+
+// checkGroupContinues verifies that the first record that the group receives on A is want.
+func (d *demo) checkGroupContinues(ctx context.Context, want *kgo.Record) error {
+	cl, err := joinGroup(d.sourceAddr())
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
+	for {
+		fetches := cl.PollRecords(ctx, 1)
+		if err := fetches.Err(); err != nil {
+			return err
+		}
+		if fetches.Empty() {
+			continue
+		}
+		got := fetches.Records()[0]
+		if got.Offset != want.Offset || !bytes.Equal(got.Value, want.Value) {
+			return fmt.Errorf("group %s received the record at offset %d, which is not B's record at offset %d", groupName, got.Offset, want.Offset)
+		}
+		d.logf("   Group %s continued on A at offset %d, with the record that it would have read next on B.", groupName, got.Offset)
+		return nil
+	}
+}
