@@ -3,10 +3,11 @@ package broker
 // This file has the server of a handback's guest, the temporary broker that Kagami runs inside an
 // Apache Kafka cluster. See docs/design/handback.md.
 //
-// The cluster's brokers send only Fetch, ListOffsets and WriteTxnMarkers, in the newest versions that their metadata
-// version allows. The cluster's clients also reach the guest if they use the inter-broker listener.
-// The guest must not give them an error that they treat as fatal. It responds to requests that go to
-// every broker, and otherwise closes the connection, so that the client tries another broker.
+// The cluster's brokers send only Fetch, ListOffsets and WriteTxnMarkers, in the newest versions that
+// their metadata version allows. The cluster's clients also reach the guest if they use the
+// inter-broker listener. The guest must not give them an error that they treat as fatal. It responds
+// to requests that go to every broker, and otherwise closes the connection, so that the client tries
+// another broker.
 
 import (
 	"context"
@@ -24,18 +25,19 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// GuestLogs holds the partitions that a guest leads. It must be safe for concurrent use.
+// GuestLogs holds the partitions that Kagami leads as a temporary broker (the guest) of an Apache
+// Kafka cluster. It must be safe for concurrent use.
 type GuestLogs interface {
 	// Read serves one partition of a follower's fetch. If it fails with an error other than
 	// persistence.ErrOffsetOutOfRange, the server tries again until the request's wait time ends.
 	Read(ctx context.Context, f messages.FollowerFetch) (messages.FollowerRead, error)
-	// Offsets returns the log start offset, the log end offset and the leader epoch of the copy.
+	// Offsets returns a partition's log start offset, log end offset and leader epoch.
 	Offsets(tp messages.TopicPartition) (start, end int64, epoch int32, err error)
 	// Changed returns a channel that is closed when Read may give a different result.
 	Changed() <-chan struct{}
 }
 
-// guest is the state that only a guest's server has.
+// guest is the extra state of a server that acts as a temporary broker of an Apache Kafka cluster.
 type guest struct {
 	logs    GuestLogs
 	brokers []string // the principals that may read
@@ -43,8 +45,8 @@ type guest struct {
 
 var errOtherBroker = errors.New("the request is for another broker")
 
-// NewGuest returns a server that lets the given principals replicate logs. It serves nothing of this
-// cluster.
+// NewGuest returns the server of a handback's temporary broker. It lets the principals in brokers
+// fetch from logs, and exposes none of this cluster's other topics or metadata.
 func NewGuest(l Listener, logs GuestLogs, brokers []string, clk clock.Clock, log *zap.Logger) (*Server, error) {
 	cfg := Config{Listeners: []Listener{l}, RequestBytesMax: 8 << 20, ConnectionsMax: 2000}
 	if err := cfg.Validate(); err != nil {
@@ -76,7 +78,9 @@ func guestHandler(a api) func(*Server, context.Context, *request) reply {
 	case keySASLHandshake, keySASLAuthenticate:
 		return func(s *Server, ctx context.Context, r *request) reply {
 			rep := a.handle(s, ctx, r)
-			if rep.closeAfter != nil { // a Java client never recovers from an authentication error
+			// Disconnect without a response, because a Java client never recovers from an authentication
+			// error.
+			if rep.closeAfter != nil {
 				return reply{drop: rep.closeAfter}
 			}
 			return rep
@@ -104,8 +108,8 @@ func (*Server) handleGuestClient(_ context.Context, r *request) reply {
 			out.Resources = append(out.Resources, kmsg.DescribeConfigsResponseResource{ResourceType: res.ResourceType, ResourceName: res.ResourceName})
 		}
 		return respond(resp)
-	// A KRaft cluster names a random broker as its controller, and that may be the guest.
-	// NOT_CONTROLLER makes the client ask for another one.
+	// A KRaft cluster tells clients that a random broker is its controller, and may pick this one.
+	// NOT_CONTROLLER makes the client look up the controller again.
 	case *kmsg.CreateTopicsRequest:
 		out := resp.(*kmsg.CreateTopicsResponse)
 		for _, t := range req.Topics {
@@ -134,8 +138,9 @@ func (*Server) handleGuestClient(_ context.Context, r *request) reply {
 	return reply{resp: resp, closeAfter: errOtherBroker}
 }
 
-// guestAPIVersions claims every API of Kafka, because a client fails at once if the broker that it
-// has chosen lacks one. Client telemetry is left out, since clients use it only if it is offered.
+// guestAPIVersions advertises every API of Kafka, because a client fails at once if its chosen broker
+// lacks the API that it needs. Client telemetry is left out, since clients use it only if it is
+// offered.
 func guestAPIVersions() []kmsg.ApiVersionsResponseApiKey {
 	var out []kmsg.ApiVersionsResponseApiKey
 	served := apis()
@@ -178,8 +183,8 @@ func (s *Server) handleGuestFetch(ctx context.Context, r *request) reply {
 }
 
 // readGuestPartitions rereads every partition and reports whether the response is ready to send.
-// NOT_LEADER_OR_FOLLOWER does not make it ready. The guest usually learns of its leadership within
-// the wait time, whereas a follower that gets the error backs off for a second.
+// NOT_LEADER_OR_FOLLOWER does not make the response ready: this broker usually learns that it is the
+// leader within the fetch's wait time, whereas a follower that gets the error backs off for a second.
 func (f *pendingFetch) readGuestPartitions(ctx context.Context, denied error) (due bool) {
 	total := 0
 	for _, t := range f.targets {
@@ -208,9 +213,10 @@ func (f *pendingFetch) readGuestPartitions(ctx context.Context, denied error) (d
 	return due || total > 0
 }
 
-// handleGuestTxnMarkers acknowledges markers without writing them. A producer on the target can add a
-// locked partition to its transaction, but cannot write records to it. If the guest refused, the
-// coordinator would send the marker to the next leader, whose lock would stall the transaction.
+// handleGuestTxnMarkers acknowledges markers without writing them. During a handback, a producer on
+// the target can add a partition to its transaction, but cannot write records to it. If the marker
+// were refused, the coordinator would send it to the next leader. That leader would reject it like
+// any other write, and the transaction would never complete.
 func (s *Server) handleGuestTxnMarkers(_ context.Context, r *request) reply {
 	if err := s.checkBroker(r, 0); err != nil {
 		return reply{drop: err}

@@ -14,7 +14,8 @@ type HandbackPhase string
 
 // The phases of a handback, in the order of a successful run.
 const (
-	// HandbackPreparing creates and locks the target's topics and assigns them to the guest.
+	// HandbackPreparing creates the target's missing topics, makes all selected topics reject writes
+	// there, and adds Kagami's temporary broker to their replicas.
 	HandbackPreparing HandbackPhase = "PREPARING"
 	// HandbackCopying keeps the target up to date while applications write to this cluster.
 	HandbackCopying HandbackPhase = "COPYING"
@@ -26,7 +27,7 @@ const (
 	// HandbackReleasing restores the target's settings, which makes its topics writable.
 	HandbackReleasing HandbackPhase = "RELEASING"
 	HandbackFinished  HandbackPhase = "FINISHED"
-	// HandbackAborting returns the partitions to the hosts without completing the copy.
+	// HandbackAborting returns the partitions to the target's brokers without completing the copy.
 	HandbackAborting HandbackPhase = "ABORTING"
 	HandbackAborted  HandbackPhase = "ABORTED"
 )
@@ -39,27 +40,28 @@ type HandbackState string
 
 // The states of a partition, in the order of a successful run.
 const (
-	// PartitionPlanned waits until the target's topics are locked.
+	// PartitionPlanned waits until the phase PREPARING has ended.
 	PartitionPlanned HandbackState = "PLANNED"
 	// PartitionSavingTail copies the records that only the target has into the quarantine.
 	PartitionSavingTail HandbackState = "SAVING_TAIL"
-	// PartitionJoining makes the guest the leader and the only member of the ISR.
+	// PartitionJoining makes Kagami's temporary broker the leader and the only member of the ISR.
 	PartitionJoining HandbackState = "JOINING"
-	// PartitionCopying lets the hosts truncate their logs and fetch from the guest.
+	// PartitionCopying lets the target's brokers truncate their logs and fetch from Kagami.
 	PartitionCopying HandbackState = "COPYING"
-	// PartitionDraining waits until the hosts have reached the final offset, and verifies the copy.
+	// PartitionDraining waits until the target's brokers have reached the final log end offset, and
+	// compares their records with Kagami's.
 	PartitionDraining HandbackState = "DRAINING"
-	// PartitionHandingOver restores the assignment and adds the hosts to the ISR.
+	// PartitionHandingOver restores the assignment and adds the target's brokers to the ISR.
 	PartitionHandingOver HandbackState = "HANDING_OVER"
 	PartitionHandedOver  HandbackState = "HANDED_OVER"
 	// PartitionFailed cannot continue. The handback must be aborted.
 	PartitionFailed HandbackState = "FAILED"
-	// PartitionAborting returns the partition to the hosts with the records that they have.
+	// PartitionAborting returns the partition to the target's brokers with the records that they have.
 	PartitionAborting HandbackState = "ABORTING"
 	PartitionAborted  HandbackState = "ABORTED"
 )
 
-// Ended reports whether the partition no longer needs the guest.
+// Ended reports whether the partition has been returned to the target's brokers.
 func (s HandbackState) Ended() bool { return s == PartitionHandedOver || s == PartitionAborted }
 
 // HandbackEvent names a transition of a handback or of one of its partitions. Package fsm/handback
@@ -79,13 +81,13 @@ type Handback struct {
 	Controllers     []string `json:"controllers"` // host:port of the target's controller listeners
 	Guest           Guest    `json:"guest"`
 
-	ThrottleBytes int64           `json:"throttleBytes"` // bytes per second to all hosts together; 0 means unlimited
+	ThrottleBytes int64           `json:"throttleBytes"` // per second, for all brokers together; 0 means unlimited
 	CopyACLs      bool            `json:"copyAcls"`
 	ShareGroups   bool            `json:"shareGroups"` // the target supports share groups
 	Topics        []HandbackTopic `json:"topics"`      // sorted by name
 
-	// Released is set once the target may accept writes. From then on the topics stay fenced on this
-	// cluster, even after an abort.
+	// Released is set once the target may accept writes. From then on this cluster rejects writes to
+	// the topics, even after an abort.
 	Released bool `json:"released"`
 	// Unlocked is set once the target's topics have their original configs again after the release.
 	Unlocked bool `json:"unlocked"`
@@ -98,7 +100,7 @@ type Handback struct {
 // Guest describes the temporary broker that Kagami registers with the target.
 type Guest struct {
 	BrokerID  int32  `json:"brokerId"`
-	Rack      string `json:"rack"`      // the rack of one of the hosts, or empty
+	Rack      string `json:"rack"`      // the rack of one of the target's brokers, or empty
 	Listener  string `json:"listener"`  // name of the target's inter-broker listener
 	Protocol  string `json:"protocol"`  // its security protocol, such as SASL_SSL
 	Mechanism string `json:"mechanism"` // its SASL mechanism, or empty
@@ -113,13 +115,14 @@ type HandbackTopic struct {
 	Create            bool              `json:"create"`
 	ReplicationFactor int16             `json:"replicationFactor"`
 	Configs           map[string]string `json:"configs,omitempty"`
-	// Incomplete is set if the topic must stay locked after an abort even if nothing was copied. It is
-	// new, or an earlier handback left it locked.
+	// Incomplete is set if the target's topic lacks records from the outset, because the topic is new
+	// or an earlier handback was aborted. After an abort, the topic then continues to reject writes
+	// even if nothing was copied.
 	Incomplete bool `json:"incomplete"`
 	// Restore holds the original values of the configs in [HandbackLock]. A nil value means that
 	// the topic had no override.
 	Restore      map[string]*string `json:"restore"`
-	MinISR       int                `json:"minIsr"`       // the effective min.insync.replicas, before the lock
+	MinISR       int                `json:"minIsr"`       // the effective min.insync.replicas before the handback
 	SegmentBytes int                `json:"segmentBytes"` // the effective segment.bytes
 	Compacted    bool               `json:"compacted"`    // on either cluster
 	// MirrorBack is set if this cluster mirrors the topic from the target afterwards. That requires
@@ -132,8 +135,8 @@ type HandbackTopic struct {
 const HandbackWriteLock = "max.message.bytes"
 
 // HandbackLock returns the configs that a target's topic has during a handback. Besides rejecting
-// writes, they keep the controller from electing a host that has only part of the copy, either
-// uncleanly or as an eligible leader replica (KIP-966).
+// writes, they keep the target's controller from electing a broker that has only part of the records,
+// either uncleanly or as an eligible leader replica (KIP-966).
 func HandbackLock() map[string]string {
 	return map[string]string{HandbackWriteLock: "0", "min.insync.replicas": "1", "unclean.leader.election.enable": "false"}
 }
@@ -148,14 +151,15 @@ type HandbackPartition struct {
 	// Partial is set if an earlier handback had left the target with part of a copy.
 	Partial bool `json:"partial,omitempty"`
 
-	// Epoch is the leader epoch in every batch that the guest serves. It is NoEpoch until the hosts
-	// may truncate.
+	// Epoch is the leader epoch in every batch that Kagami serves to the target's brokers. It is
+	// NoEpoch until those brokers may truncate their logs and begin to copy.
 	Epoch int32 `json:"epoch"`
-	// Reader is the node whose replica serves the offsets from which compaction may have removed
-	// tombstones. Replicas compact independently, so that range must not be mixed from several.
+	// Reader is the only node that may serve the part of the log from which compaction may have removed
+	// tombstones. Replicas compact independently, so reading that part from several could copy a record
+	// but miss its tombstone.
 	Reader NodeID `json:"reader"`
-	// End is the log end offset of the target after the handback. It is NoOffset until writes are
-	// fenced or an abort has ended.
+	// End is the log end offset of the target after the handback. It is NoOffset until this cluster
+	// rejects writes or an abort has ended.
 	End   int64  `json:"end"`
 	Error string `json:"error,omitempty"` // why the partition failed
 }
@@ -171,7 +175,7 @@ type Divergence struct {
 	// records. It is 0 if the whole log is copied.
 	CopyFrom int64 `json:"copyFrom"`
 	// RemapFrom is the first offset whose producer ID the target did not issue. From there on, the
-	// guest moves producer IDs to a range that Kafka never allocates.
+	// copied batches get producer IDs in a range that Kafka never allocates.
 	RemapFrom int64 `json:"remapFrom"`
 }
 
@@ -180,7 +184,7 @@ func (p HandbackPartition) TopicPartition() TopicPartition {
 	return TopicPartition{Topic: p.Topic, Partition: p.Partition}
 }
 
-// Touched reports whether the hosts may have changed their logs.
+// Touched reports whether the target's brokers may have truncated the partition or copied records.
 func (p HandbackPartition) Touched() bool { return p.Epoch != NoEpoch }
 
 // Holds describes the records that the target has after the handback has ended.
@@ -245,7 +249,7 @@ type HandbackReport struct {
 	// accepted. Only plan and start set them. A start that they prevent leaves Phase empty.
 	Refusals []string `json:"refusals,omitempty"`
 	Risks    []string `json:"risks,omitempty"`
-	// Node runs the guest, which listens on GuestAddress. Node is NoNode if no node does.
+	// Node runs the temporary broker, which listens on GuestAddress. Node is NoNode if no node does.
 	Node         NodeID `json:"node"`
 	GuestAddress string `json:"guestAddress,omitempty"`
 	// Problem says what a running handback is waiting for, apart from its partitions. It is empty if
@@ -258,8 +262,8 @@ type HandbackProgress struct {
 	HandbackPartition
 	LocalStart int64 `json:"localStart"` // this cluster's log start offset, or NoOffset if unknown
 	LocalEnd   int64 `json:"localEnd"`   // this cluster's log end offset, or NoOffset if unknown
-	// Copied is the offset that all hosts have reached. It is NoOffset unless every host is
-	// fetching the copy.
+	// Copied is the lowest log end offset among the target's brokers that are copying the partition. It
+	// is NoOffset if that is unknown, or if one of them has not yet truncated its log.
 	Copied int64 `json:"copied"`
 	// Waiting says what the partition is waiting for, or is empty.
 	Waiting string `json:"waiting,omitempty"`
@@ -299,24 +303,25 @@ type HandbackChange struct {
 func (StartHandback) command()  {}
 func (ChangeHandback) command() {}
 
-// FollowerFetch is one partition of a Fetch request that a host sends to the guest.
+// FollowerFetch is one partition of a Fetch request that one of the target's brokers sends to Kagami
+// during a handback.
 type FollowerFetch struct {
 	Broker      int32
 	BrokerEpoch int64
 	TopicID     TopicID // on the target
 	Partition   int32
-	LeaderEpoch int32 // the partition's current leader epoch, as the host knows it
-	Offset      int64 // the host's log end offset
-	LastEpoch   int32 // the latest leader epoch in the host's log, or NoEpoch
+	LeaderEpoch int32 // the partition's current leader epoch, as the follower knows it
+	Offset      int64 // the follower's log end offset
+	LastEpoch   int32 // the latest leader epoch in the follower's log, or NoEpoch
 	// MaxBytes limits the batches. If AtLeastOne is set, the first batch may exceed it.
 	MaxBytes   int
 	AtLeastOne bool
 }
 
-// FollowerRead is the guest's response to a [FollowerFetch].
+// FollowerRead is Kagami's response to a [FollowerFetch].
 type FollowerRead struct {
 	LogStart, HighWatermark int64
-	// Truncate tells the host to truncate its log to TruncateTo, the end of DivergingEpoch.
+	// Truncate tells the follower to truncate its log to TruncateTo, the end of DivergingEpoch.
 	Truncate       bool
 	DivergingEpoch int32
 	TruncateTo     int64

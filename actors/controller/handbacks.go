@@ -177,6 +177,6 @@ func (p *plan) patternsToResume(mirror string, patterns messages.TopicPatterns, 
 	case len(patterns.Include) > 0:
 		return patterns.Include
 	default:
-		return patterns.Stopped() // the failover moved all include patterns to the exclude list
+		return patterns.Stopped() // a failover turned the include patterns into exclude patterns
 	}
 }

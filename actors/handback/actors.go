@@ -24,10 +24,11 @@ const (
 // reported as a problem.
 var errPending = errors.New("in progress")
 
-// Messages of both kinds of actor.
+// Messages that the job actor and the partition actors receive.
 type (
 	phaseChanged struct{}
-	// stepDue starts the next step. number identifies the step after which the timer was set.
+	// stepDue is a timer message that starts the next step. number identifies the step after which the
+	// timer was set, so that an outdated timer is ignored.
 	stepDue struct{ number int }
 	// stepDone reports the end of a step. If err is nil, the next step starts at once.
 	stepDone struct{ err error }
@@ -35,7 +36,7 @@ type (
 	eventRaised messages.HandbackChange
 )
 
-// stepper runs an actor's steps in a worker goroutine, one at a time.
+// stepper runs an actor's blocking work in a worker goroutine, one function (a step) at a time.
 type stepper struct {
 	*run
 	// newContext returns the context of a step.
@@ -108,7 +109,8 @@ func reportable(err error) error {
 type jobActor struct {
 	stepper
 	newPartition func(messages.TopicPartition) actor.Actor
-	// startSession starts the guest with the run's context, so that it outlives the step.
+	// startSession starts the temporary broker. It uses the context of the whole handback, so that the
+	// broker keeps running after the calling step has returned.
 	startSession func() error
 	warnedAt     time.Time
 }

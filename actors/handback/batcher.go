@@ -20,7 +20,7 @@ type batchItem[In, Out any] struct {
 	reply chan result[Out]
 }
 
-// startBatcher starts a batcher that lives as long as r. send returns one result per item.
+// startBatcher starts a batcher that runs until ctx ends. send must return one result per item.
 func startBatcher[In, Out any](ctx context.Context, r *run, send func(context.Context, []In) []result[Out]) batcher[In, Out] {
 	b := make(batcher[In, Out])
 	r.workers.Go(func() {

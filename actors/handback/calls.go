@@ -89,8 +89,9 @@ func callNode[In, Out any](ctx context.Context, s *Service, call actors.NodeCall
 	return out, err
 }
 
-// onCoordinators runs a call on the nodes that lead the partitions of an internal topic. It fails if a
-// leader changes meanwhile, because the responses could then omit that partition's state.
+// onCoordinators runs a call on the nodes that lead the partitions of an internal topic. It fails if
+// a partition's leader changes meanwhile, because the responses could then omit the groups or
+// transactions that are stored in that partition.
 func onCoordinators[In, Out any](ctx context.Context, s *Service, call actors.NodeCall[afterMetadata[In], Out], topic string, in In) ([]Out, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, callTimeout, messages.ErrTimedOut)
 	defer cancel()

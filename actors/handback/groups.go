@@ -118,8 +118,8 @@ func targetGroups(ctx context.Context, cluster *target.Cluster, partitions map[m
 }
 
 // mergeGroups returns the offsets to store on the target, sorted by group. A group gets the offsets
-// that it has on this cluster. Where it has none, its offset on the target is lowered to the
-// divergence point, so that it skips none of the copied records.
+// that it has on this cluster. In a partition where it has none, its offset on the target is capped
+// at the point where the two logs diverge, so that the group skips none of the copied records.
 //
 // Active is set in the result if the group has members on the target, which prevents the commit.
 func mergeGroups(local []groupOffsets, theirs map[string]groupOffsets, partitions map[messages.TopicPartition]messages.HandbackPartition) []groupOffsets {
@@ -136,7 +136,9 @@ func mergeGroups(local []groupOffsets, theirs map[string]groupOffsets, partition
 	}
 	for _, g := range theirs {
 		for _, o := range g.Offsets {
-			if p := partitions[o.TopicPartition]; o.Offset > p.CopyFrom { // even an unchanged offset must lose its leader epoch
+			// Commit the offset again even if its value stays the same. That removes its leader epoch,
+			// which may not exist in the copied log.
+			if p := partitions[o.TopicPartition]; o.Offset > p.CopyFrom {
 				set(g.Name, o, p.SaveFrom)
 			}
 		}

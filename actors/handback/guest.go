@@ -19,18 +19,20 @@ const (
 	heartbeatInterval = 250 * time.Millisecond
 	// heartbeatTimeout must be well below the target's broker.session.timeout.ms, 9 s by default.
 	heartbeatTimeout = 2 * time.Second
-	// viewAgeMax is how far the guest may trail the target's metadata log before it asks to be fenced.
-	// An unfenced broker that trails holds up the controlled shutdown of all others.
+	// viewAgeMax is how far the temporary broker may lag behind the target's metadata log before it
+	// asks to be fenced. An unfenced broker that lags delays the controlled shutdown of all others.
 	viewAgeMax = 10 * time.Second
 )
 
-// session is the guest while it listens and is registered with the target.
+// session is the state of the guest, Kagami's temporary broker in the target, while it is running.
 type session struct {
 	address      string
 	registration atomic.Pointer[target.Registration] // nil while the guest is not registered
-	// unfenced is set once the guest may join ISRs. Until then the controller can assign it replicas.
+	// unfenced is set when the temporary broker should ask to be unfenced, so that it can join ISRs. It
+	// is also cordoned then, so its replicas must have been assigned before.
 	unfenced atomic.Bool
-	// offlineAt is the last time, in Unix nanoseconds, at which the hosts could not have fetched.
+	// offlineAt is the last time, in Unix nanoseconds, at which the temporary broker was fenced or
+	// unregistered. The target's brokers cannot be expected to have fetched from it before then.
 	offlineAt atomic.Int64
 	problem   atomic.Pointer[string]
 	cancel    context.CancelFunc
@@ -100,9 +102,12 @@ func (r *run) keepAlive(ctx context.Context, s *session, a target.Applicant) err
 	if s.registration.Load() == nil {
 		a.PreviousEpoch = -1
 		if previous, ok := r.view.Brokers()[a.BrokerID]; ok {
-			a.PreviousEpoch = previous.Epoch // the guest's logs are this cluster's, so a restart loses nothing
+			// Report a clean restart. The temporary broker serves this cluster's replicated logs, so it
+			// loses no records when it restarts.
+			a.PreviousEpoch = previous.Epoch
 		}
-		// Do not abandon the request when ctx ends. It could then register the guest after its removal.
+		// Wait for the response even if ctx ends. An abandoned request could arrive after the handback
+		// has unregistered the broker, and register it again.
 		bounded, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), heartbeatTimeout, messages.ErrTimedOut)
 		defer cancel()
 		registration, err := r.controller.Register(bounded, a)
@@ -131,8 +136,8 @@ func (r *run) heartbeat(ctx context.Context, s *session, a target.Applicant, fen
 	h := target.Heartbeat{Registration: *registration, Fenced: fenced}
 	h.MetadataOffset, _ = r.view.Status()
 	if s.unfenced.Load() {
-		// The guest is cordoned by the same heartbeat that unfences it, so the controller never places
-		// a new topic on it.
+		// The heartbeat that unfences the temporary broker also cordons it (KIP-1066), so the target's
+		// controller never places a new topic on it.
 		h.Cordon = a.Directory
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, heartbeatTimeout, messages.ErrTimedOut)

@@ -16,12 +16,12 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// verifiedWithin is how recently each partition must have been complete and verified for writes to be
-// fenced. It bounds what is left to copy while they are.
+// verifiedWithin limits what is left to copy while writes are paused. This cluster starts to reject
+// writes only if every partition was fully copied and verified at most this long ago.
 const verifiedWithin = 3 * time.Second
 
-// stepJob does the next piece of work of the handback's phase. If it returns an error, that says what
-// the handback is waiting for.
+// stepJob does the next piece of work of the handback's phase. A returned error says what the
+// handback is waiting for.
 func (r *run) stepJob(ctx context.Context, startSession func() error) error {
 	h := r.handback()
 	if h.Phase.Ended() {
@@ -71,10 +71,12 @@ func (r *run) advance(ctx context.Context, c messages.ChangeHandback) error {
 	return nil
 }
 
-// supportPartitions keeps the guest running and the topics locked while the partition actors work. It
-// ends the phases that wait for all partitions.
+// supportPartitions keeps the temporary broker running and the target's topics locked against writes
+// while the partition actors work. It also ends the phases PREPARING and VERIFYING once all
+// partitions are ready.
 func (r *run) supportPartitions(ctx context.Context, h *metadata.Handback, startSession func() error) error {
-	// An abort needs the guest only for the partitions that no host leads.
+	// An abort needs the temporary broker only if one of its partitions is not led by one of the
+	// target's own brokers.
 	if h.Phase != messages.HandbackAborting || anyPartition(h, func(p messages.HandbackPartition) bool {
 		now, ok := r.view.Partition(p.TopicPartition())
 		return ok && (now.Leader < 0 || now.Leader == r.guest.BrokerID) && slices.Contains(now.Replicas, r.guest.BrokerID)
@@ -99,8 +101,8 @@ func (r *run) supportPartitions(ctx context.Context, h *metadata.Handback, start
 
 func isLocked(t target.Topic) bool { return maps.Equal(t.Configs, messages.HandbackLock()) }
 
-// lockTopics sets the lock configs on the target's topics. It also sets them again if someone, such
-// as a tool that manages topics, has changed them.
+// lockTopics sets the configs that make the target's topics reject writes. It also sets them again if
+// someone, such as a tool that manages topics, has changed them.
 func (r *run) lockTopics(ctx context.Context, h *metadata.Handback) error {
 	lock := map[string]*string{}
 	for key, value := range messages.HandbackLock() {
@@ -115,8 +117,9 @@ func (r *run) lockTopics(ctx context.Context, h *metadata.Handback) error {
 	return r.controller.SetConfigs(ctx, changes, false)
 }
 
-// prepare creates the missing topics and partitions, stores their assignments, and then adds the
-// guest to every partition. The guest is still fenced, because a cordoned broker cannot be assigned.
+// prepare creates the missing topics and partitions on the target, stores their assignments, and then
+// adds the temporary broker to every partition's replicas. That broker must still be fenced:
+// unfencing also cordons it, and Kafka assigns no replicas to a cordoned broker.
 func (r *run) prepare(ctx context.Context, h *metadata.Handback) error {
 	if err := r.createTopics(ctx, h); err != nil {
 		return err
@@ -158,7 +161,7 @@ func (r *run) createTopics(ctx context.Context, h *metadata.Handback) error {
 		switch now, exists := r.view.Topic(t.Name); {
 		case !exists && t.TargetID.IsZero():
 			missing = append(missing, t)
-		case t.TargetID.IsZero() && isLocked(now): // an earlier step created it
+		case t.TargetID.IsZero() && isLocked(now): // an earlier call created the topic
 			topics[i].TargetID, adopted = now.ID, true
 		case now.ID != t.TargetID:
 			return fmt.Errorf("someone else has created or deleted topic %s on the target; abort the handback", t.Name)
@@ -182,12 +185,12 @@ func (r *run) createTopics(ctx context.Context, h *metadata.Handback) error {
 	return nil
 }
 
-// fence makes this cluster reject writes, once little is left to do.
+// fence makes this cluster reject writes to the topics, once the target has nearly caught up.
 func (r *run) fence(ctx context.Context, h *metadata.Handback) error {
 	if err := firstFailure(h); err != nil {
 		return err
 	}
-	// Find out now whether the group offsets can be copied, while waiting costs nothing.
+	// Check that the group offsets can be copied now, while applications can still write.
 	if _, _, err := r.planGroups(ctx, h); err != nil {
 		return err
 	}
@@ -200,8 +203,9 @@ func (r *run) fence(ctx context.Context, h *metadata.Handback) error {
 	return r.advance(ctx, messages.ChangeHandback{Event: handback.Fence})
 }
 
-// giveBackAgain returns nil once no partition depends on the guest. A partition that has ended can do so
-// again: the guest leads until its reassignment completes, and the hosts in the ISR may fail meanwhile.
+// giveBackAgain returns nil once every partition can be led by one of the target's own brokers. Even
+// a partition that was handed over may need the temporary broker again: that broker leads until the
+// reassignment completes, and the other ISR members may fail meanwhile.
 func (r *run) giveBackAgain(ctx context.Context, h *metadata.Handback, startSession func() error) (err error) {
 	for tp, p := range h.Partitions {
 		now, _ := r.view.Partition(tp)
@@ -219,11 +223,12 @@ func (r *run) giveBackAgain(ctx context.Context, h *metadata.Handback, startSess
 	return err
 }
 
-// removeGuest unregisters the guest, which no partition needs any more.
+// removeGuest stops the temporary broker, removes it from all assignments and unregisters it.
 func (r *run) removeGuest(ctx context.Context, h *metadata.Handback) error {
 	r.stopSession()
 	if h.Phase == messages.HandbackAborting {
-		// A request that the abort interrupted may have changed the target after its partitions ended.
+		// A request that the abort interrupted may still have changed the target. Catch up with the
+		// target's metadata log before checking the assignments.
 		for since := r.Clock.Now(); !r.view.CurrentAt(since); {
 			if err := cmp.Or(r.checkView(), r.Clock.Sleep(ctx, delayMin)); err != nil {
 				return err
@@ -255,8 +260,9 @@ func (r *run) targetOffsets(ctx context.Context, partitions []messages.HandbackP
 	return r.cluster.Offsets(ctx, leaders)
 }
 
-// release checks that both clusters have the same records and copies the group offsets. It then
-// passes the point after which the topics belong to the target.
+// release checks that the partitions end at the same offsets on both clusters, and copies the group
+// offsets. It then enters the phase RELEASING, after which not even an abort makes the topics
+// writable on this cluster again.
 func (r *run) release(ctx context.Context, h *metadata.Handback) error {
 	partitions := h.SortedPartitions()
 	offsets, err := r.targetOffsets(ctx, partitions)
@@ -282,8 +288,8 @@ func (r *run) release(ctx context.Context, h *metadata.Handback) error {
 	return r.advance(ctx, messages.ChangeHandback{Event: handback.Release, Notes: notes})
 }
 
-// restoreConfigs undoes the lock on the target's topics, and waits until their brokers have applied
-// that. If staysLocked is true for a topic, the topic continues to reject writes.
+// restoreConfigs restores the original configs of the target's topics, and waits until their brokers
+// accept writes again. If staysLocked is true for a topic, the topic continues to reject writes.
 func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, staysLocked func(messages.HandbackTopic) bool) error {
 	changes := map[string]map[string]*string{}
 	var unlocked []string
@@ -320,8 +326,9 @@ func (r *run) unlock(ctx context.Context, h *metadata.Handback) error {
 	return r.change(ctx, messages.ChangeHandback{Unlocked: true, Notes: r.leftovers(ctx, h)}).Err
 }
 
-// finish copies the ACLs and starts mirroring from the unlocked target, unless the handback is being
-// aborted. The ACLs come last, because they may deny the handback's own user further access.
+// finish ends a handback whose target is writable. Unless the handback is being aborted, it copies
+// the ACLs and starts mirroring from the target. The ACLs are the last change to the target, because
+// they may deny the handback's own user further access.
 func (r *run) finish(ctx context.Context, h *metadata.Handback) error {
 	change := messages.ChangeHandback{Event: handback.Restored, LastEpochs: map[string]messages.Epochs{}}
 	if h.Phase == messages.HandbackAborting {
@@ -359,8 +366,9 @@ func kafkaACLs(image *metadata.Image) (acls []messages.ACL) {
 	return acls
 }
 
-// finishAbort records what the target holds and restores its settings. Unless the handback had
-// already released them, topics whose records have changed stay locked.
+// finishAbort stores the target's log end offsets and restores its topic configs. A topic that may
+// have only part of the records continues to reject writes, unless the handback had already moved the
+// topics to the target (h.Released).
 func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
 	changed := map[string]bool{}
 	var unknown []messages.HandbackPartition
@@ -385,7 +393,8 @@ func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
 	return r.advance(ctx, change)
 }
 
-// leftovers describes the traces of the handback that remain on the target.
+// leftovers returns notes for the operator about what the handback leaves behind on the target: stuck
+// transactions, and partitions that are still assigned to the temporary broker.
 func (r *run) leftovers(ctx context.Context, h *metadata.Handback) (notes []string) {
 	ctx, cancel := context.WithTimeoutCause(ctx, statusTimeout, messages.ErrTimedOut)
 	defer cancel()

@@ -58,8 +58,9 @@ func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, r
 	if err != nil {
 		return found, err
 	}
-	// Do not look beyond the last failover. An aborted handback may have left batches there that look
-	// equal, next to others with remapped producer IDs.
+	// Compare the logs only up to the last failover. Beyond it, an aborted handback may have left a mix
+	// of identical batches and batches with changed producer IDs on the target, so an identical batch
+	// there does not prove that the earlier ones are identical.
 	limit := theirs.End
 	if len(failovers) > 0 {
 		limit = min(limit, failovers[len(failovers)-1].start)
@@ -74,8 +75,9 @@ func inspect(ctx context.Context, r *replica.Replica, cluster *target.Cluster, r
 	case !req.Compacted && next >= 0:
 		found.SaveFrom, found.CopyFrom, found.RemapFrom = prefix.End, prefix.End, failovers[next].reset
 	case theirs.Start >= state.LogStart:
-		// A compacted log is replaced as a whole. The target's cleaner may have removed a record because
-		// of a newer one in the tail, and this cluster's cleaner may have removed a tombstone.
+		// Leave CopyFrom at 0, which replaces the target's whole log. A compacted log requires that: the
+		// target's cleaner may have removed a record in favor of one that will be truncated, and this
+		// cluster's cleaner may have removed a tombstone.
 		found.SaveFrom = prefix.End
 	}
 	return found, nil
@@ -131,8 +133,9 @@ func (l localLog) ReadBatches(offset int64, maxBytes int) ([]byte, error) {
 	return chunk.ReadAll()
 }
 
-// settleRequest asks for the state of a fenced partition. If End is not NoOffset, the request fails
-// if the log has records from that offset on.
+// settleRequest asks for the log end and the open transactions of a local partition that rejects
+// writes. Unless End is NoOffset, the request fails if the log ends before End or has records other
+// than markers from End on.
 type settleRequest struct {
 	partitionRequest
 	End int64
@@ -156,7 +159,8 @@ func settle(ctx context.Context, r *replica.Replica, _ *target.Cluster, req sett
 	if req.End > state.End {
 		return state, fmt.Errorf("%s has lost records on this cluster since it was copied; abort the handback", req.TopicPartition)
 	}
-	// Markers may follow the end. They belong to transactions whose records the fence rejected.
+	// Only transaction markers may follow req.End. They end transactions whose records this partition
+	// has rejected.
 	for offset := req.End; offset >= 0 && offset < state.End; {
 		b, err := localLog{Log: r.Log()}.ReadBatches(offset, 1)
 		h, invalid := batch.ParseHeader(b)
@@ -178,7 +182,8 @@ func (s *Service) abortTransactions(ctx context.Context, producers []int64) (str
 	listed, err := s.Transactions.List(ctx)
 	for _, t := range listed {
 		if t.Status == txns.Ongoing && slices.Contains(producers, t.ProducerID) {
-			// The response is CONCURRENT_TRANSACTIONS until the markers are written. The caller checks the log.
+			// Ignore the response, which is CONCURRENT_TRANSACTIONS until the markers are written. The
+			// caller polls the partitions until their transactions have ended.
 			s.Transactions.Handle(ctx, txns.Init{Txn: txns.Txn(t.ID), TimeoutMillis: 1000, Producer: txns.None()})
 		}
 	}
@@ -197,10 +202,12 @@ type readRequest struct {
 // readBytesMax limits one read, so that its result fits into a bus message.
 const readBytesMax = 4 << 20
 
-// readBuffers holds *[]byte values. Batches are read into memory, because their headers change.
+// readBuffers holds *[]byte values. Batches are read into memory, because their headers are rewritten
+// before they are sent to the target.
 var readBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// readerOf chooses the node that reads a partition: this one if it has a replica, or else the leader.
+// readerOf chooses the node that reads a partition: this node if it has an in-sync replica, and
+// otherwise the leader.
 func (s *Service) readerOf(tp messages.TopicPartition) messages.NodeID {
 	if r, err := s.Replicas.Get(tp); err == nil && r.InSync() {
 		return s.Node
@@ -261,7 +268,7 @@ func (s *Service) readAnywhere(ctx context.Context, req readRequest) (_ []byte, 
 	if err == nil || errors.Is(err, persistence.ErrOffsetOutOfRange) {
 		return batches, release, err
 	}
-	payload, _ := json.Marshal(req) // it has only numbers and a string
+	payload, _ := json.Marshal(req) // req has only plain fields, so encoding cannot fail
 	for _, node := range slices.Compact([]messages.NodeID{leaderOf(s.Store.Image(), req.TopicPartition), req.Reader}) {
 		if node == s.Node || !s.IsLive(node) {
 			continue

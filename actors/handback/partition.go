@@ -14,7 +14,8 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// commitGrace is how long an open transaction may take to commit once writes are fenced.
+// commitGrace is how long an open transaction may take to commit once this cluster rejects writes.
+// The handback then aborts the transaction.
 const commitGrace = time.Second
 
 // failure is an error that repeating a step cannot resolve.
@@ -39,7 +40,7 @@ func (r *run) stepPartition(ctx context.Context, h *metadata.Handback, p *messag
 		p.End = messages.NoOffset
 		return handback.Abort, nil
 	case h.Phase == messages.HandbackPreparing, p.State == messages.PartitionFailed, r.checkView() != nil:
-		return "", errPending // the job actor reports why
+		return "", errPending // the job actor or the stored state reports the cause
 	}
 	s := partitionStep{run: r, h: h, topic: h.Topic(p.Topic), p: p}
 	s.now, _ = r.view.Partition(p.TopicPartition())
@@ -87,13 +88,14 @@ func (s partitionStep) hostLeads() bool { return s.now.Leader >= 0 && !s.guestLe
 // checkLocked returns an error unless the target's topic has the configs of [messages.HandbackLock].
 func (s partitionStep) checkLocked() error {
 	if t, _ := s.view.Topic(s.p.Topic); !isLocked(t) {
-		return errPending // the job actor sets them
+		return errPending // the job actor sets the configs
 	}
 	return nil
 }
 
-// checkHostsInSync returns an error unless all hosts are in the ISR. Their logs are then known to
-// agree below the high watermark, so one divergence point holds for all of them.
+// checkHostsInSync returns an error unless all of the partition's original replicas on the target are
+// in the ISR. Their logs then agree below the high watermark, so all of them diverge from the local
+// log at the same offset.
 func (s partitionStep) checkHostsInSync() error {
 	for _, host := range s.p.Replicas {
 		if !slices.Contains(s.now.ISR, host) {
@@ -103,8 +105,8 @@ func (s partitionStep) checkHostsInSync() error {
 	return nil
 }
 
-// saveTail finds where the locked partition differs from the local one, and quarantines the records
-// that only the target has.
+// saveTail finds where the target's log diverges from the local one, and quarantines the records that
+// only the target has.
 func (s partitionStep) saveTail(ctx context.Context) error {
 	if err := cmp.Or(s.checkLocked(), s.checkHostsInSync()); err != nil {
 		return err
@@ -135,9 +137,9 @@ func (s partitionStep) saveTail(ctx context.Context) error {
 	return s.saveTailOnReplicas(ctx, tailRequest{Client: s.settings.Brokers, Leader: leader, Divergence: found.Divergence, Mirror: s.mirror, Handback: s.id, Principal: s.h.Principal, Cluster: s.h.TargetClusterID})
 }
 
-// join makes the guest a follower, then the leader, and then the only member of the ISR. Each call
-// makes one of these changes. join returns nil when all are made, and from then on no host can be
-// elected.
+// join makes the temporary broker a follower, then the leader, and then the only member of the ISR.
+// Each call makes one of these changes. join returns nil when all are made, and from then on none of
+// the target's own brokers can be elected.
 func (s partitionStep) join(ctx context.Context) error {
 	if err := s.checkLocked(); err != nil {
 		return err
@@ -155,8 +157,9 @@ func (s partitionStep) join(ctx context.Context) error {
 	if err := s.checkHostsInSync(); err != nil {
 		return err
 	}
-	// Fetch even if the guest is in the ISR already. The fetch also checks that no record has arrived
-	// since the tail was saved, as one may while a broker has not yet applied the lock.
+	// Fetch even if the temporary broker is already in the ISR. The fetch also checks that the log has
+	// not grown since its extra records were quarantined. That can happen if the leader was slow to
+	// apply the config that rejects writes.
 	err := s.follow.do(ctx, target.LogEnd{Replica: s.now.LeaderReplica(), Offset: s.p.TargetEnd})
 	if err == nil && slices.Contains(s.now.ISR, s.guest.BrokerID) {
 		err = s.elect.do(ctx, s.p.TopicPartition())
@@ -164,7 +167,8 @@ func (s partitionStep) join(ctx context.Context) error {
 	return cmp.Or(err, errPending)
 }
 
-// isolate removes the hosts from the ISR, once they have shown that they can reach the guest.
+// isolate removes the target's own brokers from the ISR, once all of them have fetched from the
+// temporary broker. It then sets the leader epoch for the copied batches, which lets copying begin.
 func (s partitionStep) isolate(ctx context.Context) error {
 	hosts, err := s.hostsOf(*s.p, s.now)
 	if err != nil {
@@ -187,8 +191,9 @@ func (s partitionStep) isolate(ctx context.Context) error {
 	return nil
 }
 
-// copy watches the hosts while they fetch. Once writes are fenced, it ends the open transactions and
-// sets the final offset.
+// copy monitors the target's brokers while they fetch, and verifies their records in the phase
+// VERIFYING. Once this cluster rejects writes, it ends the open transactions and sets the final log
+// end offset. Only then does it return nil.
 func (s partitionStep) copy(ctx context.Context) error {
 	switch s.h.Phase { //nolint:exhaustive // the default case covers the phase COPYING, the only other one with this state
 	case messages.HandbackDraining:
@@ -210,7 +215,8 @@ func (s partitionStep) copy(ctx context.Context) error {
 	}
 }
 
-// checkHosts returns the state of the hosts. It fails if too few are fetching to take over.
+// checkHosts returns the state of the partition's replicas on the target's own brokers. It fails if
+// too few are fetching: an abort requires one, and otherwise min.insync.replicas applies.
 func (s partitionStep) checkHosts() (hostStates, error) {
 	if s.hostLeads() {
 		return hostStates{}, failf("broker %d was elected leader before the copy was complete", s.now.Leader)
@@ -229,7 +235,8 @@ func (s partitionStep) checkHosts() (hostStates, error) {
 	return hosts, err
 }
 
-// settleEnd sets the final offset of a fenced partition, after ending its open transactions.
+// settleEnd sets the final log end offset of a partition that rejects writes, after ending its open
+// transactions.
 func (s partitionStep) settleEnd(ctx context.Context) error {
 	for deadline := s.Clock.Now().Add(commitGrace); ; {
 		state, err := s.settle.call(ctx, settleRequest{partitionRequest: partitionRequest{s.p.TopicPartition()}, End: messages.NoOffset})
@@ -250,8 +257,9 @@ func (s partitionStep) settleEnd(ctx context.Context) error {
 	}
 }
 
-// giveBack restores the assignment and adds to the ISR the hosts that have the longest copy. The
-// controller then elects one of them. It returns nil once the hosts no longer depend on the guest.
+// giveBack restores the original assignment and adds to the ISR the target's brokers that have the
+// longest log. The target's controller then elects one of them. giveBack returns nil once the
+// partition no longer needs the temporary broker as its leader.
 func (s partitionStep) giveBack(ctx context.Context) error {
 	if a, needed := s.assignmentWithoutGuest(*s.p, s.now); needed {
 		return cmp.Or(s.reassign.do(ctx, a), errPending)
@@ -269,7 +277,8 @@ func (s partitionStep) giveBack(ctx context.Context) error {
 		if slices.ContainsFunc(hosts, func(at position) bool { return !at.final || s.p.Touched() && !at.onCopy }) {
 			return errPending
 		}
-		// The other hosts will truncate to the new leader's log, so it must have all original records.
+		// The other brokers will truncate to the new leader's log. That log must therefore have all of
+		// the target's original records that the handback does not replace.
 		original := s.p.TargetEnd
 		if s.p.Touched() {
 			original = s.p.CopyFrom
@@ -299,7 +308,9 @@ func (r *run) dependsOnGuest(now target.Partition) bool {
 // needed is false if the guest is not a replica or is being removed already.
 func (r *run) assignmentWithoutGuest(p messages.HandbackPartition, now target.Partition) (a target.Assignment, needed bool) {
 	a.TopicPartition = p.TopicPartition()
-	if !slices.Contains(now.Adding, r.guest.BrokerID) { // otherwise cancel, or the controller would keep waiting for the guest
+	// If the temporary broker is still being added, leave Replicas nil to cancel that reassignment. The
+	// controller would otherwise keep waiting for the broker to catch up.
+	if !slices.Contains(now.Adding, r.guest.BrokerID) {
 		a.Replicas = p.Replicas
 	}
 	return a, slices.Contains(now.Replicas, r.guest.BrokerID) && !slices.Contains(now.Removing, r.guest.BrokerID)

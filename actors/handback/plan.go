@@ -21,7 +21,7 @@ import (
 const (
 	// quietPeriod is how long a plan watches the target for writes.
 	quietPeriod = 3 * time.Second
-	// guestIDBase keeps the guest's broker ID clear of those that operators assign.
+	// guestIDBase is the lowest default ID of the temporary broker, far above usual broker IDs.
 	guestIDBase = 1_000_000
 	// findingsMax limits each list of findings in a plan.
 	findingsMax = 50
@@ -168,7 +168,8 @@ func (p *planner) connect(ctx context.Context, topics []*metadata.Topic) (err er
 // the target.
 func (p *planner) planGuest(ctx context.Context) {
 	guest, brokers := &p.report.Guest, p.view.Brokers()
-	// With a rack of its own, the guest would get replicas of new topics even while it is fenced.
+	// Use the rack of an existing broker. In a rack of its own, the temporary broker would get replicas
+	// of new topics even while it is fenced.
 	guest.Rack, guest.BrokerID = p.hosts[0].Rack, p.settings.BrokerID
 	if guest.BrokerID < 0 {
 		guest.BrokerID = guestIDBase + int32(crc32.ChecksumIEEE([]byte(p.image.ClusterID()+p.req.Mirror))%guestIDBase)
@@ -200,8 +201,9 @@ func (p *planner) nodeSettings() config.Values { return config.BrokerValues(p.No
 
 func isLoopback(host string) bool { return host == "localhost" || net.ParseIP(host).IsLoopback() }
 
-// checkTransactions refuses transactions that include the topics, even without records there. The lock
-// would reject their markers, and Kafka's coordinator does not retry after that error.
+// checkTransactions refuses the handback if an open transaction on the target includes one of the
+// topics, even without records there. The handback makes the topics reject all writes, including
+// markers, and Kafka's coordinator does not retry a marker after that error.
 func (p *planner) checkTransactions(ctx context.Context) error {
 	ids, err := p.cluster.Transactions(ctx, topicNames(p.report.Topics), target.Ongoing, target.PrepareAbort, target.PrepareCommit)
 	if len(ids) > 0 {

@@ -62,8 +62,8 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) erro
 	return p.planPartitions(ctx)
 }
 
-// checkLeftLocked reports the topics that an aborted handback has left locked. A new handback replaces
-// the record of their original configs.
+// checkLeftLocked reports the target's topics that still reject writes after an aborted handback. A
+// new handback overwrites the stored state of the aborted one, including their original configs.
 func (p *planner) checkLeftLocked(selected []*metadata.Topic) {
 	h := p.image.Handback(p.req.Mirror)
 	if h == nil || h.Phase != messages.HandbackAborted || h.Released {
@@ -123,7 +123,7 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 		switch original, known := previous.Restore[key]; {
 		case known && planned.Incomplete && value == lockValue:
 			planned.Restore[key] = original
-		case planned.Incomplete && key == messages.HandbackWriteLock: // never restore the lock itself
+		case planned.Incomplete && key == messages.HandbackWriteLock: // the original value is unknown, so use the local topic's
 			planned.Restore[key] = new(strconv.Itoa(p.localConfig(t).Int(key)))
 		case set:
 			planned.Restore[key] = &value
@@ -187,7 +187,7 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 		if err = cmp.Or(err, errs[t.Name]); err == nil {
 			return nil
 		}
-		_, unknown, _ := strings.Cut(err.Error(), "Unknown topic config name: ") // Kafka has no other way to list its topic configs
+		_, unknown, _ := strings.Cut(err.Error(), "Unknown topic config name: ") // only this error reveals an unsupported config
 		if _, ok := planned.Configs[unknown]; !ok {
 			return err
 		}
@@ -246,8 +246,9 @@ func (p *planner) planPartitions(ctx context.Context) error {
 	return err
 }
 
-// checkRelated refuses topics that have only their name in common with the local ones. related tells
-// for which topics an identical batch was found.
+// checkRelated refuses the target's topics that have only their name in common with the local ones.
+// related tells for which topics an identical batch was found. It also reports topics that will not
+// be mirrored afterwards, and records that a disabled quarantine would lose.
 func (p *planner) checkRelated(related map[string]bool) {
 	var unmirrored []string
 	for _, t := range p.report.Topics {

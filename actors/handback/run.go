@@ -22,11 +22,11 @@ import (
 )
 
 const (
-	// pollInterval is how often a run reads the local partitions' offsets. It bounds how far the
-	// hosts trail the applications.
+	// pollInterval is how often the local partitions' offsets are read. The target's brokers can fetch
+	// a new record only after the next such read.
 	pollInterval = 100 * time.Millisecond
-	// parallelReads limits the partitions that are verified at once, and parallelTails those whose
-	// tails are saved at once.
+	// parallelReads limits the partitions that are verified at once. parallelTails limits the
+	// partitions whose records are fetched from the target and quarantined at once.
 	parallelReads, parallelTails = 8, 4
 )
 
@@ -69,12 +69,13 @@ type run struct {
 
 // progress is the state of a partition that is not persisted.
 type progress struct {
-	local   atomic.Pointer[localOffsets] // nil until the leader has reported them
-	hosts   sync.Map                     // a position by broker ID
+	local   atomic.Pointer[localOffsets] // nil until the local leader has reported the offsets
+	hosts   sync.Map                     // the latest fetch (a position) of each target broker, by ID
 	waiting atomic.Pointer[string]       // the last error of the partition's step
-	readErr atomic.Pointer[string]       // why the last read for a host failed
-	// verified is the offset below which the copy has been compared. verifiedAt is the time, in Unix
-	// nanoseconds, at which that offset was last known to be the local log end.
+	readErr atomic.Pointer[string]       // why the last read for a target broker failed
+	// verified is the offset below which the target's records have been compared with the local ones.
+	// verifiedAt is the time, in Unix nanoseconds, at which verified was last known to be the local log
+	// end.
 	verified, verifiedAt atomic.Int64
 }
 
@@ -85,8 +86,8 @@ func text(p *atomic.Pointer[string]) string {
 	return ""
 }
 
-// describe returns an error's text for the operator. Package fetch calls every cluster that it reads
-// the source.
+// describe returns an error's text for the operator. It replaces "source" with "target", because the
+// errors of package fetch call every remote cluster the source.
 func describe(err error) string {
 	return strings.NewReplacer("the source", "the target", " source broker", " broker", " to source ", " to ", "\n", "; ").Replace(err.Error())
 }
@@ -194,8 +195,8 @@ func (r *run) notePhase(phase messages.HandbackPhase) {
 	}
 }
 
-// handback returns the stored state. If the handback has been replaced since, it returns one that has
-// ended, so that no step has anything left to do.
+// handback returns the stored state of the handback that r runs. If a newer handback has replaced it,
+// the result has the phase ABORTED, so that r's actors do no further work.
 func (r *run) handback() *metadata.Handback {
 	if h := r.Store.Image().Handback(r.mirror); h != nil && h.ID == r.id {
 		return h
@@ -245,7 +246,8 @@ func (r *run) pollLocal(ctx context.Context) {
 	}
 }
 
-// addProgress adds what only this run knows to a report of the stored state.
+// addProgress adds the state that exists only in memory, such as current offsets and errors, to a
+// report of the stored state.
 func (r *run) addProgress(report *messages.HandbackReport) {
 	report.Node, report.Problem = r.Node, text(&r.problem)
 	if r.job == nil {

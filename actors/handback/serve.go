@@ -16,25 +16,27 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// silenceMax is how long a running host may go without fetching a partition, for example after a disk
-// failure, before it counts as down. It equals the default of replica.lag.time.max.ms.
+// silenceMax is how long a running broker of the target may go without fetching a partition, for
+// example after a disk failure, before it counts as down. It equals the default of
+// replica.lag.time.max.ms.
 const silenceMax = 30 * time.Second
 
-// position is what a host's latest Fetch request has revealed.
+// position describes the log of one of the target's brokers, as of its latest Fetch request.
 type position struct {
 	target.Registration
 	leaderEpoch int32
 	offset      int64
 	seen        time.Time
-	// lostPrefix is true if the host has lost records that the other hosts keep and this cluster lacks.
+	// lostPrefix is true if the broker lacks old records that the target's other brokers keep, and this
+	// cluster no longer has those records either.
 	lostPrefix bool
-	// onCopy is true if the host's log is a prefix of the copy.
+	// onCopy is true if the broker has no records left to truncate before it copies this cluster's.
 	onCopy bool
-	// final is true if the guest has stopped serving records, so that offset will not grow.
+	// final is true if an abort has stopped the copying, so that offset will not grow.
 	final bool
 }
 
-// Logs serves a handback's partitions to the hosts. It implements broker.GuestLogs.
+// Logs serves a handback's partitions to the target's brokers. It implements broker.GuestLogs.
 type Logs struct {
 	r       *run
 	changed atomic.Pointer[chan struct{}]
@@ -53,7 +55,8 @@ func (l *Logs) Changed() <-chan struct{} { return *l.changed.Load() }
 
 func (l *Logs) notify() { close(*l.changed.Swap(new(make(chan struct{})))) }
 
-// Offsets returns the log start offset, the log end offset and the leader epoch of a partition's copy.
+// Offsets returns the log start offset, the log end offset and the leader epoch of a partition, as
+// presented to the target's brokers. It fails until copying has begun.
 func (l *Logs) Offsets(tp messages.TopicPartition) (start, end int64, epoch int32, _ error) {
 	if l.r == nil || l.r.parts[tp] == nil {
 		return 0, 0, 0, messages.ErrNotLeader
@@ -68,7 +71,8 @@ func (l *Logs) Offsets(tp messages.TopicPartition) (start, end int64, epoch int3
 	return min(local.Start, end), end, p.Epoch, nil
 }
 
-// Read serves one partition of a host's Fetch request, and records the host's position.
+// Read serves one partition of a Fetch request from one of the target's brokers, and records how far
+// that broker's log reaches.
 func (l *Logs) Read(ctx context.Context, f messages.FollowerFetch) (messages.FollowerRead, error) {
 	r := l.r
 	if r == nil {
@@ -85,7 +89,7 @@ func (l *Logs) Read(ctx context.Context, f messages.FollowerFetch) (messages.Fol
 		Registration: target.Registration{BrokerID: f.Broker, Epoch: f.BrokerEpoch}, leaderEpoch: f.LeaderEpoch, offset: f.Offset,
 		seen: r.Clock.Now(), final: p.State == messages.PartitionAborting || p.State == messages.PartitionAborted,
 	}
-	idle := messages.FollowerRead{HighWatermark: f.Offset} // changes nothing on the host
+	idle := messages.FollowerRead{HighWatermark: f.Offset} // a response that leaves the follower's log unchanged
 	if !p.Touched() {
 		part.hosts.Store(f.Broker, at)
 		idle.HighWatermark = min(f.Offset, p.TargetEnd)
@@ -104,11 +108,12 @@ func (l *Logs) Read(ctx context.Context, f messages.FollowerFetch) (messages.Fol
 	case at.final || at.lostPrefix || p.State == messages.PartitionFailed:
 		return idle, nil
 	case f.Offset < start:
-		return idle, persistence.ErrOffsetOutOfRange // the host restarts its log at the local log start
+		return idle, persistence.ErrOffsetOutOfRange // the follower then restarts its log at the local log start
 	}
 	read := messages.FollowerRead{HighWatermark: end}
 	if start >= p.CopyFrom {
-		// Otherwise the hosts keep their own log start. Their retention may be longer than this cluster's.
+		// Pass on the local log start only if it has reached the copied range. Below that range, the
+		// target keeps its own records, because its retention may be longer than this cluster's.
 		read.LogStart = start
 	}
 	if f.Offset < end && (f.MaxBytes > 0 || f.AtLeastOne) {
@@ -129,8 +134,8 @@ func (l *Logs) readThrottled(ctx context.Context, h *metadata.Handback, p messag
 	return batches, release, err
 }
 
-// throttleDelay returns how long the next transfer must wait. The throttle does not apply while
-// writes are fenced.
+// throttleDelay returns how long the next read of records must wait. The throttle does not apply
+// while both clusters reject writes.
 func (l *Logs) throttleDelay(h *metadata.Handback) time.Duration {
 	if h.ThrottleBytes == 0 || h.Phase == messages.HandbackDraining {
 		l.throttledUntil.Store(0)
@@ -144,7 +149,8 @@ func (l *Logs) charge(h *metadata.Handback, bytes int) {
 	if h.ThrottleBytes == 0 {
 		return
 	}
-	// Waiting hosts are woken only once per pollInterval, so keep the unused allowance of that long.
+	// A waiting fetch may be woken only once per pollInterval. To still reach the configured rate, let
+	// unused allowance accumulate, but for at most two such intervals.
 	if old, floor := l.throttledUntil.Load(), l.r.Clock.Now().Add(-2*pollInterval).UnixNano(); old < floor {
 		l.throttledUntil.CompareAndSwap(old, floor)
 	}
@@ -167,16 +173,17 @@ func (r *run) readCopy(ctx context.Context, p messages.HandbackPartition, req re
 	return batches, release, nil
 }
 
-// hostStates describes the hosts of a partition that the guest leads.
+// hostStates describes the target's own brokers that replicate a partition from the temporary broker.
 type hostStates struct {
-	// fetching holds the hosts that are fetching from the guest.
+	// fetching holds the brokers that are fetching from the temporary broker.
 	fetching []position
-	// absent describes a host that cannot take part, or is nil. Such a host catches up from the next
-	// leader.
+	// absent describes a broker that is down or cannot copy the partition, or is nil. That broker
+	// catches up later from the partition's next leader.
 	absent error
 }
 
-// hostsOf returns the state of a partition's hosts. It fails while a host may still be about to fetch.
+// hostsOf returns the state of a partition's replicas on the target's own brokers. It fails if a
+// running broker has not fetched in the current leader epoch and silenceMax has not yet passed.
 func (r *run) hostsOf(p messages.HandbackPartition, now target.Partition) (hosts hostStates, _ error) {
 	s, brokers := r.session.Load(), r.view.Brokers()
 	if s == nil {
@@ -203,7 +210,8 @@ func (r *run) hostsOf(p messages.HandbackPartition, now target.Partition) (hosts
 	return hosts, nil
 }
 
-// copied returns the offset that all live hosts have reached, or NoOffset if that is unknown.
+// copied returns the offset that all fetching brokers of the target have reached, or NoOffset if that
+// is unknown.
 func (r *run) copied(p messages.HandbackPartition) int64 {
 	if p.State == messages.PartitionHandedOver {
 		return p.End

@@ -54,14 +54,14 @@ type Config struct {
 	NodeConfigs func() map[string]string
 
 	Quarantine *quarantine.Store
-	// TempDir holds a target's tail until it is quarantined. It must be on the quarantine's file
-	// system. The service deletes its contents at startup.
+	// TempDir holds records fetched from the target until they are quarantined. It must be on the
+	// quarantine's file system. The service deletes its contents at startup.
 	TempDir string
 
 	Groups       Groups
 	Shares       Shares
 	Transactions Transactions
-	// Listen starts the guest's Kafka server.
+	// Listen starts the Kafka server from which the target's brokers fetch.
 	Listen func(context.Context, messages.Guest, target.ListenerSettings, *Logs) (Listener, error)
 
 	Clock clock.Clock
@@ -85,7 +85,7 @@ type Transactions interface {
 	Handle(context.Context, txns.Request) txns.Response
 }
 
-// Listener is the running Kafka server of a guest.
+// Listener is the running Kafka server from which the target's brokers fetch.
 type Listener struct {
 	Host  string // advertised to the target
 	Port  int32
@@ -339,7 +339,7 @@ func (s *Service) localStatus(ctx context.Context, mirror string) (messages.Hand
 		if now := s.Store.Image().Handback(mirror); now == nil || now.ID != h.ID || now.Phase.Ended() {
 			return s.localStatus(ctx, mirror)
 		}
-		// The run of a new handback starts within moments.
+		// The supervisor starts a new handback shortly after it is stored, so wait briefly.
 		if s.Clock.Now().After(deadline) || s.Clock.Sleep(ctx, delayMin) != nil {
 			report.Problem = "no node is running the handback, because this cluster is changing its controller"
 			break

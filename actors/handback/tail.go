@@ -18,7 +18,8 @@ import (
 
 const (
 	tailFetchBytes = 4 << 20
-	// tailTimeout is long, because a tail can be a whole log.
+	// tailTimeout limits quarantining the records that only the target has. It is long, because they
+	// can be a partition's whole log.
 	tailTimeout = 24 * time.Hour
 )
 
@@ -30,8 +31,8 @@ type tailRequest struct {
 	Mirror, Handback, Principal, Cluster string
 }
 
-// saveTailOnReplicas has every live node with a replica of the partition save the tail. A majority of
-// the replicas must be among them.
+// saveTailOnReplicas makes every live node with a replica of the partition quarantine the records
+// that only the target has. It fails unless a majority of the replicas are live.
 func (r *run) saveTailOnReplicas(ctx context.Context, req tailRequest) error {
 	t := r.Store.Image().Topic(req.Leader.Topic)
 	if t == nil {
@@ -57,7 +58,8 @@ func (r *run) saveTailOnReplicas(ctx context.Context, req tailRequest) error {
 	return nil
 }
 
-// saveTail copies the tail into a temporary log and quarantines that log's segments.
+// saveTail fetches the records that only the target has into a temporary log, and quarantines that
+// log's segments.
 func (s *Service) saveTail(ctx context.Context, req tailRequest) (_ struct{}, err error) {
 	tp := req.Leader.TopicPartition
 	t := s.Store.Image().Topic(tp.Topic)
@@ -113,7 +115,7 @@ func (s *Service) fetchTail(ctx context.Context, req tailRequest, log persistenc
 			return fmt.Errorf("the target returned no batch at offset %d: %w", offset, err)
 		}
 		for _, _, after, err := batch.Next(rest); err == nil; _, _, after, err = batch.Next(rest) {
-			rest = after // what remains is the incomplete last batch
+			rest = after // after the loop, rest is empty or an incomplete batch
 		}
 		if offset == req.SaveFrom {
 			if _, err := log.RestartAt(first.BaseOffset); err != nil {

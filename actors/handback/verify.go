@@ -14,8 +14,9 @@ import (
 
 const verifyBytes = 1 << 20
 
-// verifyTo returns nil once all live hosts have reached end, and one host's copy has been read back
-// and compared up to there. If end is final, no host may be beyond it.
+// verifyTo returns nil once all fetching brokers of the target have reached end, and one broker's
+// records up to end have been read back and compared with the local ones. If final is true, a broker
+// whose log extends beyond end fails the partition.
 func (s partitionStep) verifyTo(ctx context.Context, end int64, final bool) error {
 	hosts, err := s.awaitHosts(ctx, end, final)
 	if err != nil {
@@ -38,8 +39,8 @@ func (s partitionStep) verifyTo(ctx context.Context, end int64, final bool) erro
 	}
 }
 
-// awaitHosts briefly waits for the live hosts to reach end. A later step would have to wait for a
-// later end, so the hosts might never catch up while applications write.
+// awaitHosts briefly waits for the target's fetching brokers to reach end. Without the wait, each
+// retry would use a newer end, which they might never have reached while applications write.
 func (s partitionStep) awaitHosts(ctx context.Context, end int64, final bool) ([]position, error) {
 	for deadline := s.Clock.Now().Add(2 * delayMax); ; {
 		hosts, err := s.checkHosts()
@@ -60,8 +61,8 @@ func (s partitionStep) awaitHosts(ctx context.Context, end int64, final bool) ([
 	}
 }
 
-// compare compares the next batches of a host's copy with the local ones, and returns the offset at
-// which to continue.
+// compare compares the next batches of a replica on the target with the local ones, and returns the
+// offset at which to continue.
 func (s partitionStep) compare(ctx context.Context, host target.Replica, offset, end int64) (int64, error) {
 	release, err := acquire(ctx, s.readSlots)
 	if err != nil {
@@ -94,7 +95,7 @@ func (s partitionStep) compare(ctx context.Context, host target.Replica, offset,
 	case err != nil:
 		return 0, failf("the copy on broker %d differs from this cluster's log: %w", host.Broker, err)
 	case next <= offset:
-		return 0, errPending // the host's high watermark or the local replica is slightly behind
+		return 0, errPending // the target broker's high watermark or the local replica is slightly behind
 	}
 	return next, nil
 }

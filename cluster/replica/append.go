@@ -29,9 +29,9 @@ func (r *Replica) AppendClient(ctx context.Context, batches []byte, opts persist
 	return info, err
 }
 
-// ConfirmFence returns nil once no further producer's record can reach the log. That requires this
-// node to be the leader and the topic to have the config mirror.write.fence. It waits for the append
-// in progress and invalidates earlier ones that timed out but may still be in the journal.
+// ConfirmFence returns nil once producers can add no more records to the log. That requires this node
+// to be the leader and the topic to have the config mirror.write.fence. It waits for the append in
+// progress and invalidates earlier appends that timed out but may still be in the journal.
 func (r *Replica) ConfirmFence(ctx context.Context) error {
 	defer r.notifyWatchers()
 	r.mu.Lock()

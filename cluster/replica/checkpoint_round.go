@@ -82,9 +82,10 @@ func (s *shardReplicas) allowTrim(at journal.ShardRecord) {
 	}
 }
 
-// replayStartAfterRollback returns the first journal sequence to replay for a pinned replica that
-// was rolled back to its checkpoint. A running Checkpoint may have flushed the replica before the
-// disk failed, so replayStartAfterRollback keeps that call from allowing a trim.
+// replayStartAfterRollback returns the first journal sequence to replay for a replica that was rolled
+// back to its checkpoint. The replica must already block journal trimming. A running Checkpoint may
+// have flushed the replica before the disk failed, so replayStartAfterRollback also keeps that call
+// from allowing a trim.
 func (s *shardReplicas) replayStartAfterRollback() uint64 {
 	s.dirtyMu.Lock()
 	defer s.dirtyMu.Unlock()

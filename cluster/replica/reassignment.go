@@ -76,7 +76,9 @@ func (rs *Replicas) removeUnassigned(ctx context.Context, k *reconcileTask) {
 	// replica back, the leftover log has no checkpoint and so is not trusted.
 	err := errors.Join(rs.closeAndDeleteCheckpoint(key, r), rs.opts.Checkpoints.Sync())
 	if shard := rs.shardOf(key); shard != nil {
-		shard.unpin(key) // safe after an error too: a failed deletion is written before the next journal position
+		// Stop blocking journal trimming even after an error. If the checkpoint's deletion could not be
+		// written, it is written before this node stores its next journal position.
+		shard.unpin(key)
 	}
 	if err == nil {
 		err = rs.opts.Logs.Delete(ctx, tp)

@@ -18,7 +18,7 @@ type topicSettings struct {
 	compacts        bool  // true if cleanup.policy includes "compact"
 	compaction      CompactionSettings
 	pending         bool // the source's settings are not copied yet, so retention and compaction are suspended
-	handback        bool // the topic is being copied to another cluster, which also suspends them
+	handback        bool // a handback is copying the topic, so retention and compaction are suspended
 }
 
 func (s topicSettings) hasRetentionLimit() bool {

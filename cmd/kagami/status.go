@@ -22,7 +22,7 @@ import (
 
 const (
 	statusTimeout         = 30 * time.Second       // timeout for fetching the status once
-	handbackStatusTimeout = 5 * time.Second        // the part of statusTimeout that handbacks may use
+	handbackStatusTimeout = 5 * time.Second        // timeout for fetching the handbacks, within statusTimeout
 	pollInterval          = 500 * time.Millisecond // pause between the polls of a command that waits
 )
 

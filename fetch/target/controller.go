@@ -30,8 +30,8 @@ type Controller struct {
 	clients   map[connection]*kgo.Client
 }
 
-// connection identifies a client. Heartbeats have their own, because Kafka processes the requests of
-// a connection one at a time.
+// connection is the key of a cached client. Heartbeats use a separate client, because Kafka processes
+// the requests of a connection one at a time, and a slow request would delay them.
 type connection struct {
 	address    string
 	heartbeats bool
@@ -108,8 +108,8 @@ func (c *Controller) ClusterID(ctx context.Context) (string, error) {
 	return resp.ClusterID, codeError("DescribeCluster, which requires ALTER on the cluster", resp.ErrorCode, resp.ErrorMessage)
 }
 
-// CreateTopics creates topics, with their Configs and the lock configs, and returns the errors by
-// topic name. With validateOnly it changes nothing.
+// CreateTopics creates topics, with their Configs and the configs that reject writes during a
+// handback. It returns the errors by topic name. With validateOnly it changes nothing.
 func (c *Controller) CreateTopics(ctx context.Context, topics []messages.HandbackTopic, validateOnly bool) (map[string]error, error) {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.ValidateOnly = validateOnly

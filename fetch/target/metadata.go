@@ -25,7 +25,7 @@ const (
 	// metadataTimeout is how long an unresponsive controller delays the search for the active one. It
 	// must be well below broker.session.timeout.ms, which is 9 s by default.
 	metadataTimeout = 3 * time.Second
-	// commitWait is the delay before fetching again records that were not committed yet.
+	// commitWait is the delay before the next fetch if the fetched records were not yet committed.
 	commitWait = 5 * time.Millisecond
 	retryWait  = 100 * time.Millisecond
 )
@@ -49,8 +49,8 @@ type Metadata struct {
 	err     error     // why the last fetch failed
 }
 
-// NewMetadata returns a Metadata that keeps the partitions and configs of the named topics. It also
-// notes the partitions of other topics that are assigned to the broker guest.
+// NewMetadata returns a Metadata that keeps the partitions and configs of the named topics. guest is
+// the ID of Kagami's temporary broker. [Metadata.Strays] lists its partitions of other topics.
 func NewMetadata(c *Controller, clk clock.Clock, topics []string, guest int32) *Metadata {
 	return &Metadata{controller: c, clock: clk, image: newImage(topics, guest), offset: -1}
 }
@@ -233,7 +233,8 @@ func (m *Metadata) Partition(tp messages.TopicPartition) (_ Partition, ok bool) 
 	return p, ok
 }
 
-// Strays returns the partitions of other topics that have the guest as a replica, sorted by name.
+// Strays returns the partitions that are assigned to Kagami's temporary broker although their topics
+// are not part of the handback, sorted by name.
 func (m *Metadata) Strays() []string {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -59,7 +59,7 @@ type image struct {
 	names      map[messages.TopicID]string // of all topics
 	topics     map[string]Topic            // only the wanted ones
 	partitions map[partitionKey]Partition  // only those of wanted topics
-	strays     map[partitionKey]bool       // partitions of other topics that are assigned to the guest
+	strays     map[partitionKey]bool       // partitions of other topics on the temporary broker
 }
 
 func newImage(topics []string, guest int32) *image {

@@ -48,7 +48,7 @@ func (c *Controller) Register(ctx context.Context, a Applicant) (Registration, e
 	if a.Rack != "" {
 		req.Rack = &a.Rack
 	}
-	// Claim the controller's own feature ranges, so that the guest never blocks a feature upgrade.
+	// Advertise the controller's own feature ranges, so that this broker never blocks an upgrade.
 	for _, f := range versions.SupportedFeatures {
 		req.Features = append(req.Features, kmsg.BrokerRegistrationRequestFeature{Name: f.Name, MinSupportedVersion: f.MinVersion, MaxSupportedVersion: f.MaxVersion})
 	}
@@ -78,7 +78,9 @@ var ErrNotRegistered = errors.New("the guest's registration was removed or repla
 func (c *Controller) Heartbeat(ctx context.Context, h Heartbeat) error {
 	req := kmsg.NewPtrBrokerHeartbeatRequest()
 	req.BrokerID, req.BrokerEpoch, req.CurrentMetadataOffset, req.WantFence = h.BrokerID, h.Epoch, h.MetadataOffset, h.Fenced
-	req.CordonedLogDirs = [][16]byte{} // null would mean "not known yet", which keeps a broker from being assigned
+	// Send an empty list. Null would mean "not known yet", and the controller would then assign no
+	// replicas to the broker.
+	req.CordonedLogDirs = [][16]byte{}
 	if !h.Cordon.IsZero() {
 		req.CordonedLogDirs = [][16]byte{h.Cordon}
 	}

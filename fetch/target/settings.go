@@ -17,7 +17,8 @@ const (
 	ControllerPrefix = "controller."
 	// ControllerServers lists the controller listeners. By default they are read from a broker.
 	ControllerServers = ControllerPrefix + config.BootstrapServers
-	// GuestPrefix marks the ssl.* and sasl.* configs of the guest's listener.
+	// GuestPrefix marks the settings of Kagami's temporary broker, including the ssl.* and sasl.*
+	// configs of its listener.
 	GuestPrefix     = "guest."
 	GuestBrokerID   = GuestPrefix + "broker.id"
 	GuestListener   = GuestPrefix + "listener"
@@ -31,14 +32,14 @@ type Settings struct {
 	Brokers, Controller map[string]string
 	// Controllers lists the addresses from [ControllerServers], if it is set.
 	Controllers []string
-	BrokerID    int32 // the guest's broker ID, or -1 to choose one
+	BrokerID    int32 // the temporary broker's ID, or -1 to choose one
 	Listener    ListenerSettings
 }
 
 // ListenerSettings configures the listener on which the guest serves the target's brokers.
 type ListenerSettings struct {
-	// HostOf names the node's listener whose bound and advertised hosts the guest uses. If it is
-	// empty, the first listener applies.
+	// HostOf names one of this node's listeners. The temporary broker binds to and advertises the same
+	// host names as that listener. If HostOf is empty, the node's first listener is used.
 	HostOf     string
 	Port       int               // 0 selects a free port
 	Principals []string          // the principals of the target's brokers

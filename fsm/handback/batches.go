@@ -7,9 +7,10 @@ import (
 	"kagami/messages/batch"
 )
 
-// foreignProducer is set in the producer IDs that the target did not issue. Kafka counts IDs up from
-// 0 and never gets this far. Without the bit, a new producer of the target could get an ID that the
-// log already has, and its first batches would be acknowledged as duplicates and dropped.
+// foreignProducer is a bit that is set in copied producer IDs that the target did not issue. Kafka
+// counts IDs up from 0 and never gets this far. Without the bit, a new producer of the target could
+// get an ID that the log already has, and its first batches would be acknowledged as duplicates and
+// dropped.
 const foreignProducer = 1 << 62
 
 // Rewrite turns local batches, in place, into those that the target stores for partition p. From
@@ -34,7 +35,7 @@ func Rewrite(p messages.HandbackPartition, batches []byte) ([]byte, error) {
 			batch.SetOffsetAndEpoch(b, h.BaseOffset, p.Epoch)
 		}
 		if h.BaseOffset >= p.RemapFrom && h.ProducerID >= 0 && h.ProducerID < foreignProducer {
-			if err := batch.CheckCRC(b); err != nil { // the new CRC would hide the damage
+			if err := batch.CheckCRC(b); err != nil { // check first, because the new CRC would hide corruption
 				return nil, err
 			}
 			batch.SetProducerID(b, h.ProducerID|foreignProducer)

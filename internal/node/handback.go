@@ -78,8 +78,8 @@ func (n *Node) listenAsGuest(ctx context.Context, guest messages.Guest, settings
 	}}, err
 }
 
-// guestConfigs returns the node's settings with those of the guest's listener added. The node's
-// unprefixed ssl.* and sasl.* settings thus serve as defaults.
+// guestConfigs returns the node's settings, plus those for the listener of a handback's temporary
+// broker. The node's unprefixed ssl.* and sasl.* settings serve as that listener's defaults.
 func guestConfigs(static map[string]string, guest messages.Guest, settings target.ListenerSettings) map[string]string {
 	const prefix = "listener.name.guest."
 	out := maps.Collect(maps.All(static))

@@ -2,7 +2,8 @@
 
 package e2e
 
-// This file has the helpers of the handback tests. The target of a handback is the fixture's source.
+// This file has the helpers of the handback tests. They hand topics back to the fixture's source
+// cluster, so fix.source and fix.a are the target.
 
 import (
 	"bytes"
@@ -43,8 +44,8 @@ func (fix *fixture) runHandback(code int, mirror, action string, args ...string)
 	return report
 }
 
-// targetConfig returns the option --target-config with the settings that the target requires of the
-// guest, followed by the given key=value lines.
+// targetConfig returns the option --target-config for a file with the security settings that Kagami
+// needs to join the target as a broker, followed by the given key=value lines.
 func (fix *fixture) targetConfig(lines ...string) string {
 	fix.t.Helper()
 	if s := fix.source.Security(); s != nil {
@@ -130,7 +131,7 @@ func (fix *fixture) readRange(side *Side, tp messages.TopicPartition, ends Ends,
 
 // rawBatches returns the complete batches that overlap a range of offsets.
 func rawBatches(log []byte, within Ends) (out [][]byte) {
-	batches, _ := splitBatches(log) // A comparison reports the batches that an error hides.
+	batches, _ := splitBatches(log) // After an error, batches are missing, which fails the caller's comparison.
 	for _, b := range batches {
 		if b.Last >= within.Start && b.Base < within.End {
 			out = append(out, log[:b.Size])

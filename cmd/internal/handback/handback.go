@@ -36,8 +36,8 @@ type Command struct {
 // Report is the result of a subcommand.
 type Report struct {
 	messages.HandbackReport
-	// PausedMillis is an upper bound on how long both clusters rejected writes. Only a finish that
-	// has observed the whole pause sets it.
+	// PausedMillis is an upper bound on how long both clusters rejected writes. [Command.Finish] sets
+	// it only if it has observed the whole pause.
 	PausedMillis *int64 `json:"writesPausedMs,omitempty"`
 }
 
@@ -79,8 +79,8 @@ func (r *Report) checkPlan(acceptRisks bool) error {
 	return nil
 }
 
-// Status reports the mirror's latest handback. It fails unless that has finished or is running
-// without a problem.
+// Status reports the mirror's latest handback. It returns an error unless that handback has finished
+// or is running without a problem.
 func (c Command) Status(ctx context.Context) (*Report, error) {
 	r, err := c.send(ctx, messages.HandbackStatus, messages.HandbackRequest{})
 	if err != nil || r.Phase == messages.HandbackFinished {

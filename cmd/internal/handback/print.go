@@ -56,7 +56,7 @@ func (b *page) paragraphf(format string, args ...any) {
 	b.linef(format, args...)
 }
 
-// list writes a title and all items, unless there are none.
+// list writes a title and all items, or nothing if items is empty.
 func (b *page) list(title string, items []string) {
 	if len(items) > 0 {
 		b.paragraphf("%s:", title)
@@ -66,7 +66,8 @@ func (b *page) list(title string, items []string) {
 	}
 }
 
-// table writes up to limit rows, unless there are none. header is separated by spaces.
+// table writes up to limit rows, or nothing if rows is empty. header has the column names, separated
+// by spaces.
 func (b *page) table(header string, rows [][]any, limit int) {
 	if len(rows) == 0 {
 		return
@@ -307,7 +308,8 @@ func formatConfigs(configs map[string]string) string {
 	return strings.Join(items, ", ")
 }
 
-// originalConfigs formats the values that the lock replaces.
+// originalConfigs formats the original values of the topic configs that a handback overrides on the
+// target.
 func originalConfigs(t messages.HandbackTopic) string {
 	configs := messages.HandbackLock()
 	for key := range configs {
@@ -340,7 +342,7 @@ func (r *Report) aborted() bool {
 	return r.Phase == messages.HandbackAborting || r.Phase == messages.HandbackAborted
 }
 
-// beforePause reports whether the handback has not yet fenced writes on Kagami.
+// beforePause reports whether the handback is in a phase before Kagami starts to reject writes.
 func (r *Report) beforePause() bool {
 	return r.Phase == messages.HandbackPreparing || r.Phase == messages.HandbackCopying || r.Phase == messages.HandbackVerifying
 }

@@ -121,12 +121,12 @@ func (r *Report) task() (task string, left int64, unit string) {
 	for _, p := range r.Partitions {
 		left += copyRange(p, max(p.CopyFrom, p.Copied)).size()
 	}
-	return task, max(left, 1), "offsets" // a bar cannot be empty
+	return task, max(left, 1), "offsets" // the progress bar needs a positive total
 }
 
 // caughtUp returns a step that ends the wait once the target has caught up. Applications keep
-// writing, so the step waits in rounds for the end offsets at the start of each round. A short
-// round shows that little is left.
+// writing, so the step works in rounds: it notes Kagami's end offsets and waits until the target
+// reaches them. The target has caught up if a round takes at most caughtUpWithin.
 func (c Command) caughtUp() step {
 	goals, roundStart := map[messages.TopicPartition]int64{}, c.Clock.Now()
 	return func(r *Report, readAt time.Time) (*messages.HandbackRequest, error) {
