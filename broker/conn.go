@@ -257,11 +257,24 @@ func (c *conn) evict() {
 	if c.cancel != nil {
 		c.cancel(ErrServerClosed)
 	}
-	nc := c.nc
-	if t, ok := nc.(*tls.Conn); ok {
-		nc = t.NetConn()
+	_ = c.socket().Close()
+}
+
+// socket returns the connection without its TLS layer.
+func (c *conn) socket() net.Conn {
+	if t, ok := c.nc.(*tls.Conn); ok {
+		return t.NetConn()
 	}
-	_ = nc.Close()
+	return c.nc
+}
+
+// reset closes the connection with a TCP reset. Clients retry after a reset, whereas franz-go takes an
+// orderly close before the first response as a sign of missing SASL settings and fails the request.
+func (c *conn) reset() {
+	if tcp, ok := c.socket().(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0)
+		_ = tcp.Close()
+	}
 }
 
 func (c *conn) serveRequests(ctx context.Context) error {
@@ -326,6 +339,9 @@ func (c *conn) writeReply(ctx context.Context, a *api, f frame, rep reply, throt
 	ms := int32((throttle + time.Millisecond - 1) / time.Millisecond)
 	switch {
 	case rep.drop != nil:
+		if errors.Is(rep.drop, errOtherBroker) {
+			c.reset()
+		}
 		return fmt.Errorf("%s: %w", a.name, rep.drop)
 	case rep.silent:
 		return nil
