@@ -75,17 +75,23 @@ func (m *Metadata) CatchUp(ctx context.Context) error {
 
 // Follow applies the log until ctx ends. It calls changed after applying records.
 func (m *Metadata) Follow(ctx context.Context, changed func()) {
-	for ctx.Err() == nil {
+	for failures := 0; ctx.Err() == nil; {
 		before := m.next
 		hint, err := m.poll(ctx, metadataWaitMillis)
+		reported := err
+		if err != nil {
+			// The first search for the active controller has failed only once every controller was tried.
+			if failures++; failures < m.controller.tryNext(hint) && m.next == 0 {
+				reported = nil
+			}
+		}
 		m.mu.Lock()
-		m.err = err
+		m.err = reported
 		m.mu.Unlock()
 		if m.next != before {
 			changed()
 		}
 		if err != nil {
-			m.controller.tryNext(hint)
 			_ = m.clock.Sleep(ctx, retryWait) // the loop condition checks ctx
 		}
 	}
