@@ -3,31 +3,254 @@
 package e2e
 
 import (
+	"bytes"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/messages"
 	"kagami/test/kafka"
+	"kagami/test/kafka/leak"
 )
 
-func TestHandbackToSecureKafka(t *testing.T) {
-	const topic = "plain"
-	target := kafka.Start(t, kafka.Options{Brokers: 3, Secure: true, Properties: settings("broker.session.timeout.ms=60000")})
-	w := newClusterFixtureFor(t, target, StartCluster(t, ClusterOptions{Direct: true}))
-	w.createTopic(topic, 2, 3, "min.insync.replicas=2")
-	w.produceToSource(topic, Records{Count: 200})
-	w.createMirror("m")
-	w.start("m", topic)
-	w.failOver("m", topic)
-	w.produceToSource(topic, Records{Count: 50, From: 200})
-	require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 100, From: 1000}))
+// patientController keeps Kafka's controller from fencing a broker on a busy machine.
+const patientController = "broker.session.timeout.ms=60000"
 
-	awaitRestored := w.rememberTargetSettings(topic)
-	w.runHandback(0, "m", "start", w.targetConfig(), "--accept-risks")
-	logs := w.snapshotLogs(w.b, topic)
+func TestHandbackToSecureKafka(t *testing.T) {
+	t.Parallel()
+	target := kafka.Start(t, kafka.Options{Brokers: 3, Secure: true, Properties: settings(patientController)})
+	w := newRoundTrip(newClusterFixtureFor(t, target, StartCluster(t, ClusterOptions{Direct: true})), "m")
+	w.checkRefusals()
+	w.diverge()
+	// The clients use the inter-broker listener, which is a risk.
+	started := w.startHandback("--accept-risks")
+	w.checkGuestListener(started.GuestAddress)
+	w.checkNoSecrets()
+	w.finishHandback()
+	w.checkNoSecrets()
+	w.repeat("--accept-risks")
+	for _, id := range w.nodes.IDs() {
+		require.False(t, w.hasLogged(id, "cannot reach the target's active controller"), "finding the active controller is not a problem")
+	}
+}
+
+func TestHandbackToKafka39(t *testing.T) {
+	t.Parallel()
+	target := kafka.Start(t, kafka.Options{Version: kafka.V39, Properties: settings(patientController)})
+	t.Run("one node", func(t *testing.T) {
+		w := newRoundTrip(newFixtureFor(t, target, NodeOptions{}), "one")
+		w.diverge()
+		refused := w.runHandback(1, w.mirror, "start")
+		require.Empty(t, refused.Phase)
+		require.Contains(t, strings.Join(refused.Risks, "\n"), "cannot be cordoned")
+		w.awaitRestored()
+		w.startHandback("--accept-risks")
+		w.finishHandback()
+		w.repeat("--accept-risks")
+	})
+	if t.Failed() {
+		return // A guest may still be registered, and would get partitions of the next topics.
+	}
+	t.Run("three nodes", func(t *testing.T) {
+		w := newRoundTrip(newClusterFixtureFor(t, target, StartCluster(t, ClusterOptions{Direct: true})), "three")
+		w.diverge()
+		w.startHandback("--accept-risks")
+		w.finishHandback()
+	})
+}
+
+// Kagami mirrors a cluster in ZooKeeper mode and hands the topics to a new, empty one.
+func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
+	t.Parallel()
+	const orders, high, empty = "orders", "high", "empty"
+	topics := []string{orders, high, empty}
+	authorizer := settings("authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS", patientController)
+	old := newFixtureFor(t, kafka.Start(t, kafka.Options{Version: kafka.V21}), NodeOptions{Properties: settings(
+		"authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS")})
+	old.createTopic(orders, 2, 1, "retention.ms=3600000000", "max.message.bytes=2000000", "message.format.version=2.1")
+	old.createTopicAtHighOffset(high, 1)
+	old.createTopicAtHighOffset(empty, 1)
+	old.produceToSource(high, Records{Count: 100})
+	old.produceToSource(orders, Records{Count: 200, Headers: 2})
+	_, err := ProduceTransactions(old.ctx, old.source.Bootstrap(), orders, 3, false)
+	require.NoError(t, err)
+	old.createMirror("m")
+	old.start("m", topics...)
+	old.failOver("m", topics...)
+	require.NoError(t, Produce(old.ctx, old.bootstrap(), orders, Records{Count: 100, From: 1000}))
+	old.commitOffset(old.b, "app", high, highOffset+60)
+	acl := aclBinding{kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypePrefixed, "ord", "User:app", "*", kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow}
+	require.NoError(t, addACLs(old.ctx, old.b, acl))
+	old.requireRefusals(old.runHandback(1, "m", "plan"), "ZooKeeper mode")
+	require.NoError(t, old.source.Close())
+
+	w := &fixture{t: t, node: old.node, source: kafka.Start(t, kafka.Options{Properties: authorizer})}
+	w.connect(testTimeout)
+	logs, producer := w.snapshotLogs(w.b, topics...), w.newProducerID()
+	require.Equal(t, producer, producerOf(logs[messages.TopicPartition{Topic: high}].batches), "both clusters begin with the same producer ID")
+	w.runHandback(0, "m", "start", w.targetConfig("bootstrap.servers="+w.source.Bootstrap()), "--acls", "--accept-risks")
 	w.runHandback(0, "m", "finish")
-	awaitRestored()
 	w.requireHandedBack(logs)
-	w.awaitState("m", "MIRRORING", topic)
-	require.NoError(t, AwaitConverged(w.ctx, w.a, w.b, topic))
+	require.Equal(t, highOffset+60, w.committedOffset(w.a, "app", high))
+	// The failover has added one marker to each log.
+	require.Equal(t, highOffset+101, w.produceFirstBatch(w.a, high, producer))
+	require.Equal(t, highOffset+1, w.produceFirstBatch(w.a, empty, producer))
+	for key, want := range settings("retention.ms=3600000000", "max.message.bytes=2000000") {
+		got, _ := w.topicConfig(w.a, orders, key)
+		require.Equal(t, want, got, key)
+	}
+	acls, err := listACLs(w.ctx, w.a)
+	require.NoError(t, err)
+	require.Equal(t, []string{acl.String()}, acls)
+
+	// The mirror's source is still the old cluster, so Kagami keeps the topics read-only.
+	w.awaitState("m", "STOPPED", topics...)
+	require.Error(t, Produce(w.ctx, w.bootstrap(), orders, Records{Count: 1}, kgo.DisableIdempotentWrite(), kgo.RecordRetries(0)))
+	require.Equal(t, logs, w.snapshotLogs(w.b, topics...))
+}
+
+func (fix *fixture) requireRefusals(plan messages.HandbackReport, patterns ...string) {
+	fix.t.Helper()
+	require.Empty(fix.t, plan.Phase)
+	require.Len(fix.t, plan.Refusals, len(patterns))
+	for i, pattern := range patterns {
+		require.Regexp(fix.t, pattern, plan.Refusals[i])
+	}
+}
+
+// checkRefusals requires that unsuitable topics and settings prevent a start and change nothing.
+func (w *roundTrip) checkRefusals() {
+	const mirror, busy, open, unrelated = "refused", "busy", "open", "unrelated"
+	t, s, topics := w.t, w.source.Security(), []string{busy, open, unrelated}
+	for _, topic := range topics {
+		w.createTopic(topic, 1, 3)
+		w.produceToSource(topic, Records{Count: 10})
+	}
+	w.createMirror(mirror)
+	w.start(mirror, busy, open)
+	w.failOver(mirror, busy, open)
+	w.createLocalTopic(unrelated, 1, -1)
+	require.NoError(t, Produce(w.ctx, w.bootstrap(), unrelated, Records{Count: 10, Seed: 1}))
+	w.beginTransaction(w.source.Bootstrap(), open, w.sourceOptions()...)
+	load, err := StartLoad(w.source.Bootstrap(), LoadOptions{Topics: []string{busy}, Pause: loadPause, Client: w.sourceOptions()})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, load.Stop()) }()
+	awaitRestored, logs := w.rememberTargetSettings(topics...), w.snapshotLogs(w.a, open, unrelated)
+
+	w.requireRefusals(w.runHandback(1, mirror, "start", "--accept-risks", "--topics", strings.Join(topics, ",")),
+		"the guest cannot listen .* set guest.principals", "topic unrelated on the target is unrelated", "producers are writing .*: busy$", "open transactions .*: open$")
+	w.requireRefusals(w.runHandback(1, mirror, "plan", "--topics", unrelated, w.targetConfig("guest.ssl.keystore.location=/missing.pem")),
+		`check the guest\.ssl\.\* .*/missing.pem`, "is unrelated")
+	asOther := w.targetConfig(propertyLines(s.ClientProperties(s.Other))...)
+	w.requireRefusals(w.runHandback(1, mirror, "plan", asOther), "CLUSTER_AUTHORIZATION_FAILED")
+	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{
+		kmsg.ACLResourceTypeCluster, kmsg.ACLResourcePatternTypeLiteral, "kafka-cluster", "User:" + s.Other.Name, "*", kmsg.ACLOperationDescribeConfigs, kmsg.ACLPermissionTypeAllow,
+	}))
+	w.waitFor("the refusal that names the next missing permission", func() error {
+		if plan := w.runHandback(1, mirror, "plan", asOther); !strings.Contains(plan.Refusals[0], "lacks CLUSTER_ACTION") {
+			return fmt.Errorf("the refusals are %q", plan.Refusals)
+		}
+		return nil
+	})
+	res, err := w.tryHandback(mirror, "plan", w.targetConfig("guest.prot=1"))
+	require.NoError(t, err)
+	require.Contains(t, res.Stderr, "guest.prot is not a setting")
+
+	awaitRestored()
+	require.Equal(t, logs, w.snapshotLogs(w.a, open, unrelated))
+	res, err = w.tryHandback(mirror, "status")
+	require.NoError(t, err)
+	require.Contains(t, res.Stderr, "has no handback")
+}
+
+// checkGuestListener requires that the guest serves only the target's brokers, and only the topics of
+// the handback.
+func (w *roundTrip) checkGuestListener(address string) {
+	t, s := w.t, w.source.Security()
+	// read returns the results of ListOffsets and Fetch, sent in the name of broker 1.
+	read := func(user kafka.User, side *Side, topic string) (listed, fetched error) {
+		detail, err := side.Topic(w.ctx, topic)
+		require.NoError(t, err)
+		cl, err := kgo.NewClient(append(s.ClientOptions(user), kgo.SeedBrokers(address))...)
+		require.NoError(t, err)
+		defer cl.Close()
+		list := kmsg.NewPtrListOffsetsRequest()
+		list.ReplicaID, list.Topics = 1, []kmsg.ListOffsetsRequestTopic{{Topic: topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: -1}}}}
+		offsets, err := list.RequestWith(w.ctx, cl.SeedBrokers()[0])
+		if err != nil {
+			return err, err
+		}
+		fetch := kmsg.NewPtrFetchRequest()
+		fetch.ReplicaState.ID, fetch.Topics = 1, []kmsg.FetchRequestTopic{{TopicID: detail.ID, Partitions: []kmsg.FetchRequestTopicPartition{{PartitionMaxBytes: 1 << 20}}}}
+		records, err := fetch.RequestWith(w.ctx, cl.SeedBrokers()[0])
+		require.NoError(t, err)
+		require.Empty(t, records.Topics[0].Partitions[0].RecordBatches)
+		return kerr.ErrorForCode(offsets.Topics[0].Partitions[0].ErrorCode), kerr.ErrorForCode(records.Topics[0].Partitions[0].ErrorCode)
+	}
+	listed, _ := read(s.Broker, w.b, w.plain)
+	require.NoError(t, listed)
+	listed, _ = read(kafka.User{Name: s.Broker.Name, Password: "wrong"}, w.b, w.plain)
+	require.ErrorIs(t, listed, io.EOF)
+	listed, fetched := read(s.Other, w.b, w.plain)
+	require.Equal(t, []error{kerr.TopicAuthorizationFailed, kerr.TopicAuthorizationFailed}, []error{listed, fetched})
+	listed, fetched = read(s.Broker, w.b, "busy")
+	require.Equal(t, []error{kerr.NotLeaderForPartition, kerr.NotLeaderForPartition}, []error{listed, fetched})
+}
+
+// checkNoSecrets searches the logs and the responses that describe a handback for passwords.
+func (w *roundTrip) checkNoSecrets() {
+	t, s := w.t, w.source.Security()
+	outputs := map[string][]byte{}
+	for _, command := range []string{"handback status", "handback status --json", "audit", "status"} {
+		res, err := Run(w.ctx, "kagami", append(strings.Fields(command), "--bootstrap-server", w.bootstrap(), "--mirror", w.mirror)...)
+		require.NoError(t, err)
+		require.Contains(t, res.Stdout, w.plain, "%s: %s", command, res.Stderr)
+		outputs[command] = []byte(res.Stdout + res.Stderr)
+	}
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	req.IncludeSynonyms, req.Resources = true, []kmsg.DescribeConfigsRequestResource{{ResourceType: kmsg.ConfigResourceType(messages.ResourceClusterMirror), ResourceName: w.mirror}}
+	resp, err := req.RequestWith(w.ctx, w.b.cl)
+	require.NoError(t, err)
+	outputs["DescribeConfigs"] = resp.AppendTo(nil)
+	require.True(t, bytes.Contains(outputs["DescribeConfigs"], []byte("sasl.jaas.config")))
+	for _, id := range w.nodes.IDs() {
+		outputs[fmt.Sprint("log of node ", id)] = []byte(w.nodes.Node(id).Process().Log())
+	}
+	scanner := leak.New(t, map[string]string{"broker": s.Broker.Password, "other user": s.Other.Password})
+	for _, name := range slices.Sorted(maps.Keys(outputs)) {
+		require.Empty(t, scanner.Find(outputs[name]), name)
+	}
+}
+
+func (fix *fixture) createLocalTopic(name string, partitions int32, replicas int16) {
+	fix.t.Helper()
+	_, err := fix.b.Admin.CreateTopic(fix.ctx, partitions, replicas, nil, name)
+	require.NoError(fix.t, err)
+}
+
+// commitOffset commits an offset of partition 0 with the partition's current leader epoch.
+func (fix *fixture) commitOffset(side *Side, group, topic string, offset int64) {
+	fix.t.Helper()
+	detail, err := side.Topic(fix.ctx, topic)
+	require.NoError(fix.t, err)
+	var offsets kadm.Offsets
+	offsets.AddOffset(topic, 0, offset, detail.Partitions[0].LeaderEpoch)
+	fix.waitFor("commit of "+group, func() error { return side.Admin.CommitAllOffsets(fix.ctx, group, offsets) })
+}
+
+func (fix *fixture) committedOffset(side *Side, group, topic string) int64 {
+	fix.t.Helper()
+	offsets, err := side.Admin.FetchOffsets(fix.ctx, group)
+	require.NoError(fix.t, err)
+	require.NoError(fix.t, offsets.Error())
+	return offsets[topic][0].At
 }
