@@ -56,9 +56,10 @@ type Checkpoints struct {
 
 type byteRange struct{ from, to int64 }
 
-// OpenCheckpoints opens or creates the checkpoint file in a data directory. It logs and skips torn
-// or corrupt records; their partitions fall back to an older record or to their log. An
-// unsupported file version returns ErrDamaged.
+// OpenCheckpoints opens or creates the checkpoint file in a data directory. It skips torn or corrupt
+// records with a warning. An affected partition uses its previous intact checkpoint, if there is one.
+// Otherwise, a single node takes the start and end offsets from the partition's log, and in a cluster
+// the replica normally opens as out of sync. An unsupported file version returns ErrDamaged.
 func OpenCheckpoints(fsys persistence.FS, dataDir string, log *zap.Logger) (*Checkpoints, error) {
 	c := &Checkpoints{
 		fs:       fsys,
