@@ -71,8 +71,9 @@ func readFences(ctx context.Context, cl *kgo.Client, topics []string) (map[strin
 // setFence makes the source reject writes to the topics. It skips topics that the source mirrors
 // from this cluster, which are read-only there already. It returns the number of new fences.
 func (s *switchover) setFence(ctx context.Context, topics []string) (added int, _ error) {
-	// Check first that the topics' configs are readable on the destination. If the switchover gives
-	// up, liftFence must read them in order to remove the fence.
+	// Before fencing the source, check that we may describe the topics' configs on the destination.
+	// If the switchover gives up, liftFence unfences only the topics whose mirror.name config there
+	// shows that they are still mirrored. A topic whose configs we may not describe would stay fenced.
 	if _, err := readFences(ctx, s.dst.Kgo(), topics); err != nil {
 		return 0, fmt.Errorf("destination: %w", err)
 	}
