@@ -11,7 +11,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// produceRules holds the topic configs that a produced batch is validated against.
+// produceRules holds the topic configs, request version and time used to validate a produced batch.
 type produceRules struct {
 	version        int16
 	maxBytes       int
