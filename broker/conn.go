@@ -293,6 +293,10 @@ func (c *conn) serveRequests(ctx context.Context) error {
 // connection.
 func (c *conn) serveRequest(ctx context.Context, f frame) error {
 	a := c.s.byKey[f.key]
+	if a == nil && c.s.guest != nil { // a guest advertises more APIs than it can decode
+		c.reset()
+		return errOtherBroker
+	}
 	if a == nil {
 		return fmt.Errorf("%w: key %d version %d", errAPIUnknown, f.key, f.version)
 	}

@@ -6,7 +6,7 @@ package broker
 // The cluster's brokers send only Fetch, ListOffsets and WriteTxnMarkers, in the newest versions that
 // their metadata version allows. The cluster's clients also reach the guest if they use the
 // inter-broker listener. The guest must not give them an error that they treat as fatal. It responds
-// to requests that go to every broker, and otherwise closes the connection, so that the client tries
+// to requests that go to every broker, and otherwise resets the connection, so that the client tries
 // another broker.
 
 import (
@@ -127,6 +127,14 @@ func (*Server) handleGuestClient(_ context.Context, r *request) reply {
 		}
 		for _, t := range req.Topics {
 			out.Topics = append(out.Topics, kmsg.DeleteTopicsResponseTopic{Topic: t.Topic, TopicID: t.TopicID, ErrorCode: notController})
+		}
+	case *kmsg.AlterUserSCRAMCredentialsRequest:
+		out := resp.(*kmsg.AlterUserSCRAMCredentialsResponse)
+		for _, user := range req.Deletions {
+			out.Results = append(out.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user.Name, ErrorCode: notController})
+		}
+		for _, user := range req.Upsertions {
+			out.Results = append(out.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user.Name, ErrorCode: notController})
 		}
 	case *kmsg.AlterPartitionAssignmentsRequest:
 		resp.(*kmsg.AlterPartitionAssignmentsResponse).ErrorCode = notController

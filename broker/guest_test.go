@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -70,11 +71,20 @@ func TestGuestRespondsToOrDisconnectsEveryRequest(t *testing.T) {
 		c.send(req)
 		if _, err := c.readFrame(); err == nil {
 			responded = append(responded, a.name)
+		} else {
+			require.ErrorIs(t, err, syscall.ECONNRESET, a.name)
 		}
 	}
 	require.ElementsMatch(t, []string{
 		"Fetch", "ListOffsets", "WriteTxnMarkers", "ApiVersions", "SaslHandshake", "SaslAuthenticate",
 		"ListGroups", "ListTransactions", "DescribeLogDirs", "DescribeConfigs",
-		"CreateTopics", "DeleteTopics", "CreatePartitions", "AlterPartitionReassignments", "ListPartitionReassignments",
+		"CreateTopics", "DeleteTopics", "CreatePartitions", "AlterPartitionReassignments", "ListPartitionReassignments", "AlterUserScramCredentials",
 	}, responded)
+}
+
+func TestGuestResetsTheConnectionForAnAPIThatOnlyKafkaHas(t *testing.T) {
+	c := dialRaw(t, startGuest(t, anonymous))
+	c.send(kmsg.NewPtrDescribeQuorumRequest())
+	_, err := c.readFrame()
+	require.ErrorIs(t, err, syscall.ECONNRESET)
 }
