@@ -160,7 +160,7 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 	const usualReplicas = 3
 	planned.Create, planned.Incomplete, planned.Configs, planned.Restore = true, true, map[string]string{}, map[string]*string{}
 	planned.ReplicationFactor = cmp.Or(p.req.ReplicationFactor, int16(max(p.description.ReplicationFactor, min(usualReplicas, len(p.hosts)))))
-	planned.MinISR = int(planned.ReplicationFactor)
+	planned.MinISR = p.description.MinISR
 	local := p.localConfig(t)
 	for key, value := range t.Configs {
 		if !config.NeverCopied(key) && !strings.HasPrefix(key, "remote.") {
@@ -172,7 +172,7 @@ func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *
 		planned.Configs[key] = local.String(key)
 	}
 	if minISR, set := t.Configs[config.MinInsyncReplicas]; set && local.Int(config.MinInsyncReplicas) <= int(planned.ReplicationFactor) {
-		planned.Configs[config.MinInsyncReplicas] = minISR
+		planned.Configs[config.MinInsyncReplicas], planned.MinISR = minISR, local.Int(config.MinInsyncReplicas)
 	}
 	const segmentBytesMin = 1 << 20 // since Kafka 4.0
 	planned.SegmentBytes = max(local.Int(config.SegmentBytes), segmentBytesMin)

@@ -114,6 +114,7 @@ type Description struct {
 	Controllers        []string
 	ControllerProtocol string
 	ReplicationFactor  int // default.replication.factor
+	MinISR             int // the default min.insync.replicas
 	// ClusterAction is true if the user may send the requests of a broker.
 	ClusterAction bool
 }
@@ -191,6 +192,7 @@ func parseBrokerConfigs(configs map[string]string) (d Description, _ error) {
 		d.Controllers = append(d.Controllers, voter[strings.Index(voter, "@")+1:])
 	}
 	d.ReplicationFactor, _ = strconv.Atoi(configs["default.replication.factor"]) // 0 if the broker does not report it
+	d.MinISR, _ = strconv.Atoi(configs["min.insync.replicas"])
 	return d, nil
 }
 
