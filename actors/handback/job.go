@@ -64,11 +64,12 @@ func anyPartition(h *metadata.Handback, match func(messages.HandbackPartition) b
 // advance stores a change of the phase.
 func (r *run) advance(ctx context.Context, c messages.ChangeHandback) error {
 	actors.FaultPoint("handback", string(c.Event), "before")
-	if err := r.change(ctx, c).Err; err != nil {
-		return err
+	before := r.handback().Phase
+	err := r.change(ctx, c).Err
+	if r.handback().Phase != before { // the new phase cancels ctx, so err may be set although the change was stored
+		actors.FaultPoint("handback", string(c.Event), "after")
 	}
-	actors.FaultPoint("handback", string(c.Event), "after")
-	return nil
+	return err
 }
 
 // supportPartitions keeps the temporary broker running and the target's topics locked against writes
