@@ -112,7 +112,7 @@ func targetGroups(ctx context.Context, cluster *target.Cluster, partitions map[m
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the target's group offsets: %w", err)
+		return nil, fmt.Errorf("read the target's group offsets, which requires DESCRIBE on all groups: %w", err)
 	}
 	return out, nil
 }
