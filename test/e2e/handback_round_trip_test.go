@@ -182,6 +182,8 @@ func (w *roundTrip) startHandback(args ...string) messages.HandbackReport {
 	w.t.Cleanup(func() { _ = w.load.Stop() })
 	report := w.runHandback(0, w.mirror, "start", append(args, w.targetConfig(), "--throttle", "300KiB", "--topics", strings.Join(w.all(), ","))...)
 	require.EqualValues(w.t, 300<<10, report.ThrottleBytes)
+	limit, _ := w.topicConfig(w.a, w.plain, "max.message.bytes")
+	require.Equal(w.t, "0", limit, "Kafka's topic must be locked")
 	// Clients of other topics must keep working. Each sends its first requests to random brokers, which
 	// include the guest.
 	for range 10 {

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -17,9 +18,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/client"
 	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/kafka/leak"
+	"kagami/test/kafka/proc"
 )
 
 // patientController keeps Kafka's controller from fencing a broker on a busy machine.
@@ -34,10 +37,14 @@ func TestHandbackToSecureKafka(t *testing.T) {
 	// The clients use the inter-broker listener, which is a risk.
 	started := w.startHandback("--accept-risks")
 	w.checkGuestListener(started.GuestAddress)
+	w.checkJavaAdmin()
 	w.checkNoSecrets()
 	w.finishHandback()
 	w.checkNoSecrets()
 	w.repeat("--accept-risks")
+	t.Run("one node", func(t *testing.T) {
+		newFixtureFor(t, target, NodeOptions{Properties: settings("log.cleaner.backoff.ms=100")}).checkUnusualLogs()
+	})
 	for _, id := range w.nodes.IDs() {
 		require.False(t, w.hasLogged(id, "cannot reach the target's active controller"), "finding the active controller is not a problem")
 	}
@@ -118,6 +125,153 @@ func TestHandbackMigratesKafka21ToEmptyCluster(t *testing.T) {
 	require.Equal(t, logs, w.snapshotLogs(w.b, topics...))
 }
 
+// checkUnusualLogs hands back logs whose beginnings differ between the clusters, a log that Kagami has
+// compacted, a batch above the target's size limit, an empty topic and a share group. Its user has only
+// the ACLs that the runbook lists.
+func (fix *fixture) checkUnusualLogs() {
+	const trimmedHere, emptiedHere, trimmedThere, trimmedTail, emptiedThere = "trimmed-here", "emptied-here", "trimmed-there", "trimmed-tail", "emptied-there"
+	const cleaned, large, created = "cleaned-here", "large", "empty"
+	t, topics := fix.t, []string{trimmedHere, emptiedHere, trimmedThere, trimmedTail, emptiedThere, cleaned, large}
+	for _, topic := range topics {
+		fix.createTopic(topic, 1, 3, "min.insync.replicas=2")
+		fix.produceToSource(topic, Records{Count: 100, Keys: 10})
+	}
+	fix.createMirror("m")
+	fix.start("m", topics...)
+	fix.failOver("m", topics...)
+	alter := func(topic string, configs ...string) {
+		for key, value := range settings(configs...) {
+			res, err := fix.b.Admin.AlterTopicConfigs(fix.ctx, []kadm.AlterConfig{{Name: key, Value: &value}}, topic)
+			require.NoError(t, errors.Join(err, res[0].Err))
+		}
+	}
+	alter(large, "max.message.bytes=8000000")
+	alter(cleaned, "cleanup.policy=compact", "segment.ms=1", "min.cleanable.dirty.ratio=0")
+	for _, topic := range topics {
+		fix.produceToSource(topic, Records{Count: 100, From: 100, Keys: 10})
+		require.NoError(t, Produce(fix.ctx, fix.bootstrap(), topic, Records{Count: 200, From: 1000, Keys: 10}))
+	}
+	require.NoError(t, Produce(fix.ctx, fix.bootstrap(), large, Records{Count: 1, Size: 6 << 20, Random: true}, kgo.ProducerBatchMaxBytes(7<<20)))
+	fix.waitFor("compaction on Kagami", func() error {
+		if log := fix.snapshotLogs(fix.b, cleaned)[messages.TopicPartition{Topic: cleaned}]; strings.HasPrefix(log.records[0][0], "0 ") {
+			return errors.New("the first record still exists")
+		}
+		return nil
+	})
+	alter(cleaned, "min.compaction.lag.ms="+noCompaction)
+	fix.deleteRecords(trimmedThere, 0, 57)
+	fix.deleteRecords(trimmedTail, 0, 157)
+	fix.deleteRecords(emptiedThere, 0, 200)
+	var before kadm.Offsets
+	before.AddOffset(trimmedHere, 0, 257, -1)
+	before.AddOffset(emptiedHere, 0, 301, -1)
+	deleted, err := fix.b.Admin.DeleteRecords(fix.ctx, before)
+	require.NoError(t, errors.Join(err, deleted.Error()))
+	share := kmsg.NewPtrAlterShareGroupOffsetsRequest()
+	share.GroupID, share.Topics = "share", []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: large, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: 222}}}}
+	altered, err := share.RequestWith(fix.ctx, fix.b.cl)
+	require.NoError(t, err)
+	require.NoError(t, kerr.ErrorForCode(altered.ErrorCode))
+
+	awaitRestored := fix.rememberTargetSettings(topics...)
+	fix.createLocalTopic(created, 1, 1)
+	fix.commitOffset(fix.b, "app", large, 150)
+	all := append(topics, created)
+	fix.runHandback(0, "m", "start", fix.grantDocumentedACLs(all, "app", "share"), "--accept-risks", "--topics", strings.Join(all, ","))
+	logs, kept := fix.snapshotLogs(fix.b, all...), messages.TopicPartition{Topic: trimmedThere}
+	logs[kept], err = fix.readRange(fix.b, kept, Ends{57, 301}, 301) // Only the difference is copied.
+	require.NoError(t, err)
+	fix.runHandback(0, "m", "finish")
+	awaitRestored()
+	fix.requireHandedBack(logs)
+	require.EqualValues(t, 150, fix.committedOffset(fix.a, "app", large))
+	for topic, from := range map[string]int64{trimmedHere: 0, emptiedHere: 0, trimmedThere: 100, trimmedTail: 157} {
+		q, err := fix.adm.ListQuarantine(fix.ctx, topic)
+		require.NoError(t, err)
+		require.True(t, slices.ContainsFunc(q.Entries, func(e client.QuarantineEntry) bool {
+			return e.Reason == messages.RemovalTargetTail && e.StartOffset == from && e.EndOffset == 200
+		}), "%+v", q.Entries)
+	}
+	describe := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
+	describe.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "share", Topics: []kmsg.DescribeShareGroupOffsetsRequestGroupTopic{{Topic: large, Partitions: []int32{0}}}}}
+	described, err := describe.RequestWith(fix.ctx, fix.a.cl)
+	require.NoError(t, err)
+	require.EqualValues(t, 222, described.Groups[0].Topics[0].Partitions[0].StartOffset)
+	fix.awaitState("m", "MIRRORING", topics...)
+	require.NoError(t, AwaitConverged(fix.ctx, fix.a, fix.b, topics...))
+}
+
+// grantDocumentedACLs gives the target's other user the ACLs from docs/how-to/hand-back.md, and returns
+// the option --target-config for that user.
+func (fix *fixture) grantDocumentedACLs(topics []string, groups ...string) string {
+	s := fix.source.Security()
+	var acls []aclBinding
+	grant := func(kind kmsg.ACLResourceType, names []string, ops ...kmsg.ACLOperation) {
+		for _, name := range names {
+			for _, op := range ops {
+				acls = append(acls, aclBinding{kind, kmsg.ACLResourcePatternTypeLiteral, name, "User:" + s.Other.Name, "*", op, kmsg.ACLPermissionTypeAllow})
+			}
+		}
+	}
+	grant(kmsg.ACLResourceTypeCluster, []string{"kafka-cluster"}, kmsg.ACLOperationClusterAction, kmsg.ACLOperationAlter, kmsg.ACLOperationDescribeConfigs)
+	grant(kmsg.ACLResourceTypeTopic, topics, kmsg.ACLOperationRead, kmsg.ACLOperationAlterConfigs, kmsg.ACLOperationCreate)
+	grant(kmsg.ACLResourceTypeGroup, groups, kmsg.ACLOperationRead)
+	grant(kmsg.ACLResourceTypeGroup, []string{"*"}, kmsg.ACLOperationDescribe)
+	grant(kmsg.ACLResourceTypeTransactionalId, []string{"*"}, kmsg.ACLOperationDescribe)
+	require.NoError(fix.t, addACLs(fix.ctx, fix.a, acls...))
+	fix.createTopic("after-acls", 1, 1) // Once all brokers know this topic, they also have the ACLs.
+	return fix.targetConfig(propertyLines(s.ClientProperties(s.Other))...)
+}
+
+// The brokers have a listener of their own, so the plan lists no risks.
+func TestHandbackAuthenticatesBrokers(t *testing.T) {
+	t.Parallel()
+	const topic, scramJAAS = "orders", `org.apache.kafka.common.security.scram.ScramLoginModule required username="broker" password="scram-secret";`
+	for protocol, principal := range map[string]string{"SSL": "User:CN=broker", "SASL_PLAINTEXT": "User:broker"} {
+		t.Run(protocol, func(t *testing.T) {
+			ports, err := proc.Ports(1)
+			require.NoError(t, err)
+			w := newFixtureFor(t, kafka.Start(t, kafka.Options{Secure: true, Listeners: []string{"BROKERS://" + proc.Addr(ports[0])}, Properties: settings(
+				patientController, "inter.broker.listener.name=BROKERS", "listener.security.protocol.map=SASL_SSL:SASL_SSL,CONTROLLER:SASL_SSL,BROKERS:"+protocol,
+				"sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512", "listener.name.brokers.sasl.enabled.mechanisms=SCRAM-SHA-512",
+				"listener.name.brokers.scram-sha-512.sasl.jaas.config="+scramJAAS, "listener.name.brokers.ssl.client.auth=required",
+			)}), NodeOptions{})
+			_, err = w.b.Admin.AlterUserSCRAMs(w.ctx, nil, []kadm.UpsertSCRAM{{User: "broker", Mechanism: kadm.ScramSha512, Iterations: 4096, Password: "scram-secret"}})
+			require.NoError(t, err)
+			w.createTopic(topic, 1, 1)
+			w.produceToSource(topic, Records{Count: 100})
+			w.createMirror("m")
+			w.start("m", topic)
+			w.failOver("m", topic)
+			require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 100, From: 1000}))
+			logs, s := w.snapshotLogs(w.b, topic), w.source.Security()
+			w.runHandback(0, "m", "start", "--target-config", w.writeMirrorConfig("guest.principals="+principal,
+				"guest.ssl.keystore.type=PEM", "guest.ssl.keystore.location="+s.KeyStoreFile, "guest.ssl.truststore.type=PEM", "guest.ssl.truststore.location="+s.CAFile))
+			w.runHandback(0, "m", "finish")
+			w.requireHandedBack(logs)
+		})
+	}
+}
+
+// checkJavaAdmin requires that Kafka's tools work although they see the guest, and that the guest gets
+// no partitions of a new topic.
+func (w *roundTrip) checkJavaAdmin() {
+	const topic, partitions = "created-meanwhile", 12
+	s := w.source.Security()
+	connection := []string{"--bootstrap-server", w.source.Bootstrap(), "--command-config", w.writeMirrorConfig(propertyLines(s.ClientProperties(s.Broker))...)}
+	groups, err := JavaTool(w.ctx, kafka.ConsumerGroups, append(connection, "--list")...)
+	require.NoError(w.t, err)
+	require.Contains(w.t, groups.Stdout, w.mirror+"-app")
+	_, err = JavaTool(w.ctx, kafka.Topics, append(connection, "--create", "--topic", topic, "--partitions", fmt.Sprint(partitions), "--replication-factor", "3")...)
+	require.NoError(w.t, err)
+	w.awaitSourceTopic(topic, partitions)
+	detail, err := w.a.Topic(w.ctx, topic)
+	require.NoError(w.t, err)
+	for _, p := range detail.Partitions {
+		require.ElementsMatch(w.t, []int32{1, 2, 3}, p.Replicas)
+	}
+}
+
 func (fix *fixture) requireRefusals(plan messages.HandbackReport, patterns ...string) {
 	fix.t.Helper()
 	require.Empty(fix.t, plan.Phase)
@@ -147,7 +301,8 @@ func (w *roundTrip) checkRefusals() {
 	awaitRestored, logs := w.rememberTargetSettings(topics...), w.snapshotLogs(w.a, open, unrelated)
 
 	w.requireRefusals(w.runHandback(1, mirror, "start", "--accept-risks", "--topics", strings.Join(topics, ",")),
-		"the guest cannot listen .* set guest.principals", "topic unrelated on the target is unrelated", "producers are writing .*: busy$", "open transactions .*: open$")
+		"the guest cannot listen .* set guest.principals", "topic unrelated on the target is unrelated", "producers are writing .*: busy$",
+		"open transactions .*: open$", "transactional IDs .*: open-open$")
 	w.requireRefusals(w.runHandback(1, mirror, "plan", "--topics", unrelated, w.targetConfig("guest.ssl.keystore.location=/missing.pem")),
 		`check the guest\.ssl\.\* .*/missing.pem`, "is unrelated")
 	asOther := w.targetConfig(propertyLines(s.ClientProperties(s.Other))...)
