@@ -1,0 +1,378 @@
+//go:build integration
+
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"kagami/client"
+	"kagami/messages"
+	"kagami/test/kafka"
+)
+
+const (
+	bystanderTopic = "bystander"
+	// slowCopy is a throttle at which the copy of a faultyHandback takes several minutes.
+	slowCopy = 10_000
+)
+
+// startFaultTarget starts three brokers, and a producer with acks=all on a topic that no handback
+// includes. The test fails if the target loses a record that it has acknowledged to that producer.
+func startFaultTarget(t *testing.T, properties ...string) *kafka.Cluster {
+	t.Helper()
+	target := kafka.Start(t, kafka.Options{Brokers: 3, Properties: settings(append([]string{
+		"min.insync.replicas=2", "replica.fetch.max.bytes=16384", "replica.fetch.backoff.ms=200",
+		"metadata.log.max.record.bytes.between.snapshots=4096",
+	}, properties...)...)})
+	ctx, cancel := context.WithCancel(context.Background())
+	t.Cleanup(cancel)
+	w := &fixture{t: t, ctx: ctx, source: target, a: connectSide(t, "A", target.Bootstrap())}
+	w.createTopic(bystanderTopic, 3, 3)
+	// A controller that has a snapshot responds to a fetch at offset 0 with the ID of that snapshot.
+	w.waitFor("a metadata snapshot on every controller", func() error {
+		for _, id := range target.IDs() {
+			files, _ := filepath.Glob(filepath.Join(target.LogDir(id), metadataDir, "*[1-9]*-*.checkpoint")) // The pattern is valid.
+			if len(files) == 0 {
+				return fmt.Errorf("controller %d has none", id)
+			}
+		}
+		return nil
+	})
+	load, err := StartLoad(target.Bootstrap(), LoadOptions{Topics: []string{bystanderTopic}, Pause: 100 * time.Millisecond, Burst: 1, KeepOffsets: true})
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		require.NoError(t, load.Stop())
+		require.Positive(t, load.Acked())
+		w.waitFor("the acknowledged records of "+bystanderTopic, func() error { return w.checkStored(bystanderTopic, load) })
+	})
+	return target
+}
+
+// checkStored returns an error unless a topic of the target has exactly the records that load has
+// written, at their acknowledged offsets.
+func (fix *fixture) checkStored(topic string, load *Load) error {
+	var stored int64
+	for tp, log := range fix.snapshotLogs(fix.a, topic) {
+		for _, record := range log.records[0] {
+			offset, _, _ := strings.Cut(record, " ")
+			_, rest, _ := strings.Cut(record, "=")
+			value, _, _ := strings.Cut(rest, " false")
+			if stored++; !slices.Contains(load.Stored()[value], fmt.Sprint(tp.Partition, ":", offset)) {
+				return fmt.Errorf("%s has a record that was not acknowledged at its offset: %s", tp, record)
+			}
+		}
+	}
+	if stored != load.Acked() {
+		return fmt.Errorf("%d of %d records are stored", stored, load.Acked())
+	}
+	return nil
+}
+
+// faultyHandback is a Kagami cluster that is ready to hand back two topics. One has an unmirrored
+// tail on the target, and the other exists only on Kagami.
+type faultyHandback struct {
+	*fixture
+	name    string // of the mirror and of the topic that the target has
+	topics  []string
+	guest   int32
+	visits  string   // file that lists the fault points that the node has reached
+	fifo    string   // fault points that are held wait for this pipe
+	restore []string // the settings that the existing topic must have afterwards
+	failed  bool     // the test has elected a host with a partial copy
+	// original holds the target's logs before the handback, and want those of Kagami.
+	original, want map[messages.TopicPartition]logSnapshot
+	divergence     map[int32]Ends
+}
+
+// newFaultyHandback uses nodes, or a single node with fault points if nodes is nil.
+func newFaultyHandback(t *testing.T, target *kafka.Cluster, nodes *Cluster) *faultyHandback {
+	t.Helper()
+	name := strings.NewReplacer("/", "-", ".", "-", "_", "-").Replace(t.Name())
+	w := &faultyHandback{fixture: &fixture{t: t, source: target, nodes: nodes}, name: name, topics: []string{name, name + "-new"}}
+	w.visits, w.fifo = filepath.Join(t.TempDir(), "visits"), filepath.Join(t.TempDir(), "fifo")
+	if nodes == nil {
+		program, err := FaultServer()
+		require.NoError(t, err)
+		w.node = StartNode(t, NodeOptions{Program: program})
+		// A killed process cannot report a race with its exit code.
+		t.Cleanup(func() { require.NotContains(t, w.node.Process().Log(), "DATA RACE") })
+	}
+	w.connect(clusterTestTimeout)
+	w.createTopic(name, 2, 3, "max.message.bytes=500000", "unclean.leader.election.enable=true")
+	w.produceToSource(name, Records{Count: 200})
+	w.createMirror(name)
+	w.start(name, name)
+	w.failOver(name, name)
+	w.waitFor("the divergence point", func() (err error) { w.divergence, err = w.a.TopicEnds(w.ctx, name); return err })
+	w.produceToSource(name, Records{Count: 50, From: 200})
+	_, err := w.b.Admin.CreateTopic(w.ctx, 1, -1, nil, w.topics[1])
+	require.NoError(t, err)
+	w.write(1500)
+	w.original = w.snapshotLogs(w.a, name)
+	w.waitFor("the target's settings", func() (err error) {
+		if w.restore, err = w.settings(); err == nil {
+			err = w.checkInSync(name)
+		}
+		return err
+	})
+	return w
+}
+
+// write produces to both topics on Kagami.
+func (w *faultyHandback) write(count int) {
+	w.t.Helper()
+	for _, topic := range w.topics {
+		require.NoError(w.t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: count, From: 1000, Size: 400, PerFlush: 20}))
+	}
+	w.want = w.snapshotLogs(w.b, w.topics...)
+}
+
+func (fix *fixture) checkInSync(topic string) error {
+	detail, err := fix.a.Topic(fix.ctx, topic)
+	for _, p := range detail.Partitions {
+		if len(p.ISR) < len(p.Replicas) {
+			return fmt.Errorf("%s-%d has replicas %v and ISR %v", topic, p.Partition, p.Replicas, p.ISR)
+		}
+	}
+	return err
+}
+
+// settings returns the assignment and configs of the existing topic. It fails while the guest is
+// registered. The guests of other tests may be.
+func (w *faultyHandback) settings() ([]string, error) {
+	lines, err := w.targetSettings(w.name)
+	if err != nil {
+		return nil, err
+	}
+	if brokers := lines[len(lines)-1]; w.guest != 0 && strings.Contains(brokers, fmt.Sprint(w.guest)) {
+		return nil, errors.New("the guest is among the " + brokers)
+	}
+	if i := slices.IndexFunc(lines, func(l string) bool { return strings.HasSuffix(l, "in sync") && !strings.HasSuffix(l, "3 in sync") }); i >= 0 {
+		return nil, errors.New(lines[i])
+	}
+	return lines[:len(lines)-1], nil
+}
+
+func (w *faultyHandback) awaitSettings(want []string) {
+	w.t.Helper()
+	w.waitFor("the target's settings", func() error {
+		got, err := w.settings()
+		if err == nil && !slices.Equal(want, got) {
+			err = fmt.Errorf("got %q, want %q", got, want)
+		}
+		return err
+	})
+}
+
+func (w *faultyHandback) send(req messages.HandbackRequest) (messages.HandbackReport, error) {
+	req.Mirror = w.name
+	report, err := w.adm.Handback(w.ctx, req)
+	if err == nil {
+		w.guest = report.Guest.BrokerID
+	}
+	return report, err
+}
+
+// request repeats a request until it succeeds, or until a fault point has killed the node.
+func (w *faultyHandback) request(req messages.HandbackRequest) {
+	w.t.Helper()
+	w.waitFor(string(req.Action), func() error {
+		report, err := w.send(req)
+		if w.node != nil && !w.node.Process().Running() {
+			return nil
+		}
+		if err == nil && report.Phase == "" { // On a busy machine, a replica may have left the ISR.
+			err = fmt.Errorf("refusals %q, risks %q", report.Refusals, report.Risks)
+		}
+		return err
+	})
+}
+
+func (w *faultyHandback) begin(throttle int64) {
+	w.t.Helper()
+	w.request(messages.HandbackRequest{Action: messages.HandbackStart, Topics: w.topics, ThrottleBytes: throttle})
+}
+
+func (w *faultyHandback) unthrottle() {
+	w.t.Helper()
+	w.request(messages.HandbackRequest{Action: messages.HandbackThrottle})
+}
+
+// await waits for a status that satisfies done.
+func (w *faultyHandback) await(what string, done func(messages.HandbackReport) bool) (report messages.HandbackReport) {
+	w.t.Helper()
+	w.waitFor(what, func() (err error) {
+		if report, err = w.send(messages.HandbackRequest{Action: messages.HandbackStatus}); err == nil && !done(report) {
+			err = fmt.Errorf("phase %s, problem %q, partitions %+v", report.Phase, report.Problem, report.Partitions)
+		}
+		return err
+	})
+	return report
+}
+
+// awaitPartialCopy waits until all running hosts have truncated their logs and have part of the copy.
+func (w *faultyHandback) awaitPartialCopy() messages.HandbackReport {
+	w.t.Helper()
+	return w.await("a partial copy", func(r messages.HandbackReport) bool {
+		return !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.Copied < p.CopyFrom }) &&
+			slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.Copied > p.CopyFrom && p.Copied < p.LocalEnd })
+	})
+}
+
+// finish completes the handback and checks the result.
+func (w *faultyHandback) finish() {
+	w.t.Helper()
+	w.runHandback(0, w.name, "finish")
+	w.requireFinished()
+}
+
+func (w *faultyHandback) requireFinished() {
+	w.t.Helper()
+	w.awaitSettings(w.restore)
+	w.requireHandedBack(w.want)
+	q, err := w.adm.ListQuarantine(w.ctx, w.name)
+	require.NoError(w.t, err)
+	saved := map[string]bool{}
+	for _, e := range q.Entries {
+		if e.Reason == messages.RemovalTargetTail {
+			require.NoError(w.t, w.adm.ExportQuarantine(w.ctx, e, client.ReadCommitted, func(r *kgo.Record) error { saved[string(r.Key)] = true; return nil }))
+		}
+	}
+	for i := 200; i < 250; i++ {
+		require.Contains(w.t, saved, fmt.Sprint("key-", i), "the quarantined tail")
+	}
+	for _, topic := range w.topics {
+		w.produceToSource(topic, Records{Count: 10})
+		require.ErrorIs(w.t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 1}), kerr.PolicyViolation)
+	}
+	require.NoError(w.t, AwaitConverged(w.ctx, w.a, w.b, w.name))
+}
+
+// restart starts the node again. The node kills itself at the fault point kill, unless that is empty,
+// and blocks at the fault points hold until release is called. Both omit the prefix "handback.".
+func (w *faultyHandback) restart(kill string, hold ...string) {
+	w.t.Helper()
+	require.NoError(w.t, errors.Join(w.node.Kill9(), os.RemoveAll(w.fifo), syscall.Mkfifo(w.fifo, 0o600), os.WriteFile(w.visits, nil, 0o600)))
+	w.node.SetEnv("KAGAMI_FAULT_LIST="+w.visits, "KAGAMI_FAULT_POINT=handback."+kill, "KAGAMI_FAULT_HOLD=handback."+strings.Join(hold, ",handback.")+"="+w.fifo)
+	if err := w.node.Start(w.ctx); kill == "" { // Otherwise the node may die before it is ready.
+		require.NoError(w.t, err)
+	}
+}
+
+func (w *faultyHandback) release() {
+	w.t.Helper()
+	f, err := os.OpenFile(w.fifo, os.O_RDWR, 0)
+	require.NoError(w.t, err)
+	require.NoError(w.t, errors.Join(os.Remove(w.fifo), f.Close()))
+}
+
+func (w *faultyHandback) awaitPoint(point string) {
+	w.t.Helper()
+	w.waitFor("fault point "+point, func() error {
+		if visits, err := os.ReadFile(w.visits); err == nil && bytes.Contains(visits, []byte("handback."+point+":")) {
+			return nil
+		}
+		ctx, cancel := context.WithTimeout(w.ctx, time.Second)
+		defer cancel()
+		report, err := w.adm.Handback(ctx, messages.HandbackRequest{Action: messages.HandbackStatus, Mirror: w.name})
+		return fmt.Errorf("phase %s, problem %q, partitions %+v: %w", report.Phase, report.Problem, report.Partitions, err)
+	})
+}
+
+// hostLog returns the segment files of a replica on the target.
+func (w *faultyHandback) hostLog(host int32, tp messages.TopicPartition) []byte {
+	w.t.Helper()
+	log, err := readLog(filepath.Join(w.source.LogDir(int(host)), tp.String()))
+	require.NoError(w.t, err)
+	return log
+}
+
+// checkCopy returns an error unless log has exactly Kagami's batches below end.
+func (w *faultyHandback) checkCopy(tp messages.TopicPartition, log []byte, end int64) error {
+	want, got := rawBatches(w.want[tp].batches, Ends{0, end}), rawBatches(log, Ends{0, 1 << 62})
+	if len(want) != len(got) {
+		return fmt.Errorf("%s has %d batches, but Kagami has %d below offset %d", tp, len(got), len(want), end)
+	}
+	for i := range want {
+		if err := compareCopy(want[i], got[i]); err != nil {
+			return fmt.Errorf("%s: %w", tp, err)
+		}
+	}
+	return nil
+}
+
+// awaitGuestFenced waits until the target has fenced the dead guest. It requires that no host then
+// leads with a partial copy, and returns the number of partitions without a leader.
+func (w *faultyHandback) awaitGuestFenced() (offline int) {
+	w.t.Helper()
+	w.waitFor("no leader with a partial copy", func() error {
+		meta, err := w.a.Admin.Metadata(w.ctx, w.topics...)
+		if err != nil || slices.Contains(meta.Brokers.NodeIDs(), w.guest) {
+			return errors.Join(err, errors.New("the guest is not fenced"))
+		}
+		offline = 0
+		for tp, want := range w.want {
+			p, exists := meta.Topics[tp.Topic].Partitions[tp.Partition]
+			if !exists || p.Leader < 0 {
+				offline++
+			} else if log := w.hostLog(p.Leader, tp); !bytes.Equal(log, w.original[tp].batches) {
+				err = errors.Join(err, w.checkCopy(tp, log, want.End))
+			}
+		}
+		return err
+	})
+	return offline
+}
+
+// requireAborted waits for the end of an abort, and checks its report against the hosts' files and
+// the state of both clusters.
+func (w *faultyHandback) requireAborted() messages.HandbackReport {
+	w.t.Helper()
+	report := w.runHandback(0, w.name, "abort")
+	require.Equal(w.t, messages.HandbackAborted, report.Phase)
+	locked := map[string]bool{w.topics[1]: !report.Released}
+	for _, p := range report.Partitions {
+		tp := p.TopicPartition()
+		locked[p.Topic] = locked[p.Topic] || p.Touched() && !report.Released
+		if p.Touched() && p.Topic == w.name {
+			require.Contains(w.t, p.Holds(), fmt.Sprint("its original records below offset ", w.divergence[p.Partition].End))
+		}
+		for _, host := range p.Replicas {
+			w.waitFor(fmt.Sprintf("%s on broker %d to hold %s", tp, host, p.Holds()), func() error {
+				if log := w.hostLog(host, tp); p.Touched() {
+					return w.checkCopy(tp, log, p.End)
+				} else if !bytes.Equal(log, w.original[tp].batches) {
+					return errors.New("the log has changed")
+				}
+				return nil
+			})
+		}
+	}
+	want := slices.Clone(w.restore)
+	if locked[w.name] {
+		want[slices.Index(want, w.name+" max.message.bytes=500000")] = w.name + " max.message.bytes=0"
+	}
+	w.awaitSettings(want)
+	for _, topic := range w.topics {
+		if err := Produce(w.ctx, w.source.Bootstrap(), topic, Records{Count: 1}); locked[topic] {
+			require.ErrorIs(w.t, err, kerr.MessageTooLarge, topic)
+		} else {
+			require.NoError(w.t, err, topic)
+		}
+	}
+	return report
+}

@@ -1,0 +1,344 @@
+//go:build integration
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"kagami/messages"
+	"kagami/test/kafka"
+)
+
+// shortSession limits how long a restarted guest waits until it may register again.
+const shortSession = "broker.session.timeout.ms=3000"
+
+func requireHandbackFaults(t *testing.T) {
+	t.Helper()
+	if os.Getenv("KAGAMI_HANDBACK_FAULTS") == "" {
+		t.Skip("set KAGAMI_HANDBACK_FAULTS=1, or run make handback-faults")
+	}
+}
+
+// killAround kills the node before and after each of the transitions, in order, and leaves it down.
+// trigger makes the first transition happen.
+func (w *faultyHandback) killAround(trigger func(), transitions ...string) {
+	w.t.Helper()
+	var points []string
+	for _, name := range transitions {
+		points = append(points, name+".before", name+".after")
+	}
+	for i, point := range points {
+		// Hold the later points, so that no other actor passes them while the signal is in flight.
+		w.restart(point, points[i:]...)
+		if i == 0 {
+			trigger()
+		}
+		w.awaitPoint(point)
+		<-w.node.Process().Done()
+		require.ErrorContains(w.t, w.node.Process().Err(), "killed")
+		if w.t.Log("killed at", point); !w.failed {
+			w.awaitGuestFenced()
+		}
+	}
+}
+
+// failPartition makes the first partition fail, by an unclean election while the guest is down.
+func (w *faultyHandback) failPartition() {
+	w.t.Helper()
+	require.NoError(w.t, w.node.Kill9())
+	require.Equal(w.t, len(w.want), w.awaitGuestFenced())
+	w.failed = true
+	req := kmsg.NewPtrElectLeadersRequest()
+	req.ElectionType, req.Topics = int8(kadm.ElectLiveReplica), []kmsg.ElectLeadersRequestTopic{{Topic: w.name, Partitions: []int32{0}}}
+	w.waitFor("an unclean election", func() error {
+		resp, err := req.RequestWith(w.ctx, w.a.cl.SeedBrokers()[0])
+		if err == nil {
+			err = kerr.ErrorForCode(resp.ErrorCode)
+		}
+		return err
+	})
+}
+
+func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
+	t.Parallel()
+	target := startFaultTarget(t, shortSession)
+	t.Run("start", func(t *testing.T) {
+		t.Parallel()
+		w := newFaultyHandback(t, target, nil)
+		w.killAround(func() { w.begin(slowCopy) }, "prepared", "SAVING_TAIL", "JOINING", "COPYING")
+		w.restart("")
+		w.awaitPartialCopy()
+		require.NoError(t, w.node.Kill9())
+		require.Equal(t, len(w.want), w.awaitGuestFenced(), "partitions without a leader")
+		w.restart("")
+		w.write(100)
+		w.unthrottle()
+		w.finish()
+	})
+	t.Run("finish", func(t *testing.T) {
+		t.Parallel()
+		w := newFaultyHandback(t, target, nil)
+		w.runHandback(0, w.name, "start", "--topics", strings.Join(w.topics, ","))
+		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackFinish}) }, "fence", "DRAINING", "HANDING_OVER", "HANDED_OVER", "release", "restored")
+		w.restart("")
+		w.finish()
+	})
+	t.Run("abort", func(t *testing.T) {
+		t.Parallel()
+		w := newFaultyHandback(t, target, nil)
+		w.begin(slowCopy)
+		w.awaitPartialCopy()
+		w.failPartition()
+		w.killAround(func() {}, "FAILED")
+		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackAbort}) }, "ABORTING", "ABORTED", "restored")
+		w.restart("")
+		w.requireAborted()
+		w.write(100)
+		w.begin(0)
+		w.finish()
+	})
+}
+
+func TestHandbackFaultsGuestNodeIsLost(t *testing.T) {
+	requireHandbackFaults(t)
+	w := newFaultyHandback(t, startFaultTarget(t), StartCluster(t, ClusterOptions{Direct: true}))
+	w.begin(slowCopy)
+	lost := w.awaitPartialCopy().Node
+	require.NoError(t, w.nodes.Node(int(lost)).Kill9())
+	w.await("another node to run the guest", func(r messages.HandbackReport) bool { return r.Node != lost && r.GuestAddress != "" })
+	w.awaitPartialCopy()
+	w.write(100)
+	w.unthrottle()
+	w.finish()
+}
+
+// restartHosts restarts brokers concurrently, because each may need the others for a quorum.
+func (w *faultyHandback) restartHosts(ids ...int) {
+	w.t.Helper()
+	var g errgroup.Group
+	for _, id := range ids {
+		g.Go(func() error { return w.source.Restart(w.ctx, id) })
+	}
+	require.NoError(w.t, g.Wait())
+	w.waitFor("replicas of "+bystanderTopic, func() error { return w.checkInSync(bystanderTopic) })
+}
+
+// killHost kills the node with the active controller, or else another one, and returns its ID.
+func (w *faultyHandback) killHost(activeController bool) int {
+	w.t.Helper()
+	id, err := w.source.ActiveController(w.ctx)
+	require.NoError(w.t, err)
+	if !activeController {
+		id = id%3 + 1
+	}
+	require.NoError(w.t, w.source.Kill(id))
+	return id
+}
+
+// finishUntil requests the finish and waits until the node blocks at a fault point.
+func (w *faultyHandback) finishUntil(point string) {
+	w.t.Helper()
+	w.request(messages.HandbackRequest{Action: messages.HandbackFinish})
+	w.awaitPoint(point)
+}
+
+func TestHandbackFaultsOfHosts(t *testing.T) {
+	requireHandbackFaults(t)
+	target := startFaultTarget(t)
+	t.Run("during the copy", func(t *testing.T) {
+		w := newFaultyHandback(t, target, nil)
+		w.begin(slowCopy)
+		for _, activeController := range []bool{false, true} {
+			w.awaitPartialCopy()
+			w.restartHosts(w.killHost(activeController))
+			w.write(500)
+		}
+		for _, id := range target.IDs() {
+			w.awaitPartialCopy()
+			require.NoError(t, target.Stop(id))
+			require.ErrorContains(t, target.Process(id).Err(), "exit status 143", "broker %d did not complete its controlled shutdown", id)
+			w.restartHosts(id)
+			w.write(500)
+		}
+		w.unthrottle()
+		w.finish()
+	})
+	t.Run("broker stays down", func(t *testing.T) {
+		w := newFaultyHandback(t, target, nil)
+		w.restart("", "COPYING.after") // The broker dies with its tail, before it has truncated.
+		w.begin(slowCopy)
+		w.await("the guest to lead", func(r messages.HandbackReport) bool {
+			return !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return !p.Touched() })
+		})
+		down := w.killHost(false)
+		w.release()
+		w.unthrottle()
+		w.runHandback(0, w.name, "finish")
+		w.restartHosts(down)
+		w.requireFinished()
+	})
+	for _, point := range []string{"DRAINING.after", "HANDING_OVER.after", "release.after"} {
+		t.Run("controller at "+point, func(t *testing.T) {
+			w := newFaultyHandback(t, target, nil)
+			w.restart("", point)
+			w.begin(0)
+			w.finishUntil(point)
+			down := w.killHost(true)
+			w.release()
+			w.runHandback(0, w.name, "finish")
+			w.restartHosts(down)
+			w.requireFinished()
+		})
+	}
+}
+
+func TestHandbackFaultsAbortInEveryState(t *testing.T) {
+	requireHandbackFaults(t)
+	target := startFaultTarget(t)
+	for _, row := range []struct {
+		point           string
+		touched, finish bool
+	}{
+		{point: "prepared.before"},
+		{point: "SAVING_TAIL.before"},
+		{point: "SAVING_TAIL.after"},
+		{point: "JOINING.after"},
+		{point: "COPYING.before"},
+		{point: "COPYING.after", touched: true},
+		{point: "fence.before", touched: true, finish: true},
+		{point: "DRAINING.before", touched: true, finish: true},
+		{point: "DRAINING.after", touched: true, finish: true},
+		{point: "HANDING_OVER.after", touched: true, finish: true},
+		{point: "release.before", touched: true, finish: true},
+		{point: "release.after", touched: true, finish: true},
+	} {
+		t.Run(row.point, func(t *testing.T) {
+			t.Parallel()
+			w := newFaultyHandback(t, target, nil)
+			w.restart("", row.point)
+			if row.finish {
+				w.begin(0)
+				w.finishUntil(row.point)
+			} else {
+				w.begin(slowCopy)
+				w.awaitPoint(row.point)
+			}
+			w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
+			released := row.point == "release.after"
+			if !released {
+				w.write(100)
+			}
+			if strings.HasSuffix(row.point, ".before") {
+				w.restart("") // A release would let the transition happen.
+			} else {
+				w.release()
+			}
+			report := w.requireAborted()
+			require.Equal(t, row.touched, slices.ContainsFunc(report.Partitions, messages.HandbackProgress.Touched))
+			if require.Equal(t, released, report.Released); released {
+				require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), w.name, Records{Count: 1}), kerr.PolicyViolation)
+				return
+			}
+			w.begin(0)
+			w.finish()
+		})
+	}
+}
+
+func TestHandbackFaultsAbortWhileTargetIsDown(t *testing.T) {
+	requireHandbackFaults(t)
+	target := startFaultTarget(t)
+	for _, name := range []string{"target returns", "force"} {
+		t.Run(name, func(t *testing.T) {
+			w := newFaultyHandback(t, target, nil)
+			w.restart("", "DRAINING.after")
+			w.begin(0)
+			w.finishUntil("DRAINING.after")
+			require.ErrorIs(t, Produce(w.ctx, w.bootstrap(), w.name, Records{Count: 1}), kerr.PolicyViolation)
+			for _, id := range target.IDs() {
+				require.NoError(t, target.Kill(id))
+			}
+			w.release()
+			if name == "force" {
+				require.True(t, w.runHandback(0, w.name, "abort", "--force").Abandoned)
+				w.write(100)
+				w.restartHosts(target.IDs()...)
+				require.Equal(t, len(w.want), w.awaitGuestFenced(), "partitions without a leader")
+				return
+			}
+			w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
+			w.write(100)
+			w.await("a problem in the status", func(r messages.HandbackReport) bool { return strings.Contains(r.Problem, "cannot reach") })
+			w.restartHosts(target.IDs()...)
+			w.requireAborted()
+			w.begin(0)
+			w.finish()
+		})
+	}
+}
+
+// The target has one listener, so its clients see the guest as a broker. Each client starts anew,
+// because Kafka names a random broker as the controller and clients pick random brokers.
+func TestHandbackFaultsOtherClientsSeeTheGuest(t *testing.T) {
+	requireHandbackFaults(t)
+	w := newFaultyHandback(t, startFaultTarget(t), nil)
+	w.guest = w.runHandback(0, w.name, "start", "--topics", strings.Join(w.topics, ",")).Guest.BrokerID
+	var created []string
+	for i := range 30 {
+		topic := fmt.Sprint("franz-", i)
+		ctx, cancel := context.WithTimeout(w.ctx, time.Minute)
+		cl, err := kgo.NewClient(kgo.SeedBrokers(w.source.Seeds()...), kgo.ConsumerGroup(topic), kgo.MetadataMinAge(100*time.Millisecond))
+		require.NoError(t, err)
+		admin := kadm.NewClient(cl)
+		brokers, err := admin.ListBrokers(ctx)
+		require.NoError(t, err)
+		require.Contains(t, brokers.NodeIDs(), w.guest)
+		_, err = admin.CreateTopic(ctx, 4, 3, nil, topic)
+		require.NoError(t, err)
+		altered, err := admin.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{User: topic, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "secret"}})
+		require.NoError(t, errors.Join(err, altered.Error()))
+		_, err = admin.ListGroups(ctx)
+		require.NoError(t, err)
+		w.produceToSource(topic, Records{Count: 1})
+		cl.AddConsumeTopics(topic)
+		fetches := cl.PollRecords(ctx, 1)
+		require.NoError(t, fetches.Err())
+		require.Equal(t, 1, fetches.NumRecords())
+		cl.Close()
+		cancel()
+		created = append(created, topic)
+	}
+	for i := range 10 {
+		topic := fmt.Sprint("java-", i)
+		_, err := w.source.Tool(w.ctx, kafka.Topics, "--create", "--topic", topic, "--partitions", "4", "--replication-factor", "3")
+		require.NoError(t, err)
+		listed, err := w.source.Tool(w.ctx, kafka.ConsumerGroups, "--list")
+		require.NoError(t, err)
+		require.Contains(t, listed.Lines(), "franz-0", listed.Stderr)
+		_, err = kafka.ToolInput(w.ctx, strings.NewReader("hello\n"), kafka.ConsoleProducer, "--bootstrap-server", w.source.Bootstrap(), "--topic", topic)
+		require.NoError(t, err)
+		consumed, err := w.source.Tool(w.ctx, kafka.ConsoleConsumer, "--topic", topic, "--from-beginning", "--max-messages", "1", "--timeout-ms", "60000")
+		require.NoError(t, err)
+		require.Contains(t, consumed.Lines(), "hello", consumed.Stderr)
+		created = append(created, topic)
+	}
+	details, err := w.a.Admin.ListTopics(w.ctx, append(created, messages.ConsumerOffsetsTopic)...)
+	require.NoError(t, err)
+	require.NoError(t, details.Error())
+	details.EachPartition(func(p kadm.PartitionDetail) { require.NotContains(t, p.Replicas, w.guest, p.Topic) })
+	w.finish()
+}
