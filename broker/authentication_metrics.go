@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -163,6 +164,7 @@ func (c *conn) recordAuthFailure(err error) {
 		}
 	}
 	s.failed = true
+	c.s.guest.reject(fmt.Errorf("SASL authentication of user %.100q failed", user))
 	l.auth.log.warn("authentication failed", c.clientLogField(), zap.String("listener", l.Name), zap.String("mechanism", mechanism),
 		zap.String("user", user[:min(len(user), loggedUserBytesMax)]), zap.Bool("reauthentication", s.user != ""), zap.Error(err))
 }
@@ -183,6 +185,7 @@ func (c *conn) recordHandshakeFailure(err error) {
 	if errors.Is(err, io.EOF) || c.isStopped() {
 		return // the client only checked that the port is open, or the server closed the connection
 	}
+	c.s.guest.reject(fmt.Errorf("the TLS handshake failed: %w", err))
 	l := c.listener
 	l.auth.handshakeFailures.Add(1)
 	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) || errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded) {

@@ -35,12 +35,21 @@ type GuestLogs interface {
 	Offsets(tp messages.TopicPartition) (start, end int64, epoch int32, err error)
 	// Changed returns a channel that is closed when Read may give a different result.
 	Changed() <-chan struct{}
+	// Rejected reports why a connection, possibly a broker's, was not allowed to read.
+	Rejected(reason error)
 }
 
 // guest is the extra state of a server that acts as a temporary broker of an Apache Kafka cluster.
 type guest struct {
 	logs    GuestLogs
 	brokers []string // the principals that may read
+}
+
+// reject reports a failed authentication. It does nothing on a server that is not a guest's.
+func (g *guest) reject(reason error) {
+	if g != nil {
+		g.logs.Rejected(reason)
+	}
 }
 
 var errOtherBroker = errors.New("the request is for another broker")
@@ -171,6 +180,7 @@ func (s *Server) checkBroker(r *request, replicaID int32) error {
 	}
 	if !slices.Contains(s.guest.brokers, r.requester.Principal) {
 		s.connLog.warn("rejected a follower whose principal is not in guest.principals", r.conn.clientLogField(), zap.String(messages.FieldPrincipal, r.requester.Principal))
+		s.guest.logs.Rejected(fmt.Errorf("%.200q is not in guest.principals", r.requester.Principal))
 		return messages.ErrTopicNotAuthorized
 	}
 	return nil

@@ -27,6 +27,8 @@ func (fakeGuestLogs) Offsets(messages.TopicPartition) (int64, int64, int32, erro
 	return 0, 20, 7, nil
 }
 
+func (fakeGuestLogs) Rejected(error) {}
+
 func (fakeGuestLogs) Changed() <-chan struct{} { return nil }
 
 func startGuest(t *testing.T, brokerPrincipal string) (address string) {

@@ -165,6 +165,7 @@ func (a *partitionActor) Receive(c actor.Context) {
 		a.persist(c, messages.HandbackChange(m))
 	case stepDone:
 		setText(&a.parts[a.tp].waiting, reportable(m.err))
+		a.parts[a.tp].needsHelp.Store(errors.Is(m.err, errNotFetching))
 	}
 	if !a.receive(c) {
 		return

@@ -134,7 +134,7 @@ func (s partitionStep) saveTail(ctx context.Context) error {
 		return err
 	}
 	defer release()
-	return s.saveTailOnReplicas(ctx, tailRequest{Client: s.settings.Brokers, Leader: leader, Divergence: found.Divergence, Mirror: s.mirror, Handback: s.id, Principal: s.h.Principal, Cluster: s.h.TargetClusterID})
+	return s.saveTailOnReplicas(ctx, tailRequest{Client: s.settings.Brokers, Leader: leader, Divergence: found.Divergence, Mirror: s.mirror, Handback: s.id, Principal: s.h.Principal, Cluster: s.h.TargetClusterID, Day: s.Clock.Now().UTC().Format(time.DateOnly)})
 }
 
 // join makes the temporary broker a follower, then the leader, and then the only member of the ISR.

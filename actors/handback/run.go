@@ -69,10 +69,11 @@ type run struct {
 
 // progress is the state of a partition that is not persisted.
 type progress struct {
-	local   atomic.Pointer[localOffsets] // nil until the local leader has reported the offsets
-	hosts   sync.Map                     // the latest fetch (a position) of each target broker, by ID
-	waiting atomic.Pointer[string]       // the last error of the partition's step
-	readErr atomic.Pointer[string]       // why the last read for a target broker failed
+	local     atomic.Pointer[localOffsets] // nil until the local leader has reported the offsets
+	hosts     sync.Map                     // the latest fetch (a position) of each target broker, by ID
+	waiting   atomic.Pointer[string]       // the last error of the partition's step
+	needsHelp atomic.Bool                  // that error does not go away without an operator
+	readErr   atomic.Pointer[string]       // why the last read for a target broker failed
 	// verified is the offset below which the target's records have been compared with the local ones.
 	// verifiedAt is the time, in Unix nanoseconds, at which verified was last known to be the local log
 	// end.
@@ -266,6 +267,9 @@ func (r *run) addProgress(report *messages.HandbackReport) {
 			p.LocalStart, p.LocalEnd = local.Start, local.End
 		}
 		p.Copied, p.Waiting = r.copied(p.HandbackPartition), cmp.Or(text(&part.readErr), text(&part.waiting))
+		if part.needsHelp.Load() {
+			report.Problem = cmp.Or(report.Problem, p.Waiting)
+		}
 	}
 }
 

@@ -3,6 +3,7 @@ package handback
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -20,6 +21,8 @@ import (
 // example after a disk failure, before it counts as down. It equals the default of
 // replica.lag.time.max.ms.
 const silenceMax = 30 * time.Second
+
+var errNotFetching = errors.New("does not fetch from the guest")
 
 // position describes the log of one of the target's brokers, as of its latest Fetch request.
 type position struct {
@@ -42,6 +45,7 @@ type Logs struct {
 	changed atomic.Pointer[chan struct{}]
 	// throttledUntil is the time, in Unix nanoseconds, before which the throttle allows no reads.
 	throttledUntil atomic.Int64
+	rejection      atomic.Pointer[string] // why the listener last rejected a connection
 }
 
 func newLogs(r *run) *Logs {
@@ -52,6 +56,9 @@ func newLogs(r *run) *Logs {
 
 // Changed returns a channel that is closed when Read may give a different result.
 func (l *Logs) Changed() <-chan struct{} { return *l.changed.Load() }
+
+// Rejected notes why the listener has rejected a connection, to explain a broker that does not fetch.
+func (l *Logs) Rejected(reason error) { setText(&l.rejection, reason) }
 
 func (l *Logs) notify() { close(*l.changed.Swap(new(make(chan struct{})))) }
 
@@ -189,7 +196,10 @@ func (r *run) hostsOf(p messages.HandbackPartition, now target.Partition) (hosts
 	if s == nil {
 		return hosts, errPending
 	}
-	silentSince := r.Clock.Now().Add(-silenceMax)
+	silentSince, rejection := r.Clock.Now().Add(-silenceMax), text(&r.logs.rejection)
+	if rejection != "" {
+		rejection = ", which last rejected a connection because " + rejection
+	}
 	for _, host := range p.Replicas {
 		stored, _ := r.parts[p.TopicPartition()].hosts.Load(host)
 		at, _ := stored.(position)
@@ -202,9 +212,9 @@ func (r *run) hostsOf(p messages.HandbackPartition, now target.Partition) (hosts
 		case heard && at.Registration == brokers[host].Registration && at.leaderEpoch == now.LeaderEpoch:
 			hosts.fetching = append(hosts.fetching, at)
 		case heard || s.offlineAt.Load() > silentSince.UnixNano():
-			return hosts, fmt.Errorf("broker %d has not yet fetched from the guest at %s", host, s.address)
+			return hosts, fmt.Errorf("broker %d has not yet fetched from the guest at %s%s", host, s.address, rejection)
 		default:
-			hosts.absent = fmt.Errorf("broker %d does not fetch from the guest at %s; see the logs of that broker and of node %d", host, s.address, r.Node)
+			hosts.absent = fmt.Errorf("broker %d %w at %s%s; see docs/how-to/hand-back.md#troubleshooting", host, errNotFetching, s.address, rejection)
 		}
 	}
 	return hosts, nil

@@ -29,6 +29,7 @@ type tailRequest struct {
 	Leader target.Replica
 	messages.Divergence
 	Mirror, Handback, Principal, Cluster string
+	Day                                  string // the requesting node's date
 }
 
 // saveTailOnReplicas makes every live node with a replica of the partition quarantine the records
@@ -84,11 +85,15 @@ func (s *Service) saveTail(ctx context.Context, req tailRequest) (_ struct{}, er
 	if err != nil {
 		return struct{}{}, err
 	}
-	if err := s.fetchTail(ctx, req, log); err != nil {
+	digest, err := s.fetchTail(ctx, req, log)
+	if err != nil {
 		return struct{}{}, err
 	}
+	// The scope determines the entry's ID. A handback that is aborted and started again on the same day
+	// finds the same records, and must not quarantine them twice.
+	scope := fmt.Sprint("handback ", req.SaveFrom, " ", req.TargetEnd, " ", digest, " ", req.Day)
 	return struct{}{}, s.Quarantine.Keep(log, quarantine.Request{
-		Info: info, From: req.SaveFrom, To: req.TargetEnd, Scope: fmt.Sprint("handback ", req.Handback, " ", req.SaveFrom, " ", req.TargetEnd),
+		Info: info, From: req.SaveFrom, To: req.TargetEnd, Scope: scope,
 		Removal: messages.Removal{
 			Reason: messages.RemovalTargetTail, Principal: req.Principal,
 			Detail: fmt.Sprintf("cluster %s had these records and this cluster did not, when the topic was handed back", req.Cluster),
@@ -96,35 +101,37 @@ func (s *Service) saveTail(ctx context.Context, req tailRequest) (_ struct{}, er
 	})
 }
 
-func (s *Service) fetchTail(ctx context.Context, req tailRequest, log persistence.Log) error {
+// fetchTail appends the records to log, and returns a hash of their batch headers.
+func (s *Service) fetchTail(ctx context.Context, req tailRequest, log persistence.Log) (digest uint64, _ error) {
 	cluster, err := target.NewCluster(req.Client, s.Log)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer cluster.Close()
 	for offset := req.SaveFrom; offset < req.TargetEnd; offset = log.End() {
 		if h := s.Store.Image().Handback(req.Mirror); h != nil && h.ID == req.Handback && (h.Phase == messages.HandbackAborting || h.Phase.Ended()) {
-			return errors.New("the handback was aborted")
+			return 0, errors.New("the handback was aborted")
 		}
 		fetched, err := cluster.Read(ctx, req.Leader, offset, tailFetchBytes)
 		if err != nil {
-			return err
+			return 0, err
 		}
-		first, _, rest, err := batch.Next(fetched)
+		first, _, _, err := batch.Next(fetched)
 		if err != nil {
-			return fmt.Errorf("the target returned no batch at offset %d: %w", offset, err)
+			return 0, fmt.Errorf("the target returned no batch at offset %d: %w", offset, err)
 		}
-		for _, _, after, err := batch.Next(rest); err == nil; _, _, after, err = batch.Next(rest) {
-			rest = after // after the loop, rest is empty or an incomplete batch
+		rest := fetched // ends up as the incomplete last batch, if there is one
+		for _, b, after, err := batch.Next(rest); err == nil; _, b, after, err = batch.Next(rest) {
+			digest, rest = digest^batch.Digest(b), after
 		}
 		if offset == req.SaveFrom {
 			if _, err := log.RestartAt(first.BaseOffset); err != nil {
-				return err
+				return 0, err
 			}
 		}
 		if _, err := log.Append(fetched[:len(fetched)-len(rest)], persistence.AppendOptions{CheckCRC: true}); err != nil {
-			return err
+			return 0, err
 		}
 	}
-	return nil
+	return digest, nil
 }

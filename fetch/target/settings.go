@@ -90,6 +90,9 @@ func (s *Settings) setGuest(key, value string) error {
 		s.Listener.HostOf = strings.ToUpper(value)
 	case key == GuestPrincipals:
 		s.Listener.Principals = config.ParseSuperUsers(value)
+		if slices.ContainsFunc(s.Listener.Principals, func(p string) bool { return !strings.HasPrefix(p, "User:") }) {
+			return fmt.Errorf("must list principals such as User:kafka, not %q", value)
+		}
 	case strings.HasPrefix(name, "ssl."), strings.HasPrefix(name, "sasl."):
 		s.Listener.Security[name] = value
 	default:

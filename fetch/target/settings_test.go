@@ -28,7 +28,7 @@ func TestPrefixesSelectTheListener(t *testing.T) {
 }
 
 func TestInvalidGuestSettingsAreNamed(t *testing.T) {
-	for key, value := range map[string]string{GuestPort: "70000", GuestBrokerID: "-1", "guest.prot": "1"} {
+	for key, value := range map[string]string{GuestPort: "70000", GuestBrokerID: "-1", "guest.prot": "1", GuestPrincipals: "kafka"} {
 		_, err := ParseSettings(map[string]string{key: value}, nil)
 		require.ErrorIs(t, err, messages.ErrInvalidConfig)
 		require.ErrorContains(t, err, key)

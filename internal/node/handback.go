@@ -8,15 +8,18 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 
 	"go.uber.org/zap"
 
 	"kagami/actors/handback"
 	"kagami/broker"
+	"kagami/broker/sasl"
 	"kagami/fetch/target"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 func (n *Node) startHandbacks(ctx context.Context) (err error) {
@@ -56,6 +59,9 @@ func (n *Node) listenAsGuest(ctx context.Context, guest messages.Guest, settings
 	if err := security.configure(&l); err != nil {
 		return handback.Listener{}, fmt.Errorf("check the %sssl.* and %[1]ssasl.* settings: %w", target.GuestPrefix, err)
 	}
+	if err := checkGuestCanAuthenticate(security, guest, principals); err != nil {
+		return handback.Listener{}, err
+	}
 	server, err := broker.NewGuest(l, logs, principals, n.clock, log)
 	if err == nil {
 		err = server.Listen(ctx)
@@ -76,6 +82,22 @@ func (n *Node) listenAsGuest(ctx context.Context, guest messages.Guest, settings
 		_ = server.Close(ctx) // with a cancelled context it drops the connections, which is intended
 		serving.Wait()
 	}}, err
+}
+
+// checkGuestCanAuthenticate returns an error if the listener would reject all of the target's brokers.
+func checkGuestCanAuthenticate(security listenerSecurity, guest messages.Guest, principals []string) error {
+	trust := tlsSettings(config.ListenerValues("guest", security.static).ForMechanism("")).Trust
+	if guest.Protocol == broker.ProtocolSSL && trust.File == "" && trust.Chain == "" {
+		return fmt.Errorf("set %sssl.truststore.* to the CA of the brokers' certificates", target.GuestPrefix)
+	}
+	mechanism, isScram := map[string]messages.ScramMechanism{sasl.ScramSHA256: messages.ScramSHA256, sasl.ScramSHA512: messages.ScramSHA512}[guest.Mechanism]
+	for _, principal := range principals {
+		user := metadata.ScramUser{Name: strings.TrimPrefix(principal, "User:"), Mechanism: mechanism}
+		if _, exists := security.image().ScramCredential(user); isScram && !exists {
+			return fmt.Errorf("create the %s user %s on this cluster, with the password that the brokers use", guest.Mechanism, user.Name)
+		}
+	}
+	return nil
 }
 
 // guestConfigs returns the node's settings, plus those for the listener of a handback's temporary

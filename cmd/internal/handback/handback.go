@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -112,14 +113,26 @@ func (c Command) Start(ctx context.Context, o StartOptions) (*Report, error) {
 		if r, err = c.startNew(ctx, o.Request); err != nil {
 			return r, err
 		}
+		return c.awaitCopy(ctx, r, o)
 	case err != nil:
 		return nil, err
-	case o.SetThrottle:
+	case len(o.Request.Config) > 0:
+		c.logf("Warning: --target-config is ignored, because a running handback keeps its settings. To change them, abort it and start again.")
+	}
+	return c.resume(ctx, r, o)
+}
+
+// resume changes the throttle of a running handback or waits for it again.
+func (c Command) resume(ctx context.Context, r *Report, o StartOptions) (*Report, error) {
+	if o.SetThrottle {
 		c.logf("The handback is already running. Only its throttle is changed.")
 		return c.send(ctx, messages.HandbackThrottle, messages.HandbackRequest{ThrottleBytes: o.Request.ThrottleBytes})
-	default:
-		c.logf("The handback is already running, with the options that started it.")
 	}
+	c.logf("The handback is already running, with the options that started it.")
+	return c.awaitCopy(ctx, r, o)
+}
+
+func (c Command) awaitCopy(ctx context.Context, r *Report, o StartOptions) (_ *Report, err error) {
 	if o.NoWait {
 		return r, r.checkViable()
 	}
@@ -177,7 +190,7 @@ func (c Command) Finish(ctx context.Context) (*Report, error) {
 		switch err := r.checkViable(); {
 		case err != nil || r.Phase == messages.HandbackFinished:
 			return nil, err
-		case r.Phase == messages.HandbackCopying:
+		case r.Phase == messages.HandbackCopying && !slices.ContainsFunc(r.Partitions, isJoining):
 			return &messages.HandbackRequest{Action: messages.HandbackFinish}, nil
 		}
 		return statusRequest(), nil
@@ -186,6 +199,12 @@ func (c Command) Finish(ctx context.Context) (*Report, error) {
 		r.PausedMillis = new(c.Clock.Now().Sub(lastWritable).Milliseconds())
 	}
 	return r, err
+}
+
+// isJoining reports whether the target has yet to start copying a partition. That can need an operator's
+// help. A request to finish would stay pending meanwhile, and then pause writes at an unexpected time.
+func isJoining(p messages.HandbackProgress) bool {
+	return p.State == messages.PartitionPlanned || p.State == messages.PartitionSavingTail || p.State == messages.PartitionJoining
 }
 
 // Abort asks for confirmation, aborts the handback and waits until it has ended. With force, the

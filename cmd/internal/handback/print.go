@@ -124,6 +124,9 @@ func (r *Report) writeTarget(b *page) {
 }
 
 func (r *Report) writePlan(b *page) {
+	if r.Guest.BrokerID == 0 && len(r.Partitions) == 0 { // the target was refused before anything was planned
+		return
+	}
 	b.linef("Plan for the handback of mirror %s: %d topic(s), %d partition(s).", r.Mirror, len(r.Topics), len(r.Partitions))
 	r.writeTarget(b)
 	if len(r.Partitions) == 0 {

@@ -92,6 +92,9 @@ func (r *Report) explainTimeout(cause error, pending messages.HandbackAction, fa
 	if pending != messages.HandbackStatus {
 		unsent = fmt.Sprintf(" The request to %s has not been confirmed.", pending)
 	}
+	if r.Phase == messages.HandbackVerifying {
+		unsent = " Kagami will reject writes as soon as the copy is verified; to prevent that, abort."
+	}
 	return fmt.Errorf("%w; the handback continues on the cluster in phase %s.%s %s Repeat the command to keep waiting", cause, r.Phase, unsent, r.writable())
 }
 
