@@ -2,8 +2,7 @@ package broker
 
 // ShareGroupDescribe: served version 1 (KIP-932).
 //
-// Kagami stores share group offsets but does not support share consumers, so groups never have
-// members. Other group types return GROUP_ID_NOT_FOUND.
+// Other group types return GROUP_ID_NOT_FOUND. The client needs DESCRIBE on all assigned topics.
 
 import (
 	"context"
@@ -31,6 +30,9 @@ func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply
 		if id == "" {
 			err = messages.ErrInvalidGroupID
 		}
+		if err == nil {
+			g.Members, err = s.describeShareMembers(r, a.Members)
+		}
 		if err != nil {
 			g.ErrorCode, g.ErrorMessage = r.errorCode(err), errorText(err)
 		} else {
@@ -42,4 +44,26 @@ func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply
 		resp.Groups = append(resp.Groups, g)
 	}
 	return respond(resp)
+}
+
+func (s *Server) describeShareMembers(r *request, members []groups.ShareMember) (out []kmsg.ShareGroupDescribeResponseGroupMember, _ error) {
+	img := s.image()
+	for _, m := range members {
+		described := kmsg.ShareGroupDescribeResponseGroupMember{
+			MemberID: m.ID, RackID: nilIfEmpty(m.Rack), MemberEpoch: m.Epoch, ClientID: m.ClientID, ClientHost: m.ClientHost, SubscribedTopicNames: m.Topics,
+		}
+		for _, assigned := range m.Assigned {
+			t := img.TopicByID(assigned.Topic)
+			if t == nil {
+				continue
+			}
+			if !s.allowed(r, OpDescribe, KindTopic, t.Name) {
+				return nil, messages.ErrTopicNotAuthorized
+			}
+			described.Assignment.TopicPartitions = append(described.Assignment.TopicPartitions,
+				kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition{TopicID: t.ID, Topic: t.Name, Partitions: assigned.Partitions})
+		}
+		out = append(out, described)
+	}
+	return out, nil
 }

@@ -3,7 +3,8 @@ package broker
 // DescribeShareGroupOffsets: served versions 0-1 (KIP-932).
 //
 // A null topic list selects all of the group's topics. Unknown groups, topics and partitions
-// return start offset -1. The lag (v1) is always -1, because share consumers are not supported.
+// return start offset -1. The lag (v1) counts the offsets from the start offset on whose delivery is
+// not complete. It is -1 if the partition's leader does not respond.
 
 import (
 	"context"
@@ -56,6 +57,13 @@ func (s *Server) describeShareGroupOffsets(ctx context.Context, r *request, img 
 			}
 		}
 	}
+	var started []messages.TopicPartition
+	for key := range states {
+		if t := img.TopicByID(key.Topic); t != nil {
+			started = append(started, messages.TopicPartition{Topic: t.Name, Partition: key.Partition})
+		}
+	}
+	ends := s.deps.Shares.LogEnds(ctx, started)
 	var out []kmsg.DescribeShareGroupOffsetsResponseGroupTopic
 	for _, t := range requested {
 		rt := kmsg.NewDescribeShareGroupOffsetsResponseGroupTopic()
@@ -76,6 +84,9 @@ func (s *Server) describeShareGroupOffsets(ctx context.Context, r *request, img 
 				}
 			case ok && st.Start >= 0:
 				rp.StartOffset, rp.LeaderEpoch = st.Start, st.LeaderEpoch
+				if end, known := ends[messages.TopicPartition{Topic: t.Topic, Partition: n}]; known {
+					rp.Lag = max(0, end-st.Start-groups.CountComplete(st.Ranges))
+				}
 			}
 			rt.Partitions = append(rt.Partitions, rp)
 		}

@@ -15,6 +15,7 @@ const (
 	keyJoinGroup   int16 = 11
 	keySyncGroup   int16 = 14
 	keyAPIVersions int16 = 18
+	keyShareFetch  int16 = 78
 
 	keySASLHandshake    int16 = 17
 	keySASLAuthenticate int16 = 36
@@ -109,7 +110,10 @@ func adminAndMirrorAPIs() []api {
 		{69, "ConsumerGroupDescribe", 0, 1, (*Server).handleConsumerGroupDescribe, nil},
 		{74, "ListConfigResources", 0, 1, (*Server).handleListConfigResources, nil},
 		{75, "DescribeTopicPartitions", 0, 0, (*Server).handleDescribeTopicPartitions, nil},
+		{76, "ShareGroupHeartbeat", 1, 1, (*Server).handleShareGroupHeartbeat, nil},
 		{77, "ShareGroupDescribe", 1, 1, (*Server).handleShareGroupDescribe, nil},
+		{keyShareFetch, "ShareFetch", 1, 2, (*Server).handleShareFetch, nil},
+		{79, "ShareAcknowledge", 1, 2, (*Server).handleShareAcknowledge, nil},
 		{90, "DescribeShareGroupOffsets", 0, 1, (*Server).handleDescribeShareGroupOffsets, nil},
 		{91, "AlterShareGroupOffsets", 0, 0, (*Server).handleAlterShareGroupOffsets, nil},
 		{92, "DeleteShareGroupOffsets", 0, 0, (*Server).handleDeleteShareGroupOffsets, nil},

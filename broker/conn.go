@@ -47,6 +47,10 @@ type conn struct {
 	principal string       // the client's identity for ACL checks; accessed only by the handler goroutine
 	session   *saslSession // nil without SASL; accessed only by the handler goroutine
 
+	// These two are accessed only by the handler goroutine.
+	hasShareSession bool
+	shareSettings   *cachedShareSettings
+
 	evictionEntry *list.Element // entry in Server.unauthenticated; guarded by Server.mu
 
 	queue          chan frame
@@ -106,6 +110,7 @@ func (c *conn) run(ctx context.Context) {
 	for f := range c.queue { // free the requests that will not be handled
 		f.release(c.s.requestBudget)
 	}
+	c.endShareSessions(ctx)
 	c.logClose(err)
 }
 
@@ -394,7 +399,7 @@ const (
 // must release the Server.decoding semaphore first, because the other client's request may need
 // it.
 func waitsForOtherClients(key int16) bool {
-	return key == keyFetch || key == keyJoinGroup || key == keySyncGroup
+	return key == keyFetch || key == keyShareFetch || key == keyJoinGroup || key == keySyncGroup
 }
 
 // decode parses a frame into a request. To limit memory use, it first acquires a large frame's size

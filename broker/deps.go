@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"kagami/broker/share"
 	"kagami/internal/protection"
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -186,6 +187,10 @@ type Groups interface {
 // Shares gives access to the share groups that this node coordinates. Their partition states may
 // be stored on other nodes. Errors wrap ErrNotCoordinator or ErrUnknownGroup.
 type Shares interface {
+	share.Store
+	Heartbeat(ctx context.Context, r groups.ShareHeartbeat) *groups.ShareHeartbeatResponse
+	// LogEnds returns the log end offsets of partitions on any node, and omits those that are unknown.
+	LogEnds(ctx context.Context, tps []messages.TopicPartition) map[messages.TopicPartition]int64
 	DescribeOffsets(ctx context.Context, group string) (*groups.LookupShareResponse, map[groups.ShareKey]groups.ShareState, error)
 	// Alter resets the start offsets of partitions, creating the group if necessary.
 	Alter(ctx context.Context, group string, set []groups.ShareSet) error

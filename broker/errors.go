@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"kagami/broker/share"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence"
@@ -108,6 +109,10 @@ var codes = []struct {
 	{messages.ErrStaleMemberEpoch, kerr.StaleMemberEpoch.Code},
 	{messages.ErrUnreleasedInstance, kerr.UnreleasedInstanceID.Code},
 	{messages.ErrUnsupportedAssignor, kerr.UnsupportedAssignor.Code},
+	{share.ErrNoSession, kerr.ShareSessionNotFound.Code},
+	{share.ErrSessionEpoch, kerr.InvalidShareSessionEpoch.Code},
+	{share.ErrSessionLimit, kerr.ShareSessionLimitReached.Code},
+	{share.ErrNotAcquired, kerr.InvalidRecordState.Code},
 	{messages.ErrProducerFenced, kerr.ProducerFenced.Code},
 	{messages.ErrInvalidProducerIDMapping, kerr.InvalidProducerIDMapping.Code},
 	{messages.ErrConcurrentTransactions, kerr.ConcurrentTransactions.Code},

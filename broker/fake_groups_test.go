@@ -150,3 +150,19 @@ func (f fakeShares) Delete(ctx context.Context, group string) error {
 	}
 	return f.w.groups.Handle(ctx, nil, groups.Delete{Group: group}).(*groups.Done).Err
 }
+
+func (f fakeShares) Heartbeat(ctx context.Context, r groups.ShareHeartbeat) *groups.ShareHeartbeatResponse {
+	return f.w.groups.Handle(ctx, nil, r).(*groups.ShareHeartbeatResponse)
+}
+
+func (fakeShares) Load(context.Context, groups.ShareKey) (groups.ShareState, error) {
+	return groups.ShareState{}, nil
+}
+
+func (fakeShares) Update(_ context.Context, u groups.ShareUpdate) (groups.ShareState, error) {
+	return groups.ShareState{Start: u.Start, Ranges: u.Ranges}, nil
+}
+
+func (fakeShares) LogEnds(context.Context, []messages.TopicPartition) map[messages.TopicPartition]int64 {
+	return nil
+}

@@ -294,6 +294,12 @@ func sampleAdminRequest(key int16) kmsg.Request {
 		req := kmsg.NewPtrShareGroupDescribeRequest()
 		req.GroupIDs = []string{"s"}
 		return req
+	case 76:
+		return &kmsg.ShareGroupHeartbeatRequest{GroupID: "members", MemberID: "m", SubscribedTopicNames: []string{"t"}}
+	case 78:
+		return &kmsg.ShareFetchRequest{GroupID: new("members"), MemberID: new("m")}
+	case 79:
+		return &kmsg.ShareAcknowledgeRequest{GroupID: new("members"), MemberID: new("m"), ShareSessionEpoch: 1}
 	case 90:
 		req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 		req.Groups = []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "s"}}

@@ -14,7 +14,9 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"kagami/broker/quota"
+	"kagami/broker/share"
 	"kagami/internal/clock"
+	"kagami/internal/config"
 )
 
 // Server is a node's Kafka protocol server. Call New, Listen, Serve and Close, in that order.
@@ -28,6 +30,7 @@ type Server struct {
 
 	byKey    map[int16]*api
 	sessions *sessionCache
+	shares   *share.Manager
 	quotas   *quota.Limiter
 	pids     producerIDs
 	traffic  traffic
@@ -78,6 +81,7 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 	}
 	s := newServer(cfg, deps, clk, log)
 	s.noAuthorizer = unguarded
+	s.shares = share.NewManager(deps.Shares, clk, config.BrokerValues(nil, cfg.StaticConfigs).Int(config.ShareMaxSessions))
 	for _, a := range apis() {
 		s.byKey[a.key] = &a
 	}

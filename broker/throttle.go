@@ -4,6 +4,8 @@ import (
 	"net"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"kagami/broker/quota"
 	"kagami/messages"
 )
@@ -43,6 +45,11 @@ func (s *Server) chargeQuotas(r *request, frameBytes int, rep *reply, took time.
 				rep.fetch.dropRecords() // another connection has exhausted the shared quota
 			}
 			out = max(out, s.quotas.Take(now, limit, float64(rep.fetch.recordBytes())))
+		}
+	}
+	if fetched, ok := rep.resp.(*kmsg.ShareFetchResponse); ok {
+		if limit, ok := quota.ForClient(img, r.requester, messages.QuotaFetchRate); ok {
+			out = max(out, s.quotas.Take(now, limit, float64(shareRecordBytes(fetched))))
 		}
 	}
 	if countsAsRequestTime(r.api.key) {

@@ -23,11 +23,13 @@ func Features() []Feature {
 		consumers    = 1
 		transactions = 2
 		mirrors      = 1
+		shares       = 1
 	)
 	return []Feature{
 		{Name: "group.version", Max: consumers, Default: consumers, Fixed: true},
 		{Name: "metadata.version", Min: kafka44, Max: kafka44, Default: kafka44, Fixed: true},
 		{Name: MirrorVersionFeature, Max: mirrors},
+		{Name: "share.version", Max: shares, Default: shares, Fixed: true},
 		{Name: "transaction.version", Max: transactions, Default: transactions},
 	}
 }

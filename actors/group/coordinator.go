@@ -67,8 +67,13 @@ func (co *Coordinator) Apply(image *metadata.Image, topics map[string]struct{}) 
 // ApplySettings applies the node's dynamic settings from a metadata image.
 func (co *Coordinator) ApplySettings(image *metadata.Image) {
 	v := config.BrokerValues(image.BrokerConfig(co.config.Node), co.config.Static)
-	of := map[string]group.ConsumerConfig{}
+	shareConfig := func(own map[string]string) group.ConsumerConfig {
+		s := config.ShareValues(own, v)
+		return group.ConsumerConfig{Session: s.SessionMillis, Interval: s.HeartbeatMillis}
+	}
+	of, shareOf := map[string]group.ConsumerConfig{}, map[string]group.ConsumerConfig{}
 	for name, own := range image.GroupConfigs() {
+		shareOf[name] = shareConfig(own)
 		own := config.GroupValues(own, v)
 		of[name] = group.ConsumerConfig{Session: own.Session, Interval: own.Heartbeat, Assignment: own.Assignment}
 	}
@@ -81,6 +86,7 @@ func (co *Coordinator) ApplySettings(image *metadata.Image) {
 			ConsumerOf:      of,
 			ConsumerSizeMax: v.Int(config.ConsumerMaxSize), Assignors: v.List(config.ConsumerAssignors),
 			Migration: group.ParseMigration(v.String(config.ConsumerMigrationPolicy)),
+			Share:     shareConfig(nil), ShareOf: shareOf, ShareSizeMax: v.Int(config.ShareMaxSize),
 		},
 		check: time.Duration(v.Int64(config.OffsetsRetentionCheck)) * time.Millisecond,
 	})

@@ -116,8 +116,8 @@ func (c *Coordinator) DescribeOffsets(ctx context.Context, group string) (*group
 }
 
 // Alter resets the start offsets of a share group, creating the group if necessary. It fails with
-// ErrUnknownGroup if a group of another type has that name. The caller checks that the topics
-// exist.
+// ErrUnknownGroup if a group of another type has that name, and with ErrNonEmptyGroup if the group has
+// members. The caller checks that the topics exist.
 func (c *Coordinator) Alter(ctx context.Context, group string, set []groups.ShareSet) error {
 	described, err := callGroup[*groups.LookupOffsetsResponse](ctx, c.config.Groups, groups.LookupOffsets{Group: group})
 	if err == nil {
@@ -125,6 +125,9 @@ func (c *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 	}
 	if err == nil && described.Type != "" && described.Type != groups.TypeShare {
 		err = fmt.Errorf("%w: group %s is not a share group", messages.ErrUnknownGroup, group)
+	}
+	if err == nil && described.Live {
+		err = fmt.Errorf("%w: share group %s has members", messages.ErrNonEmptyGroup, group)
 	}
 	if err != nil {
 		return err
@@ -228,14 +231,14 @@ func callGroup[A groups.Response](ctx context.Context, gs GroupCoordinator, req 
 }
 
 // storeMirroredOffsets stores the share group start offsets that a mirror has copied from its
-// source. It skips a group if this cluster has a group of another type with the same name.
+// source. It skips a group that has members on this cluster or has another type here.
 func (c *Coordinator) storeMirroredOffsets(ctx context.Context, q *pb.FollowGroups) *pb.FollowedGroups {
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	shard.FanOut(ctx, len(out.Groups), func(ctx context.Context, i int) {
 		g := q.GetGroups()[i]
 		err := c.Alter(ctx, g.GetGroup(), c.startOffsetUpdates(q.GetMirror(), g))
 		other := errors.Is(err, messages.ErrUnknownGroup)
-		if other {
+		if other || errors.Is(err, messages.ErrNonEmptyGroup) {
 			err = nil
 		}
 		out.Groups[i] = &pb.FollowedGroup{Group: g.GetGroup(), Moved: other, Status: bus.ErrorStatus(err)}

@@ -1,4 +1,4 @@
-// Package share stores the start offsets of share groups (KIP-932), so that mirrors can copy them
-// and administrators can inspect and change them. Consuming through a share group is not
-// supported. Start with [Coordinator]; the state machine is in fsm/sharestate.
+// Package share is the share coordinator (KIP-932). It stores the start offsets and delivery states of
+// share groups for their consumers, for mirrors and for administrators. Start with [Coordinator]. The
+// state machine is in fsm/sharestate, the members are in fsm/group, and broker/share delivers records.
 package share

@@ -1,8 +1,11 @@
 package share
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"kagami/actors"
@@ -12,13 +15,16 @@ import (
 	pb "kagami/messages/proto"
 )
 
-const stateRequestTimeout = 10 * time.Second
+const (
+	stateRequestTimeout = 10 * time.Second
+	logEndTimeout       = 2 * time.Second
+)
 
 // requestStates splits a request among the nodes that coordinate its keys and merges their
 // responses.
 func (c *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (map[groups.ShareKey]groups.ShareState, error) {
 	out := map[groups.ShareKey]groups.ShareState{}
-	if len(r.Set)+len(r.Forget)+len(r.Get) == 0 {
+	if len(r.Set)+len(r.Create)+len(r.Update)+len(r.Forget)+len(r.Get) == 0 {
 		return out, nil
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
@@ -31,23 +37,7 @@ func (c *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (
 	leader := func(k groups.ShareKey) messages.NodeID {
 		return t.Partitions[messages.CoordinatorShard(k.String(), int32(len(t.Partitions)))].Leader
 	}
-	byNode := map[messages.NodeID]*groups.ShareStates{}
-	of := func(k groups.ShareKey) *groups.ShareStates {
-		n := leader(k)
-		if byNode[n] == nil {
-			byNode[n] = &groups.ShareStates{}
-		}
-		return byNode[n]
-	}
-	for _, x := range r.Set {
-		of(x.Key).Set = append(of(x.Key).Set, x)
-	}
-	for _, k := range r.Forget {
-		of(k).Forget = append(of(k).Forget, k)
-	}
-	for _, k := range r.Get {
-		of(k).Get = append(of(k).Get, k)
-	}
+	byNode := splitStates(r, leader)
 	for node, part := range byNode {
 		if node == messages.NoNode {
 			return nil, fmt.Errorf("share states: %w", messages.ErrCoordinatorNotAvailable)
@@ -56,7 +46,7 @@ func (c *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (
 		err := actors.RetryUntilReady(ctx, c.config.Clock, func() error {
 			res, err := c.peers.Query(ctx, node, actors.SharesActor, q)
 			for i, st := range res.GetShareStates().GetStates() {
-				out[part.Get[i]] = groups.ShareState{Start: st.GetStart(), StateEpoch: st.GetStateEpoch(), LeaderEpoch: st.GetLeaderEpoch()}
+				out[part.Get[i]] = decodeShareState(st)
 			}
 			return err
 		})
@@ -74,54 +64,65 @@ func (c *Coordinator) serveStates(ctx context.Context, q *pb.ShareStates) (*pb.S
 	if err != nil {
 		return nil, err
 	}
-	type part struct {
-		req groups.ShareStates
-		get []int // index in the response for each entry of req.Get
-	}
-	parts := map[*shard.Ref]*part{}
-	of := func(k groups.ShareKey) (*part, error) {
+	var missing error
+	byShard := splitStates(r, func(k groups.ShareKey) *shard.Ref {
 		ref, err := c.states.ForKey(k.String())
-		if err != nil {
-			return nil, err
-		}
-		if parts[ref] == nil {
-			parts[ref] = &part{}
-		}
-		return parts[ref], nil
+		missing = cmp.Or(missing, err)
+		return ref
+	})
+	if missing != nil {
+		return nil, missing
 	}
-	for _, x := range r.Set {
-		p, err := of(x.Key)
-		if err != nil {
-			return nil, err
+	refs := slices.Collect(maps.Keys(byShard))
+	responses := make([]*groups.ShareStatesResponse, len(refs))
+	shard.FanOut(ctx, len(refs), func(ctx context.Context, i int) { responses[i] = c.callShard(ctx, refs[i], *byShard[refs[i]]) })
+	states := map[groups.ShareKey]groups.ShareState{}
+	for i, response := range responses {
+		if response.Err != nil {
+			return nil, response.Err
 		}
-		p.req.Set = append(p.req.Set, x)
+		for n, key := range byShard[refs[i]].Get {
+			states[key] = response.States[n]
+		}
 	}
-	for _, k := range r.Forget {
-		p, err := of(k)
-		if err != nil {
-			return nil, err
-		}
-		p.req.Forget = append(p.req.Forget, k)
-	}
-	for i, k := range r.Get {
-		p, err := of(k)
-		if err != nil {
-			return nil, err
-		}
-		p.req.Get, p.get = append(p.req.Get, k), append(p.get, i)
-	}
-	out := &pb.ShareStatesResult{States: make([]*pb.ShareState, len(r.Get))}
-	for ref, p := range parts {
-		a := c.callShard(ctx, ref, p.req)
-		if a.Err != nil {
-			return nil, a.Err
-		}
-		for n, i := range p.get {
-			st := a.States[n]
-			out.States[i] = &pb.ShareState{Start: st.Start, StateEpoch: st.StateEpoch, LeaderEpoch: st.LeaderEpoch}
-		}
+	out := &pb.ShareStatesResult{}
+	for _, key := range r.Get {
+		out.States = append(out.States, encodeShareState(states[key]))
 	}
 	return out, nil
+}
+
+// splitStates divides a request by the owner of each key.
+func splitStates[Owner comparable](r groups.ShareStates, ownerOf func(groups.ShareKey) Owner) map[Owner]*groups.ShareStates {
+	parts := map[Owner]*groups.ShareStates{}
+	of := func(k groups.ShareKey) *groups.ShareStates {
+		owner := ownerOf(k)
+		if parts[owner] == nil {
+			parts[owner] = &groups.ShareStates{}
+		}
+		return parts[owner]
+	}
+	for _, x := range r.Set {
+		part := of(x.Key)
+		part.Set = append(part.Set, x)
+	}
+	for _, k := range r.Create {
+		part := of(k)
+		part.Create = append(part.Create, k)
+	}
+	for _, u := range r.Update {
+		part := of(u.Key)
+		part.Update = append(part.Update, u)
+	}
+	for _, k := range r.Forget {
+		part := of(k)
+		part.Forget = append(part.Forget, k)
+	}
+	for _, k := range r.Get {
+		part := of(k)
+		part.Get = append(part.Get, k)
+	}
+	return parts
 }
 
 func (c *Coordinator) callShard(ctx context.Context, ref *shard.Ref, r groups.ShareStates) *groups.ShareStatesResponse {
@@ -137,11 +138,34 @@ func encodeShareStates(r groups.ShareStates) *pb.ShareStates {
 	for _, x := range r.Set {
 		out.Set = append(out.Set, &pb.ShareStateSet{Key: encodeShareKey(x.Key), Start: x.Start})
 	}
+	for _, k := range r.Create {
+		out.Create = append(out.Create, encodeShareKey(k))
+	}
+	for _, u := range r.Update {
+		state := groups.ShareState{SnapshotEpoch: u.Previous.SnapshotEpoch, CreatedMillis: u.Previous.CreatedMillis, Start: u.Start, Ranges: u.Ranges}
+		out.Update = append(out.Update, &pb.ShareStateUpdate{Key: encodeShareKey(u.Key), State: encodeShareState(state)})
+	}
 	for _, k := range r.Forget {
 		out.Forget = append(out.Forget, encodeShareKey(k))
 	}
 	for _, k := range r.Get {
 		out.Get = append(out.Get, encodeShareKey(k))
+	}
+	return out
+}
+
+func encodeShareState(s groups.ShareState) *pb.ShareState {
+	out := &pb.ShareState{Start: s.Start, StateEpoch: s.StateEpoch, LeaderEpoch: s.LeaderEpoch, SnapshotEpoch: s.SnapshotEpoch, CreatedMillis: s.CreatedMillis}
+	for _, r := range s.Ranges {
+		out.Ranges = append(out.Ranges, &pb.ShareRange{First: r.First, Last: r.Last, Complete: r.Complete, Deliveries: int32(r.Deliveries)})
+	}
+	return out
+}
+
+func decodeShareState(s *pb.ShareState) groups.ShareState {
+	out := groups.ShareState{Start: s.GetStart(), StateEpoch: s.GetStateEpoch(), LeaderEpoch: s.GetLeaderEpoch(), SnapshotEpoch: s.GetSnapshotEpoch(), CreatedMillis: s.GetCreatedMillis()}
+	for _, r := range s.GetRanges() {
+		out.Ranges = append(out.Ranges, groups.ShareRange{First: r.GetFirst(), Last: r.GetLast(), Complete: r.GetComplete(), Deliveries: int16(r.GetDeliveries())})
 	}
 	return out
 }
@@ -162,6 +186,13 @@ func decodeShareStates(q *pb.ShareStates) (groups.ShareStates, error) {
 	}
 	for _, x := range q.GetSet() {
 		out.Set = append(out.Set, groups.ShareSet{Key: key(x.GetKey()), Start: x.GetStart()})
+	}
+	for _, k := range q.GetCreate() {
+		out.Create = append(out.Create, key(k))
+	}
+	for _, u := range q.GetUpdate() {
+		state := decodeShareState(u.GetState())
+		out.Update = append(out.Update, groups.ShareUpdate{Key: key(u.GetKey()), Previous: state.Version(), Start: state.Start, Ranges: state.Ranges})
 	}
 	for _, k := range q.GetForget() {
 		out.Forget = append(out.Forget, key(k))

@@ -68,6 +68,12 @@ func (s Subjects) NodeHandback(node messages.NodeID, kind string) string {
 	return fmt.Sprintf("%snode.%d.handback.%s", s.prefix, node, kind)
 }
 
+// NodeLogEnds returns the subject on which the given node reports the log end offsets of partitions that
+// it leads.
+func (s Subjects) NodeLogEnds(node messages.NodeID) string {
+	return fmt.Sprintf("%snode.%d.ends", s.prefix, node)
+}
+
 // NodeRecover returns the subject for forwarding a RecoverMirrorTopics request to the given node,
 // which recovers the failed partitions that it leads.
 func (s Subjects) NodeRecover(node messages.NodeID) string {

@@ -1,5 +1,6 @@
 // Package group is the state machine of the group coordinator. It supports the classic protocol
-// (classic_*.go), the KIP-848 consumer protocol (consumer*.go), committed offsets and offset sync
+// (classic_*.go), the KIP-848 consumer protocol (consumer*.go), share groups (share*.go),
+// committed offsets and offset sync
 // from a mirror's source. It uses no clock, network, goroutine or logger.
 //
 // Start with [Core.Handle]. A [Core] holds the state of one __consumer_offsets partition and
@@ -29,12 +30,17 @@ type Config struct {
 	MetadataMax            int   // The maximum size of an offset's metadata, in bytes.
 	Retention              int64 // How long unused offsets are kept.
 
-	// The remaining settings apply to consumer-protocol groups.
+	// These settings apply to consumer-protocol groups.
 	Consumer        ConsumerConfig
 	ConsumerOf      map[string]ConsumerConfig // Per-group replacements for the Consumer settings, by group ID.
 	ConsumerSizeMax int
 	Assignors       []string // The enabled server-side assignors. The first is the default.
 	Migration       Migration
+
+	// These apply to share groups, which do not use ConsumerConfig.Assignment.
+	Share        ConsumerConfig
+	ShareOf      map[string]ConsumerConfig
+	ShareSizeMax int
 }
 
 // ConsumerConfig holds the consumer-protocol settings that a group can override, in milliseconds.
@@ -50,6 +56,13 @@ func (c Config) consumerConfigFor(group string) ConsumerConfig {
 		return own
 	}
 	return c.Consumer
+}
+
+func (c Config) shareConfigFor(group string) ConsumerConfig {
+	if own, ok := c.ShareOf[group]; ok {
+		return own
+	}
+	return c.Share
 }
 
 // newMemberTimeout is how many milliseconds a new member may wait for its first generation before
@@ -220,7 +233,7 @@ func (c *Core) removeIfUnused(g *group) {
 // random string that is used if a new member ID is needed.
 func (c *Core) Handle(now int64, ticket Ticket, uniqueID string, req groups.Request) Effects {
 	if g := c.groups[req.GroupID()]; g != nil && g.share != nil {
-		c.handleShare(ticket, g, req)
+		c.handleShare(now, ticket, g, req)
 		return c.takeEffects()
 	}
 	switch r := req.(type) {
@@ -246,6 +259,8 @@ func (c *Core) Handle(now int64, ticket Ticket, uniqueID string, req groups.Requ
 		c.describeConsumer(ticket, r)
 	case groups.EndTxn:
 		c.endTxn(ticket, r)
+	case groups.ShareHeartbeat:
+		c.shareHeartbeat(now, ticket, r)
 	case groups.LookupShare:
 		c.reply(ticket, &groups.LookupShareResponse{Err: c.notShareError(r.Group)})
 	case groups.AlterShare:
@@ -365,8 +380,8 @@ func (c *Core) List() []groups.Listed {
 			l.ProtocolType, l.State, l.Type = consumerType, g.consumer.state(), groups.TypeConsumer
 		}
 		if g.share != nil {
-			l.Offsets, l.Epoch = g.share.partitionCount(), g.share.epoch
-			l.ProtocolType, l.State, l.Type = groups.TypeShare, Empty.String(), groups.TypeShare
+			l.Members, l.Offsets, l.Epoch = len(g.share.members), g.share.partitionCount(), g.share.epoch
+			l.ProtocolType, l.State, l.Type = groups.TypeShare, g.share.state(), groups.TypeShare
 		}
 		out = append(out, l)
 	}

@@ -10,12 +10,17 @@ import (
 	"kagami/messages/groups"
 )
 
-// share is a share group (KIP-932). Kagami does not support share consumers, so this type only
-// tracks the partitions for which the group has state.
+// share is a share group (KIP-932).
 type share struct {
 	epoch  int32
 	hash   int64
-	topics map[messages.TopicID]groups.ShareTopic
+	topics map[messages.TopicID]groups.ShareTopic // the partitions for which the group has state
+
+	// The remaining fields are not persisted.
+	members       map[string]*shareMember
+	changed       bool  // the members' targets must be recomputed
+	topicsVersion int64 // the Topics.Version from which they were computed
+	uninitialized []groups.ShareTopic
 }
 
 func (s *share) sortedTopics() []groups.ShareTopic {
@@ -43,8 +48,9 @@ func (c *Core) applyShare(r groups.Record) {
 		return
 	}
 	if g = c.getOrCreate(r.Group); g.share == nil {
-		g.share = &share{topics: map[messages.TopicID]groups.ShareTopic{}}
+		g.share = &share{topics: map[messages.TopicID]groups.ShareTopic{}, members: map[string]*shareMember{}}
 	}
+	g.share.changed = len(g.share.members) > 0
 	if r.Share != nil {
 		g.share.epoch, g.share.hash = r.Share.Epoch, r.Share.Hash
 		return
@@ -57,17 +63,27 @@ func (c *Core) applyShare(r groups.Record) {
 
 // handleShare processes a request for a share group. Requests that are meant for another group
 // type, such as JoinGroup, get the same errors as in Kafka.
-func (c *Core) handleShare(t Ticket, g *group, req groups.Request) {
+func (c *Core) handleShare(now int64, t Ticket, g *group, req groups.Request) {
 	other := fmt.Errorf("%w: group %s is a share group", messages.ErrUnknownGroup, g.id)
 	switch r := req.(type) {
 	case groups.LookupShare:
-		c.reply(t, &groups.LookupShareResponse{State: Empty.String(), Epoch: g.share.epoch, Topics: g.share.sortedTopics()})
+		described := &groups.LookupShareResponse{State: g.share.state(), Epoch: g.share.epoch, Topics: g.share.sortedTopics()}
+		for _, m := range g.share.sortedMembers() {
+			described.Members = append(described.Members, m.ShareMember)
+		}
+		c.reply(t, described)
+	case groups.ShareHeartbeat:
+		c.shareHeartbeat(now, t, r)
 	case groups.AlterShare:
+		if err := g.share.checkEmpty(g.id); err != nil && len(r.Add) == 0 {
+			c.reply(t, &groups.Done{Err: err})
+			return
+		}
 		c.afterWrites(g.id, func() { c.alterShare(t, r) })
 	case groups.Delete:
 		c.afterWrites(g.id, func() { c.deleteShare(t, g.id) })
 	case groups.LookupOffsets:
-		c.reply(t, &groups.LookupOffsetsResponse{Type: groups.TypeShare, State: Empty.String()})
+		c.reply(t, &groups.LookupOffsetsResponse{Type: groups.TypeShare, State: g.share.state(), Live: len(g.share.members) > 0})
 	case groups.Fetch:
 		c.reply(t, (*group)(nil).fetchOffsets(r)) // Share groups have no committed offsets.
 	case groups.Heartbeat:
@@ -141,6 +157,10 @@ func (c *Core) deleteShare(t Ticket, id string) {
 	g := c.groups[id]
 	if g == nil || g.share == nil {
 		c.reply(t, &groups.Done{Err: c.notShareError(id)})
+		return
+	}
+	if err := g.share.checkEmpty(id); err != nil {
+		c.reply(t, &groups.Done{Err: err})
 		return
 	}
 	c.storeShare(t, g, []groups.Record{{Group: id, Kind: groups.KindSharePartitions, Tombstone: true}, {Group: id, Kind: groups.KindShare, Tombstone: true}})

@@ -5,6 +5,9 @@ func (c *Core) Tick(now int64) Effects {
 	c.wake = noWake
 	for _, id := range sortedKeys(c.groups) {
 		g := c.groups[id]
+		if g.share != nil {
+			c.tickShare(now, g.share)
+		}
 		if g.consumer != nil {
 			c.tickConsumer(now, g)
 		}

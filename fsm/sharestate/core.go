@@ -2,13 +2,15 @@
 // network, goroutine or logger.
 //
 // Start with [Core.Handle]. A [Core] holds the state of one __share_group_state partition and
-// returns [Effects]. State changes only in [Core.Apply], after the record is stored. If a write
-// fails, the owner must discard the Core and replay the log. Callers are responsible for checking
+// returns [Effects]. Changes are applied at once, but responses wait until they are stored. If a
+// write fails, the owner must discard the Core and replay the log. Callers are responsible for checking
 // that offsets are within the topic's log.
 package sharestate
 
 import (
+	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
@@ -39,25 +41,20 @@ type Effects struct {
 	Writes  []Write
 }
 
-type pendingWrite struct {
-	records []groups.ShareRecord
-	ticket  Ticket
-	get     []groups.ShareKey
-}
-
 // Core holds the share-partition states of one __share_group_state partition. It is not safe for
 // concurrent use.
 type Core struct {
 	epoch       int32
 	states      map[groups.ShareKey]groups.ShareState
 	lastWriteID int64
-	inFlight    map[int64]pendingWrite
+	// inFlight holds, for each write that is not stored yet, the responses that wait for it.
+	inFlight map[int64][]Reply
 }
 
 // New returns an empty Core. epoch is the coordinator's leader epoch, which is recorded in every
 // state.
 func New(epoch int32) *Core {
-	return &Core{epoch: epoch, states: map[groups.ShareKey]groups.ShareState{}, inFlight: map[int64]pendingWrite{}}
+	return &Core{epoch: epoch, states: map[groups.ShareKey]groups.ShareState{}, inFlight: map[int64][]Reply{}}
 }
 
 // Len returns the number of share-partition states.
@@ -72,67 +69,88 @@ func (c *Core) Apply(r groups.ShareRecord) {
 	c.states[r.Key] = *r.State
 }
 
-// Handle processes a request. If the request both changes and reads states, the reads are served
-// after the changes are stored.
+// Handle processes a request. If the request both changes and reads states, it reads the changed ones.
 func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
+	for _, u := range r.Update {
+		if stored, ok := c.states[u.Key]; !ok || stored.Version() != u.Previous {
+			err := fmt.Errorf("%w: the state of share-partition %s has changed", messages.ErrFencedLeaderEpoch, u.Key)
+			return Effects{Replies: []Reply{{Ticket: t, Response: &groups.ShareStatesResponse{Err: err}}}}
+		}
+	}
 	var records []groups.ShareRecord
+	for _, u := range r.Update {
+		records = append(records, c.write(now, u.Key, u.Start, u.Ranges, false))
+	}
+	for _, k := range r.Create {
+		if _, ok := c.states[k]; !ok {
+			records = append(records, c.write(now, k, messages.NoOffset, nil, true))
+		}
+	}
 	for _, s := range slices.Concat(r.Set, c.clampStartOffsets(r.Clamp)) {
-		previous, ok := c.states[s.Key]
-		if ok && previous.Start == s.Start {
-			continue
+		if stored, ok := c.states[s.Key]; !ok || stored.Start != s.Start || len(stored.Ranges) > 0 {
+			records = append(records, c.write(now, s.Key, s.Start, nil, true))
 		}
-		state := groups.ShareState{LeaderEpoch: c.epoch, Start: s.Start, Complete: 0, CreatedMillis: now, WrittenMillis: now}
-		if ok {
-			state.SnapshotEpoch, state.StateEpoch, state.CreatedMillis = previous.SnapshotEpoch+1, previous.StateEpoch+1, previous.CreatedMillis
-		}
-		records = append(records, groups.ShareRecord{Key: s.Key, State: &state})
 	}
 	for _, k := range r.Forget {
 		if _, ok := c.states[k]; ok {
+			delete(c.states, k)
 			records = append(records, groups.ShareRecord{Key: k})
 		}
 	}
-	if len(records) == 0 {
-		return Effects{Replies: []Reply{{Ticket: t, Response: c.readStates(r.Get)}}}
+	effects, reply := c.emitWrite(records), Reply{Ticket: t, Response: c.readStates(r.Get)}
+	if waiting, ok := c.inFlight[c.lastWriteID]; ok {
+		c.inFlight[c.lastWriteID] = append(waiting, reply)
+	} else {
+		effects.Replies = []Reply{reply}
 	}
-	return c.emitWrite(pendingWrite{records: records, ticket: t, get: r.Get})
+	return effects
 }
 
-// clampStartOffsets returns the updates that lower every group's start offset on one partition to
-// at most limit.Start.
+// write applies a new state and returns its record. reset is false for the progress of consumers.
+func (c *Core) write(now int64, key groups.ShareKey, start int64, ranges []groups.ShareRange, reset bool) groups.ShareRecord {
+	state := groups.ShareState{LeaderEpoch: c.epoch, Start: start, Ranges: ranges, CreatedMillis: now, WrittenMillis: now}
+	state.Complete = int32(min(groups.CountComplete(ranges), math.MaxInt32))
+	if previous, ok := c.states[key]; ok {
+		state.SnapshotEpoch, state.StateEpoch, state.CreatedMillis = previous.SnapshotEpoch+1, previous.StateEpoch, previous.CreatedMillis
+		if reset {
+			state.StateEpoch++
+		}
+	}
+	c.states[key] = state
+	return groups.ShareRecord{Key: key, State: &state}
+}
+
+// clampStartOffsets returns the resets that make every group deliver the records of one partition from
+// limit.Start on, after the partition was truncated there.
 func (c *Core) clampStartOffsets(limit *groups.ShareSet) (out []groups.ShareSet) {
 	if limit == nil {
 		return nil
 	}
 	for k, s := range c.states {
-		if k.Topic == limit.Key.Topic && k.Partition == limit.Key.Partition && s.Start > limit.Start {
-			out = append(out, groups.ShareSet{Key: k, Start: limit.Start})
+		reachesBeyond := s.Start > limit.Start || len(s.Ranges) > 0 && s.Ranges[len(s.Ranges)-1].Last >= limit.Start
+		if k.Topic == limit.Key.Topic && k.Partition == limit.Key.Partition && reachesBeyond {
+			out = append(out, groups.ShareSet{Key: k, Start: min(s.Start, limit.Start)})
 		}
 	}
 	slices.SortFunc(out, func(a, b groups.ShareSet) int { return compareKeys(a.Key, b.Key) })
 	return out
 }
 
-func (c *Core) emitWrite(o pendingWrite) Effects {
+// emitWrite returns the effect that stores records, which have already been applied.
+func (c *Core) emitWrite(records []groups.ShareRecord) Effects {
+	if len(records) == 0 {
+		return Effects{}
+	}
 	c.lastWriteID++
-	c.inFlight[c.lastWriteID] = o
-	return Effects{Writes: []Write{{ID: c.lastWriteID, Records: o.records}}}
+	c.inFlight[c.lastWriteID] = nil
+	return Effects{Writes: []Write{{ID: c.lastWriteID, Records: records}}}
 }
 
-// Stored reports that the write with the given ID is durable.
+// Stored reports that the write with the given ID is durable. Writes must be stored in order.
 func (c *Core) Stored(id int64) Effects {
-	o, ok := c.inFlight[id]
-	if !ok {
-		return Effects{}
-	}
+	replies := c.inFlight[id]
 	delete(c.inFlight, id)
-	for _, r := range o.records {
-		c.Apply(r)
-	}
-	if o.ticket == 0 {
-		return Effects{}
-	}
-	return Effects{Replies: []Reply{{Ticket: o.ticket, Response: c.readStates(o.get)}}}
+	return Effects{Replies: replies}
 }
 
 func (c *Core) readStates(keys []groups.ShareKey) *groups.ShareStatesResponse {
@@ -152,14 +170,12 @@ func (c *Core) TopicsGone(exists func(messages.TopicID) bool) Effects {
 	var records []groups.ShareRecord
 	for k := range c.states {
 		if !exists(k.Topic) {
+			delete(c.states, k)
 			records = append(records, groups.ShareRecord{Key: k})
 		}
 	}
-	if len(records) == 0 {
-		return Effects{}
-	}
 	slices.SortFunc(records, func(a, b groups.ShareRecord) int { return compareKeys(a.Key, b.Key) })
-	return c.emitWrite(pendingWrite{records: records})
+	return c.emitWrite(records)
 }
 
 func compareKeys(a, b groups.ShareKey) int { return strings.Compare(a.String(), b.String()) }

@@ -88,7 +88,7 @@ const (
 )
 
 var brokerSet = newSet("broker", crossCheckBroker,
-	brokerNodeDefs(), brokerNetDefs(), brokerListenerDefs(), brokerAccessDefs(), brokerLogDefs(), brokerTopicDefs(), brokerGroupDefs(), brokerTxnDefs(), brokerMirrorDefs(), brokerReplicaDefs(), brokerClusterDefs(), brokerKagamiDefs())
+	brokerNodeDefs(), brokerNetDefs(), brokerListenerDefs(), brokerAccessDefs(), brokerLogDefs(), brokerTopicDefs(), brokerGroupDefs(), brokerShareDefs(), brokerTxnDefs(), brokerMirrorDefs(), brokerReplicaDefs(), brokerClusterDefs(), brokerKagamiDefs())
 
 // Broker returns the node configs, which correspond to Kafka's broker configs.
 func Broker() *Set { return brokerSet }

@@ -75,9 +75,9 @@ var groupSet = newSet("group", nil, []Def{
 	{Name: GroupSessionTimeout, Type: TypeInt, Default: new("45000"), Synonyms: synonyms(ConsumerSessionTimeout), check: atLeast(1), Doc: "Time without a heartbeat after which a member is removed. It is limited by group.consumer.min.session.timeout.ms and group.consumer.max.session.timeout.ms."},
 	{Name: GroupHeartbeatInterval, Type: TypeInt, Default: new("5000"), Synonyms: synonyms(ConsumerHeartbeatInterval), check: atLeast(1), Doc: "Interval between a member's heartbeats. It is limited by group.consumer.min.heartbeat.interval.ms and group.consumer.max.heartbeat.interval.ms."},
 	{Name: GroupAssignmentInterval, Type: TypeInt, Default: new("1000"), Synonyms: synonyms(ConsumerAssignmentInterval), check: atLeast(0), Doc: "Minimum time between assignments. It is limited by group.consumer.min.assignment.interval.ms and group.consumer.max.assignment.interval.ms."},
-})
+}, groupShareDefs())
 
-// Group returns the set of configs of a consumer group.
+// Group returns the set of configs of a consumer group or share group.
 func Group() *Set { return groupSet }
 
 // GroupTimes holds a group's session timeout, heartbeat interval and assignment interval in
@@ -87,16 +87,21 @@ type GroupTimes struct{ Session, Heartbeat, Assignment int64 }
 // GroupValues returns a group's effective settings. A setting in own, the group's dynamic configs,
 // is clamped to the node's minimum and maximum. Any other setting has the node's default.
 func GroupValues(own map[string]string, node Values) GroupTimes {
-	v := Values{set: groupSet, values: own}
 	bounded := func(name, fallback, least, most string) int64 {
-		if _, ok := own[name]; !ok {
-			return node.Int64(fallback)
-		}
-		return min(max(v.Int64(name), node.Int64(least)), node.Int64(most))
+		return boundedGroupValue(own, node, name, fallback, least, most)
 	}
 	return GroupTimes{
 		Session:    bounded(GroupSessionTimeout, ConsumerSessionTimeout, ConsumerMinSessionTimeout, ConsumerMaxSessionTimeout),
 		Heartbeat:  bounded(GroupHeartbeatInterval, ConsumerHeartbeatInterval, ConsumerMinHeartbeatInterval, ConsumerMaxHeartbeatInterval),
 		Assignment: bounded(GroupAssignmentInterval, ConsumerAssignmentInterval, ConsumerMinAssignmentInterval, ConsumerMaxAssignmentInterval),
 	}
+}
+
+// boundedGroupValue returns the group config name. The other keys are the node configs with its
+// default, minimum and maximum.
+func boundedGroupValue(own map[string]string, node Values, name, fallback, least, most string) int64 {
+	if _, ok := own[name]; !ok {
+		return node.Int64(fallback)
+	}
+	return min(max(Values{set: groupSet, values: own}.Int64(name), node.Int64(least)), node.Int64(most))
 }

@@ -10,11 +10,17 @@ import (
 
 // CheckGroup validates a group's configs against the node's minimum and maximum settings.
 func CheckGroup(group map[string]string, node Values) error {
-	for _, k := range []struct{ key, least, most string }{
+	type limited struct{ key, least, most string }
+	keys := []limited{
 		{GroupSessionTimeout, ConsumerMinSessionTimeout, ConsumerMaxSessionTimeout},
 		{GroupHeartbeatInterval, ConsumerMinHeartbeatInterval, ConsumerMaxHeartbeatInterval},
 		{GroupAssignmentInterval, ConsumerMinAssignmentInterval, ConsumerMaxAssignmentInterval},
-	} {
+	}
+	for _, n := range shareNumbers() {
+		_, least, most := shareNodeKeys(n.key)
+		keys = append(keys, limited{n.key, least, most})
+	}
+	for _, k := range keys {
 		if _, set := group[k.key]; !set {
 			continue
 		}

@@ -25,6 +25,11 @@ func (n *Node) startGroups(ctx context.Context) error {
 	})
 	n.startedShares.Store(n.shares)
 	n.onClose(func(context.Context) error { return n.shares.Close() })
+	stopLogEnds, err := n.shares.ServeLogEnds()
+	if err != nil {
+		return err
+	}
+	n.onStop(stopLogEnds)
 	unsubscribeConfigs := n.store.Subscribe(func(d metadata.Delta) {
 		if d.Brokers || d.Groups {
 			n.groups.ApplySettings(d.New)

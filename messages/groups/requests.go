@@ -269,6 +269,8 @@ func ErrorResponse(r Request, err error) Response {
 		return &Described{Err: err}
 	case LookupShare:
 		return &LookupShareResponse{Err: err}
+	case ShareHeartbeat:
+		return &ShareHeartbeatResponse{Err: err}
 	case LookupOffsets:
 		return &LookupOffsetsResponse{Err: err}
 	case ConsumerHeartbeat:

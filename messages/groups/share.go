@@ -32,14 +32,50 @@ type LookupShare struct{ Group string }
 // LookupShareResponse is the response to LookupShare. Err wraps ErrUnknownGroup if the share group
 // does not exist.
 type LookupShareResponse struct {
-	Err    error
-	State  string
-	Epoch  int32
-	Topics []ShareTopic // partitions with initialized share state
+	Err     error
+	State   string
+	Epoch   int32
+	Topics  []ShareTopic  // partitions with initialized share state
+	Members []ShareMember // in the order in which they joined
 }
 
-// AlterShare updates the initialized partitions of a share group that has no members. It creates
-// the group if necessary, unless Add is empty. The response is *Done.
+// ShareMember describes a member of a share group.
+type ShareMember struct {
+	ID, Rack             string
+	ClientID, ClientHost string
+	Epoch                int32
+	Topics               []string // the subscription, sorted
+	Assigned             []TopicPartitions
+}
+
+// ShareHeartbeat is a ShareGroupHeartbeat request. The response is *ShareHeartbeatResponse.
+type ShareHeartbeat struct {
+	Group, Member        string
+	Epoch                int32    // the member's epoch, EpochJoin or EpochLeave
+	Rack                 string   // empty if unchanged
+	Topics               []string // nil if unchanged
+	ClientID, ClientHost string
+}
+
+// GroupID implements [Request].
+func (s ShareHeartbeat) GroupID() string { return s.Group }
+
+// ShareHeartbeatResponse is the response to ShareHeartbeat.
+type ShareHeartbeatResponse struct {
+	Err            error
+	Epoch          int32
+	IntervalMillis int32
+	Assigned       []TopicPartitions // nil if unchanged
+	// Uninitialized lists subscribed partitions that cannot be assigned until they have share state and
+	// AlterShare has added them to the group.
+	Uninitialized []ShareTopic
+}
+
+func (*ShareHeartbeatResponse) response() {}
+
+// AlterShare updates the initialized partitions of a share group. It creates the group if necessary,
+// unless Add is empty. A request that adds nothing fails if the group has members. The response is
+// *Done.
 type AlterShare struct {
 	Group  string
 	Add    []ShareTopic
@@ -71,6 +107,46 @@ type ShareState struct {
 	Start                                  int64 // share-partition start offset, or NoOffset if uninitialized
 	Complete                               int32 // records after Start whose delivery is complete; -1 if unknown
 	CreatedMillis, WrittenMillis           int64
+	// Ranges holds the delivery state of consecutive offsets from Start on. Later offsets have not
+	// been delivered.
+	Ranges []ShareRange
+}
+
+// ShareRange is the delivery state of the offsets from First to Last, inclusive.
+type ShareRange struct {
+	First, Last int64
+	Complete    bool  // the records are not delivered again
+	Deliveries  int16 // the failed deliveries so far, unless Complete is set
+}
+
+// CountComplete returns the number of offsets in the complete ranges.
+func CountComplete(ranges []ShareRange) (n int64) {
+	for _, r := range ranges {
+		if r.Complete {
+			n += r.Last - r.First + 1
+		}
+	}
+	return n
+}
+
+// ShareVersion identifies one write of a share-partition's state.
+type ShareVersion struct {
+	CreatedMillis int64
+	SnapshotEpoch int32
+}
+
+// Version returns the value that an update based on s must name.
+func (s ShareState) Version() ShareVersion {
+	return ShareVersion{CreatedMillis: s.CreatedMillis, SnapshotEpoch: s.SnapshotEpoch}
+}
+
+// ShareUpdate stores the progress of a share-partition's consumers. It is rejected unless Previous is
+// the stored version. That fences a former partition leader, and one that has missed an offset reset.
+type ShareUpdate struct {
+	Key      ShareKey
+	Previous ShareVersion
+	Start    int64
+	Ranges   []ShareRange
 }
 
 // ShareRecord is one record of __share_group_state; State is nil in a tombstone.
@@ -83,6 +159,8 @@ type ShareRecord struct {
 // *ShareStatesResponse.
 type ShareStates struct {
 	Set    []ShareSet
+	Create []ShareKey    // creates the states that are missing, with no start offset
+	Update []ShareUpdate // if one is rejected, the request changes nothing
 	Forget []ShareKey
 	Get    []ShareKey
 	// Clamp, if set, lowers the start offset of every share group on one partition to at most

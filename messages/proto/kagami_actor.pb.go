@@ -744,10 +744,13 @@ func (*QueryResult_SyncedOffsets) isQueryResult_Result() {}
 // ShareStates sets, deletes and then reads share-partition states. It is sent to the "shares"
 // actor of the node that leads their partitions of __share_group_state.
 type ShareStates struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Set           []*ShareStateSet       `protobuf:"bytes,1,rep,name=set" json:"set,omitempty"`
-	Forget        []*ShareStateKey       `protobuf:"bytes,2,rep,name=forget" json:"forget,omitempty"`
-	Get           []*ShareStateKey       `protobuf:"bytes,3,rep,name=get" json:"get,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Set    []*ShareStateSet       `protobuf:"bytes,1,rep,name=set" json:"set,omitempty"`
+	Forget []*ShareStateKey       `protobuf:"bytes,2,rep,name=forget" json:"forget,omitempty"`
+	Get    []*ShareStateKey       `protobuf:"bytes,3,rep,name=get" json:"get,omitempty"`
+	// States to create without a start offset, unless they exist.
+	Create        []*ShareStateKey    `protobuf:"bytes,4,rep,name=create" json:"create,omitempty"`
+	Update        []*ShareStateUpdate `protobuf:"bytes,5,rep,name=update" json:"update,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -803,6 +806,143 @@ func (x *ShareStates) GetGet() []*ShareStateKey {
 	return nil
 }
 
+func (x *ShareStates) GetCreate() []*ShareStateKey {
+	if x != nil {
+		return x.Create
+	}
+	return nil
+}
+
+func (x *ShareStates) GetUpdate() []*ShareStateUpdate {
+	if x != nil {
+		return x.Update
+	}
+	return nil
+}
+
+// ShareStateUpdate stores the progress of a share-partition's consumers. In state, snapshot_epoch and
+// created_millis must equal the stored values, and start and ranges replace them.
+type ShareStateUpdate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           *ShareStateKey         `protobuf:"bytes,1,opt,name=key" json:"key,omitempty"`
+	State         *ShareState            `protobuf:"bytes,2,opt,name=state" json:"state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareStateUpdate) Reset() {
+	*x = ShareStateUpdate{}
+	mi := &file_kagami_actor_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareStateUpdate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareStateUpdate) ProtoMessage() {}
+
+func (x *ShareStateUpdate) ProtoReflect() protoreflect.Message {
+	mi := &file_kagami_actor_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareStateUpdate.ProtoReflect.Descriptor instead.
+func (*ShareStateUpdate) Descriptor() ([]byte, []int) {
+	return file_kagami_actor_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ShareStateUpdate) GetKey() *ShareStateKey {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *ShareStateUpdate) GetState() *ShareState {
+	if x != nil {
+		return x.State
+	}
+	return nil
+}
+
+// ShareRange is the delivery state of the offsets from first to last, inclusive.
+type ShareRange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	First         int64                  `protobuf:"varint,1,opt,name=first" json:"first,omitempty"`
+	Last          int64                  `protobuf:"varint,2,opt,name=last" json:"last,omitempty"`
+	Complete      bool                   `protobuf:"varint,3,opt,name=complete" json:"complete,omitempty"`
+	Deliveries    int32                  `protobuf:"varint,4,opt,name=deliveries" json:"deliveries,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShareRange) Reset() {
+	*x = ShareRange{}
+	mi := &file_kagami_actor_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShareRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShareRange) ProtoMessage() {}
+
+func (x *ShareRange) ProtoReflect() protoreflect.Message {
+	mi := &file_kagami_actor_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShareRange.ProtoReflect.Descriptor instead.
+func (*ShareRange) Descriptor() ([]byte, []int) {
+	return file_kagami_actor_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ShareRange) GetFirst() int64 {
+	if x != nil {
+		return x.First
+	}
+	return 0
+}
+
+func (x *ShareRange) GetLast() int64 {
+	if x != nil {
+		return x.Last
+	}
+	return 0
+}
+
+func (x *ShareRange) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+func (x *ShareRange) GetDeliveries() int32 {
+	if x != nil {
+		return x.Deliveries
+	}
+	return 0
+}
+
 // ShareStateKey identifies a share-partition.
 type ShareStateKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -816,7 +956,7 @@ type ShareStateKey struct {
 
 func (x *ShareStateKey) Reset() {
 	*x = ShareStateKey{}
-	mi := &file_kagami_actor_proto_msgTypes[6]
+	mi := &file_kagami_actor_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +968,7 @@ func (x *ShareStateKey) String() string {
 func (*ShareStateKey) ProtoMessage() {}
 
 func (x *ShareStateKey) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[6]
+	mi := &file_kagami_actor_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -841,7 +981,7 @@ func (x *ShareStateKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareStateKey.ProtoReflect.Descriptor instead.
 func (*ShareStateKey) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{6}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ShareStateKey) GetGroup() string {
@@ -876,7 +1016,7 @@ type ShareStateSet struct {
 
 func (x *ShareStateSet) Reset() {
 	*x = ShareStateSet{}
-	mi := &file_kagami_actor_proto_msgTypes[7]
+	mi := &file_kagami_actor_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -888,7 +1028,7 @@ func (x *ShareStateSet) String() string {
 func (*ShareStateSet) ProtoMessage() {}
 
 func (x *ShareStateSet) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[7]
+	mi := &file_kagami_actor_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -901,7 +1041,7 @@ func (x *ShareStateSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareStateSet.ProtoReflect.Descriptor instead.
 func (*ShareStateSet) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{7}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ShareStateSet) GetKey() *ShareStateKey {
@@ -928,7 +1068,7 @@ type ShareStatesResult struct {
 
 func (x *ShareStatesResult) Reset() {
 	*x = ShareStatesResult{}
-	mi := &file_kagami_actor_proto_msgTypes[8]
+	mi := &file_kagami_actor_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -940,7 +1080,7 @@ func (x *ShareStatesResult) String() string {
 func (*ShareStatesResult) ProtoMessage() {}
 
 func (x *ShareStatesResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[8]
+	mi := &file_kagami_actor_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -953,7 +1093,7 @@ func (x *ShareStatesResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareStatesResult.ProtoReflect.Descriptor instead.
 func (*ShareStatesResult) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{8}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ShareStatesResult) GetStates() []*ShareState {
@@ -969,13 +1109,17 @@ type ShareState struct {
 	Start         int64                  `protobuf:"varint,1,opt,name=start" json:"start,omitempty"`
 	StateEpoch    int32                  `protobuf:"varint,2,opt,name=state_epoch,json=stateEpoch" json:"state_epoch,omitempty"`
 	LeaderEpoch   int32                  `protobuf:"varint,3,opt,name=leader_epoch,json=leaderEpoch" json:"leader_epoch,omitempty"`
+	SnapshotEpoch int32                  `protobuf:"varint,4,opt,name=snapshot_epoch,json=snapshotEpoch" json:"snapshot_epoch,omitempty"`
+	// 0 if the share-partition has no state.
+	CreatedMillis int64         `protobuf:"varint,5,opt,name=created_millis,json=createdMillis" json:"created_millis,omitempty"`
+	Ranges        []*ShareRange `protobuf:"bytes,6,rep,name=ranges" json:"ranges,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShareState) Reset() {
 	*x = ShareState{}
-	mi := &file_kagami_actor_proto_msgTypes[9]
+	mi := &file_kagami_actor_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -987,7 +1131,7 @@ func (x *ShareState) String() string {
 func (*ShareState) ProtoMessage() {}
 
 func (x *ShareState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[9]
+	mi := &file_kagami_actor_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1000,7 +1144,7 @@ func (x *ShareState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareState.ProtoReflect.Descriptor instead.
 func (*ShareState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{9}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ShareState) GetStart() int64 {
@@ -1024,6 +1168,27 @@ func (x *ShareState) GetLeaderEpoch() int32 {
 	return 0
 }
 
+func (x *ShareState) GetSnapshotEpoch() int32 {
+	if x != nil {
+		return x.SnapshotEpoch
+	}
+	return 0
+}
+
+func (x *ShareState) GetCreatedMillis() int64 {
+	if x != nil {
+		return x.CreatedMillis
+	}
+	return 0
+}
+
+func (x *ShareState) GetRanges() []*ShareRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
 // PartitionRangesQuery requests the offset ranges of the mirror partitions that a node leads, as
 // far as they are aligned with their source. It is sent to the "node" actor.
 type PartitionRangesQuery struct {
@@ -1036,7 +1201,7 @@ type PartitionRangesQuery struct {
 
 func (x *PartitionRangesQuery) Reset() {
 	*x = PartitionRangesQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[10]
+	mi := &file_kagami_actor_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1048,7 +1213,7 @@ func (x *PartitionRangesQuery) String() string {
 func (*PartitionRangesQuery) ProtoMessage() {}
 
 func (x *PartitionRangesQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[10]
+	mi := &file_kagami_actor_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1061,7 +1226,7 @@ func (x *PartitionRangesQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionRangesQuery.ProtoReflect.Descriptor instead.
 func (*PartitionRangesQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{10}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PartitionRangesQuery) GetMirror() string {
@@ -1088,7 +1253,7 @@ type PartitionRanges struct {
 
 func (x *PartitionRanges) Reset() {
 	*x = PartitionRanges{}
-	mi := &file_kagami_actor_proto_msgTypes[11]
+	mi := &file_kagami_actor_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1100,7 +1265,7 @@ func (x *PartitionRanges) String() string {
 func (*PartitionRanges) ProtoMessage() {}
 
 func (x *PartitionRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[11]
+	mi := &file_kagami_actor_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1113,7 +1278,7 @@ func (x *PartitionRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionRanges.ProtoReflect.Descriptor instead.
 func (*PartitionRanges) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{11}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PartitionRanges) GetRanges() []*PartitionRange {
@@ -1140,7 +1305,7 @@ type PartitionRange struct {
 
 func (x *PartitionRange) Reset() {
 	*x = PartitionRange{}
-	mi := &file_kagami_actor_proto_msgTypes[12]
+	mi := &file_kagami_actor_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1317,7 @@ func (x *PartitionRange) String() string {
 func (*PartitionRange) ProtoMessage() {}
 
 func (x *PartitionRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[12]
+	mi := &file_kagami_actor_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1330,7 @@ func (x *PartitionRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionRange.ProtoReflect.Descriptor instead.
 func (*PartitionRange) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{12}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PartitionRange) GetTopic() string {
@@ -1229,7 +1394,7 @@ type GroupOffsetsQuery struct {
 
 func (x *GroupOffsetsQuery) Reset() {
 	*x = GroupOffsetsQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[13]
+	mi := &file_kagami_actor_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1241,7 +1406,7 @@ func (x *GroupOffsetsQuery) String() string {
 func (*GroupOffsetsQuery) ProtoMessage() {}
 
 func (x *GroupOffsetsQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[13]
+	mi := &file_kagami_actor_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1254,7 +1419,7 @@ func (x *GroupOffsetsQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupOffsetsQuery.ProtoReflect.Descriptor instead.
 func (*GroupOffsetsQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{13}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GroupOffsetsQuery) GetGroups() []string {
@@ -1281,7 +1446,7 @@ type GroupOffsetsList struct {
 
 func (x *GroupOffsetsList) Reset() {
 	*x = GroupOffsetsList{}
-	mi := &file_kagami_actor_proto_msgTypes[14]
+	mi := &file_kagami_actor_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1293,7 +1458,7 @@ func (x *GroupOffsetsList) String() string {
 func (*GroupOffsetsList) ProtoMessage() {}
 
 func (x *GroupOffsetsList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[14]
+	mi := &file_kagami_actor_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1306,7 +1471,7 @@ func (x *GroupOffsetsList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupOffsetsList.ProtoReflect.Descriptor instead.
 func (*GroupOffsetsList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{14}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GroupOffsetsList) GetGroups() []*GroupOffsets {
@@ -1334,7 +1499,7 @@ type GroupOffsets struct {
 
 func (x *GroupOffsets) Reset() {
 	*x = GroupOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[15]
+	mi := &file_kagami_actor_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1346,7 +1511,7 @@ func (x *GroupOffsets) String() string {
 func (*GroupOffsets) ProtoMessage() {}
 
 func (x *GroupOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[15]
+	mi := &file_kagami_actor_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1359,7 +1524,7 @@ func (x *GroupOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupOffsets.ProtoReflect.Descriptor instead.
 func (*GroupOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{15}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *GroupOffsets) GetGroup() string {
@@ -1420,7 +1585,7 @@ type GroupOffset struct {
 
 func (x *GroupOffset) Reset() {
 	*x = GroupOffset{}
-	mi := &file_kagami_actor_proto_msgTypes[16]
+	mi := &file_kagami_actor_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1432,7 +1597,7 @@ func (x *GroupOffset) String() string {
 func (*GroupOffset) ProtoMessage() {}
 
 func (x *GroupOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[16]
+	mi := &file_kagami_actor_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1445,7 +1610,7 @@ func (x *GroupOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupOffset.ProtoReflect.Descriptor instead.
 func (*GroupOffset) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{16}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GroupOffset) GetTopic() string {
@@ -1503,7 +1668,7 @@ type FollowGroups struct {
 
 func (x *FollowGroups) Reset() {
 	*x = FollowGroups{}
-	mi := &file_kagami_actor_proto_msgTypes[17]
+	mi := &file_kagami_actor_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1515,7 +1680,7 @@ func (x *FollowGroups) String() string {
 func (*FollowGroups) ProtoMessage() {}
 
 func (x *FollowGroups) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[17]
+	mi := &file_kagami_actor_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1528,7 +1693,7 @@ func (x *FollowGroups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowGroups.ProtoReflect.Descriptor instead.
 func (*FollowGroups) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{17}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *FollowGroups) GetMirror() string {
@@ -1555,7 +1720,7 @@ type FollowedGroups struct {
 
 func (x *FollowedGroups) Reset() {
 	*x = FollowedGroups{}
-	mi := &file_kagami_actor_proto_msgTypes[18]
+	mi := &file_kagami_actor_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1567,7 +1732,7 @@ func (x *FollowedGroups) String() string {
 func (*FollowedGroups) ProtoMessage() {}
 
 func (x *FollowedGroups) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[18]
+	mi := &file_kagami_actor_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1580,7 +1745,7 @@ func (x *FollowedGroups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedGroups.ProtoReflect.Descriptor instead.
 func (*FollowedGroups) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{18}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FollowedGroups) GetGroups() []*FollowedGroup {
@@ -1604,7 +1769,7 @@ type FollowedGroup struct {
 
 func (x *FollowedGroup) Reset() {
 	*x = FollowedGroup{}
-	mi := &file_kagami_actor_proto_msgTypes[19]
+	mi := &file_kagami_actor_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1781,7 @@ func (x *FollowedGroup) String() string {
 func (*FollowedGroup) ProtoMessage() {}
 
 func (x *FollowedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[19]
+	mi := &file_kagami_actor_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1794,7 @@ func (x *FollowedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedGroup.ProtoReflect.Descriptor instead.
 func (*FollowedGroup) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{19}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FollowedGroup) GetGroup() string {
@@ -1664,7 +1829,7 @@ type SyncOffsets struct {
 
 func (x *SyncOffsets) Reset() {
 	*x = SyncOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[20]
+	mi := &file_kagami_actor_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1841,7 @@ func (x *SyncOffsets) String() string {
 func (*SyncOffsets) ProtoMessage() {}
 
 func (x *SyncOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[20]
+	mi := &file_kagami_actor_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1854,7 @@ func (x *SyncOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncOffsets.ProtoReflect.Descriptor instead.
 func (*SyncOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{20}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SyncOffsets) GetMirror() string {
@@ -1709,7 +1874,7 @@ type SyncedOffsets struct {
 
 func (x *SyncedOffsets) Reset() {
 	*x = SyncedOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[21]
+	mi := &file_kagami_actor_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1721,7 +1886,7 @@ func (x *SyncedOffsets) String() string {
 func (*SyncedOffsets) ProtoMessage() {}
 
 func (x *SyncedOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[21]
+	mi := &file_kagami_actor_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1734,7 +1899,7 @@ func (x *SyncedOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncedOffsets.ProtoReflect.Descriptor instead.
 func (*SyncedOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{21}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SyncedOffsets) GetTopics() []*SyncedTopic {
@@ -1757,7 +1922,7 @@ type SyncedTopic struct {
 
 func (x *SyncedTopic) Reset() {
 	*x = SyncedTopic{}
-	mi := &file_kagami_actor_proto_msgTypes[22]
+	mi := &file_kagami_actor_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1769,7 +1934,7 @@ func (x *SyncedTopic) String() string {
 func (*SyncedTopic) ProtoMessage() {}
 
 func (x *SyncedTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[22]
+	mi := &file_kagami_actor_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1782,7 +1947,7 @@ func (x *SyncedTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncedTopic.ProtoReflect.Descriptor instead.
 func (*SyncedTopic) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{22}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SyncedTopic) GetTopic() string {
@@ -1821,7 +1986,7 @@ type ClampOffsets struct {
 
 func (x *ClampOffsets) Reset() {
 	*x = ClampOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[23]
+	mi := &file_kagami_actor_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1833,7 +1998,7 @@ func (x *ClampOffsets) String() string {
 func (*ClampOffsets) ProtoMessage() {}
 
 func (x *ClampOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[23]
+	mi := &file_kagami_actor_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1846,7 +2011,7 @@ func (x *ClampOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClampOffsets.ProtoReflect.Descriptor instead.
 func (*ClampOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{23}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ClampOffsets) GetTopic() string {
@@ -1888,7 +2053,7 @@ type GroupListQuery struct {
 
 func (x *GroupListQuery) Reset() {
 	*x = GroupListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[24]
+	mi := &file_kagami_actor_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1900,7 +2065,7 @@ func (x *GroupListQuery) String() string {
 func (*GroupListQuery) ProtoMessage() {}
 
 func (x *GroupListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[24]
+	mi := &file_kagami_actor_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1913,7 +2078,7 @@ func (x *GroupListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupListQuery.ProtoReflect.Descriptor instead.
 func (*GroupListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{24}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GroupListQuery) GetGroup() string {
@@ -1934,7 +2099,7 @@ type GroupList struct {
 
 func (x *GroupList) Reset() {
 	*x = GroupList{}
-	mi := &file_kagami_actor_proto_msgTypes[25]
+	mi := &file_kagami_actor_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1946,7 +2111,7 @@ func (x *GroupList) String() string {
 func (*GroupList) ProtoMessage() {}
 
 func (x *GroupList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[25]
+	mi := &file_kagami_actor_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1959,7 +2124,7 @@ func (x *GroupList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupList.ProtoReflect.Descriptor instead.
 func (*GroupList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{25}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GroupList) GetGroups() []*GroupState {
@@ -1990,7 +2155,7 @@ type GroupState struct {
 
 func (x *GroupState) Reset() {
 	*x = GroupState{}
-	mi := &file_kagami_actor_proto_msgTypes[26]
+	mi := &file_kagami_actor_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2002,7 +2167,7 @@ func (x *GroupState) String() string {
 func (*GroupState) ProtoMessage() {}
 
 func (x *GroupState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[26]
+	mi := &file_kagami_actor_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2015,7 +2180,7 @@ func (x *GroupState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupState.ProtoReflect.Descriptor instead.
 func (*GroupState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{26}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GroupState) GetGroup() string {
@@ -2083,7 +2248,7 @@ type PartitionStateQuery struct {
 
 func (x *PartitionStateQuery) Reset() {
 	*x = PartitionStateQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[27]
+	mi := &file_kagami_actor_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2095,7 +2260,7 @@ func (x *PartitionStateQuery) String() string {
 func (*PartitionStateQuery) ProtoMessage() {}
 
 func (x *PartitionStateQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[27]
+	mi := &file_kagami_actor_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2108,7 +2273,7 @@ func (x *PartitionStateQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionStateQuery.ProtoReflect.Descriptor instead.
 func (*PartitionStateQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{27}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{29}
 }
 
 // PartitionState is the response to PartitionStateQuery.
@@ -2161,7 +2326,7 @@ type PartitionState struct {
 
 func (x *PartitionState) Reset() {
 	*x = PartitionState{}
-	mi := &file_kagami_actor_proto_msgTypes[28]
+	mi := &file_kagami_actor_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2173,7 +2338,7 @@ func (x *PartitionState) String() string {
 func (*PartitionState) ProtoMessage() {}
 
 func (x *PartitionState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[28]
+	mi := &file_kagami_actor_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2186,7 +2351,7 @@ func (x *PartitionState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionState.ProtoReflect.Descriptor instead.
 func (*PartitionState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{28}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PartitionState) GetMirror() string {
@@ -2408,7 +2573,7 @@ type Fetcher struct {
 
 func (x *Fetcher) Reset() {
 	*x = Fetcher{}
-	mi := &file_kagami_actor_proto_msgTypes[29]
+	mi := &file_kagami_actor_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2420,7 +2585,7 @@ func (x *Fetcher) String() string {
 func (*Fetcher) ProtoMessage() {}
 
 func (x *Fetcher) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[29]
+	mi := &file_kagami_actor_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2433,7 +2598,7 @@ func (x *Fetcher) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fetcher.ProtoReflect.Descriptor instead.
 func (*Fetcher) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{29}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Fetcher) GetName() string {
@@ -2502,7 +2667,7 @@ type Losses struct {
 
 func (x *Losses) Reset() {
 	*x = Losses{}
-	mi := &file_kagami_actor_proto_msgTypes[30]
+	mi := &file_kagami_actor_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2514,7 +2679,7 @@ func (x *Losses) String() string {
 func (*Losses) ProtoMessage() {}
 
 func (x *Losses) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[30]
+	mi := &file_kagami_actor_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2527,7 +2692,7 @@ func (x *Losses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Losses.ProtoReflect.Descriptor instead.
 func (*Losses) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{30}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Losses) GetCutRecords() int64 {
@@ -2597,7 +2762,7 @@ type PartitionListQuery struct {
 
 func (x *PartitionListQuery) Reset() {
 	*x = PartitionListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[31]
+	mi := &file_kagami_actor_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2609,7 +2774,7 @@ func (x *PartitionListQuery) String() string {
 func (*PartitionListQuery) ProtoMessage() {}
 
 func (x *PartitionListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[31]
+	mi := &file_kagami_actor_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2622,7 +2787,7 @@ func (x *PartitionListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionListQuery.ProtoReflect.Descriptor instead.
 func (*PartitionListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{31}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PartitionListQuery) GetMirror() string {
@@ -2672,7 +2837,7 @@ type PartitionList struct {
 
 func (x *PartitionList) Reset() {
 	*x = PartitionList{}
-	mi := &file_kagami_actor_proto_msgTypes[32]
+	mi := &file_kagami_actor_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2684,7 +2849,7 @@ func (x *PartitionList) String() string {
 func (*PartitionList) ProtoMessage() {}
 
 func (x *PartitionList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[32]
+	mi := &file_kagami_actor_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2697,7 +2862,7 @@ func (x *PartitionList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionList.ProtoReflect.Descriptor instead.
 func (*PartitionList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{32}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PartitionList) GetPartitions() []*PartitionState {
@@ -2725,7 +2890,7 @@ type MirrorListQuery struct {
 
 func (x *MirrorListQuery) Reset() {
 	*x = MirrorListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[33]
+	mi := &file_kagami_actor_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2737,7 +2902,7 @@ func (x *MirrorListQuery) String() string {
 func (*MirrorListQuery) ProtoMessage() {}
 
 func (x *MirrorListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[33]
+	mi := &file_kagami_actor_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2750,7 +2915,7 @@ func (x *MirrorListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorListQuery.ProtoReflect.Descriptor instead.
 func (*MirrorListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{33}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MirrorListQuery) GetMirror() string {
@@ -2771,7 +2936,7 @@ type MirrorList struct {
 
 func (x *MirrorList) Reset() {
 	*x = MirrorList{}
-	mi := &file_kagami_actor_proto_msgTypes[34]
+	mi := &file_kagami_actor_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2783,7 +2948,7 @@ func (x *MirrorList) String() string {
 func (*MirrorList) ProtoMessage() {}
 
 func (x *MirrorList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[34]
+	mi := &file_kagami_actor_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2796,7 +2961,7 @@ func (x *MirrorList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorList.ProtoReflect.Descriptor instead.
 func (*MirrorList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{34}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MirrorList) GetMirrors() []*MirrorSummary {
@@ -2815,7 +2980,7 @@ type MirrorSummaryQuery struct {
 
 func (x *MirrorSummaryQuery) Reset() {
 	*x = MirrorSummaryQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[35]
+	mi := &file_kagami_actor_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2827,7 +2992,7 @@ func (x *MirrorSummaryQuery) String() string {
 func (*MirrorSummaryQuery) ProtoMessage() {}
 
 func (x *MirrorSummaryQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[35]
+	mi := &file_kagami_actor_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2840,7 +3005,7 @@ func (x *MirrorSummaryQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSummaryQuery.ProtoReflect.Descriptor instead.
 func (*MirrorSummaryQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{35}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{37}
 }
 
 // MirrorSummary is a mirror as its actor sees it.
@@ -2873,7 +3038,7 @@ type MirrorSummary struct {
 
 func (x *MirrorSummary) Reset() {
 	*x = MirrorSummary{}
-	mi := &file_kagami_actor_proto_msgTypes[36]
+	mi := &file_kagami_actor_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2885,7 +3050,7 @@ func (x *MirrorSummary) String() string {
 func (*MirrorSummary) ProtoMessage() {}
 
 func (x *MirrorSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[36]
+	mi := &file_kagami_actor_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2898,7 +3063,7 @@ func (x *MirrorSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSummary.ProtoReflect.Descriptor instead.
 func (*MirrorSummary) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{36}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MirrorSummary) GetMirror() string {
@@ -3019,7 +3184,7 @@ type ActorListQuery struct {
 
 func (x *ActorListQuery) Reset() {
 	*x = ActorListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[37]
+	mi := &file_kagami_actor_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3031,7 +3196,7 @@ func (x *ActorListQuery) String() string {
 func (*ActorListQuery) ProtoMessage() {}
 
 func (x *ActorListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[37]
+	mi := &file_kagami_actor_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3044,7 +3209,7 @@ func (x *ActorListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorListQuery.ProtoReflect.Descriptor instead.
 func (*ActorListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{37}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ActorListQuery) GetNamePrefix() string {
@@ -3074,7 +3239,7 @@ type ActorList struct {
 
 func (x *ActorList) Reset() {
 	*x = ActorList{}
-	mi := &file_kagami_actor_proto_msgTypes[38]
+	mi := &file_kagami_actor_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3086,7 +3251,7 @@ func (x *ActorList) String() string {
 func (*ActorList) ProtoMessage() {}
 
 func (x *ActorList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[38]
+	mi := &file_kagami_actor_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3099,7 +3264,7 @@ func (x *ActorList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorList.ProtoReflect.Descriptor instead.
 func (*ActorList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{38}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ActorList) GetNodeId() int32 {
@@ -3140,7 +3305,7 @@ type ActorInfo struct {
 
 func (x *ActorInfo) Reset() {
 	*x = ActorInfo{}
-	mi := &file_kagami_actor_proto_msgTypes[39]
+	mi := &file_kagami_actor_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3152,7 +3317,7 @@ func (x *ActorInfo) String() string {
 func (*ActorInfo) ProtoMessage() {}
 
 func (x *ActorInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[39]
+	mi := &file_kagami_actor_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3165,7 +3330,7 @@ func (x *ActorInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorInfo.ProtoReflect.Descriptor instead.
 func (*ActorInfo) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{39}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ActorInfo) GetName() string {
@@ -3258,11 +3423,24 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x0ffollowed_groups\x18\t \x01(\v2\x1f.kagami.actor.v1.FollowedGroupsH\x00R\x0efollowedGroups\x12G\n" +
 	"\fshare_states\x18\v \x01(\v2\".kagami.actor.v1.ShareStatesResultH\x00R\vshareStates\x12G\n" +
 	"\x0esynced_offsets\x18\x14 \x01(\v2\x1e.kagami.actor.v1.SyncedOffsetsH\x00R\rsyncedOffsetsB\b\n" +
-	"\x06result\"\xa9\x01\n" +
+	"\x06result\"\x9c\x02\n" +
 	"\vShareStates\x120\n" +
 	"\x03set\x18\x01 \x03(\v2\x1e.kagami.actor.v1.ShareStateSetR\x03set\x126\n" +
 	"\x06forget\x18\x02 \x03(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x06forget\x120\n" +
-	"\x03get\x18\x03 \x03(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x03get\"^\n" +
+	"\x03get\x18\x03 \x03(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x03get\x126\n" +
+	"\x06create\x18\x04 \x03(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x06create\x129\n" +
+	"\x06update\x18\x05 \x03(\v2!.kagami.actor.v1.ShareStateUpdateR\x06update\"w\n" +
+	"\x10ShareStateUpdate\x120\n" +
+	"\x03key\x18\x01 \x01(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x03key\x121\n" +
+	"\x05state\x18\x02 \x01(\v2\x1b.kagami.actor.v1.ShareStateR\x05state\"r\n" +
+	"\n" +
+	"ShareRange\x12\x14\n" +
+	"\x05first\x18\x01 \x01(\x03R\x05first\x12\x12\n" +
+	"\x04last\x18\x02 \x01(\x03R\x04last\x12\x1a\n" +
+	"\bcomplete\x18\x03 \x01(\bR\bcomplete\x12\x1e\n" +
+	"\n" +
+	"deliveries\x18\x04 \x01(\x05R\n" +
+	"deliveries\"^\n" +
 	"\rShareStateKey\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x19\n" +
 	"\btopic_id\x18\x02 \x01(\fR\atopicId\x12\x1c\n" +
@@ -3271,13 +3449,16 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\v2\x1e.kagami.actor.v1.ShareStateKeyR\x03key\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\x03R\x05start\"H\n" +
 	"\x11ShareStatesResult\x123\n" +
-	"\x06states\x18\x01 \x03(\v2\x1b.kagami.actor.v1.ShareStateR\x06states\"f\n" +
+	"\x06states\x18\x01 \x03(\v2\x1b.kagami.actor.v1.ShareStateR\x06states\"\xe9\x01\n" +
 	"\n" +
 	"ShareState\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x03R\x05start\x12\x1f\n" +
 	"\vstate_epoch\x18\x02 \x01(\x05R\n" +
 	"stateEpoch\x12!\n" +
-	"\fleader_epoch\x18\x03 \x01(\x05R\vleaderEpoch\"F\n" +
+	"\fleader_epoch\x18\x03 \x01(\x05R\vleaderEpoch\x12%\n" +
+	"\x0esnapshot_epoch\x18\x04 \x01(\x05R\rsnapshotEpoch\x12%\n" +
+	"\x0ecreated_millis\x18\x05 \x01(\x03R\rcreatedMillis\x123\n" +
+	"\x06ranges\x18\x06 \x03(\v2\x1b.kagami.actor.v1.ShareRangeR\x06ranges\"F\n" +
 	"\x14PartitionRangesQuery\x12\x16\n" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12\x16\n" +
 	"\x06topics\x18\x02 \x03(\tR\x06topics\"J\n" +
@@ -3482,7 +3663,7 @@ func file_kagami_actor_proto_rawDescGZIP() []byte {
 }
 
 var file_kagami_actor_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_kagami_actor_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_kagami_actor_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_kagami_actor_proto_goTypes = []any{
 	(Code)(0),                    // 0: kagami.actor.v1.Code
 	(*ActorRequest)(nil),         // 1: kagami.actor.v1.ActorRequest
@@ -3491,94 +3672,101 @@ var file_kagami_actor_proto_goTypes = []any{
 	(*Query)(nil),                // 4: kagami.actor.v1.Query
 	(*QueryResult)(nil),          // 5: kagami.actor.v1.QueryResult
 	(*ShareStates)(nil),          // 6: kagami.actor.v1.ShareStates
-	(*ShareStateKey)(nil),        // 7: kagami.actor.v1.ShareStateKey
-	(*ShareStateSet)(nil),        // 8: kagami.actor.v1.ShareStateSet
-	(*ShareStatesResult)(nil),    // 9: kagami.actor.v1.ShareStatesResult
-	(*ShareState)(nil),           // 10: kagami.actor.v1.ShareState
-	(*PartitionRangesQuery)(nil), // 11: kagami.actor.v1.PartitionRangesQuery
-	(*PartitionRanges)(nil),      // 12: kagami.actor.v1.PartitionRanges
-	(*PartitionRange)(nil),       // 13: kagami.actor.v1.PartitionRange
-	(*GroupOffsetsQuery)(nil),    // 14: kagami.actor.v1.GroupOffsetsQuery
-	(*GroupOffsetsList)(nil),     // 15: kagami.actor.v1.GroupOffsetsList
-	(*GroupOffsets)(nil),         // 16: kagami.actor.v1.GroupOffsets
-	(*GroupOffset)(nil),          // 17: kagami.actor.v1.GroupOffset
-	(*FollowGroups)(nil),         // 18: kagami.actor.v1.FollowGroups
-	(*FollowedGroups)(nil),       // 19: kagami.actor.v1.FollowedGroups
-	(*FollowedGroup)(nil),        // 20: kagami.actor.v1.FollowedGroup
-	(*SyncOffsets)(nil),          // 21: kagami.actor.v1.SyncOffsets
-	(*SyncedOffsets)(nil),        // 22: kagami.actor.v1.SyncedOffsets
-	(*SyncedTopic)(nil),          // 23: kagami.actor.v1.SyncedTopic
-	(*ClampOffsets)(nil),         // 24: kagami.actor.v1.ClampOffsets
-	(*GroupListQuery)(nil),       // 25: kagami.actor.v1.GroupListQuery
-	(*GroupList)(nil),            // 26: kagami.actor.v1.GroupList
-	(*GroupState)(nil),           // 27: kagami.actor.v1.GroupState
-	(*PartitionStateQuery)(nil),  // 28: kagami.actor.v1.PartitionStateQuery
-	(*PartitionState)(nil),       // 29: kagami.actor.v1.PartitionState
-	(*Fetcher)(nil),              // 30: kagami.actor.v1.Fetcher
-	(*Losses)(nil),               // 31: kagami.actor.v1.Losses
-	(*PartitionListQuery)(nil),   // 32: kagami.actor.v1.PartitionListQuery
-	(*PartitionList)(nil),        // 33: kagami.actor.v1.PartitionList
-	(*MirrorListQuery)(nil),      // 34: kagami.actor.v1.MirrorListQuery
-	(*MirrorList)(nil),           // 35: kagami.actor.v1.MirrorList
-	(*MirrorSummaryQuery)(nil),   // 36: kagami.actor.v1.MirrorSummaryQuery
-	(*MirrorSummary)(nil),        // 37: kagami.actor.v1.MirrorSummary
-	(*ActorListQuery)(nil),       // 38: kagami.actor.v1.ActorListQuery
-	(*ActorList)(nil),            // 39: kagami.actor.v1.ActorList
-	(*ActorInfo)(nil),            // 40: kagami.actor.v1.ActorInfo
-	nil,                          // 41: kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
+	(*ShareStateUpdate)(nil),     // 7: kagami.actor.v1.ShareStateUpdate
+	(*ShareRange)(nil),           // 8: kagami.actor.v1.ShareRange
+	(*ShareStateKey)(nil),        // 9: kagami.actor.v1.ShareStateKey
+	(*ShareStateSet)(nil),        // 10: kagami.actor.v1.ShareStateSet
+	(*ShareStatesResult)(nil),    // 11: kagami.actor.v1.ShareStatesResult
+	(*ShareState)(nil),           // 12: kagami.actor.v1.ShareState
+	(*PartitionRangesQuery)(nil), // 13: kagami.actor.v1.PartitionRangesQuery
+	(*PartitionRanges)(nil),      // 14: kagami.actor.v1.PartitionRanges
+	(*PartitionRange)(nil),       // 15: kagami.actor.v1.PartitionRange
+	(*GroupOffsetsQuery)(nil),    // 16: kagami.actor.v1.GroupOffsetsQuery
+	(*GroupOffsetsList)(nil),     // 17: kagami.actor.v1.GroupOffsetsList
+	(*GroupOffsets)(nil),         // 18: kagami.actor.v1.GroupOffsets
+	(*GroupOffset)(nil),          // 19: kagami.actor.v1.GroupOffset
+	(*FollowGroups)(nil),         // 20: kagami.actor.v1.FollowGroups
+	(*FollowedGroups)(nil),       // 21: kagami.actor.v1.FollowedGroups
+	(*FollowedGroup)(nil),        // 22: kagami.actor.v1.FollowedGroup
+	(*SyncOffsets)(nil),          // 23: kagami.actor.v1.SyncOffsets
+	(*SyncedOffsets)(nil),        // 24: kagami.actor.v1.SyncedOffsets
+	(*SyncedTopic)(nil),          // 25: kagami.actor.v1.SyncedTopic
+	(*ClampOffsets)(nil),         // 26: kagami.actor.v1.ClampOffsets
+	(*GroupListQuery)(nil),       // 27: kagami.actor.v1.GroupListQuery
+	(*GroupList)(nil),            // 28: kagami.actor.v1.GroupList
+	(*GroupState)(nil),           // 29: kagami.actor.v1.GroupState
+	(*PartitionStateQuery)(nil),  // 30: kagami.actor.v1.PartitionStateQuery
+	(*PartitionState)(nil),       // 31: kagami.actor.v1.PartitionState
+	(*Fetcher)(nil),              // 32: kagami.actor.v1.Fetcher
+	(*Losses)(nil),               // 33: kagami.actor.v1.Losses
+	(*PartitionListQuery)(nil),   // 34: kagami.actor.v1.PartitionListQuery
+	(*PartitionList)(nil),        // 35: kagami.actor.v1.PartitionList
+	(*MirrorListQuery)(nil),      // 36: kagami.actor.v1.MirrorListQuery
+	(*MirrorList)(nil),           // 37: kagami.actor.v1.MirrorList
+	(*MirrorSummaryQuery)(nil),   // 38: kagami.actor.v1.MirrorSummaryQuery
+	(*MirrorSummary)(nil),        // 39: kagami.actor.v1.MirrorSummary
+	(*ActorListQuery)(nil),       // 40: kagami.actor.v1.ActorListQuery
+	(*ActorList)(nil),            // 41: kagami.actor.v1.ActorList
+	(*ActorInfo)(nil),            // 42: kagami.actor.v1.ActorInfo
+	nil,                          // 43: kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
 }
 var file_kagami_actor_proto_depIdxs = []int32{
 	3,  // 0: kagami.actor.v1.ActorResponse.status:type_name -> kagami.actor.v1.Status
 	0,  // 1: kagami.actor.v1.Status.code:type_name -> kagami.actor.v1.Code
-	28, // 2: kagami.actor.v1.Query.partition_state:type_name -> kagami.actor.v1.PartitionStateQuery
-	36, // 3: kagami.actor.v1.Query.mirror_summary:type_name -> kagami.actor.v1.MirrorSummaryQuery
-	38, // 4: kagami.actor.v1.Query.actor_list:type_name -> kagami.actor.v1.ActorListQuery
-	32, // 5: kagami.actor.v1.Query.partition_list:type_name -> kagami.actor.v1.PartitionListQuery
-	34, // 6: kagami.actor.v1.Query.mirror_list:type_name -> kagami.actor.v1.MirrorListQuery
-	25, // 7: kagami.actor.v1.Query.group_list:type_name -> kagami.actor.v1.GroupListQuery
-	11, // 8: kagami.actor.v1.Query.partition_ranges:type_name -> kagami.actor.v1.PartitionRangesQuery
-	14, // 9: kagami.actor.v1.Query.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsQuery
-	18, // 10: kagami.actor.v1.Query.follow_groups:type_name -> kagami.actor.v1.FollowGroups
-	18, // 11: kagami.actor.v1.Query.follow_share_groups:type_name -> kagami.actor.v1.FollowGroups
+	30, // 2: kagami.actor.v1.Query.partition_state:type_name -> kagami.actor.v1.PartitionStateQuery
+	38, // 3: kagami.actor.v1.Query.mirror_summary:type_name -> kagami.actor.v1.MirrorSummaryQuery
+	40, // 4: kagami.actor.v1.Query.actor_list:type_name -> kagami.actor.v1.ActorListQuery
+	34, // 5: kagami.actor.v1.Query.partition_list:type_name -> kagami.actor.v1.PartitionListQuery
+	36, // 6: kagami.actor.v1.Query.mirror_list:type_name -> kagami.actor.v1.MirrorListQuery
+	27, // 7: kagami.actor.v1.Query.group_list:type_name -> kagami.actor.v1.GroupListQuery
+	13, // 8: kagami.actor.v1.Query.partition_ranges:type_name -> kagami.actor.v1.PartitionRangesQuery
+	16, // 9: kagami.actor.v1.Query.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsQuery
+	20, // 10: kagami.actor.v1.Query.follow_groups:type_name -> kagami.actor.v1.FollowGroups
+	20, // 11: kagami.actor.v1.Query.follow_share_groups:type_name -> kagami.actor.v1.FollowGroups
 	6,  // 12: kagami.actor.v1.Query.share_states:type_name -> kagami.actor.v1.ShareStates
-	21, // 13: kagami.actor.v1.Query.sync_offsets:type_name -> kagami.actor.v1.SyncOffsets
-	24, // 14: kagami.actor.v1.Query.clamp_offsets:type_name -> kagami.actor.v1.ClampOffsets
-	29, // 15: kagami.actor.v1.QueryResult.partition_state:type_name -> kagami.actor.v1.PartitionState
-	37, // 16: kagami.actor.v1.QueryResult.mirror_summary:type_name -> kagami.actor.v1.MirrorSummary
-	39, // 17: kagami.actor.v1.QueryResult.actor_list:type_name -> kagami.actor.v1.ActorList
-	33, // 18: kagami.actor.v1.QueryResult.partition_list:type_name -> kagami.actor.v1.PartitionList
-	35, // 19: kagami.actor.v1.QueryResult.mirror_list:type_name -> kagami.actor.v1.MirrorList
-	26, // 20: kagami.actor.v1.QueryResult.group_list:type_name -> kagami.actor.v1.GroupList
-	12, // 21: kagami.actor.v1.QueryResult.partition_ranges:type_name -> kagami.actor.v1.PartitionRanges
-	15, // 22: kagami.actor.v1.QueryResult.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsList
-	19, // 23: kagami.actor.v1.QueryResult.followed_groups:type_name -> kagami.actor.v1.FollowedGroups
-	9,  // 24: kagami.actor.v1.QueryResult.share_states:type_name -> kagami.actor.v1.ShareStatesResult
-	22, // 25: kagami.actor.v1.QueryResult.synced_offsets:type_name -> kagami.actor.v1.SyncedOffsets
-	8,  // 26: kagami.actor.v1.ShareStates.set:type_name -> kagami.actor.v1.ShareStateSet
-	7,  // 27: kagami.actor.v1.ShareStates.forget:type_name -> kagami.actor.v1.ShareStateKey
-	7,  // 28: kagami.actor.v1.ShareStates.get:type_name -> kagami.actor.v1.ShareStateKey
-	7,  // 29: kagami.actor.v1.ShareStateSet.key:type_name -> kagami.actor.v1.ShareStateKey
-	10, // 30: kagami.actor.v1.ShareStatesResult.states:type_name -> kagami.actor.v1.ShareState
-	13, // 31: kagami.actor.v1.PartitionRanges.ranges:type_name -> kagami.actor.v1.PartitionRange
-	16, // 32: kagami.actor.v1.GroupOffsetsList.groups:type_name -> kagami.actor.v1.GroupOffsets
-	17, // 33: kagami.actor.v1.GroupOffsets.offsets:type_name -> kagami.actor.v1.GroupOffset
-	3,  // 34: kagami.actor.v1.GroupOffsets.status:type_name -> kagami.actor.v1.Status
-	16, // 35: kagami.actor.v1.FollowGroups.groups:type_name -> kagami.actor.v1.GroupOffsets
-	20, // 36: kagami.actor.v1.FollowedGroups.groups:type_name -> kagami.actor.v1.FollowedGroup
-	3,  // 37: kagami.actor.v1.FollowedGroup.status:type_name -> kagami.actor.v1.Status
-	23, // 38: kagami.actor.v1.SyncedOffsets.topics:type_name -> kagami.actor.v1.SyncedTopic
-	27, // 39: kagami.actor.v1.GroupList.groups:type_name -> kagami.actor.v1.GroupState
-	30, // 40: kagami.actor.v1.PartitionState.fetcher:type_name -> kagami.actor.v1.Fetcher
-	31, // 41: kagami.actor.v1.PartitionState.losses:type_name -> kagami.actor.v1.Losses
-	29, // 42: kagami.actor.v1.PartitionList.partitions:type_name -> kagami.actor.v1.PartitionState
-	37, // 43: kagami.actor.v1.MirrorList.mirrors:type_name -> kagami.actor.v1.MirrorSummary
-	41, // 44: kagami.actor.v1.MirrorSummary.partitions_by_state:type_name -> kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
-	40, // 45: kagami.actor.v1.ActorList.actors:type_name -> kagami.actor.v1.ActorInfo
-	46, // [46:46] is the sub-list for method output_type
-	46, // [46:46] is the sub-list for method input_type
-	46, // [46:46] is the sub-list for extension type_name
-	46, // [46:46] is the sub-list for extension extendee
-	0,  // [0:46] is the sub-list for field type_name
+	23, // 13: kagami.actor.v1.Query.sync_offsets:type_name -> kagami.actor.v1.SyncOffsets
+	26, // 14: kagami.actor.v1.Query.clamp_offsets:type_name -> kagami.actor.v1.ClampOffsets
+	31, // 15: kagami.actor.v1.QueryResult.partition_state:type_name -> kagami.actor.v1.PartitionState
+	39, // 16: kagami.actor.v1.QueryResult.mirror_summary:type_name -> kagami.actor.v1.MirrorSummary
+	41, // 17: kagami.actor.v1.QueryResult.actor_list:type_name -> kagami.actor.v1.ActorList
+	35, // 18: kagami.actor.v1.QueryResult.partition_list:type_name -> kagami.actor.v1.PartitionList
+	37, // 19: kagami.actor.v1.QueryResult.mirror_list:type_name -> kagami.actor.v1.MirrorList
+	28, // 20: kagami.actor.v1.QueryResult.group_list:type_name -> kagami.actor.v1.GroupList
+	14, // 21: kagami.actor.v1.QueryResult.partition_ranges:type_name -> kagami.actor.v1.PartitionRanges
+	17, // 22: kagami.actor.v1.QueryResult.group_offsets:type_name -> kagami.actor.v1.GroupOffsetsList
+	21, // 23: kagami.actor.v1.QueryResult.followed_groups:type_name -> kagami.actor.v1.FollowedGroups
+	11, // 24: kagami.actor.v1.QueryResult.share_states:type_name -> kagami.actor.v1.ShareStatesResult
+	24, // 25: kagami.actor.v1.QueryResult.synced_offsets:type_name -> kagami.actor.v1.SyncedOffsets
+	10, // 26: kagami.actor.v1.ShareStates.set:type_name -> kagami.actor.v1.ShareStateSet
+	9,  // 27: kagami.actor.v1.ShareStates.forget:type_name -> kagami.actor.v1.ShareStateKey
+	9,  // 28: kagami.actor.v1.ShareStates.get:type_name -> kagami.actor.v1.ShareStateKey
+	9,  // 29: kagami.actor.v1.ShareStates.create:type_name -> kagami.actor.v1.ShareStateKey
+	7,  // 30: kagami.actor.v1.ShareStates.update:type_name -> kagami.actor.v1.ShareStateUpdate
+	9,  // 31: kagami.actor.v1.ShareStateUpdate.key:type_name -> kagami.actor.v1.ShareStateKey
+	12, // 32: kagami.actor.v1.ShareStateUpdate.state:type_name -> kagami.actor.v1.ShareState
+	9,  // 33: kagami.actor.v1.ShareStateSet.key:type_name -> kagami.actor.v1.ShareStateKey
+	12, // 34: kagami.actor.v1.ShareStatesResult.states:type_name -> kagami.actor.v1.ShareState
+	8,  // 35: kagami.actor.v1.ShareState.ranges:type_name -> kagami.actor.v1.ShareRange
+	15, // 36: kagami.actor.v1.PartitionRanges.ranges:type_name -> kagami.actor.v1.PartitionRange
+	18, // 37: kagami.actor.v1.GroupOffsetsList.groups:type_name -> kagami.actor.v1.GroupOffsets
+	19, // 38: kagami.actor.v1.GroupOffsets.offsets:type_name -> kagami.actor.v1.GroupOffset
+	3,  // 39: kagami.actor.v1.GroupOffsets.status:type_name -> kagami.actor.v1.Status
+	18, // 40: kagami.actor.v1.FollowGroups.groups:type_name -> kagami.actor.v1.GroupOffsets
+	22, // 41: kagami.actor.v1.FollowedGroups.groups:type_name -> kagami.actor.v1.FollowedGroup
+	3,  // 42: kagami.actor.v1.FollowedGroup.status:type_name -> kagami.actor.v1.Status
+	25, // 43: kagami.actor.v1.SyncedOffsets.topics:type_name -> kagami.actor.v1.SyncedTopic
+	29, // 44: kagami.actor.v1.GroupList.groups:type_name -> kagami.actor.v1.GroupState
+	32, // 45: kagami.actor.v1.PartitionState.fetcher:type_name -> kagami.actor.v1.Fetcher
+	33, // 46: kagami.actor.v1.PartitionState.losses:type_name -> kagami.actor.v1.Losses
+	31, // 47: kagami.actor.v1.PartitionList.partitions:type_name -> kagami.actor.v1.PartitionState
+	39, // 48: kagami.actor.v1.MirrorList.mirrors:type_name -> kagami.actor.v1.MirrorSummary
+	43, // 49: kagami.actor.v1.MirrorSummary.partitions_by_state:type_name -> kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
+	42, // 50: kagami.actor.v1.ActorList.actors:type_name -> kagami.actor.v1.ActorInfo
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_kagami_actor_proto_init() }
@@ -3620,7 +3808,7 @@ func file_kagami_actor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kagami_actor_proto_rawDesc), len(file_kagami_actor_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   41,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

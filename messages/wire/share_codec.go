@@ -81,11 +81,20 @@ func EncodeShareRecord(r groups.ShareRecord) (key, value []byte) {
 	v.SnapshotEpoch, v.StateEpoch, v.LeaderEpoch = r.State.SnapshotEpoch, r.State.StateEpoch, r.State.LeaderEpoch
 	v.StartOffset, v.DeliveryCompleteCount = r.State.Start, r.State.Complete
 	v.CreateTimestamp, v.WriteTimestamp = r.State.CreatedMillis, r.State.WrittenMillis
+	for _, s := range r.State.Ranges {
+		b := ShareSnapshotValueStateBatch{FirstOffset: s.First, LastOffset: s.Last, DeliveryCount: s.Deliveries}
+		if s.Complete {
+			b.DeliveryState = deliveryAcknowledged
+		}
+		v.StateBatches = append(v.StateBatches, b)
+	}
 	return k.AppendTo(nil), v.AppendTo(nil)
 }
 
-// DecodeShareRecord decodes a ShareSnapshot record. It drops the delivery state, because Kagami
-// does not serve share consumers.
+// Delivery states of a ShareSnapshot record.
+const deliveryAvailable, deliveryAcknowledged = 0, 2
+
+// DecodeShareRecord decodes a ShareSnapshot record.
 func DecodeShareRecord(key, value []byte) (groups.ShareRecord, error) {
 	if len(key) < 2 || binary.BigEndian.Uint16(key) != shareSnapshotKeyVersion {
 		return groups.ShareRecord{}, fmt.Errorf("share state record: %w", ErrUnknownGroupRecord)
@@ -104,6 +113,9 @@ func DecodeShareRecord(key, value []byte) (groups.ShareRecord, error) {
 	out.State = &groups.ShareState{
 		SnapshotEpoch: v.SnapshotEpoch, StateEpoch: v.StateEpoch, LeaderEpoch: v.LeaderEpoch, Start: v.StartOffset,
 		Complete: v.DeliveryCompleteCount, CreatedMillis: v.CreateTimestamp, WrittenMillis: v.WriteTimestamp,
+	}
+	for _, b := range v.StateBatches {
+		out.State.Ranges = append(out.State.Ranges, groups.ShareRange{First: b.FirstOffset, Last: b.LastOffset, Complete: b.DeliveryState != deliveryAvailable, Deliveries: b.DeliveryCount})
 	}
 	return out, nil
 }

@@ -1,0 +1,108 @@
+package share
+
+import (
+	"context"
+	"fmt"
+
+	"kagami/actors"
+	"kagami/messages"
+	"kagami/messages/groups"
+)
+
+// Heartbeat handles a heartbeat for a share group that this node coordinates. It first creates the state
+// of the subscribed partitions that have none, so that they can be assigned.
+func (c *Coordinator) Heartbeat(ctx context.Context, r groups.ShareHeartbeat) *groups.ShareHeartbeatResponse {
+	first := c.sendHeartbeat(ctx, r)
+	// If the states cannot be created now, the member keeps its assignment and the next heartbeat retries.
+	if len(first.Uninitialized) == 0 || c.initialize(ctx, r.Group, first.Uninitialized) != nil {
+		return first
+	}
+	r.Epoch = first.Epoch
+	second := c.sendHeartbeat(ctx, r)
+	if second.Assigned == nil {
+		second.Assigned = first.Assigned
+	}
+	return second
+}
+
+func (c *Coordinator) sendHeartbeat(ctx context.Context, r groups.ShareHeartbeat) *groups.ShareHeartbeatResponse {
+	response, err := callGroup[*groups.ShareHeartbeatResponse](ctx, c.config.Groups, r)
+	if err != nil {
+		return &groups.ShareHeartbeatResponse{Err: err}
+	}
+	return response
+}
+
+func (c *Coordinator) initialize(ctx context.Context, group string, topics []groups.ShareTopic) error {
+	var keys []groups.ShareKey
+	for _, t := range topics {
+		keys = append(keys, shareKeysOf(group, t)...)
+	}
+	if _, err := c.requestStates(ctx, groups.ShareStates{Create: keys}); err != nil {
+		return err
+	}
+	return c.runGroupCommand(ctx, groups.AlterShare{Group: group, Add: topics})
+}
+
+// Load returns the stored state of a share-partition. The error wraps ErrUnknownTopicOrPartition if the
+// partition has never been assigned to the group.
+func (c *Coordinator) Load(ctx context.Context, key groups.ShareKey) (groups.ShareState, error) {
+	states, err := c.requestStates(ctx, groups.ShareStates{Get: []groups.ShareKey{key}})
+	if err == nil && states[key].CreatedMillis == 0 {
+		err = fmt.Errorf("%w: share group %s has no state for the partition", messages.ErrUnknownTopicOrPartition, key.Group)
+	}
+	return states[key], err
+}
+
+// Update stores the progress of a share-partition and returns its new state. It fails if the stored
+// state is not the one that the update is based on.
+func (c *Coordinator) Update(ctx context.Context, u groups.ShareUpdate) (groups.ShareState, error) {
+	states, err := c.requestStates(ctx, groups.ShareStates{Update: []groups.ShareUpdate{u}, Get: []groups.ShareKey{u.Key}})
+	if err == nil && states[u.Key].SnapshotEpoch != u.Previous.SnapshotEpoch+1 {
+		err = fmt.Errorf("%w: the share coordinator's node cannot store the progress of consumers; upgrade it", messages.ErrUnsupportedVersion)
+	}
+	return states[u.Key], err
+}
+
+// LogEnds returns the log end offsets of partitions, and omits those whose leader does not respond.
+func (c *Coordinator) LogEnds(ctx context.Context, tps []messages.TopicPartition) map[messages.TopicPartition]int64 {
+	image := c.config.Image()
+	byLeader := map[messages.NodeID][]messages.TopicPartition{}
+	for _, tp := range tps {
+		if t := image.Topic(tp.Topic); t != nil {
+			p, _ := t.Partition(tp.Partition)
+			byLeader[p.Leader] = append(byLeader[p.Leader], tp)
+		}
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, logEndTimeout, messages.ErrTimedOut)
+	defer cancel()
+	out := map[messages.TopicPartition]int64{}
+	for leader, led := range byLeader {
+		ends, _ := c.logEndCall().On(ctx, leader, led) // empty after an error
+		for i, end := range ends[:min(len(ends), len(led))] {
+			if end != messages.NoOffset {
+				out[led[i]] = end
+			}
+		}
+	}
+	return out
+}
+
+func (c *Coordinator) logEndCall() actors.NodeCall[[]messages.TopicPartition, []int64] {
+	return actors.NodeCall[[]messages.TopicPartition, []int64]{
+		Bus: c.config.Bus, Self: c.config.Node, Subject: c.config.Bus.NodeLogEnds,
+		Run: func(_ context.Context, tps []messages.TopicPartition) ([]int64, error) {
+			ends := make([]int64, len(tps))
+			for i, tp := range tps {
+				ends[i] = messages.NoOffset
+				if r, err := c.config.Replica(tp); err == nil && r.Leads() {
+					ends[i] = r.Log().End()
+				}
+			}
+			return ends, nil
+		},
+	}
+}
+
+// ServeLogEnds responds to the [Coordinator.LogEnds] of other nodes until stop is called.
+func (c *Coordinator) ServeLogEnds() (stop func(), _ error) { return c.logEndCall().Serve() }

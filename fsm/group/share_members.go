@@ -1,0 +1,180 @@
+package group
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"kagami/messages"
+	"kagami/messages/groups"
+)
+
+// shareMember is a member of a share group. Members are not persisted. After a coordinator change they
+// get UNKNOWN_MEMBER_ID and rejoin, which costs nothing, because no partition is exclusive to them.
+type shareMember struct {
+	groups.ShareMember
+	seq      int64 // orders the members by when they joined
+	previous int32 // the epoch before Epoch
+	expires  int64 // when the session times out, in Unix milliseconds
+	target   []groups.TopicPartitions
+}
+
+func (s *share) state() string {
+	if len(s.members) == 0 {
+		return Empty.String()
+	}
+	return Stable.String()
+}
+
+func (s *share) sortedMembers() []*shareMember {
+	return slices.SortedFunc(maps.Values(s.members), func(a, b *shareMember) int { return cmp.Compare(a.seq, b.seq) })
+}
+
+// checkEmpty returns an error if the group has members.
+func (s *share) checkEmpty(id string) error {
+	if len(s.members) > 0 {
+		return fmt.Errorf("%w: share group %s has %d member(s)", messages.ErrNonEmptyGroup, id, len(s.members))
+	}
+	return nil
+}
+
+func validateShareHeartbeat(r groups.ShareHeartbeat) error {
+	problem := ""
+	switch {
+	case r.Group == "":
+		problem = "GroupId can't be empty"
+	case r.Member == "":
+		problem = "MemberId can't be empty"
+	case r.Epoch < groups.EpochLeave:
+		problem = fmt.Sprintf("MemberEpoch %d is invalid", r.Epoch)
+	case r.Epoch == groups.EpochJoin && len(r.Topics) == 0:
+		problem = "SubscribedTopicNames must be set in first request"
+	default:
+		return nil
+	}
+	return fmt.Errorf("%w: %s", messages.ErrInvalidRequest, problem)
+}
+
+// shareHeartbeat handles ShareGroupHeartbeat (KIP-932). The first member creates the group.
+func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
+	g, err := c.groups[r.Group], validateShareHeartbeat(r)
+	if err == nil && g == nil && r.Epoch == groups.EpochJoin {
+		g = c.getOrCreate(r.Group)
+		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindShare, Share: &groups.ShareGroup{Epoch: 1}})
+	}
+	if err == nil && (g == nil || g.share == nil) {
+		err = c.notShareError(r.Group)
+	}
+	var m *shareMember
+	if err == nil {
+		m, err = c.shareSender(g.share, r)
+	}
+	if err != nil {
+		c.reply(t, groups.ErrorResponse(r, err))
+		return
+	}
+	s, config := g.share, c.config.shareConfigFor(g.id)
+	if r.Epoch == groups.EpochLeave {
+		delete(s.members, m.ID)
+		s.changed = true
+		c.reply(t, &groups.ShareHeartbeatResponse{Epoch: groups.EpochLeave})
+		return
+	}
+	m.ClientID, m.ClientHost, m.Rack, m.expires = r.ClientID, r.ClientHost, cmp.Or(r.Rack, m.Rack), c.wakeBy(now+config.Session)
+	if topics := slices.Compact(slices.Sorted(slices.Values(r.Topics))); r.Topics != nil && !slices.Equal(topics, m.Topics) {
+		m.Topics, s.changed = topics, true
+	}
+	c.assignShares(s)
+	response := &groups.ShareHeartbeatResponse{Epoch: s.epoch, IntervalMillis: int32(config.Interval), Uninitialized: s.uninitialized}
+	if r.Topics != nil || r.Epoch != s.epoch {
+		response.Assigned = m.target
+	}
+	if m.Assigned = m.target; m.Epoch != s.epoch {
+		m.previous, m.Epoch = r.Epoch, s.epoch
+	}
+	c.replyWhenStored(g, t, response)
+}
+
+// shareSender returns the member that sent a heartbeat, and adds it if it is joining.
+func (c *Core) shareSender(s *share, r groups.ShareHeartbeat) (*shareMember, error) {
+	m := s.members[r.Member]
+	switch {
+	case m == nil && r.Epoch != groups.EpochJoin:
+		return nil, fmt.Errorf("%w: member %s of group %q", messages.ErrUnknownMember, r.Member, r.Group)
+	case m == nil && len(s.members) >= c.config.ShareSizeMax:
+		return nil, fmt.Errorf("%w: group %q has %d members", messages.ErrGroupFull, r.Group, len(s.members))
+	case m == nil:
+		c.seq++
+		m = &shareMember{ShareMember: groups.ShareMember{ID: r.Member}, seq: c.seq}
+		s.members[m.ID] = m
+	case r.Epoch > 0 && r.Epoch != m.Epoch && r.Epoch != m.previous: // the response with the current epoch may have been lost
+		return nil, fmt.Errorf("%w: got %d, expected %d; the member must rejoin", messages.ErrFencedMemberEpoch, r.Epoch, m.Epoch)
+	}
+	return m, nil
+}
+
+// assignShares recomputes the members' targets if the members or the topics have changed. Every
+// partition gets at least one subscriber, and every subscriber at least one partition of the topic.
+// Only partitions that have share state are assigned; the others are noted in s.uninitialized.
+func (c *Core) assignShares(s *share) {
+	if !s.changed && s.topicsVersion == c.topics.Version() {
+		return
+	}
+	subscribers := map[string][]*shareMember{}
+	previous := map[*shareMember][]groups.TopicPartitions{}
+	for _, m := range s.sortedMembers() {
+		previous[m], m.target = m.target, []groups.TopicPartitions{}
+		for _, name := range m.Topics {
+			subscribers[name] = append(subscribers[name], m)
+		}
+	}
+	s.uninitialized = nil
+	turn := 0 // continues across topics, so that small topics go to different members
+	for _, name := range sortedKeys(subscribers) {
+		id, count, _ := c.topics.Topic(name)
+		ready, members := s.topics[id].Partitions, subscribers[name]
+		missing := groups.ShareTopic{ID: id, Name: name}
+		for p := range count {
+			if _, found := slices.BinarySearch(ready, p); !found {
+				missing.Partitions = append(missing.Partitions, p)
+			}
+		}
+		if len(missing.Partitions) > 0 {
+			s.uninitialized = append(s.uninitialized, missing)
+		}
+		for i := 0; len(ready) > 0 && i < max(len(ready), len(members)); i++ {
+			members[turn%len(members)].assign(id, ready[i%len(ready)])
+			turn++
+		}
+	}
+	for m, before := range previous {
+		s.changed = s.changed || !slices.EqualFunc(before, m.target, func(a, b groups.TopicPartitions) bool {
+			return a.Topic == b.Topic && slices.Equal(a.Partitions, b.Partitions)
+		})
+	}
+	if s.changed {
+		s.epoch++
+	}
+	s.changed, s.topicsVersion = false, c.topics.Version()
+}
+
+func (m *shareMember) assign(topic messages.TopicID, partition int32) {
+	if n := len(m.target); n == 0 || m.target[n-1].Topic != topic {
+		m.target = append(m.target, groups.TopicPartitions{Topic: topic})
+	}
+	last := &m.target[len(m.target)-1]
+	last.Partitions = append(last.Partitions, partition)
+}
+
+// tickShare removes the members whose sessions have expired.
+func (c *Core) tickShare(now int64, s *share) {
+	for id, m := range s.members {
+		if m.expires > now {
+			c.wakeBy(m.expires)
+			continue
+		}
+		delete(s.members, id)
+		s.changed = true
+	}
+}
