@@ -9,7 +9,7 @@
 //	controller   turns admin commands into metadata records and places leaders
 //	group        consumer group coordinator (__consumer_offsets)
 //	txn          transaction coordinator (__transaction_state)
-//	share        share group offsets (__share_group_state)
+//	share        share coordinator (__share_group_state)
 //	shard        the lifecycle common to all four coordinators
 //	handback     copies topics into Apache Kafka; one actor per handback and per partition
 //	cleaner      schedules log compaction

@@ -1,6 +1,8 @@
 package group
 
 import (
+	"iter"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -69,3 +71,48 @@ func TestShareGroupRejectsJoinWhileBeingCreated(t *testing.T) {
 	w.storeWrites()
 	require.NoError(t, responseTo[*groups.Done](w, alter).Err)
 }
+
+func TestShareMembersCoverAllPartitions(t *testing.T) {
+	w := newFixture(t)
+	topic := messages.TopicID{1}
+	w.core.SetTopics(oneTopic{topic})
+	config := w.core.config
+	config.Share, config.ShareSizeMax = ConsumerConfig{Session: 1000, Interval: 100}, 3
+	w.core.SetConfig(config)
+	epochs := map[string]int32{}
+	heartbeat := func(member string) *groups.ShareHeartbeatResponse {
+		r := responseTo[*groups.ShareHeartbeatResponse](w, w.send(groups.ShareHeartbeat{Group: "g", Member: member, Epoch: epochs[member], Topics: []string{"t"}}))
+		epochs[member] = r.Epoch
+		return r
+	}
+	assigned := func(members ...string) (out [][]int32) {
+		for _, member := range members {
+			out = append(out, heartbeat(member).Assigned[0].Partitions)
+		}
+		return out
+	}
+	first := heartbeat("a")
+	require.Empty(t, first.Assigned, "partitions without share state are not assigned")
+	require.NoError(t, w.alterShare(groups.AlterShare{Add: first.Uninitialized}))
+	require.Equal(t, [][]int32{{0, 1}}, assigned("a"))
+	require.Equal(t, [][]int32{{1}, {0}, {0}}, assigned("b", "c", "a"), "members outnumber partitions and share them")
+	require.ErrorIs(t, heartbeat("d").Err, messages.ErrGroupFull)
+	require.ErrorIs(t, w.alterShare(groups.AlterShare{Remove: []messages.TopicID{topic}}), messages.ErrNonEmptyGroup)
+	require.ErrorIs(t, responseTo[*groups.Done](w, w.send(groups.Delete{Group: "g"})).Err, messages.ErrNonEmptyGroup)
+
+	w.advance(600)
+	heartbeat("b")
+	w.advance(600)
+	require.Equal(t, [][]int32{{0, 1}}, assigned("b"), "the other sessions have expired")
+	require.ErrorIs(t, heartbeat("a").Err, messages.ErrUnknownMember)
+	epochs["b"] += 5
+	require.ErrorIs(t, heartbeat("b").Err, messages.ErrFencedMemberEpoch)
+}
+
+// oneTopic has only the topic "t", with two partitions.
+type oneTopic struct{ id messages.TopicID }
+
+func (oneTopic) Version() int64                                      { return 1 }
+func (o oneTopic) Topic(name string) (messages.TopicID, int32, bool) { return o.id, 2, name == "t" }
+func (o oneTopic) Name(id messages.TopicID) (string, bool)           { return "t", id == o.id }
+func (oneTopic) Names() iter.Seq[string]                             { return slices.Values([]string{"t"}) }

@@ -49,3 +49,21 @@ func TestStatesAreStoredReplayedAndDeleted(t *testing.T) {
 	require.Zero(t, replayed.Len())
 	require.Empty(t, replayed.TopicsGone(func(messages.TopicID) bool { return false }).Writes)
 }
+
+func TestProgressIsFencedByResetsThatAreStillInFlight(t *testing.T) {
+	c, key := New(3), keyOf(1, 0)
+	c.Stored(c.Handle(10, 1, groups.ShareStates{Create: []groups.ShareKey{key}}).Writes[0].ID)
+	update := groups.ShareUpdate{Key: key, Previous: c.States()[key].Version(), Start: 5, Ranges: []groups.ShareRange{{First: 5, Last: 5}, {First: 6, Last: 20, Complete: true}}}
+	progress := c.Handle(20, 2, groups.ShareStates{Update: []groups.ShareUpdate{update}})
+	require.Empty(t, progress.Replies)
+	update.Previous = c.States()[key].Version()
+
+	// The log is truncated inside the acknowledged range, so new records there must be delivered.
+	clamp := c.Handle(30, 3, groups.ShareStates{Clamp: &groups.ShareSet{Key: key, Start: 10}, Get: []groups.ShareKey{key}})
+	late := c.Handle(40, 4, groups.ShareStates{Update: []groups.ShareUpdate{update}})
+	require.ErrorIs(t, late.Replies[0].Response.Err, messages.ErrFencedLeaderEpoch)
+	require.Len(t, c.Stored(progress.Writes[0].ID).Replies, 1)
+	state := c.Stored(clamp.Writes[0].ID).Replies[0].Response.States[0]
+	require.EqualValues(t, 5, state.Start)
+	require.Empty(t, state.Ranges)
+}

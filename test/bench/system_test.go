@@ -64,6 +64,7 @@ func startKafka(t *testing.T, count int) *system {
 	c := kafka.Start(t, kafka.Options{Brokers: count, Properties: map[string]string{
 		"num.network.threads": "3", "num.io.threads": "8", "log.cleaner.backoff.ms": "15000", "log.retention.check.interval.ms": "300000",
 		"broker.session.timeout.ms": "9000", "broker.heartbeat.interval.ms": "2000",
+		"share.coordinator.state.topic.num.partitions": "50", "share.coordinator.state.topic.replication.factor": fmt.Sprint(count),
 	}})
 	s := connect(t, c.Bootstrap(), count)
 	for _, id := range c.IDs() {

@@ -25,7 +25,7 @@ import (
 
 const (
 	targetPartitions = 16
-	targetRows       = "produce,nosync,backlog,mirrormaker,latency,kill,wan,handback"
+	targetRows       = "produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share"
 	allRows          = targetRows + ",small"
 	backlogTopic     = "backlog"
 )
@@ -42,7 +42,7 @@ type targets struct {
 // TestTargets measures three nodes and prints each figure next to its target. Apache Kafka and
 // MirrorMaker 2 run under the same load, one system at a time. A missed target does not fail the test.
 //
-//	KAGAMI_BENCH_ROWS             what to measure (produce,nosync,backlog,mirrormaker,latency,kill,wan,handback);
+//	KAGAMI_BENCH_ROWS             what to measure (produce,nosync,backlog,mirrormaker,latency,kill,wan,handback,share);
 //	                              "small" measures 100-byte records, and "all" selects everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per handback and over the simulated link (1024)
@@ -73,6 +73,9 @@ func TestTargets(t *testing.T) {
 	}
 	if b.withKafka && b.selected("handback") {
 		t.Run("handback", b.compareHandback)
+	}
+	if b.withKafka && b.selected("share") {
+		t.Run("share", b.compareShareConsumers)
 	}
 	if b.selected("wan") {
 		t.Run("wan", func(t *testing.T) {

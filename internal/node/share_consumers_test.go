@@ -1,0 +1,97 @@
+package node_test
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"kagami/test/nodetest"
+)
+
+func setShareStart(t *testing.T, cl *kgo.Client, start int64) int16 {
+	t.Helper()
+	resp, err := (&kmsg.AlterShareGroupOffsetsRequest{GroupID: "g", Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
+		{Topic: "t", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: start}}},
+	}}).RequestWith(t.Context(), cl)
+	require.NoError(t, err)
+	return resp.ErrorCode
+}
+
+func TestShareConsumerContinuesAfterARestart(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	n := nodetest.Start(t, dir)
+	cl := nodetest.Dial(t, n.Kafka())
+	nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
+	require.Zero(t, setShareStart(t, cl, 4))
+
+	// consume returns the next deliveries as offset/count. It releases offset 5 and rejects offset 6.
+	consume := func(want int) (got []string) {
+		consumer := nodetest.Dial(t, n.Kafka(), kgo.ShareGroup("g"), kgo.ConsumeTopics("t"), kgo.ShareMaxRecords(100))
+		defer consumer.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+		defer cancel()
+		for len(got) < want {
+			fetches := consumer.PollFetches(ctx)
+			require.NoError(t, fetches.Err())
+			for _, r := range fetches.Records() {
+				got = append(got, fmt.Sprint(r.Offset, "/", r.DeliveryCount()))
+				status, special := map[int64]kgo.AckStatus{5: kgo.AckRelease, 6: kgo.AckReject}[r.Offset]
+				if !special {
+					status = kgo.AckAccept
+				}
+				r.Ack(status)
+			}
+			require.NoError(t, consumer.FlushAcks(ctx))
+		}
+		require.Equal(t, kerr.NonEmptyGroup.Code, setShareStart(t, cl, 0))
+		return got
+	}
+	require.Equal(t, []string{"4/1", "5/1", "6/1", "7/1", "8/1", "9/1", "5/2", "5/3", "5/4", "5/5"}, consume(10))
+
+	nodetest.Stop(t, n)
+	n = nodetest.Start(t, dir)
+	cl = nodetest.Dial(t, n.Kafka())
+	nodetest.Produce(t, cl, "t", 1)
+	require.Equal(t, []string{"10/1"}, consume(1))
+}
+
+func TestMalformedShareRequestsChangeNothing(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, t.TempDir())
+	cl := nodetest.Dial(t, n.Kafka())
+	nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
+	require.Zero(t, setShareStart(t, cl, 0))
+	topics, err := kadm.NewClient(cl).ListTopics(t.Context(), "t")
+	require.NoError(t, err)
+	type ack = kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch
+	epoch := int32(0)
+	fetch := func(acks ...ack) kmsg.ShareFetchResponseTopicPartition {
+		resp, err := (&kmsg.ShareFetchRequest{
+			GroupID: new("g"), MemberID: new("m"), ShareSessionEpoch: epoch, MaxRecords: math.MaxInt32, MaxBytes: math.MaxInt32,
+			Topics: []kmsg.ShareFetchRequestTopic{{TopicID: topics["t"].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{AcknowledgementBatches: acks}}}},
+		}).RequestWith(t.Context(), cl.SeedBrokers()[0])
+		require.NoError(t, err)
+		require.Zero(t, resp.ErrorCode)
+		epoch++
+		return resp.Topics[0].Partitions[0]
+	}
+	require.EqualValues(t, 9, fetch().AcquiredRecords[0].LastOffset)
+	batch := func(first, last int64, types ...int8) ack {
+		return ack{FirstOffset: first, LastOffset: last, AcknowledgeTypes: types}
+	}
+	for _, acks := range [][]ack{
+		{batch(5, 4, 1)}, {batch(-1, 4, 1)}, {batch(0, math.MaxInt64, 1)}, {batch(0, 4)}, {batch(0, 4, 1, 1)}, {batch(0, 4, 9)}, {batch(0, 4, 4)}, {batch(0, 4, 1), batch(4, 5, 1)},
+	} {
+		require.Equal(t, kerr.InvalidRequest.Code, fetch(acks...).AcknowledgeErrorCode, "%v", acks)
+	}
+	require.Equal(t, kerr.InvalidRecordState.Code, fetch(batch(0, math.MaxInt64-1, 0)).AcknowledgeErrorCode)
+	require.EqualValues(t, 2, fetch(batch(0, 9, 2)).AcquiredRecords[0].DeliveryCount, "the member still held all records")
+}
