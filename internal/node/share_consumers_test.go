@@ -15,13 +15,22 @@ import (
 	"kagami/test/nodetest"
 )
 
-func setShareStart(t *testing.T, cl *kgo.Client, start int64) int16 {
+func setShareStart(t *testing.T, cl *kgo.Client, start int64) (code int16) {
 	t.Helper()
-	resp, err := (&kmsg.AlterShareGroupOffsetsRequest{GroupID: "g", Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
+	req := &kmsg.AlterShareGroupOffsetsRequest{GroupID: "g", Topics: []kmsg.AlterShareGroupOffsetsRequestTopic{
 		{Topic: "t", Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{StartOffset: start}}},
-	}}).RequestWith(t.Context(), cl)
-	require.NoError(t, err)
-	return resp.ErrorCode
+	}}
+	nodetest.Await(t, "the group's coordinator responds", func() error {
+		resp, err := req.RequestWith(t.Context(), cl)
+		if err != nil {
+			return err
+		}
+		if code, err = resp.ErrorCode, kerr.ErrorForCode(resp.ErrorCode); kerr.IsRetriable(err) {
+			return err
+		}
+		return nil
+	})
+	return code
 }
 
 func TestShareConsumerContinuesAfterARestart(t *testing.T) {
