@@ -37,7 +37,7 @@ func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 		return respond(resp)
 	}
 	q.acknowledge(ctx, req.IsRenewAck)
-	if !req.IsRenewAck && req.MaxRecords > 0 && len(fetch) > 0 {
+	if req.MaxRecords > 0 && len(fetch) > 0 {
 		q.fetch(ctx, req, fetch)
 	}
 	q.finish(ctx, req.ShareSessionEpoch)
@@ -45,7 +45,7 @@ func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 	resp.AcquisitionLockTimeoutMillis = int32(q.settings.LockDuration.Milliseconds())
 	nodes := map[messages.NodeID]hintNode{}
 	for _, t := range q.targets {
-		if !t.named && t.err == nil && t.Records == 0 {
+		if req.ShareSessionEpoch != share.EpochOpen && len(t.acks) == 0 && t.err == nil && t.Records == 0 {
 			continue
 		}
 		p := kmsg.ShareFetchResponseTopicPartition{
@@ -81,11 +81,14 @@ func shareRecordBytes(resp *kmsg.ShareFetchResponse) (n int) {
 }
 
 func (q *shareRequest) beginFetch(req *kmsg.ShareFetchRequest) ([]share.Ref, error) {
+	if req.IsRenewAck && req.MaxRecords|req.MaxBytes|req.MinBytes|req.MaxWaitMillis != 0 {
+		return nil, fmt.Errorf("%w: a request that renews locks must set MaxRecords, MaxBytes, MinBytes and MaxWaitMs to 0", messages.ErrInvalidRequest)
+	}
 	session := share.Request{Epoch: req.ShareSessionEpoch}
 	for _, topic := range req.Topics {
 		for _, p := range topic.Partitions {
 			t := q.target(share.Ref{Topic: topic.TopicID, Partition: p.Partition})
-			t.named, session.Add = true, append(session.Add, t.Ref)
+			session.Add = append(session.Add, t.Ref)
 			for _, a := range p.AcknowledgementBatches {
 				t.acks = append(t.acks, share.Ack{First: a.FirstOffset, Last: a.LastOffset, Types: a.AcknowledgeTypes})
 			}

@@ -19,18 +19,15 @@ func (s *Server) handleShareAcknowledge(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ShareAcknowledgeRequest)
 	resp := kmsg.NewPtrShareAcknowledgeResponse()
 	resp.Version = req.Version
-	q, err := s.newShareRequest(r), share.ErrSessionEpoch
-	if req.ShareSessionEpoch != share.EpochOpen {
-		_, err = q.begin(req.GroupID, req.MemberID, share.Request{Epoch: req.ShareSessionEpoch})
-	}
-	if err != nil {
+	q := s.newShareRequest(r)
+	if _, err := q.begin(req.GroupID, req.MemberID, share.Request{Epoch: req.ShareSessionEpoch}); err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}
 	for _, topic := range req.Topics {
 		for _, p := range topic.Partitions {
-			t := q.target(share.Ref{Topic: topic.TopicID, Partition: p.Partition})
 			for _, a := range p.AcknowledgementBatches {
+				t := q.target(share.Ref{Topic: topic.TopicID, Partition: p.Partition})
 				t.acks = append(t.acks, share.Ack{First: a.FirstOffset, Last: a.LastOffset, Types: a.AcknowledgeTypes})
 			}
 		}

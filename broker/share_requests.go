@@ -10,6 +10,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"kagami/broker/share"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -40,7 +42,6 @@ type shareRequest struct {
 // shareTarget holds the request parameters and the result for one partition.
 type shareTarget struct {
 	share.Ref
-	named   bool // the request names the partition, so the response must include it
 	acks    []share.Ack
 	ackErr  error
 	replica Partition
@@ -72,6 +73,8 @@ func (q *shareRequest) begin(group, member *string, session share.Request) (fetc
 		return nil, q.r.denied(OpRead, KindGroup, session.Group)
 	case session.Member == "" || len(session.Member) > memberIDMax || len(session.Group) > math.MaxInt16:
 		return nil, fmt.Errorf("%w: MemberId must have 1 to %d characters, and GroupId at most %d", messages.ErrInvalidRequest, memberIDMax, math.MaxInt16)
+	case session.Epoch == share.EpochOpen && q.r.body.Key() == kmsg.ShareAcknowledge.Int16():
+		return nil, fmt.Errorf("%w: only ShareFetch can open a session", share.ErrSessionEpoch)
 	}
 	q.member, q.settings = session.Member, q.s.shareSettings(q.r.conn, session.Group)
 	session.DeliveryLimit, q.r.conn.hasShareSession = q.settings.DeliveryLimit, true
