@@ -78,6 +78,7 @@ func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
 	if r.Epoch == groups.EpochLeave {
 		delete(s.members, m.ID)
 		s.changed = true
+		c.assignShares(s)
 		c.reply(t, &groups.ShareHeartbeatResponse{Epoch: groups.EpochLeave})
 		return
 	}
