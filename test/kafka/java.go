@@ -35,6 +35,7 @@ const (
 	JavaTransact = "transact"
 	JavaConsume  = "consume"
 	JavaGroup    = "group"
+	JavaShare    = "share"
 )
 
 // JavaJob describes one producer or consumer that uses Kafka's Java client.

@@ -16,11 +16,13 @@ import java.util.Properties;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
+import org.apache.kafka.clients.consumer.AcknowledgeType;
 import org.apache.kafka.clients.consumer.CommitFailedException;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.consumer.SubscriptionPattern;
 import org.apache.kafka.clients.producer.KafkaProducer;
@@ -97,6 +99,7 @@ public final class Client {
                     case "transact" -> transact(this);
                     case "consume" -> consume(this);
                     case "group" -> group(this);
+                    case "share" -> share(this);
                     default -> throw new IllegalArgumentException("unknown kind of job: " + kind);
                 }
             } catch (Exception e) {
@@ -326,6 +329,40 @@ public final class Client {
                     consumer.commitSync();
                 } catch (CommitFailedException | RetriableException e) {
                     job.event("uncommitted", e.getClass().getSimpleName());
+                }
+            }
+        }
+        job.event("done", 0, 0);
+    }
+
+    /**
+     * Consumes as a member of a share group. A record's value lists what to do in each delivery, such as
+     * release,accept, and the last entry repeats. "hold" accepts the record only after hold=MILLIS. The deliveries
+     * are reported once the broker has responded to their acknowledgements.
+     */
+    private static void share(Job job) throws InterruptedException {
+        Properties config = job.client();
+        config.setProperty("share.acknowledgement.mode", "explicit");
+        try (KafkaShareConsumer<String, String> consumer =
+                 new KafkaShareConsumer<>(config, new StringDeserializer(), new StringDeserializer())) {
+            consumer.subscribe(List.of(job.text("topic", "")));
+            while (!STOPPING.get()) {
+                ConsumerRecords<String, String> records = consumer.poll(Duration.ofMillis(100));
+                for (ConsumerRecord<String, String> r : records) {
+                    String[] actions = r.value().split(",");
+                    String action = actions[Math.min(r.deliveryCount().orElseThrow(), actions.length) - 1];
+                    if (action.equals("hold")) {
+                        Thread.sleep(job.number("hold", 0));
+                    }
+                    consumer.acknowledge(r, switch (action) {
+                        case "release" -> AcknowledgeType.RELEASE;
+                        case "reject" -> AcknowledgeType.REJECT;
+                        default -> AcknowledgeType.ACCEPT;
+                    });
+                }
+                if (!records.isEmpty()) {
+                    consumer.commitSync().values().forEach(e -> e.ifPresent(cause -> job.event("uncommitted", cause)));
+                    records.forEach(r -> job.event("record", r.offset(), r.deliveryCount().orElseThrow()));
                 }
             }
         }
