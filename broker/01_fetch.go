@@ -14,11 +14,14 @@ package broker
 // LastFetchedEpoch is checked for every client, because a cluster that mirrors this one fetches as
 // a consumer.
 //
-// Not supported: preferred read replicas, follower fetches and v19 (MirrorLeaderEpoch). Kagami
-// replicates through its journal, not through Fetch.
+// From v11, a consumer can read from a follower in its rack (KIP-392); see fetch_replicas.go.
+//
+// Not supported: fetches by other brokers, and v19 (MirrorLeaderEpoch). Kagami replicates through
+// its journal, not through Fetch.
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -34,6 +37,7 @@ import (
 const (
 	fetchSessions     = 7
 	fetchZstd         = 10
+	fetchRacks        = 11
 	fetchFlexible     = 12
 	fetchTopicIDs     = 13
 	fetchReplicaState = 15
@@ -60,6 +64,7 @@ type fetchTarget struct {
 	logStart  int64
 	diverging *persistence.EpochEntry // set if the client's log has diverged; StartOffset is the offset to truncate to
 	leader    *metadata.Partition     // the partition's current leader, sent to the client along with an error
+	preferred *messages.NodeID        // the replica from which the client should fetch next (KIP-392)
 	committed bool                    // true for read_committed, whose list of aborted transactions is never encoded as null
 	aborted   []persistence.AbortedTxn
 	chunk     persistence.Chunk
@@ -96,6 +101,7 @@ type pendingFetch struct {
 	targets   []*fetchTarget
 	committed bool
 	maxBytes  int
+	isr       func(*metadata.Partition, messages.PartitionKey) []int32 // nil until a replica has to be selected
 }
 
 func (s *Server) handleFetch(ctx context.Context, r *request) reply {
@@ -200,9 +206,12 @@ func (f *pendingFetch) readAllPartitions() (due bool) {
 		if err := f.readPartition(img, t, f.maxBytes-total, total == 0); err != nil {
 			t.fail(f.r, err)
 			f.addLeaderHint(img, t)
+			f.returnToLeader(img, t)
 		}
 		total += t.chunk.Len
-		due = due || t.code != 0 || t.diverging != nil
+		// A follower that trails the client usually catches up within the wait time.
+		trails := t.code == kerr.OffsetNotAvailable.Code
+		due = due || !trails && (t.code != 0 || t.diverging != nil || t.preferred != nil)
 	}
 	return due || total >= min(int(f.req.MinBytes), f.maxBytes)
 }
@@ -220,7 +229,7 @@ func (f *pendingFetch) fromFollower() bool {
 func (t *fetchTarget) reset() {
 	t.chunk.Release()
 	t.chunk = persistence.Chunk{}
-	t.part, t.code, t.diverging, t.leader, t.aborted = nil, 0, nil, nil, nil
+	t.part, t.code, t.diverging, t.leader, t.preferred, t.aborted = nil, 0, nil, nil, nil, nil
 	t.hw, t.lso, t.logStart = messages.NoOffset, messages.NoOffset, messages.NoOffset
 }
 
@@ -254,15 +263,27 @@ func (f *pendingFetch) readPartition(img *metadata.Image, t *fetchTarget, limit 
 	if !f.s.allowed(f.r, OpRead, KindTopic, topic.Name) {
 		return messages.ErrTopicNotAuthorized
 	}
-	if t.part, err = f.s.leaderReplica(topic, t.key.partition, t.currentEpoch); err != nil {
+	t.part, err = f.s.leaderReplica(topic, t.key.partition, t.currentEpoch)
+	if errors.Is(err, messages.ErrNotLeader) && f.selectsByRack() && f.req.Rack == rackOf(img, f.s.cfg.NodeID) {
+		return f.readFollower(topic, t, limit, atLeastOneBatch)
+	}
+	if err != nil {
 		return err
 	}
 	if f.fromFollower() {
 		return fmt.Errorf("follower fetch by node %d is not supported: %w", f.req.ReplicaID, messages.ErrNotLeader)
 	}
-	// Read the high watermark before the open transactions. In this order, a concurrent append can
-	// only make the last stable offset too low, which is safe.
 	t.state = t.part.State()
+	if t.preferred = f.selectFollower(img, topic, t); t.preferred != nil {
+		limit, atLeastOneBatch = 0, false
+	}
+	return f.readLog(topic, t, limit, atLeastOneBatch)
+}
+
+// readLog reads from t.part, whose state the caller has stored in t.state.
+func (f *pendingFetch) readLog(topic *metadata.Topic, t *fetchTarget, limit int, atLeastOneBatch bool) (err error) {
+	// The high watermark was read before the open transactions. In this order, a concurrent append
+	// can only make the last stable offset too low, which is safe.
 	log := t.part.Log()
 	t.hw, t.logStart, t.lso = t.state.HighWatermark, t.state.LogStart, t.state.HighWatermark
 	if open, ok := log.FirstUnstable(); ok {

@@ -35,6 +35,8 @@ const (
 //
 //	socket -> reader -> queue -> handler -> socket
 type conn struct {
+	redirects redirects // used only by the goroutine that handles requests
+
 	s        *Server
 	listener *listener
 	nc       net.Conn

@@ -35,7 +35,7 @@ type Deps struct {
 	Authorizer   Authorizer
 }
 
-// Partition is the leader replica of a partition.
+// Partition is a local replica of a partition. Only the leader accepts writes.
 type Partition interface {
 	// Log returns the log for reading. Writes must use the methods below.
 	Log() persistence.Log
@@ -59,11 +59,14 @@ type Partition interface {
 	Watch(f func()) (cancel func())
 }
 
-// Partitions finds the partitions that this node leads.
+// Partitions finds this node's replicas.
 type Partitions interface {
 	// Partition returns the leader replica. Its error wraps ErrNotLeader,
 	// ErrUnknownTopicOrPartition or, if a non-zero id does not match, ErrUnknownTopicID.
 	Partition(tp messages.TopicPartition, id messages.TopicID) (Partition, error)
+	// Follower returns a replica that consumers may read although it is not the leader. It returns
+	// false if the replica is missing, out of sync or cut off from the journal.
+	Follower(key messages.PartitionKey) (Partition, bool)
 }
 
 // Images provides the latest metadata image that this node has applied.

@@ -228,6 +228,13 @@ func (fn *fakeNode) Partition(tp messages.TopicPartition, id messages.TopicID) (
 	return p, nil
 }
 
+func (fn *fakeNode) Follower(key messages.PartitionKey) (Partition, bool) {
+	fn.mu.Lock()
+	defer fn.mu.Unlock()
+	p := fn.parts[messages.TopicPartition{Topic: fn.img.TopicByID(key.TopicID).Name, Partition: key.Partition}]
+	return p, p != nil && (p.readable == nil || p.readable())
+}
+
 func (fn *fakeNode) Allowed(who messages.Requester, op Operation, on ResourceKind, name string) bool {
 	fn.mu.Lock()
 	defer fn.mu.Unlock()

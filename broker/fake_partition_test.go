@@ -18,8 +18,9 @@ type fakePartition struct {
 	state     persistence.ReplicaState
 	watchers  map[int]func()
 	seq       int
-	appendErr error  // if set, appends fail with it
-	onAppend  func() // if set, runs at the start of each append, with mu held
+	appendErr error       // if set, appends fail with it
+	onAppend  func()      // if set, runs at the start of each append, with mu held
+	readable  func() bool // if set, decides whether the partition can be read as a follower
 }
 
 func newFakePartition(log persistence.Log) *fakePartition {

@@ -114,8 +114,12 @@ func (f *fetchReply) encodeTarget(dst []byte, splices []splice, t *fetchTarget, 
 	} else {
 		dst = appendArrayLen(dst, -1, flex)
 	}
-	if v >= 11 {
-		dst = kbin.AppendInt32(dst, int32(messages.NoNode)) // PreferredReadReplica is always -1, because only leaders serve reads
+	if v >= fetchRacks {
+		preferred := messages.NoNode
+		if t.preferred != nil {
+			preferred = *t.preferred
+		}
+		dst = kbin.AppendInt32(dst, int32(preferred))
 	}
 	// Never encode null records: librdkafka treats length -1 as a corrupt message set.
 	dst = appendArrayLen(dst, t.chunk.Len, flex)

@@ -277,8 +277,8 @@ func (s *fetchSession) targetsLocked() []*fetchTarget {
 }
 
 // selectResponsePartitions returns the partitions to include in the response and records their offsets in the
-// session. An incremental response includes only those with data, an error, divergence or changed
-// offsets.
+// session. An incremental response includes only those with data, an error, divergence, a
+// preferred replica or changed offsets.
 func (p *fetchPlan) selectResponsePartitions() []*fetchTarget {
 	if p.session == nil {
 		return p.targets
@@ -293,7 +293,7 @@ func (p *fetchPlan) selectResponsePartitions() []*fetchTarget {
 			continue
 		}
 		sp := e.Value.(*sessionPartition)
-		must := !p.incremental || t.chunk.Len > 0 || t.code != 0 || t.diverging != nil || t.hw != sp.sentHW || t.logStart != sp.sentStart
+		must := !p.incremental || t.chunk.Len > 0 || t.code != 0 || t.diverging != nil || t.preferred != nil || t.hw != sp.sentHW || t.logStart != sp.sentStart
 		if !must {
 			continue
 		}

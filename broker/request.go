@@ -114,16 +114,20 @@ func (s *Server) leaderReplica(t *metadata.Topic, partition, epoch int32) (Parti
 	if err != nil {
 		return nil, err
 	}
-	if epoch < 0 {
-		return p, nil
+	if err := checkLeaderEpoch(epoch, p.State().LeaderEpoch); err != nil {
+		return nil, err
 	}
-	switch own := p.State().LeaderEpoch; {
-	case epoch < own:
-		return nil, messages.ErrFencedLeaderEpoch
-	case epoch > own:
-		return nil, messages.ErrUnknownLeaderEpoch
+	return p, nil
+}
+
+func checkLeaderEpoch(client, own int32) error {
+	switch {
+	case client < 0 || client == own:
+		return nil
+	case client < own:
+		return messages.ErrFencedLeaderEpoch
 	default:
-		return p, nil
+		return messages.ErrUnknownLeaderEpoch
 	}
 }
 

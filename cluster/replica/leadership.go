@@ -267,6 +267,13 @@ func (rs *Replicas) notifySubscribers(img *metadata.Image, topics map[string]str
 // Leads reports whether this node is the partition's leader and can reach the journal.
 func (r *Replica) Leads() bool { return r.leadership.Load()&1 == 1 && r.order.connected() }
 
+// Readable reports whether consumers may read this replica even if it is a follower: the replica is
+// in sync, and this node is receiving the journal. The method waits for a change of the log that is
+// in progress. If the result is true, State reflects every truncation that began before the call.
+func (r *Replica) Readable() bool {
+	return r.InSync() && r.order.connected() && (!r.replicated() || r.order.State().Generation == r.generation.Load())
+}
+
 // LeadershipVersion returns a counter that increases whenever this node gains or loses leadership,
 // and is odd while the node leads. If two calls return the same odd value, no other node has led in
 // between. Callbacks registered with Watch are called when it changes. The method does not block.

@@ -90,6 +90,13 @@ const (
 var brokerSet = newSet("broker", crossCheckBroker,
 	brokerNodeDefs(), brokerNetDefs(), brokerListenerDefs(), brokerAccessDefs(), brokerLogDefs(), brokerTopicDefs(), brokerGroupDefs(), brokerShareDefs(), brokerTxnDefs(), brokerMirrorDefs(), brokerReplicaDefs(), brokerClusterDefs(), brokerKagamiDefs())
 
+// ReplicaSelectorClass is the config that selects the replica from which a consumer reads
+// (KIP-392). The value LeaderSelector disables follower fetching.
+const (
+	ReplicaSelectorClass = "replica.selector.class"
+	LeaderSelector       = "org.apache.kafka.common.replica.LeaderSelector"
+)
+
 // Broker returns the node configs, which correspond to Kafka's broker configs.
 func Broker() *Set { return brokerSet }
 
@@ -97,6 +104,7 @@ func brokerNodeDefs() []Def {
 	return []Def{
 		{Name: NodeIDConfig, Type: TypeInt, Default: new("1"), Change: ChangeRestart, check: atLeast(0), Doc: "ID of this node. It must be unique in the cluster and must never change."},
 		{Name: "broker.rack", Type: TypeString, Change: ChangeRestart, Doc: "Rack of this node. The replicas of partitions and of journal streams are spread over the racks. Nodes without a rack count as one rack."},
+		{Name: ReplicaSelectorClass, Type: TypeString, Change: ChangeRestart, check: oneOf("", "org.apache.kafka.common.replica.RackAwareReplicaSelector", LeaderSelector), Doc: "Selects the replica that serves a consumer. Unlike in Kafka, the default is an in-sync replica in the consumer's client.rack. With LeaderSelector, only leaders serve consumers."},
 		{Name: CordonedLogDirs, Type: TypeString, Change: ChangeDynamicOnly, check: oneOf("*"), Doc: "If set on a specific node, that node receives no new replicas and hands its journal streams to other nodes. `kagami cluster drain` sets it."},
 		{Name: ReassignmentThrottledRate, Type: TypeLong, Default: new(maxLong), Change: ChangeDynamicOnly, check: atLeast(0), Doc: "Maximum rate, in bytes per second, at which a node copies the replicas that any reassignment adds to it. `kagami cluster rebalance` and `drain` set it, and remove it when they finish."},
 		{Name: LeaderThrottledRate, Type: TypeLong, Default: new(maxLong), Change: ChangeDynamicOnly, check: atLeast(0), Doc: "Maximum rate, in bytes per second, at which reassignments copy from the replicas that this node leads and that leader.replication.throttled.replicas lists."},

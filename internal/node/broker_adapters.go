@@ -20,7 +20,7 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// brokerPartitions gives the broker access to the partitions that this node leads.
+// brokerPartitions gives the broker access to this node's replicas.
 type brokerPartitions struct{ replicas *replica.Replicas }
 
 func (p brokerPartitions) Partition(tp messages.TopicPartition, id messages.TopicID) (broker.Partition, error) {
@@ -131,6 +131,14 @@ func (n *Node) brokerDeps() broker.Deps {
 		History: n.store, Bus: m, Groups: n.groups, Shares: n.shares, Transactions: brokerTxns{Coordinator: n.txns, node: n},
 		Authorizer: n.authorizer(), Quarantine: n.quarantine, Handbacks: n.handbacks,
 	}
+}
+
+func (p brokerPartitions) Follower(key messages.PartitionKey) (broker.Partition, bool) {
+	r, err := p.replicas.ByID(key.TopicID, key.Partition)
+	if err != nil || r.Key() != key || !r.Readable() {
+		return nil, false
+	}
+	return r, true
 }
 
 func portOf(a net.Addr) (int32, error) {
