@@ -1,10 +1,10 @@
 package broker
 
-// Fetch: served versions 4-18.
+// Fetch: served versions 4-18, and 19 with unstable.api.versions.enable.
 //
 // v5 adds the log start offset, v7 sessions (KIP-227), v9 CurrentLeaderEpoch (KIP-320), v10 zstd
 // (KIP-110), v12 diverging epochs (KIP-595), v13 topic IDs (KIP-516), v15 ReplicaState, v16 leader
-// hints (KIP-951).
+// hints (KIP-951), v19 MirrorLeaderEpoch (KIP-1279). The MirrorLeaderEpoch of a request is ignored.
 //
 // A request waits until MinBytes are available, a partition fails or diverges, or MaxWait expires.
 // The first batch of the response is returned in full even if it exceeds the size limits (KIP-74).
@@ -16,8 +16,8 @@ package broker
 //
 // From v11, a consumer can read from a follower in its rack (KIP-392); see fetch_replicas.go.
 //
-// Not supported: fetches by other brokers, and v19 (MirrorLeaderEpoch). Kagami replicates through
-// its journal, not through Fetch.
+// Not supported: fetches by other brokers. Kagami replicates through its journal, not through
+// Fetch.
 
 import (
 	"context"
@@ -42,6 +42,7 @@ const (
 	fetchTopicIDs     = 13
 	fetchReplicaState = 15
 	fetchLeaderHints  = 16
+	fetchMirrorEpoch  = 19
 )
 
 const isolationCommitted = 1
@@ -68,6 +69,8 @@ type fetchTarget struct {
 	committed bool                    // true for read_committed, whose list of aborted transactions is never encoded as null
 	aborted   []persistence.AbortedTxn
 	chunk     persistence.Chunk
+
+	mirrorEpoch *int32 // the latest epoch in a mirror topic's log; set from v19
 }
 
 // requestedFetchTargets returns the requested partitions. For duplicates, the last entry wins.
@@ -228,7 +231,7 @@ func (f *pendingFetch) fromFollower() bool {
 
 func (t *fetchTarget) reset() {
 	t.chunk.Release()
-	t.chunk = persistence.Chunk{}
+	t.chunk, t.mirrorEpoch = persistence.Chunk{}, nil
 	t.part, t.code, t.diverging, t.leader, t.preferred, t.aborted = nil, 0, nil, nil, nil, nil
 	t.hw, t.lso, t.logStart = messages.NoOffset, messages.NoOffset, messages.NoOffset
 }
@@ -290,6 +293,11 @@ func (f *pendingFetch) readLog(topic *metadata.Topic, t *fetchTarget, limit int,
 		t.lso = min(t.lso, open)
 	}
 	t.committed = f.committed
+	if f.req.Version >= fetchMirrorEpoch && topic.Mirror != "" {
+		if epochs := log.Epochs(); len(epochs) > 0 {
+			t.mirrorEpoch = new(epochs[len(epochs)-1].Epoch)
+		}
+	}
 	if t.diverging = findDivergingEpoch(log, t.lastEpoch, t.offset); t.diverging != nil {
 		return nil
 	}

@@ -39,7 +39,7 @@ func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}
-	for _, a := range apis() {
+	for _, a := range s.cfg.servedAPIs() {
 		resp.ApiKeys = append(resp.ApiKeys, apiVersionsEntry(a))
 	}
 	img := s.image()

@@ -1,18 +1,18 @@
 package broker
 
-// CreateTopics: served versions 2-7.
+// CreateTopics: served versions 2-7, and 8 with unstable.api.versions.enable.
 //
 // v4 adds default partition and replica counts (KIP-464), v5 returns the topic's configs
-// (KIP-525), v7 returns its ID.
+// (KIP-525), v7 returns its ID, v8 adds MirrorInfo, with which the client chooses the ID (KIP-1279).
 //
-// Only the mirror APIs may set mirror.name. KIP-1279's v8 (MirrorInfo) is not supported, because
-// nodes create mirror topics directly through the controller.
+// Only the mirror APIs may set mirror.name.
 
 import (
 	"context"
 	"fmt"
 	"strconv"
 
+	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -20,8 +20,51 @@ import (
 	"kagami/messages"
 )
 
+// createTopicsMirrorInfo is the first version with MirrorInfo.
+const createTopicsMirrorInfo = 8
+
+// createTopicsRequest adds v8 to kmsg's request. In v8, each topic has a nullable MirrorInfo struct
+// after its configs: the byte -1, or the byte 1, a topic ID and tagged fields.
+type createTopicsRequest struct {
+	kmsg.CreateTopicsRequest
+	mirrorIDs map[int]messages.TopicID // by index in Topics
+}
+
+// ReadFrom extracts the MirrorInfo fields and lets kmsg decode the rest, which has the layout of v7.
+func (c *createTopicsRequest) ReadFrom(src []byte) error {
+	c.mirrorIDs = map[int]messages.TopicID{}
+	r, v7, copied := kbin.Reader{Src: src}, make([]byte, 0, len(src)), 0
+	for i := range int(r.CompactArrayLen()) {
+		r.CompactString() // name
+		r.Span(4 + 2)     // partition count and replication factor
+		for range r.CompactArrayLen() {
+			r.Int32()                                    // partition
+			r.Span(4 * int(max(r.CompactArrayLen(), 0))) // replicas
+			skipTags(&r, true)
+		}
+		for range r.CompactArrayLen() {
+			r.CompactString()         // config name
+			r.CompactNullableString() // config value
+			skipTags(&r, true)
+		}
+		v7 = append(v7, src[copied:len(src)-len(r.Src)]...)
+		if r.Int8() >= 0 {
+			c.mirrorIDs[i] = r.Uuid()
+			skipTags(&r, true)
+		}
+		copied = len(src) - len(r.Src)
+		if skipTags(&r, true); !r.Ok() {
+			return r.Complete()
+		}
+	}
+	return c.CreateTopicsRequest.ReadFrom(append(v7, src[copied:]...))
+}
+
 func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
-	req := r.body.(*kmsg.CreateTopicsRequest)
+	req, ok := r.body.(*createTopicsRequest)
+	if !ok {
+		req = &createTopicsRequest{CreateTopicsRequest: *r.body.(*kmsg.CreateTopicsRequest)}
+	}
 	resp := kmsg.NewPtrCreateTopicsResponse()
 	resp.Version = req.Version
 	cmd := messages.CreateTopics{ValidateOnly: req.ValidateOnly}
@@ -34,6 +77,11 @@ func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		nt, err := s.validateNewTopic(r, t, seen[t.Topic])
+		if id, set := req.mirrorIDs[i]; set && err == nil {
+			if nt.ID = id; id.IsZero() {
+				err = fmt.Errorf("%w: MirrorInfo has no topic id; use the id of the source topic", messages.ErrInvalidRequest)
+			}
+		}
 		if err == nil && !req.ValidateOnly {
 			err = s.chargeMutations(r, s.newTopicPartitionCount(nt), req.Version >= createTopicsThrottled)
 		}

@@ -32,7 +32,10 @@ type api struct {
 	checkBody func(body []byte, version int16) error
 }
 
-func (a *api) newRequest() kmsg.Request {
+func (a *api) newRequest(version int16) kmsg.Request {
+	if a.key == kmsg.CreateTopics.Int16() && version >= createTopicsMirrorInfo {
+		return &createTopicsRequest{}
+	}
 	if req := wire.RequestForKey(a.key); req != nil {
 		return req
 	}
@@ -42,6 +45,25 @@ func (a *api) newRequest() kmsg.Request {
 // apis returns every supported API in key order. A request for any other key closes the
 // connection.
 func apis() []api { return append(dataAPIs(), adminAndMirrorAPIs()...) }
+
+// servedAPIs returns apis, with KIP-1279's versions of Fetch and CreateTopics if they are enabled.
+// They are off by default, because Apache Kafka may assign the same version numbers to other
+// changes. A client that has those changes would then send requests that this server misreads.
+func (c Config) servedAPIs() []api {
+	all := apis()
+	if !c.UnstableVersions {
+		return all
+	}
+	for i := range all {
+		switch all[i].key {
+		case keyFetch:
+			all[i].max = fetchMirrorEpoch
+		case kmsg.CreateTopics.Int16():
+			all[i].max = createTopicsMirrorInfo
+		}
+	}
+	return all
+}
 
 // dataAPIs returns the APIs with keys 0 to 28, which serve producers, consumers and topics.
 func dataAPIs() []api {

@@ -67,6 +67,9 @@ type Config struct {
 	// depend on this node. DescribeLogDirs returns the result to the tool that drains a node.
 	JournalUse func(context.Context) messages.JournalUse
 
+	// UnstableVersions enables Fetch v19 and CreateTopics v8 (unstable.api.versions.enable).
+	UnstableVersions bool
+
 	// NoSendfile disables sendfile, so that records are copied from segment files through memory
 	// even on connections without TLS.
 	NoSendfile bool

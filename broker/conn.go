@@ -423,7 +423,7 @@ func (c *conn) decode(ctx context.Context, a *api, f frame) (r *request, done fu
 }
 
 func (c *conn) decodeBody(a *api, f frame) (*request, error) {
-	body := a.newRequest()
+	body := a.newRequest(f.version)
 	body.SetVersion(f.version)
 	clientID, rest, err := splitHeader(f.body, body.IsFlexible())
 	if err != nil {

@@ -140,6 +140,9 @@ func appendTargetTags(dst []byte, t *fetchTarget) []byte {
 	if t.leader != nil {
 		n++
 	}
+	if t.mirrorEpoch != nil {
+		n++
+	}
 	dst = kbin.AppendUvarint(dst, n)
 	if t.diverging != nil {
 		body := kbin.AppendInt64(kbin.AppendInt32(nil, t.diverging.Epoch), t.diverging.StartOffset)
@@ -148,6 +151,9 @@ func appendTargetTags(dst []byte, t *fetchTarget) []byte {
 	if t.leader != nil {
 		body := kbin.AppendInt32(kbin.AppendInt32(nil, int32(t.leader.Leader)), t.leader.LeaderEpoch)
 		dst = appendTag(dst, 1, append(body, 0))
+	}
+	if t.mirrorEpoch != nil {
+		dst = appendTag(dst, 3, kbin.AppendInt32(nil, *t.mirrorEpoch))
 	}
 	return dst
 }

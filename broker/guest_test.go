@@ -68,7 +68,7 @@ func TestGuestRespondsToOrDisconnectsEveryRequest(t *testing.T) {
 	address := startGuest(t, anonymous)
 	var responded []string
 	for _, a := range apis() {
-		req, c := a.newRequest(), dialRaw(t, address)
+		req, c := a.newRequest(a.max), dialRaw(t, address)
 		req.SetVersion(a.max)
 		c.send(req)
 		if _, err := c.readFrame(); err == nil {

@@ -82,7 +82,7 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 	s := newServer(cfg, deps, clk, log)
 	s.noAuthorizer = unguarded
 	s.shares = share.NewManager(deps.Shares, clk, config.BrokerValues(nil, cfg.StaticConfigs).Int(config.ShareMaxSessions))
-	for _, a := range apis() {
+	for _, a := range cfg.servedAPIs() {
 		s.byKey[a.key] = &a
 	}
 	return s, nil

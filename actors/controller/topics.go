@@ -179,6 +179,12 @@ func (p *plan) assignManually(t messages.NewTopic) ([][]messages.NodeID, error) 
 		if len(replicas) != len(t.Assignment[0]) {
 			return nil, fmt.Errorf("%w: partition %d has %d replicas, partition 0 has %d", messages.ErrInvalidAssignment, n, len(replicas), len(t.Assignment[0]))
 		}
+		for _, id := range replicas {
+			// KIP-1279 has its own error for a topic with a given ID and an inactive replica.
+			if !t.ID.IsZero() && p.img.Node(id) != nil && !slices.Contains(p.env.live, id) {
+				return nil, fmt.Errorf("%w: node %d is not live, and a topic with a given id needs all of its replicas", messages.ErrInvalidReplication, id)
+			}
+		}
 		if err := p.checkReplicas(n, replicas); err != nil {
 			return nil, err
 		}

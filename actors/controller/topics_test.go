@@ -75,6 +75,17 @@ func TestCreateTopicsCreatesOnlyValidTopics(t *testing.T) {
 	}
 }
 
+func TestTopicWithGivenIDNeedsLiveReplicas(t *testing.T) {
+	w := newFixture(t, 1, 2)
+	w.env.live = []messages.NodeID{1}
+	out := w.run(messages.CreateTopics{Topics: []messages.NewTopic{
+		{Name: "assigned", ID: messages.TopicID{1}, Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1, 2}}},
+		{Name: "placed", ID: messages.TopicID{2}, Partitions: 1, ReplicationFactor: 2},
+		{Name: "live", ID: messages.TopicID{3}, Partitions: -1, ReplicationFactor: -1, Assignment: map[int32][]messages.NodeID{0: {1}}},
+	}})
+	requireItemErrors(t, out, messages.ErrInvalidReplication, messages.ErrInvalidReplication, nil)
+}
+
 func TestCreateTopicsRejectsConflictsWithinOneRequest(t *testing.T) {
 	w := newFixture(t)
 	requested := func(name string, id byte) messages.NewTopic {

@@ -115,7 +115,7 @@ func brokerNodeDefs() []Def {
 		{Name: "advertised.listeners", Type: TypeList, Change: ChangeRestart, check: listenerList(), Doc: "Addresses that clients should use to reach this node. Defaults to listeners."},
 		{Name: "listener.security.protocol.map", Type: TypeList, Default: new("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL"), Change: ChangeRestart, Doc: "Maps each listener name to its security protocol."},
 		{Name: InterBrokerListenerName, Type: TypeString, Change: ChangeRestart, Doc: "Listener that a node uses when it connects to another node as a Kafka client."},
-		{Name: "unstable.api.versions.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Ignored. The mirroring APIs are available without it."},
+		{Name: "unstable.api.versions.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Enables KIP-1279's Fetch v19 and CreateTopics v8. Apache Kafka may give these versions another meaning, which would break newer clients. Mirroring works without them."},
 		{Name: "unstable.feature.versions.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Ignored. The mirror.version feature is available without it."},
 	}
 }

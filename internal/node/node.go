@@ -326,7 +326,7 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 		FetchBytesMax: v.Int("fetch.max.bytes"), FetchSessionsMax: v.Int("max.incremental.fetch.session.cache.slots"), Live: n.isAdvertised, InSync: n.inSyncSnapshotter(),
 		QuotaWindow: time.Duration((v.Int(config.QuotaWindowNum)-1)*v.Int(config.QuotaWindowSize)) * time.Second,
 		LogLevel:    &n.level, LogDir: n.describeLogDir, JournalUse: n.journalUse,
-		OutOfSync: n.isOutOfSync, ElectUnclean: n.electUnclean,
+		OutOfSync: n.isOutOfSync, ElectUnclean: n.electUnclean, UnstableVersions: v.Bool("unstable.api.versions.enable"),
 	}, n.brokerDeps(), n.clock, n.log)
 	if err != nil {
 		return err
