@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"strconv"
 	"time"
 
@@ -136,6 +137,8 @@ func (w *Worker) refreshDeleteRetention(ctx context.Context, p *partition) error
 	millis, err := strconv.ParseInt(cmp.Or(c.Overrides[deleteRetentionKey], c.Defaults[deleteRetentionKey]), 10, 64)
 	if err != nil {
 		millis = deleteRetentionDefault.Milliseconds()
+	} else if millis < 0 {
+		millis = math.MaxInt64 // Redpanda keeps tombstones forever
 	}
 	p.deleteRetentionMillis, p.deleteRetentionExpiry = millis, w.clock.Now().Add(deleteRetentionTTL)
 	return nil

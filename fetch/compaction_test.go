@@ -27,25 +27,30 @@ func TestPartitionFailsIfItMayHaveMissedTombstones(t *testing.T) {
 		empty    bool
 		heldAt   int64
 		warns    bool
+		forever  bool // the source never removes tombstones
 	}{
 		"batches removed":             {source: gap[2:], progress: messages.Progress{CompleteAt: old}, heldAt: 5},
 		"last mirrored batch removed": {source: gap[5:], progress: messages.Progress{CompleteAt: old}, heldAt: 5},
 		"records removed from a batch": {
 			source: sharedHistory(7).withBatch(stub.Spec{Base: 7, Epoch: 1, LastOffsetDelta: 2, Records: recordOfSize(1)}), progress: messages.Progress{CompleteAt: old}, heldAt: 7,
 		},
-		"short pause":        {source: gap, progress: messages.Progress{CompleteAt: recent}},
-		"idle topic":         {source: sharedHistory(5)[3:], progress: messages.Progress{CompleteAt: old}},
-		"new data is intact": {source: sharedHistory(10)[5:], progress: messages.Progress{CompleteAt: old}},
-		"empty copy":         {source: gap, progress: messages.Progress{CompleteAt: old, CompactionRiskAt: old}, empty: true},
-		"quick initial copy": {source: gap, progress: messages.Progress{CopyStartedAt: recent}},
-		"slow initial copy":  {source: gap, progress: messages.Progress{CopyStartedAt: old, CompleteAt: old}, warns: true},
-		"prompt failback":    {source: failedOver(recent)},
-		"late failback":      {source: failedOver(old), heldAt: 6},
+		"short pause":         {source: gap, progress: messages.Progress{CompleteAt: recent}},
+		"tombstones are kept": {source: gap, progress: messages.Progress{CompleteAt: old}, forever: true},
+		"idle topic":          {source: sharedHistory(5)[3:], progress: messages.Progress{CompleteAt: old}},
+		"new data is intact":  {source: sharedHistory(10)[5:], progress: messages.Progress{CompleteAt: old}},
+		"empty copy":          {source: gap, progress: messages.Progress{CompleteAt: old, CompactionRiskAt: old}, empty: true},
+		"quick initial copy":  {source: gap, progress: messages.Progress{CopyStartedAt: recent}},
+		"slow initial copy":   {source: gap, progress: messages.Progress{CopyStartedAt: old, CompleteAt: old}, warns: true},
+		"prompt failback":     {source: failedOver(recent)},
+		"late failback":       {source: failedOver(old), heldAt: 6},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := startStubWithTopic(t, 1, func(st *stub.State, topic *stub.Topic) {
 				tc.source.replaceSourceLog(st)
 				topic.Configs["delete.retention.ms"] = "3600000"
+				if tc.forever {
+					topic.Configs["delete.retention.ms"] = "-1"
+				}
 			})
 			s, lag := sharedHistory(5).toSink(t), fetch.NewLag()
 			if tc.empty {

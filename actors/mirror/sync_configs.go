@@ -41,6 +41,11 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 			s.log.Warn("topic config was not copied from the source", zap.String(messages.FieldTopic, n.topic), zap.String("error", n.text))
 		}
 	}
+	// Report each unsupported config once per mirror, because vendors set theirs on every topic.
+	unsupported := slices.Compact(slices.Sorted(slices.Values(plan.unsupported)))
+	if unsupported = slices.DeleteFunc(unsupported, func(key string) bool { return !s.logged.isFirstOccurrence(key) }); len(unsupported) > 0 {
+		s.log.Warn("skipping source topic configs that Kagami does not support", zap.Strings("configs", unsupported))
+	}
 	if len(plan.changes) > 0 { // skip topics that were recreated on the source while their configs were read
 		replaced, err := s.findReplacedTopics(ctx, changedNames(plan.changes))
 		if err != nil {
@@ -100,8 +105,10 @@ func topicNames(topics []*metadata.Topic) []string {
 
 type configsPlan struct {
 	changes []messages.ResourceChange
-	notes   []topicNote // reasons why configs were skipped
-	errs    []error     // errors of topics whose configs could not be read
+	// unsupported has the skipped keys that are unknown or enable tiered storage, possibly repeated.
+	unsupported []string
+	notes       []topicNote // reasons why other configs were skipped
+	errs        []error     // errors of topics whose configs could not be read
 }
 
 // planTopicConfigs decides which configs to set and delete, given those read from the source.
@@ -134,7 +141,11 @@ func (p *configsPlan) planTopic(t *metadata.Topic, mirror map[string]string, rea
 		if has && current == value || config.CopyExcluded(mirror, key) {
 			continue
 		}
-		if err := checkCopiedConfig(key, value); err != nil {
+		err := checkCopiedConfig(key, value)
+		if err != nil && (config.Topic().Lookup(key) == nil || strings.HasPrefix(key, "remote.")) {
+			p.unsupported = append(p.unsupported, key)
+			continue
+		} else if err != nil {
 			p.notes = append(p.notes, topicNote{topic: t.Name, text: err.Error()})
 			cleanupKnown = cleanupKnown && !config.ControlsCleanup(key)
 			continue
@@ -206,8 +217,15 @@ func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 			out[key] = "-1" // Kafka treats every negative value as unlimited
 		}
 	}
+	if configNumber(out[config.DeleteRetentionMs]) < 0 {
+		out[config.DeleteRetentionMs] = unlimitedDeleteRetention
+	}
 	return out
 }
+
+// unlimitedDeleteRetention is 100 years in milliseconds. It replaces a negative delete.retention.ms,
+// with which Redpanda keeps tombstones forever. Kafka and Kagami have no such value.
+const unlimitedDeleteRetention = "3153600000000"
 
 // copiedSizeLimitMin is the smallest message or segment size limit, in bytes, that is copied from
 // the source. Operators set smaller limits to block the source's producers before a planned

@@ -57,7 +57,7 @@ func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 			local: map[string]string{"segment.ms": "2", copied: "segment.ms"}, source: fetch.TopicConfigs{Overrides: map[string]string{}}},
 		{name: "not dropped, only hidden", local: map[string]string{"segment.ms": "2", copied: "segment.ms"}, source: fetch.TopicConfigs{Hidden: []string{"segment.ms"}}},
 		{name: "unknown key and bad value alone", source: fetch.TopicConfigs{Overrides: map[string]string{"future.key": "1", "segment.bytes": "many", "remote.storage.enable": "true", "retention.ms": "5"}},
-			want: []string{"retention.ms=5"}, notes: []string{"future.key", "remote.storage.enable", "segment.bytes"}},
+			want: []string{"retention.ms=5"}, notes: []string{"segment.bytes"}},
 		{name: "conflict with a local override", local: map[string]string{"max.compaction.lag.ms": "10"},
 			source: fetch.TopicConfigs{Overrides: map[string]string{"min.compaction.lag.ms": "20"}}, notes: []string{"min.compaction.lag.ms"}},
 		{name: "unreadable", local: map[string]string{"retention.ms": "2", copied: "retention.ms"}, source: fetch.TopicConfigs{Err: &fetch.CodeError{Code: 29}}, errs: 1},

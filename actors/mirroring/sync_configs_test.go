@@ -20,6 +20,42 @@ import (
 	"kagami/test/kafka/stub"
 )
 
+const unsupportedConfigsWarning = "skipping source topic configs that Kagami does not support"
+
+func TestTieredAndVendorTopicsAreMirrored(t *testing.T) {
+	t.Parallel()
+	src := stubSource(t, 1, 1)
+	src.Update(func(s *stub.State) {
+		s.NewTopic("u", messages.TopicID{8}, 1).Partitions[0].Fill(20)
+		s.Topics["t"].Configs = map[string]string{
+			"remote.storage.enable": "true", "local.retention.ms": "1", "retention.ms": "-1", "confluent.tier.enable": "true",
+		}
+		s.Topics["u"].Configs = map[string]string{
+			"remote.storage.enable": "true", "redpanda.remote.write": "true", "retention.ms": "-1", "delete.retention.ms": "-1",
+		}
+	})
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t", "u")
+	for _, topic := range []string{"t", "u"} {
+		n.await("the records", func() error { return n.matchesSource(src, topic) })
+	}
+	n.awaitSync()
+	for _, topic := range []string{"t", "u"} {
+		configs := n.store.Image().Topic(topic).Configs
+		require.Equal(t, "-1", configs["retention.ms"])
+		require.NotContains(t, configs, "remote.storage.enable")
+		require.NotContains(t, configs, config.MirrorConfigsPending)
+	}
+	require.Equal(t, "3153600000000", n.store.Image().Topic("u").Configs["delete.retention.ms"])
+	var listed []any
+	for _, entry := range n.logs.FilterMessage(unsupportedConfigsWarning).All() {
+		listed = append(listed, entry.ContextMap()["configs"].([]any)...)
+	}
+	require.ElementsMatch(t, []any{"confluent.tier.enable", "redpanda.remote.write", "remote.storage.enable"}, listed)
+	require.Empty(t, n.logs.FilterMessage("topic config was not copied from the source").All())
+}
+
 func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 	t.Parallel()
 	src := stubSource(t, 1, 1)
@@ -63,7 +99,7 @@ func TestConfigSyncKeepsLocalOverrides(t *testing.T) {
 	second[config.MirrorCopiedConfigs] = "cleanup.policy"
 	n.await("removed here too", current(second))
 	n.awaitSync()
-	require.Len(t, n.logs.FilterMessage("topic config was not copied from the source").All(), 1, "the warning must be logged once")
+	require.Len(t, n.logs.FilterMessage(unsupportedConfigsWarning).All(), 1, "the warning must be logged once")
 
 	// Configs are not copied to paused or stopped topics.
 	for _, halt := range []messages.Command{
