@@ -43,6 +43,8 @@ func TestKafkaAdminToolsWorkAgainstNode(t *testing.T) {
 	output(kafka.Configs, "--alter", "--add-config", "interval.ms=10000,match=[client_id=a.*]", "--entity-type", "client-metrics", "--entity-name", "m")
 	require.Contains(t, output(kafka.ClientMetrics, "--list"), "m")
 
+	output(kafka.FeatureCommand, "downgrade", "--feature", "mirror.version=0")
+	require.Contains(t, output(kafka.FeatureCommand, "upgrade", "--feature", "mirror.version=1"), "mirror.version was upgraded to 1")
 	features := output(kafka.FeatureCommand, "describe")
 	require.Regexp(t, `group\.version.*FinalizedVersionLevel: 1`, features)
 	require.Regexp(t, `transaction\.version.*FinalizedVersionLevel: 2`, features)

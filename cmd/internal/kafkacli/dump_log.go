@@ -34,7 +34,8 @@ type dumpTool struct {
 func DumpLog(ctx context.Context, args []string, s Streams) int {
 	f := newFlags("kafka-dump-log", "This tool helps to parse a log file and dump its contents to the console, useful for debugging a seemingly corrupt log segment.")
 	t := &dumpTool{Streams: s, flags: f}
-	t.files = f.stringOption("files", "String: file1, file2, ...", "The comma separated list of data and index log files to be dumped. A directory selects the .log files in it. With --mirror-state-decoder, a data directory selects its "+messages.MirrorStateTopic+" partitions.")
+	t.files = f.stringOption("files", "String: file1, file2, ...", "The data and index log files to be dumped, separated by commas or given as several arguments. A directory selects the .log files in it. With --mirror-state-decoder, a data directory selects its "+messages.MirrorStateTopic+" partitions.")
+	f.variadic = "files" // a shell glob expands to several arguments
 	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to", "Instead of --files: dump "+messages.MirrorStateTopic+" of a running cluster.")
 	t.commandConfig = f.stringOption("command-config", "property file", "Properties file with the client's configs. Only valid with --bootstrap-server.")
 	t.format = f.stringOption("format", "String", "text, or json-lines: one JSON object per record of "+messages.MirrorStateTopic+", as MirrorStateMessageFormatter prints it. (default: text)")
@@ -122,7 +123,7 @@ func (t *dumpTool) dumpFile(file string) error {
 // expandFiles replaces each directory in --files with its segment files, in order.
 func (t *dumpTool) expandFiles() ([]string, error) {
 	var out []string
-	for _, name := range messages.ParseList(*t.files) {
+	for _, name := range append(messages.ParseList(*t.files), t.Args()...) {
 		info, err := os.Stat(name)
 		// Keep a path that cannot be read, so that dumpFile reports the error later.
 		if err != nil || !info.IsDir() {

@@ -50,8 +50,10 @@ type flags struct {
 	*pflag.FlagSet
 	purpose string
 	args    map[string]string // each option's argument placeholder in the usage
-	help    *bool
-	version *bool
+	// variadic names the option, if any, that takes the arguments without an option as further values.
+	variadic string
+	help     *bool
+	version  *bool
 }
 
 func newFlags(name, purpose string) *flags {
@@ -82,7 +84,7 @@ func (f *flags) parse(args []string) error {
 		}
 		return usagef("%v; see --help", err)
 	}
-	if f.NArg() > 0 {
+	if f.NArg() > 0 && !f.Changed(f.variadic) {
 		if f.Lookup(f.Arg(0)) != nil {
 			return usagef("%s is not an option; did you mean --%[1]s?", f.Arg(0))
 		}
