@@ -9,6 +9,8 @@
 // Local records that mirroring truncates are kept in a quarantine. See [Client.ListQuarantine] to
 // inspect and restore them.
 //
+// [AdminServer.Query] inspects the live state of the actors through a node's admin server.
+//
 // # Errors
 //
 // Errors from the server are [*wire.Error] values. Use errors.Is to compare them with the
