@@ -100,6 +100,9 @@ type Mirrors interface {
 	Conflicts(mirror string) []string
 	// DiscoveryProblem says why other selected source topics may not be mirrored, or returns "".
 	DiscoveryProblem(mirror string) string
+	// StreamsGroups lists the mirrored groups that use the streams protocol on the source. The
+	// caller may modify the result.
+	StreamsGroups(mirror string) []string
 	// OffsetsAge returns the time since the mirror's group offsets were last copied, or -1 if this
 	// node does not copy them.
 	OffsetsAge(mirror string) time.Duration

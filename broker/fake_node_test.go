@@ -447,6 +447,8 @@ func (fn *fakeNode) Conflicts(string) []string { return nil }
 
 func (fn *fakeNode) DiscoveryProblem(string) string { return "" }
 
+func (fn *fakeNode) StreamsGroups(string) []string { return nil }
+
 func (fn *fakeNode) OffsetsAge(string) time.Duration { return -1 }
 
 func (fn *fakeNode) CheckDelete(context.Context, string) (map[string]messages.Epochs, error) {

@@ -57,6 +57,9 @@ type DescribedMirror struct {
 	Conflicts []string
 	// DiscoveryProblem says why other selected source topics may not be mirrored, or is empty.
 	DiscoveryProblem string
+	// StreamsGroups are the mirrored groups that use group.protocol=streams on the source. After a
+	// failover, their applications need group.protocol=classic.
+	StreamsGroups []string
 	// OffsetsAge is the time since group offsets were last copied. It is -1 if that is unknown or
 	// all topics are stopped.
 	OffsetsAge time.Duration
@@ -205,6 +208,7 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		existing.OffsetsAge = max(existing.OffsetsAge, durationOrUnknown(m.OffsetsAgeMs))
 		existing.DiscoveryProblem = cmp.Or(existing.DiscoveryProblem, m.DiscoveryProblem)
 		existing.Conflicts = slices.Compact(slices.Sorted(slices.Values(append(existing.Conflicts, m.Conflicts...))))
+		existing.StreamsGroups = slices.Compact(slices.Sorted(slices.Values(append(existing.StreamsGroups, m.StreamsGroups...))))
 		for _, t := range m.Topics {
 			for j := range t.Partitions {
 				existing.add(toDescribedPartition(node, t.TopicName, &t.Partitions[j]))

@@ -3,6 +3,7 @@ package fetch
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -35,6 +36,11 @@ func (s *Source) Groups(ctx context.Context) ([]SourceGroup, error) {
 		return groups, s.kadmError("ListGroups", err)
 	}
 	return groups, nil
+}
+
+// StreamsGroups returns the groups that use the streams protocol (KIP-1071).
+func StreamsGroups(groups []SourceGroup) []SourceGroup {
+	return slices.DeleteFunc(slices.Clone(groups), func(g SourceGroup) bool { return g.Type != "streams" })
 }
 
 // CommittedOffset is an offset that a group committed on the source.

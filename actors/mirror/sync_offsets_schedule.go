@@ -51,6 +51,9 @@ type offsetSync struct {
 	// freshness records when offsets were last synced. It is nil while this node does not
 	// coordinate the mirror.
 	freshness atomic.Pointer[offsetFreshness]
+	// streamsGroups has the selected streams groups from the last complete listing of the source's
+	// groups. The list outlasts a source outage, because a failover is then most likely.
+	streamsGroups atomic.Pointer[[]string]
 }
 
 // offsetFreshness records when group offsets were last synced without errors. It is immutable.
@@ -147,6 +150,9 @@ func (o *offsetSync) syncOnce(ctx context.Context, source *fetch.Source) (pause 
 	}
 	consumers := s.runTask(ctx, SyncGroups, func(ctx context.Context) error { return s.syncGroups(ctx, topics) })
 	shares := s.runTask(ctx, SyncShareGroups, func(ctx context.Context) error { return s.syncShareGroups(ctx, topics) })
+	if s.round.streamsGroups != nil {
+		o.streamsGroups.Store(s.round.streamsGroups)
+	}
 	if consumers && shares {
 		o.recordSuccessfulSync(began, topics, s.round)
 	}
@@ -166,6 +172,8 @@ type offsetRound struct {
 	// behind has the names of topics with a partition that was still catching up, so that its offsets
 	// may have been lowered to a local log end far below the source's.
 	behind sync.Map
+	// streamsGroups has the selected streams groups. It is nil unless all brokers listed their groups.
+	streamsGroups *[]string
 }
 
 func (r *offsetRound) recordSkippedTopics(committed iter.Seq[messages.TopicPartition], ranges map[messages.TopicPartition]logRange) {
@@ -301,4 +309,15 @@ func (ms *Manager) OffsetsCurrent(mirror string) bool {
 	return f != nil && !slices.ContainsFunc(ms.config.Host.Image().TopicsOfMirror(mirror), func(t *metadata.Topic) bool {
 		return t.Desired == messages.DesiredActive && !f.current[t.Name]
 	})
+}
+
+// StreamsGroups returns the mirrored groups that used the streams protocol (KIP-1071) when this node
+// last listed the source's groups.
+func (ms *Manager) StreamsGroups(mirror string) []string {
+	if h := ms.findHandle(mirror); h != nil {
+		if names := h.offsets.streamsGroups.Load(); names != nil {
+			return slices.Clone(*names)
+		}
+	}
+	return nil
 }

@@ -249,6 +249,15 @@ func (n *Node) DiscoveryProblem(mirrorName string) string {
 	return ""
 }
 
+// StreamsGroups lists the mirrored groups that use the streams protocol (KIP-1071) on the source.
+// It returns nil if all topics have failed over or this node is not the mirror's coordinator.
+func (n *Node) StreamsGroups(mirrorName string) []string {
+	if _, syncing := n.Mirrors.OffsetSyncAges()[mirrorName]; !syncing {
+		return nil
+	}
+	return n.Mirrors.StreamsGroups(mirrorName)
+}
+
 // newTruncatedReplicaCounter returns the function that reports how many replicas have applied the
 // leader's truncation. It returns nil in a single-node cluster.
 func (n *Node) newTruncatedReplicaCounter() func(tp messages.TopicPartition, waited time.Duration) fsm.Convergence {

@@ -75,6 +75,7 @@ function explanations(m) {
   const notices = [
     m.reason && notice(levelOf(m.level).tone, m.reason),
     sourceError && notice('warn', `The last request for the source's metadata failed: ${sourceError}`),
+    m.warning && notice('warn', m.warning),
   ].filter(Boolean);
   return notices.length > 0 && h('div.padded', notices);
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/http"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -18,9 +19,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
 	"kagami/messages"
+	"kagami/test/kafka/stub"
 	"kagami/test/nodetest"
 )
 
@@ -136,6 +139,47 @@ func TestCheckFindsConflictsAndLoops(t *testing.T) {
 	problems := runCheck(t, b.node, "--mirror", "m", "--topics", ".*")
 	require.Regexp(t, `failed conflicts: .* topic both\n`, problems)
 	require.Regexp(t, `warning conflicts: .* topic t\n`, problems)
+}
+
+func TestCheckAndStatusWarnAboutStreamsGroups(t *testing.T) {
+	t.Parallel()
+	src, err := stub.Start(stub.Options{Brokers: 1, ClusterID: "source"})
+	require.NoError(t, err)
+	stopSource := sync.OnceFunc(func() { require.NoError(t, src.Close()) })
+	t.Cleanup(stopSource)
+	src.Update(func(s *stub.State) {
+		s.NewTopic("t", messages.TopicID{1}, 1).Partitions[0].Fill(3)
+		for name, kind := range map[string]string{"app": "streams", "secret": "streams", "excluded": "streams", "reader": "consumer"} {
+			s.Groups[name] = &stub.Group{Type: kind, State: "Stable"}
+		}
+	})
+	b := newSite(t)
+	require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", map[string]*string{"bootstrap.servers": new(src.Address()), "mirror.groups.exclude": new("excluded")}))
+	b.mustRunTool("--start --topics t")
+	require.Contains(t, runCheck(t, b.node, "--mirror", "m"), "warning groups: Kagami does not support group.protocol=streams, which the source uses for 2 groups (app, secret)\n")
+	out, err := b.runKagami("status", "--wait", nodetest.Timeout.String())
+	require.NoError(t, err, "the warning must not change the exit code")
+	require.Contains(t, out, "group(s) app, secret. After a failover, restart these Kafka Streams applications with group.protocol=classic.")
+	resp, err := http.Get(b.node.AdminURL() + "/api/console/overview")
+	require.NoError(t, err)
+	overview, err := io.ReadAll(resp.Body)
+	require.NoError(t, errors.Join(err, resp.Body.Close()))
+	require.Contains(t, string(overview), "group(s) app, secret.")
+
+	// The warning outlasts the source, and omits groups that the user may not describe.
+	stopSource()
+	b.denyOperation(messages.ACLGroup, "secret", kmsg.ACLOperationDescribe)
+	nodetest.Await(t, "a failed offset sync", func() error {
+		if b.node.SyncErrors(t, "consumer_group_offset") == 0 {
+			return errors.New("none yet")
+		}
+		return nil
+	})
+	_, out, _ = runKagami(t, "status", "-b", b.address)
+	require.Contains(t, out, "group(s) app. ")
+	b.mustRunTool("--stop --topics t --wait")
+	_, out, _ = runKagami(t, "status", "-b", b.address)
+	require.NotContains(t, out, "group.protocol")
 }
 
 func TestAuthorizationErrorsNameTheMissingACL(t *testing.T) {

@@ -22,6 +22,7 @@ type Mirror struct {
 	SourceError string        // why the latest refresh of the source's metadata failed; empty if it succeeded
 	// DiscoveryProblem says why other selected source topics may not be mirrored, or is empty.
 	DiscoveryProblem string
+	Warning          string // what applications need after a failover, or empty
 }
 
 // tallyRequest asks a node for a summary (tally) of the partitions that it leads. The node returns
@@ -54,7 +55,10 @@ func (ts tallies) merge(other tallies) {
 			t.States[state] += n
 		}
 		t.Records, t.Bytes = t.Records+o.Records, t.Bytes+o.Bytes
-		t.Mirror = Mirror{append(t.Conflicts, o.Conflicts...), max(t.OffsetsAge, o.OffsetsAge), cmp.Or(t.SourceError, o.SourceError), cmp.Or(t.DiscoveryProblem, o.DiscoveryProblem)}
+		t.Mirror = Mirror{
+			append(t.Conflicts, o.Conflicts...), max(t.OffsetsAge, o.OffsetsAge), cmp.Or(t.SourceError, o.SourceError),
+			cmp.Or(t.DiscoveryProblem, o.DiscoveryProblem), cmp.Or(t.Warning, o.Warning),
+		}
 	}
 }
 
@@ -161,6 +165,7 @@ type mirrorRow struct {
 	Name        string                   `json:"name"`
 	Source      string                   `json:"source"`
 	SourceError string                   `json:"sourceError"`
+	Warning     string                   `json:"warning,omitempty"`
 	Topics      int                      `json:"topics"`
 	Levels      map[protection.Level]int `json:"levels"` // number of partitions by protection level
 	// Records is the sum of end offset minus start offset over the partitions that have not failed
@@ -203,7 +208,7 @@ func (c *Console) overview(ctx context.Context) overview {
 			t.Bytes = -1
 		}
 		o.Mirrors = append(o.Mirrors, mirrorRow{
-			summaryRow: t.row(), Name: m.Name, Source: m.Configs[config.BootstrapServers], SourceError: t.SourceError,
+			summaryRow: t.row(), Name: m.Name, Source: m.Configs[config.BootstrapServers], SourceError: t.SourceError, Warning: t.Warning,
 			Topics: len(image.TopicsOfMirror(m.Name)), Records: t.Records, Bytes: t.Bytes,
 			Levels: map[protection.Level]int{
 				protection.AtRisk: s.AtRisk, protection.CatchingUp: s.CatchingUp, protection.FailedOver: s.FailedOver,

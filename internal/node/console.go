@@ -8,6 +8,7 @@ import (
 	"kagami/actors"
 	"kagami/cluster/bus"
 	"kagami/internal/console"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -61,6 +62,7 @@ func (l consoleLocal) Mirror(ctx context.Context, name string) (console.Mirror, 
 	return console.Mirror{
 		Conflicts: l.n.mirroring.Conflicts(name), DiscoveryProblem: l.n.mirroring.DiscoveryProblem(name),
 		OffsetsAge: l.n.mirroring.OffsetsAge(name), SourceError: status.LastError,
+		Warning: protection.StreamsWarning(l.n.mirroring.StreamsGroups(name)),
 	}, true
 }
 

@@ -42,6 +42,23 @@ type Limits struct {
 // OffsetsAgeMax is the age of the mirrored group offsets above which a mirror is AtRisk.
 const OffsetsAgeMax = 2 * time.Minute
 
+// StreamsAdvice tells operators how to move the applications of streams groups (KIP-1071).
+const StreamsAdvice = "After a failover, restart these Kafka Streams applications with group.protocol=classic. Their offsets are mirrored."
+
+// StreamsWarning returns the warning about the given streams groups, or "" if there are none. Such
+// groups do not affect the [Level], because no records or offsets are at risk.
+func StreamsWarning(groups []string) string {
+	const namesShown = 5
+	if len(groups) == 0 {
+		return ""
+	}
+	names := strings.Join(groups[:min(len(groups), namesShown)], ", ")
+	if len(groups) > namesShown {
+		names += fmt.Sprintf(" and %d more", len(groups)-namesShown)
+	}
+	return fmt.Sprintf("Kagami does not support group.protocol=streams, which the source uses for group(s) %s. %s", names, StreamsAdvice)
+}
+
 // Partition is the protection of one partition, as reported by its leader.
 type Partition struct {
 	Level  Level

@@ -143,6 +143,8 @@ type DescribeClusterMirrorsResponseDescribedMirror struct {
 	OffsetsAgeMs int64 `json:"offsetsAgeMs"`
 	// Why selected source topics may not be mirrored; empty if discovery succeeded. Tag 2123.
 	DiscoveryProblem string `json:"discoveryProblem"`
+	// Mirrored groups that use the streams protocol (KIP-1071) on the source; empty unless the responding node coordinates the mirror. Tag 2124.
+	StreamsGroups []string `json:"streamsGroups"`
 	// Topics of the mirror.
 	Topics []DescribeClusterMirrorsResponseTopicPartitions `json:"topics"`
 
@@ -159,6 +161,7 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) Default() {
 	m.Conflicts = nil
 	m.OffsetsAgeMs = -1
 	m.DiscoveryProblem = ""
+	m.StreamsGroups = nil
 	m.Topics = nil
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -198,6 +201,13 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) append(dst []byte, v int
 	if m.DiscoveryProblem != "" {
 		t.buf = appendString(t.buf, m.DiscoveryProblem, true)
 		t.end(2123)
+	}
+	if len(m.StreamsGroups) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.StreamsGroups), true)
+		for i := range m.StreamsGroups {
+			t.buf = appendString(t.buf, m.StreamsGroups[i], true)
+		}
+		t.end(2124)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -239,6 +249,16 @@ func (m *DescribeClusterMirrorsResponseDescribedMirror) read(r *reader, v int16)
 			it.done(r)
 		case 2123:
 			m.DiscoveryProblem = t.string(true)
+			it.done(r)
+		case 2124:
+			if n := t.arrayLen(1, true); n >= 0 {
+				m.StreamsGroups = make([]string, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e string
+					e = t.string(true)
+					m.StreamsGroups = append(m.StreamsGroups, e)
+				}
+			}
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -169,6 +171,53 @@ func TestSwitchoverKeepsKafkaStreamsCountsExact(t *testing.T) {
 	// Write the "last-" words to every partition after all other words. Records are processed in
 	// order, so all other counts are final once the "last-" words have been counted.
 	require.NoError(t, producer.produce(cl, "last-"))
+	require.Equal(t, producer.counts, w.awaitCounts(w.bootstrap(), output, "last-", wordPartitions))
+}
+
+// Kagami warns about an application that uses group.protocol=streams on Kafka. Restarted with the
+// classic protocol after a failover, the application counts every word exactly once.
+func TestStreamsGroupContinuesWithClassicProtocol(t *testing.T) {
+	t.Parallel()
+	const app, input, output = "kip1071", "kip1071-input", "kip1071-output"
+	w := newFixture(t, NodeOptions{})
+	w.createTopic(input, wordPartitions, 1)
+	w.createTopic(output, wordPartitions, 1)
+	w.createMirror("m", "mirror.groups.include="+app)
+	w.runMirrorsTool("--start", "--mirror", "m", "--topics", app+"-.*")
+	startApp := func(bootstrap, protocol string) *proc.Process {
+		return kafka.WordCount(t, "bootstrap.servers="+bootstrap, "application.id="+app, "processing.guarantee=exactly_once_v2", "group.protocol="+protocol)
+	}
+	producer := &wordProducer{fix: w, topic: input, counts: map[string]int64{}}
+	onKafka, stopProducer := startApp(w.source.Bootstrap(), "streams"), producer.start()
+	w.awaitCounts(w.source.Bootstrap(), output, "word-", 100)
+	for _, command := range []string{"check", "status"} {
+		w.waitFor("a warning from kagami "+command, func() error {
+			res, err := Run(w.ctx, "kagami", command, "--mirror", "m", "-b", w.bootstrap())
+			if !strings.Contains(res.Stdout, "group.protocol=streams") {
+				return errors.Join(err, errors.New(res.Stdout+res.Stderr))
+			}
+			return nil
+		})
+	}
+
+	require.NoError(t, onKafka.Kill())
+	stopProducer()
+	require.NoError(t, producer.produce(w.dial(w.source.Bootstrap()), "unprocessed-"))
+	// The counts are exact only if the copy has all of the last committed transaction.
+	w.waitFor("the last commit to be mirrored", func() error {
+		committing, listErr := w.a.Admin.ListTransactions(w.ctx, nil, []string{"PrepareCommit"})
+		want, sourceErr := w.a.Admin.FetchOffsets(w.ctx, app)
+		got, err := w.b.Admin.FetchOffsets(w.ctx, app)
+		if slices.ContainsFunc(committing.TransactionalIDs(), func(id string) bool { return strings.HasPrefix(id, app) }) ||
+			!reflect.DeepEqual(want.KOffsets(), got.KOffsets()) {
+			err = errors.Join(err, fmt.Errorf("committing %v, offsets %v, want %v", committing, got, want))
+		}
+		return errors.Join(listErr, sourceErr, err)
+	})
+	w.failOver("m", input, output, app+"-words-repartition", app+"-counts-changelog")
+
+	startApp(w.bootstrap(), "classic")
+	require.NoError(t, producer.produce(w.dial(w.bootstrap()), "last-"))
 	require.Equal(t, producer.counts, w.awaitCounts(w.bootstrap(), output, "last-", wordPartitions))
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"kagami/fetch"
 	"kagami/internal/config"
+	"kagami/internal/protection"
 	"kagami/messages"
 )
 
@@ -73,6 +74,15 @@ func (c *checker) checkGroups(ctx context.Context) {
 		if include.Match(g.Name) && !exclude.Match(g.Name) {
 			names = append(names, g.Name)
 		}
+	}
+	var streams []string
+	for _, g := range fetch.StreamsGroups(listed) {
+		if slices.Contains(names, g.Name) {
+			streams = append(streams, g.Name)
+		}
+	}
+	if len(streams) > 0 {
+		c.warn("groups", "Kagami does not support group.protocol=streams, which the source uses for "+list("group", streams), protection.StreamsAdvice)
 	}
 	denied, err := c.source.HiddenGroups(ctx, c.brokers[0], names)
 	existing := slices.DeleteFunc(slices.Clone(denied), func(name string) bool { return name == unknownGroup })

@@ -34,6 +34,9 @@ func (m Mirror) Print(w io.Writer) error {
 	if i := slices.IndexFunc(m.Details, func(p client.DescribedPartition) bool { return p.CompactionRisk }); i >= 0 {
 		fmt.Fprintf(&b, "Warning: %s: %s.\n", m.Details[i].Topic, messages.CompactionRiskWarning)
 	}
+	if warning := protection.StreamsWarning(m.StreamsGroups); warning != "" {
+		fmt.Fprintf(&b, "Warning: %s\n", OneLine(warning))
+	}
 	if len(m.Topics) > 0 {
 		table := tabwriter.NewWriter(&b, 0, 4, 2, ' ', 0)
 		_, _ = fmt.Fprint(table, "\nTOPIC\tPARTITIONS\tRECORDS-BEHIND\tTIME-BEHIND\tSTATUS\n")

@@ -49,6 +49,9 @@ type Mirror struct {
 	// name.
 	Conflicts []string `json:"conflicts"`
 	Topics    []Topic  `json:"topics"` // sorted by name
+	// StreamsGroups lists the mirrored groups whose applications need group.protocol=classic after a
+	// failover.
+	StreamsGroups []string `json:"streamsGroups,omitempty"`
 
 	// Handback describes a running handback in one sentence. [Read] leaves it empty.
 	Handback string `json:"handback,omitempty"`
@@ -118,6 +121,7 @@ func UnusedPattern(mirrors []Mirror, topics *messages.Patterns) string {
 func summarize(l client.ListedMirror, d *client.DescribedMirror, topics *messages.Patterns) Mirror {
 	m := Mirror{Name: l.Name, Source: l.SourceBootstrap, SourceClusterID: l.SourceClusterID, OffsetsAgeMillis: millis(d.OffsetsAge), Topics: []Topic{}}
 	m.Conflicts = slices.DeleteFunc(append([]string{}, d.Conflicts...), func(topic string) bool { return !topics.Match(topic) })
+	m.StreamsGroups = d.StreamsGroups
 	var total protection.Summary
 	var lastKnownLag int64
 	reported := 0
