@@ -87,6 +87,9 @@ func (q *shareRequest) beginFetch(req *kmsg.ShareFetchRequest) ([]share.Ref, err
 	session := share.Request{Epoch: req.ShareSessionEpoch}
 	for _, topic := range req.Topics {
 		for _, p := range topic.Partitions {
+			if len(session.Add) == share.PartitionsMax {
+				return nil, share.ErrTooManyPartitions
+			}
 			t := q.target(share.Ref{Topic: topic.TopicID, Partition: p.Partition})
 			session.Add = append(session.Add, t.Ref)
 			for _, a := range p.AcknowledgementBatches {
@@ -99,6 +102,9 @@ func (q *shareRequest) beginFetch(req *kmsg.ShareFetchRequest) ([]share.Ref, err
 	}
 	for _, topic := range req.ForgottenTopicsData {
 		for _, p := range topic.Partitions {
+			if len(session.Forget) == share.PartitionsMax {
+				return nil, share.ErrTooManyPartitions
+			}
 			session.Forget = append(session.Forget, share.Ref{Topic: topic.TopicID, Partition: p})
 		}
 	}
@@ -161,8 +167,8 @@ func (q *shareRequest) acquire(ctx context.Context, refs []share.Ref, limits sha
 		if t.Store != nil {
 			q.store(ctx, t.Store, new(error)) // no acknowledgement depends on the result
 		}
-		if !t.NextExpiry.IsZero() && t.NextExpiry.Before(retryAt) {
-			retryAt = t.NextExpiry
+		if !t.RetryAt.IsZero() && t.RetryAt.Before(retryAt) {
+			retryAt = t.RetryAt
 		}
 		if t.Records > 0 {
 			ready, limits.AtLeastOne = true, false

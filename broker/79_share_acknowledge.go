@@ -19,8 +19,15 @@ func (s *Server) handleShareAcknowledge(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ShareAcknowledgeRequest)
 	resp := kmsg.NewPtrShareAcknowledgeResponse()
 	resp.Version = req.Version
-	q := s.newShareRequest(r)
-	if _, err := q.begin(req.GroupID, req.MemberID, share.Request{Epoch: req.ShareSessionEpoch}); err != nil {
+	partitions := 0
+	for _, topic := range req.Topics {
+		partitions += len(topic.Partitions)
+	}
+	q, err := s.newShareRequest(r), share.ErrTooManyPartitions
+	if partitions <= share.PartitionsMax {
+		_, err = q.begin(req.GroupID, req.MemberID, share.Request{Epoch: req.ShareSessionEpoch})
+	}
+	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
 	}

@@ -208,7 +208,13 @@ func (c *conn) endShareSessions(ctx context.Context) {
 	if !c.hasShareSession {
 		return
 	}
-	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), time.Second, messages.ErrTimedOut)
+	timeout := shareStoreTimeout
+	select {
+	case <-c.s.stopping:
+		timeout = time.Second // an unreachable coordinator must not hold up the shutdown
+	default:
+	}
+	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), timeout, messages.ErrTimedOut)
 	defer cancel()
 	c.s.shares.Disconnect(ctx, c.id)
 }

@@ -9,6 +9,7 @@ package share
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -25,14 +26,15 @@ const (
 	EpochClose int32 = -1
 )
 
-// partitionsMax limits the partitions in all sessions of a node together.
-const partitionsMax = 500_000
+// PartitionsMax limits the partitions of one session, and so of one request.
+const PartitionsMax = 5000
 
 // Errors of [Manager.Begin].
 var (
-	ErrNoSession    = errors.New("the share session does not exist")
-	ErrSessionEpoch = errors.New("the share session has another epoch")
-	ErrSessionLimit = errors.New("this node has too many share sessions; raise group.share.max.share.sessions")
+	ErrNoSession         = errors.New("the share session does not exist")
+	ErrSessionEpoch      = errors.New("the share session has another epoch")
+	ErrSessionLimit      = errors.New("this node has too many share sessions; raise group.share.max.share.sessions")
+	ErrTooManyPartitions = fmt.Errorf("%w: a share consumer may fetch at most %d partitions from one node", messages.ErrInvalidRequest, PartitionsMax)
 )
 
 // Ref identifies a partition.
@@ -63,7 +65,6 @@ type Manager struct {
 	mu         sync.Mutex
 	sessions   map[sessionKey]*Session
 	partitions map[groups.ShareKey]*Partition
-	fetched    int // the total length of the sessions' fetched lists
 }
 
 // NewManager returns a manager that allows up to sessionsMax sessions.
@@ -103,16 +104,17 @@ func (m *Manager) Begin(r Request) (_ *Session, fetch []Ref, _ error) {
 	if r.Epoch != EpochOpen && len(s.fetched) > 0 {
 		kept = slices.Concat(s.fetched[1:], s.fetched[:1])
 	}
-	if fetch = updateRefs(kept, r.Add, r.Forget); m.fetched+len(fetch)-len(s.fetched) > partitionsMax {
-		return nil, nil, ErrSessionLimit
+	if fetch = updateRefs(kept, r.Add, r.Forget); len(fetch) > PartitionsMax {
+		return nil, nil, ErrTooManyPartitions
+	}
+	for _, ref := range fetch[len(updateRefs(kept, nil, r.Forget)):] { // the newly added partitions
+		if p := s.used[ref]; p != nil {
+			p.recheck.Store(true)
+		}
 	}
 	if r.Epoch == EpochOpen {
 		m.sessions[key], s.connection = s, r.Connection
-		for _, p := range s.used {
-			p.requireRecheck()
-		}
 	}
-	m.fetched += len(fetch) - len(s.fetched)
 	s.fetched, s.epoch, s.deliveryLimit = fetch, r.Epoch%math.MaxInt32+1, r.DeliveryLimit
 	return s, fetch, nil
 }
@@ -128,12 +130,6 @@ func updateRefs(refs, add, forget []Ref) []Ref {
 		omit[ref] = true
 		return omitted
 	})
-}
-
-func (p *Partition) requireRecheck() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.recheck = true
 }
 
 // Partition returns the share-partition of the session's group. The caller must have checked that this
@@ -154,7 +150,7 @@ func (m *Manager) Partition(s *Session, ref Ref) (*Partition, error) {
 		m.partitions[key] = p
 	}
 	p.users++
-	p.requireRecheck()
+	p.recheck.Store(true)
 	s.used[ref] = p
 	return p, nil
 }
@@ -167,7 +163,6 @@ func (m *Manager) End(ctx context.Context, s *Session) {
 		return
 	}
 	delete(m.sessions, s.key)
-	m.fetched -= len(s.fetched)
 	m.mu.Unlock()
 
 	var releases sync.WaitGroup

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"kagami/internal/config"
@@ -59,7 +60,7 @@ type Partition struct {
 	loaded     bool
 	// recheck is set when a new consumer arrives. The group may have been empty before, and so an
 	// administrator or a mirror may have reset its start offset.
-	recheck bool
+	recheck atomic.Bool
 	waiters map[chan<- struct{}]struct{}
 }
 
@@ -68,7 +69,7 @@ type Partition struct {
 func (p *Partition) lockLoaded(ctx context.Context, a Access) error {
 	generation := a.Replica.State().Generation
 	p.mu.Lock()
-	for !p.loaded || p.recheck || p.generation < generation {
+	for !p.loaded || p.recheck.Load() || p.generation < generation {
 		p.mu.Unlock()
 		if err := p.load(ctx, a, generation); err != nil {
 			return err
@@ -86,6 +87,7 @@ func (p *Partition) lockLoaded(ctx context.Context, a Access) error {
 func (p *Partition) load(ctx context.Context, a Access, generation int64) error {
 	p.storeMu.Lock()
 	defer p.storeMu.Unlock()
+	p.recheck.Store(false)
 	state, err := p.manager.store.Load(ctx, p.key)
 	if err == nil && state.Start == messages.NoOffset {
 		update := groups.ShareUpdate{Key: p.key, Previous: state.Version()}
@@ -94,11 +96,12 @@ func (p *Partition) load(ctx context.Context, a Access, generation int64) error 
 		}
 	}
 	if err != nil {
+		p.recheck.Store(true)
 		return err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.recheck = false; !p.loaded || p.generation < generation || state.Version() != p.stored.Version() {
+	if !p.loaded || p.generation < generation || state.Version() != p.stored.Version() {
 		p.window, p.stored, p.storedVersion, p.generation, p.loaded = restoreWindow(state), state, 0, max(generation, p.generation), true
 		p.loads++
 	}
@@ -210,11 +213,15 @@ type Delivery struct {
 	Acquired []Acquired
 	Records  int64  // the number of acquired offsets
 	Batches  []byte // the batches that contain them, which may also contain other offsets
-	// If nothing was acquired, NextExpiry is when a lock of another consumer ends, or zero. Store is then
+	// If nothing was acquired, RetryAt is when to try again, such as when a lock ends, or zero. Store is then
 	// set if records were given up or skipped, and the caller should call it.
-	NextExpiry time.Time
-	Store      func(context.Context) error
+	RetryAt time.Time
+	Store   func(context.Context) error
 }
+
+// passesMax limits the reads of one Acquire, so that a long run of aborted batches does not block the
+// other consumers.
+const passesMax = 4
 
 // Acquire locks available records for a member.
 func (p *Partition) Acquire(ctx context.Context, a Access, limits Limits) (d Delivery, _ error) {
@@ -227,7 +234,11 @@ func (p *Partition) Acquire(ctx context.Context, a Access, limits Limits) (d Del
 		end = min(end, open)
 	}
 	// A pass ends where a segment does. Continue if it found only batches that are not for consumers.
-	for offset := int64(0); d.Records == 0; {
+	for pass, offset := 0, int64(0); d.Records == 0; pass++ {
+		if pass == passesMax {
+			d.RetryAt = p.manager.clock.Now()
+			return d, nil
+		}
 		from, ok := p.window.nextAvailable(offset, a.Settings.RecordLocksMax)
 		if !ok || from >= end {
 			break
@@ -241,7 +252,10 @@ func (p *Partition) Acquire(ctx context.Context, a Access, limits Limits) (d Del
 		}
 	}
 	if d.Records == 0 {
-		if d.NextExpiry, _ = p.window.nextExpiry(); p.window.version != p.storedVersion {
+		if p.window.next > a.Replica.State().HighWatermark {
+			p.recheck.Store(true) // the log was truncated, and the stored start offset is about to be lowered
+		}
+		if d.RetryAt, _ = p.window.nextExpiry(); p.window.version != p.storedVersion {
 			d.Store = p.storeFuncLocked()
 		}
 	}

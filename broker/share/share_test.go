@@ -251,5 +251,4 @@ func TestSessionsCheckEpochsAndAreBounded(t *testing.T) {
 	}
 	m.Disconnect(t.Context(), 7)
 	require.Empty(t, m.sessions)
-	require.Zero(t, m.fetched)
 }

@@ -88,6 +88,11 @@ func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
 	}
 	c.assignShares(s)
 	response := &groups.ShareHeartbeatResponse{Epoch: s.epoch, IntervalMillis: int32(config.Interval), Uninitialized: s.uninitialized}
+	if r.Epoch == groups.EpochJoin {
+		// Have the states of the known partitions checked too. A deletion of the group's offsets removes
+		// them last, and so can remove those that a concurrent join has just adopted.
+		response.Uninitialized = slices.Concat(s.sortedTopics(), s.uninitialized)
+	}
 	if r.Topics != nil || r.Epoch != s.epoch {
 		response.Assigned = m.target
 	}

@@ -86,7 +86,8 @@ func (c *Core) Handle(now int64, t Ticket, r groups.ShareStates) Effects {
 			records = append(records, c.write(now, k, messages.NoOffset, nil, true))
 		}
 	}
-	for _, s := range slices.Concat(r.Set, c.clampStartOffsets(r.Clamp)) {
+	records = append(records, c.clamp(now, r.Clamp)...)
+	for _, s := range r.Set {
 		if stored, ok := c.states[s.Key]; !ok || stored.Start != s.Start || len(stored.Ranges) > 0 {
 			records = append(records, c.write(now, s.Key, s.Start, nil, true))
 		}
@@ -120,20 +121,24 @@ func (c *Core) write(now int64, key groups.ShareKey, start int64, ranges []group
 	return groups.ShareRecord{Key: key, State: &state}
 }
 
-// clampStartOffsets returns the resets that make every group deliver the records of one partition from
-// limit.Start on, after the partition was truncated there.
-func (c *Core) clampStartOffsets(limit *groups.ShareSet) (out []groups.ShareSet) {
+// clamp makes every group deliver the records of one partition from limit.Start on, after the partition
+// was truncated there. It also rewrites the states that are below that offset, which rejects the updates
+// that are still in flight for the truncated records.
+func (c *Core) clamp(now int64, limit *groups.ShareSet) (records []groups.ShareRecord) {
 	if limit == nil {
 		return nil
 	}
 	for k, s := range c.states {
-		reachesBeyond := s.Start > limit.Start || len(s.Ranges) > 0 && s.Ranges[len(s.Ranges)-1].Last >= limit.Start
-		if k.Topic == limit.Key.Topic && k.Partition == limit.Key.Partition && reachesBeyond {
-			out = append(out, groups.ShareSet{Key: k, Start: min(s.Start, limit.Start)})
+		if k.Topic != limit.Key.Topic || k.Partition != limit.Key.Partition {
+			continue
 		}
+		if n := len(s.Ranges); n > 0 && s.Ranges[n-1].Last >= limit.Start {
+			s.Ranges = nil
+		}
+		records = append(records, c.write(now, k, min(s.Start, limit.Start), s.Ranges, true))
 	}
-	slices.SortFunc(out, func(a, b groups.ShareSet) int { return compareKeys(a.Key, b.Key) })
-	return out
+	slices.SortFunc(records, func(a, b groups.ShareRecord) int { return compareKeys(a.Key, b.Key) })
+	return records
 }
 
 // emitWrite returns the effect that stores records, which have already been applied.

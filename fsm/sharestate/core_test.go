@@ -66,4 +66,9 @@ func TestProgressIsFencedByResetsThatAreStillInFlight(t *testing.T) {
 	state := c.Stored(clamp.Writes[0].ID).Replies[0].Response.States[0]
 	require.EqualValues(t, 5, state.Start)
 	require.Empty(t, state.Ranges)
+
+	update.Previous = state.Version()
+	c.Handle(50, 5, groups.ShareStates{Clamp: &groups.ShareSet{Key: key, Start: 10}})
+	late = c.Handle(60, 6, groups.ShareStates{Update: []groups.ShareUpdate{update}})
+	require.ErrorIs(t, late.Replies[0].Response.Err, messages.ErrFencedLeaderEpoch, "a truncation fences updates even if it lowers nothing")
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -55,7 +56,7 @@ func (b *targets) measureShareGroup(t *testing.T, s *system, topic, group string
 	for p := range int32(targetPartitions) {
 		start.Partitions = append(start.Partitions, kmsg.AlterShareGroupOffsetsRequestTopicPartition{Partition: p})
 	}
-	admin, err := kgo.NewClient(kgo.SeedBrokers(s.bootstrap))
+	admin, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(s.bootstrap, ",")...))
 	require.NoError(t, err)
 	defer admin.Close()
 	require.NoError(t, kafka.Poll(b.ctx, func() error {
@@ -71,7 +72,7 @@ func (b *targets) measureShareGroup(t *testing.T, s *system, topic, group string
 	var consumed atomic.Int64
 	joined.Add(shareConsumers)
 	for range shareConsumers {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(s.bootstrap), kgo.ShareGroup(group), kgo.ConsumeTopics(topic), kgo.FetchMaxWait(500*time.Millisecond))
+		cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(s.bootstrap, ",")...), kgo.ShareGroup(group), kgo.ConsumeTopics(topic), kgo.FetchMaxWait(500*time.Millisecond))
 		require.NoError(t, err)
 		defer cl.Close()
 		running.Go(func() {
