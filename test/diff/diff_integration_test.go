@@ -29,10 +29,10 @@ const (
 	onlyEnv   = "KAGAMI_DIFF_ONLY" // report only APIs whose name contains this value
 )
 
-// TestResponsesMatchKafka sends all requests of script() to Kafka and to Kagami. It fails if the
+// TestResponsesMatchKafka sends all test requests to Kafka and to Kagami. It fails if the
 // responses differ in a way that knownDifferences does not list.
 func TestResponsesMatchKafka(t *testing.T) {
-	checkDifferences(t, runSteps(t, startKafkaAndKagami(t), script()), knownDifferences(), true)
+	checkDifferences(t, runSteps(t, startKafkaAndKagami(t), slices.Concat(script(), shareConsumerSteps())), knownDifferences(), true)
 }
 
 // startKafkaAndKagami starts both clusters, unless the environment names running ones, and returns
@@ -71,6 +71,8 @@ func sharedSettings() map[string]string {
 		"log.segment.delete.delay.ms": "500", "group.initial.rebalance.delay.ms": "0",
 		// Make Kafka compute a target assignment immediately on every change, as Kagami does.
 		"group.consumer.assignment.interval.ms": "0", "group.consumer.assignor.offload.enable": "false",
+		"group.share.assignment.interval.ms": "0", "group.share.assignor.offload.enable": "false",
+		"share.coordinator.state.topic.num.partitions": "1",
 	}
 }
 

@@ -178,7 +178,7 @@ func (s *side) normalize(name string, v reflect.Value) (string, bool) {
 			return formatErrorCode(x), true
 		}
 	case []byte:
-		if name == "RecordBatches" {
+		if name == "RecordBatches" || name == "Records" {
 			return summarizeBatches(x), true
 		}
 		if x == nil {
@@ -211,7 +211,7 @@ func (s *side) normalize(name string, v reflect.Value) (string, bool) {
 
 func (s *side) normalizeString(name, x string) string {
 	switch name {
-	case "ErrorMessage", "Documentation":
+	case "ErrorMessage", "AcknowledgeErrorMessage", "Documentation":
 		if x == "" {
 			return "empty"
 		}

@@ -41,5 +41,5 @@ func matchesPattern(pattern, text string) bool {
 }
 
 func knownDifferences() []knownDifference {
-	return slices.Concat(generalDifferences(), versionDifferences(), topicDifferences(), configDifferences(), produceDifferences(), fetchDifferences(), groupDifferences())
+	return slices.Concat(generalDifferences(), versionDifferences(), topicDifferences(), configDifferences(), produceDifferences(), fetchDifferences(), groupDifferences(), shareDifferences())
 }

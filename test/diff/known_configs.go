@@ -12,8 +12,7 @@ func configDifferences() []knownDifference {
 		{key: 32, path: "*.ErrorMessage", kafka: "empty", kagami: "a message", reason: "Kagami adds an error message where Kafka returns only a code."},
 
 		{key: 32, step: "loggers", path: "*", reason: "Kagami has a single logger, root. Kafka exposes its Log4j loggers."},
-		{key: 32, step: "*a group", path: "Resources[*].Configs[\"share.*", kagami: absent, reason: "Consuming with share groups (KIP-932) is not supported."},
-		{key: 32, step: "*a group", path: "Resources[*].Configs[\"errors.deadletterqueue.*", kagami: absent, reason: "Consuming with share groups (KIP-932) is not supported."},
+		{key: 32, step: "*a group", path: "Resources[*].Configs[\"errors.deadletterqueue.*", kagami: absent, reason: "Dead-letter queues for share groups (KIP-1191) are not supported."},
 		{key: 32, step: "*a group", path: "Resources[*].Configs[\"streams.*", kagami: absent, reason: "Streams groups (KIP-1071) are not supported."},
 		{key: 44, step: "client metrics, *", path: "*.ErrorCode", kafka: "42 INVALID_REQUEST", kagami: "40 INVALID_CONFIG", reason: "Kagami returns INVALID_CONFIG for every resource type."},
 		{key: 49, step: "duplicate entity type", path: "*", reason: "Kagami rejects the ambiguous entity. Kafka uses the last name."},

@@ -15,7 +15,7 @@ func versionDifferences() []knownDifference {
 	}{
 		{"KRaft quorum APIs. Kagami does not use KRaft.", []int{55, 80, 81, 94}},
 		{"client telemetry (KIP-714).", []int{71, 72}},
-		{"share consumer and share coordinator APIs (KIP-932).", []int{76, 78, 79, 83, 84, 85, 86, 87}},
+		{"share coordinator APIs (KIP-932), which only Kafka's brokers send to each other.", []int{83, 84, 85, 86, 87}},
 		{"streams groups (KIP-1071).", []int{88, 89, 93}},
 	} {
 		for _, key := range group.keys {

@@ -8,7 +8,7 @@ import (
 // malformedKeys are the APIs that are tested with malformed bodies.
 var malformedKeys = []int16{
 	0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 32, 33, 34, 35, 37, 42, 43, 44, 45, 46, 47,
-	48, 49, 57, 60, 61, 64, 65, 66, 68, 69, 74, 75,
+	48, 49, 57, 60, 61, 64, 65, 66, 68, 69, 74, 75, 76, 78, 79,
 }
 
 // malformedSteps sends bodies that cannot be decoded, which should close the connection.

@@ -56,9 +56,15 @@ func describeShareGroups(groups ...string) func(*side, int16) kmsg.Request {
 }
 
 // unauthorizedShareSteps covers the share group APIs. These steps run only as a user without
-// permissions, because Kafka's share coordinator takes seconds for each authorized request.
+// permissions.
 func unauthorizedShareSteps() []step {
+	v1 := shareConsumer{group: "sg", topic: "data", member: "AAAAAAAAAAAAAAAAAAAAAQ", version: 1}
+	v2 := v1
+	v2.version = 2
 	return []step{
+		v1.heartbeat("join"),
+		v1.fetch("open a session", 1, nil), v2.fetch("open a session", 1, nil),
+		v1.acknowledge("open a session"), v2.acknowledge("open a session"),
 		{name: "a share group", req: describeShareGroups("sg")},
 		{name: "offsets of a share group", req: describeShareOffsets("sg", "data", "not-there")},
 		{name: "all offsets of a share group", req: describeShareOffsets("sg")},
