@@ -32,6 +32,7 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T) *fixture {
+	t.Helper()
 	logs, err := persistence.Open(t.Context(), t.TempDir(), persistence.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, logs.Close()) })

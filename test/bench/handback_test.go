@@ -57,6 +57,7 @@ func (b *targets) fillTopic(t *testing.T, s *system, topic string, replicas int1
 
 // measureReassignment returns how long Kafka takes to grow a topic from one replica to three.
 func (b *targets) measureReassignment(t *testing.T, target *system, topic string) time.Duration {
+	t.Helper()
 	b.fillTopic(t, target, topic, 1)
 	var assignment kadm.AlterPartitionAssignmentsReq
 	partitions := kadm.TopicsSet{}
@@ -83,6 +84,7 @@ func (b *targets) measureReassignment(t *testing.T, target *system, topic string
 // measureHandback returns the time from the stored start of a handback until the target has caught
 // up. It also returns the time from the last acknowledged write on Kagami to the end of the handback.
 func (b *targets) measureHandback(t *testing.T, kagami, target *system, adm *client.Client, topic string) (copied, paused time.Duration) {
+	t.Helper()
 	b.fillTopic(t, kagami, topic, 3)
 	await := func(done func(messages.HandbackReport) bool) {
 		require.NoError(t, kafka.Poll(b.ctx, func() error {

@@ -35,6 +35,7 @@ func (b *targets) compareShareConsumers(t *testing.T) {
 
 // measureShareGroups has several groups in turn consume one topic, and returns the median MB/s.
 func (b *targets) measureShareGroups(t *testing.T, s *system, name string) float64 {
+	t.Helper()
 	const topic = "shared"
 	s.createTopic(b.ctx, t, topic, nil)
 	require.NoError(t, ProduceBulk(b.ctx, s.bootstrap, topic, b.bytes))
@@ -52,6 +53,7 @@ func (b *targets) measureShareGroups(t *testing.T, s *system, name string) float
 // measureShareGroup returns the MB/s of a new group. The time begins when all members have joined, so that
 // Kafka's wait for the next heartbeat does not count.
 func (b *targets) measureShareGroup(t *testing.T, s *system, topic, group string) float64 {
+	t.Helper()
 	start := kmsg.AlterShareGroupOffsetsRequestTopic{Topic: topic}
 	for p := range int32(targetPartitions) {
 		start.Partitions = append(start.Partitions, kmsg.AlterShareGroupOffsetsRequestTopicPartition{Partition: p})
