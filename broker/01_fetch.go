@@ -23,12 +23,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/batch"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
@@ -315,13 +317,35 @@ func (f *pendingFetch) readLog(topic *metadata.Topic, t *fetchTarget, limit int,
 	if t.offset >= upTo || limit <= 0 && !atLeastOneBatch {
 		return nil
 	}
-	if t.chunk, err = log.Read(t.offset, max(limit, 0), upTo, atLeastOneBatch); err != nil {
+	if t.chunk, err = readPastEmptyBatch(log, t.offset, max(limit, 0), upTo, atLeastOneBatch); err != nil {
 		return err
 	}
 	if f.committed && t.chunk.Len > 0 {
 		t.aborted, err = log.AbortedTxns(t.offset, t.chunk.NextOffset)
 	}
 	return err
+}
+
+// readPastEmptyBatch is like log.Read, but continues into the next segment if a segment ends with a
+// single empty batch. segmentio/kafka-go would otherwise fetch that batch forever. Compaction,
+// mirroring and the repair of a damaged log can all put an empty batch there.
+func readPastEmptyBatch(log persistence.Log, offset int64, maxBytes int, upTo int64, minOne bool) (persistence.Chunk, error) {
+	first, err := log.Read(offset, maxBytes, upTo, minOne)
+	if err != nil || first.Len != batch.HeaderSize || first.NextOffset >= upTo {
+		return first, err
+	}
+	next, err := log.Read(first.NextOffset, max(maxBytes-first.Len, 0), upTo, minOne)
+	if err != nil || next.Len == 0 {
+		return first, nil // the next fetch reports any error
+	}
+	defer first.Release()
+	defer next.Release()
+	head, errHead := first.ReadAll()
+	tail, errTail := next.ReadAll()
+	if err := errors.Join(errHead, errTail); err != nil {
+		return persistence.Chunk{}, err
+	}
+	return persistence.Chunk{Bytes: slices.Concat(head, tail), Len: first.Len + next.Len, FirstOffset: first.FirstOffset, NextOffset: next.NextOffset}, nil
 }
 
 // findDivergingEpoch returns the epoch and offset to which the client must truncate, or nil if the

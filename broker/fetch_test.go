@@ -190,6 +190,18 @@ func TestFetchAtCompactedOffsetReturnsNextBatch(t *testing.T) {
 	require.Zero(t, got.ErrorCode)
 }
 
+func TestFetchContinuesPastEmptyBatchAtSegmentEnd(t *testing.T) {
+	w := newFakeNode(t, onDisk)
+	w.createTopic("t", 1, nil)
+	p := w.partition("t", 0)
+	empty, next := batch.Filler(1, 4, 0, -1), storedBatch(5, 0, "b")
+	p.appendMirrored(t, storedBatch(0, 0, "a"), empty)
+	require.NoError(t, p.log.Roll())
+	p.appendMirrored(t, next)
+	got := onlyPartition(t, w.dial().call(fetchRequest(10, fetchPart{"t", messages.TopicID{}, 0, 1})))
+	require.Equal(t, append(empty, next...), got.RecordBatches)
+}
+
 func setLastOffsetDelta(b []byte, delta int32) {
 	copy(b[23:], kbin.AppendInt32(nil, delta))
 	recomputeCRC(b)

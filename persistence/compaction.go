@@ -344,7 +344,7 @@ func (l *segmentLog) CleanerDependsOn(offset int64) (bool, error) {
 	}
 	l.flushMu.Lock()
 	defer l.flushMu.Unlock()
-	return cleanerDependsOn(offset, l.LogStart(), max(l.state.cleanedTo, l.state.cleaningTo), l.End(), func() (producerState, error) {
+	return cleanerDependsOn(offset, l.LogStart(), l.state.compactedTo(), l.End(), func() (producerState, error) {
 		snapshot, err := l.pickSnapshot(offset, l.segs[0].base)
 		if err != nil {
 			return producerState{}, err

@@ -177,9 +177,10 @@ func (w *cleanWriter) writeRetainedBatches(plan compactionPlan, pass *compact.Pa
 	}
 	for i := range w.group.segs {
 		size := plan.summaries[first+i].size
-		// The group's last batch is kept even if compaction removes all its records. The segment thus
-		// keeps its end offset, which becomes the log end if all later segments are truncated.
-		last := i == len(w.group.segs)-1
+		// As in Kafka, the last batch of the pass is kept even if compaction removes all its records. Its
+		// end offset becomes the log end if all later segments are truncated. Other segments must not end
+		// in an empty batch, because segmentio/kafka-go cannot advance past a response without records.
+		last := first+i == len(plan.segs)-1
 		err := w.reader.forEachBatch(plan, first+i, pass, func(h batch.Header, b []byte, pos int64) error {
 			out, err := pass.Filter(h, b, last && pos+int64(h.Size()) == size)
 			if err != nil {

@@ -80,6 +80,85 @@ func TestCompactionPreservesSegmentEndOffset(t *testing.T) {
 	require.Equal(t, 3, countRecords(t, l))
 }
 
+// segmentio/kafka-go never advances past a response that has only an empty batch. A read does not
+// span segments, so compaction must not leave such a batch at the end of each segment.
+func TestCompactionLeavesNoEmptyBatchesBetweenSegments(t *testing.T) {
+	for name, earlier := range map[string][]byte{"new log": nil, "log with an empty batch": batch.Filler(1, 5, 0, 1000)} {
+		t.Run(name, func(t *testing.T) {
+			fsys, cfg := faultfs.New(), persistence.Config{SegmentBytes: 1 << 20}
+			m, l, err := openOrCreate(t, fsys, cfg)
+			require.NoError(t, err)
+			_, err = l.Append(append(keyedBatch(0, 1000, "once", "v"), earlier...), persistence.AppendOptions{})
+			require.NoError(t, err)
+			fillKeyed(t, l, 6000, 10, 1000)
+			c, err := l.Compact(t.Context(), forcedCompactionPolicy(l))
+			require.NoError(t, err)
+			want := 1 + 10 + int(l.End()-c.CleanedTo)
+			require.Equal(t, want, countRecords(t, l))
+			require.Len(t, logtest.Split(logtest.Contents(t, l, 1<<20)), want, "every batch has one record")
+
+			// Most segments are now empty files.
+			require.NoError(t, m.Close())
+			m, l, err = openOrCreate(t, fsys, cfg)
+			require.NoError(t, err)
+			require.Zero(t, l.LogStart())
+			require.Len(t, logtest.Split(logtest.Contents(t, l, 1<<20)), want)
+			require.NoError(t, m.Close())
+		})
+	}
+}
+
+// A gap that compaction left at the end of a segment is not data loss, but a missing segment is.
+func TestCompactedSegmentEndsAreNotDamage(t *testing.T) {
+	for _, lost := range []string{"kagami.state", "kagami.segments", "00000000000000000006.log"} {
+		t.Run(lost, func(t *testing.T) {
+			dir := t.TempDir()
+			m, err := persistence.Open(t.Context(), dir, options(nil))
+			require.NoError(t, err)
+			l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{SegmentBytes: 500})
+			require.NoError(t, err)
+			fillKeyed(t, l, 40, 3, 10)
+			_, err = l.Compact(t.Context(), forcedCompactionPolicy(l))
+			require.NoError(t, err)
+			want := logtest.Contents(t, l, 1<<20)
+			require.NoError(t, m.Close())
+			require.NoError(t, os.Remove(filepath.Join(dir, crashTP.String(), lost)))
+
+			logs, err := persistence.ListOfflineLogs(dir)
+			require.NoError(t, err)
+			var got []byte
+			err = logs[0].Scan(0, func(_ batch.Header, b []byte) bool { got = append(got, b...); return true })
+			if strings.HasSuffix(lost, ".log") {
+				require.ErrorIs(t, err, persistence.ErrCorrupt)
+				return
+			}
+			require.NoError(t, err)
+			require.Equal(t, want, got)
+			m, err = persistence.Open(t.Context(), dir, options(nil))
+			require.NoError(t, err)
+			l, err = m.Open(t.Context(), crashTP, persistence.Config{SegmentBytes: 500})
+			require.NoError(t, err)
+			require.Equal(t, want, logtest.Contents(t, l, 1<<20))
+			require.NoError(t, m.Close())
+		})
+	}
+}
+
+func TestRetentionDeletesEmptySegmentsOnlyWithExpiredOnes(t *testing.T) {
+	l := newDiskLog(t, persistence.Config{SegmentBytes: 500})
+	fillKeyed(t, l, 40, 1, 10)
+	c, err := l.Compact(t.Context(), forcedCompactionPolicy(l))
+	require.NoError(t, err)
+	p := persistence.RetentionPolicy{NowMillis: 2000, Millis: 5000, Bytes: -1, HighWatermark: c.CleanedTo}
+	start, err := l.PlanRetention(t.Context(), p)
+	require.NoError(t, err)
+	require.Zero(t, start)
+	p.NowMillis = 10_000
+	start, err = l.PlanRetention(t.Context(), p)
+	require.NoError(t, err)
+	require.Equal(t, c.CleanedTo, start)
+}
+
 func TestDirtyRatioAndLagDecideWhenCompactionRuns(t *testing.T) {
 	const first, end = 1000, 1039 // timestamps of the first and last record
 	for _, c := range []struct {
@@ -247,6 +326,8 @@ func readRepeatedly(ctx context.Context, l persistence.Log) error {
 func TestCompactionOnFullDiskChangesNothing(t *testing.T) {
 	fsys := faultfs.New()
 	m, l, err := openCompactionTestLog(t, fsys)
+	require.NoError(t, err)
+	_, err = l.Append(keyedBatch(0, 1000, "once", "v"), persistence.AppendOptions{}) // so that the first segment needs a write
 	require.NoError(t, err)
 	fillKeyed(t, l, 59, 40, 10)
 	before := logtest.Contents(t, l, 1<<20)

@@ -50,6 +50,7 @@ func (l *segmentLog) loadFromManifest() error {
 			return err
 		}
 	}
+	l.compactedAtLoad.Store(e.state(l.info.Key).compactedTo())
 	active, err := l.loadDigests(segs)
 	if err != nil {
 		return err
@@ -243,6 +244,7 @@ func (r *recovery) readDir() error {
 		l.logger().Warn("log has no valid state file; recovery will scan all its segments")
 	}
 	r.state, r.hasState = st, ok
+	l.compactedAtLoad.Store(st.compactedTo())
 	list, err := l.m.fs.ReadDir(l.dir)
 	if err != nil {
 		return storageError("list", l.dir, err)

@@ -85,7 +85,7 @@ func (l *segmentLog) planRetentionLogStart(ctx context.Context, segs []*segment,
 			sum.maxTS = l.segmentModTime(v)
 		}
 		list = append(list, sum)
-		if p.Bytes < 0 && sum.maxTS >= p.NowMillis-p.Millis {
+		if p.Bytes < 0 && sum.size > 0 && sum.maxTS >= p.NowMillis-p.Millis {
 			break // this segment has not expired and there is no size limit, so no later segment can be deleted
 		}
 	}
@@ -104,7 +104,11 @@ func logStartAfterRetention(segs []segmentSummary, start, end int64, p Retention
 		last := s.next >= end
 		byTime := p.Millis >= 0 && s.maxTS >= 0 && p.NowMillis-s.maxTS > p.Millis
 		bySize := p.Bytes >= 0 && !last && excess-s.size >= 0
-		if s.next > p.HighWatermark || (s.size == 0 && last) || (s.size > 0 && !byTime && !bySize) {
+		if s.size == 0 {
+			// Compaction leaves empty segments. Deleting one by itself would put committed offsets out of range.
+			continue
+		}
+		if s.next > p.HighWatermark || (!byTime && !bySize) {
 			break
 		}
 		start = max(start, s.next)

@@ -27,6 +27,7 @@ type OfflineLog struct {
 	HasState bool
 
 	limit     int64 // offset of a truncation that a crash interrupted, or MaxInt64 if none
+	compacted int64 // see logState.compactedTo
 	segments  []offlineSegment
 	tails     []FileInfo // files with saved copies of the log's last batches (see Tails), newest first
 	inventory map[int64]segmentRecord
@@ -91,10 +92,12 @@ func (l *OfflineLog) listFiles() error {
 
 func (l *OfflineLog) readOffsets() error {
 	state, ok, err := readState(OSFS{}, l.Dir)
-	l.HasState = ok
+	l.HasState, l.compacted = ok, state.compactedTo()
 	switch {
 	case !ok && len(l.segments) > 0:
 		l.LogStart = l.segments[0].base
+		state.logStart, state.active = l.LogStart, segmentRecord{base: l.segments[len(l.segments)-1].base}
+		l.inventory, _ = readInventory(OSFS{}, l.Dir, state) // ignore the error, as below
 	case !ok:
 	case state.restartAt >= 0:
 		l.LogStart, l.segments, l.tails = state.restartAt, nil, nil
@@ -144,6 +147,7 @@ func (s *offlineScan) readSegments() error {
 	for len(segments) > 1 && segments[1].base <= s.from {
 		segments = segments[1:]
 	}
+	covered := s.end // end offset of the last complete segment
 	for i, seg := range segments {
 		if s.stopped || seg.base >= s.log.limit {
 			break
@@ -151,15 +155,16 @@ func (s *offlineScan) readSegments() error {
 		// A segment starts where the previous one ends, so a gap means that records are lost. The
 		// exception is a gap of about 2^31 offsets or more, which rollOverOffsetGap creates on
 		// purpose.
-		if gap := seg.base - s.end; gap > 0 && gap < math.MaxInt32/2 {
+		if gap := seg.base - max(s.end, covered); gap > 0 && gap < math.MaxInt32/2 {
 			return &CorruptError{File: s.log.Dir, Pos: -1, Offset: s.end, Reason: "records are missing before segment " + seg.name}
 		}
 		next := int64(math.MaxInt64)
 		if i+1 < len(segments) {
 			next = segments[i+1].base
 		}
-		epochs := s.expectedEpochs(seg)
+		epochs, size := s.expectedEpochs(seg), int64(0)
 		err := s.readFile(seg.name, func(sc *scanner, h batch.Header, pos int64) error {
+			size = pos + int64(h.Size())
 			if h.BaseOffset < seg.base {
 				return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "offsets out of order"}
 			}
@@ -173,6 +178,13 @@ func (s *offlineScan) readSegments() error {
 		})
 		if err != nil {
 			return err
+		}
+		// Compaction can remove a segment's last batches. A segment that was just compacted is not in
+		// the inventory yet.
+		if rec, listed := s.log.inventory[seg.base]; listed && rec.size == size {
+			covered = rec.next
+		} else if !listed && next <= s.log.compacted {
+			covered = next
 		}
 	}
 	return nil

@@ -25,7 +25,7 @@ type segment struct {
 	base int64
 	log  *cachedFile
 	size int64
-	next int64 // offset after the last batch; base while empty
+	next int64 // offset after the last batch, or after the gap that compaction left there; base while new
 
 	tsKnown     bool  // false until maxTS and maxTSOffset have been determined
 	maxTS       int64 // largest batch timestamp, noTimestamp if none

@@ -80,6 +80,9 @@ type segmentLog struct {
 	latestEpoch   atomic.Int32
 	modified      atomic.Bool // set once the log has changed since it was opened, so that Close flushes it
 
+	// compactedAtLoad is logState.compactedTo as of the load. Only loaded segments can lack a digest.
+	compactedAtLoad atomic.Int64
+
 	inventoryStale atomic.Bool // the next flush must rewrite the file of segment sizes and checksums
 
 	hints [hintSlots]atomic.Pointer[hint]

@@ -176,3 +176,6 @@ func writeState(fsys FS, dir string, s *logState, sync bool) error {
 	}
 	return nil
 }
+
+// compactedTo returns the offset below which compaction may have removed batches.
+func (s logState) compactedTo() int64 { return max(s.cleanedTo, s.cleaningTo) }

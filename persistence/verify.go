@@ -111,10 +111,9 @@ func (l *segmentLog) verifySegment(v segView, pace func(bytes int) error) error 
 	case v.digest.known && found.headers != v.digest.headers:
 		err = v.corrupt(-1, -1, "the batch headers do not match the segment's digest")
 	case v.digest.known:
-	case max(next, v.logStart) < v.next && v.next-next < math.MaxInt32/2:
-		// The segment ends too early, so batches are lost. There is no harmless explanation: compaction
-		// always keeps a segment's last batch, and the deliberate gaps that rollOverOffsetGap creates
-		// are much larger.
+	case max(next, v.logStart) < v.next && v.next-next < math.MaxInt32/2 && v.next > l.compactedAtLoad.Load():
+		// The segment ends too early, so batches are lost. There is no harmless explanation: the segment
+		// was not compacted, and the deliberate gaps that rollOverOffsetGap creates are much larger.
 		err = v.corrupt(v.size, next, fmt.Sprintf("the batches up to offset %d are missing", v.next))
 	default:
 		l.adoptDigest(v, found)

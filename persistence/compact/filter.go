@@ -129,13 +129,13 @@ func (p *Pass) PurgedTo() int64 { return p.purged }
 // such record.
 func (p *Pass) NextDue() int64 { return p.nextDue }
 
-// Filter returns b unchanged, a rewritten batch, or nil if the batch is dropped. If lastInSegment
-// is true, at least the batch header is retained, so that the segment keeps its end offset.
-func (p *Pass) Filter(h batch.Header, b []byte, lastInSegment bool) ([]byte, error) {
+// Filter returns b unchanged, a rewritten batch, or nil if the batch is dropped. If lastInPass is
+// true, at least the batch header is retained, so that the cleaned range keeps its end offset.
+func (p *Pass) Filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error) {
 	p.stats.Batches++
 	p.stats.Bytes += int64(len(b))
 	p.stats.Records += int64(h.Records)
-	out, err := p.filter(h, b, lastInSegment)
+	out, err := p.filter(h, b, lastInPass)
 	if err != nil {
 		return nil, fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err)
 	}
@@ -146,7 +146,7 @@ func (p *Pass) Filter(h batch.Header, b []byte, lastInSegment bool) ([]byte, err
 	return out, nil
 }
 
-func (p *Pass) filter(h batch.Header, b []byte, lastInSegment bool) ([]byte, error) {
+func (p *Pass) filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error) {
 	horizon, hasHorizon := h.DeleteHorizon()
 	horizonPassed := hasHorizon && p.o.NowMillis >= horizon
 	txnIsEmpty, discard := false, false
@@ -158,7 +158,7 @@ func (p *Pass) filter(h batch.Header, b []byte, lastInSegment bool) ([]byte, err
 	} else {
 		discard = p.txns.onData(h)
 	}
-	retain := lastInSegment
+	retain := lastInPass
 	if a, ok := p.o.Producers[h.ProducerID]; ok && h.ProducerID >= 0 {
 		retain = retain || a.isLastBatch(h)
 	}
