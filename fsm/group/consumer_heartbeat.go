@@ -37,7 +37,7 @@ func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.
 		}
 	}
 	if g == nil || g.consumer == nil {
-		c.rejectHeartbeat(t, r, fmt.Errorf("%w: consumer group %q", messages.ErrUnknownGroup, r.Group))
+		c.rejectHeartbeat(t, r, notConsumerGroup(g, r))
 		return
 	}
 	m, err := g.consumer.heartbeatSender(r)
@@ -50,6 +50,19 @@ func (c *Core) consumerHeartbeat(now int64, t Ticket, uniqueID string, r groups.
 		return
 	}
 	c.applyHeartbeat(now, t, g, m, r)
+}
+
+// notConsumerGroup returns the error for a heartbeat from an existing member when g is nil or a
+// classic group.
+//
+// Offset sync creates a mirrored group as a classic group, and the source's members keep sending
+// heartbeats after a failover. Kafka would return GROUP_ID_NOT_FOUND, which is fatal in the Java
+// client and librdkafka. UNKNOWN_MEMBER_ID makes them rejoin and fetch the mirrored offsets.
+func notConsumerGroup(g *group, r groups.ConsumerHeartbeat) error {
+	if g != nil && len(g.offsets) > 0 {
+		return fmt.Errorf("%w: member %s of group %q", messages.ErrUnknownMember, r.Member, r.Group)
+	}
+	return fmt.Errorf("%w: consumer group %q", messages.ErrUnknownGroup, r.Group)
 }
 
 // rejectHeartbeat sends an error response. It does nothing if err is nil.

@@ -12,7 +12,7 @@ import (
 // response.
 func (c *Core) leaveConsumer(now int64, t Ticket, g *group, r groups.ConsumerHeartbeat) error {
 	if g == nil || g.consumer == nil {
-		return fmt.Errorf("%w: consumer group %q", messages.ErrUnknownGroup, r.Group)
+		return notConsumerGroup(g, r)
 	}
 	con := g.consumer
 	m := con.members[r.Member]

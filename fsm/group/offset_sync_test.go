@@ -217,3 +217,20 @@ func TestTruncationLowersCommittedOffsets(t *testing.T) {
 		})
 	}
 }
+
+// After a failover, the source's members keep sending requests with their member epochs.
+func TestSourceMembersRejoinMirroredGroup(t *testing.T) {
+	w := newConsumerFixture(t, 2)
+	require.NoError(t, w.syncOffsets(offsetSyncRequest("t", messages.NoOffset, 50)))
+	fetch := groups.Fetch{Group: "g", Member: "a", Epoch: 7, All: true}
+	require.Equal(t, int64(50), responseTo[*groups.Fetched](w, w.send(fetch)).Positions[0].Offset)
+	require.ErrorIs(t, w.newClient("leaving").sendEpoch(-1).Err, messages.ErrUnknownMember)
+	for _, id := range []string{"a", "b"} { // The group is still a classic group when a arrives.
+		c := w.newClient(id)
+		require.ErrorIs(t, w.commit(groups.Sender{Group: "g", Member: id, Generation: 7}, "t", 90), messages.ErrUnknownMember)
+		require.ErrorIs(t, c.sendEpoch(7).Err, messages.ErrUnknownMember)
+		require.NoError(t, c.join().Err)
+		fetch.Member, fetch.Epoch = id, c.epoch
+		require.Equal(t, int64(50), responseTo[*groups.Fetched](w, w.send(fetch)).Positions[0].Offset)
+	}
+}
