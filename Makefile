@@ -13,7 +13,7 @@ VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null ||
 BIN      := bin
 TOOLS    := kafka-cluster-mirrors kafka-configs kafka-acls kafka-dump-log
 
-.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults upgrade sim random release release-files test-deploy clean
+.PHONY: all build run demo test test-race test-integration check lint format vet generate fuzz bench bench-all soak damage handback-faults client-switch upgrade sim random release release-files test-deploy clean
 
 all: build
 
@@ -101,6 +101,10 @@ damage:
 ## handback-faults: kill Kagami, brokers and controllers during handbacks to Apache Kafka, and abort in every state
 handback-faults:
 	KAGAMI_HANDBACK_FAULTS=1 $(GO) test -vet=off -tags integration -count=1 -parallel 3 -timeout 60m -v -run '^TestHandback(Faults|SurvivesKill)' ./test/e2e
+
+## client-switch: switch running clients from Apache Kafka to Kagami, and write the results to docs/reference/clients.md
+client-switch:
+	KAGAMI_CLIENT_SWITCH=1 $(GO) test -vet=off -tags integration -count=1 -timeout 20m -v -run '^TestRunningClientsSwitchToKagami$$' ./test/e2e
 
 ## upgrade: upgrade three nodes under load from the git revision PREVIOUS, which must have an earlier format version
 upgrade:

@@ -32,6 +32,7 @@ type memberRecord struct {
 type membership struct {
 	join, leave func(name string) error
 	close       func() error
+	stderr      string // the client's standard error; set by close
 
 	mu      sync.Mutex
 	records []memberRecord
@@ -113,7 +114,8 @@ func startMemberProcess(t *testing.T, command ...string) *membership {
 	}
 	m.join, m.leave = order("join"), order("leave")
 	m.close = sync.OnceValue(func() error {
-		if err := errors.Join(in.Close(), cmd.Wait()); err != nil {
+		err := errors.Join(in.Close(), cmd.Wait())
+		if m.stderr = errs.String(); err != nil {
 			return fmt.Errorf("%s: %w: %s", command[0], err, errs.String())
 		}
 		return nil

@@ -189,6 +189,9 @@ func kcatMembers(t *testing.T, args ...string) *membership {
 	m.join = func(name string) error {
 		cmd := exec.Command("kcat", "-b", s["bootstrap"], "-q", "-u", "-f", "record "+name+` %p %o %s\n`, "-X", "client.id="+s["name"]+"-"+name,
 			"-X", "auto.offset.reset=earliest", "-X", "heartbeat.interval.ms=200", "-G", s["group"], s["topic"])
+		if s["roles"] != "" {
+			cmd = kcatRole(s, name)
+		}
 		cmd.Stdout = &lineWriter{each: m.parseLine}
 		if err := cmd.Start(); err != nil {
 			return err
@@ -201,12 +204,24 @@ func kcatMembers(t *testing.T, args ...string) *membership {
 		return nil
 	}
 	m.leave = func(name string) error { return running[name].Process.Signal(syscall.SIGTERM) }
-	m.close = func() error { all.Wait(); return nil }
-	t.Cleanup(func() {
+	m.close = func() error {
 		for _, cmd := range running {
-			_ = cmd.Process.Kill()
+			_ = cmd.Process.Kill() // A member that has left has already exited.
 		}
 		all.Wait()
-	})
+		return nil
+	}
+	t.Cleanup(func() { _ = m.close() })
 	return m
+}
+
+// kcatRole returns the command for a long-lived producer or consumer.
+func kcatRole(s map[string]string, role string) *exec.Cmd {
+	id := s["topic"] + "-" + role
+	if role != "producer" {
+		return exec.Command("kcat", "-E", "-b", s["bootstrap"], "-q", "-u", "-f", "record "+role+` %p %o %s\n`, "-X", "auto.offset.reset=earliest", "-G", id, s["topic"])
+	}
+	// The lines are long, because kcat reads its input in blocks.
+	const script = `exec kcat -P -E -b "$0" -t "$1" -X enable.idempotence=true < <(while printf '%01024d\n' 0; do sleep 0.5; done)`
+	return exec.Command("bash", "-c", script, s["bootstrap"], id)
 }

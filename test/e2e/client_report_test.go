@@ -38,6 +38,10 @@ Each feature is tested as follows:
 
 "Not offered" means that the client lacks the feature.
 
+TestClientsReadEveryLogShape checks that each client reads the same records from Kagami as from Kafka, in logs with compaction
+gaps, empty batches, aborted transactions, failover markers, and a log start inside a batch. segmentio/kafka-go does not filter out
+aborted records or control records on either cluster, so it also returns the MIRROR_PID_RESET of a failover.
+
 `
 
 const clientsTable = "| Client | Version | Feature | Result |\n| --- | --- | --- | --- |\n"
@@ -108,6 +112,18 @@ func parseClients(page string) []clientRow {
 	return rows
 }
 
+// switchHeading starts the section that TestRunningClientsSwitchToKagami generates.
+const switchHeading = "\n## Switching running clients\n"
+
+// readClientsPage returns the page before switchHeading, and the rest.
+func readClientsPage(t *testing.T) (features, switched string) {
+	t.Helper()
+	b, err := os.ReadFile(clientsPage)
+	require.NoError(t, err)
+	features, _, _ = strings.Cut(string(b), switchHeading)
+	return features, string(b[len(features):])
+}
+
 // hasUnpinnedVersion reports whether a client's version depends on the machine instead of being pinned.
 func hasUnpinnedVersion(client string) bool { return client == "kcat" }
 
@@ -158,6 +174,8 @@ func (r *clientReport) checkPage(t *testing.T, complete bool) {
 		for _, row := range seen {
 			fmt.Fprintln(&out, row)
 		}
+		_, switched := readClientsPage(t)
+		out.WriteString(switched)
 		require.NoError(t, os.WriteFile(clientsPage, []byte(out.String()), 0o644))
 		return
 	}

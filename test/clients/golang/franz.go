@@ -127,6 +127,9 @@ func franzMember(ctx context.Context, j *job, name string) error {
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.HeartbeatInterval(200 * time.Millisecond),
 		kgo.DisableAutoCommit(), kgo.BlockRebalanceOnPoll(), kgo.FetchMaxWait(200 * time.Millisecond),
 	}
+	if j.readCommitted() {
+		opts = append(opts, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+	}
 	if j.text("protocol") == "consumer" {
 		opts = append(opts, kgo.ServerSideBalancer())
 	}

@@ -22,7 +22,13 @@ import (
 // transactional id, and the first prints "fenced ERROR".
 //
 // "members" takes group and reads "join NAME" and "leave NAME" from standard input. It prints
-// "record NAME PARTITION OFFSET VALUE" and "left NAME".
+// "record NAME PARTITION OFFSET VALUE" and "left NAME". With isolation=read_committed, the members
+// use that isolation level.
+//
+// "members" with roles=true runs long-lived applications with default settings instead. NAME is the
+// role: "producer" and "transactional" keep writing the values 0, 1, ... to the topic TOPIC-NAME,
+// and "classic" and "consumer" consume TOPIC in the group TOPIC-NAME with that protocol. After an
+// error, each application retries with the same client instance.
 //
 // "admin" takes records, group and phase (make or remove). It prints "did STEP DETAIL..." for each
 // step, or "lacks STEP" if the library does not support it.
@@ -47,6 +53,8 @@ func parse(args []string) (*job, error) {
 func (j *job) text(key string) string { return j.settings[key] }
 
 func (j *job) bootstrap() []string { return strings.Split(j.text("bootstrap"), ",") }
+
+func (j *job) readCommitted() bool { return j.text("isolation") == "read_committed" }
 
 func (j *job) number(key string) int {
 	n, _ := strconv.Atoi(j.text(key)) // The arguments come from a test and are trusted.

@@ -23,12 +23,13 @@ type client struct {
 	transact func(context.Context, *job) error
 	member   func(ctx context.Context, j *job, name string) error // consumes until ctx ends, then leaves the group
 	admin    func(context.Context, *job) error
+	role     func(ctx context.Context, j *job, role string) (step, error)
 }
 
 var clients = map[string]client{
-	"franz-go":  {"github.com/twmb/franz-go", franzProduce, franzTransact, franzMember, franzAdmin},
-	"sarama":    {"github.com/IBM/sarama", saramaProduce, saramaTransact, saramaMember, saramaAdmin},
-	"segmentio": {"github.com/segmentio/kafka-go", segmentioProduce, nil, segmentioMember, segmentioAdmin},
+	"franz-go":  {"github.com/twmb/franz-go", franzProduce, franzTransact, franzMember, franzAdmin, franzRole},
+	"sarama":    {"github.com/IBM/sarama", saramaProduce, saramaTransact, saramaMember, saramaAdmin, saramaRole},
+	"segmentio": {"github.com/segmentio/kafka-go", segmentioProduce, nil, segmentioMember, segmentioAdmin, segmentioRole},
 }
 
 func main() {
@@ -54,6 +55,9 @@ func run(ctx context.Context, args []string) error {
 	j, err := parse(args[2:])
 	if err != nil {
 		return err
+	}
+	if j.text("roles") != "" {
+		c.member = c.runRole
 	}
 	do := map[string]func(context.Context, *job) error{
 		"produce": c.produce, "transact": c.transact, "admin": c.admin,

@@ -146,6 +146,9 @@ func saramaMember(ctx context.Context, j *job, name string) error {
 	config.Consumer.Group.Rebalance.GroupStrategies = []sarama.BalanceStrategy{sarama.NewBalanceStrategySticky(), sarama.NewBalanceStrategyRange()}
 	config.Consumer.Group.Heartbeat.Interval = 200 * time.Millisecond
 	config.Consumer.Offsets.AutoCommit.Enable = false
+	if j.readCommitted() {
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+	}
 	group, err := sarama.NewConsumerGroup(j.bootstrap(), j.text("group"), config)
 	if err != nil {
 		return fmt.Errorf("create consumer group: %w", err)

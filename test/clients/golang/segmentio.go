@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/url"
 	"time"
 
 	"github.com/segmentio/kafka-go"
@@ -31,9 +32,13 @@ func segmentioProduce(ctx context.Context, j *job) error {
 }
 
 func segmentioMember(ctx context.Context, j *job, name string) error {
+	isolation := kafka.ReadUncommitted
+	if j.readCommitted() {
+		isolation = kafka.ReadCommitted
+	}
 	r := kafka.NewReader(kafka.ReaderConfig{
 		Brokers: j.bootstrap(), GroupID: j.text("group"), Topic: j.text("topic"), StartOffset: kafka.FirstOffset,
-		HeartbeatInterval: 200 * time.Millisecond, MaxWait: 200 * time.Millisecond, WatchPartitionChanges: true,
+		HeartbeatInterval: 200 * time.Millisecond, MaxWait: 200 * time.Millisecond, WatchPartitionChanges: true, IsolationLevel: isolation,
 		Dialer: &kafka.Dialer{ClientID: j.text("name") + "-" + name, Timeout: 10 * time.Second},
 	})
 	for ctx.Err() == nil {
@@ -46,7 +51,7 @@ func segmentioMember(ctx context.Context, j *job, name string) error {
 		}
 		// Print the record before committing its offset. After the commit, another member could
 		// take over the partition and print later records first.
-		j.emit("record", name, m.Partition, m.Offset, string(m.Value))
+		j.emit("record", name, m.Partition, m.Offset, url.PathEscape(string(m.Value))) // The Reader also returns binary control records.
 		if err := r.CommitMessages(context.WithoutCancel(ctx), m); err != nil {
 			return errors.Join(fmt.Errorf("commit: %w", err), r.Close())
 		}

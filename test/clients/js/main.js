@@ -108,7 +108,38 @@ async function read(kafka, job, count) {
   return values
 }
 
+// runRole runs a long-lived application, which never replaces its client.
+async function runRole(job, role) {
+  const id = `${job.topic}-${role}`
+  if (role === 'classic') {
+    const consumer = client(job).consumer({ groupId: id })
+    await consumer.connect()
+    await consumer.subscribe({ topics: [job.topic], fromBeginning: true })
+    return consumer.run({ eachMessage: async ({ partition, message }) => emit('record', role, partition, message.offset, message.value) })
+  }
+  const producer = client(job).producer(role === 'producer' ? {} : { idempotent: true, maxInFlightRequests: 1, transactionalId: id })
+  await producer.connect()
+  for (let i = 0; ; i++) {
+    let transaction
+    try {
+      transaction = role === 'transactional' ? await producer.transaction() : undefined
+      await (transaction || producer).send({ topic: id, messages: [{ value: String(i) }] })
+      await transaction?.commit()
+    } catch (err) {
+      console.error(role, err.message)
+      await Promise.resolve().then(() => transaction?.abort()).catch((err) => console.error(role, err.message))
+    }
+    await new Promise((resolve) => setTimeout(resolve, 500))
+  }
+}
+
 async function members(job) {
+  if (job.roles) {
+    for await (const line of readline.createInterface({ input: process.stdin })) {
+      runRole(job, line.split(' ')[1]).catch(fail)
+    }
+    process.exit(0)
+  }
   const consumers = new Map()
   const join = async (name) => {
     const consumer = client(job, name).consumer({ groupId: job.group, heartbeatInterval: 200, sessionTimeout: 10000 })

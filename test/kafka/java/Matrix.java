@@ -12,6 +12,8 @@ import java.util.Properties;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.IntConsumer;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
@@ -33,6 +35,7 @@ import org.apache.kafka.common.MetricName;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.RebalanceInProgressException;
+import org.apache.kafka.common.errors.TimeoutException;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
@@ -75,6 +78,11 @@ public final class Matrix {
         Properties p = new Properties();
         p.setProperty("client.id", job.get("name"));
         p.setProperty("bootstrap.servers", job.get("bootstrap"));
+        job.forEach((key, value) -> {
+            if (key.contains(".")) { // A job argument with a dot in its name is a client config.
+                p.setProperty(key, value);
+            }
+        });
         for (int i = 0; i < pairs.length; i += 2) {
             p.setProperty(pairs[i], pairs[i + 1]);
         }
@@ -223,6 +231,12 @@ public final class Matrix {
                 leave.get(name).set(true);
                 continue;
             }
+            if (job.containsKey("roles")) {
+                Thread role = new Thread(() -> runRole(job, name));
+                role.setDaemon(true);
+                role.start();
+                continue;
+            }
             AtomicBoolean leaving = new AtomicBoolean();
             leave.put(name, leaving);
             Thread member = new Thread(() -> member(job, name, leaving));
@@ -239,9 +253,58 @@ public final class Matrix {
         }
     }
 
+    /** Runs a long-lived application, which never replaces its client. */
+    private static void runRole(Map<String, String> job, String role) {
+        String id = job.get("topic") + "-" + role;
+        IntConsumer step = switch (role) {
+            case "producer" -> {
+                KafkaProducer<String, String> producer = producer(job, "client.id", id);
+                yield i -> producer.send(new ProducerRecord<>(id, String.valueOf(i)));
+            }
+            case "transactional" -> {
+                KafkaProducer<String, String> producer = producer(job, "client.id", id, "transactional.id", id);
+                producer.initTransactions();
+                yield i -> commitOrAbort(producer, new ProducerRecord<>(id, String.valueOf(i)));
+            }
+            default -> {
+                KafkaConsumer<String, String> consumer = consumer(job, "client.id", id, "group.id", id, "group.protocol", role,
+                    "auto.offset.reset", "earliest");
+                consumer.subscribe(List.of(job.get("topic")));
+                yield i -> consumer.poll(Duration.ofSeconds(1)).forEach(r -> say("record", role, r.partition(), r.offset(), r.value()));
+            }
+        };
+        for (int i = 0; ; i++) {
+            try {
+                step.accept(i);
+            } catch (RuntimeException e) {
+                System.err.println(role + " " + e + " " + e.getCause());
+            }
+            LockSupport.parkNanos(Duration.ofMillis(500).toNanos());
+        }
+    }
+
+    private static void commitOrAbort(KafkaProducer<String, String> producer, ProducerRecord<String, String> record) {
+        try {
+            producer.beginTransaction();
+            producer.send(record);
+            while (true) {
+                try {
+                    producer.commitTransaction();
+                    return;
+                } catch (TimeoutException e) {
+                    System.err.println("transactional " + e); // After a timeout, the client only allows another commit.
+                }
+            }
+        } catch (KafkaException | IllegalStateException e) {
+            System.err.println("transactional " + e + " " + e.getCause());
+            producer.abortTransaction();
+        }
+    }
+
     private static void member(Map<String, String> job, String name, AtomicBoolean leaving) {
         Properties settings = client(job, "client.id", job.get("name") + "-" + name, "group.id", job.get("group"),
-            "group.protocol", job.get("protocol"), "enable.auto.commit", "false", "auto.offset.reset", "earliest");
+            "group.protocol", job.get("protocol"), "enable.auto.commit", "false", "auto.offset.reset", "earliest",
+            "isolation.level", job.getOrDefault("isolation", "read_uncommitted"));
         if (!"consumer".equals(job.get("protocol"))) {
             settings.setProperty("heartbeat.interval.ms", "200");
         }
