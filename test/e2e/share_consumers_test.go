@@ -201,7 +201,7 @@ func TestShareConsumersContinueAfterFailover(t *testing.T) {
 	}
 	properties := fastRebalanceProperties(settings(
 		"share.coordinator.state.topic.num.partitions=3", "group.share.heartbeat.interval.ms=500", "group.share.delivery.count.limit=3",
-		"group.share.record.lock.duration.ms=600000", "group.share.min.record.lock.duration.ms=1000",
+		"group.share.record.lock.duration.ms=60000", "group.share.min.record.lock.duration.ms=1000",
 	))
 	t.Run("one node", func(t *testing.T) {
 		t.Parallel()
@@ -240,8 +240,10 @@ func (fix *fixture) continueShares(topic string, starts map[string]int64, uncons
 
 	// An idle member holds each group's first record. That keeps the start offset in place, so only the
 	// stored acknowledgements can prevent a second delivery of the other records after the crash.
+	var idlers []*kgo.Client
 	for group, start := range starts {
 		idle := fix.newShareClient(fix.bootstrap(), group, topic, kgo.ShareMaxRecords(1), kgo.ShareMaxRecordsStrict())
+		idlers = append(idlers, idle)
 		fetches := idle.PollFetches(fix.ctx)
 		require.NoError(t, fetches.Err())
 		require.Equal(t, start, fetches.Records()[0].Offset)
@@ -264,11 +266,22 @@ func (fix *fixture) continueShares(topic string, starts map[string]int64, uncons
 	}
 
 	crashLeader()
+	for _, idle := range idlers {
+		idle.Close() // the client may have reconnected and acquired a record again
+	}
 	last := fix.enqueue(fix.b, topic, "accept")
 	for group, start := range starts {
 		fix.awaitShareOffsets(group, map[string]int64{topic + "-0": last + 1})
-		for _, d := range consumers.await(group, shareDelivery{start, 1}, shareDelivery{last, 1})[before[group]:] {
-			require.Contains(t, []int64{start, last}, d.offset, "%s got an acknowledged record again", group)
-		}
+		fix.waitFor("deliveries after the crash", func() error {
+			missing := map[int64]bool{start: true, last: true}
+			for _, d := range consumers.await(group)[before[group]:] {
+				require.Contains(t, []int64{start, last}, d.offset, "%s got an acknowledged record again", group)
+				delete(missing, d.offset)
+			}
+			if len(missing) > 0 {
+				return fmt.Errorf("%s did not get %v", group, missing)
+			}
+			return nil
+		})
 	}
 }
