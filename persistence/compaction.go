@@ -131,7 +131,8 @@ func (l *segmentLog) compactOnce(ctx context.Context, p CompactionPolicy, plan c
 	if err != nil || end <= plan.from {
 		return plan.result, false, err
 	}
-	if err := l.recordPassStart(plan.truncations, end); err != nil {
+	// Even if the offset map is full, the pass removes aborted and empty batches up to plan.bound.
+	if err := l.recordPassStart(plan.truncations, plan.bound); err != nil {
 		return plan.result, false, err
 	}
 	out := plan.result

@@ -1,6 +1,7 @@
 package persistence
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"math"
@@ -256,7 +257,8 @@ func (r *recovery) applyBatch(s *segment, h batch.Header, body []byte) {
 	l := r.l
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	r.restoreEpochsInGap(s.next, h)
+	r.restoreEpochsInGap(min(cmp.Or(r.batchEnd, s.next), s.next), h)
+	r.batchEnd = h.LastOffset() + 1
 	s.trackBatch(h, l.cfg.IndexIntervalBytes)
 	l.epochs.assign(h.LeaderEpoch, h.BaseOffset)
 	for _, t := range l.producers.apply(h, body) {

@@ -185,6 +185,11 @@ func (s *offlineScan) readSegments() error {
 			covered = rec.next
 		} else if !listed && next <= s.log.compacted {
 			covered = next
+			for base := range s.log.inventory { // a listed segment in between is lost, not compacted
+				if base > seg.base {
+					covered = min(covered, base)
+				}
+			}
 		}
 	}
 	return nil
