@@ -31,7 +31,7 @@ func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrShareFetchResponse()
 	resp.Version = req.Version
 	q := s.newShareRequest(r)
-	fetch, err := q.beginFetch(req)
+	fetch, err := q.beginFetch(ctx, req)
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 		return respond(resp)
@@ -80,7 +80,7 @@ func shareRecordBytes(resp *kmsg.ShareFetchResponse) (n int) {
 	return n
 }
 
-func (q *shareRequest) beginFetch(req *kmsg.ShareFetchRequest) ([]share.Ref, error) {
+func (q *shareRequest) beginFetch(ctx context.Context, req *kmsg.ShareFetchRequest) ([]share.Ref, error) {
 	if req.IsRenewAck && req.MaxRecords|req.MaxBytes|req.MinBytes|req.MaxWaitMillis != 0 {
 		return nil, fmt.Errorf("%w: a request that renews locks must set MaxRecords, MaxBytes, MinBytes and MaxWaitMs to 0", messages.ErrInvalidRequest)
 	}
@@ -108,7 +108,7 @@ func (q *shareRequest) beginFetch(req *kmsg.ShareFetchRequest) ([]share.Ref, err
 			session.Forget = append(session.Forget, share.Ref{Topic: topic.TopicID, Partition: p})
 		}
 	}
-	return q.begin(req.GroupID, req.MemberID, session)
+	return q.begin(ctx, req.GroupID, req.MemberID, session)
 }
 
 // fetch acquires records from the partitions, and waits for some if none are available.

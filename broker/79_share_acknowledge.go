@@ -25,7 +25,7 @@ func (s *Server) handleShareAcknowledge(ctx context.Context, r *request) reply {
 	}
 	q, err := s.newShareRequest(r), share.ErrTooManyPartitions
 	if partitions <= share.PartitionsMax {
-		_, err = q.begin(req.GroupID, req.MemberID, share.Request{Epoch: req.ShareSessionEpoch})
+		_, err = q.begin(ctx, req.GroupID, req.MemberID, share.Request{Epoch: req.ShareSessionEpoch})
 	}
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)

@@ -64,7 +64,7 @@ func (q *shareRequest) target(ref share.Ref) *shareTarget {
 }
 
 // begin authorizes the request and opens or continues its session. It returns the partitions to fetch.
-func (q *shareRequest) begin(group, member *string, session share.Request) (fetch []share.Ref, err error) {
+func (q *shareRequest) begin(ctx context.Context, group, member *string, session share.Request) (fetch []share.Ref, err error) {
 	session.Group, session.Member, session.Connection = stringOrEmpty(group), stringOrEmpty(member), q.r.conn.id
 	switch {
 	case group == nil:
@@ -78,7 +78,7 @@ func (q *shareRequest) begin(group, member *string, session share.Request) (fetc
 	}
 	q.member, q.settings = session.Member, q.s.shareSettings(q.r.conn, session.Group)
 	session.DeliveryLimit, q.r.conn.hasShareSession = q.settings.DeliveryLimit, true
-	q.session, fetch, err = q.s.shares.Begin(session)
+	q.session, fetch, err = q.s.shares.Begin(ctx, session)
 	return fetch, err
 }
 

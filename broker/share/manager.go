@@ -83,10 +83,18 @@ type Request struct {
 
 // Begin opens or continues a session and returns the partitions to fetch. Their order rotates, so that
 // none is starved. If the epoch is [EpochClose], the caller must call [Manager.End] afterwards.
-func (m *Manager) Begin(r Request) (_ *Session, fetch []Ref, _ error) {
+//
+// Opening a session ends the member's previous one. A client does that after it has discarded its state,
+// so the records of the old session would otherwise stay locked until they time out.
+func (m *Manager) Begin(ctx context.Context, r Request) (_ *Session, fetch []Ref, _ error) {
+	key := sessionKey{r.Group, r.Member}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	key := sessionKey{r.Group, r.Member}
+	if old := m.sessions[key]; old != nil && r.Epoch == EpochOpen {
+		m.mu.Unlock()
+		m.End(ctx, old)
+		m.mu.Lock()
+	}
 	s := m.sessions[key]
 	switch {
 	case s == nil && r.Epoch != EpochOpen:

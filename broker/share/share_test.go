@@ -80,7 +80,7 @@ func (f *fixture) append(counts ...int) {
 func (f *fixture) partition(member string) (*Partition, Access) {
 	var err error
 	if f.sessions[member] == nil {
-		f.sessions[member], _, err = f.manager.Begin(Request{Group: "g", Member: member, DeliveryLimit: f.settings.DeliveryLimit})
+		f.sessions[member], _, err = f.manager.Begin(f.t.Context(), Request{Group: "g", Member: member, DeliveryLimit: f.settings.DeliveryLimit})
 		require.NoError(f.t, err)
 	}
 	p, err := f.manager.Partition(f.sessions[member], Ref{})
@@ -148,6 +148,14 @@ func TestLocksExpireUntilTheDeliveryLimit(t *testing.T) {
 	f.now = f.now.Add(time.Hour)
 	require.Empty(t, f.acquire("a", 10, false))
 	require.EqualValues(t, 2, f.stored.Start)
+}
+
+func TestReopeningASessionReleasesItsRecords(t *testing.T) {
+	f := newFixture(t)
+	f.append(2)
+	require.Equal(t, []Acquired{{0, 1, 1}}, f.acquire("a", 10, false))
+	delete(f.sessions, "a")
+	require.Equal(t, []Acquired{{0, 1, 2}}, f.acquire("a", 10, false))
 }
 
 func TestOneHeldRecordBoundsTheWindow(t *testing.T) {
@@ -246,7 +254,7 @@ func TestSessionsCheckEpochsAndAreBounded(t *testing.T) {
 		{Request{Member: "a", Epoch: 1}, []Ref{two, one}, nil},
 		{Request{Member: "a", Epoch: 2, Forget: []Ref{two}}, []Ref{one}, nil},
 	} {
-		_, fetch, err := m.Begin(step.Request)
+		_, fetch, err := m.Begin(t.Context(), step.Request)
 		require.ErrorIs(t, err, step.wantErr)
 		require.Equal(t, step.want, fetch)
 	}

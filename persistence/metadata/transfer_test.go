@@ -90,13 +90,14 @@ func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 		appendTopics(t, other, 10*i, 10*i+10)
 		closeAndAwaitSnapshot(t, other)
 	}
+	start := from.start // the store trims p further once it has a snapshot of its own
 	copyPartition(from, p)
-	require.Greater(t, p.start, at)
+	require.Greater(t, start, at)
 	require.NoError(t, s.WaitFor(t.Context(), p.end-1))
 	require.Equal(t, encodeImage(t, other.Image()), encodeImage(t, s.Image()))
 	d := <-deltas
 	require.Equal(t, at, d.Old.Offset())
-	require.GreaterOrEqual(t, d.New.Offset()+1, p.start)
+	require.GreaterOrEqual(t, d.New.Offset()+1, start)
 	for _, img := range []*Image{d.Old, d.New} {
 		for _, topic := range img.Topics() {
 			require.Contains(t, d.Topics, topic.Name)
