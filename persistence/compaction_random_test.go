@@ -4,6 +4,8 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -141,6 +143,53 @@ func TestCompactedLogMatchesModel(t *testing.T) {
 			require.Positive(t, h.removed)
 			require.NoError(t, m.Close())
 		})
+	}
+}
+
+// Compaction leaves offset gaps at the end of segments. Without one of the files that describe the
+// segments, recovery, the scrub and the offline scan must not mistake such a gap for lost data.
+func TestCompactedLogSurvivesLossOfOneMetadataFile(t *testing.T) {
+	t.Parallel()
+	for _, lost := range []string{"kagami.state", "kagami.segments", "*.snapshot"} {
+		for seed := range 24 * *compactSeeds {
+			t.Run(fmt.Sprint(lost, "/seed=", seed), func(t *testing.T) {
+				dir, rng := t.TempDir(), rand.New(rand.NewPCG(seed, 7))
+				m := openStore(t, dir, options(nil))
+				l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, compactConfig)
+				require.NoError(t, err)
+				h := newCompactHistory(t, rng, l)
+				for range 80 {
+					require.NoError(t, h.step(9))
+				}
+				require.NoError(t, h.step(0))
+				if seed%2 == 1 {
+					_, err = l.Truncate(h.cleaned) // the lowest offset to which a replica truncates a compacted log
+					require.NoError(t, err)
+				}
+				want, end, epochs := logtest.Contents(t, l, 1<<20), l.End(), l.Epochs()
+				require.NoError(t, m.Close())
+				names, err := filepath.Glob(filepath.Join(dir, crashTP.String(), lost))
+				require.NoError(t, err)
+				for _, name := range names {
+					require.NoError(t, os.Remove(name))
+				}
+
+				logs, err := persistence.ListOfflineLogs(dir)
+				require.NoError(t, err)
+				var scanned []byte
+				require.NoError(t, logs[0].Scan(0, func(_ batch.Header, b []byte) bool { scanned = append(scanned, b...); return true }))
+				require.Equal(t, want, scanned)
+				m = openStore(t, dir, options(nil))
+				defer func() { require.NoError(t, m.Close()) }()
+				l, err = m.Open(t.Context(), crashTP, compactConfig)
+				require.NoError(t, err)
+				require.Equal(t, want, logtest.Contents(t, l, 1<<20))
+				require.Equal(t, end, l.End())
+				require.ElementsMatch(t, epochs, l.Epochs())
+				require.NoError(t, m.Scrub(crashTP, func(int) error { return nil }))
+				require.Empty(t, m.Damaged())
+			})
+		}
 	}
 }
 

@@ -108,40 +108,20 @@ func TestCompactionLeavesNoEmptyBatchesBetweenSegments(t *testing.T) {
 	}
 }
 
-// A gap that compaction left at the end of a segment is not data loss, but a missing segment is.
-func TestCompactedSegmentEndsAreNotDamage(t *testing.T) {
-	for _, lost := range []string{"kagami.state", "kagami.segments", "00000000000000000006.log"} {
-		t.Run(lost, func(t *testing.T) {
-			dir := t.TempDir()
-			m, err := persistence.Open(t.Context(), dir, options(nil))
-			require.NoError(t, err)
-			l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{SegmentBytes: 500})
-			require.NoError(t, err)
-			fillKeyed(t, l, 40, 3, 10)
-			_, err = l.Compact(t.Context(), forcedCompactionPolicy(l))
-			require.NoError(t, err)
-			want := logtest.Contents(t, l, 1<<20)
-			require.NoError(t, m.Close())
-			require.NoError(t, os.Remove(filepath.Join(dir, crashTP.String(), lost)))
+func TestOfflineScanReportsLostSegmentOfCompactedLog(t *testing.T) {
+	dir := t.TempDir()
+	m := openStore(t, dir, options(nil))
+	l, err := m.Create(t.Context(), persistence.Info{TopicPartition: crashTP}, persistence.Config{SegmentBytes: 500})
+	require.NoError(t, err)
+	fillKeyed(t, l, 40, 3, 10)
+	_, err = l.Compact(t.Context(), forcedCompactionPolicy(l))
+	require.NoError(t, err)
+	require.NoError(t, m.Close())
+	require.NoError(t, os.Remove(filepath.Join(dir, crashTP.String(), "00000000000000000006.log")))
 
-			logs, err := persistence.ListOfflineLogs(dir)
-			require.NoError(t, err)
-			var got []byte
-			err = logs[0].Scan(0, func(_ batch.Header, b []byte) bool { got = append(got, b...); return true })
-			if strings.HasSuffix(lost, ".log") {
-				require.ErrorIs(t, err, persistence.ErrCorrupt)
-				return
-			}
-			require.NoError(t, err)
-			require.Equal(t, want, got)
-			m, err = persistence.Open(t.Context(), dir, options(nil))
-			require.NoError(t, err)
-			l, err = m.Open(t.Context(), crashTP, persistence.Config{SegmentBytes: 500})
-			require.NoError(t, err)
-			require.Equal(t, want, logtest.Contents(t, l, 1<<20))
-			require.NoError(t, m.Close())
-		})
-	}
+	logs, err := persistence.ListOfflineLogs(dir)
+	require.NoError(t, err)
+	require.ErrorIs(t, logs[0].Scan(0, func(batch.Header, []byte) bool { return true }), persistence.ErrCorrupt)
 }
 
 func TestRetentionDeletesEmptySegmentsOnlyWithExpiredOnes(t *testing.T) {

@@ -91,8 +91,8 @@ type recovery struct {
 	storedEpochs  []EpochEntry // entries of the epoch checkpoint file, oldest first
 	dirDirty      bool         // files were created or removed, so the directory needs a sync
 	truncateTo    int64        // offset of a truncation that a crash interrupted, or MaxInt64 if none
-	// batchEnd is the offset after the last replayed batch, or 0. Compaction can leave it below the next
-	// segment's base offset.
+	// batchEnd is the offset after the last replayed batch, or the offset at which replay began.
+	// Compaction can leave it below the next segment's base offset.
 	batchEnd int64
 	// renew is set if Log.Renew started this recovery after a disk failure. Recovery then also
 	// rewrites the batches above the recovery point, and truncates the log to endMax, the log end

@@ -1,7 +1,6 @@
 package persistence
 
 import (
-	"cmp"
 	"errors"
 	"io"
 	"math"
@@ -137,6 +136,7 @@ func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 	l := r.l
 	first := segmentIndexFor(l.segs, replayOffset)
 	end := startPos.next
+	r.batchEnd = end
 	for i := first; i < len(l.segs); i++ {
 		s := l.segs[i]
 		// Above the recovery point, each segment is created to start where the previous one ends.
@@ -241,13 +241,13 @@ func asCorrupt(err error) (*CorruptError, bool) {
 	return c, ok
 }
 
-// restoreEpochsInGap restores the leader epochs that start between previousEnd, the offset after
-// the previous batch, and batch h. Compaction removed the first batches of those epochs, so only
-// the checkpoint file has their start offsets.
-func (r *recovery) restoreEpochsInGap(previousEnd int64, h batch.Header) {
+// restoreEpochsInGap restores the leader epochs that start between the previous batch and batch h.
+// Compaction removed the first batches of those epochs, so only the checkpoint file has their start
+// offsets.
+func (r *recovery) restoreEpochsInGap(h batch.Header) {
 	for len(r.storedEpochs) > 0 && r.storedEpochs[0].StartOffset < h.BaseOffset {
 		e := r.storedEpochs[0]
-		if r.storedEpochs = r.storedEpochs[1:]; e.StartOffset >= previousEnd && e.Epoch <= h.LeaderEpoch && e.Epoch >= r.l.epochs.latest() {
+		if r.storedEpochs = r.storedEpochs[1:]; e.StartOffset >= r.batchEnd && e.Epoch <= h.LeaderEpoch && e.Epoch >= r.l.epochs.latest() {
 			r.l.epochs.assign(e.Epoch, e.StartOffset)
 		}
 	}
@@ -257,7 +257,7 @@ func (r *recovery) applyBatch(s *segment, h batch.Header, body []byte) {
 	l := r.l
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	r.restoreEpochsInGap(min(cmp.Or(r.batchEnd, s.next), s.next), h)
+	r.restoreEpochsInGap(h)
 	r.batchEnd = h.LastOffset() + 1
 	s.trackBatch(h, l.cfg.IndexIntervalBytes)
 	l.epochs.assign(h.LeaderEpoch, h.BaseOffset)
