@@ -61,12 +61,26 @@ type offsetFreshness struct {
 	// mirror is the start time of the mirror's last successful offset sync. Before the first sync,
 	// it is the time at which this node became the mirror's coordinator.
 	mirror time.Time
-	// topics has, for each topic, the start time of the last successful offset sync that included
-	// all of the topic's partitions.
-	topics map[string]time.Time
-	// current has the topics whose offsets the last successful sync copied in full, rather than
-	// skipping them or copying them while a partition was still catching up.
-	current map[string]bool
+	topics map[string]topicSync // by topic name
+}
+
+// topicSync describes the last successful offset sync that included all of a topic's partitions.
+type topicSync struct {
+	topic *metadata.Topic // the topic's metadata when the sync began
+	began time.Time
+	// current is set if this is also the mirror's last successful sync, and no partition was still
+	// catching up during the sync.
+	current bool
+}
+
+// lastSync returns the last sync of t. It returns false if there is none, or if t has since been
+// deleted and created again, which deletes its offsets. f and t may be nil.
+func (f *offsetFreshness) lastSync(t *metadata.Topic) (topicSync, bool) {
+	if f == nil || t == nil {
+		return topicSync{}, false
+	}
+	last, ok := f.topics[t.Name]
+	return last, ok && last.topic.CreatedAt == t.CreatedAt
 }
 
 // run syncs group offsets periodically and on request until ctx ends.
@@ -187,19 +201,16 @@ func (r *offsetRound) recordSkippedTopics(committed iter.Seq[messages.TopicParti
 }
 
 func (o *offsetSync) recordSuccessfulSync(began time.Time, topics []*metadata.Topic, round *offsetRound) {
-	next := &offsetFreshness{mirror: began, topics: map[string]time.Time{}, current: map[string]bool{}}
-	if last := o.freshness.Load(); last != nil {
-		image := o.host.Image()
-		for name, at := range last.topics {
-			if t := image.Topic(name); t != nil && t.Mirror == o.mirror {
-				next.topics[name] = at
-			}
+	previous, next := o.freshness.Load(), &offsetFreshness{mirror: began, topics: map[string]topicSync{}}
+	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
+		if last, ok := previous.lastSync(t); ok {
+			next.topics[t.Name] = topicSync{topic: last.topic, began: last.began}
 		}
 	}
 	for _, t := range topics {
 		if _, skipped := round.skipped.Load(t.Name); !skipped {
 			_, behind := round.behind.Load(t.Name)
-			next.topics[t.Name], next.current[t.Name] = began, !behind
+			next.topics[t.Name] = topicSync{topic: t, began: began, current: !behind}
 		}
 	}
 	o.freshness.Store(next)
@@ -260,10 +271,10 @@ func (ms *Manager) SyncOffsets(ctx context.Context, mirror string) (*pb.SyncedOf
 	})
 	<-ctx.Done()
 	out := &pb.SyncedOffsets{}
-	if f := h.offsets.freshness.Load(); f != nil {
-		now := ms.config.Clock.Now()
-		for name, at := range f.topics {
-			out.Topics = append(out.Topics, &pb.SyncedTopic{Topic: name, AgeMillis: now.Sub(at).Milliseconds(), Final: !at.Before(requested)})
+	f, now := h.offsets.freshness.Load(), ms.config.Clock.Now()
+	for _, t := range ms.config.Host.Image().TopicsOfMirror(mirror) {
+		if last, ok := f.lastSync(t); ok {
+			out.Topics = append(out.Topics, &pb.SyncedTopic{Topic: t.Name, AgeMillis: now.Sub(last.began).Milliseconds(), Final: !last.began.Before(requested)})
 		}
 	}
 	return out, nil
@@ -291,8 +302,8 @@ func (ms *Manager) OffsetSyncAges() map[string]time.Duration {
 // if this node has not synced them.
 func (ms *Manager) TopicOffsetSyncAge(mirror, topic string) time.Duration {
 	if h := ms.findHandle(mirror); h != nil {
-		if f := h.offsets.freshness.Load(); f != nil && !f.topics[topic].IsZero() {
-			return ms.config.Clock.Now().Sub(f.topics[topic])
+		if last, ok := h.offsets.freshness.Load().lastSync(ms.config.Host.Image().Topic(topic)); ok {
+			return ms.config.Clock.Now().Sub(last.began)
 		}
 	}
 	return -1
@@ -307,7 +318,11 @@ func (ms *Manager) OffsetsCurrent(mirror string) bool {
 	}
 	f := h.offsets.freshness.Load()
 	return f != nil && !slices.ContainsFunc(ms.config.Host.Image().TopicsOfMirror(mirror), func(t *metadata.Topic) bool {
-		return t.Desired == messages.DesiredActive && !f.current[t.Name]
+		// A stop raises the leader epochs. After a new epoch, the sync may therefore date from before a
+		// failover, since which local consumers and a truncation may have changed the offsets.
+		last, ok := f.lastSync(t)
+		current := ok && last.current && last.topic.Partitions[0].LeaderEpoch == t.Partitions[0].LeaderEpoch
+		return t.Desired == messages.DesiredActive && !current
 	})
 }
 

@@ -134,6 +134,26 @@ func TestProtectedIncludesGroupOffsets(t *testing.T) {
 	require.Equal(t, 1, strings.Count(b.kagami(exitOK, "", "topic consume t --group g"), "\n"))
 }
 
+// A sync that preceded a failover says nothing about the offsets after the topic is mirrored again.
+func TestProtectedNeedsOffsetSyncAfterEachStart(t *testing.T) {
+	t.Parallel()
+	for _, deleted := range []bool{false, true} {
+		a, b := mirroredSites(t)
+		b.awaitStatus(exitOK, "is protected")
+		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsSyncInterval: new("3600000")})
+		b.kagami(exitOK, "", "failover --yes")
+		if deleted {
+			_, err := b.adm.DeleteTopic(t.Context(), "t")
+			require.NoError(t, err)
+		}
+		b.mustRunTool("--start --topics t")
+		b.awaitCopyOf(a)
+		b.awaitStatus(exitFailed, "group offsets have not been copied yet")
+		nodetest.AlterMirror(t, b.cl, "m", map[string]*string{config.MirrorGroupsSyncInterval: nil})
+		b.awaitStatus(exitOK, "is protected")
+	}
+}
+
 func TestFailoverAsksAndNeedsNoSource(t *testing.T) {
 	t.Parallel()
 	a, b := mirroredSites(t)
