@@ -68,6 +68,10 @@ func runServer(ctx context.Context, s node.Config, mirror *node.InitialMirror, s
 		return fmt.Errorf("%w: is another node running? Otherwise choose free ports with listeners and kagami.admin.listen", err)
 	case errors.Is(err, persistence.ErrLocked):
 		return fmt.Errorf("%w: is another node running? Otherwise choose another directory with log.dirs", err)
+	case err != nil && errors.Is(ctx.Err(), context.Canceled):
+		// A service manager treats a nonzero exit code after SIGTERM as a failure.
+		log.Info("node was stopped before it finished starting", zap.NamedError("reason", err))
+		return nil
 	case err != nil:
 		return err
 	}

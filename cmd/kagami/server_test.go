@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"path/filepath"
 	"syscall"
@@ -30,6 +31,19 @@ func TestDataDirectoryInUseIsRejected(t *testing.T) {
 	require.Contains(t, errs.String(), "in use by another process")
 	_, cl, _ := nodetest.Connect(t, n.Kafka())
 	nodetest.CreateTopic(t, cl, "t", 1, 1, nil) // the first node still works
+}
+
+func TestStopDuringStartupIsNotAFailure(t *testing.T) {
+	t.Parallel()
+	args := []string{"server"}
+	for _, o := range nodetest.Settings(t.TempDir()) {
+		args = append(args, "--set", o)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	stop()
+	var out bytes.Buffer
+	require.Equal(t, exitOK, run(ctx, args, &out, &out), out.String())
+	require.Contains(t, out.String(), "stopped before it finished starting")
 }
 
 func TestAcknowledgedRecordsSurviveKill(t *testing.T) {

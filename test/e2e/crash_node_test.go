@@ -133,7 +133,8 @@ func (n *crashNode) setNextEnv() {
 func (n *crashNode) restartAfterCrashes(ctx context.Context) {
 	defer close(n.ended)
 	for {
-		err := n.node.Start(ctx)
+		// Finish the start even if ctx ends. A process that has only just begun cannot handle SIGTERM yet.
+		err := n.node.Start(n.ctx)
 		if err != nil && (n.node.process == nil || n.node.process.Running()) {
 			if ctx.Err() == nil {
 				n.failed = err
