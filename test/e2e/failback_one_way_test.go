@@ -18,7 +18,7 @@ import (
 // if the destination has an unrelated topic of the same name.
 func TestRestartedMirrorOfKafkaKeepsCommonPrefix(t *testing.T) {
 	t.Parallel()
-	const line = "the source has no mirror API: mirroring is one-way, failback into it is not available"
+	const line = "the source does not support KIP-1279; to fail back into it, use kagami handback"
 	w := newFixture(t, NodeOptions{})
 	const topic, foreign = "oneway", "oneway-foreign"
 	w.createTopic(topic, 2, 1)

@@ -41,7 +41,7 @@ func (fix *fixture) createDivergedTopic(prepare func(*stub.State)) (topic string
 	return topic
 }
 
-const oneWay = "the source has no mirror API: mirroring is one-way, failback into it is not available"
+const oneWay = "the source does not support KIP-1279; to fail back into it, use kagami handback"
 
 // The source's log is unrelated to the local one, and the source does not report where the two
 // diverge (the last mirror epoch). A start must then be rejected unless --force allows it to
