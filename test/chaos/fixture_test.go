@@ -386,7 +386,7 @@ func (fix *fixture) partitions(ctx context.Context) (map[string]map[int32]client
 func retryingProducer(bootstrap string) []kgo.Opt {
 	return []kgo.Opt{
 		kgo.SeedBrokers(bootstrap), kgo.ProducerLinger(0), kgo.ProducerBatchCompression(kgo.NoCompression()),
-		kgo.RecordRetries(1 << 20), kgo.UnknownTopicRetries(1 << 20), kgo.RetryTimeout(2 * time.Minute),
+		kgo.RecordRetries(1 << 20), kgo.UnknownTopicRetries(1 << 20), kgo.RetryTimeout(2 * time.Minute), kgo.AlwaysRetryEOF(),
 		kgo.MetadataMinAge(50 * time.Millisecond), kgo.MetadataMaxAge(500 * time.Millisecond), batchFitsSegment,
 		kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }),
 	}

@@ -56,8 +56,10 @@ const (
 )
 
 // historyClient holds client options with short timeouts. They are needed because a node suspended
-// by SIGSTOP keeps its connections open without responding.
+// by SIGSTOP keeps its connections open without responding. A node that is killed just after it
+// accepted a connection causes an EOF, which franz-go does not retry by default.
 var historyClient = []kgo.Opt{
+	kgo.AlwaysRetryEOF(),
 	kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second),
 	kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.RecordRetries(1 << 20),
 	kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ConnIdleTimeout(time.Minute), kgo.DialTimeout(2 * time.Second),
