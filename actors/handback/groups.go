@@ -111,8 +111,11 @@ func targetGroups(ctx context.Context, cluster *target.Cluster, partitions map[m
 			add(group, tp, fetch.CommittedOffset{Offset: start})
 		}
 	}
+	if fetch.IsDenied(err) {
+		err = fmt.Errorf("%w: grant DESCRIBE on all groups", err)
+	}
 	if err != nil {
-		return nil, fmt.Errorf("read the target's group offsets, which requires DESCRIBE on all groups: %w", err)
+		return nil, fmt.Errorf("read the target's group offsets: %w", err)
 	}
 	return out, nil
 }

@@ -92,7 +92,8 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 	t.Run("finish", func(t *testing.T) {
 		t.Parallel()
 		w := newFaultyHandback(t, target, nil)
-		w.runHandback(0, w.name, "start", "--topics", strings.Join(w.topics, ","))
+		w.begin(0)
+		w.await("the copy to start", func(r messages.HandbackReport) bool { return r.Phase == messages.HandbackCopying })
 		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackFinish}) }, "fence", "DRAINING", "HANDING_OVER", "HANDED_OVER", "release", "restored")
 		w.restart("")
 		w.finish()
