@@ -114,7 +114,7 @@ func brokerNodeDefs() []Def {
 		{Name: "listeners", Type: TypeList, Default: new("PLAINTEXT://localhost:9094"), Change: ChangeRestart, check: listenerList(), Doc: "Addresses on which this node accepts Kafka clients."},
 		{Name: "advertised.listeners", Type: TypeList, Change: ChangeRestart, check: listenerList(), Doc: "Addresses that clients should use to reach this node. Defaults to listeners."},
 		{Name: "listener.security.protocol.map", Type: TypeList, Default: new("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL"), Change: ChangeRestart, Doc: "Maps each listener name to its security protocol."},
-		{Name: InterBrokerListenerName, Type: TypeString, Change: ChangeRestart, Doc: "Listener that a node uses when it connects to another node as a Kafka client."},
+		{Name: InterBrokerListenerName, Type: TypeString, Change: ChangeRestart, Doc: "Must name one of the node's listeners if set, but has no other effect. Nodes do not use Kafka listeners to reach each other."},
 		{Name: "unstable.api.versions.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Enables KIP-1279's Fetch v19 and CreateTopics v8. Apache Kafka may give these versions another meaning, which would break newer clients. Mirroring works without them."},
 		{Name: "unstable.feature.versions.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Ignored. The mirror.version feature is available without it."},
 	}
@@ -124,7 +124,7 @@ func brokerNetDefs() []Def {
 	return []Def{
 		{Name: "socket.request.max.bytes", Type: TypeInt, Default: new("104857600"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum size of a request."},
 		{Name: QueuedRequestBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart, check: atLeast(-1), Doc: "Memory for in-flight requests larger than 16 KiB, shared by all connections and never less than socket.request.max.bytes. A connection that waits 5 seconds for memory is closed. -1 means no limit."},
-		{Name: QueuedResponseBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart, check: atLeast(-1), Doc: "Memory for responses waiting to be sent, shared by all connections. Fetched records do not count, because they are sent directly from disk. -1 means no limit."},
+		{Name: QueuedResponseBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart, check: atLeast(-1), Doc: "Memory for responses waiting to be sent, shared by all connections. The records of a Fetch response do not count, because they are sent directly from disk. -1 means no limit."},
 		{Name: "connections.max.idle.ms", Type: TypeLong, Default: new("600000"), Change: ChangeRestart, check: atLeast(1), Doc: "Time after which an idle client connection is closed."},
 		{Name: "max.connections", Type: TypeInt, Default: new("10000"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum number of client connections across all listeners."},
 		{Name: "max.connections.per.ip", Type: TypeInt, Default: new("2147483647"), Change: ChangeRestart, check: atLeast(1), Doc: "Maximum number of client connections from one IP address."},
@@ -206,7 +206,7 @@ func brokerReplicaDefs() []Def {
 		{Name: ReplicaFetchResponseMaxBytes, Type: TypeInt, Default: new("10485760"), Change: ChangeRestart, check: atLeast(0), Doc: "Maximum size of a mirror fetch response. See also kagami.fetch.window.max.bytes."},
 		{Name: ReplicaFetchMaxBytes, Type: TypeInt, Default: new("1048576"), Change: ChangeRestart, check: atLeast(0), Doc: "Maximum amount of data per partition in a mirror fetch response. The first batch is returned even if it is larger."},
 		{Name: ReplicaSocketTimeout, Type: TypeInt, Default: new("30000"), Change: ChangeRestart, check: atLeast(1), Doc: "Timeout for requests to a source cluster."},
-		{Name: ReplicaSocketReceiveBuffer, Type: TypeInt, Default: new("65536"), Change: ChangeRestart, check: atLeast(-1), Doc: "Socket receive buffer size for mirror fetches. -1 uses the operating system's default."},
+		{Name: ReplicaSocketReceiveBuffer, Type: TypeInt, Default: new("65536"), Change: ChangeRestart, check: atLeast(-1), Doc: "Ignored. The operating system sizes the receive buffers of mirror fetches."},
 	}
 }
 
@@ -250,8 +250,8 @@ func brokerKagamiDefs() []Def {
 		{Name: "kagami.log.format", Type: TypeString, Default: new("console"), Change: ChangeRestart, check: oneOf("console", "json"), Doc: "Format of the node's log messages."},
 		{Name: "kagami.pprof.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart, Doc: "Whether the admin HTTP server exposes Go's pprof profiler."},
 		{Name: FetchWindowBytes, Type: TypeInt, Default: new("33554432"), Change: ChangeRestart, check: between(0, 268435456), Doc: "Size to which mirror fetches may grow, beyond replica.fetch.response.max.bytes and replica.fetch.max.bytes, to fill a high-latency link. They grow when responses take at least 10 ms to begin and that wait dominates the fetch time. A fetcher with several lagging partitions then also keeps two requests in flight. Throttled partitions are excluded. 0 disables both."},
-		{Name: ReadyMaxLagRecords, Type: TypeLong, Default: new("10000"), check: atLeast(0), Doc: "Lag of a partition, in records, above which /healthz/mirrors returns 503. It does not affect /readyz."},
-		{Name: ReadyMaxLagMs, Type: TypeLong, Default: new("30000"), check: atLeast(0), Doc: "Time since a partition was last caught up after which /healthz/mirrors returns 503. Paused and stopped partitions do not count."},
+		{Name: ReadyMaxLagRecords, Type: TypeLong, Default: new("10000"), check: atLeast(0), Doc: "Lag of a partition, in records, above which the partition is not protected and /healthz/mirrors returns 503. It does not affect /readyz."},
+		{Name: ReadyMaxLagMs, Type: TypeLong, Default: new("30000"), check: atLeast(0), Doc: "Time since a partition was last caught up after which the partition is not protected and /healthz/mirrors returns 503. That endpoint ignores paused and stopped partitions."},
 	}
 }
 

@@ -29,7 +29,7 @@ the cluster's metadata.
 		{"Node settings", "Set these in the node's properties file. Dynamic settings can also be changed at run time, for one node or for all (resource type BROKER).", brokerSet},
 		{"Topic settings", "Set these on a topic (resource type TOPIC). An unset value falls back to the node setting in the last column, and then to the default.", topicSet},
 		{"Mirror settings", "Set these when you create a mirror, or change them later (resource type CLUSTER_MIRROR, 64).", mirrorSet},
-		{"Group settings", "Set these on a consumer-protocol group, which need not exist yet (resource type GROUP, 32). An unset value falls back to the node setting in the last column.", groupSet},
+		{"Group settings", "Set these on a consumer-protocol group or share group, which need not exist yet (resource type GROUP, 32). An unset value falls back to the node setting in the last column.", groupSet},
 	} {
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n", part.title, part.intro)
 		withNode := part.set == topicSet || part.set == groupSet

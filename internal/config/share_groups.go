@@ -38,7 +38,7 @@ func shareNumbers() []shareNumber {
 		{ShareSessionTimeout, 45000, 45000, 60000, "Time without a heartbeat after which a member of a share group is removed."},
 		{ShareHeartbeatInterval, 5000, 5000, 15000, "Interval between the heartbeats of a share group's member."},
 		{ShareLockDuration, 30000, 15000, 60000, "How long a share consumer may hold a record before it is delivered again."},
-		{ShareDeliveryLimit, 5, 2, 10, "How often a record is delivered to a share group before it is given up."},
+		{ShareDeliveryLimit, 5, 2, 10, "Maximum number of times that a record is delivered to a share group."},
 		{ShareRecordLocksMax, 2000, 100, 4000, "How many offsets beyond its start offset a share group may acquire in one partition."},
 	}
 }
@@ -59,7 +59,7 @@ func brokerShareDefs() []Def {
 	}
 	for _, n := range shareNumbers() {
 		fallback, least, most := shareNodeKeys(n.key)
-		defs = append(defs, number(fallback, n.initial, "Default of the group config "+n.key+"."),
+		defs = append(defs, number(fallback, n.initial, "Default for the group config "+n.key+"."),
 			number(least, n.least, "Minimum for the group config "+n.key+"."), number(most, n.most, "Maximum for the group config "+n.key+"."))
 	}
 	return defs
