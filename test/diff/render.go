@@ -59,7 +59,9 @@ func formatCell(items []string, empty string) string {
 		case "", "*":
 			out = append(out, empty)
 		default:
-			s = strings.TrimSuffix(strings.TrimPrefix(s, "*"), "*")
+			if s = strings.TrimPrefix(s, "*"); !strings.HasSuffix(s, ".*") && !strings.HasSuffix(s, ", *") {
+				s = strings.TrimSuffix(s, "*")
+			}
 			out = append(out, strings.ReplaceAll(strings.TrimPrefix(s, "."), "|", "\\|"))
 		}
 	}
