@@ -132,10 +132,13 @@ func (c *Core) clamp(now int64, limit *groups.ShareSet) (records []groups.ShareR
 		if k.Topic != limit.Key.Topic || k.Partition != limit.Key.Partition {
 			continue
 		}
-		if n := len(s.Ranges); n > 0 && s.Ranges[n-1].Last >= limit.Start {
-			s.Ranges = nil
+		var kept []groups.ShareRange
+		for _, r := range s.Ranges {
+			if r.Last = min(r.Last, limit.Start-1); r.First <= r.Last {
+				kept = append(kept, r)
+			}
 		}
-		records = append(records, c.write(now, k, min(s.Start, limit.Start), s.Ranges, true))
+		records = append(records, c.write(now, k, min(s.Start, limit.Start), kept, true))
 	}
 	slices.SortFunc(records, func(a, b groups.ShareRecord) int { return compareKeys(a.Key, b.Key) })
 	return records

@@ -65,7 +65,7 @@ func TestProgressIsFencedByResetsThatAreStillInFlight(t *testing.T) {
 	require.Len(t, c.Stored(progress.Writes[0].ID).Replies, 1)
 	state := c.Stored(clamp.Writes[0].ID).Replies[0].Response.States[0]
 	require.EqualValues(t, 5, state.Start)
-	require.Empty(t, state.Ranges)
+	require.Equal(t, []groups.ShareRange{{First: 5, Last: 5}, {First: 6, Last: 9, Complete: true}}, state.Ranges)
 
 	update.Previous = state.Version()
 	c.Handle(50, 5, groups.ShareStates{Clamp: &groups.ShareSet{Key: key, Start: 10}})
