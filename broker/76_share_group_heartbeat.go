@@ -3,7 +3,7 @@ package broker
 // ShareGroupHeartbeat: served version 1 (KIP-932).
 //
 // Epoch 0 joins the group and -1 leaves it. Null fields mean "unchanged". Unlike in Kafka, the first
-// response already has an assignment, and members rejoin after a coordinator change.
+// response already has an assignment.
 
 import (
 	"context"

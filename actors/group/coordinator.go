@@ -2,6 +2,8 @@ package group
 
 import (
 	"context"
+	"fmt"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -100,6 +102,9 @@ func (co *Coordinator) retentionCheckInterval() time.Duration { return co.curren
 // can take as long as a rebalance. Errors are returned inside the response. Handle stops waiting
 // when ctx ends or the abandoned channel is closed, but the request may still take effect.
 func (co *Coordinator) Handle(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Response {
+	if len(req.GroupID()) > math.MaxInt16 { // the length field of a record key would overflow
+		return groups.ErrorResponse(req, fmt.Errorf("%w: a group ID can have at most %d bytes", messages.ErrInvalidGroupID, math.MaxInt16))
+	}
 	ref, err := co.shards.ForKey(req.GroupID())
 	if err != nil {
 		return groups.ErrorResponse(req, err)

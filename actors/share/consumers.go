@@ -14,7 +14,7 @@ import (
 func (c *Coordinator) Heartbeat(ctx context.Context, r groups.ShareHeartbeat) *groups.ShareHeartbeatResponse {
 	first := c.sendHeartbeat(ctx, r)
 	// If the states cannot be created now, the member keeps its assignment and the next heartbeat retries.
-	if len(first.Uninitialized) == 0 || c.initialize(ctx, r.Group, first.Uninitialized) != nil {
+	if len(first.Uninitialized) == 0 || c.initialize(ctx, r.Group, first) != nil {
 		return first
 	}
 	r.Epoch = first.Epoch
@@ -33,15 +33,21 @@ func (c *Coordinator) sendHeartbeat(ctx context.Context, r groups.ShareHeartbeat
 	return response
 }
 
-func (c *Coordinator) initialize(ctx context.Context, group string, topics []groups.ShareTopic) error {
-	var keys []groups.ShareKey
-	for _, t := range topics {
-		keys = append(keys, shareKeysOf(group, t)...)
-	}
-	if _, err := c.requestStates(ctx, groups.ShareStates{Create: keys}); err != nil {
+func (c *Coordinator) initialize(ctx context.Context, group string, needs *groups.ShareHeartbeatResponse) error {
+	states, err := c.requestStates(ctx, groups.ShareStates{Create: shareKeysOf(group, needs.Uninitialized...), Get: shareKeysOf(group, needs.Added...)})
+	if err != nil {
 		return err
 	}
-	return c.runGroupCommand(ctx, groups.AlterShare{Group: group, Add: topics})
+	var begin groups.ShareStates
+	for key, state := range states {
+		if state.Start == messages.NoOffset {
+			begin.Update = append(begin.Update, groups.ShareUpdate{Key: key, Previous: state.Version(), Start: 0})
+		}
+	}
+	if _, err := c.requestStates(ctx, begin); err != nil {
+		return err
+	}
+	return c.runGroupCommand(ctx, groups.AlterShare{Group: group, Add: needs.Uninitialized})
 }
 
 // Load returns the stored state of a share-partition. The error wraps ErrUnknownTopicOrPartition if the

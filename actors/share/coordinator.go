@@ -105,13 +105,7 @@ func (c *Coordinator) DescribeOffsets(ctx context.Context, group string) (*group
 	if err != nil {
 		return nil, nil, err
 	}
-	var keys []groups.ShareKey
-	for _, t := range described.Topics {
-		for _, p := range t.Partitions {
-			keys = append(keys, groups.ShareKey{Group: group, Topic: t.ID, Partition: p})
-		}
-	}
-	states, err := c.requestStates(ctx, groups.ShareStates{Get: keys})
+	states, err := c.requestStates(ctx, groups.ShareStates{Get: shareKeysOf(group, described.Topics...)})
 	return described, states, err
 }
 
@@ -183,10 +177,11 @@ func (c *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []
 	return had, err
 }
 
-func shareKeysOf(group string, t groups.ShareTopic) []groups.ShareKey {
-	out := make([]groups.ShareKey, len(t.Partitions))
-	for i, p := range t.Partitions {
-		out[i] = groups.ShareKey{Group: group, Topic: t.ID, Partition: p}
+func shareKeysOf(group string, topics ...groups.ShareTopic) (out []groups.ShareKey) {
+	for _, t := range topics {
+		for _, p := range t.Partitions {
+			out = append(out, groups.ShareKey{Group: group, Topic: t.ID, Partition: p})
+		}
 	}
 	return out
 }
@@ -204,11 +199,7 @@ func (c *Coordinator) Delete(ctx context.Context, group string) error {
 	if err := c.runGroupCommand(ctx, groups.Delete{Group: group}); err != nil {
 		return err
 	}
-	var keys []groups.ShareKey
-	for _, t := range described.Topics {
-		keys = append(keys, shareKeysOf(group, t)...)
-	}
-	if _, err := c.requestStates(ctx, groups.ShareStates{Forget: keys}); err != nil {
+	if _, err := c.requestStates(ctx, groups.ShareStates{Forget: shareKeysOf(group, described.Topics...)}); err != nil {
 		c.config.Log.Warn("cannot remove the partition states of a deleted share group", zap.String("group", group), zap.Error(err))
 	}
 	return nil

@@ -30,31 +30,37 @@ func (c *Coordinator) requestStates(ctx context.Context, r groups.ShareStates) (
 	ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 	defer cancel()
 	who := messages.Requester{Principal: fmt.Sprintf("User:node-%d", c.config.Node), ClientID: "shares"}
-	t, err := actors.InternalTopics{Image: c.config.Image, Submit: c.config.Submit, Clock: c.config.Clock}.Ensure(ctx, who, messages.ShareGroupStateTopic)
+	_, err := actors.InternalTopics{Image: c.config.Image, Submit: c.config.Submit, Clock: c.config.Clock}.Ensure(ctx, who, messages.ShareGroupStateTopic)
 	if err != nil {
 		return nil, err
 	}
+	// Each attempt looks the coordinators up again, because they may be moving. A repeated update is
+	// rejected, and the other operations are idempotent.
+	return out, actors.RetryUntilReady(ctx, c.config.Clock, func() error { return c.queryStates(ctx, r, out) })
+}
+
+// queryStates makes one attempt at a request, and adds the states that it reads to out.
+func (c *Coordinator) queryStates(ctx context.Context, r groups.ShareStates, out map[groups.ShareKey]groups.ShareState) error {
+	t := c.config.Image().Topic(messages.ShareGroupStateTopic)
 	leader := func(k groups.ShareKey) messages.NodeID {
+		if t == nil {
+			return messages.NoNode
+		}
 		return t.Partitions[messages.CoordinatorShard(k.String(), int32(len(t.Partitions)))].Leader
 	}
-	byNode := splitStates(r, leader)
-	for node, part := range byNode {
+	for node, part := range splitStates(r, leader) {
 		if node == messages.NoNode {
-			return nil, fmt.Errorf("share states: %w", messages.ErrCoordinatorNotAvailable)
+			return fmt.Errorf("share states: %w", messages.ErrCoordinatorNotAvailable)
 		}
-		q := &pb.Query{Query: &pb.Query_ShareStates{ShareStates: encodeShareStates(*part)}}
-		err := actors.RetryUntilReady(ctx, c.config.Clock, func() error {
-			res, err := c.peers.Query(ctx, node, actors.SharesActor, q)
-			for i, st := range res.GetShareStates().GetStates() {
-				out[part.Get[i]] = decodeShareState(st)
-			}
-			return err
-		})
+		res, err := c.peers.Query(ctx, node, actors.SharesActor, &pb.Query{Query: &pb.Query_ShareStates{ShareStates: encodeShareStates(*part)}})
 		if err != nil {
-			return nil, fmt.Errorf("share states on node %d: %w", node, err)
+			return fmt.Errorf("share states on node %d: %w", node, err)
+		}
+		for i, st := range res.GetShareStates().GetStates() {
+			out[part.Get[i]] = decodeShareState(st)
 		}
 	}
-	return out, nil
+	return nil
 }
 
 // serveStates executes a request for share-partition states on the __share_group_state partitions

@@ -208,7 +208,7 @@ func (con *consumer) apply(r groups.Record) {
 		if !r.Tombstone {
 			con.regexes[r.Pattern] = *r.Regex
 		}
-	case groups.KindConsumerPartitions, groups.KindOffset, groups.KindGroup, groups.KindShare, groups.KindSharePartitions:
+	case groups.KindConsumerPartitions, groups.KindOffset, groups.KindGroup, groups.KindShare, groups.KindSharePartitions, groups.KindShareMember:
 	}
 }
 

@@ -144,7 +144,7 @@ func (c *Core) Wake() (millis int64, ok bool) { return c.wake, c.wake != noWake 
 func (c *Core) Apply(r groups.Record) {
 	g := c.groups[r.Group]
 	switch {
-	case r.Kind == groups.KindShare || r.Kind == groups.KindSharePartitions:
+	case r.Kind.IsShare():
 		c.applyShare(r)
 	case r.Kind > groups.KindGroup:
 		c.applyConsumer(r)
@@ -209,6 +209,11 @@ func (c *Core) Loaded(now int64) {
 		}
 		if g.consumer != nil {
 			c.startConsumerTimeouts(now, g)
+		}
+		if g.share != nil {
+			for _, m := range g.share.members {
+				m.expires = c.wakeBy(now + c.config.shareConfigFor(g.id).Session)
+			}
 		}
 	}
 }

@@ -12,12 +12,12 @@ import (
 
 // share is a share group (KIP-932).
 type share struct {
-	epoch  int32
-	hash   int64
-	topics map[messages.TopicID]groups.ShareTopic // the partitions for which the group has state
+	epoch   int32
+	hash    int64
+	topics  map[messages.TopicID]groups.ShareTopic // the partitions for which the group has state
+	members map[string]*shareMember
 
 	// The remaining fields are not persisted.
-	members       map[string]*shareMember
 	changed       bool  // the members' targets must be recomputed
 	topicsVersion int64 // the Topics.Version from which they were computed
 	uninitialized []groups.ShareTopic
@@ -38,27 +38,36 @@ func (s *share) partitionCount() (n int) {
 
 func (c *Core) applyShare(r groups.Record) {
 	g := c.groups[r.Group]
-	if r.Tombstone {
-		if g != nil && r.Kind == groups.KindShare {
-			g.share = nil
-			c.removeIfUnused(g)
-		} else if g != nil && g.share != nil {
-			clear(g.share.topics)
-		}
+	if r.Tombstone && (g == nil || g.share == nil) {
 		return
 	}
 	if g = c.getOrCreate(r.Group); g.share == nil {
 		g.share = &share{topics: map[messages.TopicID]groups.ShareTopic{}, members: map[string]*shareMember{}}
 	}
-	g.share.changed = len(g.share.members) > 0
-	if r.Share != nil {
-		g.share.epoch, g.share.hash = r.Share.Epoch, r.Share.Hash
-		return
+	s := g.share
+	switch {
+	case r.Share != nil:
+		s.epoch, s.hash = r.Share.Epoch, r.Share.Hash
+	case r.Kind == groups.KindShare:
+		g.share = nil
+		c.removeIfUnused(g)
+	case r.ShareMember != nil:
+		if s.members[r.Member] == nil {
+			c.seq++
+			s.members[r.Member] = &shareMember{ShareMember: groups.ShareMember{ID: r.Member}, seq: c.seq}
+		}
+		s.members[r.Member].ShareMemberInfo = *r.ShareMember
+	case r.Kind == groups.KindShareMember:
+		delete(s.members, r.Member)
+	case r.Tombstone:
+		clear(s.topics)
+	default:
+		clear(s.topics)
+		for _, t := range r.SharePartitions.Topics {
+			s.topics[t.ID] = t
+		}
 	}
-	clear(g.share.topics)
-	for _, t := range r.SharePartitions.Topics {
-		g.share.topics[t.ID] = t
-	}
+	s.changed = len(s.members) > 0 || r.Kind == groups.KindShareMember
 }
 
 // handleShare processes a request for a share group. Requests that are meant for another group
@@ -75,11 +84,13 @@ func (c *Core) handleShare(now int64, t Ticket, g *group, req groups.Request) {
 	case groups.ShareHeartbeat:
 		c.shareHeartbeat(now, t, r)
 	case groups.AlterShare:
-		if err := g.share.checkEmpty(g.id); err != nil && len(r.Add) == 0 {
-			c.reply(t, &groups.Done{Err: err})
-			return
-		}
-		c.afterWrites(g.id, func() { c.alterShare(t, r) })
+		c.afterWrites(g.id, func() {
+			if g.share != nil && len(g.share.members) > 0 && len(r.Add) == 0 {
+				c.reply(t, &groups.Done{Err: g.share.checkEmpty(g.id)})
+				return
+			}
+			c.alterShare(t, r)
+		})
 	case groups.Delete:
 		c.afterWrites(g.id, func() { c.deleteShare(t, g.id) })
 	case groups.LookupOffsets:

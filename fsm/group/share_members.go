@@ -10,8 +10,12 @@ import (
 	"kagami/messages/groups"
 )
 
-// shareMember is a member of a share group. Members are not persisted. After a coordinator change they
-// get UNKNOWN_MEMBER_ID and rejoin, which costs nothing, because no partition is exclusive to them.
+// shareSubscriptionBytesMax keeps a member's record small enough for one append.
+const shareSubscriptionBytesMax = 256 << 10
+
+// shareMember is a member of a share group. Its epoch and assignment are not persisted, because no
+// partition is exclusive to it. After a coordinator change its epoch is 0, and its next heartbeat is
+// accepted with any epoch.
 type shareMember struct {
 	groups.ShareMember
 	seq      int64 // orders the members by when they joined
@@ -40,12 +44,19 @@ func (s *share) checkEmpty(id string) error {
 }
 
 func validateShareHeartbeat(r groups.ShareHeartbeat) error {
-	problem := ""
+	problem, size := "", len(r.Rack)
+	for _, name := range r.Topics {
+		size += len(name) + 1
+	}
 	switch {
 	case r.Group == "":
 		problem = "GroupId can't be empty"
 	case r.Member == "":
 		problem = "MemberId can't be empty"
+	case len(r.Member) > groups.ShareMemberIDMax:
+		problem = fmt.Sprintf("MemberId can't have more than %d characters", groups.ShareMemberIDMax)
+	case size > shareSubscriptionBytesMax:
+		problem = fmt.Sprintf("SubscribedTopicNames and RackId can't have more than %d bytes in total", shareSubscriptionBytesMax)
 	case r.Epoch < groups.EpochLeave:
 		problem = fmt.Sprintf("MemberEpoch %d is invalid", r.Epoch)
 	case r.Epoch == groups.EpochJoin && len(r.Topics) == 0:
@@ -66,29 +77,29 @@ func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
 	if err == nil && (g == nil || g.share == nil) {
 		err = c.notShareError(r.Group)
 	}
-	var m *shareMember
 	if err == nil {
-		m, err = c.shareSender(g.share, r)
+		err = c.checkShareSender(g.share, r)
 	}
 	if err != nil {
 		c.reply(t, groups.ErrorResponse(r, err))
 		return
 	}
-	s, config := g.share, c.config.shareConfigFor(g.id)
 	if r.Epoch == groups.EpochLeave {
-		delete(s.members, m.ID)
-		s.changed = true
-		c.assignShares(s)
-		c.reply(t, &groups.ShareHeartbeatResponse{Epoch: groups.EpochLeave})
+		c.removeShareMember(g, r.Member)
+		c.assignShares(g)
+		c.replyWhenStored(g, t, &groups.ShareHeartbeatResponse{Epoch: groups.EpochLeave})
 		return
 	}
-	m.ClientID, m.ClientHost, m.Rack, m.expires = r.ClientID, r.ClientHost, cmp.Or(r.Rack, m.Rack), c.wakeBy(now+config.Session)
-	if topics := slices.Compact(slices.Sorted(slices.Values(r.Topics))); r.Topics != nil && !slices.Equal(topics, m.Topics) {
-		m.Topics, s.changed = topics, true
-	}
-	c.assignShares(s)
+	s, config, m := g.share, c.config.shareConfigFor(g.id), c.updateShareMember(g, r)
+	m.expires = c.wakeBy(now + config.Session)
+	c.assignShares(g)
 	response := &groups.ShareHeartbeatResponse{Epoch: s.epoch, IntervalMillis: int32(config.Interval), Uninitialized: s.uninitialized}
-	if r.Epoch == groups.EpochJoin {
+	for _, topic := range s.uninitialized {
+		if _, known := s.topics[topic.ID]; known {
+			response.Added = append(response.Added, topic)
+		}
+	}
+	if r.Epoch == groups.EpochJoin || m.Epoch == 0 {
 		// Have the states of the known partitions checked too. A deletion of the group's offsets removes
 		// them last, and so can remove those that a concurrent join has just adopted.
 		response.Uninitialized = slices.Concat(s.sortedTopics(), s.uninitialized)
@@ -102,28 +113,44 @@ func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
 	c.replyWhenStored(g, t, response)
 }
 
-// shareSender returns the member that sent a heartbeat, and adds it if it is joining.
-func (c *Core) shareSender(s *share, r groups.ShareHeartbeat) (*shareMember, error) {
+func (c *Core) checkShareSender(s *share, r groups.ShareHeartbeat) error {
 	m := s.members[r.Member]
 	switch {
 	case m == nil && r.Epoch != groups.EpochJoin:
-		return nil, fmt.Errorf("%w: member %s of group %q", messages.ErrUnknownMember, r.Member, r.Group)
+		return fmt.Errorf("%w: member %s of group %q", messages.ErrUnknownMember, r.Member, r.Group)
 	case m == nil && len(s.members) >= c.config.ShareSizeMax:
-		return nil, fmt.Errorf("%w: group %q has %d members", messages.ErrGroupFull, r.Group, len(s.members))
-	case m == nil:
-		c.seq++
-		m = &shareMember{ShareMember: groups.ShareMember{ID: r.Member}, seq: c.seq}
-		s.members[m.ID] = m
-	case r.Epoch > 0 && r.Epoch != m.Epoch && r.Epoch != m.previous: // the response with the current epoch may have been lost
-		return nil, fmt.Errorf("%w: got %d, expected %d; the member must rejoin", messages.ErrFencedMemberEpoch, r.Epoch, m.Epoch)
+		return fmt.Errorf("%w: group %q has %d members", messages.ErrGroupFull, r.Group, len(s.members))
+	case r.Epoch > 0 && m.Epoch > 0 && r.Epoch != m.Epoch && r.Epoch != m.previous: // the response with the current epoch may have been lost
+		return fmt.Errorf("%w: got %d, expected %d; the member must rejoin", messages.ErrFencedMemberEpoch, r.Epoch, m.Epoch)
 	}
-	return m, nil
+	return nil
+}
+
+// updateShareMember returns the sender of a heartbeat, and stores it if it is new or has changed.
+func (c *Core) updateShareMember(g *group, r groups.ShareHeartbeat) *shareMember {
+	var old groups.ShareMemberInfo
+	if m := g.share.members[r.Member]; m != nil {
+		old = m.ShareMemberInfo
+	}
+	info := groups.ShareMemberInfo{Rack: cmp.Or(r.Rack, old.Rack), ClientID: r.ClientID, ClientHost: r.ClientHost, Topics: old.Topics}
+	if r.Topics != nil {
+		info.Topics = slices.Compact(slices.Sorted(slices.Values(r.Topics)))
+	}
+	if info.Rack != old.Rack || info.ClientID != old.ClientID || info.ClientHost != old.ClientHost || !slices.Equal(info.Topics, old.Topics) {
+		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindShareMember, Member: r.Member, ShareMember: &info})
+	}
+	return g.share.members[r.Member]
+}
+
+func (c *Core) removeShareMember(g *group, id string) {
+	c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindShareMember, Member: id, Tombstone: true})
 }
 
 // assignShares recomputes the members' targets if the members or the topics have changed. Every
 // partition gets at least one subscriber, and every subscriber at least one partition of the topic.
 // Only partitions that have share state are assigned; the others are noted in s.uninitialized.
-func (c *Core) assignShares(s *share) {
+func (c *Core) assignShares(g *group) {
+	s := g.share
 	if !s.changed && s.topicsVersion == c.topics.Version() {
 		return
 	}
@@ -160,7 +187,7 @@ func (c *Core) assignShares(s *share) {
 		})
 	}
 	if s.changed {
-		s.epoch++
+		c.applyAndQueue(g, groups.Record{Group: g.id, Kind: groups.KindShare, Share: &groups.ShareGroup{Epoch: s.epoch + 1, Hash: s.hash}})
 	}
 	s.changed, s.topicsVersion = false, c.topics.Version()
 }
@@ -174,13 +201,13 @@ func (m *shareMember) assign(topic messages.TopicID, partition int32) {
 }
 
 // tickShare removes the members whose sessions have expired.
-func (c *Core) tickShare(now int64, s *share) {
-	for id, m := range s.members {
+func (c *Core) tickShare(now int64, g *group) {
+	for _, m := range g.share.sortedMembers() {
 		if m.expires > now {
 			c.wakeBy(m.expires)
-			continue
+		} else {
+			c.removeShareMember(g, m.ID)
 		}
-		delete(s.members, id)
-		s.changed = true
 	}
+	c.flushRecords(g)
 }

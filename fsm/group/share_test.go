@@ -3,6 +3,7 @@ package group
 import (
 	"iter"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -107,6 +108,40 @@ func TestShareMembersCoverAllPartitions(t *testing.T) {
 	require.ErrorIs(t, heartbeat("a").Err, messages.ErrUnknownMember)
 	epochs["b"] += 5
 	require.ErrorIs(t, heartbeat("b").Err, messages.ErrFencedMemberEpoch)
+}
+
+func TestShareMembersSurviveACoordinatorChange(t *testing.T) {
+	w := newFixture(t)
+	move := func() {
+		config := testConfig()
+		config.Share, config.ShareSizeMax = ConsumerConfig{Session: 1000, Interval: 100}, 3
+		w.replay()
+		w.core.SetTopics(oneTopic{messages.TopicID{1}})
+		w.core.SetConfig(config)
+		w.core.Loaded(w.now)
+	}
+	heartbeat := func(member string, epoch int32, topics ...string) *groups.ShareHeartbeatResponse {
+		return responseTo[*groups.ShareHeartbeatResponse](w, w.send(groups.ShareHeartbeat{Group: "g", Member: member, Epoch: epoch, Topics: topics}))
+	}
+	move()
+	require.NoError(t, w.alterShare(groups.AlterShare{Add: heartbeat("silent", 0, "t").Uninitialized}))
+	require.NoError(t, heartbeat("leaves", 0, "t").Err)
+	before := heartbeat("a", 0, "t")
+	require.NoError(t, heartbeat("leaves", groups.EpochLeave).Err)
+
+	move()
+	require.True(t, responseTo[*groups.LookupOffsetsResponse](w, w.send(groups.LookupOffsets{Group: "g"})).Live, "offset sync must skip the group")
+	w.advance(600)
+	after := heartbeat("a", before.Epoch)
+	require.NoError(t, after.Err)
+	require.Greater(t, after.Epoch, before.Epoch)
+	require.Len(t, after.Assigned[0].Partitions, 1)
+	w.advance(600)
+
+	move()
+	require.Len(t, w.lookupShareGroup().Members, 1)
+	require.ErrorIs(t, heartbeat(strings.Repeat("m", 40000), 0, "t").Err, messages.ErrInvalidRequest)
+	require.ErrorIs(t, heartbeat("b", 0, make([]string, 1<<20)...).Err, messages.ErrInvalidRequest)
 }
 
 // oneTopic has only the topic "t", with two partitions.

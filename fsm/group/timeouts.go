@@ -6,7 +6,7 @@ func (c *Core) Tick(now int64) Effects {
 	for _, id := range sortedKeys(c.groups) {
 		g := c.groups[id]
 		if g.share != nil {
-			c.tickShare(now, g.share)
+			c.tickShare(now, g)
 		}
 		if g.consumer != nil {
 			c.tickConsumer(now, g)

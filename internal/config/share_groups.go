@@ -67,7 +67,7 @@ func brokerShareDefs() []Def {
 
 func groupShareDefs() []Def {
 	defs := []Def{
-		{Name: ShareAutoOffsetReset, Type: TypeString, Default: new("latest"), Doc: "Where a share group starts in a partition for which it has no start offset.",
+		{Name: ShareAutoOffsetReset, Type: TypeString, Default: new("latest"), Doc: "Where a share group starts in a topic for which it has no start offsets. A partition that is added later is read from its beginning.",
 			check: check{"latest, earliest or by_duration:PnDTnHnMn.nS", func(v string) string {
 				if _, ok := parseResetAge(v); !ok && v != "latest" && v != "earliest" {
 					return "is not latest, earliest or by_duration: with an ISO 8601 duration such as PT1H"

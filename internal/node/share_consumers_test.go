@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -78,13 +79,18 @@ func TestMalformedShareRequestsChangeNothing(t *testing.T) {
 	cl := nodetest.Dial(t, n.Kafka())
 	nodetest.CreateTopic(t, cl, "t", 1, 10, nil)
 	require.Zero(t, setShareStart(t, cl, 0))
+	long := strings.Repeat("g", 1<<15)
+	joined, err := (&kmsg.ShareGroupHeartbeatRequest{GroupID: long, MemberID: "m", SubscribedTopicNames: []string{"t"}}).RequestWith(t.Context(), cl.SeedBrokers()[0])
+	require.NoError(t, err)
+	require.Equal(t, kerr.InvalidGroupID.Code, joined.ErrorCode, "the ID does not fit in a record key")
 	topics, err := kadm.NewClient(cl).ListTopics(t.Context(), "t")
 	require.NoError(t, err)
 	type ack = kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch
 	epoch := int32(0)
 	fetch := func(acks ...ack) kmsg.ShareFetchResponseTopicPartition {
+		wait := map[bool]int32{true: 60_000}[epoch == 0] // the first fetch loads the share-partition
 		resp, err := (&kmsg.ShareFetchRequest{
-			GroupID: new("g"), MemberID: new("m"), ShareSessionEpoch: epoch, MaxRecords: math.MaxInt32, MaxBytes: math.MaxInt32,
+			GroupID: new("g"), MemberID: new("m"), ShareSessionEpoch: epoch, MaxRecords: math.MaxInt32, MaxBytes: math.MaxInt32, MaxWaitMillis: wait,
 			Topics: []kmsg.ShareFetchRequestTopic{{TopicID: topics["t"].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{AcknowledgementBatches: acks}}}},
 		}).RequestWith(t.Context(), cl.SeedBrokers()[0])
 		require.NoError(t, err)
@@ -103,4 +109,23 @@ func TestMalformedShareRequestsChangeNothing(t *testing.T) {
 	}
 	require.Equal(t, kerr.InvalidRecordState.Code, fetch(batch(0, math.MaxInt64-1, 0)).AcknowledgeErrorCode)
 	require.EqualValues(t, 2, fetch(batch(0, 9, 2)).AcquiredRecords[0].DeliveryCount, "the member still held all records")
+}
+
+func TestShareGroupReadsAnAddedPartitionFromItsBeginning(t *testing.T) {
+	t.Parallel()
+	n := nodetest.Start(t, t.TempDir())
+	cl := nodetest.Dial(t, n.Kafka(), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	nodetest.CreateTopic(t, cl, "t", 1, 0, nil)
+	require.Zero(t, setShareStart(t, cl, 0))
+	_, err := kadm.NewClient(cl).UpdatePartitions(t.Context(), 2, "t")
+	require.NoError(t, err)
+	nodetest.Await(t, "the new partition accepts a record", func() error {
+		cl.ForceMetadataRefresh()
+		return cl.ProduceSync(t.Context(), &kgo.Record{Topic: "t", Partition: 1}).FirstErr()
+	})
+	ctx, cancel := context.WithTimeout(t.Context(), nodetest.Timeout)
+	defer cancel()
+	fetches := nodetest.Dial(t, n.Kafka(), kgo.ShareGroup("g"), kgo.ConsumeTopics("t")).PollFetches(ctx)
+	require.NoError(t, fetches.Err())
+	require.EqualValues(t, 1, fetches.Records()[0].Partition)
 }

@@ -24,6 +24,7 @@ type Record struct {
 	// The values of share groups' records.
 	Share           *ShareGroup
 	SharePartitions *SharePartitions
+	ShareMember     *ShareMemberInfo
 }
 
 // RecordKind is the type of a __consumer_offsets record.
@@ -43,7 +44,11 @@ const (
 	KindRegex
 	KindShare
 	KindSharePartitions
+	KindShareMember
 )
+
+// IsShare reports whether records of this kind belong to a share group.
+func (k RecordKind) IsShare() bool { return k >= KindShare }
 
 // String returns a readable name for the kind.
 func (k RecordKind) String() string {
@@ -70,6 +75,8 @@ func (k RecordKind) String() string {
 		return "share group"
 	case KindSharePartitions:
 		return "partitions of a share group"
+	case KindShareMember:
+		return "member of a share group"
 	default:
 		return "unknown"
 	}

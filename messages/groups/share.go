@@ -39,13 +39,21 @@ type LookupShareResponse struct {
 	Members []ShareMember // in the order in which they joined
 }
 
+// ShareMemberIDMax limits the length of a share consumer's member ID. Clients use about 22 characters.
+const ShareMemberIDMax = 256
+
+// ShareMemberInfo is the value of a ShareGroupMemberMetadata record.
+type ShareMemberInfo struct {
+	Rack, ClientID, ClientHost string
+	Topics                     []string // the subscription, sorted
+}
+
 // ShareMember describes a member of a share group.
 type ShareMember struct {
-	ID, Rack             string
-	ClientID, ClientHost string
-	Epoch                int32
-	Topics               []string // the subscription, sorted
-	Assigned             []TopicPartitions
+	ShareMemberInfo
+	ID       string
+	Epoch    int32
+	Assigned []TopicPartitions
 }
 
 // ShareHeartbeat is a ShareGroupHeartbeat request. The response is *ShareHeartbeatResponse.
@@ -69,6 +77,9 @@ type ShareHeartbeatResponse struct {
 	// Uninitialized lists subscribed partitions that cannot be assigned until they have share state and
 	// AlterShare has added them to the group.
 	Uninitialized []ShareTopic
+	// Added lists those of them whose topic the group already reads. As in Kafka, they begin at offset 0
+	// whatever share.auto.offset.reset says, because their first records are not older than the group.
+	Added []ShareTopic
 }
 
 func (*ShareHeartbeatResponse) response() {}

@@ -37,7 +37,7 @@ func EncodeGroupRecord(r groups.Record) (key, value []byte) {
 		}
 		return key, value
 	}
-	if r.Kind == groups.KindShare || r.Kind == groups.KindSharePartitions {
+	if r.Kind.IsShare() {
 		return encodeShareGroupRecord(r)
 	}
 	if r.Kind != groups.KindGroup {
@@ -118,6 +118,8 @@ func DecodeGroupRecord(key, value []byte) (groups.Record, error) {
 		if value != nil {
 			out.State, err = decodeGroup(value)
 		}
+	case shareMemberKeyVersion:
+		return decodeShareMember(key, value)
 	case shareKeyVersion, sharePartitionsKeyVersion:
 		return decodeShareGroupRecord(version, key, value)
 	default:

@@ -174,6 +174,11 @@ func TestShareRecordsMatchKafkaEncoding(t *testing.T) {
 			"partitions", groups.Record{Group: "g", Kind: groups.KindSharePartitions, SharePartitions: &groups.SharePartitions{Topics: []groups.ShareTopic{{ID: id, Name: "t", Partitions: []int32{0, 2}}}}},
 			"000f000167", "0000" + "01" + "02" + "01020000000000000000000000000000" + "0274" + "03" + "00000000" + "00000002" + "00" + "01" + "00",
 		},
+		{
+			"member", groups.Record{Group: "g", Member: "m", Kind: groups.KindShareMember, ShareMember: &groups.ShareMemberInfo{Rack: "r", ClientID: "c", ClientHost: "h", Topics: []string{"t"}}},
+			"000a00016700016d", "0000" + "0272" + "0263" + "0268" + "020274" + "00",
+		},
+		{"member tombstone", groups.Record{Group: "g", Member: "m", Kind: groups.KindShareMember, Tombstone: true}, "000a00016700016d", ""},
 		{"partitions tombstone", groups.Record{Group: "g", Kind: groups.KindSharePartitions, Tombstone: true}, "000f000167", ""},
 	} {
 		key, value := EncodeGroupRecord(row.record)

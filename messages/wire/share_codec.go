@@ -10,12 +10,22 @@ import (
 // Key versions of share group records (KIP-932) in __consumer_offsets and __share_group_state.
 // Each equals the apiKey of its schema.
 const (
+	shareMemberKeyVersion     = 10
 	shareKeyVersion           = 11
 	sharePartitionsKeyVersion = 15
 	shareSnapshotKeyVersion   = 0
 )
 
 func encodeShareGroupRecord(r groups.Record) (key, value []byte) {
+	if r.Kind == groups.KindShareMember {
+		k := ShareGroupMemberMetadataKey{GroupID: r.Group, MemberID: r.Member}
+		if r.Tombstone {
+			return k.AppendTo(nil), nil
+		}
+		m, v := r.ShareMember, NewShareGroupMemberMetadataValue()
+		v.RackID, v.ClientID, v.ClientHost, v.SubscribedTopicNames = nilIfEmpty(m.Rack), m.ClientID, m.ClientHost, m.Topics
+		return k.AppendTo(nil), v.AppendTo(nil)
+	}
 	if r.Kind == groups.KindShare {
 		k := ShareGroupMetadataKey{GroupID: r.Group}
 		if r.Tombstone {
@@ -36,6 +46,17 @@ func encodeShareGroupRecord(r groups.Record) (key, value []byte) {
 		v.InitializedTopics = append(v.InitializedTopics, vt)
 	}
 	return k.AppendTo(nil), v.AppendTo(nil)
+}
+
+func decodeShareMember(key, value []byte) (groups.Record, error) {
+	k, v := NewShareGroupMemberMetadataKey(), NewShareGroupMemberMetadataValue()
+	err := k.ReadFrom(key)
+	out := groups.Record{Kind: groups.KindShareMember, Group: k.GroupID, Member: k.MemberID, Tombstone: value == nil}
+	if err == nil && value != nil {
+		err = v.ReadFrom(value)
+		out.ShareMember = &groups.ShareMemberInfo{Rack: orEmpty(v.RackID), ClientID: v.ClientID, ClientHost: v.ClientHost, Topics: v.SubscribedTopicNames}
+	}
+	return out, shareError("member of a share group", err)
 }
 
 func decodeShareGroupRecord(version int16, key, value []byte) (groups.Record, error) {

@@ -181,6 +181,8 @@ func allMessages() map[string]codec {
 		"CheckMirrorSourceResponse":                  NewPtrCheckMirrorSourceResponse(),
 		"HandbackRequest":                            NewPtrHandbackRequest(),
 		"HandbackResponse":                           NewPtrHandbackResponse(),
+		"ShareGroupMemberMetadataKey":                NewPtrShareGroupMemberMetadataKey(),
+		"ShareGroupMemberMetadataValue":              NewPtrShareGroupMemberMetadataValue(),
 		"ShareGroupMetadataKey":                      NewPtrShareGroupMetadataKey(),
 		"ShareGroupMetadataValue":                    NewPtrShareGroupMetadataValue(),
 		"ShareGroupStatePartitionMetadataKey":        NewPtrShareGroupStatePartitionMetadataKey(),
