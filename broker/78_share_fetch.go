@@ -7,7 +7,8 @@ package broker
 //
 // A request first applies its acknowledgements. It then waits until it has acquired a record or MaxWait
 // has expired. MinBytes and BatchSize are ignored. The response is sent once the acknowledgements are
-// durable. Control batches are never acquired.
+// durable. Control batches are never acquired. A record's last delivery attempt is made without the
+// other records of its partition.
 
 import (
 	"context"
@@ -152,13 +153,13 @@ func (q *shareRequest) fetch(ctx context.Context, req *kmsg.ShareFetchRequest, r
 // a lock expires, or deadline if that is earlier. A failed partition does not make the response ready,
 // so that a client cannot spin on an error while its other partitions are idle.
 func (q *shareRequest) acquire(ctx context.Context, refs []share.Ref, limits share.Limits, deadline time.Time) (ready bool, retryAt time.Time) {
-	retryAt = deadline
+	retryAt, loadBy := deadline, q.s.clock.Now().Add(shareLoadWait)
 	for _, ref := range refs {
 		if ready && (limits.Records <= 0 || limits.Bytes <= 0) {
 			break
 		}
 		t := q.target(ref)
-		access, ok := q.resolve(t)
+		access, ok := q.resolve(t, loadBy)
 		if !ok {
 			continue
 		}

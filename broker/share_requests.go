@@ -15,6 +15,7 @@ import (
 	"kagami/broker/share"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/groups"
 	"kagami/persistence"
 )
 
@@ -22,15 +23,15 @@ const (
 	// shareStoreTimeout limits a write of share state. The write continues if the client disconnects,
 	// because other consumers' acknowledgements may be part of it.
 	shareStoreTimeout = 15 * time.Second
-	// memberIDMax limits the memory of a session. Clients use IDs of about 22 characters.
-	memberIDMax = 256
+	// shareLoadWait limits how long one pass over a request's partitions waits for their stored states. A
+	// client that times out loses the records of the other partitions, and that counts as a delivery.
+	shareLoadWait = 2 * time.Second
 )
 
 // shareRequest is a ShareFetch or ShareAcknowledge request in progress.
 type shareRequest struct {
 	s        *Server
 	r        *request
-	member   string
 	settings config.ShareSettings
 	session  *share.Session
 	// targets holds the partitions that the request names or fetches, in the order of the response.
@@ -71,12 +72,12 @@ func (q *shareRequest) begin(ctx context.Context, group, member *string, session
 		return nil, fmt.Errorf("%w: GroupId can't be null", messages.ErrInvalidRequest)
 	case !q.s.allowed(q.r, OpRead, KindGroup, session.Group):
 		return nil, q.r.denied(OpRead, KindGroup, session.Group)
-	case session.Member == "" || len(session.Member) > memberIDMax || len(session.Group) > math.MaxInt16:
-		return nil, fmt.Errorf("%w: MemberId must have 1 to %d characters, and GroupId at most %d", messages.ErrInvalidRequest, memberIDMax, math.MaxInt16)
+	case session.Member == "" || len(session.Member) > groups.ShareMemberIDMax || len(session.Group) > math.MaxInt16:
+		return nil, fmt.Errorf("%w: MemberId must have 1 to %d characters, and GroupId at most %d", messages.ErrInvalidRequest, groups.ShareMemberIDMax, math.MaxInt16)
 	case session.Epoch == share.EpochOpen && q.r.body.Key() == kmsg.ShareAcknowledge.Int16():
 		return nil, fmt.Errorf("%w: only ShareFetch can open a session", share.ErrSessionEpoch)
 	}
-	q.member, q.settings = session.Member, q.s.shareSettings(q.r.conn, session.Group)
+	q.settings = q.s.shareSettings(q.r.conn, session.Group)
 	session.DeliveryLimit, q.r.conn.hasShareSession = q.settings.DeliveryLimit, true
 	q.session, fetch, err = q.s.shares.Begin(ctx, session)
 	return fetch, err
@@ -99,7 +100,7 @@ func (s *Server) shareSettings(c *conn, group string) config.ShareSettings {
 }
 
 // resolve looks up a target's leader replica and share-partition, or sets its error.
-func (q *shareRequest) resolve(t *shareTarget) (share.Access, bool) {
+func (q *shareRequest) resolve(t *shareTarget, loadBy time.Time) (share.Access, bool) {
 	topic := q.s.image().TopicByID(t.Topic)
 	switch t.state = nil; {
 	case topic == nil:
@@ -113,7 +114,7 @@ func (q *shareRequest) resolve(t *shareTarget) (share.Access, bool) {
 		t.state, t.err = q.s.shares.Partition(q.session, t.Ref)
 	}
 	t.err = shareError(t.err)
-	return share.Access{Replica: t.replica, Member: q.member, Settings: q.settings}, t.err == nil
+	return share.Access{Replica: t.replica, Session: q.session, Settings: q.settings, Deadline: loadBy}, t.err == nil
 }
 
 // shareError returns the error to report for a partition. Clients treat most codes as fatal, so a
@@ -149,11 +150,12 @@ func checkAcks(acks []share.Ack, renew bool) error {
 // acknowledge applies the request's acknowledgements and starts storing them. Their results are final
 // once q.stores is done.
 func (q *shareRequest) acknowledge(ctx context.Context, renew bool) {
+	loadBy := q.s.clock.Now().Add(shareLoadWait)
 	for _, t := range q.targets {
 		if len(t.acks) == 0 {
 			continue
 		}
-		access, ok := q.resolve(t)
+		access, ok := q.resolve(t, loadBy)
 		if t.ackErr = t.err; ok {
 			t.ackErr = checkAcks(t.acks, renew)
 		}

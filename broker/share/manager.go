@@ -14,6 +14,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -45,7 +46,7 @@ type Ref struct {
 
 type sessionKey struct{ group, member string }
 
-// Session is the state of one share consumer on this node. All fields are guarded by Manager.mu.
+// Session is the state of one share consumer on this node. All fields except ended are guarded by Manager.mu.
 type Session struct {
 	key        sessionKey
 	connection int64
@@ -54,6 +55,7 @@ type Session struct {
 	// used holds the partitions in which the member may have acquired records.
 	used          map[Ref]*Partition
 	deliveryLimit int
+	ended         atomic.Bool
 }
 
 // Manager holds the share sessions of a node. It is safe for concurrent use.
@@ -89,12 +91,11 @@ type Request struct {
 func (m *Manager) Begin(ctx context.Context, r Request) (_ *Session, fetch []Ref, _ error) {
 	key := sessionKey{r.Group, r.Member}
 	m.mu.Lock()
-	defer m.mu.Unlock()
 	if old := m.sessions[key]; old != nil && r.Epoch == EpochOpen {
-		m.mu.Unlock()
-		m.End(ctx, old)
-		m.mu.Lock()
+		delete(m.sessions, key)
+		defer m.release(ctx, old)
 	}
+	defer m.mu.Unlock()
 	s := m.sessions[key]
 	switch {
 	case s == nil && r.Epoch != EpochOpen:
@@ -166,13 +167,16 @@ func (m *Manager) Partition(s *Session, ref Ref) (*Partition, error) {
 // End closes a session and releases the records that its member still holds.
 func (m *Manager) End(ctx context.Context, s *Session) {
 	m.mu.Lock()
-	if m.sessions[s.key] != s {
-		m.mu.Unlock()
-		return
+	if m.sessions[s.key] == s {
+		delete(m.sessions, s.key)
+		defer m.release(ctx, s)
 	}
-	delete(m.sessions, s.key)
 	m.mu.Unlock()
+}
 
+// release frees the records and partitions of a session that has been removed from m.sessions.
+func (m *Manager) release(ctx context.Context, s *Session) {
+	s.ended.Store(true)
 	var releases sync.WaitGroup
 	for _, p := range s.used {
 		releases.Go(func() { p.releaseMember(ctx, s.key.member, s.deliveryLimit) })

@@ -2,12 +2,14 @@ package share
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"kagami/internal/clock"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -33,8 +35,18 @@ type Replica interface {
 // Access holds what an operation on a [Partition] needs from its request.
 type Access struct {
 	Replica  Replica
-	Member   string
+	Session  *Session
 	Settings config.ShareSettings
+	// Deadline ends the wait for the stored state, which continues to load in the background.
+	Deadline time.Time
+}
+
+var errLoading = errors.New("the share-partition is still loading")
+
+// loading is a read of the stored state.
+type loading struct {
+	done chan struct{}
+	err  error // set before done is closed
 }
 
 // Partition is a share-partition: the delivery state of one share group in one partition, on the
@@ -58,6 +70,7 @@ type Partition struct {
 	// leader change or a truncation, and both change the generation.
 	generation int64
 	loaded     bool
+	loading    *loading // nil if no read is in flight
 	// recheck is set when a new consumer arrives. The group may have been empty before, and so an
 	// administrator or a mirror may have reset its start offset.
 	recheck atomic.Bool
@@ -70,11 +83,16 @@ func (p *Partition) lockLoaded(ctx context.Context, a Access) error {
 	generation := a.Replica.State().Generation
 	p.mu.Lock()
 	for !p.loaded || p.recheck.Load() || p.generation < generation {
+		l := p.startLoadLocked(ctx, a, generation)
 		p.mu.Unlock()
-		if err := p.load(ctx, a, generation); err != nil {
+		if err := l.wait(p.manager.clock, a.Deadline); err != nil {
 			return err
 		}
 		p.mu.Lock()
+	}
+	if a.Session.ended.Load() { // nothing would release the records that it acquired now
+		p.mu.Unlock()
+		return ErrNoSession
 	}
 	now := p.manager.clock.Now()
 	p.window.releaseIf(a.Settings.DeliveryLimit, func(s span) bool { return !s.expires.After(now) })
@@ -82,6 +100,33 @@ func (p *Partition) lockLoaded(ctx context.Context, a Access) error {
 		p.window.skip(p.window.start(), logStart-1)
 	}
 	return nil
+}
+
+// startLoadLocked returns the read that is in flight, and starts one if there is none.
+func (p *Partition) startLoadLocked(ctx context.Context, a Access, generation int64) *loading {
+	if p.loading == nil {
+		l := &loading{done: make(chan struct{})}
+		p.loading = l
+		go func() {
+			l.err = p.load(ctx, a, generation)
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.loading = nil
+			close(l.done)
+		}()
+	}
+	return p.loading
+}
+
+func (l *loading) wait(clk clock.Clock, deadline time.Time) error {
+	expired := make(chan struct{})
+	defer clk.AfterFunc(deadline.Sub(clk.Now()), func() { close(expired) })()
+	select {
+	case <-l.done:
+		return l.err
+	case <-expired:
+		return errLoading
+	}
 }
 
 func (p *Partition) load(ctx context.Context, a Access, generation int64) error {
@@ -104,6 +149,7 @@ func (p *Partition) load(ctx context.Context, a Access, generation int64) error 
 	if !p.loaded || p.generation < generation || state.Version() != p.stored.Version() {
 		p.window, p.stored, p.storedVersion, p.generation, p.loaded = restoreWindow(state), state, 0, max(generation, p.generation), true
 		p.loads++
+		p.wakeLocked()
 	}
 	return nil
 }
@@ -129,7 +175,7 @@ func (p *Partition) Acknowledge(ctx context.Context, a Access, acks []Ack) (stor
 		return nil, err
 	}
 	defer p.mu.Unlock()
-	if err := p.window.acknowledge(a.Member, acks, p.manager.clock.Now().Add(a.Settings.LockDuration), a.Settings.DeliveryLimit); err != nil {
+	if err := p.window.acknowledge(a.Session.key.member, acks, p.manager.clock.Now().Add(a.Settings.LockDuration), a.Settings.DeliveryLimit); err != nil {
 		return nil, err
 	}
 	p.wakeLocked()
@@ -172,9 +218,11 @@ func (p *Partition) releaseMember(ctx context.Context, member string, deliveryLi
 	p.mu.Lock()
 	p.window.releaseIf(deliveryLimit, func(s span) bool { return s.member == member })
 	p.wakeLocked()
-	store := p.storeFuncLocked()
+	store, changed := p.storeFuncLocked(), p.loaded && p.window.version != p.storedVersion
 	p.mu.Unlock()
-	_ = store(ctx) // without this write the records are also available, but their delivery is not counted
+	if changed {
+		_ = store(ctx) // without this write the records are also available, but their delivery is not counted
+	}
 }
 
 // Watch sends to wake, without blocking, when another consumer's action may have made records available.
@@ -277,7 +325,7 @@ func (p *Partition) acquireFromLocked(d *Delivery, a Access, limits Limits, offs
 			return offset, err
 		}
 	}
-	lock := span{member: a.Member, expires: p.manager.clock.Now().Add(a.Settings.LockDuration)}
+	lock := span{member: a.Session.key.member, expires: p.manager.clock.Now().Add(a.Settings.LockDuration)}
 	reader, keepFrom := chunkReader{chunk: &chunk}, 0
 	for position := 0; position < chunk.Len && d.Records < limits.Records; {
 		h, err := reader.header(position)
@@ -287,11 +335,20 @@ func (p *Partition) acquireFromLocked(d *Delivery, a Access, limits Limits, offs
 		w.skip(offset, h.BaseOffset-1) // compaction has removed these offsets
 		first, ok := w.nextAvailable(max(offset, h.BaseOffset), a.Settings.RecordLocksMax)
 		last, overflows := h.LastOffset(), h.LastOffset() >= max(w.next, w.start()+a.Settings.RecordLocksMax)
+		// A record's last attempt is made alone, so that a record that crashes its consumers does not exhaust
+		// the attempts of the records around it.
+		final, hasFinal := w.firstFinalAttempt(first, last, a.Settings.DeliveryLimit)
+		if hasFinal {
+			last = max(first, final-1)
+		}
 		switch {
 		case !ok, overflows && d.Records > 0: // acquire part of a batch only if nothing else is available, as it must be sent again
 			return offset, nil
+		case hasFinal && final == first && d.Records > 0:
+			return offset, nil
 		case first > last:
 		case h.Records == 0 || h.IsControl() || isAborted(h, aborted):
+			last = h.LastOffset()
 			w.skip(first, last)
 		default:
 			if err := reader.fill(position + h.Size()); err != nil {
@@ -305,7 +362,7 @@ func (p *Partition) acquireFromLocked(d *Delivery, a Access, limits Limits, offs
 			}
 			d.Acquired = w.acquire(d.Acquired, first, last, lock, a.Settings.RecordLocksMax)
 			d.Batches, d.Records = reader.buffer[keepFrom:position+h.Size()], countOffsets(d.Acquired)
-			if last < h.LastOffset() || overflows {
+			if last < h.LastOffset() || overflows || hasFinal {
 				return offset, nil
 			}
 		}

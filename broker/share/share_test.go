@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -26,6 +27,7 @@ type fixture struct {
 	generation int64
 	stored     groups.ShareState
 	storeErr   error
+	beforeLoad func()
 	settings   config.ShareSettings
 	manager    *Manager
 	sessions   map[string]*Session
@@ -53,6 +55,9 @@ func (f *fixture) State() persistence.ReplicaState {
 }
 
 func (f *fixture) Load(context.Context, groups.ShareKey) (groups.ShareState, error) {
+	if f.beforeLoad != nil {
+		f.beforeLoad()
+	}
 	return f.stored, nil
 }
 
@@ -85,7 +90,7 @@ func (f *fixture) partition(member string) (*Partition, Access) {
 	}
 	p, err := f.manager.Partition(f.sessions[member], Ref{})
 	require.NoError(f.t, err)
-	return p, Access{Replica: f, Member: member, Settings: f.settings}
+	return p, Access{Replica: f, Session: f.sessions[member], Settings: f.settings, Deadline: f.now.Add(time.Hour)}
 }
 
 // acquire also checks that the returned batches begin and end with acquired records.
@@ -156,6 +161,52 @@ func TestReopeningASessionReleasesItsRecords(t *testing.T) {
 	require.Equal(t, []Acquired{{0, 1, 1}}, f.acquire("a", 10, false))
 	delete(f.sessions, "a")
 	require.Equal(t, []Acquired{{0, 1, 2}}, f.acquire("a", 10, false))
+}
+
+func TestAnEndedSessionAcquiresNothing(t *testing.T) {
+	f := newFixture(t)
+	f.append(2)
+	f.partition("b")
+	p, access := f.partition("a")
+	f.manager.End(t.Context(), f.sessions["a"])
+	_, err := p.Acquire(t.Context(), access, Limits{Records: 10, AtLeastOne: true})
+	require.ErrorIs(t, err, ErrNoSession)
+	require.Equal(t, []Acquired{{0, 1, 1}}, f.acquire("b", 10, false))
+}
+
+func TestAnUnresponsiveStoreDoesNotBlockRequests(t *testing.T) {
+	f := newFixture(t)
+	f.append(2)
+	responds := make(chan struct{})
+	f.beforeLoad = func() { <-responds }
+	p, access := f.partition("a")
+	access.Deadline = f.now
+	_, err := p.Acquire(t.Context(), access, Limits{Records: 10, AtLeastOne: true})
+	require.Error(t, err)
+	delete(f.sessions, "a")
+	f.partition("a") // reopens the session
+	close(responds)
+	require.Equal(t, []Acquired{{0, 1, 1}}, f.acquire("a", 10, false))
+}
+
+func TestARecordThatCrashesConsumersIsGivenUpAlone(t *testing.T) {
+	for poison := range int64(9) {
+		f := newFixture(t)
+		f.append(3, 3, 3)
+		var processed []int64
+		for got := f.acquire("a", 100, false); len(got) > 0; got = f.acquire("a", 100, false) {
+			if slices.ContainsFunc(got, func(r Acquired) bool { return r.First <= poison && poison <= r.Last }) {
+				f.now = f.now.Add(time.Hour)
+				continue
+			}
+			for _, r := range got {
+				require.NoError(t, f.ack("a", r.First, r.Last, AckAccept))
+				processed = append(processed, r.First)
+			}
+		}
+		require.Len(t, processed, 8)
+		require.EqualValues(t, 9, f.stored.Start)
+	}
 }
 
 func TestOneHeldRecordBoundsTheWindow(t *testing.T) {

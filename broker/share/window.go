@@ -167,12 +167,31 @@ func (w *window) skip(first, last int64) {
 // nextAvailable returns the lowest offset from the given one on that a consumer may acquire. ok is false
 // if there is none, because locksMax offsets are in flight.
 func (w *window) nextAvailable(from, locksMax int64) (offset int64, ok bool) {
-	for _, s := range w.spans[sort.Search(len(w.spans), func(i int) bool { return w.spans[i].last >= from }):] {
+	for _, s := range w.spansFrom(from) {
 		if s.member == "" {
 			return max(s.first, from), true
 		}
 	}
 	return w.next, w.next-w.start() < locksMax
+}
+
+// firstFinalAttempt returns the lowest available offset from first to last that has only one delivery
+// left. Like Kafka, it ignores limits below 3, for which that applies to every redelivery.
+func (w *window) firstFinalAttempt(first, last int64, deliveryLimit int) (offset int64, ok bool) {
+	for _, s := range w.spansFrom(first) {
+		if s.first > last || first > last || deliveryLimit < 3 {
+			break
+		}
+		if s.member == "" && int(s.deliveries) >= deliveryLimit-1 {
+			return max(s.first, first), true
+		}
+	}
+	return 0, false
+}
+
+// spansFrom returns the spans that end at or above offset.
+func (w *window) spansFrom(offset int64) []span {
+	return w.spans[sort.Search(len(w.spans), func(i int) bool { return w.spans[i].last >= offset }):]
 }
 
 // acquire locks the available offsets from first to last for a member, as far as locksMax allows, and
