@@ -69,6 +69,7 @@ func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 	for _, n := range nodes {
 		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareFetchResponseNodeEndpoint{NodeID: int32(n.id), Host: n.host, Port: n.port, Rack: n.rack})
 	}
+	s.traffic.bytesOut.Add(int64(shareRecordBytes(resp)))
 	return respond(resp)
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/messages"
 	"kagami/test/nodetest"
 )
 
@@ -128,4 +129,31 @@ func TestShareGroupReadsAnAddedPartitionFromItsBeginning(t *testing.T) {
 	fetches := nodetest.Dial(t, n.Kafka(), kgo.ShareGroup("g"), kgo.ConsumeTopics("t")).PollFetches(ctx)
 	require.NoError(t, fetches.Err())
 	require.EqualValues(t, 1, fetches.Records()[0].Partition)
+}
+
+func TestShareFetchNeedsReadOnTheTopicAndCountsItsBytes(t *testing.T) {
+	t.Parallel()
+	const bytesOut = "kafka_server_broker_topic_metrics_bytes_out_total"
+	n := nodetest.StartWithUsers(t, t.TempDir())
+	admin, alice := n.DialAs(t, "admin"), n.DialAs(t, "alice")
+	nodetest.CreateTopic(t, admin, "t", 1, 10, nil)
+	require.Zero(t, setShareStart(t, admin, 0))
+	topics, err := kadm.NewClient(admin).ListTopics(t.Context(), "t")
+	require.NoError(t, err)
+	fetchWithRead := func(kind kmsg.ACLResourceType, name string, waitMillis int32) kmsg.ShareFetchResponseTopicPartition {
+		nodetest.CreateACLs(t, admin, nodetest.Allow("alice", messages.ACLResourceType(kind), name, messages.ACLOperation(kmsg.ACLOperationRead)))
+		resp, err := (&kmsg.ShareFetchRequest{
+			GroupID: new("g"), MemberID: new("m"), MaxRecords: 10, MaxBytes: 1 << 20, MaxWaitMillis: waitMillis,
+			Topics: []kmsg.ShareFetchRequestTopic{{TopicID: topics["t"].ID, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}}}},
+		}).RequestWith(t.Context(), alice.SeedBrokers()[0])
+		require.NoError(t, err)
+		require.Zero(t, resp.ErrorCode)
+		return resp.Topics[0].Partitions[0]
+	}
+	denied := fetchWithRead(kmsg.ACLResourceTypeGroup, "g", 0)
+	require.Equal(t, kerr.TopicAuthorizationFailed.Code, denied.ErrorCode)
+	require.Empty(t, denied.Records)
+	allowed := fetchWithRead(kmsg.ACLResourceTypeTopic, "t", 60_000)
+	require.NotEmpty(t, allowed.Records)
+	require.Equal(t, len(allowed.Records), n.Counter(t, bytesOut))
 }

@@ -106,14 +106,20 @@ func WriteFile(t *testing.T, path, text string) string {
 
 // SyncErrors returns, from the node's metrics, how often it failed to copy one kind of metadata
 // from a source, such as "acl".
-func (n *Node) SyncErrors(t *testing.T, kind string) (count int) {
+func (n *Node) SyncErrors(t *testing.T, kind string) int {
+	t.Helper()
+	return n.Counter(t, "kafka_server_mirror_metadata_manager_"+kind+"_sync_error_total")
+}
+
+// Counter returns the value of a metric that has no labels.
+func (n *Node) Counter(t *testing.T, name string) (count int) {
 	t.Helper()
 	resp, err := http.Get(n.AdminURL() + "/metrics")
 	require.NoError(t, err)
 	defer resp.Body.Close()
 	text, err := io.ReadAll(resp.Body)
 	require.NoError(t, err)
-	_, value, _ := strings.Cut(string(text), "\nkafka_server_mirror_metadata_manager_"+kind+"_sync_error_total ")
+	_, value, _ := strings.Cut(string(text), "\n"+name+" ")
 	_, err = fmt.Sscan(value, &count)
 	require.NoError(t, err)
 	return count
