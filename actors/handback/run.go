@@ -30,6 +30,18 @@ const (
 	parallelReads, parallelTails = 8, 4
 )
 
+// targetView is the target's metadata. [target.Metadata] implements it.
+type targetView interface {
+	Follow(ctx context.Context, changed func())
+	Status() (offset int64, _ error)
+	CurrentAt(time.Time) bool
+	Brokers() map[int32]target.Broker
+	Topic(name string) (target.Topic, bool)
+	TopicName(messages.TopicID) string
+	Partition(messages.TopicPartition) (target.Partition, bool)
+	Strays() []string
+}
+
 // run holds what the actors, workers and listener of one handback share on the controller's node.
 // Its fields do not change after startRun, except where noted.
 type run struct {
@@ -43,7 +55,7 @@ type run struct {
 	settings   target.Settings
 	cluster    *target.Cluster
 	controller *target.Controller
-	view       *target.Metadata
+	view       targetView
 	started    time.Time
 	logs       *Logs
 

@@ -41,7 +41,7 @@ type Config struct {
 	Node     messages.NodeID
 	System   *actors.System
 	Bus      *bus.Bus
-	Store    *metadata.Store
+	Store    Store
 	Replicas *replica.Replicas
 	Secrets  *secrets.Ring
 	// IsController reports whether this node is the controller and can reach a majority.
@@ -66,6 +66,13 @@ type Config struct {
 
 	Clock clock.Clock
 	Log   *zap.Logger
+}
+
+// Store is this node's copy of the metadata log.
+type Store interface {
+	Image() *metadata.Image
+	Subscribe(func(metadata.Delta)) (cancel func())
+	WaitFor(ctx context.Context, offset int64) error
 }
 
 // Groups is this node's group coordinator.
