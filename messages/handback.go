@@ -119,6 +119,8 @@ type HandbackTopic struct {
 	// or an earlier handback was aborted. After an abort, the topic then continues to reject writes
 	// even if nothing was copied.
 	Incomplete bool `json:"incomplete"`
+	// LeftLocked is set if the target's topic still rejected writes when an abort had cleaned up.
+	LeftLocked bool `json:"leftLocked,omitempty"`
 	// Restore holds the original values of the configs in [HandbackLock]. A nil value means that
 	// the topic had no override.
 	Restore      map[string]*string `json:"restore"`
@@ -162,6 +164,10 @@ type HandbackPartition struct {
 	// rejects writes or an abort has ended.
 	End   int64  `json:"end"`
 	Error string `json:"error,omitempty"` // why the partition failed
+	// An abort sets Missing if the target does not have the topic. It sets Unverified if the target's
+	// records from CopyFrom on may not be this cluster's, for example after an unclean election.
+	Missing    bool `json:"missing,omitempty"`
+	Unverified bool `json:"unverified,omitempty"`
 }
 
 // Divergence says how a partition's log on the target differs from the local one.
@@ -189,21 +195,27 @@ func (p HandbackPartition) Touched() bool { return p.Epoch != NoEpoch }
 
 // Holds describes the records that the target has after the handback has ended.
 func (p HandbackPartition) Holds() string {
+	copied := "Kagami's records"
+	if p.Unverified {
+		copied = "records that may differ from Kagami's"
+	}
 	switch {
+	case p.Missing:
+		return "nothing, because it does not have the topic"
 	case !p.Touched() && p.Partial:
 		return fmt.Sprintf("what an earlier handback left, below offset %d", p.TargetEnd)
 	case !p.Touched() && p.TargetEnd == 0:
 		return "no records"
 	case !p.Touched():
 		return "its original records, unchanged"
-	case p.End == NoOffset:
-		return fmt.Sprintf("an unknown part of the copy from offset %d", p.CopyFrom)
+	case p.End == NoOffset, !p.State.Ended(): // until then, End is only the goal
+		return fmt.Sprintf("its own records or an unknown part of the copy from offset %d", p.CopyFrom)
 	case p.CopyFrom == 0:
-		return fmt.Sprintf("Kagami's records below offset %d", p.End)
+		return fmt.Sprintf("%s below offset %d", copied, p.End)
 	case p.End <= p.CopyFrom:
 		return fmt.Sprintf("its original records below offset %d", p.End)
 	default:
-		return fmt.Sprintf("its original records below offset %d, then Kagami's below offset %d", p.CopyFrom, p.End)
+		return fmt.Sprintf("its original records below offset %d, then %s below offset %d", p.CopyFrom, copied, p.End)
 	}
 }
 

@@ -164,8 +164,7 @@ func (a *partitionActor) Receive(c actor.Context) {
 	case eventRaised:
 		a.persist(c, messages.HandbackChange(m))
 	case stepDone:
-		setText(&a.parts[a.tp].waiting, reportable(m.err))
-		a.parts[a.tp].needsHelp.Store(errors.Is(m.err, errNotFetching))
+		a.parts[a.tp].noteStep(m.err)
 	}
 	if !a.receive(c) {
 		return

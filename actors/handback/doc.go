@@ -7,6 +7,7 @@
 //
 //	plan.go             what a handback would do, and why it must not start
 //	job.go              the steps of the phases
+//	abort.go            the end of an abort, and its report
 //	partition.go        the steps of the partition states
 //	guest.go, serve.go  the registration with the target, and the responses to its brokers
 //	verify.go           the comparison of the copy with the local log

@@ -141,7 +141,8 @@ func mergeGroups(local []groupOffsets, theirs map[string]groupOffsets, partition
 		for _, o := range g.Offsets {
 			// Commit the offset again even if its value stays the same. That removes its leader epoch,
 			// which may not exist in the copied log.
-			if p := partitions[o.TopicPartition]; o.Offset > p.CopyFrom {
+			// A share group may also have acknowledged records of the tail above its start offset.
+			if p := partitions[o.TopicPartition]; o.Offset > p.CopyFrom || g.Share && p.SaveFrom < p.TargetEnd {
 				set(g.Name, o, p.SaveFrom)
 			}
 		}

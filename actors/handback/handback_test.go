@@ -62,3 +62,12 @@ func TestNoGroupSkipsCopiedRecords(t *testing.T) {
 		group("in-tail", kept, 100), group("moved", kept, 110), group("old-epoch", whole, 50), group("past-markers", kept, 200), running,
 	}, mergeGroups(local, theirs, partitions))
 }
+
+func TestShareGroupForgetsAcknowledgementsInTheTail(t *testing.T) {
+	tp := messages.TopicPartition{Topic: "t"}
+	group := groupOffsets{Name: "g", Share: true, Offsets: []target.GroupOffset{{TopicPartition: tp, Offset: 95}}}
+	for end, want := range map[int64][]groupOffsets{100: nil, 120: {group}} {
+		p := messages.HandbackPartition{Divergence: messages.Divergence{SaveFrom: 100, CopyFrom: 100, TargetEnd: end}}
+		require.Equal(t, want, mergeGroups(nil, map[string]groupOffsets{"g": group}, map[messages.TopicPartition]messages.HandbackPartition{tp: p}))
+	}
+}

@@ -17,7 +17,8 @@ import (
 )
 
 // verifiedWithin limits what is left to copy while writes are paused. This cluster starts to reject
-// writes only if every partition was fully copied and verified at most this long ago.
+// writes only if every partition was fully copied and verified at most this long ago, or has little
+// left to verify.
 const verifiedWithin = 3 * time.Second
 
 // stepJob does the next piece of work of the handback's phase. A returned error says what the
@@ -76,6 +77,7 @@ func (r *run) advance(ctx context.Context, c messages.ChangeHandback) error {
 // while the partition actors work. It also ends the phases PREPARING and VERIFYING once all
 // partitions are ready.
 func (r *run) supportPartitions(ctx context.Context, h *metadata.Handback, startSession func() error) error {
+	r.restartGuestIfAbortIsBlocked(h)
 	// An abort needs the temporary broker only if one of its partitions is not led by one of the
 	// target's own brokers.
 	if h.Phase != messages.HandbackAborting || anyPartition(h, func(p messages.HandbackPartition) bool {
@@ -103,16 +105,21 @@ func (r *run) supportPartitions(ctx context.Context, h *metadata.Handback, start
 func isLocked(t target.Topic) bool { return maps.Equal(t.Configs, messages.HandbackLock()) }
 
 // lockTopics sets the configs that make the target's topics reject writes. It also sets them again if
-// someone, such as a tool that manages topics, has changed them.
+// someone, such as a tool that manages topics, has changed them. The exception is a topic that is no
+// longer assigned to the guest: the operator may have taken it back into use while this cluster was
+// down.
 func (r *run) lockTopics(ctx context.Context, h *metadata.Handback) error {
 	lock := map[string]*string{}
 	for key, value := range messages.HandbackLock() {
 		lock[key] = &value
 	}
 	changes := map[string]map[string]*string{}
-	for _, t := range h.Topics {
-		if now, ok := r.view.Topic(t.Name); ok && now.ID == t.TargetID && !isLocked(now) {
-			changes[t.Name] = lock
+	for tp := range h.Partitions {
+		if t, ok := r.view.Topic(tp.Topic); !ok || t.ID != h.Topic(tp.Topic).TargetID || isLocked(t) {
+			continue
+		}
+		if now, _ := r.view.Partition(tp); h.Phase == messages.HandbackPreparing || slices.Contains(now.Replicas, r.guest.BrokerID) {
+			changes[tp.Topic] = lock
 		}
 	}
 	return r.controller.SetConfigs(ctx, changes, false)
@@ -196,10 +203,10 @@ func (r *run) fence(ctx context.Context, h *metadata.Handback) error {
 		return err
 	}
 	recent := r.Clock.Now().Add(-verifiedWithin).UnixNano()
-	if anyPartition(h, func(p messages.HandbackPartition) bool {
-		return r.parts[p.TopicPartition()].verifiedAt.Load() < recent
-	}) {
-		return errPending
+	for _, part := range r.parts {
+		if part.pollErr.Load() != nil || part.verifiedAt.Load() < recent && !part.littleLeft.Load() {
+			return errPending
+		}
 	}
 	return r.advance(ctx, messages.ChangeHandback{Event: handback.Fence})
 }
@@ -290,16 +297,16 @@ func (r *run) release(ctx context.Context, h *metadata.Handback) error {
 }
 
 // restoreConfigs restores the original configs of the target's topics, and waits until their brokers
-// accept writes again. If staysLocked is true for a topic, the topic continues to reject writes.
-func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, staysLocked func(messages.HandbackTopic) bool) error {
+// accept writes again. A topic with LeftLocked continues to reject writes.
+func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, topics []messages.HandbackTopic) error {
 	changes := map[string]map[string]*string{}
 	var unlocked []string
-	for _, t := range h.Topics {
+	for _, t := range topics {
 		now, ok := r.view.Topic(t.Name)
 		if !ok || now.ID != t.TargetID {
 			continue
 		}
-		if changes[t.Name] = maps.Clone(t.Restore); staysLocked(t) {
+		if changes[t.Name] = maps.Clone(t.Restore); t.LeftLocked {
 			changes[t.Name][messages.HandbackWriteLock] = new("0")
 		} else {
 			unlocked = append(unlocked, t.Name)
@@ -321,7 +328,7 @@ func (r *run) restoreConfigs(ctx context.Context, h *metadata.Handback, staysLoc
 
 // unlock makes the target's topics writable.
 func (r *run) unlock(ctx context.Context, h *metadata.Handback) error {
-	if err := r.restoreConfigs(ctx, h, func(messages.HandbackTopic) bool { return false }); err != nil {
+	if err := r.restoreConfigs(ctx, h, h.Topics); err != nil {
 		return err
 	}
 	return r.change(ctx, messages.ChangeHandback{Unlocked: true, Notes: r.leftovers(ctx, h)}).Err
@@ -365,33 +372,6 @@ func kafkaACLs(image *metadata.Image) (acls []messages.ACL) {
 		}
 	}
 	return acls
-}
-
-// finishAbort stores the target's log end offsets and restores its topic configs. A topic that may
-// have only part of the records continues to reject writes, unless the handback had already moved the
-// topics to the target (h.Released).
-func (r *run) finishAbort(ctx context.Context, h *metadata.Handback) error {
-	changed := map[string]bool{}
-	var unknown []messages.HandbackPartition
-	for _, p := range h.Partitions {
-		changed[p.Topic] = changed[p.Topic] || p.Touched()
-		if now, _ := r.view.Partition(p.TopicPartition()); p.Touched() && p.End == messages.NoOffset && now.TopicID == h.Topic(p.Topic).TargetID {
-			unknown = append(unknown, p)
-		}
-	}
-	offsets, err := r.targetOffsets(ctx, unknown)
-	if err != nil {
-		return err
-	}
-	if err := r.restoreConfigs(ctx, h, func(t messages.HandbackTopic) bool { return !h.Released && (changed[t.Name] || t.Incomplete) }); err != nil {
-		return err
-	}
-	change := messages.ChangeHandback{Event: handback.Restored, Notes: r.leftovers(ctx, h)}
-	for _, p := range unknown {
-		p.End = offsets[p.TopicPartition()].End
-		change.Partitions = append(change.Partitions, messages.HandbackChange{From: p.State, To: p})
-	}
-	return r.advance(ctx, change)
 }
 
 // leftovers returns notes for the operator about what the handback leaves behind on the target: stuck

@@ -23,6 +23,12 @@ type failure struct{ error }
 
 func failf(format string, args ...any) error { return failure{fmt.Errorf(format, args...)} }
 
+// blockage is an error that lasts until something is repaired, such as a broker that is down. The status
+// shows it as a problem.
+type blockage struct{ error }
+
+func blockedf(format string, args ...any) error { return blockage{fmt.Errorf(format, args...)} }
+
 // partitionStep is one attempt at the work of a partition's state.
 type partitionStep struct {
 	*run
@@ -59,6 +65,9 @@ func (s partitionStep) step(ctx context.Context) (messages.HandbackEvent, error)
 		}
 		return "", failf("the topic was deleted on the target")
 	}
+	if s.p.State != messages.PartitionHandingOver && s.p.State != messages.PartitionAborting && !slices.Contains(s.now.Replicas, s.guest.BrokerID) {
+		return "", failf("someone has removed the guest from the partition's replicas on the target")
+	}
 	switch s.p.State { //nolint:exhaustive // the other states have no work
 	case messages.PartitionPlanned:
 		return handback.Prepared, nil
@@ -73,7 +82,8 @@ func (s partitionStep) step(ctx context.Context) (messages.HandbackEvent, error)
 	case messages.PartitionCopying:
 		return handback.Fence, s.copy(ctx)
 	case messages.PartitionDraining:
-		return handback.Verified, s.verifyTo(ctx, s.p.End, true)
+		_, err := s.verifyTo(ctx, s.p.End, true)
+		return handback.Verified, err
 	case messages.PartitionHandingOver, messages.PartitionAborting:
 		return handback.Returned, s.giveBack(ctx)
 	default:
@@ -99,7 +109,7 @@ func (s partitionStep) checkLocked() error {
 func (s partitionStep) checkHostsInSync() error {
 	for _, host := range s.p.Replicas {
 		if !slices.Contains(s.now.ISR, host) {
-			return fmt.Errorf("broker %d is not in the ISR", host)
+			return blockedf("broker %d is not in the ISR", host)
 		}
 	}
 	return nil
@@ -152,7 +162,7 @@ func (s partitionStep) join(ctx context.Context) error {
 	case s.guestLeads():
 		return s.isolate(ctx)
 	case !s.hostLeads():
-		return errors.New("the partition has no leader on the target")
+		return blockedf("the partition has no leader on the target")
 	}
 	if err := s.checkHostsInSync(); err != nil {
 		return err
@@ -181,7 +191,7 @@ func (s partitionStep) isolate(ctx context.Context) error {
 	}
 	switch {
 	case len(s.now.ISR) > 1 && hosts.absent != nil:
-		return hosts.absent
+		return blockage{hosts.absent}
 	case len(s.now.ISR) > 1:
 		return cmp.Or(s.alterISR.do(ctx, target.ISRChange{Current: s.now}), errPending)
 	case slices.ContainsFunc(s.now.Eligible, func(id int32) bool { return id != s.guest.BrokerID }):
@@ -204,7 +214,8 @@ func (s partitionStep) copy(ctx context.Context) error {
 		if local == nil {
 			return errPending
 		}
-		if err := s.verifyTo(ctx, local.End, false); err != nil {
+		reads, err := s.verifyTo(ctx, local.End, false)
+		if part.littleLeft.Store(err == nil && reads <= 1); err != nil {
 			return err
 		}
 		part.verifiedAt.Store(began.UnixNano())
@@ -230,7 +241,7 @@ func (s partitionStep) checkHosts() (hostStates, error) {
 		required = 1
 	}
 	if err == nil && len(hosts.fetching) < required {
-		err = fmt.Errorf("%d of the brokers %v must have the copy, but %w", required, s.p.Replicas, hosts.absent)
+		err = blockedf("%d of the brokers %v must have the copy, but %w", required, s.p.Replicas, hosts.absent)
 	}
 	return hosts, err
 }
@@ -284,7 +295,7 @@ func (s partitionStep) giveBack(ctx context.Context) error {
 			original = s.p.CopyFrom
 		}
 		if end = slices.MaxFunc(hosts, compareOffsets).offset; end < original {
-			return fmt.Errorf("no running broker has the original records up to offset %d", original)
+			return blockedf("no running broker has the original records up to offset %d", original)
 		}
 	}
 	change := target.ISRChange{Current: s.now}

@@ -72,7 +72,7 @@ func (p *planner) checkLeftLocked(selected []*metadata.Topic) {
 	var covered, forgotten []string
 	for _, t := range h.Topics {
 		switch {
-		case !h.Abandoned && !t.Incomplete && !anyPartition(h, func(part messages.HandbackPartition) bool { return part.Topic == t.Name && part.Touched() }):
+		case !h.Abandoned && !t.LeftLocked:
 		case h.TargetClusterID == p.report.TargetClusterID && slices.Contains(selected, p.image.Topic(t.Name)):
 			covered = append(covered, t.Name)
 		default:
@@ -144,7 +144,7 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 		}
 	}
 	switch {
-	case effective("remote.storage.enable") == "true":
+	case effective(config.RemoteStorageEnable) == "true":
 		return fmt.Errorf("it uses tiered storage on the target, whose remote segments cannot be truncated")
 	case theirs.Partitions > planned.Partitions:
 		return fmt.Errorf("it has %d partitions on the target and %d here; add the missing ones here first", theirs.Partitions, planned.Partitions)

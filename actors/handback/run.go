@@ -84,12 +84,22 @@ type progress struct {
 	local     atomic.Pointer[localOffsets] // nil until the local leader has reported the offsets
 	hosts     sync.Map                     // the latest fetch (a position) of each target broker, by ID
 	waiting   atomic.Pointer[string]       // the last error of the partition's step
-	needsHelp atomic.Bool                  // that error does not go away without an operator
+	needsHelp atomic.Bool                  // that error is a blockage
 	readErr   atomic.Pointer[string]       // why the last read for a target broker failed
+	pollErr   atomic.Pointer[string]       // why local is out of date
 	// verified is the offset below which the target's records have been compared with the local ones.
 	// verifiedAt is the time, in Unix nanoseconds, at which verified was last known to be the local log
 	// end.
 	verified, verifiedAt atomic.Int64
+	// littleLeft is set if one read was enough to verify the records that had arrived since the previous
+	// verification. With many partitions on a slow link, verifiedAt is never recent for all at once.
+	littleLeft atomic.Bool
+}
+
+// noteStep stores the result of the partition's last step for the status.
+func (p *progress) noteStep(err error) {
+	setText(&p.waiting, reportable(err))
+	p.needsHelp.Store(errors.As(err, &blockage{}))
 }
 
 func text(p *atomic.Pointer[string]) string {
@@ -251,7 +261,10 @@ func (r *run) pollLocal(ctx context.Context) {
 		for i, res := range onLeaders(bounded, r.Service, r.calls.offsets, nil, requests) {
 			if res.err == nil {
 				r.parts[tps[i]].local.Store(&res.value)
+			} else {
+				res.err = fmt.Errorf("the partition is unavailable on this cluster: %w", res.err)
 			}
+			setText(&r.parts[tps[i]].pollErr, res.err)
 		}
 		cancel()
 		r.logs.notify()
@@ -272,15 +285,23 @@ func (r *run) addProgress(report *messages.HandbackReport) {
 	if strays := r.view.Strays(); len(strays) > 0 {
 		report.Problem = cmp.Or(report.Problem, describeStrays(strays, r.guest.BrokerID))
 	}
+	r.addPartitionProgress(report)
+}
+
+func (r *run) addPartitionProgress(report *messages.HandbackReport) {
 	for i := range report.Partitions {
 		p := &report.Partitions[i]
 		part := r.parts[p.TopicPartition()]
 		if local := part.local.Load(); local != nil {
 			p.LocalStart, p.LocalEnd = local.Start, local.End
 		}
-		p.Copied, p.Waiting = r.copied(p.HandbackPartition), cmp.Or(text(&part.readErr), text(&part.waiting))
-		if part.needsHelp.Load() {
-			report.Problem = cmp.Or(report.Problem, p.Waiting)
+		var unreadable string
+		if p.State != messages.PartitionAborting && !p.State.Ended() {
+			unreadable = cmp.Or(text(&part.pollErr), text(&part.readErr))
+		}
+		p.Copied, p.Waiting = r.copied(p.HandbackPartition), cmp.Or(unreadable, text(&part.waiting))
+		if report.Problem == "" && p.Waiting != "" && (unreadable != "" || part.needsHelp.Load()) {
+			report.Problem = fmt.Sprintf("%s: %s", p.TopicPartition(), p.Waiting)
 		}
 	}
 }

@@ -3,7 +3,6 @@ package handback
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -21,8 +20,6 @@ import (
 // example after a disk failure, before it counts as down. It equals the default of
 // replica.lag.time.max.ms.
 const silenceMax = 30 * time.Second
-
-var errNotFetching = errors.New("does not fetch from the guest")
 
 // position describes the log of one of the target's brokers, as of its latest Fetch request.
 type position struct {
@@ -45,6 +42,7 @@ type Logs struct {
 	changed atomic.Pointer[chan struct{}]
 	// throttledUntil is the time, in Unix nanoseconds, before which the throttle allows no reads.
 	throttledUntil atomic.Int64
+	throttle       atomic.Int64           // the rate, in bytes per second, for which throttledUntil was computed
 	rejection      atomic.Pointer[string] // why the listener last rejected a connection
 }
 
@@ -103,7 +101,9 @@ func (l *Logs) Read(ctx context.Context, f messages.FollowerFetch) (messages.Fol
 		return idle, nil
 	}
 	start, end, _, err := l.Offsets(tp)
-	if err != nil {
+	// A broker that needs no further records is served even if the local partition is unavailable. An
+	// abort therefore works after that partition is lost.
+	if err != nil && !at.final && f.Offset != p.End {
 		return idle, err
 	}
 	epoch, mustTruncate := handback.MustTruncate(p, handback.Position{Offset: f.Offset, LastEpoch: f.LastEpoch}, start)
@@ -112,8 +112,8 @@ func (l *Logs) Read(ctx context.Context, f messages.FollowerFetch) (messages.Fol
 	switch {
 	case mustTruncate:
 		return messages.FollowerRead{Truncate: true, DivergingEpoch: epoch, TruncateTo: p.CopyFrom}, nil
-	case at.final || at.lostPrefix || p.State == messages.PartitionFailed:
-		return idle, nil
+	case err != nil || at.final || at.lostPrefix || p.State == messages.PartitionFailed:
+		return idle, nil //nolint:nilerr // the broker needs no local records
 	case f.Offset < start:
 		return idle, persistence.ErrOffsetOutOfRange // the follower then restarts its log at the local log start
 	}
@@ -144,7 +144,7 @@ func (l *Logs) readThrottled(ctx context.Context, h *metadata.Handback, p messag
 // throttleDelay returns how long the next read of records must wait. The throttle does not apply
 // while both clusters reject writes.
 func (l *Logs) throttleDelay(h *metadata.Handback) time.Duration {
-	if h.ThrottleBytes == 0 || h.Phase == messages.HandbackDraining {
+	if l.throttle.Swap(h.ThrottleBytes) != h.ThrottleBytes || h.ThrottleBytes == 0 || h.Phase == messages.HandbackDraining {
 		l.throttledUntil.Store(0)
 		return 0
 	}
@@ -214,7 +214,7 @@ func (r *run) hostsOf(p messages.HandbackPartition, now target.Partition) (hosts
 		case heard || s.offlineAt.Load() > silentSince.UnixNano():
 			return hosts, fmt.Errorf("broker %d has not yet fetched from the guest at %s%s", host, s.address, rejection)
 		default:
-			hosts.absent = fmt.Errorf("broker %d %w at %s%s; see docs/how-to/hand-back.md#troubleshooting", host, errNotFetching, s.address, rejection)
+			hosts.absent = blockedf("broker %d does not fetch from the guest at %s%s; see docs/how-to/hand-back.md#troubleshooting", host, s.address, rejection)
 		}
 	}
 	return hosts, nil

@@ -16,24 +16,27 @@ const verifyBytes = 1 << 20
 
 // verifyTo returns nil once all fetching brokers of the target have reached end, and one broker's
 // records up to end have been read back and compared with the local ones. If final is true, a broker
-// whose log extends beyond end fails the partition.
-func (s partitionStep) verifyTo(ctx context.Context, end int64, final bool) error {
+// whose log extends beyond end fails the partition. reads is the number of fetches that it has sent.
+func (s partitionStep) verifyTo(ctx context.Context, end int64, final bool) (reads int, _ error) {
 	hosts, err := s.awaitHosts(ctx, end, final)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	part, host := s.parts[s.p.TopicPartition()], s.now.ReplicaOn(hosts[0].BrokerID)
-	for {
+	for ; ; reads++ {
 		offset := max(part.verified.Load(), s.p.CopyFrom)
 		if local := part.local.Load(); local != nil {
 			offset = max(offset, local.Start)
 		}
 		if offset >= end {
 			part.verified.Store(offset)
-			return nil
+			return reads, nil
+		}
+		if reads > 0 {
+			part.littleLeft.Store(false)
 		}
 		if offset, err = s.compare(ctx, host, offset, end); err != nil {
-			return err
+			return reads, err
 		}
 		part.verified.Store(offset)
 	}
@@ -69,8 +72,10 @@ func (s partitionStep) compare(ctx context.Context, host target.Replica, offset,
 		return 0, err
 	}
 	defer release()
-	if err := s.Clock.Sleep(ctx, s.logs.throttleDelay(s.handback())); err != nil {
-		return 0, err
+	for delay := s.logs.throttleDelay(s.handback()); delay > 0; delay = s.logs.throttleDelay(s.handback()) {
+		if err := s.Clock.Sleep(ctx, min(delay, delayMax)); err != nil { // the throttle may change meanwhile
+			return 0, err
+		}
 	}
 	theirs, err := s.cluster.Read(ctx, host, offset, verifyBytes)
 	if errors.Is(err, target.ErrOutOfRange) { // the target's retention has removed the offset
@@ -81,7 +86,7 @@ func (s partitionStep) compare(ctx context.Context, host target.Replica, offset,
 	if err != nil {
 		return 0, err
 	}
-	s.logs.charge(s.h, len(theirs))
+	s.logs.charge(s.handback(), len(theirs))
 	ours, releaseOurs, err := s.readCopy(ctx, *s.p, readRequest{Offset: offset, End: end, MaxBytes: verifyBytes, AtLeastOne: true})
 	if errors.Is(err, persistence.ErrOffsetOutOfRange) {
 		return 0, errPending // the local log start has just advanced

@@ -31,13 +31,14 @@ func Rewrite(p messages.HandbackPartition, batches []byte) ([]byte, error) {
 		case h.LastOffset()-first >= math.MaxInt32:
 			return batches[:len(batches)-len(rest)], nil
 		}
+		// A new CRC would hide corruption, and a follower would refetch a corrupt batch forever.
+		if err := batch.CheckCRC(b); err != nil {
+			return nil, err
+		}
 		if h.BaseOffset >= p.CopyFrom {
 			batch.SetOffsetAndEpoch(b, h.BaseOffset, p.Epoch)
 		}
 		if h.BaseOffset >= p.RemapFrom && h.ProducerID >= 0 && h.ProducerID < foreignProducer {
-			if err := batch.CheckCRC(b); err != nil { // check first, because the new CRC would hide corruption
-				return nil, err
-			}
 			batch.SetProducerID(b, h.ProducerID|foreignProducer)
 		}
 		rest = after

@@ -99,11 +99,13 @@ func TestRewriteChangesOnlyEpochsAndForeignProducerIDs(t *testing.T) {
 	require.Equal(t, slices.Concat(testBatch(9, 3, 5), testBatch(10, 7, 5), testBatch(11, 7, 1<<62+5), testBatch(12, 7, -1), testBatch(13, 7, 1<<62+5)), got)
 }
 
-func TestRewriteDoesNotHideDamageBehindANewCRC(t *testing.T) {
-	damaged := testBatch(0, 1, 5)
-	damaged[len(damaged)-2] ^= 1
-	_, err := Rewrite(messages.HandbackPartition{}, damaged)
-	require.ErrorIs(t, err, batch.ErrCorrupt)
+func TestRewriteRejectsDamagedBatches(t *testing.T) {
+	for _, producer := range []int64{5, -1} {
+		damaged := testBatch(0, 1, producer)
+		damaged[len(damaged)-2] ^= 1
+		_, err := Rewrite(messages.HandbackPartition{}, damaged)
+		require.ErrorIs(t, err, batch.ErrCorrupt, "producer %d", producer)
+	}
 }
 
 func TestRewriteEndsBeforeAGapThatFollowersCannotAppend(t *testing.T) {

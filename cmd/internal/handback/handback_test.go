@@ -175,6 +175,10 @@ func TestFinishShowsProblemsAndMeasuresThePause(t *testing.T) {
 
 func TestReportsDescribeTheTarget(t *testing.T) {
 	untouched := func(r *response) { r.Partitions[0].Epoch = messages.NoEpoch }
+	aborted := func(r *response) {
+		r.Partitions[0].State, r.Topics[0].LeftLocked = messages.PartitionAborted, true
+	}
+	abandoned := func(r *response) { r.Abandoned = true }
 	manyPartitions := func(r *response) {
 		r.Partitions = slices.Repeat(r.Partitions, 30)
 		r.Partitions[29].Partition, r.Partitions[29].State, r.Partitions[29].Error = 29, messages.PartitionFailed, "bad\x1b[0m"
@@ -188,12 +192,16 @@ func TestReportsDescribeTheTarget(t *testing.T) {
 		{inPhase(""), []string{"t-0 100-119 (20) 100-119 (20) 100-299 (200)", restore, "Kagami mirrors the topics from the target."}, "TOPIC-TO-CREATE"},
 		{inPhase("", func(r *response) { r.Partitions[0].CopyFrom, r.Partitions[0].LocalStart = 0, 50 }), []string{"t-0 0-119 (120) 100-119 (20) 50-299 (250)"}, "Risks"},
 		{inPhase(messages.HandbackCopying, manyPartitions), []string{"1 partition(s) have failed", "DETAIL t-29 FAILED 100 200 bad [0m", "and 10 more"}, "\x1b"},
-		{inPhase(messages.HandbackAborted), []string{"writable on Kagami", "t-0 its original records below offset 100, then Kagami's below offset 150", "remain locked", restore}, "clean-up"},
-		{inPhase(messages.HandbackAborted, manyPartitions), []string{"t-29 its original"}, "more;"},
+		{inPhase(messages.HandbackAborted, aborted), []string{"writable on Kagami", "t-0 its original records below offset 100, then Kagami's records below offset 150", "remain locked", restore}, "clean-up"},
+		{inPhase(messages.HandbackAborted, manyPartitions), []string{"t-29 its own records"}, "more;"},
 		{inPhase(messages.HandbackAborted, untouched), []string{"unchanged"}, "locked"},
-		{inPhase(messages.HandbackAborted, untouched, func(r *response) { r.Topics[0].Incomplete = true }), []string{"remain locked"}, "clean-up"},
+		{inPhase(messages.HandbackAborted, aborted, func(r *response) { r.Partitions[0].Unverified = true }), []string{"then records that may differ"}, "Kagami's records"},
+		{inPhase(messages.HandbackAborted, untouched, func(r *response) { r.Partitions[0].Missing = true }), []string{"t-0 nothing"}, "unchanged"},
+		// The final offset is stored before the target has reached it.
+		{inPhase(messages.HandbackAborted, abandoned, func(r *response) { r.Partitions[0].State = messages.PartitionDraining }), []string{"unknown part"}, "150"},
+		{inPhase(messages.HandbackReleasing, func(r *response) { r.Unlocked = true }), []string{"writable on the target"}, "paused"},
 		{inPhase(messages.HandbackAborted, func(r *response) { r.Released = true }), []string{"writable on the target"}, "locked"},
-		{inPhase(messages.HandbackAborted, untouched, func(r *response) { r.Abandoned = true }), []string{"Broker 1000", "#clean-up-without-kagami", "t-0 [2,1]", restore}, "have their original"},
+		{inPhase(messages.HandbackAborted, untouched, abandoned), []string{"Broker 1000", "#clean-up-without-kagami", "t-0 [2,1]", restore}, "have their original"},
 	} {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			text := strings.Join(strings.Fields((&Report{HandbackReport: tc.HandbackReport}).String()), " ")

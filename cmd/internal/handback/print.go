@@ -211,7 +211,7 @@ func activity(phase messages.HandbackPhase) string {
 // writable says which cluster accepts writes to the topics.
 func (r *Report) writable() string {
 	switch {
-	case r.Released && r.Phase.Ended() && !r.Abandoned:
+	case r.Unlocked, r.Released && r.Phase.Ended() && !r.Abandoned:
 		return "The handback made the topics writable on the target and read-only on Kagami." // a later failover may have reversed that
 	case r.Released:
 		return "Kagami rejects writes to the topics. Writes are paused until the topics are unlocked on the target."
@@ -253,11 +253,11 @@ func (r *Report) writeFinished(b *page) {
 // writeAborted lists every partition and topic that needs attention, however many there are.
 func (r *Report) writeAborted(b *page) {
 	var holds, assignments, configs [][]any
-	touched, changed := 0, map[string]bool{}
+	touched := 0
 	for _, p := range r.partitionsBy(messages.HandbackProgress.Touched) {
 		holds = append(holds, []any{p.TopicPartition(), p.Holds()})
 		if p.Touched() {
-			touched, changed[p.Topic] = touched+1, true
+			touched++
 		}
 		if p.Replicas != nil {
 			assignments = append(assignments, []any{p.TopicPartition(), strings.ReplaceAll(fmt.Sprint(p.Replicas), " ", ",")})
@@ -265,7 +265,7 @@ func (r *Report) writeAborted(b *page) {
 	}
 	b.table("PARTITION TARGET-HOLDS", holds, max(touched, rowsMax))
 	for _, t := range r.Topics {
-		if r.Abandoned || !r.Released && (changed[t.Name] || t.Incomplete) {
+		if r.Abandoned || t.LeftLocked {
 			configs = append(configs, []any{t.Name, originalConfigs(t)})
 		}
 	}
