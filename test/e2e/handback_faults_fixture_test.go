@@ -5,6 +5,7 @@ package e2e
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -34,7 +35,12 @@ const (
 // includes. The test fails if the target loses a record that it has acknowledged to that producer.
 func startFaultTarget(t *testing.T, properties ...string) *kafka.Cluster {
 	t.Helper()
-	target := kafka.Start(t, kafka.Options{Brokers: 3, Properties: settings(append([]string{
+	return startFaultTargetOf(t, kafka.Latest, properties...)
+}
+
+func startFaultTargetOf(t *testing.T, version kafka.Version, properties ...string) *kafka.Cluster {
+	t.Helper()
+	target := kafka.Start(t, kafka.Options{Version: version, Brokers: 3, Properties: settings(append([]string{
 		"min.insync.replicas=2", "replica.fetch.max.bytes=16384", "replica.fetch.backoff.ms=200",
 		"metadata.log.max.record.bytes.between.snapshots=4096",
 	}, properties...)...)})
@@ -204,7 +210,7 @@ func (w *faultyHandback) request(req messages.HandbackRequest) {
 
 func (w *faultyHandback) begin(throttle int64) {
 	w.t.Helper()
-	w.request(messages.HandbackRequest{Action: messages.HandbackStart, Topics: w.topics, ThrottleBytes: throttle})
+	w.request(messages.HandbackRequest{Action: messages.HandbackStart, Topics: w.topics, ThrottleBytes: throttle, AcceptRisks: w.source.Version() == kafka.V39})
 }
 
 func (w *faultyHandback) unthrottle() {
@@ -375,4 +381,28 @@ func (w *faultyHandback) requireAborted() messages.HandbackReport {
 		}
 	}
 	return report
+}
+
+// cleanUpByHand follows steps 1 to 3 of "Clean up without Kagami" in docs/how-to/hand-back.md. All
+// partitions of the report must be offline.
+func (w *faultyHandback) cleanUpByHand(report messages.HandbackReport) {
+	w.t.Helper()
+	run := func(class string, args ...string) {
+		w.waitFor(class, func() error { // The tool may contact a broker whose metadata is behind.
+			_, err := JavaTool(w.ctx, class, append(args, "--bootstrap-server", w.source.Bootstrap())...)
+			return err
+		})
+	}
+	run(kafka.ClusterTool, "unregister", "--id", fmt.Sprint(w.guest))
+	var original []map[string]any
+	for _, p := range report.Partitions {
+		run(kafka.LeaderElection, "--election-type", "unclean", "--topic", p.Topic, "--partition", fmt.Sprint(p.Partition))
+		original = append(original, map[string]any{"topic": p.Topic, "partition": p.Partition, "replicas": p.Replicas})
+	}
+	assignment, err := json.Marshal(map[string]any{"version": 1, "partitions": original})
+	require.NoError(w.t, err)
+	run(kafka.ReassignPartitions, "--reassignment-json-file", w.writeMirrorConfig(string(assignment)), "--execute")
+	for _, topic := range w.topics {
+		w.waitFor("the original replicas of "+topic, func() error { return w.checkInSync(topic) })
+	}
 }

@@ -138,6 +138,18 @@ func (w *faultyHandback) restartHosts(ids ...int) {
 	w.waitFor("replicas of "+bystanderTopic, func() error { return w.checkInSync(bystanderTopic) })
 }
 
+// rollHosts does a rolling restart of the target while the copy is incomplete.
+func (w *faultyHandback) rollHosts() {
+	w.t.Helper()
+	for _, id := range w.source.IDs() {
+		w.awaitPartialCopy()
+		require.NoError(w.t, w.source.Stop(id))
+		require.ErrorContains(w.t, w.source.Process(id).Err(), "exit status 143", "broker %d did not complete its controlled shutdown", id)
+		w.restartHosts(id)
+		w.write(500)
+	}
+}
+
 // killHost kills the node with the active controller, or else another one, and returns its ID.
 func (w *faultyHandback) killHost(activeController bool) int {
 	w.t.Helper()
@@ -168,13 +180,7 @@ func TestHandbackFaultsOfHosts(t *testing.T) {
 			w.restartHosts(w.killHost(activeController))
 			w.write(500)
 		}
-		for _, id := range target.IDs() {
-			w.awaitPartialCopy()
-			require.NoError(t, target.Stop(id))
-			require.ErrorContains(t, target.Process(id).Err(), "exit status 143", "broker %d did not complete its controlled shutdown", id)
-			w.restartHosts(id)
-			w.write(500)
-		}
+		w.rollHosts()
 		w.unthrottle()
 		w.finish()
 	})
@@ -275,20 +281,53 @@ func TestHandbackFaultsAbortWhileTargetIsDown(t *testing.T) {
 			}
 			w.release()
 			if name == "force" {
-				require.True(t, w.runHandback(0, w.name, "abort", "--force").Abandoned)
+				report := w.runHandback(0, w.name, "abort", "--force")
+				require.True(t, report.Abandoned)
 				w.write(100)
 				w.restartHosts(target.IDs()...)
 				require.Equal(t, len(w.want), w.awaitGuestFenced(), "partitions without a leader")
-				return
+				w.requireRefusals(w.runHandback(1, w.name, "plan", "--topics", strings.Join(w.topics, ",")), "already registered", "not healthy", "not healthy", "not healthy")
+				w.cleanUpByHand(report)
+			} else {
+				w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
+				w.write(100)
+				w.await("a problem in the status", func(r messages.HandbackReport) bool { return strings.Contains(r.Problem, "cannot reach") })
+				w.restartHosts(target.IDs()...)
+				w.requireAborted()
 			}
-			w.request(messages.HandbackRequest{Action: messages.HandbackAbort})
-			w.write(100)
-			w.await("a problem in the status", func(r messages.HandbackReport) bool { return strings.Contains(r.Problem, "cannot reach") })
-			w.restartHosts(target.IDs()...)
-			w.requireAborted()
 			w.begin(0)
 			w.finish()
 		})
+	}
+}
+
+func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
+	requireHandbackFaults(t)
+	w := newFaultyHandback(t, startFaultTarget(t), nil)
+	w.begin(slowCopy)
+	report := w.awaitPartialCopy()
+	require.NoError(t, w.node.Kill9())
+	require.Equal(t, len(w.want), w.awaitGuestFenced(), "partitions without a leader")
+	w.cleanUpByHand(report)
+	_, err := JavaTool(w.ctx, kafka.Configs, "--bootstrap-server", w.source.Bootstrap(), "--alter", "--topic", w.name,
+		"--delete-config", "max.message.bytes,min.insync.replicas,unclean.leader.election.enable")
+	require.NoError(t, err)
+	write := func() error { return Produce(w.ctx, w.source.Bootstrap(), w.name, Records{Count: 50}) }
+	w.waitFor("the unlocked topic", write)
+	_, err = w.a.Admin.DeleteTopic(w.ctx, w.topics[1])
+	require.NoError(t, err)
+
+	w.restart("")
+	w.await("all partitions to fail while the guest runs", func(r messages.HandbackReport) bool {
+		return r.GuestAddress != "" && !slices.ContainsFunc(r.Partitions, func(p messages.HandbackProgress) bool { return p.State != messages.PartitionFailed })
+	})
+	require.NoError(t, write(), "the resumed handback must not lock the topic")
+	report = w.runHandback(0, w.name, "abort")
+	w.awaitSettings(w.restore)
+	require.NoError(t, write(), "the abort must not lock the topic")
+	require.Contains(t, strings.Join(report.Notes, "\n"), "someone has unlocked")
+	for _, p := range report.Partitions {
+		require.Contains(t, p.Holds(), map[string]string{w.name: "may differ", w.topics[1]: "does not have the topic"}[p.Topic])
 	}
 }
 

@@ -118,7 +118,6 @@ func (w *roundTrip) diverge() {
 	w.createTopic(w.compacted, 1, replicas, minISR, "cleanup.policy=compact", "segment.ms=1", "min.cleanable.dirty.ratio=0", "min.compaction.lag.ms="+noCompaction)
 	w.createTopic(w.txn, 1, replicas, minISR)
 	w.createTopic(w.grown, 1, replicas)
-	w.createTopic(w.unaffected, 1, replicas, minISR)
 	w.createTopic(w.live, 2, replicas, minISR)
 	w.createTopicAtHighOffset(w.high, replicas)
 	w.write(w.a, w.plain, Records{Count: commonRecords, Headers: 2, NullKeys: true, NullValues: true})
@@ -147,6 +146,7 @@ func (w *roundTrip) diverge() {
 	w.compactOnKafka("kept=1")
 	w.commitOffset(w.a, w.mirror+"-in-tail", w.plain, commonRecords+tailRecords-1)
 	w.commitOffset(w.a, w.mirror+"-before-tail", w.plain, commonRecords-7)
+	w.createTopic(w.unaffected, 1, replicas, minISR) // Once all brokers know this topic, they also have the configs above.
 	w.awaitRestored = w.rememberTargetSettings(w.plain, w.compacted, w.txn, w.high, w.live)
 	w.writeToKagami()
 }
