@@ -160,6 +160,9 @@ type HandbackPartition struct {
 	// tombstones. Replicas compact independently, so reading that part from several could copy a record
 	// but miss its tombstone.
 	Reader NodeID `json:"reader"`
+	// VerifiedTo is the offset below which the copy had been compared with the local log when this
+	// cluster began to reject writes. After a restart, the comparison continues there.
+	VerifiedTo int64 `json:"verifiedTo,omitempty"`
 	// End is the log end offset of the target after the handback. It is NoOffset until this cluster
 	// rejects writes or an abort has ended.
 	End   int64  `json:"end"`

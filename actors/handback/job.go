@@ -105,21 +105,36 @@ func (r *run) supportPartitions(ctx context.Context, h *metadata.Handback, start
 func isLocked(t target.Topic) bool { return maps.Equal(t.Configs, messages.HandbackLock()) }
 
 // lockTopics sets the configs that make the target's topics reject writes. It also sets them again if
-// someone, such as a tool that manages topics, has changed them. The exception is a topic that is no
-// longer assigned to the guest: the operator may have taken it back into use while this cluster was
-// down.
+// someone, such as a tool that manages topics, has changed them.
+//
+// The operator may have taken a topic back into use while this cluster was down. A topic is therefore
+// not locked if it has received records by the phase PREPARING, or later if it is no longer assigned to
+// the guest. An abort locks only topics that may have a partial copy.
 func (r *run) lockTopics(ctx context.Context, h *metadata.Handback) error {
 	lock := map[string]*string{}
 	for key, value := range messages.HandbackLock() {
 		lock[key] = &value
 	}
 	changes := map[string]map[string]*string{}
-	for tp := range h.Partitions {
+	var mustBeIdle []messages.HandbackPartition
+	for tp, p := range h.Partitions {
 		if t, ok := r.view.Topic(tp.Topic); !ok || t.ID != h.Topic(tp.Topic).TargetID || isLocked(t) {
 			continue
 		}
-		if now, _ := r.view.Partition(tp); h.Phase == messages.HandbackPreparing || slices.Contains(now.Replicas, r.guest.BrokerID) {
+		switch now, exists := r.view.Partition(tp); {
+		case h.Phase == messages.HandbackPreparing && exists:
+			changes[tp.Topic], mustBeIdle = lock, append(mustBeIdle, p)
+		case slices.Contains(now.Replicas, r.guest.BrokerID) && (h.Phase != messages.HandbackAborting || p.Touched()):
 			changes[tp.Topic] = lock
+		}
+	}
+	offsets, err := r.targetOffsets(ctx, mustBeIdle)
+	if err != nil {
+		return err
+	}
+	for _, p := range mustBeIdle {
+		if offsets[p.TopicPartition()].End > p.TargetEnd {
+			return fmt.Errorf("%s has new records on the target since the handback was planned; stop its producers, abort the handback and start a new one", p.TopicPartition())
 		}
 	}
 	return r.controller.SetConfigs(ctx, changes, false)
@@ -203,12 +218,16 @@ func (r *run) fence(ctx context.Context, h *metadata.Handback) error {
 		return err
 	}
 	recent := r.Clock.Now().Add(-verifiedWithin).UnixNano()
-	for _, part := range r.parts {
+	change := messages.ChangeHandback{Event: handback.Fence}
+	for tp, p := range h.Partitions {
+		part := r.parts[tp]
 		if part.pollErr.Load() != nil || part.verifiedAt.Load() < recent && !part.littleLeft.Load() {
 			return errPending
 		}
+		p.VerifiedTo = part.verified.Load()
+		change.Partitions = append(change.Partitions, messages.HandbackChange{From: p.State, To: p})
 	}
-	return r.advance(ctx, messages.ChangeHandback{Event: handback.Fence})
+	return r.advance(ctx, change)
 }
 
 // giveBackAgain returns nil once every partition can be led by one of the target's own brokers. Even

@@ -40,7 +40,7 @@ type planner struct {
 	controller  *target.Controller
 	view        *target.Metadata
 	description target.Description
-	hosts       []target.Broker // the live brokers, ordered by ID
+	hosts       []target.Broker // the live brokers except the guests of other handbacks, ordered by ID
 }
 
 func addFinding(list *[]string, format string, args []any) {
@@ -154,7 +154,10 @@ func (p *planner) connect(ctx context.Context, topics []*metadata.Topic) (err er
 	}
 	brokers := p.view.Brokers()
 	for _, id := range slices.Sorted(maps.Keys(brokers)) {
-		if brokers[id].Live() {
+		isGuest := func(h *metadata.Handback) bool {
+			return !h.Phase.Ended() && h.TargetClusterID == d.ClusterID && h.Guest.BrokerID == id
+		}
+		if brokers[id].Live() && !slices.ContainsFunc(p.image.Handbacks(), isGuest) {
 			p.hosts = append(p.hosts, brokers[id])
 		}
 	}

@@ -153,6 +153,16 @@ func TestAbortWorksAfterTheLocalPartitionIsLost(t *testing.T) {
 	}
 }
 
+func TestVerificationContinuesAfterARestart(t *testing.T) {
+	f := newStepFixture(t, messages.HandbackDraining, messages.PartitionDraining)
+	f.p.VerifiedTo = 300
+	f.fetch(at{300, guestEpoch}, at{300, guestEpoch})
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // any read would fail
+	_, err := f.verifyTo(ctx, 300, true)
+	require.NoError(t, err)
+}
+
 func TestCopyDoesNotBeginWhileAHostCouldBeElected(t *testing.T) {
 	f := newStepFixture(t, messages.HandbackCopying, messages.PartitionJoining)
 	f.now.Eligible = []int32{2}

@@ -24,7 +24,7 @@ func (s partitionStep) verifyTo(ctx context.Context, end int64, final bool) (rea
 	}
 	part, host := s.parts[s.p.TopicPartition()], s.now.ReplicaOn(hosts[0].BrokerID)
 	for ; ; reads++ {
-		offset := max(part.verified.Load(), s.p.CopyFrom)
+		offset := max(part.verified.Load(), s.p.VerifiedTo, s.p.CopyFrom)
 		if local := part.local.Load(); local != nil {
 			offset = max(offset, local.Start)
 		}

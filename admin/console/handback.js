@@ -12,7 +12,7 @@ function outcome(b) {
   if (b.released && (isRunning(b) || b.abandoned)) return 'Writes are paused until the topics are unlocked on the target.';
   if (b.released) return 'The topics were made writable on the target.';
   if (b.phase === 'DRAINING') return 'Writes are paused on both clusters.';
-  return isRunning(b) ? 'The topics are writable on this cluster.' : 'Topics with a partial copy were left locked on the target.';
+  return `The topics are writable on this cluster.${isRunning(b) ? '' : ' To see what the target holds, run kagami handback status.'}`;
 }
 
 export function handbackSection({name, handback: b}) {

@@ -406,3 +406,11 @@ func (w *faultyHandback) cleanUpByHand(report messages.HandbackReport) {
 		w.waitFor("the original replicas of "+topic, func() error { return w.checkInSync(topic) })
 	}
 }
+
+// unlockByHand follows step 4 of the same procedure for the topic that the target already had.
+func (w *faultyHandback) unlockByHand() {
+	w.t.Helper()
+	_, err := JavaTool(w.ctx, kafka.Configs, "--bootstrap-server", w.source.Bootstrap(), "--alter", "--topic", w.name,
+		"--delete-config", "max.message.bytes,min.insync.replicas,unclean.leader.election.enable")
+	require.NoError(w.t, err)
+}

@@ -97,6 +97,9 @@ func TestHandbackSurvivesKillAtEveryTransition(t *testing.T) {
 		w.killAround(func() { w.request(messages.HandbackRequest{Action: messages.HandbackFinish}) }, "fence", "DRAINING", "HANDING_OVER", "HANDED_OVER", "release", "restored")
 		w.restart("")
 		w.finish()
+		for _, p := range w.runHandback(0, w.name, "status").Partitions {
+			require.Equal(t, p.End, p.VerifiedTo, "a restart must not repeat the verification while writes are paused")
+		}
 	})
 	t.Run("abort", func(t *testing.T) {
 		t.Parallel()
@@ -309,12 +312,10 @@ func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
 	require.NoError(t, w.node.Kill9())
 	require.Equal(t, len(w.want), w.awaitGuestFenced(), "partitions without a leader")
 	w.cleanUpByHand(report)
-	_, err := JavaTool(w.ctx, kafka.Configs, "--bootstrap-server", w.source.Bootstrap(), "--alter", "--topic", w.name,
-		"--delete-config", "max.message.bytes,min.insync.replicas,unclean.leader.election.enable")
-	require.NoError(t, err)
+	w.unlockByHand()
 	write := func() error { return Produce(w.ctx, w.source.Bootstrap(), w.name, Records{Count: 50}) }
 	w.waitFor("the unlocked topic", write)
-	_, err = w.a.Admin.DeleteTopic(w.ctx, w.topics[1])
+	_, err := w.a.Admin.DeleteTopic(w.ctx, w.topics[1])
 	require.NoError(t, err)
 
 	w.restart("")
@@ -329,6 +330,27 @@ func TestHandbackFaultsKagamiReturnsAfterManualCleanup(t *testing.T) {
 	for _, p := range report.Partitions {
 		require.Contains(t, p.Holds(), map[string]string{w.name: "may differ", w.topics[1]: "does not have the topic"}[p.Topic])
 	}
+}
+
+func TestHandbackFaultsTargetIsInUseBeforeTheCopy(t *testing.T) {
+	requireHandbackFaults(t)
+	w := newFaultyHandback(t, startFaultTarget(t, shortSession), nil)
+	w.restart("prepared.before", "prepared.before")
+	w.begin(0)
+	w.awaitPoint("prepared.before")
+	<-w.node.Process().Done()
+	w.unlockByHand()
+	write := func() error { return Produce(w.ctx, w.source.Bootstrap(), w.name, Records{Count: 50}) }
+	w.waitFor("the unlocked topic", write)
+
+	w.restart("")
+	report := w.await("a problem or the copy", func(r messages.HandbackReport) bool {
+		return strings.Contains(r.Problem, "has new records") || r.Phase != messages.HandbackPreparing
+	})
+	require.Equal(t, messages.HandbackPreparing, report.Phase)
+	require.NoError(t, write(), "the resumed handback must not lock the topic")
+	w.original = w.snapshotLogs(w.a, w.name)
+	w.requireAborted()
 }
 
 // The target has one listener, so its clients see the guest as a broker. Each client starts anew,
