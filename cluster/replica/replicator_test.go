@@ -236,7 +236,12 @@ func (c *testCluster) createTopic(name string, id byte, replicas ...messages.Nod
 	r := wire.NewPtrTopicRecord()
 	r.Name, r.TopicID = name, messages.TopicID{id}
 	p := metadata.PartitionRecord(r.TopicID, 0, metadata.Partition{Leader: replicas[0], Replicas: replicas, ISR: replicas})
-	c.nodes[replicas[0]].writeMetadata(r, p)
+	leader := c.nodes[replicas[0]]
+	leader.writeMetadata(r, p)
+	// A node that finds the topic in its first metadata image asks its peers for the log before it leads.
+	if replica, err := leader.replicas.Get(messages.TopicPartition{Topic: name}); err == nil {
+		require.Eventually(c.t, replica.Leads, 20*time.Second, time.Millisecond)
+	}
 }
 
 // moveLeader makes leader the leader of partition 0 of the topic with the given ID, which raises
