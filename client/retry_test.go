@@ -42,8 +42,9 @@ func TestRetryAfterLostResponseSucceeds(t *testing.T) {
 		{"unrelated error", wire.KeyStartMirrorTopics, 42, map[string]string{"a": "m", "b": "m", "c": "m"}, 1, start, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
+			t.Parallel()
+			// Keep the real backoff. An immediate retry can waste an attempt on the connection that is closing.
 			cluster, cl := newFakeClusterAndClient(t, 1)
-			cl.clock = &instantClock{}
 			for _, name := range []string{"a", "b", "c"} {
 				cluster.SetTopic(name, wiretest.Topic{Leaders: []int32{0}})
 			}
