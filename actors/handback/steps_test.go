@@ -92,7 +92,7 @@ func newStepFixture(t *testing.T, phase messages.HandbackPhase, state messages.H
 	return f
 }
 
-// at is the end of a host's log. A host with the last epoch 0 has none of the copy.
+// at is the log end of one of the target's brokers. With lastEpoch 0, it has no copied records yet.
 type at struct {
 	offset    int64
 	lastEpoch int32

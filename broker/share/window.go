@@ -176,7 +176,7 @@ func (w *window) nextAvailable(from, locksMax int64) (offset int64, ok bool) {
 }
 
 // firstFinalAttempt returns the lowest available offset from first to last that has only one delivery
-// left. Like Kafka, it ignores limits below 3, for which that applies to every redelivery.
+// left. Like Kafka, it finds none if the limit is below 3, because every redelivery is then the last.
 func (w *window) firstFinalAttempt(first, last int64, deliveryLimit int) (offset int64, ok bool) {
 	for _, s := range w.spansFrom(first) {
 		if s.first > last || first > last || deliveryLimit < 3 {

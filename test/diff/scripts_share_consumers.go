@@ -265,9 +265,9 @@ func shareSessionSteps(open, closed shareConsumer) []step {
 func shareMemberSteps(c shareConsumer) []step {
 	type request = kmsg.ShareGroupHeartbeatRequest
 	epoch := func(epoch int32) func(*request) { return func(r *request) { r.MemberEpoch = epoch } }
-	stranger := c
-	stranger.member = "AAAAAAAAAAAAAAAAAAAAAw"
-	noGroup, unknownGroup, consumerGroup, noMember := stranger, stranger, stranger, stranger
+	unknownMember := c
+	unknownMember.member = "AAAAAAAAAAAAAAAAAAAAAw"
+	noGroup, unknownGroup, consumerGroup, noMember := unknownMember, unknownMember, unknownMember, unknownMember
 	noGroup.group, unknownGroup.group, consumerGroup.group, noMember.member = "", "nowhere", "not-shared", ""
 	return []step{
 		{name: "a share group with a member", req: describeShareGroups(c.group)},
@@ -279,11 +279,11 @@ func shareMemberSteps(c shareConsumer) []step {
 		noMember.heartbeat("empty member"),
 		unknownGroup.heartbeat("unknown group", epoch(1)),
 		unknownGroup.heartbeat("leave an unknown group", epoch(-1)),
-		stranger.heartbeat("unknown member", epoch(1)),
-		stranger.heartbeat("an unknown member leaves", epoch(-1)),
-		stranger.heartbeat("join without topics", func(r *request) { r.SubscribedTopicNames = nil }),
-		stranger.heartbeat("join with an empty topic list", func(r *request) { r.SubscribedTopicNames = []string{} }),
-		stranger.heartbeat("empty rack", func(r *request) { r.RackID = new("") }),
+		unknownMember.heartbeat("unknown member", epoch(1)),
+		unknownMember.heartbeat("an unknown member leaves", epoch(-1)),
+		unknownMember.heartbeat("join without topics", func(r *request) { r.SubscribedTopicNames = nil }),
+		unknownMember.heartbeat("join with an empty topic list", func(r *request) { r.SubscribedTopicNames = []string{} }),
+		unknownMember.heartbeat("empty rack", func(r *request) { r.RackID = new("") }),
 		c.heartbeat("future epoch", epoch(1000)),
 		c.heartbeat("negative epoch", epoch(-2)),
 		c.heartbeat("subscribe to an unknown topic", func(r *request) { r.SubscribedTopicNames = []string{"nowhere"} }),

@@ -353,7 +353,7 @@ func TestHandbackFaultsTargetIsInUseBeforeTheCopy(t *testing.T) {
 	w.requireAborted()
 }
 
-// The target has one listener, so its clients see the guest as a broker. Each client starts anew,
+// The target has one listener, so its clients see the guest as a broker. Each client runs repeatedly,
 // because Kafka names a random broker as the controller and clients pick random brokers.
 func TestHandbackFaultsOtherClientsSeeTheGuest(t *testing.T) {
 	requireHandbackFaults(t)

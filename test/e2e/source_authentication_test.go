@@ -98,7 +98,7 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 	}
 	serverKey, serverTrust := createKeyAndTrustStores(t, "PKCS12", "CN=broker")
 	clientKey, clientTrust := createKeyAndTrustStores(t, "JKS", "CN=mirror,OU=users")
-	strangerKey := createKeyStore(t, "JKS", "CN=mirror,OU=users")
+	untrustedKey := createKeyStore(t, "JKS", "CN=mirror,OU=users")
 	keys, sign := newTokenSigner(t)
 	url, count := startTokenEndpoint(t, func() string { return sign("mirror", tokenSeconds*time.Second) })
 	s.tokens = count
@@ -151,7 +151,7 @@ func startSecuredKafka(t *testing.T) *securedKafka {
 	s.wrong = map[string]map[string]string{
 		"PLAIN":  {"sasl.jaas.config": credentials("plain.PlainLoginModule", `username="mirror" password="wrong-0815"`)},
 		"SCRAM":  {"sasl.jaas.config": credentials("scram.ScramLoginModule", `username="mirror" password="wrong-0815"`)},
-		"MTLS":   {"ssl.keystore.location": strangerKey},
+		"MTLS":   {"ssl.keystore.location": untrustedKey},
 		"OAUTH":  {"sasl.jaas.config": credentials("oauthbearer.OAuthBearerLoginModule", `clientId="mirror" clientSecret="wrong-0815"`)},
 		"GSSAPI": {"sasl.jaas.config": s.kerberosJAAS("nobody", "other")},
 	}
