@@ -36,7 +36,8 @@ func newJavaGroup(t *testing.T, bootstrap string) *javaGroup {
 	kafka.RequireJava(t)
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
-	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(100*time.Millisecond))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.MetadataMinAge(100*time.Millisecond), kgo.UnknownTopicRetries(300))
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
 	return &javaGroup{fixture: &fixture{t: t, ctx: ctx}, bootstrap: bootstrap, group: "java", cl: cl, adm: kadm.NewClient(cl), members: map[string]*kafka.Java{}}

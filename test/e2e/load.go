@@ -86,7 +86,7 @@ func newProducer(bootstrap string, opts ...kgo.Opt) (*kgo.Client, error) {
 		kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
 		kgo.ProducerBatchMaxBytes(1_000_000),
 		kgo.ProducerBatchCompression(kgo.NoCompression()),
-		kgo.UnknownTopicRetries(20),
+		kgo.UnknownTopicRetries(600),
 		kgo.ProducerLinger(0),
 		kgo.MetadataMinAge(50 * time.Millisecond),
 	}

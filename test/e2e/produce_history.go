@@ -61,7 +61,7 @@ const (
 var historyClient = []kgo.Opt{
 	kgo.AlwaysRetryEOF(),
 	kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second), kgo.RetryTimeout(5 * time.Second),
-	kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.RecordRetries(1 << 20),
+	kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.RecordRetries(1 << 20), kgo.UnknownTopicRetries(300),
 	kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ConnIdleTimeout(time.Minute), kgo.DialTimeout(2 * time.Second),
 }
 

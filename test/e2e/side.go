@@ -27,9 +27,10 @@ type Side struct {
 
 // NewSide connects to a cluster. The caller must close the result.
 func NewSide(name, bootstrap string, opts ...kgo.Opt) (*Side, error) {
-	// Shorten kadm's metadata cache from its default of 5 s, so that tests see changes promptly.
-	const metadataMinAge = 10 * time.Millisecond
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.MetadataMinAge(metadataMinAge))...)
+	// Shorten kadm's metadata cache from its default of 5 s, so that tests see changes promptly. A
+	// producer then needs more retries to wait for a new topic, because each refresh uses one.
+	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
+		kgo.MetadataMinAge(10*time.Millisecond), kgo.UnknownTopicRetries(3000))...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", name, err)
 	}

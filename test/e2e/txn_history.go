@@ -86,7 +86,7 @@ func (h *TxnHistory) clientOptions(opts ...kgo.Opt) []kgo.Opt {
 	all := []kgo.Opt{
 		kgo.SeedBrokers(strings.Split(h.bootstrap, ",")...), kgo.ProduceRequestTimeout(3 * time.Second), kgo.RequestTimeoutOverhead(2 * time.Second),
 		kgo.RetryTimeout(5 * time.Second), kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.DialTimeout(2 * time.Second),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.UnknownTopicRetries(50), kgo.FetchMaxWait(200 * time.Millisecond), kgo.AlwaysRetryEOF(),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(0), kgo.UnknownTopicRetries(300), kgo.FetchMaxWait(200 * time.Millisecond), kgo.AlwaysRetryEOF(),
 	}
 	return append(all, opts...)
 }

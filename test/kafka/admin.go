@@ -36,10 +36,14 @@ func Poll(ctx context.Context, f func() error) error {
 // tests would take that long to see each change.
 const metadataMinAge = 10 * time.Millisecond
 
+// unknownTopicRetries lets a producer wait at least 30 s for a new topic, which Kafka creates before the
+// brokers know it. Each metadata refresh uses one retry, so the default of 4 would last only 50 ms.
+const unknownTopicRetries = int(30 * time.Second / metadataMinAge)
+
 // Client returns a new franz-go client for the cluster. The caller must close it. On a secure
 // cluster, the client authenticates as the super user.
 func (c *Cluster) Client(opts ...kgo.Opt) (*kgo.Client, error) {
-	all := []kgo.Opt{kgo.SeedBrokers(c.Seeds()...), kgo.MetadataMinAge(metadataMinAge)}
+	all := []kgo.Opt{kgo.SeedBrokers(c.Seeds()...), kgo.MetadataMinAge(metadataMinAge), kgo.UnknownTopicRetries(unknownTopicRetries)}
 	if s := c.Security(); s != nil {
 		all = append(all, s.ClientOptions(s.Broker)...)
 	}

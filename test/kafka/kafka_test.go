@@ -72,6 +72,21 @@ func TestEveryVersionServesClients(t *testing.T) {
 	}
 }
 
+// Kafka acknowledges CreateTopics before the brokers know the topic, so a producer must keep retrying.
+func TestClientWaitsForNewTopic(t *testing.T) {
+	t.Parallel()
+	ctx := contextWithDeadline(t)
+	c := Start(t, Options{})
+	cl, err := c.Client()
+	require.NoError(t, err)
+	defer cl.Close()
+	produced := make(chan error, 1)
+	cl.Produce(ctx, &kgo.Record{Topic: "t"}, func(_ *kgo.Record, err error) { produced <- err })
+	_, err = c.Tool(ctx, Topics, "--create", "--topic", "t")
+	require.NoError(t, err)
+	require.NoError(t, <-produced)
+}
+
 func TestKafkaToolsRun(t *testing.T) {
 	t.Parallel()
 	ctx := contextWithDeadline(t)

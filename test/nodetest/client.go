@@ -17,7 +17,8 @@ import (
 // client. They share one connection pool, which is closed when the test ends.
 func Connect(t *testing.T, addr string) (*client.Client, *kgo.Client, *kadm.Client) {
 	t.Helper()
-	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), client.MaxVersions(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(50*time.Millisecond))
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), client.MaxVersions(), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+		kgo.MetadataMinAge(50*time.Millisecond), kgo.UnknownTopicRetries(600)) // 30 s for a new topic to reach every node
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
 	return client.Wrap(cl), cl, kadm.NewClient(cl)

@@ -14,7 +14,10 @@ import (
 const franzMetadataMinAge = 100 * time.Millisecond
 
 func franzClient(j *job, opts ...kgo.Opt) (*kgo.Client, error) {
-	return kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(j.bootstrap()...), kgo.ClientID(j.text("name")), kgo.MetadataMinAge(franzMetadataMinAge)}, opts...)...)
+	return kgo.NewClient(append([]kgo.Opt{
+		kgo.SeedBrokers(j.bootstrap()...), kgo.ClientID(j.text("name")), kgo.MetadataMinAge(franzMetadataMinAge),
+		kgo.UnknownTopicRetries(200), // as long as the default 4 retries take at the default refresh interval
+	}, opts...)...)
 }
 
 func franzProduce(ctx context.Context, j *job) error {
