@@ -30,11 +30,15 @@ const (
 // PartitionsMax limits the partitions of one session, and so of one request.
 const PartitionsMax = 5000
 
+// connectionSessionsMax keeps one connection from taking all of a node's sessions. A share consumer has
+// its own connections, and opens one session on each.
+const connectionSessionsMax = 16
+
 // Errors of [Manager.Begin].
 var (
 	ErrNoSession         = errors.New("the share session does not exist")
 	ErrSessionEpoch      = errors.New("the share session has another epoch")
-	ErrSessionLimit      = errors.New("this node has too many share sessions; raise group.share.max.share.sessions")
+	ErrSessionLimit      = errors.New("too many share sessions")
 	ErrTooManyPartitions = fmt.Errorf("%w: a share consumer may fetch at most %d partitions from one node", messages.ErrInvalidRequest, PartitionsMax)
 )
 
@@ -105,7 +109,9 @@ func (m *Manager) Begin(ctx context.Context, r Request) (_ *Session, fetch []Ref
 	case r.Epoch != EpochOpen && r.Epoch != s.epoch:
 		return nil, nil, ErrSessionEpoch
 	case s == nil && len(m.sessions) >= m.sessionsMax:
-		return nil, nil, ErrSessionLimit
+		return nil, nil, fmt.Errorf("%w on this node; raise group.share.max.share.sessions", ErrSessionLimit)
+	case s == nil && len(m.openedOnLocked(r.Connection)) >= connectionSessionsMax:
+		return nil, nil, fmt.Errorf("%w: a connection may have %d; close one or use another connection", ErrSessionLimit, connectionSessionsMax)
 	case s == nil:
 		s = &Session{key: key, used: map[Ref]*Partition{}}
 	}
@@ -195,9 +201,13 @@ func (m *Manager) release(ctx context.Context, s *Session) {
 // Disconnect ends the sessions that were opened on a connection.
 func (m *Manager) Disconnect(ctx context.Context, connection int64) {
 	m.mu.Lock()
-	opened := slices.DeleteFunc(slices.Collect(maps.Values(m.sessions)), func(s *Session) bool { return s.connection != connection })
+	opened := m.openedOnLocked(connection)
 	m.mu.Unlock()
 	for _, s := range opened {
 		m.End(ctx, s)
 	}
+}
+
+func (m *Manager) openedOnLocked(connection int64) []*Session {
+	return slices.DeleteFunc(slices.Collect(maps.Values(m.sessions)), func(s *Session) bool { return s.connection != connection })
 }

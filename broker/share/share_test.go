@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -311,4 +312,18 @@ func TestSessionsCheckEpochsAndAreBounded(t *testing.T) {
 	}
 	m.Disconnect(t.Context(), 7)
 	require.Empty(t, m.sessions)
+}
+
+func TestOneConnectionCannotTakeAllSessions(t *testing.T) {
+	m := NewManager(nil, clock.Wall{}, connectionSessionsMax+1)
+	open := func(member string, connection int64) error {
+		_, _, err := m.Begin(t.Context(), Request{Member: member, Connection: connection})
+		return err
+	}
+	for i := range connectionSessionsMax {
+		require.NoError(t, open(strconv.Itoa(i), 1))
+	}
+	require.ErrorIs(t, open("other", 1), ErrSessionLimit)
+	require.NoError(t, open("0", 1), "reopening replaces the session")
+	require.NoError(t, open("other", 2))
 }
