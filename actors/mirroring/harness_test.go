@@ -59,8 +59,10 @@ type testNode struct {
 	groups     *group.Coordinator
 	shares     *share.Coordinator
 	groupsDown atomic.Bool // makes queries to the group coordinator time out
-	logs       *observer.ObservedLogs
-	closers    []func() error
+	// beforeShareQuery, if set, runs once, before the next query to the share coordinator.
+	beforeShareQuery atomic.Pointer[func()]
+	logs             *observer.ObservedLogs
+	closers          []func() error
 }
 
 // startNode starts a node in dir. static holds additional settings as key=value.
@@ -160,6 +162,9 @@ func (n *testNode) startGroups(nodeBus *bus.Bus, log *zap.Logger, onStop func(fu
 			}
 			return n.groups.HandleQuery(ctx, msg)
 		case actors.SharesActor:
+			if hook := n.beforeShareQuery.Swap(nil); hook != nil {
+				(*hook)()
+			}
 			return n.shares.HandleQuery(ctx, msg)
 		default:
 			return n.HandleQuery(ctx, name, msg)

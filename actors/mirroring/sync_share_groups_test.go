@@ -78,6 +78,40 @@ func TestShareStartOffsetsAreSynced(t *testing.T) {
 	require.ErrorIs(t, err, messages.ErrUnknownGroup)
 }
 
+// A deletion first removes the partitions from the group and then deletes their states. A member that
+// joins in between must not be assigned a partition whose state is about to be deleted.
+func TestShareMemberJoinsDuringDeletion(t *testing.T) {
+	t.Parallel()
+	src := stubSource(t, 1, 1)
+	n := startNode(t, t.TempDir())
+	n.createMirror(src)
+	n.startTopics(src, "t")
+	commitOnSource(src, "g", actortest.TP("t", 0), 5)
+	n.awaitPosition("g", actortest.TP("t", 0), 5) // creates __consumer_offsets
+	topic := n.store.Image().Topic("t").ID
+	for group, remove := range map[string]func(string) error{
+		"offsets": func(group string) error {
+			_, err := n.shares.DeleteOffsets(t.Context(), group, []messages.TopicID{topic})
+			return err
+		},
+		"group": func(group string) error { return n.shares.Delete(t.Context(), group) },
+	} {
+		key := groups.ShareKey{Group: group, Topic: topic}
+		n.await("the group", func() error { return n.shares.Alter(t.Context(), group, []groups.ShareSet{{Key: key}}) })
+		heartbeat := groups.ShareHeartbeat{Group: group, Member: "m", Topics: []string{"t"}}
+		joined := make(chan *groups.ShareHeartbeatResponse, 1)
+		n.beforeShareQuery.Store(new(func() { joined <- n.shares.Heartbeat(t.Context(), heartbeat) }))
+		require.NoError(t, remove(group))
+
+		heartbeat.Epoch = (<-joined).Epoch
+		response := n.shares.Heartbeat(t.Context(), heartbeat)
+		require.NoError(t, response.Err)
+		require.Len(t, response.Assigned, 1, group)
+		_, err := n.shares.Load(t.Context(), key)
+		require.NoError(t, err, group)
+	}
+}
+
 // The offset sync must leave a local group alone if it is a consumer group and the source's group
 // of the same name is a share group, or vice versa.
 func TestOffsetSyncSkipsGroupsOfDifferentType(t *testing.T) {

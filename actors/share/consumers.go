@@ -14,7 +14,12 @@ import (
 func (c *Coordinator) Heartbeat(ctx context.Context, r groups.ShareHeartbeat) *groups.ShareHeartbeatResponse {
 	first := c.sendHeartbeat(ctx, r)
 	// If the states cannot be created now, the member keeps its assignment and the next heartbeat retries.
-	if len(first.Uninitialized) == 0 || c.initialize(ctx, r.Group, first) != nil {
+	lock := c.lockFor(r.Group)
+	if len(first.Uninitialized) == 0 || !lock.TryAcquire(1) {
+		return first
+	}
+	defer lock.Release(1)
+	if c.initialize(ctx, r.Group, first) != nil {
 		return first
 	}
 	r.Epoch = first.Epoch

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/protobuf/proto"
 
 	"kagami/actors/shard"
@@ -49,12 +51,32 @@ type Coordinator struct {
 	config Config
 	states *shard.Set
 	peers  *bus.ActorRPC
+	// locks keep a deletion from removing states that are being added to the group at the same time.
+	// Groups share them by hash. An addition acquires a weight of 1, and a deletion acquires exclusive.
+	locks [64]*semaphore.Weighted
+}
+
+const exclusive = math.MaxInt32
+
+func (c *Coordinator) lockFor(group string) *semaphore.Weighted {
+	return c.locks[messages.CoordinatorShard(group, int32(len(c.locks)))]
+}
+
+func (c *Coordinator) lock(ctx context.Context, group string, weight int64) (unlock func(), _ error) {
+	l := c.lockFor(group)
+	if err := l.Acquire(ctx, weight); err != nil {
+		return nil, fmt.Errorf("%w: share group %s is being changed", messages.ErrTimedOut, group)
+	}
+	return func() { l.Release(weight) }, nil
 }
 
 // New returns a coordinator that serves no __share_group_state partition until Apply is called. It
 // runs until Close, even if ctx is canceled.
 func New(ctx context.Context, config Config) *Coordinator {
 	s := &Coordinator{config: config, peers: bus.NewActorRPC(config.Bus)}
+	for i := range s.locks {
+		s.locks[i] = semaphore.NewWeighted(exclusive)
+	}
 	s.states = shard.NewSet(ctx, shard.Config{
 		Topic: messages.ShareGroupStateTopic, Name: "shares", Kind: "share states", Node: config.Node, Replica: config.Replica,
 		NewActor: newShareShard, System: config.System, Clock: config.Clock, Log: config.Log,
@@ -129,6 +151,11 @@ func (c *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 	if len(set) == 0 {
 		return nil
 	}
+	unlock, err := c.lock(ctx, group, 1)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	if _, err := c.requestStates(ctx, groups.ShareStates{Set: set}); err != nil {
 		return err
 	}
@@ -153,6 +180,11 @@ func (c *Coordinator) Alter(ctx context.Context, group string, set []groups.Shar
 // DeleteOffsets deletes a share group's state for the given topics and reports which of those
 // topics had state.
 func (c *Coordinator) DeleteOffsets(ctx context.Context, group string, topics []messages.TopicID) (map[messages.TopicID]bool, error) {
+	unlock, err := c.lock(ctx, group, exclusive)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
 	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
 		err = described.Err
@@ -189,6 +221,11 @@ func shareKeysOf(group string, topics ...groups.ShareTopic) (out []groups.ShareK
 // Delete deletes a share group with its states. The error wraps ErrUnknownGroup if the group does
 // not exist.
 func (c *Coordinator) Delete(ctx context.Context, group string) error {
+	unlock, err := c.lock(ctx, group, exclusive)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	described, err := callGroup[*groups.LookupShareResponse](ctx, c.config.Groups, groups.LookupShare{Group: group})
 	if err == nil {
 		err = described.Err

@@ -100,8 +100,8 @@ func (c *Core) shareHeartbeat(now int64, t Ticket, r groups.ShareHeartbeat) {
 		}
 	}
 	if r.Epoch == groups.EpochJoin || m.Epoch == 0 {
-		// Have the states of the known partitions checked too. A deletion of the group's offsets removes
-		// them last, and so can remove those that a concurrent join has just adopted.
+		// Have the states of the known partitions checked too. A deletion that was in flight on the
+		// previous coordinator may have removed them.
 		response.Uninitialized = slices.Concat(s.sortedTopics(), s.uninitialized)
 	}
 	if r.Topics != nil || r.Epoch != s.epoch {
