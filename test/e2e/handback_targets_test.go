@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -68,12 +67,6 @@ func TestHandbackFaultsOnThreeBrokersOfKafka39(t *testing.T) {
 
 func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 	requireHandbackFaults(t)
-	kafka.Require(t, kafka.Latest)
-	classPath, err := kafka.ClassPath(t.Context(), kafka.Latest)
-	require.NoError(t, err)
-	plugin := t.TempDir()
-	out, err := exec.CommandContext(t.Context(), "javac", "-proc:none", "-cp", classPath, "-d", plugin, "testdata/NoRemoteStorage.java").CombinedOutput()
-	require.NoError(t, err, "%s", out)
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
 	link, err := wan.NewLink(proc.Addr(ports[0]), 500*time.Millisecond, 0)
@@ -81,10 +74,7 @@ func TestHandbackFaultsOfUnusualTargets(t *testing.T) {
 	t.Cleanup(link.Close)
 	target := kafka.Start(t, kafka.Options{
 		Listeners: []string{"REMOTE://" + proc.Addr(ports[0])}, Advertised: map[string]string{"REMOTE": link.Addr()},
-		Properties: settings("listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,REMOTE:PLAINTEXT",
-			"remote.log.storage.system.enable=true", "remote.log.storage.manager.class.name=NoRemoteStorage", "remote.log.storage.manager.class.path="+plugin,
-			"remote.log.metadata.manager.listener.name=PLAINTEXT", "rlmm.config.remote.log.metadata.topic.replication.factor=1",
-			"rlmm.config.remote.log.metadata.topic.num.partitions=1", "rlmm.config.remote.log.metadata.topic.min.isr=1"),
+		Properties: settings(append(tieredStorage(t, t.TempDir()), "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,REMOTE:PLAINTEXT")...),
 	})
 	// failedOver returns a node whose mirror and topic both have the given name.
 	failedOver := func(t *testing.T, name string, configs ...string) *fixture {
