@@ -64,6 +64,8 @@ func withStubSource(t *testing.T, nodes *Cluster, host string) *stubFixture {
 	source, err := stub.Start(stub.Options{ClusterID: "the-source", Host: host})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, source.Close()) })
+	// The stub's records have old timestamps and would otherwise expire after a failover.
+	source.Update(func(st *stub.State) { st.TopicDefaults = map[string]string{"retention.ms": "-1"} })
 	return &stubFixture{fixture: newClusterFixtureFor(t, nil, nodes), script: source, fifos: map[int]string{}}
 }
 

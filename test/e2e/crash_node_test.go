@@ -95,7 +95,10 @@ func newCrashNode(ctx context.Context, o crashNodeOptions) (*crashNode, error) {
 		n.baseEnv = []string{"KAGAMI_FAULT_HOLD=" + o.blockAt + "=" + n.fifo}
 		n.restartEnv = []string{"KAGAMI_FAULT_HOLD=" + gocmp.Or(o.blockAtAfterRestart, o.blockAt) + "=" + n.fifo}
 	}
-	props := map[string]string{"mirror.state.topic.num.partitions": "1", "mirror.metadata.refresh.interval.ms": "300"}
+	props := map[string]string{
+		"mirror.state.topic.num.partitions": "1", "mirror.metadata.refresh.interval.ms": "300",
+		"log.retention.ms": "-1", // the stub's records have old timestamps and would expire after a failover
+	}
 	maps.Copy(props, o.props)
 	if n.node, err = PrepareNode(NodeOptions{Dir: o.dir, Program: path, Properties: props}); err != nil {
 		return nil, err
