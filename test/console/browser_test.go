@@ -108,6 +108,14 @@ func (b *browser) click(selector, text string) {
 	})
 }
 
+// search types text into the empty search box, and waits until the page shows the result for all of it.
+// The result for a prefix can look the same, but the search that follows returns to the first page.
+func (b *browser) search(text string) {
+	b.t.Helper()
+	b.do(chromedp.SendKeys("input[name=search]", text))
+	b.await(fmt.Sprintf("main:has(input[name=search][value=%q]):not(:has([aria-busy]))", text), "the result of the search", func(page string) bool { return page != "" })
+}
+
 // open clicks the named view in the console's menu and waits for the view's heading.
 func (b *browser) open(view string) {
 	b.t.Helper()

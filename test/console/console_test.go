@@ -64,7 +64,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 	b.awaitText("tbody tr:first-child", "orders-50")
 	b.click("button", "Previous")
 	b.awaitText(".pager", "1–50 of 61")
-	b.do(chromedp.SendKeys("input[name=search]", "PAY"))
+	b.search("PAY")
 	b.awaitText(".pager", "1–1 of 1")
 	b.click("td .disclosure", "")
 	b.awaitText(".details", `--topics 'payments\.eu' --pause`)
@@ -86,7 +86,7 @@ func TestConsoleFollowsMirrorFromCreationToFailover(t *testing.T) {
 
 	b.open("Audit")
 	b.awaitText(".replay .legend", "61 STOPPED")
-	b.do(chromedp.SendKeys("input[name=search]", "MIRRORING -> STOPPING"))
+	b.search("MIRRORING -> STOPPING")
 	b.awaitText(".events .pager", "1–50 of 61")
 	b.click(".events button", "Next")
 	b.awaitText(".events .pager", "51–61 of 61")
