@@ -367,7 +367,9 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	// as deleted. A topic that really was deleted becomes FAILED once the permissions are restored.
 	had, err := w.b.TopicEnds(w.ctx, permissionsTopic)
 	require.NoError(t, err)
-	w.revoke(read, describe, configs, group, shares, cluster)
+	w.revoke(cluster) // first, because the mirror would otherwise copy the other revocations
+	w.awaitSyncError("acl")
+	w.revoke(read, describe, configs, group, shares)
 	w.awaitError(permissionsTopic, "TOPIC_AUTHORIZATION_FAILED")
 	_, err = w.a.Admin.DeleteTopic(w.ctx, "sr-gone")
 	require.NoError(t, err)
