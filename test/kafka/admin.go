@@ -15,19 +15,24 @@ import (
 
 const pollInterval = 50 * time.Millisecond
 
-// Poll calls f until it returns nil. If ctx ends first, it returns the last error from f.
+// Poll calls f until it returns nil. If ctx ends first, it returns the error from the last call that
+// ended in time, because a later call usually reports only the timeout.
 func Poll(ctx context.Context, f func() error) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
+	var last error
 	for {
 		err := f()
 		if err == nil {
 			return nil
 		}
+		if last == nil || ctx.Err() == nil {
+			last = err
+		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return fmt.Errorf("%w: last: %w", context.Cause(ctx), err)
+			return fmt.Errorf("%w: last: %w", context.Cause(ctx), last)
 		}
 	}
 }
