@@ -159,7 +159,7 @@ func (r *crashRun) deleteMirror() error {
 var scenarioFencing = crashScenario{
 	name: "stop out of EPOCH_FENCING", blockAt: "partition.RaiseEpoch.begun,mirror.bump.before",
 	tail: stoppedTail, epochRecords: []int{1}, stateSequence: []string{"MIRRORING", "EPOCH_FENCING", "STOPPING", "LME 0", "STOPPED"},
-	// The final leader epoch may vary by 30 between runs. The scenario raises the source's epoch to
+	// The final leader epoch may vary by 30 between runs. The scenario appends a batch with epoch
 	// 30, and it depends on timing whether the destination bumps its own epoch past 30 before the
 	// stop.
 	epochSlack: 30,
@@ -170,8 +170,9 @@ var scenarioFencing = crashScenario{
 		begin := func() error {
 			w.updateSource(func(p *stub.Partition) {
 				w.mirroredTo = p.End()
-				p.Epoch = 30
-				p.Fill(1)
+				// Only the batch gets the new epoch. If the source announced it, the node could bump its
+				// own epoch before it fetches the batch, and would skip EPOCH_FENCING.
+				p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: 30, Records: []stub.Record{{Value: []byte("ahead")}}}))
 			})
 			return nil
 		}

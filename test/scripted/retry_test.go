@@ -280,9 +280,7 @@ func TestBlockedEpochBumpDelaysBatch(t *testing.T) {
 	})
 	blocked.hangAfter(0)
 	w.awaitRefreshes(1) // Let any metadata refresh in flight finish.
-	w.updateSource(topic, 0, func(p *stub.Partition) {
-		p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: aheadEpoch, Records: []stub.Record{{Value: []byte("ahead")}}}))
-	})
+	w.updateSource(topic, 0, putBatchAhead)
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.RetryAttempt >= 3 })
 	w.updateSource(topic, 1, func(p *stub.Partition) { p.Fill(5) })
 	w.await(func() error { return w.compareWithSource(topic, 1) })

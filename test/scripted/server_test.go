@@ -101,10 +101,7 @@ func TestTopicIsReadOnlyUntilStopped(t *testing.T) {
 		}},
 		{"EPOCH_FENCING", func(w *fixture, topic string) {
 			w.src.Intercept(keyMetadata, func(*stub.Request) stub.Reply { return stub.Reply{Hang: true} })
-			w.updateSource(topic, 0, func(p *stub.Partition) {
-				p.Epoch = 100
-				p.Fill(1)
-			})
+			w.updateSource(topic, 0, putBatchAhead)
 			w.awaitState("EPOCH_FENCING", topic)
 		}},
 	} {

@@ -219,9 +219,16 @@ func TestHigherBatchEpochCausesFencing(t *testing.T) {
 	topic := w.createSourceTopic("t", 1, func(tp *stub.Topic) { tp.Partitions[0].Fill(1) })
 	w.mirrorAndAwait(topic)
 	w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.LeaderEpoch == 11 })
+	w.updateSource(topic, 0, putBatchAhead)
+	w.await(func() error {
+		if history := w.stateHistory(topic); !slices.Contains(history, "EPOCH_FENCING") {
+			return fmt.Errorf("the states were %v", history)
+		}
+		return nil
+	})
 	w.updateSource(topic, 0, func(p *stub.Partition) {
-		p.Epoch = 40
-		p.Fill(3)
+		p.Epoch = aheadEpoch
+		p.Fill(2)
 	})
 	w.awaitEqual(topic)
 	p := w.awaitPartition(topic, 0, func(p client.DescribedPartition) bool { return p.State == "MIRRORING" })
@@ -229,7 +236,6 @@ func TestHigherBatchEpochCausesFencing(t *testing.T) {
 	// concurrent metadata refresh can raise it by one more.
 	require.GreaterOrEqual(t, p.LeaderEpoch, int32(51))
 	require.LessOrEqual(t, p.LeaderEpoch, int32(54))
-	require.Contains(t, w.stateHistory(topic), "EPOCH_FENCING")
 	require.Len(t, parseHeaders(t, w.logBytes(topic, 0)), 4)
 }
 

@@ -135,6 +135,12 @@ func (s stopState) statesBeforeStopping() []string {
 	}
 }
 
+// putBatchAhead appends a batch with aheadEpoch, which causes EPOCH_FENCING. The partition keeps its
+// leader epoch, because a mirror that learns of a new one may bump its own before it fetches the batch.
+func putBatchAhead(p *stub.Partition) {
+	p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: aheadEpoch, Records: []stub.Record{{Value: []byte("ahead")}}}))
+}
+
 func stopStates() []stopState {
 	return []stopState{
 		{name: "LOG_TRUNCATION", state: "LOG_TRUNCATION", reach: func(c *stopCase) {
@@ -147,9 +153,7 @@ func stopStates() []stopState {
 		}},
 		{name: "EPOCH_FENCING", state: "EPOCH_FENCING", reach: func(c *stopCase) {
 			c.hang[keyMetadata].hangAfter(0)
-			c.updateSource(c.name, 0, func(p *stub.Partition) {
-				p.Put(stub.Build(stub.Spec{Base: p.End(), Epoch: aheadEpoch, Records: []stub.Record{{Value: []byte("ahead")}}}))
-			})
+			c.updateSource(c.name, 0, putBatchAhead)
 		}},
 		{name: "MIRRORING", state: "MIRRORING"},
 		{name: "PAUSING", state: "MIRRORING", beforeStop: func(c *stopCase) {
