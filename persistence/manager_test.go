@@ -118,6 +118,29 @@ func TestFlushAlwaysMakesEveryAppendDurable(t *testing.T) {
 	require.Len(t, l.Epochs(), 3)
 }
 
+// A process may be killed between a write and its fsync. Its successor reads the batch from the page
+// cache and acts on it, for example by writing a metadata snapshot, so the batch must become durable.
+func TestFlushAlwaysMakesRecoveredBatchesDurable(t *testing.T) {
+	cfg := crashConfig
+	cfg.FlushAlways = true
+	for crashAt := 1; crashAt < 150; crashAt++ {
+		fsys := faultfs.New()
+		_, l, err := openOrCreate(t, fsys, cfg)
+		require.NoError(t, err)
+		fsys.CrashAt = fsys.Effects() + crashAt
+		for err == nil {
+			_, err = l.Append(logtest.Build(logtest.Spec{Base: l.End(), Count: 1, Value: strings.Repeat("v", 300)}), persistence.AppendOptions{})
+		}
+		fsys = fsys.Restart(faultfs.LoseNothing, nil)
+		_, l, err = openOrCreate(t, fsys, cfg)
+		require.NoError(t, err)
+		recovered := l.End()
+		_, l, err = openOrCreate(t, fsys.Restart(faultfs.LoseUnsynced, nil), cfg)
+		require.NoError(t, err)
+		require.Equal(t, recovered, l.End(), "crash at operation %d", crashAt)
+	}
+}
+
 func TestAppendRollsBackOnFullDisk(t *testing.T) {
 	fsys := faultfs.New()
 	_, l, err := openCrashTestLog(t, fsys)

@@ -34,7 +34,24 @@ func (l *segmentLog) load() error {
 		l.logger().Warn("cannot load the log from the state saved at shutdown; running crash recovery on it", zap.Error(err))
 		l.manifestEntry = nil
 	}
-	return l.recover()
+	if err := l.recover(); err != nil {
+		return err
+	}
+	return l.syncRecovered()
+}
+
+// syncRecovered keeps the guarantee of Config.FlushAlways that readers see only durable batches. The
+// previous process may have been killed between its last write and the fsync. Unlike a flush, this
+// needs no disk space.
+func (l *segmentLog) syncRecovered() error {
+	if !l.config().FlushAlways || l.end.Load() <= l.recoveryPoint.Load() {
+		return nil
+	}
+	active := l.lockAndGetActiveSegment()
+	if err := l.m.cache.sync(active.log); err != nil {
+		return storageError("sync", active.log.path(), err)
+	}
+	return l.syncIdentity() // also syncs the directory, which may have a new segment
 }
 
 // loadFromManifest loads the log from the summary saved at a clean shutdown and from its last
