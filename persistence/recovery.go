@@ -41,8 +41,7 @@ func (l *segmentLog) load() error {
 }
 
 // syncRecovered keeps the guarantee of Config.FlushAlways that readers see only durable batches. The
-// previous process may have been killed between its last write and the fsync. Unlike a flush, this
-// needs no disk space.
+// previous process may have been killed between its last write and the fsync.
 func (l *segmentLog) syncRecovered() error {
 	if !l.config().FlushAlways || l.end.Load() <= l.recoveryPoint.Load() {
 		return nil

@@ -52,10 +52,11 @@ type Coordinator struct {
 	states *shard.Set
 	peers  *bus.ActorRPC
 	// locks keep a deletion from removing states that are being added to the group at the same time.
-	// Groups share them by hash. An addition acquires a weight of 1, and a deletion acquires exclusive.
+	// Each is a read-write lock for the groups that hash to it: additions share it, with a weight of 1.
 	locks [64]*semaphore.Weighted
 }
 
+// exclusive is the full weight of a lock, which a deletion acquires.
 const exclusive = math.MaxInt32
 
 func (c *Coordinator) lockFor(group string) *semaphore.Weighted {

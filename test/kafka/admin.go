@@ -41,8 +41,8 @@ func Poll(ctx context.Context, f func() error) error {
 // tests would take that long to see each change.
 const metadataMinAge = 10 * time.Millisecond
 
-// unknownTopicRetries lets a producer wait at least 30 s for a new topic, which Kafka creates before the
-// brokers know it. Each metadata refresh uses one retry, so the default of 4 would last only 50 ms.
+// unknownTopicRetries lets a producer wait at least 30 s for a new topic to reach the brokers. Each
+// metadata refresh uses one retry, so the default of 4 would last only 50 ms.
 const unknownTopicRetries = int(30 * time.Second / metadataMinAge)
 
 // Client returns a new franz-go client for the cluster. The caller must close it. On a secure
