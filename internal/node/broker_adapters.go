@@ -152,7 +152,7 @@ func portOf(a net.Addr) (int32, error) {
 // describeLogDir describes the data directory for DescribeLogDirs.
 func (n *Node) describeLogDir() broker.LogDir {
 	d := broker.LogDir{Path: n.cfg.DataDir}
-	d.Total, d.Usable = diskBytes(n.cfg.DataDir)
+	d.Total, d.Usable = n.cfg.DiskSpace(n.cfg.DataDir)
 	for _, i := range n.manager.Infos() {
 		if r, err := n.replicas.Get(i.TopicPartition); err == nil {
 			d.Logs = append(d.Logs, broker.LogSize{TopicPartition: i.TopicPartition, Bytes: r.Log().SizeBytes()})

@@ -58,6 +58,10 @@ type Config struct {
 	flushInterval     time.Duration // how often logs are synced to disk, unless a topic syncs every append
 
 	limits processLimits
+	// DiskSpace returns the total and usable bytes of the file system that holds dir, or -1 if they
+	// are unknown. LoadConfig sets a function that asks the operating system. It is called often and
+	// concurrently.
+	DiskSpace func(dir string) (total, usable int64)
 
 	secrets *secrets.Ring // encryption keys; if nil, secrets are stored unencrypted
 
@@ -111,7 +115,7 @@ func parseConfig(static map[string]string) (Config, error) {
 	}
 	v := config.BrokerValues(nil, static)
 	s := Config{
-		static: static, unknown: unknown, limits: readProcessLimits(),
+		static: static, unknown: unknown, limits: readProcessLimits(), DiskSpace: diskBytes,
 		NodeID:            messages.NodeID(v.Int64(config.NodeIDConfig)),
 		rack:              v.String("broker.rack"),
 		adminAddr:         v.String(config.AdminListen),

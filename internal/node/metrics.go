@@ -55,7 +55,7 @@ func (n *Node) sampleMetrics(ctx context.Context) admin.Sample {
 
 func (n *Node) sampleCluster() admin.ClusterSample {
 	s, image := admin.ClusterSample{MirrorPartitions: map[string]int{}}, n.store.Image()
-	s.DiskBytes, s.DiskFreeBytes = diskBytes(n.cfg.DataDir)
+	s.DiskBytes, s.DiskFreeBytes = n.cfg.DiskSpace(n.cfg.DataDir)
 	live := append([]messages.NodeID{n.cfg.NodeID}, n.members.Live()...)
 	for _, t := range image.Topics() {
 		for _, p := range t.Partitions {

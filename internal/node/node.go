@@ -205,7 +205,7 @@ func (n *Node) openDataDir(ctx context.Context) error {
 	n.onClose(func(context.Context) error { return n.checkpoints.Close() })
 	n.quarantine, err = quarantine.Open(quarantine.Options{
 		FS: persistence.OSFS{}, DataDir: n.cfg.DataDir, Clock: n.clock, Logger: n.log.Named("quarantine"),
-		Disk: func() (int64, int64) { return diskBytes(n.cfg.DataDir) },
+		Disk: func() (int64, int64) { return n.cfg.DiskSpace(n.cfg.DataDir) },
 	})
 	return err
 }

@@ -36,6 +36,7 @@ type Cluster struct {
 
 	mu    sync.Mutex
 	Nodes map[messages.NodeID]*Node
+	disks map[messages.NodeID]*Disk
 }
 
 // ClusterTimeout bounds the startup of a cluster node.
@@ -44,7 +45,7 @@ const ClusterTimeout = 90 * time.Second
 // NewCluster reserves peer addresses but starts no node. Set KAGAMI_TEST_LOG to print the logs.
 func NewCluster(t *testing.T, ids []messages.NodeID, options ...string) *Cluster {
 	t.Helper()
-	c := &Cluster{T: t, Dir: t.TempDir(), Peers: map[messages.NodeID]string{}, Shared: options, Nodes: map[messages.NodeID]*Node{}}
+	c := &Cluster{T: t, Dir: t.TempDir(), Peers: map[messages.NodeID]string{}, Shared: options, Nodes: map[messages.NodeID]*Node{}, disks: map[messages.NodeID]*Disk{}}
 	level := zapcore.InfoLevel
 	var core zapcore.Core
 	core, c.Logs = observer.New(level)
@@ -88,6 +89,16 @@ func (c *Cluster) DataDir(id messages.NodeID) string {
 	return filepath.Join(c.Dir, fmt.Sprint("n", id))
 }
 
+// Disk returns a node's disk, which keeps its state when the node restarts.
+func (c *Cluster) Disk(id messages.NodeID) *Disk {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.disks[id] == nil {
+		c.disks[id] = new(Disk)
+	}
+	return c.disks[id]
+}
+
 // Settings returns a node's configuration, with the overrides applied last.
 func (c *Cluster) Settings(id messages.NodeID, overrides ...string) []string {
 	peers := make([]string, 0, len(c.Peers))
@@ -115,7 +126,7 @@ func (c *Cluster) TryStart(id messages.NodeID, overrides ...string) error {
 
 // TryStartContext is like TryStart, but gives up when ctx is done.
 func (c *Cluster) TryStartContext(ctx context.Context, id messages.NodeID, overrides ...string) error {
-	n, err := launch(ctx, c.Settings(id, overrides...), c.Logger.With(zap.Int32("test_node", int32(id))))
+	n, err := launch(ctx, c.Settings(id, overrides...), c.Disk(id), c.Logger.With(zap.Int32("test_node", int32(id))))
 	if err != nil {
 		return err
 	}

@@ -36,6 +36,7 @@ type Node struct {
 	*node.Node
 	node.Components
 	Config node.Config
+	Disk   *Disk
 }
 
 // Settings returns the configuration of a small node on free ports, with the overrides applied
@@ -56,7 +57,7 @@ func Start(t *testing.T, dir string, overrides ...string) *Node {
 // StartWithLogger is like Start, for tests that inspect the log.
 func StartWithLogger(t *testing.T, log *zap.Logger, dir string, overrides ...string) *Node {
 	t.Helper()
-	n, err := launch(t.Context(), Settings(dir, overrides...), log)
+	n, err := launch(t.Context(), Settings(dir, overrides...), new(Disk), log)
 	require.NoError(t, err)
 	t.Cleanup(func() { Stop(t, n) })
 	return n
@@ -66,19 +67,20 @@ func StartWithLogger(t *testing.T, log *zap.Logger, dir string, overrides ...str
 // must stop the node.
 func TryStart(t *testing.T, dir string, overrides ...string) (*Node, error) {
 	t.Helper()
-	return launch(t.Context(), Settings(dir, overrides...), zap.NewNop())
+	return launch(t.Context(), Settings(dir, overrides...), new(Disk), zap.NewNop())
 }
 
-func launch(ctx context.Context, settings []string, log *zap.Logger) (*Node, error) {
+func launch(ctx context.Context, settings []string, disk *Disk, log *zap.Logger) (*Node, error) {
 	cfg, err := node.LoadConfig("", settings)
 	if err != nil {
 		return nil, err
 	}
+	cfg.DiskSpace = disk.space
 	n, err := node.Start(ctx, cfg, log, zap.NewAtomicLevel())
 	if err != nil {
 		return nil, err
 	}
-	return &Node{n, n.Components(), cfg}, nil
+	return &Node{n, n.Components(), cfg, disk}, nil
 }
 
 // Stop shuts a node down cleanly. It does nothing if the node is already stopped.
