@@ -1,0 +1,39 @@
+package testkit
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// metadataMinAge is how long a client, including kadm, caches metadata. With the default of 5 s,
+// a test would take that long to see each change.
+const metadataMinAge = 10 * time.Millisecond
+
+// unknownTopicRetries lets a producer wait for a new topic to reach the brokers. Each metadata
+// refresh uses one retry, so the default of 4 would last only 50 ms.
+const unknownTopicRetries = int(Timeout / metadataMinAge)
+
+// NewClient returns a franz-go client for bootstrap, a comma-separated list of host:port. The
+// caller must close it. The options override the kit's defaults: a test that expects a produce
+// to a missing topic to fail must set kgo.UnknownTopicRetries.
+func NewClient(bootstrap string, opts ...kgo.Opt) (*kgo.Client, error) {
+	return kgo.NewClient(append([]kgo.Opt{
+		kgo.SeedBrokers(strings.Split(bootstrap, ",")...),
+		kgo.MetadataMinAge(metadataMinAge),
+		kgo.UnknownTopicRetries(unknownTopicRetries),
+	}, opts...)...)
+}
+
+// Client is like [NewClient], but fails the test on an error and closes the client when the test
+// ends. The test may close it earlier.
+func Client(tb testing.TB, bootstrap string, opts ...kgo.Opt) *kgo.Client {
+	tb.Helper()
+	cl, err := NewClient(bootstrap, opts...)
+	require.NoError(tb, err)
+	tb.Cleanup(cl.Close)
+	return cl
+}
