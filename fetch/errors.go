@@ -44,6 +44,7 @@ type CorruptError struct {
 	TopicPartition messages.TopicPartition
 	Offset         int64 // base offset of the batch, or the fetch offset if that is unknown
 	Reason         string
+	cause          error // if not nil, the error that Reason describes
 }
 
 // Error returns the partition, the offset and the reason.
@@ -51,8 +52,11 @@ func (e *CorruptError) Error() string {
 	return fmt.Sprintf("corrupt batch of %s at offset %d: %s", e.TopicPartition, e.Offset, e.Reason)
 }
 
-// Unwrap makes errors.Is(err, ErrCorrupt) true.
-func (e *CorruptError) Unwrap() error { return ErrCorrupt }
+// Is makes errors.Is(err, ErrCorrupt) true.
+func (e *CorruptError) Is(target error) bool { return errors.Is(ErrCorrupt, target) }
+
+// Unwrap returns the reason as an error, if there is one.
+func (e *CorruptError) Unwrap() error { return e.cause }
 
 // CodeError is a Kafka error code in a response from the source.
 type CodeError struct {
@@ -89,9 +93,8 @@ func codeError(request string, code int16, text *string) error {
 
 // Retriable reports whether a retry can succeed without action by this cluster's operator.
 func Retriable(err error) bool {
-	_, held := errors.AsType[*messages.HoldError](err)
 	switch {
-	case err == nil, held:
+	case err == nil, isHold(err):
 		return false
 	case errors.Is(err, ErrTopicRecreated), errors.Is(err, ErrMirrorLoop):
 		return false // An operator must decide which topic to keep.
@@ -105,6 +108,11 @@ func Retriable(err error) bool {
 	// All other errors can be transient. Credentials and ACLs can change on the source, and
 	// another replica may have an intact copy of a corrupt batch.
 	return true
+}
+
+func isHold(err error) bool {
+	_, held := errors.AsType[*messages.HoldError](err)
+	return held
 }
 
 // IsConnection reports whether err is a network, DNS, TLS or authentication failure, as opposed to

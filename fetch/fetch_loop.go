@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -327,7 +328,7 @@ func (w *Worker) handleResponse(ctx context.Context, plan fetchPlan, resp *kmsg.
 		w.outage.Store(false)
 	}
 	if resp.ThrottleMillis > 0 {
-		w.backoffUntil = now.Add(time.Duration(resp.ThrottleMillis) * time.Millisecond)
+		w.backoffUntil = now.Add(min(time.Duration(resp.ThrottleMillis)*time.Millisecond, throttleMax))
 	}
 	if resp.ErrorCode != 0 {
 		w.handleResponseError(plan, now, resp.ErrorCode)
@@ -405,10 +406,18 @@ func (w *Worker) handleResponseError(plan fetchPlan, now time.Time, code int16) 
 
 // queueResponse queues one partition's response and returns the size of its batches in bytes.
 func (w *Worker) queueResponse(ctx context.Context, m plannedPartition, kp *kmsg.FetchResponseTopicPartition, brokers map[int32]kmsg.FetchResponseBroker, queued queuedResponse) int64 {
+	if err := checkFetchedPartition(kp); err != nil {
+		kp, queued.fail = &kmsg.FetchResponseTopicPartition{ErrorCode: kerr.UnknownServerError.Code}, err
+	}
 	reply := PartitionResponse{
 		Code: kp.ErrorCode, HighWatermark: kp.HighWatermark, LogStart: kp.LogStartOffset,
 		DivergingEpoch: kp.DivergingEpoch.Epoch, DivergingEnd: kp.DivergingEpoch.EndOffset,
 		Leader: Leader{ID: messages.NodeID(kp.CurrentLeader.LeaderID), Epoch: kp.CurrentLeader.LeaderEpoch},
+	}
+	if reply.LogStart > reply.HighWatermark {
+		// Kafka reads the two values one after the other, so this is not an error. Wait for a consistent
+		// pair before removing records.
+		reply.LogStart = messages.NoOffset
 	}
 	if b, ok := brokers[kp.CurrentLeader.LeaderID]; ok {
 		reply.Leader.Host, reply.Leader.Port = b.Host, b.Port

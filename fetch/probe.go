@@ -25,7 +25,7 @@ func (s *Source) Probe(ctx context.Context) (Cluster, error) {
 	if err != nil {
 		return Cluster{}, err
 	}
-	return clusterFromMetadata(resp), nil
+	return clusterFromMetadata(resp)
 }
 
 // IsDenied reports whether the source refused a request because the mirror's user lacks an ACL.

@@ -253,9 +253,14 @@ func (w *Worker) handleErrorCode(ctx context.Context, p *partition, v View, queu
 	p.resumeAtLogEnd()
 }
 
-// retryLater records a transient error and fetches the partition again after a backoff.
+// retryLater records a transient error and fetches the partition again after a backoff. It fails the
+// partition instead if the error calls for a hold.
 func (w *Worker) retryLater(ctx context.Context, p *partition, err error) {
 	if ctx.Err() != nil {
+		return
+	}
+	if isHold(err) {
+		w.failPartition(p, err)
 		return
 	}
 	now := w.clock.Now()

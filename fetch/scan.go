@@ -1,8 +1,8 @@
 package fetch
 
 import (
+	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 
 	"kagami/messages"
@@ -42,7 +42,7 @@ func Scan(tp messages.TopicPartition, b []byte, fetchOffset int64, batchBytesMax
 	for pos < len(b) {
 		h, n, err := validateBatch(b[pos:], s.Next, batchBytesMax, s.Batches == 0)
 		if err != nil {
-			s.Err = &CorruptError{TopicPartition: tp, Offset: max(s.Next, h.BaseOffset), Reason: err.Error()}
+			s.Err = &CorruptError{TopicPartition: tp, Offset: max(s.Next, h.BaseOffset), Reason: err.Error(), cause: err}
 			break
 		}
 		if n <= 0 {
@@ -79,6 +79,10 @@ func validateBatch(b []byte, fetchOffset int64, batchBytesMax int, first bool) (
 	if err != nil || n <= 0 {
 		return h, n, err
 	}
+	// The CRC covers neither the base offset nor the leader epoch.
+	if err := cmp.Or(checkEpoch("batch leader epoch", h.LeaderEpoch), checkOffset("batch offset", h.BaseOffset), checkOffset("batch offset", h.LastOffset())); err != nil {
+		return h, 0, err
+	}
 	switch {
 	case h.BaseOffset < fetchOffset && (!first || h.LastOffset() < fetchOffset):
 		return h, 0, fmt.Errorf("base offset %d is below offset %d", h.BaseOffset, fetchOffset)
@@ -86,8 +90,6 @@ func validateBatch(b []byte, fetchOffset int64, batchBytesMax int, first bool) (
 		return h, 0, fmt.Errorf("%d records within %d offsets", h.Records, int64(h.LastOffsetDelta)+1)
 	case h.Attributes&batch.AttrCompressionMask == 0 && int64(h.Records)*recordBytesMin > int64(n-batch.HeaderSize):
 		return h, 0, fmt.Errorf("%d records in %d bytes", h.Records, n-batch.HeaderSize)
-	case h.LastOffset() < h.BaseOffset:
-		return h, 0, errors.New("offsets overflow")
 	}
 	if err := batch.CheckCRC(b[:n]); err != nil {
 		return h, 0, err

@@ -102,6 +102,7 @@ type SourceTopic struct {
 }
 
 // SourcePartition describes a partition on the source. Leader.ID is NoNode if it has no leader.
+// Err is a *CodeError, or a *messages.HoldError if the source reports an invalid leader epoch.
 type SourcePartition struct {
 	Leader Leader
 	Err    error
@@ -144,13 +145,16 @@ func (s *Source) requestMetadata(ctx context.Context, names []string) (Cluster, 
 	if !ok {
 		return Cluster{}, errors.New("metadata: unexpected response type")
 	}
-	return clusterFromMetadata(resp), nil
+	return clusterFromMetadata(resp)
 }
 
-func clusterFromMetadata(resp *kmsg.MetadataResponse) Cluster {
+func clusterFromMetadata(resp *kmsg.MetadataResponse) (Cluster, error) {
 	c := Cluster{Topics: make(map[string]SourceTopic, len(resp.Topics))}
 	if resp.ClusterID != nil {
 		c.ID = *resp.ClusterID
+	}
+	if len(c.ID) > clusterIDBytesMax {
+		return Cluster{}, fmt.Errorf("the source reports a cluster id of %d bytes, but at most %d are valid", len(c.ID), clusterIDBytesMax)
 	}
 	byID := make(map[int32]Broker, len(resp.Brokers))
 	for _, b := range resp.Brokers {
@@ -182,11 +186,14 @@ func clusterFromMetadata(resp *kmsg.MetadataResponse) Cluster {
 			if b, ok := byID[p.Leader]; ok {
 				sp.Leader.Host, sp.Leader.Port = b.Host, b.Port
 			}
+			if err := checkEpoch("leader epoch", p.LeaderEpoch); err != nil {
+				sp = SourcePartition{Leader: Leader{ID: messages.NoNode, Epoch: messages.NoEpoch}, Err: err}
+			}
 			topic.Partitions[p.Partition] = sp
 		}
 		c.Topics[topic.Name] = topic
 	}
-	return c
+	return c, nil
 }
 
 func (s *Source) connectionError(request string, err error) error {

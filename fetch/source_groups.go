@@ -81,7 +81,7 @@ func committedOffsets(fetched kadm.OffsetResponses) map[messages.TopicPartition]
 	out := make(map[messages.TopicPartition]CommittedOffset)
 	fetched.Each(func(o kadm.OffsetResponse) {
 		if o.Err == nil && o.At >= 0 {
-			out[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = CommittedOffset{Offset: o.At, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata}
+			out[messages.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = CommittedOffset{Offset: o.At, LeaderEpoch: epochOrNone(o.LeaderEpoch), Metadata: o.Metadata}
 		}
 	})
 	return out

@@ -1,6 +1,7 @@
 package fetch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,6 +42,9 @@ func (s *Source) openLog(ctx context.Context, tp messages.TopicPartition) (sourc
 	}
 	if int(tp.Partition) >= len(topic.Partitions) {
 		return sourceLog{}, codeError("Metadata of "+tp.String(), codeUnknownTopic, nil)
+	}
+	if err := topic.Partitions[tp.Partition].Err; isHold(err) {
+		return sourceLog{}, err
 	}
 	leader := topic.Partitions[tp.Partition].Leader
 	if leader.ID < 0 {
@@ -109,7 +113,8 @@ func (l sourceLog) epochEnd(ctx context.Context, epoch int32) (int32, int64, err
 	if resp.Version == 0 || got.ErrorCode == kerr.ClusterAuthorizationFailed.Code {
 		return 0, 0, ErrUnsupported
 	}
-	return got.LeaderEpoch, got.EndOffset, codeError("OffsetForLeaderEpoch of "+l.tp.String(), got.ErrorCode, nil)
+	return got.LeaderEpoch, got.EndOffset, cmp.Or(codeError("OffsetForLeaderEpoch of "+l.tp.String(), got.ErrorCode, nil),
+		checkEpoch("leader epoch", got.LeaderEpoch), checkOffset("epoch end offset", got.EndOffset))
 }
 
 // readBatches returns batches, starting with the one that contains offset. The last batch may be
@@ -163,9 +168,12 @@ func parseListOffsetsResponse(kresp kmsg.Response, tp messages.TopicPartition) (
 				return 0, codeError("ListOffsets of "+tp.String(), kp.ErrorCode, nil)
 			}
 			if kp.Offset < 0 && len(kp.OldStyleOffsets) > 0 {
-				return kp.OldStyleOffsets[0], nil
+				kp.Offset = kp.OldStyleOffsets[0]
 			}
-			return kp.Offset, nil
+			if kp.Offset == messages.NoOffset {
+				return 0, fmt.Errorf("list offsets of %s: %w", tp, errNotInResponse)
+			}
+			return kp.Offset, checkOffset("offset", kp.Offset)
 		}
 	}
 	return 0, fmt.Errorf("list offsets of %s: partition is missing from the response", tp)

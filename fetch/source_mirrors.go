@@ -251,7 +251,7 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 			if previous, ok := sm.Partitions[tp]; ok && previous.LastMirrorEpoch > p.LastMirrorEpoch {
 				continue
 			}
-			sm.Partitions[tp] = MirroredPartition{State: p.State, LastMirrorEpoch: p.LastMirrorEpoch}
+			sm.Partitions[tp] = MirroredPartition{State: p.State, LastMirrorEpoch: epochOrNone(p.LastMirrorEpoch)}
 		}
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"math"
 	"time"
+
+	"kagami/messages"
 )
 
 // RetryPolicy controls how FAILED partitions are retried.
@@ -48,10 +50,10 @@ const (
 	BumpIncrement int32 = 10 // A bump raises the local leader epoch this far beyond the source's.
 )
 
-// BumpTarget returns the minLeaderEpoch to request for a source epoch. It fails if the new epoch
-// would overflow an int32.
+// BumpTarget returns the minLeaderEpoch to request for a source epoch. It fails if that epoch is above
+// [messages.SourceEpochMax].
 func BumpTarget(sourceEpoch int32) (int32, error) {
-	if sourceEpoch > math.MaxInt32-BumpIncrement-1 {
+	if sourceEpoch > messages.SourceEpochMax {
 		return 0, fmt.Errorf("source leader epoch %d is too high: the local epoch would overflow", sourceEpoch)
 	}
 	return sourceEpoch + BumpIncrement, nil

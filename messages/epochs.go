@@ -5,6 +5,13 @@ import (
 	"strings"
 )
 
+// The largest leader epoch and offset that a source may report. The copy continues both sequences after
+// a failover, so there must be room above them: for 147 million leader changes and 2^62 records.
+const (
+	SourceEpochMax  int32 = 2_000_000_000
+	SourceOffsetMax int64 = 1 << 62
+)
+
 // Epochs holds one leader epoch per partition of a topic, indexed by partition.
 type Epochs []int32
 

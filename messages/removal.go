@@ -77,6 +77,8 @@ const (
 	HoldMissedCompaction Hold = "missed-compaction"
 	// HoldLocalRecords means that a start would remove records that only this cluster has.
 	HoldLocalRecords Hold = "local-records"
+	// HoldSourceInvalid means that the source reported a leader epoch or an offset that is out of range.
+	HoldSourceInvalid Hold = "source-invalid"
 	// HoldTopicMissing means that the source no longer lists the topic.
 	HoldTopicMissing Hold = "topic-missing"
 	// HoldTopicMismatch means that the source topic has a different ID or fewer partitions than
@@ -93,7 +95,7 @@ const (
 // sends a recover or stop request. For the other reasons, mirroring resumes when a refresh of the
 // source's metadata finds that the cause is gone.
 func (h Hold) NeedsOperator() bool {
-	return h == HoldSourceDiverged || h == HoldMissedCompaction || h == HoldLocalRecords
+	return h == HoldSourceDiverged || h == HoldMissedCompaction || h == HoldLocalRecords || h == HoldSourceInvalid
 }
 
 // Resolution returns instructions for an operator to get the partition out of FAILED. It returns
@@ -106,6 +108,8 @@ func (h Hold) Resolution(mirror, topic string) string {
 		next = "To follow the source and quarantine the difference, run --recover --force " + target
 	case HoldMissedCompaction:
 		next = "To copy the partition again, run --recover --force " + target
+	case HoldSourceInvalid:
+		next = "Once the source reports valid values again, run --recover " + target
 	case HoldTopicMissing:
 		next = "Mirroring resumes when the source lists the topic again"
 	case HoldTopicMismatch:

@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 
 	"kagami/actors"
 	"kagami/cluster/bus"
+	"kagami/fsm"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -197,8 +197,9 @@ func (p *plan) bumpEpochs(c messages.BumpLeaderEpochs) error {
 		switch {
 		case !ok:
 			item.Err = fmt.Errorf("%w: %s has %d partitions, but partition %d was requested", messages.ErrUnknownTopicOrPartition, t.Name, len(t.Partitions), b.Partition)
-		case lowest == math.MaxInt32:
-			item.Err = fmt.Errorf("%w: no leader epoch is left above %d", messages.ErrInvalidRequest, lowest)
+		case lowest > max(part.LeaderEpoch, messages.SourceEpochMax+fsm.BumpIncrement):
+			// Above this limit the epoch grows only by one at a time, so no request can use up the rest.
+			item.Err = fmt.Errorf("%w: too few leader epochs are left above %d", messages.ErrInvalidRequest, lowest)
 		default:
 			r := wire.NewPtrPartitionChangeRecord()
 			r.TopicID, r.PartitionID, r.MinLeaderEpoch = t.ID, b.Partition, lowest

@@ -190,11 +190,12 @@ func TestBumpRaisesLeaderEpochAboveMinimum(t *testing.T) {
 	w := newFixture(t)
 	w.createTopic("t", 3)
 	id := messages.TopicID{200}
+	const highest = messages.SourceEpochMax + 10
 	bump := func(p, lowest int32) messages.EpochBump {
 		return messages.EpochBump{TopicID: id, Partition: p, MinLeaderEpoch: lowest}
 	}
 	out := w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{
-		bump(0, 10), bump(1, -1), {TopicID: messages.TopicID{9}}, bump(5, 0), bump(-1, 0), bump(2, math.MaxInt32), bump(2, math.MaxInt32-1),
+		bump(0, 10), bump(1, -1), {TopicID: messages.TopicID{9}}, bump(5, 0), bump(-1, 0), bump(2, math.MaxInt32-1), bump(2, highest),
 	}})
 	requireItemErrors(t, out, nil, nil, messages.ErrUnknownTopicID, messages.ErrUnknownTopicOrPartition, messages.ErrUnknownTopicOrPartition, messages.ErrInvalidRequest, nil)
 	if out.Items[2].Name != "" || out.Items[0].Name != "t" {
@@ -204,10 +205,11 @@ func TestBumpRaisesLeaderEpochAboveMinimum(t *testing.T) {
 	// minimum of 5.
 	w.mustRun(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(0, 5), bump(0, 5)}})
 	parts := w.img.Topic("t").Partitions
-	if parts[0].LeaderEpoch != 13 || parts[0].PartitionEpoch != 3 || parts[1].LeaderEpoch != 1 || parts[2].LeaderEpoch != math.MaxInt32 || parts[0].Leader != 1 {
+	if parts[0].LeaderEpoch != 13 || parts[0].PartitionEpoch != 3 || parts[1].LeaderEpoch != 1 || parts[2].LeaderEpoch != highest+1 || parts[0].Leader != 1 {
 		t.Fatalf("%+v", parts)
 	}
-	requireItemErrors(t, w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(2, 0)}}), messages.ErrInvalidRequest)
+	// A stop can always raise the epoch by one.
+	requireItemErrors(t, w.run(messages.BumpLeaderEpochs{Bumps: []messages.EpochBump{bump(2, highest+2), bump(2, highest+1)}}), messages.ErrInvalidRequest, nil)
 }
 
 // Each cluster allocates producer ids from its own random range.

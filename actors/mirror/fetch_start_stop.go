@@ -10,6 +10,7 @@ import (
 
 	"kagami/actors"
 	"kagami/actors/fetcher"
+	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -182,13 +183,18 @@ func (m *mirrorActor) reply(c actor.Context, to *actor.PID, err error) {
 }
 
 // rebalanceFetchers reassigns the partitions whose fetcher number, source leader, leader address
-// or leader epoch has changed. It also stops fetchers that have no partitions.
+// or leader epoch has changed. It also fails the partitions whose metadata is invalid, and stops fetchers
+// that have no partitions.
 func (m *mirrorActor) rebalanceFetchers(c actor.Context) {
 	n := max(1, m.settings().Fetchers)
 	view := m.view.Load()
 	var moves []fetchTarget
 	for tp, p := range m.assignments {
 		if p.state == stateRemoving {
+			continue
+		}
+		if held, ok := errors.AsType[*messages.HoldError](view.partitionError(tp)); ok {
+			p.target.req.notify(fetch.Failed{Err: held}) // the partition then asks to stop fetching
 			continue
 		}
 		w := fetchTarget{req: p.target.req, leader: p.target.leader, id: p.target.id}

@@ -143,8 +143,8 @@ func TestEpochBumpTargetRejectsOverflow(t *testing.T) {
 		err         bool
 	}{
 		{name: "ordinary", sourceEpoch: 5, want: 15},
-		{name: "the last that fits", sourceEpoch: 1<<31 - 12, want: 1<<31 - 2},
-		{name: "overflow", sourceEpoch: 1<<31 - 11, err: true},
+		{name: "the last that fits", sourceEpoch: messages.SourceEpochMax, want: messages.SourceEpochMax + 10},
+		{name: "overflow", sourceEpoch: messages.SourceEpochMax + 1, err: true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got, err := fsm.BumpTarget(tc.sourceEpoch)

@@ -49,16 +49,22 @@ func (v *SourceView) Leader(tp messages.TopicPartition) (l fetch.Leader, id mess
 	return p.Leader, t.ID, p.Err == nil && p.Leader.ID != messages.NoNode && p.Leader.Host != ""
 }
 
+// partitionError returns the error in the source's metadata for the partition or its topic, if any.
+func (v *SourceView) partitionError(tp messages.TopicPartition) error {
+	if v == nil {
+		return nil
+	}
+	t := v.Topics[tp.Topic]
+	if t.Err == nil && int(tp.Partition) < len(t.Partitions) {
+		return t.Partitions[tp.Partition].Err
+	}
+	return t.Err
+}
+
 // noLeaderError returns ErrLeaderUnknown together with any error that the source reported for the
 // partition.
 func (v *SourceView) noLeaderError(tp messages.TopicPartition) error {
-	var why error
-	if v != nil {
-		t := v.Topics[tp.Topic]
-		if why = t.Err; why == nil && int(tp.Partition) < len(t.Partitions) {
-			why = t.Partitions[tp.Partition].Err
-		}
-	}
+	why := v.partitionError(tp)
 	if why == nil {
 		return fmt.Errorf("%w: %s", actors.ErrLeaderUnknown, tp)
 	}

@@ -20,7 +20,8 @@ type logRange struct {
 
 // clamp limits a source offset to the range of the local log. An offset outside the range is
 // replaced by the nearest end of the range, with the local log's leader epoch there and without the
-// commit's metadata string.
+// commit's metadata string. No epoch is higher than the log's latest, because consumers ignore metadata
+// with a lower leader epoch than the committed one.
 func (r logRange) clamp(c fetch.CommittedOffset) fetch.CommittedOffset {
 	switch {
 	case c.Offset > r.end:
@@ -28,6 +29,7 @@ func (r logRange) clamp(c fetch.CommittedOffset) fetch.CommittedOffset {
 	case c.Offset < r.start:
 		return fetch.CommittedOffset{Offset: r.start, LeaderEpoch: r.startEpoch}
 	default:
+		c.LeaderEpoch = min(c.LeaderEpoch, r.endEpoch)
 		return c
 	}
 }

@@ -18,7 +18,7 @@ func TestOffsetsAreClampedToLocalLog(t *testing.T) {
 	}
 	for _, row := range rows {
 		got := logRange{start: row.start, end: row.end, startEpoch: 1, endEpoch: 2}.clamp(fetch.CommittedOffset{Offset: row.source, LeaderEpoch: 7, Metadata: "m"})
-		want := fetch.CommittedOffset{Offset: row.want, LeaderEpoch: 7, Metadata: "m"}
+		want := fetch.CommittedOffset{Offset: row.want, LeaderEpoch: 2, Metadata: "m"}
 		switch {
 		case row.source > row.end:
 			want.LeaderEpoch, want.Metadata = 2, ""
@@ -27,6 +27,7 @@ func TestOffsetsAreClampedToLocalLog(t *testing.T) {
 		}
 		require.Equal(t, want, got, "%+v", row)
 	}
+	require.Equal(t, int32(1), logRange{end: 10, endEpoch: 2}.clamp(fetch.CommittedOffset{Offset: 9, LeaderEpoch: 1}).LeaderEpoch, "an epoch of the log is kept")
 	require.Equal(t, int32(-1), logRange{endEpoch: messages.NoEpoch}.clamp(fetch.CommittedOffset{Offset: 9}).LeaderEpoch, "no epoch is known here")
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"kagami/fsm"
 	"kagami/messages"
@@ -105,7 +106,7 @@ func isPermanent(err error) bool {
 		errors.Is(err, messages.ErrInvalidRequest) || errors.Is(err, messages.ErrUnsupportedVersion)
 }
 
-// appendControlBatch writes one control batch, with a timeout.
+// appendControlBatch writes control batches, with a timeout.
 func (w worker) appendControlBatch(ctx context.Context, b []byte) error {
 	return w.withDiskSlot(ctx, func() error {
 		ctx, cancel := context.WithTimeoutCause(ctx, stopAppendLimit, messages.ErrTimedOut)
@@ -129,16 +130,23 @@ func (w worker) abortTransactions(ctx context.Context) error {
 	}
 }
 
+// abortMarkersMax is the number of ABORT markers per append. One append each would let a source with very
+// many open transactions delay the stop.
+const abortMarkersMax = 500
+
 func (w worker) appendAbortMarkers(ctx context.Context) error {
 	log := w.replica.Log()
-	for _, txn := range log.OpenTransactions() {
-		coordinatorEpoch := int32(0)
-		if e, ok := log.Producer(txn.ProducerID); ok {
-			coordinatorEpoch = max(0, e.CoordinatorEpoch)
+	for open := range slices.Chunk(log.OpenTransactions(), abortMarkersMax) {
+		var markers []byte
+		for _, txn := range open {
+			coordinatorEpoch := int32(0)
+			if e, ok := log.Producer(txn.ProducerID); ok {
+				coordinatorEpoch = max(0, e.CoordinatorEpoch)
+			}
+			markers = append(markers, batch.AbortMarker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpoch, w.manager.config.Clock.Now().UnixMilli())...)
 		}
-		b := batch.AbortMarker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpoch, w.manager.config.Clock.Now().UnixMilli())
-		if err := w.appendControlBatch(ctx, b); err != nil {
-			return fmt.Errorf("producer %d: %w", txn.ProducerID, err)
+		if err := w.appendControlBatch(ctx, markers); err != nil {
+			return fmt.Errorf("producer %d: %w", open[0].ProducerID, err)
 		}
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 
@@ -175,11 +176,8 @@ func (b *builder) changePartition(r *wire.PartitionChangeRecord) error {
 		p.Former = nodeIDs(r.FormerReplicas)
 	}
 	p.Manual = p.Manual || r.ManualPlacement
-	switch {
-	case r.MinLeaderEpoch >= 0:
-		p.LeaderEpoch = max(r.MinLeaderEpoch, p.LeaderEpoch) + 1
-	case r.Leader != noLeaderChange:
-		p.LeaderEpoch++
+	if r.MinLeaderEpoch >= 0 || r.Leader != noLeaderChange {
+		p.LeaderEpoch = min(max(r.MinLeaderEpoch, p.LeaderEpoch), math.MaxInt32-1) + 1 // never wraps around
 	}
 	if r.Leader != noLeaderChange {
 		p.Leader = messages.NodeID(r.Leader)
