@@ -71,11 +71,6 @@ func (s *Server) startTopics(ctx context.Context, r *request, req *wire.StartMir
 	if len(cmd.Topics) == 0 && len(cmd.Include) == 0 && len(cmd.Exclude) == 0 {
 		return items, nil
 	}
-	// An exclude pattern stops (fails over) the active topics that it matches, so first copy their
-	// latest group offsets from the source.
-	if len(cmd.Exclude) > 0 {
-		s.deps.Mirrors.FinalOffsetSync(ctx, req.MirrorName)
-	}
 	out := s.submitToController(ctx, r, 0, cmd)
 	if out.Err != nil {
 		return nil, out.Err

@@ -72,6 +72,12 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 			updated[config.MirrorTopicsHistory] = messages.FormatList(messages.EffectiveTopicPatterns(updated).History)
 		}
 	}
+	if c.Type == messages.ResourceTopic && updated[config.MirrorWriteFence] != r.old[config.MirrorWriteFence] {
+		// A handback relies on the fence to keep the two clusters from both accepting writes.
+		if err := checkNotInHandback(p.img.Topic(c.Name)); err != nil {
+			return err
+		}
+	}
 	if c.Type == messages.ResourceTopic && cmd.Internal {
 		updateCopiedConfigList(c.Changes, updated)
 	}
@@ -190,8 +196,10 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 	}
 	if cmd.Replace {
 		for key := range r.old {
-			// AlterConfigs replaces all configs except those that the cluster manages itself.
-			if r.set.Settable(key) == nil && key != config.MirrorConfigsPending || r.set.Lookup(key) == nil {
+			// AlterConfigs replaces all configs except those that the cluster manages itself or that
+			// protect data. A client that does not know them must not remove them by omission.
+			protects := key == config.MirrorConfigsPending || key == config.MirrorWriteFence
+			if r.set.Settable(key) == nil && !protects || r.set.Lookup(key) == nil {
 				delete(updated, key)
 			}
 		}

@@ -93,8 +93,8 @@ func (p *plan) findMirror(name string) (*metadata.Mirror, error) {
 	return nil, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, name)
 }
 
-// startTopics updates the mirror's patterns, stops newly excluded topics and starts the listed
-// ones. Each topic succeeds or fails independently.
+// startTopics updates the mirror's patterns and starts the listed topics. Each topic succeeds or fails
+// independently. Topics that are already mirrored continue, even if they are now excluded.
 func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 	m, err := p.findMirror(c.Mirror)
 	if err != nil {
@@ -106,9 +106,6 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 		return err
 	}
 	desired := desiredStates{plan: p, mirror: c.Mirror}
-	if len(c.Exclude) > 0 {
-		desired.stopMatching(exclude, messages.DesiredActive)
-	}
 	for _, t := range c.Topics {
 		before := len(p.records)
 		item := messages.Item{Name: t.Name}
@@ -228,11 +225,10 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	}
 }
 
-// stopMatching stops the mirror's topics that match the patterns and whose desired state is one of
-// the given states.
-func (s *desiredStates) stopMatching(patterns *messages.Patterns, from ...messages.Desired) {
+// stopMatching stops the mirror's topics that match the patterns.
+func (s *desiredStates) stopMatching(patterns *messages.Patterns) {
 	for _, t := range s.plan.img.TopicsOfMirror(s.mirror) {
-		if slices.Contains(from, s.get(t)) && patterns.Match(t.Name) {
+		if s.get(t) != messages.DesiredStopped && patterns.Match(t.Name) {
 			s.set(t.Name, messages.DesiredStopped)
 		}
 	}
@@ -319,7 +315,7 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 		}
 		p.addResult(requested.Name, err)
 	}
-	desired.stopMatching(stopped, messages.DesiredActive, messages.DesiredPaused)
+	desired.stopMatching(stopped)
 	return nil
 }
 

@@ -41,8 +41,6 @@ type Host interface {
 	Bump(ctx context.Context, bumps []messages.EpochBump) ([]error, error)
 	// Coordinates reports whether this node is the mirror's coordinator.
 	Coordinates(mirror string) bool
-	// FinalOffsetSync copies the mirror's group offsets one last time before a stop.
-	FinalOffsetSync(ctx context.Context, mirror string)
 	// States reads the stored states of partitions of a mirror.
 	States(ctx context.Context, mirror string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error)
 }

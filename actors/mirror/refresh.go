@@ -63,7 +63,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	in := refreshInput{
 		image: image, mirror: r.mirror, described: map[string]sourceTopic{},
 		coordinator: r.host.Coordinates(r.mirror),
-		included:    selector.Discovers, excluded: selector.Exclude.Match,
+		included:    selector.Discovers,
 		discovering: len(selector.Include.Items()) > 0,
 	}
 	view := &SourceView{ClusterID: cluster.ID, At: r.clock.Now(), Topics: map[string]fetch.SourceTopic{}, Brokers: cluster.Brokers}
@@ -200,11 +200,6 @@ func (r refresher) executePlan(ctx context.Context, plan refreshPlan) {
 	for part := range chunks(r.withoutLoops(ctx, plan.discovered), cycleTopicsMax, func(t messages.MirrorTopic) int { return int(t.NumPartitions) }) {
 		r.log.Info("starting to mirror topics discovered on the source", zap.Int("count", len(part)), topicsField(part, topicName))
 		r.submit(ctx, "start discovered topics", messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true})
-	}
-	for part := range chunks(plan.excluded, cycleTopicsMax, nil) {
-		r.log.Info("stopping topics that match an exclude pattern", zap.Int("count", len(part)), topicsField(part, topicName))
-		r.host.FinalOffsetSync(ctx, r.mirror)
-		r.submit(ctx, "stop excluded topics", messages.StopMirrorTopics{Mirror: r.mirror, Topics: part})
 	}
 }
 

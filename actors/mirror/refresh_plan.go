@@ -33,7 +33,6 @@ type refreshInput struct {
 	listed      map[string]sourceTopic
 	coordinator bool                    // this node coordinates the mirror
 	included    func(topic string) bool // reports whether the mirror's patterns select a source topic for mirroring
-	excluded    func(topic string) bool // reports whether a topic matches the mirror's exclude patterns
 	discovering bool                    // the mirror has include patterns, so it looks for new source topics
 }
 
@@ -48,7 +47,6 @@ type topicFault struct {
 // refreshPlan lists the actions that follow from one refresh.
 type refreshPlan struct {
 	grow       []messages.PartitionCount
-	excluded   []messages.MirrorTopic // active topics that match an exclude pattern
 	discovered []messages.MirrorTopic
 	faults     []topicFault
 	// healthy lists the topics that still exist on the source, with the same topic id and at least
@@ -74,11 +72,6 @@ func planRefresh(in refreshInput) refreshPlan {
 }
 
 func planActiveTopic(in refreshInput, t *metadata.Topic, plan *refreshPlan) {
-	local := messages.MirrorTopic{Name: t.Name, ID: t.ID}
-	if in.coordinator && in.excluded(t.Name) {
-		plan.excluded = append(plan.excluded, local)
-		return
-	}
 	src, requested := in.described[t.Name]
 	switch {
 	case !requested || src.err != nil:

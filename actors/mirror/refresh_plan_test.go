@@ -69,12 +69,12 @@ func byName(topics ...sourceTopic) map[string]sourceTopic {
 
 func TestRefreshPlanReflectsSourceTopicChanges(t *testing.T) {
 	a := imageTopic{name: "a", id: idA, mirror: "m", epochs: []int32{20, 20}}
-	selector := func(include, exclude string) (func(string) bool, func(string) bool) {
+	selector := func(include, exclude string) func(string) bool {
 		s, err := messages.TopicPatterns{Include: messages.ParseList(include), Exclude: messages.ParseList(exclude)}.Compile()
 		if err != nil {
 			t.Fatal(err)
 		}
-		return s.Discovers, s.Exclude.Match
+		return s.Discovers
 	}
 	for _, tc := range []struct {
 		name             string
@@ -118,15 +118,15 @@ func TestRefreshPlanReflectsSourceTopicChanges(t *testing.T) {
 			listed: byName(newSourceTopic("x", idB, 1), newSourceTopic("y", idB, 1)), include: ".*", want: refreshPlan{conflicts: []string{"x", "y"}}},
 		{name: "discovery never adopts a local topic", topics: []imageTopic{{name: "x", id: idA, epochs: []int32{0}}, {name: "y", id: idB, epochs: []int32{0}}},
 			listed: byName(newSourceTopic("x", idA, 1), newSourceTopic("y", messages.TopicID{}, 1)), include: ".*", want: refreshPlan{conflicts: []string{"x", "y"}}},
-		{name: "exclude stops an active topic", topics: []imageTopic{a}, described: byName(newSourceTopic("a", idA, 5, 5)), exclude: "a", want: refreshPlan{
-			excluded: []messages.MirrorTopic{{Name: "a", ID: idA}},
+		{name: "an excluded topic stays active", topics: []imageTopic{a}, described: byName(newSourceTopic("a", idA, 5, 5)), exclude: "a", want: refreshPlan{
+			healthy: []string{"a"},
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			included, excluded := selector(tc.include, tc.exclude)
+			included := selector(tc.include, tc.exclude)
 			got := planRefresh(refreshInput{
 				image: imageOf(t, tc.topics...), mirror: "m", described: tc.described, listed: tc.listed,
-				coordinator: !tc.notCoordinator, included: included, excluded: excluded, discovering: tc.include != "",
+				coordinator: !tc.notCoordinator, included: included, discovering: tc.include != "",
 			})
 			if d := cmp.Diff(tc.want, got, cmp.AllowUnexported(refreshPlan{}, topicFault{}), cmpopts.EquateEmpty()); d != "" {
 				t.Errorf("plan (-want +got):\n%s", d)

@@ -211,10 +211,6 @@ func (h host) Coordinates(mirrorName string) bool {
 	return h.n.Coordinators.Coordinates(mirrorName)
 }
 
-func (h host) FinalOffsetSync(ctx context.Context, mirrorName string) {
-	h.n.FinalOffsetSync(ctx, mirrorName)
-}
-
 func (h host) States(ctx context.Context, mirrorName string, tps []messages.TopicPartition) (map[messages.TopicPartition]messages.PartitionState, error) {
 	return h.n.Partitions.ReadStates(ctx, mirrorName, tps)
 }

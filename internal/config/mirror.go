@@ -139,7 +139,7 @@ func mirrorFilterDefs() []Def {
 		{Name: MirrorTopicsInclude, Type: TypeList, Default: new(""), check: regexList(),
 			Doc: "Source topics to mirror, including those created later. A pattern must match the entire topic name."},
 		{Name: MirrorTopicsExclude, Type: TypeList, Default: new(messages.MirrorTopicsExcludeDefault), check: regexList(),
-			Doc: "Source topics not to mirror. Matching topics that are being mirrored are stopped. It takes precedence over mirror.topics.include, except that a start overrides patterns added by an earlier stop."},
+			Doc: "Source topics not to start. Matching topics that are already mirrored continue until they are stopped. It takes precedence over mirror.topics.include, except that a start overrides patterns added by an earlier stop."},
 		{Name: MirrorTopicsHistory, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Order in which stop and start requests added their patterns."},
 		{Name: MirrorGroupsInclude, Type: TypeList, Default: new(".*"), check: regexList(),

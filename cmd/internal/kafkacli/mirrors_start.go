@@ -119,6 +119,7 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	t.warnStillMirrored(ctx, exclude)
 	if len(topics) == 0 {
 		t.outf("No matching topics found yet. Patterns saved to mirror %s for auto-discovery.\n", *t.mirror)
 		if len(excluded) > 0 {
@@ -136,6 +137,24 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 		}
 	}
 	return t.printResultsAndWait(ctx, results, "Started %d mirror topic(s) in mirror %s: [%s]\n", messages.StateMirroring)
+}
+
+// warnStillMirrored names the topics that match --exclude but were already being mirrored.
+func (t *mirrorsTool) warnStillMirrored(ctx context.Context, exclude []string) {
+	patterns, err := messages.CompilePatterns(exclude)
+	if err != nil || len(exclude) == 0 {
+		return
+	}
+	members, _ := t.client.MirrorTopics(ctx) // the start has succeeded, with or without this warning
+	var topics []string
+	for name, m := range members {
+		if m.Mirror == *t.mirror && m.Desired != messages.DesiredStopped && patterns.Match(name) {
+			topics = append(topics, name)
+		}
+	}
+	if len(topics) > 0 {
+		t.errf("Warning: %d excluded topic(s), such as %s, are already mirrored and stay read-only. To make them writable, run --stop.\n", len(topics), slices.Min(topics))
+	}
 }
 
 // sourceConfigs overlays the --mirror-config file on the mirror's stored configs. It fails unless
