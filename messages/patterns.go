@@ -113,12 +113,21 @@ func (p *Patterns) Items() []string {
 type TopicPatterns struct {
 	Include []string
 	Exclude []string
-	// History lists, oldest first, the patterns of stop requests ("-pattern") and of the start
-	// requests that followed them ("+pattern"). Topic discovery, the periodic search for new source
-	// topics, skips a topic if the newest entry that matches it comes from a stop request. An
-	// explicit start request can still start that topic.
+	// History lists, oldest first, the patterns of stop requests and of the start requests that
+	// followed them, each after a prefix such as markStart. Topic discovery, the periodic search for
+	// new source topics, skips a topic if the newest entry that matches it comes from a stop request.
+	// An explicit start request can still start that topic.
 	History []string
 }
+
+// The prefixes of the entries of TopicPatterns.History.
+const (
+	markStart        = "+"
+	markStop         = "-"
+	markStopIncluded = "~" // the stop took the pattern from the include list
+)
+
+func isStopEntry(entry string) bool { return entry[:1] != markStart }
 
 // EffectiveTopicPatterns reads the include, exclude and history lists from a mirror's configs. If
 // mirror.topics.exclude is unset, the default exclude list applies. If it is set but empty, nothing
@@ -139,7 +148,7 @@ func EffectiveTopicPatterns(configs map[string]string) TopicPatterns {
 func (t TopicPatterns) Start(include, exclude []string) TopicPatterns {
 	out := t.movePatterns(include, true).movePatterns(exclude, false)
 	for _, p := range include {
-		out.History = append(out.History, "+"+p)
+		out.History = append(out.History, markStart+p)
 	}
 	return out.withPrunedHistory()
 }
@@ -157,21 +166,39 @@ func (t TopicPatterns) StartSelector(include, exclude []string) (TopicSelector, 
 func (t TopicPatterns) Stop(patterns []string) TopicPatterns {
 	out, configured := t.movePatterns(patterns, false), t.configuredExcludes()
 	for _, p := range patterns {
-		if !slices.Contains(configured, p) {
-			out.History = append(out.History, "-"+p)
+		switch {
+		case slices.Contains(configured, p):
+		case slices.Contains(t.Include, p) || slices.Contains(t.History, markStopIncluded+p):
+			out.History = append(out.History, markStopIncluded+p)
+		default:
+			out.History = append(out.History, markStop+p)
 		}
 	}
 	return out.withPrunedHistory()
 }
 
-// Stopped returns the exclude patterns that stop requests added.
-func (t TopicPatterns) Stopped() []string {
-	return slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool { return !slices.Contains(t.History, "-"+p) })
+// Restart returns t as updated when the given stopped topics are mirrored again. It undoes the stop
+// patterns that match any of them, so that new source topics are discovered as before the stop. Other
+// stopped topics are not affected, because discovery never starts a topic that exists.
+func (t TopicPatterns) Restart(topics []string) TopicPatterns {
+	for _, entry := range t.History {
+		p := entry[1:]
+		if re, err := compilePattern(p); err != nil || !isStopEntry(entry) || !slices.ContainsFunc(topics, re.MatchString) {
+			continue
+		}
+		t.Exclude = slices.DeleteFunc(slices.Clone(t.Exclude), func(o string) bool { return o == p })
+		if entry[:1] == markStopIncluded && !slices.Contains(t.Include, p) {
+			t.Include = append(slices.Clip(t.Include), p)
+		}
+	}
+	return t.withPrunedHistory()
 }
 
 // configuredExcludes returns the exclude patterns other than those added by stop requests.
 func (t TopicPatterns) configuredExcludes() []string {
-	return slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool { return slices.Contains(t.History, "-"+p) })
+	return slices.DeleteFunc(slices.Clone(t.Exclude), func(p string) bool {
+		return slices.Contains(t.History, markStop+p) || slices.Contains(t.History, markStopIncluded+p)
+	})
 }
 
 // withPrunedHistory returns t without the History entries that have no effect: those whose pattern
@@ -180,7 +207,7 @@ func (t TopicPatterns) withPrunedHistory() TopicPatterns {
 	history := t.History
 	t.History = nil
 	for _, entry := range history {
-		stop := entry[0] == '-'
+		stop := isStopEntry(entry)
 		if stop && slices.Contains(t.Exclude, entry[1:]) || !stop && len(t.History) > 0 && slices.Contains(t.Include, entry[1:]) {
 			t.History = append(t.History, entry)
 		}
@@ -220,7 +247,7 @@ func (t TopicPatterns) Compile() (TopicSelector, error) {
 		if err != nil {
 			return TopicSelector{}, err
 		}
-		s.history = append(s.history, requestPattern{re: re, stop: entry[0] == '-'})
+		s.history = append(s.history, requestPattern{re: re, stop: isStopEntry(entry)})
 	}
 	return s, nil
 }

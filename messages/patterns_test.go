@@ -101,3 +101,30 @@ func TestStartOverridesEarlierStop(t *testing.T) {
 		}
 	}
 }
+
+func TestRestartUndoesTheStopOfItsTopics(t *testing.T) {
+	tests := []struct {
+		name, include, stop string
+		discovers, skips    string
+	}{
+		{"same pattern", ".*", ".*", "orders-2,pay", ""},
+		{"wider pattern", "orders.*,pay.*", ".*", "orders-2,pay", "other"},
+		{"narrower pattern", ".*", "orders.*", "orders-2,pay", ""},
+		{"one of several includes", "orders.*,pay.*", "orders.*", "orders-2,pay", "other"},
+		{"another stop remains", ".*", "orders.*,pay.*", "orders-2,other", "pay"},
+	}
+	for _, tt := range tests {
+		t.Run(tt.name, func(t *testing.T) {
+			l := EffectiveTopicPatterns(nil).Start(ParseList(tt.include), []string{"orders-secret"})
+			s, err := l.Stop(ParseList(tt.stop)).Stop(ParseList(tt.stop)).Restart([]string{"orders"}).Compile()
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, name := range ParseList(tt.discovers + ",orders-secret," + tt.skips) {
+				if want := slices.Contains(ParseList(tt.discovers), name); s.Discovers(name) != want {
+					t.Errorf("%s: want discovered=%v", name, want)
+				}
+			}
+		})
+	}
+}

@@ -140,16 +140,10 @@ func (p *plan) mirrorBack(h messages.Handback, lastEpochs map[string]messages.Ep
 	if err != nil {
 		return err
 	}
-	patterns := messages.EffectiveTopicPatterns(m.Configs)
-	selector, err := patterns.Compile()
-	if err != nil {
-		return err
-	}
 	desired := desiredStates{plan: p, mirror: h.Mirror}
 	var names []string
 	for _, t := range h.Topics {
-		// The mirror would stop an excluded topic at once, which would make it writable on both clusters.
-		if !t.MirrorBack || selector.Exclude.Match(t.Name) {
+		if !t.MirrorBack {
 			continue
 		}
 		names = append(names, t.Name)
@@ -159,24 +153,5 @@ func (p *plan) mirrorBack(h messages.Handback, lastEpochs map[string]messages.Ep
 		p.storeLastMirrorEpochs(t.Name, lastEpochs)
 		desired.set(t.Name, messages.DesiredActive)
 	}
-	include := p.patternsToResume(h.Mirror, patterns, names)
-	_, err = p.editPatterns(m, patterns.Start(include, nil), include)
-	return err
-}
-
-// patternsToResume returns the include patterns that make the mirror discover new source topics
-// again after the named topics have been handed back. It returns none if another topic of the mirror
-// stays stopped.
-func (p *plan) patternsToResume(mirror string, patterns messages.TopicPatterns, names []string) []string {
-	staysStopped := func(t *metadata.Topic) bool {
-		return t.Desired == messages.DesiredStopped && !slices.Contains(names, t.Name)
-	}
-	switch {
-	case len(names) == 0 || slices.ContainsFunc(p.img.TopicsOfMirror(mirror), staysStopped):
-		return nil
-	case len(patterns.Include) > 0:
-		return patterns.Include
-	default:
-		return patterns.Stopped() // a failover turned the include patterns into exclude patterns
-	}
+	return p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Restart(names))
 }

@@ -77,7 +77,7 @@ func TestFinishedHandbackMirrorsAgainAndForgetsItsCredentials(t *testing.T) {
 		require.NotContains(t, f.img.Mirror("m").Configs, config.MirrorHandbackConfig)
 		selector, err := messages.EffectiveTopicPatterns(f.img.Mirror("m").Configs).Compile()
 		require.NoError(t, err)
-		require.Equal(t, onlyTopic, selector.Discovers("new"), "discovery resumes only if no topic stays failed over")
+		require.True(t, selector.Discovers("new"), "discovery resumes even if a topic stays failed over")
 	}
 }
 

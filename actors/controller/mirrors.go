@@ -100,26 +100,33 @@ func (p *plan) startTopics(c messages.StartMirrorTopics) error {
 	if err != nil {
 		return err
 	}
-	updated := messages.EffectiveTopicPatterns(m.Configs).Start(c.Include, c.Exclude)
-	exclude, err := p.editPatterns(m, updated, append(slices.Clone(c.Include), c.Exclude...))
+	patterns := messages.EffectiveTopicPatterns(m.Configs).Start(c.Include, c.Exclude)
+	if _, err := messages.CompilePatterns(slices.Concat(c.Include, c.Exclude)); err != nil {
+		return err
+	}
+	selector, err := patterns.Compile()
 	if err != nil {
 		return err
 	}
 	desired := desiredStates{plan: p, mirror: c.Mirror}
+	var restarted []string
 	for _, t := range c.Topics {
 		before := len(p.records)
 		item := messages.Item{Name: t.Name}
 		if c.CreateOnly && p.img.Topic(t.Name) != nil {
 			err = fmt.Errorf("%w: %s", messages.ErrTopicExists, t.Name)
-		} else if item, err = p.startTopic(&desired, t, exclude); err != nil {
+		} else if item, err = p.startTopic(&desired, t, selector.Exclude); err != nil {
 			p.records = p.records[:before]
 		} else {
 			p.storeStartOptions(t.Name, c)
+			if was := p.img.Topic(t.Name); was != nil && was.Mirror == c.Mirror {
+				restarted = append(restarted, t.Name)
+			}
 		}
 		item.Name, item.Err = t.Name, err
 		p.items = append(p.items, item)
 	}
-	return nil
+	return p.storePatterns(m, patterns.Restart(restarted))
 }
 
 // storeStartOptions stores the start request's --force flag, principal and last mirror epochs as
@@ -160,20 +167,8 @@ func (p *plan) updateTopicConfig(topic, key, value string) {
 	}
 }
 
-// editPatterns adds the records that change the mirror's topic patterns to updated, and returns the
-// compiled exclude patterns. given holds the patterns in the request. They must be valid, and
-// nothing is written if there are none.
-func (p *plan) editPatterns(m *metadata.Mirror, updated messages.TopicPatterns, given []string) (*messages.Patterns, error) {
-	if _, err := messages.CompilePatterns(given); err != nil {
-		return nil, err
-	}
-	selector, err := updated.Compile()
-	if err != nil {
-		return nil, err
-	}
-	if len(given) == 0 {
-		return selector.Exclude, nil
-	}
+// storePatterns adds the records that change the mirror's topic patterns to updated.
+func (p *plan) storePatterns(m *metadata.Mirror, updated messages.TopicPatterns) error {
 	old := messages.EffectiveTopicPatterns(m.Configs)
 	for _, l := range []struct {
 		key       string
@@ -188,11 +183,11 @@ func (p *plan) editPatterns(m *metadata.Mirror, updated messages.TopicPatterns, 
 		}
 		value := messages.FormatList(l.list)
 		if err := config.Mirror().Check(l.key, value); err != nil {
-			return nil, err
+			return err
 		}
 		p.setConfig(messages.ResourceClusterMirror, m.Name, l.key, &value)
 	}
-	return selector.Exclude, nil
+	return nil
 }
 
 // desiredStates changes the desired state of topics, which is stored in their mirror.name config.
@@ -299,12 +294,11 @@ func (p *plan) stopTopics(c messages.StopMirrorTopics) error {
 	if err != nil {
 		return err
 	}
-	updated := messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)
-	if _, err := p.editPatterns(m, updated, c.Patterns); err != nil {
-		return err
-	}
 	stopped, err := messages.CompilePatterns(c.Patterns)
 	if err != nil {
+		return err
+	}
+	if err := p.storePatterns(m, messages.EffectiveTopicPatterns(m.Configs).Stop(c.Patterns)); err != nil {
 		return err
 	}
 	desired := desiredStates{plan: p, mirror: c.Mirror}

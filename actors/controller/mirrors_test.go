@@ -289,13 +289,18 @@ func TestStartAndStopEditTopicPatterns(t *testing.T) {
 	// does.
 	requireItemErrors(t, w.run(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "x"), CreateOnly: true}), messages.ErrTopicExists)
 	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "x"), Include: []string{"x"}})
+	if got := lists(); got != "orders-.*,x | __.*,orders-internal" {
+		t.Fatalf("the restart must undo the stop pattern: lists %s", got)
+	}
 	// Stopping another pattern must not apply the earlier stop of ".*" again.
 	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"orders-internal"}})
 	if got := w.topicConfig("x", "mirror.name"); got != "m" {
 		t.Fatalf("x: %q", got)
 	}
 	// Starting the pattern ".*" moves it from the exclude list to the include list.
-	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "orders-eu"), Include: []string{".*"}})
+	w.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}})
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Include: []string{".*"}})
+	w.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "orders-eu", "x")})
 	if got := lists(); got != "orders-.*,x,.* | __.*,orders-internal" {
 		t.Fatalf("lists %s", got)
 	}

@@ -78,6 +78,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		r.listTopics(ctx, &in, view)
 	}
 	plan := planRefresh(in)
+	plan.conflicts = r.withoutOwnCopies(ctx, plan.conflicts, in)
 	if view.Conflicts = plan.conflicts; len(plan.conflicts) > 0 {
 		r.log.Warn("source topics are not mirrored because local topics have the same names",
 			zap.Int("count", len(plan.conflicts)), zap.Strings("topics", plan.conflicts[:min(len(plan.conflicts), cycleNamesShown)]))
@@ -237,6 +238,19 @@ func chunks[T any](items []T, limit int, weight func(T) int) func(yield func([]T
 			yield(items[from:])
 		}
 	}
+}
+
+// withoutOwnCopies drops the conflicts in which the source's topic is a mirror of the local one, as after
+// a partial failback. Such a topic is protected in the other direction.
+func (r refresher) withoutOwnCopies(ctx context.Context, conflicts []string, in refreshInput) []string {
+	sameID := func(name string) bool { return in.listed[name].id == in.image.Topic(name).ID }
+	if !slices.ContainsFunc(conflicts, sameID) {
+		return conflicts
+	}
+	mirrors, err := r.source.AllMirrors(ctx)
+	return slices.DeleteFunc(conflicts, func(name string) bool {
+		return err == nil && sameID(name) && errors.Is(mirrors.CheckLoop(name), fetch.ErrMirrorLoop)
+	})
 }
 
 // withoutLoops drops the topics that the source is itself mirroring, since mirroring them here
