@@ -84,15 +84,15 @@ func (w *Worker) checkTopic(ctx context.Context, p *partition, strict bool) bool
 	if p.id.IsZero() && w.cfg.ClusterID == "" {
 		return true
 	}
-	id, err := w.topicID(ctx, p)
+	id, found, err := w.topicID(ctx, p)
 	switch {
-	case err == nil && p.id.IsZero():
-		return true
-	case err == nil && id.IsZero() && strict:
-		w.retryLater(ctx, p, codeError("Metadata of "+p.tp.Topic, codeUnknownTopic, nil))
-		return false
 	case err != nil:
 		w.retryLater(ctx, p, err)
+		return false
+	case p.id.IsZero():
+		return true
+	case !found && strict:
+		w.retryLater(ctx, p, codeError("Metadata of "+p.tp.Topic, codeUnknownTopic, nil))
 		return false
 	case id.IsZero() || id == p.id:
 		return true
@@ -101,19 +101,19 @@ func (w *Worker) checkTopic(ctx context.Context, p *partition, strict bool) bool
 	return false
 }
 
-// topicID returns the topic's current id on the source. It is zero if the topic does not exist or
-// the source has no topic ids.
-func (w *Worker) topicID(ctx context.Context, p *partition) (messages.TopicID, error) {
+// topicID returns the topic's current id on the source. It is zero if the topic is not found or
+// the broker has no topic ids, which during a rolling upgrade can be true of only some brokers.
+func (w *Worker) topicID(ctx context.Context, p *partition) (id messages.TopicID, found bool, err error) {
 	ctx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
 	resp, err := w.requestMetadata(ctx, w.client, p.tp.Topic)
 	if err != nil {
-		return messages.TopicID{}, &ConnectionError{Address: w.cfg.Address, Request: "Metadata", Err: err}
+		return id, false, &ConnectionError{Address: w.cfg.Address, Request: "Metadata", Err: err}
 	}
 	for _, t := range resp.Topics {
 		if t.Topic != nil && *t.Topic == p.tp.Topic && t.ErrorCode == 0 {
-			return t.TopicID, nil
+			return t.TopicID, true, nil
 		}
 	}
-	return messages.TopicID{}, nil
+	return id, false, nil
 }

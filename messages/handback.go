@@ -128,7 +128,7 @@ type HandbackTopic struct {
 	SegmentBytes int                `json:"segmentBytes"` // the effective segment.bytes
 	Compacted    bool               `json:"compacted"`    // on either cluster
 	// MirrorBack is set if this cluster mirrors the topic from the target afterwards. That requires
-	// the target to be the mirror's source and the topic to have the same ID on both clusters.
+	// the target to be the mirror's source, or to have its address.
 	MirrorBack bool `json:"mirrorBack"`
 }
 

@@ -117,11 +117,17 @@ func (h Hold) Resolution(mirror, topic string) string {
 	case HoldMirrorLoop:
 		next = "Mirroring resumes when the topic is stopped on the source"
 	case HoldSourceChanged:
-		next = "Mirroring resumes when the original cluster responds or bootstrap.servers is altered"
+		next = "Mirroring resumes when the original cluster responds, or once the mirror config mirror.source.cluster.id is set to the new cluster's ID"
 	default:
 		return ""
 	}
 	return next + ". To keep the local records and make the topic writable, run --stop " + target
+}
+
+// AcceptSourceAdvice tells an operator how to make a mirror accept the cluster with the given ID as its
+// source.
+func AcceptSourceAdvice(mirror, clusterID string) string {
+	return fmt.Sprintf("If the source was rebuilt, accept it with kafka-configs --alter --entity-type cluster-mirrors --entity-name %s --add-config mirror.source.cluster.id=%s", mirror, clusterID)
 }
 
 // HoldError is a mirroring failure that must not be retried automatically. Hold gives the reason.

@@ -198,7 +198,7 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 		for key := range r.old {
 			// AlterConfigs replaces all configs except those that the cluster manages itself or that
 			// protect data. A client that does not know them must not remove them by omission.
-			protects := key == config.MirrorConfigsPending || key == config.MirrorWriteFence
+			protects := key == config.MirrorConfigsPending || key == config.MirrorWriteFence || key == config.MirrorSourceClusterID
 			if r.set.Settable(key) == nil && !protects || r.set.Lookup(key) == nil {
 				delete(updated, key)
 			}
@@ -225,10 +225,10 @@ func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, er
 
 // checkSettable rejects a config change that the requester may not make, such as setting an unknown
 // or read-only key or changing the retention of an internal topic. There are two exceptions: a
-// request from the cluster itself (internal) may set a mirror's source cluster id, and anyone may
+// request from the cluster itself (internal) may set a topic's still unknown source ID, and anyone may
 // delete a key that this build does not know.
 func (r resource) checkSettable(ch messages.ConfigChange, internal bool) error {
-	if r.change.Type == messages.ResourceClusterMirror && internal && ch.Name == config.MirrorSourceClusterID {
+	if r.change.Type == messages.ResourceTopic && internal && ch.Name == messages.SourceTopicIDConfig && r.old[ch.Name] == (messages.TopicID{}).String() {
 		return nil
 	}
 	if ch.Op == messages.ConfigDelete && r.set.Lookup(ch.Name) == nil {
@@ -313,8 +313,12 @@ func checkMirrorConnection(values map[string]string) error {
 }
 
 // clearSourceIDIfConnectionChanged clears the stored source cluster id when a connection setting
-// changes, because the operator may be pointing the mirror at another cluster.
+// changes, because the operator may be pointing the mirror at another cluster. An id that is set by the
+// same change is kept.
 func clearSourceIDIfConnectionChanged(old, updated map[string]string) {
+	if old[config.MirrorSourceClusterID] != updated[config.MirrorSourceClusterID] {
+		return
+	}
 	for _, key := range config.Mirror().Names() {
 		before, had := old[key]
 		current, has := updated[key]
@@ -332,7 +336,7 @@ func updateCopiedConfigList(changes []messages.ConfigChange, updated map[string]
 	copied := messages.ParseList(updated[config.MirrorCopiedConfigs])
 	for _, ch := range changes {
 		copied = slices.DeleteFunc(copied, func(k string) bool { return k == ch.Name })
-		if ch.Op != messages.ConfigDelete {
+		if ch.Op != messages.ConfigDelete && ch.Name != messages.SourceTopicIDConfig {
 			copied = append(copied, ch.Name)
 		}
 	}

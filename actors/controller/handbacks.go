@@ -150,6 +150,7 @@ func (p *plan) mirrorBack(h messages.Handback, lastEpochs map[string]messages.Ep
 		p.updateTopicConfig(t.Name, config.MirrorConfigsPending, "true")
 		p.updateTopicConfig(t.Name, config.MirrorStartForced, config.StartedByHandback)
 		p.updateTopicConfig(t.Name, config.MirrorStartPrincipal, h.Principal)
+		p.updateTopicConfig(t.Name, messages.SourceTopicIDConfig, t.TargetID.String())
 		p.storeLastMirrorEpochs(t.Name, lastEpochs)
 		desired.set(t.Name, messages.DesiredActive)
 	}

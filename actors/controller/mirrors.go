@@ -246,9 +246,9 @@ func CheckAdoptable(t *metadata.Topic, source messages.MirrorTopic) error {
 		return nil
 	case t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused:
 		return fmt.Errorf("%w: topic %s is %s in mirror %s", messages.ErrTopicInMirror, t.Name, t.Desired, t.Mirror)
-	case !source.ID.IsZero() && source.ID != t.ID:
+	case !t.IsCopyOf(source.ID):
 		return fmt.Errorf("%w: topic %s has id %s here and %s on the source; delete the topic here and start again",
-			messages.ErrInconsistentTopicID, t.Name, t.ID, source.ID)
+			messages.ErrInconsistentTopicID, t.Name, t.SourceID(), source.ID)
 	case source.NumPartitions > 0 && len(t.Partitions) > int(source.NumPartitions):
 		return fmt.Errorf("%w: topic %s has %d partitions here and %d on the source", messages.ErrInvalidRequest, t.Name, len(t.Partitions), source.NumPartitions)
 	}
@@ -281,6 +281,11 @@ func (p *plan) startTopic(w *desiredStates, requested messages.MirrorTopic, excl
 		return item, fmt.Errorf("%w: topic %s is named twice", messages.ErrInvalidRequest, requested.Name)
 	default:
 		item.TopicID, item.Partitions = t.ID, int32(len(t.Partitions))
+	}
+	if requested.ID.IsZero() && (t == nil || t.Mirror == "" && t.Configs[config.MirrorLastEpochs] == "") {
+		// The local ID is not the source's, which may have none until it is upgraded. A metadata refresh
+		// stores the first one that the source reports.
+		p.updateTopicConfig(requested.Name, messages.SourceTopicIDConfig, requested.ID.String())
 	}
 	p.setConfig(messages.ResourceTopic, requested.Name, config.MirrorConfigsPending, new("true"))
 	w.set(requested.Name, messages.DesiredActive)

@@ -82,7 +82,7 @@ func TestCreateMirrorValidatesConfigs(t *testing.T) {
 		{"unknown key", set("bootstrap.servers", "h:1", "nope", "1"), `"nope"`},
 		{"bad value", set("bootstrap.servers", "h:1", "security.protocol", "TLS"), "security.protocol"},
 		{"all faults at once", set("bootstrap.servers", "h", "mirror.topics.include", "("), "mirror.topics.include"},
-		{"read-only key", set("bootstrap.servers", "h:1", "mirror.source.cluster.id", "x"), "mirror.source.cluster.id"},
+		{"read-only key", set("bootstrap.servers", "h:1", "mirror.topics.history", "x"), "mirror.topics.history"},
 		{"BKS", set("bootstrap.servers", "h:1", "ssl.truststore.type", "BKS"), "ssl.truststore.type"},
 		{"inline certificates with the default store type", set("bootstrap.servers", "h:1", "security.protocol", "SSL", "ssl.truststore.certificates", "x"), "PEM"},
 		{"SASL without credentials", set("bootstrap.servers", "h:1", "security.protocol", "SASL_SSL"), "sasl.jaas.config"},
@@ -386,7 +386,7 @@ func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
 	if w.img.Mirror("m") != nil || len(w.img.TopicsOfMirror("m")) != 0 {
 		t.Fatal("the mirror or one of its topic memberships still exists")
 	}
-	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", config.MirrorConfigsPending: "true"}) {
+	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{"retention.ms": "5", config.MirrorConfigsPending: "true", messages.SourceTopicIDConfig: messages.TopicID{}.String()}) {
 		t.Fatalf("configs of a: %v", w.img.Topic("a").Configs)
 	}
 	w.createMirror("m") // a deleted mirror's name can be reused

@@ -134,10 +134,7 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 	if planned.Incomplete {
 		planned.Create, planned.MinISR = previous.Create, max(planned.MinISR, previous.MinISR)
 	}
-	mirror := p.image.Mirror(p.req.Mirror)
-	selector, err := messages.EffectiveTopicPatterns(mirror.Configs).Compile()
-	isSource := mirror.Configs[config.MirrorSourceClusterID] == p.report.TargetClusterID || p.given[config.BootstrapServers] == ""
-	planned.MirrorBack = err == nil && isSource && theirs.ID == t.ID && (t.Mirror == p.req.Mirror || t.Mirror == "") && !selector.Exclude.Match(t.Name)
+	planned.MirrorBack = p.mirrorsBack(t)
 	for _, key := range []string{config.CleanupPolicy, config.RetentionMs, config.RetentionBytes} {
 		if ours := p.localConfig(t).String(key); ours != effective(key) {
 			p.note("topic %s keeps the target's %s=%s, although it is %s here", t.Name, key, effective(key), ours)
@@ -155,12 +152,21 @@ func (p *planner) planExistingTopic(ctx context.Context, t *metadata.Topic, conf
 	return nil
 }
 
+// mirrorsBack reports whether the mirror copies t from the target after the handback.
+func (p *planner) mirrorsBack(t *metadata.Topic) bool {
+	configs := p.image.Mirror(p.req.Mirror).Configs
+	address := p.given[config.BootstrapServers]
+	isSource := configs[config.MirrorSourceClusterID] == p.report.TargetClusterID || address == "" || address == configs[config.BootstrapServers]
+	selector, err := messages.EffectiveTopicPatterns(configs).Compile()
+	return err == nil && isSource && (t.Mirror == p.req.Mirror || t.Mirror == "") && !selector.Exclude.Match(t.Name)
+}
+
 // planNewTopic plans a topic that the handback creates, with the local topic's configs.
 func (p *planner) planNewTopic(ctx context.Context, t *metadata.Topic, planned *messages.HandbackTopic) error {
 	const usualReplicas = 3
 	planned.Create, planned.Incomplete, planned.Configs, planned.Restore = true, true, map[string]string{}, map[string]*string{}
 	planned.ReplicationFactor = cmp.Or(p.req.ReplicationFactor, int16(max(p.description.ReplicationFactor, min(usualReplicas, len(p.hosts)))))
-	planned.MinISR = p.description.MinISR
+	planned.MinISR, planned.MirrorBack = p.description.MinISR, p.mirrorsBack(t)
 	local := p.localConfig(t)
 	for key, value := range t.Configs {
 		if !config.NeverCopied(key) && !strings.HasPrefix(key, "remote.") {
@@ -252,7 +258,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 func (p *planner) checkRelated(related map[string]bool) {
 	var unmirrored []string
 	for _, t := range p.report.Topics {
-		if local := p.image.Topic(t.Name); t.TargetID != local.ID && !t.Create && !related[t.Name] {
+		if local := p.image.Topic(t.Name); t.TargetID != local.ID && t.TargetID != local.SourceID() && !t.Create && !related[t.Name] {
 			p.refuse("topic %s on the target is unrelated to the one here: it has another ID and no batch in common; delete it there, or leave it out with --topics", t.Name)
 		}
 		if !t.MirrorBack {
@@ -261,6 +267,9 @@ func (p *planner) checkRelated(related map[string]bool) {
 	}
 	if len(unmirrored) > 0 {
 		p.note("these topics will not be mirrored from the target afterwards and stay here read-only; a mirror of the target reports them as conflicts until you delete them here: %s", shortList(unmirrored))
+	}
+	if known := p.image.Mirror(p.req.Mirror).Configs[config.MirrorSourceClusterID]; len(unmirrored) < len(p.report.Topics) && known != "" && known != p.report.TargetClusterID {
+		p.note("the target is not the cluster that the mirror was created for, so mirroring from it will be held. %s", messages.AcceptSourceAdvice(p.req.Mirror, p.report.TargetClusterID))
 	}
 	hasTail := func(part messages.HandbackProgress) bool { return part.SaveFrom < part.TargetEnd }
 	if p.nodeSettings().Int64(config.QuarantineRetentionMs) == 0 && slices.ContainsFunc(p.report.Partitions, hasTail) {

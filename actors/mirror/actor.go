@@ -295,12 +295,18 @@ func (m *mirrorActor) onImageChanged(c actor.Context) {
 	m.syncState.request()
 	if now := actors.ConnectionConfigs(mi.Configs); !maps.Equal(now, m.configs) {
 		m.log.Info("mirror connection settings changed, reconnecting")
-		m.disconnect(c)
-		m.connect()
-		m.view.Store(nil)
-		m.listener.Reconnect(m.name)
+		m.reconnect(c)
 	}
 	m.refresh(c, "metadata")
+}
+
+// reconnect replaces the source clients and the fetchers. Every partition then compares its log with the
+// source's before it appends again.
+func (m *mirrorActor) reconnect(c actor.Context) {
+	m.disconnect(c)
+	m.connect()
+	m.view.Store(nil)
+	m.listener.Reconnect(m.name)
 }
 
 // disconnect closes the source clients and stops all fetchers. The caller must notify the

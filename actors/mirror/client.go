@@ -148,8 +148,8 @@ func (cli Client) SourceEpoch(ctx context.Context, mirror string, tp messages.To
 	if !ok {
 		return messages.NoEpoch, view.noLeaderError(tp)
 	}
-	if t := cli.Image().Topic(tp.Topic); t != nil && !id.IsZero() && id != t.ID {
-		return messages.NoEpoch, fmt.Errorf("%w: its id there is %s, here %s", fetch.ErrTopicRecreated, id, t.ID)
+	if t := cli.Image().Topic(tp.Topic); t != nil && !t.IsCopyOf(id) {
+		return messages.NoEpoch, fmt.Errorf("%w: its id there is %s, here %s", fetch.ErrTopicRecreated, id, t.SourceID())
 	}
 	return leader.Epoch, nil
 }

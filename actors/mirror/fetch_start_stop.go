@@ -182,8 +182,8 @@ func (m *mirrorActor) reply(c actor.Context, to *actor.PID, err error) {
 	}
 }
 
-// rebalanceFetchers reassigns the partitions whose fetcher number, source leader, leader address
-// or leader epoch has changed. It also fails the partitions whose metadata is invalid, and stops fetchers
+// rebalanceFetchers reassigns the partitions whose fetcher number, source leader, leader address,
+// leader epoch or topic id has changed. It also fails the partitions whose metadata is invalid, and stops fetchers
 // that have no partitions.
 func (m *mirrorActor) rebalanceFetchers(c actor.Context) {
 	n := max(1, m.settings().Fetchers)
@@ -205,7 +205,7 @@ func (m *mirrorActor) rebalanceFetchers(c actor.Context) {
 			w.leader, w.id, p.regressedSince = l, id, time.Time{}
 		}
 		key := fetcher.Key{Broker: w.leader.ID, Number: messages.FetcherNumber(tp, n)}
-		if key != p.child.key || w.leader != p.target.leader {
+		if key != p.child.key || w.leader != p.target.leader || w.id != p.target.id {
 			moves = append(moves, w)
 		}
 	}

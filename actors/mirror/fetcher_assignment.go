@@ -95,11 +95,11 @@ func (m *mirrorActor) assignToFetcher(c actor.Context, w fetchTarget) {
 	}
 	p.target, p.state, p.number = w, stateAdding, m.nextSequence()
 	id := w.id
-	// Fetch by the local topic id, so that the source itself rejects the fetch if the topic was
+	// Fetch by the known topic id, so that the source itself rejects the fetch if the topic was
 	// recreated. Sources without topic ids are fetched by name.
 	t := m.host.Image().Topic(tp.Topic)
-	if t != nil && !id.IsZero() {
-		id = t.ID
+	if t != nil && !t.IsCopyOf(id) {
+		id = t.SourceID()
 	}
 	throttled := t != nil && config.Throttled(t.Configs[config.MirrorThrottledReplicas], tp.Partition, m.node)
 	c.Send(child.pid, fetcher.Add{Number: p.number, Assignment: fetch.Assignment{

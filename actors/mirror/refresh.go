@@ -149,7 +149,7 @@ func checkSourceIdentity(mirror, known, id, own string) error {
 	case known == "", known == id:
 		return nil
 	}
-	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s: alter its connection settings if that is intended", ErrWrongCluster, id, mirror, known)
+	return fmt.Errorf("%w: the source's cluster id is %s, but mirror %s was created for %s. %s", ErrWrongCluster, id, mirror, known, messages.AcceptSourceAdvice(mirror, id))
 }
 
 // checkClusterID verifies the source's cluster id and stores it when it is first seen. It returns
@@ -188,6 +188,10 @@ func (r refresher) logFailure(what string, err error) {
 }
 
 func (r refresher) executePlan(ctx context.Context, plan refreshPlan) {
+	for part := range chunks(plan.identified, configChunkSize, nil) {
+		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)), topicsField(part, func(c messages.ResourceChange) string { return c.Name }))
+		r.submit(ctx, "store source topic ids", messages.AlterConfigs{Internal: true, Resources: part})
+	}
 	for part := range chunks(plan.grow, cycleTopicsMax, func(t messages.PartitionCount) int { return int(t.Count) }) {
 		r.log.Info("adding partitions to mirror topics to match the source", zap.Int("topic_count", len(part)), topicsField(part, func(t messages.PartitionCount) string { return t.Topic }))
 		r.submit(ctx, "add partitions", messages.CreatePartitions{Topics: part, Mirror: true})
@@ -248,6 +252,7 @@ func (r refresher) withoutOwnCopies(ctx context.Context, conflicts []string, in 
 		return conflicts
 	}
 	mirrors, err := r.source.AllMirrors(ctx)
+	mirrors.Unlisted = nil // a mirror whose state is hidden may not be running
 	return slices.DeleteFunc(conflicts, func(name string) bool {
 		return err == nil && sameID(name) && errors.Is(mirrors.CheckLoop(name), fetch.ErrMirrorLoop)
 	})

@@ -48,6 +48,7 @@ type topicFault struct {
 type refreshPlan struct {
 	grow       []messages.PartitionCount
 	discovered []messages.MirrorTopic
+	identified []messages.ResourceChange // stores the ids that source topics report for the first time
 	faults     []topicFault
 	// healthy lists the topics that still exist on the source, with the same topic id and at least
 	// as many partitions as the local topic.
@@ -83,10 +84,10 @@ func planActiveTopic(in refreshInput, t *metadata.Topic, plan *refreshPlan) {
 			plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMissing, text: "the source no longer lists topic " + t.Name})
 		}
 		return
-	case !src.id.IsZero() && src.id != t.ID:
+	case !t.IsCopyOf(src.id):
 		plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMismatch, text: fmt.Sprintf(
 			"topic %s was recreated on the source: its id there is %s, here %s",
-			t.Name, src.id, t.ID)})
+			t.Name, src.id, t.SourceID())})
 		return
 	case len(src.partitions) < len(t.Partitions):
 		plan.faults = append(plan.faults, topicFault{topic: t.Name, hold: messages.HoldTopicMismatch, text: fmt.Sprintf(
@@ -97,6 +98,13 @@ func planActiveTopic(in refreshInput, t *metadata.Topic, plan *refreshPlan) {
 	plan.healthy = append(plan.healthy, t.Name)
 	if !in.coordinator {
 		return
+	}
+	if t.SourceID().IsZero() && !src.id.IsZero() {
+		// The id cannot tell whether this is still the same topic. Each fetcher finds that out by
+		// comparing the logs, as it does for a source without ids.
+		plan.identified = append(plan.identified, messages.ResourceChange{Type: messages.ResourceTopic, Name: t.Name, Changes: []messages.ConfigChange{
+			{Name: messages.SourceTopicIDConfig, Op: messages.ConfigSet, Value: new(src.id.String())},
+		}})
 	}
 	if len(src.partitions) > len(t.Partitions) {
 		plan.grow = append(plan.grow, messages.PartitionCount{Topic: t.Name, Count: int32(len(src.partitions))})

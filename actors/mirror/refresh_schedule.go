@@ -91,6 +91,12 @@ func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 		return
 	}
 	r := done.result
+	if old := m.view.Load(); old != nil && r.view != nil && old.ClusterID != "" && r.view.ClusterID != "" && old.ClusterID != r.view.ClusterID {
+		m.log.Info("an operator accepted another source cluster, reconnecting", zap.String("source_cluster_id", r.view.ClusterID))
+		m.reconnect(c) // the fetchers expect the previous cluster id
+		m.refresh(c, "source changed")
+		return
+	}
 	m.lastError = r.err
 	if r.err != nil || r.wrongCluster != nil {
 		m.failures.Add(1)

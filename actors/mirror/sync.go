@@ -197,7 +197,9 @@ func (s *syncer) findReplacedTopics(ctx context.Context, topics []string) (map[s
 	}
 	out := map[string]bool{}
 	for _, name := range topics {
-		if current, ok := now.Topics[name]; !ok || current.Err != nil || current.ID != s.view.Topics[name].ID {
+		// During a rolling upgrade to Kafka 2.8 or later, only some brokers report topic ids.
+		current, ok := now.Topics[name]
+		if t := s.host.Image().Topic(name); !ok || current.Err != nil || t == nil || !t.IsCopyOf(current.ID) {
 			out[name] = true
 		}
 	}

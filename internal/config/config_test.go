@@ -151,7 +151,7 @@ func TestOnlyDynamicConfigsAreSettable(t *testing.T) {
 		{Topic(), RetentionMs, true},
 		{Topic(), MirrorName, false},
 		{Topic(), MirrorCopiedConfigs, false},
-		{Mirror(), MirrorSourceClusterID, false},
+		{Mirror(), MirrorSourceClusterID, true},
 		{Mirror(), MirrorTopicsInclude, true},
 		{Broker(), MirrorThrottledRate, true},
 		{Broker(), NodeIDConfig, false},

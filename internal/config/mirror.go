@@ -158,7 +158,7 @@ func mirrorFilterDefs() []Def {
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, and reductions of the source's retention are not copied."},
 		{Name: MirrorHandbackConfig, Type: TypePassword, Change: ChangeNever, Internal: true, Doc: "Settings of the running handback."},
-		{Name: MirrorSourceClusterID, Type: TypeString, Change: ChangeNever,
-			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. It is cleared when a connection setting changes."},
+		{Name: MirrorSourceClusterID, Type: TypeString,
+			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. Set it to accept a cluster that was rebuilt at the same address. It is cleared when a connection setting changes."},
 	}
 }

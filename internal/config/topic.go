@@ -177,6 +177,7 @@ func topicMirrorDefs() []Def {
 		{Name: MirrorStartPrincipal, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Principal of the latest start request."},
 		{Name: MirrorStartForced, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Set if the latest start request was forced."},
 		{Name: MirrorHandback, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Mirror whose running handback includes the topic."},
+		{Name: messages.SourceTopicIDConfig, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "ID of the topic on the source, if it may differ from the local one."},
 		{Name: MirrorLastEpochs, Type: TypeString, Change: ChangeNever, Internal: true, Doc: "Last mirror epoch of each partition."},
 		{Name: MirrorCopiedConfigs, Type: TypeList, Change: ChangeNever, Internal: true,
 			Doc: "Keys of this topic that were copied from the source."},

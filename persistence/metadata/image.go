@@ -52,6 +52,21 @@ type Topic struct {
 	Desired messages.Desired
 }
 
+// IsCopyOf reports whether the source topic with the given ID can be the original of t. See
+// [messages.IsSameTopic].
+func (t *Topic) IsCopyOf(source messages.TopicID) bool {
+	return messages.IsSameTopic(source, t.ID, t.Configs[messages.SourceTopicIDConfig])
+}
+
+// SourceID returns the ID that t's original is known to have on the source. It is zero if the source has
+// not reported one yet.
+func (t *Topic) SourceID() messages.TopicID {
+	if id, err := messages.ParseTopicID(t.Configs[messages.SourceTopicIDConfig]); err == nil {
+		return id
+	}
+	return t.ID
+}
+
 // Partition holds the leader and replicas of a partition.
 type Partition struct {
 	Leader         messages.NodeID // NoNode if there is none

@@ -88,7 +88,8 @@ func (c *checker) checkIdentity(cluster fetch.Cluster) bool {
 		c.fail("source", "the source is the destination cluster itself", "Set "+config.BootstrapServers+" to another cluster.")
 	case known != "" && cluster.ID != "" && known != cluster.ID:
 		c.fail("source", fmt.Sprintf("the source's cluster ID is %s, but the mirror was created for %s", cluster.ID, known),
-			"Restore the original source at this address, or change the mirror's "+config.BootstrapServers+" with kafka-configs.")
+			"Restore the original source at this address, or change the mirror's "+config.BootstrapServers+" with kafka-configs. "+
+				messages.AcceptSourceAdvice(c.request.Mirror, cluster.ID))
 	case len(cluster.Brokers) == 0:
 		c.fail("source", "the source lists no brokers", "Try again when the source has started.")
 	default:

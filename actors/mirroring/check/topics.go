@@ -113,8 +113,8 @@ func (c *checker) checkConflicts(topics map[string]fetch.SourceTopic) {
 	var foreign, copies []string
 	for name, t := range topics {
 		switch local := c.node.Image.Topic(name); {
-		case local == nil, local.Mirror == c.request.Mirror && local.Desired != messages.DesiredStopped && (t.ID.IsZero() || t.ID == local.ID):
-		case local.ID == t.ID && (local.Mirror == "" || local.Desired == messages.DesiredStopped):
+		case local == nil, local.Mirror == c.request.Mirror && local.Desired != messages.DesiredStopped && local.IsCopyOf(t.ID):
+		case (local.ID == t.ID || local.SourceID() != local.ID && local.IsCopyOf(t.ID)) && (local.Mirror == "" || local.Desired == messages.DesiredStopped):
 			copies = append(copies, name)
 		default:
 			foreign = append(foreign, name)

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+
+	"kagami/messages"
 )
 
 // Options configures [Run].
@@ -38,6 +40,7 @@ func (r Row) Equal() bool { return r.Difference == "" }
 type Topic struct {
 	Name       string
 	Partitions int32
+	SourceID   string // its config messages.SourceTopicIDConfig, or empty
 }
 
 // Run compares the topics and returns one row per partition, in order. An error means that the
@@ -65,7 +68,7 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: "topic does not exist on the destination"})
 			continue
 		}
-		if !src.id.IsZero() && src.id != dst.id {
+		if !messages.IsSameTopic(src.id, dst.id, t.SourceID) {
 			rows = append(rows, Row{Topic: t.Name, Partition: -1, Difference: fmt.Sprintf("topic id is %s on the source, %s on the destination", src.id, dst.id)})
 		}
 		if len(src.leaders) != len(dst.leaders) {

@@ -13,7 +13,9 @@ import (
 	"text/tabwriter"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
 	"kagami/cmd/internal/compare"
@@ -96,28 +98,31 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, mirror, patterns string) 
 	if len(names) == 0 {
 		return nil, nil, fmt.Errorf("mirror %s has %w %s", mirror, errNoTopics, patterns)
 	}
-	all, err := adm.DescribeTopicConfigs(ctx, names...)
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	for _, name := range names {
+		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
+			ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: name, ConfigNames: []string{messages.MirrorNameConfig, messages.SourceTopicIDConfig, cleanupPolicy},
+		})
+	}
+	resp, err := req.RequestWith(ctx, cl)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read topic configs: %w", err)
 	}
 	var topics []compare.Topic
 	compacted := map[string]bool{}
-	for _, rc := range all {
-		if rc.Err != nil {
-			return nil, nil, fmt.Errorf("read configs of topic %s: %w", rc.Name, rc.Err)
+	for _, r := range resp.Resources {
+		name, values := r.ResourceName, map[string]string{}
+		if err := kerr.ErrorForCode(r.ErrorCode); err != nil {
+			return nil, nil, fmt.Errorf("read configs of topic %s: %w", name, err)
 		}
-		member := false
-		for _, c := range rc.Configs {
-			switch c.Key {
-			case messages.MirrorNameConfig:
-				m, _ := messages.ParseMirrorName(c.MaybeValue())
-				member = m == mirror
-			case cleanupPolicy:
-				compacted[rc.Name] = strings.Contains(c.MaybeValue(), "compact")
+		for _, c := range r.Configs {
+			if c.Value != nil {
+				values[c.Name] = *c.Value
 			}
 		}
-		if member && want.Match(rc.Name) {
-			topics = append(topics, compare.Topic{Name: rc.Name, Partitions: int32(len(details[rc.Name].Partitions))})
+		compacted[name] = strings.Contains(values[cleanupPolicy], "compact")
+		if m, _ := messages.ParseMirrorName(values[messages.MirrorNameConfig]); m == mirror && want.Match(name) {
+			topics = append(topics, compare.Topic{Name: name, Partitions: int32(len(details[name].Partitions)), SourceID: values[messages.SourceTopicIDConfig]})
 		}
 	}
 	if len(topics) == 0 {
